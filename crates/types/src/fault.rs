@@ -31,6 +31,8 @@ crate::listed_enum! {
         ForwardedWriteSentAgain,
         /// A snapshot does not contain the table of idempotency keys.
         TableNotInSnapshot,
+        /// A node takes the first time that the control leader sent for the present one.
+        StaleTime,
         /// A put keeps the deadline of the old value.
         PutKeepsDeadline,
         /// A delete whose condition is false deletes the key anyway.

@@ -34,7 +34,7 @@ pub struct NodeEvidence {
     pub takes_replicas: bool,
     /// Whether it has replicas of shards.
     pub has_replicas: bool,
-    /// The other members that it knows, and for how long it has not reached them; `None`: it
+    /// The members that it monitors, and for how long it has not reached them; `None`: it
     /// reaches them.
     pub links: BTreeMap<NodeId, Option<Duration>>,
 }

@@ -1,7 +1,7 @@
 //! The periodic work of the node: ticks, reports, and moving groups towards the control state.
 
 use super::{Node, TICK};
-use crate::peers::Signs;
+use crate::peers::{Partners, Signs};
 use crate::protocol::message::PeerMessage;
 use crate::protocol::report::Report;
 use crate::protocol::request::Reply;
@@ -52,10 +52,22 @@ impl Node {
         router.tick(shards, cx, turn);
         self.coordinator.tick(&|group| router.route_of(group, shards, cx).is_some(), cx, turn);
         cx.peers.advance_time(&cx.control, cx.now);
-        if shards.is_heartbeat_tick(cx) {
-            cx.peers.send_clock(&cx.control, &mut turn.effects, cx.now);
-        }
+        self.monitor_peers();
         self.deliver();
+    }
+
+    fn monitor_peers(&mut self) {
+        let Node { cx, turn, router, shards, .. } = self;
+        let effects = &mut turn.effects;
+        let leads = shards.control_group().leads;
+        if shards.is_heartbeat_tick(cx) {
+            let partners =
+                if leads { Partners::All } else { Partners::Only(shards.member_nodes()) };
+            cx.peers.send_heartbeats(&partners, router.awaited(), &cx.control, effects, cx.now);
+        }
+        if leads {
+            cx.peers.announce_unreachable(&cx.control, effects, cx.now.instant);
+        }
     }
 
     /// Looks for losses, and moves the groups towards their desired members and leaders.

@@ -1,8 +1,8 @@
 //! The time: the latest one that the wall clocks of a majority of all nodes have reached (decision
 //! 11). If all nodes answer, that is their median. So a minority of fast clocks cannot advance it.
 //!
-//! Nodes send each other their wall clock with their heartbeats. A peer's clock counts for three
-//! seconds, and is assumed to run like this node's monotonic clock meanwhile.
+//! Heartbeats carry the wall clock. The control leader gets those of all nodes, and answers each
+//! report with a summary. A node uses that summary if it is based on more clocks than its own.
 //!
 //! Without a majority, or if the time falls back, it continues with the monotonic clock. It never
 //! stops: otherwise it would leap later, and keys written meanwhile would expire early. A node that
@@ -12,27 +12,39 @@
 //!
 //! If the clocks of a majority stay behind the time for five seconds, it returns to them.
 
+use super::wall_clocks::WallClocks;
+use crate::protocol::message::ClockSummary;
 use crate::turn::event::Now;
 use flotilla_types::{Instant, NodeId, Timestamp};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long the clock of a peer counts.
-const FRESH_TIME: Duration = Duration::from_secs(3);
+/// How long a summary of the control leader is valid, from the report that it answers.
+const RELAYED_TIME: Duration = Duration::from_millis(1_500);
+/// A summary is behind by the time that it took to arrive. So a slower answer is ignored.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
 /// A time that falls back by more is ignored, until a majority has shown it for [`RETURN_AFTER`].
 pub(super) const FALL_BACK_MS_MAX: u64 = 1_000;
 const RETURN_AFTER: Duration = Duration::from_secs(5);
 /// Two clocks that differ do not show which one is wrong.
 const JUDGES_MIN: usize = 3;
 
-/// The last known wall clocks of the peers.
 #[derive(Debug, Default)]
 pub(super) struct Clock {
-    peers: BTreeMap<NodeId, (Timestamp, Instant)>,
+    pub(super) peers: WallClocks,
+    relayed: Option<Relayed>,
     /// The time as it was last known, and when that was.
     last: Option<(Timestamp, Instant)>,
     /// Since when the time is ahead of the clocks of a majority.
     ahead_since: Option<Instant>,
+}
+
+/// The control leader's answer to a report.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Relayed {
+    pub(crate) leader: NodeId,
+    pub(crate) clocks: ClockSummary,
+    pub(crate) asked: Instant,
+    pub(crate) received: Instant,
 }
 
 /// Numbers of clocks.
@@ -45,48 +57,61 @@ pub(super) struct Needed {
 }
 
 impl Clock {
-    /// A peer's wall clock arrived.
-    pub(super) fn note(&mut self, peer: NodeId, wall: Timestamp, now: Instant) {
-        self.peers.insert(peer, (wall, now));
+    pub(super) fn note_relayed(&mut self, relayed: Relayed, needed: Needed) {
+        // The sender may know fewer members: it was deposed, or recovered apart from this cluster.
+        let is_majority = relayed.clocks.majority as usize >= needed.majority;
+        let round_trip = relayed.received.saturating_since(relayed.asked);
+        // An answer to an earlier process of this node can have any time.
+        if is_majority && relayed.asked <= relayed.received && round_trip <= ROUND_TRIP_MAX {
+            self.relayed = Some(relayed);
+        }
     }
 
-    pub(super) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
-        self.peers.retain(|node, _| is_member(*node));
+    /// The control leader's last answer, while it is valid.
+    pub(super) fn relayed(&self, now: Instant) -> Option<Relayed> {
+        self.relayed.filter(|relayed| now.saturating_since(relayed.asked) < RELAYED_TIME)
     }
 
-    /// This node's clock and those of its peers, from the earliest to the latest.
-    fn clocks(&self, now: Now) -> Vec<u64> {
-        let fresh =
-            self.peers.values().filter(|(_, at)| now.instant.saturating_since(*at) <= FRESH_TIME);
-        let mut clocks: Vec<u64> =
-            fresh.map(|known| continued(*known, now)).chain([now.wall.0]).collect();
-        clocks.sort_unstable();
-        clocks
+    /// The control leader's summary as of now, if it knows more clocks than this node.
+    fn better_summary(&self, now: Now) -> Option<ClockSummary> {
+        let Relayed { clocks, received, .. } = self.relayed(now.instant)?;
+        if clocks.count as usize <= self.peers.count() {
+            return None;
+        }
+        let advanced = |time| Timestamp(continued((time, received), now));
+        Some(ClockSummary {
+            reached: advanced(clocks.reached),
+            not_passed: advanced(clocks.not_passed),
+            median: advanced(clocks.median),
+            ..clocks
+        })
+    }
+
+    fn summary(&self, now: Now, majority: usize) -> Option<ClockSummary> {
+        self.better_summary(now).or_else(|| self.peers.summary(majority, now))
     }
 
     /// How many milliseconds this node's clock is ahead of the median (negative: behind). `None` if
     /// too few clocks are known. The node with the median clock is never off, so a cluster always
     /// has a node that may lead.
     pub(super) fn offset_ms(&self, now: Now) -> Option<i64> {
-        let clocks = self.clocks(now);
-        (clocks.len() >= JUDGES_MIN)
-            .then(|| now.wall.0.wrapping_sub(clocks[(clocks.len() - 1) / 2]) as i64)
+        let clocks = self.summary(now, JUDGES_MIN)?;
+        let offset_ms = now.wall.0.wrapping_sub(clocks.median.0) as i64;
+        (clocks.count as usize >= JUDGES_MIN).then_some(offset_ms)
     }
 
     /// What this many clocks have reached, unless it falls back. At a start, only the median can
     /// show that a clock is slow.
-    fn reached(&self, now: Now, count: impl Fn(usize) -> usize) -> Option<u64> {
-        let clocks = self.clocks(now);
-        let time = clocks[clocks.len().checked_sub(count(clocks.len()))?];
-        let expected =
-            self.last.map_or(clocks[(clocks.len() - 1) / 2], |last| continued(last, now));
-        (time >= expected.saturating_sub(FALL_BACK_MS_MAX)).then_some(time)
+    fn reached(&self, now: Now, count: usize) -> Option<u64> {
+        let ClockSummary { reached, median, .. } = self.summary(now, count)?;
+        let expected = self.last.map_or(median.0, |last| continued(last, now));
+        (reached.0 >= expected.saturating_sub(FALL_BACK_MS_MAX)).then_some(reached.0)
     }
 
     pub(super) fn time(&self, now: Now, needed: Needed) -> Option<Timestamp> {
         let time = match self.last {
-            Some(last) => self.reached(now, |_| needed.majority).or(Some(continued(last, now))),
-            None => self.reached(now, |known| known.min(needed.majority).max(needed.quorum)),
+            Some(last) => self.reached(now, needed.majority).or(Some(continued(last, now))),
+            None => self.reached(now, self.peers.count().min(needed.majority).max(needed.quorum)),
         };
         time.map(Timestamp)
     }
@@ -99,7 +124,7 @@ impl Clock {
     /// Records the time, for when fewer clocks are known. Call this regularly.
     pub(super) fn advance(&mut self, now: Now, needed: Needed) {
         // Recording a continued time would lose a fraction of a millisecond at each call.
-        if let Some(time) = self.reached(now, |_| needed.majority) {
+        if let Some(time) = self.reached(now, needed.majority) {
             self.last = Some((Timestamp(time), now.instant));
         }
         let Some(time) = self.majority_behind(now, needed) else {
@@ -116,7 +141,7 @@ impl Clock {
     /// The latest clock of a majority that is behind the time. A slow minority cannot set it, even
     /// while other nodes are silent.
     fn majority_behind(&self, now: Now, needed: Needed) -> Option<Timestamp> {
-        let latest = *self.clocks(now).get(needed.majority - 1)?;
+        let latest = self.summary(now, needed.majority)?.not_passed.0;
         let behind_ms = continued(self.last?, now).saturating_sub(latest);
         (behind_ms > FALL_BACK_MS_MAX).then_some(Timestamp(latest))
     }
@@ -132,11 +157,10 @@ mod tests {
 
     fn clocks(reported: &[u64]) -> Clock {
         let at = Instant::ZERO + Duration::from_secs(9);
-        let peers = reported
-            .iter()
-            .enumerate()
-            .map(|(n, wall)| (NodeId(n as u64), (Timestamp(*wall), at)))
-            .collect();
+        let mut peers = WallClocks::default();
+        for (node, wall) in (0..).zip(reported) {
+            peers.note(NodeId(node), Timestamp(*wall), at);
+        }
         Clock { peers, ..Clock::default() }
     }
 
@@ -169,11 +193,9 @@ mod tests {
         assert_eq!(offset(&[4_000, 4_100], 9_000_000), Some(8_994_900));
         assert_eq!(offset(&[4_000, 4_100], 3_000), Some(-2_000));
         assert_eq!(offset(&[4_000, 9_000_000], 5_200), Some(0), "another clock is wrong");
-        assert_eq!(
-            clocks(&[4_000, 4_100]).offset_ms(at(20, 9_000_000)),
-            None,
-            "the others are silent"
-        );
+        let mut old = clocks(&[4_000, 4_100]);
+        old.peers.expire(|_| true, at(20, 0).instant);
+        assert_eq!(old.offset_ms(at(20, 9_000_000)), None, "the others are silent");
     }
 
     fn both(count: usize) -> Needed {
@@ -181,6 +203,7 @@ mod tests {
     }
 
     fn advance(clocks: &mut Clock, now: Now, needed: usize) -> Option<Timestamp> {
+        clocks.peers.expire(|_| true, now.instant);
         clocks.advance(now, both(needed));
         clocks.time(now, both(needed))
     }
@@ -199,11 +222,38 @@ mod tests {
         );
     }
 
+    /// The answer of a leader that knows nine clocks, all at 5,000 in second 10.
+    fn relayed() -> Relayed {
+        let Now { instant, wall } = at(10, 5_000);
+        let clocks =
+            ClockSummary { count: 9, majority: 5, reached: wall, not_passed: wall, median: wall };
+        Relayed { leader: NodeId(9), clocks, asked: instant, received: instant }
+    }
+
+    #[test]
+    fn summary_of_the_leader_outweighs_fast_partners_until_it_expires() {
+        let mut clock = clocks(&[9_000_000, 9_000_000]);
+        clock.note_relayed(relayed(), both(5));
+        assert_eq!(clock.time(at(11, 6_000), both(5)), Some(Timestamp(6_000)));
+        assert_eq!(clock.offset_ms(at(11, 6_000)), Some(0));
+        assert_eq!(clock.time(at(12, 7_000), both(5)), None);
+    }
+
+    #[test]
+    fn summary_is_ignored_if_it_is_late_or_from_a_smaller_cluster() {
+        for (asked, majority) in [(9, 5), (11, 5), (10, 6)] {
+            let mut clock = Clock::default();
+            let relayed = Relayed { asked: at(asked, 0).instant, ..relayed() };
+            clock.note_relayed(relayed, both(majority));
+            assert_eq!(clock.time(at(10, 5_000), both(majority)), None, "{asked}, {majority}");
+        }
+    }
+
     #[test]
     fn time_without_a_majority_is_not_kept() {
         let (mut clocks, needed) = (clocks(&[]), Needed { majority: 2, quorum: 1 });
         clocks.advance(at(10, 9_000_000), needed);
-        clocks.note(NodeId(1), Timestamp(6_000), at(11, 0).instant);
+        clocks.peers.note(NodeId(1), Timestamp(6_000), at(11, 0).instant);
         assert_eq!(clocks.time(at(11, 9_001_000), needed), Some(Timestamp(6_000)));
     }
 
@@ -211,13 +261,13 @@ mod tests {
     fn time_continues_with_too_few_clocks_once_it_was_known() {
         let mut clocks = clocks(&[]);
         assert_eq!(advance(&mut clocks, at(10, 5_000), 2), None);
-        clocks.peers.insert(NodeId(1), (Timestamp(5_000), at(10, 0).instant));
+        clocks.peers.note(NodeId(1), Timestamp(5_000), at(10, 0).instant);
         assert_eq!(advance(&mut clocks, at(11, 6_000), 2), Some(Timestamp(6_000)));
         // The peer is silent, so its clock does not count any more. Then this node's own clock
         // leaps.
         assert_eq!(advance(&mut clocks, at(20, 15_000), 2), Some(Timestamp(15_000)));
         assert_eq!(advance(&mut clocks, at(21, 9_000_000), 2), Some(Timestamp(16_000)));
-        clocks.peers.insert(NodeId(1), (Timestamp(17_500), at(22, 0).instant));
+        clocks.peers.note(NodeId(1), Timestamp(17_500), at(22, 0).instant);
         assert_eq!(advance(&mut clocks, at(22, 9_000_000), 2), Some(Timestamp(17_500)));
     }
 
@@ -239,7 +289,7 @@ mod tests {
             let mut clock = Clock { last, ..Clock::default() };
             for second in 0..=6 {
                 let now = at(second, 1_000 * second);
-                clock.note(NodeId(1), Timestamp(peer_wall + now.wall.0), now.instant);
+                clock.peers.note(NodeId(1), Timestamp(peer_wall + now.wall.0), now.instant);
                 clock.advance(now, both(2));
             }
             assert_eq!(clock.time(at(6, 6_000), both(2)), Some(Timestamp(expected)));

@@ -6,18 +6,23 @@ mod addresses;
 mod clock;
 mod duplicates;
 mod former_time;
+mod heartbeats;
 mod leader_eligibility;
 mod monotonic;
 mod reachability;
 mod time;
+mod wall_clocks;
 
 use crate::control::{ControlState, NodeState};
 use crate::protocol::message::PeerMessage;
 use crate::turn::effect::Effects;
-use clock::Clock;
+pub(crate) use clock::Relayed;
+use clock::{Clock, Needed};
 use duplicates::Duplicates;
 use flotilla_types::{Instant, NodeId};
 use former_time::{SteadyTime, TokenTimes};
+use heartbeats::Heartbeats;
+pub(crate) use heartbeats::Partners;
 use leader_eligibility::LeaderEligibility;
 pub(crate) use leader_eligibility::Signs;
 use monotonic::PeerClock;
@@ -36,7 +41,10 @@ pub(crate) struct Peers {
     /// once, and then they must find each other before they can agree on anything.
     addresses: BTreeMap<NodeId, String>,
     pub(crate) duplicates: Duplicates,
+    heartbeats: Heartbeats,
     clock: Clock,
+    /// Cached for one epoch of the control state, because each request reads the time.
+    needed: Option<(u64, Needed)>,
     steady_time: SteadyTime,
     token_times: TokenTimes,
     leader_eligibility: LeaderEligibility,
@@ -59,7 +67,9 @@ impl Peers {
             members: BTreeMap::new(),
             addresses: BTreeMap::new(),
             duplicates: Duplicates::default(),
+            heartbeats: Heartbeats::new(me),
             clock: Clock::default(),
+            needed: None,
             steady_time: SteadyTime::default(),
             token_times: TokenTimes::default(),
             leader_eligibility: LeaderEligibility::new(now),
@@ -73,6 +83,9 @@ impl Peers {
 
     /// Returns whether the link was up.
     pub(crate) fn handle_link_down(&mut self, peer: NodeId, now: Instant) -> bool {
+        if let Some(contact) = self.members.get_mut(&peer) {
+            contact.monitor_from(now);
+        }
         let before = self.links.insert(peer, Link { is_up: false, since: now, clock: None });
         before.is_some_and(|link| link.is_up)
     }

@@ -1,37 +1,70 @@
 //! Which members this node reaches.
+//!
+//! Silence is a sign of failure only in a peer that this node monitors (see `heartbeats`). Any
+//! other peer is presumed to be reachable while its link is up. Reports make no such presumption.
 
 use super::Peers;
 use crate::cluster_health::{JOIN_TIME, time_in_words};
 use crate::control::ControlState;
 use crate::turn::effect::{Effects, Notice};
 use flotilla_types::{Instant, NodeId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// A peer that sends nothing for this long is unreachable. Each sends its clock four times as
-/// often.
+/// A monitored peer that sends nothing for this long is unreachable.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// When a member was last heard.
 #[derive(Debug)]
 pub(super) struct Contact {
     /// When it last sent something, or became a member.
-    pub(super) heard: Instant,
+    heard: Instant,
     /// Whether it ever sent something.
-    pub(super) is_known: bool,
+    is_known: bool,
     /// Whether its loss was logged.
-    pub(super) is_lost: bool,
+    is_lost: bool,
+    /// Since when this node expects messages from it.
+    monitored_since: Option<Instant>,
+    /// Whether it has sent nothing since the last probe.
+    pub(super) owes_answer: bool,
+}
+
+impl Contact {
+    fn new(now: Instant) -> Contact {
+        Contact {
+            heard: now,
+            is_known: false,
+            is_lost: false,
+            monitored_since: Some(now),
+            owes_answer: false,
+        }
+    }
+
+    /// Expects messages from this moment on, unless they were expected earlier.
+    pub(super) fn monitor_from(&mut self, start: Instant) {
+        self.monitored_since = Some(self.monitored_since.map_or(start, |since| since.min(start)));
+    }
+
+    pub(super) fn stop_monitoring(&mut self) {
+        self.monitored_since = None;
+    }
+
+    /// `None` unless it is monitored.
+    fn silent_since(&self) -> Option<Instant> {
+        Some(self.monitored_since?.max(self.heard))
+    }
+
+    fn was_just_heard(&self, now: Instant) -> bool {
+        now.saturating_since(self.heard) < SILENCE_MAX
+    }
 }
 
 impl Peers {
     pub(crate) fn note_heard(&mut self, peer: NodeId, now: Instant) {
-        let contact = self.members.entry(peer).or_insert(Contact {
-            heard: now,
-            is_known: true,
-            is_lost: false,
-        });
+        let contact = self.members.entry(peer).or_insert(Contact::new(now));
         contact.heard = now;
         contact.is_known = true;
+        contact.owes_answer = false;
     }
 
     /// When a member was last heard, if it does not answer now.
@@ -39,7 +72,10 @@ impl Peers {
         if node == self.me {
             return None;
         }
-        let heard = self.members.get(&node).map_or(self.started, |contact| contact.heard);
+        let heard = match self.members.get(&node) {
+            Some(contact) => contact.silent_since().unwrap_or(now),
+            None => self.started,
+        };
         let is_silent = now.saturating_since(heard) >= SILENCE_MAX;
         (is_silent || !self.is_linked(node)).then_some(heard)
     }
@@ -49,8 +85,38 @@ impl Peers {
         self.unreachable_since(node, now).map(|since| now.saturating_since(since))
     }
 
+    /// Like [`Peers::unreachable_for`], for the health of the cluster. Unless the control leader
+    /// monitors the members for this node, a member must have been heard.
+    pub(crate) fn unconfirmed_for(&self, node: NodeId, now: Instant) -> Option<Duration> {
+        if let Some(time) = self.unreachable_for(node, now) {
+            return Some(time);
+        }
+        let leader = self.clock.relayed(now).map(|relayed| relayed.leader);
+        let leader_answers = leader.is_some_and(|node| self.unreachable_since(node, now).is_none());
+        let is_confirmed = leader_answers || self.members.get(&node)?.was_just_heard(now);
+        if is_confirmed { None } else { Some(Duration::ZERO) }
+    }
+
+    /// The links for a report: those that are broken, and the monitored ones that work.
+    pub(crate) fn known_links(
+        &self,
+        control: &ControlState,
+        now: Instant,
+    ) -> BTreeMap<NodeId, Option<Duration>> {
+        let works = |peer: &Contact| peer.monitored_since.is_some() && peer.was_just_heard(now);
+        let mut links = BTreeMap::new();
+        for (node, _) in control.members() {
+            let broken_for = self.unreachable_for(node, now);
+            if broken_for.is_some() || self.members.get(&node).is_some_and(works) {
+                links.insert(node, broken_for);
+            }
+        }
+        links
+    }
+
     /// This process was paused, so the others only seem silent: their messages wait.
     pub(crate) fn handle_pause(&mut self, now: Instant) {
+        self.clock.peers.expire(|_| true, now);
         for (node, contact) in &mut self.members {
             if self.links.get(node).is_some_and(|link| link.is_up) {
                 contact.heard = now;
@@ -72,12 +138,8 @@ impl Peers {
         for node in members {
             let is_unreachable = self.unreachable_since(node, now).is_some();
             let is_linked = self.is_linked(node);
-            let contact = self.members.entry(node).or_insert(Contact {
-                heard: now,
-                is_known: false,
-                is_lost: false,
-            });
-            let silence = now.saturating_since(contact.heard);
+            let contact = self.members.entry(node).or_insert(Contact::new(now));
+            let silence = now.saturating_since(contact.silent_since().unwrap_or(now));
             let grace = if contact.is_known { SILENCE_MAX } else { JOIN_TIME };
             let line = if contact.is_lost && !is_unreachable {
                 "is reachable again".to_owned()

@@ -1,25 +1,29 @@
 //! The time of this node, and the exchange of wall clocks that it is based on.
 
 use super::Peers;
-use super::clock::{self, FALL_BACK_MS_MAX};
+use super::clock::{FALL_BACK_MS_MAX, Needed, Relayed};
+use super::heartbeats::PARTNERS_LEVEL;
+use crate::config::NodeConfig;
 use crate::control::ControlState;
 use crate::protocol::access::TokenHash;
 use crate::protocol::message::PeerMessage;
-use crate::turn::effect::Effects;
 use crate::turn::event::Now;
-use flotilla_types::{GroupId, NodeId, Timestamp};
+use flotilla_types::{GroupId, Instant, NodeId, Timestamp, planted_bug};
 
 impl Peers {
     /// The time for an entry that is proposed now. 0, which changes no shard's clock, if the time
     /// is not known.
     pub(crate) fn time(&self, control: &ControlState, now: Now) -> Timestamp {
-        self.clock.time(now, clocks_needed(control)).unwrap_or(Timestamp(0))
+        self.clock.time(now, self.clocks_needed(control)).unwrap_or(Timestamp(0))
     }
 
     /// Advances the time. Call this with each tick.
     pub(crate) fn advance_time(&mut self, control: &ControlState, now: Now) {
         let before = self.clock.recorded(now);
-        self.clock.advance(now, clocks_needed(control));
+        let needed = self.clocks_needed(control);
+        self.needed = Some((control.epoch, needed));
+        self.clock.peers.expire(|node| control.node_record(node).is_some(), now.instant);
+        self.clock.advance(now, needed);
         let Some(time) = self.clock.recorded(now) else { return };
         self.steady_time.follow(time, now);
         self.token_times.forget_unlisted(control);
@@ -40,18 +44,44 @@ impl Peers {
         self.token_times.time_of(token, now)
     }
 
-    /// Sends this node's wall clock to the peers. Call this several times a second.
-    pub(crate) fn send_clock(&mut self, control: &ControlState, effects: &mut Effects, now: Now) {
-        self.clock.retain(|node| control.node_record(node).is_some());
-        self.send_to_all(&PeerMessage::Clock { wall: now.wall }, effects);
-    }
-
     pub(crate) fn handle_clock(&mut self, from: NodeId, wall: Timestamp, now: Now) {
-        self.clock.note(from, wall, now.instant);
+        self.clock.peers.note(from, wall, now.instant);
     }
-}
 
-fn clocks_needed(control: &ControlState) -> clock::Needed {
-    let voters = control.groups.get(&GroupId::CONTROL).map_or(1, |record| record.voters.len());
-    clock::Needed { majority: control.members().count() / 2 + 1, quorum: voters / 2 + 1 }
+    /// The control leader's answer to a report. It is based only on clocks that the leader has
+    /// received itself, so a wrong time cannot pass from one leader to the next.
+    pub(crate) fn cluster_time(
+        &self,
+        report_at: Instant,
+        control: &ControlState,
+        now: Now,
+    ) -> Option<PeerMessage> {
+        if control.format_level < PARTNERS_LEVEL {
+            return None;
+        }
+        let clocks = self.clock.peers.summary(self.clocks_needed(control).majority, now)?;
+        Some(PeerMessage::ClusterTime { report_at, clocks })
+    }
+
+    pub(crate) fn handle_cluster_time(
+        &mut self,
+        mut answer: Relayed,
+        control: &ControlState,
+        config: &NodeConfig,
+    ) {
+        planted_bug!(config, StaleTime, {
+            answer.clocks = self.clock.relayed(answer.received).unwrap_or(answer).clocks;
+        });
+        self.clock.note_relayed(answer, self.clocks_needed(control));
+    }
+
+    fn clocks_needed(&self, control: &ControlState) -> Needed {
+        if let Some((epoch, needed)) = self.needed
+            && epoch == control.epoch
+        {
+            return needed;
+        }
+        let voters = control.groups.get(&GroupId::CONTROL).map_or(1, |record| record.voters.len());
+        Needed { majority: control.members().count() / 2 + 1, quorum: voters / 2 + 1 }
+    }
 }

@@ -141,6 +141,32 @@ pub enum PeerMessage {
     ControlFetch {
         epoch: u64,
     },
+    /// Like [`PeerMessage::Clock`], and asks for one in return. From format level 2.
+    Probe {
+        wall: Timestamp,
+    },
+    /// Follows [`PeerMessage::ControlEpoch`]. From format level 2.
+    ClusterTime {
+        /// The time of the report on the reporting node's clock.
+        report_at: Instant,
+        clocks: ClockSummary,
+    },
+    /// The members that the control leader does not reach. From format level 2.
+    Unreachable(Vec<NodeId>),
+}
+
+/// The wall clocks of at least a majority of all nodes, at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct ClockSummary {
+    /// The number of clocks.
+    pub count: u32,
+    /// The number of nodes that are a majority.
+    pub majority: u32,
+    /// The latest time that a majority has reached.
+    pub reached: Timestamp,
+    /// The earliest time that a majority has not passed.
+    pub not_passed: Timestamp,
+    pub median: Timestamp,
 }
 
 /// A client's request, forwarded to the leader of its shard. If the receiver does not lead the
@@ -255,6 +281,9 @@ impl PeerMessage {
             PeerMessage::LeaderCommits(_)
             | PeerMessage::LeaderCommitsSeen { .. }
             | PeerMessage::Clock { .. }
+            | PeerMessage::Probe { .. }
+            | PeerMessage::ClusterTime { .. }
+            | PeerMessage::Unreachable(_)
             | PeerMessage::Report(_)
             | PeerMessage::ControlEpoch { .. } => true,
             _ => false,
@@ -286,6 +315,7 @@ impl PeerMessage {
             PeerMessage::ScanPart { answer: Ok(part), .. } => {
                 part.chunk.items.iter().map(ScanItem::bytes).sum()
             }
+            PeerMessage::Unreachable(nodes) => nodes.len() * size_of::<NodeId>(),
             _ => 0,
         };
         FIXED + variable
@@ -388,6 +418,11 @@ impl PeerMessage {
             PeerMessage::Pause(ms) => out.write_value(&(29u8, ms)),
             PeerMessage::ControlChanges(changes) => out.write_value(&(30u8, changes)),
             PeerMessage::ControlFetch { epoch } => out.write_value(&(31u8, epoch)),
+            PeerMessage::Probe { wall } => out.write_value(&(32u8, wall)),
+            PeerMessage::ClusterTime { report_at, clocks } => {
+                out.write_value(&(33u8, report_at, clocks))
+            }
+            PeerMessage::Unreachable(nodes) => out.write_value(&(34u8, nodes)),
         }
     }
 
@@ -487,7 +522,42 @@ impl PeerMessage {
             29 => PeerMessage::Pause(r.value("time")?),
             30 => PeerMessage::ControlChanges(r.bytes("control changes")?),
             31 => PeerMessage::ControlFetch { epoch: r.u64("epoch")? },
+            32 => PeerMessage::Probe { wall: r.value("wall clock")? },
+            33 => PeerMessage::ClusterTime {
+                report_at: r.value("clock")?,
+                clocks: r.value("wall clocks")?,
+            },
+            34 => PeerMessage::Unreachable(r.value("nodes")?),
             other => return Err(DecodeError::Invalid("message kind", u64::from(other))),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_about_partners_keep_their_encoding() {
+        let clocks = ClockSummary {
+            count: 3,
+            majority: 2,
+            reached: Timestamp(4),
+            not_passed: Timestamp(6),
+            median: Timestamp(5),
+        };
+        let time = b"\x21\x01\0\0\0\0\0\0\0\x03\0\0\0\x02\0\0\0\
+                     \x04\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0";
+        for (message, bytes) in [
+            (PeerMessage::Probe { wall: Timestamp(7) }, &b"\x20\x07\0\0\0\0\0\0\0"[..]),
+            (PeerMessage::ClusterTime { report_at: Instant::from_nanos(1), clocks }, time),
+            (PeerMessage::Unreachable(vec![NodeId(9)]), b"\x22\x01\0\0\0\x09\0\0\0\0\0\0\0"),
+        ] {
+            let mut out = BytesMut::new();
+            message.encode(&mut out);
+            assert_eq!(out, bytes);
+            let decoded = PeerMessage::decode(&mut Reader::new(out.freeze())).expect("valid");
+            assert_eq!(format!("{decoded:?}"), format!("{message:?}"));
+        }
     }
 }

@@ -30,7 +30,8 @@ pub(crate) struct Report {
     pub(crate) shutting_down: bool,
     /// Damaged replicas that must be replaced.
     pub(crate) damaged: Vec<ReplicaKey>,
-    /// The other members, and for how long the node has not reached them; `None`: it reaches them.
+    /// The members that the node monitors, and for how long it has not reached them; `None`: it
+    /// reaches them. The state of other links is unknown.
     #[borsh(serialize_with = "serialize_links", deserialize_with = "deserialize_links")]
     pub(crate) links: BTreeMap<NodeId, Option<Duration>>,
     /// The groups that the node leads.

@@ -6,8 +6,8 @@ use crate::peers::SILENCE_MAX;
 use crate::protocol::report::{Figures, GroupReport, Report, ScrubReport};
 use crate::protocol::status::GroupView;
 use crate::turn::Context;
-use flotilla_types::{GroupId, ReplicaId, ReplicaKey, Term};
-use std::collections::BTreeMap;
+use flotilla_types::{GroupId, NodeId, ReplicaId, ReplicaKey, Term};
+use std::collections::{BTreeMap, BTreeSet};
 
 impl Shards {
     /// The replicas on this node.
@@ -35,9 +35,19 @@ impl Shards {
             .map(|replica| (replica.key, replica.group.term()))
     }
 
+    /// The nodes that have a replica in one of this node's groups.
+    pub(crate) fn member_nodes(&self) -> BTreeSet<NodeId> {
+        let mut nodes = BTreeSet::new();
+        for replica in self.replicas.values() {
+            let members = replica.group.membership();
+            for role in [&members.voters, &members.outgoing, &members.learners] {
+                nodes.extend(role.values());
+            }
+        }
+        nodes
+    }
+
     pub(crate) fn report(&self, cx: &Context) -> Report {
-        let others = cx.control.members().map(|(node, _)| node).filter(|node| *node != cx.me);
-        let silence = |node| cx.peers.unreachable_for(node, cx.now.instant);
         let led = self.replicas.iter().filter(|(_, replica)| replica.is_leader());
         Report {
             at: cx.now.instant,
@@ -47,7 +57,7 @@ impl Shards {
             keys: self.replicas.values().map(|replica| replica.keys).sum(),
             shutting_down: cx.is_shutting_down,
             damaged: self.reported_damage(cx),
-            links: others.map(|node| (node, silence(node))).collect(),
+            links: cx.peers.known_links(&cx.control, cx.now.instant),
             groups: led.map(|(group, replica)| (*group, self.report_group(replica, cx))).collect(),
             figures: Figures::default(),
         }

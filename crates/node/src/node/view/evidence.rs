@@ -31,7 +31,7 @@ impl View<'_> {
         let nodes = cx.control.members().map(|(id, record)| {
             let evidence = NodeEvidence {
                 name: record.profile.name.clone(),
-                unreachable_for: cx.peers.unreachable_for(id, now),
+                unreachable_for: cx.peers.unconfirmed_for(id, now),
                 degraded: cx.peers.degraded(id, now),
                 runs_twice: cx.peers.duplicates.contains(id, now),
                 takes_replicas: record.state == NodeState::Active && record.profile.weight > 0,
