@@ -116,6 +116,9 @@ impl Cluster {
                 from,
                 PeerMessage::ControlEpoch { epoch: cx.control.epoch, report_at: report.at },
             );
+            if let Some(time) = cx.peers.cluster_time(report.at, &cx.control, cx.now) {
+                turn.send(from, time);
+            }
         }
         if self.reports.add(from, report, cx.now.instant) && control.leads {
             turn.follow_ups.push(FollowUp::ReportSoon);

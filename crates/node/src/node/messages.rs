@@ -2,6 +2,7 @@
 
 use super::Node;
 use crate::cluster::recovery;
+use crate::peers::Relayed;
 use crate::protocol::message::{PeerMessage, ScanForward};
 use crate::turn::ScanPartRequest;
 use flotilla_types::NodeId;
@@ -92,6 +93,17 @@ impl Node {
             }
             PeerMessage::Degraded { reason } => cx.peers.handle_degraded(from, reason, now),
             PeerMessage::Clock { wall } => cx.peers.handle_clock(from, wall, cx.now),
+            PeerMessage::Probe { wall } => {
+                cx.peers.handle_clock(from, wall, cx.now);
+                turn.send(from, PeerMessage::Clock { wall: cx.now.wall });
+            }
+            PeerMessage::ClusterTime { report_at, clocks } => {
+                let answer = Relayed { leader: from, clocks, asked: report_at, received: now };
+                cx.peers.handle_cluster_time(answer, &cx.control, &cx.config);
+            }
+            PeerMessage::Unreachable(nodes) => {
+                cx.peers.handle_unreachable(nodes, &mut turn.effects, cx.now)
+            }
         }
     }
 }
