@@ -12,6 +12,7 @@ use flotilla_sim::families::moves::{self, Case};
 use flotilla_sim::fleet::{FleetSize, incidents, resharding, scale};
 use flotilla_sim::scenario::Family;
 use flotilla_sim::trace::Lines;
+use flotilla_sim::traffic::{self, Traffic};
 use flotilla_types::PlantedFault;
 use std::io::{IsTerminal, Write};
 use std::ops::Range;
@@ -98,6 +99,19 @@ enum Command {
         #[arg(long, value_name = "A..B", value_parser = parse_range, default_value = "0..1")]
         seeds: Range<u64>,
     },
+    /// Count what idle nodes send, and the bytes for one change of the control state
+    Traffic {
+        /// Sizes of the clusters. Ratios refer to the first one
+        #[arg(default_values_t = [6, 24, 96])]
+        #[arg(value_parser = clap::value_parser!(u32).range(3..=1000))]
+        nodes: Vec<u32>,
+        /// Format level of the clusters
+        #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=2))]
+        level: u32,
+        /// Run this seed
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
     /// Run the rules for splits and merges with modelled nodes
     Resharding {
         /// Run only the scenarios whose names contain this text
@@ -155,6 +169,7 @@ fn main() -> ExitCode {
             return run_fleet(script, seeds, FleetSize { nodes, zones, shards });
         }
         Some(Command::Resharding { filter, seeds }) => return run_resharding(seeds, &filter),
+        Some(Command::Traffic { nodes, level, seed }) => return run_traffic(&nodes, level, seed),
         None => {}
     }
     let size =
@@ -264,6 +279,32 @@ fn run_moves(
         None => failed == 0,
     };
     if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn run_traffic(sizes: &[u32], level: u32, seed: u64) -> ExitCode {
+    println!("       median idle node, per second                   busiest node   control change");
+    println!("nodes       messages          bytes         frames      messages/s   bytes per node");
+    let mut first = None;
+    for nodes in sizes {
+        let Traffic { median, max, change_bytes_per_node } =
+            match traffic::measure(*nodes, level, seed) {
+                Ok(traffic) => traffic,
+                Err(detail) => {
+                    eprintln!("{nodes} nodes FAILED: {detail}");
+                    return ExitCode::FAILURE;
+                }
+            };
+        let first = *first.get_or_insert(median);
+        let cell = |rate: f64, base: f64| format!("{rate:.0} ({:.2})", rate / base);
+        println!(
+            "{nodes:>5}{:>15}{:>15}{:>15}{:>16.0}{change_bytes_per_node:>17}",
+            cell(median.messages, first.messages),
+            cell(median.bytes, first.bytes),
+            cell(median.frames, first.frames),
+            max.messages
+        );
+    }
+    ExitCode::SUCCESS
 }
 
 fn run_resharding(seeds: Range<u64>, filter: &str) -> ExitCode {

@@ -1,12 +1,13 @@
 //! Links between machines: sending and receiving messages, connecting, and broken connections.
 
 use crate::machine::host::Host;
-use crate::machine::network::{HostNumber, Pipe, Stream};
+use crate::machine::network::{HostNumber, Pipe, Sent, Stream};
 use crate::scenario::Family;
 use crate::world::{SimEvent, World};
 use bytes::Bytes;
 use flotilla_node::{Event, PeerMessage};
 use flotilla_types::GroupId;
+use flotilla_types::wire::{DecodeError, Reader};
 use std::time::Duration;
 
 /// How often unconnected machines try to connect.
@@ -43,17 +44,12 @@ impl World {
     pub(crate) fn arrive(&mut self, pipe: Pipe) {
         while let Some(frame) = self.network.receive(pipe, self.now) {
             let Some(from) = self.network.peer_of(pipe.to, pipe.from) else { return };
-            let mut reader = flotilla_types::wire::Reader::new(frame);
-            let mut messages = Vec::new();
-            while reader.remaining() > 0 {
-                match PeerMessage::decode(&mut reader) {
-                    Ok(message) => messages.push(message),
-                    Err(error) => {
-                        return self
-                            .fail("messages", format!("a message cannot be decoded: {error}"));
-                    }
+            let messages = match decode(frame, self.network.sent.entry(pipe.from).or_default()) {
+                Ok(messages) => messages,
+                Err(error) => {
+                    return self.fail("messages", format!("a message cannot be decoded: {error}"));
                 }
-            }
+            };
             if self.trace.has_lines() {
                 for message in &messages {
                     let mut text = format!("{message:?}");
@@ -160,4 +156,25 @@ impl World {
             }
         }
     }
+}
+
+/// Decodes a frame, and adds it to the counts of its sender.
+fn decode(frame: Bytes, sent: &mut Sent) -> Result<Vec<PeerMessage>, DecodeError> {
+    use PeerMessage::{ControlAsk, ControlChanges, ControlCopy, ControlFetch};
+    sent.frames += 1;
+    sent.bytes += frame.len() as u64;
+    let mut reader = Reader::new(frame);
+    let mut messages = Vec::new();
+    while reader.remaining() > 0 {
+        let before = reader.remaining();
+        let message = PeerMessage::decode(&mut reader)?;
+        sent.messages += 1;
+        if let ControlCopy(_) | ControlChanges(_) | ControlAsk { .. } | ControlFetch { .. } =
+            message
+        {
+            sent.control_bytes += (before - reader.remaining()) as u64;
+        }
+        messages.push(message);
+    }
+    Ok(messages)
 }

@@ -53,8 +53,19 @@ struct Frame {
     bytes: Bytes,
 }
 
+/// What a machine has sent to others. Lost frames are not counted.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Sent {
+    pub(crate) frames: u64,
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+    /// The part of `bytes` that spreads the control state outside of its Raft group.
+    pub(crate) control_bytes: u64,
+}
+
 #[derive(Debug, Default)]
 pub struct Network {
+    pub(crate) sent: BTreeMap<HostNumber, Sent>,
     connections: BTreeMap<(HostNumber, HostNumber), Connection>,
     in_flight: BTreeMap<Pipe, VecDeque<Frame>>,
     /// The number of active cuts per direction.
