@@ -25,5 +25,6 @@ pub mod scenario;
 #[cfg(test)]
 mod tests;
 pub mod trace;
+pub mod traffic;
 mod verdict;
 pub mod world;

@@ -46,6 +46,8 @@ flotilla_types::listed_enum! {
         Feeds,
         /// All of that while shards split and merge.
         Split,
+        /// More nodes than replicas, so that many pairs exchange no heartbeats.
+        Partners,
     }
 }
 
@@ -106,6 +108,7 @@ impl Scenario {
             .unwrap_or(drawn);
         let hosts = match family {
             Family::Mixed => rng.between(1, 5).max(rng.between(1, 5)) as usize,
+            Family::Partners => rng.between(8, 11) as usize,
             Family::LoneVoter => rng.between(2, 3) as usize,
             Family::Members | Family::Keys => rng.between(4, 5) as usize,
             _ => rng.between(3, 5).min(rng.between(3, 5)) as usize,
@@ -154,15 +157,37 @@ impl Scenario {
             Family::Retries => 50,
             _ => 15,
         };
-        scenario.workload.ttl_percent =
-            if matches!(family, Family::Mixed | Family::Retries | Family::Feeds | Family::Split) {
-                12
-            } else {
-                0
-            };
+        scenario.workload.ttl_percent = if matches!(
+            family,
+            Family::Mixed | Family::Retries | Family::Feeds | Family::Split | Family::Partners
+        ) {
+            12
+        } else {
+            0
+        };
         // Simulated clients are slow, so a node counts as busy much earlier.
         scenario.node.busy_writes_per_tick = rng.below(3) as usize;
         scenario.node.busy_writes_per_batch = 1 + scenario.node.busy_writes_per_tick;
+        scenario
+    }
+
+    /// Fast machines with the default settings. Shards split only for an operator.
+    pub(crate) fn quiet(hosts: usize, shards: u32) -> Scenario {
+        let fast = Latency { min_us: 50, max_us: 1_000 };
+        let mut scenario = Scenario {
+            hosts,
+            shards,
+            grows: false,
+            replicas: 3,
+            tellers: 0,
+            drift_ppm_max: 0,
+            node: NodeConfig { shard_rules: None, ..NodeConfig::default() },
+            link: fast,
+            disk: fast,
+            store: fast,
+            ..Scenario::draw(1, None, Some(Family::Transactions))
+        };
+        scenario.workload.clients = 0;
         scenario
     }
 
@@ -170,6 +195,10 @@ impl Scenario {
         let ms = Duration::from_millis;
         match self.family {
             Family::Mixed => {}
+            Family::Partners => {
+                self.tellers = rng.between(1, 2) as u32;
+                self.shards = rng.between(2, 4) as u32;
+            }
             Family::Feeds => {
                 self.tellers = rng.between(1, 3) as u32;
                 self.shards = rng.between(1, 5) as u32;
@@ -295,6 +324,7 @@ fn draw_faults(scenario: &Scenario, rng: &mut Rng) -> Vec<Fault> {
     // The faults of the family come first, then random ones.
     let mut faults = match scenario.family {
         Family::Mixed => Vec::new(),
+        Family::Partners => vec![Pause, Pause, OneWayCut, Partition, Crash, Delay],
         Family::PowerCuts => vec![PowerCut, PowerCut, PowerCut, Crash, SlowDisk],
         Family::Elections => vec![Crash, Crash, PowerCut, Pause, Isolation, SlowDisk, Clock],
         Family::LoneVoter => vec![Crash, Crash, PowerCut, SlowDisk, SlowDisk, Pause],

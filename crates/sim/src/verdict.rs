@@ -316,7 +316,7 @@ impl World {
     }
 
     /// Whether wall clocks do not jump in this run.
-    fn has_correct_clocks(&self) -> bool {
+    pub(crate) fn has_correct_clocks(&self) -> bool {
         !self.scenario.faults.contains(&Fault::Clock)
     }
 

@@ -11,6 +11,7 @@ pub mod linearizability;
 pub mod one_leader;
 pub mod replica_agreement;
 pub mod serializability;
+pub mod time;
 pub mod versions;
 
 use crate::scenario::Family;
@@ -56,6 +57,7 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         ForwardedWriteSentAgain => (Family::Forwarding, honest_outcomes::PROPERTY),
         TableNotInSnapshot => (Family::Retries, exactly_once::PROPERTY),
         PutKeepsDeadline => (Family::Retries, expiry::PROPERTY),
+        StaleTime => (Family::Partners, time::PROPERTY),
         RefusedDeleteDeletes => (Family::Mixed, durability::PROPERTY),
         RemovedReplicaStays => (Family::Members, convergence::PROPERTY),
         AbortOnSilence

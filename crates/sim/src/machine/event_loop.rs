@@ -1,6 +1,7 @@
 //! The event loop of a simulated node, and the messages that it sends. `server::driver` does the
 //! same for a real node.
 
+use crate::checkers::time;
 use crate::clients::history::Moment;
 use crate::coverage::Capability;
 use crate::machine::network::{HostNumber, Pipe, Stream};
@@ -86,6 +87,7 @@ impl World {
         self.trace_groups(number);
         self.check_control_copy(number);
         self.watch_turn(number);
+        self.check_time(number);
         for (key, term) in led {
             if let Err(violation) = self.leaders.observe(key.group, term, key.replica) {
                 self.note_violation(violation);
@@ -165,6 +167,18 @@ impl World {
     fn check_control_copy(&mut self, number: HostNumber) {
         let Some(running) = self.hosts[number].running() else { return };
         if let Err(violation) = self.control_copies.observe(running.id, running.node.control()) {
+            self.note_violation(violation);
+        }
+    }
+
+    /// Tests that set clocks do so in a healed world.
+    fn check_time(&mut self, number: HostNumber) {
+        if self.healed || !self.has_correct_clocks() {
+            return;
+        }
+        let host = &mut self.hosts[number];
+        let Some(used) = host.running().map(|running| running.node.time()) else { return };
+        if let Err(violation) = time::check(&host.name, used, host.clock.now(self.now).wall) {
             self.note_violation(violation);
         }
     }

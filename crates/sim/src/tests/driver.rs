@@ -3,33 +3,17 @@
 use super::seconds;
 use crate::feeds::ReplySlot;
 use crate::machine::network::HostNumber;
-use crate::scenario::{Family, Latency, Scenario};
+use crate::scenario::Scenario;
 use crate::trace::Lines;
 use crate::world::{Load, Waiter, World};
-use flotilla_node::{Event, NodeConfig, Reply, Request, Ticket};
+use flotilla_node::{Event, Reply, Request, Ticket};
 use flotilla_types::{Change, Key, Mutation, Operation, Slots, Transaction};
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(2);
 
-/// Fast machines with the default settings. Shards split only for an operator.
 pub(super) fn quiet(hosts: usize, shards: u32) -> Scenario {
-    let fast = Latency { min_us: 50, max_us: 1_000 };
-    let mut scenario = Scenario {
-        hosts,
-        shards,
-        grows: false,
-        replicas: 3,
-        tellers: 0,
-        drift_ppm_max: 0,
-        node: NodeConfig { shard_rules: None, ..NodeConfig::default() },
-        link: fast,
-        disk: fast,
-        store: fast,
-        ..Scenario::draw(1, None, Some(Family::Transactions))
-    };
-    scenario.workload.clients = 0;
-    scenario
+    Scenario::quiet(hosts, shards)
 }
 
 pub(super) fn start(scenario: Scenario) -> World {

@@ -10,6 +10,7 @@ mod forced_removal;
 mod lost_quorum;
 mod migrations;
 mod only_replica;
+mod partners;
 mod removed_coordinator;
 mod replacement;
 mod restart;
