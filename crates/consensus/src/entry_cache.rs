@@ -14,6 +14,10 @@ use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 
+/// Memory of an entry besides its data: its place in the cache, and the counter of its references.
+pub const ENTRY_OVERHEAD: usize = 160;
+const _: () = assert!(size_of::<(usize, Entry)>() < ENTRY_OVERHEAD);
+
 pub(crate) struct EntryCache {
     start_index: u64,
     start_term: u64,
@@ -77,6 +81,10 @@ impl EntryCache {
             "new entries must leave no gap"
         );
         self.entries.truncate((first.index - self.start_index - 1) as usize);
+        if self.entries.len() + entries.len() > self.entries.capacity() {
+            // For small entries, doubling would waste nearly as much memory as they use.
+            self.entries.reserve_exact(entries.len() + self.entries.len() / 4);
+        }
         let mut offset = self.last_offset();
         self.entries.extend(entries.into_iter().map(|entry| {
             offset += entry_bytes(&entry);
@@ -88,7 +96,7 @@ impl EntryCache {
     pub(crate) fn restore(&mut self, index: u64, term: u64) {
         self.start_index = index;
         self.start_term = term;
-        self.entries.clear();
+        self.entries = VecDeque::new();
     }
 
     /// Drops the entries up to `through`.
@@ -105,6 +113,8 @@ impl EntryCache {
             self.start_term = entry.term;
             self.start_offset = offset;
         }
+        // Otherwise, each group would keep the memory of its busiest time.
+        self.entries.shrink_to_fit();
     }
 
     /// The last entry that can be purged if about `keep_bytes` must remain.
@@ -133,7 +143,7 @@ impl EntryCache {
 
 /// Memory that an entry uses.
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
-    entry.data.len() + entry.context.len() + size_of::<Entry>()
+    entry.data.len() + entry.context.len() + ENTRY_OVERHEAD
 }
 
 impl Storage for EntryCache {

@@ -133,9 +133,43 @@ impl Group {
             return result;
         }
         self.limit_window(follower);
+        let before = self.tracked(follower).map_or(0, |progress| progress.matched);
+        let accepts = !answer.0.reject && answer.term() == self.term();
+        let index = answer.0.index;
         let result = self.raw.step(answer.0);
         self.send_entries(follower);
+        if accepts && index == before {
+            self.repeat_probe(follower);
+        } else if accepts {
+            self.announce_large_commit(follower, before);
+        }
         result
+    }
+
+    /// The follower has confirmed its position without taking the entries of the probe. The library
+    /// ignores that, and would wait for a heartbeat (see [`Message::into_reminders`]).
+    fn repeat_probe(&mut self, follower: u64) {
+        let is_paused =
+            |progress: &raft::Progress| progress.state == ProgressState::Probe && progress.paused;
+        if self.tracked(follower).is_some_and(is_paused)
+            && let Some(progress) = self.raw.raft.mut_prs().get_mut(follower)
+        {
+            progress.resume();
+            self.raw.raft.send_append(follower);
+        }
+    }
+
+    /// A follower can free entries only after their commit, so large ones do not wait for the next
+    /// heartbeat. It has just acknowledged those after `before`.
+    fn announce_large_commit(&mut self, follower: u64, before: u64) {
+        let last = self.last_index();
+        let has_all = |progress: &raft::Progress| progress.matched == last.0;
+        if self.commit() == last
+            && self.tracked(follower).is_some_and(has_all)
+            && self.bytes_after(before) > LARGE_ENTRY_BYTES
+        {
+            self.raw.raft.send_append(follower);
+        }
     }
 
     /// Sends entries to a follower until its window is full. An empty window has room for any

@@ -32,6 +32,7 @@ mod status;
 mod validate;
 
 pub use config::GroupConfig;
+pub use entry_cache::ENTRY_OVERHEAD;
 pub use error::{ConsensusError, ProposeError, StepError};
 pub use group::{Group, Restored};
 pub use message::{Message, MessageKind};

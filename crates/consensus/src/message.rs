@@ -37,7 +37,7 @@ pub enum MessageKind {
 
 /// Entries stay in memory for minutes. As a slice, a small one would keep a whole socket buffer
 /// alive.
-const COPIED_BYTES_MAX: usize = 32 << 10;
+const COPIED_BYTES_MAX: usize = 256 << 10;
 
 impl MessageKind {
     fn of(kind: MessageType) -> Option<MessageKind> {
@@ -121,6 +121,19 @@ impl Message {
     /// Bytes of the entries' data.
     pub fn entries_bytes(&self) -> usize {
         self.0.entries.iter().map(|e| e.data.len() + e.context.len()).sum()
+    }
+
+    /// Two empty appends, at the start and at the end of this one. A follower that had to drop it
+    /// steps them when it has room again, and its answers make the leader resend at once: the first
+    /// answers a probe, the second reports the gap. The leader could have sent both.
+    pub fn into_reminders(mut self) -> [Message; 2] {
+        let entries = self.0.take_entries();
+        let mut end = self.clone();
+        if let Some(last) = entries.last() {
+            end.0.index = last.index;
+            end.0.log_term = last.term;
+        }
+        [self, end]
     }
 
     /// An upper bound for the length of the encoding.

@@ -53,6 +53,33 @@ fn bytes_in_flight_to_a_follower_are_limited() {
 }
 
 #[test]
+fn reminders_of_a_dropped_append_make_the_leader_resend_it_once() {
+    let mut cluster = three_voters();
+    propose(&mut cluster, 6 * MIB, 1);
+    // The leader replicates at first, and probes from then on.
+    for _ in 0..3 {
+        let sent = cluster.network.drain(..).find(|(_, to, _)| *to == 2).expect("an append");
+        let append = Message::decode(&mut Reader::new(sent.2)).expect("a valid message");
+        for reminder in append.into_reminders() {
+            cluster.group(2).step(reminder).expect("a valid message");
+        }
+        cluster.work();
+        cluster.deliver();
+        cluster.work();
+        assert_eq!(appends(&cluster), [6 * MIB]);
+    }
+}
+
+#[test]
+fn followers_learn_the_commit_of_a_large_entry_without_a_heartbeat() {
+    let mut cluster = three_voters();
+    propose(&mut cluster, 6 * MIB, 1);
+    cluster.settle();
+    let last = cluster.group(1).last_index();
+    assert_eq!([2, 3].map(|id| cluster.group(id).commit()), [last; 2]);
+}
+
+#[test]
 fn entry_above_the_limit_is_sent_alone() {
     let mut cluster = three_voters();
     propose(&mut cluster, 6 * MIB, 3);
