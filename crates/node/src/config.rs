@@ -10,23 +10,12 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     pub memory: MemoryBudget,
-    /// Committed entries that wait for the apply thread. Above this, writes are refused.
-    pub unapplied_bytes_max: usize,
-    /// Entries that the log has not synced. Above this, followers drop appends and leaders propose
-    /// nothing.
-    pub unsynced_bytes_max: usize,
-    /// Entries kept in memory and in the log for followers that lag, over all groups.
-    pub log_keep_bytes: usize,
-    /// The store writes a checkpoint after this many applied bytes, so that the log can be purged.
-    pub persist_bytes: usize,
     /// The longest time between two checkpoints if there is something to write.
     pub persist_interval: Duration,
     /// From this load on, leaders defer entries for the followers that a quorum does not need.
     pub busy_writes_per_tick: usize,
     /// On such a node, later writes wait for a batch of at least this many. Not 0.
     pub busy_writes_per_batch: usize,
-    /// Recent changes of all replicas, for watches and backups.
-    pub watch_history_bytes: usize,
     /// Also sets the size of the pages of a migration.
     pub snapshot_chunk_bytes: usize,
     /// Snapshots sent at the same time.
@@ -54,14 +43,9 @@ impl Default for NodeConfig {
     fn default() -> NodeConfig {
         NodeConfig {
             memory: MemoryBudget::default(),
-            unapplied_bytes_max: 64 << 20,
-            unsynced_bytes_max: 64 << 20,
-            log_keep_bytes: 64 << 20,
-            persist_bytes: 64 << 20,
             persist_interval: Duration::from_secs(600),
             busy_writes_per_tick: 32,
             busy_writes_per_batch: 4,
-            watch_history_bytes: 128 << 20,
             snapshot_chunk_bytes: 256 << 10,
             transfers_max: 4,
             scrub_bytes_per_second: 8 << 20,

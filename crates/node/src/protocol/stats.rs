@@ -63,7 +63,7 @@ pub struct NodeStats {
     pub scrub_bytes: u64,
     /// Open views of scrubs.
     pub scrub_views: u64,
-    /// Appends dropped because too many bytes waited to be synced or applied.
+    /// Appends dropped because the node had no room for entries.
     pub appends_dropped: u64,
     /// Bytes of entries that the log has not synced.
     pub unsynced_bytes: u64,
@@ -75,7 +75,9 @@ pub struct NodeStats {
     pub unapplied_entries_max: u64,
     /// Bytes of entries in memory.
     pub entry_bytes: u64,
-    /// Memory of requests that wait in the shards, and of prepared transactions.
+    /// Memory of forwarded requests that wait in the shards.
+    pub queued_bytes: u64,
+    /// The same, with prepared transactions and the cursors of scans.
     pub waiting_bytes: u64,
     /// Memory of the results of requests with an idempotency key.
     pub idempotency_bytes: u64,

@@ -8,6 +8,7 @@
 //! | `start`, `lifecycle` | create the replicas from log and store; add and remove them later |
 //! | `requests` | reads, writes, locks and expiry |
 //! | `replication` | the path of an entry: to the log, to the followers and to the store |
+//! | `budget` | keeps entries and waiting requests within their shares of the memory |
 //! | `leadership` | elections, and the desired members and leader of each group |
 //! | `snapshot` | snapshots for replicas that lack purged entries |
 //! | `migration` | splits and merges |
@@ -16,6 +17,7 @@
 //! | `readiness` | whether the replicas have caught up after a start |
 //! | `report`, `stats` | the replicas as other nodes, the status and the metrics see them |
 
+mod budget;
 mod leadership;
 mod lifecycle;
 mod migration;
@@ -39,6 +41,7 @@ use crate::state_machine::Scanned;
 use crate::turn::effect::{RangeJob, StoreJob};
 use crate::turn::event::StoreEvent;
 use crate::turn::{Context, ScanPartRequest, Turn};
+use budget::Usage;
 use bytes::Bytes;
 use flotilla_consensus::{ReadConfirm, ReadConfirmed};
 use flotilla_storage::log::LogRecord;
@@ -92,6 +95,7 @@ pub(crate) struct Shards {
     reported_outages: BTreeSet<GroupId>,
     ticks: usize,
     disk: Disk,
+    usage: Usage,
     checkpoints: Checkpoints,
     is_sweep_due: bool,
     readiness: Readiness,
@@ -104,11 +108,18 @@ impl Shards {
         if self.log.is_full() {
             return false;
         }
-        let Some(group) = self.dirty.pop_first() else { return false };
+        let Some(group) = self.take_dirty_group() else { return false };
         self.propose_pending(group, cx, turn);
         self.take_readies(group, cx, turn);
         self.handle_leader_change(group, cx, turn);
         true
+    }
+
+    /// Groups take turns, because the first one to propose may use up the room for entries.
+    fn take_dirty_group(&mut self) -> Option<GroupId> {
+        let next = self.write_batch.next_group;
+        let group = *self.dirty.range(GroupId(next)..).next().or(self.dirty.first())?;
+        self.dirty.take(&group)
     }
 
     pub(crate) fn begin_reads(&mut self, cx: &Context, turn: &mut Turn) {
@@ -124,11 +135,13 @@ impl Shards {
     /// Collects the jobs of this turn for the log and apply threads.
     pub(crate) fn send_jobs(&mut self, cx: &Context, turn: &mut Turn) {
         self.end_write_batch(cx);
+        self.refuse_surplus(cx, turn);
+        self.transfers.read_next_chunk(cx, turn);
         if let Some(job) = self.log.take_job() {
             turn.stats.log_jobs += 1;
             turn.effects.log = Some(job);
         }
-        let due = self.apply.take_due();
+        let due = self.apply.take_due(cx.config.memory.unapplied_bytes);
         if !due.is_empty() {
             turn.effects.store.push(StoreJob::Apply(due));
         }
@@ -138,6 +151,9 @@ impl Shards {
     pub(crate) fn tick(&mut self, missed: usize, cx: &Context, turn: &mut Turn) {
         self.ticks += missed + 1;
         self.release_writes();
+        self.count_usage(cx);
+        self.wait_for_slow_voters(cx);
+        self.use_room(cx, turn);
         self.tick_fast_followers(cx);
         self.tick_replicas(missed, cx);
         self.send_commits(cx, turn);
@@ -178,8 +194,14 @@ impl Shards {
                 for applied in groups {
                     self.handle_applied(applied, cx, turn);
                 }
+                self.begin_checkpoint_if_full(cx, turn);
+                self.use_room(cx, turn);
             }
-            StoreEvent::Persisted(indexes) => self.handle_persisted(&indexes, cx),
+            StoreEvent::Persisted(indexes) => {
+                self.handle_persisted(&indexes, cx);
+                self.begin_checkpoint_if_full(cx, turn);
+                self.use_room(cx, turn);
+            }
             StoreEvent::SnapshotChunk { transfer, chunk } => {
                 self.handle_snapshot_read(transfer, chunk.map(|chunk| *chunk), cx, turn)
             }

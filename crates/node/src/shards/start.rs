@@ -7,7 +7,7 @@ use super::repair::scrub::Scrubs;
 use super::replica::Replica;
 use super::replication::apply_queue::ApplyQueue;
 use super::replication::checkpoints::Checkpoints;
-use super::replication::log_queue::{ENTRY_OVERHEAD, LogQueue};
+use super::replication::log_queue::LogQueue;
 use super::requests::reads::Reads;
 use super::requests::scan::ScanParts;
 use super::snapshot::sender::Transfers;
@@ -17,7 +17,7 @@ use crate::state_machine::{GENESIS_START, ReplicaState};
 use crate::store_worker::StoredStates;
 use crate::turn::effect::{Notice, StoreJob};
 use crate::turn::{Context, Turn};
-use flotilla_consensus::{Group, GroupConfig, Restored};
+use flotilla_consensus::{ENTRY_OVERHEAD, Group, GroupConfig, Restored};
 use flotilla_storage::log::{InstallPhase, LogRecord, Recovered, RecoveredReplica};
 use flotilla_types::{ReplicaKey, Rng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,6 +44,7 @@ impl Shards {
             reported_outages: BTreeSet::new(),
             ticks: 0,
             disk: Default::default(),
+            usage: Default::default(),
             fast_followers: Default::default(),
             write_batch: Default::default(),
             checkpoints: Checkpoints::new(cx.now.instant),
@@ -92,6 +93,7 @@ impl Shards {
         }
         shards.retire_replaced(cx, turn);
         shards.delete_retired_rows(cx, turn);
+        shards.count_usage(cx);
         Ok(shards)
     }
 

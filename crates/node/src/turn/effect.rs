@@ -150,7 +150,7 @@ pub(crate) struct Waiter {
 pub struct Ticket(pub u64);
 
 /// Where an answer goes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReplyTo {
     /// To a client of this node.
     Local(Ticket),

@@ -143,11 +143,9 @@ impl Shards {
 
     /// One tick for each replica. On a degraded node, they campaign later if another node can lead.
     pub(in crate::shards) fn tick_replicas(&mut self, missed: usize, cx: &Context) {
-        self.write_batch.proposed_bytes = 0;
         let others =
             cx.peers.degraded(cx.me, cx.now.instant).map(|_| cx.peers.able_to_lead(cx.now.instant));
         for (group, replica) in self.replicas.iter_mut() {
-            self.write_batch.proposed_bytes += replica.clients.proposed_bytes();
             let yields = others.as_ref().is_some_and(|able| {
                 replica.group.membership().voters.values().any(|node| able.contains(node))
             });

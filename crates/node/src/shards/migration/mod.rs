@@ -119,7 +119,7 @@ impl Migrator {
             }
             PageEnd::Restart => {
                 let line = "a split or merge starts over: if this repeats, raise \
-                            --watch-history-bytes on all nodes";
+                            --memory-bytes or --watch-history-bytes on all nodes";
                 turn.notify(Notice::warning(line).of_group(group));
             }
             _ => {}

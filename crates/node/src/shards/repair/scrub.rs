@@ -121,7 +121,7 @@ impl Shards {
         for group in self.replicas.led() {
             self.end_scrub_if_complete(group, cx, turn);
         }
-        let is_busy = self.apply.unapplied_bytes() > cx.config.unapplied_bytes_max / 4
+        let is_busy = self.apply.unapplied_bytes() > cx.config.memory.unapplied_bytes / 4
             || self.disk.is_log_full
             || cx.is_shutting_down;
         if cx.config.scrub_bytes_per_second == 0 || is_busy || self.scrubs.queue.len() > 1 {
@@ -175,7 +175,7 @@ impl Shards {
     /// Reads the next rows, if the rate limit allows.
     pub(in crate::shards) fn step_scrubs(&mut self, cx: &Context, turn: &mut Turn) {
         self.scrubs.rate_limit.refill(cx.config.scrub_bytes_per_second, cx.now.instant);
-        let is_behind = self.apply.unapplied_bytes() > cx.config.unapplied_bytes_max / 4;
+        let is_behind = self.apply.unapplied_bytes() > cx.config.memory.unapplied_bytes / 4;
         if self.scrubs.is_stepping || self.scrubs.rate_limit.allowance() == 0 || is_behind {
             return;
         }

@@ -13,6 +13,9 @@ use std::collections::VecDeque;
 pub(crate) const NOT_CONFIRMED: &str =
     "no majority of the shard's replicas confirmed in time that this node leads it";
 
+/// The space for writes that a shard keeps after a burst.
+const IDLE_CAPACITY: usize = 64;
+
 /// A request that waits for a leadership check, for the apply thread or for locks.
 #[derive(Clone, Debug)]
 pub(crate) enum Waiting {
@@ -61,6 +64,15 @@ struct Pending {
     waiter: Waiter,
     request: Request,
     cost: Cost,
+    /// Set at the first tick.
+    refuse_at: Option<Instant>,
+}
+
+impl Pending {
+    /// A prepare has locked its keys, and only its entry releases them.
+    fn is_refusable(&self) -> bool {
+        self.request.prepare().is_none()
+    }
 }
 
 /// A proposed entry, and a waiter for each of its mutations. A waiter whose time ran out is `None`.
@@ -80,8 +92,8 @@ struct Proposed {
 pub(crate) struct Clients {
     /// Writes to propose at the end of this turn.
     pending: Vec<Pending>,
-    pending_bytes: usize,
     proposed: VecDeque<Proposed>,
+    proposed_bytes: usize,
     /// Its work in flight is the cost of `pending` and `proposed`.
     pub(crate) rewrites: Rewrites,
     /// Reads that wait for the next leadership check.
@@ -98,26 +110,50 @@ impl Clients {
             return self.rewrites.delay(waiter, request, cost);
         }
         self.rewrites.begin(cost);
-        self.pending_bytes += request.bytes();
-        self.pending.push(Pending { waiter, request, cost });
+        self.pending.push(Pending { waiter, request, cost, refuse_at: None });
     }
 
     pub(crate) fn has_pending(&self) -> bool {
         !self.pending.is_empty()
     }
 
-    pub(crate) fn pending_bytes(&self) -> usize {
-        self.pending_bytes
+    pub(crate) fn next_write_bytes(&self) -> usize {
+        self.pending.first().map_or(0, |pending| pending.request.bytes())
     }
 
-    /// Adds pending writes to an entry until it is full. Returns their number.
-    pub(crate) fn fill(&self, entry: &mut MutationBatch) -> usize {
-        let push = |pending: &&Pending| match &pending.request {
-            Request::Write(mutation) => entry.push(mutation),
-            Request::Step(_, step) => entry.push_step(step),
-            _ => unreachable!("only writes are pending"),
-        };
-        self.pending.iter().take_while(push).count()
+    /// The writes that wait here and can still be refused as not applied.
+    pub(crate) fn refusable_writes(&self) -> impl Iterator<Item = (&Waiter, &Request)> {
+        let pending = self.pending.iter().filter(|write| write.is_refusable());
+        pending.map(|write| (&write.waiter, &write.request)).chain(self.rewrites.requests())
+    }
+
+    /// Removes those of the refusable writes for which `refuse` returns true.
+    pub(crate) fn remove_writes(&mut self, mut refuse: impl FnMut(&Waiter) -> bool) {
+        let is_refused = |write: &mut Pending| write.is_refusable() && refuse(&write.waiter);
+        for write in self.pending.extract_if(.., is_refused) {
+            self.rewrites.end(write.cost);
+        }
+        self.rewrites.remove_requests(refuse);
+    }
+
+    /// Adds pending writes to an entry until it is full, but at least one. Returns their number.
+    pub(crate) fn fill(&self, entry: &mut MutationBatch, bytes_max: usize) -> usize {
+        let mut bytes = 0;
+        for (count, Pending { request, .. }) in self.pending.iter().enumerate() {
+            bytes += request.bytes();
+            if count > 0 && bytes > bytes_max {
+                return count;
+            }
+            let is_added = match request {
+                Request::Write(mutation) => entry.push(mutation),
+                Request::Step(_, step) => entry.push_step(step),
+                _ => unreachable!("only writes are pending"),
+            };
+            if !is_added {
+                return count;
+            }
+        }
+        self.pending.len()
     }
 
     /// The first `count` pending writes were proposed as one entry.
@@ -134,11 +170,11 @@ impl Clients {
         let mut keys = TouchedKeys::default();
         let mut waiters = Vec::with_capacity(count);
         for pending in self.pending.drain(..count) {
-            self.pending_bytes -= pending.request.bytes();
             cost.include(pending.cost);
             keys.add(&pending.request);
             waiters.push(Some(pending.waiter));
         }
+        self.proposed_bytes += bytes;
         self.proposed.push_back(Proposed { index, term, bytes, cost, keys, waiters });
     }
 
@@ -148,13 +184,12 @@ impl Clients {
 
     /// Bytes of entries that were proposed and are not applied yet.
     pub(crate) fn proposed_bytes(&self) -> usize {
-        self.proposed.iter().map(|proposed| proposed.bytes).sum()
+        self.proposed_bytes
     }
 
     /// Sends the writes that were not proposed to the shard's leader.
     pub(crate) fn route_pending(&mut self, group: GroupId, turn: &mut Turn) {
-        self.pending_bytes = 0;
-        for Pending { waiter, request, cost } in self.pending.drain(..) {
+        for Pending { waiter, request, cost, .. } in self.pending.drain(..) {
             self.rewrites.end(cost);
             turn.route(group, waiter, request);
         }
@@ -176,6 +211,7 @@ impl Clients {
             return;
         };
         self.rewrites.end(proposed.cost);
+        self.proposed_bytes -= proposed.bytes;
         assert_eq!(
             proposed.waiters.len(),
             results.len(),
@@ -204,6 +240,7 @@ impl Clients {
             self.proposed.pop_front_if(|proposed| (proposed.term, proposed.index) < end)
         {
             self.rewrites.end(proposed.cost);
+            self.proposed_bytes -= proposed.bytes;
             let may_be_applied = proposed.index < end.1 && (is_snapshot || proposed.term == end.0);
             for waiter in proposed.waiters.into_iter().flatten() {
                 let failure = if may_be_applied {
@@ -269,20 +306,30 @@ impl Clients {
         self.confirmed_reads
             .retain(|(_, read)| !read.expire(now, FailureReason::Overloaded, behind, turn));
         self.rewrites.expire(now, turn);
-        // A prepare has locked its keys, and only its entry releases them.
-        let is_refused =
-            |write: &mut Pending| is_over(&write.waiter) && write.request.prepare().is_none();
-        for Pending { waiter, request, cost } in self.pending.extract_if(.., is_refused) {
-            self.rewrites.end(cost);
-            self.pending_bytes -= request.bytes();
-            turn.refuse(waiter.to, FailureReason::NoQuorum, NOT_CONFIRMED);
-        }
+        self.expire_pending(now, turn);
         for waiter in self.proposed.iter_mut().flat_map(|proposed| &mut proposed.waiters) {
             if let Some(late) = waiter.take_if(|waiter| is_over(waiter)) {
                 let detail = "no majority of the shard's replicas confirmed the write in time";
                 let failure = Failure::unknown(FailureReason::Timeout, detail);
                 turn.answer(late.to, Reply::Failed(failure));
             }
+        }
+    }
+
+    /// Refuses writes before their deadline, so that their clients learn that they had no effect.
+    fn expire_pending(&mut self, now: Instant, turn: &mut Turn) {
+        let is_late = |write: &mut Pending| {
+            let patience = write.waiter.expires.saturating_since(now) * 3 / 4;
+            write.is_refusable() && now >= *write.refuse_at.get_or_insert(now + patience)
+        };
+        for write in self.pending.extract_if(.., is_late) {
+            self.rewrites.end(write.cost);
+            turn.stats.refused += 1;
+            let detail = "the shard's replicas are behind with earlier writes: try again shortly";
+            turn.refuse(write.waiter.to, FailureReason::Overloaded, detail);
+        }
+        if self.pending.is_empty() {
+            self.pending.shrink_to(IDLE_CAPACITY);
         }
     }
 

@@ -24,7 +24,7 @@ use crate::protocol::ownership::Ownership;
 use crate::protocol::request::Request;
 use crate::protocol::restore::{RestoreState, ShardState};
 use crate::protocol::watch::Position;
-use crate::state_machine::ReplicaState;
+use crate::state_machine::{IdempotencyUsage, ReplicaState};
 use crate::turn::effect::{ReadJob, Waiter};
 use crate::turn::{Context, Turn};
 use clients::{Clients, Waiting};
@@ -69,6 +69,7 @@ pub(crate) struct Replica {
     /// Keys in the state machine, and the bytes of these and their values.
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
+    pub(crate) idempotency: IdempotencyUsage,
     pub(crate) synced_wait: u64,
     pub(crate) incoming: Option<Incoming>,
     pub(crate) install: Option<Install>,
@@ -119,6 +120,7 @@ impl Replica {
             applying: VecDeque::new(),
             keys: 0,
             bytes: 0,
+            idempotency: IdempotencyUsage::default(),
             synced_wait: 0,
             incoming: None,
             install: None,

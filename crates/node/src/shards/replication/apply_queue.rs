@@ -57,9 +57,8 @@ impl ApplyQueue {
         self.jobs_done += 1;
     }
 
-    /// The number of the oldest job that is not finished.
-    pub(crate) fn oldest_job(&self) -> Option<u64> {
-        (self.unapplied_bytes > 0).then_some(self.jobs_done)
+    pub(crate) fn jobs_done(&self) -> u64 {
+        self.jobs_done
     }
 
     pub(crate) fn drop_replica(&mut self, replica: ReplicaKey) {
@@ -72,8 +71,9 @@ impl ApplyQueue {
         self.due.append(&mut self.gathering);
     }
 
-    pub(crate) fn take_due(&mut self) -> Vec<GroupApply> {
-        if self.gathered_bytes >= GATHERED_BYTES_MAX {
+    /// `share` is the limit of unapplied bytes, which gathering must not use up.
+    pub(crate) fn take_due(&mut self, share: usize) -> Vec<GroupApply> {
+        if self.gathered_bytes >= GATHERED_BYTES_MAX.min(share / 4) {
             self.release_all();
         }
         if self.gathering.is_empty() {

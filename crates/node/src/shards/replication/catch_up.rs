@@ -5,12 +5,12 @@
 //! which the replica earns with its progress. The same holds if it lags for long after a snapshot.
 //! Voters never slow writes in this way, and neither does a replica that makes no progress.
 
-use super::log_queue::ENTRY_OVERHEAD;
 use crate::protocol::request::Request;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
+use flotilla_consensus::ENTRY_OVERHEAD;
 use flotilla_types::{Instant, LogIndex, ReplicaId};
 use std::time::Duration;
 
@@ -101,9 +101,10 @@ impl CatchUp {
             return;
         }
         let earned = if last.needs_snapshot {
-            // A whole snapshot earns what the log keeps. Other shards need the log too, so each
-            // further try earns half as much.
-            let budget = (2 * cx.config.log_keep_bytes as u64).unbounded_shr(self.wasted_snapshots);
+            // A whole snapshot earns a part of what the log keeps. Other shards need the log too,
+            // so each further try earns half as much.
+            let kept_bytes = cx.config.memory.retained_bytes as u64 / 2;
+            let budget = kept_bytes.unbounded_shr(self.wasted_snapshots);
             let total = leader.bytes + leader.keys * ROW_OVERHEAD;
             sent_bytes.saturating_mul(budget) / total.max(1)
         } else {

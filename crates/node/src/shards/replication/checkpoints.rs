@@ -17,7 +17,7 @@ const FULL_DISK_INTERVAL: Duration = Duration::from_secs(5);
 const GARBAGE_INTERVAL: Duration = Duration::from_secs(15);
 /// Data that has shrunk by this much is worth a checkpoint.
 const GARBAGE_BYTES: u64 = 4 << 20;
-/// A start repeats at most this many times `persist_bytes` of work.
+/// A start repeats at most this many times `checkpoint_bytes` of work.
 const EFFORT_FACTOR: u64 = 16;
 /// The number of checkpoints that only a large share of deleted data may use.
 const RESERVED: u64 = 128;
@@ -71,9 +71,16 @@ impl Shards {
         turn.effects.store.push(StoreJob::Persist);
     }
 
+    /// A small budget can fill within a tick, so this reason does not wait for the next one.
+    pub(in crate::shards) fn begin_checkpoint_if_full(&mut self, cx: &Context, turn: &mut Turn) {
+        if self.checkpoints.applied_bytes >= cx.config.memory.checkpoint_bytes {
+            self.begin_checkpoint_if_due(cx, turn);
+        }
+    }
+
     fn is_checkpoint_due(&self, cx: &Context) -> bool {
         // Never rationed: a log that fills the disk would refuse deletes too.
-        if self.checkpoints.applied_bytes >= cx.config.persist_bytes {
+        if self.checkpoints.applied_bytes >= cx.config.memory.checkpoint_bytes {
             return true;
         }
         let Checkpoints { advice, effort_bytes, shrunk_bytes, .. } = self.checkpoints;
@@ -85,7 +92,7 @@ impl Shards {
         let interval =
             if self.disk.is_low { FULL_DISK_INTERVAL } else { cx.config.persist_interval };
         let has_garbage = shrunk_bytes >= GARBAGE_BYTES || advice.speeds_up_scans;
-        effort_bytes / EFFORT_FACTOR >= cx.config.persist_bytes as u64
+        effort_bytes / EFFORT_FACTOR >= cx.config.memory.checkpoint_bytes as u64
             || (has_garbage && elapsed >= GARBAGE_INTERVAL)
             || (self.checkpoints.applied_bytes > 0 && elapsed >= interval)
     }

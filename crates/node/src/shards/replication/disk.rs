@@ -49,7 +49,10 @@ impl Shards {
         self.log.oldest_job()
     }
 
+    /// The number of the next apply job, if writes wait for the store. They also do if only the
+    /// running checkpoint can make room for them.
     pub(crate) fn oldest_apply_job(&self) -> Option<u64> {
-        self.apply.oldest_job()
+        let awaits_checkpoint = self.usage.is_full && self.checkpoints.is_running;
+        (self.apply.unapplied_bytes() > 0 || awaits_checkpoint).then_some(self.apply.jobs_done())
     }
 }

@@ -2,15 +2,13 @@
 
 use crate::shards::replica::Replica;
 use crate::turn::effect::LogJob;
-use flotilla_consensus::Message;
+use flotilla_consensus::{ENTRY_OVERHEAD, Message};
 use flotilla_storage::log::{InstallPhase, LogBatch, LogRecord};
 use flotilla_types::ReplicaKey;
 use std::collections::VecDeque;
 
 /// Bytes of entries after which a log job takes no further groups.
 const JOB_BYTES_MAX: usize = 64 << 20;
-/// Bytes of an entry beside its data, for limits.
-pub(crate) const ENTRY_OVERHEAD: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct LogQueue {
@@ -18,7 +16,7 @@ pub(crate) struct LogQueue {
     batch_bytes: usize,
     /// Bytes of entries that are not synced, including this turn's job.
     unsynced_bytes: usize,
-    /// Bytes of entries in appends that were accepted in this turn. They are in its job.
+    /// Bytes of entries that were accepted or proposed in this turn. They will be in its job.
     accepted_bytes: usize,
     must_sync: bool,
     /// Whether this turn's job has entries that were proposed here.
@@ -83,16 +81,17 @@ impl LogQueue {
         self.unsynced_bytes
     }
 
-    /// The same, with the appends that were accepted in this turn.
+    /// The same, with the entries of this turn that Raft has not passed on yet.
     pub(crate) fn pending_bytes(&self) -> usize {
-        self.unsynced_bytes + self.accepted_bytes
+        self.unsynced_bytes + self.accepted_bytes.saturating_sub(self.batch_bytes)
     }
 
     pub(crate) fn note_accepted(&mut self, bytes: usize) {
         self.accepted_bytes += bytes;
     }
 
-    pub(crate) fn note_proposal(&mut self) {
+    pub(crate) fn note_proposal(&mut self, bytes: usize) {
+        self.accepted_bytes += bytes;
         self.has_proposals = true;
     }
 

@@ -5,7 +5,7 @@
 //! until it is synced. A `Ready` with nothing to write is sent at once, unless an earlier one of
 //! its group is still being written.
 
-use super::log_queue::{ENTRY_OVERHEAD, Held};
+use super::log_queue::Held;
 use crate::protocol::message::PeerMessage;
 use crate::shards::Shards;
 use crate::shards::replica::leader::Heard;
@@ -14,8 +14,7 @@ use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{Message, MessageKind, Ready, StepError};
 use flotilla_storage::log::{InstallPhase, LogRecord};
-use flotilla_types::{GroupId, LogIndex, NodeId, ReplicaKey, planted_bug};
-use std::collections::BTreeMap;
+use flotilla_types::{GroupId, NodeId, ReplicaKey, planted_bug};
 
 impl Shards {
     /// Takes everything that a group has ready.
@@ -121,6 +120,7 @@ impl Shards {
             }
         }
         self.delete_retired_rows(cx, turn);
+        self.use_room(cx, turn);
     }
 
     pub(in crate::shards) fn send_raft(
@@ -155,11 +155,14 @@ impl Shards {
         if !self.ensure_replica(key, from, cx, turn) {
             return;
         }
-        if message.entry_count() > 0 && !self.admit_append(group, &message, cx) {
-            // Raft sends it again, as after a full link.
+        let admitted = match message.entry_count() {
+            0 => Some(message),
+            _ => self.admit_append(from, group, message, cx),
+        };
+        let Some(message) = admitted else {
             turn.stats.appends_dropped += 1;
             return;
-        }
+        };
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         // The sender may be the leader that this replica could not find.
         if replica.senders.insert(message.from(), from) != Some(from) {
@@ -206,21 +209,6 @@ impl Shards {
         }
     }
 
-    /// Counts the entries of an append, or returns false if this node has no room for them.
-    fn admit_append(&mut self, group: GroupId, append: &Message, cx: &Context) -> bool {
-        let is_stuck = group != GroupId::CONTROL && self.is_store_stuck(cx);
-        let is_behind = self.apply.unapplied_bytes() > cx.config.unapplied_bytes_max
-            || self.log.pending_bytes() > cx.config.unsynced_bytes_max;
-        if is_stuck || is_behind {
-            return false;
-        }
-        self.log.note_accepted(append.entries_bytes() + append.entry_count() * ENTRY_OVERHEAD);
-        if !self.log.has_unsynced_proposals() {
-            self.release_writes();
-        }
-        true
-    }
-
     /// A replica did not accept a message.
     pub(in crate::shards) fn handle_step_error(
         &mut self,
@@ -239,51 +227,6 @@ impl Shards {
         } else {
             let line = format!("{key} refused a message: {error}");
             turn.notify(Notice::debug(line).of_replica(key).of_peer(cx.control.name_of(from)));
-        }
-    }
-
-    /// Purges entries from memory and log that the store has synced. The log keeps entries that
-    /// other replicas lack: without a limit while all groups together are small, and fewer the
-    /// larger they are. A replica that lacks purged entries gets a snapshot.
-    pub(in crate::shards) fn handle_persisted(
-        &mut self,
-        indexes: &BTreeMap<ReplicaKey, LogIndex>,
-        cx: &Context,
-    ) {
-        self.checkpoints.is_running = false;
-        let keep_max = cx.config.log_keep_bytes;
-        let share = keep_max / self.replicas.len().max(1);
-        let mut held: usize =
-            self.replicas.values().map(|replica| replica.group.entries_bytes()).sum();
-        for (key, persisted) in indexes {
-            let Some(replica) = self
-                .replicas
-                .get_mut(&key.group)
-                .filter(|replica| replica.key == *key && replica.install.is_none())
-            else {
-                continue;
-            };
-            let down_to_share = replica.group.purge_point(share);
-            let before = replica.group.entries_bytes();
-            // The receiver of a snapshot needs all later entries.
-            let sending = self.transfers.oldest_index(key.group).unwrap_or(*persisted);
-            let through = match held {
-                // Members that are down may return.
-                held if held <= keep_max => down_to_share.min(replica.matched_by_all()),
-                _ if before <= share => down_to_share,
-                held if held <= 4 * keep_max => {
-                    sending.min(replica.matched_by_others(cx.now.instant).unwrap_or(down_to_share))
-                }
-                _ => *persisted,
-            };
-            let through = through.min(*persisted);
-            if through >= replica.group.first_index()
-                && let Some(term) = replica.group.term_at(through)
-            {
-                self.log.push_without_sync(LogRecord::Purge { replica: *key, through, term });
-                replica.group.purge(through);
-                held -= before - replica.group.entries_bytes();
-            }
         }
     }
 }

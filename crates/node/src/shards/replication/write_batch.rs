@@ -25,15 +25,15 @@ pub(crate) struct WriteBatch {
     waiting: BTreeSet<GroupId>,
     /// The entry that is being built. Kept for its memory.
     pub(crate) mutations: MutationBatch,
-    /// Writes that were proposed here and are not applied yet, as of the last tick and since.
-    pub(crate) proposed_bytes: usize,
+    /// The id after that of the last group that proposed.
+    pub(crate) next_group: u32,
 }
 
 impl WriteBatch {
     pub(crate) fn add(&mut self, group: GroupId, index: LogIndex, writes: usize, bytes: usize) {
         self.writes += writes;
         self.bytes += bytes;
-        self.proposed_bytes += bytes;
+        self.next_group = group.0 + 1;
         self.last = Some((group, index));
     }
 

@@ -13,8 +13,8 @@ use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
 use flotilla_types::{Change, GroupId, Key, LogIndex, Mutation, ReplicaKey, Timestamp};
 
-/// A read-only shard deletes no keys. It only advances its clock, in steps, so that they still
-/// expire.
+/// A shard that is read-only or has no room for entries deletes no keys. It only advances its
+/// clock, in steps, so that they still expire.
 const CLOCK_STEP_MS: u64 = 1_000;
 /// A shard that is ahead and has deadlines stores its clock this often, because the next leader
 /// continues from there.
@@ -59,12 +59,10 @@ impl Shards {
         for replica in self.replicas.values_mut() {
             replica.read_clock(node_time, cx);
         }
-        if self.apply.unapplied_bytes() > cx.config.unapplied_bytes_max
-            || cx.is_shutting_down
-            || cx.is_paused()
-        {
+        if cx.is_shutting_down || cx.is_paused() {
             return;
         }
+        let has_room = self.has_room(cx);
         let step_ms = if self.is_store_stuck(cx) { STUCK_CLOCK_STEP_MS } else { CLOCK_STEP_MS };
         for (group, replica) in self.replicas.iter_mut() {
             let is_ready = replica.group.serves_reads() && replica.install.is_none();
@@ -76,7 +74,8 @@ impl Shards {
             let Some(Leader { expiry, .. }) = &mut replica.leader else { continue };
             let elapsed_ms = time.0.saturating_sub(replica.clock.0);
             let is_busy = expiry.is_finding || expiry.proposed.is_some();
-            if is_busy || (replica.is_read_only && elapsed_ms < step_ms) {
+            let may_delete = has_room && !replica.is_read_only;
+            if is_busy || (!may_delete && elapsed_ms < step_ms) {
                 continue;
             }
             let needs_steps = time > node_time && expiry.due.is_some();
@@ -104,6 +103,7 @@ impl Shards {
         if let Err(detail) = &found {
             self.handle_damaged_rows(key, detail, cx, turn);
         }
+        let has_room = self.has_room(cx);
         let Some(replica) = self.replicas.find_mut(key) else { return };
         let Some(Leader { expiry, .. }) = &mut replica.leader else { return };
         expiry.is_finding = false;
@@ -113,6 +113,7 @@ impl Shards {
                 return;
             }
             _ if replica.is_read_only => Vec::new(),
+            Ok(_) if !has_room => Vec::new(),
             Ok(found) => found.keys,
             // Another replica takes over.
             Err(_) => {
@@ -123,6 +124,7 @@ impl Shards {
         // There may be more. The next tick asks again when these are deleted.
         expiry.due = Some(Timestamp(0));
         replica.propose_expiry(&keys, cx, turn);
+        self.log.note_accepted(keys.iter().map(|key| key.as_bytes().len()).sum());
         self.dirty.insert(key.group);
     }
 }

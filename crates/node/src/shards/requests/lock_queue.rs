@@ -20,7 +20,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const WAITING_MAX: usize = 10_000;
-const WAITING_BYTES_MAX: usize = 64 << 20;
 /// The longest wait of a transaction with locks in lower shards. Their leaders abort it after 5 s,
 /// and with it all older attempts of its node that wait here.
 const WAIT_WITH_LOCKS_MAX: Duration = Duration::from_secs(3);
@@ -31,7 +30,6 @@ pub(crate) struct LockQueue {
     entries: Vec<Entry>,
     keys: BTreeSet<(Key, u64)>,
     ranges: BTreeMap<u64, KeyRange>,
-    bytes: usize,
     next_number: u64,
 }
 
@@ -54,13 +52,28 @@ impl LockQueue {
         std::mem::take(self).entries.into_iter().map(|entry| entry.waiting)
     }
 
+    pub(crate) fn requests(&self) -> impl Iterator<Item = (&Waiter, &Request)> {
+        self.entries.iter().filter_map(|entry| match &entry.waiting {
+            Waiting::Request(waiter, request) => Some((waiter, request)),
+            Waiting::Scan { .. } => None,
+        })
+    }
+
+    pub(crate) fn remove_requests(&mut self, mut refuse: impl FnMut(&Waiter) -> bool) {
+        for entry in std::mem::take(&mut self.entries) {
+            match &entry.waiting {
+                Waiting::Request(waiter, _) if refuse(waiter) => self.forget(&entry),
+                _ => self.entries.push(entry),
+            }
+        }
+    }
+
     fn push(&mut self, entry: Entry) {
         if let Some(range) = range_of(&entry.waiting) {
             self.ranges.insert(entry.number, range);
         }
         if let Waiting::Request(_, request) = &entry.waiting {
             self.keys.extend(request.keys().map(|key| (key.clone(), entry.number)));
-            self.bytes += request.bytes();
         }
         self.next_number += 1;
         self.entries.push(entry);
@@ -72,7 +85,6 @@ impl LockQueue {
             for key in request.keys() {
                 self.keys.remove(&(key.clone(), entry.number));
             }
-            self.bytes -= request.bytes();
         }
     }
 
@@ -190,8 +202,7 @@ impl Replica {
 
     /// A full queue must not keep a migration from ending.
     fn has_space_for(&self, waiting: &Waiting) -> bool {
-        let is_full =
-            self.lock_queue.len() >= WAITING_MAX || self.lock_queue.bytes >= WAITING_BYTES_MAX;
+        let is_full = self.lock_queue.len() >= WAITING_MAX;
         match waiting {
             Waiting::Request(_, request) if self.released_by(request).is_some() => true,
             _ => !is_full,
@@ -405,7 +416,7 @@ impl Replica {
     fn run_write(&mut self, waiter: Waiter, request: Request, cx: &Context, turn: &mut Turn) {
         if let Request::Step(_, step) = &request {
             match &**step {
-                Step::Prepare(_) if self.locks.is_full() => {
+                Step::Prepare(_) if self.locks.is_full(cx) => {
                     let detail = "the shard has too many open transactions: try again shortly";
                     return turn.refuse(waiter.to, FailureReason::Overloaded, detail);
                 }

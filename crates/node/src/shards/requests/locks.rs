@@ -14,7 +14,6 @@ use std::ops::Bound;
 use std::time::Duration;
 
 const PREPARED_MAX: usize = 1_000;
-const PREPARED_BYTES_MAX: usize = 64 << 20;
 /// How often a leader reminds the coordinator of a prepared transaction, and of a committed one.
 const PREPARED_REMINDER: Duration = Duration::from_millis(300);
 const COMMITTED_REMINDER: Duration = Duration::from_secs(10);
@@ -79,8 +78,19 @@ impl Locks {
         self.committed.len()
     }
 
-    pub(crate) fn is_full(&self) -> bool {
-        self.holders.len() >= PREPARED_MAX || self.bytes >= PREPARED_BYTES_MAX
+    pub(crate) fn is_full(&self, cx: &Context) -> bool {
+        self.holders.len() >= PREPARED_MAX || self.bytes >= cx.config.memory.waiting_bytes
+    }
+
+    /// Memory of the transactions with locks.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The same for those that should have ended by now.
+    pub(crate) fn stuck_bytes(&self, now: Instant) -> usize {
+        let stuck = self.holders.values().filter(|holder| now - holder.since >= STUCK_AFTER);
+        stuck.map(|holder| holder.bytes).sum()
     }
 
     pub(crate) fn lock(&mut self, prepare: &Prepare, now: Instant) -> &mut Holder {

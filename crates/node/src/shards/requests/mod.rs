@@ -25,8 +25,6 @@ use lag::lag_ms;
 
 const DISK_FULL: &str =
     "the disk of the shard's leader is full: free some space there, or delete keys";
-/// Writes of one group that can wait for the end of a turn.
-const PENDING_BYTES_MAX: usize = 64 << 20;
 
 fn ends_transaction(request: &Request) -> bool {
     let Request::Step(_, step) = request else { return false };
@@ -100,6 +98,7 @@ impl Shards {
     /// Serves a read or a write.
     pub(crate) fn serve(&mut self, request: LocalRequest, cx: &Context, turn: &mut Turn) {
         let LocalRequest { group, waiter, request, confirmed_by } = request;
+        self.usage.note_arrived(&waiter, &request);
         let refusal = self.refusal_of_write(group, &request, cx);
         let Some(replica) = self.replicas.get_mut(&group) else {
             let detail = "the shard's replica left this node";
@@ -118,6 +117,7 @@ impl Shards {
             Request::GetStale { key } => replica.serve_stale(waiter, key, cx, turn),
             Request::ReadShard(_, ref read) if let ShardRead::SaveCursor(slots, key) = &**read => {
                 let cursor = self.cursors.save(group, (*slots, key.clone()), turn.next_number());
+                self.cursors.trim(cx.config.memory.waiting_bytes / 4);
                 turn.answer(waiter.to, Reply::Shard(ShardReply::Cursor(cursor)));
             }
             Request::ReadShard(_, ref read) if let ShardRead::LoadCursor(cursor) = **read => {
@@ -125,7 +125,7 @@ impl Shards {
                 turn.answer(waiter.to, Reply::Shard(ShardReply::Position(position)));
             }
             Request::ReadShard(_, ref read) if let ShardRead::Watch(watch) = &**read => {
-                self.watches.add(waiter.to, watch.clone(), turn)
+                self.watches.add(waiter.to, watch.clone(), cx, turn)
             }
             Request::Get { .. } | Request::ReadShard(..) => {
                 planted_bug!(cx, StartNotConfirmed, {
@@ -176,8 +176,7 @@ impl Shards {
         })
     }
 
-    /// Why a write cannot be accepted now. Large writes are refused earlier, so that they leave
-    /// space for small ones.
+    /// Why a write cannot be accepted now.
     fn refusal_of_write(
         &self,
         group: GroupId,
@@ -188,7 +187,6 @@ impl Shards {
             return None;
         }
         let replica = self.replicas.get(&group)?;
-        let share = if request.is_large() { 2 } else { 1 };
         // Otherwise the moving slots of a damaged shard would have no owner.
         let aborts = request.migration_step().is_some_and(MigrationStep::aborts);
         let releases_locks = ends_transaction(request) && !replica.diverged;
@@ -214,15 +212,8 @@ impl Shards {
         if self.disk.is_log_full || (self.disk.is_low && request.needs_room()) {
             return Some((FailureReason::DiskFull, DISK_FULL));
         }
-        if replica.clients.rewrites.is_overloaded_by(request) {
-            return Some((FailureReason::Overloaded, rewrites::OVERLOADED));
-        }
-        let is_behind = self.apply.unapplied_bytes() > cx.config.unapplied_bytes_max / share;
-        if is_behind || replica.clients.pending_bytes() > PENDING_BYTES_MAX / share {
-            let detail = "the store is behind with applying writes: try again shortly";
-            return Some((FailureReason::Overloaded, detail));
-        }
-        None
+        let detail = self.lack_of_memory(replica, request, cx)?;
+        Some((FailureReason::Overloaded, detail))
     }
 
     /// Answers clients whose time ran out.

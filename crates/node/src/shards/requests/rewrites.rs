@@ -17,6 +17,7 @@ use crate::turn::{Context, Turn};
 use flotilla_types::{Change, Edit, GroupId, Instant, Key, Mutation};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// A lane admits requests while its estimated work in flight is below this.
 const LANE_BYTES_MAX: u64 = 32 << 20;
@@ -24,9 +25,7 @@ const LANE_BYTES_MAX: u64 = 32 << 20;
 const COSTLY_KEYS_MAX: usize = 1024;
 /// A key counts as costly for this long after its last report.
 const COSTLY_TIME: Duration = Duration::from_secs(30);
-/// The memory of waiting requests, from which on further rewrites are refused at once.
-const WAITING_BYTES_MAX: usize = 64 << 20;
-pub(crate) const OVERLOADED: &str =
+const OVERLOADED: &str =
     "too many commands wait to rewrite values of this shard: try again shortly";
 
 /// The estimated work of requests in bytes, for each lane.
@@ -40,9 +39,8 @@ pub(crate) struct Cost {
 pub(crate) struct Rewrites {
     usual: Lane,
     costly: Lane,
-    costly_keys: BTreeMap<Key, CostlyKey>,
-    /// The memory of the waiting requests.
-    waiting_bytes: usize,
+    /// By the hash of the key. The key itself would keep its large entry in memory.
+    costly_keys: BTreeMap<u64, CostlyKey>,
 }
 
 #[derive(Debug, Default)]
@@ -93,7 +91,10 @@ impl Rewrites {
         let mut is_costly = false;
         let mut add = |mutation: &Mutation| {
             if is_rewrite(mutation) {
-                let stored = self.costly_keys.get(&mutation.key).map_or(0, |key| key.bytes);
+                let stored = self
+                    .costly_keys
+                    .get(&xxh3_64(mutation.key.as_bytes()))
+                    .map_or(0, |key| key.bytes);
                 let known = stored.max(mutation.data_bytes() as u64);
                 is_costly |= known >= COSTLY_BYTES;
                 bytes += known.max(COSTLY_BYTES);
@@ -124,13 +125,19 @@ impl Rewrites {
     }
 
     pub(crate) fn delay(&mut self, waiter: Waiter, request: Request, cost: Cost) {
-        self.waiting_bytes += request.bytes();
         let lane = if cost.costly > 0 { &mut self.costly } else { &mut self.usual };
         lane.waiting.push_back(Delayed { waiter, request, refuse_at: None });
     }
 
-    pub(crate) fn is_overloaded_by(&self, request: &Request) -> bool {
-        self.waiting_bytes >= WAITING_BYTES_MAX && !self.has_room(self.cost_of(request))
+    pub(crate) fn requests(&self) -> impl Iterator<Item = (&Waiter, &Request)> {
+        let waiting = self.usual.waiting.iter().chain(&self.costly.waiting);
+        waiting.map(|delayed| (&delayed.waiter, &delayed.request))
+    }
+
+    pub(crate) fn remove_requests(&mut self, mut refuse: impl FnMut(&Waiter) -> bool) {
+        for lane in [&mut self.usual, &mut self.costly] {
+            lane.waiting.retain(|delayed| !refuse(&delayed.waiter));
+        }
     }
 
     /// The oldest request of a lane that has room.
@@ -138,13 +145,11 @@ impl Rewrites {
         let mut open =
             [&mut self.costly, &mut self.usual].into_iter().filter(|lane| lane.has_room());
         let Delayed { waiter, request, .. } = open.find_map(|lane| lane.take_next(cx))?;
-        self.waiting_bytes -= request.bytes();
         Some((waiter, request))
     }
 
     /// Sends the waiting requests to the shard's leader.
     pub(crate) fn route_all(&mut self, group: GroupId, turn: &mut Turn) {
-        self.waiting_bytes = 0;
         for delayed in self.usual.waiting.drain(..).chain(self.costly.waiting.drain(..)) {
             turn.route(group, delayed.waiter, delayed.request);
         }
@@ -152,6 +157,7 @@ impl Rewrites {
 
     pub(crate) fn note_costly(&mut self, keys: BTreeMap<Key, u64>, now: Instant) {
         for (key, bytes) in keys {
+            let key = xxh3_64(key.as_bytes());
             if self.costly_keys.len() >= COSTLY_KEYS_MAX && !self.costly_keys.contains_key(&key) {
                 self.costly_keys.pop_first();
             }
@@ -164,12 +170,11 @@ impl Rewrites {
     pub(crate) fn expire(&mut self, now: Instant, turn: &mut Turn) {
         self.costly_keys.retain(|_, key| now < key.until);
         for lane in [&mut self.usual, &mut self.costly] {
-            lane.waiting.retain_mut(|Delayed { waiter, request, refuse_at }| {
+            lane.waiting.retain_mut(|Delayed { waiter, refuse_at, .. }| {
                 let patience = waiter.expires.saturating_since(now) / 2;
                 if now < *refuse_at.get_or_insert(now + patience) {
                     return true;
                 }
-                self.waiting_bytes -= request.bytes();
                 turn.stats.refused += 1;
                 turn.refuse(waiter.to, FailureReason::Overloaded, OVERLOADED);
                 false

@@ -3,69 +3,68 @@
 
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
-use crate::shards::replication::log_queue::ENTRY_OVERHEAD;
 use crate::state_machine::{GroupApplied, GroupApply};
 use crate::turn::{Context, ControlApplied, FollowUp, Turn};
-use flotilla_consensus::ProposeError;
+use flotilla_consensus::{ENTRY_OVERHEAD, ProposeError};
 use flotilla_types::{Entry, EntryKind, GroupId, MembershipChange};
 
 impl Shards {
-    /// Proposes the writes that a shard got in this turn, as one entry if the limits allow.
+    /// Proposes the writes that wait in a shard, as one entry if the limits allow.
     pub(in crate::shards) fn propose_pending(
         &mut self,
         group: GroupId,
         cx: &Context,
         turn: &mut Turn,
     ) {
-        // Shards without a quorum must not fill the memory, nor stop the others. So each has a
-        // share.
-        let share = cx.config.unapplied_bytes_max / self.replicas.len().max(1);
-        let is_crowded = self.write_batch.proposed_bytes > cx.config.unapplied_bytes_max;
-        let Some(replica) =
-            self.replicas.get_mut(&group).filter(|replica| replica.clients.has_pending())
-        else {
-            return;
-        };
-        if !replica.is_leader() {
-            return replica.clients.route_pending(group, turn);
-        }
-        if is_crowded && replica.clients.proposed_bytes() > share {
-            return;
-        }
-        // These writes then share a sync, and often an entry.
-        if self.log.has_unsynced_proposals() || self.write_batch.is_awaited() {
-            self.write_batch.defer(group);
-            return;
-        }
-        let clock = replica.time(cx);
-        let mut bytes_here = 0;
-        while replica.clients.has_pending() {
-            if self.log.unsynced_bytes() + bytes_here > cx.config.unsynced_bytes_max {
-                self.write_batch.defer(group);
+        while let Some(replica) = self.replicas.get_mut(&group)
+            && replica.clients.has_pending()
+        {
+            if !replica.is_leader() {
+                return replica.clients.route_pending(group, turn);
+            }
+            // These writes then share a sync, and often an entry.
+            if self.log.has_unsynced_proposals() || self.write_batch.is_awaited() {
+                return self.write_batch.defer(group);
+            }
+            let Some(bytes_max) = self.room_for_proposal(&self.replicas[&group], cx) else {
+                self.usage.note_held_writes();
+                return self.write_batch.defer(group);
+            };
+            if !self.propose_entry(group, bytes_max, cx, turn) {
                 return;
             }
-            let count = replica.clients.fill(&mut self.write_batch.mutations);
-            let entry = self.write_batch.mutations.finish(clock);
-            let bytes = entry.len() + ENTRY_OVERHEAD;
-            match replica.group.propose_to(entry, self.fast_followers.preferred()) {
-                Ok((term, index)) => {
-                    bytes_here += bytes;
-                    turn.stats.proposals += 1;
-                    self.log.note_proposal();
-                    self.write_batch.add(group, index, count, bytes);
-                    self.fast_followers.note_writes(count);
-                    turn.stats.mutations += count as u64;
-                    replica.clients.note_proposed(count, index, term, bytes);
-                }
-                // The group becomes dirty again when an entry is committed or the transfer ends.
-                Err(
-                    ProposeError::Transferring
-                    | ProposeError::TooMuchUncommitted
-                    | ProposeError::ChangePending,
-                ) => return,
-                Err(_) => return replica.clients.route_pending(group, turn),
-            }
         }
+    }
+
+    /// Returns whether Raft accepted the entry.
+    fn propose_entry(
+        &mut self,
+        group: GroupId,
+        bytes_max: usize,
+        cx: &Context,
+        turn: &mut Turn,
+    ) -> bool {
+        let Some(replica) = self.replicas.get_mut(&group) else { return false };
+        let count = replica.clients.fill(&mut self.write_batch.mutations, bytes_max);
+        let entry = self.write_batch.mutations.finish(replica.time(cx));
+        let bytes = entry.len() + ENTRY_OVERHEAD;
+        let (term, index) = match replica.group.propose_to(entry, self.fast_followers.preferred()) {
+            Ok(position) => position,
+            // The group becomes dirty again when an entry is committed or the transfer ends.
+            Err(ProposeError::Transferring | ProposeError::TooMuchUncommitted) => return false,
+            Err(_) => {
+                replica.clients.route_pending(group, turn);
+                return false;
+            }
+        };
+        replica.clients.note_proposed(count, index, term, bytes);
+        self.usage.note_proposed(bytes);
+        self.log.note_proposal(bytes);
+        self.write_batch.add(group, index, count, bytes);
+        self.fast_followers.note_writes(count);
+        turn.stats.proposals += 1;
+        turn.stats.mutations += count as u64;
+        true
     }
 
     /// Passes committed entries to the apply thread, each membership change with the configuration
@@ -135,7 +134,9 @@ impl Shards {
         let needs = &mut self.checkpoints;
         needs.effort_bytes += applied.effort.bytes;
         needs.shrunk_bytes = (needs.shrunk_bytes + replica.bytes).saturating_sub(applied.bytes);
+        let proposed_bytes = replica.clients.proposed_bytes();
         replica.advance(&mut applied, cx, turn);
+        self.usage.note_settled(proposed_bytes - replica.clients.proposed_bytes());
         if has_new_locks || has_new_slots {
             replica.admit_waiting(&mut self.scans, cx, turn);
         }
@@ -182,6 +183,7 @@ impl Replica {
         self.bytes = applied.bytes;
         self.clock = applied.clock;
         self.restore = applied.restore;
+        self.idempotency = applied.idempotency;
         if let Some(leader) = &mut self.leader {
             leader.expiry.take_applied(applied);
         }

@@ -8,6 +8,7 @@
 //! twice the time that the last one took to be stored. So moves get at most a third of the store's
 //! time.
 
+use super::sender::TRANSFER_TIMEOUT;
 use crate::protocol::message::PeerMessage;
 use crate::shards::Shards;
 use crate::shards::replication::log_queue::Held;
@@ -34,6 +35,8 @@ pub(crate) struct Incoming {
     transfer: u64,
     next_number: u32,
     pub(crate) chunk_at: Instant,
+    /// The size of the last chunk.
+    chunk_bytes: usize,
     pub(crate) generation: u32,
     finish: Option<(Box<Message>, Bytes)>,
     /// The state of the snapshot, once all rows are here.
@@ -68,6 +71,15 @@ impl Incoming {
 }
 
 impl Shards {
+    /// Each incoming snapshot has one chunk in memory, and any number of nodes may send one.
+    fn has_room_for_snapshot(&self, group: GroupId, cx: &Context) -> bool {
+        let others = self.replicas.values().filter(|replica| replica.key.group != group);
+        let incoming = others.filter_map(|replica| replica.incoming.as_ref());
+        let active = incoming.filter(|one| cx.now.instant - one.chunk_at < TRANSFER_TIMEOUT);
+        let bytes: usize = active.map(|one| one.chunk_bytes).sum();
+        group == GroupId::CONTROL || bytes < cx.config.memory.link_bytes
+    }
+
     pub(crate) fn handle_snapshot_chunk(
         &mut self,
         node: NodeId,
@@ -83,6 +95,9 @@ impl Shards {
         let key = ReplicaKey { group, replica: to };
         let refusal = PeerMessage::SnapshotTaken { group, transfer, number, accepted: false };
         if !self.ensure_replica(key, node, cx, turn) {
+            return turn.send(node, refusal);
+        }
+        if number == 0 && !self.has_room_for_snapshot(group, cx) {
             return turn.send(node, refusal);
         }
         let is_stuck = self.is_store_stuck(cx);
@@ -109,6 +124,7 @@ impl Shards {
                 transfer,
                 next_number: 0,
                 chunk_at: cx.now.instant,
+                chunk_bytes: 0,
                 generation,
                 finish: None,
                 complete: None,
@@ -121,6 +137,7 @@ impl Shards {
         }
         incoming.next_number += 1;
         incoming.chunk_at = cx.now.instant;
+        incoming.chunk_bytes = bytes.len();
         incoming.finish = finish;
         let generation = incoming.generation;
         self.checkpoints.applied_bytes += bytes.len();

@@ -1,9 +1,10 @@
 //! Sends snapshots to followers that lack purged entries.
 //!
 //! The sender opens a view of its rows, offers Raft the view's index, and sends the rows in chunks.
-//! It reads the next chunk while the receiver stores the last one, so a transfer takes two chunks
-//! of memory. Raft's own snapshot message travels with the last chunk: the receiver's Raft must not
-//! get it before all rows are there. Each transfer is reported to Raft exactly once.
+//! It reads the next chunk while the receiver stores the last one, as long as the chunks of all
+//! transfers fit into the share of the links. Raft's own snapshot message travels with the last
+//! chunk: the receiver's Raft must not get it before all rows are there. Each transfer is reported
+//! to Raft exactly once.
 
 use crate::protocol::message::PeerMessage;
 use crate::protocol::report::Sending;
@@ -19,7 +20,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A transfer without progress ends after this time, and Raft asks for another one.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// After a failed read of a group's rows, other groups are sent first.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(5);
 /// A full or stuck receiver refuses each try, and tries use up the rate limit.
@@ -65,6 +66,11 @@ struct Outgoing {
     message: Option<Message>,
     /// The next chunk, already read.
     ready: Option<SnapshotRead>,
+    /// Since when the next chunk waits for its turn to be read.
+    read_due_at: Option<Instant>,
+    is_reading: bool,
+    /// The size of the chunk in flight.
+    in_flight_bytes: usize,
     /// The number of the next chunk to send.
     number: u32,
     /// The receiver has not acknowledged the last chunk yet.
@@ -104,13 +110,33 @@ impl Transfers {
         found.map_or(0, |outgoing| outgoing.bytes_done)
     }
 
-    /// Memory for the chunks that wait to be sent.
+    /// Memory of the chunks that wait to be sent or acknowledged.
     pub(crate) fn bytes(&self) -> usize {
-        self.outgoing
-            .values()
-            .filter_map(|outgoing| outgoing.ready.as_ref())
-            .map(|chunk| chunk.bytes.len())
-            .sum()
+        let ready_bytes = |o: &Outgoing| o.ready.as_ref().map_or(0, |chunk| chunk.bytes.len());
+        self.outgoing.values().map(|o| ready_bytes(o) + o.in_flight_bytes).sum()
+    }
+
+    /// Reads the chunk that has waited longest. Any chunk may contain a value of the largest size,
+    /// so only one is read at a time.
+    pub(crate) fn read_next_chunk(&mut self, cx: &Context, turn: &mut Turn) {
+        if self.outgoing.is_empty() || self.outgoing.values().any(|o| o.is_reading) {
+            return;
+        }
+        let has_room = self.bytes() < cx.config.memory.link_bytes;
+        let may_read = |o: &Outgoing| {
+            o.read_due_at.is_some() && (has_room || o.source.group == GroupId::CONTROL)
+        };
+        let due = self.outgoing.iter_mut().filter(|(_, o)| may_read(o));
+        let Some((transfer, outgoing)) = due.min_by_key(|(_, o)| o.read_due_at) else { return };
+        outgoing.read_due_at = None;
+        outgoing.is_reading = true;
+        outgoing.progress_at = cx.now.instant;
+        turn.effects.store.push(StoreJob::ReadSnapshot {
+            transfer: *transfer,
+            replica: outgoing.source,
+            first: outgoing.position.is_none(),
+            bytes_max: cx.config.snapshot_chunk_bytes,
+        });
     }
 
     /// This node serves a client now.
@@ -176,6 +202,9 @@ impl Shards {
             position: None,
             message: None,
             ready: None,
+            read_due_at: Some(cx.now.instant),
+            is_reading: false,
+            in_flight_bytes: 0,
             number: 0,
             in_flight: false,
             last_sent: false,
@@ -184,19 +213,6 @@ impl Shards {
             bytes_done: 0,
         };
         self.transfers.outgoing.insert(transfer, outgoing);
-        self.read_chunk(transfer, source, true, cx, turn);
-    }
-
-    fn read_chunk(
-        &mut self,
-        transfer: u64,
-        replica: ReplicaKey,
-        first: bool,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
-        let bytes_max = cx.config.snapshot_chunk_bytes;
-        turn.effects.store.push(StoreJob::ReadSnapshot { transfer, replica, first, bytes_max });
     }
 
     pub(in crate::shards) fn handle_snapshot_read(
@@ -207,6 +223,7 @@ impl Shards {
         turn: &mut Turn,
     ) {
         let Some(outgoing) = self.transfers.outgoing.get_mut(&transfer) else { return };
+        outgoing.is_reading = false;
         let Some(chunk) = chunk else {
             let until = cx.now.instant + UNREADABLE_PAUSE;
             self.transfers.paused.insert((outgoing.source.group, outgoing.to), until);
@@ -277,6 +294,7 @@ impl Shards {
             return;
         }
         let Some(chunk) = outgoing.ready.take() else { return };
+        outgoing.in_flight_bytes = chunk.bytes.len();
         outgoing.bytes_done += chunk.bytes.len() as u64;
         self.transfers.rate_limit.spend(chunk.bytes.len() as u64);
         let state = outgoing.position.as_ref().map(|(_, state)| state.clone()).unwrap_or_default();
@@ -297,12 +315,10 @@ impl Shards {
         outgoing.number += 1;
         outgoing.in_flight = true;
         outgoing.last_sent = last;
-        let node = outgoing.node;
-        let source = outgoing.source;
-        turn.send(node, message);
         if !last {
-            self.read_chunk(transfer, source, false, cx, turn);
+            outgoing.read_due_at = Some(cx.now.instant);
         }
+        turn.send(outgoing.node, message);
     }
 
     /// Sends the acknowledgements whose rest is over. Waiting for a tick would limit a transfer to
@@ -349,6 +365,7 @@ impl Shards {
             return;
         }
         outgoing.in_flight = false;
+        outgoing.in_flight_bytes = 0;
         outgoing.progress_at = cx.now.instant;
         if !accepted {
             let until = cx.now.instant + REFUSED_PAUSE;
@@ -398,7 +415,11 @@ impl Shards {
     /// Ends transfers without progress, in both directions.
     pub(in crate::shards) fn expire_transfers(&mut self, cx: &Context, turn: &mut Turn) {
         let age = |at: Instant| cx.now.instant.saturating_since(at);
-        self.end_transfers_where(|outgoing| age(outgoing.progress_at) > TRANSFER_TIMEOUT, turn);
+        let is_stalled = |outgoing: &Outgoing| {
+            let waits_for_turn = outgoing.read_due_at.is_some() && !outgoing.in_flight;
+            !waits_for_turn && age(outgoing.progress_at) > TRANSFER_TIMEOUT
+        };
+        self.end_transfers_where(is_stalled, turn);
         self.transfers.delivered.retain(|Delivered { group, to, index, at }| {
             let progress = self.replicas.get(group).and_then(|replica| replica.group.progress(*to));
             progress.is_none_or(|progress| progress.matched < *index)
@@ -437,6 +458,9 @@ mod tests {
                 bytes: Bytes::from_static(b"rows"),
                 last: false,
             }),
+            read_due_at: None,
+            is_reading: false,
+            in_flight_bytes: 0,
             number: 0,
             in_flight: false,
             last_sent: false,

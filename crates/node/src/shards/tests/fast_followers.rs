@@ -34,7 +34,7 @@ fn only(node: u64, entries: usize) -> Sent {
 
 /// A busy leader whose last entry went to node 2 alone.
 fn deferring() -> TestShards {
-    let mut test = TestShards::leading(2, usize::MAX);
+    let mut test = TestShards::leading(2, 1 << 30);
     test.cx.config.busy_writes_per_tick = 1;
     assert_eq!(write(&mut test, 1).len(), 2);
     tick(&mut test);

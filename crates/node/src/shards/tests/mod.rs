@@ -1,5 +1,6 @@
 //! The replicas of one node without disk and network. The tests play the other nodes.
 
+mod budget;
 mod damage;
 mod fast_followers;
 mod members;
@@ -12,6 +13,7 @@ use super::replica::Replica;
 use crate::config::NodeConfig;
 use crate::control::ControlState;
 use crate::fixtures::{SHARD, START, at, context, members};
+use crate::memory::MemoryBudget;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::Request;
 use crate::state_machine::ReplicaState;
@@ -89,7 +91,7 @@ impl TestShards {
     /// The leader of the first of this many shards. Its log is kept within `keep_bytes`.
     pub(super) fn leading(shards: u32, keep_bytes: usize) -> TestShards {
         let mut test = TestShards::following(
-            NodeConfig { log_keep_bytes: keep_bytes, ..NodeConfig::default() },
+            with_memory(|memory| memory.retained_bytes = 4 * keep_bytes),
             shards,
         );
         test.elect(SHARD.group);
@@ -212,4 +214,10 @@ fn heartbeat(from: u64) -> Message {
 
 fn get() -> Request {
     Request::Get { key: Key::new("k").expect("short") }
+}
+
+fn with_memory(change: impl FnOnce(&mut MemoryBudget)) -> NodeConfig {
+    let mut config = NodeConfig::default();
+    change(&mut config.memory);
+    config
 }

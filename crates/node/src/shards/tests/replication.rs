@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::protocol::message::{LeaderCommit, LeaderCommits};
-use crate::shards::replication::log_queue::ENTRY_OVERHEAD;
 use crate::turn::effect::StoreJob;
+use flotilla_consensus::ENTRY_OVERHEAD;
 use flotilla_types::Mutation;
 
 #[test]
 fn unsent_append_is_sent_again() {
-    let mut test = TestShards::leading(1, usize::MAX);
+    let mut test = TestShards::leading(1, 1 << 30);
     let both = |entries: usize| [2, 3].map(|id| (NodeId(id), vec![entries])).into();
     assert_eq!(test.propose(10), both(1));
     assert_eq!(test.propose(10), both(1), "only the new entry");
@@ -49,17 +49,13 @@ fn log_keeps_entries_for_slow_followers_within_its_limit() {
     );
     assert_eq!(purged(3000, &one_down, 5), 7, "a follower that does not answer does not count");
     assert_eq!(purged_of(8, 5000, &one_down, 5), 3, "all shards together are small");
-    assert_eq!(
-        purged(1000, &one_behind, 0),
-        7,
-        "more than four times the limit: the follower gets a snapshot"
-    );
+    assert_eq!(purged(1000, &one_behind, 0), 5, "only the entries that it lacks must fit");
+    assert_eq!(purged(500, &one_behind, 0), 7, "they do not fit: the follower gets a snapshot");
 }
 
 #[test]
 fn new_leader_keeps_its_log_for_a_follower_that_has_only_answered_heartbeats() {
-    let mut test =
-        TestShards::following(NodeConfig { log_keep_bytes: 2500, ..NodeConfig::default() }, 1);
+    let mut test = TestShards::following(with_memory(|memory| memory.retained_bytes = 10_000), 1);
     test.elect(SHARD.group);
     test.handle_raft(SHARD.group, accepted(2, 2));
     test.turn();
@@ -87,10 +83,7 @@ fn log_keeps_nothing_for_a_follower_that_needs_a_snapshot() {
 
 #[test]
 fn follower_with_slow_disk_drops_appends_and_answers_heartbeats() {
-    let mut test = TestShards::following(
-        NodeConfig { unsynced_bytes_max: 10_000, ..NodeConfig::default() },
-        1,
-    );
+    let mut test = TestShards::following(with_memory(|memory| memory.unsynced_bytes = 10_000), 1);
     test.handle_raft(SHARD.group, heartbeat(2));
     test.turn();
     let append = |index: u64| {
@@ -128,13 +121,15 @@ fn follower_with_slow_disk_drops_appends_and_answers_heartbeats() {
     assert!(matches!(answers.as_slice(), [(NodeId(2), PeerMessage::Raft { .. })]), "{answers:?}");
 
     test.sync_log(jobs.last().expect("entries were written").number);
+    let asks_again = test.flush().messages.len() > jobs.len();
+    assert!(asks_again, "the leader learns of the dropped appends without a heartbeat");
     test.handle_raft(SHARD.group, append(5));
     assert_eq!(test.shard().group.last_index(), LogIndex(5));
 }
 
 #[test]
 fn writes_wait_for_the_running_sync_and_share_the_next_one() {
-    let mut test = TestShards::leading(1, usize::MAX);
+    let mut test = TestShards::leading(1, 1 << 30);
     let mut write = |ticket: u64| {
         test.serve(
             ticket,
@@ -196,7 +191,7 @@ fn voter_of_later_term_does_not_confirm_leader() {
 #[test]
 fn writes_in_progress_are_limited_over_all_shards() {
     const SHARDS: u32 = 32;
-    let mut config = NodeConfig { unapplied_bytes_max: 20_000, ..NodeConfig::default() };
+    let mut config = with_memory(|memory| memory.unapplied_bytes = 20_000);
     config.group.uncommitted_bytes_max = 10_000;
     config.group.message_bytes_max = 5_000;
     let mut test = TestShards::following(config, SHARDS);

@@ -174,21 +174,9 @@ fn rewrites_of_unknown_values_are_limited_in_number() {
 }
 
 #[test]
-fn waiting_rewrites_are_limited_in_size() {
-    let mut leader = Leader::new();
-    let large = splice("new", 8 << 20);
-    assert_eq!(leader.send(&large, 4), 4);
-    assert_eq!(leader.send(&large, 8), 0);
-    for mutation in [large, put("other", 1)] {
-        leader.test.serve(0, SHARD.group, Request::Write(mutation), 10);
-    }
-    assert_eq!(leader.take_refused(), 1);
-}
-
-#[test]
 fn rewrites_count_towards_a_checkpoint() {
     let mut leader = Leader::new();
-    leader.test.cx.config.persist_bytes = MIB / 2;
+    leader.test.cx.config.memory.checkpoint_bytes = MIB / 2;
     leader.write(&put("big", MIB / 4));
     assert!(!leader.checkpoints_at(0));
     leader.send(&splice("big", 0), 32);

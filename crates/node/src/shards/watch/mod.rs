@@ -22,6 +22,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 const REQUESTS_MAX: usize = 200_000;
+/// Memory of a waiting request besides its prefix and its positions.
+const REQUEST_OVERHEAD: usize = 256;
 /// The work of one turn. The rest waits for the next one, so that other clients are served in
 /// between.
 const TURN_ANSWERS_MAX: u32 = 25;
@@ -67,8 +69,18 @@ impl Watches {
         !self.due.is_empty()
     }
 
-    pub(crate) fn add(&mut self, to: ReplyTo, request: WatchRequest, turn: &mut Turn) {
-        if request.wait_ms > 0 && self.len() >= REQUESTS_MAX {
+    pub(crate) fn add(
+        &mut self,
+        to: ReplyTo,
+        request: WatchRequest,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let bytes =
+            REQUEST_OVERHEAD + request.filter.prefix.len() + size_of_val(&request.positions[..]);
+        // Each waiting request stands for a connection of a client, here or on another node.
+        let requests_max = REQUESTS_MAX.min(cx.config.memory.connection_bytes / bytes);
+        if request.wait_ms > 0 && self.len() >= requests_max {
             let detail = "the shard's leader has too many watches";
             return turn.refuse(to, FailureReason::Overloaded, detail);
         }
@@ -127,7 +139,7 @@ impl Watches {
 
     /// Ends waits after their time, or before the ids of their clients expire.
     pub(crate) fn tick(&mut self, replicas: &Replicas, cx: &Context) {
-        let wakes_all = self.new_bytes > cx.config.watch_history_bytes / 4 || cx.is_shutting_down;
+        let wakes_all = self.new_bytes > cx.config.memory.history_bytes / 4 || cx.is_shutting_down;
         if wakes_all {
             self.new_bytes = 0;
         }
@@ -181,7 +193,7 @@ impl Watches {
     }
 
     fn trim_histories(&mut self, replicas: &mut Replicas, cx: &Context) {
-        while self.history_bytes > cx.config.watch_history_bytes
+        while self.history_bytes > cx.config.memory.history_bytes
             && let Some((group, last, bytes)) = self.runs.pop_front()
         {
             self.history_bytes -= bytes;

@@ -1,0 +1,163 @@
+//! Decides whether the node has room for another entry, as a leader and as a follower.
+//!
+//! Entries stay in memory until a checkpoint contains them. While they fill their share, the node
+//! accepts none. But uncommitted entries alone may fill it, and two such nodes would drop each
+//! other's appends forever. So if no checkpoint is in sight, small entries still pass, and a large
+//! one after each `STALL_TIME`.
+
+use super::Usage;
+use crate::shards::Shards;
+use crate::shards::replica::Replica;
+use crate::turn::{Context, Turn};
+use flotilla_consensus::{ENTRY_OVERHEAD, Message};
+use flotilla_types::{GroupId, NodeId};
+use std::time::Duration;
+
+/// Within this time, heartbeats report all commits.
+const STALL_TIME: Duration = Duration::from_millis(500);
+
+/// An append to request again when there is room.
+#[derive(Debug)]
+pub(super) struct DroppedAppend {
+    from: NodeId,
+    group: GroupId,
+    bytes: usize,
+    reminders: [Message; 2],
+}
+
+impl Usage {
+    pub(crate) fn note_proposed(&mut self, bytes: usize) {
+        self.entry_bytes += bytes;
+        self.proposed_bytes += bytes;
+    }
+
+    /// Proposals were applied or superseded. Those of an earlier leadership may not be in the sum.
+    pub(crate) fn note_settled(&mut self, bytes: usize) {
+        self.proposed_bytes = self.proposed_bytes.saturating_sub(bytes);
+    }
+
+    pub(crate) fn note_held_writes(&mut self) {
+        self.has_held_writes = true;
+    }
+}
+
+impl Shards {
+    /// Whether the log and the store keep up with the entries.
+    pub(in crate::shards) fn has_room(&self, cx: &Context) -> bool {
+        let memory = &cx.config.memory;
+        let unapplied_bytes = self.apply.unapplied_bytes();
+        if unapplied_bytes > memory.unapplied_bytes
+            || self.log.pending_bytes() > memory.unsynced_bytes
+        {
+            return false;
+        }
+        let expects_checkpoint = self.checkpoints.is_running
+            || self.checkpoints.applied_bytes + unapplied_bytes >= memory.checkpoint_bytes;
+        self.usage.entry_bytes < memory.entry_bytes() || !expects_checkpoint
+    }
+
+    /// The bytes of writes that the next entry of a leader may have. `None`: its writes must wait.
+    pub(in crate::shards) fn room_for_proposal(
+        &self,
+        leader: &Replica,
+        cx: &Context,
+    ) -> Option<usize> {
+        if !self.has_room(cx) || self.usage.slow_voters.holds_back(leader.key.group) {
+            return None;
+        }
+        let memory = &cx.config.memory;
+        let own_bytes = leader.clients.proposed_bytes();
+        // Shards without a quorum must not fill the memory, nor stop the others. So a shard with
+        // nothing in flight has a higher limit, and small writes have a reserve.
+        let extra_bytes = if own_bytes == 0 { memory.checkpoint_bytes } else { 0 };
+        let is_crowded =
+            self.usage.proposed_bytes.saturating_sub(extra_bytes) > memory.unapplied_bytes;
+        if !is_crowded && self.usage.entry_bytes < memory.entry_bytes() {
+            // Several entries fit, so the followers and the store can work at the same time.
+            return Some(memory.unsynced_bytes / 4);
+        }
+        let reserve = self.fair_part(memory.unapplied_bytes).checked_sub(own_bytes)?;
+        (leader.clients.next_write_bytes() <= reserve).then_some(reserve)
+    }
+
+    fn has_room_for_append(&self, group: GroupId, bytes: usize, cx: &Context) -> bool {
+        let memory = &cx.config.memory;
+        if group == GroupId::CONTROL {
+            // Its entries are few, and the repair of a stuck store needs them.
+            return self.log.pending_bytes() <= memory.unsynced_bytes;
+        }
+        if !self.has_room(cx) || self.is_store_stuck(cx) {
+            return false;
+        }
+        if self.usage.entry_bytes < memory.entry_bytes() {
+            return true;
+        }
+        let is_stalled = cx.now.instant.saturating_since(self.usage.advanced_at) >= STALL_TIME;
+        is_stalled || self.fits_reserve(group, bytes, cx)
+    }
+
+    fn fits_reserve(&self, group: GroupId, bytes: usize, cx: &Context) -> bool {
+        let Some(Replica { group: raft, .. }) = self.replicas.get(&group) else { return true };
+        let uncommitted_bytes = raft.bytes_between(raft.commit(), raft.last_index());
+        uncommitted_bytes + bytes <= self.fair_part(cx.config.memory.unapplied_bytes)
+    }
+
+    /// Counts the entries of an append. Returns `None` if it is dropped for lack of room.
+    pub(in crate::shards) fn admit_append(
+        &mut self,
+        from: NodeId,
+        group: GroupId,
+        append: Message,
+        cx: &Context,
+    ) -> Option<Message> {
+        let bytes = append.entries_bytes() + append.entry_count() * ENTRY_OVERHEAD;
+        let has_room = self.has_room_for_append(group, bytes, cx);
+        let dropped = &mut self.usage.dropped;
+        if !has_room {
+            let latest = DroppedAppend { from, group, bytes, reminders: append.into_reminders() };
+            match dropped.iter_mut().find(|earlier| earlier.group == group) {
+                Some(earlier) => *earlier = latest,
+                None => dropped.push_back(latest),
+            }
+            return None;
+        }
+        // The answer to this append reports any gap.
+        dropped.retain(|earlier| earlier.group != group);
+        let is_full = self.usage.entry_bytes >= cx.config.memory.entry_bytes();
+        if !is_full || !self.fits_reserve(group, bytes, cx) {
+            self.usage.advanced_at = cx.now.instant;
+        }
+        self.usage.entry_bytes += bytes;
+        self.log.note_accepted(bytes);
+        if !self.log.has_unsynced_proposals() {
+            self.release_writes();
+        }
+        Some(append)
+    }
+
+    /// Continues the work that waited for room. Call this when entries were synced, applied or
+    /// purged.
+    pub(in crate::shards) fn use_room(&mut self, cx: &Context, turn: &mut Turn) {
+        if self.usage.has_held_writes && self.has_room(cx) {
+            self.usage.has_held_writes = false;
+            self.release_writes();
+        }
+        // More would only be dropped again.
+        let mut requested_bytes = self.log.pending_bytes();
+        while requested_bytes <= cx.config.memory.unsynced_bytes
+            && let Some(next) = self.usage.dropped.front()
+            && self.has_room_for_append(next.group, next.bytes, cx)
+            && let Some(append) = self.usage.dropped.pop_front()
+        {
+            let DroppedAppend { from, group, bytes, reminders } = append;
+            // A reminder must not revive a leader that the replica has given up on.
+            if self.replicas.get(&group).and_then(Replica::leader_node) != Some(from) {
+                continue;
+            }
+            requested_bytes += bytes;
+            for reminder in reminders {
+                self.handle_raft(from, group, reminder, cx, turn);
+            }
+        }
+    }
+}

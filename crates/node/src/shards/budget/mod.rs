@@ -1,0 +1,101 @@
+//! Keeps the replicas within their shares of the memory (docs/decisions/0043-memory-of-shards.md).
+//!
+//! Pressure travels backwards. A slow store or log leaves no room for entries, so followers drop
+//! appends and leaders hold writes back (`entries`). The writes then wait, and are refused only if
+//! too many do (`waiting`). After each checkpoint, `purge` frees entries again, and `slow_voters`
+//! gives followers the time to fetch them first.
+
+mod entries;
+mod purge;
+mod slow_voters;
+mod waiting;
+
+use super::Shards;
+use super::replica::Replica;
+use crate::protocol::request::Request;
+use crate::turn::Context;
+use entries::DroppedAppend;
+use flotilla_types::Instant;
+use slow_voters::SlowVoters;
+use std::collections::VecDeque;
+
+/// Sums over all replicas. Each tick counts them again, so a request never has to.
+#[derive(Debug, Default)]
+pub(super) struct Usage {
+    /// All entries in memory, with those that arrived since the last count.
+    entry_bytes: usize,
+    /// The entries that the present leaders here have proposed and not applied yet.
+    proposed_bytes: usize,
+    idempotency_bytes: usize,
+    /// Prepared transactions that take so long that their clients may have left.
+    stuck_lock_bytes: usize,
+    /// Requests that other nodes have forwarded since the waiting ones were last counted.
+    arrived_bytes: usize,
+    /// Whether the entries had filled their share at the last count.
+    pub(super) is_full: bool,
+    /// The last time that an append passed without using the reserve for small entries.
+    advanced_at: Instant,
+    /// Whether writes wait for room.
+    has_held_writes: bool,
+    /// At most one for each group, oldest first.
+    dropped: VecDeque<DroppedAppend>,
+    slow_voters: SlowVoters,
+}
+
+impl Shards {
+    pub(super) fn count_usage(&mut self, cx: &Context) {
+        let usage = &mut self.usage;
+        usage.entry_bytes = 0;
+        usage.proposed_bytes = 0;
+        usage.idempotency_bytes = 0;
+        usage.stuck_lock_bytes = 0;
+        for replica in self.replicas.values() {
+            usage.entry_bytes += replica.group.entries_bytes();
+            usage.idempotency_bytes += replica.idempotency.bytes;
+            usage.stuck_lock_bytes += replica.locks.stuck_bytes(cx.now.instant);
+            if replica.is_leader() {
+                usage.proposed_bytes += replica.clients.proposed_bytes();
+            }
+        }
+        usage.is_full = usage.entry_bytes >= cx.config.memory.entry_bytes();
+    }
+
+    /// The part of a share that each replica may use however much the others do.
+    fn fair_part(&self, share: usize) -> usize {
+        share / self.replicas.len().max(1)
+    }
+
+    /// Why there is no memory for the state that a write would leave behind. Waiting would not
+    /// help, because that state lasts for minutes.
+    pub(super) fn lack_of_memory(
+        &self,
+        replica: &Replica,
+        write: &Request,
+        cx: &Context,
+    ) -> Option<&'static str> {
+        let memory = &cx.config.memory;
+        if self.usage.stuck_lock_bytes > memory.waiting_bytes
+            && write.prepare().is_some()
+            && replica.locks.stuck_bytes(cx.now.instant) > self.fair_part(memory.waiting_bytes)
+        {
+            return Some("the shard has too many open transactions: try again shortly");
+        }
+        // Only entries remove old records, so a write must pass once it would do that.
+        if self.usage.idempotency_bytes > memory.idempotency_bytes
+            && has_request_id(write)
+            && replica.idempotency.bytes > self.fair_part(memory.idempotency_bytes)
+            && replica.time(cx) < replica.idempotency.frees_at
+        {
+            return Some(
+                "the shard's leader has no memory for more idempotency keys: try again later, or \
+                 raise --memory-bytes",
+            );
+        }
+        None
+    }
+}
+
+fn has_request_id(write: &Request) -> bool {
+    write.has_mutation(|mutation| mutation.request_id.is_some())
+        || write.transaction().is_some_and(|transaction| transaction.request_id.is_some())
+}

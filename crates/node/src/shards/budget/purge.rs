@@ -1,0 +1,115 @@
+//! Purges the entries that a checkpoint contains, from memory and from the log.
+//!
+//! Some are retained for other replicas, since a replica that lacks purged entries needs a
+//! snapshot. The least useful ones go first, until the rest fits into `retained_bytes`.
+
+use crate::shards::Shards;
+use crate::shards::replica::Replica;
+use crate::turn::Context;
+use flotilla_storage::log::LogRecord;
+use flotilla_types::{LogIndex, ReplicaKey};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// The entries that a step of the purge gives up.
+#[derive(Clone, Copy)]
+enum Step {
+    /// In groups above their fair part, those that no responding replica needs.
+    UnneededInLargeGroups,
+    /// Those that all members have, except for a short tail.
+    Replicated,
+    /// Those that no responding replica needs.
+    Unneeded,
+    All,
+}
+
+/// The part of the share for members that are down, and for the followers of a later leader.
+fn spare_bytes(cx: &Context) -> usize {
+    cx.config.memory.retained_bytes / 4
+}
+
+struct Plan<'a> {
+    replica: &'a Replica,
+    persisted: LogIndex,
+    through: LogIndex,
+}
+
+impl Plan<'_> {
+    fn retained_bytes(&self) -> usize {
+        self.replica.group.bytes_between(self.through, self.persisted)
+    }
+}
+
+impl Shards {
+    pub(in crate::shards) fn handle_persisted(
+        &mut self,
+        indexes: &BTreeMap<ReplicaKey, LogIndex>,
+        cx: &Context,
+    ) {
+        self.checkpoints.is_running = false;
+        for (key, through) in self.choose_purges(indexes, cx) {
+            assert!(through <= indexes[&key], "{key} would purge entries that the store may lose");
+            if let Some(replica) = self.replicas.find_mut(key)
+                && through >= replica.group.first_index()
+                && let Some(term) = replica.group.term_at(through)
+            {
+                self.log.push_without_sync(LogRecord::Purge { replica: key, through, term });
+                replica.group.purge(through);
+            }
+        }
+        self.count_usage(cx);
+    }
+
+    fn choose_purges(
+        &self,
+        indexes: &BTreeMap<ReplicaKey, LogIndex>,
+        cx: &Context,
+    ) -> Vec<(ReplicaKey, LogIndex)> {
+        let mut plans = Vec::new();
+        for (key, persisted) in indexes {
+            if let Some(replica) = self.replicas.find(*key)
+                && replica.install.is_none()
+            {
+                plans.push(Plan { replica, persisted: *persisted, through: LogIndex(0) });
+            }
+        }
+        let share = cx.config.memory.retained_bytes;
+        let steps = [
+            (Step::UnneededInLargeGroups, spare_bytes(cx)),
+            (Step::Replicated, 0),
+            (Step::Unneeded, share),
+            (Step::All, share),
+        ];
+        let mut retained_bytes: usize = plans.iter().map(Plan::retained_bytes).sum();
+        for (step, bytes_max) in steps {
+            // The largest go first, so that few groups need snapshots.
+            plans.sort_by_key(|plan| Reverse(plan.retained_bytes()));
+            for plan in &mut plans {
+                if retained_bytes <= bytes_max {
+                    break;
+                }
+                retained_bytes -= plan.retained_bytes();
+                plan.through = self.purge_point(plan, step, cx).clamp(plan.through, plan.persisted);
+                retained_bytes += plan.retained_bytes();
+            }
+        }
+        plans.iter().map(|plan| (plan.replica.key, plan.through)).collect()
+    }
+
+    fn purge_point(&self, plan: &Plan, step: Step, cx: &Context) -> LogIndex {
+        let replica = plan.replica;
+        let tail_bytes = self.fair_part(spare_bytes(cx));
+        let before_tail = replica.group.purge_point(tail_bytes);
+        match step {
+            Step::Replicated => before_tail.min(replica.matched_by_all()),
+            Step::UnneededInLargeGroups if plan.retained_bytes() <= tail_bytes => plan.through,
+            Step::UnneededInLargeGroups | Step::Unneeded => {
+                let matched = replica.matched_by_others(cx.now.instant).unwrap_or(before_tail);
+                // The receiver of a snapshot needs all later entries.
+                let sent = self.transfers.oldest_index(replica.key.group);
+                sent.map_or(matched, |sent| sent.min(matched))
+            }
+            Step::All => plan.persisted,
+        }
+    }
+}

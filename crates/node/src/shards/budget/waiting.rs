@@ -1,0 +1,105 @@
+//! Limits the forwarded requests that wait for a proposal, for locks or for a rewrite. The server
+//! counts the requests of this node's own clients until they are answered.
+//!
+//! A request is in memory when it arrives, and most do not wait at all. So the surplus is refused
+//! at the end of a turn: in the shards with the longest queues, and large requests first.
+
+use super::Usage;
+use crate::protocol::request::{FailureReason, Request};
+use crate::shards::Shards;
+use crate::shards::replica::Replica;
+use crate::turn::effect::{ReplyTo, Waiter};
+use crate::turn::{Context, Turn};
+use std::collections::BTreeSet;
+
+/// Memory of a waiting request besides its keys and values.
+const REQUEST_OVERHEAD: usize = 256;
+/// The queues are counted whenever the share divided by this has arrived.
+const COUNTS_PER_SHARE: usize = 8;
+const OVERLOADED: &str = "too many requests wait for the shard's leader: try again shortly";
+
+struct Queued {
+    to: ReplyTo,
+    bytes: usize,
+    is_large: bool,
+}
+
+impl Queued {
+    /// Steps without keys end transactions or migrations, and are never refused.
+    fn of(waiter: &Waiter, request: &Request) -> Option<Queued> {
+        let ReplyTo::Peer { .. } = waiter.to else { return None };
+        request.keys().next()?;
+        let bytes = request.bytes() + REQUEST_OVERHEAD;
+        Some(Queued { to: waiter.to, bytes, is_large: request.is_large() })
+    }
+}
+
+fn queued_in(replica: &Replica) -> impl Iterator<Item = Queued> {
+    let requests = replica.clients.refusable_writes().chain(replica.lock_queue.requests());
+    requests.filter_map(|(waiter, request)| Queued::of(waiter, request))
+}
+
+impl Usage {
+    pub(crate) fn note_arrived(&mut self, waiter: &Waiter, request: &Request) {
+        if let ReplyTo::Peer { .. } = waiter.to {
+            self.arrived_bytes += request.bytes() + REQUEST_OVERHEAD;
+        }
+    }
+}
+
+impl Shards {
+    pub(in crate::shards) fn queued_bytes(&self) -> usize {
+        self.replicas.values().flat_map(queued_in).map(|queued| queued.bytes).sum()
+    }
+
+    /// Call this after the proposals of a turn.
+    pub(in crate::shards) fn refuse_surplus(&mut self, cx: &Context, turn: &mut Turn) {
+        let share = cx.config.memory.waiting_bytes;
+        let margin = share / COUNTS_PER_SHARE;
+        if self.usage.arrived_bytes < margin {
+            return;
+        }
+        self.usage.arrived_bytes = 0;
+        let surplus = self.choose_surplus(share - margin);
+        if surplus.is_empty() {
+            return;
+        }
+        let mut refuse = |waiter: &Waiter| {
+            let is_surplus = surplus.contains(&waiter.to);
+            if is_surplus {
+                turn.stats.refused += 1;
+                turn.refuse(waiter.to, FailureReason::Overloaded, OVERLOADED);
+            }
+            is_surplus
+        };
+        for replica in self.replicas.values_mut() {
+            replica.clients.remove_writes(&mut refuse);
+            replica.lock_queue.remove_requests(&mut refuse);
+        }
+    }
+
+    /// The requests that stay exceed `bytes_max` by at most the last of them.
+    fn choose_surplus(&self, bytes_max: usize) -> BTreeSet<ReplyTo> {
+        let mut by_depth = Vec::new();
+        for replica in self.replicas.values() {
+            let mut queue: Vec<Queued> = queued_in(replica).collect();
+            queue.sort_by_key(|queued| queued.is_large);
+            let mut depth = 0;
+            for queued in queue {
+                depth += queued.bytes;
+                by_depth.push((depth, queued));
+            }
+        }
+        by_depth.sort_by_key(|(depth, _)| *depth);
+        let mut kept_bytes = 0;
+        let mut surplus = BTreeSet::new();
+        for (_, queued) in by_depth {
+            if kept_bytes < bytes_max {
+                kept_bytes += queued.bytes;
+            } else {
+                surplus.insert(queued.to);
+            }
+        }
+        surplus
+    }
+}

@@ -1,0 +1,86 @@
+//! A node keeps to its shares of the memory.
+
+use super::*;
+use crate::protocol::request::{FailureReason, Reply};
+use crate::state_machine::IdempotencyUsage;
+use crate::turn::event::StoreEvent;
+use flotilla_types::{Mutation, Outcome, RequestId, Timestamp};
+
+fn put(bytes: usize) -> Request {
+    Request::Write(Mutation::put(Key::new("k").expect("short"), vec![0; bytes]))
+}
+
+fn is_overloaded(reply: &Reply) -> bool {
+    let Reply::Failed(failure) = reply else { return false };
+    failure.reason == FailureReason::Overloaded && failure.outcome == Outcome::NotApplied
+}
+
+/// A leader whose applied entries fill their share, while a checkpoint runs.
+fn full_leader() -> TestShards {
+    let mut test = TestShards::leading(1, 1 << 20);
+    test.propose(MemoryBudget::of(4 << 20).entry_bytes());
+    test.handle_raft(SHARD.group, accepted(2, 3));
+    test.turn();
+    test.shard().group.on_applied(LogIndex(3));
+    test.shards.apply.release(test.shards.apply.unapplied_bytes());
+    test.cx.config.memory = MemoryBudget::of(4 << 20);
+    test.shards.checkpoints.is_running = true;
+    test.shards.count_usage(&test.cx);
+    test
+}
+
+#[test]
+fn write_waits_for_the_checkpoint_that_makes_room() {
+    let mut test = full_leader();
+    test.serve(0, SHARD.group, put(1), 8);
+    assert!(test.flush().log.is_none());
+    assert!(test.shards.oldest_apply_job().is_some(), "a long wait makes the node degraded");
+    let persisted = StoreEvent::Persisted([(SHARD, LogIndex(3))].into());
+    test.shards.handle_store(persisted, &test.cx, &mut test.turn);
+    test.turn();
+    assert_eq!(test.shard().group.last_index(), LogIndex(4));
+}
+
+#[test]
+fn held_write_is_refused_before_its_deadline() {
+    let mut test = full_leader();
+    test.serve(0, SHARD.group, put(1), 8);
+    let refusals = [0, 5, 6].map(|seconds| {
+        test.at(seconds);
+        test.shards.expire_requests(&test.cx, &mut test.turn);
+        test.flush().replies.iter().filter(|(_, reply)| is_overloaded(reply)).count()
+    });
+    assert_eq!(refusals, [0, 0, 1]);
+}
+
+#[test]
+fn surplus_of_forwarded_writes_is_refused_and_small_ones_stay() {
+    let mut test = full_leader();
+    for (id, bytes) in (0..).zip([1 << 20, 1 << 20, 1, 1 << 20, 1]) {
+        let waiter = Waiter { to: ReplyTo::Peer { node: NodeId(2), id }, expires: at(8).instant };
+        let request =
+            LocalRequest { group: SHARD.group, waiter, request: put(bytes), confirmed_by: None };
+        test.shards.serve(request, &test.cx, &mut test.turn);
+    }
+    let refused = test.flush().messages.into_iter().filter_map(|(_, message)| match message {
+        PeerMessage::Reply { id, reply, .. } if is_overloaded(&reply) => Some(id),
+        _ => None,
+    });
+    assert_eq!(refused.collect::<Vec<_>>(), [1, 3]);
+}
+
+#[test]
+fn idempotency_keys_are_refused_until_a_write_would_free_some() {
+    let is_refused = |request_id, frees_at| {
+        let mut test = TestShards::leading(1, 1 << 20);
+        let bytes = test.cx.config.memory.idempotency_bytes + 1;
+        test.shard().idempotency = IdempotencyUsage { bytes, frees_at };
+        test.shards.count_usage(&test.cx);
+        let put = Mutation { request_id, ..Mutation::put(Key::new("k").expect("short"), "v") };
+        let replica = &test.shards.replicas[&SHARD.group];
+        test.shards.lack_of_memory(replica, &Request::Write(put), &test.cx).is_some()
+    };
+    assert!(is_refused(Some(RequestId(1)), Timestamp(u64::MAX)));
+    assert!(!is_refused(Some(RequestId(1)), Timestamp(0)));
+    assert!(!is_refused(None, Timestamp(u64::MAX)));
+}
