@@ -7,9 +7,10 @@ use crate::clients::workload::WorkloadConfig;
 use crate::coverage::Fault;
 use flotilla_node::NodeConfig;
 use flotilla_node::control::ShardRules;
+use flotilla_node::memory::{BUDGET_BYTES_MIN, MemoryBudget, MemorySettings};
 use flotilla_node::protocol::request::Formats;
 use flotilla_storage::log::LogOptions;
-use flotilla_types::{PlantedFault, Rng};
+use flotilla_types::{PlantedFault, Rng, VALUE_BYTES_DEFAULT_MAX};
 use std::time::Duration;
 
 flotilla_types::listed_enum! {
@@ -147,6 +148,13 @@ impl Scenario {
             drift_ppm_max: *rng.pick(&[0, 50, 500, 5_000]).expect("not empty"),
         };
         scenario.faults = draw_faults(&scenario, &mut rng);
+        // These depend on the seed's number, so that each short range of seeds has them.
+        if seed % 6 == 5 {
+            scenario.formats.max = 1;
+        }
+        if seed % 5 == 4 {
+            scenario.node.memory = draw_budget(scenario.workload.value_bytes_max, &mut rng);
+        }
         scenario.adapt_to_family(&mut rng);
         // Idempotency keys work for 15 minutes if the clocks of a majority are correct. Clocks that
         // jump by an hour break this.
@@ -191,6 +199,16 @@ impl Scenario {
         scenario
     }
 
+    /// The largest request, append or chunk of a snapshot.
+    pub(crate) fn item_bytes_max(&self) -> usize {
+        // A restore writes whole blocks, and a migration whole pages.
+        let page_bytes =
+            if matches!(self.family, Family::Feeds | Family::Split) { 256 << 10 } else { 0 };
+        let batch_bytes =
+            self.node.snapshot_chunk_bytes.max(self.node.group.message_bytes_max as usize);
+        self.workload.value_bytes_max + page_bytes + batch_bytes + (8 << 10)
+    }
+
     fn adapt_to_family(&mut self, rng: &mut Rng) {
         let ms = Duration::from_millis;
         match self.family {
@@ -204,14 +222,14 @@ impl Scenario {
                 self.shards = rng.between(1, 5) as u32;
                 self.fault_interval = ms(rng.between(800, 2_500));
                 self.fault_time = ms(20_000);
-                self.node.watch_history_bytes = 1 << rng.between(12, 20);
+                self.node.memory.history_bytes = 1 << rng.between(12, 20);
             }
             Family::Split => {
                 self.tellers = rng.between(1, 4) as u32;
                 self.shards = rng.between(1, 2) as u32;
                 self.fault_interval = ms(rng.between(800, 3_000));
                 self.fault_time = ms(20_000);
-                self.node.watch_history_bytes =
+                self.node.memory.history_bytes =
                     1 << if rng.chance(1, 3) { rng.between(7, 10) } else { rng.between(12, 20) };
                 self.node.snapshot_chunk_bytes = self
                     .node
@@ -228,7 +246,8 @@ impl Scenario {
                 self.tellers = rng.between(4, 12) as u32;
                 self.shards = rng.between(2, 6) as u32;
                 self.fault_interval = ms(rng.between(800, 2_500));
-                self.node.log_keep_bytes = self.node.log_keep_bytes.min(1 << rng.between(12, 24));
+                self.node.memory.retained_bytes =
+                    self.node.memory.retained_bytes.min(4 << rng.between(12, 24));
             }
             Family::PowerCuts => self.fault_interval = ms(rng.between(1_500, 3_000)),
             Family::Elections => self.fault_interval = ms(rng.between(500, 1_500)),
@@ -252,9 +271,9 @@ impl Scenario {
             }
             Family::Snapshots | Family::Retries => {
                 self.fault_interval = ms(rng.between(800, 2_500));
-                self.node.log_keep_bytes = rng.between(1 << 9, 4 << 10) as usize;
+                self.node.memory.retained_bytes = 4 * rng.between(1 << 9, 4 << 10) as usize;
                 self.node.persist_interval = ms(rng.between(50, 400));
-                self.node.persist_bytes = 1 << 10;
+                self.node.memory.checkpoint_bytes = 1 << 10;
                 self.node.snapshot_chunk_bytes = rng.between(200, 4_000) as usize;
             }
             Family::Forwarding => {
@@ -276,8 +295,8 @@ fn draw_node_config(rng: &mut Rng, fault: Option<PlantedFault>) -> NodeConfig {
         ..NodeConfig::default()
     };
     if rng.chance(3, 4) {
-        config.log_keep_bytes = 1 << rng.between(10, 16);
-        config.persist_bytes = 1 << rng.between(10, 15);
+        config.memory.retained_bytes = 4 << rng.between(10, 16);
+        config.memory.checkpoint_bytes = 1 << rng.between(10, 15);
         config.persist_interval = Duration::from_millis(rng.between(100, 3_000));
     }
     config.snapshot_chunk_bytes = 1 << rng.between(9, 16);
@@ -286,10 +305,10 @@ fn draw_node_config(rng: &mut Rng, fault: Option<PlantedFault>) -> NodeConfig {
         let _ = rng.between(2, 8);
     }
     if rng.chance(1, 8) {
-        config.unapplied_bytes_max = 1 << rng.between(10, 16);
+        config.memory.unapplied_bytes = 1 << rng.between(10, 16);
     }
     if rng.chance(1, 4) {
-        config.unsynced_bytes_max = 1 << rng.between(10, 16);
+        config.memory.unsynced_bytes = 1 << rng.between(10, 16);
     }
     let group = &mut config.group;
     group.inflight_bytes_max = 1 << rng.between(10, 22);
@@ -299,6 +318,14 @@ fn draw_node_config(rng: &mut Rng, fault: Option<PlantedFault>) -> NodeConfig {
     group.uncommitted_bytes_max = (1 << rng.between(14, 22)).max(2 * group.message_bytes_max);
     group.commit_broadcast = rng.chance(1, 2);
     config
+}
+
+/// Simulated values are small, so the budget shrinks with them: down to the ratio of the smallest
+/// budget to the largest value.
+fn draw_budget(value_bytes_max: usize, rng: &mut Rng) -> MemoryBudget {
+    let values = BUDGET_BYTES_MIN / VALUE_BYTES_DEFAULT_MAX;
+    let total_bytes = (values * value_bytes_max).max(128 << 10) << rng.below(4);
+    MemorySettings { value_bytes_max, ..MemorySettings::new(total_bytes) }.divide()
 }
 
 fn draw_workload(rng: &mut Rng) -> WorkloadConfig {
