@@ -397,9 +397,8 @@ fn node_config(config: &ServerConfig) -> NodeConfig {
     let limits = &config.limits;
     NodeConfig {
         replace_after: config.replace_after,
-        unapplied_bytes_max: limits.memory.unapplied_bytes,
+        memory: limits.memory,
         scrub_bytes_per_second: limits.scrub_bytes_per_second.0,
-        watch_history_bytes: limits.memory.history_bytes,
         ..NodeConfig::default()
     }
 }

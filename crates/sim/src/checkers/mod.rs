@@ -8,6 +8,7 @@ pub mod exactly_once;
 pub mod expiry;
 pub mod honest_outcomes;
 pub mod linearizability;
+pub mod memory;
 pub mod one_leader;
 pub mod replica_agreement;
 pub mod serializability;

@@ -1,7 +1,7 @@
 //! The event loop of a simulated node, and the messages that it sends. `server::driver` does the
 //! same for a real node.
 
-use crate::checkers::time;
+use crate::checkers::{memory, time};
 use crate::clients::history::Moment;
 use crate::coverage::Capability;
 use crate::machine::network::{HostNumber, Pipe, Stream};
@@ -88,6 +88,10 @@ impl World {
         self.check_control_copy(number);
         self.watch_turn(number);
         self.check_time(number);
+        let budget = &self.scenario.node.memory;
+        if let Err(violation) = memory::check(&stats, budget, self.scenario.item_bytes_max()) {
+            self.note_violation(violation);
+        }
         for (key, term) in led {
             if let Err(violation) = self.leaders.observe(key.group, term, key.replica) {
                 self.note_violation(violation);

@@ -57,7 +57,7 @@ impl World {
                 0
             };
         let limit =
-            node.unsynced_bytes_max + entry_bytes_max.max(node.group.message_bytes_max as usize);
+            node.memory.unsynced_bytes + entry_bytes_max.max(node.group.message_bytes_max as usize);
         let Some(running) = self.hosts[number].running() else { return };
         let entry_bytes = |record: &LogRecord| match record {
             LogRecord::Entries { entries, .. } => {
@@ -204,7 +204,7 @@ impl World {
         let waiting = running.store_queue.iter().take(LOOKAHEAD_JOBS);
         running.worker.look_ahead(running.store_busy.iter().chain(waiting));
         // The ratio of the server. Most scenarios have small limits, which interrupt many jobs.
-        let effort_bytes_max = self.scenario.node.persist_bytes as u64 / 2;
+        let effort_bytes_max = self.scenario.node.memory.checkpoint_bytes as u64 / 2;
         for event in running.finish_store_job(effort_bytes_max) {
             if let (true, StoreEvent::Applied(groups)) = (applies, &event) {
                 for group in groups {

@@ -21,8 +21,8 @@ fn put(key: Key) -> Request {
 
 fn cluster() -> World {
     let mut scenario = quiet(4, 1);
-    scenario.node.log_keep_bytes = 256 << 10;
-    scenario.node.persist_bytes = 256 << 10;
+    scenario.node.memory.retained_bytes = 1 << 20;
+    scenario.node.memory.checkpoint_bytes = 256 << 10;
     scenario.node.snapshot_chunk_bytes = 16 << 10;
     scenario.link = Latency { min_us: 10_000, max_us: 11_000 };
     let mut world = start(scenario);

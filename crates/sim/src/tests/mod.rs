@@ -8,6 +8,7 @@ mod dead_leader;
 mod driver;
 mod forced_removal;
 mod lost_quorum;
+mod memory;
 mod migrations;
 mod only_replica;
 mod partners;

@@ -19,7 +19,7 @@ fn surplus_rewrites_are_not_applied_and_other_keys_stay_usable() {
     };
     let mut scenario = quiet(3, 1);
     // Each rewrite is an apply job of its own.
-    scenario.node.persist_bytes = 1 << 20;
+    scenario.node.memory.checkpoint_bytes = 1 << 20;
     let mut world = start(scenario);
     let reply = request(&mut world, 0, put("big", 2 << 20), seconds(10));
     assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");

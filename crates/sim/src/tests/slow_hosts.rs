@@ -75,7 +75,7 @@ fn blocked_disk_does_not_fill_memory() {
     for seed in 0..4 {
         let mut scenario = scenario(seed);
         scenario.grows = false;
-        scenario.node.unsynced_bytes_max = 64 << 10;
+        scenario.node.memory.unsynced_bytes = 64 << 10;
         scenario.workload.value_bytes_max = 40_000;
         let mut world = World::new(seed, scenario, Lines::Dropped);
         run_until_placed(&mut world);
