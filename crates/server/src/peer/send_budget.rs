@@ -36,8 +36,8 @@ pub(super) struct SendBudget {
 pub(super) struct Account {
     budget: Arc<SendBudget>,
     charged_bytes: usize,
-    /// The bytes of small messages after the last one that was not urgent, or fewer. This can exceed
-    /// the limit, which falls when other queues grow.
+    /// The bytes of small messages after the last one that was not urgent, or fewer. This can
+    /// exceed the limit, which falls when other queues grow.
     ordinary_bytes: usize,
     overdraft: Option<OwnedSemaphorePermit>,
 }
