@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests of processes need clocks and files")]
 
 mod members;
+mod memory;
 mod output;
 mod settings;
 

@@ -1,0 +1,64 @@
+//! A node with the smallest memory budget.
+
+use super::{binary, exit_code, spec, start, start_ready};
+use flotilla::load::LoadReport;
+use flotilla::local_cluster::{NodeSpec, free_addresses};
+use flotilla_server::host::process::size_of;
+use std::path::Path;
+use std::process::Command;
+
+fn small_node(dir: &Path) -> NodeSpec {
+    let mut spec = spec("n1", dir, None);
+    spec.resp = Some(free_addresses(1, None).expect("a free port")[0]);
+    spec.flags.push("--memory-bytes=96MiB".into());
+    spec
+}
+
+fn bench(spec: &NodeSpec, arguments: &str) -> LoadReport {
+    let mut command = Command::new(binary());
+    command.args(["bench", "--json", "--no-load", "--warmup=0s", "--duration=5m", "--timeout=1m"]);
+    command.arg(format!("--endpoint={}", spec.endpoint())).args(arguments.split_whitespace());
+    let output = command.output().expect("a process");
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("no report: {output:?}"))
+}
+
+#[test]
+fn budget_below_the_minimum_is_refused_before_any_file_exists() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut spec = spec("n1", dir.path(), None);
+    spec.flags.push("--memory-bytes=95MiB".into());
+    assert_eq!(exit_code(&mut start(&spec)), Some(2));
+    assert!(spec.output_tail().contains("at least 96MiB"), "{}", spec.output_tail());
+    assert!(!spec.data_dir.exists());
+}
+
+#[test]
+fn values_larger_than_their_share_take_turns() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let spec = small_node(dir.path());
+    let _process = start_ready(&spec);
+    let redis = format!("--redis={}", spec.resp.expect("a listener"));
+    for protocol in ["", &redis] {
+        for workload in ["put", "get"] {
+            let arguments = format!("{workload} {protocol} -c3 --ops=3 --keys=1 --value-size=5MiB");
+            let report = bench(&spec, &arguments);
+            assert_eq!((report.operations, report.misses), (3, 0), "{arguments}: {report:?}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "writes 400 MB"]
+fn data_of_four_budgets_fits_into_the_smallest_container() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let spec = small_node(dir.path());
+    let process = start_ready(&spec);
+    for workload in ["put", "get"] {
+        let report = bench(&spec, &format!("{workload} --ops=50000 --value-size=8KiB"));
+        assert!(report.operations > 45_000, "{report:?}");
+    }
+    let status = std::fs::read_to_string(format!("/proc/{}/status", process.id())).expect("Linux");
+    let size = |field| size_of(&status, field).expect("a size");
+    let peak_mib = (size("VmHWM:") - size("RssFile:")) >> 20;
+    assert!(peak_mib < 160, "{peak_mib} MiB");
+}
