@@ -91,7 +91,7 @@ impl MemorySettings {
             request_bytes,
             reply_bytes: request_bytes,
             link_bytes: self.link_bytes.unwrap_or(share(32, 256)),
-            connection_bytes: share(16, 512),
+            connection_bytes: share(16, 128),
             cache_bytes: 0,
         };
         // For the program, merges and the allocator.

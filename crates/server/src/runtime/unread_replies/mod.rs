@@ -7,6 +7,7 @@ mod budget;
 
 pub(crate) use budget::{Budget, Reservation, SMALL_BYTES_MAX};
 
+use crate::peer::LINK_IS_FULL;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
 use flotilla_node::protocol::transaction::ShardReply;
 use flotilla_node::{Event, ReplyTo, StoreEvent};
@@ -154,9 +155,9 @@ pub(crate) fn too_many_unread() -> Failure {
     Failure::not_applied(FailureReason::Overloaded, TOO_MANY_UNREAD)
 }
 
-/// Whether a node has refused a read with [`too_many_unread`].
+/// Whether a node has refused a read because its reply did not fit.
 pub(crate) fn lacks_space(failure: &Failure) -> bool {
-    failure.detail == TOO_MANY_UNREAD
+    failure.detail == TOO_MANY_UNREAD || failure.detail == LINK_IS_FULL
 }
 
 #[cfg(test)]
