@@ -20,17 +20,11 @@ pub struct Limits {
     pub memory: MemoryBudget,
     pub value_bytes_max: ByteSize,
     pub requests_max: usize,
-    pub request_bytes_max: ByteSize,
     pub http_connections_max: usize,
-    /// Above this limit, writes are refused.
-    pub unapplied_bytes_max: ByteSize,
     /// At this size, old entries are compacted.
     pub log_bytes_max: ByteSize,
-    pub link_bytes_max: ByteSize,
-    pub store_cache_bytes: ByteSize,
     /// 0 turns scrubs off.
     pub scrub_bytes_per_second: ByteSize,
-    pub watch_history_bytes: ByteSize,
 }
 
 impl Limits {
@@ -49,11 +43,6 @@ impl Limits {
             http_connections_max: in_range("--http-connections-max", connections, 1, COUNT_MAX)?,
             log_bytes_max: settings.log_bytes_max.unwrap_or(ByteSize(512 * MIB)),
             scrub_bytes_per_second: settings.scrub_bytes_per_second.unwrap_or(ByteSize(8 * MIB)),
-            request_bytes_max: byte_size(memory.request_bytes),
-            unapplied_bytes_max: byte_size(memory.unapplied_bytes),
-            link_bytes_max: byte_size(memory.link_bytes),
-            store_cache_bytes: byte_size(memory.cache_bytes),
-            watch_history_bytes: byte_size(memory.history_bytes),
         })
     }
 }

@@ -34,7 +34,7 @@ use driver::{Driver, DriverStats};
 use flotilla_node::{Event, MemoryBudget, Node, StoreWorker};
 use flotilla_storage::disk::FileDisk;
 use flotilla_storage::log::RaftLog;
-use flotilla_storage::store::StateStore;
+use flotilla_storage::store::{StateStore, StoreMemory};
 use flotilla_types::Rng;
 use handle::NodeHandle;
 use mailbox::{Inbox, Mailbox};
@@ -58,6 +58,7 @@ pub(crate) struct Runtime {
     relay_reads: RefCell<Vec<Arc<ReadCounts>>>,
     log: Arc<LogNumbers>,
     store: Arc<StoreNumbers>,
+    store_memory: Box<dyn Fn() -> StoreMemory>,
     read_pools: Arc<ReadPools>,
     disk_space: Cell<Option<Space>>,
     certificate: Certificate,
@@ -108,6 +109,7 @@ impl Runtime {
             clock,
             mailbox: Arc::clone(&mailbox),
         };
+        let rows = parts.store.store().clone();
         let readers = Readers::start(parts.store.store().clone(), &context);
         let log = LogThread::start(parts.log, clock, Arc::clone(&mailbox));
         let store = StoreThread::start(parts.store, &readers, context);
@@ -126,6 +128,7 @@ impl Runtime {
             read_pools: readers.pools(),
             disk_space: Cell::new(None),
             certificate: parts.certificate,
+            store_memory: Box::new(move || rows.memory()),
             since: SystemTime::now(),
             memory,
         };

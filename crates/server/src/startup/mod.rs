@@ -45,7 +45,7 @@ use flotilla_node::protocol::access::TokenHash;
 use flotilla_node::protocol::request::NodeProfile;
 use flotilla_node::{Node, NodeConfig};
 use flotilla_storage::store::StateStore;
-use flotilla_types::{ClusterId, NodeId, Rng};
+use flotilla_types::{ByteSize, ClusterId, NodeId, Rng};
 use listeners::Listeners;
 use local_access::LocalAccess;
 use progress::StartProgress;
@@ -295,7 +295,7 @@ impl Start {
                 .map_err(|reason| ServerError::Start { path, reason })?;
         warn_of_ignored_flags(config, node.control());
         let link_options = LinkOptions {
-            buffer_bytes_max: config.limits.link_bytes_max,
+            buffer_bytes_max: ByteSize(config.limits.memory.link_bytes as u64),
             advertised: Some(self.profile.peer.clone()),
             accepts_plain: config.accepts_plain_links,
             threads: listeners.threads(),

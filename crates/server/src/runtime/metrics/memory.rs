@@ -8,7 +8,7 @@ use flotilla_node::NodeStats;
 struct Part {
     name: &'static str,
     used: u64,
-    /// `None` if it is covered by the share of another part.
+    /// `None` if it is covered by the reserve, or by the share of another part.
     share: Option<usize>,
 }
 
@@ -46,8 +46,11 @@ fn parts(node: &NodeStats, runtime: &Runtime) -> Vec<Part> {
     let queued: usize = runtime.links().views().iter().map(|view| view.pending_bytes).sum();
     let links = queued + runtime.links().receive_bytes();
     let connections = admission.connections() * CONNECTION_BYTES + unread.buffers.used();
+    let store = (runtime.store_memory)();
     let part = |name, used, share| Part { name, used, share };
     vec![
+        part("caches", store.cache_bytes, Some(budget.cache_bytes)),
+        part("recent_rows", store.recent_bytes, Some(budget.row_bytes())),
         part("entries", node.entry_bytes, Some(budget.entry_bytes())),
         part("history", node.history_bytes, Some(budget.history_bytes)),
         part("idempotency", node.idempotency_bytes, Some(budget.idempotency_bytes)),
@@ -56,6 +59,8 @@ fn parts(node: &NodeStats, runtime: &Runtime) -> Vec<Part> {
         part("replies", unread.bytes() as u64, Some(budget.reply_bytes)),
         part("link_queues", links as u64, Some(budget.link_bytes)),
         part("connections", connections as u64, Some(budget.connection_bytes)),
+        part("table_indexes", store.index_bytes, None),
+        part("log", runtime.log.memory_bytes.get(), None),
         part("apply_queue", node.unapplied_bytes, None),
         part("snapshots", node.snapshot_bytes, None),
         part("scans", node.scan_bytes, None),

@@ -38,6 +38,7 @@ pub(crate) struct LogNumbers {
     pub(crate) segments: Counter,
     pub(crate) disk_bytes: Counter,
     pub(crate) live_bytes: Counter,
+    pub(crate) memory_bytes: Counter,
 }
 
 pub(crate) type LogThread = Worker<LogJob, LogNumbers>;
@@ -80,6 +81,7 @@ impl LogNumbers {
         self.segments.set(stats.segment_count);
         self.disk_bytes.set(stats.bytes_total);
         self.live_bytes.set(stats.bytes_live);
+        self.memory_bytes.set(stats.memory_bytes);
     }
 }
 
