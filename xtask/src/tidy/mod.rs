@@ -19,6 +19,7 @@ const EXCEPTIONS: &[&str] = &[
     "crates/storage/src/store/engine/mod.rs",
     "crates/storage/src/store/engine/tests.rs",
     "crates/storage/src/store/memtable.rs",
+    "crates/storage/src/store/recent/tests.rs",
 ];
 /// Libraries, and the only place that may use each.
 const LIBRARIES: &[(&str, &str)] =
