@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 const PIPELINE_BYTES: u64 = 16 << 10;
+const MSET_BYTES: u64 = 1 << 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A command that does not succeed in this time fails the run.
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(120);
@@ -52,6 +53,25 @@ impl DocumentClients {
     pub async fn load(&self, mut numbers: Range<u64>) -> anyhow::Result<()> {
         let depth = (PIPELINE_BYTES / self.documents.bytes_each()).max(1) as usize;
         self.run(Operation::Put, move || numbers.by_ref().take(depth).collect()).await.map(drop)
+    }
+
+    /// Like [`DocumentClients::load`], for a store that syncs each command of a pipeline
+    /// separately.
+    pub async fn load_with_mset(&self, mut numbers: Range<u64>) -> anyhow::Result<()> {
+        let count = (MSET_BYTES / self.documents.bytes_each()).max(1) as usize;
+        let mut connection = Connection::open(self.address).await?;
+        while !numbers.is_empty() {
+            let mut words = vec![b"MSET".to_vec()];
+            for number in numbers.by_ref().take(count) {
+                words.push(self.documents.key(number));
+                words.push(self.documents.value(number));
+            }
+            connection.send(&encode_command(&words)).await?;
+            let reply =
+                tokio::time::timeout(COMMAND_TIME_MAX, connection.read_redis_reply()).await??;
+            ensure!(reply.starts_with(b"+OK"), "MSET failed: {}", reply.escape_ascii());
+        }
+        Ok(())
     }
 
     /// Reads or writes random documents among the first `keys`. Returns the latencies in ms.

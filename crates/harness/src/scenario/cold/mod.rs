@@ -10,7 +10,7 @@ use crate::operator::split_path;
 use crate::options::{Options, RunContext};
 use crate::programs::flotilla_command;
 use crate::report::Report;
-use crate::workload::document_clients::Operation;
+use crate::workload::document_clients::{DocumentClients, Operation};
 use anyhow::{Context, ensure};
 use flotilla::local_cluster::spawn_bound;
 use kvrocks::Kvrocks;
@@ -43,6 +43,9 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     }
 
     own.report(report)?;
+    if result.is_ok() {
+        report.require(own.median(READS_PER_GET) > 0.0, "no get read the disk: raise --data-mib");
+    }
     if let Some(kvrocks) = &kvrocks {
         kvrocks.subject.report(report)?;
         if result.is_ok() {
@@ -59,10 +62,10 @@ async fn measure_rates(
     other: Option<&mut Subject>,
     options: &Options,
 ) -> anyhow::Result<()> {
-    own.load("*/tables/*").await?;
+    own.load("*/tables/*", DocumentClients::load).await?;
     let mut subjects = vec![own];
     if let Some(other) = other {
-        other.load("*.sst").await?;
+        other.load("*.sst", DocumentClients::load_with_mset).await?;
         subjects.push(other);
     }
     for subject in &subjects {

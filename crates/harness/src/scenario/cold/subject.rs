@@ -10,6 +10,7 @@ use crate::workload::document_clients::{DocumentClients, Operation};
 use crate::workload::documents::Documents;
 use anyhow::Context;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -84,10 +85,14 @@ impl Subject {
         Ok((result.with_context(|| format!("{}: {step}", self.name))?, time))
     }
 
-    /// Writes all documents. The paths of the store's tables match `tables`.
-    pub(super) async fn load(&mut self, tables: &str) -> anyhow::Result<()> {
+    /// Writes all documents with `write`. The paths of the store's tables match `tables`.
+    pub(super) async fn load(
+        &mut self,
+        tables: &str,
+        write: impl AsyncFnOnce(&DocumentClients, Range<u64>) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let before = self.disk.counters()?;
-        self.step("load", self.clients.clone().load(0..self.keys)).await?;
+        self.step("load", write(&self.clients.clone(), 0..self.keys)).await?;
         self.wait_for_merges().await?;
         let written = self.disk.counters()?.since(before).written_bytes;
         self.record("load: written, times the data", written as f64 / self.data_bytes as f64);
