@@ -3,7 +3,7 @@
 //! Nodes convert alone, and perhaps with different releases. So the results depend only on the old
 //! bytes, and must never change.
 
-use super::FORMAT_LEVEL;
+use crate::host::data_dir::CONVERTED_FORMAT;
 use bytes::Bytes;
 use flotilla_node::control::{
     ControlCommand, ControlState, GroupRecord, GroupRecovery, Layout, NodeRecord, NodeState,
@@ -94,8 +94,8 @@ pub(super) fn decode_profile(reader: &mut Reader) -> Result<NodeProfile, DecodeE
         resp: reader.value("Redis address")?,
         zone: reader.value("zone")?,
         weight: reader.u32("weight")?,
-        formats: Formats { min: 1, max: FORMAT_LEVEL },
-        data_format: FORMAT_LEVEL,
+        formats: Formats { min: 1, max: CONVERTED_FORMAT },
+        data_format: CONVERTED_FORMAT,
         security: LinkSecurity { public_key: String::new(), accepts_plain: true },
     };
     reader.value::<Formats>("formats")?;
@@ -135,7 +135,7 @@ fn decode_header(reader: &mut Reader) -> Result<ControlState, DecodeError> {
         shards_min: shards,
         layout: Layout::even(shards),
         replicas_desired,
-        format_level: FORMAT_LEVEL,
+        format_level: CONVERTED_FORMAT,
         epoch: reader.u64("epoch")?,
         next_replica: reader.u64("next replica")?,
         rebalancing: reader.value("rebalancing")?,

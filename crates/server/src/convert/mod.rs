@@ -14,7 +14,7 @@ mod store;
 pub use error::{ConvertError, REPAIR_ADVICE};
 pub use store::ConvertedStore;
 
-use crate::host::data_dir::DataDir;
+use crate::host::data_dir::{CONVERTED_FORMAT, DataDir};
 use flotilla_node::boot::Identity;
 use flotilla_node::boot::check::compare;
 use flotilla_node::state_machine::maintenance::check::RowCheck;
@@ -26,8 +26,6 @@ use flotilla_storage::store::{
 use flotilla_storage::verify::Silent;
 use std::path::Path;
 
-/// The format level of converted directories and clusters.
-pub(crate) const FORMAT_LEVEL: u32 = 2;
 /// For the unused parts of log segments, and the indexes of tables.
 const EXTRA_BYTES: u64 = 96 << 20;
 const PROGRESS_BYTES: u64 = 8 << 20;
@@ -41,7 +39,7 @@ pub struct Conversion {
 
 /// Whether release 0.1 wrote the directory. Its marker is the same as that of 0.2.0.
 pub fn is_needed(data_dir: &DataDir) -> bool {
-    if data_dir.format() >= FORMAT_LEVEL {
+    if data_dir.format() >= CONVERTED_FORMAT {
         return false;
     }
     if ClosedStore::is_of_release_01(&data_dir.store()) {
@@ -150,7 +148,7 @@ impl Conversion {
     }
 
     fn write_store(&self, directory: &Path, progress: &dyn Fn(String)) -> Result<(), ConvertError> {
-        let compression = Compression::of_format_level(FORMAT_LEVEL);
+        let compression = Compression::of_format_level(CONVERTED_FORMAT);
         let options = EngineOptions { compression, ..EngineOptions::default() };
         let store = EngineStore::open(directory, options)?;
         let mut count = self.counter("copying rows", progress);

@@ -4,12 +4,13 @@
 //! one, it is the node's data, and its content moves up one level.
 
 use super::{DataDir, DataDirError, failed, ignore_absent, write_durably};
-use crate::convert::FORMAT_LEVEL;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+/// The format level of converted directories and clusters.
+pub(crate) const CONVERTED_FORMAT: u32 = 2;
 const STAGING: &str = "converting";
 const KEPT: &str = "release-0.1";
 const API_NOTE: &str = "api-0.1";
@@ -50,7 +51,7 @@ impl DataDir {
 
     /// Makes the converted files, which must be durable, the node's data.
     pub(crate) fn commit_conversion(&mut self) -> Result<(), DataDirError> {
-        self.raise_format(FORMAT_LEVEL)?;
+        self.raise_format(CONVERTED_FORMAT)?;
         self.settle_conversion()
     }
 
@@ -64,7 +65,7 @@ impl DataDir {
         if !staging.exists() {
             return Ok(());
         }
-        if self.format >= FORMAT_LEVEL {
+        if self.format >= CONVERTED_FORMAT {
             self.move_files().map_err(failed("move the converted files from", &staging))?;
         }
         fs::remove_dir_all(&staging)
@@ -76,7 +77,7 @@ impl DataDir {
     pub(super) fn place_of(&self, name: &str) -> PathBuf {
         let staged = self.staging().join(name);
         let is_staged = self.has_old_files_in_place() || staged.exists();
-        if self.format >= FORMAT_LEVEL && is_staged { staged } else { self.path.join(name) }
+        if self.format >= CONVERTED_FORMAT && is_staged { staged } else { self.path.join(name) }
     }
 
     /// All old files move before the first new one.
@@ -164,7 +165,7 @@ mod tests {
         for done in 0..=renames.len() {
             let directory = staged();
             let path = directory.path();
-            find(path).raise_format(FORMAT_LEVEL).expect("it is committed");
+            find(path).raise_format(CONVERTED_FORMAT).expect("it is committed");
             if done > 0 {
                 fs::create_dir(path.join(KEPT)).expect("a new directory");
             }

@@ -17,9 +17,9 @@
 mod conversion;
 mod damaged_store;
 
+pub(crate) use conversion::CONVERTED_FORMAT;
 pub use damaged_store::StoreFailure;
 
-use crate::tls::{NodeKey, TlsError};
 use flotilla_node::protocol::request::Formats;
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Write};
@@ -168,20 +168,6 @@ impl DataDir {
     /// The format in the marker file; `None` if the file is damaged.
     pub fn parse_marker(text: &[u8]) -> Option<u32> {
         std::str::from_utf8(text).ok()?.strip_suffix('\n')?.strip_prefix(MARKER_START)?.parse().ok()
-    }
-
-    /// Reads the node's key, or creates it.
-    ///
-    /// # Errors
-    /// If the file cannot be read or written.
-    pub fn node_key(&self) -> Result<NodeKey, TlsError> {
-        let file = DataDir::key_file(&self.path);
-        NodeKey::load(&file, |private| write_durably(&self.path, &file, private))
-    }
-
-    /// Reads the node's key. If it has none yet, returns one that is not stored.
-    pub(crate) fn node_key_or_temporary(&self) -> Result<NodeKey, TlsError> {
-        NodeKey::load(&DataDir::key_file(&self.path), |_| Ok(()))
     }
 
     /// The directory of the Raft log.

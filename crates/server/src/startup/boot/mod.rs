@@ -7,7 +7,7 @@ mod storage;
 
 use crate::config::{REPLICAS_DEFAULT, SHARDS_DEFAULT, ServerConfig};
 use crate::error::chain;
-use crate::host::data_dir::DataDir;
+use crate::host::data_dir::{DataDir, write_durably};
 use crate::peer;
 use crate::startup::ServerError;
 use crate::startup::join::{self, Seeds};
@@ -46,14 +46,18 @@ pub(crate) async fn start_up(
     let seeds = &Seeds::with_token(config).map_err(ServerError::Mismatch)?;
     let inspection =
         inspect(config, data_dir, boot_options(config, profile, rng), progress).await?;
+    let key_file = DataDir::key_file(data_dir.path());
     if let Some(identity) = &inspection.member {
         progress.set("looking for the cluster");
-        let seen = find_cluster(config, &data_dir.node_key_or_temporary()?, seeds, identity).await;
+        // A new key is not stored yet, because the start may still be refused.
+        let key = NodeKey::load(&key_file, |_| Ok(()))?;
+        let seen = find_cluster(config, &key, seeds, identity).await;
         check_cluster(seen, data_dir, identity, profile).await?;
     }
 
     let read = accept(inspection, config, data_dir, progress).await?;
-    let key = &data_dir.node_key()?;
+    let key =
+        &NodeKey::load(&key_file, |private| write_durably(data_dir.path(), &key_file, private))?;
     profile.security = LinkSecurity {
         public_key: key.public().to_owned(),
         accepts_plain: config.accepts_plain_links,

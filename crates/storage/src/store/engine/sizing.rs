@@ -10,11 +10,11 @@
 
 use super::tables::Tables;
 use super::{Engine, EngineOptions, lock};
+use crate::disk::{Disk, FileDisk};
 use lsm_tree::config::BlockSizePolicy;
 use lsm_tree::table::{Block, DataBlock};
 use lsm_tree::{AbstractTree, AnyTree, CompressionType, SeqNo, Table, TableId};
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::sync::Arc;
 
 const BLOCK_BYTES_MIN: u64 = 4 << 10;
@@ -101,10 +101,12 @@ fn measure_rows(table: &Table) -> u64 {
 }
 
 /// The engine stores this number with each table, but does not load it.
-#[allow(clippy::disallowed_methods, reason = "the simulation replaces the engine")]
 fn read_uncompressed_bytes(table: &Table) -> Option<u64> {
-    let file = File::open(&*table.path).ok()?;
-    let block = Block::from_file(&file, table.regions.metadata, CompressionType::None).ok()?;
+    let disk = FileDisk::read_only(table.path.parent()?);
+    let file = disk.open(&table.id().to_string()).ok()?;
+    let mut bytes = vec![0; table.regions.metadata.size() as usize];
+    disk.read_at(&file, *table.regions.metadata.offset(), &mut bytes).ok()?;
+    let block = Block::from_reader(&mut &bytes[..], CompressionType::None).ok()?;
     let item = DataBlock::new(block).point_read(b"user_data_size", SeqNo::MAX)?;
     Some(u64::from_le_bytes(*item.value.first_chunk()?))
 }
