@@ -323,7 +323,14 @@ prop_compose! {
     fn any_cluster()(
         down in prop::collection::vec(prop::bool::weighted(0.15), 5),
         broken in prop::collection::vec((1..=5_u64, 1..=5_u64), 0..4),
-        groups in prop::collection::vec((any_members(), prop::option::weighted(0.3, any_members()), prop::collection::btree_set(1..=5_u64, 0..2)), 1..4),
+        groups in prop::collection::vec(
+            (
+                any_members(),
+                prop::option::weighted(0.3, any_members()),
+                prop::collection::btree_set(1..=5_u64, 0..2),
+            ),
+            1..4,
+        ),
     ) -> Evidence {
         let mut evidence = cluster(5, &[]);
         for (a, b) in broken.into_iter().filter(|(a, b)| a != b) {
@@ -335,7 +342,8 @@ prop_compose! {
         evidence.groups = (0..).map(GroupId).zip(groups).map(|(id, (voters, outgoing, lagging))| {
             let outgoing = outgoing.unwrap_or_default();
             let membership = Membership { voters, outgoing, ..Membership::default() };
-            (id, GroupEvidence { membership: Some(membership), lagging: lagging.into_iter().map(ReplicaId).collect(), ..GroupEvidence::default() })
+            let lagging = lagging.into_iter().map(ReplicaId).collect();
+            (id, GroupEvidence { membership: Some(membership), lagging, ..Default::default() })
         }).collect();
         evidence
     }

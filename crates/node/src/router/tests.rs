@@ -202,9 +202,10 @@ fn requests_reach_leader_behind_broken_connection() {
     let (leader, relayed) = forwards(effects).pop().expect("the request is passed on");
     assert_eq!((leader, relayed.may_relay), (NodeId(2), false), "only once");
     let messages = relay.reply(NodeId(2), relayed.id, Reply::Absent, 0).messages;
-    assert!(
-        matches!(messages[..], [(NodeId(3), PeerMessage::Reply { id: replied, .. })] if replied == id)
-    );
+    let [(to, PeerMessage::Reply { id: replied, .. })] = messages[..] else {
+        panic!("{messages:?}")
+    };
+    assert_eq!((to, replied), (NodeId(3), id));
 }
 
 /// A learner never campaigns, so it keeps a leader that it cannot reach.

@@ -147,7 +147,7 @@ fn time_of_all_nodes_returns_to_corrected_clocks() {
 }
 
 #[test]
-fn wrong_clocks_are_noticed_although_partners_agree() {
+fn wrong_clocks_of_a_whole_shard_are_reported() {
     let mut world = cluster();
     for host in hosts_of(&world, shard(&world).group()) {
         world.hosts[host].clock.set_wall_offset(-2_000);
