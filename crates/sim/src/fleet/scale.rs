@@ -8,6 +8,7 @@ use flotilla_node::control::{ControlAnswer, ControlCommand};
 use flotilla_node::placement::assign;
 use flotilla_types::GroupId;
 use std::collections::VecDeque;
+use std::time::Duration;
 
 /// The fleet loses a node, doubles, and loses a zone. It needs at least four zones.
 ///
@@ -49,6 +50,8 @@ impl Fleet {
             fleet.records.insert(group, VecDeque::from([(0, record.clone())]));
         }
         fleet.converge()?;
+        // Steps in which a large fleet only waits are expensive.
+        fleet.limits.replace_after = Some(Duration::from_secs(5));
         Ok(fleet)
     }
 }

@@ -19,7 +19,6 @@ fn thousand_nodes_double_and_lose_a_zone() {
 fn repair_time(incident: Incident, nodes: u64, shards: u32) -> Duration {
     let size = FleetSize { nodes, zones: 4, shards };
     let mut fleet = Fleet::balanced(0, size).expect("it converges");
-    fleet.limits.replace_after = Some(Duration::from_secs(5));
     fleet.run_incident(incident, size).expect("it converges").took
 }
 
