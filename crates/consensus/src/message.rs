@@ -114,6 +114,10 @@ impl Message {
         self.0.snapshot.as_ref().map(SnapshotMeta::from_raft)
     }
 
+    pub fn last_entry(&self) -> Option<(LogIndex, Term)> {
+        self.0.entries.last().map(|entry| (LogIndex(entry.index), Term(entry.term)))
+    }
+
     pub fn entry_count(&self) -> usize {
         self.0.entries.len()
     }

@@ -44,10 +44,15 @@ impl Usage {
 impl Shards {
     /// Whether the log and the store keep up with the entries.
     pub(in crate::shards) fn has_room(&self, cx: &Context) -> bool {
+        self.has_room_with(0, cx)
+    }
+
+    /// The same if the queues of log and store may be longer. The limit of all entries stays.
+    fn has_room_with(&self, extra_bytes: usize, cx: &Context) -> bool {
         let memory = &cx.config.memory;
         let unapplied_bytes = self.apply.unapplied_bytes();
-        if unapplied_bytes > memory.unapplied_bytes
-            || self.log.pending_bytes() > memory.unsynced_bytes
+        if unapplied_bytes.saturating_sub(extra_bytes) > memory.unapplied_bytes
+            || self.log.pending_bytes().saturating_sub(extra_bytes) > memory.unsynced_bytes
         {
             return false;
         }
@@ -86,7 +91,9 @@ impl Shards {
             // Its entries are few, and the repair of a stuck store needs them.
             return self.log.pending_bytes() <= memory.unsynced_bytes;
         }
-        if !self.has_room(cx) || self.is_store_stuck(cx) {
+        // If one value fills the queues, most appends would be dropped and sent twice.
+        let extra_bytes = if bytes > memory.unsynced_bytes / 2 { 2 * bytes } else { 0 };
+        if !self.has_room_with(extra_bytes, cx) || self.is_store_stuck(cx) {
             return false;
         }
         if self.usage.entry_bytes < memory.entry_bytes() {
@@ -110,6 +117,13 @@ impl Shards {
         append: Message,
         cx: &Context,
     ) -> Option<Message> {
+        // A duplicate needs no room, and dropping it would cause another one.
+        if let Some((index, term)) = append.last_entry()
+            && let Some(replica) = self.replicas.get(&group)
+            && replica.group.term_at(index) == Some(term)
+        {
+            return Some(append);
+        }
         let bytes = append.entries_bytes() + append.entry_count() * ENTRY_OVERHEAD;
         let has_room = self.has_room_for_append(group, bytes, cx);
         let dropped = &mut self.usage.dropped;

@@ -125,6 +125,15 @@ fn follower_with_slow_disk_drops_appends_and_answers_heartbeats() {
     assert!(asks_again, "the leader learns of the dropped appends without a heartbeat");
     test.handle_raft(SHARD.group, append(5));
     assert_eq!(test.shard().group.last_index(), LogIndex(5));
+
+    // Each append now fills the share, and some arrive twice.
+    test.cx.config.memory.unsynced_bytes = 1_000;
+    test.turn.stats.appends_dropped = 0;
+    for index in [6, 6, 7, 7, 8] {
+        test.handle_raft(SHARD.group, append(index));
+    }
+    assert_eq!(test.shard().group.last_index(), LogIndex(7));
+    assert_eq!(test.turn.stats.appends_dropped, 1);
 }
 
 #[test]
