@@ -18,6 +18,7 @@
 //! | `report`, `stats` | the replicas as other nodes, the status and the metrics see them |
 
 mod budget;
+mod group_set;
 mod leadership;
 mod lifecycle;
 mod migration;
@@ -46,6 +47,7 @@ use bytes::Bytes;
 use flotilla_consensus::{ReadConfirm, ReadConfirmed};
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Rng, Term};
+use group_set::GroupSet;
 use migration::Migrator;
 use readiness::Readiness;
 use repair::damage::Damaged;
@@ -74,7 +76,7 @@ pub(crate) struct Shards {
     /// current control state shows them.
     may_hide_replicas: bool,
     /// Groups that may have something to propose or to send.
-    dirty: BTreeSet<GroupId>,
+    dirty: GroupSet,
     fast_followers: FastFollowers,
     write_batch: WriteBatch,
     rng: Rng,
@@ -108,18 +110,13 @@ impl Shards {
         if self.log.is_full() {
             return false;
         }
-        let Some(group) = self.take_dirty_group() else { return false };
+        // Groups take turns, because the first one to propose may use up the room for entries.
+        let start = GroupId(self.write_batch.next_group);
+        let Some(group) = self.dirty.take_next(start) else { return false };
         self.propose_pending(group, cx, turn);
         self.take_readies(group, cx, turn);
         self.handle_leader_change(group, cx, turn);
         true
-    }
-
-    /// Groups take turns, because the first one to propose may use up the room for entries.
-    fn take_dirty_group(&mut self) -> Option<GroupId> {
-        let next = self.write_batch.next_group;
-        let group = *self.dirty.range(GroupId(next)..).next().or(self.dirty.first())?;
-        self.dirty.take(&group)
     }
 
     pub(crate) fn begin_reads(&mut self, cx: &Context, turn: &mut Turn) {

@@ -30,7 +30,7 @@ impl Shards {
             replicas: Replicas::default(),
             tombstones: recovered.tombstones.clone(),
             may_hide_replicas: recovered.may_hide_replicas,
-            dirty: BTreeSet::new(),
+            dirty: Default::default(),
             log: LogQueue::default(),
             apply: ApplyQueue::default(),
             scans: ScanParts::default(),

@@ -6,16 +6,16 @@
 
 use crate::state_machine::GroupApply;
 use flotilla_types::ReplicaKey;
-use std::collections::BTreeMap;
 
 /// More bytes do not wait for the tick.
 const GATHERED_BYTES_MAX: usize = 1 << 20;
 
-/// The entries of each replica are in order, and either all in `due` or all in `gathering`.
+/// The entries of each replica are in order, and either all in `due` or all in `gathering`. Both
+/// lists are sorted by replica.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyQueue {
-    due: BTreeMap<ReplicaKey, GroupApply>,
-    gathering: BTreeMap<ReplicaKey, GroupApply>,
+    due: Vec<GroupApply>,
+    gathering: Vec<GroupApply>,
     gathered_bytes: usize,
     /// The entries here, and those that the apply thread has not finished.
     unapplied_bytes: usize,
@@ -26,18 +26,13 @@ pub(crate) struct ApplyQueue {
 impl ApplyQueue {
     /// Adds a replica's next entries, of `bytes`.
     pub(crate) fn push(&mut self, run: GroupApply, bytes: usize, is_awaited: bool) {
-        let key = run.replica;
-        if is_awaited && let Some(earlier) = self.gathering.remove(&key) {
-            self.due.insert(key, earlier);
+        if is_awaited && let Ok(place) = find(&self.gathering, run.replica) {
+            add(&mut self.due, self.gathering.remove(place));
         }
-        let runs = if is_awaited || self.due.contains_key(&key) {
-            &mut self.due
+        if is_awaited || find(&self.due, run.replica).is_ok() {
+            add(&mut self.due, run);
         } else {
-            &mut self.gathering
-        };
-        match runs.get_mut(&key) {
-            Some(earlier) => earlier.extend(run),
-            None => drop(runs.insert(key, run)),
+            add(&mut self.gathering, run);
         }
         self.gathered_bytes += bytes;
         self.unapplied_bytes += bytes;
@@ -62,13 +57,15 @@ impl ApplyQueue {
     }
 
     pub(crate) fn drop_replica(&mut self, replica: ReplicaKey) {
-        self.due.remove(&replica);
-        self.gathering.remove(&replica);
+        self.due.retain(|run| run.replica != replica);
+        self.gathering.retain(|run| run.replica != replica);
     }
 
     /// All entries are due now.
     pub(crate) fn release_all(&mut self) {
-        self.due.append(&mut self.gathering);
+        for run in self.gathering.drain(..) {
+            add(&mut self.due, run);
+        }
     }
 
     /// `share` is the limit of unapplied bytes, which gathering must not use up.
@@ -79,6 +76,17 @@ impl ApplyQueue {
         if self.gathering.is_empty() {
             self.gathered_bytes = 0;
         }
-        std::mem::take(&mut self.due).into_values().collect()
+        std::mem::take(&mut self.due)
+    }
+}
+
+fn find(runs: &[GroupApply], replica: ReplicaKey) -> Result<usize, usize> {
+    runs.binary_search_by_key(&replica, |run| run.replica)
+}
+
+fn add(runs: &mut Vec<GroupApply>, run: GroupApply) {
+    match find(runs, run.replica) {
+        Ok(place) => runs[place].extend(run),
+        Err(place) => runs.insert(place, run),
     }
 }

@@ -156,7 +156,11 @@ impl LogQueue {
         let mut released = Vec::new();
         while let Some(synced) = self.jobs.pop_front_if(|unsynced| unsynced.number <= job) {
             self.unsynced_bytes -= synced.bytes;
-            released.extend(synced.held);
+            if released.is_empty() {
+                released = synced.held;
+            } else {
+                released.extend(synced.held);
+            }
         }
         released
     }

@@ -5,10 +5,10 @@
 //! next tick comes.
 
 use crate::shards::Shards;
+use crate::shards::group_set::GroupSet;
 use crate::state_machine::MutationBatch;
 use crate::turn::Context;
 use flotilla_types::{GroupId, LogIndex};
-use std::collections::BTreeSet;
 
 /// Waiting for a larger batch would save little, and leave the disk idle.
 const BYTES_MAX: usize = 64 << 10;
@@ -22,7 +22,7 @@ pub(crate) struct WriteBatch {
     /// The end of the previous batch, if new writes wait for it.
     awaited_entry: Option<(GroupId, LogIndex)>,
     /// Groups whose writes wait for that entry, or for a sync of the log.
-    waiting: BTreeSet<GroupId>,
+    waiting: GroupSet,
     /// The entry that is being built. Kept for its memory.
     pub(crate) mutations: MutationBatch,
     /// The id after that of the last group that proposed.
