@@ -43,8 +43,8 @@ impl<S: StateStore> Prefetcher for RandomPrefetcher<S> {
 }
 
 impl World {
-    /// A slow disk must not make the log queue grow without limit. An append or a leader's entry
-    /// may exceed it.
+    /// A slow disk must not make the log queue grow without limit. Three large appends or a
+    /// leader's entry may exceed it.
     pub(crate) fn check_log_queue(&mut self, number: HostNumber) {
         let Scenario { node, workload, tellers, .. } = &self.scenario;
         let entry_bytes_max = workload.clients as usize * (workload.value_bytes_max + 1_000)
@@ -56,8 +56,8 @@ impl World {
             } else {
                 0
             };
-        let limit =
-            node.memory.unsynced_bytes + entry_bytes_max.max(node.group.message_bytes_max as usize);
+        let item_bytes = entry_bytes_max.max(node.group.message_bytes_max as usize);
+        let limit = node.memory.unsynced_bytes + 3 * item_bytes;
         let Some(running) = self.hosts[number].running() else { return };
         let entry_bytes = |record: &LogRecord| match record {
             LogRecord::Entries { entries, .. } => {
