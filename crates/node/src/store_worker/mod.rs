@@ -10,7 +10,6 @@ mod view_reads;
 
 pub use checkpoint::Checkpoint;
 pub use reads::{ReadAttempt, run_range, run_read};
-pub use view_reads::ViewRead;
 
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::state_machine::{

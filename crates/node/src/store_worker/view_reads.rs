@@ -4,11 +4,10 @@
 //! do not wait for the disk. The node requests the next step only after the result of the last.
 
 use super::{StoreWorker, failed};
-use crate::state_machine::SnapshotReader;
-use crate::turn::event::{SnapshotRead, StoreEvent};
+use crate::state_machine::{SnapshotRead, SnapshotReader, ViewRead};
+use crate::turn::event::StoreEvent;
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
-use flotilla_types::{LogIndex, ReplicaKey};
-use std::fmt;
+use flotilla_types::{GroupId, LogIndex, ReplicaKey};
 use std::sync::{Arc, Mutex};
 
 /// The first chunk of a snapshot is small, because the apply thread reads it.
@@ -18,25 +17,6 @@ pub(super) type SharedSnapshot<V> = Arc<Mutex<SnapshotReader<V>>>;
 
 /// The result of a step, and the damage that it found.
 type Outcome = (StoreEvent, Option<StoreEvent>);
-
-/// The next step of a snapshot or a scrub. It can run on any thread.
-pub struct ViewRead(Box<dyn FnOnce() -> Outcome + Send>);
-
-impl ViewRead {
-    fn event(step: impl FnOnce() -> Outcome + Send + 'static) -> StoreEvent {
-        StoreEvent::ViewReady(ViewRead(Box::new(step)))
-    }
-
-    pub(super) fn run(self) -> Outcome {
-        self.0()
-    }
-}
-
-impl fmt::Debug for ViewRead {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ViewRead")
-    }
-}
 
 impl<S: StateStore> StoreWorker<S> {
     /// Opens a view and reads its first chunk. So the node learns the index of the snapshot before
@@ -51,8 +31,8 @@ impl<S: StateStore> StoreWorker<S> {
             return Ok(no_chunk(transfer));
         };
         let mut reader = reader.with_faults(self.faults);
-        let (event, damage) =
-            read_chunk(&mut reader, transfer, replica, bytes_max.min(FIRST_CHUNK_BYTES));
+        let chunk = read_chunk(&mut reader, replica.group, bytes_max.min(FIRST_CHUNK_BYTES));
+        let (event, damage) = outcome_of_chunk(transfer, replica, chunk);
         self.damage = damage;
         self.sending.insert(transfer, Arc::new(Mutex::new(reader)));
         Ok(event)
@@ -65,10 +45,11 @@ impl<S: StateStore> StoreWorker<S> {
         bytes_max: usize,
     ) -> StoreEvent {
         let Some(reader) = self.sending.get(&transfer).cloned() else { return no_chunk(transfer) };
-        ViewRead::event(move || {
+        let read = Box::new(move || {
             let mut reader = reader.lock().expect("a panic in a step ends the process");
-            read_chunk(&mut reader, transfer, replica, bytes_max)
-        })
+            read_chunk(&mut reader, replica.group, bytes_max)
+        });
+        StoreEvent::ViewReady(ViewRead::Snapshot { transfer, replica, read })
     }
 
     pub(super) fn continue_scrub(
@@ -77,32 +58,48 @@ impl<S: StateStore> StoreWorker<S> {
         index: LogIndex,
         bytes_max: u64,
     ) -> StoreEvent {
-        let step = self.applier.scrub_step(replica, index, bytes_max);
-        ViewRead::event(move || match step() {
-            Ok(step) => (StoreEvent::Scrubbed { replica, index, step }, None),
-            Err(error) => (failed(&error.into()), None),
-        })
+        let read = Box::new(self.applier.scrub_step(replica, index, bytes_max));
+        StoreEvent::ViewReady(ViewRead::Scrub { replica, index, read })
+    }
+}
+
+impl ViewRead {
+    pub(super) fn run(self) -> Outcome {
+        match self {
+            ViewRead::Snapshot { transfer, replica, read } => {
+                outcome_of_chunk(transfer, replica, read())
+            }
+            ViewRead::Scrub { replica, index, read } => match read() {
+                Ok(step) => (StoreEvent::Scrubbed { replica, index, step }, None),
+                Err(error) => (failed(&error.into()), None),
+            },
+        }
     }
 }
 
 fn read_chunk<V: StoreView>(
     reader: &mut SnapshotReader<V>,
+    group: GroupId,
+    bytes_max: usize,
+) -> Result<Option<SnapshotRead>, StoreError> {
+    let Some(bytes) = reader.next_chunk(bytes_max)? else { return Ok(None) };
+    let state = reader.state().clone();
+    Ok(Some(SnapshotRead { group, state, bytes, last: reader.is_finished() }))
+}
+
+fn outcome_of_chunk(
     transfer: u64,
     replica: ReplicaKey,
-    bytes_max: usize,
+    chunk: Result<Option<SnapshotRead>, StoreError>,
 ) -> Outcome {
-    let bytes = match reader.next_chunk(bytes_max) {
-        Ok(Some(bytes)) => bytes,
-        Ok(None) => return (no_chunk(transfer), None),
+    match chunk {
+        Ok(chunk) => (StoreEvent::SnapshotChunk { transfer, chunk: chunk.map(Box::new) }, None),
         // Other replicas must not get damaged rows.
         Err(StoreError::Damaged(detail)) => {
-            return (no_chunk(transfer), Some(StoreEvent::Damaged { replica, detail }));
+            (no_chunk(transfer), Some(StoreEvent::Damaged { replica, detail }))
         }
-        Err(error) => return (failed(&error.into()), None),
-    };
-    let state = reader.state().clone();
-    let chunk = SnapshotRead { group: replica.group, state, bytes, last: reader.is_finished() };
-    (StoreEvent::SnapshotChunk { transfer, chunk: Some(Box::new(chunk)) }, None)
+        Err(error) => (failed(&error.into()), None),
+    }
 }
 
 fn no_chunk(transfer: u64) -> StoreEvent {

@@ -4,7 +4,9 @@
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{LinkSecurity, Reply};
 use crate::protocol::transaction::ShardRead;
-use crate::state_machine::{GroupApply, PageJob, PageRead, RecoveryJob, ReplicaState, ScanJob};
+use crate::state_machine::{
+    GroupApply, PageJob, PageRead, RecoveryJob, ReplicaState, ScanJob, ViewRead,
+};
 use bytes::Bytes;
 use flotilla_storage::log::LogBatch;
 use flotilla_storage::store::layout::Filing;
@@ -38,7 +40,7 @@ pub struct Effects {
 pub enum RangeJob {
     Scan(ScanJob),
     Page(ReplyTo, Box<PageRead>),
-    View(crate::store_worker::ViewRead),
+    View(ViewRead),
 }
 
 /// The nodes to connect to.

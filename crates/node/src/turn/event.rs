@@ -2,10 +2,9 @@
 
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{Reply, Request};
-use crate::state_machine::{GroupApplied, SharedView};
+use crate::state_machine::{GroupApplied, SharedView, SnapshotRead, ViewRead};
 use crate::turn::effect::ReplyTo;
 pub use crate::turn::effect::Ticket;
-use bytes::Bytes;
 use flotilla_storage::store::CheckpointAdvice;
 use flotilla_storage::store::layout::Filing;
 use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Timestamp};
@@ -107,7 +106,7 @@ pub enum StoreEvent {
     /// The result of a [`crate::StoreJob::ReadPage`] whose rows are not read yet.
     PageViewed { to: ReplyTo, read: Box<crate::state_machine::PageRead> },
     /// The next step of a snapshot or a scrub, whose rows are not read yet.
-    ViewReady(crate::store_worker::ViewRead),
+    ViewReady(ViewRead),
     /// The reply to a [`crate::StoreJob::ReadPart`] or a [`crate::StoreJob::ReadPage`].
     PartRead { to: ReplyTo, reply: Reply },
     /// A read, a scan or an outgoing snapshot found damaged rows.
@@ -125,15 +124,4 @@ pub enum StoreEvent {
     },
     /// The store is damaged, or an I/O operation failed.
     Failed { detail: String, disk_full: bool },
-}
-
-/// One chunk of an outgoing snapshot.
-#[derive(Clone, Debug)]
-pub struct SnapshotRead {
-    pub group: GroupId,
-    /// The state at the snapshot's index.
-    pub state: crate::state_machine::ReplicaState,
-    /// Rows in the format of snapshot chunks.
-    pub bytes: Bytes,
-    pub last: bool,
 }

@@ -3,3 +3,4 @@
 pub mod key;
 pub(crate) mod pages;
 pub mod scan;
+pub(crate) mod views;

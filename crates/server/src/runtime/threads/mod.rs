@@ -17,7 +17,7 @@ mod tests;
 
 pub(crate) use files::FilesThread;
 pub(crate) use log::{LogNumbers, LogThread};
-pub(crate) use read::{ReadPools, Reader, Readers};
+pub(crate) use read::{ReadPools, Readers};
 pub(crate) use store::{StoreNumbers, StoreThread};
 
 use crate::host::clock::Clock;
