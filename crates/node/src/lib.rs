@@ -8,10 +8,10 @@
 //! | `router` | sends each request to the leader of its shard, and merges scans |
 //! | `coordinator` | runs transactions over several shards |
 //! | `shards` | the replicas on this node: writes, reads, snapshots, members, damage |
-//! | [`cluster`] | reports, the plan of the control group's leader, joins, operator requests, recovery |
+//! | [`cluster`] | reports, planning, joins, operator requests, recovery |
 //! | `peers` | connections, addresses, clocks and health of the other nodes |
-//! | [`control`], [`placement`] | the control group's state machine, and the placement of replicas |
-//! | [`state_machine`], [`store_worker`] | the effect of committed entries on the keys; runs on the apply thread |
+//! | [`control`], [`placement`] | the control state, and the placement of replicas |
+//! | [`state_machine`], [`store_worker`] | applies committed entries, on the apply thread |
 //! | [`protocol`] | requests, replies, reports, messages and the status |
 //! | [`cluster_health`] | how many nodes the cluster can lose, and what is wrong |
 //! | [`config`], [`memory`] | the limits of one process, and the division of its memory |

@@ -2,7 +2,7 @@
 //! a node.
 #![allow(unsafe_code, reason = "std has no function for the limits of a process")]
 
-/// Reserved for links, and files other than tables. With a small limit, an eighth of it is reserved.
+/// Reserved for links, and files other than tables. With a small limit, an eighth of it.
 const OWN_FILES: u64 = 2048;
 
 /// Raises the soft limit to the hard limit, if this is allowed.
