@@ -8,8 +8,10 @@ mod budget;
 pub(crate) use budget::{Budget, Reservation, SMALL_BYTES_MAX};
 
 use crate::peer::LINK_IS_FULL;
+use bytes::Bytes;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
 use flotilla_node::protocol::transaction::ShardReply;
+use flotilla_node::protocol::watch::{KeyChange, Watched};
 use flotilla_node::{Event, ReplyTo, StoreEvent};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -131,22 +133,55 @@ impl UnreadReplies {
                 reply => Reply::Stale { lag_ms, reply: Box::new(reply) },
             },
             Reply::Shard(mut reply) => {
-                let budget = match reply {
-                    ShardReply::Read { .. } => &self.reads,
-                    ShardReply::Listed(_) => &self.pages,
-                    _ => &self.watches,
+                let fits = match &mut reply {
+                    ShardReply::Listed(page) => {
+                        let bytes: usize = page.keys.iter().map(KeyChange::bytes).sum();
+                        let fits = bytes <= SMALL_BYTES_MAX || !self.pages.is_full();
+                        charge_changes(&self.pages, &mut page.keys);
+                        fits
+                    }
+                    ShardReply::Watched(shards) => self.add_watched(shards),
+                    other => self.add_values(other.read_values()),
                 };
-                let mut values = reply.read_values();
-                values.retain(|value| value.len() > SMALL_BYTES_MAX);
-                if !values.is_empty() && budget.is_full() {
-                    return Reply::Failed(too_many_unread());
-                }
-                for value in values {
-                    *value = budget.charge(value.len()).attach(std::mem::take(value));
-                }
-                Reply::Shard(reply)
+                if fits { Reply::Shard(reply) } else { Reply::Failed(too_many_unread()) }
             }
             other => other,
+        }
+    }
+
+    fn add_watched(&self, shards: &mut [Watched]) -> bool {
+        let is_large = shards.iter().any(|shard| shard.bytes() > SMALL_BYTES_MAX);
+        if is_large && self.watches.is_full() {
+            return false;
+        }
+        for shard in shards {
+            if let Watched::Changes { changes, .. } = shard {
+                charge_changes(&self.watches, changes.iter_mut().map(|(_, change)| change));
+            }
+        }
+        true
+    }
+
+    fn add_values(&self, mut values: Vec<&mut Bytes>) -> bool {
+        values.retain(|value| value.len() > SMALL_BYTES_MAX);
+        if !values.is_empty() && self.reads.is_full() {
+            return false;
+        }
+        for value in values {
+            *value = self.reads.charge(value.len()).attach(std::mem::take(value));
+        }
+        true
+    }
+}
+
+/// Feeds drop changes in order. So one value can carry the count for the small changes before it.
+fn charge_changes<'a>(budget: &Budget, changes: impl IntoIterator<Item = &'a mut KeyChange>) {
+    let mut bytes = 0;
+    for change in changes {
+        bytes += change.bytes();
+        if bytes > SMALL_BYTES_MAX {
+            change.value = budget.charge(bytes).attach(std::mem::take(&mut change.value));
+            bytes = 0;
         }
     }
 }
@@ -163,7 +198,7 @@ pub(crate) fn lacks_space(failure: &Failure) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_node::protocol::watch::{ChangeKind, KeyChange, ListPage, Position};
+    use flotilla_node::protocol::watch::{ChangeKind, ListPage, Position};
     use flotilla_types::{Key, Version};
 
     fn value(length: usize) -> Reply {
@@ -172,7 +207,7 @@ mod tests {
 
     #[test]
     fn page_counts_as_a_whole_and_leaves_space_for_gets() {
-        let (key, bytes) = (Key::new("k").expect("a key"), vec![0; 30_000].into());
+        let (key, bytes) = (Key::new("k").expect("a key"), vec![0; 200].into());
         let change = KeyChange {
             kind: ChangeKind::Create,
             key,
@@ -183,7 +218,7 @@ mod tests {
         let page = |count| {
             Reply::Shard(ShardReply::Listed(ListPage {
                 clock: Default::default(),
-                keys: vec![change.clone(); count],
+                keys: vec![change.clone(); 100 * count],
                 position: Position(0),
                 listed: Default::default(),
             }))
