@@ -12,6 +12,7 @@ mod waiting;
 
 use super::Shards;
 use super::replica::Replica;
+use super::requests::has_request_id;
 use crate::protocol::request::Request;
 use crate::turn::Context;
 use entries::DroppedAppend;
@@ -93,9 +94,4 @@ impl Shards {
         }
         None
     }
-}
-
-fn has_request_id(write: &Request) -> bool {
-    write.has_mutation(|mutation| mutation.request_id.is_some())
-        || write.transaction().is_some_and(|transaction| transaction.request_id.is_some())
 }

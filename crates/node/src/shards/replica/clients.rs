@@ -6,7 +6,8 @@ use crate::shards::requests::rewrites::{Cost, Rewrites};
 use crate::state_machine::MutationBatch;
 use crate::turn::Turn;
 use crate::turn::effect::Waiter;
-use flotilla_types::{GroupId, Instant, Key, KeyRange, LogIndex, Slots, Term};
+use flotilla_consensus::Group;
+use flotilla_types::{GroupId, Instant, Key, KeyRange, LogIndex, Slots, Term, Timestamp};
 use std::collections::VecDeque;
 
 /// The refusal of a request whose leadership check did not end in time.
@@ -80,6 +81,8 @@ impl Pending {
 struct Proposed {
     index: LogIndex,
     term: Term,
+    /// The leader's time in the entry.
+    time: Timestamp,
     bytes: usize,
     cost: Cost,
     keys: TouchedKeys,
@@ -162,6 +165,7 @@ impl Clients {
         count: usize,
         index: LogIndex,
         term: Term,
+        time: Timestamp,
         bytes: usize,
     ) {
         let previous = self.proposed.back().map(|proposed| (proposed.term, proposed.index));
@@ -175,7 +179,7 @@ impl Clients {
             waiters.push(Some(pending.waiter));
         }
         self.proposed_bytes += bytes;
-        self.proposed.push_back(Proposed { index, term, bytes, cost, keys, waiters });
+        self.proposed.push_back(Proposed { index, term, time, bytes, cost, keys, waiters });
     }
 
     pub(crate) fn has_proposed(&self) -> bool {
@@ -285,6 +289,22 @@ impl Clients {
             needed.0 -= 1;
         }
         needed
+    }
+
+    /// The latest time in the committed entries that a get of the key passes. Another replica may
+    /// have applied them, and shown that the key has expired.
+    pub(crate) fn time_passed_by(&self, key: &Key, applied: LogIndex, raft: &Group) -> Timestamp {
+        let bit = KeyBit::of(key);
+        let is_in_log = |entry: &&Proposed| raft.term_at(entry.index) == Some(entry.term);
+        let mut time = Timestamp(0);
+        let unapplied = applied.0 + 1..=raft.commit().0;
+        for (index, entry) in unapplied.zip(self.proposed.iter().filter(is_in_log)) {
+            if entry.index.0 != index || entry.keys.may_contain(bit) {
+                break;
+            }
+            time = time.max(entry.time);
+        }
+        time
     }
 
     /// The read can run once `index` is applied.

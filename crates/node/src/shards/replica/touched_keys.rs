@@ -2,6 +2,7 @@
 
 use crate::protocol::request::Request;
 use crate::protocol::transaction::Step;
+use crate::shards::requests::has_request_id;
 use flotilla_types::Key;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -27,9 +28,7 @@ impl KeyBit {
 
 impl TouchedKeys {
     pub(super) fn add(&mut self, write: &Request) {
-        if let Request::Step(_, step) = write
-            && affects_all_keys(step)
-        {
+        if affects_all_keys(write) {
             self.0 = [u64::MAX; WORDS];
         }
         for bit in write.keys().map(KeyBit::of) {
@@ -42,11 +41,16 @@ impl TouchedKeys {
     }
 }
 
-fn affects_all_keys(step: &Step) -> bool {
-    match step {
+fn affects_all_keys(write: &Request) -> bool {
+    // Recording its result can advance the shard's clock beyond the time in the entry.
+    if has_request_id(write) {
+        return true;
+    }
+    let Request::Step(_, step) = write else { return false };
+    match **step {
         Step::Restore(_) | Step::Migrate(_) => true,
-        // A get of a key that it writes waits for the lock.
-        Step::Resolve(..) => false,
+        // Its transaction may have a request id.
+        Step::Resolve(..) => true,
         Step::Run(_) | Step::Prepare(_) | Step::Forget(_) | Step::Fence(_) => false,
     }
 }
@@ -59,7 +63,7 @@ mod tests {
     use crate::shards::replica::clients::Clients;
     use crate::turn::effect::{ReplyTo, Waiter};
     use crate::turn::event::Ticket;
-    use flotilla_types::{Instant, LogIndex, Mutation, Term};
+    use flotilla_types::{Instant, LogIndex, Mutation, Term, Timestamp};
 
     #[test]
     fn get_waits_for_its_key_for_migrations_and_for_unknown_entries() {
@@ -73,7 +77,7 @@ mod tests {
             [(5, put("a")), (6, put("b")), (7, migrate), (8, put("b")), (10, put("b"))]
         {
             clients.add_write(waiter, write);
-            clients.note_proposed(1, LogIndex(index), Term(2), 0);
+            clients.note_proposed(1, LogIndex(index), Term(2), Timestamp(0), 0);
         }
         let needed = |name, commit, term| {
             clients.index_needed_by(&key(name), LogIndex(commit), Term(term)).0

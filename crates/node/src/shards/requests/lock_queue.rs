@@ -388,7 +388,14 @@ impl Replica {
         }
         turn.stats.reads += u64::from(!request.is_write());
         match request {
-            Request::Get { key } => turn.effects.reads.push(self.read_job(waiter, key)),
+            Request::Get { key } => {
+                let mut job = self.read_job(waiter, key);
+                if self.applied < self.group.commit() {
+                    let passed = self.clients.time_passed_by(&job.key, self.applied, &self.group);
+                    job.clock = job.clock.max(passed);
+                }
+                turn.effects.reads.push(job);
+            }
             Request::ReadShard(_, read) => self.run_shard_read(waiter.to, read, cx, turn),
             request => self.run_write(waiter, request, cx, turn),
         }

@@ -26,6 +26,11 @@ use lag::lag_ms;
 const DISK_FULL: &str =
     "the disk of the shard's leader is full: free some space there, or delete keys";
 
+pub(super) fn has_request_id(write: &Request) -> bool {
+    write.has_mutation(|mutation| mutation.request_id.is_some())
+        || write.transaction().is_some_and(|transaction| transaction.request_id.is_some())
+}
+
 fn ends_transaction(request: &Request) -> bool {
     let Request::Step(_, step) = request else { return false };
     matches!(**step, Step::Resolve(..) | Step::Forget(_) | Step::Fence(_))

@@ -46,7 +46,8 @@ impl Shards {
     ) -> bool {
         let Some(replica) = self.replicas.get_mut(&group) else { return false };
         let count = replica.clients.fill(&mut self.write_batch.mutations, bytes_max);
-        let entry = self.write_batch.mutations.finish(replica.time(cx));
+        let time = replica.time(cx);
+        let entry = self.write_batch.mutations.finish(time);
         let bytes = entry.len() + ENTRY_OVERHEAD;
         let (term, index) = match replica.group.propose_to(entry, self.fast_followers.preferred()) {
             Ok(position) => position,
@@ -57,7 +58,7 @@ impl Shards {
                 return false;
             }
         };
-        replica.clients.note_proposed(count, index, term, bytes);
+        replica.clients.note_proposed(count, index, term, time, bytes);
         self.usage.note_proposed(bytes);
         self.log.note_proposal(bytes);
         self.write_batch.add(group, index, count, bytes);

@@ -4,7 +4,7 @@ use super::*;
 use crate::protocol::message::{LeaderCommit, LeaderCommits};
 use crate::turn::effect::StoreJob;
 use flotilla_consensus::ENTRY_OVERHEAD;
-use flotilla_types::Mutation;
+use flotilla_types::{Mutation, Timestamp};
 
 #[test]
 fn unsent_append_is_sent_again() {
@@ -296,4 +296,23 @@ fn restarted_node_has_caught_up_once_it_applied_what_was_committed() {
     assert!(!test.shards.has_caught_up(&test.cx));
     test.shard().applied = commits.groups[0].commit;
     assert!(test.shards.has_caught_up(&test.cx));
+}
+
+#[test]
+fn get_uses_the_time_of_the_committed_entries_that_it_passes() {
+    let mut test = TestShards::leading(1, 1 << 20);
+    test.shard().applied = LogIndex(2);
+    let waiter = Waiter { to: ReplyTo::Local(Ticket(0)), expires: at(9).instant };
+    for index in [3, 4] {
+        test.propose(1);
+        let put = Mutation::put(Key::new("other").expect("short"), "v");
+        let clients = &mut test.shard().clients;
+        clients.add_write(waiter, Request::Write(put));
+        clients.note_proposed(1, LogIndex(index), Term(2), Timestamp(100 * index), 0);
+    }
+    test.handle_raft(SHARD.group, accepted(2, 3));
+    let confirmed_by = Some((NodeId(2), Term(2)));
+    let request = LocalRequest { group: SHARD.group, waiter, request: get(), confirmed_by };
+    test.shards.serve(request, &test.cx, &mut test.turn);
+    assert_eq!(test.flush().reads[0].clock, Timestamp(300));
 }
