@@ -42,6 +42,14 @@ impl Usage {
 }
 
 impl Shards {
+    /// On a full disk, a checkpoint may fail just when the share is used up. Deletes then get the
+    /// room of another one.
+    fn entry_bytes_max(&self, cx: &Context) -> usize {
+        let memory = &cx.config.memory;
+        let reserve = if self.disk.is_low { memory.checkpoint_bytes } else { 0 };
+        memory.entry_bytes().saturating_add(reserve)
+    }
+
     /// Whether the log and the store keep up with the entries.
     pub(in crate::shards) fn has_room(&self, cx: &Context) -> bool {
         self.has_room_with(0, cx)
@@ -58,7 +66,7 @@ impl Shards {
         }
         let expects_checkpoint = self.checkpoints.is_running
             || self.checkpoints.applied_bytes + unapplied_bytes >= memory.checkpoint_bytes;
-        self.usage.entry_bytes < memory.entry_bytes() || !expects_checkpoint
+        self.usage.entry_bytes < self.entry_bytes_max(cx) || !expects_checkpoint
     }
 
     /// The bytes of writes that the next entry of a leader may have. `None`: its writes must wait.
@@ -77,12 +85,12 @@ impl Shards {
         let extra_bytes = if own_bytes == 0 { memory.checkpoint_bytes } else { 0 };
         let is_crowded =
             self.usage.proposed_bytes.saturating_sub(extra_bytes) > memory.unapplied_bytes;
-        if !is_crowded && self.usage.entry_bytes < memory.entry_bytes() {
+        if !is_crowded && self.usage.entry_bytes < self.entry_bytes_max(cx) {
             // Several entries fit, so the followers and the store can work at the same time.
             return Some(memory.unsynced_bytes / 4);
         }
         let reserve = self.fair_part(memory.unapplied_bytes).checked_sub(own_bytes)?;
-        (leader.clients.next_write_bytes() <= reserve).then_some(reserve)
+        leader.clients.next_write_fits(reserve, cx.now.instant).then_some(reserve)
     }
 
     fn has_room_for_append(&self, group: GroupId, bytes: usize, cx: &Context) -> bool {
@@ -96,7 +104,7 @@ impl Shards {
         if !self.has_room_with(extra_bytes, cx) || self.is_store_stuck(cx) {
             return false;
         }
-        if self.usage.entry_bytes < memory.entry_bytes() {
+        if self.usage.entry_bytes < self.entry_bytes_max(cx) {
             return true;
         }
         let is_stalled = cx.now.instant.saturating_since(self.usage.advanced_at) >= STALL_TIME;
@@ -137,7 +145,7 @@ impl Shards {
         }
         // The answer to this append reports any gap.
         dropped.retain(|earlier| earlier.group != group);
-        let is_full = self.usage.entry_bytes >= cx.config.memory.entry_bytes();
+        let is_full = self.usage.entry_bytes >= self.entry_bytes_max(cx);
         if !is_full || !self.fits_reserve(group, bytes, cx) {
             self.usage.advanced_at = cx.now.instant;
         }

@@ -120,8 +120,12 @@ impl Clients {
         !self.pending.is_empty()
     }
 
-    pub(crate) fn next_write_bytes(&self) -> usize {
-        self.pending.first().map_or(0, |pending| pending.request.bytes())
+    /// Whether the next write may use a reserve of this size. An overdue prepare always may: it
+    /// cannot be refused, and its abort waits behind it.
+    pub(crate) fn next_write_fits(&self, reserve_bytes: usize, now: Instant) -> bool {
+        let Some(next) = self.pending.first() else { return false };
+        let is_overdue_prepare = !next.is_refusable() && next.waiter.expires <= now;
+        is_overdue_prepare || next.request.bytes() <= reserve_bytes
     }
 
     /// The writes that wait here and can still be refused as not applied.

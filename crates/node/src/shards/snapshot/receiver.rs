@@ -76,7 +76,9 @@ impl Shards {
         let others = self.replicas.values().filter(|replica| replica.key.group != group);
         let incoming = others.filter_map(|replica| replica.incoming.as_ref());
         let active = incoming.filter(|one| cx.now.instant - one.chunk_at < TRANSFER_TIMEOUT);
-        let bytes: usize = active.map(|one| one.chunk_bytes).sum();
+        // The first chunks are small, and later ones may contain large values.
+        let reserved_bytes = 4 * cx.config.snapshot_chunk_bytes;
+        let bytes: usize = active.map(|one| one.chunk_bytes.max(reserved_bytes)).sum();
         group == GroupId::CONTROL || bytes < cx.config.memory.link_bytes
     }
 

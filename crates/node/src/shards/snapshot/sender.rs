@@ -420,6 +420,10 @@ impl Shards {
             !waits_for_turn && age(outgoing.progress_at) > TRANSFER_TIMEOUT
         };
         self.end_transfers_where(is_stalled, turn);
+        if self.transfers.bytes() >= cx.config.memory.link_bytes {
+            // The chunks for a frozen node must not keep the other transfers waiting.
+            self.end_transfers_where(|outgoing| !cx.is_reachable(outgoing.node), turn);
+        }
         self.transfers.delivered.retain(|Delivered { group, to, index, at }| {
             let progress = self.replicas.get(group).and_then(|replica| replica.group.progress(*to));
             progress.is_none_or(|progress| progress.matched < *index)
@@ -498,6 +502,19 @@ mod tests {
             test.shards.transfers.oldest_index(SHARD.group)
         };
         assert_eq!([oldest(9, 2), oldest(9, 3), oldest(11, 2)], [Some(LogIndex(3)), None, None]);
+    }
+
+    #[test]
+    fn transfer_to_an_unreachable_node_ends_if_it_uses_up_the_share() {
+        let ends = |link_bytes| {
+            let mut test = awaiting_answer();
+            test.cx.config.memory.link_bytes = link_bytes;
+            // This node has no link.
+            test.shards.transfers.outgoing.get_mut(&1).expect("it runs").node = NodeId(9);
+            test.shards.expire_transfers(&test.cx, &mut test.turn);
+            test.shards.transfers.outgoing.is_empty()
+        };
+        assert_eq!([ends(1), ends(1 << 20)], [true, false]);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use super::*;
 use crate::protocol::request::{FailureReason, Reply};
 use crate::state_machine::IdempotencyUsage;
 use crate::turn::event::StoreEvent;
-use flotilla_types::{Mutation, Outcome, RequestId, Timestamp};
+use flotilla_types::{Change, Mutation, Outcome, RequestId, Timestamp};
 
 fn put(bytes: usize) -> Request {
     Request::Write(Mutation::put(Key::new("k").expect("short"), vec![0; bytes]))
@@ -83,4 +83,14 @@ fn idempotency_keys_are_refused_until_a_write_would_free_some() {
     assert!(is_refused(Some(RequestId(1)), Timestamp(u64::MAX)));
     assert!(!is_refused(Some(RequestId(1)), Timestamp(0)));
     assert!(!is_refused(None, Timestamp(u64::MAX)));
+}
+
+#[test]
+fn delete_passes_on_a_full_disk_although_the_checkpoint_does_not_end() {
+    let mut test = full_leader();
+    test.shards.disk.is_low = true;
+    let delete = Mutation::new(Key::new("k").expect("short"), Change::Delete);
+    test.serve(0, SHARD.group, Request::Write(delete), 8);
+    test.turn();
+    assert_eq!(test.shard().group.last_index(), LogIndex(4));
 }
