@@ -140,7 +140,7 @@ fn timeout_and_lost_leadership_end_checks() {
 }
 
 #[test]
-fn requests_and_answers_check_trip() {
+fn requests_and_answers_round_trip() {
     let request = ReadConfirm {
         check: 7,
         groups: (0..9).map(|n| (GroupId(n), Term(u64::from(n) + 1))).collect(),

@@ -277,7 +277,8 @@ fn interrupted_restore_serves_no_client_and_continues_after_a_restart() {
 
         let start_target = async || {
             start(config(&directory.path().join("target"), |settings| {
-                (settings.shards, settings.value_bytes_max) = (Some(2), Some(ByteSize(1_000)))
+                settings.shards = Some(2);
+                settings.value_bytes_max = Some(ByteSize(1_000));
             }))
             .await
             .expect("a start")

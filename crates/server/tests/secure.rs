@@ -357,7 +357,8 @@ fn impostor_does_not_get_the_join_token() {
             );
         };
         let joiner = config(&directory.path().join("n2"), |s| {
-            (s.join, s.join_token) = (Some(vec![url]), Some(token))
+            s.join = Some(vec![url]);
+            s.join_token = Some(token);
         });
         assert!(tokio::join!(start(joiner), impostor).0.is_err());
         server.stop().await;
@@ -407,7 +408,8 @@ fn only_a_member_starts_without_the_file_of_its_token() {
         let join = || Some(vec![format!("http://{}", member.started.http)]);
         let deleted = || {
             config(&second, |s| {
-                (s.join, s.join_token) = (join(), Some(format!("@{}/token", second.display())))
+                s.join = join();
+                s.join_token = Some(format!("@{}/token", second.display()));
             })
         };
         let missing = flotilla_server::Settings {

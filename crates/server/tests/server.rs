@@ -60,7 +60,8 @@ fn restarted_node_keeps_its_data() {
 /// The settings of a node that creates a cluster, or joins the one of `member`.
 pub(crate) fn node(directory: &Path, name: &str, member: Option<&Server>) -> ServerConfig {
     config(&directory.join(name), |s| {
-        (s.name, s.join) = (Some(name.to_owned()), member.map(Server::url))
+        s.name = Some(name.to_owned());
+        s.join = member.map(Server::url);
     })
 }
 
@@ -335,7 +336,8 @@ fn failed_start_has_one_line_with_reason() {
         assert!(dir_taken.contains("is in use by another process"), "{dir_taken}");
         let url = first.url();
         let name_taken = refused(config(&dir("n2"), |s| {
-            (s.name, s.join) = (Some("n1".to_owned()), Some(url.clone()))
+            s.name = Some("n1".to_owned());
+            s.join = Some(url.clone());
         }))
         .await;
         assert!(name_taken.contains("has this name and is up"), "{name_taken}");
@@ -343,7 +345,8 @@ fn failed_start_has_one_line_with_reason() {
         let wrong = |change: fn(&mut Settings, String)| {
             let peer = first.started.peer.to_string();
             config(&dir("n3"), |s| {
-                (s.name, s.join) = (Some("n3".to_owned()), Some(url.clone()));
+                s.name = Some("n3".to_owned());
+                s.join = Some(url.clone());
                 change(s, peer);
             })
         };

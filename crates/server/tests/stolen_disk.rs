@@ -141,7 +141,8 @@ async fn has_user(server: &Server, name: &str) -> bool {
 
 async fn restart(data_dir: &Path, seed: &FakeSeed, token: &str) -> Server {
     start(config(data_dir, |s| {
-        (s.join, s.join_token) = (Some(seed.url.clone()), Some(token.to_owned()))
+        s.join = Some(seed.url.clone());
+        s.join_token = Some(token.to_owned());
     }))
     .await
     .expect("a start")

@@ -89,8 +89,10 @@ pub fn run_seed(seed: u64, variant: Variant, lines: Lines) -> Outcome {
         scenario.node.scrub_bytes_per_second = 0;
     }
     if let Some((hosts, shards)) = variant.size {
-        (scenario.hosts, scenario.shards, scenario.replicas, scenario.grows) =
-            (hosts, shards, 3, hosts > 1);
+        scenario.hosts = hosts;
+        scenario.shards = shards;
+        scenario.replicas = 3;
+        scenario.grows = hosts > 1;
     }
     let family = scenario.family;
     let mut world = World::new(seed, scenario, lines);

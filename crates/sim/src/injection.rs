@@ -212,7 +212,8 @@ impl World {
                 let leads =
                     self.hosts[host].running().map_or(0, |running| running.node.stats().leaders);
                 if leads > most {
-                    (most, chosen) = (leads, host);
+                    most = leads;
+                    chosen = host;
                 }
             }
         }

@@ -136,13 +136,8 @@ impl World {
             }
             // Above these limits, a follower drops appends. It then gets about that much per
             // election timeout.
-            let is_tight = self
-                .scenario
-                .node
-                .memory
-                .unapplied_bytes
-                .min(self.scenario.node.memory.unsynced_bytes)
-                <= 4 << 10;
+            let memory = &self.scenario.node.memory;
+            let is_tight = memory.unapplied_bytes.min(memory.unsynced_bytes) <= 4 << 10;
             if self.now.since(began) > CONVERGENCE_TIME_MAX * if is_tight { 5 } else { 1 } {
                 return self
                     .note_violation(convergence::violation(&problems, self.now.since(began)));

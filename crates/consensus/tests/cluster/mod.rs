@@ -149,8 +149,10 @@ impl Cluster {
         if let Some(meta) = &ready.snapshot {
             let values = self.rows.remove(&(id, meta.index)).expect("the sender stored the rows");
             let disk = &mut self.replica(id).disk;
-            (disk.start, disk.applied) = ((meta.index, meta.term), meta.index);
-            (disk.membership, disk.values) = (meta.membership.clone(), values);
+            disk.start = (meta.index, meta.term);
+            disk.applied = meta.index;
+            disk.membership = meta.membership.clone();
+            disk.values = values;
             disk.entries.clear();
             writeln!(self.trace, "n{id} installed snapshot {}", meta.index)
                 .expect("writing to a string cannot fail");

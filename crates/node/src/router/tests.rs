@@ -230,8 +230,6 @@ fn one_request_at_a_time_looks_for_relay() {
     assert_eq!(forwards(effects).len(), 2, "the relay works");
 }
 
-// ---- scans ----
-
 const SECOND: GroupId = GroupId(SHARD.group.0 + 1);
 
 /// A cluster with two shards. This node leads the first one.

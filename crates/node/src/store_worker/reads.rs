@@ -35,6 +35,7 @@ pub fn run_range(job: RangeJob) -> Vec<Event> {
 
 /// The result of an attempt to run a get.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all attempts are done")]
 pub enum ReadAttempt {
     /// The event reports damaged rows.
     Done(Reply, Option<StoreEvent>),

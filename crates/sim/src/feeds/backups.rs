@@ -172,10 +172,11 @@ impl World {
     pub(super) fn restore_elsewhere(&mut self) -> Result<(), Violation> {
         let (seed, blocks) = (self.rng.faults.next_u64(), self.feeds.backup.take());
         let mut scenario = Scenario::draw(seed, self.scenario.plant, Some(self.scenario.family));
-        (scenario.workload.clients, scenario.tellers, scenario.fault_time) =
-            (0, 0, RESTORE_FAULT_TIME);
-        (scenario.workload.value_bytes_max, scenario.fault_interval) =
-            (self.scenario.workload.value_bytes_max, scenario.fault_interval / 2);
+        scenario.workload.clients = 0;
+        scenario.tellers = 0;
+        scenario.fault_time = RESTORE_FAULT_TIME;
+        scenario.workload.value_bytes_max = self.scenario.workload.value_bytes_max;
+        scenario.fault_interval = scenario.fault_interval / 2;
         let mut world = World::new(seed, scenario, Lines::Dropped);
         if self.scenario.family == Family::Split {
             world.schedule(Duration::from_millis(700), SimEvent::Reshard);

@@ -122,8 +122,8 @@ impl Fleet {
             let result = self.run_incident(*incident, size)?;
             done(&result);
             if let Some(least) = result.moved_min {
-                moved = moved + result.moved;
-                moved_min = moved_min + least;
+                moved += result.moved;
+                moved_min += least;
             }
         }
         // The minimum ignores zones. A small fleet with uneven zones can need more moves.

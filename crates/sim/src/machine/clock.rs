@@ -39,7 +39,9 @@ impl Clock {
 
     /// Changes the speed of the monotonic clock.
     pub fn set_drift(&mut self, drift_ppm: i64, now: Moment) {
-        (self.local, self.since, self.drift_ppm) = (self.local_at(now), now, drift_ppm);
+        self.local = self.local_at(now);
+        self.since = now;
+        self.drift_ppm = drift_ppm;
     }
 
     pub fn set_wall_offset(&mut self, offset_ms: i64) {

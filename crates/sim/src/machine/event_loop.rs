@@ -121,7 +121,8 @@ impl World {
             };
             let ending: Vec<HostNumber> = (0..self.hosts.len()).filter(is_removed).collect();
             if let Some(running) = self.hosts[number].running() {
-                (running.peers, running.removed) = (numbered, peers.removed);
+                running.peers = numbered;
+                running.removed = peers.removed;
             }
             for other in ending {
                 self.close_end(number, other, false);

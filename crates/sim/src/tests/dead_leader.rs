@@ -18,7 +18,10 @@ const ELECTION_TIME_MAX: Duration = Duration::from_millis(400);
 fn busy_shards_have_new_leaders_before_the_election_timeout() {
     for seed in 0..5 {
         let mut scenario = Scenario::draw(seed, None, Some(Family::LoneVoter));
-        (scenario.hosts, scenario.grows, scenario.shards, scenario.replicas) = (3, false, 8, 3);
+        scenario.hosts = 3;
+        scenario.grows = false;
+        scenario.shards = 8;
+        scenario.replicas = 3;
         scenario.faults = Vec::new();
         scenario.drift_ppm_max = 0;
         scenario.node = flotilla_node::NodeConfig::default();

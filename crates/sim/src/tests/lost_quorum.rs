@@ -37,7 +37,10 @@ struct Test {
 
 fn scenario(seed: u64) -> Scenario {
     let mut scenario = Scenario::draw(seed, None, Some(Family::Mixed));
-    (scenario.hosts, scenario.grows, scenario.shards, scenario.replicas) = (HOSTS, false, 6, 3);
+    scenario.hosts = HOSTS;
+    scenario.grows = false;
+    scenario.shards = 6;
+    scenario.replicas = 3;
     scenario.faults = vec![crate::coverage::Fault::Growth];
     scenario.workload.ttl_percent = 0;
     // Their transactions may be lost in part, but must not stay open.
@@ -291,8 +294,9 @@ fn groups_continue_after_recovery_of_lost_quorum() {
 fn each_slot_has_one_owner_after_recovery_during_migrations() {
     for seed in 0..MIGRATION_SEEDS {
         let (mut rng, mut scenario) = (Rng::new(seed), scenario(seed));
-        (scenario.family, scenario.shards, scenario.node.snapshot_chunk_bytes) =
-            (Family::Split, 2, 256);
+        scenario.family = Family::Split;
+        scenario.shards = 2;
+        scenario.node.snapshot_chunk_bytes = 256;
         scenario.node.shard_rules =
             Some(ShardRules { merge_delay: Duration::from_secs(2), ..ShardRules::default() });
         let mut hosts: Vec<HostNumber> = (0..HOSTS).collect();
@@ -312,7 +316,8 @@ fn each_slot_has_one_owner_after_recovery_during_migrations() {
             test.run(time);
         }
         hosts.iter().for_each(|victim| test.world.kill(*victim, true));
-        (test.world.load, test.world.healed) = (Load::Nothing, true);
+        test.world.load = Load::Nothing;
+        test.world.healed = true;
         survivors.iter().for_each(|host| {
             test.world.schedule(
                 Duration::ZERO,

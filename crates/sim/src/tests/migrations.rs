@@ -13,11 +13,14 @@ use std::time::Duration;
 fn no_request_fails_or_waits_long_because_of_a_migration() {
     for seed in 0..3 {
         let mut scenario = Scenario::draw(seed, None, Some(Family::Split));
-        (scenario.hosts, scenario.grows, scenario.replicas, scenario.faults) =
-            (3 + seed as usize, false, 3, vec![crate::coverage::Fault::Growth]);
+        scenario.hosts = 3 + seed as usize;
+        scenario.grows = false;
+        scenario.replicas = 3;
+        scenario.faults = vec![crate::coverage::Fault::Growth];
         [scenario.link, scenario.disk, scenario.store] = [Latency { min_us: 50, max_us: 1_000 }; 3];
-        (scenario.node, scenario.workload.think_ms_max, scenario.workload.timeout_ms) =
-            (NodeConfig::default(), 10, (2_000, 3_000));
+        scenario.node = NodeConfig::default();
+        scenario.workload.think_ms_max = 10;
+        scenario.workload.timeout_ms = (2_000, 3_000);
         let (mut world, began) =
             (World::new(seed, scenario, Lines::Dropped), Moment(0) + seconds(8));
         world.queue.push(began, SimEvent::Reshard);

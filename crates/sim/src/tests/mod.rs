@@ -44,8 +44,10 @@ pub(crate) fn three_voters(seed: u64, plant: Option<PlantedFault>) -> World {
 /// A cluster with one shard on all nodes, without clients and without random faults.
 fn voters(count: u32, seed: u64, plant: Option<PlantedFault>) -> World {
     let mut scenario = Scenario::draw(seed, plant, Some(Family::Wipes));
-    (scenario.hosts, scenario.grows, scenario.shards, scenario.replicas) =
-        (count as usize, false, 1, count);
+    scenario.hosts = count as usize;
+    scenario.grows = false;
+    scenario.shards = 1;
+    scenario.replicas = count;
     scenario.faults = Vec::new();
     scenario.workload.clients = 0;
     scenario.drift_ppm_max = 0;

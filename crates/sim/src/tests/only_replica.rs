@@ -14,7 +14,9 @@ use std::time::Duration;
 #[test]
 fn damaged_only_replica_refuses_writes() {
     let mut scenario = Scenario::draw(1, Some(PlantedFault::RowLost), Some(Family::Damage));
-    (scenario.hosts, scenario.grows, scenario.shards) = (1, false, 1);
+    scenario.hosts = 1;
+    scenario.grows = false;
+    scenario.shards = 1;
     scenario.faults = vec![crate::coverage::Fault::Growth];
     let mut world = World::new(1, scenario, Lines::Dropped);
     world.run_until(Moment(0) + Duration::from_secs(5));

@@ -17,7 +17,9 @@ const BYTES_PER_SECOND: u64 = 100_000;
 
 fn scenario(seed: u64) -> Scenario {
     let mut scenario = Scenario::draw(seed, None, Some(Family::LoneVoter));
-    (scenario.hosts, scenario.shards, scenario.replicas) = (3, 2, 3);
+    scenario.hosts = 3;
+    scenario.shards = 2;
+    scenario.replicas = 3;
     scenario.faults = Vec::new();
     scenario.drift_ppm_max = 0;
     scenario.node = flotilla_node::NodeConfig::default();
@@ -38,9 +40,12 @@ fn run_until_placed(world: &mut World) {
 fn leader_that_sleeps_for_a_minute_and_wakes_in_another_hour_loses_nothing() {
     for (seed, offset_ms) in [(1, 3_600_000), (2, -3_600_000)] {
         let mut scenario = Scenario::draw(seed, None, Some(Family::Reads));
-        (scenario.hosts, scenario.grows, scenario.replicas, scenario.fault_time) =
-            (3, false, 3, seconds(90));
-        (scenario.faults, scenario.workload.ttl_percent) = (Vec::new(), 12);
+        scenario.hosts = 3;
+        scenario.grows = false;
+        scenario.replicas = 3;
+        scenario.fault_time = seconds(90);
+        scenario.faults = Vec::new();
+        scenario.workload.ttl_percent = 12;
         let mut world = World::new(seed, scenario, Lines::Dropped);
         world.healed = true;
         world.run_until(world.now + seconds(15));
@@ -92,7 +97,8 @@ fn snapshots_of_large_values_do_not_delay_writes() {
     for seed in 0..4 {
         let mut scenario = scenario(seed);
         // More shards than concurrent snapshots.
-        (scenario.grows, scenario.shards) = (true, 12);
+        scenario.grows = true;
+        scenario.shards = 12;
         scenario.fault_time = Duration::from_secs(30);
         scenario.workload.value_bytes_max = 400_000;
         let mut world = World::new(seed, scenario, Lines::Dropped);

@@ -17,13 +17,19 @@ const STEP: Duration = Duration::from_millis(2);
 /// Three nodes, each of which leads one shard.
 fn cluster(replicas: u32) -> World {
     let mut scenario = Scenario::draw(1, None, Some(Family::Transactions));
-    (scenario.hosts, scenario.grows, scenario.shards, scenario.replicas) = (3, false, 3, replicas);
-    (scenario.workload.clients, scenario.tellers, scenario.drift_ppm_max, scenario.node) =
-        (0, 0, 0, NodeConfig::default());
+    scenario.hosts = 3;
+    scenario.grows = false;
+    scenario.shards = 3;
+    scenario.replicas = replicas;
+    scenario.workload.clients = 0;
+    scenario.tellers = 0;
+    scenario.drift_ppm_max = 0;
+    scenario.node = NodeConfig::default();
     scenario.node.shard_rules = None;
     scenario.link = Latency { min_us: 50, max_us: 1_000 };
     let mut world = World::new(1, scenario, Lines::Dropped);
-    (world.healed, world.load) = (true, Load::Nothing);
+    world.healed = true;
+    world.load = Load::Nothing;
     world.run_until(world.now + seconds(15));
     assert!((0..3).all(|host| (1..=3).any(|group| leader(&world, GroupId(group)) == Some(host))));
     world

@@ -34,8 +34,10 @@ fn node_with_wrong_clock_does_not_lead() {
     let groups = SHARDS as usize + 1;
     for (seed, offset_ms) in [(1, 7_200_000), (2, -2_000), (3, 1_500)] {
         let mut scenario = Scenario::draw(seed, None, Some(Family::Mixed));
-        (scenario.hosts, scenario.grows, scenario.shards, scenario.replicas) =
-            (3, false, SHARDS, 3);
+        scenario.hosts = 3;
+        scenario.grows = false;
+        scenario.shards = SHARDS;
+        scenario.replicas = 3;
         scenario.faults = Vec::new();
         let mut world = World::new(seed, scenario, Lines::Dropped);
         world.healed = true;

@@ -58,7 +58,7 @@ impl TestShards {
         record.voters = vec![member(RECOVERED.replica)];
         record.leaving = from.map(member).into_iter().collect();
         record.recovery = Some(GroupRecovery { voter: RECOVERED.replica, from });
-        control.epoch = control.epoch + 1;
+        control.epoch += 1;
         control.next_replica = 10;
         self.adopt(control);
         self.begin_recoveries()
