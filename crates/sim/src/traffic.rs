@@ -115,6 +115,7 @@ mod tests {
 
     fn assert_scales_to(nodes: u32) {
         let [small, large] = [6, nodes].map(|nodes| measure(nodes, 2, 1).expect("it runs"));
+        assert!(small.median.messages > 0.0, "{small:?}");
         assert!(large.median.messages <= 1.5 * small.median.messages, "{small:?}, {large:?}");
         assert!(large.median.bytes <= 1.5 * small.median.bytes, "{small:?}, {large:?}");
         assert!((1..=1_000).contains(&large.change_bytes_per_node), "{large:?}");

@@ -48,14 +48,16 @@ fn values_larger_than_their_share_take_turns() {
 }
 
 #[test]
-#[ignore = "writes 400 MB"]
+#[ignore = "writes 570 MB"]
 fn data_of_four_budgets_fits_into_the_smallest_container() {
     let dir = tempfile::tempdir().expect("a directory");
     let spec = small_node(dir.path());
     let process = start_ready(&spec);
     for workload in ["put", "get"] {
-        let report = bench(&spec, &format!("{workload} --ops=50000 --value-size=8KiB"));
-        assert!(report.operations > 45_000, "{report:?}");
+        let report = bench(&spec, &format!("{workload} --ops=70000 --value-size=8KiB"));
+        assert!(report.operations > 63_000, "{report:?}");
+        // The puts reach half of the keys.
+        assert!(report.misses < 42_000, "{report:?}");
     }
     let status = std::fs::read_to_string(format!("/proc/{}/status", process.id())).expect("Linux");
     let size = |field| size_of(&status, field).expect("a size");

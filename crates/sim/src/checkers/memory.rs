@@ -1,4 +1,5 @@
-//! After each turn, each part of a node is within its share of the memory.
+//! After each turn, the entries, history, waiting requests and snapshots of a node are within
+//! their shares of the memory.
 
 use super::Violation;
 use flotilla_node::MemoryBudget;

@@ -87,3 +87,13 @@ fn follower_with_a_stalled_store_is_left_behind_and_catches_up() {
     assert!(written(&replies) * 2_000 > BUDGET_BYTES, "{} writes", written(&replies));
     assert_replicas_catch_up(&mut world);
 }
+
+#[test]
+#[should_panic(expected = "bytes for")]
+fn nodes_above_their_budget_are_found() {
+    // The nodes have the default budget, and the checker expects the small one.
+    let mut world = start(quiet(3, 1));
+    world.scenario = cluster(1, 2_000).scenario.clone();
+    world.scenario.workload.clients = 100;
+    writers(12, 2_000).run_for(&mut world, seconds(10));
+}

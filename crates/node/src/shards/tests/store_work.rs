@@ -1,16 +1,17 @@
 //! The limits on the work of the store, and its checkpoints. The leader has a real state machine.
 
 use super::{TestShards, accepted};
-use crate::fixtures::{SHARD, START, members};
+use crate::fixtures::{SHARD, START, at, members};
 use crate::protocol::request::{FailureReason, Reply, Request};
 use crate::state_machine::{GroupApply, MutationBatch, ReplicaState};
 use crate::store_worker::StoreWorker;
-use crate::turn::effect::StoreJob;
+use crate::turn::LocalRequest;
+use crate::turn::effect::{ReplyTo, StoreJob, Waiter};
 use crate::turn::event::StoreEvent;
 use flotilla_storage::store::{CheckpointAdvice, SimulatedStore};
 use flotilla_types::{
-    DeadlineRule, Edit, Entry, EntryKind, GroupId, Key, LogIndex, Membership, Mutation, Outcome,
-    ReplicaKey, Timestamp,
+    DeadlineRule, Edit, Entry, EntryKind, GroupId, Key, LogIndex, Membership, Mutation, NodeId,
+    Outcome, ReplicaKey, Timestamp,
 };
 use std::collections::{BTreeMap, VecDeque};
 
@@ -230,4 +231,21 @@ fn checkpoints_last_until_a_terabyte_is_deleted_in_small_steps() {
         }
     }
     assert!(stored < 8 * MIB as u64, "{stored}");
+}
+
+#[test]
+fn waiting_rewrites_are_limited_in_size() {
+    let mut leader = Leader::new();
+    let large = splice("new", 8 << 20);
+    assert_eq!(leader.send(&large, 4), 4);
+    let test = &mut leader.test;
+    test.cx.config.memory.waiting_bytes = 8;
+    for id in 0..2 {
+        let waiter = Waiter { to: ReplyTo::Peer { node: NodeId(2), id }, expires: at(8).instant };
+        let request = Request::Write(large.clone());
+        let local = LocalRequest { group: SHARD.group, waiter, request, confirmed_by: None };
+        test.shards.serve(local, &test.cx, &mut test.turn);
+    }
+    test.flush();
+    assert_eq!(test.turn.stats.refused, 1);
 }
