@@ -5,6 +5,7 @@
 mod api_01;
 mod archive;
 mod cluster;
+mod compression;
 mod content;
 mod earlier_binaries;
 mod names;

@@ -21,7 +21,7 @@ fn source_of(release: &str) -> PathBuf {
     PathBuf::from(releases).join(release)
 }
 
-fn binary_of(release: &str) -> PathBuf {
+pub(crate) fn binary_of(release: &str) -> PathBuf {
     source_of(release).join("flotilla")
 }
 
