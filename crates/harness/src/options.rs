@@ -35,7 +35,7 @@ pub struct Options {
     /// Shards at the start. The default is that of the nodes.
     #[arg(long)]
     pub shards: Option<u32>,
-    /// Threads for connections of each node, in runs with faults, `pairs` and `cold`.
+    /// Threads for connections of each node, in runs with faults, `pairs`, `cold` and `many-keys`.
     #[arg(long)]
     pub threads: Option<usize>,
     /// Limit of the cgroup (`cold`), or memory budget of the node (`many-keys`).

@@ -8,7 +8,8 @@ use flotilla_harness::report::Report;
 use flotilla_harness::runs::parse;
 use std::sync::RwLock;
 
-/// `pressure` overloads the machine and counts timeouts, so no other run may share it.
+/// `pressure` overloads the machine and counts timeouts, and `cold` counts overlapping reads. So no
+/// other run may share it with them.
 static MACHINE: RwLock<()> = RwLock::new(());
 
 /// Runs a command line of the harness. The bars are for a release build on an idle machine, so they
@@ -16,8 +17,9 @@ static MACHINE: RwLock<()> = RwLock::new(());
 fn run(command: &str) -> Report {
     let (run, options) =
         parse(command.split_whitespace().map(str::to_owned).collect()).expect("a run");
-    let _alone = run.name.ends_with("pressure").then(|| MACHINE.write());
-    let _shared = (!run.name.ends_with("pressure")).then(|| MACHINE.read());
+    let is_alone = run.name.ends_with("pressure") || run.name == "cold";
+    let _alone = is_alone.then(|| MACHINE.write());
+    let _shared = (!is_alone).then(|| MACHINE.read());
     let directory = tempfile::tempdir().expect("a temporary directory");
     let context = RunContext {
         binary: flotilla_binary().expect("the binary"),
@@ -39,7 +41,7 @@ fn expect_no_faults(command: &str) {
 #[test]
 #[ignore = "long"]
 fn kill() {
-    expect_no_faults("kill --rounds 1 --pause 2s --think-time 50ms");
+    expect_no_faults("kill --threads 4 --rounds 1 --pause 2s --think-time 50ms");
 }
 
 #[test]
@@ -92,7 +94,7 @@ fn pairs() {
 #[test]
 #[ignore = "needs root and e2fsprogs"]
 fn power() {
-    expect_no_faults("power --rounds 2 --pause 1s");
+    expect_no_faults("power --threads 4 --rounds 2 --pause 1s");
 }
 
 /// Proves that a power cut discards unsynced data, and that lost writes are found.
@@ -196,7 +198,15 @@ fn dashboard() {
 #[test]
 #[ignore = "needs root, e2fsprogs, /dev/fuse and a memory cgroup"]
 fn cold() {
-    expect_no_faults("cold --data-mib 400 --value-bytes 4000 --rounds 1 --duration 2s");
+    // On so slow a disk, reads overlap even if the processor is slow.
+    let report = run("cold --data-mib 512 --value-bytes 4000 --disk-delay 5ms --rounds 1");
+    let text = report.text();
+    assert!(report.faults.is_empty(), "{text}");
+    let json = report.json();
+    let figure =
+        |name: &str| json["figures"][format!("Flotilla, {name}")][0].as_f64().expect("a figure");
+    assert!((0.1..=0.7).contains(&figure("tables, times the data")), "no compression: {text}");
+    assert!(figure("puts: disk reads at once") > 2.0, "no prefetch: {text}");
 }
 
 #[test]

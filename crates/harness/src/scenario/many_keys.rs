@@ -8,7 +8,7 @@ use crate::progress::{log, wait_for};
 use crate::report::{Report, Summary};
 use crate::workload::document_clients::{DocumentClients, Operation};
 use crate::workload::documents::Documents;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Instant;
@@ -20,7 +20,10 @@ const ROUND_PART: u64 = 100;
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
     let options = &context.options;
+    ensure!(options.rounds > 0, "--rounds must be at least 1");
+    ensure!(options.keys >= ROUND_PART, "--keys must be at least {ROUND_PART}");
     let mut specs = redis_specs(&context.directory, 1)?;
+    options.set_threads(&mut specs[0]);
     specs[0].flags.push(format!("--memory-bytes={}MiB", options.memory_mib).into());
     let mut cluster = Cluster::start(&context.binary, specs).await?;
     let tenth = options.keys / 10;

@@ -44,7 +44,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
 
     own.report(report)?;
     if result.is_ok() {
-        report.require(own.median(READS_PER_GET) > 0.0, "no get read the disk: raise --data-mib");
+        report.require(own.median(READS_PER_GET) > 0.1, "few gets read the disk: raise --data-mib");
     }
     if let Some(kvrocks) = &kvrocks {
         kvrocks.subject.report(report)?;
