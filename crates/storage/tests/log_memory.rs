@@ -88,3 +88,23 @@ fn idle_replica_does_not_keep_old_segments() {
     let (_, recovered) = ClosedLog::read(disk, options()).unwrap();
     assert_eq!(recovered.replicas[&IDLE].entries, [entry]);
 }
+
+#[test]
+fn purge_of_left_out_entries_frees_their_segments() {
+    let disk = SimulatedDisk::new();
+    let mut log = create(&disk);
+    for index in 1..=9 {
+        append(&mut log, BUSY, index, 300_000);
+    }
+    let hard_state = HardState { term: Term(9), vote: None, commit: LogIndex(9) };
+    write(&mut log, LogRecord::HardState { replica: BUSY, hard_state });
+    drop(log);
+    let applied = |_| [(BUSY, LogIndex(8))].into();
+    let (log, recovered) = ClosedLog::read_unapplied(disk.clone(), options(), applied).unwrap();
+    let mut log = log.open().unwrap();
+    assert_eq!(log.stats().segment_count, 3);
+    log.purge_left_out().unwrap();
+    assert_eq!(log.stats().segment_count, 1);
+    drop(log);
+    assert!(ClosedLog::read(disk, options()).unwrap().1 == recovered);
+}

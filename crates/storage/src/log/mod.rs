@@ -129,6 +129,8 @@ pub struct RaftLog<D: Disk> {
     /// End of the last batch with records.
     records_end: u32,
     is_poisoned: bool,
+    /// Purges of the entries that [`ClosedLog::read_unapplied`] has left out.
+    left_out: Vec<LogRecord>,
     buffer: Vec<u8>,
     /// Offset of each record in `buffer`; `None` if the record is skipped.
     record_offsets: Vec<Option<u32>>,
@@ -258,6 +260,19 @@ impl<D: Disk> RaftLog<D> {
         self.stated = self.synced;
         self.position += self.buffer.len() as u32;
         Ok(())
+    }
+
+    /// Purges the entries that [`ClosedLog::read_unapplied`] has left out. The node does not know
+    /// them, so an idle replica would keep their segments. Call this when the store is known to be
+    /// intact and durable.
+    pub fn purge_left_out(&mut self) -> Result<(), LogError> {
+        let records = std::mem::take(&mut self.left_out);
+        if records.is_empty() {
+            return Ok(());
+        }
+        self.append(&LogBatch { records })?;
+        self.sync()?;
+        self.seal()
     }
 
     pub fn stats(&self) -> LogStats {

@@ -8,7 +8,7 @@ use super::roll::Spares;
 use super::segment::{self, BATCH_HEADER_BYTES};
 use super::segment_reader::SegmentReader;
 use super::state::{Extent, Place, Replica, State};
-use super::{LogError, LogOptions, RaftLog, Segment};
+use super::{LogError, LogOptions, LogRecord, RaftLog, Segment};
 use crate::disk::{Disk, LOCK_NAME};
 use bytes::Bytes;
 use flotilla_types::{Entry, HardState, LogIndex, ReplicaKey, Term};
@@ -68,6 +68,7 @@ pub struct ClosedLog<D: Disk> {
     replay: Replay,
     /// The end of the newest segment; `None` for a new log.
     newest: Option<SegmentEnd>,
+    left_out: Vec<LogRecord>,
 }
 
 impl<D: Disk> ClosedLog<D> {
@@ -108,12 +109,22 @@ impl<D: Disk> ClosedLog<D> {
         }
         let applied = applied(replay.state.live.total());
         let recovered = read_recovered(&disk, &segments, &mut replay, &applied)?;
-        Ok((ClosedLog { disk, lock, options, names, segments, replay, newest }, recovered))
+        let mut left_out = Vec::new();
+        for (key, replica) in &recovered.replicas {
+            if replica.start != replay.state.replicas[key].start {
+                let (through, term) = replica.start;
+                left_out.push(LogRecord::Purge { replica: *key, through, term });
+            }
+        }
+        Ok((
+            ClosedLog { disk, lock, options, names, segments, replay, newest, left_out },
+            recovered,
+        ))
     }
 
     /// Makes all that was read durable, records the damage, and starts a new run.
     pub fn open(self) -> Result<RaftLog<D>, LogError> {
-        let ClosedLog { disk, lock, options, names, segments, replay, newest } = self;
+        let ClosedLog { disk, lock, options, names, segments, replay, newest, left_out } = self;
         assert!(
             (4096..1 << 31).contains(&options.segment_bytes),
             "segment_bytes must be from 4 KiB to 2 GiB, not {}",
@@ -135,6 +146,7 @@ impl<D: Disk> ClosedLog<D> {
             stated: 0,
             records_end: 0,
             is_poisoned: false,
+            left_out,
             buffer: Vec::new(),
             record_offsets: Vec::new(),
             append_count: 0,

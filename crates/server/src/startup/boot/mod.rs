@@ -23,7 +23,7 @@ use flotilla_storage::log::{ClosedLog, RaftLog, Recovered};
 use flotilla_storage::store::{EngineStore, RecentStore, StoreError};
 use flotilla_types::{ClusterId, NodeId, Rng};
 use inspection::Inspection;
-use storage::{open_log, open_store, write};
+use storage::{open_log, open_store, purge_left_out, write};
 use tokio::net::TcpListener;
 
 /// A node that can run: its data, log and store.
@@ -68,6 +68,7 @@ pub(crate) async fn start_up(
     let mut boot =
         Boot::new(boot_options(config, profile, rng), recovered, data_dir.store().exists());
     let mut store = None;
+    let mut is_store_intact = true;
     let data = loop {
         let step = boot.next_step().map_err(|reason| ServerError::Boot {
             path: data_dir.path().display().to_string(),
@@ -90,6 +91,7 @@ pub(crate) async fn start_up(
                     data_dir.raise_format(level.min(config.formats.max))?;
                 }
                 let expects_intact = step == BootStep::OpenStore;
+                is_store_intact &= expects_intact;
                 match open_store(&config.limits, data_dir, expects_intact, progress).await {
                     Ok((worker, states)) => {
                         store = Some(worker);
@@ -113,6 +115,9 @@ pub(crate) async fn start_up(
             BootStep::Run(data) => break *data,
         }
     };
+    if is_store_intact {
+        purge_left_out(&mut log)?;
+    }
     report_findings(config, data_dir, &data);
     let store = store.expect("the last step before `Run` opens it");
     Ok(OpenedNode { data, key: key.clone(), log, store })

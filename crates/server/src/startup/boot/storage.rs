@@ -60,6 +60,15 @@ pub(super) fn read_log(
     })
 }
 
+/// Frees the segments of the entries that [`read_log`] has left out.
+pub(super) fn purge_left_out(log: &mut RaftLog<FileDisk>) -> Result<(), ServerError> {
+    match log.purge_left_out() {
+        // A node must start on a full disk. Later purges include these entries.
+        Ok(()) | Err(LogError::Full(_)) => Ok(()),
+        Err(error) => Err(ServerError::Log(error)),
+    }
+}
+
 /// Empty if the store cannot be read. A later step of the start reports that.
 fn applied_indexes(data_dir: &DataDir) -> AppliedIndexes {
     let states = ClosedStore::read(&data_dir.store()).and_then(|store| preview_states(&store));
