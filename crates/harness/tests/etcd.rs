@@ -16,7 +16,7 @@ async fn only_successful_calls_count() {
     let store = Store::new("etcd", Api::Grpc, &etcd.addresses);
     let send = async |is_put, value_bytes| {
         let options = Options { value_bytes, ..Options::parse_from(["flotilla-harness"]) };
-        let mut client = EtcdGrpc::new(&store.plan(&options, 0, 1), store.addresses[0]);
+        let mut client = EtcdGrpc::new(&store.plan(&options, 0, 1), etcd.addresses[0]);
         let mut connection = client.connect().await.expect("a connection");
         let mut result = 0;
         client.queue(is_put, || 7);

@@ -149,7 +149,7 @@ impl Clients {
                 *gap = acknowledged_at.elapsed().max(*gap);
             }
             if result.is_ok() {
-                turn = turn + 1;
+                turn += 1;
                 acknowledged_at = Instant::now();
             } else {
                 failures += 1;
