@@ -37,7 +37,7 @@ pub(super) struct Pipeline<'a> {
     slots: Arc<SlotMap>,
     size: Size,
     reads_max: usize,
-    /// The average size of a result in the last run with reads.
+    /// The average size of a result in the last run with reads. Until then, a cautious guess.
     value_bytes: usize,
     /// Of the results in the current run.
     result_bytes: usize,
@@ -90,7 +90,7 @@ impl<'a> Pipeline<'a> {
             slots: server.node.slots(),
             size: Size::default(),
             reads_max: READS_FIRST,
-            value_bytes: 0,
+            value_bytes: SMALL_BYTES_MAX,
             result_bytes: 0,
         }
     }
@@ -122,9 +122,18 @@ impl<'a> Pipeline<'a> {
         operations >= OPERATIONS_MAX
             || bytes >= BYTES_MAX
             || reads >= self.reads_max
-            || !self.server.options.unread.buffers.has_space(self.uncounted_bytes(reads + 1))
+            || !self.has_memory_for(reads + 1)
             || rewrites >= REWRITES_MAX
             || (gets_max + 1) * self.server.options.value_bytes_max > Transaction::RESULT_BYTES_MAX
+    }
+
+    /// Small results are never refused. So while memory is short, few of them are read at a time.
+    fn has_memory_for(&self, reads: usize) -> bool {
+        let bytes = self.uncounted_bytes(reads);
+        if bytes <= SMALL_BYTES_MAX {
+            return true;
+        }
+        !self.server.unread.is_crowded() && self.server.options.unread.buffers.has_space(bytes)
     }
 
     /// The expected memory of results that are too small to count as unread replies.
