@@ -66,7 +66,9 @@ fn clients_on_all_threads_of_a_cluster_read_their_own_writes() {
                 for round in 0..10 {
                     let key = format!("{client}/{round}");
                     servers[round % 2].put(&key, &key).await;
-                    assert_eq!(servers[client % 2].read(&key).await, key);
+                    for server in servers.iter() {
+                        assert_eq!(server.read(&key).await, key);
+                    }
                 }
             });
         }
