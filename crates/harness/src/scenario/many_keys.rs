@@ -9,6 +9,7 @@ use crate::report::{Report, Summary};
 use crate::workload::document_clients::{DocumentClients, Operation};
 use crate::workload::documents::Documents;
 use anyhow::{Context, ensure};
+use flotilla_api::http::TIMEOUT_DEFAULT;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Instant;
@@ -61,7 +62,7 @@ async fn measure(
         cluster.kill(&[0]);
         let began = Instant::now();
         cluster.launch(0)?;
-        let mut client = NodeClient::new(cluster.spec(0).http, START_TIME_MAX);
+        let mut client = NodeClient::new(cluster.spec(0).http, TIMEOUT_DEFAULT);
         let key = documents.key(keys - 1);
         let expected = Some(documents.value(keys - 1));
         let is_read = async || client.get(&key).await.is_ok_and(|value| value == expected);
