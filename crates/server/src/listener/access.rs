@@ -45,11 +45,16 @@ pub(crate) fn identify(
     if options.local_token == Some(token) {
         return Identity::Local;
     }
-    // This comes first: a node on another thread may receive its users between the two calls.
-    let may_lack_users = users.may_lack_users();
+    if let Some((name, rights)) = users.user_of(token) {
+        return Identity::User { name, rights };
+    }
+    if users.may_lack_users() {
+        return Identity::Unverified;
+    }
+    // A node on another thread may have received its users since the first lookup.
     match users.user_of(token) {
         Some((name, rights)) => Identity::User { name, rights },
-        None if may_lack_users => Identity::Unverified,
+
         None => Identity::Unknown,
     }
 }
