@@ -9,9 +9,11 @@ use super::session::{Addresses, Session};
 use super::stream::{Stream, StreamError};
 use crate::listener::clients::Client;
 use crate::runtime::admission::Permit;
+use crate::runtime::unread_replies::Reservation;
 use crate::tls::Socket;
 use flotilla_api::redis::{Call, Limits, Reader, Value};
 use flotilla_node::Failure;
+use flotilla_node::protocol::request::LARGE_REQUEST_BYTES;
 use std::io;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -31,6 +33,8 @@ struct Connection<'a> {
     pipeline: Pipeline<'a>,
     /// For the incomplete command and the open transaction, if they are large.
     permit: Option<Permit>,
+    /// Set while they count as a small request.
+    small_held: Option<Reservation>,
 }
 
 pub(super) async fn serve(
@@ -52,10 +56,12 @@ pub(super) async fn serve(
         reader: Reader::default(),
         pipeline: Pipeline::new(server),
         permit: None,
+        small_held: None,
     };
     let ended = connection.serve_commands().await;
     connection.reader = Reader::default();
     connection.permit = None;
+    connection.small_held = None;
     match ended {
         Ok(()) => {}
         Err(StreamError::Socket(error)) => return Err(error),
@@ -152,6 +158,7 @@ impl Connection<'_> {
             let error = format!("the command is too large: the limit is {bytes_max} bytes");
             self.reader.discard(Value::error(error));
         }
+        self.small_held = None;
         let held = self.reader.bytes() + self.session.multi.bytes();
         if held <= UNCOUNTED_BYTES_MAX {
             self.permit = None;
@@ -164,22 +171,30 @@ impl Connection<'_> {
         }
     }
 
-    /// Lets the permit cover `bytes`. It waits for memory only within a long command: between
-    /// commands, the client expects its replies.
+    /// Lets the permit cover `bytes`. A short transaction does not wait for memory between its
+    /// commands, because the client expects its replies.
     async fn hold(&mut self, bytes: usize) -> Result<(), Failure> {
         let mut permit = match self.permit.take() {
             Some(permit) if permit.bytes() <= bytes => permit,
             // A command has ended, so the connection goes to the end of the queue.
             _ => self.server.node.admission().admit()?,
         };
-        permit.set_large();
+        let is_small = bytes <= LARGE_REQUEST_BYTES;
+        let small_held = if is_small { self.server.shared.small_held.reserve(bytes) } else { None };
+        if small_held.is_none() {
+            permit.set_large();
+        }
+        if self.session.multi.is_open() || self.session.multi.bytes() > 0 {
+            permit.set_long_lived();
+        }
         let added = bytes - permit.bytes();
-        if self.reader.bytes() > UNCOUNTED_BYTES_MAX {
+        if !is_small || self.reader.bytes() > UNCOUNTED_BYTES_MAX {
             permit.grow_within(added, MEMORY_WAIT_MAX).await?;
         } else {
             permit.grow(added)?;
         }
         self.permit = Some(permit);
+        self.small_held = small_held;
         Ok(())
     }
 }

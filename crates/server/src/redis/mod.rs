@@ -51,6 +51,9 @@ pub(crate) struct RedisShared {
     advertised: String,
     options: ListenerOptions,
 
+    /// Incomplete commands and open transactions that count as small requests. Clients may keep
+    /// them for long, so they get only a part of that memory.
+    small_held: Budget,
     key_count: KeyCount,
     since: Instant,
 }
@@ -76,6 +79,7 @@ struct RedisServer {
 impl RedisShared {
     pub(crate) fn new(advertised: String, options: ListenerOptions) -> Arc<RedisShared> {
         Arc::new(RedisShared {
+            small_held: Budget::new(options.unread.redis_backlogs.bytes_max() / 4),
             advertised,
             options,
             key_count: KeyCount::default(),

@@ -38,6 +38,8 @@ pub struct Admission {
     small_bytes: AtomicUsize,
     large_bytes: AtomicUsize,
     overdrafts: Arc<Semaphore>,
+    /// Long-lived requests also need one of these, so they leave an overdraft to the others.
+    long_overdrafts: Arc<Semaphore>,
     waiters: Semaphore,
     refused: AtomicU64,
     /// Each place has a reference.
@@ -56,7 +58,14 @@ pub struct Permit {
     admission: Arc<Admission>,
     bytes: usize,
     is_large: bool,
-    overdraft: Option<OwnedSemaphorePermit>,
+    is_long_lived: bool,
+    overdraft: Option<Overdraft>,
+}
+
+#[derive(Debug)]
+struct Overdraft {
+    _any: OwnedSemaphorePermit,
+    _long: Option<OwnedSemaphorePermit>,
 }
 
 impl Admission {
@@ -67,6 +76,7 @@ impl Admission {
             small_bytes: AtomicUsize::new(0),
             large_bytes: AtomicUsize::new(0),
             overdrafts: Arc::new(Semaphore::new(OVERDRAFTS)),
+            long_overdrafts: Arc::new(Semaphore::new(OVERDRAFTS - 1)),
             waiters: Semaphore::new(limits.bytes_max / WAITER_BYTES),
             refused: AtomicU64::new(0),
             places: Arc::default(),
@@ -94,8 +104,13 @@ impl Admission {
     /// If there are too many requests.
     pub fn admit(self: &Arc<Self>) -> Result<Permit, Failure> {
         let other_requests = self.requests.fetch_add(1, Relaxed);
-        let permit =
-            Permit { admission: Arc::clone(self), bytes: 0, is_large: false, overdraft: None };
+        let permit = Permit {
+            admission: Arc::clone(self),
+            bytes: 0,
+            is_large: false,
+            is_long_lived: false,
+            overdraft: None,
+        };
         if other_requests >= self.limits.requests_max {
             drop(permit);
             return Err(self.refusal());
@@ -147,8 +162,9 @@ impl Admission {
     async fn wait(
         &self,
         bytes: usize,
+        overdraft: impl Future<Output = Option<Overdraft>>,
         time_max: Duration,
-    ) -> Result<Option<OwnedSemaphorePermit>, Failure> {
+    ) -> Result<Option<Overdraft>, Failure> {
         let _waiter = self.waiters.try_acquire().map_err(|_| self.refusal())?;
         let space = async {
             while !self.fits_large(bytes) {
@@ -156,7 +172,7 @@ impl Admission {
             }
         };
         tokio::select! {
-            overdraft = Arc::clone(&self.overdrafts).acquire_owned() => Ok(overdraft.ok()),
+            overdraft = overdraft => Ok(overdraft),
             () = space => Ok(None),
             () = tokio::time::sleep(time_max) => Err(self.refusal()),
         }
@@ -194,7 +210,8 @@ impl Permit {
         if !self.is_large {
             return Err(self.admission.refusal());
         }
-        self.overdraft = Box::pin(self.admission.wait(bytes, time_max)).await?;
+        let waiting = Box::pin(self.admission.wait(bytes, self.next_overdraft(), time_max));
+        self.overdraft = waiting.await?;
         self.add(bytes);
         Ok(())
     }
@@ -224,6 +241,14 @@ impl Permit {
         }
     }
 
+    /// For an open transaction. It returns its overdraft, so the caller must grow it again.
+    pub fn set_long_lived(&mut self) {
+        if !self.is_long_lived {
+            self.is_long_lived = true;
+            self.overdraft = None;
+        }
+    }
+
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -242,9 +267,26 @@ impl Permit {
 
     fn try_overdraft(&mut self) -> bool {
         if self.overdraft.is_none() {
-            self.overdraft = Arc::clone(&self.admission.overdrafts).try_acquire_owned().ok();
+            self.overdraft = self.free_overdraft();
         }
         self.overdraft.is_some()
+    }
+
+    fn free_overdraft(&self) -> Option<Overdraft> {
+        let take = |semaphore: &Arc<Semaphore>| Arc::clone(semaphore).try_acquire_owned().ok();
+        let long =
+            if self.is_long_lived { Some(take(&self.admission.long_overdrafts)?) } else { None };
+        Some(Overdraft { _any: take(&self.admission.overdrafts)?, _long: long })
+    }
+
+    async fn next_overdraft(&self) -> Option<Overdraft> {
+        let take = |semaphore: &Arc<Semaphore>| Arc::clone(semaphore).acquire_owned();
+        let long = if self.is_long_lived {
+            Some(take(&self.admission.long_overdrafts).await.ok()?)
+        } else {
+            None
+        };
+        Some(Overdraft { _any: take(&self.admission.overdrafts).await.ok()?, _long: long })
     }
 
     fn add(&mut self, bytes: usize) {
@@ -311,6 +353,16 @@ mod tests {
         assert!(admission.admit_bytes(LARGE_REQUEST_BYTES).is_ok());
         drop(permits);
         assert_eq!(counts(&admission), (0, 0, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_lived_requests_leave_an_overdraft() {
+        let (admission, [mut first, mut second]) = overdrawn(MIB);
+        first.set_long_lived();
+        second.set_long_lived();
+        assert!(first.grow(0).is_ok());
+        assert!(second.grow_within(0, WAIT).await.is_err());
+        assert!(admission.admit_bytes(8 * MIB).is_ok());
     }
 
     #[tokio::test(start_paused = true)]
