@@ -2,16 +2,19 @@
 //!
 //! The writes to a shard become one transaction, which keeps their order. A read joins it if
 //! another command has its key. All other reads run on their own. Different shards run in parallel.
-//! If a full disk refuses a transaction, its reads and deletes run one by one.
+//! If a full disk refuses a transaction, its reads and deletes run one by one. So do gets whose
+//! values do not fit into memory together.
 
 use super::RedisServer;
 use super::requests::{DISK_FULL, result_of};
 use super::stream::{Stream, StreamError};
-use crate::runtime::unread_replies::SMALL_BYTES_MAX;
+use crate::runtime::unread_replies::{SMALL_BYTES_MAX, lacks_space, too_many_unread};
 use flotilla_api::redis::{Call, Plan, Protocol, Shape, Value};
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::{Request, returned_bytes_max};
-use flotilla_types::{Change, Key, Operation, OperationResult, ShardId, Transaction};
+use flotilla_types::{
+    Change, Key, Operation, OperationResult, ShardId, Transaction, TransactionResult,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -62,6 +65,14 @@ struct Place {
     shape: Shape,
     /// Its operations, if they may succeed alone on a full disk.
     fallback: Option<Vec<Operation>>,
+}
+
+/// How a request has ended.
+enum Answer {
+    Done(TransactionResult),
+    Failed(Value),
+    /// A get must run again, after the earlier replies have freed their memory.
+    Repeat(Key),
 }
 
 impl Size {
@@ -162,7 +173,7 @@ impl<'a> Pipeline<'a> {
             stream.replies.push(self.run_one(operations, shape).await, protocol);
         }
         while !self.commands.is_empty() {
-            self.run_together(&size, protocol, stream).await;
+            self.run_together(&size, protocol, stream).await?;
             if !self.commands.is_empty() {
                 // Otherwise its own replies could take the space of the remaining commands.
                 stream.make_room().await?;
@@ -182,33 +193,45 @@ impl<'a> Pipeline<'a> {
     }
 
     /// Runs as many of the commands as can run at the same time.
-    async fn run_together(&mut self, size: &Size, protocol: Protocol, stream: &mut Stream<'_>) {
-        let server = self.server;
-        let gets_max =
-            returned_bytes_max(server.unread.bytes_max()) / server.options.value_bytes_max;
-        let (requests, places) = combine(&mut self.commands, size, gets_max);
-        let send = |operations| server.request(request_of(operations));
-        let replies: Vec<_> = requests.into_iter().map(send).collect();
-        let mut results = Vec::with_capacity(replies.len());
-        for reply in replies {
-            results.push(reply.await.and_then(result_of));
-        }
+    async fn run_together(
+        &mut self,
+        size: &Size,
+        protocol: Protocol,
+        stream: &mut Stream<'_>,
+    ) -> Result<(), StreamError> {
+        let (requests, places) = combine(&mut self.commands, size, self.server);
+        let mut answers = send_all(requests, self.server).await;
+        // Later commands have already run, so they get their replies even if the stream fails.
+        let mut room = Ok(());
         for Place { request, operations, shape, fallback } in places {
-            let value = match (&mut results[request], fallback) {
-                (Ok(result), _) => {
+            let value = match (&mut answers[request], fallback) {
+                (Answer::Done(result), _) => {
                     let own = &mut result.results[operations];
                     let value = self.reply(shape, own);
                     // Its values are freed as soon as they are encoded.
                     own.fill(OperationResult::Absent);
                     value
                 }
-                (Err(Value::Error(error)), Some(operations)) if error.starts_with(DISK_FULL) => {
+                (Answer::Failed(Value::Error(error)), Some(operations))
+                    if error.starts_with(DISK_FULL) =>
+                {
                     self.run_one(operations, shape).await
                 }
-                (Err(error), _) => error.clone(),
+                (Answer::Failed(error), _) => error.clone(),
+                (Answer::Repeat(key), _) => {
+                    if room.is_ok() {
+                        room = stream.make_room().await;
+                    }
+                    if room.is_ok() {
+                        self.run_one(vec![Operation::Get(key.clone())], shape).await
+                    } else {
+                        self.server.failure_reply(too_many_unread())
+                    }
+                }
             };
             stream.replies.push(value, protocol);
         }
+        room
     }
 
     fn reply(&mut self, shape: Shape, results: &[OperationResult]) -> Value {
@@ -229,6 +252,35 @@ impl<'a> Pipeline<'a> {
     }
 }
 
+/// Runs the requests in parallel. Once a get lacks memory, the large values of later gets are
+/// dropped, because it would wait for them. No other request has the key of such a get.
+async fn send_all(requests: Vec<Vec<Operation>>, server: &RedisServer) -> Vec<Answer> {
+    let mut sent = Vec::with_capacity(requests.len());
+    for operations in requests {
+        let get = match &operations[..] {
+            [Operation::Get(key)] => Some(key.clone()),
+            _ => None,
+        };
+        sent.push((server.send(request_of(operations)), get));
+    }
+    let mut answers = Vec::with_capacity(sent.len());
+    let mut lacks_memory = false;
+    for (reply, get) in sent {
+        answers.push(match (reply.await, get) {
+            (Err(failure), Some(key)) if lacks_space(&failure) => {
+                lacks_memory = true;
+                Answer::Repeat(key)
+            }
+            (Ok(reply), Some(key)) if lacks_memory && reply.value_bytes() > SMALL_BYTES_MAX => {
+                Answer::Repeat(key)
+            }
+            (Ok(reply), _) => result_of(reply).map_or_else(Answer::Failed, Answer::Done),
+            (Err(failure), _) => Answer::Failed(server.failure_reply(failure)),
+        });
+    }
+    answers
+}
+
 fn needs_space(operation: &Operation) -> bool {
     operation.mutation().is_some_and(|mutation| mutation.change != Change::Delete)
 }
@@ -240,29 +292,54 @@ fn repeated_keys(commands: &[(ShardId, Plan)]) -> BTreeSet<Key> {
     keys.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0].clone()).collect()
 }
 
+/// The number of first commands whose transactions surely have memory for their results. With
+/// more, the last ones could wait for the memory that the results of the first ones hold.
+///
+/// A get counts as the largest value, unless an earlier command has set its key.
+fn count_fitting(
+    commands: &[(ShardId, Plan)],
+    needs_order: impl Fn(&Operation) -> bool,
+    server: &RedisServer,
+) -> usize {
+    let value_bytes_max = server.options.value_bytes_max;
+    let bytes_max = returned_bytes_max(server.unread.bytes_max());
+    let mut lengths = BTreeMap::new();
+    let mut bytes = 0;
+    for (count, (_, plan)) in commands.iter().enumerate() {
+        if !plan.operations.iter().any(&needs_order) {
+            continue;
+        }
+        for operation in &plan.operations {
+            if let Some(mutation) = operation.mutation() {
+                let length = match &mutation.change {
+                    Change::Put { value, .. } if mutation.condition.is_always() => value.len(),
+                    _ => value_bytes_max,
+                };
+                lengths.insert(&mutation.key, length);
+            } else if operation.is_get() {
+                bytes += lengths.get(operation.key()).unwrap_or(&value_bytes_max);
+            }
+        }
+        if bytes > bytes_max.max(value_bytes_max) {
+            return count.max(1);
+        }
+    }
+    commands.len()
+}
+
 /// Takes the commands that can run together. Returns the operations of each request, and the place
 /// of each command.
-///
-/// With more than `gets_max` gets in transactions, the last ones could wait for the memory that the
-/// results of the first ones hold.
 fn combine(
     commands: &mut Vec<(ShardId, Plan)>,
     size: &Size,
-    gets_max: usize,
+    server: &RedisServer,
 ) -> (Vec<Vec<Operation>>, Vec<Place>) {
     let repeated = if size.reads > 0 { repeated_keys(commands) } else { BTreeSet::new() };
     let needs_order = |operation: &Operation| {
         operation.mutation().is_some() || repeated.contains(operation.key())
     };
-    let mut joined_gets = 0;
-    let fits = |(_, plan): &&(ShardId, Plan)| {
-        let has_get = plan.operations.iter().any(Operation::is_get);
-        if has_get && plan.operations.iter().any(needs_order) {
-            joined_gets += 1;
-        }
-        joined_gets <= gets_max.max(1)
-    };
-    let count = commands.iter().take_while(fits).count();
+    let count =
+        if size.reads > 0 { count_fitting(commands, needs_order, server) } else { commands.len() };
 
     let mut requests: Vec<Vec<Operation>> = Vec::with_capacity(count);
     let mut places = Vec::with_capacity(count);

@@ -44,7 +44,8 @@ impl RedisServer {
         reply.map_err(|failure| self.failure_reply(failure))
     }
 
-    fn send(&self, request: Request) -> impl Future<Output = Result<Reply, Failure>> {
+    /// Like [`RedisServer::request`], but the caller handles a failure.
+    pub(super) fn send(&self, request: Request) -> impl Future<Output = Result<Reply, Failure>> {
         let is_read = !request.may_change_something();
         let submission = match request {
             Request::Transaction(transaction)

@@ -87,3 +87,39 @@ fn slow_reader_delays_only_large_replies() {
         server.stop().await;
     });
 }
+
+#[test]
+fn pipelined_gets_succeed_although_their_values_do_not_fit_together() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with_limit(directory.path(), 1 << 20).await;
+        let mut commands = String::new();
+        let mut replies = String::new();
+        for number in 0..6 {
+            let value = number.to_string().repeat(600_000);
+            server.put(&format!("k{number}"), &value).await;
+            commands += &format!("GET k{number}\r\nINCR count\r\n");
+            replies += &format!("$600000\r\n{value}\r\n:{}\r\n", number + 1);
+        }
+        assert!(send_then_read(address, commands.as_bytes()).await == replies.as_bytes());
+        server.stop().await;
+    });
+}
+
+#[test]
+fn small_transactions_succeed_while_large_ones_are_open() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with_limit(directory.path(), 1 << 20).await;
+        let mut clients = Vec::new();
+        for bytes in [1 << 20, 20_000, 20_000, 20_000] {
+            let mut client = Client::open(address).await;
+            let value = "x".repeat(bytes);
+            client.expect(&format!("MULTI -> +OK\nSET k {value} -> +QUEUED")).await;
+            clients.push(client);
+        }
+        assert_eq!(server.ask("PUT", "/v1/kv/large", &"x".repeat(300_000)).await.0, 201);
+        for client in &mut clients {
+            client.expect("EXEC -> *1 +OK").await;
+        }
+        server.stop().await;
+    });
+}
