@@ -215,7 +215,7 @@ mod tests {
             deadline: None,
             value: bytes,
         };
-        let page = |count| {
+        let page = |count: usize| {
             Reply::Shard(ShardReply::Listed(ListPage {
                 clock: Default::default(),
                 keys: vec![change.clone(); 100 * count],
