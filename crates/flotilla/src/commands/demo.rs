@@ -184,7 +184,7 @@ impl Demo {
             let join = if index == 0 { Vec::new() } else { vec![addresses[0].0] };
             let spec = NodeSpec {
                 resp: Some(redis[index]),
-                flags: vec!["--memory-bytes".into(), memory.to_string().into()],
+                flags: vec!["--memory-bytes".into(), format!("{}MiB", memory.0 >> 20).into()],
                 ..NodeSpec::new(&format!("n{}", index + 1), dir, *http, *peer, join)
             };
             let process = spec.start(&binary)?;
