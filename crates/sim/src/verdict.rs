@@ -22,6 +22,7 @@ use bytes::Bytes;
 use flotilla_node::control::{ControlState, NodeState, Rebalancing};
 use flotilla_node::protocol::admin::AdminAction;
 use flotilla_node::protocol::status::GroupView;
+use flotilla_node::protocol::transaction::FENCE_LEVEL;
 use flotilla_node::state_machine::read::key;
 use flotilla_storage::store::layout::{self, Filing};
 use flotilla_storage::store::{StateStore, StoreView};
@@ -115,12 +116,7 @@ impl World {
                     problems.extend(unused_rows(self));
                     problems.extend(unready_nodes(self));
                     problems.extend(self.unfinished_migrations(&control));
-                    let open = views(self)
-                        .into_iter()
-                        .filter(|(_, view)| view.prepared + view.committed > 0);
-                    problems.extend(
-                        open.map(|(_, view)| format!("{} has rows of transactions", view.group)),
-                    );
+                    problems.extend(open_transactions(self, &control));
                     problems
                 }
                 None => vec!["the control group has no leader".to_owned()],
@@ -478,6 +474,17 @@ fn unready_nodes(world: &World) -> impl Iterator<Item = String> {
         }
         _ => None,
     })
+}
+
+/// Without fences, the committed transactions of a removed coordinator stay (decision 32).
+fn open_transactions(world: &World, control: &ControlState) -> Vec<String> {
+    let has_removed = control.nodes.values().any(|node| node.state == NodeState::Removed);
+    let keeps_committed = has_removed && control.format_level < FENCE_LEVEL;
+    views(world)
+        .into_iter()
+        .filter(|(_, view)| view.prepared > 0 || (view.committed > 0 && !keeps_committed))
+        .map(|(_, view)| format!("{} has rows of transactions", view.group))
+        .collect()
 }
 
 /// Rows of abandoned snapshots and of removed replicas.

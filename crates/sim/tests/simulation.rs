@@ -57,6 +57,7 @@ fn find(fault: PlantedFault) -> Outcome {
     let seed = seed.unwrap_or_else(|| {
         panic!("the checker of {} does not find {}", checkers::planted(fault).1, fault.name())
     });
+    println!("seed {seed} finds {}", fault.name());
     if fault.is_to_be_healed() {
         pass(seed, Variant { without_scrubs: false, ..planted });
     }

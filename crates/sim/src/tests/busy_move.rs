@@ -21,7 +21,7 @@ fn put(key: Key) -> Request {
 
 fn cluster() -> World {
     let mut scenario = quiet(4, 1);
-    scenario.node.memory.retained_bytes = 1 << 20;
+    scenario.node.memory.retained_bytes = 512 << 10;
     scenario.node.memory.checkpoint_bytes = 256 << 10;
     scenario.node.snapshot_chunk_bytes = 16 << 10;
     scenario.link = Latency { min_us: 10_000, max_us: 11_000 };
