@@ -83,7 +83,7 @@ impl Tally {
     }
 }
 
-/// The memory limit of a node in MiB. It is stricter than the sum in docs/operations.md.
+/// The memory limit of a node in MiB. It does not follow the memory budget.
 fn memory_max_mib(request_mib: u64, link_mib: u64, connections: usize) -> u64 {
     let requests = 2 * request_mib;
     let (responses, scans) = (request_mib, request_mib);

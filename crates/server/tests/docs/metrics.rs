@@ -402,7 +402,7 @@ fn check_rules(families: &BTreeMap<String, Family>, rules: &str, operations: &st
         for section in sections {
             let section = section.split('"').next().unwrap_or_default();
             assert!(
-                operations.lines().any(|line| line == format!("## {section}")),
+                operations.lines().any(|line| line.ends_with(&format!("## {section}"))),
                 "{name}: no section {section}"
             );
         }

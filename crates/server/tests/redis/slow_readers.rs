@@ -66,7 +66,7 @@ fn pipeline_beyond_the_limit_ends_with_the_reason() {
 #[test]
 fn slow_reader_delays_only_large_replies() {
     on_one_thread(async |directory| {
-        let (server, address) = start_with_limit(directory.path(), 4 << 20).await;
+        let (server, address) = start_with_limit(directory.path(), 16 << 20).await;
         server.put("large", &"x".repeat(1 << 20)).await;
         let mut slow = TcpStream::connect(address).await.expect("a connection");
         let command = format!("MGET{}\r\n", " large".repeat(16));

@@ -214,8 +214,9 @@ mod tests {
             "hot_slots":[{"slot":9,"shard":0,"by":"load","percent":80}],
             "upgrade":{"earlier_release_until_ms":null,"waits_for":["n2"]},
             "rebalancing":{"paused":true,"bytes_per_second":1048576,"throttled":true},
-            "health":{"level":"degraded","can_lose_nodes":0,"summary":"2 nodes,
-               1 shard: cannot lose another node","problems":["n2 does not answer"],
+            "health":{"level":"degraded","can_lose_nodes":0,
+                      "summary":"2 nodes, 1 shard: cannot lose another node",
+                      "problems":["n2 does not answer"],
                       "unreachable":[],"shards_incomplete":1},
             "seen_by":"n1","authoritative":true,"new_field":{"x":true}}"#,
         )

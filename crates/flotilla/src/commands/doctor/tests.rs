@@ -331,7 +331,7 @@ fn container_is_judged_by_its_limit_and_budget() {
             ("bytes{part=\"recent_rows\"}", 30.0),
         ];
         for (name, mib) in sizes {
-            facts.set("n1", &format!("flotilla_memory_{name}"), mib * GIB / 1024.0);
+            facts.node("n1").metrics.insert(format!("flotilla_memory_{name}"), mib * GIB / 1024.0);
         }
         findings(&facts).into_iter().find(|finding| finding.check == "memory").expect("a finding")
     };
