@@ -1,19 +1,18 @@
 //! Tables are compressed exactly when no node can return to release 0.2.0.
 
 use crate::cluster::{Cluster, send};
-use crate::earlier_binaries::binary_of;
 use crate::{RELEASE_02, current_binary};
 use flotilla_client::Response;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// No compressed table contains such a value in one piece.
-fn value(letter: char) -> String {
+pub(crate) fn value(letter: char) -> String {
     letter.to_string().repeat(2_000)
 }
 
 /// Starts the nodes, writes a key, and stops them, which writes a checkpoint.
-fn checkpoint(cluster: &mut Cluster, binary: &Path, letter: char) {
+pub(crate) fn checkpoint(cluster: &mut Cluster, binary: &Path, letter: char) {
     cluster.start(binary);
     cluster.ask(&format!("PUT /v1/kv/letter-{letter}"), "", value(letter).as_bytes());
     let read = format!("GET /v1/kv/letter-{letter}?consistency=stale");
@@ -25,7 +24,7 @@ fn checkpoint(cluster: &mut Cluster, binary: &Path, letter: char) {
     cluster.stop_all();
 }
 
-fn tables(cluster: &Cluster, node: usize) -> Vec<PathBuf> {
+pub(crate) fn tables(cluster: &Cluster, node: usize) -> Vec<PathBuf> {
     let entries = fs::read_dir(cluster.specs[node].data_dir.join("store/tables")).expect("a store");
     entries.map(|entry| entry.expect("a table").path()).collect()
 }
@@ -58,33 +57,4 @@ fn upgraded_node_compresses_from_its_first_start_after_the_upgrade() {
     checkpoint(&mut cluster, current_binary(), 'R');
     assert!(is_compressed(&cluster, 0, 'R'));
     cluster.command(current_binary(), "check --data-dir n1");
-}
-
-#[test]
-#[ignore = "needs the binaries of earlier releases"]
-fn release_02_reads_the_checkpoints_and_merges_of_level_1() {
-    let old = &binary_of(RELEASE_02);
-    let mut cluster = Cluster::new(1);
-    checkpoint(&mut cluster, old, 'A');
-    let first_table = tables(&cluster, 0).remove(0);
-    // Long keys enlarge the blocks.
-    cluster.start(current_binary());
-    for number in 0..100 {
-        cluster.ask(&format!("PUT /v1/kv/{number:x<4000}"), "", b"v");
-    }
-    for letter in 'B'..='F' {
-        checkpoint(&mut cluster, current_binary(), letter);
-    }
-    cluster.start(current_binary());
-    cluster.wait_for("a merge", || (!first_table.exists()).then_some(()));
-    cluster.kill_all();
-
-    cluster.command(old, "check --data-dir n1");
-    cluster.start(old);
-    for letter in 'A'..='F' {
-        assert_eq!(
-            cluster.ask(&format!("GET /v1/kv/letter-{letter}"), "", b"").body,
-            value(letter)
-        );
-    }
 }

@@ -107,17 +107,3 @@ fn exports_and_backups_load_whole() {
         Content::load(&source).verify(&cluster, preserved);
     }
 }
-
-/// Release 0.2.0 takes a compressed table for damage.
-#[test]
-fn tables_stay_uncompressed_until_the_upgrade_ends() {
-    let mut cluster = Cluster::unpack(RELEASE_02, "one-stopped");
-    cluster.start(current_binary());
-    let value = b"plain".repeat(200);
-    cluster.ask("PUT /v1/kv/plain", "", &value);
-    cluster.stop_all();
-    let files = std::fs::read_dir(cluster.path("n1/store/tables")).expect("a directory");
-    let mut tables =
-        files.map(|file| std::fs::read(file.expect("a file").path()).expect("a table"));
-    assert!(tables.any(|table| table.windows(value.len()).any(|part| part == value)));
-}

@@ -2,6 +2,7 @@
 
 mod recording;
 mod rolling_upgrade;
+mod way_back;
 
 use crate::cluster::Cluster;
 use crate::content::{Content, Preserved};
@@ -21,7 +22,7 @@ fn source_of(release: &str) -> PathBuf {
     PathBuf::from(releases).join(release)
 }
 
-pub(crate) fn binary_of(release: &str) -> PathBuf {
+fn binary_of(release: &str) -> PathBuf {
     source_of(release).join("flotilla")
 }
 
