@@ -19,14 +19,14 @@ const MORE_SEEDS_MAX: u64 = 20;
 /// The first seed of the search. It found the bug when this test was written.
 fn first_seed(fault: PlantedFault) -> u64 {
     match fault {
-        PlantedFault::AcknowledgeBeforeSync => 10,
-        PlantedFault::VoteNotPersisted => 141,
-        PlantedFault::LoneVoterSendsBeforeSync => 9,
-        PlantedFault::ReadAnsweredByEarlierRound => 11,
-        PlantedFault::SnapshotSwitchedBeforeDurable => 18,
-        PlantedFault::DeleteEarly => 8,
+        PlantedFault::AcknowledgeBeforeSync => 17,
+        PlantedFault::VoteNotPersisted => 2,
+        PlantedFault::LoneVoterSendsBeforeSync => 48,
+        PlantedFault::ReadAnsweredByEarlierRound => 1,
+        PlantedFault::SnapshotSwitchedBeforeDurable => 12,
+        PlantedFault::DeleteEarly => 6,
         PlantedFault::OldRowsKept => 16,
-        PlantedFault::DeleteBeforeAnswer => 7,
+        PlantedFault::DeleteBeforeAnswer => 10,
         _ => 0,
     }
 }
