@@ -162,7 +162,7 @@ fn restart() {
 #[test]
 #[ignore = "long"]
 fn pressure() {
-    expect_no_faults("pressure --duration 8s --clients 100");
+    expect_no_faults("pressure --duration 12s --clients 100");
 }
 
 #[test]

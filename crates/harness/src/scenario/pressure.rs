@@ -242,8 +242,9 @@ fn put_large(number: usize) -> Vec<u8> {
     )
 }
 
-fn get_large(number: usize) -> Vec<u8> {
-    encode_request("GET", &format!("/v1/kv/large/{number}?timeout=20s"), "", b"")
+/// A get waits for memory for half of its timeout, and is then refused.
+fn get_large(number: usize, timeout: &str) -> Vec<u8> {
+    encode_request("GET", &format!("/v1/kv/large/{number}?timeout={timeout}"), "", b"")
 }
 
 async fn connect_with_small_buffers(address: SocketAddr) -> io::Result<TcpStream> {
@@ -280,7 +281,8 @@ async fn send_slowly(address: SocketAddr) {
 async fn exchange_large(address: SocketAddr, number: usize, tally: Rc<Tally>) {
     loop {
         if let Ok(mut connection) = Connection::open(address).await {
-            for (request, is_write) in [(put_large(number), true), (get_large(number), false)] {
+            for (request, is_write) in [(put_large(number), true), (get_large(number, "2s"), false)]
+            {
                 let Ok(response) = connection.exchange(&request).await else { break };
                 tally.add("large", &response, is_write);
                 if !response.keep_alive {
@@ -295,7 +297,7 @@ async fn exchange_large(address: SocketAddr, number: usize, tally: Rc<Tally>) {
 async fn request_without_reading(address: SocketAddr, number: usize) {
     loop {
         if let Ok(mut stream) = connect_with_small_buffers(address).await
-            && stream.write_all(&get_large(number)).await.is_ok()
+            && stream.write_all(&get_large(number, "20s")).await.is_ok()
         {
             sleep(Duration::from_secs(20)).await;
         }
