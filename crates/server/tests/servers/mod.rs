@@ -15,6 +15,7 @@ pub(crate) struct Server {
 }
 
 /// The tests use one thread for connections, unless `FLOTILLA_THREADS` is set.
+#[expect(clippy::disallowed_methods, reason = "CI chooses the number of threads")]
 fn threads() -> usize {
     std::env::var("FLOTILLA_THREADS").map_or(1, |text| text.parse().expect("a number of threads"))
 }

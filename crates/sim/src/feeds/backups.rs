@@ -176,7 +176,7 @@ impl World {
         scenario.tellers = 0;
         scenario.fault_time = RESTORE_FAULT_TIME;
         scenario.workload.value_bytes_max = self.scenario.workload.value_bytes_max;
-        scenario.fault_interval = scenario.fault_interval / 2;
+        scenario.fault_interval /= 2;
         let mut world = World::new(seed, scenario, Lines::Dropped);
         if self.scenario.family == Family::Split {
             world.schedule(Duration::from_millis(700), SimEvent::Reshard);
