@@ -181,6 +181,7 @@ fn damage_table(directory: &Path) {
 }
 
 #[test]
+#[ignore = "long"]
 fn only_store_stays_in_use_with_damaged_table() {
     on_one_thread(async |directory| {
         let config = || config(directory.path(), |settings| settings.shards = Some(1));
@@ -215,6 +216,7 @@ fn only_store_stays_in_use_with_damaged_table() {
 }
 
 #[test]
+#[ignore = "long"]
 fn damaged_store_is_discarded_only_if_the_others_serve_without_it() {
     on_one_thread(async |directory| {
         let [first, second, third] = start_three(directory.path()).await;

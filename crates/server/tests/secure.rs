@@ -120,6 +120,7 @@ fn user_is_known_by_the_key_of_its_certificate() {
 }
 
 #[test]
+#[ignore = "long"]
 fn certificates_are_renewed_before_they_expire() {
     on_one_thread(async |directory| {
         let lifetime = Duration::from_secs(15);

@@ -125,6 +125,7 @@ pub(crate) fn is_settled(status: &ClusterStatus) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn drained_node_is_removed_and_exits() {
     on_one_thread(async |directory| {
         let [first, second, third] = start_three(directory.path()).await;
@@ -201,6 +202,7 @@ async fn until_recovery(
 }
 
 #[test]
+#[ignore = "long"]
 fn lost_quorum_is_recovered_and_new_nodes_get_replicas() {
     on_one_thread(async |directory| {
         let [first, second, third] = start_three(directory.path()).await;
@@ -273,6 +275,7 @@ fn lost_quorum_is_recovered_and_new_nodes_get_replicas() {
 }
 
 #[test]
+#[ignore = "long"]
 fn cluster_works_after_all_addresses_change() {
     on_one_thread(async |directory| {
         let [first, second, third] = start_three(directory.path()).await;

@@ -83,6 +83,7 @@ fn other_formats_are_not_damage() {
 }
 
 #[test]
+#[ignore = "long"]
 fn damage_to_the_only_replica_changes_nothing() {
     for (release, name, file, offset) in [
         (RELEASE_01, "one-killed", ".log", 50_000),

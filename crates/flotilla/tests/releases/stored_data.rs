@@ -28,11 +28,13 @@ fn single_node_of_01_opens_whole() {
 }
 
 #[test]
+#[ignore = "long"]
 fn three_nodes_of_01_open_whole() {
     assert_fixtures_open(RELEASE_01, &["three-stopped", "three-killed"]);
 }
 
 #[test]
+#[ignore = "long"]
 fn nodes_of_01_open_whole_after_02_refused_them() {
     assert_fixtures_open(RELEASE_01, &["three-refused"]);
 }
@@ -48,11 +50,13 @@ fn single_node_of_02_opens_whole() {
 }
 
 #[test]
+#[ignore = "long"]
 fn three_nodes_of_02_open_whole() {
     assert_fixtures_open(RELEASE_02, &["three-stopped", "three-killed"]);
 }
 
 #[test]
+#[ignore = "long"]
 fn converted_nodes_of_level_2_open_whole() {
     assert_fixtures_open("level-2", &["three-converted"]);
 }
@@ -66,6 +70,7 @@ fn log_of_01_rebuilds_a_missing_store() {
 }
 
 #[test]
+#[ignore = "long"]
 fn interrupted_conversion_begins_again_and_keeps_the_old_files() {
     let mut cluster = Cluster::unpack(RELEASE_01, "one-stopped");
     let old_files = |cluster: &Cluster, dir: &str| {

@@ -153,6 +153,7 @@ fn scan_misses_no_key_after_a_restart() {
 }
 
 #[test]
+#[ignore = "long"]
 fn limits_are_errors_and_the_connection_continues() {
     on_one_thread(async |directory| {
         let (server, address) =

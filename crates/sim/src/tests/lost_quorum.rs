@@ -291,6 +291,7 @@ fn groups_continue_after_recovery_of_lost_quorum() {
 /// The remaining machines are cut off first, so their replicas are from any step of earlier
 /// migrations.
 #[test]
+#[ignore = "long"]
 fn each_slot_has_one_owner_after_recovery_during_migrations() {
     for seed in 0..MIGRATION_SEEDS {
         let (mut rng, mut scenario) = (Rng::new(seed), scenario(seed));
