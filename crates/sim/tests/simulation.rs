@@ -27,6 +27,12 @@ fn first_seed(fault: PlantedFault) -> u64 {
         PlantedFault::DeleteEarly => 6,
         PlantedFault::OldRowsKept => 16,
         PlantedFault::DeleteBeforeAnswer => 10,
+        PlantedFault::OneReading => 84,
+        PlantedFault::PreparedIgnored => 25,
+        PlantedFault::LatePrepare => 10,
+        PlantedFault::ExpiredKeysKept => 9,
+        PlantedFault::StartNotConfirmed => 7,
+        PlantedFault::AbortOnSilence => 3,
         _ => 0,
     }
 }
