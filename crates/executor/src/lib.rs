@@ -1,0 +1,1 @@
+//! Runs the scripts and collection commands of Flotilla.
