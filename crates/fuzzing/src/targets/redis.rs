@@ -1,6 +1,7 @@
 //! Commands of the Redis protocol.
 
-use flotilla_api::redis::{COMMANDS, Call, Command, Frame, KeyspaceCall, Limits, Protocol, Reader};
+use flotilla_api::redis::{Frame, Protocol, Reader};
+use flotilla_commands::{Call, Command, KeyspaceCall, Limits};
 use flotilla_types::Timestamp;
 
 /// The frames do not depend on how the bytes arrive, and each can be parsed.
@@ -41,7 +42,7 @@ fn read(input: &[u8], piece_bytes: usize) -> Vec<Frame> {
 }
 
 pub(super) fn commands_seeds() -> Vec<Vec<u8>> {
-    let inline = COMMANDS.iter().map(|command| {
+    let inline = Command::all().map(|command| {
         format!("{} {}\r\n", command.name, command.usage).replace(['|', '[', ']'], " ")
     });
     let others = [

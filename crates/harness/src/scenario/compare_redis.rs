@@ -10,8 +10,8 @@ use crate::progress::wait_for;
 use crate::report::Report;
 use anyhow::{Context, ensure};
 use flotilla::local_cluster::{free_addresses, spawn_bound};
-use flotilla_api::redis::{COMMANDS, Command};
 use flotilla_client::{Connection, encode_command};
+use flotilla_commands::Command;
 use flotilla_types::Rng;
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -202,7 +202,7 @@ fn choose_command(is_allowed: impl Fn(&Command) -> bool, rng: &mut Rng) -> Words
             && !SKIPPED.iter().chain(PLACED).any(|start| command.name.starts_with(start))
     };
     let command = *rng
-        .pick(&COMMANDS.iter().filter(is_usable).collect::<Vec<_>>())
+        .pick(&Command::all().filter(is_usable).collect::<Vec<_>>())
         .expect("there are commands");
     let (required, optional) = command.usage.split_once('[').unwrap_or((command.usage, ""));
     let mut words: Words = command.name.split('|').map(str::to_owned).collect();

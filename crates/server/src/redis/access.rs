@@ -5,7 +5,8 @@ use crate::listener::access::{Identity, LOCAL_USER, REFUSALS_MAX, USERS_UNKNOWN,
 use crate::listener::audit::AuditLine;
 use crate::listener::clients::Client;
 use flotilla_api::Token;
-use flotilla_api::redis::{Call, Credentials, KeyspaceCall, Value};
+use flotilla_api::redis::Value;
+use flotilla_commands::{Call, Credentials, KeyspaceCall};
 use flotilla_node::protocol::access::{KeyAccess, Rights, TokenHash};
 use flotilla_types::KeyRange;
 use std::net::IpAddr;

@@ -7,7 +7,8 @@
 use super::RedisServer;
 use crate::host::process::resident_bytes;
 use bytes::Bytes;
-use flotilla_api::redis::{Protocol, ServerCall, Value};
+use flotilla_api::redis::{Protocol, Value};
+use flotilla_commands::ServerCall;
 use flotilla_types::{NodeId, SLOT_COUNT};
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;

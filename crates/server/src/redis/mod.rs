@@ -1,6 +1,6 @@
 //! The Redis listener: one task per connection, and one server per thread. It sends the node the
 //! same requests as the HTTP server, and has the same users, certificates and limits.
-//! `flotilla_api::redis` has the formats and the table of commands.
+//! `flotilla_api::redis` has the formats, and `flotilla_commands` the commands.
 //!
 //! | Module | Content |
 //! |---|---|

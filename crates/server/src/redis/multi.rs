@@ -3,7 +3,8 @@
 
 use super::RedisServer;
 use bytes::Bytes;
-use flotilla_api::redis::{Call, Command, Value};
+use flotilla_api::redis::Value;
+use flotilla_commands::{Call, Command};
 use flotilla_types::{Check, Expected, Key, Operation, OperationResult, Transaction};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,7 +9,8 @@ use super::RedisServer;
 use super::requests::{DISK_FULL, result_of};
 use super::stream::{Stream, StreamError};
 use crate::runtime::unread_replies::{SMALL_BYTES_MAX, lacks_space, too_many_unread};
-use flotilla_api::redis::{Call, Plan, Protocol, Shape, Value};
+use flotilla_api::redis::{Protocol, Value};
+use flotilla_commands::{Call, Plan, Shape};
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::{Request, returned_bytes_max};
 use flotilla_types::{

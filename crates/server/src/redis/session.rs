@@ -6,9 +6,8 @@ use super::requests::unexpected;
 use super::{RedisServer, info, keyspace};
 use crate::listener::clients::Client;
 use bytes::Bytes;
-use flotilla_api::redis::{
-    Call, Command, ConnectionCall, Frame, KeyspaceCall, Limits, Plan, Protocol, ServerCall, Value,
-};
+use flotilla_api::redis::{Frame, Protocol, Value};
+use flotilla_commands::{Call, Command, ConnectionCall, KeyspaceCall, Limits, Plan, ServerCall};
 use flotilla_node::protocol::access::TokenHash;
 use flotilla_types::Transaction;
 use std::net::SocketAddr;

@@ -5,8 +5,8 @@ mod slow_readers;
 
 use crate::secure;
 use crate::servers::{Server, config, on_one_thread, start};
-use flotilla_api::redis::COMMANDS;
 use flotilla_client::{Connection, Stream, encode_command};
+use flotilla_commands::Command;
 use flotilla_server::ServerConfig;
 use flotilla_types::Key;
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,7 +92,7 @@ fn users_need_tls_a_token_and_rights() {
         ))
         .await;
         for command in
-            COMMANDS.iter().filter(|command| !command.is_public() && !command.has_flag("container"))
+            Command::all().filter(|command| !command.is_public() && !command.has_flag("container"))
         {
             let required =
                 command.usage.split('[').next().unwrap_or_default().split_whitespace().count();

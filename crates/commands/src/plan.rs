@@ -1,7 +1,7 @@
 //! A command for keys as operations, and the reply that follows from their results.
 
-use super::Value;
 use bytes::Bytes;
+use flotilla_api::redis::Value;
 use flotilla_types::{Head, MutationResult, Operation, OperationResult, WriteRefusal};
 
 /// The operations must run atomically.
@@ -93,7 +93,7 @@ fn range_of(value: &Bytes, first: i64, last: i64) -> Bytes {
     if start >= end || (last < first && first < 0) { Bytes::new() } else { value.slice(start..end) }
 }
 
-pub(super) fn refusal_reply(refusal: WriteRefusal) -> Value {
+pub(crate) fn refusal_reply(refusal: WriteRefusal) -> Value {
     Value::error(match refusal {
         WriteRefusal::NotAnInteger => "value is not an integer or out of range",
         WriteRefusal::Overflow => "increment or decrement would overflow",

@@ -1,12 +1,62 @@
 //! The commands that read and write values.
 
-use super::call::{Arguments, Parsed, integer, is, plan, syntax_error};
+use super::expiry::Unit::{Millis, Seconds};
 use super::expiry::{Unit, persist, set_deadline};
-use super::plan::refusal_reply;
-use super::{Shape, Value};
+use crate::Call::SetIfAbsent;
+use crate::Shape;
+use crate::arguments::{Arguments, Parsed, integer, is, plan, syntax_error};
+use crate::plan::refusal_reply;
+use crate::table::{ALL, ONE, PAIRS, commands};
 use bytes::Bytes;
+use flotilla_api::redis::Value;
 use flotilla_types::Operation::{Get, Head, Write};
 use flotilla_types::{Change, Condition, Edit, Key, Mutation, Operation, WriteRefusal};
+
+commands! {
+    "string" {
+        "get", 2, ONE, "readonly fast", "key",
+            "Returns the value", Parse(|a| a.each(Get, Shape::Value));
+        "set", -3, ONE, "write denyoom", "key value [NX|XX] [GET] [EX|PX|EXAT|PXAT time|KEEPTTL]",
+            "Sets the value", Parse(set);
+        "setnx", 3, ONE, "write denyoom fast", "key value",
+            "Sets the value if the key is absent", Parse(setnx);
+        "setex", 4, ONE, "write denyoom", "key seconds value",
+            "Sets the value and the time to live", Parse(|a| setex(a, Seconds));
+        "psetex", 4, ONE, "write denyoom", "key milliseconds value",
+            "Sets the value and the time to live", Parse(|a| setex(a, Millis));
+        "getset", 3, ONE, "write denyoom fast", "key value",
+            "Sets the value and returns the old one", Parse(getset);
+        "getdel", 2, ONE, "write fast", "key",
+            "Deletes the key and returns its value",
+            Parse(|a| plan(vec![Get(a.key()?), delete(a.key()?)], Shape::Value));
+        "getex", -2, ONE, "write fast", "key [EX|PX|EXAT|PXAT time|PERSIST]",
+            "Returns the value and changes the time to live", Parse(getex);
+        "mget", -2, ALL, "readonly fast", "key...",
+            "Returns several values as of one moment", Parse(|a| a.each(Get, Shape::Values));
+        "mset", -3, PAIRS, "write denyoom", "key value...",
+            "Sets several values atomically", Parse(|a| plan(puts(a)?, Shape::Stored));
+        "msetnx", -3, PAIRS, "write denyoom", "key value...",
+            "Sets several values if all keys are absent", Parse(|a| puts(a).map(SetIfAbsent));
+        "strlen", 2, ONE, "readonly fast", "key",
+            "Returns the length of the value", Parse(|a| a.each(Head, Shape::Length));
+        "append", 3, ONE, "write denyoom fast", "key value",
+            "Appends to the value", Parse(|a| splice(a, None, &a.words[1]));
+        "getrange", 4, ONE, "readonly", "key start end",
+            "Returns a part of the value", Parse(getrange);
+        "setrange", 4, ONE, "write denyoom", "key offset value",
+            "Overwrites a part of the value", Parse(setrange);
+        "incr", 2, ONE, "write denyoom fast", "key",
+            "Adds 1", Parse(|a| increment(a, 1));
+        "incrby", 3, ONE, "write denyoom fast", "key amount",
+            "Adds an integer", Parse(|a| increment(a, 1));
+        "decr", 2, ONE, "write denyoom fast", "key",
+            "Subtracts 1", Parse(|a| increment(a, -1));
+        "decrby", 3, ONE, "write denyoom fast", "key amount",
+            "Subtracts an integer", Parse(|a| increment(a, -1));
+        "incrbyfloat", 3, ONE, "write denyoom fast", "key number",
+            "Adds a floating-point number", Parse(add_float);
+    }
+}
 
 /// The options of `SET` and `GETEX`.
 #[derive(Default)]
@@ -61,7 +111,7 @@ fn put(arguments: &Arguments, value: &Bytes, options: Options, shape: Shape) -> 
     }
 }
 
-pub(super) fn set(arguments: &Arguments) -> Parsed {
+fn set(arguments: &Arguments) -> Parsed {
     put(
         arguments,
         &arguments.words[1],
@@ -70,7 +120,7 @@ pub(super) fn set(arguments: &Arguments) -> Parsed {
     )
 }
 
-pub(super) fn setnx(arguments: &Arguments) -> Parsed {
+fn setnx(arguments: &Arguments) -> Parsed {
     put(
         arguments,
         &arguments.words[1],
@@ -79,7 +129,7 @@ pub(super) fn setnx(arguments: &Arguments) -> Parsed {
     )
 }
 
-pub(super) fn setex(arguments: &Arguments, unit: Unit) -> Parsed {
+fn setex(arguments: &Arguments, unit: Unit) -> Parsed {
     put(
         arguments,
         &arguments.words[2],
@@ -88,7 +138,7 @@ pub(super) fn setex(arguments: &Arguments, unit: Unit) -> Parsed {
     )
 }
 
-pub(super) fn getset(arguments: &Arguments) -> Parsed {
+fn getset(arguments: &Arguments) -> Parsed {
     put(
         arguments,
         &arguments.words[1],
@@ -97,7 +147,7 @@ pub(super) fn getset(arguments: &Arguments) -> Parsed {
     )
 }
 
-pub(super) fn getex(arguments: &Arguments) -> Parsed {
+fn getex(arguments: &Arguments) -> Parsed {
     let options = Options::parse(&arguments.words[1..], "persist")?;
     if options.returns_old || !options.condition.is_always() {
         return Err(syntax_error());
@@ -114,7 +164,7 @@ pub(super) fn getex(arguments: &Arguments) -> Parsed {
     }
 }
 
-pub(super) fn puts(arguments: &Arguments) -> Result<Vec<Operation>, Value> {
+fn puts(arguments: &Arguments) -> Result<Vec<Operation>, Value> {
     arguments.operations(2, |key, rest| Ok(Write(Mutation::put(key, arguments.value(&rest[0])?))))
 }
 
@@ -122,14 +172,14 @@ pub(super) fn delete(key: Key) -> Operation {
     Write(Mutation::new(key, Change::Delete))
 }
 
-pub(super) fn getrange(arguments: &Arguments) -> Parsed {
+fn getrange(arguments: &Arguments) -> Parsed {
     plan(
         vec![Get(arguments.key()?)],
         Shape::Range(integer(&arguments.words[1])?, integer(&arguments.words[2])?),
     )
 }
 
-pub(super) fn setrange(arguments: &Arguments) -> Parsed {
+fn setrange(arguments: &Arguments) -> Parsed {
     match usize::try_from(integer(&arguments.words[1])?) {
         Ok(_) if arguments.words[2].is_empty() => plan(vec![Head(arguments.key()?)], Shape::Length),
         Ok(offset) => splice(arguments, Some(offset), &arguments.words[2]),
@@ -137,7 +187,7 @@ pub(super) fn setrange(arguments: &Arguments) -> Parsed {
     }
 }
 
-pub(super) fn splice(arguments: &Arguments, offset: Option<usize>, bytes: &Bytes) -> Parsed {
+fn splice(arguments: &Arguments, offset: Option<usize>, bytes: &Bytes) -> Parsed {
     let (key, limit) = (arguments.key()?, arguments.limits.value_bytes_max);
     if offset.unwrap_or(0) + bytes.len() > limit {
         return Err(refusal_reply(WriteRefusal::TooLong));
@@ -150,13 +200,13 @@ pub(super) fn splice(arguments: &Arguments, offset: Option<usize>, bytes: &Bytes
     plan(vec![Write(Mutation::edit(key.clone(), edit)), Head(key)], Shape::Length)
 }
 
-pub(super) fn increment(arguments: &Arguments, sign: i64) -> Parsed {
+fn increment(arguments: &Arguments, sign: i64) -> Parsed {
     let amount = arguments.words.get(1).map_or(Ok(1), |word| integer(word))?;
     let by = amount.checked_mul(sign).ok_or_else(|| Value::error("decrement would overflow"))?;
     plan(vec![Write(Mutation::new(arguments.key()?, Change::Increment { by }))], Shape::Sum)
 }
 
-pub(super) fn add_float(arguments: &Arguments) -> Parsed {
+fn add_float(arguments: &Arguments) -> Parsed {
     let (key, by) = (arguments.key()?, arguments.value(&arguments.words[1])?);
     plan(vec![Write(Mutation::edit(key.clone(), Edit::AddFloat(by))), Get(key)], Shape::Value)
 }

@@ -1,9 +1,40 @@
 //! Times to live in arguments, and the commands that change them.
 
-use super::call::{Arguments, Parsed, integer, is, plan, shown};
-use super::{Shape, Value};
+use crate::Shape;
+use crate::arguments::{Arguments, Parsed, integer, is, plan, shown};
+use crate::table::{ONE, commands};
+use Unit::{Millis, Seconds, UnixMillis, UnixSeconds};
+use flotilla_api::redis::Value;
+use flotilla_types::Operation::Head;
 use flotilla_types::{DeadlineRule, Edit, Key, Mutation, Operation, Timestamp, Ttl};
 use std::time::Duration;
+
+commands! {
+    "generic" {
+        "expire", -3, ONE, "write fast", "key seconds [NX|XX|GT|LT]",
+            "Sets the time to live", Parse(|a| expire(a, Seconds));
+        "pexpire", -3, ONE, "write fast", "key milliseconds [NX|XX|GT|LT]",
+            "Sets the time to live", Parse(|a| expire(a, Millis));
+        "expireat", -3, ONE, "write fast", "key unix-seconds [NX|XX|GT|LT]",
+            "Sets the deadline", Parse(|a| expire(a, UnixSeconds));
+        "pexpireat", -3, ONE, "write fast", "key unix-milliseconds [NX|XX|GT|LT]",
+            "Sets the deadline", Parse(|a| expire(a, UnixMillis));
+        "ttl", 2, ONE, "readonly fast", "key",
+            "Returns the time to live in seconds",
+            Parse(|a| a.each(Head, Shape::Ttl { unit_ms: 1000 }));
+        "pttl", 2, ONE, "readonly fast", "key",
+            "Returns the time to live in milliseconds",
+            Parse(|a| a.each(Head, Shape::Ttl { unit_ms: 1 }));
+        "expiretime", 2, ONE, "readonly fast", "key",
+            "Returns the deadline in seconds",
+            Parse(|a| a.each(Head, Shape::Deadline { unit_ms: 1000 }));
+        "pexpiretime", 2, ONE, "readonly fast", "key",
+            "Returns the deadline in milliseconds",
+            Parse(|a| a.each(Head, Shape::Deadline { unit_ms: 1 }));
+        "persist", 2, ONE, "write fast", "key",
+            "Removes the deadline", Parse(|a| a.each(persist, Shape::Changed));
+    }
+}
 
 /// How an argument gives a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +88,7 @@ pub(super) fn persist(key: Key) -> Operation {
     ))
 }
 
-pub(super) fn expire(arguments: &Arguments, unit: Unit) -> Parsed {
+fn expire(arguments: &Arguments, unit: Unit) -> Parsed {
     use DeadlineRule::*;
     let mut rules = Vec::new();
     for word in &arguments.words[2..] {

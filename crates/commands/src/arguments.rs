@@ -1,0 +1,98 @@
+//! The arguments of a command, and the errors that all parsers share.
+
+use crate::plan::refusal_reply;
+use crate::{Call, Plan, Shape};
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_types::{Key, Operation, Timestamp, Transaction, WriteRefusal, parse_integer};
+
+/// What the checks of arguments depend on.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    pub value_bytes_max: usize,
+    /// A time to live must not overflow from now.
+    pub now: Timestamp,
+}
+
+/// The arguments after the name of a command. Their number matches its arity.
+pub(crate) struct Arguments<'a> {
+    pub(crate) name: &'static str,
+    pub(crate) words: &'a [Bytes],
+    pub(crate) limits: Limits,
+}
+
+/// The error is the reply.
+pub(crate) type Parsed = Result<Call, Value>;
+
+/// Of `INFO`, `CONFIG GET` and `COMMAND`. Further ones are ignored.
+pub(crate) const NAMES_MAX: usize = 128;
+
+impl Arguments<'_> {
+    pub(crate) fn key(&self) -> Result<Key, Value> {
+        key(&self.words[0])
+    }
+
+    pub(crate) fn value(&self, word: &Bytes) -> Result<Bytes, Value> {
+        match self.limits.value_bytes_max {
+            limit if word.len() > limit => Err(Value::error(format_args!(
+                "the value has {} bytes: the limit is {limit}",
+                word.len()
+            ))),
+            _ => Ok(word.clone()),
+        }
+    }
+
+    /// One operation for each `width` arguments.
+    pub(crate) fn operations(
+        &self,
+        width: usize,
+        operation: impl Fn(Key, &[Bytes]) -> Result<Operation, Value>,
+    ) -> Result<Vec<Operation>, Value> {
+        match self.words.len() / width {
+            count if count * width != self.words.len() => Err(wrong_arity(self.name)),
+            count if count > Transaction::OPERATIONS_MAX => Err(Value::error(format_args!(
+                "the command has {count} keys: the limit is {}",
+                Transaction::OPERATIONS_MAX
+            ))),
+            _ => self
+                .words
+                .chunks(width)
+                .map(|words| operation(key(&words[0])?, &words[1..]))
+                .collect(),
+        }
+    }
+
+    /// The same operation for each argument.
+    pub(crate) fn each(&self, operation: fn(Key) -> Operation, shape: Shape) -> Parsed {
+        plan(self.operations(1, |key, _| Ok(operation(key)))?, shape)
+    }
+}
+
+pub(crate) fn plan(operations: Vec<Operation>, shape: Shape) -> Parsed {
+    Ok(Call::Keys(Plan { operations, shape }))
+}
+
+fn key(word: &Bytes) -> Result<Key, Value> {
+    Key::new(word.clone()).map_err(Value::error)
+}
+
+pub(crate) fn integer(word: &[u8]) -> Result<i64, Value> {
+    parse_integer(word).ok_or_else(|| refusal_reply(WriteRefusal::NotAnInteger))
+}
+
+pub(crate) fn is(word: &[u8], option: &str) -> bool {
+    word.eq_ignore_ascii_case(option.as_bytes())
+}
+
+/// The start of an argument, for an error message.
+pub(crate) fn shown(word: &[u8]) -> std::borrow::Cow<'_, str> {
+    String::from_utf8_lossy(&word[..word.len().min(128)])
+}
+
+pub(crate) fn syntax_error() -> Value {
+    Value::error("syntax error")
+}
+
+pub(crate) fn wrong_arity(name: &str) -> Value {
+    Value::error(format_args!("wrong number of arguments for '{name}' command"))
+}

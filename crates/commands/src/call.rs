@@ -1,0 +1,81 @@
+//! A parsed command.
+
+use crate::Plan;
+use bytes::Bytes;
+use flotilla_api::redis::{Pattern, Protocol, Value};
+use flotilla_types::{Operation, Slot};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Call {
+    /// The reply is known already.
+    Reply(Value),
+    Keys(Plan),
+    /// Puts that happen only if all their keys are absent.
+    SetIfAbsent(Vec<Operation>),
+    /// Reads the heads of the keys to watch.
+    Watch(Vec<Operation>),
+    Exec,
+    Keyspace(KeyspaceCall),
+    Connection(ConnectionCall),
+    Server(ServerCall),
+}
+
+/// It concerns many shards, and is not atomic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeyspaceCall {
+    Keys(Pattern),
+    Scan { cursor: u64, pattern: Pattern, count: u64 },
+    RandomKey,
+    Count,
+    CountInSlot(Slot),
+    Flush,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ConnectionCall {
+    Hello { protocol: Option<Protocol>, credentials: Option<Credentials>, name: Option<String> },
+    Auth(Credentials),
+    Quit,
+    Reset,
+    Multi,
+    Discard,
+    Unwatch,
+    Id,
+    Info,
+    GetName,
+    SetName(String),
+    SetLibrary(String),
+    SetLibraryVersion(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Credentials {
+    pub user: Option<Bytes>,
+    pub token: Bytes,
+}
+
+/// It describes the node or the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ServerCall {
+    /// With the names of sections.
+    Info(Vec<Bytes>),
+    Config(Vec<Pattern>),
+    Time,
+    Wait,
+    Slots,
+    Shards,
+    Nodes,
+    ClusterInfo,
+    MyId,
+}
+
+impl Call {
+    pub fn operations(&self) -> &[Operation] {
+        match self {
+            Call::Keys(Plan { operations, .. })
+            | Call::SetIfAbsent(operations)
+            | Call::Watch(operations) => operations,
+            _ => &[],
+        }
+    }
+}

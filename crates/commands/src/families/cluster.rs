@@ -1,0 +1,47 @@
+//! The commands of clients for Redis Cluster.
+
+use crate::Call::{self, Reply, Server};
+use crate::arguments::{Arguments, Parsed, integer};
+use crate::table::describe::help;
+use crate::table::{NONE, commands};
+use crate::{KeyspaceCall, ServerCall};
+use flotilla_api::redis::Value;
+use flotilla_types::{SLOT_COUNT, Slot};
+
+commands! {
+    "cluster" {
+        "cluster", -2, NONE, "container", "",
+            "Commands for cluster clients", Parse(help);
+        "cluster|slots", 2, NONE, "", "",
+            "Lists the slots with their leaders", Parse(|_| Ok(Server(ServerCall::Slots)));
+        "cluster|shards", 2, NONE, "", "",
+            "Lists the nodes with the slots that they lead",
+            Parse(|_| Ok(Server(ServerCall::Shards)));
+        "cluster|nodes", 2, NONE, "", "",
+            "The same as text", Parse(|_| Ok(Server(ServerCall::Nodes)));
+        "cluster|info", 2, NONE, "", "",
+            "Describes the cluster", Parse(|_| Ok(Server(ServerCall::ClusterInfo)));
+        "cluster|myid", 2, NONE, "", "",
+            "Returns the id of the node", Parse(|_| Ok(Server(ServerCall::MyId)));
+        "cluster|keyslot", 3, NONE, "", "key",
+            "Returns the slot of a key",
+            Parse(|a| Ok(Reply(Value::Integer(Slot::of(&a.words[0]).0.into()))));
+        "cluster|countkeysinslot", 3, NONE, "no_multi", "slot",
+            "Counts the keys of a slot", Parse(count_in_slot);
+        "cluster|help", 2, NONE, "", "",
+            "Lists the subcommands", Parse(help);
+        "readonly", 1, NONE, "fast", "",
+            "Has no effect: all reads are linearizable", Parse(|_| Ok(Reply(Value::OK)));
+        "readwrite", 1, NONE, "fast", "",
+            "Has no effect", Parse(|_| Ok(Reply(Value::OK)));
+    }
+}
+
+fn count_in_slot(arguments: &Arguments) -> Parsed {
+    match integer(&arguments.words[0])? {
+        slot if (0..SLOT_COUNT.into()).contains(&slot) => {
+            Ok(Call::Keyspace(KeyspaceCall::CountInSlot(Slot(slot as u16))))
+        }
+        _ => Err(Value::error("Invalid slot")),
+    }
+}

@@ -1,0 +1,139 @@
+//! The commands that change or describe a connection.
+
+use crate::Call::{self, Connection};
+use crate::arguments::{Arguments, Parsed, integer, is, shown, syntax_error, wrong_arity};
+use crate::table::describe::help;
+use crate::table::{NONE, commands};
+use crate::{ConnectionCall, Credentials};
+use flotilla_api::redis::{Protocol, Value};
+use flotilla_types::parse_integer;
+
+const NAME_BYTES_MAX: usize = 1024;
+
+commands! {
+    "connection" {
+        "ping", -1, NONE, "fast", "[message]",
+            "Returns PONG, or the message", Parse(ping);
+        "echo", 2, NONE, "fast", "message",
+            "Returns the message", Parse(ping);
+        "hello", -1, NONE, "fast no_auth", "[2|3 [AUTH user token] [SETNAME name]]",
+            "Selects the protocol version", Parse(hello);
+        "auth", -2, NONE, "fast no_auth", "[user] token",
+            "Authenticates the connection", Parse(auth);
+        "select", 2, NONE, "fast", "0",
+            "Selects the only database", Parse(select);
+        "quit", -1, NONE, "fast no_auth", "",
+            "Closes the connection", Parse(|_| Ok(Connection(ConnectionCall::Quit)));
+        "reset", 1, NONE, "fast no_auth", "",
+            "Resets the connection", Parse(|_| Ok(Connection(ConnectionCall::Reset)));
+        "client", -2, NONE, "container", "",
+            "Commands for this connection", Parse(help);
+        "client|id", 2, NONE, "", "",
+            "Returns the number of the connection", Parse(|_| Ok(Connection(ConnectionCall::Id)));
+        "client|info", 2, NONE, "", "",
+            "Describes the connection", Parse(|_| Ok(Connection(ConnectionCall::Info)));
+        "client|getname", 2, NONE, "", "",
+            "Returns the name of the connection",
+            Parse(|_| Ok(Connection(ConnectionCall::GetName)));
+        "client|setname", 3, NONE, "", "name",
+            "Names the connection",
+            Parse(|a| Ok(Connection(ConnectionCall::SetName(name(&a.words[0], "Client names")?))));
+        "client|setinfo", 4, NONE, "", "LIB-NAME|LIB-VER value",
+            "Names the client library", Parse(set_info);
+        "client|help", 2, NONE, "", "",
+            "Lists the subcommands", Parse(help);
+    }
+}
+
+fn name(word: &[u8], subject: &str) -> Result<String, Value> {
+    match word.iter().all(u8::is_ascii_graphic) {
+        true if word.len() <= NAME_BYTES_MAX => Ok(String::from_utf8_lossy(word).into_owned()),
+        true => Err(Value::error(format_args!(
+            "{subject} cannot be longer than {NAME_BYTES_MAX} bytes."
+        ))),
+        false => Err(Value::error(format_args!(
+            "{subject} cannot contain spaces, newlines or special characters."
+        ))),
+    }
+}
+
+fn ping(arguments: &Arguments) -> Parsed {
+    match arguments.words {
+        [] => Ok(Call::Reply(Value::Status("PONG"))),
+        [message] => Ok(Call::Reply(Value::Bulk(message.clone()))),
+        _ => Err(wrong_arity(arguments.name)),
+    }
+}
+
+fn hello(arguments: &Arguments) -> Parsed {
+    let protocol = match arguments.words.first().map(|word| parse_integer(word)) {
+        None => None,
+        Some(Some(2)) => Some(Protocol::Resp2),
+        Some(Some(3)) => Some(Protocol::Resp3),
+        Some(Some(_)) => {
+            return Err(Value::Error("NOPROTO unsupported protocol version".to_owned()));
+        }
+        Some(None) => {
+            return Err(Value::error("Protocol version is not an integer or out of range"));
+        }
+    };
+    let (mut credentials, mut client, mut options) =
+        (None, None, arguments.words.get(1..).unwrap_or_default());
+    loop {
+        match options {
+            [] => {
+                return Ok(Call::Connection(ConnectionCall::Hello {
+                    protocol,
+                    credentials,
+                    name: client,
+                }));
+            }
+            [option, user, token, rest @ ..] if is(option, "auth") => {
+                (credentials, options) =
+                    (Some(Credentials { user: Some(user.clone()), token: token.clone() }), rest);
+            }
+            [option, word, rest @ ..] if is(option, "setname") => {
+                (client, options) = (Some(name(word, "Client names")?), rest)
+            }
+            [option, ..] => {
+                return Err(Value::error(format_args!(
+                    "Syntax error in HELLO option '{}'",
+                    shown(option)
+                )));
+            }
+        }
+    }
+}
+
+fn auth(arguments: &Arguments) -> Parsed {
+    match arguments.words {
+        [user @ .., token] if user.len() < 2 => {
+            Ok(Call::Connection(ConnectionCall::Auth(Credentials {
+                user: user.first().cloned(),
+                token: token.clone(),
+            })))
+        }
+        _ => Err(syntax_error()),
+    }
+}
+
+fn select(arguments: &Arguments) -> Parsed {
+    if integer(&arguments.words[0])? == 0 {
+        Ok(Call::Reply(Value::OK))
+    } else {
+        Err(Value::error("DB index is out of range"))
+    }
+}
+
+fn set_info(Arguments { words, .. }: &Arguments) -> Parsed {
+    let value = name(&words[1], &shown(&words[0]));
+    match &words[0] {
+        option if is(option, "lib-name") => {
+            Ok(Call::Connection(ConnectionCall::SetLibrary(value?)))
+        }
+        option if is(option, "lib-ver") => {
+            Ok(Call::Connection(ConnectionCall::SetLibraryVersion(value?)))
+        }
+        option => Err(Value::error(format_args!("Unrecognized option '{}'", shown(option)))),
+    }
+}

@@ -1,0 +1,50 @@
+//! The commands that describe the node.
+
+use crate::Call::{self, Server};
+use crate::ServerCall;
+use crate::arguments::{Arguments, NAMES_MAX, Parsed, integer};
+use crate::table::describe::help;
+use crate::table::{NONE, commands};
+use flotilla_api::redis::{Pattern, Value};
+use flotilla_types::parse_integer;
+
+commands! {
+    "generic" {
+        "wait", 3, NONE, "", "replicas timeout",
+            "Returns at once: acknowledged writes are on a majority", Parse(wait);
+    }
+    "server" {
+        "info", -1, NONE, "", "[section...]",
+            "Describes the node", Parse(info);
+        "time", 1, NONE, "fast", "",
+            "Returns the time of the node", Parse(|_| Ok(Server(ServerCall::Time)));
+        "config", -2, NONE, "container", "",
+            "Commands for settings", Parse(help);
+        "config|get", -3, NONE, "", "pattern...",
+            "Returns the settings that clients ask for", Parse(config);
+        "config|help", 2, NONE, "", "",
+            "Lists the subcommands", Parse(help);
+    }
+}
+
+fn info(arguments: &Arguments) -> Parsed {
+    Ok(Server(ServerCall::Info(arguments.words.iter().take(NAMES_MAX).cloned().collect())))
+}
+
+fn config(arguments: &Arguments) -> Parsed {
+    let patterns = arguments
+        .words
+        .iter()
+        .take(NAMES_MAX)
+        .map(|word| Pattern::parse(&word.to_ascii_lowercase()));
+    Ok(Call::Server(ServerCall::Config(patterns.collect::<Result<_, _>>()?)))
+}
+
+fn wait(arguments: &Arguments) -> Parsed {
+    integer(&arguments.words[0])?;
+    match parse_integer(&arguments.words[1]) {
+        Some(0..) => Ok(Call::Server(ServerCall::Wait)),
+        Some(_) => Err(Value::error("timeout is negative")),
+        None => Err(Value::error("timeout is not an integer or out of range")),
+    }
+}

@@ -1,0 +1,126 @@
+//! Describes commands: `COMMAND`, the help of containers, and the table in docs/redis.md.
+
+use super::{CONTAINER, Command, NONE, commands};
+use crate::Call;
+use crate::arguments::{Arguments, NAMES_MAX, Parsed};
+use flotilla_api::redis::Value;
+
+commands! {
+    "server" {
+        "command", -1, NONE, "container", "",
+            "Describes all commands", Parse(info);
+        "command|count", 2, NONE, "", "",
+            "Counts the commands", Parse(count);
+        "command|info", -2, NONE, "", "[name...]",
+            "Returns arity, flags and keys of commands", Parse(info);
+        "command|docs", -2, NONE, "", "[name...]",
+            "Returns the help of commands", Parse(docs);
+        "command|help", 2, NONE, "", "",
+            "Lists the subcommands", Parse(help);
+    }
+}
+
+impl Command {
+    /// The table in docs/redis.md.
+    pub fn markdown_table() -> String {
+        let commands = Command::all()
+            .filter(|command| command.flags != CONTAINER && !command.name.ends_with("|help"));
+        let rows: String = commands
+            .map(|command| {
+                format!("| `{}` | {} |\n", command.synopsis().replace('|', "\\|"), command.summary)
+            })
+            .collect();
+        format!("| Command | Effect |\n|---|---|\n{rows}")
+    }
+
+    fn synopsis(&self) -> String {
+        format!("{} {}", self.name.replace('|', " ").to_uppercase(), self.usage)
+            .trim_end()
+            .to_owned()
+    }
+
+    fn info(&self) -> Value {
+        let flags = self
+            .flags
+            .split_whitespace()
+            .filter(|flag| *flag != CONTAINER)
+            .map(Value::Status)
+            .collect();
+        let mut fields =
+            vec![Value::bulk(self.name), Value::Integer(self.arity), Value::Set(flags)];
+        fields.extend(self.keys.range.map(Value::Integer));
+        // Categories, tips and key specifications.
+        fields.extend([const { Value::Set(Vec::new()) }; 3]);
+        fields.push(Value::Array(self.subcommands().map(Command::info).collect()));
+        Value::Array(fields)
+    }
+
+    fn docs(&self) -> (&'static str, Value) {
+        let mut fields = vec![
+            ("summary", Value::bulk(self.summary)),
+            ("since", Value::bulk("1.0.0")),
+            ("group", Value::bulk(self.group)),
+        ];
+        // `redis-cli` shows them as hints.
+        let argument =
+            |word| Value::Map(vec![("name", Value::bulk(word)), ("type", Value::bulk("string"))]);
+        if self.flags == CONTAINER {
+            fields
+                .push(("subcommands", Value::Map(self.subcommands().map(Command::docs).collect())));
+        } else if !self.usage.is_empty() {
+            fields.push(("arguments", Value::Array(self.usage.split(' ').map(argument).collect())));
+        }
+        (self.name, Value::Map(fields))
+    }
+}
+
+/// The commands that the arguments name, or else all.
+fn selected(arguments: &Arguments) -> Vec<Option<&'static Command>> {
+    match arguments.words {
+        [] => Command::all().filter(|command| !command.is_subcommand()).map(Some).collect(),
+        names => names.iter().take(NAMES_MAX).map(|name| Command::named(name)).collect(),
+    }
+}
+
+fn count(arguments: &Arguments) -> Parsed {
+    Ok(Call::Reply(Value::Integer(selected(arguments).len() as i64)))
+}
+
+fn info(arguments: &Arguments) -> Parsed {
+    Ok(Call::Reply(Value::Array(
+        selected(arguments)
+            .into_iter()
+            .map(|command| command.map_or(Value::Null, Command::info))
+            .collect(),
+    )))
+}
+
+fn docs(arguments: &Arguments) -> Parsed {
+    Ok(Call::Reply(Value::Map(
+        selected(arguments).into_iter().flatten().map(Command::docs).collect(),
+    )))
+}
+
+pub(crate) fn help(arguments: &Arguments) -> Parsed {
+    let container = arguments.name.trim_end_matches("help");
+    let title = format!(
+        "{} <subcommand> [<arg> ...]. Subcommands are:",
+        container.trim_end_matches('|').to_uppercase()
+    );
+    let lines = Command::all()
+        .filter(|command| command.name.starts_with(container))
+        .map(|command| format!("{}: {}", command.synopsis(), command.summary));
+    Ok(Call::Reply(Value::Array([title].into_iter().chain(lines).map(Value::bulk).collect())))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn docs_list_all_commands() {
+        let table = super::Command::markdown_table();
+        assert!(
+            include_str!("../../../../docs/redis.md").contains(&table),
+            "docs/redis.md needs this table:\n{table}"
+        );
+    }
+}

@@ -1,0 +1,163 @@
+//! The table of commands. Checks of arguments, `COMMAND`, the help, docs/redis.md and the tests use
+//! it. Each module of `families` has its own rows.
+//!
+//! The rights that a command needs follow from the keys that it reads and writes.
+
+pub(crate) mod describe;
+mod index;
+mod keys;
+
+pub(crate) use keys::*;
+
+use crate::arguments::{Arguments, Parsed, shown, wrong_arity};
+use crate::families::FAMILIES;
+use crate::{Call, Limits};
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+
+#[derive(Debug)]
+pub struct Command {
+    /// In lower case. A subcommand is `container|name`.
+    pub name: &'static str,
+    pub usage: &'static str,
+    pub group: &'static str,
+    /// The number of words, including the name. A negative one is a minimum.
+    pub(crate) arity: i64,
+    pub(crate) keys: Keys,
+    /// The flags of Redis, separated by blanks.
+    pub(crate) flags: &'static str,
+    pub(crate) summary: &'static str,
+    pub(crate) action: Action,
+}
+
+pub(crate) type Parser = fn(&Arguments) -> Parsed;
+
+/// How a command takes effect.
+#[derive(Debug)]
+pub(crate) enum Action {
+    /// Its arguments alone determine a [`Call`].
+    Parse(Parser),
+}
+
+/// Defines `COMMANDS`. A row has name, arity, keys, flags, usage, summary and [`Action`].
+macro_rules! commands {
+    ($($group:literal {$(
+        $name:literal, $arity:literal, $keys:expr, $flags:expr, $usage:expr, $summary:expr,
+        $action:ident($($function:expr),+ $(,)?);
+    )+})+) => {
+        pub(crate) static COMMANDS: &[$crate::Command] = &[$($(
+            $crate::Command {
+                name: $name,
+                group: $group,
+                arity: $arity,
+                keys: $keys,
+                flags: $flags,
+                usage: $usage,
+                summary: $summary,
+                action: $crate::table::Action::$action($($function),+),
+            },
+        )+)+];
+    };
+}
+pub(crate) use commands;
+
+/// The flag of commands with subcommands. Clients do not see it.
+const CONTAINER: &str = "container";
+
+impl Command {
+    /// Includes subcommands.
+    pub fn all() -> impl Iterator<Item = &'static Command> + Clone {
+        FAMILIES.iter().copied().flatten()
+    }
+
+    /// Ignores case.
+    pub fn named(name: &[u8]) -> Option<&'static Command> {
+        index::find(name)
+    }
+
+    /// # Errors
+    /// If the command is unknown, or has a wrong number of arguments.
+    pub fn find(words: &[Bytes]) -> Result<&'static Command, Value> {
+        let mut command = Command::named(&words[0])
+            .filter(|command| !command.is_subcommand())
+            .ok_or_else(|| unknown(words))?;
+        if command.flags == CONTAINER
+            && let Some(word) = words.get(1)
+        {
+            let unknown = || {
+                Value::error(format_args!(
+                    "unknown subcommand '{}'. Try {} HELP.",
+                    shown(word),
+                    command.name.to_uppercase()
+                ))
+            };
+            let name = [command.name.as_bytes(), b"|", shown(word).as_bytes()].concat();
+            command = Command::named(&name).ok_or_else(unknown)?;
+        }
+        let count = words.len() as i64;
+        if count == command.arity || (command.arity < 0 && count >= -command.arity) {
+            Ok(command)
+        } else {
+            Err(wrong_arity(command.name))
+        }
+    }
+
+    /// `words` are those of [`Command::find`]. Invalid arguments become a reply, which `MULTI`
+    /// delays like any other.
+    pub fn parse(&self, words: &[Bytes], limits: Limits) -> Call {
+        let words = &words[1 + usize::from(self.is_subcommand())..];
+        let Action::Parse(parser) = self.action;
+        parser(&Arguments { name: self.name, words, limits }).unwrap_or_else(Call::Reply)
+    }
+
+    /// The keys among `words`, which begin with the name. A script may use others too.
+    pub fn keys<'a>(&self, words: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
+        self.keys.positions(words).filter_map(|position| words.get(position))
+    }
+
+    pub fn is_read_only(&self) -> bool {
+        self.has_flag("readonly")
+    }
+
+    pub fn has_flag(&self, flag: &str) -> bool {
+        self.flags.as_bytes().split(|byte| *byte == b' ').any(|own| own == flag.as_bytes())
+    }
+
+    /// Whether it runs without credentials.
+    pub fn is_public(&self) -> bool {
+        self.group == "connection" && self.has_flag("no_auth")
+    }
+
+    /// Whether it runs at once after `MULTI`.
+    pub fn skips_queue(&self) -> bool {
+        matches!(self.name, "multi" | "exec" | "discard" | "watch" | "quit" | "reset")
+    }
+
+    /// Whether a small request has a large reply, or a large [`Call`].
+    pub fn is_verbose(&self) -> bool {
+        matches!(self.group, "server" | "cluster")
+            || matches!(self.name, "client|info" | "client|help" | "client|getname")
+    }
+
+    fn is_subcommand(&self) -> bool {
+        self.name.as_bytes().contains(&b'|')
+    }
+
+    fn subcommands(&self) -> impl Iterator<Item = &'static Command> {
+        Command::all().filter(|other| {
+            other.name.strip_prefix(self.name).is_some_and(|rest| rest.starts_with('|'))
+        })
+    }
+}
+
+fn unknown(words: &[Bytes]) -> Value {
+    let mut start = String::new();
+    for word in &words[1..] {
+        let Some(space @ 1..) = 128usize.checked_sub(start.len()) else { break };
+        start += &format!("'{}' ", shown(&word[..word.len().min(space)]));
+    }
+    Value::error(format_args!(
+        "unknown command '{}', with args beginning with: {start}",
+        shown(&words[0])
+    ))
+}
