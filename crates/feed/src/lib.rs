@@ -27,7 +27,7 @@ pub use restore::Restore;
 pub use watch::{Watch, WatchEvent};
 
 use flotilla_node::protocol::keyspace::SlotMap;
-use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_node::protocol::request::{Failure, FailureReason, Formats, Reply, Request};
 use flotilla_node::protocol::restore::{RestoreState, ShardState};
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
 use flotilla_types::{
@@ -54,6 +54,11 @@ pub trait Gateway {
     fn slots(&self) -> Arc<SlotMap>;
     /// Whether the shard was removed after a merge.
     fn is_dropped(&self, shard: ShardId) -> bool;
+
+    /// The cluster's format level, as far as this node knows.
+    fn format_level(&self) -> u32 {
+        Formats::SUPPORTED.max
+    }
 
     /// Whether a split or a merge is planned or in progress.
     fn has_migrations(&self) -> bool {

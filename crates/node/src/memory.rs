@@ -3,6 +3,9 @@
 //! Each part gets a fixed fraction of the budget, up to a size beyond which it gains nothing. The
 //! caches get the remainder. Parts never borrow from each other, so the simulation can check them.
 //!
+//! Many nodes never run a script. So on a small node, the executor and subscribers take little from
+//! the caches, and the rest of their shares from the reserve.
+//!
 //! A share can be smaller than one value. A queue therefore accepts an item of any size while it is
 //! below its share, and exceeds the share by at most that item.
 
@@ -55,6 +58,16 @@ pub struct MemoryBudget {
     pub link_bytes: usize,
     /// The buffers of client connections.
     pub connection_bytes: usize,
+    /// The Lua memory of one running script. Two can run at once.
+    pub script_bytes: usize,
+    /// Compiled scripts with their Lua states, on both threads of the executor.
+    pub script_state_bytes: usize,
+    /// Calls that wait in the executor.
+    pub call_bytes: usize,
+    /// Rows that the executor has committed or fetched.
+    pub call_row_bytes: usize,
+    /// Subscriptions, and the messages that their clients have not read.
+    pub subscriber_bytes: usize,
     /// The caches of rows and blocks.
     pub cache_bytes: usize,
 }
@@ -92,12 +105,20 @@ impl MemorySettings {
             reply_bytes: request_bytes,
             link_bytes: self.link_bytes.unwrap_or(share(32, 256)),
             connection_bytes: share(16, 128),
+            script_bytes: share(40, 64),
+            script_state_bytes: share(64, 128),
+            call_bytes: share(64, 64),
+            call_row_bytes: share(320, 32),
+            subscriber_bytes: share(64, 128),
             cache_bytes: 0,
         };
         // For the program, merges and the allocator.
         let reserve = total_bytes / 10;
         let remainder = (total_bytes - reserve).saturating_sub(budget.assigned_bytes());
-        budget.cache_bytes = self.cache_bytes.unwrap_or(remainder.max(total_bytes / 20));
+        let cache_bytes_min = total_bytes / 20;
+        let spare = remainder.saturating_sub(cache_bytes_min);
+        let for_executor = budget.executor_bytes().min(spare / 4);
+        budget.cache_bytes = self.cache_bytes.unwrap_or(cache_bytes_min + spare - for_executor);
         budget
     }
 }
@@ -124,7 +145,13 @@ impl MemoryBudget {
         self.checkpoint_bytes.max(8 * MIB)
     }
 
-    /// The sum of all shares. Only an operator's settings can raise it above the total.
+    /// The shares of scripts, calls and subscribers: at most a tenth of the total.
+    pub fn executor_bytes(&self) -> usize {
+        let scripts = 2 * self.script_bytes + self.script_state_bytes;
+        scripts + self.call_bytes + self.call_row_bytes + self.subscriber_bytes
+    }
+
+    /// The sum of all other shares. Only an operator's settings can raise it above the total.
     pub fn assigned_bytes(&self) -> usize {
         let shares = [
             self.entry_bytes(),
@@ -154,17 +181,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_use_nine_tenths_of_any_budget() {
+    fn shares_fit_into_any_budget() {
         for total in (BUDGET_BYTES_MIN..64 << 30).step_by(37 * MIB) {
             let budget = MemoryBudget::of(total);
-            assert_eq!(budget.assigned_bytes(), total - total / 10, "{budget:?}");
+            let usable = total - total / 10;
+            let all = budget.assigned_bytes() + budget.executor_bytes();
+            assert!((usable..=total).contains(&all), "{budget:?}");
+            assert!(usable - budget.assigned_bytes() <= budget.cache_bytes / 3, "{budget:?}");
             assert!(budget.history_bytes >= 2 * VALUE_BYTES_DEFAULT_MAX, "{budget:?}");
         }
     }
 
     #[test]
     fn larger_part_takes_from_the_caches() {
-        let settings = MemorySettings::new(1000 * MIB);
+        let settings = MemorySettings::new(8000 * MIB);
         let usual = settings.divide();
         let history_bytes = usual.history_bytes + 50 * MIB;
         let cache_bytes = usual.cache_bytes - 50 * MIB;

@@ -193,17 +193,18 @@ impl Attempt {
                 && (participant.answer == Answer::Silent || self.decision.is_some());
             let group = participant.group;
             match (participant.contact, &self.client) {
-                (Contact::Unsent, Some(client)) if may_prepare || !client.is_contended => {
+                (Contact::Unsent, Some(client)) if may_prepare || !client.may_wait() => {
                     participant.contact = Contact::Preparing;
                     let step = Step::Prepare(Prepare {
                         id: self.id,
                         participants: client.groups.clone(),
                         part: client.parts[at].clone(),
-                        may_wait: client.is_contended,
+                        may_wait: client.may_wait(),
                     });
                     // The rest of the time is for a query.
                     let expires = now + (client.waiter.expires - now) * 9 / 10;
-                    send(task, at, Request::Step(group, Arc::new(step)), expires, turn);
+                    let request = Request::Step(group, Arc::new(step)).holding(client.holds);
+                    send(task, at, request, expires, turn);
                 }
                 (Contact::Idle, _) if needs_resolve => {
                     participant.contact = Contact::Resolving;

@@ -2,6 +2,7 @@
 
 use super::space::{Reservation, result_bytes_max};
 use crate::memory::MemoryBudget;
+use crate::protocol::call::ReservationId;
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::protocol::transaction::{Part, ShardReply};
 use crate::turn::effect::Waiter;
@@ -26,6 +27,8 @@ pub(super) struct Client {
     pub(super) is_read_only: bool,
     /// An attempt met other transactions. Later ones lock one shard after the other, and wait.
     pub(super) is_contended: bool,
+    /// Its keys are reserved, until an attempt meets a lock.
+    pub(super) holds: Option<ReservationId>,
     /// An earlier request with the same id may have taken effect.
     pub(super) may_be_repeated: bool,
     /// How often a shard had no leader.
@@ -114,12 +117,18 @@ impl Client {
             order,
             is_read_only,
             is_contended: false,
+            holds: None,
             may_be_repeated: false,
             pauses: 0,
             has_grown: false,
             reservation: None,
             start_by: cx.now.instant + (waiter.expires - cx.now.instant) * 3 / 4,
         }
+    }
+
+    /// Whether its prepares wait for locks. Reserved keys in a higher shard would risk a deadlock.
+    pub(super) fn may_wait(&self) -> bool {
+        self.is_contended && self.holds.is_none()
     }
 
     fn has_moved_keys(&self, cx: &Context) -> bool {
@@ -157,6 +166,7 @@ impl Client {
         }
         Client {
             is_contended: self.is_contended,
+            holds: self.holds,
             may_be_repeated: self.may_be_repeated,
             pauses: self.pauses,
             ..client

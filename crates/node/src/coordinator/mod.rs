@@ -16,6 +16,7 @@ mod space;
 #[cfg(test)]
 mod tests;
 
+use crate::protocol::call::ReservationId;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{FENCE_LEVEL, ShardReply, Step, TransactionId};
 use crate::turn::effect::{ReplyTo, Waiter};
@@ -98,17 +99,19 @@ impl Coordinator {
         &mut self,
         waiter: Waiter,
         transaction: Transaction,
+        holds: Option<ReservationId>,
         has_route: HasRoute,
         cx: &Context,
         turn: &mut Turn,
     ) {
         turn.stats.transactions += 1;
         let mut client = Client::new(waiter, transaction, cx);
+        client.holds = holds;
         match client.groups[..] {
             [] => client.succeed(true, std::iter::empty(), turn),
             [group] if !client.is_read_only && client.space == 0 => {
                 let request = Request::Step(group, Arc::new(Step::Run(client.parts.remove(0))));
-                turn.follow_ups.push(FollowUp::Send { waiter, request });
+                turn.follow_ups.push(FollowUp::Send { waiter, request: request.holding(holds) });
             }
             _ => self.start_or_park(client, has_route, cx, turn),
         }
@@ -140,13 +143,14 @@ impl Coordinator {
         {
             let task = turn.next_number();
             let request = Request::Step(group, Arc::new(Step::Run(client.parts[0].clone())));
-            send(task, 0, request, client.waiter.expires, turn);
+            send(task, 0, request.holding(client.holds), client.waiter.expires, turn);
             self.runs.insert(task, client);
         } else if client.is_read_only && !client.is_contended {
             let task = turn.next_number();
             self.reads.insert(task, Box::new(Read::begin(task, client, turn)));
-        } else if client.has_grown {
-            // It has waited for its keys before, and its reservation must not wait in their queues.
+        } else if client.has_grown || client.holds.is_some() {
+            // It has waited for its keys before. The transactions in their queues may now wait for
+            // its space, or for its reserved keys.
             let place = self.key_queue.join(std::iter::empty());
             self.start_attempt(client, place, cx, turn);
         } else {
@@ -334,6 +338,9 @@ impl Coordinator {
         turn: &mut Turn,
     ) -> Option<Client> {
         let now = cx.now.instant;
+        let is_locked =
+            matches!(refusal, Some(Reply::Failed(Failure { reason: FailureReason::Locked, .. })));
+        let was_holder = is_locked && client.holds.take().is_some();
         match refusal {
             // Less time would only turn a certain outcome into an unknown one.
             None if client.waiter.expires <= now + RETRY_PAUSE => {
@@ -349,7 +356,7 @@ impl Coordinator {
                 }
             }
             Some(Reply::Failed(Failure { reason: FailureReason::Locked, .. }))
-                if !client.is_contended && !client.is_read_only =>
+                if was_holder || (!client.is_contended && !client.is_read_only) =>
             {
                 client.is_contended = true
             }

@@ -33,6 +33,7 @@ impl Node {
                     let control = shards.control_group();
                     cluster.handle_request(served.waiter, request, &control, cx, turn);
                 }
+                Request::Call(call) => router.calls.begin(served.waiter, *call, turn),
                 _ => shards.serve(served, cx, turn),
             },
             FollowUp::Route { group, waiter, request } => {

@@ -5,6 +5,7 @@ use crate::cluster::recovery;
 use crate::peers::Relayed;
 use crate::protocol::message::{PeerMessage, ScanForward};
 use crate::turn::ScanPartRequest;
+use crate::turn::effect::QuestionJob;
 use flotilla_types::NodeId;
 use std::time::Duration;
 
@@ -49,6 +50,12 @@ impl Node {
                 let expires = now + Duration::from_millis(u64::from(expires_in_ms));
                 let part = ScanPartRequest { id: (from, number), groups, request, expires };
                 shards.serve_scan(part, cx, turn);
+            }
+            PeerMessage::Ask { number, question } => {
+                turn.effects.questions.push(QuestionJob { from, number, question })
+            }
+            PeerMessage::Answer { number, body } => {
+                router.questions.handle_answer(from, number, body, turn)
             }
             PeerMessage::Pause(ms) => self.pause(ms),
             PeerMessage::Finish(id, participants) => {

@@ -31,12 +31,12 @@ use crate::protocol::stats::NodeStats;
 use crate::protocol::status::GroupView;
 use crate::router::Router;
 use crate::shards::Shards;
-use crate::store_worker::StoredStates;
+use crate::store_worker::{LocalRows, RowSource, StoredStates};
 use crate::turn::effect::{Effects, ReplyTo, Waiter};
 use crate::turn::event::{Event, Now};
 use crate::turn::{Context, Turn};
 use flotilla_storage::log::Recovered;
-use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey, Rng, Term, Timestamp};
+use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey, Rng, ShardId, Slots, Term, Timestamp};
 use requests::HeldRequest;
 use std::sync::Arc;
 use std::time::Duration;
@@ -198,6 +198,13 @@ impl Node {
             Event::AppendUnsent { group, to } => shards.handle_append_unsent(group, to),
             Event::Store(event) => shards.handle_store(event, cx, turn),
             Event::Scanned { part, scanned } => shards.handle_scanned(part, scanned, cx, turn),
+            Event::CallEnded { id, reply } => self.router.calls.handle_ended(id, reply, turn),
+            Event::Answered { to, number, body } if to == cx.me => {
+                self.router.questions.handle_answer(to, number, body, turn)
+            }
+            Event::Answered { to, number, body } => {
+                turn.send(to, PeerMessage::Answer { number, body })
+            }
             Event::Timer => self.handle_timer(),
             Event::ShutDown => self.hand_over(),
         }
@@ -269,6 +276,17 @@ impl Node {
     /// The node that would get a request for the group now.
     pub fn route_of(&self, group: GroupId) -> Option<NodeId> {
         self.router.route_of(group, &self.shards, &self.cx)
+    }
+
+    /// Lets another thread read the replicas on this node.
+    pub fn local_rows(&self, store: Arc<dyn RowSource>) -> LocalRows {
+        let shards = self.shards.readable(self.time(), &self.cx);
+        LocalRows::new(Arc::clone(&self.cx.slots), shards, store)
+    }
+
+    /// The shards that this node leads, with their slots.
+    pub fn led_shards(&self) -> Vec<(ShardId, Slots)> {
+        self.shards.led(&self.cx)
     }
 
     /// The replicas on this node.

@@ -3,11 +3,12 @@
 use super::Node;
 use crate::cluster::recovery::RecoverRequest;
 use crate::protocol::admin::{AdminAction, AdminRequest};
+use crate::protocol::call::{CALLS_LEVEL, ReservationId};
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::Step;
 use crate::turn::effect::{ReplyTo, Waiter};
-use flotilla_types::{Instant, Slot};
+use flotilla_types::{Instant, Slot, Transaction};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,11 @@ impl Node {
                 "this node is shutting down: try another one",
             );
         }
+        if cx.control.format_level < CALLS_LEVEL && request.is_for_executors() {
+            let detail = "this command needs the new formats: upgrade all nodes, then run \
+                          `flotilla cluster finish-upgrade`";
+            return turn.refuse(waiter.to, FailureReason::Forbidden, detail);
+        }
         if let Request::Join(join) = &request {
             // The nodes must find each other before they can agree on a new address.
             cx.peers.note_address(
@@ -48,10 +54,15 @@ impl Node {
             }
         }
         match request {
-            Request::Transaction(transaction) => {
-                let has_route = |group| router.route_of(group, shards, cx).is_some();
-                self.coordinator.begin(waiter, *transaction, &has_route, cx, turn);
-            }
+            Request::Transaction(transaction) => self.coordinate(waiter, *transaction, None),
+            Request::Holding(id, commit) => match *commit {
+                Request::Transaction(transaction) => {
+                    self.coordinate(waiter, *transaction, Some(id))
+                }
+                step => router.route(waiter, step.holding(Some(id)), shards, cx, turn),
+            },
+            Request::Call(call) if call.key.is_none() => router.calls.begin(waiter, *call, turn),
+            Request::Ask(question) => router.questions.ask(waiter, question, cx, turn),
             Request::Pause(ms) => {
                 for node in cx.peers.linked() {
                     turn.send(node, PeerMessage::Pause(ms));
@@ -69,6 +80,17 @@ impl Node {
             }
             request => router.route(waiter, request, shards, cx, turn),
         }
+    }
+
+    fn coordinate(
+        &mut self,
+        waiter: Waiter,
+        transaction: Transaction,
+        holds: Option<ReservationId>,
+    ) {
+        let Node { cx, turn, router, shards, coordinator, .. } = self;
+        let has_route = |group| router.route_of(group, shards, cx).is_some();
+        coordinator.begin(waiter, transaction, holds, &has_route, cx, turn);
     }
 
     pub(super) fn pause(&mut self, ms: u32) {
@@ -122,6 +144,7 @@ fn for_new_owner(request: Request) -> Option<Request> {
             Some(Request::Transaction(Box::new(part.transaction.clone())))
         }
         Request::Step(..) | Request::ReadShard(..) => None,
+        Request::Holding(_, commit) => for_new_owner(*commit),
         request => Some(request),
     }
 }

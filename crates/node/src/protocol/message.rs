@@ -2,6 +2,7 @@
 //!
 //! Keys, values and large Raft entries are decoded as slices of the received frame, without a copy.
 
+use super::call::Question;
 use super::request::{Failure, Reply, Request};
 use super::scan::{ScanItem, ScanPart, ScanRequest};
 use super::transaction::TransactionId;
@@ -153,6 +154,15 @@ pub enum PeerMessage {
     },
     /// The members that the control leader does not reach. From format level 2.
     Unreachable(Vec<NodeId>),
+    /// See [`Request::Ask`]. From format level 2.
+    Ask {
+        number: u64,
+        question: Question,
+    },
+    Answer {
+        number: u64,
+        body: Bytes,
+    },
 }
 
 /// The wall clocks of at least a majority of all nodes, at one moment.
@@ -307,6 +317,8 @@ impl PeerMessage {
             PeerMessage::Reply { reply, .. } => reply.value_bytes(),
             PeerMessage::SnapshotChunk { bytes, .. }
             | PeerMessage::Report(bytes)
+            | PeerMessage::Ask { question: Question { body: bytes, .. }, .. }
+            | PeerMessage::Answer { body: bytes, .. }
             | PeerMessage::ControlCopy(bytes)
             | PeerMessage::ControlChanges(bytes)
             | PeerMessage::Inventory { inventory: bytes, .. }
@@ -423,6 +435,8 @@ impl PeerMessage {
                 out.write_value(&(33u8, report_at, clocks))
             }
             PeerMessage::Unreachable(nodes) => out.write_value(&(34u8, nodes)),
+            PeerMessage::Ask { number, question } => out.write_value(&(35u8, number, question)),
+            PeerMessage::Answer { number, body } => out.write_value(&(36u8, number, body)),
         }
     }
 
@@ -528,6 +542,8 @@ impl PeerMessage {
                 clocks: r.value("wall clocks")?,
             },
             34 => PeerMessage::Unreachable(r.value("nodes")?),
+            35 => PeerMessage::Ask { number: r.u64("number")?, question: r.value("question")? },
+            36 => PeerMessage::Answer { number: r.u64("number")?, body: r.bytes("answer")? },
             other => return Err(DecodeError::Invalid("message kind", u64::from(other))),
         })
     }

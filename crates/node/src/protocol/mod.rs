@@ -4,6 +4,7 @@
 //! | Modules | Content |
 //! |---|---|
 //! | [`request`], [`scan`], [`watch`], [`transaction`], [`restore`] | requests and replies |
+//! | [`call`] | calls for executors, and questions for all nodes |
 //! | [`admin`], [`access`] | requests of operators, and rights of users |
 //! | [`message`], [`report`] | messages between nodes |
 //! | [`keyspace`], [`ownership`], [`migration`], [`key_head`] | slots, and how their keys move |
@@ -11,6 +12,7 @@
 
 pub mod access;
 pub mod admin;
+pub mod call;
 mod failure;
 pub mod health;
 pub mod key_head;

@@ -5,6 +5,7 @@ pub use super::failure::{Failure, FailureReason};
 pub use super::profile::{Formats, JoinRequest, LinkSecurity, NodeProfile};
 
 use super::admin::{AdminReply, AdminRequest};
+use super::call::{Answers, Question, ReservationId, RoutedCall};
 use super::migration::{MigrationStep, PageEnd};
 use super::restore::RestoreStep;
 use super::scan::{ScanPage, ScanRequest};
@@ -47,6 +48,10 @@ pub enum Request {
     ReadShard(GroupId, Arc<ShardRead>),
     /// Asks all nodes to hold back new writes for so many milliseconds. 0 ends the pause.
     Pause(u32),
+    Call(Box<RoutedCall>),
+    Ask(Question),
+    /// A transaction or a step that goes before the writes that wait for this reservation.
+    Holding(ReservationId, Box<Request>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,10 +88,21 @@ pub enum Reply {
     Admin(AdminReply),
     Transaction(TransactionResult),
     Shard(ShardReply),
+    /// The reply of an executor.
+    Called(Bytes),
+    Answers(Answers),
     Failed(Failure),
 }
 
 impl Request {
+    /// Marks a transaction or a step as the commit of a reservation, if there is one.
+    pub fn holding(self, reservation: Option<ReservationId>) -> Request {
+        match reservation {
+            Some(id) => Request::Holding(id, Box::new(self)),
+            None => self,
+        }
+    }
+
     /// Large requests may use only half of each byte limit, so that they do not block small ones.
     pub fn is_large(&self) -> bool {
         self.bytes() > LARGE_REQUEST_BYTES
@@ -95,6 +111,8 @@ impl Request {
     pub fn is_write(&self) -> bool {
         match self {
             Request::Transaction(transaction) => !transaction.is_read_only(),
+            Request::Call(call) => call.may_write,
+            Request::Holding(_, request) => request.is_write(),
             _ => matches!(self, Request::Write(_) | Request::Step(..)),
         }
     }
@@ -119,6 +137,10 @@ impl Request {
         match self {
             Request::Transaction(transaction) => Some(transaction),
             Request::Step(_, step) => step.transaction(),
+            Request::Holding(_, request) => request.transaction(),
+            Request::ReadShard(_, read) if let ShardRead::Reserve(_, part) = &**read => {
+                Some(&part.transaction)
+            }
             Request::ReadShard(_, read) if let ShardRead::Part { part, .. } = &**read => {
                 Some(&part.transaction)
             }
@@ -129,12 +151,23 @@ impl Request {
     pub(crate) fn prepare(&self) -> Option<&Prepare> {
         match self {
             Request::Step(_, step) if let Step::Prepare(prepare) = &**step => Some(prepare),
+            Request::Holding(_, request) => request.prepare(),
             _ => None,
         }
     }
 
     pub(crate) fn shard_read(&self) -> Option<&ShardRead> {
         if let Request::ReadShard(_, read) = self { Some(read) } else { None }
+    }
+
+    pub(crate) fn is_reservation(&self) -> bool {
+        matches!(self.shard_read(), Some(ShardRead::Reserve(..)))
+    }
+
+    /// Whether it needs [`super::call::CALLS_LEVEL`].
+    pub(crate) fn is_for_executors(&self) -> bool {
+        matches!(self, Request::Call(_) | Request::Holding(..))
+            || matches!(self.shard_read(), Some(ShardRead::Reserve(..) | ShardRead::Release(_)))
     }
 
     pub(crate) fn is_watch(&self) -> bool {
@@ -194,6 +227,11 @@ impl Request {
                 FIXED_BYTES
             }
             Request::Step(_, step) => step.bytes(),
+            Request::Call(call) => {
+                call.body.len() + call.key.as_ref().map_or(0, |key| key.as_bytes().len())
+            }
+            Request::Ask(question) => question.body.len(),
+            Request::Holding(_, request) => request.bytes(),
             Request::Transaction(_) | Request::ReadShard(..) => {
                 self.transaction().map_or(FIXED_BYTES, Transaction::memory_bytes)
             }
@@ -226,11 +264,31 @@ impl Request {
             Request::Transaction(transaction) => out.write_value(&(8u8, transaction)),
             Request::Step(group, step) => out.write_value(&(9u8, group, &**step)),
             Request::ReadShard(group, read) => out.write_value(&(10u8, group, &**read)),
+            Request::Call(call) => out.write_value(&(12u8, call)),
+            Request::Ask(question) => out.write_value(&(13u8, question)),
+            Request::Holding(id, request) => {
+                out.write_value(&(14u8, id));
+                request.encode(out);
+            }
         }
     }
 
     pub fn decode(r: &mut Reader) -> Result<Request, DecodeError> {
-        Ok(match r.u8("request kind")? {
+        match r.u8("request kind")? {
+            14 => {
+                let id = r.value("reservation")?;
+                // Only transactions and steps follow, so decoding cannot recurse.
+                match r.u8("request kind")? {
+                    kind @ (8 | 9) => Ok(Request::decode_kind(kind, r)?.holding(Some(id))),
+                    other => Err(DecodeError::Invalid("kind of commit", u64::from(other))),
+                }
+            }
+            kind => Request::decode_kind(kind, r),
+        }
+    }
+
+    fn decode_kind(kind: u8, r: &mut Reader) -> Result<Request, DecodeError> {
+        Ok(match kind {
             1 => Request::Get { key: decode_key(r)? },
             2 => Request::GetStale { key: decode_key(r)? },
             3 => Request::Write(Mutation::decode(r)?),
@@ -242,6 +300,8 @@ impl Request {
             9 => Request::Step(r.value("group")?, Arc::new(r.value("step")?)),
             10 => Request::ReadShard(r.value("group")?, Arc::new(r.value("read")?)),
             11 => Request::Pause(r.value("time")?),
+            12 => Request::Call(r.value("call")?),
+            13 => Request::Ask(r.value("question")?),
             other => return Err(DecodeError::Invalid("request kind", u64::from(other))),
         })
     }
@@ -253,6 +313,7 @@ impl Reply {
         match self {
             Reply::Value { value, .. } => value.len(),
             Reply::Stale { reply, .. } => reply.value_bytes(),
+            Reply::Called(body) => body.len(),
             Reply::Transaction(result) => result.results.iter().map(OperationResult::bytes).sum(),
             Reply::Shard(
                 ShardReply::Prepared(vote) | ShardReply::Read { vote: Some(vote), .. },
@@ -295,6 +356,11 @@ impl Reply {
             Reply::Admin(result) => out.write_value(&(11u8, result)),
             Reply::Transaction(result) => out.write_value(&(12u8, result)),
             Reply::Shard(reply) => out.write_value(&(13u8, reply)),
+            Reply::Called(body) => {
+                out.put_u8(20);
+                out.write_bytes(body);
+            }
+            Reply::Answers(answers) => out.write_value(&(21u8, answers)),
         }
     }
 
@@ -327,6 +393,8 @@ impl Reply {
             11 => Reply::Admin(r.value("result")?),
             12 => Reply::Transaction(r.value("result")?),
             13 => Reply::Shard(r.value("reply")?),
+            20 => Reply::Called(r.bytes("reply of a call")?),
+            21 => Reply::Answers(r.value("answers")?),
             other => return Err(DecodeError::Invalid("reply kind", u64::from(other))),
         })
     }

@@ -27,6 +27,10 @@ pub struct NodeStats {
     pub prepared_transactions: u64,
     /// Requests that wait for them.
     pub lock_waiters: u64,
+    /// Reservations that leaders here have granted.
+    pub reservations: u64,
+    /// Those that ended because their time ran out.
+    pub reservations_expired: u64,
     pub watch_requests: u64,
     pub history_bytes: u64,
     /// The restore point of the last complete backup; 0 if there is none.

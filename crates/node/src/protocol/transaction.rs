@@ -1,6 +1,7 @@
 //! Requests to one shard as a whole, and their replies: steps of transactions, and reads of several
 //! keys (decision 25).
 
+use super::call::ReservationId;
 use super::migration::{MigrationStep, Page, PageRequest};
 use super::restore::{RestoreState, RestoreStep, ShardState};
 use super::watch::{KeyChange, ListPage, ListRequest, WatchRequest, Watched};
@@ -86,6 +87,9 @@ pub enum ShardRead {
     Page(PageRequest),
     /// The sizes of some rows after this key.
     Sizes(Option<Key>),
+    /// Reserves the keys of a part, and then reads it without a leadership check.
+    Reserve(ReservationId, Part),
+    Release(ReservationId),
 }
 
 /// With the 14 bits of a slot, a cursor still fits into a JavaScript number.

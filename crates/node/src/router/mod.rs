@@ -4,8 +4,10 @@
 //! accepted by a replica on this node. It is answered once. A write is sent again only if the other
 //! node answered that it did not propose it.
 
+mod calls;
 mod leaders;
 mod merge;
+mod questions;
 mod scan;
 #[cfg(test)]
 mod tests;
@@ -15,8 +17,10 @@ use crate::protocol::message::{Forward, PeerMessage};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, LocalReplica, LocalRequest, Turn};
+use calls::Calls;
 use flotilla_types::{GroupId, Instant, NodeId, Outcome};
 pub use merge::merge;
+use questions::Questions;
 use scan::Scans;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -54,6 +58,8 @@ pub(crate) struct Router {
     /// Groups whose leader this node does not reach, while other nodes may.
     cut_off: BTreeMap<GroupId, CutOff>,
     scans: Scans,
+    pub(crate) calls: Calls,
+    pub(crate) questions: Questions,
 }
 
 #[derive(Debug)]
@@ -323,6 +329,8 @@ impl Router {
 fn group_of(request: &Request, cx: &Context) -> GroupId {
     match request {
         Request::Step(group, _) | Request::ReadShard(group, _) => *group,
+        Request::Holding(_, step) => group_of(step, cx),
+        Request::Call(call) if let Some(key) = &call.key => cx.group_of(key),
         _ => request.key().map_or(GroupId::CONTROL, |key| cx.group_of(key)),
     }
 }

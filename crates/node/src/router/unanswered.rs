@@ -34,6 +34,7 @@ impl Router {
         }
         self.hints.retain(|_, hint| *hint != node);
         self.scans.handle_link_down(node);
+        self.questions.expire(cx, turn);
     }
 
     pub(crate) fn tick(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
@@ -47,13 +48,16 @@ impl Router {
     pub(super) fn expire(&mut self, cx: &Context, turn: &mut Turn) {
         self.expire_parked(cx, turn);
         self.expire_forwarded(cx, turn);
+        self.calls.expire(cx.now.instant, turn);
+        self.questions.expire(cx, turn);
     }
 
     fn expire_parked(&mut self, cx: &Context, turn: &mut Turn) {
-        // A prepare does not wait for a leader, because its transaction has locks in other shards.
-        // A watch has other shards too.
+        // A prepare or a reservation does not wait for a leader, because it blocks keys of other
+        // shards. A watch has other shards too.
         let is_over = |Parked { waiter, request, .. }: &mut Parked| {
-            waiter.expires <= cx.now.instant || request.prepare().is_some() || request.is_watch()
+            let blocks_keys = request.prepare().is_some() || request.is_reservation();
+            waiter.expires <= cx.now.instant || blocks_keys || request.is_watch()
         };
         for (group, parked) in &mut self.parked {
             for late in parked.extract_if(.., is_over) {
@@ -71,9 +75,10 @@ impl Router {
             return;
         }
         let is_over = |sent: &Forwarded| {
-            // A coordinator or a watch can ask the next leader instead.
-            let can_switch =
-                matches!(sent.waiter.to, ReplyTo::Task { .. }) || sent.request.is_watch();
+            // A coordinator, an executor or a watch can ask the next leader instead.
+            let can_switch = matches!(sent.waiter.to, ReplyTo::Task { .. })
+                || sent.request.is_watch()
+                || sent.request.is_reservation();
             sent.waiter.expires <= now || (can_switch && !cx.is_reachable(sent.node))
         };
         for (_, late) in self.forwarded.extract_if(.., |_, sent| is_over(sent)) {

@@ -206,6 +206,7 @@ impl Shards {
         for (_, bytes) in replica.applying {
             self.apply.release(bytes);
         }
+        replica.reservations.end_all(turn);
         for waiting in replica.lock_queue.take() {
             waiting.route(key.group, turn);
         }

@@ -18,6 +18,7 @@
 //! | `report`, `stats` | the replicas as other nodes, the status and the metrics see them |
 
 mod budget;
+mod executor;
 mod group_set;
 mod leadership;
 mod lifecycle;

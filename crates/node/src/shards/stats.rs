@@ -39,7 +39,8 @@ impl Shards {
         stats.unapplied_bytes = self.apply.unapplied_bytes() as u64;
         stats.unsynced_bytes = self.log.unsynced_bytes() as u64;
         stats.queued_bytes = self.queued_bytes() as u64;
-        let lock_bytes: usize = replicas().map(|replica| replica.locks.bytes()).sum();
+        let lock_bytes: usize =
+            replicas().map(|replica| replica.locks.bytes() + replica.reservations.bytes()).sum();
         stats.waiting_bytes = stats.queued_bytes + (lock_bytes + self.cursors.bytes()) as u64;
         stats.idempotency_bytes = replicas().map(|replica| replica.idempotency.bytes as u64).sum();
         stats.snapshot_bytes = self.transfers.bytes() as u64;

@@ -3,12 +3,14 @@
 
 mod backlog;
 mod checkpoint;
+mod local_rows;
 mod reads;
 #[cfg(test)]
 mod tests;
 mod view_reads;
 
 pub use checkpoint::Checkpoint;
+pub use local_rows::{LocalRow, LocalRows, LocalShard, RowSource};
 pub use reads::{ReadAttempt, run_range, run_read};
 
 use crate::protocol::request::{Failure, FailureReason, Reply};

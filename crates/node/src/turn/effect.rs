@@ -1,6 +1,7 @@
 //! What a node requests in a turn, as values. The server or the simulation does it, and reports the
 //! results as events.
 
+use crate::protocol::call::Question;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{LinkSecurity, Reply};
 use crate::protocol::transaction::ShardRead;
@@ -10,7 +11,7 @@ use crate::state_machine::{
 use bytes::Bytes;
 use flotilla_storage::log::LogBatch;
 use flotilla_storage::store::layout::Filing;
-use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId, ReplicaKey, Timestamp};
+use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId, ReplicaKey, ShardId, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -27,12 +28,34 @@ pub struct Effects {
     pub reads: Vec<ReadJob>,
     /// For [`crate::run_range`]. They can run now, in any order, on any thread except the loop's.
     pub scans: Vec<RangeJob>,
+    /// For the executor.
+    pub calls: Vec<CallJob>,
+    /// Shards led here that may have garbage markers which the executor has not seen.
+    pub garbage: Vec<ShardId>,
+    pub questions: Vec<QuestionJob>,
     /// The nodes to connect to, when they change.
     pub peers: Option<PeerList>,
     /// Lines for the log of the process.
     pub notices: Vec<Notice>,
     /// The process must end, for this reason.
     pub fatal: Option<String>,
+}
+
+/// A call for this node's executor. The result is [`crate::Event::CallEnded`].
+#[derive(Clone, Debug)]
+pub struct CallJob {
+    pub id: u64,
+    pub body: Bytes,
+    /// At this time, the node answers that the outcome is unknown.
+    pub expires: Instant,
+}
+
+/// A question for this node. The result is [`crate::Event::Answered`].
+#[derive(Debug)]
+pub struct QuestionJob {
+    pub from: NodeId,
+    pub number: u64,
+    pub question: Question,
 }
 
 /// A read of many rows in views of the store.

@@ -1,10 +1,11 @@
 //! What can happen to a node, as values.
 
 use crate::protocol::message::PeerMessage;
-use crate::protocol::request::{Reply, Request};
+use crate::protocol::request::{Failure, Reply, Request};
 use crate::state_machine::{GroupApplied, SharedView, SnapshotRead, ViewRead};
 use crate::turn::effect::ReplyTo;
 pub use crate::turn::effect::Ticket;
+use bytes::Bytes;
 use flotilla_storage::store::CheckpointAdvice;
 use flotilla_storage::store::layout::Filing;
 use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Timestamp};
@@ -59,6 +60,10 @@ pub enum Event {
     Store(StoreEvent),
     /// The result of a [`crate::state_machine::ScanJob`].
     Scanned { part: u64, scanned: crate::state_machine::Scanned },
+    /// The result of a [`crate::CallJob`].
+    CallEnded { id: u64, reply: Result<Bytes, Failure> },
+    /// The result of a [`crate::QuestionJob`].
+    Answered { to: NodeId, number: u64, body: Bytes },
     /// The time of [`crate::Node::next_timer`] has come.
     Timer,
     /// The process will end: hand over all leaderships, and refuse requests.

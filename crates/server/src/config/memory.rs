@@ -73,6 +73,7 @@ impl Limits {
             requests = %size(memory.request_bytes),
             replies = %size(memory.reply_bytes),
             link_queues = %size(memory.link_bytes),
+            executor = %size(memory.executor_bytes()),
             connections = self.http_connections_max,
             "memory budget"
         );

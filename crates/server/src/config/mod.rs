@@ -13,7 +13,7 @@ pub use addresses::Aliases;
 pub(crate) use limits::CONNECTION_BYTES;
 pub use limits::Limits;
 pub use memory::default_memory_bytes;
-pub use settings::{Api, LogFormat, Settings};
+pub use settings::{Api, LogFormat, Scripts, Settings};
 
 use crate::host::data_dir::DataDir;
 use addresses::{Addresses, join_target};
@@ -65,6 +65,7 @@ pub struct ServerConfig {
     pub sets_host_names: bool,
     /// `None`: the data directory decides.
     pub api: Option<Api>,
+    pub scripts: Scripts,
     /// HTTP addresses of members.
     pub join: Vec<Endpoint>,
     /// The name of the only node that may create a cluster. By default, any node may.
@@ -206,6 +207,7 @@ impl Settings {
             redis: addresses.redis,
             sets_host_names: self.host_names.is_some_and(|names| !names.is_empty()),
             api: self.api,
+            scripts: self.scripts.unwrap_or_default(),
             join,
             first_node: self.first_node,
             join_token,

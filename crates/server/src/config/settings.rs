@@ -77,6 +77,9 @@ pub struct Settings {
     #[arg(long, env = "FLOTILLA_REQUIRE_CREDENTIALS", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub require_credentials: Option<bool>,
+    /// The users who may run Lua scripts through this node [default: all].
+    #[arg(long, value_enum, value_name = "USERS", env = "FLOTILLA_SCRIPTS")]
+    pub scripts: Option<Scripts>,
     /// Token for --join, from `flotilla cluster join-token`. @FILE reads it from a file.
     #[arg(long, value_name = "TOKEN", env = "FLOTILLA_JOIN_TOKEN", hide_env_values = true)]
     pub join_token: Option<String>,
@@ -160,6 +163,16 @@ pub enum LogFormat {
     #[default]
     Text,
     Json,
+}
+
+/// The values of `--scripts`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum Scripts {
+    #[default]
+    All,
+    Admin,
+    Off,
 }
 
 /// The values of `--api`.

@@ -2,9 +2,11 @@
 
 use super::per_thread::PerThread;
 use super::redis_metrics::RedisMetrics;
+use crate::config::Scripts;
 use crate::listener::audit::AuditLog;
 use crate::runtime::unread_replies::UnreadReplies;
 use crate::tls::Acceptor;
+use flotilla_node::MemoryBudget;
 use flotilla_node::protocol::access::TokenHash;
 use flotilla_types::VALUE_BYTES_DEFAULT_MAX;
 use std::sync::Arc;
@@ -26,6 +28,8 @@ pub struct ListenerOptions {
     pub requires_tls: bool,
     pub audit: Option<AuditLog>,
     pub redis_metrics: Arc<PerThread<RedisMetrics>>,
+    pub scripts: Scripts,
+    pub memory: MemoryBudget,
     /// Longer values get 413.
     pub value_bytes_max: usize,
     /// Of all listeners together. Further ones get 503.
@@ -51,6 +55,8 @@ impl Default for ListenerOptions {
             requires_tls: false,
             audit: None,
             redis_metrics: Arc::default(),
+            scripts: Scripts::default(),
+            memory: MemoryBudget::default(),
             value_bytes_max: VALUE_BYTES_DEFAULT_MAX,
             connections_max: 16_384,
             unread: UnreadReplies::new(256 << 20),

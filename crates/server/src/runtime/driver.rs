@@ -238,8 +238,19 @@ impl<S: StateStore> Driver<S> {
     }
 
     fn execute(&mut self, effects: Effects) -> Result<(), String> {
-        let Effects { replies, messages, log, store, reads, scans, peers, notices, fatal } =
-            effects;
+        let Effects {
+            replies,
+            messages,
+            log,
+            store,
+            reads,
+            scans,
+            questions,
+            peers,
+            notices,
+            fatal,
+            ..
+        } = effects;
         for notice in notices {
             trace(&notice);
         }
@@ -266,6 +277,9 @@ impl<S: StateStore> Driver<S> {
             self.read(job);
         }
         self.readers.run_scans(scans);
+        for job in questions {
+            self.runtime.inbox.push(self.shared.answerers.answer(job));
+        }
         self.runtime.links.flush();
         for outbox in &mut self.outboxes {
             outbox.flush();

@@ -24,6 +24,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -105,6 +106,11 @@ impl NodeHandle {
         &self.shared().unread
     }
 
+    /// The memory of this node's subscribers, which they keep up to date.
+    pub fn subscriber_bytes(&self) -> &Arc<AtomicUsize> {
+        &self.shared().subscriber_bytes
+    }
+
     pub fn clock(&self) -> Clock {
         self.shared().clock
     }
@@ -162,6 +168,10 @@ impl Gateway for NodeHandle {
 
     fn is_dropped(&self, shard: ShardId) -> bool {
         self.with_node(|node| node.control().is_dropped(shard.group()))
+    }
+
+    fn format_level(&self) -> u32 {
+        NodeHandle::format_level(self)
     }
 
     fn has_migrations(&self) -> bool {

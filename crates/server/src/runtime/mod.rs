@@ -5,6 +5,7 @@
 //! | `driver`, `mailbox` | the loop and its queues |
 //! | `threads`, `job_queue` | work that can block on the disk |
 //! | `handle`, `queries`, `tickets` | requests and questions to the node, from any thread |
+//! | `questions` | answers the questions that go to all nodes |
 //! | `shared_node` | the node behind its lock |
 //! | `relay` | carries requests and replies between the loop and a connection thread |
 //! | `admission`, `unread_replies` | limits for requests and replies |
@@ -17,6 +18,7 @@ pub(crate) mod job_queue;
 pub(crate) mod mailbox;
 mod metrics;
 mod queries;
+mod questions;
 pub(crate) mod relay;
 mod shared_node;
 pub(crate) mod threads;
@@ -38,11 +40,13 @@ use flotilla_storage::store::{StateStore, StoreMemory};
 use flotilla_types::Rng;
 use handle::NodeHandle;
 use mailbox::{Inbox, Mailbox};
+use questions::Answerers;
 use relay::ReadCounts;
 use shared_node::SharedNode;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::SystemTime;
 use threads::{LogNumbers, LogThread, ReadPools, Readers, StoreContext, StoreNumbers, StoreThread};
 use tickets::ThreadNumber;
@@ -76,6 +80,8 @@ struct Shared {
     clock: Clock,
     admission: Arc<Admission>,
     unread: UnreadReplies,
+    answerers: Answerers,
+    subscriber_bytes: Arc<AtomicUsize>,
 }
 
 /// All that a node needs to run.
@@ -115,7 +121,16 @@ impl Runtime {
         let store = StoreThread::start(parts.store, &readers, context);
         let (loop_thread, calls) = Spawner::with_queue();
         let node = SharedNode::new(parts.node);
-        let shared = Arc::new(Shared { node, mailbox, loop_thread, clock, admission, unread });
+        let shared = Arc::new(Shared {
+            node,
+            mailbox,
+            loop_thread,
+            clock,
+            admission,
+            unread,
+            answerers: Answerers::default(),
+            subscriber_bytes: Arc::default(),
+        });
         let runtime = Runtime {
             handle: NodeHandle::new(shared, Rc::clone(&inbox), ThreadNumber::LOOP),
             inbox,

@@ -1,8 +1,8 @@
 //! The questions that listeners and start-up may ask the node. The answers come from this node's
 //! own data, as of its last turn.
 //!
-//! `epoch`, `slots` and `user_of` use the copy of the calling thread. All others wait until the
-//! current turn has ended, so keep them off the path of gets and puts.
+//! `epoch`, `format_level`, `slots` and `user_of` use the copy of the calling thread. All others
+//! wait until the current turn has ended, so keep them off the path of gets and puts.
 
 use super::handle::NodeHandle;
 use flotilla_node::Location;
@@ -26,6 +26,10 @@ impl NodeHandle {
     /// Changes whenever the control state does.
     pub fn epoch(&self) -> u64 {
         self.copy().epoch
+    }
+
+    pub fn format_level(&self) -> u32 {
+        self.copy().format_level
     }
 
     pub fn slots(&self) -> Arc<SlotMap> {
@@ -124,7 +128,7 @@ impl NodeHandle {
         self.with_node(|node| node.inspect().any(|group| !group.membership.outgoing.is_empty()))
     }
 
-    /// Whether this node leads no group that another node could lead.
+    /// Whether this node leads no group that another node could lead, and runs no call.
     pub fn has_handed_over(&self) -> bool {
         self.with_node(|node| node.view().has_handed_over())
     }

@@ -4,6 +4,7 @@
 //! keeps a [`NodeCopy`], and locks the node only when that is out of date.
 
 use flotilla_node::Node;
+use flotilla_node::control::ControlState;
 use flotilla_node::protocol::access::{Rights, TokenHash};
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_types::Instant;
@@ -25,6 +26,7 @@ pub(super) struct SharedNode {
 pub(super) struct NodeCopy {
     version: u64,
     pub(super) epoch: u64,
+    pub(super) format_level: u32,
     pub(super) slots: Arc<SlotMap>,
     /// By the hash of the token. Only valid tokens are added, which limits the size.
     users: BTreeMap<[u8; 32], KnownUser>,
@@ -62,7 +64,8 @@ impl SharedNode {
 impl NodeCopy {
     fn new(node: &Node, version: u64) -> NodeCopy {
         let slots = Arc::clone(node.slots());
-        NodeCopy { version, epoch: node.control().epoch, slots, users: BTreeMap::new() }
+        let ControlState { epoch, format_level, .. } = *node.control();
+        NodeCopy { version, epoch, format_level, slots, users: BTreeMap::new() }
     }
 
     pub(super) fn refresh(&mut self, node: &SharedNode) {

@@ -229,6 +229,8 @@ impl Start {
             tls: Some(self.certificate.acceptor()?),
             requires_tls: config.requires_tls,
             audit: audit.ok(),
+            scripts: config.scripts,
+            memory: config.limits.memory,
             value_bytes_max: config.limits.value_bytes_max.0 as usize,
             connections_max: file_limit::for_connections(config.limits.http_connections_max),
             unread: self.unread.clone(),

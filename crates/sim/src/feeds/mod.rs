@@ -64,6 +64,7 @@ struct Port {
     slots: RefCell<Arc<SlotMap>>,
     dropped: RefCell<Vec<ShardId>>,
     page_bytes: u32,
+    format_level: u32,
     plant: Option<PlantedFault>,
 }
 
@@ -151,6 +152,10 @@ impl Gateway for Port {
         self.dropped.borrow().contains(&shard)
     }
 
+    fn format_level(&self) -> u32 {
+        self.format_level
+    }
+
     fn page_bytes(&self) -> u32 {
         self.page_bytes
     }
@@ -198,6 +203,7 @@ impl World {
             slots,
             dropped,
             page_bytes,
+            format_level: self.scenario.formats.max,
             plant,
         });
         self.schedule(Duration::from_millis(1_500), SimEvent::Poll(self.feeds.tasks.len()));

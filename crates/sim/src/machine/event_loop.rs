@@ -9,7 +9,7 @@ use crate::world::{SimEvent, World};
 use bytes::{Bytes, BytesMut};
 use flotilla_node::node::REMOVED;
 use flotilla_node::protocol::message::Channel;
-use flotilla_node::{Event, PeerMessage, Reply};
+use flotilla_node::{Event, PeerMessage, QuestionJob, Reply};
 use flotilla_storage::disk::DiskError;
 use flotilla_storage::log::LogError;
 use flotilla_types::{GroupId, NodeId, PlantedFault};
@@ -150,6 +150,9 @@ impl World {
                 self.rng.machines.below(1_000)
             });
             self.schedule(after, SimEvent::Read(number, incarnation, Box::new(job)));
+        }
+        for QuestionJob { from, number: asked, question } in effects.questions {
+            self.deliver(number, Event::Answered { to: from, number: asked, body: question.body });
         }
         for job in effects.scans {
             let after = Duration::from_micros(self.rng.machines.below(2_000));

@@ -80,9 +80,9 @@ impl View<'_> {
         self.shards.refusal_of_put(key, self.cx)
     }
 
-    /// Whether this node leads no group that another node could lead.
+    /// Whether this node leads no group that another node could lead, and runs no call.
     pub fn has_handed_over(&self) -> bool {
-        self.shards.has_handed_over()
+        self.shards.has_handed_over() && self.router.calls.is_empty()
     }
 
     /// Whether a damaged replica, or the rows of one, waits for its replacement.

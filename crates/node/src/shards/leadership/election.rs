@@ -77,6 +77,7 @@ impl Shards {
         } else if before == Some(me) {
             replica.clients.route_pending(group, turn);
             replica.locks.drop_proposed();
+            replica.reservations.end_all(turn);
             replica.admit_waiting(&mut self.scans, cx, turn);
             self.reads.route_all(group, &mut self.replicas, &mut self.scans, turn);
             self.drop_transfers_of(group, turn);
@@ -182,6 +183,7 @@ impl Shards {
         self.scans.drop_for(peer);
         self.send_deferred();
         for replica in self.replicas.values_mut() {
+            replica.reservations.handle_link_down(peer, turn);
             if let Some(there) = replica.group.membership().replica_on(peer)
                 && replica.is_leader()
             {

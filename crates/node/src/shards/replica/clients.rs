@@ -120,6 +120,17 @@ impl Clients {
         !self.pending.is_empty()
     }
 
+    pub(crate) fn pending_keys(&self) -> impl Iterator<Item = &Key> {
+        self.pending.iter().flat_map(|write| write.request.keys())
+    }
+
+    /// The last proposed entry that may change one of the keys, or 0.
+    pub(crate) fn last_proposal_of<'a>(&self, keys: impl Iterator<Item = &'a Key>) -> LogIndex {
+        let last_of = |bit| self.proposed.iter().rfind(|entry| entry.keys.may_contain(bit));
+        let entries = keys.map(KeyBit::of).filter_map(last_of);
+        entries.map(|entry| entry.index).max().unwrap_or(LogIndex(0))
+    }
+
     /// Whether the next write may use a reserve of this size. An overdue prepare always may: it
     /// cannot be refused, and its abort waits behind it.
     pub(crate) fn next_write_fits(&self, reserve_bytes: usize, now: Instant) -> bool {

@@ -15,6 +15,7 @@ use super::requests::lag::Freshness;
 use super::requests::leader_clock::LeaderClock;
 use super::requests::lock_queue::LockQueue;
 use super::requests::locks::Locks;
+use super::requests::reservations::Reservations;
 use super::requests::scan::ScanParts;
 use super::snapshot::receiver::{Incoming, Install};
 use super::watch::history::History;
@@ -51,6 +52,7 @@ pub(crate) struct Replica {
     pub(crate) clients: Clients,
     pub(crate) locks: Locks,
     pub(crate) lock_queue: LockQueue,
+    pub(crate) reservations: Reservations,
     pub(crate) history: History,
     pub(crate) restore: Option<RestoreState>,
     pub(crate) ownership: Ownership,
@@ -110,6 +112,7 @@ impl Replica {
             clients: Clients::default(),
             locks: Locks::default(),
             lock_queue: LockQueue::default(),
+            reservations: Reservations::default(),
             history: History::default(),
             restore: None,
             ownership: Ownership::default(),

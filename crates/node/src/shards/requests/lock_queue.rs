@@ -1,11 +1,12 @@
 //! Every write and confirmed read passes the lock table here. If a transaction has locked one of
 //! its keys, it waits in the leader's memory.
 //!
-//! Only prepares take locks. They never overtake an earlier request for the same key, so nothing
-//! starves.
+//! Only prepares and reservations block keys. They never overtake an earlier request for the same
+//! key, so nothing starves. The commit of a reservation takes over its place.
 
 use super::locks::Holder;
 use super::scan::ScanParts;
+use crate::protocol::call::ReservationId;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, Step};
 use crate::protocol::watch::ListRequest;
@@ -139,6 +140,7 @@ enum Obstacle<'a> {
 enum Conflict {
     StuckHolder,
     UndecidedHolder,
+    /// It waits for the key, or has reserved it.
     EarlierRequest,
     DecidedHolder,
 }
@@ -194,7 +196,7 @@ impl Replica {
         }
         let until = now + self.begin_wait(&waiting, cx);
         let mut entry = Entry { number, waiting, until, blocker: None };
-        match self.judge(&mut entry, cx) {
+        match self.judge(&mut entry, cx, turn) {
             Verdict::Wait if self.has_space_for(&entry.waiting) => self.lock_queue.push(entry),
             verdict => self.end_wait(entry.waiting, verdict, scans, cx, turn),
         }
@@ -226,8 +228,19 @@ impl Replica {
 
     /// Call this when locks were released, the leader changed, or time has passed.
     pub(crate) fn admit_waiting(&mut self, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
+        loop {
+            let ended = self.reservations.ended();
+            self.judge_all(scans, cx, turn);
+            // A commit ends its reservation, for which earlier entries may wait.
+            if self.reservations.ended() == ended {
+                return;
+            }
+        }
+    }
+
+    fn judge_all(&mut self, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
         for mut entry in std::mem::take(&mut self.lock_queue.entries) {
-            match self.judge(&mut entry, cx) {
+            match self.judge(&mut entry, cx, turn) {
                 Verdict::Wait => self.lock_queue.entries.push(entry),
                 verdict => {
                     self.lock_queue.forget(&entry);
@@ -237,7 +250,19 @@ impl Replica {
         }
     }
 
-    fn judge(&self, entry: &mut Entry, cx: &Context) -> Verdict {
+    /// A commit keeps its reservation only while it waits for decided transactions. Any other
+    /// obstacle could in turn wait for the reserved keys.
+    fn yield_reservation(&mut self, entry: &Entry, cx: &Context, turn: &mut Turn) {
+        let Waiting::Request(waiter, request) = &entry.waiting else { return };
+        let Some(id) = self.reservations.of_commit(waiter.to, request) else { return };
+        let obstacle = self.find_obstacle(&entry.waiting, entry.number, &mut None, cx);
+        if !matches!(obstacle, None | Some(Obstacle::Holder(Holder { is_decided: true, .. }))) {
+            self.reservations.end(id, turn);
+        }
+    }
+
+    fn judge(&mut self, entry: &mut Entry, cx: &Context, turn: &mut Turn) -> Verdict {
+        self.yield_reservation(entry, cx, turn);
         let Entry { number, waiting, until, blocker } = entry;
         let Some(obstacle) = self.find_obstacle(waiting, *number, blocker, cx) else {
             return Verdict::Run;
@@ -329,15 +354,16 @@ impl Replica {
         if !self.is_leader() || self.applied_term != self.group.term() {
             return Some(Obstacle::UnknownLocks);
         }
-        if self.locks.holder_count() == 0 {
+        if self.locks.holder_count() == 0 && self.reservations.is_empty() {
             return None;
         }
         if let Some(range) = range_of(waiting) {
             planted_bug!(cx, ScanIgnoresLock, return None);
             return self.locks.holder_in(&range).map(Obstacle::Holder);
         }
-        let Waiting::Request(_, request) = waiting else { return None };
-        let conflict_of = |key: &Key| self.conflict_of(key, request, number);
+        let Waiting::Request(waiter, request) = waiting else { return None };
+        let holds = self.reservations.of_commit(waiter.to, request);
+        let conflict_of = |key: &Key| self.conflict_of(key, request, number, holds);
         let conflict = match blocker.as_ref().and_then(conflict_of) {
             Some(conflict) => conflict,
             None => {
@@ -354,8 +380,18 @@ impl Replica {
     }
 
     /// `number` is the place of the request in the queue.
-    fn conflict_of(&self, key: &Key, request: &Request, number: u64) -> Option<Conflict> {
-        let must_queue = || request.prepare().is_some() && self.lock_queue.has(key, number);
+    fn conflict_of(
+        &self,
+        key: &Key,
+        request: &Request,
+        number: u64,
+        holds: Option<ReservationId>,
+    ) -> Option<Conflict> {
+        let blocks_keys = request.prepare().is_some() || request.is_reservation();
+        let must_queue = || match self.reservations.holder(key) {
+            Some(id) => holds != Some(id) && (blocks_keys || request.is_write()),
+            None => blocks_keys && holds.is_none() && self.lock_queue.has(key, number),
+        };
         match self.locks.holder(key) {
             Some(Holder { is_decided: false, stuck_on: Some(_), .. }) => {
                 Some(Conflict::StuckHolder)
@@ -409,6 +445,7 @@ impl Replica {
             ShardRead::Part { .. } => {
                 jobs.push(StoreJob::ReadPart { to, replica, read, now: self.time(cx) })
             }
+            ShardRead::Reserve(id, part) => self.grant_reservation(to, *id, part, cx, turn),
             ShardRead::List(request) => jobs.push(page(PageJob::List(request.clone()))),
             ShardRead::Sizes(after) => jobs.push(page(PageJob::Sizes(after.clone()))),
             ShardRead::Page(request) => self.read_page(to, request, cx, turn),
@@ -422,6 +459,9 @@ impl Replica {
 
     fn run_write(&mut self, waiter: Waiter, request: Request, cx: &Context, turn: &mut Turn) {
         if let Request::Step(_, step) = &request {
+            if let Some(id) = self.reservations.of_commit(waiter.to, &request) {
+                self.reservations.end(id, turn);
+            }
             match &**step {
                 Step::Prepare(_) if self.locks.is_full(cx) => {
                     let detail = "the shard has too many open transactions: try again shortly";

@@ -7,6 +7,7 @@ pub(crate) mod leader_clock;
 pub(crate) mod lock_queue;
 pub(crate) mod locks;
 pub(crate) mod reads;
+pub(crate) mod reservations;
 pub(crate) mod rewrites;
 pub(crate) mod scan;
 pub(crate) mod writes;
@@ -103,6 +104,11 @@ impl Shards {
     /// Serves a read or a write.
     pub(crate) fn serve(&mut self, request: LocalRequest, cx: &Context, turn: &mut Turn) {
         let LocalRequest { group, waiter, request, confirmed_by } = request;
+        if let Request::Holding(id, commit) = request {
+            self.expect_commit(group, id, waiter.to);
+            self.serve(LocalRequest { group, waiter, request: *commit, confirmed_by }, cx, turn);
+            return self.release(group, id, cx, turn);
+        }
         self.usage.note_arrived(&waiter, &request);
         let refusal = self.refusal_of_write(group, &request, cx);
         let Some(replica) = self.replicas.get_mut(&group) else {
@@ -131,6 +137,13 @@ impl Shards {
             }
             Request::ReadShard(_, ref read) if let ShardRead::Watch(watch) = &**read => {
                 self.watches.add(waiter.to, watch.clone(), cx, turn)
+            }
+            Request::ReadShard(..) if request.is_reservation() => {
+                replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn)
+            }
+            Request::ReadShard(_, ref read) if let ShardRead::Release(id) = **read => {
+                self.release(group, id, cx, turn);
+                turn.answer(waiter.to, Reply::Absent);
             }
             Request::Get { .. } | Request::ReadShard(..) => {
                 planted_bug!(cx, StartNotConfirmed, {
@@ -167,6 +180,9 @@ impl Shards {
             | Request::Join(_)
             | Request::Admin(_)
             | Request::ClusterStatus
+            | Request::Call(_)
+            | Request::Ask(_)
+            | Request::Holding(..)
             | Request::Pause(_) => {
                 let detail = "a shard does not serve such requests";
                 turn.refuse(waiter.to, FailureReason::NotLeader, detail);
@@ -229,6 +245,8 @@ impl Shards {
                 // Raft may have refused an entry.
                 replica.locks.drop_proposed();
             }
+            replica.reservations.expire(cx.now.instant, turn);
+            replica.answer_reservations(cx, turn);
             replica.admit_waiting(&mut self.scans, cx, turn);
             replica.admit_rewrites(&mut self.scans, cx, turn);
             if replica.clients.has_pending() {

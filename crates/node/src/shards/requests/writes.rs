@@ -142,6 +142,7 @@ impl Shards {
             replica.admit_waiting(&mut self.scans, cx, turn);
         }
         replica.admit_rewrites(&mut self.scans, cx, turn);
+        replica.answer_reservations(cx, turn);
         if replica.has_work() {
             self.dirty.insert(group);
         }

@@ -132,6 +132,10 @@ impl UnreadReplies {
                 failed @ Reply::Failed(_) => failed,
                 reply => Reply::Stale { lag_ms, reply: Box::new(reply) },
             },
+            // The call may have written, so its reply is never refused.
+            Reply::Called(body) if body.len() > SMALL_BYTES_MAX => {
+                Reply::Called(self.reads.charge(body.len()).attach(body))
+            }
             Reply::Shard(mut reply) => {
                 let fits = match &mut reply {
                     ShardReply::Listed(page) => {

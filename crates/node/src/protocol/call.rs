@@ -1,0 +1,107 @@
+//! Requests that nodes deliver without decoding them: calls for an executor, and questions for all
+//! nodes (docs/decisions/0049-routing-and-reservations.md).
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use flotilla_types::{Key, NodeId};
+use std::time::Duration;
+
+/// The first format level with calls, questions and reservations.
+pub const CALLS_LEVEL: u32 = 2;
+/// A leader ends a reservation this long after it has granted it.
+pub const RESERVATION_TIME: Duration = Duration::from_secs(1);
+
+/// Work for an executor.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct RoutedCall {
+    /// The leader of this key runs the call. Without one, the client's node does.
+    pub key: Option<Key>,
+    /// Such a call is sent again only if no executor has got it.
+    pub may_write: bool,
+    pub body: Bytes,
+}
+
+/// A question that each node answers from its own memory.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Question {
+    pub topic: Topic,
+    pub body: Bytes,
+}
+
+/// The part of a server that answers a question.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub enum Topic {
+    Subscribers,
+    Clients,
+    Scripts,
+}
+
+/// Has each member of the cluster once.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Answers {
+    /// In the order of the ids. The body is empty if a node does not serve the topic.
+    pub bodies: Vec<(NodeId, Bytes)>,
+    /// The nodes that were unreachable, or did not answer in time.
+    pub silent: Vec<NodeId>,
+}
+
+/// Chosen at random by the holder. A collision can only delay a commit or fail its checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub struct ReservationId(pub u64);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::message::PeerMessage;
+    use crate::protocol::request::{Reply, Request};
+    use crate::protocol::transaction::{ShardRead, Step};
+    use bytes::BytesMut;
+    use flotilla_types::GroupId;
+    use flotilla_types::wire::Reader;
+    use std::sync::Arc;
+
+    const BODY: Bytes = Bytes::from_static(b"b");
+    const ID: ReservationId = ReservationId(7);
+
+    #[test]
+    fn requests_keep_their_encoding() {
+        let call = RoutedCall { key: Key::new("k").ok(), may_write: true, body: BODY };
+        let step = Request::Step(GroupId(2), Arc::new(Step::Forget(Vec::new())));
+        let release = Request::ReadShard(GroupId(2), Arc::new(ShardRead::Release(ID)));
+        for (request, bytes) in [
+            (Request::Call(Box::new(call)), &b"\x0c\x01\x01\0\0\0k\x01\x01\0\0\0b"[..]),
+            (step.holding(Some(ID)), b"\x0e\x07\0\0\0\0\0\0\0\x09\x02\0\0\0\x03\0\0\0\0"),
+            (release, b"\x0a\x02\0\0\0\x0a\x07\0\0\0\0\0\0\0"),
+        ] {
+            let mut out = BytesMut::new();
+            request.encode(&mut out);
+            assert_eq!(out, bytes);
+            assert_eq!(Request::decode(&mut Reader::new(out.freeze())), Ok(request));
+        }
+    }
+
+    #[test]
+    fn messages_keep_their_encoding() {
+        let question = Question { topic: Topic::Clients, body: BODY };
+        let reply = PeerMessage::Reply { id: 7, reply: Reply::Called(BODY), leader: None };
+        for (message, bytes) in [
+            (reply, &b"\x03\x07\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x14\x01\0\0\0b"[..]),
+            (PeerMessage::Ask { number: 7, question }, b"\x23\x07\0\0\0\0\0\0\0\x01\x01\0\0\0b"),
+            (PeerMessage::Answer { number: 7, body: BODY }, b"\x24\x07\0\0\0\0\0\0\0\x01\0\0\0b"),
+        ] {
+            let mut out = BytesMut::new();
+            message.encode(&mut out);
+            assert_eq!(out, bytes);
+            let decoded = PeerMessage::decode(&mut Reader::new(out.freeze())).expect("valid");
+            assert_eq!(format!("{decoded:?}"), format!("{message:?}"));
+        }
+    }
+
+    #[test]
+    fn commits_do_not_nest() {
+        let commit = Request::Transaction(Box::default()).holding(Some(ID));
+        let mut out = BytesMut::new();
+        commit.holding(Some(ID)).encode(&mut out);
+        assert!(Request::decode(&mut Reader::new(out.freeze())).is_err());
+    }
+}

@@ -1,0 +1,49 @@
+//! The calls that this node's executor has. Each is answered once: by the executor, or at its
+//! deadline.
+
+use crate::protocol::call::RoutedCall;
+use crate::protocol::request::{Failure, FailureReason, Reply};
+use crate::turn::Turn;
+use crate::turn::effect::{CallJob, Waiter};
+use bytes::Bytes;
+use flotilla_types::{Instant, Outcome};
+use std::collections::BTreeMap;
+
+#[derive(Debug, Default)]
+pub(crate) struct Calls {
+    running: BTreeMap<u64, Running>,
+}
+
+#[derive(Debug)]
+struct Running {
+    waiter: Waiter,
+    may_write: bool,
+}
+
+impl Calls {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.running.is_empty()
+    }
+
+    /// The executor limits the number and the bytes of its calls.
+    pub(crate) fn begin(&mut self, waiter: Waiter, call: RoutedCall, turn: &mut Turn) {
+        let id = turn.next_number();
+        self.running.insert(id, Running { waiter, may_write: call.may_write });
+        turn.effects.calls.push(CallJob { id, body: call.body, expires: waiter.expires });
+    }
+
+    pub(crate) fn handle_ended(&mut self, id: u64, reply: Result<Bytes, Failure>, turn: &mut Turn) {
+        if let Some(call) = self.running.remove(&id) {
+            turn.answer(call.waiter.to, reply.map_or_else(Reply::Failed, Reply::Called));
+        }
+    }
+
+    pub(super) fn expire(&mut self, now: Instant, turn: &mut Turn) {
+        for (_, late) in self.running.extract_if(.., |_, call| call.waiter.expires <= now) {
+            let outcome = if late.may_write { Outcome::Unknown } else { Outcome::NotApplied };
+            let detail = "the command did not end in time".to_owned();
+            let failure = Failure { reason: FailureReason::Timeout, outcome, detail };
+            turn.answer(late.waiter.to, Reply::Failed(failure));
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Keys that an executor has reserved for its next commit
+//! (docs/decisions/0049-routing-and-reservations.md).
+//!
+//! A reservation is granted by the lock queue, and answered with its rows once the earlier writes
+//! are applied. Later writes wait in that queue. It exists only in the leader's memory, and no
+//! result depends on it.
+
+use crate::protocol::call::{RESERVATION_TIME, ReservationId};
+use crate::protocol::request::{FailureReason, Request};
+use crate::protocol::transaction::{Part, ShardRead};
+use crate::shards::Shards;
+use crate::shards::replica::Replica;
+use crate::turn::effect::{ReplyTo, StoreJob};
+use crate::turn::{Context, Turn};
+use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// In one shard.
+const RESERVATIONS_MAX: usize = 1_000;
+
+/// Invariant: `keys` has exactly the keys of `granted`.
+#[derive(Debug, Default)]
+pub(crate) struct Reservations {
+    keys: BTreeMap<Key, ReservationId>,
+    granted: BTreeMap<ReservationId, Reservation>,
+    bytes: usize,
+    ended: u64,
+}
+
+#[derive(Debug)]
+struct Reservation {
+    holder: ReplyTo,
+    /// A get of each key.
+    part: Part,
+    until: Instant,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// Earlier writes of its keys wait for their proposal.
+    Granted,
+    /// The rows can be read when this entry is applied.
+    Applying(LogIndex),
+    Answered,
+    /// The holder's commit has arrived as this request.
+    Committing(ReplyTo),
+}
+
+impl Reservations {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.granted.is_empty()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Rises whenever a reservation ends.
+    pub(super) fn ended(&self) -> u64 {
+        self.ended
+    }
+
+    pub(super) fn holder(&self, key: &Key) -> Option<ReservationId> {
+        self.keys.get(key).copied()
+    }
+
+    /// The reservation whose commit this request is.
+    pub(super) fn of_commit(&self, to: ReplyTo, request: &Request) -> Option<ReservationId> {
+        if self.is_empty() {
+            return None;
+        }
+        let mut ids = request.keys().filter_map(|key| self.holder(key));
+        ids.find(|id| self.granted[id].stage == Stage::Committing(to))
+    }
+
+    pub(super) fn end(&mut self, id: ReservationId, turn: &mut Turn) {
+        let Some(ended) = self.granted.remove(&id) else { return };
+        self.ended += 1;
+        self.bytes -= ended.part.transaction.memory_bytes();
+        for key in ended.part.transaction.keys() {
+            self.keys.remove(key);
+        }
+        if matches!(ended.stage, Stage::Granted | Stage::Applying(_)) {
+            let detail = "the reservation ended before earlier writes were applied";
+            turn.refuse(ended.holder, FailureReason::Timeout, detail);
+        }
+    }
+
+    /// Returns the number of reservations that matched.
+    fn end_if(&mut self, matches: impl Fn(&Reservation) -> bool, turn: &mut Turn) -> usize {
+        let ended = self.granted.iter().filter(|(_, reservation)| matches(reservation));
+        let ids: Vec<ReservationId> = ended.map(|(id, _)| *id).collect();
+        for id in &ids {
+            self.end(*id, turn);
+        }
+        ids.len()
+    }
+
+    pub(crate) fn end_all(&mut self, turn: &mut Turn) {
+        self.end_if(|_| true, turn);
+    }
+
+    /// The waiting writes continue with the next tick.
+    pub(crate) fn handle_link_down(&mut self, peer: NodeId, turn: &mut Turn) {
+        self.end_if(|one| matches!(one.holder, ReplyTo::Peer { node, .. } if node == peer), turn);
+    }
+
+    pub(super) fn expire(&mut self, now: Instant, turn: &mut Turn) {
+        let count = self.end_if(|reservation| reservation.until <= now, turn);
+        turn.stats.reservations_expired += count as u64;
+    }
+}
+
+impl Replica {
+    /// The lock queue has found all keys free.
+    pub(super) fn grant_reservation(
+        &mut self,
+        holder: ReplyTo,
+        id: ReservationId,
+        part: &Part,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let all = &mut self.reservations;
+        all.end(id, turn);
+        if all.granted.len() >= RESERVATIONS_MAX || all.bytes >= cx.config.memory.call_bytes {
+            let detail = "the shard has too many reservations";
+            return turn.refuse(holder, FailureReason::Overloaded, detail);
+        }
+        turn.stats.reservations += 1;
+        all.bytes += part.transaction.memory_bytes();
+        all.keys.extend(part.transaction.keys().map(|key| (key.clone(), id)));
+        let until = cx.now.instant + RESERVATION_TIME;
+        let reservation = Reservation { holder, part: part.clone(), until, stage: Stage::Granted };
+        all.granted.insert(id, reservation);
+        self.answer_reservations(cx, turn);
+    }
+
+    /// Call this when entries were applied, or time has passed.
+    pub(crate) fn answer_reservations(&mut self, cx: &Context, turn: &mut Turn) {
+        if self.reservations.is_empty() {
+            return;
+        }
+        let now = self.time(cx);
+        let Reservations { keys, granted, .. } = &mut self.reservations;
+        for (id, Reservation { holder, part, stage, .. }) in granted {
+            let is_reserved = |key: &Key| keys.get(key) == Some(id);
+            if *stage == Stage::Granted && !self.clients.pending_keys().any(is_reserved) {
+                *stage = Stage::Applying(self.clients.last_proposal_of(part.transaction.keys()));
+            }
+            if matches!(*stage, Stage::Applying(index) if index <= self.applied) {
+                *stage = Stage::Answered;
+                let read = Arc::new(ShardRead::Part { part: part.clone(), known: None });
+                let job = StoreJob::ReadPart { to: *holder, replica: self.key, read, now };
+                turn.effects.store.push(job);
+            }
+        }
+    }
+
+    fn has_waiting_commit(&self, id: ReservationId) -> bool {
+        let Some(reservation) = self.reservations.granted.get(&id) else { return false };
+        let mut waiting = self.lock_queue.requests().chain(self.clients.rewrites.requests());
+        waiting.any(|(waiter, request)| {
+            reservation.stage == Stage::Committing(waiter.to)
+                && self.reservations.of_commit(waiter.to, request).is_some()
+        })
+    }
+}
+
+impl Shards {
+    /// Lets the request `to` pass the reservation, and the writes that wait for it.
+    pub(super) fn expect_commit(&mut self, group: GroupId, id: ReservationId, to: ReplyTo) {
+        if let Some(replica) = self.replicas.get_mut(&group)
+            && let Some(reservation) = replica.reservations.granted.get_mut(&id)
+            && reservation.stage == Stage::Answered
+        {
+            reservation.stage = Stage::Committing(to);
+        }
+    }
+
+    /// Ends a reservation, unless its commit waits here, and admits the next writes.
+    pub(super) fn release(
+        &mut self,
+        group: GroupId,
+        id: ReservationId,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        if !replica.has_waiting_commit(id) {
+            replica.reservations.end(id, turn);
+            replica.admit_waiting(&mut self.scans, cx, turn);
+            self.dirty.insert(group);
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Reads keys from the replicas on this node, on any thread and without asking a leader.
+//!
+//! The rows may be stale, or locked by a transaction. So a reader must check their versions before
+//! it shows a result.
+
+use crate::protocol::keyspace::SlotMap;
+use crate::state_machine::format::rows::KeyHead;
+use crate::state_machine::read::key::{self, Found};
+use bytes::Bytes;
+use flotilla_storage::store::StateStore;
+use flotilla_storage::store::layout::Filing;
+use flotilla_types::{Key, Slots, Timestamp, Version};
+use std::sync::Arc;
+
+/// A readable replica on this node, as of one turn.
+#[derive(Clone, Copy, Debug)]
+pub struct LocalShard {
+    /// Keys with a deadline up to this time count as absent.
+    pub clock: Timestamp,
+    /// The time that an entry would get now: the node's, unless the shard's clock is ahead.
+    pub time: Timestamp,
+    /// The replica has applied all changes up to this version, and perhaps later ones.
+    pub version: Version,
+    pub is_leader: bool,
+    pub(crate) slots: Slots,
+    pub(crate) filing: Filing,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LocalRow {
+    Value(KeyHead, Bytes),
+    /// The row may also have left this node just now. So fetch a row that must exist.
+    Absent,
+    /// No replica here has the key, or its row is unreadable.
+    Unavailable,
+}
+
+/// Hides the type of the store.
+pub trait RowSource: Send + Sync {
+    fn read(&self, shard: &LocalShard, key: &Key) -> LocalRow;
+}
+
+impl<S: StateStore> RowSource for S {
+    fn read(&self, shard: &LocalShard, key: &Key) -> LocalRow {
+        match key::find(self, shard.filing, key, shard.clock, usize::MAX) {
+            Ok(Found::Value(head, value)) => LocalRow::Value(head, value),
+            Ok(Found::Absent) => LocalRow::Absent,
+            // A read through the node, or the next scrub, reports the damage.
+            Ok(Found::TooLong(_)) | Err(_) => LocalRow::Unavailable,
+        }
+    }
+}
+
+/// The replicas that a node had in one turn. It is not a snapshot: reads also see later writes.
+#[derive(Clone)]
+pub struct LocalRows {
+    slots: Arc<SlotMap>,
+    /// In the order of their slots.
+    shards: Vec<LocalShard>,
+    store: Arc<dyn RowSource>,
+}
+
+impl LocalRows {
+    pub(crate) fn new(
+        slots: Arc<SlotMap>,
+        mut shards: Vec<LocalShard>,
+        store: Arc<dyn RowSource>,
+    ) -> LocalRows {
+        shards.sort_by_key(|shard| shard.slots.start);
+        LocalRows { slots, shards, store }
+    }
+
+    /// The shards of the whole cluster.
+    pub fn slots(&self) -> &SlotMap {
+        &self.slots
+    }
+
+    /// The replica that has the key.
+    pub fn shard_of(&self, key: &Key) -> Option<&LocalShard> {
+        let slot = key.slot().0;
+        let after = self.shards.partition_point(|shard| shard.slots.start <= slot);
+        self.shards[..after].last().filter(|shard| slot < shard.slots.end)
+    }
+
+    /// May wait for the disk.
+    pub fn read(&self, key: &Key) -> LocalRow {
+        self.shard_of(key).map_or(LocalRow::Unavailable, |shard| self.store.read(shard, key))
+    }
+}
