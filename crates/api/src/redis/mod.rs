@@ -3,10 +3,14 @@
 //! [`Reader`] turns bytes into the words of commands, and a [`Value`] is a reply. The commands
 //! themselves are in `flotilla_commands`.
 
+mod double;
 mod pattern;
 mod reader;
+mod reply_reader;
 mod value;
 
+pub use double::format_double;
 pub use pattern::Pattern;
 pub use reader::{Frame, Reader};
+pub use reply_reader::{InvalidReply, ReplyReader};
 pub use value::{Protocol, Value};

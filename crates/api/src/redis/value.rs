@@ -1,5 +1,6 @@
 //! Replies and their encoding.
 
+use super::format_double;
 use bytes::Bytes;
 use std::fmt::Display;
 
@@ -10,9 +11,12 @@ pub enum Protocol {
     Resp3 = 3,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A reply. RESP2 gets the closest type that it has.
+#[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     Status(&'static str),
+    /// A status from a script or from another server.
+    Line(Bytes),
     /// It begins with a code, such as `ERR`.
     Error(String),
     Integer(i64),
@@ -24,7 +28,20 @@ pub enum Value {
     Array(Vec<Value>),
     Set(Vec<Value>),
     Map(Vec<(&'static str, Value)>),
+    /// A map with any keys. In RESP2, keys and values alternate in one array.
+    Pairs(Vec<(Value, Value)>),
+    Double(f64),
+    Boolean(bool),
+    /// Decimal digits.
+    BigNumber(Bytes),
+    /// A format, such as `txt`, and a text.
+    Verbatim([u8; 3], Bytes),
+    /// A message that the client did not ask for.
+    Push(Vec<Value>),
 }
+
+/// Only a script can return NaN, and no decision compares the replies of scripts.
+impl Eq for Value {}
 
 impl Value {
     pub const OK: Value = Value::Status("OK");
@@ -47,7 +64,7 @@ impl Value {
         let is_resp3 = protocol == Protocol::Resp3;
         match self {
             Value::Status(text) => write_line(b'+', text, out),
-            Value::Error(text) => write_line(b'-', &text.replace(['\r', '\n'], " "), out),
+            Value::Error(text) => write_untrusted_line(b'-', text.as_bytes(), out),
             Value::Integer(number) => write_number(b':', *number, out),
             Value::Bulk(bytes) => write_bytes(b'$', bytes, out),
             Value::Text(text) if is_resp3 => {
@@ -57,20 +74,31 @@ impl Value {
             Value::Null | Value::NullArray if is_resp3 => write_line(b'_', "", out),
             Value::Null => write_line(b'$', "-1", out),
             Value::NullArray => write_line(b'*', "-1", out),
-            Value::Array(items) | Value::Set(items) => {
-                write_number(
-                    if is_resp3 && matches!(self, Value::Set(_)) { b'~' } else { b'*' },
-                    items.len(),
-                    out,
-                );
-                items.iter().for_each(|item| item.write(protocol, out));
+            Value::Set(items) if is_resp3 => write_items(b'~', items, protocol, out),
+            Value::Push(items) if is_resp3 => write_items(b'>', items, protocol, out),
+            Value::Array(items) | Value::Set(items) | Value::Push(items) => {
+                write_items(b'*', items, protocol, out)
+            }
+            Value::Line(text) => write_untrusted_line(b'+', text, out),
+            Value::Double(number) if is_resp3 => write_line(b',', &format_double(*number), out),
+            Value::Double(number) => write_bytes(b'$', format_double(*number).as_bytes(), out),
+            Value::Boolean(true) if is_resp3 => write_line(b'#', "t", out),
+            Value::Boolean(false) if is_resp3 => write_line(b'#', "f", out),
+            Value::Boolean(is_true) => write_number(b':', u8::from(*is_true), out),
+            Value::BigNumber(digits) if is_resp3 => write_untrusted_line(b'(', digits, out),
+            Value::Verbatim(format, text) if is_resp3 => {
+                write_bytes(b'=', &[&format[..], b":", text].concat(), out)
+            }
+            Value::BigNumber(text) | Value::Verbatim(_, text) => write_bytes(b'$', text, out),
+            Value::Pairs(pairs) => {
+                write_map_start(pairs.len(), protocol, out);
+                for (key, value) in pairs {
+                    key.write(protocol, out);
+                    value.write(protocol, out);
+                }
             }
             Value::Map(fields) => {
-                if is_resp3 {
-                    write_number(b'%', fields.len(), out)
-                } else {
-                    write_number(b'*', 2 * fields.len(), out)
-                }
+                write_map_start(fields.len(), protocol, out);
                 for (name, value) in fields {
                     write_bytes(b'$', name.as_bytes(), out);
                     value.write(protocol, out);
@@ -78,6 +106,27 @@ impl Value {
             }
         }
     }
+}
+
+fn write_items(kind: u8, items: &[Value], protocol: Protocol, out: &mut Vec<u8>) {
+    write_number(kind, items.len(), out);
+    for item in items {
+        item.write(protocol, out);
+    }
+}
+
+fn write_map_start(pairs: usize, protocol: Protocol, out: &mut Vec<u8>) {
+    match protocol {
+        Protocol::Resp2 => write_number(b'*', 2 * pairs, out),
+        Protocol::Resp3 => write_number(b'%', pairs, out),
+    }
+}
+
+/// A line break would let the text pass for a second reply.
+fn write_untrusted_line(kind: u8, text: &[u8], out: &mut Vec<u8>) {
+    out.push(kind);
+    out.extend(text.iter().map(|&byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
+    out.extend_from_slice(b"\r\n");
 }
 
 fn write_line(kind: u8, text: &str, out: &mut Vec<u8>) {
