@@ -95,6 +95,10 @@ fn range_of(value: &Bytes, first: i64, last: i64) -> Bytes {
 
 pub(crate) fn refusal_reply(refusal: WriteRefusal) -> Value {
     Value::error(match refusal {
+        WriteRefusal::WrongType => {
+            let text = "WRONGTYPE Operation against a key holding the wrong kind of value";
+            return Value::Error(text.into());
+        }
         WriteRefusal::NotAnInteger => "value is not an integer or out of range",
         WriteRefusal::Overflow => "increment or decrement would overflow",
         WriteRefusal::NotAFloat => "value is not a valid float",

@@ -16,7 +16,7 @@ use flotilla_storage::store::layout::{
 use flotilla_storage::store::{EngineOptions, EngineStore, SimulatedStore, StateStore};
 use flotilla_types::{
     Entry, EntryKind, GroupId, Key, KeyRange, LogIndex, Member, Membership, Mutation, NodeId,
-    ReplicaId, ReplicaKey, Rng, Slots, Term, Timestamp, Ttl,
+    ReplicaId, ReplicaKey, Rng, Slots, Space, Term, Timestamp, Ttl,
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -136,7 +136,8 @@ proptest! {
         items_max in 1u32..40, bytes_max in 1u32..100_000, reverse: bool,
     ) {
         let applier = fill(SimulatedStore::new(), &keys);
-        let bounded = KeyRange { start: start.clone().into(), end: end.map(Bytes::from) };
+        let end = end.map(Bytes::from);
+        let bounded = KeyRange { space: Space::DEFAULT, start: start.clone().into(), end };
         for range in [bounded, KeyRange::of_prefix(&start)] {
             let ask = ask(range, (items_max, bytes_max), reverse);
             prop_assert_eq!(pages(applier.store(), ask.clone()), expected(&keys, &ask));

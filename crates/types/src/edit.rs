@@ -1,8 +1,11 @@
 //! Changes that keep a part of what a key has: its deadline, or some of its value.
 
-use crate::{Timestamp, Ttl};
+use crate::{Tag, Timestamp, Ttl};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
+
+/// Values are compared in blocks first, which is many times faster.
+const BLOCK_BYTES: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Edit {
@@ -21,6 +24,25 @@ pub enum Edit {
     },
     /// Sets or removes the deadline of an existing key. A deadline in the past deletes the key.
     SetDeadline { ttl: Option<Ttl>, rules: Vec<DeadlineRule> },
+    /// Sets the type and the value: the first `prefix` bytes of the old value, `middle`, and the
+    /// last `suffix` bytes of the old value. Needs format level 2.
+    ///
+    /// It ignores expiry, so that new pages always get their head: it builds on an expired row, and
+    /// writes the row even if the deadline has passed. If the old value is too short, its condition
+    /// counts as false.
+    Store { tag: Tag, prefix: u32, middle: Bytes, suffix: u32, lifetime: Lifetime },
+    /// Deletes a head without a garbage marker, because another key takes over its pages. Needs
+    /// format level 2.
+    Detach,
+}
+
+/// The effect of [`Edit::Store`] on the deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Lifetime {
+    /// Also keeps a deadline that has passed, so it is wrong for a key that was read as absent.
+    Keep,
+    Clear,
+    Set(Ttl),
 }
 
 /// When a deadline may change. No deadline counts as an infinite one.
@@ -33,14 +55,39 @@ pub enum DeadlineRule {
 }
 
 impl Edit {
-    /// The bytes that it may add to a value.
+    /// The shortest [`Edit::Store`] that turns `old` into `new`.
+    pub fn store(tag: Tag, old: &[u8], new: &Bytes, lifetime: Lifetime) -> Edit {
+        let prefix = common_prefix(old, new);
+        let suffix = common_suffix(&old[prefix..], &new[prefix..]);
+        let middle = new.slice(prefix..new.len() - suffix);
+        Edit::Store { tag, prefix: prefix as u32, middle, suffix: suffix as u32, lifetime }
+    }
+
+    /// The bytes that it may add to a value. A store counts its whole new value.
     pub fn data_bytes(&self) -> usize {
         match self {
             Edit::Replace(bytes) | Edit::AddFloat(bytes) => bytes.len(),
             Edit::Splice { offset, bytes, .. } => offset.unwrap_or(0) as usize + bytes.len(),
-            Edit::SetDeadline { .. } => 0,
+            Edit::Store { prefix, middle, suffix, .. } => {
+                *prefix as usize + middle.len() + *suffix as usize
+            }
+            Edit::SetDeadline { .. } | Edit::Detach => 0,
         }
     }
+}
+
+fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+    let blocks = a.as_chunks::<BLOCK_BYTES>().0.iter().zip(b.as_chunks::<BLOCK_BYTES>().0);
+    let same = BLOCK_BYTES * blocks.take_while(|(a, b)| a == b).count();
+    same + a[same..].iter().zip(&b[same..]).take_while(|(a, b)| a == b).count()
+}
+
+fn common_suffix(a: &[u8], b: &[u8]) -> usize {
+    let blocks = a.as_rchunks::<BLOCK_BYTES>().1.iter().rev();
+    let blocks = blocks.zip(b.as_rchunks::<BLOCK_BYTES>().1.iter().rev());
+    let same = BLOCK_BYTES * blocks.take_while(|(a, b)| a == b).count();
+    let bytes = a[..a.len() - same].iter().rev().zip(b[..b.len() - same].iter().rev());
+    same + bytes.take_while(|(a, b)| a == b).count()
 }
 
 impl DeadlineRule {

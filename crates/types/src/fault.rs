@@ -110,6 +110,34 @@ crate::listed_enum! {
         OpenWithFewerVoters,
         /// A node ignores a gap in the changes of the control state.
         ControlChangeSkipped,
+        /// A call returns an error before its checks have held.
+        ErrorWithoutChecks,
+        /// A commit has no check for a key that was read as absent.
+        AbsentKeyNotChecked,
+        /// A call runs again after a commit with an unknown outcome.
+        UnknownCommitRunAgain,
+        /// A page is used although its parent has another checksum.
+        PageChecksumIgnored,
+        /// A commit changes pages without writing their head.
+        HeadNotRewritten,
+        /// An expired head is deleted without a garbage marker.
+        NoMarkerAfterExpiry,
+        /// A renamed head leaves a garbage marker.
+        MarkerAfterRename,
+        /// The source of a migration writes garbage markers for the heads that have moved.
+        MarkerByMigration,
+        /// Pages are deleted without a check of their marker.
+        SweepWithoutCheck,
+        /// The watch of a blocked client starts without listing its key.
+        WatchWithoutList,
+        /// A key is no longer ready after a try that failed.
+        KeyNotReadyAfterFailedTry,
+        /// A pop does not check that its receipt is absent.
+        ReceiptNotChecked,
+        /// A message is published before the rest of its call commits.
+        MessageBeforeCommit,
+        /// A group reserves its shards in any order.
+        ReservationsOutOfOrder,
         /// The store of one replica loses a row. Not a bug of the node, which must repair it.
         RowLost,
         /// A row of one replica and its checksum change. The node must repair this too.

@@ -1,5 +1,6 @@
 //! Keys, hash slots, versions and the conditions of writes.
 
+use crate::{Purpose, Space, wire};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use std::fmt;
@@ -11,10 +12,15 @@ pub const KEY_BYTES_MAX: usize = 4096;
 pub const VALUE_BYTES_DEFAULT_MAX: usize = 8 << 20;
 /// The same number as in Redis Cluster.
 pub const SLOT_COUNT: u32 = 16384;
+/// An internal key begins with its purpose and its slot.
+pub(crate) const INTERNAL_PREFIX_BYTES: usize = 3;
 
-/// 1 to [`KEY_BYTES_MAX`] arbitrary bytes.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
-pub struct Key(Bytes);
+/// 1 to [`KEY_BYTES_MAX`] arbitrary bytes in a space. Keys are ordered by their space first.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Key {
+    space: Space,
+    bytes: Bytes,
+}
 
 /// Why bytes are not a valid key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,6 +59,8 @@ pub enum Match {
     /// `*`: any version, so the key must exist.
     Any,
     Versions(Vec<Version>),
+    /// Any value that is not a string. Only for `if_none_match`: see [`Condition::and_string`].
+    Collection,
 }
 
 /// A write happens only if its condition is true for the key's current version.
@@ -65,50 +73,112 @@ pub struct Condition {
 }
 
 impl Key {
+    /// A key of database 0.
     pub fn new(bytes: impl Into<Bytes>) -> Result<Key, KeyError> {
+        Key::in_space(Space::DEFAULT, bytes)
+    }
+
+    pub fn in_space(space: Space, bytes: impl Into<Bytes>) -> Result<Key, KeyError> {
         let bytes = bytes.into();
         match bytes.len() {
             0 => Err(KeyError::Empty),
             length if length > KEY_BYTES_MAX => Err(KeyError::TooLong(length)),
-            _ => Ok(Key(bytes)),
+            _ => Ok(Key { space, bytes }),
         }
     }
 
+    /// `name` is a short id, never the text of a client.
+    pub fn internal(purpose: Purpose, slot: Slot, name: &[u8]) -> Key {
+        let bytes = [&[purpose as u8][..], &slot.0.to_be_bytes(), name].concat();
+        Key::in_space(Space::INTERNAL, bytes).expect("internal names are short")
+    }
+
+    /// The name of an internal key with this purpose. `None` for all other keys.
+    pub fn internal_name(&self, purpose: Purpose) -> Option<&[u8]> {
+        let has_purpose = self.space.is_internal() && self.bytes[0] == purpose as u8;
+        if has_purpose { self.bytes.get(INTERNAL_PREFIX_BYTES..) } else { None }
+    }
+
+    pub fn space(&self) -> Space {
+        self.space
+    }
+
+    /// Without the space, so the bytes alone do not identify the key.
     pub fn as_bytes(&self) -> &[u8] {
-        &self.0
+        &self.bytes
     }
 
     /// Does not copy.
     pub fn to_bytes(&self) -> Bytes {
-        self.0.clone()
+        self.bytes.clone()
+    }
+
+    /// A copy with its own memory. A clone would keep a whole entry or request alive.
+    #[must_use]
+    pub fn unshared(&self) -> Key {
+        Key { space: self.space, bytes: Bytes::copy_from_slice(&self.bytes) }
     }
 
     pub fn slot(&self) -> Slot {
-        Slot::of(&self.0)
+        Slot::in_space(self.space, &self.bytes)
     }
 }
 
 impl Slot {
+    /// The slot of a key in any database.
     pub fn of(key: &[u8]) -> Slot {
         crc16_slot(hashed_part(key))
+    }
+
+    pub fn in_space(space: Space, key: &[u8]) -> Slot {
+        match *key {
+            [_, high, low, ..] if space.is_internal() => {
+                Slot(u16::from_be_bytes([high, low]) % SLOT_COUNT as u16)
+            }
+            _ => Slot::of(key),
+        }
+    }
+}
+
+impl BorshSerialize for Key {
+    fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        wire::write_in_space(self.space.number(), &self.bytes, writer)
     }
 }
 
 impl BorshDeserialize for Key {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Key> {
-        Key::new(Bytes::deserialize_reader(reader)?).map_err(io::Error::other)
+        let (space, bytes) = wire::read_in_space(reader)?;
+        let space = Space::decode(space).map_err(io::Error::other)?;
+        Key::in_space(space, bytes).map_err(io::Error::other)
     }
 }
 
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.space.is_default() {
+            write!(f, "{}:", self.space)?;
+        }
         fmt::Display::fmt(self, f)
     }
 }
 
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0.escape_ascii())
+        write!(f, "{}", self.bytes.escape_ascii())
+    }
+}
+
+impl Version {
+    /// Writes 7 bytes. A [`crate::Tag`] follows in place of the highest byte, which is always 0.
+    pub fn write_short<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        writer.write_all(&self.0.to_le_bytes()[..7])
+    }
+
+    pub fn read_short<R: io::Read>(reader: &mut R) -> io::Result<Version> {
+        let mut bytes = [0; 8];
+        reader.read_exact(&mut bytes[..7])?;
+        Ok(Version(u64::from_le_bytes(bytes)))
     }
 }
 
@@ -121,7 +191,7 @@ impl fmt::Display for Version {
 impl Match {
     fn matches(&self, present: Option<Version>) -> bool {
         match (self, present) {
-            (_, None) => false,
+            (_, None) | (Match::Collection, _) => false,
             (Match::Any, Some(_)) => true,
             (Match::Versions(versions), Some(present)) => versions.contains(&present),
         }
@@ -134,6 +204,18 @@ impl Condition {
 
     pub const IF_PRESENT: Condition = Condition { if_match: Some(Match::Any), if_none_match: None };
     pub const IF_ABSENT: Condition = Condition { if_match: None, if_none_match: Some(Match::Any) };
+
+    /// Also refuses the write if the key is a collection. Needs format level 2.
+    ///
+    /// An `if_none_match` is kept: [`Condition::IF_ABSENT`] already excludes collections.
+    #[must_use]
+    pub fn and_string(self) -> Condition {
+        Condition { if_none_match: self.if_none_match.or(Some(Match::Collection)), ..self }
+    }
+
+    pub fn requires_string(&self) -> bool {
+        matches!(self.if_none_match, Some(Match::Collection))
+    }
 
     pub fn is_always(&self) -> bool {
         self.if_match.is_none() && self.if_none_match.is_none()

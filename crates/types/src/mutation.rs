@@ -89,6 +89,8 @@ pub enum WriteRefusal {
     TooLong = 7,
     /// Earlier operations of the transaction have rewritten too many bytes.
     TooManyRewrites = 8,
+    /// The write is for strings, and the key is a collection.
+    WrongType = 9,
 }
 
 /// Identifies a write that a client may repeat: a hash of its `Idempotency-Key`.
@@ -132,6 +134,18 @@ impl Mutation {
         matches!(**edit, Edit::Splice { .. } | Edit::SetDeadline { .. })
     }
 
+    /// Whether its new value contains bytes of the old one.
+    pub fn needs_old_value(&self) -> bool {
+        match self.as_edit() {
+            Some(Edit::Store { prefix, suffix, .. }) => *prefix > 0 || *suffix > 0,
+            _ => self.rewrites_value(),
+        }
+    }
+
+    pub fn as_edit(&self) -> Option<&Edit> {
+        if let Change::Edit(edit) = &self.change { Some(edit) } else { None }
+    }
+
     /// Whether it changes only the deadline.
     pub fn keeps_value(&self) -> bool {
         matches!(&self.change, Change::Edit(edit) if matches!(**edit, Edit::SetDeadline { .. }))
@@ -173,7 +187,7 @@ impl Mutation {
             Change::Edit(_) => kind::EDIT,
         });
         encode_condition(&self.condition, out);
-        out.write_bytes(self.key.as_bytes());
+        out.write_key(&self.key);
         match &self.change {
             Change::Put { value, ttl } => {
                 out.write_bytes(value);
@@ -201,9 +215,7 @@ impl Mutation {
             return Err(DecodeError::Invalid("mutation kind", u64::from(kind)));
         }
         let condition = decode_condition(reader)?;
-        let key = reader.bytes("key")?;
-        let key_bytes = key.len() as u64;
-        let key = Key::new(key).map_err(|_| DecodeError::Invalid("key length", key_bytes))?;
+        let key = reader.key()?;
         let change = match kind {
             kind::PUT => Change::Put { value: reader.bytes("value")?, ttl: None },
             kind::PUT_FOR => {
@@ -310,12 +322,14 @@ display_as!(RequestId, "{:032x}");
 const MATCH_NONE: u8 = 0;
 const MATCH_ANY: u8 = 1;
 const MATCH_VERSIONS: u8 = 2;
+const MATCH_COLLECTION: u8 = 3;
 
 fn match_code(m: &Option<Match>) -> u8 {
     match m {
         None => MATCH_NONE,
         Some(Match::Any) => MATCH_ANY,
         Some(Match::Versions(_)) => MATCH_VERSIONS,
+        Some(Match::Collection) => MATCH_COLLECTION,
     }
 }
 
@@ -353,6 +367,7 @@ fn decode_condition(reader: &mut Reader) -> Result<Condition, DecodeError> {
 fn decode_match(code: u8, reader: &mut Reader) -> Result<Option<Match>, DecodeError> {
     match code {
         MATCH_NONE => Ok(None),
+        MATCH_COLLECTION => Ok(Some(Match::Collection)),
         MATCH_ANY => Ok(Some(Match::Any)),
         MATCH_VERSIONS => {
             let count = reader.count(8, "versions")?;
@@ -373,6 +388,7 @@ mod tests {
         prop_oneof![
             Just(None),
             Just(Some(Match::Any)),
+            Just(Some(Match::Collection)),
             proptest::collection::vec(any::<u64>().prop_map(Version), 0..4)
                 .prop_map(|v| Some(Match::Versions(v))),
         ]
@@ -425,7 +441,7 @@ mod tests {
 
     #[test]
     fn result_round_trips() {
-        let refusals = (1..=8)
+        let refusals = (1..=9)
             .map(|byte| MutationResult::Refused(borsh::from_slice(&[byte]).expect("a refusal")));
         let results = [
             MutationResult::Put { version: Version(9), created: true },

@@ -1,6 +1,6 @@
 //! A transaction and its result, as clients see them.
 
-use crate::{Key, Mutation, MutationResult, RequestId, Timestamp, Version};
+use crate::{Key, Mutation, MutationResult, RequestId, Tag, Timestamp, Version};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 
@@ -24,6 +24,7 @@ pub struct Check {
 pub enum Expected {
     Exists(bool),
     Version(Version),
+    /// False for a collection.
     Value(Bytes),
 }
 
@@ -47,14 +48,22 @@ pub struct TransactionResult {
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum OperationResult {
     Absent,
-    Value { version: Version, value: Bytes, expires_at: Option<Timestamp> },
+    Value {
+        #[borsh(serialize_with = "Version::write_short", deserialize_with = "Version::read_short")]
+        version: Version,
+        tag: Tag,
+        value: Bytes,
+        expires_at: Option<Timestamp>,
+    },
     Head(Head),
     Written(MutationResult),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Head {
+    #[borsh(serialize_with = "Version::write_short", deserialize_with = "Version::read_short")]
     pub version: Version,
+    pub tag: Tag,
     pub value_bytes: u32,
     pub expires_at: Option<Timestamp>,
     /// The time of the read, by the shard's leader.

@@ -4,8 +4,16 @@
 //! Input from a disk or a peer may be invalid. So reading never panics, nor allocates by an
 //! unchecked length.
 
+use crate::{KEY_BYTES_MAX, Key, Space, Tag, Version};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use std::io::{self, Read};
+
+/// The length of a key has 3 bytes. Its space follows.
+const KEY_LENGTH_BITS: u32 = 24;
+const KEY_LENGTH_MAX: usize = (1 << KEY_LENGTH_BITS) - 1;
+/// The version of a value has 7 bytes. Its tag follows.
+const VERSION_BITS: u32 = 56;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
@@ -87,6 +95,18 @@ impl Reader {
         Ok(self.0.split_to(length))
     }
 
+    pub fn key(&mut self) -> Result<Key, DecodeError> {
+        let (space, length) = split_key_header(self.u32("key")?);
+        self.need(length, "key")?;
+        Key::in_space(Space::decode(space)?, self.0.split_to(length))
+            .map_err(|_| DecodeError::Invalid("key length", length as u64))
+    }
+
+    pub fn tagged_version(&mut self) -> Result<(Version, Tag), DecodeError> {
+        let both = self.u64("version")?;
+        Ok((Version(both % (1 << VERSION_BITS)), Tag::decode((both >> VERSION_BITS) as u8)?))
+    }
+
     /// A u32 count of items with at least `bytes_each` bytes each. Fails if the input is too short
     /// for them, before the caller allocates anything.
     pub fn count(&mut self, bytes_each: usize, what: &'static str) -> Result<usize, DecodeError> {
@@ -130,10 +150,47 @@ pub trait Write: BufMut {
         self.put_slice(bytes);
     }
 
+    fn write_key(&mut self, key: &Key) {
+        self.put_u32_le(key_header(key.space().number(), key.as_bytes().len()));
+        self.put_slice(key.as_bytes());
+    }
+
+    fn write_tagged_version(&mut self, version: Version, tag: Tag) {
+        self.put_u64_le(version.0 | u64::from(tag.encode()) << VERSION_BITS);
+    }
+
     /// Appends a value with a derived encoding.
     fn write_value(&mut self, value: &impl BorshSerialize) {
         value.serialize(&mut self.writer()).expect("a buffer in memory accepts all bytes");
     }
+}
+
+fn key_header(space: u8, length: usize) -> u32 {
+    u32::from(space) << KEY_LENGTH_BITS | length as u32
+}
+
+fn split_key_header(header: u32) -> (u8, usize) {
+    ((header >> KEY_LENGTH_BITS) as u8, header as usize & KEY_LENGTH_MAX)
+}
+
+/// Writes a key, a prefix or a bound inside a derived encoding.
+pub fn write_in_space(space: u8, bytes: &[u8], writer: &mut impl io::Write) -> io::Result<()> {
+    // A longer bound selects the same keys after the cut, because keys are far shorter.
+    let bytes = &bytes[..bytes.len().min(KEY_LENGTH_MAX)];
+    key_header(space, bytes.len()).serialize(writer)?;
+    writer.write_all(bytes)
+}
+
+/// The counterpart of [`write_in_space`].
+pub fn read_in_space(reader: &mut impl Read) -> io::Result<(u8, Bytes)> {
+    let (space, length) = split_key_header(u32::deserialize_reader(reader)?);
+    let mut bytes = vec![0; length.min(KEY_BYTES_MAX)];
+    reader.read_exact(&mut bytes)?;
+    let rest = length - bytes.len();
+    if rest > 0 && reader.take(rest as u64).read_to_end(&mut bytes)? < rest {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok((space, bytes.into()))
 }
 
 /// Encodes a value after the number of its format.

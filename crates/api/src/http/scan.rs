@@ -12,7 +12,7 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use flotilla_types::wire::{Reader, Write};
-use flotilla_types::{Key, KeyRange, Timestamp, Version};
+use flotilla_types::{Key, KeyRange, Space, Timestamp, Version};
 
 pub const SCAN_PARAMETERS: &[&str] = &[
     "prefix",
@@ -109,6 +109,7 @@ pub fn parse_range(query: &Query) -> Result<Option<KeyRange>, Problem> {
         return Ok(None);
     }
     let bounds = KeyRange {
+        space: Space::DEFAULT,
         start: Bytes::copy_from_slice(start.unwrap_or_default()),
         end: end.map(Bytes::copy_from_slice),
     };
@@ -281,7 +282,7 @@ impl Cursor {
         let (start, has_end, end) =
             (reader.bytes("start").ok()?, reader.bool("end").ok()?, reader.bytes("end").ok()?);
         reader.finish().ok()?;
-        let rest = KeyRange { start, end: has_end.then_some(end) };
+        let rest = KeyRange { space: Space::DEFAULT, start, end: has_end.then_some(end) };
         let is_valid = rest.start.len() <= KeyRange::BOUND_BYTES_MAX
             && rest.end.as_ref().is_none_or(|end| end.len() <= KeyRange::BOUND_BYTES_MAX);
         is_valid.then_some(Cursor { reverse, fingerprint, rest })
@@ -315,8 +316,11 @@ mod tests {
             "empty parameters are ignored"
         );
         assert_eq!(range("prefix=a%2Fb"), KeyRange::of_prefix(b"a/b"));
-        let b_to_c =
-            KeyRange { start: Bytes::from_static(b"b"), end: Some(Bytes::from_static(b"c")) };
+        let b_to_c = KeyRange {
+            space: Space::DEFAULT,
+            start: Bytes::from_static(b"b"),
+            end: Some(Bytes::from_static(b"c")),
+        };
         assert_eq!(range("start=b&end=c"), b_to_c);
         assert_eq!(range("prefix=b&end=d"), b_to_c);
         for empty in [
@@ -454,7 +458,8 @@ mod tests {
             reverse: bool,
             fingerprint: u32,
         ) {
-            let rest = KeyRange { start: start.into(), end: end.map(Bytes::from) };
+            let end = end.map(Bytes::from);
+            let rest = KeyRange { space: Space::DEFAULT, start: start.into(), end };
             let cursor = Cursor { reverse, fingerprint, rest };
             let text = cursor.encode();
             let is_url_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);

@@ -17,7 +17,7 @@ use flotilla_types::wire::Reader;
 use flotilla_types::{
     Change, ClusterId, Condition, Edit, GroupId, Instant, Key, KeyRange, LogIndex, Match,
     Membership, MembershipChange, Mutation, MutationResult, NodeId, Operation, ReplicaId,
-    RequestId, Slots, Term, Timestamp, Transaction, Ttl, Version,
+    RequestId, Slots, Tag, Term, Timestamp, Transaction, Ttl, Version,
 };
 use std::time::Duration;
 
@@ -237,6 +237,7 @@ pub(super) fn messages() -> Vec<PeerMessage> {
     let item = ScanItem {
         key: key("k"),
         version: Version(7),
+        tag: Tag::STRING,
         value: Some(Bytes::from_static(b"value")),
         expires_at: Some(Timestamp(9)),
     };
@@ -249,6 +250,7 @@ pub(super) fn messages() -> Vec<PeerMessage> {
         forward(Request::Write(Mutation::new(key("k"), Change::Delete))),
         reply(Reply::Value {
             version: Version(7),
+            tag: Tag::STRING,
             value: Bytes::from_static(b"value"),
             expires_at: Some(Timestamp(9)),
         }),

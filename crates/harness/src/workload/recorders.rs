@@ -14,7 +14,7 @@ use flotilla_sim::checkers::durability::Survivors;
 use flotilla_sim::checkers::exactly_once::Counters;
 use flotilla_sim::clients::history::{Answer, Call, Guard, History, KeyNumber, Moment};
 use flotilla_sim::clients::workload::{Workload, WorkloadConfig};
-use flotilla_types::{MutationResult, Outcome, Rng, Version};
+use flotilla_types::{MutationResult, Outcome, Rng, Tag, Version};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::io;
@@ -283,6 +283,7 @@ fn interpret(
         (_, 408 | 503 | 504) => return Ok(failed),
         (Call::Get, 200) => Reply::Value {
             version: version.ok_or_else(fault)?,
+            tag: Tag::STRING,
             value: response.body.clone(),
             expires_at: None,
         },

@@ -12,8 +12,8 @@ use flotilla_node::{Failure, FailureReason, Reply};
 use flotilla_sim::clients::bank::Bank;
 use flotilla_sim::clients::history::Moment;
 use flotilla_types::{
-    Change, Check, Expected, MutationResult, Operation, OperationResult, Outcome, Rng, Transaction,
-    TransactionResult, Version,
+    Change, Check, Expected, MutationResult, Operation, OperationResult, Outcome, Rng, Tag,
+    Transaction, TransactionResult, Version,
 };
 use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
@@ -160,9 +160,12 @@ fn reply_of(response: &Response) -> Reply {
         result["version"].as_u64().map(Version),
         result["value"].as_str(),
     ) {
-        (Some(version), Some(value)) => {
-            OperationResult::Value { version, value: value.to_owned().into(), expires_at: None }
-        }
+        (Some(version), Some(value)) => OperationResult::Value {
+            version,
+            tag: Tag::STRING,
+            value: value.to_owned().into(),
+            expires_at: None,
+        },
         (Some(version), None) => OperationResult::Written(MutationResult::Put {
             version,
             created: result["status"] == 201,

@@ -172,7 +172,7 @@ mod tests {
     use crate::turn::Turn;
     use crate::turn::effect::{ReplyTo, Waiter};
     use crate::turn::event::Ticket;
-    use flotilla_types::{Key, Operation, Version};
+    use flotilla_types::{Key, Operation, Tag, Version};
 
     fn reader_of(gets: usize, bytes: usize, memory: &MemoryBudget) -> Result<Client, Failure> {
         let waiter = Waiter { to: ReplyTo::Local(Ticket(0)), expires: at(10).instant };
@@ -211,6 +211,7 @@ mod tests {
         while let Some(client) = space.pop(memory) {
             let result = OperationResult::Value {
                 version: Version(1),
+                tag: Tag::STRING,
                 value: value.clone(),
                 expires_at: None,
             };

@@ -8,12 +8,11 @@
 //! After a recovery, or if it is damaged, the target may `Abort`. The migration then gets a new
 //! number, and both shards `Undo` their steps.
 
-use super::key_head::KeyHead;
 use super::restore::RestoreState;
 use super::watch::{KeyChange, Listed, Position};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{Key, RequestId, ShardId, Slots, Timestamp, Version};
+use flotilla_types::{Key, KeyHead, RequestId, ShardId, Slots, Timestamp, Version};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Migration {

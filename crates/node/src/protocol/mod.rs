@@ -7,7 +7,7 @@
 //! | [`call`] | calls for executors, and questions for all nodes |
 //! | [`admin`], [`access`] | requests of operators, and rights of users |
 //! | [`message`], [`report`] | messages between nodes |
-//! | [`keyspace`], [`ownership`], [`migration`], [`key_head`] | slots, and how their keys move |
+//! | [`keyspace`], [`ownership`], [`migration`] | slots, and how their keys move |
 //! | [`status`], [`health`], [`stats`] | the status document and the metrics |
 
 pub mod access;
@@ -15,7 +15,6 @@ pub mod admin;
 pub mod call;
 mod failure;
 pub mod health;
-pub mod key_head;
 pub mod keyspace;
 pub mod message;
 pub mod migration;

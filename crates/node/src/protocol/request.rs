@@ -14,7 +14,7 @@ use super::watch::{KeyChange, Watched};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{
-    Change, Edit, GroupId, Key, Mutation, MutationResult, NodeId, OperationResult, Timestamp,
+    Change, Edit, GroupId, Key, Mutation, MutationResult, NodeId, OperationResult, Tag, Timestamp,
     Transaction, TransactionResult, Version,
 };
 use std::sync::Arc;
@@ -58,6 +58,7 @@ pub enum Request {
 pub enum Reply {
     Value {
         version: Version,
+        tag: Tag,
         value: Bytes,
         expires_at: Option<Timestamp>,
     },
@@ -246,11 +247,11 @@ impl Request {
         match self {
             Request::Get { key } => {
                 out.put_u8(1);
-                out.write_bytes(key.as_bytes());
+                out.write_key(key);
             }
             Request::GetStale { key } => {
                 out.put_u8(2);
-                out.write_bytes(key.as_bytes());
+                out.write_key(key);
             }
             Request::Write(mutation) => {
                 out.put_u8(3);
@@ -289,8 +290,8 @@ impl Request {
 
     fn decode_kind(kind: u8, r: &mut Reader) -> Result<Request, DecodeError> {
         Ok(match kind {
-            1 => Request::Get { key: decode_key(r)? },
-            2 => Request::GetStale { key: decode_key(r)? },
+            1 => Request::Get { key: r.key()? },
+            2 => Request::GetStale { key: r.key()? },
             3 => Request::Write(Mutation::decode(r)?),
             4 => Request::Scan(r.value("scan")?),
             5 => Request::Join(r.value("join request")?),
@@ -327,9 +328,9 @@ impl Reply {
 
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
-            Reply::Value { version, value, expires_at } => {
+            Reply::Value { version, tag, value, expires_at } => {
                 out.put_u8(if expires_at.is_some() { 2 } else { 1 });
-                out.put_u64_le(version.0);
+                out.write_tagged_version(*version, *tag);
                 out.write_bytes(value);
                 if let Some(deadline) = expires_at {
                     out.put_u64_le(deadline.0);
@@ -378,11 +379,15 @@ impl Reply {
 
     fn decode_kind(kind: u8, r: &mut Reader) -> Result<Reply, DecodeError> {
         Ok(match kind {
-            1 | 2 => Reply::Value {
-                version: Version(r.u64("version")?),
-                value: r.bytes("value")?,
-                expires_at: if kind == 2 { Some(Timestamp(r.u64("deadline")?)) } else { None },
-            },
+            1 | 2 => {
+                let (version, tag) = r.tagged_version()?;
+                Reply::Value {
+                    version,
+                    tag,
+                    value: r.bytes("value")?,
+                    expires_at: if kind == 2 { Some(Timestamp(r.u64("deadline")?)) } else { None },
+                }
+            }
             3 => Reply::Absent,
             5 => Reply::Written(MutationResult::decode(r)?),
             6 => Reply::Page(ScanPage::decode(r)?),
@@ -398,12 +403,6 @@ impl Reply {
             other => return Err(DecodeError::Invalid("reply kind", u64::from(other))),
         })
     }
-}
-
-pub(crate) fn decode_key(r: &mut Reader) -> Result<Key, DecodeError> {
-    let bytes = r.bytes("key")?;
-    let length = bytes.len() as u64;
-    Key::new(bytes).map_err(|_| DecodeError::Invalid("key length", length))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
-use flotilla_types::{GroupId, Key, KeyRange, NodeId, Slots, Timestamp, Version};
+use flotilla_types::{GroupId, Key, KeyRange, NodeId, Slots, Tag, Timestamp, Version};
 
 /// Bytes that an item takes besides its key and value.
 pub const ITEM_BYTES: usize = 32;
@@ -47,6 +47,7 @@ pub struct ScanRequest {
 pub struct ScanItem {
     pub key: Key,
     pub version: Version,
+    pub tag: Tag,
     /// `None` if values are omitted.
     pub value: Option<Bytes>,
     pub expires_at: Option<Timestamp>,
@@ -125,9 +126,9 @@ impl ScanPage {
 
 fn encode_items(items: &[ScanItem], out: &mut BytesMut) {
     out.put_u32_le(items.len() as u32);
-    for ScanItem { key, version, value, expires_at } in items {
-        out.write_bytes(key.as_bytes());
-        out.put_u64_le(version.0);
+    for ScanItem { key, version, tag, value, expires_at } in items {
+        out.write_key(key);
+        out.write_tagged_version(*version, *tag);
         let value_flag = if value.is_some() { ITEM_HAS_VALUE } else { 0 };
         let expiry_flag = if expires_at.is_some() { ITEM_EXPIRES } else { 0 };
         out.put_u8(value_flag | expiry_flag);
@@ -146,8 +147,8 @@ fn decode_items(reader: &mut Reader) -> Result<Vec<ScanItem>, DecodeError> {
 }
 
 fn decode_item(reader: &mut Reader) -> Result<ScanItem, DecodeError> {
-    let key = super::request::decode_key(reader)?;
-    let version = Version(reader.u64("version")?);
+    let key = reader.key()?;
+    let (version, tag) = reader.tagged_version()?;
     let fields = reader.u8("item fields")?;
     if fields & !(ITEM_HAS_VALUE | ITEM_EXPIRES) != 0 {
         return Err(DecodeError::Invalid("item fields", u64::from(fields)));
@@ -155,16 +156,21 @@ fn decode_item(reader: &mut Reader) -> Result<ScanItem, DecodeError> {
     let value = if fields & ITEM_HAS_VALUE != 0 { Some(reader.bytes("value")?) } else { None };
     let expires_at =
         if fields & ITEM_EXPIRES != 0 { Some(Timestamp(reader.u64("deadline")?)) } else { None };
-    Ok(ScanItem { key, version, value, expires_at })
+    Ok(ScanItem { key, version, tag, value, expires_at })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_types::Space;
 
     #[test]
     fn scan_encodings_round_trip() {
-        let range = KeyRange { start: Bytes::from_static(b"a\xff"), end: Some(Bytes::new()) };
+        let range = KeyRange {
+            space: Space::DEFAULT,
+            start: Bytes::from_static(b"a\xff"),
+            end: Some(Bytes::new()),
+        };
         let fill = PageFill::Shares;
         let request = ScanRequest {
             range: range.clone(),
@@ -179,16 +185,24 @@ mod tests {
             ScanItem {
                 key: key.clone(),
                 version: Version(3),
+                tag: Tag::STRING,
                 value: Some(Bytes::new()),
                 expires_at: None,
             },
             ScanItem {
                 key: key.clone(),
                 version: Version(5),
+                tag: Tag::STRING,
                 value: Some(Bytes::new()),
                 expires_at: Some(Timestamp(9)),
             },
-            ScanItem { key, version: Version(4), value: None, expires_at: Some(Timestamp(7)) },
+            ScanItem {
+                key,
+                version: Version(4),
+                tag: Tag::STRING,
+                value: None,
+                expires_at: Some(Timestamp(7)),
+            },
         ];
         let chunk = ScanChunk { items: items.clone(), more: true };
         let part =

@@ -3,7 +3,8 @@
 use super::migration::Departure;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{GroupId, Key, KeyRange, Slots, Timestamp, Version};
+use flotilla_types::{GroupId, Key, KeyRange, Slots, Space, Tag, Timestamp, Version, wire};
+use std::io;
 
 /// A point in the changes of a shard, the same on all replicas: twice the shard's version counter.
 /// An odd position belongs to an expired key that the next change overwrites. The positions of a
@@ -26,7 +27,10 @@ pub struct Mark {
 pub struct KeyChange {
     pub kind: ChangeKind,
     pub key: Key,
+    #[borsh(serialize_with = "Version::write_short", deserialize_with = "Version::read_short")]
     pub version: Version,
+    /// That of a string if the key is gone.
+    pub tag: Tag,
     pub deadline: Option<Timestamp>,
     /// Empty if the key is gone, or values were not requested.
     pub value: Bytes,
@@ -44,12 +48,21 @@ pub enum ChangeKind {
 }
 
 /// The keys of a watch.
-#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
+    pub spaces: Spaces,
     pub prefix: Bytes,
     /// Only the prefix itself matches.
     pub is_exact: bool,
     pub keys_only: bool,
+}
+
+/// The spaces of a watch. Anything but database 0 needs format level 2.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Spaces {
+    One(Space),
+    Databases,
+    All,
 }
 
 /// Asks one node for the changes after some positions. It goes to the leader of the first shard.
@@ -157,18 +170,86 @@ impl KeyChange {
     }
 }
 
+impl Spaces {
+    const DATABASES: u8 = 254;
+    const ALL: u8 = 255;
+
+    pub fn contains(self, space: Space) -> bool {
+        match self {
+            Spaces::One(own) => own == space,
+            Spaces::Databases => !space.is_internal(),
+            Spaces::All => true,
+        }
+    }
+}
+
+impl Default for Spaces {
+    fn default() -> Spaces {
+        Spaces::One(Space::DEFAULT)
+    }
+}
+
+impl From<Space> for Spaces {
+    fn from(space: Space) -> Spaces {
+        Spaces::One(space)
+    }
+}
+
 impl Filter {
+    /// All keys of these spaces, with their values.
+    pub fn all(spaces: Spaces) -> Filter {
+        Filter { spaces, ..Filter::default() }
+    }
+
+    /// One key, without its value.
+    pub fn of_key(key: &Key) -> Filter {
+        Filter {
+            spaces: key.space().into(),
+            prefix: key.to_bytes(),
+            is_exact: true,
+            keys_only: true,
+        }
+    }
+
     pub fn matches(&self, key: &[u8]) -> bool {
         if self.is_exact { key == self.prefix } else { key.starts_with(&self.prefix) }
     }
 
+    /// Its keys in its first space. The bounds are the same in the others.
     pub fn range(&self) -> KeyRange {
-        let range = KeyRange::of_prefix(&self.prefix);
-        if self.is_exact {
-            KeyRange { end: Some([&self.prefix[..], &[0]].concat().into()), ..range }
-        } else {
-            range
+        let mut range = KeyRange::of_prefix(&self.prefix);
+        if let Spaces::One(space) = self.spaces {
+            range.space = space;
         }
+        if self.is_exact {
+            range.end = Some([&self.prefix[..], &[0]].concat().into());
+        }
+        range
+    }
+}
+
+impl BorshSerialize for Filter {
+    fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        let spaces = match self.spaces {
+            Spaces::One(space) => space.number(),
+            Spaces::Databases => Spaces::DATABASES,
+            Spaces::All => Spaces::ALL,
+        };
+        wire::write_in_space(spaces, &self.prefix, writer)?;
+        (self.is_exact, self.keys_only).serialize(writer)
+    }
+}
+
+impl BorshDeserialize for Filter {
+    fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Filter> {
+        let (spaces, prefix) = wire::read_in_space(reader)?;
+        let spaces = match spaces {
+            Spaces::DATABASES => Spaces::Databases,
+            Spaces::ALL => Spaces::All,
+            number => Spaces::One(Space::decode(number).map_err(io::Error::other)?),
+        };
+        let (is_exact, keys_only) = BorshDeserialize::deserialize_reader(reader)?;
+        Ok(Filter { spaces, prefix, is_exact, keys_only })
     }
 }
 

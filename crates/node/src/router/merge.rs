@@ -38,7 +38,7 @@ mod tests {
     use super::*;
     use crate::protocol::scan::PageFill;
     use bytes::Bytes;
-    use flotilla_types::{KeyRange, Version};
+    use flotilla_types::{KeyRange, Tag, Version};
     use proptest::prelude::*;
     use std::collections::BTreeSet;
 
@@ -47,6 +47,7 @@ mod tests {
         ScanItem {
             key: Key::new(format!("{name:05}")).expect("a key"),
             version: Version(u64::from(name)),
+            tag: Tag::STRING,
             value: Some(value),
             expires_at: None,
         }

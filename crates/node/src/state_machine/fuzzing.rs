@@ -1,7 +1,7 @@
 //! Access to private decoders for the fuzz targets (`crates/fuzzing`).
 
 use super::apply::{expiry, idempotency};
-use super::format::rows::KeyHead;
+use super::format::rows::decode_head;
 use super::format::snapshot::Incoming;
 use super::maintenance::load;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ pub fn row(relative_key: &[u8], body: &[u8]) {
         return;
     }
     let sealed = layout::seal(relative_key, body);
-    let _ = KeyHead::decode(relative_key, sealed.clone());
+    let _ = decode_head(relative_key, sealed.clone());
     let _ = idempotency::read_row(relative_key, &sealed);
     let _ = expiry::read_row(relative_key, &sealed);
     let _ = load::decode_state(relative_key, &sealed);

@@ -4,12 +4,11 @@
 //! it shows a result.
 
 use crate::protocol::keyspace::SlotMap;
-use crate::state_machine::format::rows::KeyHead;
 use crate::state_machine::read::key::{self, Found};
 use bytes::Bytes;
 use flotilla_storage::store::StateStore;
 use flotilla_storage::store::layout::Filing;
-use flotilla_types::{Key, Slots, Timestamp, Version};
+use flotilla_types::{Key, KeyHead, Slots, Timestamp, Version};
 use std::sync::Arc;
 
 /// A readable replica on this node, as of one turn.

@@ -92,9 +92,12 @@ impl ReadJob {
 
     fn answer(&self, found: Found) -> ReadAttempt {
         let mut reply = match found {
-            Found::Value(head, value) => {
-                Reply::Value { version: head.version, value, expires_at: head.deadline }
-            }
+            Found::Value(head, value) => Reply::Value {
+                version: head.version,
+                tag: head.tag,
+                value,
+                expires_at: head.deadline,
+            },
             Found::Absent => Reply::Absent,
             Found::TooLong(bytes) => return ReadAttempt::TooLong(bytes),
         };

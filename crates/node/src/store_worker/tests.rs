@@ -14,7 +14,7 @@ use flotilla_storage::store::layout::{self, Filing, RowKind};
 use flotilla_storage::store::{RecentStore, SimulatedStore, StateStore, StoreError, WriteBatch};
 use flotilla_types::{
     Change, Check, Entry, EntryKind, Expected, Instant, Key, LogIndex, Membership, Mutation,
-    NodeId, Operation, Term, Timestamp, Transaction, Version,
+    NodeId, Operation, Tag, Term, Timestamp, Transaction, Version,
 };
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -104,6 +104,7 @@ fn lookahead_lists_exactly_the_rows_that_jobs_read() {
         kind: ChangeKind::Create,
         key: key("c"),
         version: Version(1),
+        tag: Tag::STRING,
         deadline: None,
         value: Bytes::new(),
     };

@@ -338,13 +338,13 @@ impl FrameReader {
 mod tests {
     use super::*;
     use flotilla_node::protocol::request::Reply;
-    use flotilla_types::{ReplicaId, Version};
+    use flotilla_types::{ReplicaId, Tag, Version};
 
     fn reply(id: u64, length: usize) -> PeerMessage {
         let value = Bytes::from(vec![id as u8; length]);
         PeerMessage::Reply {
             id,
-            reply: Reply::Value { version: Version(id), value, expires_at: None },
+            reply: Reply::Value { version: Version(id), tag: Tag::STRING, value, expires_at: None },
             leader: None,
         }
     }

@@ -144,8 +144,8 @@ impl RedisServer {
 pub(super) fn result_of(reply: Reply) -> Result<TransactionResult, Value> {
     let result = match reply {
         Reply::Transaction(result) => return Ok(result),
-        Reply::Value { version, value, expires_at } => {
-            OperationResult::Value { version, value, expires_at }
+        Reply::Value { version, tag, value, expires_at } => {
+            OperationResult::Value { version, tag, value, expires_at }
         }
         Reply::Absent => OperationResult::Absent,
         Reply::Written(result) => OperationResult::Written(result),

@@ -13,7 +13,7 @@ use flotilla_server::listener::{Backend, Users};
 use flotilla_server::runtime::admission::Permit;
 use flotilla_types::{
     Change, GroupId, Key, Mutation, MutationResult, NodeId, OperationResult, RequestId, ShardId,
-    Version, WriteRefusal,
+    Tag, Version, WriteRefusal,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -181,9 +181,12 @@ impl FakeNode {
         }
         match request {
             Request::Get { key } => match self.rows.borrow().get(key.as_bytes()) {
-                Some((version, value)) => {
-                    Reply::Value { version: *version, value: value.clone(), expires_at: None }
-                }
+                Some((version, value)) => Reply::Value {
+                    version: *version,
+                    tag: Tag::STRING,
+                    value: value.clone(),
+                    expires_at: None,
+                },
                 None => Reply::Absent,
             },
             Request::ReadShard(_, ref read) if let ShardRead::Part { part, .. } = &**read => {
@@ -209,8 +212,8 @@ impl FakeNode {
             let reply = self.reply(Request::Get { key: key.clone() });
             bytes += reply.value_bytes() as u64;
             vote.then.push(match reply {
-                Reply::Value { version, value, expires_at } => {
-                    OperationResult::Value { version, value, expires_at }
+                Reply::Value { version, tag, value, expires_at } => {
+                    OperationResult::Value { version, tag, value, expires_at }
                 }
                 Reply::Absent => OperationResult::Absent,
                 failed => return failed,
@@ -283,6 +286,7 @@ impl FakeNode {
         let item = |(key, (version, value)): (&Vec<u8>, &(Version, Bytes))| ScanItem {
             key: Key::new(key.clone()).unwrap(),
             version: *version,
+            tag: Tag::STRING,
             value: (!scan.keys_only).then(|| value.clone()),
             expires_at: None,
         };

@@ -82,6 +82,20 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         ScanShowsForeignRows => (Family::Split, "answers"),
         ResultsNotCopied => (Family::Split, serializability::PROPERTY),
         ControlChangeSkipped => (Family::Members, control_copies::PROPERTY),
+        ErrorWithoutChecks
+        | AbsentKeyNotChecked
+        | UnknownCommitRunAgain
+        | PageChecksumIgnored
+        | HeadNotRewritten
+        | NoMarkerAfterExpiry
+        | MarkerAfterRename
+        | MarkerByMigration
+        | SweepWithoutCheck
+        | WatchWithoutList
+        | KeyNotReadyAfterFailedTry
+        | ReceiptNotChecked
+        | MessageBeforeCommit
+        | ReservationsOutOfOrder => (Family::Transactions, "calls"),
         RemovedKeyAccepted => (Family::Keys, "keys"),
     }
 }

@@ -125,7 +125,7 @@ mod tests {
     use crate::clients::history::{Guard, ValueNumber};
     use crate::clients::workload::WorkloadConfig;
     use flotilla_node::protocol::scan::ScanItem;
-    use flotilla_types::Version;
+    use flotilla_types::{Tag, Version};
 
     #[test]
     fn page_is_read_of_each_key_in_its_range() {
@@ -150,6 +150,7 @@ mod tests {
         let item = |number| ScanItem {
             key: Workload::key(KeyNumber(number)),
             version: Version(7),
+            tag: Tag::STRING,
             value: Some(workload.bytes(value)),
             expires_at: None,
         };

@@ -8,7 +8,7 @@ use crate::world::World;
 use flotilla_node::protocol::watch::{ChangeKind, KeyChange, Position};
 use flotilla_node::state_machine::GroupApplied;
 use flotilla_node::state_machine::read::key;
-use flotilla_types::{Key, ReplicaKey, Slot, Slots, Timestamp};
+use flotilla_types::{Key, ReplicaKey, Slot, Slots, Tag, Timestamp};
 use std::collections::BTreeMap;
 
 /// Each as a list would have it.
@@ -146,6 +146,7 @@ impl World {
                         kind: ChangeKind::Create,
                         key: key.clone(),
                         version: head.version,
+                        tag: Tag::STRING,
                         deadline: head.deadline,
                         value,
                     },

@@ -8,6 +8,7 @@ use crate::clients::history::KeyNumber;
 use crate::clients::workload::Workload;
 use flotilla_feed::{FeedError, Place, Watch, WatchEvent};
 use flotilla_node::protocol::watch::{Filter, KeyChange, Listed};
+use flotilla_types::Space;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ struct Client {
 fn new_client(port: &Port) -> Client {
     let filter = match port.below(3) {
         0 => Filter {
+            spaces: Space::DEFAULT.into(),
             prefix: Workload::key(KeyNumber(0)).to_bytes(),
             is_exact: true,
             keys_only: false,

@@ -16,6 +16,7 @@
 
 use super::StoreError;
 use bytes::{Buf, BufMut, Bytes};
+pub use flotilla_types::{CHUNK_BYTES, INLINE_VALUE_BYTES_MAX};
 use flotilla_types::{GroupId, ReplicaId, ReplicaKey};
 
 pub const TABLE_STATE: u8 = 0x00;
@@ -27,11 +28,6 @@ pub const REPLICA_PREFIX_BYTES: usize = 13;
 /// Length of `[table][group][replica][generation]`.
 pub const GENERATION_PREFIX_BYTES: usize = 17;
 pub const CHECKSUM_BYTES: usize = 4;
-
-/// Longer values are stored in chunk rows.
-pub const INLINE_VALUE_BYTES_MAX: usize = 16 << 10;
-/// Length of each chunk except the last.
-pub const CHUNK_BYTES: usize = 64 << 10;
 
 /// Kinds of data rows. A number is never reused. A replica stops if it finds an unknown kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,12 +1,11 @@
 //! Records the changes of keys for watches. They are copied into runs, so that they cost few
 //! allocations and keep no entry alive.
 
-use super::evaluate::Stored;
 use super::write::Write;
 use crate::protocol::watch::{ChangeKind, KeyChange, Position};
 use crate::state_machine::format::entry::ENTRY_BYTES_MAX;
 use bytes::{Buf, BufMut, Bytes};
-use flotilla_types::{Key, Timestamp, Version};
+use flotilla_types::{Key, Space, Stored, Tag, Timestamp, Version};
 
 /// A longer run ends after its current change.
 const RUN_BYTES: usize = 32 << 10;
@@ -31,9 +30,11 @@ pub struct ChangeRun {
 /// A change inside a run.
 pub struct RecordedChange<'a> {
     pub position: Position,
+    pub space: Space,
     pub key: &'a [u8],
     kind: ChangeKind,
     version: Version,
+    tag: Tag,
     deadline: Option<Timestamp>,
     value: &'a [u8],
 }
@@ -57,13 +58,16 @@ impl Recorder {
     }
 
     pub(super) fn note_write(&mut self, write: &Write, position: Position) {
+        let space = write.key.space();
         let key = write.key.as_bytes();
         let expired = write.before.filter(|head| head.is_expired(write.clock));
         let removal = |position, kind, version| RecordedChange {
             position,
+            space,
             key,
             kind,
             version,
+            tag: Tag::STRING,
             deadline: None,
             value: &[],
         };
@@ -83,9 +87,11 @@ impl Recorder {
         };
         self.push(&RecordedChange {
             position,
+            space,
             key,
             kind,
             version: head.version,
+            tag: head.tag,
             deadline: head.deadline,
             value,
         });
@@ -96,7 +102,7 @@ impl Recorder {
         if self.has_gap {
             return;
         }
-        self.open.put_u8(change.kind as u8);
+        self.open.put_slice(&[change.kind as u8, change.space.number(), change.tag.encode()]);
         self.open.put_u64_le(change.position.0);
         self.open.put_u64_le(change.version.0);
         self.open.put_u64_le(change.deadline.map_or(0, |deadline| deadline.0));
@@ -141,6 +147,8 @@ impl ChangeRun {
         let mut rest = &self.bytes[..];
         std::iter::from_fn(move || {
             let kind = KINDS[usize::from(*rest.split_off_first()?)];
+            let space = Space::decode(rest.get_u8()).ok()?;
+            let tag = Tag::decode(rest.get_u8()).ok()?;
             let position = Position(rest.get_u64_le());
             let version = Version(rest.get_u64_le());
             let deadline = match rest.get_u64_le() {
@@ -149,13 +157,13 @@ impl ChangeRun {
             };
             let key = split_field(&mut rest)?;
             let value = split_field(&mut rest)?;
-            Some(RecordedChange { position, key, kind, version, deadline, value })
+            Some(RecordedChange { position, space, key, kind, version, tag, deadline, value })
         })
     }
 
     /// Large values are shared among all watchers. Small ones must not keep their run alive.
     pub fn expand(&self, change: &RecordedChange, keys_only: bool) -> KeyChange {
-        let key = Key::new(change.key.to_vec()).expect("it was a key before");
+        let key = Key::in_space(change.space, change.key.to_vec()).expect("it was a key before");
         let value = match change.value {
             _ if keys_only => Bytes::new(),
             value if 2 * value.len() > self.bytes.len() => self.bytes.slice_ref(value),
@@ -165,6 +173,7 @@ impl ChangeRun {
             kind: change.kind,
             key,
             version: change.version,
+            tag: change.tag,
             deadline: change.deadline,
             value,
         }

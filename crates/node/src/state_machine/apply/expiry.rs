@@ -11,10 +11,9 @@
 
 use super::entry_applier::EntryApplier;
 use super::{Applier, ApplyError, LoadedReplica};
-use crate::state_machine::format::rows::KeyHead;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
-use flotilla_types::{Key, ReplicaKey, Timestamp, planted_bug};
+use flotilla_types::{Key, KeyHead, ReplicaKey, Timestamp, planted_bug};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -73,12 +72,6 @@ impl ExpirySweep {
     /// Continues the search at `place`, unless it is already beyond it.
     fn skip_to(&mut self, place: Place) {
         self.from = self.from.take().max(Some(place));
-    }
-}
-
-impl KeyHead {
-    pub(crate) fn is_expired(&self, clock: Timestamp) -> bool {
-        self.deadline.is_some_and(|deadline| deadline <= clock)
     }
 }
 

@@ -3,8 +3,7 @@
 //! A job has an overlay on top of the store. The draft of a transaction has its own on top of the
 //! job's, because its writes may never take effect.
 
-use super::evaluate::Stored;
-use flotilla_types::Key;
+use flotilla_types::{Key, Stored};
 use std::collections::BTreeMap;
 
 /// The latest state of each written key. `None` is a deleted key.

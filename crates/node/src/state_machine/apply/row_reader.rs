@@ -3,15 +3,14 @@
 //! The applier reads one row at a time. It passes each read that memory cannot answer to a
 //! [`Prefetcher`], which knows the speed of the disk and can read the next rows in parallel.
 
-use super::evaluate::Stored;
 use super::lookahead::Lookahead;
 use super::{Applier, GroupApply};
 use crate::protocol::transaction::ShardRead;
-use crate::state_machine::format::rows::KeyHead;
+use crate::state_machine::format::rows::decode_head;
 use bytes::Bytes;
 use flotilla_storage::store::layout::{GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError};
-use flotilla_types::{EntryKind, GroupId, Key, ReplicaKey};
+use flotilla_types::{EntryKind, GroupId, Key, ReplicaKey, Stored};
 use std::fmt;
 use std::sync::Arc;
 
@@ -56,7 +55,7 @@ impl RowReader {
             (None, None) => store.get(row_key)?,
         };
         let Some(row) = row else { return Ok(None) };
-        let (head, value) = KeyHead::decode(&row_key[GENERATION_PREFIX_BYTES..], row)?;
+        let (head, value) = decode_head(&row_key[GENERATION_PREFIX_BYTES..], row)?;
         Ok(Some(Stored { head, value }))
     }
 }

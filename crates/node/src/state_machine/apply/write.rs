@@ -4,16 +4,17 @@
 //! all others in the store.
 
 use super::entry_applier::EntryApplier;
-use super::evaluate::{KeyUpdate, Stored, evaluate};
 use super::{EntryError, LoadedReplica, StopReason};
 use crate::protocol::migration::Size;
 use crate::protocol::watch::{KeyChange, Position};
-use crate::state_machine::format::rows::KeyHead;
 use crate::state_machine::read::key::read_chunks;
 use crate::state_machine::transaction::draft::rewritten_bytes;
 use flotilla_storage::store::layout::{self, Filing};
 use flotilla_storage::store::{StateStore, StoreError};
-use flotilla_types::{Change, Key, Mutation, MutationResult, Timestamp, Version, planted_bug};
+use flotilla_types::{
+    Change, Key, KeyHead, KeyUpdate, Mutation, MutationResult, Stored, Timestamp, Version,
+    evaluate, planted_bug,
+};
 
 /// The effect of a mutation. Version and clock are those of its evaluation: a transaction writes
 /// later.
@@ -88,9 +89,9 @@ impl<S: StateStore> EntryApplier<'_, S> {
 
     /// Writes a key with its own version. Watches do not see it.
     pub(crate) fn write_copy(&mut self, change: KeyChange) -> Result<(), EntryError> {
-        let KeyChange { kind, key, version, deadline, value } = change;
+        let KeyChange { kind, key, version, tag, deadline, value } = change;
         let before = self.find(&key)?.map(|stored| stored.head);
-        let head = KeyHead::of_value(version, &value, deadline);
+        let head = KeyHead::of_value(version, tag, &value, deadline);
         let after = if kind.removes() { None } else { Some(Stored { head, value }) };
         self.write_rows(key, before, after)
     }

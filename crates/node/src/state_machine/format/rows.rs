@@ -5,14 +5,13 @@
 //! depend on how entries are combined into jobs.
 
 use super::state::ReplicaState;
-pub(crate) use crate::protocol::key_head::KeyHead;
 use crate::state_machine::apply::changes::Recorder;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_storage::store::layout::{
-    self, CHECKSUM_BYTES, CHUNK_BYTES, GENERATION_PREFIX_BYTES, INLINE_VALUE_BYTES_MAX, RowKind,
+    self, CHECKSUM_BYTES, CHUNK_BYTES, GENERATION_PREFIX_BYTES, RowKind,
 };
 use flotilla_storage::store::{StoreError, WriteBatch};
-use flotilla_types::{Key, ReplicaKey, Timestamp, Version};
+use flotilla_types::{Key, KeyHead, ReplicaKey, Tag, Timestamp, Version};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Makes the digest of a delete different from that of a put with the same bytes.
@@ -22,6 +21,8 @@ const TAG_INLINE: u8 = 0;
 const TAG_CHUNKED: u8 = 1;
 /// Flag in a tag: the version is followed by a deadline.
 const TAG_EXPIRING: u8 = 2;
+/// The high half of a tag is the type of the value.
+const TYPE_SHIFT: u8 = 4;
 /// Tag and version.
 const KEY_ROW_HEADER_BYTES: usize = 9;
 const DEADLINE_BYTES: usize = 8;
@@ -38,51 +39,43 @@ pub(crate) struct RowWriter {
     pub(crate) batch: WriteBatch,
 }
 
-impl KeyHead {
-    pub(crate) fn of_value(version: Version, value: &[u8], deadline: Option<Timestamp>) -> KeyHead {
-        let chunks = if value.len() > INLINE_VALUE_BYTES_MAX {
-            value.len().div_ceil(CHUNK_BYTES) as u32
-        } else {
-            0
+/// Returns the head and the inline value.
+pub(crate) fn decode_head(relative_key: &[u8], row: Bytes) -> Result<(KeyHead, Bytes), StoreError> {
+    let wrong = |what: &str| {
+        StoreError::Damaged(format!("the row \"{}\" {what}", relative_key.escape_ascii()))
+    };
+    let mut rest = layout::verify_shared(relative_key, row)?;
+    let Some((header, _)) = rest.split_first_chunk::<KEY_ROW_HEADER_BYTES>() else {
+        return Err(wrong("is too short"));
+    };
+    let [flags, version @ ..] = *header;
+    let version = Version(u64::from_le_bytes(version));
+    rest.advance(KEY_ROW_HEADER_BYTES);
+    let mut deadline = None;
+    if flags & TAG_EXPIRING != 0 {
+        let Some(bytes) = rest.first_chunk::<DEADLINE_BYTES>() else {
+            return Err(wrong("has no deadline"));
         };
-        KeyHead { version, value_bytes: value.len() as u32, chunks, deadline }
+        deadline = Some(Timestamp(u64::from_le_bytes(*bytes)));
+        rest.advance(DEADLINE_BYTES);
     }
-
-    /// Returns the head and the inline value.
-    pub fn decode(relative_key: &[u8], row: Bytes) -> Result<(KeyHead, Bytes), StoreError> {
-        let wrong = |what: &str| {
-            StoreError::Damaged(format!("the row \"{}\" {what}", relative_key.escape_ascii()))
-        };
-        let mut rest = layout::verify_shared(relative_key, row)?;
-        let Some((header, _)) = rest.split_first_chunk::<KEY_ROW_HEADER_BYTES>() else {
-            return Err(wrong("is too short"));
-        };
-        let [tag, version @ ..] = *header;
-        let version = Version(u64::from_le_bytes(version));
-        rest.advance(KEY_ROW_HEADER_BYTES);
-        let mut deadline = None;
-        if tag & TAG_EXPIRING != 0 {
-            let Some(bytes) = rest.first_chunk::<DEADLINE_BYTES>() else {
-                return Err(wrong("has no deadline"));
-            };
-            deadline = Some(Timestamp(u64::from_le_bytes(*bytes)));
-            rest.advance(DEADLINE_BYTES);
-        }
-        match tag & !TAG_EXPIRING {
-            TAG_INLINE => {
-                Ok((KeyHead { version, value_bytes: rest.len() as u32, chunks: 0, deadline }, rest))
+    let unknown = || wrong(&format!("has the unknown tag {flags}"));
+    let tag = Tag::decode(flags >> TYPE_SHIFT).map_err(|_| unknown())?;
+    match flags & !TAG_EXPIRING & !(u8::MAX << TYPE_SHIFT) {
+        TAG_INLINE => Ok((
+            KeyHead { version, tag, value_bytes: rest.len() as u32, chunks: 0, deadline },
+            rest,
+        )),
+        TAG_CHUNKED => {
+            if rest.len() != 8 {
+                return Err(wrong("has no length and chunk count"));
             }
-            TAG_CHUNKED => {
-                if rest.len() != 8 {
-                    return Err(wrong("has no length and chunk count"));
-                }
-                let value_bytes = rest.get_u32_le();
-                let chunks = rest.get_u32_le();
-                let head = KeyHead { version, value_bytes, chunks, deadline };
-                Ok((head, Bytes::new()))
-            }
-            _ => Err(wrong(&format!("has the unknown tag {tag}"))),
+            let value_bytes = rest.get_u32_le();
+            let chunks = rest.get_u32_le();
+            let head = KeyHead { version, tag, value_bytes, chunks, deadline };
+            Ok((head, Bytes::new()))
         }
+        _ => Err(unknown()),
     }
 }
 
@@ -163,6 +156,7 @@ impl RowWriter {
     ) -> u64 {
         let mut header = [0; KEY_ROW_HEADER_BYTES + DEADLINE_BYTES + 8];
         header[0] = if head.chunks == 0 { TAG_INLINE } else { TAG_CHUNKED };
+        header[0] |= head.tag.encode() << TYPE_SHIFT;
         header[1..KEY_ROW_HEADER_BYTES].copy_from_slice(&head.version.0.to_le_bytes());
         let mut end = KEY_ROW_HEADER_BYTES;
         if let Some(deadline) = head.deadline {

@@ -10,13 +10,13 @@
 use super::load::decode_state;
 use crate::control::{ControlState, RowKey};
 use crate::state_machine::apply::{expiry, idempotency};
-use crate::state_machine::format::rows::KeyHead;
+use crate::state_machine::format::rows::decode_head;
 use crate::state_machine::format::state::ReplicaState;
 use bytes::Bytes;
 use flotilla_storage::store::layout::{
     self, Filing, GENERATION_PREFIX_BYTES, REPLICA_PREFIX_BYTES, RowKind,
 };
-use flotilla_types::{GroupId, Key, ReplicaKey};
+use flotilla_types::{GroupId, Key, KeyHead, ReplicaKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
@@ -209,7 +209,7 @@ impl Generation {
         match RowKind::from_byte(relative_key[0]) {
             Some(RowKind::Key) => {
                 let (head, _) =
-                    KeyHead::decode(relative_key, Bytes::copy_from_slice(value)).map_err(text)?;
+                    decode_head(relative_key, Bytes::copy_from_slice(value)).map_err(text)?;
                 let key = Key::new(rest.to_vec()).map_err(|error| wrong(&error.to_string()))?;
                 self.keys += 1;
                 self.bytes += rest.len() as u64 + u64::from(head.value_bytes);

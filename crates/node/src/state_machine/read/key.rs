@@ -7,13 +7,13 @@
 //! generation, the replica may be removed, or the key may move. Then rows are missing. So a caller
 //! that finds no key must check [`is_current`].
 
-use crate::state_machine::format::rows::{KeyHead, chunk_rest};
+use crate::state_machine::format::rows::{chunk_rest, decode_head};
 use crate::state_machine::format::state::ReplicaState;
 use crate::state_machine::maintenance::load::decode_state;
 use bytes::{Bytes, BytesMut};
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
-use flotilla_types::{Key, ReplicaKey, Timestamp, Version};
+use flotilla_types::{Key, KeyHead, ReplicaKey, Timestamp, Version};
 
 /// The state of a key.
 pub(crate) enum Found {
@@ -141,7 +141,7 @@ fn decode(
     chunk_bytes_max: usize,
 ) -> Result<Found, StoreError> {
     let Some(row) = row else { return Ok(Found::Absent) };
-    let (head, inline) = KeyHead::decode(&row_key[GENERATION_PREFIX_BYTES..], row)?;
+    let (head, inline) = decode_head(&row_key[GENERATION_PREFIX_BYTES..], row)?;
     if head.is_expired(clock) {
         return Ok(Found::Absent);
     }

@@ -7,11 +7,11 @@ use super::key::{clock_if_current, read_chunks};
 use crate::protocol::request::{Failure, FailureReason};
 use crate::protocol::scan::{ITEM_BYTES, ScanChunk, ScanItem, ScanRequest};
 use crate::protocol::watch::{ChangeKind, KeyChange, ListRequest, Listed};
-use crate::state_machine::format::rows::KeyHead;
+use crate::state_machine::format::rows::decode_head;
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StoreError, StoreView};
-use flotilla_types::{GroupId, Key, KeyRange, ReplicaKey, Slot, Slots, Timestamp};
+use flotilla_types::{GroupId, Key, KeyHead, KeyRange, ReplicaKey, Slot, Slots, Timestamp};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::ops::ControlFlow;
@@ -132,6 +132,7 @@ fn merge(
             chunk.items.push(ScanItem {
                 key,
                 version: head.version,
+                tag: head.tag,
                 value: value?,
                 expires_at: head.deadline,
             });
@@ -238,6 +239,7 @@ impl<'a> Source<'a> {
                 kind: ChangeKind::Create,
                 key,
                 version: head.version,
+                tag: head.tag,
                 deadline: head.deadline,
                 value,
             });
@@ -324,7 +326,7 @@ impl<'a> Source<'a> {
 
 fn read_row(row_key: &[u8], row: &[u8]) -> Result<Row, StoreError> {
     let (head, inline) =
-        KeyHead::decode(&row_key[GENERATION_PREFIX_BYTES..], Bytes::copy_from_slice(row))?;
+        decode_head(&row_key[GENERATION_PREFIX_BYTES..], Bytes::copy_from_slice(row))?;
     Ok(Row { key: read_key(row_key)?, head, inline })
 }
 

@@ -3,16 +3,15 @@
 
 use crate::protocol::transaction::{Part, ShardReply, Vote};
 use crate::state_machine::apply::entry_applier::EntryApplier;
-use crate::state_machine::apply::evaluate::{KeyUpdate, Stored, evaluate};
 use crate::state_machine::apply::overlay::Overlay;
 use crate::state_machine::apply::write::Write;
-use crate::state_machine::apply::{EntryError, LoadedReplica, float};
-use crate::state_machine::format::rows::KeyHead;
+use crate::state_machine::apply::{EntryError, LoadedReplica};
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{
-    Change, Check, Edit, Expected, Head, Key, LogIndex, Mutation, MutationResult, Operation,
-    OperationResult, Timestamp, Version, WriteRefusal,
+    Change, Check, Edit, Expected, Head, Key, KeyHead, KeyUpdate, LogIndex, Mutation,
+    MutationResult, Operation, OperationResult, Stored, Timestamp, Version, WriteRefusal, evaluate,
+    float,
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
@@ -152,12 +151,13 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 (Operation::Get(_) | Operation::Head(_), None) => OperationResult::Absent,
                 (Operation::Head(_), Some(Stored { head, .. })) => OperationResult::Head(Head {
                     version: head.version,
+                    tag: head.tag,
                     value_bytes: head.value_bytes,
                     expires_at: head.deadline,
                     read_at: start.clock,
                 }),
                 (Operation::Get(_), Some(stored)) => {
-                    let KeyHead { version, value_bytes, deadline, .. } = stored.head;
+                    let KeyHead { version, tag, value_bytes, deadline, .. } = stored.head;
                     draft.returned += u64::from(value_bytes);
                     if draft.returned > space.into() {
                         continue;
@@ -165,7 +165,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
                     self.effort.add(key, value_bytes.into());
                     self.load(key, stored)?;
                     let value = std::mem::take(&mut stored.value);
-                    OperationResult::Value { version, value, expires_at: deadline }
+                    OperationResult::Value { version, tag, value, expires_at: deadline }
                 }
                 (Operation::Write(mutation), _) => {
                     OperationResult::Written(self.draft_mutation(&mut draft, mutation, current)?)

@@ -114,7 +114,7 @@ fn condition_problem() -> Problem {
 
 fn refusal_problem(refusal: WriteRefusal) -> Problem {
     match refusal {
-        WriteRefusal::NotAnInteger => {
+        WriteRefusal::NotAnInteger | WriteRefusal::WrongType => {
             Problem::new(ErrorCode::NotAnInteger, "the value is not a 64-bit decimal integer")
         }
         WriteRefusal::Overflow => Problem::new(

@@ -7,13 +7,17 @@ use crate::listener::node::Backend;
 use bytes::Bytes;
 use flotilla_api::{OPENAPI, Problem};
 use flotilla_node::protocol::request::Reply;
-use flotilla_types::Version;
+use flotilla_types::{Tag, Version};
 use hyper::StatusCode;
 
 pub(super) fn document<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
     let version = Version(u64::from(crc32c::crc32c(OPENAPI.as_bytes())));
-    let document =
-        Reply::Value { version, value: Bytes::from_static(OPENAPI.as_bytes()), expires_at: None };
+    let document = Reply::Value {
+        version,
+        tag: Tag::STRING,
+        value: Bytes::from_static(OPENAPI.as_bytes()),
+        expires_at: None,
+    };
     let response = read::response(document, &request.condition()?);
     Ok(match response.status {
         StatusCode::OK => Response { content_type: Some("application/json"), ..response },

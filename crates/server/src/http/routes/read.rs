@@ -48,7 +48,7 @@ pub(super) fn response(reply: Reply, condition: &Condition) -> Response {
         Reply::Stale { lag_ms, reply } => {
             Response { lag_ms: Some(lag_ms), ..response(*reply, condition) }
         }
-        Reply::Value { version, value, expires_at } => {
+        Reply::Value { version, value, expires_at, .. } => {
             // RFC 9110, section 13.2.2: `If-Match` comes first.
             let if_match = Condition { if_match: condition.if_match.clone(), if_none_match: None };
             let response = if condition.is_always() || condition.holds(Some(version)) {

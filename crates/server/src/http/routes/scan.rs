@@ -126,7 +126,7 @@ async fn stream<B: Backend>(
     })
 }
 
-fn item_of(ScanItem { key, version, value, expires_at }: &ScanItem) -> SharedItem<'_> {
+fn item_of(ScanItem { key, version, value, expires_at, .. }: &ScanItem) -> SharedItem<'_> {
     SharedItem { key, version: *version, value: value.as_ref(), expires_at: *expires_at }
 }
 

@@ -76,7 +76,7 @@ pub(super) async fn transaction<B: Backend>(
 fn result_of(result: OperationResult, is_delete: bool) -> BatchResult {
     match result {
         OperationResult::Absent => absent(),
-        OperationResult::Value { version, value, expires_at } => {
+        OperationResult::Value { version, value, expires_at, .. } => {
             BatchResult::Value { version, value, expires_at }
         }
         OperationResult::Written(MutationResult::Put { version, created }) => {

@@ -16,7 +16,7 @@ use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::{Watch, WatchEvent};
 use flotilla_node::Request;
 use flotilla_node::protocol::watch::{ChangeKind, Filter, KeyChange};
-use flotilla_types::{KEY_BYTES_MAX, KeyRange};
+use flotilla_types::{KEY_BYTES_MAX, KeyRange, Space};
 use hyper::StatusCode;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -47,6 +47,7 @@ pub(in crate::http) fn parse_filter(query: &Query) -> Result<Filter, Problem> {
         ));
     }
     Ok(Filter {
+        spaces: Space::DEFAULT.into(),
         prefix: Bytes::copy_from_slice(prefix),
         is_exact,
         keys_only: query.switch("keys_only")?.unwrap_or(false),
@@ -185,7 +186,7 @@ pub(super) async fn get_after_change<B: Backend>(
     } else {
         StatusCode::NOT_FOUND
     };
-    let filter = Filter { prefix: key.to_bytes(), is_exact: true, keys_only: true };
+    let filter = Filter::of_key(&key);
     loop {
         // The watch begins before the get, so no change falls between them.
         let mut watch =

@@ -1,6 +1,7 @@
 //! The memory of queues and read buffers.
 
 use super::*;
+use flotilla_types::Tag;
 use frame::FrameWriter;
 use receive_budget::LEASE_TIME;
 use receiver::{BUFFER_BYTES_MIN, Gate, IDLE_CHECK_INTERVAL, Receiver};
@@ -99,7 +100,12 @@ fn results_of_one_transaction_fit_together() {
     let memory = flotilla_node::MemoryBudget::of(300 * MIB);
     let mut queue = Queue::sharing(memory.link_bytes / 4 * 3, 1).remove(0);
     let value = vec![0; MIB].into();
-    let results = vec![OperationResult::Value { version: Version(1), value, expires_at: None }];
+    let results = vec![OperationResult::Value {
+        version: Version(1),
+        tag: Tag::STRING,
+        value,
+        expires_at: None,
+    }];
     let reply = Reply::Transaction(TransactionResult { succeeded: true, results });
     let bytes = MIB * queue.fill(&PeerMessage::Reply { id: 1, reply, leader: None });
     assert!((memory.reply_bytes..2 * memory.reply_bytes).contains(&bytes), "{bytes}");

@@ -13,7 +13,7 @@ use flotilla_node::protocol::request::{Failure, LinkSecurity, Reply, Request};
 use flotilla_node::turn::effect::PeerAddress;
 use flotilla_types::wire::{Reader, Write};
 use flotilla_types::{
-    ByteSize, ClusterId, EntryKind, GroupId, Key, OperationResult, Outcome, ReplicaId,
+    ByteSize, ClusterId, EntryKind, GroupId, Key, OperationResult, Outcome, ReplicaId, Tag,
     TransactionResult, Version,
 };
 use std::future::Future;
@@ -124,6 +124,7 @@ fn value(id: u64, length: usize) -> PeerMessage {
         id,
         reply: Reply::Value {
             version: Version(1),
+            tag: Tag::STRING,
             value: Bytes::from(vec![1; length]),
             expires_at: None,
         },

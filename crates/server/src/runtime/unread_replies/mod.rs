@@ -122,9 +122,11 @@ impl UnreadReplies {
     /// Counts the values of a read, or replaces the reply with a failure.
     pub(crate) fn add_reply(&self, reply: Reply) -> Reply {
         match reply {
-            Reply::Value { version, value, expires_at } if value.len() > SMALL_BYTES_MAX => {
+            Reply::Value { version, tag, value, expires_at } if value.len() > SMALL_BYTES_MAX => {
                 match self.reads.reserve(value.len()) {
-                    Some(space) => Reply::Value { version, value: space.attach(value), expires_at },
+                    Some(space) => {
+                        Reply::Value { version, tag, value: space.attach(value), expires_at }
+                    }
                     None => Reply::Failed(too_many_unread()),
                 }
             }
@@ -203,10 +205,15 @@ pub(crate) fn lacks_space(failure: &Failure) -> bool {
 mod tests {
     use super::*;
     use flotilla_node::protocol::watch::{ChangeKind, ListPage, Position};
-    use flotilla_types::{Key, Version};
+    use flotilla_types::{Key, Tag, Version};
 
     fn value(length: usize) -> Reply {
-        Reply::Value { version: Version(1), value: vec![7; length].into(), expires_at: None }
+        Reply::Value {
+            version: Version(1),
+            tag: Tag::STRING,
+            value: vec![7; length].into(),
+            expires_at: None,
+        }
     }
 
     #[test]
@@ -216,6 +223,7 @@ mod tests {
             kind: ChangeKind::Create,
             key,
             version: Version(1),
+            tag: Tag::STRING,
             deadline: None,
             value: bytes,
         };

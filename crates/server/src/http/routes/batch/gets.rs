@@ -134,8 +134,8 @@ impl<B: Backend> Batch<B> {
 
 fn reply_of(result: OperationResult) -> Reply {
     match result {
-        OperationResult::Value { version, value, expires_at } => {
-            Reply::Value { version, value, expires_at }
+        OperationResult::Value { version, tag, value, expires_at } => {
+            Reply::Value { version, tag, value, expires_at }
         }
         _ => Reply::Absent,
     }

@@ -219,7 +219,7 @@ fn result_of(reply: Reply, is_write: bool) -> BatchResult {
         Reply::Written(MutationResult::Put { version, created }) => {
             BatchResult::Put { version, created }
         }
-        Reply::Value { version, value, expires_at } => {
+        Reply::Value { version, value, expires_at, .. } => {
             BatchResult::Value { version, value, expires_at }
         }
         Reply::Absent => absent(),

@@ -1,7 +1,7 @@
 //! Adds numbers as Redis does on x86-64: with 80 bits. It calculates in software, so replicas on
 //! any processor agree.
 
-use flotilla_types::WriteRefusal;
+use crate::WriteRefusal;
 use rustc_apfloat::ieee::X87DoubleExtended;
 use rustc_apfloat::{Float, Round, Status};
 
@@ -12,7 +12,8 @@ const EXPONENT_MAX: i64 = 20_000;
 /// Redis prints 17 decimals.
 const SCALE: u128 = 10u128.pow(17);
 
-pub(crate) fn add(a: &[u8], b: &[u8]) -> Result<String, WriteRefusal> {
+/// The sum of two numbers in text, as `INCRBYFLOAT` prints it.
+pub fn add(a: &[u8], b: &[u8]) -> Result<String, WriteRefusal> {
     let a = parse(a).ok_or(WriteRefusal::NotAFloat)?;
     let b = parse(b).ok_or(WriteRefusal::NotAFloat)?;
     let sum = (a + b).value;
@@ -20,7 +21,7 @@ pub(crate) fn add(a: &[u8], b: &[u8]) -> Result<String, WriteRefusal> {
 }
 
 /// Whether the number may have hundreds of digits. Such a sum takes much longer.
-pub(crate) fn is_long(text: &[u8]) -> bool {
+pub fn is_long(text: &[u8]) -> bool {
     if text.len() > 64 {
         return true;
     }

@@ -1,21 +1,28 @@
 //! The effect of a mutation on its key, as a pure function.
 
-use super::float;
-use crate::state_machine::format::rows::KeyHead;
-use bytes::Bytes;
-use flotilla_types::{
-    Change, Edit, Mutation, MutationResult, Timestamp, Ttl, Version, WriteRefusal, parse_integer,
+use crate::{
+    Change, Edit, KeyHead, Lifetime, Mutation, MutationResult, Pages, Tag, Timestamp, Ttl, Version,
+    WriteRefusal, float, parse_integer,
 };
+use bytes::Bytes;
 
 /// An existing key. A value in chunks is empty until it is loaded.
-#[derive(Clone, Debug)]
-pub(crate) struct Stored {
-    pub(crate) head: KeyHead,
-    pub(crate) value: Bytes,
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stored {
+    pub head: KeyHead,
+    pub value: Bytes,
+}
+
+impl Stored {
+    /// The value must be loaded.
+    pub fn pages(&self) -> Option<Pages> {
+        Pages::of(self.head.tag, &self.value)
+    }
 }
 
 /// The effect of a mutation on its key.
-pub(crate) enum KeyUpdate {
+#[derive(Debug)]
+pub enum KeyUpdate {
     Keep,
     /// `None` deletes the key.
     Set(Option<Stored>),
@@ -28,27 +35,31 @@ struct KeyState<'a> {
     /// `None` if the key is missing or has expired.
     present: Option<&'a Stored>,
     /// An expired key has rows until they are deleted.
-    has_rows: bool,
+    before: Option<&'a Stored>,
     clock: Timestamp,
     /// The version that a write gets.
     version: Version,
 }
 
 /// A write gets `version`. The value of `before` must be loaded if the mutation
-/// [rewrites](Mutation::rewrites_value) it.
-pub(crate) fn evaluate(
+/// [needs](Mutation::needs_old_value) it.
+#[inline]
+pub fn evaluate(
     mutation: &Mutation,
     before: Option<&Stored>,
     clock: Timestamp,
     version: Version,
 ) -> Evaluated {
     let present = before.filter(|stored| !stored.head.is_expired(clock));
-    let key = KeyState { present, has_rows: before.is_some(), clock, version };
+    let key = KeyState { present, before, clock, version };
     if !mutation.condition.holds(key.old_version()) {
         return key.fail_condition();
     }
+    if present.is_some_and(|stored| !stored.head.tag.is_string()) && requires_string(mutation) {
+        return refuse(WriteRefusal::WrongType);
+    }
     match &mutation.change {
-        Change::Put { value, ttl } => key.put_with_ttl(value, *ttl),
+        Change::Put { value, ttl } => key.put_with_ttl(Tag::STRING, value, *ttl),
         Change::Delete => key.delete(),
         Change::Expire => key.expire(),
         Change::Increment { by } => key.increment(*by),
@@ -56,27 +67,33 @@ pub(crate) fn evaluate(
     }
 }
 
+fn requires_string(mutation: &Mutation) -> bool {
+    mutation.condition.requires_string()
+        || matches!(mutation.change, Change::Increment { .. })
+        || matches!(mutation.as_edit(), Some(Edit::AddFloat(_) | Edit::Splice { .. }))
+}
+
 impl KeyState<'_> {
-    fn put(&self, value: Bytes, deadline: Option<Timestamp>) -> Evaluated {
+    fn put(&self, tag: Tag, value: Bytes, deadline: Option<Timestamp>) -> Evaluated {
         let result = MutationResult::Put { version: self.version, created: self.present.is_none() };
-        (result, self.set(value, deadline))
+        (result, self.set(tag, value, deadline))
     }
 
-    fn put_with_ttl(&self, value: &Bytes, ttl: Option<Ttl>) -> Evaluated {
+    fn put_with_ttl(&self, tag: Tag, value: &Bytes, ttl: Option<Ttl>) -> Evaluated {
         match ttl {
             Some(Ttl::Until(deadline)) if deadline <= self.clock => self.delete(),
-            ttl => self.put(value.clone(), ttl.map(|ttl| ttl.deadline(self.clock))),
+            ttl => self.put(tag, value.clone(), ttl.map(|ttl| ttl.deadline(self.clock))),
         }
     }
 
     fn delete(&self) -> Evaluated {
-        let update = if self.has_rows { KeyUpdate::Set(None) } else { KeyUpdate::Keep };
+        let update = if self.before.is_some() { KeyUpdate::Set(None) } else { KeyUpdate::Keep };
         (MutationResult::Deleted { deleted: self.present.is_some() }, update)
     }
 
     fn expire(&self) -> Evaluated {
         // The key may have a new value since the leader found it.
-        let is_expired = self.has_rows && self.present.is_none();
+        let is_expired = self.before.is_some() && self.present.is_none();
         let update = if is_expired { KeyUpdate::Set(None) } else { KeyUpdate::Keep };
         (MutationResult::Deleted { deleted: is_expired }, update)
     }
@@ -87,15 +104,15 @@ impl KeyState<'_> {
         };
         let Some(value) = old.checked_add(by) else { return refuse(WriteRefusal::Overflow) };
         let result = MutationResult::Incremented { value, version: self.version };
-        (result, self.set(value.to_string().into(), self.old_deadline()))
+        (result, self.set(Tag::STRING, value.to_string().into(), self.old_deadline()))
     }
 
     fn edit(&self, edit: &Edit) -> Evaluated {
         let old_deadline = self.old_deadline();
         match edit {
-            Edit::Replace(value) => self.put(value.clone(), old_deadline),
+            Edit::Replace(value) => self.put(Tag::STRING, value.clone(), old_deadline),
             Edit::AddFloat(by) => match float::add(self.old_number(), by) {
-                Ok(sum) => self.put(sum.into(), old_deadline),
+                Ok(sum) => self.put(Tag::STRING, sum.into(), old_deadline),
                 Err(refusal) => refuse(refusal),
             },
             Edit::Splice { offset, bytes, value_bytes_max } => {
@@ -108,13 +125,29 @@ impl KeyState<'_> {
                 let mut value = vec![0; end.max(old.len())];
                 value[..old.len()].copy_from_slice(old);
                 value[start..end].copy_from_slice(bytes);
-                self.put(value.into(), old_deadline)
+                self.put(Tag::STRING, value.into(), old_deadline)
             }
+            Edit::Store { tag, prefix, middle, suffix, lifetime } => {
+                let old = self.before.map_or(&[][..], |stored| &stored.value);
+                let Some(value) = join(old, *prefix as usize, middle, *suffix as usize) else {
+                    return self.fail_condition();
+                };
+                let deadline = match lifetime {
+                    Lifetime::Keep => self.before.and_then(|stored| stored.head.deadline),
+                    Lifetime::Clear => None,
+                    // The history of changes uses 0 for "no deadline".
+                    Lifetime::Set(ttl) => Some(ttl.deadline(self.clock).max(Timestamp(1))),
+                };
+                self.put(*tag, value, deadline)
+            }
+            Edit::Detach => self.delete(),
             Edit::SetDeadline { ttl, rules } => {
                 let deadline = ttl.map(|ttl| ttl.deadline(self.clock));
                 let is_allowed = rules.iter().all(|rule| rule.allows(old_deadline, deadline));
                 match self.present {
-                    Some(stored) if is_allowed => self.put_with_ttl(&stored.value, *ttl),
+                    Some(stored) if is_allowed => {
+                        self.put_with_ttl(stored.head.tag, &stored.value, *ttl)
+                    }
                     _ => self.fail_condition(),
                 }
             }
@@ -125,8 +158,8 @@ impl KeyState<'_> {
         (MutationResult::ConditionFailed { present: self.old_version() }, KeyUpdate::Keep)
     }
 
-    fn set(&self, value: Bytes, deadline: Option<Timestamp>) -> KeyUpdate {
-        let head = KeyHead::of_value(self.version, &value, deadline);
+    fn set(&self, tag: Tag, value: Bytes, deadline: Option<Timestamp>) -> KeyUpdate {
+        let head = KeyHead::of_value(self.version, tag, &value, deadline);
         KeyUpdate::Set(Some(Stored { head, value }))
     }
 
@@ -142,6 +175,16 @@ impl KeyState<'_> {
     fn old_number(&self) -> &[u8] {
         self.present.map_or(b"0", |stored| &stored.value)
     }
+}
+
+/// Puts `middle` between a prefix and a suffix of `old`. `None` if these overlap.
+fn join(old: &[u8], prefix: usize, middle: &Bytes, suffix: usize) -> Option<Bytes> {
+    if prefix == 0 && suffix == 0 {
+        return Some(middle.clone());
+    }
+    let (start, rest) = old.split_at_checked(prefix)?;
+    let end = &rest[rest.len().checked_sub(suffix)?..];
+    Some([start, middle, end].concat().into())
 }
 
 fn refuse(refusal: WriteRefusal) -> Evaluated {

@@ -1,0 +1,63 @@
+//! Where the pages of a large collection are stored.
+
+use crate::{Key, KeyRange, Purpose, SLOT_COUNT, Slot, Tag};
+
+const ID_BYTES: usize = size_of::<u128>();
+
+/// The start of a head with pages, and the value of a garbage marker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Pages {
+    /// Random, and never reused.
+    pub id: u128,
+    /// The pages stay in this slot if the head is renamed.
+    pub slot: Slot,
+}
+
+impl Pages {
+    pub const BYTES: usize = ID_BYTES + 2;
+
+    /// The pages of a value, if it has any.
+    pub fn of(tag: Tag, value: &[u8]) -> Option<Pages> {
+        if tag.has_pages { Pages::decode(value) } else { None }
+    }
+
+    /// The inverse of [`Pages::key`]. `None` for other keys.
+    pub fn of_key(key: &Key) -> Option<(Pages, u64)> {
+        let (id, number) = key.internal_name(Purpose::Page)?.split_first_chunk()?;
+        let pages = Pages { id: u128::from_le_bytes(*id), slot: key.slot() };
+        Some((pages, u64::from_be_bytes(number.try_into().ok()?)))
+    }
+
+    pub fn encode(&self) -> [u8; Pages::BYTES] {
+        let mut bytes = [0; Pages::BYTES];
+        bytes[..ID_BYTES].copy_from_slice(&self.id.to_le_bytes());
+        bytes[ID_BYTES..].copy_from_slice(&self.slot.0.to_le_bytes());
+        bytes
+    }
+
+    /// Reads the first [`Pages::BYTES`] bytes.
+    pub fn decode(bytes: &[u8]) -> Option<Pages> {
+        let (id, rest) = bytes.split_first_chunk()?;
+        let slot = u16::from_le_bytes(*rest.first_chunk()?);
+        let pages = Pages { id: u128::from_le_bytes(*id), slot: Slot(slot) };
+        (u32::from(slot) < SLOT_COUNT).then_some(pages)
+    }
+
+    pub fn key(&self, number: u64) -> Key {
+        let mut name = [0; ID_BYTES + 8];
+        name[..ID_BYTES].copy_from_slice(&self.id.to_le_bytes());
+        name[ID_BYTES..].copy_from_slice(&number.to_be_bytes());
+        Key::internal(Purpose::Page, self.slot, &name)
+    }
+
+    /// The keys of all pages.
+    pub fn range(&self) -> KeyRange {
+        let prefix = Key::internal(Purpose::Page, self.slot, &self.id.to_le_bytes());
+        KeyRange::of_prefix(prefix.as_bytes()).in_space(prefix.space())
+    }
+
+    /// The key of the garbage marker, after the head was removed from this slot.
+    pub fn marker(&self, head_slot: Slot) -> Key {
+        Key::internal(Purpose::Garbage, head_slot, &self.id.to_le_bytes())
+    }
+}
