@@ -4,7 +4,7 @@ use crate::plan::refusal_reply;
 use crate::{Call, Plan, Shape};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_types::{Key, Operation, Timestamp, Transaction, WriteRefusal, parse_integer};
+use flotilla_types::{Key, Operation, Space, Timestamp, Transaction, WriteRefusal, parse_integer};
 
 /// What the checks of arguments depend on.
 #[derive(Clone, Copy, Debug)]
@@ -19,6 +19,8 @@ pub(crate) struct Arguments<'a> {
     pub(crate) name: &'static str,
     pub(crate) words: &'a [Bytes],
     pub(crate) limits: Limits,
+    /// The selected database.
+    pub(crate) space: Space,
 }
 
 /// The error is the reply.
@@ -29,7 +31,15 @@ pub(crate) const NAMES_MAX: usize = 128;
 
 impl Arguments<'_> {
     pub(crate) fn key(&self) -> Result<Key, Value> {
-        key(&self.words[0])
+        self.key_at(0)
+    }
+
+    pub(crate) fn key_at(&self, index: usize) -> Result<Key, Value> {
+        self.key_of(&self.words[index])
+    }
+
+    pub(crate) fn key_of(&self, word: &Bytes) -> Result<Key, Value> {
+        Key::in_space(self.space, word.clone()).map_err(Value::error)
     }
 
     pub(crate) fn value(&self, word: &Bytes) -> Result<Bytes, Value> {
@@ -57,7 +67,7 @@ impl Arguments<'_> {
             _ => self
                 .words
                 .chunks(width)
-                .map(|words| operation(key(&words[0])?, &words[1..]))
+                .map(|words| operation(self.key_of(&words[0])?, &words[1..]))
                 .collect(),
         }
     }
@@ -72,8 +82,13 @@ pub(crate) fn plan(operations: Vec<Operation>, shape: Shape) -> Parsed {
     Ok(Call::Keys(Plan { operations, shape }))
 }
 
-fn key(word: &Bytes) -> Result<Key, Value> {
-    Key::new(word.clone()).map_err(Value::error)
+/// The number of a database.
+pub(crate) fn database(word: &[u8]) -> Result<Space, Value> {
+    let number = i32::try_from(integer(word)?).map_err(|_| {
+        Value::error("value is out of range, value must between -2147483648 and 2147483647")
+    })?;
+    let space = u8::try_from(number).ok().and_then(Space::database);
+    space.ok_or_else(|| Value::error("DB index is out of range"))
 }
 
 pub(crate) fn integer(word: &[u8]) -> Result<i64, Value> {

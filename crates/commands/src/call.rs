@@ -15,6 +15,8 @@ pub enum Call {
     /// Reads the heads of the keys to watch.
     Watch(Vec<Operation>),
     Exec,
+    /// The command runs within a [`crate::CallRequest`].
+    Execute,
     Keyspace(KeyspaceCall),
     Connection(ConnectionCall),
     Server(ServerCall),

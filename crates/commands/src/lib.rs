@@ -1,12 +1,44 @@
-//! The Redis commands (docs/redis.md).
+//! The Redis commands (docs/redis.md). This crate has no I/O and no clock.
+//!
+//! [`Command::find`] looks words up in the table, and [`Command::parse`] returns a [`Call`]. For
+//! strings, that is a [`Plan`]: operations of a transaction, and the reply to their results.
+//! Scripts and collections read before they write. They travel in a [`CallRequest`], and run in a
+//! [`Pass`].
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `table`, `arguments`, `call`, `plan` | finds and parses commands |
+//! | `families` | the commands |
+//! | `context`, `limits` | rows, rights, time and limits, as a command sees them |
+//! | `pass`, `machine` | runs calls, and turns their effects into transactions; its inputs |
+//! | `request` | a call and its reply between nodes |
+//! | `memory_store` | runs calls without a node, for tests |
 
 mod arguments;
 mod call;
+mod context;
 mod families;
+#[cfg(test)]
+mod golden;
+mod limits;
+mod machine;
+mod memory_store;
+mod pass;
 mod plan;
+mod request;
 mod table;
 
 pub use arguments::Limits;
 pub use call::{Call, ConnectionCall, Credentials, KeyspaceCall, ServerCall};
+pub use context::{Context, Row, Stop, damage_text};
+pub use families::script::Scripts;
+pub use flotilla_types::Lifetime;
+pub use limits::{CallLimits, limit_text};
+pub use machine::{Found, KeyList, KeyQuery, LocalRow, Machine, NoReplicas, Source};
+pub use memory_store::MemoryStore;
+pub use pass::{
+    Attempt, Commit, Commits, Delay, Environment, Pass, Wanted, WantedHead, WantedPage, Written,
+};
 pub use plan::{Plan, Shape};
+pub use request::{Answer, CallReply, CallRequest, Caller, Note};
 pub use table::Command;

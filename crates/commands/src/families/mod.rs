@@ -5,6 +5,8 @@ mod connection;
 mod expiry;
 mod key;
 mod keyspace;
+mod rename;
+pub(crate) mod script;
 mod server;
 mod string;
 mod transaction;
@@ -15,6 +17,7 @@ use crate::Command;
 pub(crate) static FAMILIES: &[&[Command]] = &[
     string::COMMANDS,
     key::COMMANDS,
+    rename::COMMANDS,
     expiry::COMMANDS,
     keyspace::COMMANDS,
     transaction::COMMANDS,

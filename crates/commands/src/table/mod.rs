@@ -11,9 +11,10 @@ pub(crate) use keys::*;
 
 use crate::arguments::{Arguments, Parsed, shown, wrong_arity};
 use crate::families::FAMILIES;
-use crate::{Call, Limits};
+use crate::{Call, Context, Limits, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
+use flotilla_types::Space;
 
 #[derive(Debug)]
 pub struct Command {
@@ -31,12 +32,17 @@ pub struct Command {
 }
 
 pub(crate) type Parser = fn(&Arguments) -> Parsed;
+pub(crate) type Runner = fn(&mut Context, &Arguments) -> Result<Value, Stop>;
 
 /// How a command takes effect.
 #[derive(Debug)]
 pub(crate) enum Action {
     /// Its arguments alone determine a [`Call`].
     Parse(Parser),
+    /// It runs within a call.
+    Run(Runner),
+    /// A connection uses the parser, and a call the runner.
+    Both(Parser, Runner),
 }
 
 /// Defines `COMMANDS`. A row has name, arity, keys, flags, usage, summary and [`Action`].
@@ -104,10 +110,23 @@ impl Command {
 
     /// `words` are those of [`Command::find`]. Invalid arguments become a reply, which `MULTI`
     /// delays like any other.
-    pub fn parse(&self, words: &[Bytes], limits: Limits) -> Call {
+    pub fn parse(&self, words: &[Bytes], limits: Limits, space: Space) -> Call {
+        match self.action {
+            Action::Parse(parser) | Action::Both(parser, _) => {
+                parser(&self.arguments(words, limits, space)).unwrap_or_else(Call::Reply)
+            }
+            Action::Run(_) => Call::Execute,
+        }
+    }
+
+    pub(crate) fn arguments<'a>(
+        &self,
+        words: &'a [Bytes],
+        limits: Limits,
+        space: Space,
+    ) -> Arguments<'a> {
         let words = &words[1 + usize::from(self.is_subcommand())..];
-        let Action::Parse(parser) = self.action;
-        parser(&Arguments { name: self.name, words, limits }).unwrap_or_else(Call::Reply)
+        Arguments { name: self.name, words, limits, space }
     }
 
     /// The keys among `words`, which begin with the name. A script may use others too.
@@ -117,6 +136,11 @@ impl Command {
 
     pub fn is_read_only(&self) -> bool {
         self.has_flag("readonly")
+    }
+
+    /// Whether it runs a script.
+    pub fn is_script(&self) -> bool {
+        self.name.starts_with("eval")
     }
 
     pub fn has_flag(&self, flag: &str) -> bool {

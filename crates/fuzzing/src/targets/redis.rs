@@ -2,7 +2,7 @@
 
 use flotilla_api::redis::{Frame, Protocol, Reader};
 use flotilla_commands::{Call, Command, KeyspaceCall, Limits};
-use flotilla_types::Timestamp;
+use flotilla_types::{Space, Timestamp};
 
 /// The frames do not depend on how the bytes arrive, and each can be parsed.
 pub(super) fn commands(input: &[u8]) {
@@ -10,9 +10,9 @@ pub(super) fn commands(input: &[u8]) {
     assert_eq!(frames, read(input, 1 + input.len() % 7));
     for frame in frames {
         let Frame::Command(words) = frame else { continue };
-        match Command::find(&words)
-            .map(|command| command.parse(&words, Limits { value_bytes_max: 64, now: Timestamp(1) }))
-        {
+        match Command::find(&words).map(|command| {
+            command.parse(&words, Limits { value_bytes_max: 64, now: Timestamp(1) }, Space::DEFAULT)
+        }) {
             Ok(Call::Keys(plan)) => assert!(!plan.operations.is_empty()),
             Ok(Call::Keyspace(
                 KeyspaceCall::Keys(pattern) | KeyspaceCall::Scan { pattern, .. },

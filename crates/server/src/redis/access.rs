@@ -144,6 +144,8 @@ impl<'a> Access<'a> {
         // Each new kind of call needs a decision, so there is no default.
         let is_allowed = match call {
             Call::Reply(_) | Call::Exec | Call::Connection(_) | Call::Server(_) => true,
+            // The executor checks each key.
+            Call::Execute => true,
             Call::Keys(_) | Call::SetIfAbsent(_) | Call::Watch(_) => {
                 self.rights().is_some_and(|rights| {
                     call.operations().iter().all(|operation| rights.allows_operation(operation))

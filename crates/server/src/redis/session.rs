@@ -94,7 +94,7 @@ impl<'a> Session<'a> {
         if !command.is_public() {
             self.access.check_user(command.name)?;
         }
-        let call = command.parse(words, limits);
+        let call = command.parse(words, limits, flotilla_types::Space::DEFAULT);
         if command.name == "watch" && matches!(call, Call::Reply(_)) {
             self.multi.note_failed_watch();
         }

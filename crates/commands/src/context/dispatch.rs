@@ -1,0 +1,125 @@
+//! Runs the commands of a call.
+
+use super::{Context, Row, Stop};
+use crate::arguments::{Arguments, database};
+use crate::request::reply_bytes;
+use crate::table::Action;
+use crate::{Answer, Call, CallReply, Command, ConnectionCall, KeyspaceCall, Limits, ServerCall};
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_types::{Key, Ttl, planted_bug};
+use std::time::Duration;
+
+const RECEIPT_TIME: Duration = Duration::from_secs(60);
+/// The work of finding and parsing a command.
+const COMMAND_UNITS: usize = 20;
+
+impl Context<'_> {
+    /// Runs a command. An error reply is a result, so each [`Stop`] is final.
+    pub fn run(&mut self, words: &[Bytes]) -> Result<Value, Stop> {
+        if words.is_empty() {
+            return Ok(Value::error("the command is empty"));
+        }
+        match Command::find(words) {
+            Ok(command) => self.run_command(command, words),
+            Err(error) => Ok(error),
+        }
+    }
+
+    /// Like [`Context::run`], with the result of [`Command::find`].
+    pub fn run_command(
+        &mut self,
+        command: &'static Command,
+        words: &[Bytes],
+    ) -> Result<Value, Stop> {
+        self.charge(COMMAND_UNITS + words.len())?;
+        let limits = Limits { value_bytes_max: self.limits().value_bytes_max, now: self.now() };
+        let arguments = command.arguments(words, limits, self.space);
+        let outer = std::mem::replace(&mut self.command, command.name);
+        self.depth += 1;
+        self.overlay.keep_command();
+        let result = self.act(command, &arguments);
+        self.depth -= 1;
+        self.command = outer;
+        if let Err(Stop::Error(error)) = result {
+            self.overlay.undo_command();
+            return Ok(error);
+        }
+        self.overlay.keep_command();
+        result
+    }
+
+    fn act(&mut self, command: &Command, arguments: &Arguments) -> Result<Value, Stop> {
+        let call = match command.action {
+            _ if command.name == "select" => {
+                self.space = database(&arguments.words[0])?;
+                return Ok(Value::OK);
+            }
+            Action::Run(runner) | Action::Both(_, runner) => return runner(self, arguments),
+            Action::Parse(parser) => parser(arguments)?,
+        };
+        match call {
+            Call::Reply(reply) => Ok(reply),
+            Call::Keys(plan) => self.run_plan(plan),
+            Call::SetIfAbsent(puts) => self.set_if_absent(&puts),
+            Call::Keyspace(KeyspaceCall::Keys(pattern)) => self.keys(pattern),
+            Call::Keyspace(KeyspaceCall::Scan { cursor, pattern, count }) => {
+                self.scan(cursor, pattern, count, |_| true)
+            }
+            Call::Server(ServerCall::Time) => {
+                let parts = [self.now_micros / 1_000_000, self.now_micros % 1_000_000];
+                Ok(Value::Array(parts.map(Value::bulk).into()))
+            }
+            // The connection runs it too, and has the real reply.
+            Call::Connection(ConnectionCall::Hello { protocol, .. }) if !self.is_nested() => {
+                self.protocol = protocol.unwrap_or(self.protocol);
+                Ok(Value::OK)
+            }
+            _ => Err(Stop::error("This Redis command is not allowed from script")),
+        }
+    }
+
+    /// Runs the whole call. After [`Stop::Error`], the pass undoes all of it.
+    pub(crate) fn run_request(&mut self) -> Result<CallReply, Stop> {
+        let request = self.request;
+        for (key, version) in &request.watched {
+            let id = self.read(key)?;
+            if !self.overlay.entry(id).has_version(*version) {
+                return Ok(CallReply::WatchFailed);
+            }
+        }
+        let mut values = Vec::with_capacity(request.commands.len());
+        let mut bytes = 0;
+        for words in &request.commands {
+            let value = self.run(words)?;
+            if request.is_all_or_nothing && matches!(value, Value::Error(_)) {
+                return Err(value.into());
+            }
+            bytes += reply_bytes(&value);
+            self.check_reply(bytes)?;
+            values.push(value);
+            self.now_micros += 1;
+        }
+        self.overlay.add_reply(bytes);
+        let has_written = self.overlay.has_written();
+        let notes = std::mem::take(&mut self.notes);
+        let reply = CallReply::Done(Answer { values, has_written, version: None, notes });
+        if has_written && let Some(key) = &request.receipt {
+            self.write_receipt(key, &reply)?;
+        }
+        Ok(reply)
+    }
+
+    fn write_receipt(&mut self, key: &Key, reply: &CallReply) -> Result<(), Stop> {
+        let receipt = Row { ttl: Some(Ttl::For(RECEIPT_TIME)), ..Row::plain(reply.encode()) };
+        planted_bug!(self, ReceiptNotChecked, {
+            let id = self.touch(key)?;
+            return self.write(id, Some(receipt));
+        });
+        let id = self.read(key)?;
+        if self.overlay.entry(id).row.is_some() {
+            return Err(Value::Error("TRYAGAIN the command was abandoned".to_owned()).into());
+        }
+        self.write(id, Some(receipt))
+    }
+}

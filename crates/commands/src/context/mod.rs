@@ -1,0 +1,173 @@
+//! The world of a command within a call: rows, rights, time, random numbers and limits.
+
+mod dispatch;
+mod listing;
+mod operations;
+mod rows;
+mod stop;
+mod timer;
+
+pub use rows::Row;
+pub use stop::{Stop, damage_text};
+pub(crate) use timer::Timer;
+
+use crate::limits::check_bytes;
+use crate::pass::overlay::Overlay;
+use crate::{Attempt, CallLimits, CallRequest, Caller, Environment, Note, Scripts, Source, Wanted};
+use bytes::Bytes;
+use flotilla_api::redis::{Protocol, Value};
+use flotilla_types::{KeyAccess, PlantedFault, Rng, Space, Timestamp};
+
+/// Further notes of the same kind are dropped.
+const NOTES_MAX: usize = 64;
+const LOG_BYTES_MAX: usize = 1 << 10;
+
+/// One run of one call.
+pub struct Context<'a> {
+    environment: Environment<'a>,
+    request: &'a CallRequest,
+    source: &'a dyn Source,
+    overlay: &'a mut Overlay,
+    timer: Timer,
+    now: Timestamp,
+    now_micros: u64,
+    rng: Rng,
+    space: Space,
+    protocol: Protocol,
+    /// The name of the innermost running command.
+    command: &'static str,
+    /// The number of running commands: 2 in a command of a script.
+    depth: u32,
+    notes: Vec<Note>,
+    wanted: Wanted,
+}
+
+impl<'a> Context<'a> {
+    pub(crate) fn new(
+        environment: Environment<'a>,
+        attempt: &Attempt<'a>,
+        overlay: &'a mut Overlay,
+        timer: Timer,
+    ) -> Context<'a> {
+        Context {
+            environment,
+            request: attempt.request,
+            source: attempt.source,
+            overlay,
+            timer,
+            now: Timestamp(attempt.now_micros / 1000),
+            now_micros: attempt.now_micros,
+            rng: Rng::new(attempt.seed),
+            space: attempt.request.space,
+            protocol: attempt.request.protocol,
+            command: "",
+            depth: 0,
+            notes: Vec::new(),
+            wanted: Wanted::default(),
+        }
+    }
+
+    pub(crate) fn into_wanted(self) -> Wanted {
+        self.wanted
+    }
+
+    /// The time stands still during a call.
+    pub fn now(&self) -> Timestamp {
+        self.now
+    }
+
+    /// It rises by 1 with each command of the request, because rate limiters use it as a member.
+    pub fn now_micros(&self) -> u64 {
+        self.now_micros
+    }
+
+    /// Each run of a call gets the same numbers, so it asks for the same rows.
+    pub fn rng(&mut self) -> &mut Rng {
+        &mut self.rng
+    }
+
+    pub fn protocol(&self) -> Protocol {
+        self.protocol
+    }
+
+    pub fn set_protocol(&mut self, protocol: Protocol) {
+        self.protocol = protocol;
+    }
+
+    /// The selected database.
+    pub fn space(&self) -> Space {
+        self.space
+    }
+
+    pub fn set_space(&mut self, space: Space) {
+        self.space = space;
+    }
+
+    pub fn caller(&self) -> &'a Caller {
+        &self.request.caller
+    }
+
+    pub fn limits(&self) -> &'a CallLimits {
+        self.environment.limits
+    }
+
+    pub fn scripts(&self) -> &'a Scripts {
+        self.environment.scripts
+    }
+
+    /// The text of a script, if it was sent with the call.
+    pub fn script_text(&self, sha: &[u8; 20]) -> Option<&'a Bytes> {
+        self.request.scripts.iter().find(|(own, _)| own == sha).map(|(_, text)| text)
+    }
+
+    /// Whether a script runs the current command.
+    pub fn is_nested(&self) -> bool {
+        self.depth > 1
+    }
+
+    /// See [`crate::Machine::subscribers`].
+    pub fn subscribers(&self, channel: &[u8], is_sharded: bool) -> u64 {
+        self.environment.machine.subscribers(channel, is_sharded)
+    }
+
+    pub fn has_fault(&self, fault: PlantedFault) -> bool {
+        self.environment.machine.has_fault(fault)
+    }
+
+    /// Counts work, and fails if the time is up. A unit takes about 10 ns: one instruction of Lua,
+    /// or 64 bytes.
+    #[inline]
+    pub fn charge(&mut self, units: usize) -> Result<(), Stop> {
+        self.timer.charge(units, self.environment.machine)
+    }
+
+    /// Fails if a reply of this size is too large.
+    pub fn check_reply(&self, bytes: usize) -> Result<(), Stop> {
+        check_bytes("returns", bytes, self.limits().reply_bytes_max)
+    }
+
+    /// Fails unless the caller has this right.
+    pub fn require(&mut self, access: KeyAccess, key: &[u8]) -> Result<(), Stop> {
+        if self.caller().rights.allows_key(access, key) { Ok(()) } else { Err(self.deny("a key")) }
+    }
+
+    /// The error for a missing right. The audit log gets a line.
+    pub fn deny(&mut self, subject: &str) -> Stop {
+        self.note(Note::Denied(self.command.to_owned()));
+        Stop::Error(Value::Error(format!("NOPERM No permissions to access {subject}")))
+    }
+
+    /// The note leaves with the reply, so a run whose checks fail leaves no trace.
+    pub fn note(&mut self, mut note: Note) {
+        let kind = std::mem::discriminant(&note);
+        let similar = self.notes.iter().filter(|other| std::mem::discriminant(*other) == kind);
+        if similar.count() >= NOTES_MAX {
+            return;
+        }
+        if let Note::Log { text, .. } = &mut note {
+            text.truncate(text.floor_char_boundary(LOG_BYTES_MAX));
+            text.shrink_to_fit();
+        }
+        self.notes.push(note);
+    }
+}

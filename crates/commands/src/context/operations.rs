@@ -1,0 +1,99 @@
+//! Runs the operations of a [`Plan`] with the state machine's own `evaluate`. So a command on
+//! strings has one definition, inside and outside of calls.
+
+use super::{Context, Row, Stop};
+use crate::Plan;
+use flotilla_api::redis::Value;
+use flotilla_types::{
+    Change, Edit, Head, KeyHead, KeyUpdate, Mutation, MutationResult, Operation, OperationResult,
+    Stored, Timestamp, Ttl, Version, evaluate,
+};
+
+/// Versions are assigned by the commit, and no reply of Redis has one.
+const NO_VERSION: Version = Version(0);
+/// The work of a sum in software.
+const FLOAT_UNITS: usize = 200;
+
+impl Context<'_> {
+    pub(super) fn run_plan(&mut self, Plan { operations, shape }: Plan) -> Result<Value, Stop> {
+        self.require_operations(&operations)?;
+        let reply = match &operations[..] {
+            [only] => shape.reply(&[self.operate(only)?]),
+            several => {
+                let results = several.iter().map(|operation| self.operate(operation));
+                shape.reply(&results.collect::<Result<Vec<_>, _>>()?)
+            }
+        };
+        if matches!(reply, Value::Error(_)) { Err(reply.into()) } else { Ok(reply) }
+    }
+
+    pub(super) fn set_if_absent(&mut self, puts: &[Operation]) -> Result<Value, Stop> {
+        self.require_operations(puts)?;
+        for put in puts {
+            let id = self.read(put.key())?;
+            if self.overlay.entry(id).row.is_some() {
+                return Ok(Value::Integer(0));
+            }
+        }
+        for put in puts {
+            self.operate(put)?;
+        }
+        Ok(Value::Integer(1))
+    }
+
+    fn require_operations(&mut self, operations: &[Operation]) -> Result<(), Stop> {
+        let rights = &self.caller().rights;
+        let is_allowed = operations.iter().all(|operation| rights.allows_operation(operation));
+        if is_allowed { Ok(()) } else { Err(self.deny("a key")) }
+    }
+
+    fn operate(&mut self, operation: &Operation) -> Result<OperationResult, Stop> {
+        if let Some(mutation) = operation.mutation() {
+            return self.mutate(mutation).map(OperationResult::Written);
+        }
+        let id = self.read(operation.key())?;
+        let Some(Row { tag, value, ttl }) = self.overlay.entry(id).row.clone() else {
+            return Ok(OperationResult::Absent);
+        };
+        let expires_at = ttl.map(|ttl| ttl.deadline(self.now()));
+        if operation.is_get() {
+            return Ok(OperationResult::Value { version: NO_VERSION, value, expires_at, tag });
+        }
+        Ok(OperationResult::Head(Head {
+            version: NO_VERSION,
+            value_bytes: value.len() as u32,
+            expires_at,
+            read_at: self.now(),
+            tag,
+        }))
+    }
+
+    fn mutate(&mut self, mutation: &Mutation) -> Result<MutationResult, Stop> {
+        let key = &mutation.key;
+        // A plain `SET` needs no check, so it conflicts with no other writer.
+        let is_blind = mutation.condition.is_always()
+            && matches!(mutation.change, Change::Put { ttl: None | Some(Ttl::For(_)), .. });
+        let id = if is_blind { self.touch(key)? } else { self.read(key)? };
+        let row = self.overlay.entry(id).row.clone();
+        let ttl = match &mutation.change {
+            Change::Put { ttl, .. } => *ttl,
+            Change::Edit(edit) if let Edit::SetDeadline { ttl, .. } = **edit => ttl,
+            _ => row.as_ref().and_then(|row| row.ttl),
+        };
+        if matches!(mutation.as_edit(), Some(Edit::AddFloat(_))) {
+            self.charge(FLOAT_UNITS)?;
+        }
+        let before = row.map(|row| unexpired(row, self.now()));
+        let (result, update) = evaluate(mutation, before.as_ref(), self.now(), NO_VERSION);
+        if let KeyUpdate::Set(after) = update {
+            self.write(id, after.map(|Stored { head, value }| Row { tag: head.tag, value, ttl }))?;
+        }
+        Ok(result)
+    }
+}
+
+/// Only the shard's clock ends a key, and it may be behind `now`.
+fn unexpired(Row { tag, value, ttl }: Row, now: Timestamp) -> Stored {
+    let deadline = ttl.map(|ttl| ttl.deadline(now).max(Timestamp(now.0 + 1)));
+    Stored { head: KeyHead::of_value(NO_VERSION, tag, &value, deadline), value }
+}

@@ -1,0 +1,48 @@
+//! Why a command ends without a reply of its own.
+
+use flotilla_api::redis::Value;
+use flotilla_types::Key;
+use std::fmt::Display;
+
+/// All but [`Stop::Error`] end the run of the whole call. A script cannot catch them.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Stop {
+    /// The reply to the command. Its changes are undone.
+    Error(Value),
+    /// The call is refused with this message, which has no error code yet.
+    Limit(String),
+    /// The context has noted rows that must be fetched first.
+    Missing,
+    /// An earlier call uses a key.
+    Busy,
+    TimeUp,
+    /// The call lacks the text of the script with this SHA-1.
+    NeedsScript([u8; 20]),
+}
+
+impl Stop {
+    /// An error with the code `ERR`.
+    pub fn error(message: impl Display) -> Stop {
+        Stop::Error(Value::error(message))
+    }
+
+    pub fn wrong_type() -> Stop {
+        let text = "WRONGTYPE Operation against a key holding the wrong kind of value";
+        Stop::Error(Value::Error(text.to_owned()))
+    }
+
+    pub fn damaged(key: &Key) -> Stop {
+        Stop::error(damage_text(key))
+    }
+}
+
+/// The error message for a collection whose rows do not fit together.
+pub fn damage_text(key: &Key) -> String {
+    format!("the collection \"{key}\" is damaged: delete it, or restore it from a backup")
+}
+
+impl From<Value> for Stop {
+    fn from(error: Value) -> Stop {
+        Stop::Error(error)
+    }
+}

@@ -1,0 +1,53 @@
+//! Decides when the time of a run is up.
+
+use crate::{Machine, Stop};
+use flotilla_types::Instant;
+use std::time::Duration;
+
+/// The time of a unit of work, on a machine without a CPU clock.
+const UNIT_NANOS: u64 = 10;
+const UNITS_PER_CHECK: u64 = 100;
+
+/// Reading the CPU clock needs a system call. So it is read once for each pass, and again only
+/// after a run has used its time by the ordinary clock.
+pub(crate) struct Timer {
+    time_max: Duration,
+    /// The CPU time at the start of the pass.
+    cpu_start: Option<Duration>,
+    /// The time cannot be up before this instant.
+    earliest_end: Instant,
+    units: u64,
+    next_check: u64,
+}
+
+impl Timer {
+    pub(crate) fn new(now: Instant, cpu_start: Option<Duration>, time_max: Duration) -> Timer {
+        let earliest_end = now + time_max;
+        Timer { time_max, cpu_start, earliest_end, units: 0, next_check: UNITS_PER_CHECK }
+    }
+
+    #[inline]
+    pub(super) fn charge(&mut self, units: usize, machine: &dyn Machine) -> Result<(), Stop> {
+        self.units = self.units.saturating_add(units as u64);
+        if self.units >= self.next_check {
+            if self.is_up(machine) {
+                return Err(Stop::TimeUp);
+            }
+            self.next_check = self.units.saturating_add(UNITS_PER_CHECK);
+        }
+        Ok(())
+    }
+
+    fn is_up(&mut self, machine: &dyn Machine) -> bool {
+        let Some(cpu_start) = self.cpu_start else {
+            return Duration::from_nanos(self.units.saturating_mul(UNIT_NANOS)) > self.time_max;
+        };
+        let now = machine.now();
+        if now < self.earliest_end {
+            return false;
+        }
+        let used = machine.cpu_time().unwrap_or_default().saturating_sub(cpu_start);
+        self.earliest_end = now + self.time_max.saturating_sub(used);
+        used >= self.time_max
+    }
+}

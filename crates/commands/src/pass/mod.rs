@@ -1,0 +1,188 @@
+//! Runs calls one after another, and turns their effects into transactions (decision 45).
+//!
+//! Each call sees the writes of earlier ones. Calls that share a row form a group, which has one
+//! [`Commit`]. The rows may be stale, so no reply is valid before the checks of its commit hold.
+
+mod commit;
+mod groups;
+pub(crate) mod overlay;
+mod wanted;
+
+pub use commit::{Commit, Written};
+pub use wanted::{Wanted, WantedHead, WantedPage};
+
+use crate::context::Timer;
+use crate::{CallLimits, CallReply, CallRequest, Context, Machine, Scripts, Source, Stop};
+use commit::Heads;
+use flotilla_api::redis::Value;
+use flotilla_types::Key;
+use groups::{Groups, Load};
+use overlay::{Base, Entry, Overlay};
+use std::time::Duration;
+
+/// The parts that all calls of a thread share.
+#[derive(Clone, Copy)]
+pub struct Environment<'a> {
+    pub machine: &'a dyn Machine,
+    pub scripts: &'a Scripts,
+    pub limits: &'a CallLimits,
+}
+
+/// The input of one run of a call.
+pub struct Attempt<'a> {
+    pub request: &'a CallRequest,
+    pub source: &'a dyn Source,
+    /// Since the Unix epoch.
+    pub now_micros: u64,
+    pub seed: u64,
+    /// Below [`CallLimits::time_max`], a slow run ends with [`Delay::TimeUp`].
+    pub time_max: Duration,
+    /// Whether the call has run before.
+    pub is_repeated: bool,
+}
+
+/// Why a call has to run again. The run has left nothing in its pass.
+#[derive(Debug)]
+pub enum Delay {
+    Missing(Box<Wanted>),
+    /// It must wait for another call or commit with one of its keys.
+    Busy,
+    TimeUp,
+    NeedsScript([u8; 20]),
+}
+
+pub struct Pass<'a> {
+    environment: Environment<'a>,
+    cpu_start: Option<Duration>,
+    overlay: Overlay,
+    groups: Groups,
+    keys: Vec<Key>,
+    bytes: usize,
+}
+
+/// The result of a pass.
+#[derive(Debug)]
+pub struct Commits {
+    pub commits: Vec<Commit>,
+    /// For each completed call, the position of its commit.
+    pub positions: Vec<usize>,
+}
+
+impl<'a> Pass<'a> {
+    pub fn new(environment: Environment<'a>) -> Pass<'a> {
+        Pass {
+            environment,
+            cpu_start: environment.machine.cpu_time(),
+            overlay: Overlay::default(),
+            groups: Groups::default(),
+            keys: Vec::new(),
+            bytes: 0,
+        }
+    }
+
+    pub fn run(&mut self, attempt: &Attempt) -> Result<CallReply, Delay> {
+        Ok(self.run_with(attempt, |cx| cx.run_request())?.unwrap_or_else(CallReply::Refused))
+    }
+
+    /// Runs `body` in place of the commands of the call. After an error, only its reads remain.
+    pub fn run_with<T>(
+        &mut self,
+        attempt: &Attempt,
+        body: impl FnOnce(&mut Context) -> Result<T, Stop>,
+    ) -> Result<Result<T, Value>, Delay> {
+        let Environment { machine, limits, .. } = self.environment;
+        let timer =
+            Timer::new(machine.now(), self.cpu_start, attempt.time_max.min(limits.time_max));
+        let mut cx = Context::new(self.environment, attempt, &mut self.overlay, timer);
+        let result = body(&mut cx);
+        let wanted = cx.into_wanted();
+        let keys = self.overlay.touched().filter(|entry| !entry.is_page);
+        self.keys.clear();
+        self.keys.extend(keys.map(|entry| entry.key.clone()));
+        let checked = |value| self.overlay.check_new_bytes(limits.new_bytes_max).map(|()| value);
+        let result = match result.and_then(checked) {
+            Ok(value) => Ok(Ok(value)),
+            Err(stop) => self.handle_stop(stop, attempt, wanted).map(Err),
+        };
+        if result.is_ok() && self.try_join_group(attempt) {
+            self.overlay.keep_call();
+            return result;
+        }
+        self.overlay.undo_call();
+        result.and(Err(Delay::Busy))
+    }
+
+    /// The keys that the last run has used, without pages.
+    pub fn last_keys(&self) -> &[Key] {
+        &self.keys
+    }
+
+    /// The memory of the rows and replies so far.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the error that refuses the call, unless it has to run again.
+    fn handle_stop(
+        &mut self,
+        stop: Stop,
+        attempt: &Attempt,
+        mut wanted: Wanted,
+    ) -> Result<Value, Delay> {
+        self.overlay.undo_writes();
+        let time_max = self.environment.limits.time_max;
+        match stop {
+            Stop::Error(error) => Ok(error),
+            Stop::Limit(text) => Ok(Value::error(text)),
+            Stop::TimeUp if attempt.time_max >= time_max => Ok(Value::error(format_args!(
+                "the call has exceeded the time limit of {time_max:?}: nothing was applied"
+            ))),
+            Stop::TimeUp => Err(Delay::TimeUp),
+            Stop::Busy => Err(Delay::Busy),
+            Stop::NeedsScript(sha) => Err(Delay::NeedsScript(sha)),
+            Stop::Missing => {
+                wanted.add_keys(&self.overlay);
+                Err(Delay::Missing(Box::new(wanted)))
+            }
+        }
+    }
+
+    fn try_join_group(&mut self, attempt: &Attempt) -> bool {
+        let touched = self.overlay.touched();
+        let load = Load {
+            calls: 1,
+            bytes: self.overlay.added_bytes(),
+            has_guessed: touched.clone().any(|entry| matches!(entry.base, Base::Guessed)),
+            is_repeated: attempt.is_repeated,
+        };
+        self.bytes += load.bytes + self.overlay.usage().read_bytes;
+        self.groups.try_add(load, touched.filter_map(|entry| entry.user))
+    }
+
+    pub fn finish(self) -> Commits {
+        let machine = self.environment.machine;
+        let Overlay { mut entries, messages, .. } = self.overlay;
+        let (positions, loads) = self.groups.finish();
+        let empty = |load: &Load| Commit { bytes: load.bytes, ..Commit::default() };
+        let mut commits: Vec<Commit> = loads.iter().map(empty).collect();
+        let group_of = |entry: &Entry| positions[entry.user.expect("undone calls leave no entry")];
+        let heads = Heads::new(entries.iter().map(|entry| (group_of(entry), entry)));
+        for entry in entries.iter_mut().filter(|entry| !entry.is_page) {
+            let group = group_of(entry);
+            commits[group].add_check(entry, machine);
+            if heads.has_moved(group, entry) {
+                commits[group].detach(entry, machine);
+            }
+        }
+        for (id, value) in messages {
+            commits[group_of(&entries[id])].add_message(&entries[id].key, value);
+        }
+        for entry in entries {
+            let group = group_of(&entry);
+            if !heads.is_garbage(group, &entry) {
+                commits[group].add_writes(entry);
+            }
+        }
+        Commits { commits, positions }
+    }
+}

@@ -1,0 +1,345 @@
+//! The rows that the calls of a pass have read and written.
+//!
+//! The writes of the current command can be undone, and those of the current call. Each needs only
+//! one earlier state of a row, so a long script does not pile up copies.
+
+use crate::limits::check_bytes;
+use crate::{CallLimits, Row, Stop};
+use bytes::Bytes;
+use flotilla_types::{Edit, Key, Lifetime, Version};
+use std::collections::{BTreeMap, btree_map};
+
+pub(crate) type EntryId = usize;
+/// The position of a call among those of its pass that have completed.
+pub(crate) type CallNumber = usize;
+
+/// The memory of a row besides its key and value.
+const ROW_BYTES: usize = 64;
+
+/// A row before the pass.
+#[derive(Debug)]
+pub(crate) enum Base {
+    /// No call depends on it.
+    Unread,
+    /// It counts as absent until it is fetched.
+    Guessed,
+    Absent,
+    Present(Version, Row),
+}
+
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub(crate) key: Key,
+    pub(crate) row: Option<Row>,
+    pub(super) base: Base,
+    pub(super) is_page: bool,
+    /// The strings that earlier calls have left. Watches get each of them.
+    pub(super) earlier: Vec<Option<Row>>,
+    /// The last call that wrote it.
+    pub(super) writer: Option<CallNumber>,
+    /// The last completed call that used it.
+    pub(super) user: Option<CallNumber>,
+    is_touched: bool,
+}
+
+/// The resources of the current call.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    pub(crate) rows: usize,
+    pub(crate) read_bytes: usize,
+    rewritten_bytes: usize,
+    reply_bytes: usize,
+}
+
+/// An entry before a write.
+struct Undo {
+    id: EntryId,
+    row: Option<Row>,
+    writer: Option<CallNumber>,
+}
+
+/// The sizes of the overlay before a call or a command.
+#[derive(Clone, Copy, Default)]
+struct Mark {
+    entries: usize,
+    messages: usize,
+    first_writes: usize,
+    rewritten_bytes: usize,
+}
+
+#[derive(Default)]
+pub(crate) struct Overlay {
+    pub(super) entries: Vec<Entry>,
+    pub(super) messages: Vec<(EntryId, Bytes)>,
+    index: BTreeMap<Key, EntryId>,
+    /// The other fields describe this call.
+    call: CallNumber,
+    usage: Usage,
+    touched: Vec<EntryId>,
+    /// The entries of earlier calls whose bases it has read.
+    loaded: Vec<EntryId>,
+    call_start: Mark,
+    command_start: Mark,
+    /// Its first write of each entry.
+    first_writes: Vec<Undo>,
+    /// The other writes of its current command.
+    later_writes: Vec<Undo>,
+}
+
+impl Base {
+    pub(super) fn row(&self) -> Option<&Row> {
+        if let Base::Present(_, row) = self { Some(row) } else { None }
+    }
+
+    pub(super) fn version(&self) -> Option<Version> {
+        if let Base::Present(version, _) = self { Some(*version) } else { None }
+    }
+}
+
+impl Entry {
+    /// Whether `row` is valid.
+    pub(crate) fn is_known(&self) -> bool {
+        self.writer.is_some() || !matches!(self.base, Base::Unread)
+    }
+
+    pub(crate) fn has_version(&self, version: Option<Version>) -> bool {
+        self.writer.is_none() && self.base.version() == version
+    }
+
+    /// Whether the commit still writes the state that `undo` has replaced.
+    fn keeps(&self, undo: &Undo) -> bool {
+        let is_string = undo.row.as_ref().or(self.row.as_ref()).is_some_and(Row::is_string);
+        undo.writer.is_some() && !self.is_page && is_string
+    }
+}
+
+impl Usage {
+    pub(crate) fn check(&self, limits: &CallLimits) -> Result<(), Stop> {
+        if self.rows > limits.rows_max {
+            return Err(Stop::Limit(format!(
+                "the call needs more than the limit of {} rows: split it into smaller ones",
+                limits.rows_max
+            )));
+        }
+        check_bytes("reads", self.read_bytes, limits.read_bytes_max)?;
+        check_bytes("rewrites", self.rewritten_bytes, limits.rewritten_bytes_max)
+    }
+}
+
+impl Overlay {
+    pub(crate) fn entry(&self, id: EntryId) -> &Entry {
+        &self.entries[id]
+    }
+
+    pub(crate) fn usage(&self) -> &Usage {
+        &self.usage
+    }
+
+    pub(crate) fn find_known(&self, key: &Key) -> Option<EntryId> {
+        self.index.get(key).copied().filter(|id| self.entries[*id].is_known())
+    }
+
+    /// Also returns whether the key is new to the call.
+    pub(crate) fn touch_key(&mut self, key: &Key) -> (EntryId, bool) {
+        let id = self.find_or_add(key);
+        let is_new = self.touch(id);
+        if is_new {
+            self.usage.rows += 1;
+            self.usage.read_bytes += key.as_bytes().len();
+        }
+        (id, is_new)
+    }
+
+    pub(crate) fn touch_page(&mut self, key: &Key) -> EntryId {
+        let id = self.find_or_add(key);
+        self.entries[id].is_page = true;
+        self.touch(id);
+        id
+    }
+
+    /// Returns whether the entry is new to the call.
+    pub(crate) fn touch(&mut self, id: EntryId) -> bool {
+        let was_touched = std::mem::replace(&mut self.entries[id].is_touched, true);
+        if !was_touched {
+            self.touched.push(id);
+        }
+        !was_touched
+    }
+
+    fn find_or_add(&mut self, key: &Key) -> EntryId {
+        let vacancy = match self.index.entry(key.clone()) {
+            btree_map::Entry::Occupied(found) => return *found.get(),
+            btree_map::Entry::Vacant(vacancy) => vacancy,
+        };
+        self.entries.push(Entry {
+            key: key.clone(),
+            row: None,
+            base: Base::Unread,
+            is_page: false,
+            earlier: Vec::new(),
+            writer: None,
+            user: None,
+            is_touched: false,
+        });
+        *vacancy.insert(self.entries.len() - 1)
+    }
+
+    pub(crate) fn load(&mut self, id: EntryId, base: Base) {
+        let entry = &mut self.entries[id];
+        entry.row = base.row().cloned();
+        entry.base = base;
+        self.usage.read_bytes += value_of(&entry.row).len();
+        if id < self.call_start.entries {
+            self.loaded.push(id);
+        }
+    }
+
+    pub(crate) fn write(&mut self, id: EntryId, row: Option<Row>) {
+        self.usage.rewritten_bytes += value_of(&row).len();
+        let entry = &mut self.entries[id];
+        let row = std::mem::replace(&mut entry.row, row);
+        let undo = Undo { id, row, writer: entry.writer.replace(self.call) };
+        if undo.writer == entry.writer {
+            self.usage.rewritten_bytes -= value_of(&undo.row).len();
+            self.later_writes.push(undo);
+        } else {
+            self.usage.rows += usize::from(entry.is_page);
+            self.first_writes.push(undo);
+        }
+    }
+
+    pub(crate) fn emit(&mut self, id: EntryId, value: Bytes) {
+        self.usage.rows += 1;
+        self.usage.rewritten_bytes += value.len();
+        self.messages.push((id, value));
+    }
+
+    pub(crate) fn add_reply(&mut self, bytes: usize) {
+        self.usage.reply_bytes += bytes;
+    }
+
+    pub(crate) fn has_written(&self) -> bool {
+        !self.first_writes.is_empty() || self.messages.len() > self.call_start.messages
+    }
+
+    pub(crate) fn is_own_write(&self, key: &Key) -> bool {
+        self.index.get(key).is_some_and(|id| self.entries[*id].writer == Some(self.call))
+    }
+
+    pub(crate) fn own_writes(&self) -> impl Iterator<Item = &Entry> {
+        self.first_writes.iter().map(|undo| &self.entries[undo.id])
+    }
+
+    /// The entries of the current call.
+    pub(super) fn touched(&self) -> impl Iterator<Item = &Entry> + Clone {
+        self.touched.iter().map(|id| &self.entries[*id])
+    }
+
+    /// Fails if the call adds too many bytes to the Raft log.
+    pub(super) fn check_new_bytes(&self, limit: usize) -> Result<(), Stop> {
+        let key_bytes: usize = self.touched().map(|entry| 2 * entry.key.as_bytes().len()).sum();
+        let mut bytes = key_bytes + self.usage.rewritten_bytes;
+        if bytes > limit {
+            for undo in &self.first_writes {
+                if let Some(new) = &self.entries[undo.id].row
+                    && let edit =
+                        Edit::store(new.tag, value_of(&undo.row), &new.value, Lifetime::Keep)
+                    && let Edit::Store { middle, .. } = edit
+                {
+                    bytes -= new.value.len() - middle.len();
+                }
+            }
+        }
+        check_bytes("writes", bytes, limit)
+    }
+
+    /// The memory that the call adds to its group until the commit ends.
+    pub(super) fn added_bytes(&self) -> usize {
+        let mut bytes = self.usage.rewritten_bytes + self.usage.reply_bytes;
+        for entry in &self.entries[self.call_start.entries..] {
+            bytes += ROW_BYTES + entry.key.as_bytes().len();
+        }
+        bytes += (self.messages.len() - self.call_start.messages) * 2 * ROW_BYTES;
+        for undo in &self.first_writes {
+            let entry = &self.entries[undo.id];
+            if entry.keeps(undo) {
+                bytes += ROW_BYTES + entry.key.as_bytes().len();
+            } else if undo.writer.is_some() {
+                bytes -= value_of(&undo.row).len().min(value_of(&entry.row).len());
+            }
+        }
+        bytes
+    }
+
+    pub(crate) fn keep_command(&mut self) {
+        self.later_writes.clear();
+        self.command_start = Mark {
+            entries: self.entries.len(),
+            messages: self.messages.len(),
+            first_writes: self.first_writes.len(),
+            rewritten_bytes: self.usage.rewritten_bytes,
+        };
+    }
+
+    /// Its reads stay, because its error depends on them.
+    pub(crate) fn undo_command(&mut self) {
+        self.undo_writes_since(self.command_start);
+    }
+
+    /// Undoes the writes of the call, and keeps its reads.
+    pub(super) fn undo_writes(&mut self) {
+        self.undo_writes_since(self.call_start);
+    }
+
+    fn undo_writes_since(&mut self, mark: Mark) {
+        let later = self.later_writes.drain(..).rev();
+        for Undo { id, row, writer } in later.chain(self.first_writes.drain(mark.first_writes..)) {
+            self.entries[id].row = row;
+            self.entries[id].writer = writer;
+        }
+        self.messages.truncate(mark.messages);
+        self.usage.rewritten_bytes = mark.rewritten_bytes;
+    }
+
+    /// Ends the call as if it had never run.
+    pub(super) fn undo_call(&mut self) {
+        self.undo_writes();
+        for id in self.touched.drain(..) {
+            self.entries[id].is_touched = false;
+        }
+        for id in &self.loaded {
+            self.entries[*id].base = Base::Unread;
+            self.entries[*id].row = None;
+        }
+        for entry in self.entries.drain(self.call_start.entries..) {
+            self.index.remove(&entry.key);
+        }
+        self.start_call();
+    }
+
+    pub(super) fn keep_call(&mut self) {
+        for undo in self.first_writes.drain(..) {
+            let entry = &mut self.entries[undo.id];
+            if entry.keeps(&undo) {
+                entry.earlier.push(undo.row);
+            }
+        }
+        for id in self.touched.drain(..) {
+            self.entries[id].is_touched = false;
+            self.entries[id].user = Some(self.call);
+        }
+        self.call += 1;
+        self.start_call();
+    }
+
+    fn start_call(&mut self) {
+        self.usage = Usage::default();
+        self.loaded.clear();
+        self.keep_command();
+        self.call_start = self.command_start;
+    }
+}
+
+fn value_of(row: &Option<Row>) -> &[u8] {
+    row.as_ref().map_or(&[], |row| &row.value)
+}

@@ -1,0 +1,122 @@
+//! The bytes of calls and their replies. Decoded words and values share the memory of their input.
+
+use super::values::{decode_value, decode_values, encode_value, encode_values};
+use super::{Answer, CallReply, CallRequest, Caller};
+use bytes::{BufMut, Bytes, BytesMut};
+use flotilla_api::redis::Protocol;
+use flotilla_types::Space;
+use flotilla_types::wire::{DecodeError, Reader, Write};
+use std::sync::Arc;
+
+const FORMAT: u8 = 1;
+/// Enough for a usual call without its words, and for a short reply.
+const FIXED_BYTES: usize = 96;
+
+impl CallRequest {
+    pub fn encode(&self) -> Bytes {
+        let word_bytes: usize = self.commands.iter().flatten().map(|word| 8 + word.len()).sum();
+        let mut out = BytesMut::with_capacity(FIXED_BYTES + word_bytes);
+        out.put_u8(FORMAT);
+        out.write_bytes(&self.caller.user);
+        out.write_value(&self.caller.rights);
+        out.put_u64_le(self.caller.client);
+        out.write_value(&self.space);
+        out.write_bool(self.protocol == Protocol::Resp3);
+        out.put_u32_le(self.commands.len() as u32);
+        for words in &self.commands {
+            out.put_u32_le(words.len() as u32);
+            for word in words {
+                out.write_bytes(word);
+            }
+        }
+        out.write_value(&(&self.watched, &self.scripts, &self.receipt, self.waited_ms));
+        out.write_bool(self.is_all_or_nothing);
+        out.freeze()
+    }
+
+    pub fn decode(bytes: Bytes) -> Result<CallRequest, DecodeError> {
+        let mut r = open(bytes)?;
+        let request = CallRequest {
+            caller: Arc::new(Caller {
+                user: r.bytes("user")?,
+                rights: r.value("rights")?,
+                client: r.u64("client")?,
+            }),
+            space: decode_database(&mut r)?,
+            protocol: if r.bool("protocol")? { Protocol::Resp3 } else { Protocol::Resp2 },
+            commands: decode_list(&mut r, |r| decode_list(r, |r| r.bytes("word")))?,
+            watched: r.value("watched keys")?,
+            scripts: r.value("scripts")?,
+            receipt: r.value("receipt")?,
+            waited_ms: r.value("waiting time")?,
+            is_all_or_nothing: r.bool("all or nothing")?,
+        };
+        r.finish()?;
+        Ok(request)
+    }
+}
+
+impl CallReply {
+    pub fn encode(&self) -> Bytes {
+        let mut out = BytesMut::with_capacity(FIXED_BYTES);
+        out.put_u8(FORMAT);
+        match self {
+            CallReply::Done(Answer { values, has_written, version, notes }) => {
+                out.write_value(&(0u8, has_written, version, notes));
+                encode_values(values, 0, &mut out);
+            }
+            CallReply::WatchFailed => out.put_u8(1),
+            CallReply::Refused(error) => {
+                out.put_u8(2);
+                encode_value(error, 0, &mut out);
+            }
+            CallReply::NeedsScript(sha) => out.write_value(&(3u8, sha)),
+        }
+        out.freeze()
+    }
+
+    pub fn decode(bytes: Bytes) -> Result<CallReply, DecodeError> {
+        let mut r = open(bytes)?;
+        let reply = match r.u8("reply kind")? {
+            0 => CallReply::Done(Answer {
+                has_written: r.bool("has written")?,
+                version: r.value("version")?,
+                notes: r.value("notes")?,
+                values: decode_values(&mut r, 0)?,
+            }),
+            1 => CallReply::WatchFailed,
+            2 => CallReply::Refused(decode_value(&mut r, 0)?),
+            3 => CallReply::NeedsScript(r.value("script")?),
+            other => return Err(DecodeError::Invalid("reply kind", other.into())),
+        };
+        r.finish()?;
+        Ok(reply)
+    }
+}
+
+fn open(bytes: Bytes) -> Result<Reader, DecodeError> {
+    let mut r = Reader::new(bytes);
+    match r.u8("call format")? {
+        FORMAT => Ok(r),
+        other => Err(DecodeError::Invalid("call format", other.into())),
+    }
+}
+
+fn decode_database(r: &mut Reader) -> Result<Space, DecodeError> {
+    let number = r.u8("database")?;
+    Space::database(number).ok_or(DecodeError::Invalid("database", number.into()))
+}
+
+pub(super) fn decode_list<T>(
+    r: &mut Reader,
+    mut decode: impl FnMut(&mut Reader) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    /// Lists nest, so their counts could claim much more memory than the input has bytes.
+    const RESERVED_MAX: usize = 256;
+    let count = r.count(1, "items")?;
+    let mut items = Vec::with_capacity(count.min(RESERVED_MAX));
+    for _ in 0..count {
+        items.push(decode(r)?);
+    }
+    Ok(items)
+}

@@ -1,0 +1,129 @@
+//! A call as it travels to its executor, and the reply (docs/formats.md, "Calls").
+
+mod encoding;
+mod values;
+
+pub(crate) use values::reply_bytes;
+
+use crate::Command;
+use crate::arguments::database;
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use flotilla_api::redis::{Protocol, Value};
+use flotilla_types::{Key, Rights, Space, Version};
+use std::sync::Arc;
+
+/// Commands that take effect at one moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CallRequest {
+    pub caller: Arc<Caller>,
+    /// The database of the first command. `SELECT` changes it for the later ones.
+    pub space: Space,
+    /// Likewise, with `HELLO`.
+    pub protocol: Protocol,
+    /// The words of each command.
+    pub commands: Vec<Vec<Bytes>>,
+    /// The commands run only if these keys have these versions. `None` stands for an absent key.
+    pub watched: Vec<(Key, Option<Version>)>,
+    /// Texts of scripts, by their SHA-1.
+    pub scripts: Vec<([u8; 20], Bytes)>,
+    /// If the call writes, it also stores its reply under this key. The key must be absent.
+    pub receipt: Option<Key>,
+    /// How long its client has been blocked. The longest waiting client is served first.
+    pub waited_ms: Option<u32>,
+    /// Whether the error of one command refuses the whole call.
+    pub is_all_or_nothing: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Caller {
+    pub user: Bytes,
+    pub rights: Rights,
+    /// Identifies the connection in the cluster.
+    pub client: u64,
+}
+
+/// Only [`CallReply::Done`] has had an effect.
+#[derive(Clone, Debug, PartialEq)]
+pub enum CallReply {
+    Done(Answer),
+    WatchFailed,
+    /// The error for the whole call, such as a limit.
+    Refused(Value),
+    /// The call must be sent again with the texts of all its scripts.
+    NeedsScript([u8; 20]),
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Answer {
+    /// One for each command.
+    pub values: Vec<Value>,
+    pub has_written: bool,
+    /// With [`CallRequest::is_all_or_nothing`], the version that the call has given its first key.
+    /// `None` if a later call of the same commit has replaced it.
+    pub version: Option<Version>,
+    pub notes: Vec<Note>,
+}
+
+/// A line for a log of the client's node.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Note {
+    /// From `redis.log`.
+    Log { level: u8, text: String },
+    /// The user lacked a right for the command with this name.
+    Denied(String),
+}
+
+impl Caller {
+    pub fn admin() -> Arc<Caller> {
+        Arc::new(Caller { user: Bytes::new(), rights: Rights::ADMIN, client: 0 })
+    }
+}
+
+impl CallRequest {
+    pub fn new(
+        caller: Arc<Caller>,
+        space: Space,
+        protocol: Protocol,
+        commands: Vec<Vec<Bytes>>,
+    ) -> CallRequest {
+        CallRequest {
+            caller,
+            space,
+            protocol,
+            commands,
+            watched: Vec::new(),
+            scripts: Vec::new(),
+            receipt: None,
+            waited_ms: None,
+            is_all_or_nothing: false,
+        }
+    }
+
+    /// The declared keys, then the watched ones. A key may occur several times.
+    pub fn keys(&self) -> impl Iterator<Item = Key> {
+        let mut selected = self.space;
+        let declared = self.known_commands().flat_map(move |(command, words)| {
+            if command.name == "select" {
+                selected = database(&words[1]).unwrap_or(selected);
+            }
+            let space = selected;
+            command.keys(words).filter_map(move |word| Key::in_space(space, word.clone()).ok())
+        });
+        declared.chain(self.watched.iter().map(|(key, _)| key.clone()))
+    }
+
+    /// Whether it only reads, and has no script. It can then run on the client's node.
+    pub fn is_read_only(&self) -> bool {
+        self.known_commands().all(|(command, _)| command.is_read_only() && !command.is_script())
+    }
+
+    pub fn has_script(&self) -> bool {
+        self.known_commands().any(|(command, _)| command.is_script())
+    }
+
+    fn known_commands(&self) -> impl Iterator<Item = (&'static Command, &[Bytes])> {
+        let commands = self.commands.iter().filter(|words| !words.is_empty());
+        commands.filter_map(|words| Some((Command::find(words).ok()?, &words[..])))
+    }
+}
