@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `table`, `arguments`, `call`, `plan` | finds and parses commands |
 //! | `families` | the commands |
+//! | `collections`, `tree` | how collections are stored: their items; heads and pages |
 //! | `context`, `limits` | rows, rights, time and limits, as a command sees them |
 //! | `pass`, `machine` | runs calls, and turns their effects into transactions; its inputs |
 //! | `request` | a call and its reply between nodes |
@@ -16,6 +17,7 @@
 
 mod arguments;
 mod call;
+pub mod collections;
 mod context;
 mod families;
 #[cfg(test)]
@@ -27,6 +29,7 @@ mod pass;
 mod plan;
 mod request;
 mod table;
+mod tree;
 
 pub use arguments::Limits;
 pub use call::{Call, ConnectionCall, Credentials, KeyspaceCall, ServerCall};

@@ -3,7 +3,7 @@
 
 use crate::arguments::{Arguments, database, is, syntax_error};
 use crate::table::{ONE, TWO, commands};
-use crate::{Context, Row, Stop};
+use crate::{Context, Row, Stop, tree};
 use flotilla_api::redis::Value;
 use flotilla_types::{Key, KeyAccess};
 
@@ -67,7 +67,7 @@ fn copy(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     if !replaces && cx.is_taken(&to)? {
         return Ok(Value::Integer(0));
     }
-    let value = row.value.clone();
+    let value = tree::copy(cx, &from, row.tag, &row.value, &to)?;
     cx.store(&to, row.tag, value, row.lifetime())?;
     Ok(Value::Integer(1))
 }

@@ -1,0 +1,79 @@
+//! Trees that are ordered by a hash of each member. The hash is the cursor of a scan, so a cursor
+//! needs no state, and is valid on every node.
+
+use crate::tree::{Collection, Direction, ITEM_WORK, Item, Tree};
+use crate::{Context, Stop};
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// JavaScript keeps a cursor of this size exactly.
+const HASH_BITS: u32 = 53;
+const HASH_BYTES: usize = 7;
+
+/// A step of a scan.
+#[derive(Debug)]
+pub(crate) struct Batch<T> {
+    pub(crate) items: Vec<T>,
+    /// 0 at the end.
+    pub(crate) cursor: u64,
+}
+
+pub(super) fn key(collection: &Collection, member: &[u8]) -> Vec<u8> {
+    [&prefix(hash(collection, member)), member].concat()
+}
+
+pub(super) fn member(key: &Bytes) -> Bytes {
+    key.slice(HASH_BYTES.min(key.len())..)
+}
+
+/// Fills an empty tree with distinct members and their values.
+pub(super) fn fill<'a>(
+    cx: &mut Context,
+    collection: &mut Collection,
+    tree: Tree,
+    items: impl Iterator<Item = (&'a Bytes, impl AsRef<[u8]>)>,
+) -> Result<(), Stop> {
+    let mut items: Vec<_> =
+        items.map(|(member, value)| (hash(collection, member), member, value)).collect();
+    cx.charge(ITEM_WORK * items.len())?;
+    items.sort_unstable_by_key(|(hash, member, _)| (*hash, *member));
+    let items =
+        items.iter().map(|(hash, member, value)| ([&prefix(*hash), &member[..]].concat(), value));
+    collection.splice(cx, tree, 0..0, items)
+}
+
+/// Returns about `count` items, with their members as keys.
+pub(super) fn scan(
+    cx: &mut Context,
+    collection: &Collection,
+    tree: Tree,
+    cursor: u64,
+    count: u64,
+) -> Result<Batch<Item>, Stop> {
+    let start = collection.rank(cx, tree, &prefix(cursor.min(1 << HASH_BITS)))?;
+    let mut items = collection.batch(cx, tree, start..u64::MAX, Direction::Forward, count)?;
+    let end = start + items.len() as u64;
+    let mut cursor = 0;
+    if let Some(last) = items.last()
+        && end < collection.len(tree)
+    {
+        // A cursor cannot separate members with the same hash.
+        let next = hash(collection, &member(&last.key)) + 1;
+        let next_rank = collection.rank(cx, tree, &prefix(next))?;
+        items.extend(collection.items(cx, tree, end..next_rank)?);
+        cursor = next % (1 << HASH_BITS);
+    }
+    for item in &mut items {
+        item.key = member(&item.key);
+    }
+    Ok(Batch { items, cursor })
+}
+
+fn hash(collection: &Collection, member: &[u8]) -> u64 {
+    xxh3_64_with_seed(member, collection.seed()) >> (u64::BITS - HASH_BITS)
+}
+
+fn prefix(hash: u64) -> [u8; HASH_BYTES] {
+    let [_, prefix @ ..] = hash.to_be_bytes();
+    prefix
+}

@@ -1,0 +1,64 @@
+//! How hashes, lists, sets and sorted sets arrange their items in trees (docs/formats.md).
+//!
+//! An absent key is an empty collection, and saving an empty collection deletes its key.
+
+mod algebra;
+mod hash;
+mod hashed;
+mod list;
+mod score;
+mod set;
+mod sorted_set;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use algebra::{Aggregate, Combination, Operand, count_common};
+pub(crate) use hash::Hash;
+pub(crate) use hashed::Batch;
+pub(crate) use list::List;
+pub(crate) use score::{parse_bound, parse_score};
+pub(crate) use set::{Set, sort_integers};
+pub(crate) use sorted_set::{Scored, SortedSet};
+
+use crate::tree::Head;
+use bytes::Bytes;
+use flotilla_types::wire::DecodeError;
+use flotilla_types::{Tag, ValueType};
+
+/// What the head of a collection reveals without its pages.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Summary {
+    pub length: u64,
+    /// `None` for a collection with pages, and for a stream.
+    pub items: Option<Items>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Items {
+    Hash(Vec<(Bytes, Bytes)>),
+    List(Vec<Bytes>),
+    Set(Vec<Bytes>),
+    SortedSet(Vec<(Bytes, f64)>),
+}
+
+/// # Errors
+/// If the value is not the head of a collection.
+pub fn summarize(tag: Tag, head: &Bytes) -> Result<Summary, DecodeError> {
+    let head = Head::decode(tag, head)?;
+    let items = head.inline_items();
+    let items = match tag.value_type {
+        _ if tag.has_pages => None,
+        ValueType::String | ValueType::Stream => None,
+        ValueType::Hash => Some(Items::Hash(items.map(|item| (item.key, item.value)).collect())),
+        ValueType::List => Some(Items::List(items.map(|item| item.value).collect())),
+        ValueType::Set => Some(Items::Set(items.map(|item| item.key).collect())),
+        ValueType::SortedSet => {
+            let members = items.map(|item| {
+                let scored = Scored::from_key(item.key).ok_or(DecodeError::Short("a score"))?;
+                Ok((scored.member, scored.score))
+            });
+            Some(Items::SortedSet(members.collect::<Result<_, DecodeError>>()?))
+        }
+    };
+    Ok(Summary { length: head.len(), items })
+}

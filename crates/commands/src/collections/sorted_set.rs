@@ -1,0 +1,232 @@
+//! A sorted set. One tree orders it by score and member. If it has pages, a second tree finds the
+//! score of a member.
+
+use super::hashed::{self, Batch};
+use super::score::{self, SCORE_BYTES};
+use crate::tree::{Collection, Direction, ITEM_WORK, Item, Tree, gather};
+use crate::{Context, Stop};
+use bytes::{Buf, Bytes};
+use flotilla_types::{Key, ValueType};
+use std::ops::Range;
+
+const BY_SCORE: Tree = Tree(0);
+const BY_MEMBER: Tree = Tree(1);
+
+#[derive(Debug)]
+pub(crate) struct SortedSet(Collection);
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Scored {
+    pub(crate) member: Bytes,
+    /// Never NaN.
+    pub(crate) score: f64,
+}
+
+impl Scored {
+    pub(super) fn from_key(mut key: Bytes) -> Option<Scored> {
+        let score = score::decode(&key)?;
+        key.advance(SCORE_BYTES);
+        Some(Scored { member: key, score })
+    }
+
+    /// Puts members into the order of a sorted set.
+    pub(crate) fn sort(cx: &mut Context, members: &mut [Scored]) -> Result<(), Stop> {
+        cx.charge(ITEM_WORK * members.len())?;
+        members.sort_unstable_by(|a, b| {
+            (score::encode(a.score), &a.member).cmp(&(score::encode(b.score), &b.member))
+        });
+        Ok(())
+    }
+}
+
+fn key(score: f64, member: &[u8]) -> Vec<u8> {
+    [&score::encode(score), member].concat()
+}
+
+impl SortedSet {
+    /// An absent key gives an empty collection.
+    pub(crate) fn open_or_new(cx: &mut Context, key: &Key) -> Result<SortedSet, Stop> {
+        Collection::open_or_new(cx, key, ValueType::SortedSet).map(SortedSet)
+    }
+
+    pub(crate) fn save(self, cx: &mut Context) -> Result<(), Stop> {
+        self.0.save(cx)
+    }
+
+    pub(crate) fn len(&self) -> u64 {
+        self.0.len(BY_SCORE)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Replaces the key with a sorted set of these distinct members.
+    pub(crate) fn store(cx: &mut Context, key: &Key, mut members: Vec<Scored>) -> Result<(), Stop> {
+        Scored::sort(cx, &mut members)?;
+        let mut set = SortedSet(Collection::new(key, ValueType::SortedSet));
+        set.fill_by_score(cx, &members)?;
+        if set.0.needs_pages(cx) {
+            set.restart(cx, &members)?;
+        }
+        set.save(cx)
+    }
+
+    pub(crate) fn score(&self, cx: &mut Context, member: &[u8]) -> Result<Option<f64>, Stop> {
+        let mut score = None;
+        let is_found = if self.0.has_pages() {
+            let value = self.0.get(cx, BY_MEMBER, &hashed::key(&self.0, member))?;
+            score = value.as_deref().and_then(score::decode);
+            value.is_some()
+        } else {
+            let position = self.0.find_inline(cx, |key| {
+                let is_match = key.get(SCORE_BYTES..) == Some(member);
+                if is_match {
+                    score = score::decode(key);
+                }
+                is_match
+            })?;
+            position.is_found
+        };
+        if is_found == score.is_some() { Ok(score) } else { Err(self.0.damaged()) }
+    }
+
+    /// The number of members before this one, which need not exist.
+    pub(crate) fn rank(&self, cx: &mut Context, score: f64, member: &[u8]) -> Result<u64, Stop> {
+        self.0.rank(cx, BY_SCORE, &key(score, member))
+    }
+
+    /// The number of members with a lower score.
+    pub(crate) fn rank_of_score(&self, cx: &mut Context, score: f64) -> Result<u64, Stop> {
+        self.0.rank(cx, BY_SCORE, &score::encode(score))
+    }
+
+    /// The number of smaller members, if the order of the scores agrees with that of the members.
+    pub(crate) fn rank_of_member(&self, cx: &mut Context, member: &[u8]) -> Result<u64, Stop> {
+        if self.is_empty() {
+            return Ok(0);
+        }
+        let ends = gather([0, self.len() - 1], |rank| self.at(cx, rank))?;
+        if ends[0].score == ends[1].score {
+            return self.rank(cx, ends[0].score, member);
+        }
+        let mut ranks = 0..self.len();
+        while !ranks.is_empty() {
+            let middle = ranks.start.midpoint(ranks.end);
+            if self.at(cx, middle)?.member < member {
+                ranks.start = middle + 1;
+            } else {
+                ranks.end = middle;
+            }
+        }
+        Ok(ranks.start)
+    }
+
+    pub(crate) fn range(&self, cx: &mut Context, ranks: Range<u64>) -> Result<Vec<Scored>, Stop> {
+        let items = self.0.items(cx, BY_SCORE, ranks)?.into_iter();
+        items.map(|item| Scored::from_key(item.key).ok_or_else(|| self.0.damaged())).collect()
+    }
+
+    pub(crate) fn scan(
+        &self,
+        cx: &mut Context,
+        cursor: u64,
+        count: u64,
+    ) -> Result<Batch<Scored>, Stop> {
+        if !self.0.has_pages() {
+            return Ok(Batch { items: self.range(cx, 0..self.len())?, cursor: 0 });
+        }
+        let Batch { items, cursor } = hashed::scan(cx, &self.0, BY_MEMBER, cursor, count)?;
+        let scored =
+            |item: Item| Some(Scored { score: score::decode(&item.value)?, member: item.key });
+        let items: Option<_> = items.into_iter().map(scored).collect();
+        Ok(Batch { items: items.ok_or_else(|| self.0.damaged())?, cursor })
+    }
+
+    /// Adds or moves a member. `old` must be its present score.
+    pub(crate) fn update(
+        &mut self,
+        cx: &mut Context,
+        member: &[u8],
+        old: Option<f64>,
+        new: f64,
+    ) -> Result<(), Stop> {
+        if old == Some(new) {
+            return Ok(());
+        }
+        gather(old.into_iter().chain([new]), |score| {
+            if score == new {
+                self.0.put(cx, BY_SCORE, &key(score, member), &[]).map(drop)
+            } else {
+                self.0.remove(cx, BY_SCORE, &key(score, member)).map(drop)
+            }
+        })?;
+        if self.0.has_pages() {
+            self.0.put(cx, BY_MEMBER, &hashed::key(&self.0, member), &score::encode(new))?;
+        } else if self.0.needs_pages(cx) {
+            let members = self.range(cx, 0..self.len())?;
+            self.restart(cx, &members)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the member existed.
+    pub(crate) fn remove(&mut self, cx: &mut Context, member: &[u8]) -> Result<bool, Stop> {
+        let Some(score) = self.score(cx, member)? else { return Ok(false) };
+        self.0.remove(cx, BY_SCORE, &key(score, member))?;
+        self.remove_by_member(cx, member)?;
+        Ok(true)
+    }
+
+    /// `ranks` must be within the set.
+    pub(crate) fn remove_range(&mut self, cx: &mut Context, ranks: Range<u64>) -> Result<(), Stop> {
+        let count = ranks.end - ranks.start;
+        if self.0.prefers_restart(cx, count, self.len()) {
+            let kept =
+                gather([0..ranks.start, ranks.end..self.len()], |kept| self.range(cx, kept))?;
+            return self.restart(cx, &kept.concat());
+        }
+        self.take(cx, ranks).map(drop)
+    }
+
+    pub(crate) fn pop(
+        &mut self,
+        cx: &mut Context,
+        end: Direction,
+        count: u64,
+    ) -> Result<Vec<Scored>, Stop> {
+        let ranks = end.take(&mut (0..self.len()), count);
+        Ok(end.order(self.take(cx, ranks)?))
+    }
+
+    fn take(&mut self, cx: &mut Context, ranks: Range<u64>) -> Result<Vec<Scored>, Stop> {
+        let members = self.range(cx, ranks.clone())?;
+        gather(&members, |scored| self.remove_by_member(cx, &scored.member))?;
+        self.0.remove_range(cx, BY_SCORE, ranks)?;
+        Ok(members)
+    }
+
+    fn at(&self, cx: &mut Context, rank: u64) -> Result<Scored, Stop> {
+        self.range(cx, rank..rank + 1)?.pop().ok_or_else(|| self.0.damaged())
+    }
+
+    fn remove_by_member(&mut self, cx: &mut Context, member: &[u8]) -> Result<(), Stop> {
+        if self.0.has_pages() {
+            self.0.remove(cx, BY_MEMBER, &hashed::key(&self.0, member))?;
+        }
+        Ok(())
+    }
+
+    /// Builds both trees from sorted members.
+    fn restart(&mut self, cx: &mut Context, members: &[Scored]) -> Result<(), Stop> {
+        self.0.restart_with_pages(cx);
+        self.fill_by_score(cx, members)?;
+        let items = members.iter().map(|scored| (&scored.member, score::encode(scored.score)));
+        hashed::fill(cx, &mut self.0, BY_MEMBER, items)
+    }
+
+    fn fill_by_score(&mut self, cx: &mut Context, members: &[Scored]) -> Result<(), Stop> {
+        let items = members.iter().map(|scored| (key(scored.score, &scored.member), b""));
+        self.0.splice(cx, BY_SCORE, 0..0, items)
+    }
+}

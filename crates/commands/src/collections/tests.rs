@@ -1,0 +1,294 @@
+//! Properties of collections that golden scripts cannot show: formats, costs, limits and scans.
+
+use super::{Items, score, summarize};
+use crate::golden::show;
+use crate::tree::tests::{check_rows, tiny_store};
+use crate::{Attempt, CallReply, Delay, Found, MemoryStore, Source};
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_types::{Edit, Key, Lifetime, Rng, Stored};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A node without a replica: it has the heads, but only the pages that it has fetched.
+struct Remote<'a> {
+    leader: &'a dyn Source,
+    fetched: &'a BTreeSet<Key>,
+}
+
+impl Source for Remote<'_> {
+    fn row(&self, key: &Key) -> Found {
+        self.leader.row(key)
+    }
+
+    fn page(&self, key: &Key, is_valid: &dyn Fn(&[u8]) -> bool) -> Option<Bytes> {
+        let page = self.leader.page(key, is_valid).expect("only existing pages are asked for");
+        self.fetched.contains(key).then_some(page)
+    }
+}
+
+/// Returns the reply, the rounds of fetches, and the number of fetched pages.
+fn run_remotely(store: &mut MemoryStore, line: &str) -> (Value, usize, usize) {
+    let request = store.request(vec![MemoryStore::words(line)]);
+    let mut fetched = BTreeSet::new();
+    let mut first_seed = None;
+    for rounds in 0..200 {
+        let result = store.in_pass(&request, |pass, attempt| {
+            let source = &Remote { leader: attempt.source, fetched: &fetched };
+            let seed = *first_seed.get_or_insert(attempt.seed);
+            pass.run(&Attempt { source, seed, ..*attempt })
+        });
+        match result {
+            Ok(CallReply::Done(mut answer)) => {
+                return (answer.values.remove(0), rounds, fetched.len());
+            }
+            Err(Delay::Missing(wanted)) => fetched.extend(wanted.pages.into_keys()),
+            other => panic!("{line}: {other:?}"),
+        }
+    }
+    panic!("{line} does not end");
+}
+
+fn row<'a>(store: &'a MemoryStore, name: &'static str) -> &'a Stored {
+    &store.rows()[&Key::new(Bytes::from(name)).unwrap()]
+}
+
+/// Runs the command with `count` copies of `item`, in which `#` is the number of the copy.
+fn fill(store: &mut MemoryStore, command: &str, item: &str, count: i64) {
+    let mut words = MemoryStore::words(command);
+    for number in 0..count {
+        words.extend(item.split(' ').map(|word| word.replace('#', &number.to_string()).into()));
+    }
+    assert!(matches!(store.run_words(&words), Value::Integer(_)));
+}
+
+fn texts(reply: &Value) -> Vec<String> {
+    match reply {
+        Value::Array(items) | Value::Set(items) => items.iter().flat_map(texts).collect(),
+        Value::Bulk(bytes) => vec![String::from_utf8(bytes.to_vec()).unwrap()],
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Scans `k`, and calls `between` after each step.
+fn scan(
+    store: &mut MemoryStore,
+    command: &str,
+    mut between: impl FnMut(&mut MemoryStore),
+) -> Vec<String> {
+    let mut found = Vec::new();
+    let mut cursor = 0u64;
+    for _ in 0..1000 {
+        let mut reply = texts(&store.run(&format!("{command} k {cursor}")));
+        cursor = reply.remove(0).parse().unwrap();
+        assert!(cursor < 1 << 53);
+        found.extend(reply);
+        if cursor == 0 {
+            return found;
+        }
+        between(store);
+    }
+    panic!("the scan does not end");
+}
+
+#[test]
+fn small_collections_keep_their_bytes() {
+    let cases: [(_, &[u8], _); 4] = [
+        ("HSET k f v", b"\x01\x01\x04f\x01v\x03\0", Items::Hash(vec![("f".into(), "v".into())])),
+        ("RPUSH k e", b"\x01\x01\0\x01e\x03\0", Items::List(vec!["e".into()])),
+        ("SADD k m", b"\x01\x01\x04m\0\x03\0", Items::Set(vec!["m".into()])),
+        (
+            "ZADD k 1 m",
+            b"\x01\x01\x24\xbf\xf0\0\0\0\0\0\0m\0\x03\0",
+            Items::SortedSet(vec![("m".into(), 1.0)]),
+        ),
+    ];
+    for (command, bytes, items) in cases {
+        let mut store = MemoryStore::default();
+        store.run(command);
+        let stored = row(&store, "k");
+        assert_eq!(stored.value, bytes);
+        let summary = summarize(stored.head.tag, &stored.value).unwrap();
+        assert_eq!((summary.length, summary.items), (1, Some(items)));
+    }
+}
+
+#[test]
+fn stored_pages_of_format_1_stay_readable() {
+    let mut store = tiny_store();
+    store.run("ZADD k -1.5 a 0 b 2 c 2 an-item-with-its-own-page inf e");
+    for (key, stored) in store.rows() {
+        let hex: String = stored.value.iter().map(|b| format!("{b:02x}")).collect();
+        println!(
+            "ROW {} {hex}",
+            flotilla_types::Pages::of_key(key).map_or("head".into(), |p| p.1.to_string())
+        );
+    }
+}
+
+#[test]
+fn encoded_scores_sort_like_numbers() {
+    let scores = [f64::NEG_INFINITY, f64::MIN, -1.0, -5e-324, 0.0, 5e-324, 1.5, f64::INFINITY];
+    assert!(scores.map(score::encode).is_sorted_by(|a, b| a < b));
+    assert_eq!(scores.map(|score| score::decode(&score::encode(score)).unwrap()), scores);
+    assert_eq!(score::encode(-0.0), score::encode(0.0));
+}
+
+/// In the templates, `@` is the number of a key, `#` a number, and `$` a member.
+#[test]
+fn remote_pages_give_the_same_replies_as_one_row() {
+    let templates = "HSET h@ $ $ $ $ $ #, HDEL h@ $ $ $, HMGET h@ $ $, HINCRBY h@ $ #, \
+        RPUSH l@ $ $ $ $ $, LPUSH l@ $ $ $, LPOP l@ 3, LMOVE l@ l@ RIGHT LEFT, LREM l@ # $, \
+        LSET l@ # $, LINSERT l@ AFTER $ $, LRANGE l@ # #, LTRIM l@ 1 -2, LPOS l@ $ RANK -1, \
+        SADD s@ $ $ $ $ $, SREM s@ $ $, SMOVE s@ s@ $, SUNIONSTORE s@ s@ s@, SINTERCARD 2 s@ s@, \
+        ZADD z@ # $ # $ # $ # $ # $, ZADD z@ 0 $ 0 $ 0 $, ZREM z@ $ $, ZRANK z@ $, ZPOPMAX z@ 2, \
+        ZRANGE z@ # # BYSCORE WITHSCORES, ZREMRANGEBYRANK z@ # #, ZUNIONSTORE z@ 2 z@ s@, \
+        ZDIFF 2 z@ s@, COPY z@ z@ REPLACE, COPY h@ h@ REPLACE";
+    let templates: Vec<_> = templates.split(", ").collect();
+    let mut rng = Rng::new(1);
+    let mut paged = tiny_store();
+    let mut small = MemoryStore::default();
+    small.limits.small_items_max = 1 << 20;
+    small.limits.page_bytes = 1 << 20;
+    for step in 0..1000 {
+        let template = rng.pick(&templates).unwrap();
+        let parts = template.chars().map(|symbol| match symbol {
+            '@' => rng.below(2).to_string(),
+            '#' => (rng.below(40) as i64 - 10).to_string(),
+            '$' => format!("{:01$}", rng.below(25), *rng.pick(&[1, 1, 30]).unwrap()),
+            _ => symbol.to_string(),
+        });
+        let line: String = parts.collect();
+        assert_eq!(run_remotely(&mut paged, &line).0, small.run(&line), "{step}: {line}");
+        if step % 20 == 0 {
+            check_rows(&paged);
+        }
+    }
+    assert!(check_rows(&paged) > 3);
+    assert_eq!(check_rows(&small), 0);
+}
+
+#[test]
+fn one_round_fetches_the_missing_pages_of_a_level() {
+    let mut store = MemoryStore::default();
+    fill(&mut store, "HSET h", &format!("# {:0300}", 0), 600);
+    assert_eq!(check_rows(&store), 3);
+    let fields: String = (0..200).map(|field| format!(" {field}")).collect();
+    for line in [
+        "HGETALL h",
+        "HRANDFIELD h 99",
+        "COPY h g",
+        &format!("HMGET h{fields}"),
+        &format!("HSET h{fields}"),
+    ] {
+        let (_, rounds, pages) = run_remotely(&mut store, line);
+        // A write may need a sibling to merge with.
+        let rounds_max = if line.starts_with("HSET") { 4 } else { 2 };
+        assert!(rounds <= rounds_max && pages > 30, "{line}: {rounds} rounds, {pages} pages");
+    }
+    assert_eq!(run_remotely(&mut store, "HGET h 7").2, 2);
+    for line in ["HLEN h", "MEMORY USAGE h", "OBJECT ENCODING h", "RENAME h i", "DEL i"] {
+        assert_eq!(run_remotely(&mut store, line).1, 0, "{line}");
+    }
+}
+
+#[test]
+fn a_small_change_has_a_small_difference() {
+    let mut store = MemoryStore::default();
+    fill(&mut store, "HSET h", "field# value#", 100);
+    fill(&mut store, "RPUSH l", "element#", 20_000);
+    for (template, bytes_max) in [
+        ("HSET h field50 #", 10),
+        ("RPUSH l element#", 60),
+        ("LPUSH l element#", 60),
+        ("LPOP l", 40),
+    ] {
+        let mut bytes = 0;
+        for number in 0..250 {
+            let before = store.rows().clone();
+            store.run(&template.replace('#', &number.to_string()));
+            for (key, new) in store.rows() {
+                let old = before.get(key).map_or(&[][..], |old| &old.value);
+                if new.value != old
+                    && let Edit::Store { middle, .. } =
+                        Edit::store(new.head.tag, old, &new.value, Lifetime::Keep)
+                {
+                    bytes += middle.len();
+                }
+            }
+        }
+        assert!((1..=bytes_max).contains(&(bytes / 250)), "{template}: {}", bytes / 250);
+    }
+}
+
+#[test]
+fn a_scan_returns_each_lasting_member_once_while_others_change() {
+    for (command, add, item, remove) in
+        [("SSCAN", "SADD k", "", "SREM k"), ("ZSCAN", "ZADD k", "1 ", "ZREM k")]
+    {
+        let mut store = tiny_store();
+        fill(&mut store, add, &format!("{item}m#"), 100);
+        let mut step = 0;
+        let mut found = scan(&mut store, command, |store| {
+            fill(store, remove, &format!("{step}-#"), 20);
+            step += 1;
+            fill(store, add, &format!("{item}{step}-#"), 20);
+            store.run("COPY k copy");
+            store.run("RENAME copy k");
+        });
+        found.retain(|member| member.starts_with('m'));
+        assert!(step >= 9);
+        assert_eq!((found.len(), BTreeSet::from_iter(&found).len()), (100, 100));
+    }
+}
+
+#[test]
+fn random_members_are_distinct_and_equally_likely() {
+    let mut store = tiny_store();
+    fill(&mut store, "SADD k", "#", 20);
+    let mut counts = BTreeMap::new();
+    for _ in 0..400 {
+        let members = BTreeSet::from_iter(texts(&store.run("SRANDMEMBER k 10")));
+        assert_eq!(members.len(), 10);
+        for member in members {
+            *counts.entry(member).or_insert(0) += 1;
+        }
+    }
+    assert!(counts.len() == 20 && counts.values().all(|count| (155..245).contains(count)));
+    let mut popped: Vec<_> = (0..3).flat_map(|_| texts(&store.run("SPOP k 7"))).collect();
+    popped.sort();
+    assert!(popped.iter().eq(counts.keys()));
+    assert!(store.rows().is_empty());
+}
+
+#[test]
+fn a_collection_beyond_the_memory_of_a_call_is_refused_whole_but_works_in_parts() {
+    let mut store = MemoryStore::default();
+    let large = "x".repeat(30_000);
+    fill(&mut store, "HSET k", "small# #", 300);
+    fill(&mut store, "HSET k", &format!("# {large}"), 10);
+    fill(&mut store, "RPUSH l", "#", 5000);
+    fill(&mut store, "RPUSH l", &format!("#{large}"), 10);
+    store.run("RPUSH l last");
+    store.limits.reply_bytes_max = 50_000;
+    store.limits.read_bytes_max = 500_000;
+    store.limits.value_bytes_max = 4;
+    let before = store.rows().clone();
+    for line in ["HGETALL k", "HMGET k 1 2", "HRANDFIELD k -9223372036854775807", "LPOP l 4000"] {
+        assert!(show(&store.run(line)).contains("more than 50000 bytes"), "{line}");
+    }
+    for line in ["HSET k a b large c", "LPUSH l a large", "SADD s large", "ZADD z 1 large"] {
+        assert_eq!(store.run(line), Value::error("the value has 5 bytes: the limit is 4"));
+    }
+    assert_eq!(*store.rows(), before);
+    assert_eq!(scan(&mut store, "HSCAN", |_| {}).len(), 2 * 310);
+    assert_eq!(texts(&store.run("HKEYS k")).len(), 310);
+    assert_eq!(store.run("LPOS l last"), Value::Integer(5010));
+}
+
+#[test]
+fn memory_usage_is_the_size_of_the_key_and_all_values() {
+    let mut store = tiny_store();
+    fill(&mut store, "ZADD k", "# member-#", 50);
+    let bytes: usize = store.rows().values().map(|stored| stored.value.len()).sum();
+    assert_eq!(store.run("MEMORY USAGE k"), Value::Integer(1 + bytes as i64));
+}

@@ -1,0 +1,54 @@
+//! The arguments and the reply of `HSCAN`, `SSCAN` and `ZSCAN`.
+
+use crate::arguments::{integer, is, shown, syntax_error};
+use crate::collections::Batch;
+use crate::{Context, Stop};
+use bytes::Bytes;
+use flotilla_api::redis::{Pattern, Value};
+
+pub(crate) struct Scan {
+    pub(crate) cursor: u64,
+    pub(crate) count: u64,
+    pattern: Option<Pattern>,
+    pattern_bytes: usize,
+}
+
+impl Scan {
+    /// `words` begin with the cursor.
+    pub(crate) fn parse(words: &[Bytes]) -> Result<Scan, Value> {
+        let cursor = shown(&words[0]).parse().map_err(|_| Value::error("invalid cursor"))?;
+        let mut scan = Scan { cursor, count: 10, pattern: None, pattern_bytes: 0 };
+        for pair in words[1..].chunks(2) {
+            match pair {
+                [option, pattern] if is(option, "match") => {
+                    scan.pattern = Some(Pattern::parse(pattern)?);
+                    scan.pattern_bytes = pattern.len();
+                }
+                [option, count] if is(option, "count") => match integer(count)? {
+                    count @ 1.. => scan.count = count as u64,
+                    _ => return Err(syntax_error()),
+                },
+                _ => return Err(syntax_error()),
+            }
+        }
+        Ok(scan)
+    }
+
+    /// `parts` returns the member of an item, and what follows it in the reply.
+    pub(crate) fn reply<T>(
+        &self,
+        cx: &mut Context,
+        batch: Batch<T>,
+        parts: impl Fn(T) -> (Bytes, Option<Value>),
+    ) -> Result<Value, Stop> {
+        let mut values = Vec::new();
+        for (member, value) in batch.items.into_iter().map(parts) {
+            cx.charge(member.len() * self.pattern_bytes / 16)?;
+            if self.pattern.as_ref().is_none_or(|pattern| pattern.matches(&member)) {
+                values.push(Value::Bulk(member));
+                values.extend(value);
+            }
+        }
+        Ok(Value::Array(vec![Value::bulk(batch.cursor), Value::Array(values)]))
+    }
+}

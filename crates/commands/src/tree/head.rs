@@ -1,0 +1,158 @@
+//! The format of a head: the value in the row of a collection's key (docs/formats.md).
+
+use super::Item;
+use super::page::{END, LEAF, items, read_bytes, totals, write_bytes};
+use bytes::{BufMut, Bytes};
+use flotilla_types::wire::{DecodeError, Reader};
+use flotilla_types::{Pages, Tag};
+
+const FORMAT: u8 = 1;
+pub(super) const TREES_MAX: usize = 8;
+/// Bounds all recursion.
+pub(super) const LEVEL_MAX: u8 = 48;
+/// Of counts and page numbers. No disk is that large, and sums of them cannot overflow.
+const NUMBER_MAX: u64 = 1 << 56;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Head {
+    /// `None` while the collection is one row.
+    pub(super) paging: Option<Paging>,
+    /// At least one.
+    pub(super) roots: Vec<Root>,
+    pub(super) metadata: Bytes,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Paging {
+    pub(super) pages: Pages,
+    /// For the hashes of members. A copy has another id, but the same seed and the same pages.
+    pub(super) seed: u64,
+    pub(super) next_number: u64,
+}
+
+/// The top page of a tree.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Root {
+    pub(super) page: Bytes,
+    pub(super) level: u8,
+    pub(super) count: u64,
+}
+
+pub(super) static EMPTY: Root = Root { page: Bytes::new(), level: LEAF, count: 0 };
+
+impl Default for Root {
+    fn default() -> Root {
+        EMPTY.clone()
+    }
+}
+
+impl Default for Head {
+    fn default() -> Head {
+        Head { paging: None, roots: vec![Root::default()], metadata: Bytes::new() }
+    }
+}
+
+impl Head {
+    pub(crate) fn decode(tag: Tag, bytes: &Bytes) -> Result<Head, DecodeError> {
+        let pages = Pages::of(tag, bytes);
+        if tag.has_pages && pages.is_none() {
+            return Err(DecodeError::Short("the id of a collection"));
+        }
+        let mut reader = Reader::new(bytes.slice(pages.map_or(0, |_| Pages::BYTES)..));
+        let format = reader.u8("a collection")?;
+        if format != FORMAT {
+            return Err(DecodeError::Format("a collection", format));
+        }
+        let mut paging = None;
+        if let Some(pages) = pages {
+            let seed = reader.u64("a seed")?;
+            let next_number = reader.u64("a page number")?;
+            if next_number > NUMBER_MAX {
+                return Err(DecodeError::Invalid("a page number", next_number));
+            }
+            paging = Some(Paging { pages, seed, next_number });
+        }
+        let mut rest = &bytes[bytes.len() - reader.remaining()..];
+        let mut roots = vec![Root::read(bytes, &mut rest)?];
+        let metadata = read_bytes(&mut rest).ok_or(DecodeError::Short("a collection"))?;
+        while !rest.is_empty() {
+            if roots.len() == TREES_MAX {
+                return Err(DecodeError::Trailing(rest.len()));
+            }
+            roots.push(Root::read(bytes, &mut rest)?);
+        }
+        Ok(Head { paging, roots, metadata: bytes.slice_ref(metadata) })
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = Vec::with_capacity(self.root_bytes() + self.metadata.len() + 48);
+        if let Some(paging) = self.paging {
+            out.put_slice(&paging.pages.encode());
+            out.put_u8(FORMAT);
+            out.put_u64_le(paging.seed);
+            out.put_u64_le(paging.next_number);
+        } else {
+            out.put_u8(FORMAT);
+        }
+        // An append to a stream changes the end of the first root and the metadata. They are
+        // adjacent, so that the difference is small.
+        self.roots[0].write(&mut out);
+        write_bytes(&self.metadata, &mut out);
+        for root in &self.roots[1..] {
+            root.write(&mut out);
+        }
+        out.into()
+    }
+
+    /// The number of items in the first tree.
+    pub(crate) fn len(&self) -> u64 {
+        self.roots[0].count
+    }
+
+    /// The items of the first tree that are stored in the head itself.
+    pub(crate) fn inline_items(&self) -> impl Iterator<Item = Item> {
+        let page = &self.roots[0].page;
+        items(page)
+            .map(|(key, value)| Item { key: page.slice_ref(key), value: page.slice_ref(value) })
+    }
+
+    /// The size of all pages.
+    pub(crate) fn page_bytes(&self) -> u64 {
+        let sizes = self.roots.iter().map(|root| totals(&root.page).bytes_below.min(NUMBER_MAX));
+        sizes.sum()
+    }
+
+    /// The number of items in all trees.
+    pub(super) fn count(&self) -> u64 {
+        self.roots.iter().map(|root| root.count).sum()
+    }
+
+    pub(super) fn root_bytes(&self) -> usize {
+        self.roots.iter().map(|root| root.page.len()).sum()
+    }
+}
+
+impl Root {
+    /// `rest` is a part of `head`.
+    fn read(head: &Bytes, rest: &mut &[u8]) -> Result<Root, DecodeError> {
+        let level = *rest.split_off_first().ok_or(DecodeError::Short("a root"))?;
+        if !(LEAF..=LEVEL_MAX).contains(&level) {
+            return Err(DecodeError::Invalid("the level of a root", level.into()));
+        }
+        let totals = totals(rest);
+        if totals.count > NUMBER_MAX {
+            return Err(DecodeError::Invalid("the count of a root", totals.count));
+        }
+        let (page, [END, after @ ..]) = rest.split_at(totals.end) else {
+            return Err(DecodeError::Short("a root"));
+        };
+        *rest = after;
+        Ok(Root { page: head.slice_ref(page), level, count: totals.count })
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        out.push(self.level);
+        out.extend_from_slice(&self.page);
+        out.push(END);
+    }
+}

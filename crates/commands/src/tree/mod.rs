@@ -1,0 +1,527 @@
+//! Counted B+trees in rows: the storage of all collections (decision 0047).
+//!
+//! A tree is a sequence of items, each with a key and a value. Items are read and replaced by
+//! rank. If the keys are sorted, a search finds the rank of a key. All this takes logarithmic time.
+//!
+//! The roots are in the head, which is the row of the collection's key. A small collection has
+//! nothing else. A parent contains the checksum of each child, so every change reaches the head,
+//! and the head's version covers all pages.
+
+mod head;
+mod page;
+mod read;
+mod rows;
+mod splice;
+#[cfg(test)]
+pub(crate) mod tests;
+
+pub(crate) use head::Head;
+pub(crate) use read::{Position, gather};
+pub(crate) use rows::copy;
+
+use crate::limits::check_bytes;
+use crate::{Context, Lifetime, Row, Stop};
+use bytes::Bytes;
+use flotilla_types::{Key, Tag, ValueType, planted_bug};
+use head::{EMPTY, Paging, Root, TREES_MAX};
+use read::Parts;
+use rows::{Changes, PAGE_WORK, Rows};
+use splice::Sizes;
+use std::cell::Cell;
+use std::ops::{ControlFlow, Range};
+
+/// The work of handling an item, in the units of `Context::charge`.
+pub(crate) const ITEM_WORK: usize = 5;
+/// A small collection has at most the size of this many pages.
+const SMALL_PAGES_MAX: usize = 4;
+const NO_ITEMS: [(&[u8], &[u8]); 0] = [];
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Item {
+    pub(crate) key: Bytes,
+    pub(crate) value: Bytes,
+}
+
+/// One of the trees of a collection. The length of the first is that of the collection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Tree(pub(crate) usize);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Forward,
+    Backward,
+}
+
+/// A collection while a command uses it. Changes take effect with [`Collection::save`]. After a
+/// failed change, it must not be saved.
+#[derive(Debug)]
+pub(crate) struct Collection {
+    key: Key,
+    value_type: ValueType,
+    head: Head,
+    changes: Changes,
+    state: State,
+    /// The size of the items that the command has received.
+    returned_bytes: Cell<usize>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Unchanged,
+    Changed,
+    New,
+}
+
+impl Direction {
+    /// Takes up to `count` ranks from the end at which it starts.
+    pub(crate) fn take(self, ranks: &mut Range<u64>, count: u64) -> Range<u64> {
+        let count = count.min(ranks.end.saturating_sub(ranks.start));
+        match self {
+            Direction::Forward => {
+                ranks.start += count;
+                ranks.start - count..ranks.start
+            }
+            Direction::Backward => {
+                ranks.end -= count;
+                ranks.end..ranks.end + count
+            }
+        }
+    }
+
+    /// Puts items with rising ranks into its order.
+    pub(crate) fn order<T>(self, mut items: Vec<T>) -> Vec<T> {
+        if self == Direction::Backward {
+            items.reverse();
+        }
+        items
+    }
+}
+
+/// Fails if a command may not keep this many items in memory.
+pub(crate) fn check_count(cx: &Context, count: u64) -> Result<(), Stop> {
+    let count = usize::try_from(count).unwrap_or(usize::MAX);
+    check_size(cx, count.saturating_mul(size_of::<Item>()))
+}
+
+/// Fails if a command may not keep items of this size in memory.
+pub(crate) fn check_size(cx: &Context, bytes: usize) -> Result<(), Stop> {
+    check_bytes("reads", bytes, cx.limits().reply_bytes_max)
+}
+
+impl Collection {
+    /// An empty collection. Saving it replaces the value and the deadline of the key.
+    pub(crate) fn new(key: &Key, value_type: ValueType) -> Collection {
+        Collection {
+            key: key.clone(),
+            value_type,
+            head: Head::default(),
+            changes: Changes::default(),
+            state: State::New,
+            returned_bytes: Cell::new(0),
+        }
+    }
+
+    pub(crate) fn open(
+        cx: &mut Context,
+        key: &Key,
+        value_type: ValueType,
+    ) -> Result<Option<Collection>, Stop> {
+        let Some(Row { tag, value, .. }) = cx.get_typed(key, value_type)? else { return Ok(None) };
+        let head = Head::decode(tag, &value).map_err(|_| Stop::damaged(key))?;
+        let changes = Changes::new(&head);
+        Ok(Some(Collection {
+            key: key.clone(),
+            value_type,
+            head,
+            changes,
+            state: State::Unchanged,
+            returned_bytes: Cell::new(0),
+        }))
+    }
+
+    pub(crate) fn open_or_new(
+        cx: &mut Context,
+        key: &Key,
+        value_type: ValueType,
+    ) -> Result<Collection, Stop> {
+        let collection = Collection::open(cx, key, value_type)?;
+        Ok(collection.unwrap_or_else(|| Collection::new(key, value_type)))
+    }
+
+    /// Stores the changes. An empty collection is deleted, unless it is a stream.
+    pub(crate) fn save(mut self, cx: &mut Context) -> Result<(), Stop> {
+        let lifetime = match self.state {
+            State::Unchanged => return Ok(()),
+            State::Changed => Lifetime::Keep,
+            State::New => Lifetime::Clear,
+        };
+        if self.head.len() == 0 && self.value_type != ValueType::Stream {
+            return cx.delete(&self.key).map(drop);
+        }
+        let tag = Tag { value_type: self.value_type, has_pages: self.has_pages() };
+        if let Some(paging) = &mut self.head.paging {
+            self.changes.save(cx, paging)?;
+            planted_bug!(
+                cx,
+                HeadNotRewritten,
+                if self.state == State::Changed {
+                    return Ok(());
+                }
+            );
+        }
+        cx.store(&self.key, tag, self.head.encode(), lifetime)
+    }
+
+    pub(crate) fn len(&self, tree: Tree) -> u64 {
+        self.root(tree).count
+    }
+
+    pub(crate) fn has_pages(&self) -> bool {
+        self.head.paging.is_some()
+    }
+
+    /// A random number that a collection with pages keeps for its whole life.
+    pub(crate) fn seed(&self) -> u64 {
+        self.head.paging.map_or(0, |paging| paging.seed)
+    }
+
+    pub(crate) fn metadata(&self) -> &Bytes {
+        &self.head.metadata
+    }
+
+    pub(crate) fn set_metadata(&mut self, metadata: Bytes) {
+        if metadata != self.head.metadata {
+            self.head.metadata = metadata;
+            self.mark_changed();
+        }
+    }
+
+    /// The error for content that cannot be decoded.
+    pub(crate) fn damaged(&self) -> Stop {
+        Stop::damaged(&self.key)
+    }
+
+    /// Searches a tree whose keys are sorted.
+    pub(crate) fn find(&self, cx: &mut Context, tree: Tree, key: &[u8]) -> Result<Position, Stop> {
+        cx.charge(PAGE_WORK)?;
+        read::find(&mut self.rows(cx), self.root(tree), key)
+    }
+
+    /// Finds the first matching key of a small collection, or else the end of its first tree.
+    pub(crate) fn find_inline(
+        &self,
+        cx: &mut Context,
+        mut matches: impl FnMut(&[u8]) -> bool,
+    ) -> Result<Position, Stop> {
+        cx.charge(PAGE_WORK)?;
+        let root = &self.head.roots[0];
+        let found = page::entries(&root.page).zip(0..).find(|(entry, _)| matches(entry.key));
+        Ok(match found {
+            Some((entry, rank)) => Position::found(rank, &root.page, &entry),
+            None => Position::absent(root.count),
+        })
+    }
+
+    /// The value that a search has found.
+    pub(crate) fn value(
+        &self,
+        cx: &mut Context,
+        tree: Tree,
+        position: Position,
+    ) -> Result<Option<Bytes>, Stop> {
+        if position.is_found && position.value.is_none() {
+            return Ok(self.at(cx, tree, position.rank)?.map(|item| item.value));
+        }
+        let Some(value) = position.value else { return Ok(None) };
+        self.count_returned(cx, value.len())?;
+        Ok(Some(self.unshared(cx, &value)))
+    }
+
+    pub(crate) fn get(
+        &self,
+        cx: &mut Context,
+        tree: Tree,
+        key: &[u8],
+    ) -> Result<Option<Bytes>, Stop> {
+        let position = self.find(cx, tree, key)?;
+        self.value(cx, tree, position)
+    }
+
+    /// The number of smaller keys.
+    pub(crate) fn rank(&self, cx: &mut Context, tree: Tree, key: &[u8]) -> Result<u64, Stop> {
+        Ok(self.find(cx, tree, key)?.rank)
+    }
+
+    pub(crate) fn at(&self, cx: &mut Context, tree: Tree, rank: u64) -> Result<Option<Item>, Stop> {
+        Ok(self.items(cx, tree, rank..rank.saturating_add(1))?.pop())
+    }
+
+    /// Like all ranges, `ranks` may exceed the tree.
+    pub(crate) fn items(
+        &self,
+        cx: &mut Context,
+        tree: Tree,
+        ranks: Range<u64>,
+    ) -> Result<Vec<Item>, Stop> {
+        self.read(cx, tree, ranks, Parts::All)
+    }
+
+    /// Avoids reading large values.
+    pub(crate) fn keys(
+        &self,
+        cx: &mut Context,
+        tree: Tree,
+        ranks: Range<u64>,
+    ) -> Result<Vec<Bytes>, Stop> {
+        let items = self.read(cx, tree, ranks, Parts::Keys)?;
+        Ok(items.into_iter().map(|item| item.key).collect())
+    }
+
+    /// Reads in growing batches, so an early end costs few pages, and a late one few rounds.
+    /// The range may be larger than memory: the caller must limit what it keeps.
+    pub(crate) fn visit(
+        &self,
+        cx: &mut Context,
+        tree: Tree,
+        ranks: Range<u64>,
+        direction: Direction,
+        mut each: impl FnMut(Item) -> ControlFlow<()>,
+    ) -> Result<(), Stop> {
+        let mut ranks = self.clamp(tree, ranks);
+        let returned_bytes = self.returned_bytes.get();
+        let mut count = 16;
+        while !ranks.is_empty() {
+            let items = self.batch(cx, tree, ranks.clone(), direction, count)?;
+            self.returned_bytes.set(returned_bytes);
+            direction.take(&mut ranks, items.len() as u64);
+            count = 4 * items.len() as u64;
+            if items.into_iter().try_for_each(&mut each).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the first `count` items of the range, or fewer if they are large.
+    pub(crate) fn batch(
+        &self,
+        cx: &mut Context,
+        tree: Tree,
+        ranks: Range<u64>,
+        direction: Direction,
+        count: u64,
+    ) -> Result<Vec<Item>, Stop> {
+        let root = self.root(tree);
+        let average = page::totals(&root.page).bytes_below / root.count.max(1);
+        let bytes_max = cx.limits().reply_bytes_max as u64 / 8;
+        let mut count = count.min(1 + bytes_max / average.saturating_add(size_of::<Item>() as u64));
+        loop {
+            match self.items(cx, tree, direction.take(&mut ranks.clone(), count)) {
+                // These items are far larger than the average.
+                Err(Stop::Limit(_)) if count > 1 => count = count.div_ceil(4),
+                items => return Ok(direction.order(items?)),
+            }
+        }
+    }
+
+    /// Returns whether the key is new.
+    pub(crate) fn put(
+        &mut self,
+        cx: &mut Context,
+        tree: Tree,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<bool, Stop> {
+        let position = self.find(cx, tree, key)?;
+        self.splice(cx, tree, position.ranks(), [(key, value)])?;
+        Ok(!position.is_found)
+    }
+
+    pub(crate) fn push(
+        &mut self,
+        cx: &mut Context,
+        tree: Tree,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(), Stop> {
+        let end = self.len(tree);
+        self.splice(cx, tree, end..end, [(key, value)])
+    }
+
+    /// Returns whether the key existed.
+    pub(crate) fn remove(
+        &mut self,
+        cx: &mut Context,
+        tree: Tree,
+        key: &[u8],
+    ) -> Result<bool, Stop> {
+        let position = self.find(cx, tree, key)?;
+        self.remove_range(cx, tree, position.ranks())?;
+        Ok(position.is_found)
+    }
+
+    pub(crate) fn remove_range(
+        &mut self,
+        cx: &mut Context,
+        tree: Tree,
+        ranks: Range<u64>,
+    ) -> Result<(), Stop> {
+        if ranks.start == 0 {
+            return self.trim(cx, tree, ranks.end..u64::MAX);
+        }
+        self.replace(cx, tree, ranks, NO_ITEMS)
+    }
+
+    /// Removes all items outside the range. If few remain, the time does not depend on the others.
+    pub(crate) fn trim(
+        &mut self,
+        cx: &mut Context,
+        tree: Tree,
+        kept: Range<u64>,
+    ) -> Result<(), Stop> {
+        let kept = self.clamp(tree, kept);
+        let removed = self.len(tree) - (kept.end - kept.start);
+        if !self.prefers_restart(cx, removed, self.head.count()) {
+            let ends = [kept.end..u64::MAX, 0..kept.start];
+            return gather(ends, |ranks| self.replace(cx, tree, ranks, NO_ITEMS)).map(drop);
+        }
+        let trees = gather((0..self.head.roots.len()).map(Tree), |other| {
+            self.items(cx, other, if other == tree { kept.clone() } else { 0..u64::MAX })
+        })?;
+        self.restart_with_pages(cx);
+        for (index, items) in trees.iter().enumerate() {
+            self.replace(cx, Tree(index), 0..0, items.iter().map(|item| (&item.key, &item.value)))?;
+        }
+        Ok(())
+    }
+
+    /// Replaces a range with pairs of a key and a value.
+    ///
+    /// A list or a stream gets pages when it needs them. The other types then arrange their items
+    /// differently, so they check [`Collection::needs_pages`] themselves.
+    pub(crate) fn splice(
+        &mut self,
+        cx: &mut Context,
+        tree: Tree,
+        ranks: Range<u64>,
+        items: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
+    ) -> Result<(), Stop> {
+        self.replace(cx, tree, ranks, items)?;
+        if matches!(self.value_type, ValueType::List | ValueType::Stream) && self.needs_pages(cx) {
+            let roots = self.head.roots.clone();
+            self.restart_with_pages(cx);
+            for (index, root) in roots.iter().enumerate() {
+                self.replace(cx, Tree(index), 0..0, page::items(&root.page))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether it is too large to stay in one row.
+    pub(crate) fn needs_pages(&self, cx: &Context) -> bool {
+        let is_large = self.head.count() > cx.limits().small_items_max as u64
+            || self.head.root_bytes() > SMALL_PAGES_MAX * cx.limits().page_bytes;
+        is_large && !self.has_pages()
+    }
+
+    /// Whether it is much cheaper to copy the remaining items than to remove these.
+    pub(crate) fn prefers_restart(&self, cx: &Context, removed: u64, total: u64) -> bool {
+        total - removed < total / 8 && self.head.page_bytes() > 32 * cx.limits().page_bytes as u64
+    }
+
+    /// Empties all trees, and takes a new id. Old pages are deleted in the background.
+    pub(crate) fn restart_with_pages(&mut self, cx: &mut Context) {
+        let seed = if self.has_pages() { self.seed() } else { cx.rng().next_u64() };
+        let pages = rows::new_pages(cx, &self.key);
+        self.head.paging = Some(Paging { pages, seed, next_number: 0 });
+        self.head.roots = vec![Root::default()];
+        self.changes = Changes::default();
+        self.mark_changed();
+    }
+
+    fn replace(
+        &mut self,
+        cx: &mut Context,
+        tree: Tree,
+        ranks: Range<u64>,
+        items: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
+    ) -> Result<(), Stop> {
+        assert!(tree.0 < TREES_MAX);
+        let ranks = self.clamp(tree, ranks);
+        let mut items = items.into_iter().peekable();
+        if ranks.is_empty() && items.peek().is_none() {
+            return Ok(());
+        }
+        cx.charge(PAGE_WORK + ITEM_WORK * items.size_hint().0)?;
+        if self.head.roots.len() <= tree.0 {
+            self.head.roots.resize(tree.0 + 1, Root::default());
+        }
+        let paging = self.head.paging;
+        let sizes = paging.map_or(Sizes::UNLIMITED, |_| Sizes::new(cx.limits().page_bytes));
+        let mut rows = Rows::new(cx, &self.key, &self.head, &mut self.changes);
+        let root = &mut self.head.roots[tree.0];
+        *root = splice::splice(&mut rows, sizes, root, ranks, items)?;
+        self.mark_changed();
+        self.changes.check(cx)
+    }
+
+    fn read(
+        &self,
+        cx: &mut Context,
+        tree: Tree,
+        ranks: Range<u64>,
+        parts: Parts,
+    ) -> Result<Vec<Item>, Stop> {
+        let ranks = self.clamp(tree, ranks);
+        if ranks.is_empty() {
+            return Ok(Vec::new());
+        }
+        check_count(cx, ranks.end - ranks.start)?;
+        let count = (ranks.end - ranks.start) as usize;
+        cx.charge(ITEM_WORK * count)?;
+        let root = self.root(tree);
+        let mut items = Vec::with_capacity(count.min(1024));
+        read::collect(&mut self.rows(cx), &root.page, root.level, ranks, parts, &mut items)?;
+        if items.len() != count {
+            return Err(self.damaged());
+        }
+        self.count_returned(cx, items.iter().map(|item| item.key.len() + item.value.len()).sum())?;
+        if let [item] = &mut items[..] {
+            item.key = self.unshared(cx, &item.key);
+            item.value = self.unshared(cx, &item.value);
+        }
+        Ok(items)
+    }
+
+    fn count_returned(&self, cx: &Context, bytes: usize) -> Result<(), Stop> {
+        let total = self.returned_bytes.get() + bytes;
+        check_size(cx, total)?;
+        self.returned_bytes.set(total);
+        Ok(())
+    }
+
+    /// As slices, the results of many lookups would each keep a whole page in memory.
+    fn unshared(&self, cx: &Context, part: &Bytes) -> Bytes {
+        let is_small_part = self.has_pages() && part.len() < cx.limits().page_bytes;
+        if is_small_part { Bytes::copy_from_slice(part) } else { part.clone() }
+    }
+
+    fn root(&self, tree: Tree) -> &Root {
+        self.head.roots.get(tree.0).unwrap_or(&EMPTY)
+    }
+
+    fn clamp(&self, tree: Tree, ranks: Range<u64>) -> Range<u64> {
+        let end = ranks.end.min(self.len(tree));
+        ranks.start.min(end)..end
+    }
+
+    fn rows<'a, 'call>(&'a self, cx: &'a mut Context<'call>) -> Rows<'a, 'call, &'a Changes> {
+        Rows::new(cx, &self.key, &self.head, &self.changes)
+    }
+
+    fn mark_changed(&mut self) {
+        if self.state == State::Unchanged {
+            self.state = State::Changed;
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Connects trees to the rows of a call.
+
+use super::head::{Head, Paging};
+use super::page::{Child, entries};
+use super::read::{Source, gather, walk};
+use super::splice::Sink;
+use crate::limits::check_bytes;
+use crate::{Context, Stop};
+use bytes::Bytes;
+use flotilla_types::{Key, Pages, Tag};
+use std::collections::BTreeMap;
+use std::ops::Deref;
+
+/// The work of reading a page's entries, in the units of `Context::charge`.
+pub(super) const PAGE_WORK: usize = 50;
+
+/// The pages that a command has changed. It may change one many times, but stores it only once.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    /// `None` deletes the page.
+    pages: BTreeMap<u64, Option<Bytes>>,
+    /// Pages from this number on have no row yet.
+    first_new_number: u64,
+    next_number: u64,
+}
+
+/// The pages for one operation. `C` is a shared or a mutable reference to [`Changes`].
+pub(super) struct Rows<'a, 'call, C> {
+    cx: &'a mut Context<'call>,
+    key: &'a Key,
+    pages: Option<Pages>,
+    changes: C,
+    /// Items are slices of pages, so an operation may keep all that it loads.
+    loaded_bytes: usize,
+}
+
+impl<'a, 'call, C> Rows<'a, 'call, C> {
+    pub(super) fn new(cx: &'a mut Context<'call>, key: &'a Key, head: &Head, changes: C) -> Self {
+        Rows { cx, key, pages: head.paging.map(|paging| paging.pages), changes, loaded_bytes: 0 }
+    }
+}
+
+impl Changes {
+    pub(super) fn new(head: &Head) -> Changes {
+        let next_number = head.paging.map_or(0, |paging| paging.next_number);
+        Changes { pages: BTreeMap::new(), first_new_number: next_number, next_number }
+    }
+
+    /// Bounds its memory. The exact limits of the call apply when it is saved.
+    pub(super) fn check(&self, cx: &Context) -> Result<(), Stop> {
+        let bytes = self.pages.len() * cx.limits().page_bytes;
+        check_bytes("rewrites", bytes, cx.limits().rewritten_bytes_max)
+    }
+
+    pub(super) fn save(self, cx: &mut Context, paging: &mut Paging) -> Result<(), Stop> {
+        paging.next_number = self.next_number;
+        for (number, page) in self.pages {
+            match page {
+                Some(page) => cx.store_page(&paging.pages, number, page)?,
+                None => cx.delete_page(&paging.pages, number)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<C: Deref<Target = Changes>> Source for Rows<'_, '_, C> {
+    fn load(&mut self, child: &Child) -> Result<Bytes, Stop> {
+        self.cx.charge(PAGE_WORK)?;
+        let page = match (self.changes.pages.get(&child.number), &self.pages) {
+            (Some(Some(page)), _) => return Ok(page.clone()),
+            // After a failed change, a root may refer to a page that never had a row. Fetching it
+            // would look like damage.
+            (None, Some(pages)) if child.number < self.changes.first_new_number => {
+                self.cx.page(pages, child.number, child.checksum)?
+            }
+            _ => return Err(self.damaged()),
+        };
+        self.loaded_bytes += page.len();
+        check_bytes("reads", self.loaded_bytes, self.cx.limits().read_bytes_max)?;
+        Ok(page)
+    }
+
+    fn damaged(&self) -> Stop {
+        Stop::damaged(self.key)
+    }
+}
+
+impl Sink for Rows<'_, '_, &mut Changes> {
+    fn allocate(&mut self) -> u64 {
+        self.changes.next_number += 1;
+        self.changes.next_number - 1
+    }
+
+    fn store(&mut self, number: u64, page: Bytes) {
+        self.changes.pages.insert(number, Some(page));
+    }
+
+    fn delete(&mut self, number: u64) {
+        if number < self.changes.first_new_number {
+            self.changes.pages.insert(number, None);
+        } else {
+            self.changes.pages.remove(&number);
+        }
+    }
+}
+
+/// A new id, in the slot of the key.
+pub(super) fn new_pages(cx: &mut Context, key: &Key) -> Pages {
+    let id = u128::from(cx.rng().next_u64()) << 64 | u128::from(cx.rng().next_u64());
+    Pages { id, slot: key.slot() }
+}
+
+/// Copies the pages of a value, if it has any. Returns the value to store for `to`.
+pub(crate) fn copy(
+    cx: &mut Context,
+    from: &Key,
+    tag: Tag,
+    value: &Bytes,
+    to: &Key,
+) -> Result<Bytes, Stop> {
+    if !tag.has_pages {
+        return Ok(value.clone());
+    }
+    let mut head = Head::decode(tag, value).map_err(|_| Stop::damaged(from))?;
+    let pages = new_pages(cx, to);
+    let unchanged = Changes::new(&head);
+    let mut rows = Rows::new(cx, from, &head, &unchanged);
+    let children = head.roots.iter().flat_map(|root| {
+        entries(&root.page).filter_map(|entry| Some((entry.child()?, root.level)))
+    });
+    gather(children, |(child, level)| {
+        walk(&mut rows, &child, level, &mut |rows, child| {
+            let page = rows.load(child)?;
+            rows.cx.store_page(&pages, child.number, page)
+        })
+    })?;
+    head.paging = head.paging.map(|paging| Paging { pages, ..paging });
+    Ok(head.encode())
+}

@@ -1,0 +1,315 @@
+//! Replaces a range of ranks with new items. Every change of a tree is such a splice.
+//!
+//! Pages are rewritten from the leaves up, under their old numbers. A page is cut if it is too
+//! large, and merged with a sibling if it is less than a quarter full. The pages at both ends of a
+//! tree are different: they fill and drain completely, so a queue never moves an item.
+
+use super::head::{LEVEL_MAX, Root};
+use super::page::{Child, Entry, LEAF, entries, totals, write_child, write_item};
+use super::read::{Source, gather, walk, within};
+use crate::Stop;
+use bytes::Bytes;
+use std::ops::Range;
+
+pub(super) trait Sink: Source {
+    /// Returns an unused page number.
+    fn allocate(&mut self) -> u64;
+    fn store(&mut self, number: u64, page: Bytes);
+    fn delete(&mut self, number: u64);
+}
+
+/// The sizes that a writer aims for. They are not part of the format.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sizes {
+    page: usize,
+    /// Smaller than a page, because every command reads the head.
+    root: usize,
+    /// A larger item gets its own page.
+    item: usize,
+    /// Of the key in the entry of a child.
+    key: usize,
+}
+
+/// Which pages are full after a cut.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fill {
+    First,
+    Last,
+    Evenly,
+}
+
+/// Whether a page is at an end of its tree.
+#[derive(Clone, Copy, Debug)]
+struct Ends {
+    is_first: bool,
+    is_last: bool,
+}
+
+/// A page whose number can be used again.
+struct OldPage {
+    number: u64,
+    bytes: Bytes,
+}
+
+struct Splice<'a, S> {
+    sink: &'a mut S,
+    sizes: Sizes,
+    fill: Fill,
+}
+
+impl Sizes {
+    /// Keeps everything in the root.
+    pub(super) const UNLIMITED: Sizes = Sizes::new(usize::MAX);
+
+    pub(super) const fn new(page: usize) -> Sizes {
+        assert!(page >= 64, "a page needs room for two children");
+        Sizes { page, root: page / 2, item: page / 4, key: page / 16 }
+    }
+}
+
+/// Returns the new root. `ranks` must be within the tree. After an error, the sink may contain a
+/// part of the change.
+pub(super) fn splice(
+    sink: &mut impl Sink,
+    sizes: Sizes,
+    root: &Root,
+    ranks: Range<u64>,
+    items: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
+) -> Result<Root, Stop> {
+    let mut added = Vec::new();
+    let mut count = root.count - (ranks.end - ranks.start);
+    for (key, value) in items {
+        write_leaf_entry(sink, sizes, key.as_ref(), value.as_ref(), &mut added);
+        count += 1;
+    }
+    let fill = match ranks {
+        Range { start, .. } if start == root.count => Fill::First,
+        Range { end: 0, .. } => Fill::Last,
+        _ => Fill::Evenly,
+    };
+    let mut splice = Splice { sink, sizes, fill };
+    let ends = Ends { is_first: true, is_last: true };
+    let page = splice.rewrite(&root.page, root.level, ranks, &added, ends)?;
+    splice.fit(Root { page: page.into(), level: root.level, count })
+}
+
+fn write_leaf_entry(
+    sink: &mut impl Sink,
+    sizes: Sizes,
+    key: &[u8],
+    value: &[u8],
+    out: &mut Vec<u8>,
+) {
+    if key.len() + value.len() <= sizes.item {
+        return write_item(key, value, out);
+    }
+    let mut page = Vec::new();
+    write_item(key, value, &mut page);
+    let number = sink.allocate();
+    write_child(number, &page, sizes.key, out);
+    sink.store(number, page.into());
+}
+
+impl<S: Sink> Splice<'_, S> {
+    /// Adds or removes levels until the root has the right size.
+    fn fit(&mut self, mut root: Root) -> Result<Root, Stop> {
+        if root.page.is_empty() {
+            return Ok(Root::default());
+        }
+        while root.level > LEAF
+            && let Some(only) = Entry::at(&root.page, 0)
+            && only.span.end == root.page.len()
+        {
+            let child = self.open(&only)?;
+            // The margin keeps a root from moving in and out of the head with each change.
+            if child.bytes.len() > self.sizes.root / 4 * 3 {
+                break;
+            }
+            self.sink.delete(child.number);
+            root.page = child.bytes;
+            root.level -= 1;
+        }
+        while root.page.len() > self.sizes.root && root.level < LEVEL_MAX {
+            root.page = self.store(root.page, Vec::new())?.into();
+            root.level += 1;
+        }
+        Ok(root)
+    }
+
+    /// Returns the new entries of a page. There may be none, or too many for one page.
+    fn rewrite(
+        &mut self,
+        page: &[u8],
+        level: u8,
+        ranks: Range<u64>,
+        added: &[u8],
+        ends: Ends,
+    ) -> Result<Vec<u8>, Stop> {
+        if level > LEAF {
+            return self.rewrite_branch(page, level, ranks, added, ends);
+        }
+        let mut entries = entries(page);
+        let mut span = 0..0;
+        for rank in 0..ranks.end {
+            let entry = entries.next().ok_or_else(|| self.sink.damaged())?;
+            span.end = entry.span.end;
+            if rank < ranks.start {
+                span.start = entry.span.end;
+            } else if let Some(child) = entry.child() {
+                self.sink.delete(child.number);
+            }
+        }
+        Ok([&page[..span.start], added, &page[span.end..]].concat())
+    }
+
+    fn rewrite_branch(
+        &mut self,
+        page: &[u8],
+        level: u8,
+        ranks: Range<u64>,
+        mut added: &[u8],
+        ends: Ends,
+    ) -> Result<Vec<u8>, Stop> {
+        let ends_of = |span: &Range<usize>| Ends {
+            is_first: ends.is_first && span.start == 0,
+            is_last: ends.is_last && span.end == page.len(),
+        };
+
+        // Find the children that change.
+        let mut previous = None;
+        let mut changing = Vec::new();
+        let mut span = 0..0;
+        let mut end = 0u64;
+        for entry in entries(page) {
+            let start = end;
+            end = end.saturating_add(entry.count());
+            span.end = entry.span.end;
+            if end <= ranks.start && span.end < page.len() {
+                span.start = span.end;
+                previous = Some(entry);
+                continue;
+            }
+            changing.push((entry, within(&ranks, &(start..end))));
+            if end >= ranks.end {
+                break;
+            }
+        }
+        if end < ranks.end || changing.is_empty() {
+            return Err(self.sink.damaged());
+        }
+
+        // Join their new entries. The first child gets the added items.
+        let mut joined = Vec::new();
+        let mut old_pages = Vec::new();
+        gather(changing, |(entry, ranks)| {
+            let added = std::mem::take(&mut added);
+            if added.is_empty() && ranks == (0..entry.count()) {
+                return self.delete(&entry, level);
+            }
+            let old = self.open(&entry)?;
+            let new = self.rewrite(&old.bytes, level - 1, ranks, added, ends_of(&entry.span))?;
+            if joined.is_empty() {
+                joined = new;
+            } else {
+                joined.extend(new);
+            }
+            old_pages.push(old);
+            Ok(())
+        })?;
+
+        let Ends { is_first, is_last } = ends_of(&span);
+        if (1..self.sizes.page / 4).contains(&joined.len()) && !is_first && !is_last {
+            if let Some(next) = Entry::at(page, span.end) {
+                let sibling = self.open(&next)?;
+                joined.extend_from_slice(&sibling.bytes);
+                old_pages.push(sibling);
+                span.end = next.span.end;
+            } else if let Some(previous) = previous {
+                let sibling = self.open(&previous)?;
+                joined = [&sibling.bytes[..], &joined].concat();
+                old_pages.insert(0, sibling);
+                span.start = previous.span.start;
+            }
+        }
+        let children = self.store(joined.into(), old_pages)?;
+        Ok([&page[..span.start], &children, &page[span.end..]].concat())
+    }
+
+    fn child(&self, entry: &Entry) -> Result<Child, Stop> {
+        entry.child().ok_or_else(|| self.sink.damaged())
+    }
+
+    fn open(&mut self, entry: &Entry) -> Result<OldPage, Stop> {
+        let child = self.child(entry)?;
+        Ok(OldPage { number: child.number, bytes: self.sink.load(&child)? })
+    }
+
+    /// Deletes a child, and all pages below it.
+    fn delete(&mut self, entry: &Entry, level: u8) -> Result<(), Stop> {
+        let child = self.child(entry)?;
+        walk(self.sink, &child, level, &mut |sink, child| {
+            sink.delete(child.number);
+            Ok(())
+        })
+    }
+
+    /// Stores entries in place of the old pages, and returns the entries for the parent.
+    fn store(&mut self, joined: Bytes, old_pages: Vec<OldPage>) -> Result<Vec<u8>, Stop> {
+        let pages = self.cut(joined).ok_or_else(|| self.sink.damaged())?;
+        // A number stays with its old entries, so that the difference is small.
+        let first_reused = match self.fill {
+            Fill::Last => pages.len().saturating_sub(old_pages.len()),
+            Fill::First | Fill::Evenly => 0,
+        };
+        let mut old_pages = old_pages.into_iter();
+        let mut children = Vec::with_capacity(32 * pages.len());
+        for (index, page) in pages.into_iter().enumerate() {
+            let old = if index < first_reused { None } else { old_pages.next() };
+            let number = old.as_ref().map_or_else(|| self.sink.allocate(), |old| old.number);
+            write_child(number, &page, self.sizes.key, &mut children);
+            if old.is_none_or(|old| old.bytes != page) {
+                self.sink.store(number, page);
+            }
+        }
+        for unused in old_pages {
+            self.sink.delete(unused.number);
+        }
+        Ok(children)
+    }
+
+    /// Divides entries into pages. Returns `None` if they are invalid.
+    fn cut(&self, mut joined: Bytes) -> Option<Vec<Bytes>> {
+        let limit = self.sizes.page;
+        if (1..=limit).contains(&joined.len()) {
+            return Entry::at(&joined, 0).is_some().then(|| vec![joined]);
+        }
+        if totals(&joined).end != joined.len() {
+            return None;
+        }
+        let mut lengths: Vec<usize> = entries(&joined).map(|entry| entry.span.len()).collect();
+        if self.fill == Fill::Last {
+            lengths.reverse();
+        }
+        let mut lengths = lengths.into_iter().peekable();
+        let mut pages = Vec::new();
+        while let Some(mut size) = lengths.next() {
+            let target = match self.fill {
+                Fill::Evenly => joined.len() / joined.len().div_ceil(limit),
+                Fill::First | Fill::Last => limit,
+            };
+            while let Some(next) = lengths.next_if(|next| size < target && size + next <= limit) {
+                size += next;
+            }
+            let page = match self.fill {
+                Fill::Last => joined.split_off(joined.len() - size),
+                Fill::First | Fill::Evenly => joined.split_to(size),
+            };
+            // A slice in a cache would keep all the others in memory.
+            pages.push(Bytes::copy_from_slice(&page));
+        }
+        if self.fill == Fill::Last {
+            pages.reverse();
+        }
+        Some(pages)
+    }
+}

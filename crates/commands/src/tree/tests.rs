@@ -1,0 +1,201 @@
+//! Compares trees with a `Vec` and a `BTreeMap`, with pages of 64 bytes.
+
+use super::page::{LEAF, entries, totals};
+use super::*;
+use crate::{CallLimits, MemoryStore};
+use flotilla_types::{Pages, Rng};
+use std::collections::{BTreeMap, BTreeSet};
+use xxhash_rust::xxh3::xxh3_64;
+
+const TREE: Tree = Tree(0);
+
+pub(crate) fn tiny_store() -> MemoryStore {
+    MemoryStore::new(CallLimits { page_bytes: 64, small_items_max: 4, ..CallLimits::default() })
+}
+
+/// Checks all that parents know of their children, and that exactly the reachable pages exist.
+/// Returns the highest level.
+pub(crate) fn check_rows(store: &MemoryStore) -> u8 {
+    let mut unreached: BTreeSet<_> =
+        store.rows().keys().filter(|key| Pages::of_key(key).is_some()).collect();
+    let mut level_max = 0;
+    for stored in store.rows().values().filter(|stored| stored.head.tag.has_pages) {
+        let head = Head::decode(stored.head.tag, &stored.value).unwrap();
+        let paging = head.paging.unwrap();
+        let mut pending: Vec<_> = head.roots.iter().map(|root| (&root.page, root.level)).collect();
+        while let Some((page, level)) = pending.pop() {
+            level_max = level_max.max(level);
+            assert!(level == 0 || page.len() <= store.limits.page_bytes);
+            for entry in entries(page) {
+                let Some(child) = entry.child() else {
+                    assert!(level <= LEAF);
+                    continue;
+                };
+                let key = paging.pages.key(child.number);
+                assert!(unreached.remove(&key), "{child:?} is missing, or has two parents");
+                let page = &store.rows()[&key].value;
+                let totals = totals(page);
+                assert!(child.number < paging.next_number);
+                assert_eq!(child.checksum, xxh3_64(page));
+                assert_eq!((child.count, page.len()), (totals.count, totals.end));
+                assert_eq!(child.bytes, totals.bytes_below + page.len() as u64);
+                let first = entries(page).next().unwrap();
+                assert!(first.key.starts_with(entry.key));
+                assert_eq!(entry.is_prefix, first.is_prefix || first.key != entry.key);
+                pending.push((page, level - 1));
+            }
+        }
+    }
+    assert_eq!(unreached, BTreeSet::new());
+    level_max
+}
+
+fn change<T>(
+    store: &mut MemoryStore,
+    body: impl FnOnce(&mut Context, &mut Collection) -> Result<T, Stop>,
+) -> T {
+    let key = Key::new(Bytes::from("k")).unwrap();
+    let result = store.with(|cx| {
+        let mut collection = Collection::open_or_new(cx, &key, ValueType::Stream)?;
+        let result = body(cx, &mut collection)?;
+        collection.save(cx)?;
+        Ok(result)
+    });
+    result.unwrap()
+}
+
+/// Some are larger than a page, and many have a long prefix in common.
+fn random_bytes(rng: &mut Rng) -> Bytes {
+    let mut bytes = vec![1; *rng.pick(&[0, 0, 0, 0, 3, 6, 70]).unwrap()];
+    bytes.extend((0..rng.below(5)).map(|_| rng.pick(&[0, 1, 255]).unwrap()));
+    bytes.into()
+}
+
+fn random_range(rng: &mut Rng, length: usize) -> Range<usize> {
+    let length = length as u64;
+    let count = if rng.chance(1, 25) { rng.between(0, length) } else { rng.below(4).min(length) };
+    let starts = [0, length - count, rng.between(0, length - count)];
+    let start = *rng.pick(&starts).unwrap() as usize;
+    start..start + count as usize
+}
+
+fn ranks(range: &Range<usize>) -> Range<u64> {
+    range.start as u64..range.end as u64
+}
+
+#[test]
+fn splices_match_a_vec() {
+    let mut level_max = 0;
+    for seed in 0..8 {
+        let rng = &mut Rng::new(seed);
+        let mut store = tiny_store();
+        let mut model: Vec<Bytes> = Vec::new();
+        for _ in 0..150 {
+            change(&mut store, |cx, collection| {
+                for _ in 0..rng.between(1, 3) {
+                    let range = random_range(rng, model.len());
+                    let count = *rng.pick(&[0, 0, 0, 1, 1, 2, 30]).unwrap();
+                    let added: Vec<_> = (0..count).map(|_| random_bytes(rng)).collect();
+                    if rng.chance(1, 100) {
+                        collection.trim(cx, TREE, ranks(&range))?;
+                        model = model[range].to_vec();
+                    } else {
+                        collection.splice(
+                            cx,
+                            TREE,
+                            ranks(&range),
+                            added.iter().map(|value| ("", value)),
+                        )?;
+                        model.splice(range, added);
+                    }
+                }
+                let range = random_range(rng, model.len());
+                let items = collection.items(cx, TREE, ranks(&range))?;
+                assert!(items.iter().map(|item| &item.value).eq(&model[range]), "seed {seed}");
+                let mut expected = model.iter().rev();
+                collection.visit(cx, TREE, 0..u64::MAX, Direction::Backward, |item| {
+                    assert_eq!(Some(&item.value), expected.next(), "seed {seed}");
+                    ControlFlow::Continue(())
+                })?;
+                assert_eq!(expected.next(), None);
+                Ok(())
+            });
+            level_max = level_max.max(check_rows(&store));
+        }
+    }
+    assert!(level_max >= 5);
+}
+
+#[test]
+fn two_sorted_trees_match_two_maps() {
+    for seed in 0..4 {
+        let rng = &mut Rng::new(seed);
+        let mut store = tiny_store();
+        let mut models = [BTreeMap::<Bytes, Bytes>::new(), BTreeMap::new()];
+        for step in 0..200 {
+            let tree = Tree(rng.below(2) as usize);
+            let model = &mut models[tree.0];
+            change(&mut store, |cx, collection| {
+                for _ in 0..6 {
+                    let key = random_bytes(rng);
+                    assert_eq!(
+                        collection.get(cx, tree, &key)?.as_ref(),
+                        model.get(&key),
+                        "seed {seed}"
+                    );
+                    assert_eq!(
+                        collection.rank(cx, tree, &key)?,
+                        model.range(..key.clone()).count() as u64
+                    );
+                    if step < 120 && rng.chance(5, 6) {
+                        let value = random_bytes(rng);
+                        assert_eq!(
+                            collection.put(cx, tree, &key, &value)?,
+                            model.insert(key, value).is_none()
+                        );
+                    } else {
+                        let key = model.keys().find(|next| **next >= key).unwrap_or(&key).clone();
+                        assert_eq!(
+                            collection.remove(cx, tree, &key)?,
+                            model.remove(&key).is_some()
+                        );
+                    }
+                }
+                assert!(collection.keys(cx, tree, 0..u64::MAX)?.iter().eq(model.keys()));
+                Ok(())
+            });
+            check_rows(&store);
+        }
+    }
+}
+
+#[test]
+fn scattered_removals_merge_pages() {
+    let mut store = tiny_store();
+    change(&mut store, |cx, collection| collection.splice(cx, TREE, 0..0, [("", "ab"); 1600]));
+    assert!(store.rows().len() > 100);
+    change(&mut store, |cx, collection| {
+        gather(1..=100, |kept| collection.remove_range(cx, TREE, kept..kept + 15))
+    });
+    check_rows(&store);
+    assert!(store.rows().len() < 50, "{}", store.rows().len());
+}
+
+#[test]
+fn trim_to_few_items_takes_few_rows_and_keeps_the_rest_of_the_head() {
+    let mut store = tiny_store();
+    change(&mut store, |cx, collection| {
+        collection.set_metadata("metadata".into());
+        collection.push(cx, Tree(2), b"other", b"tree")?;
+        collection.splice(cx, TREE, 0..0, [("", "ab"); 1600])
+    });
+    store.limits.rows_max = 3;
+    change(&mut store, |cx, collection| collection.remove_range(cx, TREE, 0..1590));
+    check_rows(&store);
+    change(&mut store, |cx, collection| {
+        assert_eq!(collection.len(TREE), 10);
+        assert_eq!(collection.metadata(), "metadata");
+        assert_eq!(collection.get(cx, Tree(2), b"other")?.unwrap(), "tree");
+        Ok(())
+    });
+}
