@@ -1,19 +1,25 @@
 //! The commands, with one module and one part of the table for each family.
 
+mod bitmap;
 mod cluster;
 pub(crate) mod collection;
 mod connection;
 mod expiry;
+mod geo;
 mod hash;
+mod hyperloglog;
 mod key;
 mod keyspace;
+mod lcs;
 mod list;
 mod object;
 mod rename;
 pub(crate) mod script;
 mod server;
 mod set;
+mod sort;
 mod sorted_set;
+pub mod stream;
 mod string;
 mod transaction;
 
@@ -22,10 +28,16 @@ use crate::Command;
 /// In the order of docs/redis.md.
 pub(crate) static FAMILIES: &[&[Command]] = &[
     string::COMMANDS,
+    lcs::COMMANDS,
+    bitmap::COMMANDS,
+    hyperloglog::COMMANDS,
     hash::COMMANDS,
     list::COMMANDS,
     set::COMMANDS,
     sorted_set::COMMANDS,
+    geo::COMMANDS,
+    stream::COMMANDS,
+    sort::COMMANDS,
     key::COMMANDS,
     rename::COMMANDS,
     expiry::COMMANDS,

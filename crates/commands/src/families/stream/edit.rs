@@ -1,0 +1,198 @@
+//! Commands that change the entries: `XADD`, `XTRIM`, `XDEL` and `XSETID`.
+
+use super::id::NewId;
+use super::{ENTRIES, Stream, StreamId, number, unsigned};
+use crate::arguments::{Arguments, is, syntax_error, wrong_arity};
+use crate::tree::gather;
+use crate::{Context, Stop};
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+
+/// `~` trims in steps of this many entries or bytes, the sizes of a node in Redis. So most appends
+/// to a capped stream do not rewrite its first pages.
+const TRIM_STEP_ENTRIES: usize = 100;
+const TRIM_STEP_BYTES: usize = 4096;
+const TRIM_LIMIT_DEFAULT: u64 = 10_000;
+
+#[derive(Clone, Copy)]
+enum Threshold {
+    MaxLength(u64),
+    MinId(StreamId),
+}
+
+#[derive(Default)]
+struct Trim {
+    threshold: Option<Threshold>,
+    is_approximate: bool,
+    limit: Option<u64>,
+}
+
+impl Trim {
+    /// Takes the options at the start of `words`, and returns the rest.
+    fn parse<'a>(&mut self, mut words: &'a [Bytes]) -> Result<&'a [Bytes], Value> {
+        while let [option, value, rest @ ..] = words {
+            if is(option, "limit") {
+                self.limit = Some(unsigned(value, "The LIMIT argument must be >= 0.")?);
+                words = rest;
+                continue;
+            }
+            if !is(option, "maxlen") && !is(option, "minid") {
+                break;
+            }
+            if self.threshold.is_some() {
+                return Err(Value::error(
+                    "syntax error, MAXLEN and MINID options at the same time are not compatible",
+                ));
+            }
+            self.is_approximate = is(value, "~");
+            let (value, rest) = match rest.split_first() {
+                Some(next) if self.is_approximate || is(value, "=") => next,
+                _ => (value, rest),
+            };
+            self.threshold = Some(if is(option, "maxlen") {
+                Threshold::MaxLength(unsigned(value, "The MAXLEN argument must be >= 0.")?)
+            } else {
+                Threshold::MinId(StreamId::argument(value)?)
+            });
+            words = rest;
+        }
+        Ok(words)
+    }
+
+    fn check_limit(&self) -> Result<(), Value> {
+        let missing = match self.limit {
+            Some(1..) if self.threshold.is_none() => "specifying a trimming strategy",
+            Some(_) if !self.is_approximate => "the special ~ option",
+            _ => return Ok(()),
+        };
+        Err(Value::error(format_args!("syntax error, LIMIT cannot be used without {missing}")))
+    }
+
+    /// Returns the number of removed entries.
+    fn apply(&self, cx: &mut Context, stream: &mut Stream) -> Result<u64, Stop> {
+        let mut count = match self.threshold {
+            None => 0,
+            Some(Threshold::MaxLength(length)) => stream.len().saturating_sub(length),
+            Some(Threshold::MinId(id)) => stream.rank(cx, id)?,
+        };
+        if self.is_approximate {
+            if let limit @ 1.. = self.limit.unwrap_or(TRIM_LIMIT_DEFAULT) {
+                count = count.min(limit);
+            }
+            if (1..stream.len()).contains(&count) {
+                // The newest entry stands for all, because `XADD` has already read its page.
+                let newest = stream.trees.at(cx, ENTRIES, stream.len() - 1)?;
+                let entry_bytes = stream.intact(newest)?.value.len().max(1);
+                count -= count % (TRIM_STEP_BYTES / entry_bytes).clamp(1, TRIM_STEP_ENTRIES) as u64;
+            }
+        }
+        if count > 0 {
+            stream.trees.remove_range(cx, ENTRIES, 0..count)?;
+            stream.update_first_id(cx)?;
+        }
+        Ok(count)
+    }
+}
+
+pub(super) fn xadd(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
+    let mut trim = Trim::default();
+    let mut may_create = true;
+    let mut words = trim.parse(&arguments.words[1..])?;
+    while words.first().is_some_and(|word| is(word, "nomkstream")) {
+        may_create = false;
+        words = trim.parse(&words[1..])?;
+    }
+    let id = words.first().map(|word| NewId::parse(word)).transpose()?;
+    trim.check_limit()?;
+    let has_pairs = words.len() >= 3 && words.len() % 2 == 1;
+    let id = match id {
+        Some(id) if has_pairs => id,
+        _ => return Err(wrong_arity(arguments.name).into()),
+    };
+    if id == NewId::Exact(StreamId::ZERO) {
+        return Err(Stop::error("The ID specified in XADD must be greater than 0-0"));
+    }
+    let key = arguments.key()?;
+    let mut stream = match Stream::open(cx, &key)? {
+        Some(stream) => stream,
+        None if may_create => Stream::new(&key),
+        None => return Ok(Value::Null),
+    };
+    let id = stream.append(cx, id, &words[1..])?;
+    trim.apply(cx, &mut stream)?;
+    stream.save(cx)?;
+    Ok(Value::bulk(id))
+}
+
+pub(super) fn xtrim(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
+    let mut trim = Trim::default();
+    if !trim.parse(&arguments.words[1..])?.is_empty() {
+        return Err(syntax_error().into());
+    }
+    if trim.threshold.is_none() && trim.limit == Some(0) {
+        return Err(Stop::error("syntax error, XTRIM must be called with a trimming strategy"));
+    }
+    trim.check_limit()?;
+    let Some(mut stream) = Stream::open(cx, &arguments.key()?)? else { return Ok(number(0)) };
+    let removed = trim.apply(cx, &mut stream)?;
+    stream.save(cx)?;
+    Ok(number(removed))
+}
+
+pub(super) fn xdel(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
+    let Some(mut stream) = Stream::open(cx, &arguments.key()?)? else { return Ok(number(0)) };
+    let length = stream.len();
+    gather(&arguments.words[1..], |word| {
+        let id = StreamId::argument(word)?;
+        if stream.trees.remove(cx, ENTRIES, &id.to_key())? {
+            stream.state.max_deleted_id = stream.state.max_deleted_id.max(id);
+            if id == stream.state.first_id {
+                stream.update_first_id(cx)?;
+            }
+        }
+        Ok(())
+    })?;
+    let removed = length.saturating_sub(stream.len());
+    stream.save(cx)?;
+    Ok(number(removed))
+}
+
+pub(super) fn xsetid(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
+    let too_small = |subject: &str, bound: &str| {
+        Err(Stop::error(format_args!("The {subject} specified in XSETID is smaller than {bound}")))
+    };
+    let id = StreamId::argument(&arguments.words[1])?;
+    let mut entries_added = None;
+    let mut max_deleted_id = StreamId::ZERO;
+    for option in arguments.words[2..].chunks(2) {
+        match option {
+            [name, value] if is(name, "entriesadded") => {
+                entries_added = Some(unsigned(value, "entries_added must be positive")?);
+            }
+            [name, value] if is(name, "maxdeletedid") => {
+                max_deleted_id = StreamId::argument(value)?
+            }
+            _ => return Err(syntax_error().into()),
+        }
+        if id < max_deleted_id {
+            return too_small("ID", "the provided max_deleted_entry_id");
+        }
+    }
+    let mut stream = Stream::open_existing(cx, &arguments.key()?)?;
+    if id < stream.state.max_deleted_id {
+        return too_small("ID", "current max_deleted_entry_id");
+    }
+    if stream.last_entry(cx)?.is_some_and(|last| id < last.id) {
+        return too_small("ID", "the target stream top item");
+    }
+    if entries_added.is_some_and(|added| added < stream.len()) {
+        return too_small("entries_added", "the target stream length");
+    }
+    stream.state.last_id = id;
+    stream.state.entries_added = entries_added.unwrap_or(stream.state.entries_added);
+    if max_deleted_id != StreamId::ZERO {
+        stream.state.max_deleted_id = max_deleted_id;
+    }
+    stream.save(cx)?;
+    Ok(Value::OK)
+}

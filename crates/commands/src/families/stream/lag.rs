@@ -1,0 +1,50 @@
+//! The progress of a group: `entries-read` and `lag`.
+//!
+//! Both count entries that were ever added, so ranks cannot replace them. They are unknown while
+//! deleted entries may be ahead of the group.
+
+use super::groups::Group;
+use super::{Stream, StreamId};
+
+impl Stream {
+    /// Moves the group to the next entry, `id`.
+    pub(super) fn advance(&self, group: &mut Group, id: StreamId) {
+        group.entries_read = match self.reliable_entries_read(group) {
+            Some(read) => Some(read.saturating_add(1)),
+            None => self.entries_added_up_to(id),
+        };
+        group.last_id = id;
+    }
+
+    pub(super) fn lag(&self, group: &Group) -> Option<i64> {
+        if self.state.entries_added == 0 {
+            return Some(0);
+        }
+        let read = self.reliable_entries_read(group).or(self.entries_added_up_to(group.last_id))?;
+        // `ENTRIESREAD` can make it negative.
+        Some(self.state.entries_added.wrapping_sub(read) as i64)
+    }
+
+    fn reliable_entries_read(&self, group: &Group) -> Option<u64> {
+        let is_behind_start = group.last_id < self.state.first_id;
+        let has_gap_ahead = self.has_gaps() && group.last_id <= self.state.max_deleted_id;
+        if is_behind_start || has_gap_ahead { None } else { group.entries_read }
+    }
+
+    /// It is known only at the ends of the stream.
+    fn entries_added_up_to(&self, id: StreamId) -> Option<u64> {
+        let state = &self.state;
+        if id == state.last_id || (self.len() == 0 && id < state.last_id) {
+            return Some(state.entries_added);
+        }
+        if self.has_gaps() || id > state.first_id {
+            return None;
+        }
+        let removed = state.entries_added.saturating_sub(self.len());
+        Some(removed.saturating_add(u64::from(id == state.first_id)))
+    }
+
+    fn has_gaps(&self) -> bool {
+        self.len() > 0 && self.state.max_deleted_id >= self.state.first_id
+    }
+}

@@ -1,0 +1,81 @@
+//! The rows of the stream commands.
+
+use super::{StreamRead, edit, group_admin, info, pending, read, restore};
+use crate::table::describe::help;
+use crate::table::{Keys, NONE, ONE, commands};
+use crate::tree::Direction::{Backward, Forward};
+use bytes::Bytes;
+
+const SECOND: Keys = Keys::range(2, 2, 1);
+
+commands! {
+    "stream" {
+        "xadd", -5, ONE, "write denyoom fast",
+            "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value...",
+            "Appends an entry", Run(edit::xadd);
+        "xtrim", -4, ONE, "write", "key MAXLEN|MINID [=|~] threshold [LIMIT count]",
+            "Removes the oldest entries", Run(edit::xtrim);
+        "xdel", -3, ONE, "write fast", "key id...",
+            "Removes entries", Run(edit::xdel);
+        "xsetid", -3, ONE, "write denyoom fast", "key id [ENTRIESADDED count] [MAXDELETEDID id]",
+            "Sets the last id", Run(edit::xsetid);
+        "xlen", 2, ONE, "readonly fast", "key",
+            "Counts the entries", Run(read::xlen);
+        "xrange", -4, ONE, "readonly", "key start end [COUNT count]",
+            "Returns entries, oldest first", Run(|cx, a| read::xrange(cx, a, Forward));
+        "xrevrange", -4, ONE, "readonly", "key end start [COUNT count]",
+            "Returns entries, newest first", Run(|cx, a| read::xrange(cx, a, Backward));
+        "xread", -4, NONE.and_found(|words| read_keys("xread", words)),
+            "readonly blocking movablekeys",
+            "[COUNT count] [BLOCK milliseconds] STREAMS key... id...",
+            "Returns the entries after an id, or waits for one", Run(read::xread);
+        "xreadgroup", -7, NONE.and_found(|words| read_keys("xreadgroup", words)),
+            "write blocking movablekeys",
+            "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key... id...",
+            "Delivers new or pending entries to a consumer", Run(read::xread);
+        "xack", -4, ONE, "write fast", "key group id...",
+            "Acknowledges pending entries", Run(pending::xack);
+        "xpending", -3, ONE, "readonly",
+            "key group [[IDLE milliseconds] start end count [consumer]]",
+            "Counts or lists pending entries", Run(pending::xpending);
+        "xclaim", -6, ONE, "write fast",
+            "key group consumer min-idle id... [IDLE|TIME milliseconds] [RETRYCOUNT count] [FORCE] \
+             [JUSTID] [LASTID id]",
+            "Moves pending entries to a consumer", Run(pending::xclaim);
+        "xautoclaim", -6, ONE, "write fast",
+            "key group consumer min-idle start [COUNT count] [JUSTID]",
+            "Finds idle entries and moves them to a consumer", Run(pending::xautoclaim);
+        "xrestore", -2, ONE, "write denyoom", "key [item...]",
+            "Adds exported items to a stream; not in Redis", Run(restore::xrestore);
+        "xgroup", -2, NONE, "container", "",
+            "Commands for consumer groups", Parse(help);
+        "xgroup|create", -5, SECOND, "write denyoom",
+            "key group id|$ [MKSTREAM] [ENTRIESREAD count]",
+            "Creates a group", Run(group_admin::create);
+        "xgroup|setid", -5, SECOND, "write", "key group id|$ [ENTRIESREAD count]",
+            "Sets the last delivered id of a group", Run(group_admin::set_id);
+        "xgroup|destroy", 4, SECOND, "write", "key group",
+            "Removes a group", Run(group_admin::destroy);
+        "xgroup|createconsumer", 5, SECOND, "write denyoom", "key group consumer",
+            "Creates a consumer", Run(group_admin::create_consumer);
+        "xgroup|delconsumer", 5, SECOND, "write", "key group consumer",
+            "Removes a consumer and its pending entries", Run(group_admin::delete_consumer);
+        "xgroup|help", 2, NONE, "", "",
+            "Lists the subcommands", Parse(help);
+        "xinfo", -2, NONE, "container", "",
+            "Commands that describe a stream", Parse(help);
+        "xinfo|stream", -3, SECOND, "readonly", "key [FULL [COUNT count]]",
+            "Describes a stream", Run(info::stream);
+        "xinfo|groups", 3, SECOND, "readonly", "key",
+            "Lists the groups", Run(info::groups);
+        "xinfo|consumers", 4, SECOND, "readonly", "key group",
+            "Lists the consumers of a group", Run(info::consumers);
+        "xinfo|help", 2, NONE, "", "",
+            "Lists the subcommands", Parse(help);
+    }
+}
+
+fn read_keys(name: &str, words: &[Bytes]) -> Vec<usize> {
+    let keys = StreamRead::parse(name, &words[1..]).map_or(0..0, |read| read.keys);
+    keys.map(|position| position + 1).collect()
+}
