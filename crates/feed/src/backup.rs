@@ -4,14 +4,14 @@
 //! the moment between them. If the second one finds no locks, no transaction was half done. A pause
 //! of writes makes this likely, but correctness does not depend on it.
 
-use crate::block::{Block, End, Sequel};
+use crate::block::{BackupFormat, Block, End, Sequel};
 use crate::reader::{Item, Reader};
 use crate::{FeedError, Gateway, Place};
 use borsh::{BorshDeserialize, BorshSerialize};
+use flotilla_node::protocol::counts::KeyCount;
 use flotilla_node::protocol::keyspace::{SlotMap, even_range, shard_of};
 use flotilla_node::protocol::request::{Failure, FailureReason, Request};
 use flotilla_node::protocol::restore::ShardState;
-use flotilla_node::protocol::watch::Filter;
 use flotilla_types::{Instant, SLOT_COUNT, ShardId, Slots, Timestamp, planted_bug};
 use std::rc::Rc;
 use std::time::Duration;
@@ -24,8 +24,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(600);
 /// How often a range may be listed again.
 const REPEATS_MAX: u8 = 5;
+const WAS_UPGRADED: &str = "the backup began before `cluster finish-upgrade`, and cannot store \
+                            the newer data: start a new backup";
 
 pub struct Backup {
+    format: BackupFormat,
     reader: Reader,
     progress: Progress,
     point: Option<(Timestamp, Vec<ShardState>)>,
@@ -45,7 +48,7 @@ struct Progress {
 
 #[derive(Clone, Default, BorshSerialize, BorshDeserialize)]
 struct RangeProgress {
-    keys: u64,
+    keys: KeyCount,
     /// How often the range was listed again.
     repeats: u8,
 }
@@ -70,18 +73,30 @@ impl Backup {
         }
         let page_bytes = 4 * node.page_bytes();
         let ranges = vec![RangeProgress::default(); node.slots().shard_count() as usize];
-        let mut reader = Reader::new(node, Filter::default(), page_bytes);
-        let progress = match id.map(borsh::from_slice::<(Progress, Vec<u8>)>) {
-            None => Progress { backup: random, blocks: 0, ranges },
+        let reader_for =
+            |format: BackupFormat| Reader::new(Rc::clone(&node), format.filter(), page_bytes);
+        // An id fits only the format in which its backup began.
+        let resume = |id: &[u8]| {
+            [BackupFormat::Spaces, BackupFormat::Strings].into_iter().find_map(|format| {
+                let mut reader = reader_for(format);
+                reader.resume(id).then_some((format, reader))
+            })
+        };
+        let (format, reader, progress) = match id.map(borsh::from_slice::<(Progress, Vec<u8>)>) {
+            None => {
+                let format = BackupFormat::of(&*node);
+                (format, reader_for(format), Progress { backup: random, blocks: 0, ranges })
+            }
             Some(Ok((progress, id)))
                 if (1..=SLOT_COUNT as usize).contains(&progress.ranges.len())
-                    && reader.resume(&id) =>
+                    && let Some((format, reader)) = resume(&id) =>
             {
-                progress
+                (format, reader, progress)
             }
             Some(_) => return Err(FeedError::Expired),
         };
         Ok(Backup {
+            format,
             reader,
             progress,
             point: None,
@@ -106,9 +121,12 @@ impl Backup {
             }
             match self.reader.take() {
                 Some(Item::Change(change)) => {
+                    if self.format == BackupFormat::Strings && change.has_space_or_type() {
+                        return Err(FeedError::Invalid(WAS_UPGRADED.to_owned()));
+                    }
                     let range = shard_of(&change.key, ranges_total).0 as usize;
                     let keys = &mut self.progress.ranges[range].keys;
-                    *keys = keys.wrapping_add_signed(change.kind.growth());
+                    keys.add(change.key.space(), change.kind.growth());
                     bytes += change.bytes();
                     changes.push(change);
                 }
@@ -142,8 +160,9 @@ impl Backup {
         self.progress.blocks = self.progress.blocks.wrapping_add(1);
         let id =
             borsh::to_vec(&(&self.progress, self.reader.id())).expect("lengths are below 4 GiB");
-        let sequel = end.map_or(Sequel::More { id, keys: self.keys() }, Sequel::End);
+        let sequel = end.map_or(Sequel::More { id, keys: self.keys().databases }, Sequel::End);
         Ok(Block {
+            format: self.format,
             backup: self.progress.backup,
             number: self.progress.blocks,
             ranges_total,
@@ -157,8 +176,8 @@ impl Backup {
         self.point.is_none() && self.reader.is_synced() && !self.reader.is_in_doubt()
     }
 
-    fn keys(&self) -> u64 {
-        self.progress.ranges.iter().fold(0, |sum, range| sum.wrapping_add(range.keys))
+    fn keys(&self) -> KeyCount {
+        self.progress.ranges.iter().map(|range| range.keys).sum()
     }
 
     fn discard(&mut self, range: usize, slots: Slots) -> Result<(), FeedError> {
@@ -170,7 +189,7 @@ impl Backup {
             );
             return Err(failed(FailureReason::Overloaded, detail));
         }
-        range.keys = 0;
+        range.keys = KeyCount::default();
         range.repeats += 1;
         self.point = None;
         self.first_try = None;
@@ -185,11 +204,14 @@ impl Backup {
         if self.places().iter().zip(ends).any(|(place, end)| place.position < *end) {
             return Ok(None);
         }
-        let counted: u64 = states.iter().map(|state| state.keys).sum();
+        let counted: KeyCount = states.iter().map(|state| state.keys).sum();
         let keys = self.keys();
+        if counted != keys && self.format != BackupFormat::of(&*self.reader.node) {
+            return Err(FeedError::Invalid(WAS_UPGRADED.to_owned()));
+        }
         if counted != keys && states.iter().all(|state| !state.is_uncounted) {
             return Err(FeedError::Invalid(format!(
-                "the shards count {counted} keys, but {keys} were read: run `flotilla doctor`"
+                "the shards count {counted}, but {keys} were read: run `flotilla doctor`"
             )));
         }
         Ok(Some(End {

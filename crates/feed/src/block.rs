@@ -1,13 +1,18 @@
 //! The file of a backup: numbered blocks with checksums (docs/formats.md, "Backups").
 
+use crate::Gateway;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use flotilla_node::protocol::watch::{KeyChange, Position};
+use flotilla_node::protocol::counts::KeyCount;
+use flotilla_node::protocol::level::SPACES_LEVEL;
+use flotilla_node::protocol::watch::{Filter, KeyChange, Position, Spaces};
 use flotilla_types::{SLOT_COUNT, Timestamp, Version};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Begins each block.
-pub const MAGIC: [u8; 8] = *b"FLOTBAK1";
+/// Begins each block. The digit of its format follows.
+pub const MAGIC: [u8; 7] = *b"FLOTBAK";
+const STRINGS_MAGIC: [u8; 8] = *b"FLOTBAK1";
+const SPACES_MAGIC: [u8; 8] = *b"FLOTBAK2";
 /// Instead of a block, the reason why the backup failed.
 const ERROR_MAGIC: [u8; 8] = *b"FLOTFAIL";
 const HEADER_BYTES: usize = 20;
@@ -16,8 +21,21 @@ const BLOCK_BYTES_MAX: usize = 80 << 20;
 /// Leaves enough versions below 2^53.
 pub(crate) const VERSION_MAX: Version = Version(15 << 49);
 
+/// What a backup contains.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BackupFormat {
+    /// The strings of database 0. A cluster at format level 1 has nothing else.
+    #[default]
+    Strings,
+    /// The rows of all spaces.
+    Spaces,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Block {
+    /// Stored in the header.
+    #[borsh(skip)]
+    pub format: BackupFormat,
     pub backup: u64,
     /// From 1.
     pub number: u64,
@@ -43,7 +61,7 @@ pub enum Sequel {
 pub struct End {
     /// The backup has all writes that were acknowledged before this time.
     pub point: Timestamp,
-    pub keys: u64,
+    pub keys: KeyCount,
     pub positions: Vec<Position>,
 }
 
@@ -85,6 +103,24 @@ pub fn error_block(reason: &str) -> Vec<u8> {
     bytes
 }
 
+impl BackupFormat {
+    /// The newest one that the cluster supports.
+    pub fn of(node: &dyn Gateway) -> BackupFormat {
+        if node.format_level() >= SPACES_LEVEL {
+            BackupFormat::Spaces
+        } else {
+            BackupFormat::Strings
+        }
+    }
+
+    pub(crate) fn filter(self) -> Filter {
+        match self {
+            BackupFormat::Strings => Filter::default(),
+            BackupFormat::Spaces => Filter::all(Spaces::All),
+        }
+    }
+}
+
 impl Block {
     /// Allocates once, because a block can contain the largest value.
     pub fn encode(&self) -> Vec<u8> {
@@ -92,7 +128,11 @@ impl Block {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + length);
         bytes.put_bytes(0, HEADER_BYTES);
         self.serialize(&mut bytes).expect("a buffer in memory accepts all bytes");
-        write_header(MAGIC, &mut bytes);
+        let magic = match self.format {
+            BackupFormat::Strings => STRINGS_MAGIC,
+            BackupFormat::Spaces => SPACES_MAGIC,
+        };
+        write_header(magic, &mut bytes);
         bytes
     }
 
@@ -123,13 +163,14 @@ impl BlockReader {
         let length = header.get_u32_le() as usize;
         let checksum = header.get_u64_le();
         let damaged = BlockError::Damaged(self.blocks + 1);
-        match magic.to_le_bytes() {
-            MAGIC | ERROR_MAGIC if length > BLOCK_BYTES_MAX || self.end.is_some() => {
-                return Err(damaged);
-            }
-            MAGIC | ERROR_MAGIC if self.buffer.len() < HEADER_BYTES + length => return Ok(None),
-            MAGIC | ERROR_MAGIC => {}
-            _ => return Err(if self.blocks == 0 { BlockError::Foreign } else { damaged }),
+        if ![STRINGS_MAGIC, SPACES_MAGIC, ERROR_MAGIC].contains(&magic.to_le_bytes()) {
+            return Err(if self.blocks == 0 { BlockError::Foreign } else { damaged });
+        }
+        if length > BLOCK_BYTES_MAX || self.end.is_some() {
+            return Err(damaged);
+        }
+        if self.buffer.len() < HEADER_BYTES + length {
+            return Ok(None);
         }
         let bytes = self.buffer.split_to(HEADER_BYTES + length).freeze();
         let body = &bytes[HEADER_BYTES..];
@@ -139,7 +180,10 @@ impl BlockReader {
         if magic.to_le_bytes() == ERROR_MAGIC {
             return Err(BlockError::Failed(String::from_utf8_lossy(body).into_owned()));
         }
-        let Ok(block) = borsh::from_slice::<Block>(body) else { return Err(damaged) };
+        let Ok(mut block) = borsh::from_slice::<Block>(body) else { return Err(damaged) };
+        if magic.to_le_bytes() == SPACES_MAGIC {
+            block.format = BackupFormat::Spaces;
+        }
         let is_same_backup = self.backup.is_none_or(|backup| backup == block.backup);
         if !is_same_backup || block.number != self.blocks + 1 || !block.is_plausible() {
             return Err(damaged);
@@ -167,10 +211,12 @@ mod tests {
     use super::*;
 
     fn block(backup: u64, number: u64) -> Vec<u8> {
-        let end = End { point: Timestamp(1), keys: 0, positions: vec![Position(2)] };
+        let end =
+            End { point: Timestamp(1), keys: KeyCount::default(), positions: vec![Position(2)] };
         let sequel =
             if number == 3 { Sequel::End(end) } else { Sequel::More { id: vec![1], keys: 0 } };
         Block {
+            format: BackupFormat::Spaces,
             backup,
             number,
             ranges_total: 1,

@@ -3,10 +3,12 @@
 
 use flotilla_node::protocol::restore::ShardState;
 use flotilla_node::protocol::watch::{Listed, Mark, Position};
-use flotilla_types::{Key, ShardId, Slots, Timestamp};
+use flotilla_types::{Key, ShardId, Slots, Space, Timestamp};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const FORMAT: u8 = 4;
+/// The space of a key is in the same number as its length, above these bits.
+const LENGTH_BITS: u32 = 24;
 
 /// The client has exactly the listed keys of these slots, as of the position. Before the first key,
 /// the position has no meaning.
@@ -63,7 +65,8 @@ pub(crate) fn encode(places: &[Place], seed: u64) -> Vec<u8> {
         };
         put_number(&mut id, progress);
         if let Listed::Through(key) = listed {
-            put_number(&mut id, key.as_bytes().len() as u64);
+            let space = u64::from(key.space().number());
+            put_number(&mut id, space << LENGTH_BITS | key.as_bytes().len() as u64);
             id.extend(key.as_bytes());
         }
     }
@@ -91,8 +94,10 @@ pub(crate) fn decode(id: &[u8], mut open: Slots, shards: u32, seed: u64) -> Opti
         let listed = match number {
             0 => Listed::None,
             _ if number % 2 == 1 => {
-                let length = take_number(rest)? as usize;
-                Listed::Through(Key::new(rest.split_off(..length)?.to_vec()).ok()?)
+                let both = take_number(rest)?;
+                let space = Space::decode((both >> LENGTH_BITS).try_into().ok()?).ok()?;
+                let length = (both % (1 << LENGTH_BITS)) as usize;
+                Listed::Through(Key::in_space(space, rest.split_off(..length)?.to_vec()).ok()?)
             }
             _ => Listed::All,
         };
@@ -136,7 +141,7 @@ mod tests {
             clock: Timestamp(shard.into()),
             listed,
         };
-        let cursor = Listed::Through(Key::new("k").expect("a key"));
+        let cursor = Listed::Through(Key::in_space(Space::INTERNAL, "k").expect("a key"));
         let places = vec![
             place(0, 7, Listed::All),
             place(1, (1 << 54) - 1, cursor),

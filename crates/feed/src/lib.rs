@@ -21,7 +21,7 @@ mod tests;
 mod watch;
 
 pub use backup::Backup;
-pub use block::{Block, BlockError, BlockReader, End, MAGIC, Sequel, error_block};
+pub use block::{BackupFormat, Block, BlockError, BlockReader, End, MAGIC, Sequel, error_block};
 pub use bookmark::Place;
 pub use restore::Restore;
 pub use watch::{Watch, WatchEvent};

@@ -19,7 +19,7 @@ use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
 use flotilla_node::protocol::watch::{
     Filter, KeyChange, ListPage, ListRequest, Listed, Position, WatchRequest, Watched,
 };
-use flotilla_types::{Instant, Key, NodeId, ShardId, Slots, Timestamp, planted_bug};
+use flotilla_types::{Instant, NodeId, ShardId, Slots, Timestamp, planted_bug};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -142,11 +142,7 @@ fn outside(range: Slots, hole: Slots) -> impl Iterator<Item = Slots> {
 
 impl Reader {
     pub(crate) fn new(node: Rc<dyn Gateway>, filter: Filter, page_bytes: u32) -> Reader {
-        let slot = match Key::new(filter.prefix.clone()) {
-            Ok(key) if filter.is_exact => Some(key.slot()),
-            _ => filter.range().slot(),
-        };
-        let slots = slot.map_or(Slots::ALL, Slots::only);
+        let slots = filter.slot().map_or(Slots::ALL, Slots::only);
         let places = unlisted(&*node, slots);
         let seed =
             xxh3_64(&borsh::to_vec(&(node.cluster().0, &filter)).expect("lengths are below 4 GiB"));

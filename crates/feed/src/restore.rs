@@ -4,8 +4,9 @@
 //! Each shard stores its last block. A second attempt reads the backup from its start, and skips
 //! what a shard already has.
 
-use crate::block::{Block, End, VERSION_MAX};
+use crate::block::{BackupFormat, Block, End, VERSION_MAX};
 use crate::{FeedError, Gateway, error_of, is_closed, state_of};
+use flotilla_node::protocol::counts::KeyCount;
 use flotilla_node::protocol::keyspace::{SlotMap, even_range};
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::restore::{RestoreState, RestoreStep, ShardState};
@@ -29,6 +30,8 @@ const HAS_BACKUP: &str =
 const IS_STUCK: &str = "`cluster recover` has interrupted this restore: restore into a new cluster";
 const WAS_CHANGED: &str =
     "another restore or a recovery has changed a shard: run the restore again";
+const NEEDS_UPGRADE: &str = "this backup needs the new formats: upgrade all nodes, then run \
+                             `flotilla cluster finish-upgrade`";
 const HAS_OTHER: &str =
     "the cluster is restoring another backup: complete that one, or restore into a new cluster";
 
@@ -57,8 +60,15 @@ impl Restore {
     /// Closes all shards, or continues an earlier attempt.
     ///
     /// # Errors
-    /// If the cluster is not empty, or does not answer.
-    pub async fn begin(node: Rc<dyn Gateway>, backup: u64) -> Result<Restore, FeedError> {
+    /// If the cluster is not empty, lacks the format of the backup, or does not answer.
+    pub async fn begin(
+        node: Rc<dyn Gateway>,
+        backup: u64,
+        format: BackupFormat,
+    ) -> Result<Restore, FeedError> {
+        if format == BackupFormat::Spaces && BackupFormat::of(&*node) != format {
+            return Err(FeedError::Invalid(NEEDS_UPGRADE.to_owned()));
+        }
         let deadline = node.now() + RETRY_TIME_MAX;
         loop {
             match Restore::try_begin(Rc::clone(&node), backup).await {
@@ -97,7 +107,7 @@ impl Restore {
         };
         let mut states = restore.states().await?;
         if restore.node.has_migrations()
-            && states.iter().all(|state| state.keys == 0 && state.restore.is_none())
+            && states.iter().all(|state| state.keys.databases == 0 && state.restore.is_none())
         {
             return Err(FeedError::Failed(Failure::migrating()));
         }
@@ -111,11 +121,23 @@ impl Restore {
             }
         }
         if let Some(blocks) = restore.loaded_blocks(&states) {
-            return Ok(Restore { blocks, ..restore });
+            restore.blocks = blocks;
+            restore.delete_internal_keys(&states).await?;
+            return Ok(restore);
         }
         // A client, a migration or another restore was faster.
         restore.cancel(&states).await?;
         Err(restore.obstacle(&states))
+    }
+
+    /// An empty cluster may have scripts and garbage. Its markers must not meet restored pages.
+    async fn delete_internal_keys(&self, states: &[ShardState]) -> Result<(), FeedError> {
+        for ((shard, slots), state) in self.map.iter().zip(states) {
+            if self.blocks[&shard].loaded == 0 && state.keys.internal > 0 {
+                self.delete(shard, slots).await?;
+            }
+        }
+        Ok(())
     }
 
     /// The steps that close the remaining shards. `None` if one of these is in use.
@@ -125,7 +147,7 @@ impl Restore {
             if self.own(state.restore).is_some() {
                 continue;
             }
-            if state.keys > 0 || state.is_migrating || is_closed(state) {
+            if state.keys.databases > 0 || state.is_migrating || is_closed(state) {
                 return None;
             }
             let start = RestoreStep::Start { expected: state.position, state: self.start };
@@ -162,7 +184,7 @@ impl Restore {
 
     /// Why the restore could not close all shards.
     fn obstacle(&self, states: &[ShardState]) -> FeedError {
-        let is_empty = states.iter().all(|state| state.keys == 0);
+        let is_empty = states.iter().all(|state| state.keys.databases == 0);
         let mut restores = states.iter().filter_map(|state| state.restore);
         match restores.find(|state| self.own(Some(*state)).is_none()) {
             Some(other) if other.is_closed() => FeedError::NotEmpty(HAS_OTHER),
@@ -210,11 +232,11 @@ impl Restore {
         let states = self.states().await?;
         let now = self.node.time();
         // If a shard is open, an earlier attempt has counted, and clients may have written since.
-        let keys: u64 = states.iter().map(|state| state.keys).sum();
+        let keys: KeyCount = states.iter().map(|state| state.keys).sum();
         let mut own = states.iter().filter_map(|state| self.own(state.restore));
         if keys != end.keys && own.all(RestoreState::is_closed) {
             return Err(FeedError::Invalid(format!(
-                "the backup has {} keys, but {keys} were loaded: restore into a new cluster",
+                "the backup has {}, but {keys} were loaded: restore into a new cluster",
                 end.keys
             )));
         }
@@ -258,7 +280,7 @@ impl Restore {
 
     /// Deletes keys between two blocks, page by page.
     async fn delete(&self, shard: ShardId, slots: Slots) -> Result<(), FeedError> {
-        let filter = Filter { keys_only: true, ..Filter::default() };
+        let filter = Filter { keys_only: true, ..BackupFormat::of(&*self.node).filter() };
         let expected = self.expected(shard);
         let mut list = ListRequest {
             slots,
@@ -364,7 +386,7 @@ mod tests {
                 oldest: position,
                 clock: Timestamp(1),
                 marks: Vec::new(),
-                keys: 0,
+                keys: KeyCount::default(),
                 has_locks: false,
                 is_migrating,
                 is_uncounted: false,
@@ -415,7 +437,8 @@ mod tests {
         ] {
             let begin = std::pin::pin!(Restore::begin(
                 Rc::new(Splitting { restore, now: Cell::default() }),
-                7
+                7,
+                BackupFormat::Strings
             ));
             assert_eq!(
                 begin.poll(&mut Context::from_waker(Waker::noop())).map(Result::err),

@@ -25,7 +25,7 @@ fn state(since: u64, clock: u64, position: Position) -> ShardState {
         oldest: Position(0),
         clock: Timestamp(clock),
         marks: vec![Mark { since: Timestamp(since), clock: Timestamp(clock), position }],
-        keys: 0,
+        keys: Default::default(),
         has_locks: false,
         is_migrating: false,
         is_uncounted: false,

@@ -68,17 +68,17 @@ pub(super) fn progress_bar(length: Option<u64>, message: &'static str) -> Progre
 pub(super) fn describe(what: &str, (end, bytes): &(End, u64), json: bool) -> String {
     if json {
         return serde_json::json!({
-            "keys": end.keys, "bytes": bytes, "restore_point_ms": end.point.0,
+            "keys": end.keys.databases, "bytes": bytes, "restore_point_ms": end.point.0,
         })
         .to_string();
     }
     // Later years have no such format.
     let point =
         httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(end.point.0.min(1 << 47)));
-    let keys = if end.keys == 1 { "key" } else { "keys" };
+    let keys = if end.keys.databases == 1 { "key" } else { "keys" };
     format!(
         "{what} {} {keys} ({}) as of {point} (Unix time {} ms)",
-        HumanCount(end.keys),
+        HumanCount(end.keys.databases),
         HumanBytes(*bytes),
         end.point.0
     )
@@ -172,7 +172,7 @@ impl BackupArgs {
                 written = self.write(&mut nodes, &partial) => written?,
             };
             // Typing `backup` instead of `restore` must not destroy the last copy of the data.
-            if end.keys == 0 && path.metadata().is_ok_and(|old| old.len() > bytes) {
+            if end.keys.databases == 0 && path.metadata().is_ok_and(|old| old.len() > bytes) {
                 return Err(anyhow!(
                     "the cluster is empty, so {} was not replaced: delete it first, or did you \
                      mean `restore`?",

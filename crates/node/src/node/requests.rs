@@ -4,6 +4,7 @@ use super::Node;
 use crate::cluster::recovery::RecoverRequest;
 use crate::protocol::admin::{AdminAction, AdminRequest};
 use crate::protocol::call::{CALLS_LEVEL, ReservationId};
+use crate::protocol::level::SPACES_LEVEL;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::Step;
@@ -20,7 +21,7 @@ pub(super) struct HeldRequest {
 }
 
 impl Node {
-    pub(super) fn handle_request(&mut self, waiter: Waiter, request: Request) {
+    pub(super) fn handle_request(&mut self, waiter: Waiter, mut request: Request) {
         let Node { cx, turn, router, shards, cluster, .. } = self;
         turn.stats.requests += 1;
         if cx.is_shutting_down {
@@ -30,7 +31,13 @@ impl Node {
                 "this node is shutting down: try another one",
             );
         }
-        if cx.control.format_level < CALLS_LEVEL && request.is_for_executors() {
+        let level = cx.control.format_level;
+        if level < SPACES_LEVEL {
+            request.drop_string_conditions();
+        }
+        if (level < CALLS_LEVEL && request.is_for_executors())
+            || (level < SPACES_LEVEL && request.has_spaces_or_types())
+        {
             let detail = "this command needs the new formats: upgrade all nodes, then run \
                           `flotilla cluster finish-upgrade`";
             return turn.refuse(waiter.to, FailureReason::Forbidden, detail);

@@ -8,6 +8,7 @@
 //! After a recovery, or if it is damaged, the target may `Abort`. The migration then gets a new
 //! number, and both shards `Undo` their steps.
 
+use super::counts::Size;
 use super::restore::RestoreState;
 use super::watch::{KeyChange, Listed, Position};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -37,13 +38,6 @@ pub enum Phase {
     Cleaning(Option<Key>),
     /// The target will never open under this number.
     Aborted(Migration),
-}
-
-/// Keys, and the bytes of these and their values.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Size {
-    pub keys: i64,
-    pub bytes: i64,
 }
 
 /// The target has the listed keys as of the source's position, or newer.
@@ -150,24 +144,6 @@ pub struct Departure {
 impl MigrationStep {
     pub(crate) fn aborts(&self) -> bool {
         matches!(self, MigrationStep::Undo { .. } | MigrationStep::Abort { .. })
-    }
-}
-
-impl Size {
-    #[must_use]
-    pub fn plus(self, other: Size) -> Size {
-        Size {
-            keys: self.keys.wrapping_add(other.keys),
-            bytes: self.bytes.wrapping_add(other.bytes),
-        }
-    }
-
-    #[must_use]
-    pub fn minus(self, other: Size) -> Size {
-        Size {
-            keys: self.keys.wrapping_sub(other.keys),
-            bytes: self.bytes.wrapping_sub(other.bytes),
-        }
     }
 }
 

@@ -8,14 +8,17 @@
 //! | [`admin`], [`access`] | requests of operators, and rights of users |
 //! | [`message`], [`report`] | messages between nodes |
 //! | [`keyspace`], [`ownership`], [`migration`] | slots, and how their keys move |
+//! | [`counts`], [`level`] | numbers of keys by space; requests that need format level 2 |
 //! | [`status`], [`health`], [`stats`] | the status document and the metrics |
 
 pub mod access;
 pub mod admin;
 pub mod call;
+pub mod counts;
 mod failure;
 pub mod health;
 pub mod keyspace;
+pub mod level;
 pub mod message;
 pub mod migration;
 pub mod ownership;

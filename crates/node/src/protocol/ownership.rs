@@ -1,6 +1,7 @@
 //! The slots that a shard serves, and its progress in a migration.
 
-use super::migration::{Migration, Phase, Size};
+use super::counts::Size;
+use super::migration::{Migration, Phase};
 use super::watch::Position;
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::{Key, Slots};
@@ -76,12 +77,9 @@ impl Ownership {
         }
     }
 
-    pub fn foreign_keys(&self) -> u64 {
-        if matches!(self.phase, Phase::Sending(_)) {
-            0
-        } else {
-            self.foreign.keys.max(0).unsigned_abs()
-        }
+    /// The rows outside of its slots.
+    pub fn foreign_size(&self) -> Size {
+        if matches!(self.phase, Phase::Sending(_)) { Size::default() } else { self.foreign }
     }
 
     /// Whether the slots that this shard sends, or has released, have changed after this position.
@@ -91,15 +89,15 @@ impl Ownership {
         keeps_rows && position < self.last_change
     }
 
-    /// The rows of a key have changed.
-    pub(crate) fn count(&mut self, key: &Key, growth: Size, position: Position) {
+    /// The rows of a key have grown by these numbers.
+    pub(crate) fn count(&mut self, key: &Key, keys: i64, bytes: i64, position: Position) {
         let counts = match self.phase {
             Phase::Idle => false,
             Phase::Sending(migration) => migration.slots.has_key(key),
             _ => !self.owns(key),
         };
         if counts {
-            self.foreign = self.foreign.plus(growth);
+            self.foreign.grow(key.space(), keys, bytes);
             self.last_change = position;
         }
     }

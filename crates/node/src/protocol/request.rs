@@ -14,8 +14,8 @@ use super::watch::{KeyChange, Watched};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{
-    Change, Edit, GroupId, Key, Mutation, MutationResult, NodeId, OperationResult, Tag, Timestamp,
-    Transaction, TransactionResult, Version,
+    Change, Edit, GroupId, Key, Lifetime, Mutation, MutationResult, NodeId, OperationResult, Tag,
+    Timestamp, Transaction, TransactionResult, Version,
 };
 use std::sync::Arc;
 
@@ -212,7 +212,10 @@ impl Request {
     /// Whether its effect depends on the time.
     pub(crate) fn needs_time(&self) -> bool {
         let has_ttl = |change: &Change| match change {
-            Change::Edit(edit) => matches!(**edit, Edit::SetDeadline { .. }),
+            Change::Edit(edit) => matches!(
+                **edit,
+                Edit::SetDeadline { .. } | Edit::Store { lifetime: Lifetime::Set(_), .. }
+            ),
             change => matches!(change, Change::Put { ttl: Some(_), .. }),
         };
         self.has_mutation(|mutation| mutation.request_id.is_some() || has_ttl(&mutation.change))

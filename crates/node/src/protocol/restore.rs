@@ -1,6 +1,7 @@
 //! The steps of a restore in one shard. Each names the state that it expects, so repeated and late
 //! ones have no effect.
 
+use super::counts::KeyCount;
 use super::watch::{KeyChange, Mark, Position};
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::{Timestamp, Version};
@@ -49,7 +50,7 @@ pub struct ShardState {
     pub oldest: Position,
     pub clock: Timestamp,
     pub marks: Vec<Mark>,
-    pub keys: u64,
+    pub keys: KeyCount,
     pub has_locks: bool,
     pub is_migrating: bool,
     /// Whether `keys` may include foreign rows.

@@ -2,6 +2,7 @@
 //! keys (decision 25).
 
 use super::call::ReservationId;
+use super::counts::DatabaseCounts;
 use super::migration::{MigrationStep, Page, PageRequest};
 use super::restore::{RestoreState, RestoreStep, ShardState};
 use super::watch::{KeyChange, ListPage, ListRequest, WatchRequest, Watched};
@@ -74,7 +75,7 @@ pub enum ShardRead {
         part: Part,
         known: Option<u128>,
     },
-    /// The number of keys, if the shard has exactly these slots.
+    /// The number of keys in database 0, if the shard has exactly these slots.
     Count(Slots),
     /// Gives the position of a scan a number below 2^[`CURSOR_BITS`]. It lasts for a while, and
     /// only with this leader.
@@ -90,6 +91,8 @@ pub enum ShardRead {
     /// Reserves the keys of a part, and then reads it without a leadership check.
     Reserve(ReservationId, Part),
     Release(ReservationId),
+    /// Like `Count`, for all databases. Needs format level 2.
+    Counts(Slots),
 }
 
 /// With the 14 bits of a slot, a cursor still fits into a JavaScript number.
@@ -129,6 +132,7 @@ pub enum ShardReply {
     /// Like [`ShardReply::Absent`], but the coordinator was removed. The shard may have committed
     /// the transaction and forgotten it.
     Fenced,
+    Counts(Box<DatabaseCounts>),
 }
 
 /// Whether the checks of a part hold, and the results of each branch that may still run.

@@ -3,7 +3,7 @@
 use super::migration::Departure;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{GroupId, Key, KeyRange, Slots, Space, Tag, Timestamp, Version, wire};
+use flotilla_types::{GroupId, Key, KeyRange, Slot, Slots, Space, Tag, Timestamp, Version, wire};
 use std::io;
 
 /// A point in the changes of a shard, the same on all replicas: twice the shard's version counter.
@@ -174,6 +174,10 @@ impl Spaces {
     const DATABASES: u8 = 254;
     const ALL: u8 = 255;
 
+    pub fn iter(self) -> impl Iterator<Item = Space> {
+        Space::all().filter(move |space| self.contains(*space))
+    }
+
     pub fn contains(self, space: Space) -> bool {
         match self {
             Spaces::One(own) => own == space,
@@ -211,8 +215,23 @@ impl Filter {
         }
     }
 
-    pub fn matches(&self, key: &[u8]) -> bool {
+    pub fn matches(&self, space: Space, key: &[u8]) -> bool {
+        if !self.spaces.contains(space) {
+            return false;
+        }
         if self.is_exact { key == self.prefix } else { key.starts_with(&self.prefix) }
+    }
+
+    /// The slot of all its keys, if they have only one.
+    pub fn slot(&self) -> Option<Slot> {
+        let range = self.range();
+        match self.spaces {
+            Spaces::All => None,
+            _ if self.is_exact && !self.prefix.is_empty() => {
+                Some(Slot::in_space(range.space, &self.prefix))
+            }
+            _ => range.slot(),
+        }
     }
 
     /// Its keys in its first space. The bounds are the same in the others.

@@ -54,7 +54,7 @@ impl Shards {
             epoch: cx.control.epoch,
             replicas: self.replicas.len() as u64,
             bytes: self.bytes(),
-            keys: self.replicas.values().map(|replica| replica.keys).sum(),
+            keys: self.replicas.values().map(|replica| replica.database_keys()).sum(),
             shutting_down: cx.is_shutting_down,
             damaged: self.reported_damage(cx),
             links: cx.peers.known_links(&cx.control, cx.now.instant),

@@ -24,7 +24,7 @@ impl Shards {
         stats.leaderless = replicas().filter_map(|replica| replica.leaderless_since).count() as u64;
         stats.damaged = self.damaged.keys().count() as u64;
         stats.term_max = replicas().map(|replica| replica.group.term().0).max().unwrap_or(0);
-        stats.keys = replicas().map(|replica| replica.keys).sum();
+        stats.keys = replicas().map(|replica| replica.database_keys()).sum();
         stats.key_bytes = self.bytes();
         stats.scrub_views = self.scrubs.views() as u64;
 

@@ -1,7 +1,7 @@
 //! Access to private decoders for the fuzz targets (`crates/fuzzing`).
 
 use super::apply::{expiry, idempotency};
-use super::format::rows::decode_head;
+use super::format::rows::{decode_head, parse_name};
 use super::format::snapshot::Incoming;
 use super::maintenance::load;
 use bytes::Bytes;
@@ -14,6 +14,7 @@ pub fn row(relative_key: &[u8], body: &[u8]) {
     }
     let sealed = layout::seal(relative_key, body);
     let _ = decode_head(relative_key, sealed.clone());
+    let _ = parse_name(relative_key[0], &relative_key[1..]);
     let _ = idempotency::read_row(relative_key, &sealed);
     let _ = expiry::read_row(relative_key, &sealed);
     let _ = load::decode_state(relative_key, &sealed);

@@ -118,7 +118,7 @@ async fn restore(port: Rc<Port>, blocks: Vec<Block>) -> Result<(), String> {
     loop {
         port.reconnect().await;
         let attempt = async {
-            let mut restore = Restore::begin(port.clone(), 1).await?;
+            let mut restore = Restore::begin(port.clone(), 1, blocks[0].format).await?;
             for block in &blocks {
                 restore.load(block.clone()).await?;
                 if !may_be_open && port.below(blocks.len() as u64) < 2 {
@@ -192,14 +192,16 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_feed::BackupFormat;
     use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
     use flotilla_types::{GroupId, Slots, Timestamp, Version};
 
     #[test]
     fn backup_from_the_future_is_restored_with_higher_versions() {
         let positions = vec![Position::of(Version(1 << 50))];
-        let end = End { point: Timestamp(1 << 42), keys: 0, positions };
+        let end = End { point: Timestamp(1 << 42), keys: Default::default(), positions };
         let block = Block {
+            format: BackupFormat::Strings,
             backup: 1,
             number: 1,
             ranges_total: 1,

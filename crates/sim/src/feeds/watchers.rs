@@ -145,7 +145,8 @@ impl Client {
             )
             .take_while(|_| from.listed != Listed::None);
         changes.map(|(_, change, _)| change).filter(|change| {
-            self.filter.matches(change.key.as_bytes()) && from.listed.contains(&change.key)
+            self.filter.matches(change.key.space(), change.key.as_bytes())
+                && from.listed.contains(&change.key)
         })
     }
 
@@ -153,7 +154,7 @@ impl Client {
         let listed = self.places.iter().flat_map(|place| {
             truth.keys_at(place.slots, place.position).filter(|(key, _)| place.listed.contains(key))
         });
-        listed.filter(|(key, _)| self.filter.matches(key.as_bytes())).collect()
+        listed.filter(|(key, _)| self.filter.matches(key.space(), key.as_bytes())).collect()
     }
 
     fn check_keys(&self, truth: &Truth) -> Result<(), String> {

@@ -17,7 +17,7 @@
 use super::StoreError;
 use bytes::{Buf, BufMut, Bytes};
 pub use flotilla_types::{CHUNK_BYTES, INLINE_VALUE_BYTES_MAX};
-use flotilla_types::{GroupId, ReplicaId, ReplicaKey};
+use flotilla_types::{GroupId, ReplicaId, ReplicaKey, Space};
 
 pub const TABLE_STATE: u8 = 0x00;
 pub const TABLE_DATA: u8 = 0x01;
@@ -47,9 +47,33 @@ pub enum RowKind {
     History = 6,
     /// `[request id u128 BE]`: the result of the first request with an `Idempotency-Key`.
     Idempotency = 7,
+    /// `[space][key]`: like `Key`, for the spaces after database 0.
+    SpaceKey = 8,
+    /// `[space][key][number u32 BE]`: like `Chunk`.
+    SpaceChunk = 9,
+    /// `[deadline u64 BE][space][key]`: like `Expiry`.
+    SpaceExpiry = 10,
 }
 
 impl RowKind {
+    /// Whether a row with this first byte is that of a key, in any space.
+    pub fn is_key(byte: u8) -> bool {
+        byte == RowKind::Key as u8 || byte == RowKind::SpaceKey as u8
+    }
+
+    /// The kind for the same job in a space.
+    #[must_use]
+    #[inline]
+    pub fn in_space(self, space: Space) -> RowKind {
+        match self {
+            _ if space.is_default() => self,
+            RowKind::Key => RowKind::SpaceKey,
+            RowKind::Chunk => RowKind::SpaceChunk,
+            RowKind::Expiry => RowKind::SpaceExpiry,
+            _ => self,
+        }
+    }
+
     /// `None` for reserved and unknown kinds.
     pub fn from_byte(byte: u8) -> Option<RowKind> {
         match byte {
@@ -59,6 +83,9 @@ impl RowKind {
             4 => Some(RowKind::Transaction),
             5 => Some(RowKind::Expiry),
             7 => Some(RowKind::Idempotency),
+            8 => Some(RowKind::SpaceKey),
+            9 => Some(RowKind::SpaceChunk),
+            10 => Some(RowKind::SpaceExpiry),
             _ => None,
         }
     }
@@ -72,6 +99,26 @@ pub struct Filing {
     pub under: ReplicaKey,
     /// Unique among all generations of the replica, whatever its id was.
     pub generation: u32,
+}
+
+impl Filing {
+    /// The row of a key, or a bound for such rows.
+    pub fn key_row(self, space: Space, key: &[u8]) -> Vec<u8> {
+        let mut row = Vec::with_capacity(GENERATION_PREFIX_BYTES + 2 + key.len());
+        row.extend_from_slice(&data_prefix(self.under, self.generation));
+        put_relative_key(&mut row, space, key);
+        row
+    }
+}
+
+/// Appends the relative key of a key row.
+#[inline]
+pub fn put_relative_key(out: &mut Vec<u8>, space: Space, key: &[u8]) {
+    out.push(RowKind::Key.in_space(space) as u8);
+    if !space.is_default() {
+        out.push(space.number());
+    }
+    out.extend_from_slice(key);
 }
 
 fn put_replica(out: &mut impl BufMut, table: u8, replica: ReplicaKey) {
@@ -102,6 +149,7 @@ pub fn dead_key(replica: ReplicaKey, generation: u32) -> [u8; GENERATION_PREFIX_
     key
 }
 
+/// The row of a key in database 0.
 pub fn key_row(replica: ReplicaKey, generation: u32, key: &[u8]) -> Vec<u8> {
     data_row(replica, generation, RowKind::Key, key)
 }

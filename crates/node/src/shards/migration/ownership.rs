@@ -10,7 +10,7 @@ use crate::protocol::ownership::Ownership;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply};
 use crate::protocol::watch::{
-    ChangeKind, Filter, KeyChange, ListRequest, Listed, Position, Watched,
+    ChangeKind, Filter, KeyChange, ListRequest, Listed, Position, Spaces, Watched,
 };
 use crate::shards::replica::Replica;
 use crate::shards::replica::clients::Waiting;
@@ -111,7 +111,7 @@ impl Replica {
     pub(crate) fn has_slots_of(&self, request: &Request, cx: &Context) -> bool {
         let own = self.slots(cx);
         match request.shard_read() {
-            Some(ShardRead::Count(slots)) => own == *slots,
+            Some(ShardRead::Count(slots) | ShardRead::Counts(slots)) => own == *slots,
             Some(ShardRead::State(slots) | ShardRead::List(ListRequest { slots, .. })) => {
                 own.covers(*slots)
             }
@@ -204,7 +204,8 @@ impl Replica {
             && self.ownership.has_changes_after(copied.position, migration);
         let after = if needs_history { copied.position } else { self.history.end };
         let mut budget = Budget { bytes: CHANGES_FACTOR * page_bytes, changes: CHANGES_MAX };
-        let read = self.history.read(migration.slots, after, &Filter::default(), true, &mut budget);
+        let filter = Filter::all(Spaces::All);
+        let read = self.history.read(migration.slots, after, &filter, true, &mut budget);
         let Watched::Changes { changes, end, has_more, .. } = read else { return None };
         copied.position = end;
         let (changes, unlisted): (Vec<_>, Vec<_>) = changes

@@ -70,7 +70,7 @@ impl Remains {
             commit: log.hard_state.commit.max(applied).min(last.1),
             applied,
             membership: state.membership.clone(),
-            keys: state.keys,
+            keys: state.key_count().databases,
             bytes: state.bytes,
             is_damaged: true,
         };

@@ -20,6 +20,7 @@ use super::requests::scan::ScanParts;
 use super::snapshot::receiver::{Incoming, Install};
 use super::watch::history::History;
 use crate::control::HeldReplica;
+use crate::protocol::counts::{Size, SpaceCounts};
 use crate::protocol::migration::Phase;
 use crate::protocol::ownership::Ownership;
 use crate::protocol::request::Request;
@@ -70,6 +71,7 @@ pub(crate) struct Replica {
     pub(crate) applying: VecDeque<(LogIndex, usize)>,
     /// Keys in the state machine, and the bytes of these and their values.
     pub(crate) keys: u64,
+    pub(crate) spaces: SpaceCounts,
     pub(crate) bytes: u64,
     pub(crate) idempotency: IdempotencyUsage,
     pub(crate) synced_wait: u64,
@@ -122,6 +124,7 @@ impl Replica {
             next_generation: 2,
             applying: VecDeque::new(),
             keys: 0,
+            spaces: SpaceCounts::default(),
             bytes: 0,
             idempotency: IdempotencyUsage::default(),
             synced_wait: 0,
@@ -147,6 +150,7 @@ impl Replica {
     pub(crate) fn load(&mut self, state: &ReplicaState, now: Instant) {
         (self.applied, self.applied_term) = state.applied;
         self.keys = state.keys;
+        self.spaces = state.spaces;
         self.bytes = state.bytes;
         self.clock = state.clock;
         self.history = History::starting_at(Position::of(state.version), state.clock);
@@ -178,7 +182,7 @@ impl Replica {
             commit: self.group.commit(),
             applied: self.applied,
             membership: self.group.membership().clone(),
-            keys: self.keys,
+            keys: self.database_keys(),
             bytes: self.bytes,
             is_damaged: false,
         }
@@ -199,7 +203,7 @@ impl Replica {
             oldest: self.history.start,
             clock: self.history.clock,
             marks: self.history.marks.clone(),
-            keys: self.own_keys(),
+            keys: self.own_size().key_count(),
             has_locks: self.locks.holder_count() > 0,
             is_migrating: self.ownership.phase != Phase::Idle,
             is_uncounted: self.ownership.is_recovered,
@@ -207,8 +211,15 @@ impl Replica {
         })
     }
 
-    pub(crate) fn own_keys(&self) -> u64 {
-        self.keys.saturating_sub(self.ownership.foreign_keys())
+    /// The keys that operators see. Pages and other internal keys count only as bytes.
+    pub(crate) fn database_keys(&self) -> u64 {
+        self.spaces.split(self.keys).databases
+    }
+
+    /// Without foreign rows.
+    pub(crate) fn own_size(&self) -> Size {
+        let size = Size { keys: self.keys as i64, bytes: self.bytes as i64, spaces: self.spaces };
+        size.minus(self.ownership.foreign_size())
     }
 
     pub(crate) fn accepts_writes(&self) -> bool {

@@ -30,7 +30,7 @@ impl Cursors {
         let cursor = 1 + number % ((1 << CURSOR_BITS) - 1);
         let (slots, key) = position;
         // The key may be a slice of a whole page.
-        let key = Key::new(key.as_bytes().to_vec()).expect("it was a key before");
+        let key = key.unshared();
         let bytes = key.as_bytes().len() + CURSOR_OVERHEAD;
         self.positions.insert((group, cursor), (slots, key));
         self.oldest_first.push_back(Saved { group, cursor, bytes });

@@ -12,7 +12,7 @@ use crate::protocol::transaction::{Prepare, Step};
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::turn::Context;
-use flotilla_types::{Change, Edit, Instant, Mutation, Operation, Timestamp, Ttl};
+use flotilla_types::{Change, Edit, Instant, Lifetime, Mutation, Operation, Timestamp, Ttl};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -129,6 +129,9 @@ fn deadline_of(mutation: &Mutation) -> Option<Timestamp> {
     let ttl = match &mutation.change {
         Change::Put { ttl, .. } => *ttl,
         Change::Edit(edit) if let Edit::SetDeadline { ttl, .. } = **edit => ttl,
+        Change::Edit(edit) if let Edit::Store { lifetime: Lifetime::Set(ttl), .. } = **edit => {
+            Some(ttl)
+        }
         _ => None,
     };
     if let Ttl::Until(deadline) = ttl? { Some(deadline) } else { None }
@@ -136,13 +139,15 @@ fn deadline_of(mutation: &Mutation) -> Option<Timestamp> {
 
 fn make_relative(mutation: &mut Mutation, time: Timestamp) {
     let Some(deadline) = deadline_of(mutation).filter(|deadline| *deadline > time) else { return };
-    let relative = Some(Ttl::For(Duration::from_millis(deadline.0 - time.0)));
-    if let Change::Put { ttl, .. } = &mut mutation.change {
-        *ttl = relative;
-    } else if let Change::Edit(edit) = &mut mutation.change
-        && let Edit::SetDeadline { ttl, .. } = &mut **edit
-    {
-        *ttl = relative;
+    let relative = Ttl::For(Duration::from_millis(deadline.0 - time.0));
+    match &mut mutation.change {
+        Change::Put { ttl, .. } => *ttl = Some(relative),
+        Change::Edit(edit) => match &mut **edit {
+            Edit::SetDeadline { ttl, .. } => *ttl = Some(relative),
+            Edit::Store { lifetime, .. } => *lifetime = Lifetime::Set(relative),
+            _ => {}
+        },
+        _ => {}
     }
 }
 

@@ -9,7 +9,7 @@ use super::scan::ScanParts;
 use crate::protocol::call::ReservationId;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, Step};
-use crate::protocol::watch::ListRequest;
+use crate::protocol::watch::{ListRequest, Spaces};
 use crate::shards::replica::Replica;
 use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
 use crate::state_machine::PageJob;
@@ -30,7 +30,7 @@ pub(crate) struct LockQueue {
     /// In the order of their numbers.
     entries: Vec<Entry>,
     keys: BTreeSet<(Key, u64)>,
-    ranges: BTreeMap<u64, KeyRange>,
+    ranges: BTreeMap<u64, Span>,
     next_number: u64,
 }
 
@@ -92,16 +92,39 @@ impl LockQueue {
     /// Whether an entry before `number` waits for the key.
     fn has(&self, key: &Key, number: u64) -> bool {
         self.keys.range((key.clone(), 0)..(key.clone(), number)).next().is_some()
-            || self.ranges.range(..number).any(|(_, range)| range.contains(key.as_bytes()))
+            || self.ranges.range(..number).any(|(_, range)| range.has_key(key))
     }
 }
 
-fn range_of(waiting: &Waiting) -> Option<KeyRange> {
+/// The keys within the same bounds in one or more spaces.
+#[derive(Debug)]
+struct Span {
+    spaces: Spaces,
+    bounds: KeyRange,
+}
+
+impl Span {
+    fn has_key(&self, key: &Key) -> bool {
+        self.spaces.contains(key.space()) && self.bounds.contains(key.as_bytes())
+    }
+
+    fn ranges(&self) -> impl Iterator<Item = KeyRange> {
+        self.spaces.iter().map(|space| self.bounds.clone().in_space(space))
+    }
+}
+
+fn range_of(waiting: &Waiting) -> Option<Span> {
     match waiting {
-        Waiting::Scan { range, .. } => Some(range.clone()),
+        Waiting::Scan { range, .. } => {
+            Some(Span { spaces: range.space.into(), bounds: range.clone() })
+        }
         Waiting::Request(_, request) => match request.shard_read()? {
-            ShardRead::Count(_) => Some(KeyRange::default()),
-            ShardRead::List(ListRequest { filter, after: None, .. }) => Some(filter.range()),
+            ShardRead::Count(_) | ShardRead::Counts(_) => {
+                Some(Span { spaces: Spaces::Databases, bounds: KeyRange::default() })
+            }
+            ShardRead::List(ListRequest { filter, after: None, .. }) => {
+                Some(Span { spaces: filter.spaces, bounds: filter.range() })
+            }
             _ => None,
         },
     }
@@ -359,7 +382,8 @@ impl Replica {
         }
         if let Some(range) = range_of(waiting) {
             planted_bug!(cx, ScanIgnoresLock, return None);
-            return self.locks.holder_in(&range).map(Obstacle::Holder);
+            let holder = range.ranges().find_map(|range| self.locks.holder_in(&range));
+            return holder.map(Obstacle::Holder);
         }
         let Waiting::Request(waiter, request) = waiting else { return None };
         let holds = self.reservations.of_commit(waiter.to, request);
@@ -453,7 +477,11 @@ impl Replica {
             _ if self.ownership.is_recovered => {
                 turn.answer(to, Reply::Shard(ShardReply::Uncounted))
             }
-            _ => turn.answer(to, Reply::Shard(ShardReply::Count(self.own_keys()))),
+            ShardRead::Counts(_) => {
+                let counts = Box::new(self.own_size().by_database());
+                turn.answer(to, Reply::Shard(ShardReply::Counts(counts)))
+            }
+            _ => turn.answer(to, Reply::Shard(ShardReply::Count(self.own_size().by_database()[0]))),
         }
     }
 

@@ -10,7 +10,6 @@ use crate::state_machine::transaction::open::OpenTransaction;
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_types::{GroupId, Instant, Key, KeyRange, Slots};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 use std::time::Duration;
 
 const PREPARED_MAX: usize = 1_000;
@@ -56,12 +55,14 @@ impl Locks {
 
     pub(crate) fn holder_in(&self, range: &KeyRange) -> Option<&Holder> {
         // A bound may be empty, or longer than any key.
-        let start = Key::new(range.start.clone()).map_or(Bound::Unbounded, Bound::Included);
+        let start = Key::in_space(range.space, range.start.clone())
+            .or_else(|_| Key::in_space(range.space, "\0"))
+            .ok()?;
         let (key, id) = self
             .keys
-            .range((start, Bound::Unbounded))
-            .find(|(key, _)| key.as_bytes() >= &range.start[..])?;
-        range.contains(key.as_bytes()).then(|| &*self.holders[id])
+            .range(start..)
+            .find(|(key, _)| key.space() > range.space || key.as_bytes() >= &range.start[..])?;
+        range.has_key(key).then(|| &*self.holders[id])
     }
 
     /// Prefers one that is stuck, since waiting for the others would be in vain.

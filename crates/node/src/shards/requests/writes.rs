@@ -182,6 +182,7 @@ impl Replica {
         self.applied = index;
         self.applied_term = term;
         self.keys = applied.keys;
+        self.spaces = applied.spaces;
         self.bytes = applied.bytes;
         self.clock = applied.clock;
         self.restore = applied.restore;

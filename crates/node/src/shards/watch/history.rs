@@ -104,7 +104,9 @@ impl History {
                 }
                 end = recorded.position;
                 budget.changes -= 1;
-                if filter.matches(recorded.key) && slots.contains(Slot::of(recorded.key)) {
+                if filter.matches(recorded.space, recorded.key)
+                    && slots.contains(Slot::in_space(recorded.space, recorded.key))
+                {
                     let change = run.expand(&recorded, filter.keys_only);
                     budget.bytes = budget.bytes.saturating_sub(change.bytes());
                     changes.push((end, change));

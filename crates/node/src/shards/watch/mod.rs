@@ -16,7 +16,7 @@ use crate::state_machine::apply::changes::ChangeRun;
 use crate::turn::effect::ReplyTo;
 use crate::turn::{Context, Turn};
 use bytes::Bytes;
-use flotilla_types::{GroupId, Instant, Slots, planted_bug};
+use flotilla_types::{GroupId, Instant, Slots, Space, planted_bug};
 use history::{Budget, History};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -101,7 +101,7 @@ impl Watches {
             match &runs {
                 Some(runs) if applied.departures.is_empty() => {
                     for change in runs.iter().flat_map(ChangeRun::changes) {
-                        self.wake_key(group, change.key, replicas);
+                        self.wake_key(group, change.space, change.key, replicas);
                     }
                 }
                 _ => self.wake_shard(group, replicas),
@@ -122,8 +122,9 @@ impl Watches {
         replica.history.extend(runs, std::mem::take(&mut applied.departures), end);
     }
 
-    fn wake_key(&mut self, group: GroupId, key: &[u8], replicas: &Replicas) {
-        let matches = |one: &mut Waiting| one.has_shard(group) && one.request.filter.matches(key);
+    fn wake_key(&mut self, group: GroupId, space: Space, key: &[u8], replicas: &Replicas) {
+        let matches =
+            |one: &mut Waiting| one.has_shard(group) && one.request.filter.matches(space, key);
         let before = self.due.len();
         for (length, lists) in self.waiting.range_mut(..=key.len()) {
             let Some(list) = lists.get_mut(&key[..*length]) else { continue };

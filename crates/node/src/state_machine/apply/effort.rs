@@ -21,9 +21,7 @@ impl Effort {
     pub(crate) fn add(&mut self, key: &Key, bytes: u64) {
         self.bytes += bytes;
         if bytes >= COSTLY_BYTES {
-            // A copy, because the key shares the memory of its entry.
-            let key = Key::new(key.as_bytes().to_vec()).expect("the copy of a valid key");
-            self.costly_keys.insert(key, bytes);
+            self.costly_keys.insert(key.unshared(), bytes);
         }
     }
 }

@@ -30,6 +30,7 @@ pub(crate) struct EntryApplier<'a, S> {
     pub(crate) effort: Effort,
     pub(crate) transactions: Vec<TransactionChange>,
     pub(super) departures: Vec<Departure>,
+    pub(super) has_new_marker: bool,
     pub(super) reader: &'a mut RowReader,
     pub(crate) faults: StateMachineFaults,
 }
@@ -46,6 +47,7 @@ impl<S: StateStore> Applier<S> {
             effort: Effort::default(),
             transactions: Vec::new(),
             departures: Vec::new(),
+            has_new_marker: false,
             reader: &mut self.reader,
             faults: self.faults,
         })

@@ -11,6 +11,7 @@
 
 use super::entry_applier::EntryApplier;
 use super::{Applier, ApplyError, LoadedReplica};
+use crate::state_machine::format::rows::{name_of, parse_name};
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::{Key, KeyHead, ReplicaKey, Timestamp, planted_bug};
@@ -24,6 +25,8 @@ const FOUND_BYTES_MAX: usize = 4 << 20;
 /// The same for keys alone. They stay in memory until they are deleted.
 const FOUND_KEY_BYTES_MAX: usize = 256 << 10;
 const DEADLINE_BYTES: usize = 8;
+/// Database 0 has its own index. The other spaces share one.
+const INDEXES: [RowKind; 2] = [RowKind::Expiry, RowKind::SpaceExpiry];
 
 /// A position in the index.
 pub(crate) type Place = (Timestamp, Key);
@@ -32,7 +35,8 @@ pub(crate) type Place = (Timestamp, Key);
 /// were passed over.
 #[derive(Debug, Default)]
 pub(crate) struct ExpirySweep {
-    from: Option<Place>,
+    /// For each of the [`INDEXES`].
+    from: [Option<Place>; 2],
     /// Found, but not deleted yet.
     found: BTreeSet<Place>,
     /// The earliest deadline that the current job has set.
@@ -47,6 +51,22 @@ pub struct ExpiredKeys {
     pub next: Option<Timestamp>,
 }
 
+/// What one search has read so far.
+#[derive(Default)]
+struct Searched {
+    keys: usize,
+    bytes: usize,
+    key_bytes: usize,
+}
+
+impl Searched {
+    fn is_full(&self) -> bool {
+        self.keys >= FOUND_MAX
+            || self.bytes >= FOUND_BYTES_MAX
+            || self.key_bytes >= FOUND_KEY_BYTES_MAX
+    }
+}
+
 impl ExpirySweep {
     /// The search skips foreign rows, so it starts over when the slots change.
     pub(crate) fn restart(&mut self) {
@@ -55,8 +75,9 @@ impl ExpirySweep {
 
     fn note_added(&mut self, deadline: Timestamp, key: &Key) {
         let place = (deadline, key.clone());
-        if self.from.as_ref().is_some_and(|from| place < *from) {
-            self.from = Some(place);
+        let from = &mut self.from[index_of(key)];
+        if from.as_ref().is_some_and(|from| place < *from) {
+            *from = Some(place);
         }
         if self.soonest_written.is_none_or(|soonest| deadline < soonest) {
             self.soonest_written = Some(deadline);
@@ -70,17 +91,18 @@ impl ExpirySweep {
     }
 
     /// Continues the search at `place`, unless it is already beyond it.
-    fn skip_to(&mut self, place: Place) {
-        self.from = self.from.take().max(Some(place));
+    fn skip_to(&mut self, index: usize, place: Place) {
+        self.from[index] = self.from[index].take().max(Some(place));
     }
 }
 
 /// The relative key of an index row, without its kind.
 fn index_rest(deadline: Timestamp, key: &Key) -> Vec<u8> {
-    let mut rest = Vec::with_capacity(DEADLINE_BYTES + key.as_bytes().len());
-    rest.extend_from_slice(&deadline.0.to_be_bytes());
-    rest.extend_from_slice(key.as_bytes());
-    rest
+    [&deadline.0.to_be_bytes(), &*name_of(key)].concat()
+}
+
+fn index_of(key: &Key) -> usize {
+    usize::from(!key.space().is_default())
 }
 
 impl<S: StateStore> EntryApplier<'_, S> {
@@ -91,15 +113,16 @@ impl<S: StateStore> EntryApplier<'_, S> {
         before: Option<KeyHead>,
         after: Option<KeyHead>,
     ) {
+        let kind = INDEXES[index_of(key)];
         let new_deadline = after.and_then(|head| head.deadline);
         if let Some(deadline) = before.and_then(|head| head.deadline) {
             self.loaded.expiry.note_removed(deadline, key);
             if new_deadline != Some(deadline) {
-                self.delete_row(RowKind::Expiry, &index_rest(deadline, key));
+                self.delete_row(kind, &index_rest(deadline, key));
             }
         }
         if let Some(KeyHead { deadline: Some(deadline), value_bytes, .. }) = after {
-            self.put_row(RowKind::Expiry, &index_rest(deadline, key), &value_bytes.to_le_bytes());
+            self.put_row(kind, &index_rest(deadline, key), &value_bytes.to_le_bytes());
             self.loaded.expiry.note_added(deadline, key);
         }
     }
@@ -114,7 +137,9 @@ impl<S: StateStore> Applier<S> {
         };
         expiry.found.retain(|(deadline, _)| *deadline > state.clock);
         let first_key = Key::new(&b"\0"[..]).expect("one byte is a valid key");
-        expiry.skip_to((Timestamp(state.clock.0 + 1), first_key));
+        for index in 0..INDEXES.len() {
+            expiry.skip_to(index, (Timestamp(state.clock.0 + 1), first_key.clone()));
+        }
     }
 
     /// Finds keys that have expired at this clock or at the shard's clock, earliest deadline first.
@@ -130,7 +155,7 @@ impl<S: StateStore> Applier<S> {
         else {
             return Ok(Ok(ExpiredKeys::default()));
         };
-        let mut next = match loaded.search_index(&self.store, clock) {
+        let mut next = match loaded.search(&self.store, clock) {
             Ok(next) => next,
             Err(StoreError::Damaged(detail)) => return Ok(Err(detail)),
             Err(error) => {
@@ -157,7 +182,7 @@ impl<S: StateStore> Applier<S> {
 impl LoadedReplica {
     /// Searches for more keys if all found ones are deleted or locked. Returns the earliest
     /// deadline after them.
-    fn search_index<S: StateStore>(
+    fn search<S: StateStore>(
         &mut self,
         store: &S,
         clock: Timestamp,
@@ -168,39 +193,51 @@ impl LoadedReplica {
             return Ok(Some(*deadline));
         }
         let clock = clock.max(self.state.clock);
+        // The index that lags goes first, so that a backlog in one does not starve the other.
+        let order: &[usize] = match &self.expiry.from {
+            _ if self.state.spaces.is_empty() => &[0],
+            [first, second] if first <= second => &[0, 1],
+            _ => &[1, 0],
+        };
+        let view = store.view()?;
+        let mut searched = Searched::default();
+        let mut next = None;
+        for index in order {
+            let unread = self.search_index(&view, *index, clock, &mut searched)?;
+            next = next.into_iter().chain(unread).min();
+        }
+        Ok(next)
+    }
+
+    /// Returns the first deadline that it has not added to the found ones.
+    fn search_index(
+        &mut self,
+        view: &impl StoreView,
+        index: usize,
+        clock: Timestamp,
+        searched: &mut Searched,
+    ) -> Result<Option<Timestamp>, StoreError> {
         let mut from = self.prefix.to_vec();
-        from.push(RowKind::Expiry as u8);
+        from.push(INDEXES[index] as u8);
         let end = layout::prefix_end(&from);
-        if let Some((deadline, key)) = &self.expiry.from {
+        if let Some((deadline, key)) = &self.expiry.from[index] {
             from.extend_from_slice(&index_rest(*deadline, key));
         }
-        let found = &mut self.expiry.found;
-        let locked = found.len();
-        let mut bytes = 0;
-        let mut key_bytes = 0;
-        let mut unread = None;
-        store.view()?.try_scan(&from, &end, &mut |key, value| {
+        let mut next = None;
+        view.try_scan(&from, &end, &mut |key, value| {
             let (place, value_bytes) = read_row(&key[GENERATION_PREFIX_BYTES..], value)?;
-            let is_full = found.len() >= locked + FOUND_MAX
-                || bytes >= FOUND_BYTES_MAX
-                || key_bytes >= FOUND_KEY_BYTES_MAX;
-            if place.0 > clock || is_full {
-                unread = Some(place);
+            self.expiry.from[index] = Some(place.clone());
+            if place.0 > clock || searched.is_full() {
+                next = Some(place.0);
                 return Ok(ControlFlow::Break(()));
             }
-            bytes += place.1.as_bytes().len() + value_bytes;
-            key_bytes += place.1.as_bytes().len();
-            if self.state.ownership.owns(&place.1) {
-                found.insert(place);
+            searched.bytes += place.1.as_bytes().len() + value_bytes;
+            searched.key_bytes += place.1.as_bytes().len();
+            if self.state.ownership.owns(&place.1) && self.expiry.found.insert(place) {
+                searched.keys += 1;
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        let next = unread.as_ref().map(|(deadline, _)| *deadline);
-        if unread.is_some() {
-            self.expiry.from = unread;
-        } else if let Some(last) = found.last().cloned() {
-            self.expiry.skip_to(last);
-        }
         Ok(next)
     }
 }
@@ -208,6 +245,7 @@ impl LoadedReplica {
 /// The content of an index row, for comparison.
 pub(crate) fn index_row(deadline: Timestamp, key: &Key, value_bytes: u32) -> Vec<u8> {
     let mut row = index_rest(deadline, key);
+    row.push(key.space().number());
     row.extend_from_slice(&value_bytes.to_le_bytes());
     row
 }
@@ -219,7 +257,7 @@ pub(crate) fn read_row(relative_key: &[u8], row: &[u8]) -> Result<(Place, usize)
         || StoreError::Damaged(format!("invalid deadline row \"{}\"", relative_key.escape_ascii()));
     let (deadline, key) =
         relative_key[1..].split_first_chunk::<DEADLINE_BYTES>().ok_or_else(wrong)?;
-    let key = Key::new(key.to_vec()).map_err(|_| wrong())?;
+    let key = parse_name(relative_key[0], key).ok_or_else(wrong)?;
     let value_bytes = u32::from_le_bytes(body.try_into().map_err(|_| wrong())?);
     Ok(((Timestamp(u64::from_be_bytes(*deadline)), key), value_bytes as usize))
 }

@@ -164,6 +164,8 @@ impl<S: StateStore> EntryApplier<'_, S> {
         result.restore = state.restore;
         result.ownership = state.ownership.clone();
         result.keys = state.keys;
+        result.spaces = state.spaces;
+        result.has_new_marker = self.has_new_marker;
         result.bytes = state.bytes;
         result.clock = state.clock;
         result.deadline = self.loaded.expiry.soonest_written.take();

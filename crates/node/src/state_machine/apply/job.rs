@@ -4,6 +4,7 @@ use super::changes::ChangeRun;
 use super::effort::Effort;
 use super::idempotency::IdempotencyUsage;
 use crate::control::{ControlAnswer, ControlChange, ControlState};
+use crate::protocol::counts::SpaceCounts;
 use crate::protocol::migration::Departure;
 use crate::protocol::ownership::Ownership;
 use crate::protocol::request::Reply;
@@ -65,6 +66,9 @@ pub struct GroupApplied {
     pub scrub: Option<ScrubMark>,
     /// The number of keys.
     pub keys: u64,
+    pub spaces: SpaceCounts,
+    /// Whether the shard may have got a garbage marker.
+    pub has_new_marker: bool,
     /// The bytes in keys and values.
     pub bytes: u64,
     /// The shard's clock.
@@ -97,6 +101,8 @@ impl GroupApplied {
             marked_digest: None,
             scrub: None,
             keys: 0,
+            spaces: SpaceCounts::default(),
+            has_new_marker: false,
             bytes: 0,
             clock: Timestamp(0),
             deadline: None,

@@ -3,6 +3,7 @@
 use super::StopReason;
 use super::expiry::ExpirySweep;
 use super::idempotency::IdempotencyTable;
+use crate::protocol::counts::SpaceCounts;
 use crate::protocol::ownership::Ownership;
 use crate::protocol::restore::RestoreState;
 use crate::state_machine::format::state::ReplicaState;
@@ -37,6 +38,7 @@ pub(super) struct Counters {
     hash: u64,
     ownership: Ownership,
     keys: u64,
+    spaces: SpaceCounts,
     bytes: u64,
 }
 
@@ -59,12 +61,13 @@ impl LoadedReplica {
     }
 
     pub(super) fn counters(&self) -> Counters {
-        let ReplicaState { version, clock, hash, keys, bytes, restore, .. } = self.state;
+        let ReplicaState { version, clock, hash, keys, spaces, bytes, restore, .. } = self.state;
         Counters {
             version,
             clock,
             hash,
             keys,
+            spaces,
             bytes,
             restore,
             ownership: self.state.ownership.clone(),
@@ -72,12 +75,13 @@ impl LoadedReplica {
     }
 
     pub(super) fn roll_back(&mut self, counters: Counters) {
-        let Counters { version, clock, hash, keys, bytes, restore, ownership } = counters;
+        let Counters { version, clock, hash, keys, spaces, bytes, restore, ownership } = counters;
         self.state = ReplicaState {
             version,
             clock,
             hash,
             keys,
+            spaces,
             bytes,
             restore,
             ownership,

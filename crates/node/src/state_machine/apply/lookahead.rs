@@ -10,7 +10,7 @@ use crate::protocol::transaction::{Prepare, ShardRead, Step};
 use crate::protocol::watch::KeyChange;
 use crate::state_machine::format::entry::{Item, Mutations};
 use bytes::Bytes;
-use flotilla_storage::store::layout::{self, Filing};
+use flotilla_storage::store::layout::Filing;
 use flotilla_types::Key;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -56,8 +56,8 @@ impl Iterator for Lookahead {
             };
             self.keys.extend(keys.into_iter().map(|key| (filing, key)));
         }
-        let (Filing { under, generation }, key) = self.keys.pop_front()?;
-        Some(layout::key_row(under, generation, key.as_bytes()))
+        let (filing, key) = self.keys.pop_front()?;
+        Some(filing.key_row(key.space(), key.as_bytes()))
     }
 }
 

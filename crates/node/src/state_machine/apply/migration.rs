@@ -5,8 +5,9 @@ mod model;
 
 use super::entry_applier::EntryApplier;
 use super::{EntryError, LoadedReplica};
+use crate::protocol::counts::Size;
 use crate::protocol::migration::{
-    Copied, Departure, Migration, MigrationStep, Page, PageEnd, Phase, Size,
+    Copied, Departure, Migration, MigrationStep, Page, PageEnd, Phase,
 };
 use crate::protocol::request::{Failure, Reply};
 use crate::protocol::restore::RestoreState;
@@ -14,7 +15,7 @@ use crate::protocol::watch::Position;
 use crate::state_machine::maintenance::recovery::VERSION_MARGIN;
 use crate::state_machine::transaction::draft::Creations;
 use flotilla_storage::store::StateStore;
-use flotilla_types::{Key, Slots, planted_bug};
+use flotilla_types::{Key, Slot, Slots, planted_bug};
 
 impl LoadedReplica {
     pub(crate) fn moved(&self) -> Reply {
@@ -143,6 +144,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         planted_bug!(self.faults, VersionNotCopied, after = Position(0));
         let slots = self.loaded.state.ownership.slots.unwrap_or_default().with(migration.slots);
         self.loaded.set_slots(slots, migration, after);
+        self.note_copied_markers();
     }
 
     /// Returns the next phase.
@@ -180,6 +182,12 @@ impl<S: StateStore> EntryApplier<'_, S> {
             }
             (PageEnd::Cleaned(rows, after), Phase::Cleaning(_)) => {
                 for (key, head) in rows {
+                    planted_bug!(self.faults, MarkerByMigration, {
+                        if let Some(pages) = self.find(&key)?.and_then(|stored| stored.pages()) {
+                            let owned = self.loaded.state.ownership.slots.unwrap_or_default();
+                            self.write_marker(pages, Slot(owned.start))?;
+                        }
+                    });
                     self.write_rows(key, Some(head), None)?;
                 }
                 after.map_or(Phase::Idle, |key| Phase::Cleaning(Some(key)))

@@ -17,7 +17,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
     pub(crate) fn apply_restore(&mut self, step: RestoreStep) -> Result<(), EntryError> {
         let closed = self.loaded.state.restore.filter(|state| state.is_closed());
         let is_free = closed.is_none()
-            && self.loaded.state.keys == 0
+            && self.loaded.state.key_count().databases == 0
             && !self.loaded.state.transactions.has_locks()
             && self.loaded.state.ownership.phase == Phase::Idle;
         self.loaded.state.restore = match step {
@@ -37,6 +37,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
             }
             RestoreStep::Finish { expected, point, version } if closed == Some(expected) => {
                 self.loaded.raise_version(version);
+                self.note_copied_markers();
                 Some(RestoreState { point: Some(point), ..expected })
             }
             _ => return Ok(()),

@@ -8,7 +8,7 @@ use super::{Applier, GroupApply};
 use crate::protocol::transaction::ShardRead;
 use crate::state_machine::format::rows::decode_head;
 use bytes::Bytes;
-use flotilla_storage::store::layout::{GENERATION_PREFIX_BYTES, RowKind};
+use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES};
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{EntryKind, GroupId, Key, ReplicaKey, Stored};
 use std::fmt;
@@ -47,8 +47,7 @@ impl RowReader {
         let row_key = &mut self.row_key;
         row_key.clear();
         row_key.extend_from_slice(prefix);
-        row_key.push(RowKind::Key as u8);
-        row_key.extend_from_slice(key.as_bytes());
+        layout::put_relative_key(row_key, key.space(), key.as_bytes());
         let row = match (store.get_cached(row_key), &mut self.prefetcher) {
             (Some(row), _) => row,
             (None, Some(prefetcher)) => prefetcher.get(row_key, &mut self.lookahead)?,

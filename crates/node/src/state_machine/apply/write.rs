@@ -5,14 +5,13 @@
 
 use super::entry_applier::EntryApplier;
 use super::{EntryError, LoadedReplica, StopReason};
-use crate::protocol::migration::Size;
 use crate::protocol::watch::{KeyChange, Position};
 use crate::state_machine::read::key::read_chunks;
 use crate::state_machine::transaction::draft::rewritten_bytes;
 use flotilla_storage::store::layout::{self, Filing};
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{
-    Change, Key, KeyHead, KeyUpdate, Mutation, MutationResult, Stored, Timestamp, Version,
+    Change, Key, KeyHead, KeyUpdate, Mutation, MutationResult, Pages, Stored, Timestamp, Version,
     evaluate, planted_bug,
 };
 
@@ -25,16 +24,13 @@ pub(crate) struct Write {
     pub(crate) version: Version,
     pub(crate) clock: Timestamp,
     pub(crate) keeps_value: bool,
+    /// The pages that lose their head.
+    pub(crate) garbage: Option<Pages>,
 }
 
-/// The number of keys and bytes that the key adds to the counters.
-fn size_of(key: &Key, head: Option<KeyHead>) -> Size {
-    match head {
-        Some(head) => {
-            Size { keys: 1, bytes: key.as_bytes().len() as i64 + i64::from(head.value_bytes) }
-        }
-        None => Size::default(),
-    }
+/// The bytes that the key adds to the counters.
+fn bytes_of(key: &Key, head: Option<KeyHead>) -> u64 {
+    head.map_or(0, |head| key.as_bytes().len() as u64 + u64::from(head.value_bytes))
 }
 
 fn count_down(count: u64, by: u64) -> Result<u64, EntryError> {
@@ -51,17 +47,13 @@ impl<S: StateStore> EntryApplier<'_, S> {
         &mut self,
         mutation: Mutation,
     ) -> Result<MutationResult, EntryError> {
-        let mut before = self.find(&mutation.key)?;
-        self.effort.add(&mutation.key, rewritten_bytes(&mutation, before.as_ref()));
-        if mutation.rewrites_value()
-            && let Some(stored) = &mut before
-        {
-            self.load(&mutation.key, stored)?;
-        }
+        let mut old = self.find(&mutation.key)?;
+        self.effort.add(&mutation.key, rewritten_bytes(&mutation, old.as_ref()));
         let clock = self.loaded.state.clock;
+        self.load_for(&mutation, old.as_mut(), clock)?;
         let version = Version(self.loaded.state.version.0 + 1);
-        let (result, mut update) = evaluate(&mutation, before.as_ref(), clock, version);
-        let before = before.map(|stored| stored.head);
+        let (result, mut update) = evaluate(&mutation, old.as_ref(), clock, version);
+        let before = old.as_ref().map(|stored| stored.head);
         planted_bug!(self.faults, RefusedDeleteDeletes, {
             if mutation.change == Change::Delete {
                 update = KeyUpdate::Set(None);
@@ -74,13 +66,18 @@ impl<S: StateStore> EntryApplier<'_, S> {
             }
         });
         if let KeyUpdate::Set(after) = update {
+            let garbage = self.garbage_of(&mutation, old.as_ref(), after.as_ref());
             let keeps_value = mutation.keeps_value();
-            self.write(Write { key: mutation.key, before, after, version, clock, keeps_value })?;
+            let key = mutation.key;
+            self.write(Write { key, before, after, version, clock, keeps_value, garbage })?;
         }
         Ok(result)
     }
 
     pub(crate) fn write(&mut self, write: Write) -> Result<(), EntryError> {
+        if let Some(pages) = write.garbage {
+            self.write_marker(pages, write.key.slot())?;
+        }
         // Each change has its own position, even if a transaction has reserved its version earlier.
         self.loaded.reserve_versions(1);
         self.writer.changes.note_write(&write, Position::of(self.loaded.state.version));
@@ -116,19 +113,28 @@ impl<S: StateStore> EntryApplier<'_, S> {
         }
         let head = after.as_ref().map(|stored| stored.head);
         self.index_deadline(&key, before, head);
-        self.count_write(&key, size_of(&key, before), size_of(&key, head))?;
+        self.count_write(&key, before, head)?;
         self.overlay.set(key, after);
         Ok(())
     }
 
-    fn count_write(&mut self, key: &Key, old: Size, new: Size) -> Result<(), EntryError> {
+    fn count_write(
+        &mut self,
+        key: &Key,
+        old: Option<KeyHead>,
+        new: Option<KeyHead>,
+    ) -> Result<(), EntryError> {
         let state = &mut self.loaded.state;
-        state.keys = count_down(state.keys, old.keys as u64)? + new.keys as u64;
-        state.bytes = count_down(state.bytes, old.bytes as u64)? + new.bytes as u64;
-        let growth = Size { keys: new.keys - old.keys, bytes: new.bytes - old.bytes };
-        state.ownership.count(key, growth, Position::of(state.version));
-        *self.written_bytes += new.bytes as u64;
-        self.effort.add(key, new.bytes as u64);
+        let old_bytes = bytes_of(key, old);
+        let new_bytes = bytes_of(key, new);
+        state.keys = count_down(state.keys, old.is_some().into())? + u64::from(new.is_some());
+        state.bytes = count_down(state.bytes, old_bytes)? + new_bytes;
+        let added_keys = i64::from(new.is_some()) - i64::from(old.is_some());
+        let added_bytes = new_bytes as i64 - old_bytes as i64;
+        state.spaces.add(key.space(), added_keys);
+        state.ownership.count(key, added_keys, added_bytes, Position::of(state.version));
+        *self.written_bytes += new_bytes;
+        self.effort.add(key, new_bytes);
         Ok(())
     }
 
@@ -138,6 +144,22 @@ impl<S: StateStore> EntryApplier<'_, S> {
             return Ok(overlaid.clone());
         }
         self.reader.read_key(self.store, &self.loaded.prefix, key)
+    }
+
+    /// Loads the old value if the mutation builds on it, or may orphan its pages.
+    pub(crate) fn load_for(
+        &self,
+        mutation: &Mutation,
+        old: Option<&mut Stored>,
+        clock: Timestamp,
+    ) -> Result<(), StoreError> {
+        let Some(old) = old.filter(|old| old.head.chunks > 0) else { return Ok(()) };
+        // Only a store builds on an expired value.
+        let is_ignored = mutation.rewrites_value() && old.head.is_expired(clock);
+        if old.head.tag.has_pages || (mutation.needs_old_value() && !is_ignored) {
+            self.load(&mutation.key, old)?;
+        }
+        Ok(())
     }
 
     /// Reads the chunks of a value, unless it is complete.

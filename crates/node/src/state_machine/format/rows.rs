@@ -11,7 +11,8 @@ use flotilla_storage::store::layout::{
     self, CHECKSUM_BYTES, CHUNK_BYTES, GENERATION_PREFIX_BYTES, RowKind,
 };
 use flotilla_storage::store::{StoreError, WriteBatch};
-use flotilla_types::{Key, KeyHead, ReplicaKey, Tag, Timestamp, Version};
+use flotilla_types::{Key, KeyHead, ReplicaKey, Space, Tag, Timestamp, Version};
+use std::borrow::Cow;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Makes the digest of a delete different from that of a put with the same bytes.
@@ -82,10 +83,27 @@ pub(crate) fn decode_head(relative_key: &[u8], row: Bytes) -> Result<(KeyHead, B
 /// The relative key of a chunk row, without its kind. It is unique: rows of the same length have
 /// keys of the same length.
 pub(crate) fn chunk_rest(key: &Key, number: u32) -> Vec<u8> {
-    let mut rest = Vec::with_capacity(key.as_bytes().len() + 4);
-    rest.extend_from_slice(key.as_bytes());
-    rest.extend_from_slice(&number.to_be_bytes());
-    rest
+    [&*name_of(key), &number.to_be_bytes()].concat()
+}
+
+/// A key as a part of the keys of its rows. Outside of database 0, it begins with the space.
+pub(crate) fn name_of(key: &Key) -> Cow<'_, [u8]> {
+    if key.space().is_default() {
+        Cow::Borrowed(key.as_bytes())
+    } else {
+        Cow::Owned([&[key.space().number()], key.as_bytes()].concat())
+    }
+}
+
+/// The inverse of [`name_of`], for a row of this kind.
+pub(crate) fn parse_name(kind: u8, mut name: &[u8]) -> Option<Key> {
+    let space = match RowKind::from_byte(kind)? {
+        RowKind::SpaceKey | RowKind::SpaceChunk | RowKind::SpaceExpiry => {
+            Space::decode(*name.split_off_first()?).ok().filter(|space| !space.is_default())?
+        }
+        _ => Space::DEFAULT,
+    };
+    Key::in_space(space, Bytes::copy_from_slice(name)).ok()
 }
 
 fn make_room(buffer: &mut BytesMut, bytes: usize) {
@@ -154,6 +172,7 @@ impl RowWriter {
         before: Option<KeyHead>,
         mut hash: u64,
     ) -> u64 {
+        let kind = RowKind::Key.in_space(key.space());
         let mut header = [0; KEY_ROW_HEADER_BYTES + DEADLINE_BYTES + 8];
         header[0] = if head.chunks == 0 { TAG_INLINE } else { TAG_CHUNKED };
         header[0] |= head.tag.encode() << TYPE_SHIFT;
@@ -165,17 +184,17 @@ impl RowWriter {
             end += DEADLINE_BYTES;
         }
         if head.chunks == 0 {
-            hash =
-                self.put_row(prefix, RowKind::Key, key.as_bytes(), &[&header[..end], value], hash);
+            hash = self.put_row(prefix, kind, &name_of(key), &[&header[..end], value], hash);
         } else {
             header[end..][..4].copy_from_slice(&head.value_bytes.to_le_bytes());
             header[end + 4..][..4].copy_from_slice(&head.chunks.to_le_bytes());
-            hash = self.put_row(prefix, RowKind::Key, key.as_bytes(), &[&header[..end + 8]], hash);
+            hash = self.put_row(prefix, kind, &name_of(key), &[&header[..end + 8]], hash);
+            let kind = RowKind::Chunk.in_space(key.space());
             for (number, chunk) in value.chunks(CHUNK_BYTES).enumerate() {
                 // The version shows that a chunk belongs to its key row.
                 let version = head.version.0.to_le_bytes();
                 let rest = chunk_rest(key, number as u32);
-                hash = self.put_row(prefix, RowKind::Chunk, &rest, &[&version, chunk], hash);
+                hash = self.put_row(prefix, kind, &rest, &[&version, chunk], hash);
             }
         }
         self.delete_chunks(prefix, key, head.chunks..before.map_or(0, |before| before.chunks), hash)
@@ -189,7 +208,7 @@ impl RowWriter {
         before: KeyHead,
         hash: u64,
     ) -> u64 {
-        let hash = self.delete_row(prefix, RowKind::Key, key.as_bytes(), hash);
+        let hash = self.delete_row(prefix, RowKind::Key.in_space(key.space()), &name_of(key), hash);
         self.delete_chunks(prefix, key, 0..before.chunks, hash)
     }
 
@@ -200,8 +219,9 @@ impl RowWriter {
         numbers: std::ops::Range<u32>,
         mut hash: u64,
     ) -> u64 {
+        let kind = RowKind::Chunk.in_space(key.space());
         for number in numbers {
-            hash = self.delete_row(prefix, RowKind::Chunk, &chunk_rest(key, number), hash);
+            hash = self.delete_row(prefix, kind, &chunk_rest(key, number), hash);
         }
         hash
     }

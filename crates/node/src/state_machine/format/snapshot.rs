@@ -69,7 +69,7 @@ impl Totals {
     fn count(&mut self, relative_key: &[u8], value: &[u8]) {
         self.rows += 1;
         self.bytes += (relative_key.len() + value.len()) as u64;
-        self.keys += u64::from(relative_key[0] == RowKind::Key as u8);
+        self.keys += u64::from(RowKind::is_key(relative_key[0]));
     }
 }
 

@@ -3,6 +3,7 @@
 //! It is one row, written in the same batch as the data, so that both always match after a crash.
 
 use crate::control::ControlState;
+use crate::protocol::counts::{KeyCount, SpaceCounts};
 use crate::protocol::ownership::Ownership;
 use crate::protocol::restore::RestoreState;
 use crate::state_machine::transaction::open::OpenTransactions;
@@ -21,6 +22,8 @@ pub const DIGEST_EVERY: u64 = 256;
 const FORMAT: u8 = 3;
 /// Of a shard that has taken part in a migration.
 const FORMAT_WITH_SLOTS: u8 = 4;
+/// Of a shard with keys outside of database 0. Their numbers follow, then another format.
+const FORMAT_WITH_SPACES: u8 = 5;
 
 /// Invariants: `generation` <= `generation_highest`. All replicas with the same applied index have
 /// the same state, except for `generation`, `generation_highest` and `filed_under`.
@@ -45,8 +48,9 @@ pub struct ReplicaState {
     pub hash: u64,
     /// The last multiple of [`DIGEST_EVERY`], with the digest there.
     pub marked_digest: Option<(LogIndex, u64)>,
-    /// The number of keys, including foreign ones.
+    /// The number of keys in all spaces, including foreign ones.
     pub keys: u64,
+    pub spaces: SpaceCounts,
     /// The bytes in keys and values.
     pub bytes: u64,
     pub restore: Option<RestoreState>,
@@ -71,12 +75,17 @@ impl ReplicaState {
             hash: 0,
             marked_digest: None,
             keys: 0,
+            spaces: SpaceCounts::default(),
             bytes: 0,
             restore: None,
             ownership: Ownership::default(),
             control: None,
             transactions: OpenTransactions::default(),
         }
+    }
+
+    pub fn key_count(&self) -> KeyCount {
+        self.spaces.split(self.keys)
     }
 
     /// The location of the current rows.
@@ -93,6 +102,9 @@ impl ReplicaState {
     }
 
     pub fn encode_into(&self, out: &mut BytesMut) {
+        if !self.spaces.is_empty() {
+            out.write_value(&(FORMAT_WITH_SPACES, self.spaces));
+        }
         let has_slots = self.ownership.slots.is_some();
         out.put_u8(if has_slots { FORMAT_WITH_SLOTS } else { FORMAT });
         out.put_u32_le(self.generation);
@@ -147,6 +159,8 @@ impl ReplicaState {
     pub fn decode(bytes: Bytes) -> Result<ReplicaState, DecodeError> {
         let mut reader = Reader::new(bytes);
         let r = &mut reader;
+        let has_spaces = r.skip_if(FORMAT_WITH_SPACES);
+        let spaces = if has_spaces { r.value("keys by space")? } else { SpaceCounts::default() };
         let has_slots = match r.u8("state format")? {
             FORMAT => false,
             FORMAT_WITH_SLOTS => true,
@@ -165,6 +179,7 @@ impl ReplicaState {
             ))
             .filter(|(index, _)| index.0 > 0),
             keys: r.u64("keys")?,
+            spaces,
             bytes: r.u64("bytes")?,
             filed_under: Some(ReplicaId(r.u64("replica id of the rows")?))
                 .filter(|replica| replica.0 != 0),

@@ -9,8 +9,9 @@
 
 use super::load::decode_state;
 use crate::control::{ControlState, RowKey};
+use crate::protocol::counts::SpaceCounts;
 use crate::state_machine::apply::{expiry, idempotency};
-use crate::state_machine::format::rows::decode_head;
+use crate::state_machine::format::rows::{decode_head, parse_name};
 use crate::state_machine::format::state::ReplicaState;
 use bytes::Bytes;
 use flotilla_storage::store::layout::{
@@ -45,7 +46,8 @@ struct Generation {
     filing: Filing,
     keys: u64,
     bytes: u64,
-    long: BTreeMap<Bytes, LongValue>,
+    spaces: SpaceCounts,
+    long: BTreeMap<Key, LongValue>,
     control: Vec<(RowKey, Bytes)>,
     /// The sum over the deadlines of all keys, minus the sum over the index. It must be 0 at the
     /// end.
@@ -66,7 +68,7 @@ pub struct CheckedRows {
     pub states: BTreeMap<ReplicaKey, ReplicaState>,
     pub damaged: BTreeSet<ReplicaKey>,
     pub rows: u64,
-    /// The keys in current generations.
+    /// The keys of all databases in current generations.
     pub keys: u64,
 }
 
@@ -153,10 +155,10 @@ impl RowCheck {
         }
         let open = self.open.as_mut().expect("it was just opened");
         let replica = open.replica;
-        let keys = open.keys;
+        let keys = open.database_keys();
         let version = self.states[&replica].version;
         let taken = open.take(&key[GENERATION_PREFIX_BYTES..], value);
-        self.keys += open.keys - keys;
+        self.keys += open.database_keys() - keys;
         match taken {
             Ok(Some(head)) if head.version > version => {
                 let what = format!(
@@ -195,10 +197,15 @@ impl Generation {
             filing,
             keys: 0,
             bytes: 0,
+            spaces: SpaceCounts::default(),
             long: BTreeMap::new(),
             control: Vec::new(),
             deadlines: 0,
         }
+    }
+
+    fn database_keys(&self) -> u64 {
+        self.spaces.split(self.keys).databases
     }
 
     /// Returns the head of a key row.
@@ -206,33 +213,35 @@ impl Generation {
         let wrong = |what: &str| format!("the row \"{}\" {what}", shown(relative_key));
         let rest = &relative_key[1..];
         let text = |error: flotilla_storage::store::StoreError| error.to_string();
+        let key_of =
+            |name| parse_name(relative_key[0], name).ok_or_else(|| wrong("has an invalid key"));
         match RowKind::from_byte(relative_key[0]) {
-            Some(RowKind::Key) => {
+            Some(RowKind::Key | RowKind::SpaceKey) => {
                 let (head, _) =
                     decode_head(relative_key, Bytes::copy_from_slice(value)).map_err(text)?;
-                let key = Key::new(rest.to_vec()).map_err(|error| wrong(&error.to_string()))?;
+                let key = key_of(rest)?;
                 self.keys += 1;
-                self.bytes += rest.len() as u64 + u64::from(head.value_bytes);
+                self.spaces.add(key.space(), 1);
+                self.bytes += key.as_bytes().len() as u64 + u64::from(head.value_bytes);
                 if let Some(deadline) = head.deadline {
                     let row = expiry::index_row(deadline, &key, head.value_bytes);
                     self.deadlines = self.deadlines.wrapping_add(xxh3_64(&row));
                 }
                 if head.chunks > 0 {
-                    self.long.insert(
-                        Bytes::copy_from_slice(rest),
-                        LongValue { head, chunks: 0, bytes: 0 },
-                    );
+                    self.long.insert(key, LongValue { head, chunks: 0, bytes: 0 });
                 }
                 return Ok(Some(head));
             }
-            Some(RowKind::Chunk) => {
+            Some(RowKind::Chunk | RowKind::SpaceChunk) => {
                 let body = layout::verify(relative_key, value).map_err(text)?;
                 let (key, number) =
                     rest.split_last_chunk::<4>().ok_or_else(|| wrong("has no number"))?;
                 let (version, piece) =
                     body.split_first_chunk::<8>().ok_or_else(|| wrong("has no version"))?;
-                let long =
-                    self.long.get_mut(key).ok_or_else(|| wrong("does not belong to a value"))?;
+                let long = self
+                    .long
+                    .get_mut(&key_of(key)?)
+                    .ok_or_else(|| wrong("does not belong to a value"))?;
                 if u64::from_le_bytes(*version) != long.head.version.0
                     || u32::from_be_bytes(*number) >= long.head.chunks
                 {
@@ -246,7 +255,7 @@ impl Generation {
                 let name = RowKey::decode(rest).map_err(|error| wrong(&error.to_string()))?;
                 self.control.push((name, Bytes::copy_from_slice(body)));
             }
-            Some(RowKind::Expiry) => {
+            Some(RowKind::Expiry | RowKind::SpaceExpiry) => {
                 let ((deadline, key), value_bytes) =
                     expiry::read_row(relative_key, value).map_err(text)?;
                 let row = expiry::index_row(deadline, &key, value_bytes as u32);
@@ -268,7 +277,7 @@ impl Generation {
             let LongValue { head, chunks, bytes } = long;
             return Err(format!(
                 "the value of key \"{}\" has {chunks} chunks with {bytes} bytes, not {} with {}",
-                shown(key),
+                shown(key.as_bytes()),
                 head.chunks,
                 head.value_bytes
             ));
@@ -278,6 +287,9 @@ impl Generation {
                 "the rows have {} keys with {} bytes, but the state counts {} with {}",
                 self.keys, self.bytes, state.keys, state.bytes
             ));
+        }
+        if self.spaces != state.spaces {
+            return Err("the numbers of keys by database do not match the state".to_owned());
         }
         if self.deadlines != 0 {
             return Err("the index of deadlines does not match the keys".to_owned());

@@ -96,8 +96,8 @@ pub(crate) fn open<V: StoreView>(
         // Everything in the state that follows from the applied entries.
         let counters =
             [index.0, term.0, state.version.0, state.clock.0, state.hash, state.keys, state.bytes];
-        let hash =
-            counters.iter().fold(0, |hash, number| xxh3_64_with_seed(&number.to_le_bytes(), hash));
+        let counters = counters.into_iter().chain(state.spaces.iter().map(|(_, keys)| keys as u64));
+        let hash = counters.fold(0, |hash, number| xxh3_64_with_seed(&number.to_le_bytes(), hash));
         let Filing { under, generation } = state.filing(replica);
         let prefix = layout::data_prefix(under, generation);
         let from = prefix.to_vec();
@@ -117,7 +117,7 @@ impl<V: StoreView> Scrub<V> {
             let relative_key = &key[GENERATION_PREFIX_BYTES..];
             layout::verify(relative_key, value)?;
             *hash = xxh3_64_with_seed(value, xxh3_64_with_seed(relative_key, *hash));
-            *keys += u64::from(relative_key[0] == RowKind::Key as u8);
+            *keys += u64::from(RowKind::is_key(relative_key[0]));
             bytes += (key.len() + value.len()) as u64;
             if bytes < bytes_max {
                 return Ok(ControlFlow::Continue(()));

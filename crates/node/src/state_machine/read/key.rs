@@ -57,7 +57,7 @@ pub(crate) fn find<S: StateStore>(
     clock: Timestamp,
     chunk_bytes_max: usize,
 ) -> Result<Found, StoreError> {
-    let row_key = layout::key_row(filing.under, filing.generation, key.as_bytes());
+    let row_key = filing.key_row(key.space(), key.as_bytes());
     match decode(&row_key, store.get(&row_key)?, clock, chunk_bytes_max)? {
         Found::Value(head, _) if head.chunks > 0 => {}
         found => return Ok(found),
@@ -79,7 +79,7 @@ pub(crate) fn find_cached<S: StateStore>(
     clock: Timestamp,
     chunk_bytes_max: usize,
 ) -> Option<Found> {
-    let row_key = layout::key_row(filing.under, filing.generation, key.as_bytes());
+    let row_key = filing.key_row(key.space(), key.as_bytes());
     match decode(&row_key, store.get_cached(&row_key)?, clock, chunk_bytes_max).ok()? {
         Found::Value(head, _) if head.chunks > 0 => {
             // No view is needed: after a concurrent write, the versions of the chunks do not match.
@@ -170,8 +170,9 @@ fn join_chunks(
     let damaged =
         |what: String| StoreError::Damaged(format!("the value of key \"{key}\" of {under} {what}"));
     let mut value = BytesMut::with_capacity(head.value_bytes as usize);
+    let kind = RowKind::Chunk.in_space(key.space());
     for number in 0..head.chunks {
-        let row_key = layout::data_row(under, generation, RowKind::Chunk, &chunk_rest(key, number));
+        let row_key = layout::data_row(under, generation, kind, &chunk_rest(key, number));
         let row = get(&row_key)?
             .ok_or_else(|| damaged(format!("lacks chunk {number} of {}", head.chunks)))?;
         let body = layout::verify(&row_key[GENERATION_PREFIX_BYTES..], &row)?;

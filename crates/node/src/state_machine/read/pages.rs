@@ -3,16 +3,21 @@
 //! The apply thread takes a view, and a scan thread reads its rows. So a cold disk or a long run of
 //! deleted rows does not delay writes.
 
-use super::scan::{Row, SharedView, Source, range_after};
+use super::key::read_chunks;
+use super::scan::{Row, SharedView, Source};
 use crate::protocol::migration::{Copied, Pace, Page, PageEnd};
 use crate::protocol::request::Reply;
 use crate::protocol::transaction::ShardReply;
-use crate::protocol::watch::{Filter, KeyChange, ListPage, ListRequest, Listed, Position};
+use crate::protocol::watch::{
+    ChangeKind, Filter, KeyChange, ListPage, ListRequest, Listed, Position, Spaces,
+};
 use crate::state_machine::ReplicaState;
 use crate::state_machine::apply::{Applier, LoadedReplica};
+use bytes::Bytes;
 use flotilla_storage::store::layout::Filing;
 use flotilla_storage::store::{StateStore, StoreError};
-use flotilla_types::{Key, KeyRange, ReplicaKey, Slots, Timestamp, planted_bug};
+use flotilla_types::{Key, ReplicaKey, Slot, Slots, Space, Timestamp, planted_bug};
+use std::iter::once;
 use std::sync::Arc;
 
 const SIZES_BYTES: usize = 1 << 20;
@@ -50,9 +55,18 @@ pub enum PageStart {
 #[derive(Debug)]
 pub struct PageRead {
     pub(crate) replica: ReplicaKey,
+    rows: Rows,
+    kind: ReadKind,
+}
+
+/// The rows of a replica at one moment.
+#[derive(Debug)]
+struct Rows {
+    replica: ReplicaKey,
     filing: Filing,
     view: SharedView,
-    kind: ReadKind,
+    /// The spaces that may have keys, in order.
+    spaces: Vec<Space>,
 }
 
 #[derive(Debug)]
@@ -130,7 +144,7 @@ impl<S: StateStore> Applier<S> {
                 }
                 let request = ListRequest {
                     slots,
-                    filter: Filter::default(),
+                    filter: Filter::all(Spaces::All),
                     after,
                     bytes_max,
                     is_for_restore: false,
@@ -138,27 +152,26 @@ impl<S: StateStore> Applier<S> {
                 ReadKind::Copy { request, page: Box::new(page), open }
             }
         };
-        let read = |view| PageRead {
+        let rows = |view| Rows {
             replica,
             filing: state.filing(replica),
             view: SharedView(Arc::new(view)),
-            kind,
+            spaces: once(Space::DEFAULT)
+                .chain(state.spaces.iter().map(|(space, _)| space))
+                .collect(),
         };
+        let read = |view| PageRead { replica, rows: rows(view), kind };
         Some(self.store.view().map(read).map(PageStart::Read))
     }
 }
 
 impl PageRead {
     pub(crate) fn run(self) -> Result<Reply, StoreError> {
-        let rows = |range, after: &Option<Key>| {
-            let range = range_after(range, after.as_ref());
-            Source::new(&*self.view.0, self.replica, self.filing, &range)
-        };
-        let list =
-            |request: &ListRequest| rows(request.filter.range(), &request.after).list(request);
+        let rows = self.rows;
+        let all = Filter::all(Spaces::All);
         Ok(match self.kind {
             ReadKind::List(request, position, clock) => {
-                let (keys, listed) = list(&request)?;
+                let (keys, listed) = rows.list(&request)?;
                 Reply::Shard(ShardReply::Listed(ListPage { keys, position, clock, listed }))
             }
             ReadKind::Sizes(after) => {
@@ -167,11 +180,11 @@ impl PageRead {
                     sizes.push((key.slot().0, key.as_bytes().len() as u32 + head.value_bytes));
                     Ok(0)
                 };
-                let listed = rows(KeyRange::default(), &after).walk(SIZES_BYTES, |_| true, add)?;
+                let listed = rows.walk(&all, after.as_ref(), SIZES_BYTES, |_| true, add)?;
                 Reply::Shard(ShardReply::Sizes(sizes, listed.cursor()))
             }
             ReadKind::Copy { request, mut page, open } => {
-                let (keys, listed) = list(&request)?;
+                let (keys, listed) = rows.list(&request)?;
                 page.changes.extend(keys);
                 match (open, &mut page.end) {
                     (Some(open), end) if listed == Listed::All => *end = open,
@@ -186,11 +199,67 @@ impl PageRead {
                     foreign.push((key, head));
                     Ok(head.chunks as usize * CHUNK_COST)
                 };
-                let source = rows(KeyRange::default(), &after);
-                let listed = source.walk(bytes_max as usize, |slot| !owned.contains(slot), add)?;
+                let is_foreign = |slot| !owned.contains(slot);
+                let listed =
+                    rows.walk(&all, after.as_ref(), bytes_max as usize, is_foreign, add)?;
                 let end = PageEnd::Cleaned(foreign, listed.cursor());
                 reply_of(Page { serial, changes: Vec::new(), results: Vec::new(), end })
             }
         })
+    }
+}
+
+impl Rows {
+    /// The keys of one page, and how far the list has come.
+    fn list(&self, request: &ListRequest) -> Result<(Vec<KeyChange>, Listed), StoreError> {
+        let mut keys = Vec::new();
+        let add = |Row { key, head, inline }| {
+            let value = match (request.filter.keys_only, head.chunks) {
+                (true, _) => Bytes::new(),
+                (false, 0) => inline,
+                (false, _) => read_chunks(&*self.view.0, self.filing, &key, head)?,
+            };
+            let bytes = if head.chunks > 0 { value.len() } else { 0 };
+            keys.push(KeyChange {
+                kind: ChangeKind::Create,
+                key,
+                version: head.version,
+                tag: head.tag,
+                deadline: head.deadline,
+                value,
+            });
+            Ok(bytes)
+        };
+        let ListRequest { filter, after, bytes_max, slots, .. } = request;
+        let is_selected = |slot| slots.contains(slot);
+        let listed = self.walk(filter, after.as_ref(), *bytes_max as usize, is_selected, add)?;
+        Ok((keys, listed))
+    }
+
+    /// Like [`Source::walk`], through one space after the other.
+    fn walk(
+        &self,
+        filter: &Filter,
+        after: Option<&Key>,
+        mut budget: usize,
+        is_selected: impl Fn(Slot) -> bool,
+        mut visit: impl FnMut(Row) -> Result<usize, StoreError>,
+    ) -> Result<Listed, StoreError> {
+        for &space in self.spaces.iter().filter(|space| filter.spaces.contains(**space)) {
+            let range = filter.range().in_space(space);
+            let range = match after {
+                Some(key) if key.space() > space => continue,
+                Some(key) if key.space() == space => {
+                    range.intersection(&range.behind(key.as_bytes()))
+                }
+                _ => range,
+            };
+            let source = Source::new(&*self.view.0, self.replica, self.filing, &range);
+            let listed = source.walk(&mut budget, &is_selected, &mut visit)?;
+            if listed != Listed::All {
+                return Ok(listed);
+            }
+        }
+        Ok(Listed::All)
     }
 }

@@ -6,12 +6,12 @@
 use super::key::{clock_if_current, read_chunks};
 use crate::protocol::request::{Failure, FailureReason};
 use crate::protocol::scan::{ITEM_BYTES, ScanChunk, ScanItem, ScanRequest};
-use crate::protocol::watch::{ChangeKind, KeyChange, ListRequest, Listed};
-use crate::state_machine::format::rows::decode_head;
+use crate::protocol::watch::Listed;
+use crate::state_machine::format::rows::{decode_head, parse_name};
 use bytes::Bytes;
-use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
+use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES};
 use flotilla_storage::store::{StoreError, StoreView};
-use flotilla_types::{GroupId, Key, KeyHead, KeyRange, ReplicaKey, Slot, Slots, Timestamp};
+use flotilla_types::{GroupId, Key, KeyHead, KeyRange, ReplicaKey, Slot, Slots, Space, Timestamp};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::ops::ControlFlow;
@@ -23,8 +23,6 @@ const READ_AHEAD_ROWS_MIN: usize = 8;
 const READ_AHEAD_BYTES: usize = 256 << 10;
 /// Looking at a row costs as much as reading this many bytes.
 const ROW_BYTES: usize = 64;
-/// The offset of the key in the store's key of a key row.
-const KEY_AT: usize = GENERATION_PREFIX_BYTES + 1;
 
 /// The rows of a store at one moment.
 #[derive(Clone)]
@@ -147,14 +145,10 @@ fn merge(
     Ok(chunk)
 }
 
-pub(crate) fn range_after(range: KeyRange, after: Option<&Key>) -> KeyRange {
-    after.map(|key| range.intersection(&range.behind(key.as_bytes()))).unwrap_or(range)
-}
-
 pub(crate) struct Row {
     pub(crate) key: Key,
     pub(crate) head: KeyHead,
-    inline: Bytes,
+    pub(crate) inline: Bytes,
 }
 
 /// The unread rows of one shard.
@@ -166,6 +160,7 @@ pub(crate) struct Source<'a> {
     clock: Timestamp,
     /// Rows of other slots are skipped.
     slots: Slots,
+    space: Space,
     skips_damage: bool,
     /// The unread range, as keys of the store.
     from: Vec<u8>,
@@ -206,8 +201,7 @@ impl<'a> Source<'a> {
         filing: Filing,
         range: &KeyRange,
     ) -> Source<'a> {
-        let row =
-            |rest: &[u8]| layout::data_row(filing.under, filing.generation, RowKind::Key, rest);
+        let row = |key: &[u8]| filing.key_row(range.space, key);
         let to = range.end.as_ref().map_or_else(|| layout::prefix_end(&row(&[])), |end| row(end));
         Source {
             view,
@@ -215,6 +209,7 @@ impl<'a> Source<'a> {
             filing,
             clock: Timestamp(0),
             slots: Slots::ALL,
+            space: range.space,
             skips_damage: false,
             from: row(&range.start),
             to,
@@ -222,52 +217,24 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// The keys of one page, and how far the list has come.
-    pub(crate) fn list(
-        &self,
-        request: &ListRequest,
-    ) -> Result<(Vec<KeyChange>, Listed), StoreError> {
-        let mut keys = Vec::new();
-        let add = |Row { key, head, inline }| {
-            let value = match (request.filter.keys_only, head.chunks) {
-                (true, _) => Bytes::new(),
-                (false, 0) => inline,
-                (false, _) => read_chunks(self.view, self.filing, &key, head)?,
-            };
-            let bytes = if head.chunks > 0 { value.len() } else { 0 };
-            keys.push(KeyChange {
-                kind: ChangeKind::Create,
-                key,
-                version: head.version,
-                tag: head.tag,
-                deadline: head.deadline,
-                value,
-            });
-            Ok(bytes)
-        };
-        let listed =
-            self.walk(request.bytes_max as usize, |slot| request.slots.contains(slot), add)?;
-        Ok((keys, listed))
-    }
-
     /// Visits the rows of some slots until the budget is used. Skipped rows count too. `visit`
     /// returns the cost beyond the row itself.
     pub(crate) fn walk(
         &self,
-        mut budget: usize,
+        budget: &mut usize,
         is_selected: impl Fn(Slot) -> bool,
         mut visit: impl FnMut(Row) -> Result<usize, StoreError>,
     ) -> Result<Listed, StoreError> {
         let mut listed = Listed::All;
         if self.from < self.to {
             self.view.try_scan(&self.from, &self.to, &mut |row_key, row| {
-                let cost = if is_selected(Slot::of(&row_key[KEY_AT..])) {
+                let cost = if is_selected(slot_of(self.space, row_key)) {
                     visit(read_row(row_key, row)?)?
                 } else {
                     0
                 };
-                budget = budget.saturating_sub(ROW_BYTES + row_key.len() + row.len() + cost);
-                if budget > 0 {
+                *budget = budget.saturating_sub(ROW_BYTES + row_key.len() + row.len() + cost);
+                if *budget > 0 {
                     return Ok(ControlFlow::Continue(()));
                 }
                 listed = Listed::Through(read_key(row_key)?);
@@ -286,7 +253,7 @@ impl<'a> Source<'a> {
         let mut bytes = 0;
         let mut last = None;
         let mut visit = |row_key: &[u8], row: &[u8]| {
-            if !slots.contains(Slot::of(&row_key[KEY_AT..])) {
+            if !slots.contains(slot_of(self.space, row_key)) {
                 return ControlFlow::Continue(());
             }
             match read_row(row_key, row) {
@@ -331,6 +298,12 @@ fn read_row(row_key: &[u8], row: &[u8]) -> Result<Row, StoreError> {
 }
 
 fn read_key(row_key: &[u8]) -> Result<Key, StoreError> {
-    Key::new(Bytes::copy_from_slice(&row_key[KEY_AT..]))
-        .map_err(|error| StoreError::Damaged(format!("key row: {error}")))
+    let relative_key = &row_key[GENERATION_PREFIX_BYTES..];
+    let invalid = || format!("invalid key row \"{}\"", relative_key.escape_ascii());
+    parse_name(relative_key[0], &relative_key[1..]).ok_or_else(|| StoreError::Damaged(invalid()))
+}
+
+fn slot_of(space: Space, row_key: &[u8]) -> Slot {
+    let key_at = GENERATION_PREFIX_BYTES + 1 + usize::from(!space.is_default());
+    Slot::in_space(space, &row_key[key_at..])
 }

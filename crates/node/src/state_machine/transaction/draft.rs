@@ -118,7 +118,8 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 (Expected::Exists(exists), present) => present.is_some() == *exists,
                 (Expected::Version(version), Some(stored)) => stored.head.version == *version,
                 (Expected::Value(value), Some(mut stored))
-                    if value.len() == stored.head.value_bytes as usize =>
+                    if stored.head.tag.is_string()
+                        && value.len() == stored.head.value_bytes as usize =>
                 {
                     self.load(key, &mut stored)?;
                     stored.value == value
@@ -183,24 +184,21 @@ impl<S: StateStore> EntryApplier<'_, S> {
         mut current: Option<Stored>,
     ) -> Result<MutationResult, StoreError> {
         let key = &mutation.key;
-        let present = current.as_mut().filter(|stored| !stored.head.is_expired(draft.clock));
-        let bytes = rewritten_bytes(mutation, present.as_deref());
+        let present = current.as_ref().filter(|stored| !stored.head.is_expired(draft.clock));
+        let bytes = rewritten_bytes(mutation, present);
         if bytes > 0 && draft.rewritten >= REWRITTEN_BYTES_MAX {
             return Ok(MutationResult::Refused(WriteRefusal::TooManyRewrites));
         }
         draft.rewritten += bytes;
         self.effort.add(key, bytes);
-        if mutation.rewrites_value()
-            && let Some(stored) = present
-        {
-            self.load(key, stored)?;
-        }
+        self.load_for(mutation, current.as_mut(), draft.clock)?;
         draft.version.0 += 1;
         let (result, update) = evaluate(mutation, current.as_ref(), draft.clock, draft.version);
         if let KeyUpdate::Set(after) = update {
             draft.overlay.set(key.clone(), after.clone());
             draft.writes.push(Write {
                 key: key.clone(),
+                garbage: self.garbage_of(mutation, current.as_ref(), after.as_ref()),
                 before: current.map(|stored| stored.head),
                 after,
                 version: draft.version,

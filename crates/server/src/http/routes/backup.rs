@@ -159,7 +159,7 @@ pub(super) async fn restore<B: Backend>(
     Ok(match loaded {
         Ok(End { keys, point, .. }) => Response::json(
             StatusCode::OK,
-            format!("{{\"keys\":{keys},\"restore_point_ms\":{}}}\n", point.0),
+            format!("{{\"keys\":{},\"restore_point_ms\":{}}}\n", keys.databases, point.0),
         ),
         Err(problem) if problem.code == ErrorCode::NotEmpty => Response::problem(&problem),
         Err(problem) => Response { outcome: Some(outcome), ..Response::problem(&problem) },
@@ -197,7 +197,9 @@ async fn load<B: Backend>(
             let restore = match &mut restore {
                 Some(restore) => restore,
                 None => restore.insert(
-                    Restore::begin(request.gateway()?, block.backup).await.map_err(feed_problem)?,
+                    Restore::begin(request.gateway()?, block.backup, block.format)
+                        .await
+                        .map_err(feed_problem)?,
                 ),
             };
             restore.load(block).await.map_err(feed_problem)?;
