@@ -11,7 +11,8 @@ use super::scan::ScanParts;
 use crate::protocol::request::{FailureReason, Request};
 use crate::shards::replica::Replica;
 use crate::shards::replica::clients::Waiting;
-use crate::state_machine::COSTLY_BYTES;
+use crate::state_machine::transaction::draft::REWRITTEN_BYTES_MAX;
+use crate::state_machine::{COSTLY_BYTES, REWRITE_LIMIT_LEVEL};
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
 use flotilla_types::{Change, Edit, GroupId, Instant, Key, Mutation};
@@ -210,6 +211,14 @@ impl Replica {
             self.admit_write(waiter, request, scans, cx, turn);
         }
     }
+}
+
+/// The bytes that one transaction may copy. `None` if only the state machine's own limit applies.
+pub(super) fn rewrite_limit(cx: &Context) -> Option<u32> {
+    // The draft, the rows and the history for watches each have a copy.
+    let bytes = (cx.config.memory.total_bytes as u64 / 32).max(COSTLY_BYTES);
+    let applies = cx.control.format_level >= REWRITE_LIMIT_LEVEL && bytes < REWRITTEN_BYTES_MAX;
+    applies.then_some(bytes as u32)
 }
 
 fn is_rewrite(mutation: &Mutation) -> bool {

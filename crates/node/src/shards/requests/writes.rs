@@ -1,6 +1,7 @@
 //! Writes: from the clients of a shard to an entry of its Raft log, and from the applied entry back
 //! to them.
 
+use super::rewrites::rewrite_limit;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::state_machine::{GroupApplied, GroupApply};
@@ -45,6 +46,7 @@ impl Shards {
         turn: &mut Turn,
     ) -> bool {
         let Some(replica) = self.replicas.get_mut(&group) else { return false };
+        self.write_batch.mutations.set_rewrite_limit(rewrite_limit(cx));
         let count = replica.clients.fill(&mut self.write_batch.mutations, bytes_max);
         let time = replica.time(cx);
         let entry = self.write_batch.mutations.finish(time);

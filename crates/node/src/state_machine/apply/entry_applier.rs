@@ -94,7 +94,9 @@ impl<S: StateStore> EntryApplier<'_, S> {
         while let Some(item) = mutations.next_item().map_err(stop)? {
             let answer = match item {
                 Item::Mutation(mutation) => self.apply_mutation(mutation)?,
-                Item::Step(step) => self.apply_step(*step, needs_answers)?,
+                Item::Step(step) => {
+                    self.apply_step(*step, mutations.rewrite_limit(), needs_answers)?
+                }
             };
             if needs_answers {
                 answers.push(answer);

@@ -20,6 +20,10 @@ const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 9;
 /// Begins a step. No mutation begins with it.
 const STEP: u8 = 7;
+/// Begins a step with a limit for its rewrites.
+const LIMITED_STEP: u8 = 20;
+/// The first format level with such steps.
+pub const REWRITE_LIMIT_LEVEL: u32 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
@@ -33,6 +37,7 @@ pub struct MutationBatch {
     bytes: BytesMut,
     count: usize,
     rewrites: bool,
+    rewrite_limit: Option<u32>,
 }
 
 /// Decodes the mutations of one entry.
@@ -40,6 +45,7 @@ pub struct MutationBatch {
 pub struct Mutations {
     clock: Timestamp,
     reader: Reader,
+    rewrite_limit: Option<u32>,
 }
 
 impl MutationBatch {
@@ -51,10 +57,21 @@ impl MutationBatch {
 
     /// Like [`MutationBatch::push`].
     pub fn push_step(&mut self, step: &Step) -> bool {
-        let rewrites = step
-            .transaction()
-            .is_none_or(|transaction| transaction.mutations().any(Mutation::rewrites_value));
-        self.add(step.bytes(), rewrites, |out| out.write_value(&(STEP, step)))
+        // The end of a transaction rewrites whatever its prepare contained.
+        let rewrites = step.transaction().map_or(1, |transaction| {
+            transaction.mutations().filter(|mutation| mutation.rewrites_value()).count()
+        });
+        let limit = if rewrites > 1 { self.rewrite_limit } else { None };
+        self.add(step.bytes(), rewrites > 0, |out| match limit {
+            Some(limit) => out.write_value(&(LIMITED_STEP, limit, step)),
+            None => out.write_value(&(STEP, step)),
+        })
+    }
+
+    /// Replicas refuse each later step that would copy more than this many bytes of stored values,
+    /// besides its largest one. Needs [`REWRITE_LIMIT_LEVEL`].
+    pub fn set_rewrite_limit(&mut self, limit: Option<u32>) {
+        self.rewrite_limit = limit;
     }
 
     /// The rows of an entry must fit into memory together, so it has at most one item that may
@@ -102,7 +119,10 @@ impl Mutations {
     pub fn decode(data: Bytes) -> Result<Mutations, DecodeError> {
         let mut reader = Reader::new(data);
         match reader.u8("entry format")? {
-            FORMAT => Ok(Mutations { clock: Timestamp(reader.u64("entry clock")?), reader }),
+            FORMAT => {
+                let clock = Timestamp(reader.u64("entry clock")?);
+                Ok(Mutations { clock, reader, rewrite_limit: None })
+            }
             other => Err(DecodeError::Invalid("entry format", u64::from(other))),
         }
     }
@@ -112,12 +132,21 @@ impl Mutations {
         self.clock
     }
 
+    /// The [limit](MutationBatch::set_rewrite_limit) of the item that was returned last.
+    pub fn rewrite_limit(&self) -> Option<u32> {
+        self.rewrite_limit
+    }
+
     /// Returns `None` after the last item. Fails if a newer version wrote the item.
     pub fn next_item(&mut self) -> Result<Option<Item>, DecodeError> {
         if self.reader.remaining() == 0 {
             return Ok(None);
         }
+        self.rewrite_limit = None;
         Ok(Some(if self.reader.skip_if(STEP) {
+            Item::Step(self.reader.value("step")?)
+        } else if self.reader.skip_if(LIMITED_STEP) {
+            self.rewrite_limit = Some(self.reader.value("rewrite limit")?);
             Item::Step(self.reader.value("step")?)
         } else {
             Item::Mutation(Mutation::decode(&mut self.reader)?)
@@ -200,5 +229,25 @@ mod tests {
                 && !batch.push(&put(100))
                 && batch.push(&put(50))
         );
+    }
+
+    #[test]
+    fn only_a_step_with_several_rewrites_has_the_limit() {
+        use crate::protocol::transaction::Part;
+        use flotilla_types::{Edit, Key, Operation, Transaction};
+        let edit = Edit::SetDeadline { ttl: None, rules: Vec::new() };
+        let rewrite = Operation::Write(Mutation::edit(Key::new("k").expect("short"), edit));
+        for (count, start, limit) in [(1, &[7][..], None), (2, &[20, 5, 0, 0, 0], Some(5))] {
+            let transaction = Transaction::of(vec![rewrite.clone(); count]);
+            let step = Step::Run(Part { transaction, ..Part::default() });
+            let mut batch = MutationBatch::default();
+            batch.set_rewrite_limit(Some(5));
+            assert!(batch.push_step(&step));
+            let data = batch.finish(Timestamp(1));
+            assert!(data[HEADER_BYTES..].starts_with(start));
+            let mut items = Mutations::decode(data).expect("an entry");
+            assert_eq!(items.next_item(), Ok(Some(Item::Step(Box::new(step)))));
+            assert_eq!(items.rewrite_limit(), limit);
+        }
     }
 }

@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 /// Bytes of old values that one branch may copy. A small request could otherwise need any amount of
 /// memory.
-const REWRITTEN_BYTES_MAX: u64 = 256 << 20;
+pub(crate) const REWRITTEN_BYTES_MAX: u64 = 256 << 20;
 /// A sum of numbers with many digits takes as long as copying this many bytes.
 const LONG_FLOAT_BYTES: u64 = 8 << 20;
 const CREATION_BUCKETS: usize = 2048;

@@ -5,6 +5,7 @@
 
 pub(crate) mod draft;
 pub(crate) mod open;
+mod rewrite_limit;
 
 use super::apply::EntryError;
 use super::apply::entry_applier::EntryApplier;
@@ -32,13 +33,14 @@ impl<S: StateStore> EntryApplier<'_, S> {
     pub(crate) fn apply_step(
         &mut self,
         step: Step,
+        rewrite_limit: Option<u32>,
         needs_answers: bool,
     ) -> Result<Reply, EntryError> {
         match step {
-            Step::Run(part) => self.run(&part, needs_answers),
+            Step::Run(part) => self.run(&part, rewrite_limit, needs_answers),
             Step::Prepare(prepare) => {
                 let id = prepare.id;
-                let reply = self.prepare(prepare, needs_answers)?;
+                let reply = self.prepare(prepare, rewrite_limit, needs_answers)?;
                 if !matches!(reply, Reply::Shard(ShardReply::Prepared(_))) {
                     // The leader has locked its keys in advance.
                     self.transactions.push((id, self.loaded.state.transactions.get(id)));
@@ -96,9 +98,17 @@ impl<S: StateStore> EntryApplier<'_, S> {
         (id.number <= floor).then_some(ShardReply::Absent { floor })
     }
 
-    fn run(&mut self, part: &Part, needs_answers: bool) -> Result<Reply, EntryError> {
+    fn run(
+        &mut self,
+        part: &Part,
+        rewrite_limit: Option<u32>,
+        needs_answers: bool,
+    ) -> Result<Reply, EntryError> {
         if let Some(reply) = self.early_reply(part) {
             return Ok(reply);
+        }
+        if let Some(refusal) = self.refusal_of_rewrites(part, rewrite_limit)? {
+            return Ok(refusal);
         }
         let succeeded = self.checks_hold(part)?;
         let needs_results = needs_answers || part.transaction.request_id.is_some();
@@ -115,7 +125,12 @@ impl<S: StateStore> EntryApplier<'_, S> {
         self.commit(part, succeeded, draft).map(Reply::Transaction)
     }
 
-    fn prepare(&mut self, prepare: Prepare, needs_answers: bool) -> Result<Reply, EntryError> {
+    fn prepare(
+        &mut self,
+        prepare: Prepare,
+        rewrite_limit: Option<u32>,
+        needs_answers: bool,
+    ) -> Result<Reply, EntryError> {
         let id = prepare.id;
         let part = &prepare.part;
         if let Some(refusal) = self.refusal_of_late_prepare(id) {
@@ -123,6 +138,9 @@ impl<S: StateStore> EntryApplier<'_, S> {
         }
         if let Some(reply) = self.early_reply(part) {
             return Ok(reply);
+        }
+        if let Some(refusal) = self.refusal_of_rewrites(part, rewrite_limit)? {
+            return Ok(refusal);
         }
         let start = self.loaded.start();
         let holds = self.checks_hold(part)?;
