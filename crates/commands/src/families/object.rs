@@ -15,6 +15,8 @@ const EMBEDDED_BYTES_MAX: usize = 44;
 
 commands! {
     "generic" {
+        "object", -2, NONE, "container", "",
+            "Commands that describe a key", Parse(help);
         "object|encoding", 3, KEY, "readonly", "key",
             "Names the closest encoding of Redis", Run(|cx, a| describe(cx, a, encoding));
         "object|refcount", 3, KEY, "readonly", "key",
@@ -26,6 +28,8 @@ commands! {
             "Fails: reads are not tracked", Run(|cx, a| describe(cx, a, not_tracked));
         "object|help", 2, NONE, "", "",
             "Lists the subcommands", Parse(help);
+        "memory", -2, NONE, "container", "",
+            "Commands for sizes", Parse(help);
         "memory|usage", -3, KEY, "readonly", "key [SAMPLES count]",
             "Returns the stored bytes of a key, before compression", Run(usage);
         "memory|help", 2, NONE, "", "",

@@ -2,10 +2,11 @@
 
 use super::{at_least, key_count};
 use crate::arguments::{Arguments, is, syntax_error};
-use crate::collections::parse_score;
+use crate::collections::{parse_bound, parse_score};
 use crate::tree::Direction;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
+use flotilla_types::float;
 use std::time::Duration;
 
 /// The arguments of `LMPOP` and `ZMPOP`.
@@ -57,8 +58,11 @@ pub(crate) fn pop_count(words: &[Bytes]) -> Result<Option<u64>, Value> {
 
 /// Parses a timeout in seconds. `None` means that there is none.
 pub(crate) fn parse_timeout(arguments: &Arguments, word: &[u8]) -> Result<Option<Duration>, Value> {
-    let seconds =
-        parse_score(word).ok_or_else(|| Value::error("timeout is not a float or out of range"))?;
+    // Redis reads a long double here, which may also be hexadecimal.
+    let long_double = || parse_bound(float::add(b"0", word).ok()?.as_bytes());
+    let Some(seconds) = parse_score(word).or_else(long_double) else {
+        return Err(Value::error("timeout is not a float or out of range"));
+    };
     let millis = (seconds * 1000.0).ceil() as i64;
     match millis {
         ..0 => Err(Value::error("timeout is negative")),
