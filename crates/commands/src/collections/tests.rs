@@ -6,7 +6,7 @@ use crate::tree::tests::{check_rows, tiny_store};
 use crate::{Attempt, CallReply, Delay, Found, MemoryStore, Source};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_types::{Edit, Key, Lifetime, Rng, Stored};
+use flotilla_types::{Edit, Key, Lifetime, Pages, Rng, Stored, Tag, ValueType};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A node without a replica: it has the heads, but only the pages that it has fetched.
@@ -112,16 +112,39 @@ fn small_collections_keep_their_bytes() {
     }
 }
 
+/// The fixture has the head, then the pages from number 0. Never regenerate it.
 #[test]
-fn stored_pages_of_format_1_stay_readable() {
-    let mut store = tiny_store();
-    store.run("ZADD k -1.5 a 0 b 2 c 2 an-item-with-its-own-page inf e");
-    for (key, stored) in store.rows() {
-        let hex: String = stored.value.iter().map(|b| format!("{b:02x}")).collect();
-        println!(
-            "ROW {} {hex}",
-            flotilla_types::Pages::of_key(key).map_or("head".into(), |p| p.1.to_string())
-        );
+fn pages_of_format_1_stay_readable() {
+    let mut rows = include_str!("../../fixtures/sorted-set-1.hex").lines().map(|line| {
+        let byte = |index: usize| u8::from_str_radix(&line[2 * index..][..2], 16).unwrap();
+        Bytes::from_iter((0..line.len() / 2).map(byte))
+    });
+    let head = rows.next().unwrap();
+    let mut store = MemoryStore::default();
+    let stored = store.with(|cx| {
+        for (number, page) in (0..).zip(rows) {
+            cx.store_page(&Pages::decode(&head).unwrap(), number, page)?;
+        }
+        let tag = Tag { value_type: ValueType::SortedSet, has_pages: true };
+        cx.store(&Key::new(Bytes::from("k")).unwrap(), tag, head, crate::Lifetime::Clear)
+    });
+    stored.unwrap();
+    let members = "a b an-item-with-its-own-page c e";
+    assert_eq!(texts(&store.run("ZRANGE k 0 -1")).join(" "), members);
+    assert_eq!(show(&store.run(&format!("ZMSCORE k {members}"))), "[-1.5, 0.0, 2.0, 2.0, inf]");
+    assert_eq!(store.run("ZREM k a c"), Value::Integer(2));
+    check_rows(&store);
+}
+
+#[test]
+fn an_unreadable_head_is_an_error_and_can_be_deleted() {
+    let key = Key::new(Bytes::from("k")).unwrap();
+    for head in ["", "\x02\x01\x03\0", "\x01\x01\0\x09e\x03\0"] {
+        let mut store = MemoryStore::default();
+        let tag = Tag::of(ValueType::List);
+        store.with(|cx| cx.store(&key, tag, head.into(), crate::Lifetime::Clear)).unwrap();
+        assert_eq!(store.run("LPUSH k a"), Value::error(crate::damage_text(&key)));
+        assert_eq!(store.run("DEL k"), Value::Integer(1));
     }
 }
 
@@ -181,8 +204,8 @@ fn one_round_fetches_the_missing_pages_of_a_level() {
         &format!("HSET h{fields}"),
     ] {
         let (_, rounds, pages) = run_remotely(&mut store, line);
-        // A write may need a sibling to merge with.
-        let rounds_max = if line.starts_with("HSET") { 4 } else { 2 };
+        // A search may read a neighbor to compare its first key, and a write to merge with it.
+        let rounds_max = if line.ends_with(&fields) { 4 } else { 2 };
         assert!(rounds <= rounds_max && pages > 30, "{line}: {rounds} rounds, {pages} pages");
     }
     assert_eq!(run_remotely(&mut store, "HGET h 7").2, 2);

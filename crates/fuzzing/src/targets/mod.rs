@@ -1,6 +1,7 @@
 //! The targets, grouped by the crate of the decoder.
 
 mod api;
+mod collection;
 mod lines;
 mod node;
 mod redis;
@@ -24,6 +25,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "table_block", run: storage::table_block, seeds: storage::table_block_seeds },
     Target { name: "mutations", run: node::mutations, seeds: node::mutations_seeds },
     Target { name: "rows", run: node::rows, seeds: node::rows_seeds },
+    Target { name: "collection", run: collection::rows, seeds: collection::rows_seeds },
     Target { name: "snapshot_chunk", run: node::snapshot_chunk, seeds: node::snapshot_chunk_seeds },
     Target { name: "control", run: node::control, seeds: node::control_seeds },
     Target { name: "node_state", run: node::node_state, seeds: node::node_state_seeds },
