@@ -1,1 +1,29 @@
-//! Runs the scripts and collection commands of Flotilla.
+//! Runs calls: scripts, and commands on collections (decision 45).
+//!
+//! A call runs outside the state machine, on the leader of its first key. The [`Executor`] reads
+//! rows, runs the call, and commits the changed rows as an ordinary transaction. It stores nothing.
+//! Like `feed`, this crate has futures without a runtime, so the simulation runs the same code.
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `client`, `read` | on the client's node: sends a call; runs one that only reads |
+//! | `host`, `stats` | the interface between an executor and its node |
+//! | `scheduler` | queues calls, runs them in passes, and commits their groups |
+//! | `fetch`, `reservation` | gets rows from their leaders; keeps other writers away from them |
+//! | `sweeper` | deletes the pages of removed collections |
+
+mod client;
+mod fetch;
+mod host;
+mod read;
+mod reservation;
+mod scheduler;
+mod stats;
+mod sweeper;
+
+pub use client::{call, reply_of, request_of, timeout_of};
+pub use flotilla_commands::NoReplicas;
+pub use host::{Host, Options};
+pub use read::{read, read_with};
+pub use scheduler::{Executor, SlowResult, SlowRun};
+pub use stats::Stats;

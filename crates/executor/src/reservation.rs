@@ -18,7 +18,7 @@ use std::time::Duration;
 const VALUE_BYTES_MAX: u32 = 256 << 10;
 
 /// Dropping it releases the keys.
-pub struct Reservation {
+pub(crate) struct Reservation {
     node: Rc<dyn Gateway>,
     id: ReservationId,
     /// The shards that may have granted it.
@@ -28,7 +28,7 @@ pub struct Reservation {
 impl Reservation {
     /// Reserves the keys, and returns the rows of those that their leaders could read. It stops at
     /// the first shard that refuses. `id` is random.
-    pub async fn acquire(
+    pub(crate) async fn acquire(
         node: Rc<dyn Gateway>,
         id: u64,
         keys: Vec<Key>,
@@ -55,7 +55,7 @@ impl Reservation {
     }
 
     /// Sends the transaction at once, ahead of the writes that wait for the keys.
-    pub fn commit(mut self, transaction: Transaction, timeout: Duration) -> Pending<Reply> {
+    pub(crate) fn commit(mut self, transaction: Transaction, timeout: Duration) -> Pending<Reply> {
         let slots = self.node.slots();
         // A step that reaches the log ends the reservation in its shard.
         let mut logged = BTreeSet::new();

@@ -7,8 +7,8 @@ use super::overlay::{Base, Entry};
 use crate::{Machine, Row};
 use bytes::Bytes;
 use flotilla_types::{
-    Change, Check, Edit, Expected, Key, Lifetime, Mutation, Operation, Pages, Transaction, Version,
-    planted_bug,
+    Change, Check, Edit, Expected, Key, Lifetime, Mutation, MutationResult, Operation,
+    OperationResult, Pages, Transaction, Version, planted_bug,
 };
 use std::collections::BTreeMap;
 
@@ -40,6 +40,16 @@ pub struct Written {
     pub writer: usize,
     /// The version that the calls have read.
     pub old_version: Option<Version>,
+}
+
+impl Written {
+    /// Its version by the results of the transaction. `None` if it is absent.
+    pub fn version(&self, results: &[OperationResult]) -> Option<Version> {
+        match results.get(self.operation)? {
+            OperationResult::Written(MutationResult::Put { version, .. }) => Some(*version),
+            _ => None,
+        }
+    }
 }
 
 /// The key of each collection with pages after the pass, by group and id. Two groups can have the

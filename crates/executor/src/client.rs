@@ -1,0 +1,50 @@
+//! Sends a call to the leader of its first key.
+
+use flotilla_api::http::TIMEOUT_DEFAULT;
+use flotilla_commands::{CallReply, CallRequest};
+use flotilla_feed::Gateway;
+use flotilla_node::protocol::call::RoutedCall;
+use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
+use std::time::Duration;
+
+/// A script needs over 6 s of CPU time to reach its limit, and a busy machine takes longer.
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Sends the call at once, not when the future is polled.
+pub fn call(
+    node: &dyn Gateway,
+    request: &CallRequest,
+) -> impl Future<Output = Result<CallReply, Failure>> + use<> {
+    let reply = node.send(request_of(request), timeout_of(request));
+    async move { reply_of(reply.await) }
+}
+
+pub fn request_of(request: &CallRequest) -> Request {
+    Request::Call(Box::new(RoutedCall {
+        key: request.keys().next(),
+        may_write: !request.is_read_only(),
+        body: request.encode(),
+    }))
+}
+
+pub fn timeout_of(request: &CallRequest) -> Duration {
+    if request.has_script() { SCRIPT_TIMEOUT } else { TIMEOUT_DEFAULT }
+}
+
+pub fn reply_of(reply: Reply) -> Result<CallReply, Failure> {
+    let Reply::Called(body) = reply else { return Err(failure_of(reply)) };
+    CallReply::decode(body).map_err(|error| {
+        Failure::unknown(FailureReason::Damaged, format!("the reply is invalid: {error}"))
+    })
+}
+
+/// The failure for a reply that the caller did not expect.
+pub(crate) fn failure_of(reply: Reply) -> Failure {
+    match reply {
+        Reply::Failed(failure) => failure,
+        _ => Failure::unknown(
+            FailureReason::Damaged,
+            "the node answered a different request: this is a bug",
+        ),
+    }
+}

@@ -1,0 +1,168 @@
+//! Reads rows and lists of keys from their leaders.
+
+use crate::client::failure_of;
+use flotilla_commands::{KeyList, KeyQuery, limit_text};
+use flotilla_feed::Gateway;
+use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_node::protocol::scan::{PageFill, ScanPage, ScanRequest};
+use flotilla_types::{
+    Instant, Key, KeyHead, KeyRange, Operation, OperationResult, Stored, Transaction,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The memory of a row besides its key and value.
+const ROW_BYTES: usize = 192;
+/// Matching a pattern holds up the thread, so the pages of a list are small.
+const SCAN_BYTES_MAX: u32 = 128 << 10;
+const SCAN_ITEMS_MAX: u32 = 1000;
+
+#[derive(Default)]
+pub(crate) struct Fetched {
+    /// The values hold no memory of the node's replies.
+    pub(crate) rows: BTreeMap<Key, Option<Stored>>,
+    pub(crate) bytes: usize,
+    /// Whether the rows were too large to be read as of one moment.
+    pub(crate) is_split: bool,
+}
+
+impl Fetched {
+    pub(crate) fn get(&self, key: &Key) -> Option<&Stored> {
+        self.rows.get(key)?.as_ref()
+    }
+
+    pub(crate) fn add(&mut self, key: &Key, stored: Option<Stored>) {
+        self.bytes += row_bytes(key, stored.as_ref());
+        self.rows.insert(key.clone(), stored.map(unshared));
+    }
+}
+
+pub(crate) fn row_bytes(key: &Key, stored: Option<&Stored>) -> usize {
+    ROW_BYTES + key.as_bytes().len() + stored.map_or(0, |stored| stored.value.len())
+}
+
+/// A value may be a slice of a much larger buffer.
+pub(crate) fn unshared(stored: Stored) -> Stored {
+    Stored { value: stored.value.to_vec().into(), ..stored }
+}
+
+/// The result of a get.
+pub(crate) fn stored_of(result: OperationResult) -> Option<Stored> {
+    let OperationResult::Value { version, tag, value, expires_at } = result else { return None };
+    Some(Stored { head: KeyHead::of_value(version, tag, &value, expires_at), value })
+}
+
+/// The reply to a linearizable or a stale get.
+pub(crate) fn row_of(reply: Reply) -> Result<Option<Stored>, Failure> {
+    match reply {
+        Reply::Value { version, tag, value, expires_at } => {
+            Ok(stored_of(OperationResult::Value { version, tag, value, expires_at }))
+        }
+        Reply::Absent => Ok(None),
+        Reply::Stale { reply, .. } => row_of(*reply),
+        other => Err(failure_of(other)),
+    }
+}
+
+/// Reads the keys as of one moment.
+pub(crate) async fn rows_at_once(
+    node: &dyn Gateway,
+    keys: &[Key],
+    deadline: Instant,
+) -> Result<Vec<Option<Stored>>, Failure> {
+    let request = match keys {
+        [] => return Ok(Vec::new()),
+        [key] => Request::Get { key: key.clone() },
+        _ => {
+            let gets = keys.iter().cloned().map(Operation::Get).collect();
+            Request::Transaction(Box::new(Transaction::of(gets)))
+        }
+    };
+    match node.send(request, deadline - node.now()).await {
+        Reply::Transaction(result) => Ok(result.results.into_iter().map(stored_of).collect()),
+        reply => Ok(vec![row_of(reply)?]),
+    }
+}
+
+/// Like [`rows_at_once`], but it splits a read whose result is too large for a transaction.
+pub(crate) async fn rows(
+    node: &dyn Gateway,
+    keys: BTreeSet<Key>,
+    bytes_max: usize,
+    deadline: Instant,
+) -> Result<Fetched, Failure> {
+    let keys = Vec::from_iter(keys);
+    let mut fetched = Fetched::default();
+    let mut parts = vec![&keys[..]];
+    while let Some(part) = parts.pop() {
+        if fetched.bytes > bytes_max {
+            return Err(too_large(bytes_max));
+        }
+        match rows_at_once(node, part, deadline).await {
+            Ok(rows) => {
+                for (key, stored) in part.iter().zip(rows) {
+                    fetched.add(key, stored);
+                }
+            }
+            Err(failure) if failure.reason == FailureReason::TooLarge && part.len() > 1 => {
+                fetched.is_split = true;
+                parts.extend(part.chunks(part.len().div_ceil(2)));
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(fetched)
+}
+
+/// Returns the matching keys and their memory.
+pub(crate) async fn list(
+    node: &dyn Gateway,
+    query: KeyQuery,
+    bytes_max: usize,
+    deadline: Instant,
+) -> Result<(KeyList, usize), Failure> {
+    let mut keys = Vec::new();
+    let mut bytes = ROW_BYTES;
+    let mut rest = Some(query.pattern.range().in_space(query.space));
+    while let Some(range) = rest {
+        let page = scan(node, key_scan(range, PageFill::Whole), deadline).await?;
+        for item in page.items.iter().filter(|item| query.matches(&item.key)) {
+            bytes += size_of::<Key>() + item.bytes();
+            keys.push((item.key.unshared(), item.tag.value_type));
+        }
+        if bytes > bytes_max {
+            return Err(too_large(bytes_max));
+        }
+        rest = page.rest;
+    }
+    Ok((KeyList::new(query, keys), bytes))
+}
+
+pub(crate) fn key_scan(range: KeyRange, fill: PageFill) -> ScanRequest {
+    ScanRequest {
+        range,
+        reverse: false,
+        keys_only: true,
+        items_max: SCAN_ITEMS_MAX,
+        bytes_max: SCAN_BYTES_MAX,
+        fill,
+    }
+}
+
+pub(crate) async fn scan(
+    node: &dyn Gateway,
+    request: ScanRequest,
+    deadline: Instant,
+) -> Result<ScanPage, Failure> {
+    if node.now() >= deadline {
+        let detail = "listing the keys took too long: begin the pattern with a longer prefix";
+        return Err(Failure::not_applied(FailureReason::Timeout, detail));
+    }
+    match node.send(Request::Scan(request), deadline - node.now()).await {
+        Reply::Page(page) => Ok(page),
+        other => Err(failure_of(other)),
+    }
+}
+
+pub(crate) fn too_large(bytes_max: usize) -> Failure {
+    Failure::not_applied(FailureReason::TooLarge, limit_text("reads", bytes_max))
+}

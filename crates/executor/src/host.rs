@@ -1,0 +1,34 @@
+//! The services and settings that an executor gets from its node.
+
+use crate::{SlowResult, SlowRun};
+use bytes::Bytes;
+use flotilla_commands::{CallLimits, Machine};
+use flotilla_feed::{Gateway, Pending};
+use flotilla_node::protocol::request::Failure;
+use flotilla_types::{ShardId, Slots};
+
+/// The node of an executor.
+pub trait Host: Gateway {
+    /// Ends the [`flotilla_node::CallJob`] with this id.
+    fn answer(&self, id: u64, reply: Result<Bytes, Failure>);
+    /// The local replicas, for one pass. Reads may wait for the disk.
+    fn machine(&self) -> Box<dyn Machine + '_>;
+    fn leads(&self, shard: ShardId) -> bool;
+    /// Calls [`SlowRun::run`] on another thread. At most one run is in flight.
+    fn run_slowly(&self, run: SlowRun) -> Pending<SlowResult>;
+    /// Waits until shards that this node leads may have garbage markers.
+    fn garbage(&self) -> Pending<Vec<(ShardId, Slots)>>;
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    pub limits: CallLimits,
+    /// For unanswered calls. Commits in flight, with their replies, may use as much again.
+    pub waiting_bytes_max: usize,
+    /// For the rows that were committed or fetched in the last second.
+    pub cache_bytes_max: usize,
+    /// For the Lua states of one thread.
+    pub scripts_bytes_max: usize,
+    /// The ids of collections come from it, so it must be random for each start of each node.
+    pub seed: u64,
+}

@@ -1,0 +1,188 @@
+//! Runs a call that only reads, on the client's node.
+//!
+//! The heads are read linearizably, and need no checks afterwards. A page with the checksum that
+//! its parent has belongs to that moment too, whichever replica it comes from.
+
+use crate::{call, fetch};
+use bytes::Bytes;
+use flotilla_api::http::TIMEOUT_DEFAULT;
+use flotilla_api::redis::{Protocol, Value};
+use flotilla_commands::{
+    Attempt, CallLimits, CallReply, CallRequest, Caller, Context, Delay, Environment, Found,
+    Machine, Pass, Scripts, Source, Stop, Wanted, damage_text,
+};
+use flotilla_feed::Gateway;
+use flotilla_node::protocol::request::{Failure, FailureReason, Request};
+use flotilla_types::{Instant, Key, Stored};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Other connections share the thread, so a longer or larger read goes to an executor.
+const RUN_TIME_MAX: Duration = Duration::from_millis(2);
+const PAGES_MAX: usize = 64;
+/// Each level of a tree may need a run.
+const RUNS_MAX: usize = 12;
+
+/// Some keys as of one moment, and the pages that were fetched for them.
+struct Snapshot<'a> {
+    node: &'a dyn Gateway,
+    machine: &'a dyn Machine,
+    limits: &'a CallLimits,
+    request: &'a CallRequest,
+    seed: u64,
+    deadline: Instant,
+    /// Sorted.
+    keys: Vec<Key>,
+    heads: Vec<Option<Stored>>,
+    pages: BTreeMap<Key, Bytes>,
+}
+
+/// Like [`call`], for a request that [only reads](CallRequest::is_read_only). It uses an executor
+/// if the read is large, needs undeclared keys, or finds that a page has changed.
+///
+/// `machine` must not wait for the disk.
+pub async fn read(
+    node: &dyn Gateway,
+    machine: &dyn Machine,
+    limits: &CallLimits,
+    request: &CallRequest,
+    seed: u64,
+) -> Result<CallReply, Failure> {
+    let deadline = node.now() + TIMEOUT_DEFAULT;
+    let mut keys: Vec<Key> = request.keys().collect();
+    keys.sort_unstable();
+    keys.dedup();
+    if keys.len() > limits.rows_max {
+        return call(node, request).await;
+    }
+    let heads = fetch::rows_at_once(node, &keys, deadline).await?;
+    let pages = BTreeMap::new();
+    let mut snapshot =
+        Snapshot { node, machine, limits, request, seed, deadline, keys, heads, pages };
+    for _ in 0..RUNS_MAX {
+        let wanted = match snapshot.run(RUN_TIME_MAX, |pass, attempt| pass.run(attempt)) {
+            Ok(CallReply::Done(answer)) if answer.has_written => break,
+            Ok(reply) => return Ok(reply),
+            Err(Delay::Missing(wanted)) if wanted.query.is_none() => wanted,
+            Err(_) => break,
+        };
+        let is_small = snapshot.pages.len() + wanted.pages.len() <= PAGES_MAX;
+        if !is_small || !Box::pin(snapshot.fetch_pages(&wanted)).await? {
+            break;
+        }
+    }
+    drop(snapshot);
+    call(node, request).await
+}
+
+/// Runs `body` on a head that the caller has read, with all rights, until it has its pages. `None`:
+/// the key has changed, so they are gone.
+pub async fn read_with<T>(
+    node: &dyn Gateway,
+    machine: &dyn Machine,
+    limits: &CallLimits,
+    key: &Key,
+    head: &Stored,
+    mut body: impl FnMut(&mut Context) -> Result<T, Stop>,
+) -> Result<Option<T>, Failure> {
+    let mut snapshot = Snapshot {
+        node,
+        machine,
+        limits,
+        request: &CallRequest::new(Caller::admin(), key.space(), Protocol::Resp2, Vec::new()),
+        seed: 0,
+        deadline: node.now() + TIMEOUT_DEFAULT,
+        keys: vec![key.clone()],
+        heads: vec![Some(head.clone())],
+        pages: BTreeMap::new(),
+    };
+    loop {
+        let mut reason = FailureReason::TooLarge;
+        let classified = |cx: &mut Context| {
+            let result = body(cx);
+            if matches!(result, Err(Stop::Error(_))) {
+                reason = FailureReason::Damaged;
+            }
+            result
+        };
+        match snapshot.run(limits.time_max, |pass, attempt| pass.run_with(attempt, classified)) {
+            Ok(Ok(value)) => return Ok(Some(value)),
+            Ok(Err(Value::Error(text))) => {
+                return Err(Failure::not_applied(reason, text.trim_start_matches("ERR ")));
+            }
+            Err(Delay::Missing(ref wanted)) if snapshot.fetch_pages(wanted).await? => {}
+            _ => break,
+        }
+    }
+    match fetch::rows_at_once(node, &snapshot.keys, snapshot.deadline).await?.pop().flatten() {
+        Some(current) if current.head.version == head.head.version => {
+            Err(Failure::not_applied(FailureReason::Damaged, damage_text(key)))
+        }
+        _ => Ok(None),
+    }
+}
+
+impl Snapshot<'_> {
+    fn run<T>(&self, time_max: Duration, run: impl FnOnce(&mut Pass, &Attempt) -> T) -> T {
+        let scripts = &Scripts::new(0);
+        let environment = Environment { machine: self.machine, scripts, limits: self.limits };
+        let attempt = Attempt {
+            request: self.request,
+            source: self,
+            now_micros: self.node.time().0.saturating_mul(1000),
+            seed: self.seed,
+            time_max,
+            is_repeated: false,
+        };
+        run(&mut Pass::new(environment), &attempt)
+    }
+
+    /// Returns whether it has got new pages, and all with the right checksums. A few pages come
+    /// from the nearest replica, and the others from their leader.
+    async fn fetch_pages(&mut self, wanted: &Wanted) -> Result<bool, Failure> {
+        let count_before = self.pages.len();
+        if wanted.pages.len() <= PAGES_MAX {
+            let timeout = self.deadline - self.node.now();
+            let get = |key: &Key| self.node.send(Request::GetStale { key: key.clone() }, timeout);
+            let replies: Vec<_> = wanted.pages.keys().map(get).collect();
+            for (key, reply) in wanted.pages.keys().zip(replies) {
+                let stored = fetch::row_of(reply.await).ok().flatten();
+                self.add_page(key, stored.map(fetch::unshared), wanted);
+            }
+        }
+        let rest = wanted.pages.keys().filter(|key| !self.pages.contains_key(key));
+        let rest: BTreeSet<Key> = rest.cloned().collect();
+        let fetched =
+            fetch::rows(self.node, rest, self.limits.read_bytes_max, self.deadline).await?;
+        for (key, stored) in fetched.rows {
+            self.add_page(&key, stored, wanted);
+        }
+        Ok(!wanted.pages.is_empty() && self.pages.len() == count_before + wanted.pages.len())
+    }
+
+    fn add_page(&mut self, key: &Key, stored: Option<Stored>, wanted: &Wanted) {
+        if let Some(stored) = stored.filter(|stored| wanted.pages[key].accepts(&stored.value)) {
+            self.pages.insert(key.clone(), stored.value);
+        }
+    }
+
+    fn head(&self, key: &Key) -> Option<&Option<Stored>> {
+        self.heads.get(self.keys.binary_search(key).ok()?)
+    }
+}
+
+impl Source for Snapshot<'_> {
+    fn row(&self, key: &Key) -> Found {
+        self.head(key).cloned().map_or(Found::Unknown, Found::from)
+    }
+
+    fn page(&self, key: &Key, is_valid: &dyn Fn(&[u8]) -> bool) -> Option<Bytes> {
+        let local = || Some(self.machine.row(key)?.stored?.value);
+        self.pages.get(key).cloned().or_else(local).filter(|page| is_valid(page))
+    }
+
+    /// Stops the run at an undeclared key.
+    fn is_busy(&self, key: &Key) -> bool {
+        self.head(key).is_none()
+    }
+}

@@ -1,0 +1,111 @@
+//! Admits calls within the limits of an executor, and answers them.
+
+use super::{Call, Event, Scheduler};
+use crate::stats;
+use flotilla_commands::{CallReply, CallRequest};
+use flotilla_node::CallJob;
+use flotilla_node::protocol::request::{Failure, FailureReason};
+use std::cmp::Reverse;
+use std::time::Duration;
+
+const CALLS_MAX: usize = 10_000;
+/// How long the try of a woken client waits for those from other nodes. Otherwise the leader's own
+/// clients would get every element.
+const GATHERING_TIME: Duration = Duration::from_millis(2);
+
+/// The calls without an answer.
+#[derive(Default)]
+pub(super) struct Arrivals {
+    calls: usize,
+    bytes: usize,
+    gathered: Vec<Call>,
+}
+
+impl Arrivals {
+    pub(super) fn calls(&self) -> usize {
+        self.calls
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Counts more memory for an admitted call.
+    pub(super) fn grow(&mut self, call: &mut Call, bytes: usize) {
+        call.bytes += bytes;
+        self.bytes += bytes;
+    }
+}
+
+impl Scheduler {
+    pub(super) fn admit(&mut self, job: CallJob) {
+        let request = match self.check_room().and_then(|()| decode(&job)) {
+            Ok(request) => request,
+            Err(failure) => {
+                stats::add(&self.stats.refusals, 1);
+                return self.host.answer(job.id, Err(failure));
+            }
+        };
+        stats::add(&self.stats.calls, 1);
+        if request.has_script() {
+            stats::add(&self.stats.scripts, 1);
+        }
+        let call = Call::new(&job, request, self.rng.next_u64(), self.host.now());
+        self.arrivals.calls += 1;
+        self.arrivals.bytes += call.bytes;
+        if call.request.waited_ms.is_none() {
+            return self.queue.add(call);
+        }
+        if self.arrivals.gathered.is_empty() {
+            self.after(GATHERING_TIME, Event::Gathered);
+        }
+        self.arrivals.gathered.push(call);
+    }
+
+    /// The last call may exceed the limit on bytes, so that a large one is never starved.
+    fn check_room(&self) -> Result<(), Failure> {
+        let bytes_max = self.options.waiting_bytes_max;
+        if self.arrivals.calls < CALLS_MAX && self.arrivals.bytes < bytes_max {
+            return Ok(());
+        }
+        let detail = format!(
+            "too many calls are waiting at the key's leader: the limits are {CALLS_MAX} calls, and \
+             {bytes_max} bytes with this --memory-bytes"
+        );
+        Err(Failure::not_applied(FailureReason::Overloaded, detail))
+    }
+
+    pub(super) fn handle_gathered(&mut self) {
+        self.arrivals.gathered.sort_by_key(|call| Reverse(call.request.waited_ms));
+        for call in std::mem::take(&mut self.arrivals.gathered) {
+            self.queue.add(call);
+        }
+    }
+
+    pub(super) fn answer(&mut self, mut call: Box<Call>, reply: Result<CallReply, Failure>) {
+        self.queue.leave_lines(&mut call);
+        self.arrivals.calls -= 1;
+        self.arrivals.bytes -= call.bytes;
+        if matches!(reply, Ok(CallReply::Refused(_)) | Err(_)) {
+            stats::add(&self.stats.refusals, 1);
+        }
+        self.host.answer(call.id, reply.map(|reply| reply.encode()));
+    }
+
+    pub(super) fn answer_late(&mut self, call: Box<Call>) {
+        let detail = if call.conflicts > 0 {
+            "other clients kept changing the keys of the call: nothing was applied"
+        } else if call.overruns > 0 {
+            "the call is slow, and the node had too little CPU time for it: nothing was applied"
+        } else {
+            "the call has waited too long for its keys: nothing was applied"
+        };
+        self.answer(call, Err(Failure::not_applied(FailureReason::Timeout, detail)));
+    }
+}
+
+fn decode(job: &CallJob) -> Result<CallRequest, Failure> {
+    CallRequest::decode(job.body.clone()).map_err(|error| {
+        Failure::not_applied(FailureReason::Damaged, format!("the call is invalid: {error}"))
+    })
+}

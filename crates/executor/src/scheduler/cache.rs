@@ -1,0 +1,189 @@
+//! The rows for a run: those of the local replicas, and those that the executor has committed or
+//! fetched in the last second. The newer one counts. A wrong choice costs only a conflict.
+
+use super::queue::Queue;
+use crate::fetch::{Fetched, row_bytes, unshared};
+use bytes::Bytes;
+use flotilla_commands::{Found, KeyList, KeyQuery, LocalRow, Machine, Source};
+use flotilla_types::{Instant, Key, Stored, Version};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
+
+const KEEP_TIME: Duration = Duration::from_secs(1);
+/// A healthy follower has applied a commit after this time.
+const FOLLOWER_LAG: Duration = Duration::from_millis(250);
+
+/// Fetched rows stay in the cache while a call has their lease, so that its next run finds them.
+#[derive(Clone, Default)]
+pub(super) struct Lease(Arc<()>);
+
+/// The second thread shares it.
+#[derive(Clone)]
+pub(super) struct Cache(Arc<Mutex<Content>>);
+
+struct Content {
+    rows: BTreeMap<Key, Cached>,
+    bytes: usize,
+    /// Only rows with a lease may exceed it.
+    bytes_max: usize,
+    /// The time of the last tick.
+    now: Instant,
+}
+
+struct Cached {
+    stored: Option<Stored>,
+    /// The last version that the key is known to have had, also if it is absent now.
+    version: Version,
+    since: Instant,
+    lease: Weak<()>,
+}
+
+/// The [`Source`] of one run.
+pub(super) struct Rows<'a> {
+    pub(super) cache: &'a Cache,
+    pub(super) machine: &'a dyn Machine,
+    pub(super) lists: &'a [Arc<KeyList>],
+    /// With the number of the call. A slow run does not see the queue.
+    pub(super) queue: Option<(&'a Queue, u64)>,
+}
+
+impl Cache {
+    pub(super) fn new(bytes_max: usize) -> Cache {
+        let content = Content { rows: BTreeMap::new(), bytes: 0, bytes_max, now: Instant::ZERO };
+        Cache(Arc::new(Mutex::new(content)))
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.lock().bytes
+    }
+
+    /// Drops the rows without a lease if the cache is full. Returns the bytes beyond its limit.
+    pub(super) fn make_room(&self) -> usize {
+        let mut content = self.lock();
+        if content.bytes > content.bytes_max {
+            content.evict(|_| true);
+        }
+        content.bytes.saturating_sub(content.bytes_max)
+    }
+
+    pub(super) fn add_fetched(&self, fetched: Fetched, now: Instant) -> Lease {
+        let lease = Lease::default();
+        let mut content = self.lock();
+        for (key, stored) in fetched.rows {
+            let version = stored.as_ref().map_or(Version(0), |stored| stored.head.version);
+            content.insert(
+                &key,
+                Cached { stored, version, since: now, lease: Arc::downgrade(&lease.0) },
+            );
+        }
+        lease
+    }
+
+    /// `version` is the new one of a put, or the one that a delete has removed.
+    pub(super) fn add_committed(
+        &self,
+        key: &Key,
+        stored: Option<Stored>,
+        version: Version,
+        now: Instant,
+    ) {
+        let mut content = self.lock();
+        if content.bytes + row_bytes(key, stored.as_ref()) > content.bytes_max {
+            return content.remove(key);
+        }
+        let stored = stored.map(unshared);
+        content.insert(key, Cached { stored, version, since: now, lease: Weak::new() });
+    }
+
+    pub(super) fn remove(&self, key: &Key) {
+        self.lock().remove(key);
+    }
+
+    /// A cache that is filling up keeps only the rows that followers may still lack.
+    pub(super) fn age(&self, now: Instant) {
+        let mut content = self.lock();
+        let time = if content.bytes > content.bytes_max / 2 { FOLLOWER_LAG } else { KEEP_TIME };
+        content.now = now;
+        content.evict(|cached| now - cached.since >= time);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Content> {
+        self.0.lock().expect("no holder of the cache panics")
+    }
+}
+
+impl Content {
+    fn insert(&mut self, key: &Key, mut new: Cached) {
+        self.bytes += row_bytes(key, new.stored.as_ref());
+        let Some(old) = self.rows.get_mut(key) else {
+            self.rows.insert(key.unshared(), new);
+            return;
+        };
+        self.bytes -= row_bytes(key, old.stored.as_ref());
+        if new.stored.is_none() {
+            new.version = new.version.max(old.version);
+        }
+        *old = new;
+    }
+
+    fn remove(&mut self, key: &Key) {
+        if let Some(old) = self.rows.remove(key) {
+            self.bytes -= row_bytes(key, old.stored.as_ref());
+        }
+    }
+
+    fn evict(&mut self, is_old: impl Fn(&Cached) -> bool) {
+        for (key, old) in self.rows.extract_if(.., |_, row| is_old(row) && !row.is_leased()) {
+            self.bytes -= row_bytes(&key, old.stored.as_ref());
+        }
+    }
+}
+
+impl Cached {
+    fn is_leased(&self) -> bool {
+        self.lease.strong_count() > 0
+    }
+
+    /// An absent key has no version to compare. A row that was just fetched then wins, so calls
+    /// make progress however far the replica is behind.
+    fn is_newer(&self, local: &LocalRow, now: Instant) -> bool {
+        match (&self.stored, &local.stored) {
+            (Some(_), Some(stored)) => self.version > stored.head.version,
+            _ if self.is_leased() => true,
+            (_, Some(stored)) => self.version >= stored.head.version,
+            // A prepared transaction raises the shard's version before it writes its rows.
+            (_, None) => self.version > local.version || now - self.since < FOLLOWER_LAG,
+        }
+    }
+}
+
+impl Source for Rows<'_> {
+    fn row(&self, key: &Key) -> Found {
+        let local = self.machine.row(key);
+        let content = self.cache.lock();
+        let cached = content.rows.get(key);
+        let Some(local) = local else {
+            return cached.map_or(Found::Unknown, |cached| cached.stored.clone().into());
+        };
+        let stored = match cached {
+            Some(cached) if cached.is_newer(&local, content.now) => cached.stored.clone(),
+            _ => local.stored,
+        };
+        stored.filter(|stored| !stored.head.is_expired(local.clock)).into()
+    }
+
+    fn page(&self, key: &Key, is_valid: &dyn Fn(&[u8]) -> bool) -> Option<Bytes> {
+        let valid = |stored: Option<Stored>| Some(stored?.value).filter(|page| is_valid(page));
+        let cached = self.cache.lock().rows.get(key).and_then(|cached| cached.stored.clone());
+        valid(cached).or_else(|| valid(self.machine.row(key)?.stored))
+    }
+
+    fn is_busy(&self, key: &Key) -> bool {
+        self.queue.is_some_and(|(queue, number)| queue.is_busy(key, number))
+    }
+
+    fn list(&self, query: &KeyQuery) -> Option<&KeyList> {
+        self.lists.iter().map(Arc::as_ref).find(|list| list.query == *query)
+    }
+}

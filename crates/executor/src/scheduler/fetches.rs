@@ -1,0 +1,118 @@
+//! Fetches the rows that one call needs before it runs again.
+
+use super::cache::Lease;
+use super::{Call, Event, Scheduler};
+use crate::fetch::{self, Fetched};
+use crate::stats;
+use flotilla_commands::{KeyList, Wanted, WantedHead, damage_text};
+use flotilla_feed::Gateway;
+use flotilla_node::protocol::request::{Failure, FailureReason};
+use flotilla_types::{Instant, Key};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+pub(super) struct Supply {
+    wanted: Wanted,
+    rows: Fetched,
+    /// With its memory.
+    list: Option<(KeyList, usize)>,
+}
+
+impl Scheduler {
+    pub(super) fn has_leader(&self, key: &Key) -> bool {
+        self.host.route_of(self.host.slots().shard_of(key).group()).is_some()
+    }
+
+    pub(super) fn fetch_keys(&mut self, call: Box<Call>, keys: Vec<Key>) {
+        self.fetch_wanted(call, Wanted { guessed: keys, ..Wanted::default() });
+    }
+
+    pub(super) fn fetch_wanted(&mut self, mut call: Box<Call>, wanted: Wanted) {
+        let heads = wanted.heads.iter().map(|head| &head.key);
+        let keys: BTreeSet<Key> =
+            wanted.pages.keys().chain(heads).chain(&wanted.guessed).cloned().collect();
+        // It waits alone for an election, so that its other keys stay usable.
+        if !keys.iter().all(|key| self.has_leader(key)) {
+            self.queue.leave_lines(&mut call);
+            call.reservation = None;
+        }
+        stats::add(&self.stats.fetches, 1);
+        let host = self.host.clone();
+        let bytes_max = self.options.limits.read_bytes_max;
+        self.spawn(async move {
+            let supply = supply(&*host, wanted, keys, bytes_max, call.deadline).await;
+            Event::Supplied(call, supply)
+        });
+    }
+
+    pub(super) fn handle_supplied(&mut self, mut call: Box<Call>, supply: Result<Supply, Failure>) {
+        match supply.and_then(|supply| self.take_supply(&mut call, supply)) {
+            Ok(()) => self.queue.put_back(call),
+            Err(failure) => self.answer(call, Err(failure)),
+        }
+    }
+
+    fn take_supply(&mut self, call: &mut Call, supply: Supply) -> Result<(), Failure> {
+        if let Some(key) = supply.damaged_key() {
+            return Err(Failure::not_applied(FailureReason::Damaged, damage_text(key)));
+        }
+        if supply.wanted.heads.iter().any(|head| head.version.is_some() && !supply.is_current(head))
+        {
+            call.conflicts += 1;
+        }
+        for key in supply.wanted.pages.keys() {
+            call.fetched_bytes += fetch::row_bytes(key, supply.rows.get(key));
+        }
+        if let Some((list, bytes)) = supply.list {
+            call.lists.push(Arc::new(list));
+            call.fetched_bytes += bytes;
+            self.arrivals.grow(call, bytes);
+        }
+        if call.fetched_bytes > self.options.limits.read_bytes_max {
+            return Err(fetch::too_large(self.options.limits.read_bytes_max));
+        }
+        call.leases.push(self.keep(supply.rows)?);
+        Ok(())
+    }
+
+    /// Puts fetched rows into the cache. It can exceed its limit by the reads of one call.
+    pub(super) fn keep(&mut self, rows: Fetched) -> Result<Lease, Failure> {
+        if self.cache.make_room() > self.options.limits.read_bytes_max {
+            let detail = "too many calls are reading large values: nothing was applied";
+            return Err(Failure::not_applied(FailureReason::Overloaded, detail));
+        }
+        Ok(self.cache.add_fetched(rows, self.host.now()))
+    }
+}
+
+async fn supply(
+    node: &dyn Gateway,
+    mut wanted: Wanted,
+    keys: BTreeSet<Key>,
+    bytes_max: usize,
+    deadline: Instant,
+) -> Result<Supply, Failure> {
+    let list = match wanted.query.take() {
+        Some(query) => Some(fetch::list(node, query, bytes_max, deadline).await?),
+        None => None,
+    };
+    Ok(Supply { wanted, rows: fetch::rows(node, keys, bytes_max, deadline).await?, list })
+}
+
+impl Supply {
+    fn is_current(&self, head: &WantedHead) -> bool {
+        self.rows.get(&head.key).is_some_and(|stored| Some(stored.head.version) == head.version)
+    }
+
+    /// A key whose head was current at a moment when one of its pages was wrong.
+    fn damaged_key(&self) -> Option<&Key> {
+        if self.rows.is_split || !self.wanted.heads.iter().all(|head| self.is_current(head)) {
+            return None;
+        }
+        let (_, page) = self.wanted.pages.iter().find(|(key, page)| {
+            self.rows.get(key).is_none_or(|stored| !page.accepts(&stored.value))
+        })?;
+        let head = self.wanted.heads.iter().find(|head| head.collection == page.collection)?;
+        Some(&head.key)
+    }
+}

@@ -1,0 +1,121 @@
+//! Calls that share a commit, and its request to the node.
+
+use super::Call;
+use flotilla_api::redis::Value;
+use flotilla_commands::{CallReply, Commit};
+use flotilla_feed::{Gateway, Pending};
+use flotilla_node::protocol::request::{Reply, Request};
+use flotilla_types::{
+    Check, Condition, Expected, Instant, Match, Mutation, Operation, OperationResult, Purpose,
+    Transaction, planted_bug,
+};
+
+pub(super) struct Group {
+    pub(super) members: Vec<Member>,
+    pub(super) commit: Commit,
+    /// The latest one of its calls. The node answers for a call whose own has passed.
+    pub(super) deadline: Instant,
+    /// Whether it has one shard, which this node leads. The local replica then has the rows before
+    /// the reply, so they need no cache.
+    pub(super) is_local: bool,
+    pub(super) was_reserved: bool,
+}
+
+/// A call that has completed its run.
+pub(super) struct Member {
+    pub(super) call: Box<Call>,
+    pub(super) reply: CallReply,
+    /// Among the completed calls of its pass.
+    pub(super) position: usize,
+}
+
+impl Member {
+    pub(super) fn has_written(&self) -> bool {
+        matches!(&self.reply, CallReply::Done(answer) if answer.has_written)
+    }
+}
+
+impl Group {
+    pub(super) fn new(commit: Commit) -> Group {
+        let members = Vec::with_capacity(1);
+        Group { members, commit, deadline: Instant::ZERO, is_local: false, was_reserved: false }
+    }
+
+    pub(super) fn add(&mut self, member: Member) {
+        self.deadline = self.deadline.max(member.call.deadline);
+        self.members.push(member);
+    }
+
+    pub(super) fn checks(&self) -> &[Check] {
+        &self.commit.transaction.checks
+    }
+
+    pub(super) fn has_error(&self) -> bool {
+        self.members.iter().any(|member| match &member.reply {
+            CallReply::Done(answer) => matches!(answer.values.last(), Some(Value::Error(_))),
+            reply => matches!(reply, CallReply::Refused(_)),
+        })
+    }
+
+    /// Unless the group is local, the results end with the head of each written row that has a
+    /// deadline. Only its shard knows that exactly.
+    pub(super) fn send(&mut self, node: &dyn Gateway) -> Pending<Reply> {
+        let timeout = self.deadline - node.now();
+        let mut then = std::mem::take(&mut self.commit.transaction.then);
+        planted_bug!(node, MessageBeforeCommit, {
+            let messages =
+                then.iter().filter(|one| one.key().internal_name(Purpose::Message).is_some());
+            let early = Transaction::of(messages.cloned().collect());
+            drop(node.send(Request::Transaction(Box::new(early)), timeout));
+        });
+        // A commit can use one reservation, and would wait for the others.
+        let held = self.members.iter_mut().filter_map(|member| member.call.reservation.take());
+        let reservation = held.reduce(|first, _| first);
+        self.was_reserved = reservation.is_some();
+        if !self.is_local {
+            let written = self.commit.written.iter();
+            let expiring =
+                written.filter(|one| one.row.as_ref().is_some_and(|row| row.ttl.is_some()));
+            then.extend(expiring.map(|written| Operation::Head(written.key.clone())));
+        }
+        if !self.was_reserved
+            && let Some(write) = take_single_write(self.checks(), &mut then)
+        {
+            return node.send(Request::Write(write), timeout);
+        }
+        let transaction = Transaction { checks: self.checks().to_vec(), ..Transaction::of(then) };
+        match reservation {
+            Some(reservation) => reservation.commit(transaction, timeout),
+            None => node.send(Request::Transaction(Box::new(transaction)), timeout),
+        }
+    }
+
+    /// Fills in [`flotilla_commands::Answer::version`].
+    pub(super) fn set_versions(&mut self, results: &[OperationResult]) {
+        for Member { call, reply, position } in &mut self.members {
+            if call.request.is_all_or_nothing
+                && let CallReply::Done(answer) = reply
+                && let Some(key) = call.request.keys().next()
+                && let Some(written) = self.commit.written.iter().rfind(|one| one.key == key)
+                && written.writer == *position
+            {
+                answer.version = written.version(results);
+            }
+        }
+    }
+}
+
+/// A commit of one row is a conditional write, which takes the node's fastest path.
+fn take_single_write(checks: &[Check], then: &mut Vec<Operation>) -> Option<Mutation> {
+    let ([check], [Operation::Write(write)]) = (checks, &then[..]) else { return None };
+    let condition = match check.expected {
+        _ if check.key != write.key => return None,
+        Expected::Version(version) => {
+            Condition { if_match: Some(Match::Versions(vec![version])), ..Condition::ALWAYS }
+        }
+        Expected::Exists(false) => Condition::IF_ABSENT,
+        _ => return None,
+    };
+    let Operation::Write(write) = then.pop()? else { return None };
+    Some(Mutation { condition, ..write })
+}

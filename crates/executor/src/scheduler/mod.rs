@@ -1,0 +1,224 @@
+//! Queues calls, runs them in passes, and commits their groups.
+//!
+//! One future owns all state. Requests to the node are tasks, and each ends with an [`Event`].
+//!
+//! ```text
+//! arrivals ─> queue ─> passes ─> commits ─> answer
+//!               ^        │          │
+//!               └─────── fetches, reservations, slow runs
+//! ```
+//!
+//! Invariants:
+//! 1. Only checks decide. Leadership, the cache and reservations affect speed, never results.
+//! 2. No reply leaves a run before its checks have held.
+//! 3. A call that may have written never runs again.
+#![allow(clippy::boxed_local, reason = "calls and groups move often, so they stay in boxes")]
+
+mod arrivals;
+mod cache;
+mod call;
+mod commits;
+mod contention;
+mod fetches;
+mod group;
+mod passes;
+mod queue;
+mod reserving;
+mod slow;
+
+pub use slow::{SlowResult, SlowRun};
+
+use crate::fetch::Fetched;
+use crate::reservation::Reservation;
+use crate::sweeper::sweep;
+use crate::{Host, Options, Stats, stats};
+use arrivals::Arrivals;
+use cache::Cache;
+use call::Call;
+use contention::Contention;
+use fetches::Supply;
+use flotilla_commands::Scripts;
+use flotilla_feed::Pending;
+use flotilla_node::CallJob;
+use flotilla_node::protocol::request::{Failure, Reply};
+use flotilla_types::Rng;
+use futures_util::StreamExt;
+use futures_util::future::join;
+use futures_util::stream::FuturesUnordered;
+use futures_util::task::AtomicWaker;
+use group::Group;
+use queue::Queue;
+use slow::SlowLane;
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+/// How often late calls are answered and old rows dropped. An idle executor has no timer.
+const TICK: Duration = Duration::from_millis(100);
+
+/// A handle of the executor of a node. Passes run within its future, so it needs its own thread.
+#[derive(Clone)]
+pub struct Executor(Rc<Inbox>);
+
+struct Inbox {
+    host: Rc<dyn Host>,
+    options: Options,
+    stats: Arc<Stats>,
+    jobs: RefCell<Vec<CallJob>>,
+    waker: AtomicWaker,
+}
+
+struct Scheduler {
+    host: Rc<dyn Host>,
+    options: Options,
+    stats: Arc<Stats>,
+    scripts: Rc<Scripts>,
+    rng: Rng,
+    tasks: FuturesUnordered<Pending<Event>>,
+    arrivals: Arrivals,
+    queue: Queue,
+    slow: SlowLane,
+    cache: Cache,
+    contention: Contention,
+    /// The memory of the groups in flight.
+    group_bytes: usize,
+    /// The earliest time of the next run, in microseconds.
+    next_micros: u64,
+    has_timer: bool,
+}
+
+/// The end of a task.
+enum Event {
+    Tick,
+    /// The tries of woken clients have waited for each other.
+    Gathered,
+    Reserved(Box<Call>, Reservation, Fetched),
+    Supplied(Box<Call>, Result<Supply, Failure>),
+    RanSlowly(Box<Call>, Box<SlowResult>),
+    GuessesFetched(Box<Group>, Result<Fetched, Failure>),
+    Committed(Box<Group>, Reply),
+    ConflictFetched(Box<Group>, Result<Fetched, Failure>),
+}
+
+impl Executor {
+    pub fn new(host: Rc<dyn Host>, options: Options, stats: Arc<Stats>) -> Executor {
+        let jobs = RefCell::default();
+        Executor(Rc::new(Inbox { host, options, stats, jobs, waker: AtomicWaker::new() }))
+    }
+
+    /// The result goes to [`Host::answer`].
+    pub fn submit(&self, job: CallJob) {
+        self.0.jobs.borrow_mut().push(job);
+        self.0.waker.wake();
+    }
+
+    /// Runs calls and sweeps garbage. It never returns.
+    pub fn run(&self) -> impl Future<Output = ()> + use<> {
+        let inbox = self.0.clone();
+        async move {
+            let mut scheduler = Scheduler::new(&inbox);
+            let calls = poll_fn(|cx| scheduler.poll(&inbox, cx));
+            join(calls, sweep(&*inbox.host, &inbox.stats)).await;
+        }
+    }
+}
+
+impl Scheduler {
+    fn new(inbox: &Inbox) -> Scheduler {
+        let options = inbox.options;
+        Scheduler {
+            host: inbox.host.clone(),
+            options,
+            stats: inbox.stats.clone(),
+            scripts: Rc::new(Scripts::new(options.scripts_bytes_max)),
+            rng: Rng::new(options.seed),
+            tasks: FuturesUnordered::new(),
+            arrivals: Arrivals::default(),
+            queue: Queue::default(),
+            slow: SlowLane::default(),
+            cache: Cache::new(options.cache_bytes_max),
+            contention: Contention::default(),
+            group_bytes: 0,
+            next_micros: 0,
+            has_timer: false,
+        }
+    }
+
+    /// Runs at most one pass, so that the thread delivers replies between passes.
+    fn poll(&mut self, inbox: &Inbox, cx: &mut Context) -> Poll<()> {
+        inbox.waker.register(cx.waker());
+        for job in inbox.jobs.take() {
+            self.admit(job);
+        }
+        self.handle_events(cx);
+        if self.can_run() {
+            self.run_pass();
+            self.handle_events(cx);
+        }
+        if self.can_run() {
+            cx.waker().wake_by_ref();
+        }
+        stats::set(&self.stats.waiting_calls, self.arrivals.calls());
+        stats::set(&self.stats.waiting_bytes, self.arrivals.bytes());
+        stats::set(&self.stats.cache_bytes, self.cache.bytes());
+        stats::set(&self.stats.script_bytes, self.scripts.bytes() + self.slow.script_bytes());
+        Poll::Pending
+    }
+
+    fn can_run(&self) -> bool {
+        self.queue.has_ready() && self.group_bytes <= self.options.waiting_bytes_max
+    }
+
+    fn handle_events(&mut self, cx: &mut Context) {
+        loop {
+            self.start_timer();
+            let Poll::Ready(Some(event)) = self.tasks.poll_next_unpin(cx) else { return };
+            match event {
+                Event::Tick => self.handle_tick(),
+                Event::Gathered => self.handle_gathered(),
+                Event::Reserved(call, held, rows) => self.handle_reserved(call, held, rows),
+                Event::Supplied(call, supply) => self.handle_supplied(call, supply),
+                Event::RanSlowly(call, result) => self.handle_slow_result(call, *result),
+                Event::GuessesFetched(group, rows) => self.handle_guesses(group, rows),
+                Event::Committed(group, reply) => self.handle_committed(group, reply),
+                Event::ConflictFetched(group, rows) => self.handle_conflict(group, rows),
+            }
+        }
+    }
+
+    fn spawn(&mut self, task: impl Future<Output = Event> + 'static) {
+        self.tasks.push(Box::pin(task));
+    }
+
+    fn after(&mut self, time: Duration, event: Event) {
+        let timer = self.host.sleep_until(self.host.now() + time);
+        self.spawn(async move {
+            timer.await;
+            event
+        });
+    }
+
+    fn start_timer(&mut self) {
+        if self.has_timer {
+            return;
+        }
+        if self.arrivals.calls() > 0 || self.cache.bytes() > 0 || !self.contention.is_empty() {
+            self.has_timer = true;
+            self.after(TICK, Event::Tick);
+        }
+    }
+
+    fn handle_tick(&mut self) {
+        self.has_timer = false;
+        let now = self.host.now();
+        let late: Vec<_> = self.queue.take_late(now).chain(self.slow.take_late(now)).collect();
+        for call in late {
+            self.answer_late(call);
+        }
+        self.cache.age(now);
+        self.contention.expire(now);
+    }
+}

@@ -1,0 +1,142 @@
+//! Runs the calls that are ready in one pass.
+
+use super::cache::Rows;
+use super::group::Member;
+use super::{Call, Scheduler};
+use crate::stats;
+use flotilla_commands::{Attempt, CallReply, Delay, Environment, Machine, Pass};
+use flotilla_types::Key;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// For one run, and for starting the runs of a pass.
+pub(super) const QUICK_TIME: Duration = Duration::from_millis(10);
+/// No further run starts in a pass with this much memory.
+const PASS_BYTES_MAX: usize = 4 << 20;
+/// The time of a run does not follow an earlier one that is further ahead. The clock of that shard
+/// was wrong.
+const AHEAD_MICROS_MAX: u64 = 1_000_000;
+
+/// The calls that a pass has taken from the queue.
+#[derive(Default)]
+struct Taken {
+    completed: Vec<Member>,
+    /// The keys of their reservations.
+    reserved: BTreeSet<Key>,
+    /// These calls continue after the pass, when the queue knows its commits. Those without a delay
+    /// need a reservation.
+    postponed: Vec<(Box<Call>, Option<Delay>)>,
+}
+
+impl Scheduler {
+    pub(super) fn run_pass(&mut self) {
+        if !self.queue.find_runnable() {
+            return;
+        }
+        stats::add(&self.stats.passes, 1);
+        let host = self.host.clone();
+        let scripts = self.scripts.clone();
+        let limits = self.options.limits;
+        let machine = &*host.machine();
+        let mut pass = Pass::new(Environment { machine, scripts: &scripts, limits: &limits });
+        let taken = self.fill(&mut pass, machine);
+        self.start_groups(taken.completed, pass.finish());
+        for (call, delay) in taken.postponed {
+            match delay {
+                Some(delay) => self.handle_delay(call, delay),
+                None if self.queue.must_wait(&call) => self.queue.put_back(call),
+                None => self.reserve(call),
+            }
+        }
+    }
+
+    fn fill(&mut self, pass: &mut Pass, machine: &dyn Machine) -> Taken {
+        let mut taken = Taken::default();
+        let start = self.host.now();
+        let end = machine.now() + QUICK_TIME;
+        while let Some(mut call) = self.queue.take_runnable() {
+            let is_alone = call.is_alone;
+            if call.is_late(start) {
+                self.answer_late(call);
+            } else if (is_alone || call.overruns > 0) && !taken.completed.is_empty() {
+                self.queue.put_back(call);
+                break;
+            } else if self.lacks_reservation(&call, &taken.reserved) {
+                self.queue.enter_lines(&mut call);
+                taken.postponed.push((call, None));
+            } else if call.overruns > 0 {
+                self.run_slowly(call);
+            } else {
+                self.run(call, pass, machine, &mut taken);
+            }
+            if is_alone || pass.bytes() >= PASS_BYTES_MAX || machine.now() >= end {
+                break;
+            }
+        }
+        taken
+    }
+
+    fn lacks_reservation(&self, call: &Call, reserved: &BTreeSet<Key>) -> bool {
+        call.reservation.is_none() && self.contended_keys(call).any(|key| !reserved.contains(key))
+    }
+
+    fn run(
+        &mut self,
+        mut call: Box<Call>,
+        pass: &mut Pass,
+        machine: &dyn Machine,
+        taken: &mut Taken,
+    ) {
+        stats::add(&self.stats.runs, 1);
+        let now_micros = self.choose_time(&call, machine);
+        let queue = Some((&self.queue, call.number));
+        let result = pass.run(&Attempt {
+            request: &call.request,
+            source: &Rows { cache: &self.cache, machine, lists: &call.lists, queue },
+            now_micros,
+            seed: call.seed,
+            time_max: QUICK_TIME,
+            is_repeated: call.has_run,
+        });
+        self.queue.leave_lines(&mut call);
+        call.note_run(pass.last_keys());
+        match result {
+            Ok(reply) => {
+                if call.reservation.is_some() {
+                    taken.reserved.extend(call.reserved_keys.iter().cloned());
+                }
+                taken.completed.push(Member { call, reply, position: taken.completed.len() });
+            }
+            Err(delay) => {
+                self.queue.enter_lines(&mut call);
+                taken.postponed.push((call, Some(delay)));
+            }
+        }
+    }
+
+    /// The call is in line.
+    pub(super) fn handle_delay(&mut self, mut call: Box<Call>, delay: Delay) {
+        match delay {
+            Delay::Busy => self.queue.put_back(call),
+            Delay::Missing(wanted) => self.fetch_wanted(call, *wanted),
+            Delay::NeedsScript(sha) => self.answer(call, Ok(CallReply::NeedsScript(sha))),
+            // It may be looping on rows that never existed together.
+            Delay::TimeUp => {
+                call.overruns += 1;
+                let keys = call.keys().to_vec();
+                self.fetch_keys(call, keys);
+            }
+        }
+    }
+
+    /// The later of the node's time and the shard's clock. Each command gets its own microsecond.
+    pub(super) fn choose_time(&mut self, call: &Call, machine: &dyn Machine) -> u64 {
+        let clock = call.keys().first().and_then(|key| machine.clock(key));
+        let mut micros = self.host.time().max(clock.unwrap_or_default()).0.saturating_mul(1000);
+        if self.next_micros.saturating_sub(micros) <= AHEAD_MICROS_MAX {
+            micros = micros.max(self.next_micros);
+        }
+        self.next_micros = micros.saturating_add(call.request.commands.len() as u64);
+        micros
+    }
+}

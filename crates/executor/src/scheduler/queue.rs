@@ -1,0 +1,133 @@
+//! Decides which calls may run.
+//!
+//! A call waits while one of its keys has a commit in flight, or an earlier call in line. All lines
+//! are in the order of arrival, so there is neither deadlock nor starvation. A waiting call is
+//! looked at again only when it becomes the first of a free key.
+
+use super::Call;
+use flotilla_types::{Instant, Key};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Default)]
+pub(super) struct Queue {
+    /// Calls that may be able to run, by number.
+    ready: BTreeMap<u64, Box<Call>>,
+    blocked: BTreeMap<u64, Box<Call>>,
+    /// Only keys with commits or calls have a line.
+    lines: BTreeMap<Key, Line>,
+    last_number: u64,
+}
+
+#[derive(Default)]
+struct Line {
+    commits: u32,
+    /// Includes calls that are away for a fetch, a reservation or a slow run.
+    calls: BTreeSet<u64>,
+}
+
+impl Queue {
+    pub(super) fn add(&mut self, mut call: Call) {
+        self.last_number += 1;
+        call.number = self.last_number;
+        self.put_back(Box::new(call));
+    }
+
+    /// The call keeps its position.
+    pub(super) fn put_back(&mut self, call: Box<Call>) {
+        self.ready.insert(call.number, call);
+    }
+
+    pub(super) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Blocks the first calls until one can run. Returns whether there is one.
+    pub(super) fn find_runnable(&mut self) -> bool {
+        let Some(call) = self.take_runnable() else { return false };
+        self.put_back(call);
+        true
+    }
+
+    /// The earliest call that can run.
+    pub(super) fn take_runnable(&mut self) -> Option<Box<Call>> {
+        loop {
+            let (number, mut call) = self.ready.pop_first()?;
+            if !self.must_wait(&call) {
+                return Some(call);
+            }
+            // The commit that it waits for may be waiting for this reservation.
+            call.reservation = None;
+            self.enter_lines(&mut call);
+            self.blocked.insert(number, call);
+        }
+    }
+
+    pub(super) fn take_late(&mut self, now: Instant) -> impl Iterator<Item = Box<Call>> {
+        let lists = [&mut self.ready, &mut self.blocked].into_iter();
+        let late =
+            lists.flat_map(move |calls| calls.extract_if(.., move |_, call| call.is_late(now)));
+        late.map(|(_, call)| call)
+    }
+
+    pub(super) fn must_wait(&self, call: &Call) -> bool {
+        call.keys().iter().any(|key| self.is_busy(key, call.number))
+    }
+
+    /// Whether the call with this number must wait for the key.
+    pub(super) fn is_busy(&self, key: &Key, number: u64) -> bool {
+        let Some(line) = self.lines.get(key) else { return false };
+        line.commits > 0 || line.calls.first().is_some_and(|first| *first < number)
+    }
+
+    /// The first calls that wait for a key of `call`.
+    pub(super) fn followers(&self, call: &Call, count_max: usize) -> impl Iterator<Item = &Call> {
+        let lines = call.keys().iter().filter_map(|key| self.lines.get(key));
+        let numbers: BTreeSet<_> =
+            lines.flat_map(|line| line.calls.iter().take(count_max)).collect();
+        numbers.into_iter().filter_map(|number| Some(&**self.blocked.get(number)?)).take(count_max)
+    }
+
+    /// Makes later calls with its keys wait for it.
+    pub(super) fn enter_lines(&mut self, call: &mut Call) {
+        if !std::mem::replace(&mut call.is_in_line, true) {
+            for key in call.keys() {
+                self.lines.entry(key.clone()).or_default().calls.insert(call.number);
+            }
+        }
+    }
+
+    pub(super) fn leave_lines(&mut self, call: &mut Call) {
+        if std::mem::take(&mut call.is_in_line) {
+            for key in call.keys() {
+                self.shorten(key, |line| {
+                    line.calls.remove(&call.number);
+                });
+            }
+        }
+    }
+
+    pub(super) fn begin_commit(&mut self, keys: &[Key]) {
+        for key in keys {
+            self.lines.entry(key.clone()).or_default().commits += 1;
+        }
+    }
+
+    pub(super) fn end_commit(&mut self, keys: &[Key]) {
+        for key in keys {
+            self.shorten(key, |line| line.commits -= 1);
+        }
+    }
+
+    /// Changes a line, and wakes its first call if the key is free.
+    fn shorten(&mut self, key: &Key, change: impl FnOnce(&mut Line)) {
+        let line = self.lines.get_mut(key).expect("a key in use has a line");
+        change(line);
+        if line.commits > 0 {
+            return;
+        }
+        match line.calls.first() {
+            Some(first) => self.ready.extend(self.blocked.remove_entry(first)),
+            None => drop(self.lines.remove(key)),
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Reserves contended keys before a call runs, which guarantees its progress.
+
+use super::{Call, Event, Scheduler};
+use crate::fetch::{Fetched, stored_of};
+use crate::reservation::Reservation;
+use crate::stats;
+use flotilla_types::Key;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// After this many conflicts, a call reserves all its keys.
+const CONFLICTS_MAX: u32 = 3;
+/// A reservation also has the keys of this many waiting calls, so that they can share its commit.
+const FOLLOWERS_MAX: usize = 128;
+/// The keys of further followers are left out.
+const KEYS_MAX: usize = 1024;
+/// Long enough for the reservation of a dead holder to end.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+
+impl Scheduler {
+    /// The keys that the call should reserve.
+    pub(super) fn contended_keys<'a>(&self, call: &'a Call) -> impl Iterator<Item = &'a Key> {
+        let wants_all = call.conflicts >= CONFLICTS_MAX;
+        call.keys().iter().filter(move |key| wants_all || self.contention.is_contended(key))
+    }
+
+    /// The call is in line, so later ones wait for it.
+    pub(super) fn reserve(&mut self, mut call: Box<Call>) {
+        let mut keys: BTreeSet<Key> = self.contended_keys(&call).cloned().collect();
+        for follower in self.queue.followers(&call, FOLLOWERS_MAX) {
+            if keys.len() < KEYS_MAX {
+                keys.extend(self.contended_keys(follower).cloned());
+            }
+        }
+        let reachable = keys.iter().filter(|key| self.has_leader(key)).cloned().collect();
+        call.reserved_keys = keys;
+        stats::add(&self.stats.reservations, 1);
+        let timeout = WAIT_MAX.min(call.last_start - self.host.now());
+        let granted =
+            Reservation::acquire(self.host.clone(), self.rng.next_u64(), reachable, timeout);
+        self.spawn(async move {
+            let (reservation, rows) = granted.await;
+            let mut fetched = Fetched::default();
+            for (key, result) in rows {
+                fetched.add(&key, stored_of(result));
+            }
+            Event::Reserved(call, reservation, fetched)
+        });
+    }
+
+    pub(super) fn handle_reserved(
+        &mut self,
+        mut call: Box<Call>,
+        held: Reservation,
+        rows: Fetched,
+    ) {
+        let now = self.host.now();
+        for (key, stored) in &rows.rows {
+            self.contention.note_read(key, stored.as_ref().map(|stored| stored.head.version), now);
+        }
+        call.leases.extend(self.keep(rows).ok());
+        call.reservation = Some(held);
+        self.queue.put_back(call);
+    }
+}

@@ -1,0 +1,117 @@
+//! Runs calls that need more time on a second thread, so that they delay only their own keys.
+//!
+//! Each run has ten times the time of the last, up to the limit of a call. Shorter runs go first.
+
+use super::cache::{Cache, Rows};
+use super::group::Member;
+use super::passes::QUICK_TIME;
+use super::{Call, Event, Scheduler};
+use crate::stats;
+use flotilla_commands::{
+    Attempt, CallLimits, CallReply, CallRequest, Commits, Delay, Environment, KeyList, Machine,
+    Pass, Scripts,
+};
+use flotilla_types::{Instant, Key};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+#[derive(Default)]
+pub(super) struct SlowLane {
+    /// By overruns and number.
+    waiting: BTreeMap<(u32, u64), Box<Call>>,
+    is_running: bool,
+    script_bytes: usize,
+}
+
+/// A pass with one call.
+pub struct SlowRun {
+    request: Arc<CallRequest>,
+    cache: Cache,
+    lists: Vec<Arc<KeyList>>,
+    limits: CallLimits,
+    now_micros: u64,
+    seed: u64,
+    time_max: Duration,
+}
+
+pub struct SlowResult {
+    result: Result<CallReply, Delay>,
+    keys: Vec<Key>,
+    commits: Commits,
+    script_bytes: usize,
+}
+
+impl SlowLane {
+    pub(super) fn script_bytes(&self) -> usize {
+        self.script_bytes
+    }
+
+    pub(super) fn take_late(&mut self, now: Instant) -> impl Iterator<Item = Box<Call>> {
+        self.waiting.extract_if(.., move |_, call| call.is_late(now)).map(|(_, call)| call)
+    }
+}
+
+impl SlowRun {
+    /// `scripts` belongs to the calling thread.
+    pub fn run(self, machine: &dyn Machine, scripts: &Scripts) -> SlowResult {
+        let mut pass = Pass::new(Environment { machine, scripts, limits: &self.limits });
+        let result = pass.run(&Attempt {
+            request: &self.request,
+            source: &Rows { cache: &self.cache, machine, lists: &self.lists, queue: None },
+            now_micros: self.now_micros,
+            seed: self.seed,
+            time_max: self.time_max,
+            is_repeated: true,
+        });
+        let keys = pass.last_keys().to_vec();
+        SlowResult { result, keys, commits: pass.finish(), script_bytes: scripts.bytes() }
+    }
+}
+
+impl Scheduler {
+    pub(super) fn run_slowly(&mut self, mut call: Box<Call>) {
+        self.queue.enter_lines(&mut call);
+        self.slow.waiting.insert((call.overruns, call.number), call);
+        if !self.slow.is_running {
+            self.start_slow_run();
+        }
+    }
+
+    fn start_slow_run(&mut self) {
+        let Some((_, call)) = self.slow.waiting.pop_first() else { return };
+        self.slow.is_running = true;
+        stats::add(&self.stats.runs, 1);
+        stats::add(&self.stats.slow_runs, 1);
+        let host = self.host.clone();
+        let now_micros = self.choose_time(&call, &*host.machine());
+        let result = host.run_slowly(SlowRun {
+            request: call.request.clone(),
+            cache: self.cache.clone(),
+            lists: call.lists.clone(),
+            limits: self.options.limits,
+            now_micros,
+            seed: call.seed,
+            time_max: QUICK_TIME * 10u32.saturating_pow(call.overruns),
+        });
+        self.spawn(async move { Event::RanSlowly(call, Box::new(result.await)) });
+    }
+
+    pub(super) fn handle_slow_result(&mut self, mut call: Box<Call>, run: SlowResult) {
+        self.slow.is_running = false;
+        self.slow.script_bytes = run.script_bytes;
+        self.start_slow_run();
+        if self.host.now() >= call.deadline {
+            return self.answer_late(call);
+        }
+        self.queue.leave_lines(&mut call);
+        call.note_run(&run.keys);
+        match run.result {
+            Ok(reply) => self.start_groups(vec![Member { call, reply, position: 0 }], run.commits),
+            Err(delay) => {
+                self.queue.enter_lines(&mut call);
+                self.handle_delay(call, delay);
+            }
+        }
+    }
+}

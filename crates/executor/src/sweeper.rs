@@ -1,0 +1,93 @@
+//! Deletes the pages of collections whose heads are gone.
+//!
+//! The state machine leaves a garbage marker for each, and the leader of the marker's shard sweeps.
+//! The marker is deleted last, so any leader can continue.
+
+use crate::client::failure_of;
+use crate::fetch::{key_scan, scan};
+use crate::{Host, Stats, stats};
+use flotilla_node::protocol::request::{Failure, Reply, Request};
+use flotilla_node::protocol::scan::{PageFill, ScanItem, ScanRequest};
+use flotilla_types::{
+    Change, Check, Expected, Key, KeyRange, Mutation, Operation, Pages, Purpose, Slots,
+    Transaction, planted_bug,
+};
+use futures_util::future::{Either, join_all, select};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Markers that are swept at the same time, so that their entries share syncs.
+const PARALLEL_MARKERS: u32 = 8;
+
+/// Never returns.
+pub(crate) async fn sweep(host: &dyn Host, stats: &Stats) {
+    let mut shards = BTreeMap::new();
+    let mut garbage = host.garbage();
+    loop {
+        let retry = if shards.is_empty() {
+            Box::pin(std::future::pending())
+        } else {
+            host.sleep_until(host.now() + RETRY_DELAY)
+        };
+        if let Either::Left((found, _)) = select(&mut garbage, retry).await {
+            shards.extend(found);
+            garbage = host.garbage();
+        }
+        for (shard, slots) in std::mem::take(&mut shards) {
+            if sweep_slots(host, slots, stats).await.is_err() && host.leads(shard) {
+                shards.insert(shard, host.slots().slots_of(shard).unwrap_or(slots));
+            }
+        }
+    }
+}
+
+/// A marker that fails does not stop the others: its pages may be in another shard.
+async fn sweep_slots(host: &dyn Host, slots: Slots, stats: &Stats) -> Result<(), Failure> {
+    let mut result = Ok(());
+    let mut rest = Some(KeyRange::of_purpose(Purpose::Garbage));
+    while let Some(range) = rest {
+        let request = ScanRequest {
+            keys_only: false,
+            items_max: PARALLEL_MARKERS,
+            ..key_scan(range, PageFill::Slots(slots))
+        };
+        let page = scan(host, request, host.now() + TIMEOUT).await?;
+        let sweeps = page.items.iter().map(|marker| sweep_marker(host, marker, stats));
+        result = join_all(sweeps).await.into_iter().fold(result, Result::and);
+        rest = page.rest;
+    }
+    result
+}
+
+async fn sweep_marker(host: &dyn Host, marker: &ScanItem, stats: &Stats) -> Result<(), Failure> {
+    let mut rest = marker.value.as_deref().and_then(Pages::decode).map(|pages| pages.range());
+    while let Some(range) = rest {
+        let page = scan(host, key_scan(range, PageFill::Whole), host.now() + TIMEOUT).await?;
+        rest = page.rest;
+        let mut keys: Vec<Key> = page.items.into_iter().map(|item| item.key).collect();
+        let page_count = keys.len();
+        if rest.is_none() {
+            keys.push(marker.key.clone());
+        }
+        match host.send(Request::Transaction(deletion(host, marker, keys)), TIMEOUT).await {
+            Reply::Transaction(result) if result.succeeded => {
+                stats::add(&stats.swept_pages, page_count);
+            }
+            Reply::Transaction(_) => break,
+            other => return Err(failure_of(other)),
+        }
+    }
+    Ok(())
+}
+
+/// Without its check, a late transaction could delete pages that a restore has brought back.
+fn deletion(host: &dyn Host, marker: &ScanItem, keys: Vec<Key>) -> Box<Transaction> {
+    let delete = |key| Operation::Write(Mutation::new(key, Change::Delete));
+    let mut transaction = Box::new(Transaction::of(keys.into_iter().map(delete).collect()));
+    planted_bug!(host, SweepWithoutCheck, return transaction);
+    let expected = Expected::Version(marker.version);
+    transaction.checks.push(Check { key: marker.key.clone(), expected });
+    transaction
+}
