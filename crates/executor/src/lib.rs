@@ -23,7 +23,7 @@ mod sweeper;
 
 pub use client::{call, reply_of, request_of, timeout_of};
 pub use flotilla_commands::NoReplicas;
-pub use host::{Host, Options};
+pub use host::{Host, Options, local_row};
 pub use read::{read, read_with};
 pub use scheduler::{Executor, SlowResult, SlowRun};
 pub use stats::Stats;

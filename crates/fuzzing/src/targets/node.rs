@@ -4,6 +4,7 @@ use bytes::{Bytes, BytesMut};
 use flotilla_node::boot::Identity;
 use flotilla_node::control::{ControlChanges, ControlCommand, ControlState, Removal, RowKey};
 use flotilla_node::fuzzing;
+use flotilla_node::protocol::call::{Question, ReservationId, RoutedCall, Topic};
 use flotilla_node::protocol::message::DegradedReason;
 use flotilla_node::protocol::message::{
     Forward, LeaderCommit, LeaderCommits, PeerMessage, ScanForward,
@@ -225,6 +226,8 @@ pub(super) fn messages() -> Vec<PeerMessage> {
             request,
         })
     };
+    let body = Bytes::from_static(b"body");
+    let call = RoutedCall { key: Some(key("k")), may_write: true, body: body.clone() };
     let reply = |reply| PeerMessage::Reply { id: 5, reply, leader: Some(NodeId(7)) };
     let ask = ScanRequest {
         range: KeyRange::of_prefix(b"user/"),
@@ -247,6 +250,11 @@ pub(super) fn messages() -> Vec<PeerMessage> {
         PeerMessage::Gone { group, replica: ReplicaId(3) },
         forward(Request::Get { key: key("k") }),
         forward(Request::Write(put)),
+        forward(Request::Call(Box::new(call))),
+        forward(Request::Transaction(Box::default()).holding(Some(ReservationId(7)))),
+        reply(Reply::Called(body.clone())),
+        PeerMessage::Answer { number: 7, body: body.clone() },
+        PeerMessage::Ask { number: 7, question: Question { topic: Topic::Clients, body } },
         forward(Request::Write(Mutation::new(key("k"), Change::Delete))),
         reply(Reply::Value {
             version: Version(7),

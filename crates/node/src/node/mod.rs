@@ -280,8 +280,7 @@ impl Node {
 
     /// Lets another thread read the replicas on this node.
     pub fn local_rows(&self, store: Arc<dyn RowSource>) -> LocalRows {
-        let shards = self.shards.readable(self.time(), &self.cx);
-        LocalRows::new(Arc::clone(&self.cx.slots), shards, store)
+        LocalRows::new(self.shards.readable(&self.cx), store)
     }
 
     /// The shards that this node leads, with their slots.

@@ -1,13 +1,24 @@
 //! What the replicas on this node show to its executor.
 
 use super::Shards;
+use super::replica::Replica;
 use crate::store_worker::LocalShard;
-use crate::turn::Context;
-use flotilla_types::{ShardId, Slots, Timestamp};
+use crate::turn::{Context, Turn};
+use flotilla_types::{ShardId, Slots};
+
+impl Replica {
+    /// Wakes the sweeper. Call this when the leader may have got garbage markers.
+    pub(super) fn report_garbage(&self, turn: &mut Turn) {
+        let has_internal_keys = self.spaces.split(self.keys).internal > 0;
+        if has_internal_keys && self.is_leader() && !self.is_restoring() {
+            turn.effects.garbage.extend(self.key.group.shard());
+        }
+    }
+}
 
 impl Shards {
-    /// The replicas whose rows an executor may read. `time` is the node's.
-    pub(crate) fn readable(&self, time: Timestamp, cx: &Context) -> Vec<LocalShard> {
+    /// The replicas whose rows an executor may read.
+    pub(crate) fn readable(&self, cx: &Context) -> Vec<LocalShard> {
         let mut shards = Vec::with_capacity(self.replicas.len());
         for replica in self.replicas.values() {
             let slots = replica.slots(cx);
@@ -16,9 +27,7 @@ impl Shards {
             }
             shards.push(LocalShard {
                 clock: replica.clock,
-                time: replica.time_at(time, cx),
                 version: replica.history.end.version(),
-                is_leader: replica.is_leader(),
                 slots,
                 filing: replica.filing,
             });

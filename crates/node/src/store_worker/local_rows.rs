@@ -3,7 +3,6 @@
 //! The rows may be stale, or locked by a transaction. So a reader must check their versions before
 //! it shows a result.
 
-use crate::protocol::keyspace::SlotMap;
 use crate::state_machine::read::key::{self, Found};
 use bytes::Bytes;
 use flotilla_storage::store::StateStore;
@@ -16,11 +15,8 @@ use std::sync::Arc;
 pub struct LocalShard {
     /// Keys with a deadline up to this time count as absent.
     pub clock: Timestamp,
-    /// The time that an entry would get now: the node's, unless the shard's clock is ahead.
-    pub time: Timestamp,
     /// The replica has applied all changes up to this version, and perhaps later ones.
     pub version: Version,
-    pub is_leader: bool,
     pub(crate) slots: Slots,
     pub(crate) filing: Filing,
 }
@@ -30,8 +26,7 @@ pub enum LocalRow {
     Value(KeyHead, Bytes),
     /// The row may also have left this node just now. So fetch a row that must exist.
     Absent,
-    /// No replica here has the key, or its row is unreadable.
-    Unavailable,
+    Unreadable,
 }
 
 /// Hides the type of the store.
@@ -45,7 +40,7 @@ impl<S: StateStore> RowSource for S {
             Ok(Found::Value(head, value)) => LocalRow::Value(head, value),
             Ok(Found::Absent) => LocalRow::Absent,
             // A read through the node, or the next scrub, reports the damage.
-            Ok(Found::TooLong(_)) | Err(_) => LocalRow::Unavailable,
+            Ok(Found::TooLong(_)) | Err(_) => LocalRow::Unreadable,
         }
     }
 }
@@ -53,25 +48,15 @@ impl<S: StateStore> RowSource for S {
 /// The replicas that a node had in one turn. It is not a snapshot: reads also see later writes.
 #[derive(Clone)]
 pub struct LocalRows {
-    slots: Arc<SlotMap>,
     /// In the order of their slots.
     shards: Vec<LocalShard>,
     store: Arc<dyn RowSource>,
 }
 
 impl LocalRows {
-    pub(crate) fn new(
-        slots: Arc<SlotMap>,
-        mut shards: Vec<LocalShard>,
-        store: Arc<dyn RowSource>,
-    ) -> LocalRows {
+    pub(crate) fn new(mut shards: Vec<LocalShard>, store: Arc<dyn RowSource>) -> LocalRows {
         shards.sort_by_key(|shard| shard.slots.start);
-        LocalRows { slots, shards, store }
-    }
-
-    /// The shards of the whole cluster.
-    pub fn slots(&self) -> &SlotMap {
-        &self.slots
+        LocalRows { shards, store }
     }
 
     /// The replica that has the key.
@@ -82,7 +67,7 @@ impl LocalRows {
     }
 
     /// May wait for the disk.
-    pub fn read(&self, key: &Key) -> LocalRow {
-        self.shard_of(key).map_or(LocalRow::Unavailable, |shard| self.store.read(shard, key))
+    pub fn read(&self, shard: &LocalShard, key: &Key) -> LocalRow {
+        self.store.read(shard, key)
     }
 }

@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 
 /// A task may hang in a read from a broken disk. The process must still be able to end.
 const STOP_TIME_MAX: Duration = Duration::from_secs(3);
+const STACK_BYTES_DEFAULT: usize = 2 << 20;
 
 type CreateTask<C> = Box<dyn FnOnce(C) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
@@ -91,6 +92,10 @@ impl AsyncThread {
     /// # Errors
     /// If the system refuses the thread, or the file descriptors of its runtime.
     pub fn start(name: &str) -> io::Result<AsyncThread> {
+        AsyncThread::with_stack(name, STACK_BYTES_DEFAULT)
+    }
+
+    pub(crate) fn with_stack(name: &str, stack_bytes: usize) -> io::Result<AsyncThread> {
         let (spawner, tasks) = Spawner::with_queue();
         let (stop, stopped) = oneshot::channel();
         let (report, status) = std::sync::mpsc::channel();
@@ -108,7 +113,7 @@ impl AsyncThread {
             }
             Err(error) => drop(report.send(Err(error))),
         };
-        std::thread::Builder::new().name(name.to_owned()).spawn(run)?;
+        std::thread::Builder::new().name(name.to_owned()).stack_size(stack_bytes).spawn(run)?;
         status.recv().map_err(io::Error::other)??;
         Ok(AsyncThread { spawner, stop: Some(stop), status })
     }

@@ -35,3 +35,12 @@ impl Clock {
         tokio::time::Instant::now() + ahead
     }
 }
+
+/// The CPU time that the calling thread has used.
+#[expect(unsafe_code, reason = "std has no such clock")]
+pub(crate) fn thread_cpu_time() -> Option<Duration> {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call writes only to `time`.
+    let result = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
+    (result == 0).then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
+}

@@ -5,6 +5,7 @@
 //! turn, the loop lets all other ready tasks run. So all requests and messages that have arrived
 //! share the turn, its log write and its messages.
 
+use super::executor::ExecutorThreads;
 use super::mailbox::Report;
 use super::relay::{Delivery, Outbox, Relay};
 use super::shared_node::NodeCopy;
@@ -13,6 +14,7 @@ use super::tickets::ThreadNumber;
 use super::{Runtime, Shared};
 use crate::host::async_thread::{Spawner, TaskQueue};
 use crate::host::disk_space::DiskSpace;
+use flotilla_executor::Options;
 use flotilla_node::protocol::message::PeerMessage;
 use flotilla_node::protocol::request::Reply;
 use flotilla_node::turn::effect::{Effects, Notice, NoticeLevel, ReadJob, ReplyTo};
@@ -20,6 +22,7 @@ use flotilla_node::turn::event::{Event, StoreEvent, Ticket};
 use flotilla_storage::store::{CheckpointAdvice, StateStore};
 use flotilla_types::Instant;
 use std::collections::VecDeque;
+use std::io;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -45,7 +48,8 @@ pub(crate) struct Driver<S> {
     /// Runs what other threads ask of this one.
     _calls: JoinSet<()>,
     connection_threads: Vec<Spawner>,
-    /// One for each relay.
+    executor: Option<ExecutorThreads>,
+    /// One for each relay. The first one is the executor's.
     outboxes: Vec<Outbox>,
     /// When the node needs its next timer event, as of the last turn.
     next_timer: Instant,
@@ -112,6 +116,7 @@ impl<S: StateStore> Driver<S> {
             shared,
             _calls: tasks,
             connection_threads,
+            executor: None,
             outboxes: Vec::new(),
             log,
             store,
@@ -125,6 +130,15 @@ impl<S: StateStore> Driver<S> {
 
     pub(crate) fn runtime(&self) -> Rc<Runtime> {
         Rc::clone(&self.runtime)
+    }
+
+    /// Call this before any other thread gets a relay.
+    pub(crate) fn start_executor(&mut self, options: Options) -> io::Result<()> {
+        assert!(self.outboxes.is_empty(), "the executor has the first relay");
+        let store = Arc::new(self.readers.store().clone());
+        let stats = Arc::clone(&self.runtime.executor);
+        self.executor = Some(ExecutorThreads::start(self.add_relay(), store, options, stats)?);
+        Ok(())
     }
 
     /// Connects one more thread with the loop.
@@ -177,6 +191,7 @@ impl<S: StateStore> Driver<S> {
 
     /// Waits until the threads have finished their jobs, and writes all applied rows to the disk.
     pub(crate) fn finish(mut self) {
+        self.executor = None;
         self.files.finish();
         self.log.finish();
         // The apply thread may be waiting for a merge.
@@ -249,7 +264,8 @@ impl<S: StateStore> Driver<S> {
             peers,
             notices,
             fatal,
-            ..
+            calls,
+            garbage,
         } = effects;
         for notice in notices {
             trace(&notice);
@@ -260,6 +276,11 @@ impl<S: StateStore> Driver<S> {
         }
         if !store.is_empty() {
             self.store.push_all(store);
+        }
+        if !(calls.is_empty() && garbage.is_empty())
+            && let Some(executor) = &mut self.executor
+        {
+            executor.push(calls, garbage, self.shared.clock.instant());
         }
         if let Some(peers) = peers {
             self.runtime.links.set_removed(peers.removed);
@@ -345,6 +366,9 @@ impl<S: StateStore> Driver<S> {
         if self.connection_threads.iter().any(Spawner::has_ended) {
             return Err("a connection thread panicked: this is a bug".to_owned());
         }
+        if self.executor.as_ref().is_some_and(ExecutorThreads::has_panicked) {
+            return Err("a thread of the executor panicked: this is a bug".to_owned());
+        }
         let now = self.shared.clock.instant();
         self.merges.excuse(self.store.watch(), self.readers.store().merge_progress(), now);
         for (name, watch) in [("log", self.log.watch()), ("apply", self.store.watch())] {
@@ -364,7 +388,8 @@ impl<S: StateStore> Driver<S> {
         let now_nanos = self.shared.clock.instant().as_nanos();
         let moment = Instant::from_nanos(now_nanos.saturating_sub(OVERDUE_AFTER.as_nanos() as u64));
         self.runtime.handle.tickets().fail_overdue(moment);
-        for outbox in &mut self.outboxes {
+        let is_idle = self.executor.as_ref().is_some_and(|executor| executor.is_idle(moment));
+        for outbox in self.outboxes.iter_mut().skip(usize::from(is_idle)) {
             outbox.push(Delivery::FailOverdue(moment));
         }
     }

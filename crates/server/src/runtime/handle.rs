@@ -120,6 +120,10 @@ impl NodeHandle {
         f(&mut self.shared().node.lock())
     }
 
+    pub(super) fn push(&self, event: Event) {
+        self.0.inbox.push(event);
+    }
+
     /// This thread's copy, brought up to date.
     pub(super) fn copy(&self) -> RefMut<'_, NodeCopy> {
         let mut copy = self.0.copy.borrow_mut();
@@ -151,7 +155,7 @@ impl Gateway for NodeHandle {
     }
 
     fn time(&self) -> Timestamp {
-        self.with_node(|node| node.time())
+        self.shared().node.time()
     }
 
     fn route_of(&self, group: GroupId) -> Option<NodeId> {

@@ -5,6 +5,7 @@
 //! | `driver`, `mailbox` | the loop and its queues |
 //! | `threads`, `job_queue` | work that can block on the disk |
 //! | `handle`, `queries`, `tickets` | requests and questions to the node, from any thread |
+//! | `executor` | the threads for scripts and collection commands |
 //! | `questions` | answers the questions that go to all nodes |
 //! | `shared_node` | the node behind its lock |
 //! | `relay` | carries requests and replies between the loop and a connection thread |
@@ -13,6 +14,7 @@
 
 pub mod admission;
 pub(crate) mod driver;
+mod executor;
 pub mod handle;
 pub(crate) mod job_queue;
 pub(crate) mod mailbox;
@@ -33,6 +35,8 @@ use crate::peer::{LinkOptions, Links};
 use crate::tls::{Certificate, TlsError};
 use admission::Admission;
 use driver::{Driver, DriverStats};
+use executor::SubscriberCounter;
+use flotilla_executor::Stats;
 use flotilla_node::{Event, MemoryBudget, Node, StoreWorker};
 use flotilla_storage::disk::FileDisk;
 use flotilla_storage::log::RaftLog;
@@ -45,8 +49,8 @@ use relay::ReadCounts;
 use shared_node::SharedNode;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 use threads::{LogNumbers, LogThread, ReadPools, Readers, StoreContext, StoreNumbers, StoreThread};
 use tickets::ThreadNumber;
@@ -60,6 +64,7 @@ pub(crate) struct Runtime {
     is_stopped: Cell<bool>,
     stats: Cell<DriverStats>,
     relay_reads: RefCell<Vec<Arc<ReadCounts>>>,
+    executor: Arc<Stats>,
     log: Arc<LogNumbers>,
     store: Arc<StoreNumbers>,
     store_memory: Box<dyn Fn() -> StoreMemory>,
@@ -81,6 +86,7 @@ struct Shared {
     admission: Arc<Admission>,
     unread: UnreadReplies,
     answerers: Answerers,
+    subscribers: OnceLock<SubscriberCounter>,
     subscriber_bytes: Arc<AtomicUsize>,
 }
 
@@ -129,6 +135,7 @@ impl Runtime {
             admission,
             unread,
             answerers: Answerers::default(),
+            subscribers: OnceLock::new(),
             subscriber_bytes: Arc::default(),
         });
         let runtime = Runtime {
@@ -138,6 +145,7 @@ impl Runtime {
             is_stopped: Cell::new(false),
             stats: Cell::default(),
             relay_reads: RefCell::default(),
+            executor: Arc::default(),
             log: log.numbers(),
             store: store.numbers(),
             read_pools: readers.pools(),

@@ -7,7 +7,7 @@ use flotilla_node::Node;
 use flotilla_node::control::ControlState;
 use flotilla_node::protocol::access::{Rights, TokenHash};
 use flotilla_node::protocol::keyspace::SlotMap;
-use flotilla_types::Instant;
+use flotilla_types::{Instant, Timestamp};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -20,6 +20,8 @@ pub(super) struct SharedNode {
     node: Mutex<Node>,
     /// Rises when the epoch or the slots change. It changes only under the lock.
     version: AtomicU64,
+    /// [`Node::time`] after the last turn. Each run of a call needs it.
+    time: AtomicU64,
 }
 
 /// The facts that a thread knows without the lock.
@@ -39,7 +41,12 @@ struct KnownUser {
 
 impl SharedNode {
     pub(super) fn new(node: Node) -> SharedNode {
-        SharedNode { node: Mutex::new(node), version: AtomicU64::new(0) }
+        let time = AtomicU64::new(node.time().0);
+        SharedNode { node: Mutex::new(node), version: AtomicU64::new(0), time }
+    }
+
+    pub(super) fn time(&self) -> Timestamp {
+        Timestamp(self.time.load(Ordering::Relaxed))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Node> {
@@ -54,6 +61,7 @@ impl SharedNode {
     /// the replies of a turn. So once a client learns that a token is revoked, no thread accepts
     /// it.
     pub(super) fn publish(&self, node: &MutexGuard<'_, Node>, last: &mut NodeCopy) {
+        self.time.store(node.time().0, Ordering::Relaxed);
         if last.epoch != node.control().epoch || !Arc::ptr_eq(&last.slots, node.slots()) {
             *last = NodeCopy::new(node, last.version + 1);
             self.version.store(last.version, Ordering::Release);

@@ -39,6 +39,7 @@ use crate::tls::{Certificate, NodeKey};
 use boot::{OpenedNode, start_up};
 use error::failed_to;
 use first_access::FirstAccess;
+use flotilla_executor::Options;
 use flotilla_node::boot::{NodeData, StartKind};
 use flotilla_node::control::ControlState;
 use flotilla_node::protocol::access::TokenHash;
@@ -317,7 +318,11 @@ impl Start {
             clock: self.clock,
             rng: self.rng.fork(),
         };
-        Ok(Runtime::start(parts)?)
+        let mut driver = Runtime::start(parts)?;
+        let value_bytes_max = config.limits.value_bytes_max.0 as usize;
+        let options = Options::within(&config.limits.memory, value_bytes_max, self.rng.next_u64());
+        driver.start_executor(options).map_err(failed_to("start the threads of the executor"))?;
+        Ok(driver)
     }
 
     /// Starts the tasks that run beside the loop. They end when the result is dropped.

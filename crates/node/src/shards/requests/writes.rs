@@ -138,7 +138,11 @@ impl Shards {
         needs.effort_bytes += applied.effort.bytes;
         needs.shrunk_bytes = (needs.shrunk_bytes + replica.bytes).saturating_sub(applied.bytes);
         let proposed_bytes = replica.clients.proposed_bytes();
+        let has_opened = replica.applied_term != term || replica.is_restoring();
         replica.advance(&mut applied, cx, turn);
+        if applied.has_new_marker || has_opened || has_new_slots {
+            replica.report_garbage(turn);
+        }
         self.usage.note_settled(proposed_bytes - replica.clients.proposed_bytes());
         if has_new_locks || has_new_slots {
             replica.admit_waiting(&mut self.scans, cx, turn);

@@ -4,6 +4,7 @@ use crate::config::CONNECTION_BYTES;
 use crate::metrics::{Exposition, Sample};
 use crate::runtime::Runtime;
 use flotilla_node::NodeStats;
+use std::sync::atomic::Ordering::Relaxed;
 
 struct Part {
     name: &'static str,
@@ -47,6 +48,8 @@ fn parts(node: &NodeStats, runtime: &Runtime) -> Vec<Part> {
     let links = queued + runtime.links().receive_bytes();
     let connections = admission.connections() * CONNECTION_BYTES + unread.buffers.used();
     let store = (runtime.store_memory)();
+    let executor = &runtime.executor;
+    let subscribers = runtime.handle.subscriber_bytes().load(Relaxed);
     let part = |name, used, share| Part { name, used, share };
     vec![
         part("caches", store.cache_bytes, Some(budget.cache_bytes)),
@@ -59,6 +62,10 @@ fn parts(node: &NodeStats, runtime: &Runtime) -> Vec<Part> {
         part("replies", unread.bytes() as u64, Some(budget.reply_bytes)),
         part("link_queues", links as u64, Some(budget.link_bytes)),
         part("connections", connections as u64, Some(budget.connection_bytes)),
+        part("calls", executor.waiting_bytes.load(Relaxed), Some(budget.call_bytes)),
+        part("call_rows", executor.cache_bytes.load(Relaxed), Some(budget.call_row_bytes)),
+        part("scripts", executor.script_bytes.load(Relaxed), Some(budget.script_state_bytes)),
+        part("subscribers", subscribers as u64, Some(budget.subscriber_bytes)),
         part("table_indexes", store.index_bytes, None),
         part("log", runtime.log.memory_bytes.get(), None),
         part("apply_queue", node.unapplied_bytes, None),

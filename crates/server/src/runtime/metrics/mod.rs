@@ -3,6 +3,7 @@
 //! The number of time series does not grow with load: the label `peer` has one value per member.
 //! There are no metrics per shard, which would be too many series. `/v1/cluster` shows shards.
 
+mod executor;
 mod memory;
 
 use crate::metrics::{Exposition, MetricKind, MetricValue, Sample, process};
@@ -60,6 +61,7 @@ pub(crate) fn write_node_metrics(runtime: &Runtime, exposition: &mut Exposition)
     write_health(exposition, runtime);
     write_migrations(exposition, &node);
     write_requests(exposition, &node, &driver, runtime.handle.admission());
+    executor::write(exposition, &runtime.executor, &node);
     write_raft(exposition, &node, runtime.memory.unapplied_bytes as u64);
     write_log(exposition, &node, &runtime.log);
     write_store(exposition, &node, &runtime.store);

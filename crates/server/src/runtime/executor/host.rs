@@ -1,0 +1,167 @@
+//! The node as its executor sees it.
+
+use super::machine::NodeMachine;
+use crate::runtime::handle::NodeHandle;
+use bytes::Bytes;
+use flotilla_commands::{Machine, Scripts};
+use flotilla_executor::{Host, SlowResult, SlowRun};
+use flotilla_feed::{Gateway, Pending};
+use flotilla_node::protocol::keyspace::SlotMap;
+use flotilla_node::{Event, Failure, Reply, Request, RowSource};
+use flotilla_types::{ClusterId, GroupId, Instant, NodeId, ShardId, Slots, Timestamp};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, mpsc, oneshot};
+
+/// Asking for a route waits for the node's turn, and a pass needs one for each key.
+const ROUTE_TIME_MAX: Duration = Duration::from_millis(5);
+
+pub(super) struct ExecutorHost {
+    id: NodeId,
+    routes: RefCell<Routes>,
+    node: NodeHandle,
+    store: Arc<dyn RowSource>,
+    slow_jobs: mpsc::UnboundedSender<SlowJob>,
+    garbage: Rc<Garbage>,
+}
+
+pub(super) struct SlowJob {
+    run: SlowRun,
+    machine: NodeMachine,
+    result: oneshot::Sender<SlowResult>,
+}
+
+#[derive(Default)]
+struct Routes {
+    known: BTreeMap<GroupId, Option<NodeId>>,
+    until: Instant,
+}
+
+/// The shards that the sweeper has yet to look at.
+#[derive(Default)]
+struct Garbage {
+    shards: RefCell<BTreeSet<ShardId>>,
+    added: Notify,
+}
+
+/// The only task of the second thread.
+pub(super) async fn run_slow_calls(mut jobs: mpsc::UnboundedReceiver<SlowJob>, state_bytes: usize) {
+    let scripts = Scripts::new(state_bytes);
+    while let Some(SlowJob { run, machine, result }) = jobs.recv().await {
+        if !result.is_closed() {
+            let _ = result.send(run.run(&machine, &scripts));
+        }
+    }
+}
+
+impl ExecutorHost {
+    pub(super) fn new(
+        node: NodeHandle,
+        store: Arc<dyn RowSource>,
+        slow_jobs: mpsc::UnboundedSender<SlowJob>,
+    ) -> ExecutorHost {
+        ExecutorHost {
+            id: node.id(),
+            routes: RefCell::default(),
+            node,
+            store,
+            slow_jobs,
+            garbage: Rc::default(),
+        }
+    }
+
+    pub(super) fn note_garbage(&self, shards: Vec<ShardId>) {
+        if !shards.is_empty() {
+            self.garbage.shards.borrow_mut().extend(shards);
+            // The sweeper must know that this node leads them.
+            self.routes.take();
+            self.garbage.added.notify_one();
+        }
+    }
+}
+
+impl Host for ExecutorHost {
+    fn answer(&self, id: u64, reply: Result<Bytes, Failure>) {
+        self.node.push(Event::CallEnded { id, reply });
+    }
+
+    fn machine(&self) -> Box<dyn Machine + '_> {
+        Box::new(NodeMachine::new(&self.node, &self.store))
+    }
+
+    fn leads(&self, shard: ShardId) -> bool {
+        self.route_of(shard.group()) == Some(self.id)
+    }
+
+    fn run_slowly(&self, run: SlowRun) -> Pending<SlowResult> {
+        let (result, finished) = oneshot::channel();
+        let machine = NodeMachine::new(&self.node, &self.store);
+        let _ = self.slow_jobs.send(SlowJob { run, machine, result });
+        Box::pin(async {
+            match finished.await {
+                Ok(result) => result,
+                // The thread has ended, so the node is stopping.
+                Err(_) => pending().await,
+            }
+        })
+    }
+
+    fn garbage(&self) -> Pending<Vec<(ShardId, Slots)>> {
+        let node = self.node.clone();
+        let garbage = Rc::clone(&self.garbage);
+        Box::pin(async move {
+            garbage.added.notified().await;
+            let shards = garbage.shards.take();
+            let mut led = node.with_node(|node| node.led_shards());
+            led.retain(|(shard, _)| shards.contains(shard));
+            led
+        })
+    }
+}
+
+impl Gateway for ExecutorHost {
+    fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
+        self.node.send(request, timeout)
+    }
+
+    fn sleep_until(&self, instant: Instant) -> Pending<()> {
+        self.node.sleep_until(instant)
+    }
+
+    fn now(&self) -> Instant {
+        self.node.now()
+    }
+
+    fn time(&self) -> Timestamp {
+        self.node.time()
+    }
+
+    fn route_of(&self, group: GroupId) -> Option<NodeId> {
+        let mut routes = self.routes.borrow_mut();
+        let now = self.now();
+        if now >= routes.until {
+            *routes = Routes { known: BTreeMap::new(), until: now + ROUTE_TIME_MAX };
+        }
+        *routes.known.entry(group).or_insert_with(|| self.node.route_of(group))
+    }
+
+    fn cluster(&self) -> ClusterId {
+        self.node.cluster()
+    }
+
+    fn slots(&self) -> Arc<SlotMap> {
+        self.node.slots()
+    }
+
+    fn is_dropped(&self, shard: ShardId) -> bool {
+        self.node.is_dropped(shard)
+    }
+
+    fn format_level(&self) -> u32 {
+        self.node.format_level()
+    }
+}

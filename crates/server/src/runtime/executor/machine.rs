@@ -1,0 +1,58 @@
+//! The rows, clocks and subscribers that a run of calls reads.
+
+use crate::host::clock::{Clock, thread_cpu_time};
+use crate::runtime::handle::NodeHandle;
+use flotilla_commands::{LocalRow, Machine};
+use flotilla_executor::local_row;
+use flotilla_node::{LocalRows, RowSource};
+use flotilla_types::{Instant, Key, Timestamp};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Takes a channel, and whether it is a shard channel.
+pub(in crate::runtime) type SubscriberCounter = Arc<dyn Fn(&[u8], bool) -> u64 + Send + Sync>;
+
+pub(super) struct NodeMachine {
+    rows: LocalRows,
+    clock: Clock,
+    subscribers: Option<SubscriberCounter>,
+}
+
+impl NodeMachine {
+    pub(super) fn new(node: &NodeHandle, store: &Arc<dyn RowSource>) -> NodeMachine {
+        NodeMachine {
+            rows: node.with_node(|node| node.local_rows(Arc::clone(store))),
+            clock: node.clock(),
+            subscribers: node.shared().subscribers.get().cloned(),
+        }
+    }
+}
+
+impl Machine for NodeMachine {
+    fn row(&self, key: &Key) -> Option<LocalRow> {
+        local_row(&self.rows, key)
+    }
+
+    fn clock(&self, key: &Key) -> Option<Timestamp> {
+        Some(self.rows.shard_of(key)?.clock)
+    }
+
+    fn now(&self) -> Instant {
+        self.clock.instant()
+    }
+
+    fn cpu_time(&self) -> Option<Duration> {
+        thread_cpu_time()
+    }
+
+    fn subscribers(&self, channel: &[u8], is_sharded: bool) -> u64 {
+        self.subscribers.as_ref().map_or(0, |count| count(channel, is_sharded))
+    }
+}
+
+impl NodeHandle {
+    /// Sets the function that gives the reply to `PUBLISH`. Only the first one counts.
+    pub fn count_subscribers(&self, count: impl Fn(&[u8], bool) -> u64 + Send + Sync + 'static) {
+        self.shared().subscribers.get_or_init(|| Arc::new(count));
+    }
+}
