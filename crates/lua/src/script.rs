@@ -1,0 +1,100 @@
+//! Compiles and runs a script.
+
+use crate::vm::{Error, Item, Lua, Register, Result, State, TOP};
+use crate::{Host, Mode, globals, replies, source};
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+
+/// A run that has allocated more than this collects its garbage before it returns.
+const GARBAGE_BYTES_MAX: usize = 128 << 10;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// The text is not a script. This is the error reply.
+    Invalid(Value),
+    /// The host has stopped the run.
+    Stopped,
+    /// The script has exceeded its memory. It must be compiled again before it runs again.
+    OutOfMemory,
+}
+
+pub struct Script {
+    state: State,
+    mode: Mode,
+    compiled_bytes: usize,
+}
+
+impl Script {
+    /// `bytes_max` limits the memory of the state, now and in each run.
+    pub fn compile(text: &[u8], bytes_max: usize, host: &mut dyn Host) -> Result<Script, Failure> {
+        let invalid = |message| Failure::Invalid(Value::error(message));
+        let (mode, code) = source::split(text).map_err(invalid)?;
+        let mut state = State::new(bytes_max);
+        let result = state.enter(host, |lua| {
+            globals::install(lua)?;
+            lua.compile(code)?;
+            lua.store(Register::Script);
+            Ok(())
+        })?;
+        if let Err(Error::Message(message)) = result {
+            return Err(invalid(format!("Error compiling script (new function): {message}")));
+        }
+        state.collect_garbage();
+        Ok(Script { compiled_bytes: state.bytes(), state, mode })
+    }
+
+    pub fn mode(&self) -> Mode {
+        self.mode
+    }
+
+    /// The memory of the state.
+    pub fn bytes(&self) -> usize {
+        self.state.bytes()
+    }
+
+    /// Returns the reply, which is [`Value::Error`] if the script has raised an error.
+    pub fn run(
+        &mut self,
+        host: &mut dyn Host,
+        keys: &[Bytes],
+        arguments: &[Bytes],
+    ) -> Result<Value, Failure> {
+        let result = self.state.enter(host, |lua| {
+            globals::begin_run(lua, keys, arguments)?;
+            let reply = match lua.call_script() {
+                Ok(()) => replies::pop(lua)?,
+                Err(Error::Raised) => error_reply(lua)?,
+                Err(error) => return Err(error),
+            };
+            globals::end_run(lua)?;
+            Ok(reply)
+        });
+        let has_garbage = self.bytes() > 2 * self.compiled_bytes + GARBAGE_BYTES_MAX;
+        if has_garbage && !matches!(result, Err(Failure::OutOfMemory)) {
+            self.state.collect_garbage();
+        }
+        // Outside of the script's own code, only the stack can fail.
+        Ok(result?.unwrap_or_else(|_| replies::too_deep()))
+    }
+}
+
+/// The reply for the error at the top of the stack.
+fn error_reply(lua: &mut Lua) -> Result<Value> {
+    let is_table = lua.item(TOP) == Item::Table;
+    if is_table {
+        lua.get_field(TOP, "err")?;
+    }
+    let mut text = match (lua.text(TOP).map(replies::error_text), is_table) {
+        (Some(text), true) => text,
+        (None, true) => "ERR unknown error".into(),
+        (Some(text), false) => format!("ERR {text}"),
+        (None, false) => match lua.item(TOP) {
+            Item::Boolean(value) => format!("ERR {value}"),
+            other => format!("ERR {}", other.type_name()),
+        },
+    };
+    if let Some(line) = lua.error_line() {
+        text += &format!(" script: on @user_script:{line}.");
+    }
+    Ok(Value::Error(text))
+}
