@@ -36,6 +36,7 @@ pub use call::{Call, ConnectionCall, Credentials, KeyspaceCall, ServerCall};
 pub use context::{Context, Row, Stop, damage_text};
 pub use families::script::Scripts;
 pub use families::stream;
+pub use flotilla_lua::{parse_sha1, sha1, sha1_hex};
 pub use flotilla_types::Lifetime;
 pub use limits::{CallLimits, limit_text};
 pub use machine::{Found, KeyList, KeyQuery, LocalRow, Machine, NoReplicas, Source};

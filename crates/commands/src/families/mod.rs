@@ -44,6 +44,7 @@ pub(crate) static FAMILIES: &[&[Command]] = &[
     keyspace::COMMANDS,
     object::COMMANDS,
     transaction::COMMANDS,
+    script::COMMANDS,
     connection::COMMANDS,
     server::COMMANDS,
     cluster::COMMANDS,

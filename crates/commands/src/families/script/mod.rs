@@ -1,14 +1,82 @@
-//! Scripts.
+//! `EVAL` and its variants (docs/scripts.md).
 
-/// The Lua states of one thread. No command uses them yet.
-pub struct Scripts;
+mod host;
+mod states;
+#[cfg(test)]
+mod tests;
 
-impl Scripts {
-    pub fn new(_bytes_max: usize) -> Scripts {
-        Scripts
-    }
+pub use states::Scripts;
 
-    pub fn bytes(&self) -> usize {
-        0
-    }
+use crate::arguments::{Arguments, integer};
+use crate::table::{NONE, commands};
+use crate::{Context, Stop};
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_lua::{Mode, parse_sha1, sha1};
+use host::CallHost;
+
+commands! { "scripting" {
+    "eval", -3, NONE.and_counted(2), "noscript stale may_replicate no_mandatory_keys",
+        "script numkeys [key...] [arg...]", "Runs a Lua script", Run(eval);
+    "evalsha", -3, NONE.and_counted(2), "noscript stale may_replicate no_mandatory_keys",
+        "sha1 numkeys [key...] [arg...]", "Runs a loaded script", Run(evalsha);
+    "eval_ro", -3, NONE.and_counted(2), "readonly noscript stale no_mandatory_keys",
+        "script numkeys [key...] [arg...]", "Runs a Lua script that only reads", Run(eval);
+    "evalsha_ro", -3, NONE.and_counted(2), "readonly noscript stale no_mandatory_keys",
+        "sha1 numkeys [key...] [arg...]", "Runs a loaded script that only reads", Run(evalsha);
+}}
+
+/// Compiles a text, and fails if it is not a script.
+pub(crate) fn check(cx: &mut Context, text: &Bytes) -> Result<(), Stop> {
+    let sha = name_of(cx, text)?;
+    cx.scripts().with(&mut CallHost::new(cx), sha, Some(text), |_, _| Ok(()))
+}
+
+fn name_of(cx: &mut Context, text: &[u8]) -> Result<[u8; 20], Stop> {
+    cx.charge(text.len() / 8)?;
+    Ok(sha1(text))
+}
+
+fn eval(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
+    let text = &arguments.words[0];
+    let sha = name_of(cx, text)?;
+    run(cx, arguments, sha, Some(text))
+}
+
+fn evalsha(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
+    let Some(sha) = parse_sha1(&arguments.words[0]) else {
+        return Err(Value::Error("NOSCRIPT No matching script. Please use EVAL.".into()).into());
+    };
+    run(cx, arguments, sha, cx.script_text(&sha))
+}
+
+/// A script that raises an error returns `Ok`, so its earlier writes stay, as in Redis.
+fn run(
+    cx: &mut Context,
+    arguments: &Arguments,
+    sha: [u8; 20],
+    text: Option<&Bytes>,
+) -> Result<Value, Stop> {
+    let Ok(key_count) = usize::try_from(integer(&arguments.words[1])?) else {
+        return Err(Stop::error("Number of keys can't be negative"));
+    };
+    let Some((keys, others)) = arguments.words[2..].split_at_checked(key_count) else {
+        return Err(Stop::error("Number of keys can't be greater than number of args"));
+    };
+    let is_read_only = arguments.name.ends_with("_ro");
+    let space = cx.space();
+    let protocol = cx.protocol();
+    let result = cx.scripts().with(&mut CallHost::new(cx), sha, text, |script, host| {
+        if is_read_only && script.mode() == Mode::Writes {
+            return Ok(Value::error(
+                "Can not execute a script with write flag using *_ro command.",
+            ));
+        }
+        host.is_read_only = is_read_only || script.mode() == Mode::NoWrites;
+        script.run(host, keys, others)
+    });
+    // `SELECT` and `redis.setresp` last until the end of the script.
+    cx.set_space(space);
+    cx.set_protocol(protocol);
+    result
 }

@@ -1,0 +1,105 @@
+//! Gives a script the commands, the time and the seed of its call.
+
+use crate::{Call, Command, Context, Limits, Note, Stop};
+use bytes::Bytes;
+use flotilla_api::redis::{Protocol, Value};
+use flotilla_lua::{Failure, Host, Stopped};
+use flotilla_types::KeyAccess;
+
+const LOG_BYTES_MAX: usize = 1 << 10;
+
+pub(super) struct CallHost<'c, 'a> {
+    pub(super) cx: &'c mut Context<'a>,
+    pub(super) is_read_only: bool,
+    /// The reason for [`Stopped`].
+    stop: Option<Stop>,
+}
+
+impl<'c, 'a> CallHost<'c, 'a> {
+    pub(super) fn new(cx: &'c mut Context<'a>) -> Self {
+        CallHost { cx, is_read_only: false, stop: None }
+    }
+
+    pub(super) fn explain(&mut self, failure: Failure) -> Stop {
+        match failure {
+            Failure::Invalid(error) => Stop::Error(error),
+            Failure::Stopped => self.stop.take().expect("only this host stops its script"),
+            Failure::OutOfMemory => Stop::Limit(format!(
+                "the script needs more than {} bytes of memory, which is the limit with this \
+                 --memory-bytes: give it less data",
+                self.cx.limits().script_bytes_max
+            )),
+        }
+    }
+
+    fn stop(&mut self, stop: Stop) -> Stopped {
+        self.stop = Some(stop);
+        Stopped
+    }
+
+    fn find_allowed(&self, words: &[Bytes]) -> Result<&'static Command, &'static str> {
+        let command = Command::find(words).map_err(|error| match error {
+            Value::Error(text) if text.starts_with("ERR wrong number") => {
+                "Wrong number of args calling command from script"
+            }
+            _ => "Unknown command called from script",
+        })?;
+        if command.group == "scripting" || command.has_flag("noscript") {
+            return Err("This Redis command is not allowed from script");
+        }
+        if self.is_read_only && (command.has_flag("write") || is_publish(command)) {
+            return Err("Write commands are not allowed from read-only scripts.");
+        }
+        Ok(command)
+    }
+}
+
+fn is_publish(command: &Command) -> bool {
+    matches!(command.name, "publish" | "spublish")
+}
+
+impl Host for CallHost<'_, '_> {
+    fn charge(&mut self, units: usize) -> Result<(), Stopped> {
+        self.cx.charge(units).map_err(|stop| self.stop(stop))
+    }
+
+    fn call(&mut self, words: &[Bytes], protocol: Protocol) -> Result<Value, Stopped> {
+        let command = match self.find_allowed(words) {
+            Ok(command) => command,
+            Err(message) => return Ok(Value::error(message)),
+        };
+        self.cx.set_protocol(protocol);
+        self.cx.run_command(command, words).map_err(|stop| self.stop(stop))
+    }
+
+    /// A command that reads some keys and writes others is reported to need both rights for all.
+    fn may_call(&mut self, words: &[Bytes]) -> Option<bool> {
+        let Ok(command) = Command::find(words) else {
+            return Command::named(&words[0]).map(|_| false);
+        };
+        let rights = &self.cx.caller().rights;
+        if is_publish(command) {
+            return Some(rights.allows_key(KeyAccess::Write, &words[1]));
+        }
+        let value_bytes_max = self.cx.limits().value_bytes_max;
+        let limits = Limits { value_bytes_max, now: self.cx.now() };
+        Some(match command.parse(words, limits, self.cx.space()) {
+            Call::Keys(plan) => plan.operations.iter().all(|each| rights.allows_operation(each)),
+            _ if command.group == "server" && command.has_flag("write") => rights.is_admin,
+            _ if command.has_flag("admin") => rights.is_admin,
+            _ => command.keys(words).all(|key| {
+                rights.allows_key(KeyAccess::Read, key)
+                    && (command.is_read_only() || rights.allows_key(KeyAccess::Write, key))
+            }),
+        })
+    }
+
+    fn log(&mut self, level: u8, text: &[u8]) {
+        let text = String::from_utf8_lossy(&text[..text.len().min(LOG_BYTES_MAX)]).into();
+        self.cx.note(Note::Log { level, text });
+    }
+
+    fn seed(&mut self) -> u64 {
+        self.cx.rng().next_u64()
+    }
+}
