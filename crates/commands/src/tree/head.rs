@@ -19,7 +19,7 @@ pub(crate) struct Head {
     pub(super) paging: Option<Paging>,
     /// At least one.
     pub(super) roots: Vec<Root>,
-    pub(super) metadata: Bytes,
+    pub(crate) metadata: Bytes,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

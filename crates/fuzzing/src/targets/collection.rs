@@ -16,7 +16,7 @@ const ROWS_MAX: usize = 32;
 const LEVELS_MAX: usize = 5;
 
 /// The first command of each type also creates its seeds.
-const COMMANDS: [(ValueType, &str); 4] = [
+const COMMANDS: [(ValueType, &str); 5] = [
     (
         ValueType::Hash,
         "HSET k a 1 b 2 c 3 d 4 e 5 f 6 g an-item-with-its-own-page;HGETALL k;HKEYS k;HGET k g;\
@@ -33,12 +33,18 @@ const COMMANDS: [(ValueType, &str); 4] = [
         "ZADD k 1 a 2 b 2 c 3 d 4 e 5 f 6 an-item-with-its-own-page;ZREVRANK k c;ZSCAN k 0;\
          ZLEXCOUNT k [b [e;ZINCRBY k 9 a;ZREMRANGEBYSCORE k 2 4;ZPOPMAX k 2",
     ),
+    (
+        ValueType::Stream,
+        "XRESTORE k ENTRY 1 1 a b ENTRY 2 1 c d GROUP g 1 1 PENDING g c 1 5 1;XINFO STREAM k FULL;\
+         XREADGROUP GROUP g d STREAMS k k > 0;XPENDING k g;XPENDING k g IDLE 1 - + 9;XDEL k 2;\
+         XAUTOCLAIM k g d 0 0;XADD k MINID ~ 2 * e f;XGROUP DELCONSUMER k g d;XGROUP DESTROY k g",
+    ),
 ];
 
 pub(super) fn rows(input: &[u8]) {
     let Some((first, mut rest)) = input.split_first() else { return };
-    let (value_type, commands) = COMMANDS[usize::from(first % 4)];
-    let tag = Tag { value_type, has_pages: first & 4 != 0 };
+    let (value_type, commands) = COMMANDS[usize::from(first / 2) % COMMANDS.len()];
+    let tag = Tag { value_type, has_pages: first & 1 != 0 };
     let mut parts = Vec::new();
     while parts.len() < ROWS_MAX
         && let Some(end) = rest.array_windows().position(|window| window == SEPARATOR)
@@ -75,8 +81,8 @@ pub(super) fn rows(input: &[u8]) {
 
 pub(super) fn rows_seeds() -> Vec<Vec<u8>> {
     let seed = |first: u8| {
-        let mut store = store(if first & 4 == 0 { 128 } else { 4 });
-        let (_, commands) = COMMANDS[usize::from(first % 4)];
+        let mut store = store(if first & 1 == 0 { 128 } else { 4 });
+        let (_, commands) = COMMANDS[usize::from(first / 2) % COMMANDS.len()];
         store.run(commands.split(';').next().unwrap_or_default());
         let mut rows = vec![store.rows()[&key()].value.clone()];
         for (key, stored) in store.rows() {
@@ -88,7 +94,7 @@ pub(super) fn rows_seeds() -> Vec<Vec<u8>> {
         let pairs: Vec<_> = checksums(&rows).zip(placeholders()).collect();
         [&[first][..], &replace(&rows.join(&SEPARATOR[..]), &pairs)].concat()
     };
-    (0..8).map(seed).collect()
+    (0..2 * COMMANDS.len() as u8).map(seed).collect()
 }
 
 fn key() -> Key {

@@ -10,8 +10,9 @@ impl Stream {
     /// Moves the group to the next entry, `id`.
     pub(super) fn advance(&self, group: &mut Group, id: StreamId) {
         group.entries_read = match self.reliable_entries_read(group) {
-            Some(read) => Some(read.saturating_add(1)),
-            None => self.entries_added_up_to(id),
+            // Otherwise, trimming may have removed entries that the group never read.
+            Some(read) if group.last_id >= self.state.first_id => Some(read.saturating_add(1)),
+            _ => self.entries_added_up_to(id),
         };
         group.last_id = id;
     }
@@ -26,9 +27,9 @@ impl Stream {
     }
 
     fn reliable_entries_read(&self, group: &Group) -> Option<u64> {
-        let is_behind_start = group.last_id < self.state.first_id;
-        let has_gap_ahead = self.has_gaps() && group.last_id <= self.state.max_deleted_id;
-        if is_behind_start || has_gap_ahead { None } else { group.entries_read }
+        let deleted = self.state.max_deleted_id;
+        let has_gap_ahead = self.len() > 0 && deleted != StreamId::ZERO && group.last_id <= deleted;
+        if has_gap_ahead { None } else { group.entries_read }
     }
 
     /// It is known only at the ends of the stream.
@@ -37,14 +38,12 @@ impl Stream {
         if id == state.last_id || (self.len() == 0 && id < state.last_id) {
             return Some(state.entries_added);
         }
-        if self.has_gaps() || id > state.first_id {
+        let has_gaps = state.max_deleted_id >= state.first_id;
+        let has_gap_ahead = id != StreamId::ZERO && id < state.max_deleted_id;
+        if has_gaps || has_gap_ahead || id > state.first_id {
             return None;
         }
         let removed = state.entries_added.saturating_sub(self.len());
         Some(removed.saturating_add(u64::from(id == state.first_id)))
-    }
-
-    fn has_gaps(&self) -> bool {
-        self.len() > 0 && self.state.max_deleted_id >= self.state.first_id
     }
 }

@@ -24,12 +24,12 @@ pub use read::StreamRead;
 pub use restore::{StreamItem, restore_command};
 pub(crate) use table::COMMANDS;
 
-use crate::tree::{Collection, Direction, Item, Tree, gather};
+use crate::tree::{Collection, Direction, Head, Item, Tree, gather};
 use crate::{Context, Stop};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_types::{Key, ValueType};
+use flotilla_types::{Key, Tag, ValueType};
 use id::NewId;
 use std::ops::{Range, RangeInclusive};
 
@@ -214,6 +214,15 @@ impl Stream {
 
 fn encode(record: &impl BorshSerialize) -> Vec<u8> {
     borsh::to_vec(record).expect("a vector accepts all bytes")
+}
+
+/// The id that `$` stands for. `None` if `head` is not that of a stream.
+pub fn last_id(tag: Tag, head: &Bytes) -> Option<StreamId> {
+    if tag.value_type != ValueType::Stream {
+        return None;
+    }
+    let state: State = borsh::from_slice(&Head::decode(tag, head).ok()?.metadata).ok()?;
+    Some(state.last_id)
 }
 
 /// The memory of a reply that grows in parts. A short command can name one large entry many times.

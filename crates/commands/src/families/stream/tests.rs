@@ -159,5 +159,7 @@ fn stored_bytes_are_those_of_the_documented_format() {
         Ok(())
     };
     store.with(check).unwrap();
+    let row = &store.rows()[&key];
+    assert_eq!(last_id(row.head.tag, &row.value), StreamId::parse(b"3-4"));
     assert!(Entry::encode(&[vec![7; 255].into()]).starts_with(&[255, 255, 0, 0, 0, 7]));
 }
