@@ -6,6 +6,8 @@
 mod commit;
 mod groups;
 pub(crate) mod overlay;
+#[cfg(test)]
+mod tests;
 mod wanted;
 
 pub use commit::{Commit, Written};

@@ -1,6 +1,8 @@
 //! A call as it travels to its executor, and the reply (docs/formats.md, "Calls").
 
 mod encoding;
+#[cfg(test)]
+mod tests;
 mod values;
 
 pub(crate) use values::reply_bytes;

@@ -60,7 +60,8 @@ impl Scheduler {
 
     /// A call waits only once. Afterwards, the router has the last word.
     fn key_without_leader(&self, group: &Group) -> Option<Key> {
-        let key = group.commit.keys.iter().find(|key| !self.has_leader(key))?;
+        let mut has_leader = self.leader_test();
+        let key = group.commit.keys.iter().find(|key| !has_leader(key))?;
         let mut calls = group.members.iter().map(|member| &member.call);
         calls.any(|call| !call.has_awaited_leader && call.keys().contains(key)).then(|| key.clone())
     }
@@ -82,7 +83,8 @@ impl Scheduler {
         let calls = group.members.iter().map(|member| &member.call);
         let mut keys: BTreeSet<Key> = calls.flat_map(|call| call.keys()).cloned().collect();
         let machine = self.host.machine();
-        keys.retain(|key| machine.clock(key).is_none() && self.has_leader(key));
+        let mut has_leader = self.leader_test();
+        keys.retain(|key| machine.clock(key).is_none() && has_leader(key));
         drop(machine);
         for key in &group.commit.keys {
             keys.remove(key);

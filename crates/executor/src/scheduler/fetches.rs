@@ -8,7 +8,7 @@ use flotilla_commands::{KeyList, Wanted, WantedHead, damage_text};
 use flotilla_feed::Gateway;
 use flotilla_node::protocol::request::{Failure, FailureReason};
 use flotilla_types::{Instant, Key};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(super) struct Supply {
@@ -19,8 +19,15 @@ pub(super) struct Supply {
 }
 
 impl Scheduler {
-    pub(super) fn has_leader(&self, key: &Key) -> bool {
-        self.host.route_of(self.host.slots().shard_of(key).group()).is_some()
+    /// Tells whether the shard of a key has a leader. It asks the node once for each shard.
+    pub(super) fn leader_test(&self) -> impl FnMut(&Key) -> bool + use<> {
+        let host = self.host.clone();
+        let slots = host.slots();
+        let mut known = BTreeMap::new();
+        move |key| {
+            let group = slots.shard_of(key).group();
+            *known.entry(group).or_insert_with(|| host.route_of(group).is_some())
+        }
     }
 
     pub(super) fn fetch_keys(&mut self, call: Box<Call>, keys: Vec<Key>) {
@@ -32,7 +39,7 @@ impl Scheduler {
         let keys: BTreeSet<Key> =
             wanted.pages.keys().chain(heads).chain(&wanted.guessed).cloned().collect();
         // It waits alone for an election, so that its other keys stay usable.
-        if !keys.iter().all(|key| self.has_leader(key)) {
+        if !keys.iter().all(self.leader_test()) {
             self.queue.leave_lines(&mut call);
             call.reservation = None;
         }

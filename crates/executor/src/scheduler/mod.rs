@@ -25,6 +25,8 @@ mod passes;
 mod queue;
 mod reserving;
 mod slow;
+#[cfg(test)]
+mod tests;
 
 pub use slow::{SlowResult, SlowRun};
 

@@ -32,7 +32,8 @@ impl Scheduler {
                 keys.extend(self.contended_keys(follower).cloned());
             }
         }
-        let reachable = keys.iter().filter(|key| self.has_leader(key)).cloned().collect();
+        let mut has_leader = self.leader_test();
+        let reachable = keys.iter().filter(|key| has_leader(key)).cloned().collect();
         call.reserved_keys = keys;
         stats::add(&self.stats.reservations, 1);
         let timeout = WAIT_MAX.min(call.last_start - self.host.now());

@@ -1,6 +1,7 @@
 //! The targets, grouped by the crate of the decoder.
 
 mod api;
+mod call;
 mod collection;
 mod lines;
 mod node;
@@ -17,6 +18,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "etag", run: api::etag, seeds: api::etag_seeds },
     Target { name: "json_answers", run: api::json_answers, seeds: api::json_answers_seeds },
     Target { name: "batch", run: api::batch, seeds: api::batch_seeds },
+    Target { name: "call", run: call::call, seeds: call::call_seeds },
     Target { name: "redis", run: redis::commands, seeds: redis::commands_seeds },
     Target { name: "ndjson_line", run: lines::ndjson_line, seeds: lines::ndjson_line_seeds },
     Target { name: "import_file", run: lines::import_file, seeds: lines::import_file_seeds },

@@ -1,0 +1,227 @@
+use super::*;
+use crate::golden::show;
+use crate::{Caller, MemoryStore, NoReplicas, Note};
+use flotilla_types::{Edit, Lifetime, Pages, Rights, Rng, Stored, Ttl};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+fn tiny_store() -> MemoryStore {
+    MemoryStore::new(CallLimits { page_bytes: 64, small_items_max: 2, ..CallLimits::default() })
+}
+
+/// Semicolons separate the commands.
+fn request(store: &MemoryStore, text: &str) -> CallRequest {
+    store.request(text.split(';').map(MemoryStore::words).collect())
+}
+
+/// Runs the calls in one pass, and commits nothing.
+fn run_pass(
+    store: &MemoryStore,
+    requests: &[CallRequest],
+    seed: u64,
+) -> (Vec<Option<CallReply>>, Commits) {
+    let scripts = &Scripts::new(0);
+    let mut pass = Pass::new(Environment { machine: &NoReplicas, scripts, limits: &store.limits });
+    let attempts = requests.iter().zip(seed..).map(|(request, seed)| Attempt {
+        request,
+        source: store,
+        now_micros: store.now().0 * 1000,
+        seed,
+        time_max: store.limits.time_max,
+        is_repeated: false,
+    });
+    (attempts.map(|attempt| pass.run(&attempt).ok()).collect(), pass.finish())
+}
+
+fn commits_of(store: &MemoryStore, texts: &[&str]) -> Commits {
+    run_pass(store, &Vec::from_iter(texts.iter().map(|text| request(store, text))), 0).1
+}
+
+fn edits_of(store: &MemoryStore, texts: &[&str]) -> Vec<Option<Edit>> {
+    let commit = &commits_of(store, texts).commits[0];
+    commit.transaction.mutations().map(|mutation| mutation.as_edit().cloned()).collect()
+}
+
+fn random_call(rng: &mut Rng) -> String {
+    const COMMANDS: [&str; 18] = [
+        "RPUSH K V V V",
+        "RPUSH K V V V V V V",
+        "LPUSH K V",
+        "LPOP K 2",
+        "LSET K 1 V",
+        "LMOVE K L LEFT RIGHT",
+        "RENAME K L",
+        "RENAME K L",
+        "RENAMENX K L",
+        "COPY K L REPLACE",
+        "DEL K",
+        "SET K V",
+        "SET K V PX 30",
+        "APPEND K VVVVV",
+        "PEXPIRE K 50",
+        "PERSIST K",
+        "PEXPIREAT K 1",
+        // Its list is missing, so the call is undone.
+        "keys *",
+    ];
+    let commands = (0..rng.between(1, 3)).map(|_| {
+        let words = rng.pick(&COMMANDS).unwrap().split(' ').map(|word| match word {
+            "K" | "L" => format!("k{}", rng.below(4)),
+            "V" | "VVVVV" => rng.next_u64().to_string().repeat(word.len()),
+            word => word.to_owned(),
+        });
+        words.collect::<Vec<_>>().join(" ")
+    });
+    commands.collect::<Vec<_>>().join(";")
+}
+
+#[test]
+fn shared_commits_equal_one_commit_for_each_call() {
+    let mut rng = Rng::new(1);
+    let mut shared = tiny_store();
+    let mut serial = tiny_store();
+    let dump = (0..4).map(|n| format!("GET k{n}; LRANGE k{n} 0 -1; PTTL k{n}"));
+    let dump = request(&serial, &dump.collect::<Vec<_>>().join(";"));
+    for round in 0..1000 {
+        let texts: Vec<String> = (0..rng.between(1, 6)).map(|_| random_call(&mut rng)).collect();
+        let requests: Vec<_> = texts.iter().map(|text| request(&serial, text)).collect();
+        let (replies, result) = run_pass(&shared, &requests, 8 * round);
+        for ((request, text), reply) in requests.iter().zip(&texts).zip(replies) {
+            assert_eq!(reply, (!text.contains('*')).then(|| serial.call(request)), "{texts:?}");
+        }
+        for commit in result.commits.iter().rev() {
+            shared.apply(commit.transaction.mutations());
+        }
+        shared.advance(Duration::from_millis(10));
+        serial.advance(Duration::from_millis(10));
+        assert_eq!(shared.call(&dump), serial.call(&dump), "{texts:?}");
+        assert_eq!(shared.rows().len(), serial.rows().len(), "{texts:?}");
+        let heads: BTreeSet<Pages> = shared.rows().values().filter_map(Stored::pages).collect();
+        let mut pages = shared.rows().keys().filter_map(Pages::of_key);
+        assert!(pages.all(|(pages, _)| heads.contains(&pages)), "{texts:?}");
+    }
+}
+
+#[test]
+fn calls_that_share_keys_form_a_group_that_checks_its_reads() {
+    let result = commits_of(&tiny_store(), &["INCR a", "INCR b", "SET c 1", "MGET a b d"]);
+    assert_eq!(result.positions, [0, 0, 1, 0]);
+    let checks = result.commits.iter().map(|commit| commit.transaction.checks.len());
+    assert_eq!(checks.collect::<Vec<_>>(), [3, 0]);
+}
+
+#[test]
+fn call_that_overfills_its_group_waits() {
+    let calls = ["SETRANGE a 600000 x", "APPEND a y", "SETRANGE b 2000000 x"];
+    assert_eq!(commits_of(&tiny_store(), &calls).positions, [0, 1]);
+}
+
+#[test]
+fn string_is_written_for_each_call_and_collection_once() {
+    let store = MemoryStore::default();
+    assert_eq!(edits_of(&store, &["INCR a; INCR a", "DEL a", "INCR a"]).len(), 3);
+    assert_eq!(edits_of(&store, &["RPUSH a x", "LPOP a", "RPUSH a y", "RPUSH a z"]).len(), 1);
+}
+
+#[test]
+fn commit_has_differences_and_relative_times() {
+    let mut store = tiny_store();
+    store.run("SETRANGE a 1000 x");
+    let edits = edits_of(&store, &["SETRANGE a 10 y; EXPIRE a 5"]);
+    let [Some(Edit::Store { middle, lifetime, .. })] = &edits[..] else { panic!("{edits:?}") };
+    assert_eq!(middle, "y");
+    assert_eq!(*lifetime, Lifetime::Set(Ttl::For(Duration::from_secs(5))));
+    assert!(matches!(edits_of(&store, &["EXPIRE a 5"])[..], [Some(Edit::SetDeadline { .. })]));
+}
+
+#[test]
+fn rename_and_delete_write_no_pages() {
+    let mut store = tiny_store();
+    store.run(&format!("RPUSH a{}", " element".repeat(100)));
+    let edits = edits_of(&store, &["RENAME a b"]);
+    assert!(matches!(edits[..], [Some(Edit::Detach), Some(Edit::Store { .. })]), "{edits:?}");
+    assert_eq!(edits_of(&store, &["LSET a 50 x", "RENAME a b", "DEL b"]), [None]);
+}
+
+#[test]
+fn watch_notices_an_earlier_call_of_the_pass() {
+    let store = tiny_store();
+    let watched = vec![(Key::new("a").unwrap(), None)];
+    let call = CallRequest { watched, ..request(&store, "INCR a") };
+    let (replies, _) = run_pass(&store, &[call.clone(), call], 0);
+    assert!(matches!(replies[..], [Some(CallReply::Done(_)), Some(CallReply::WatchFailed)]));
+}
+
+#[test]
+fn call_beyond_a_limit_changes_nothing() {
+    let all = CallLimits::default();
+    for (limits, text) in [
+        (CallLimits { rows_max: 2, ..all }, "limit of 2 rows"),
+        (CallLimits { read_bytes_max: 500, ..all }, "reads more than 500"),
+        (CallLimits { new_bytes_max: 500, ..all }, "writes more than 500"),
+        (CallLimits { rewritten_bytes_max: 500, ..all }, "rewrites more than 500"),
+        (CallLimits { reply_bytes_max: 500, ..all }, "returns more than 500"),
+        (CallLimits { time_max: Duration::ZERO, ..all }, "time limit"),
+    ] {
+        let mut store = MemoryStore::default();
+        store.run("SETRANGE a 1000 x");
+        store.limits = limits;
+        let reply = store.call(&request(&store, "INCR n; COPY a b; GET b"));
+        assert!(matches!(&reply, CallReply::Refused(e) if show(e).contains(text)), "{reply:?}");
+        assert_eq!(store.rows().len(), 1);
+    }
+}
+
+#[test]
+fn error_undoes_the_whole_call_only_on_request() {
+    for (is_all_or_nothing, keys) in [(false, 1), (true, 0)] {
+        let mut store = tiny_store();
+        store.call(&CallRequest { is_all_or_nothing, ..request(&store, "SET a x; INCR a") });
+        assert_eq!(store.rows().len(), keys);
+    }
+}
+
+#[test]
+fn command_without_a_right_is_noted_and_changes_nothing() {
+    let mut store = tiny_store();
+    store.call(&request(&store, "MSET own 1 read 1 write 1; RPUSH own-list x"));
+    let before = store.rows().clone();
+    let prefixes = |other: &'static str| vec!["own".into(), other.into()];
+    let rights = Rights { is_admin: false, read: prefixes("read"), write: prefixes("write") };
+    store.caller = Arc::new(Caller { user: "user".into(), rights, client: 1 });
+    for text in [
+        "get write",
+        "incr write",
+        "mset own 2 read 2",
+        "rename own read",
+        "rename read own",
+        "copy write own2",
+        "move read 1",
+        "rpush write-list x",
+        "rpoplpush own-list read-list",
+        "keys *",
+    ] {
+        let CallReply::Done(answer) = store.call(&request(&store, text)) else { panic!("{text}") };
+        assert!(show(&answer.values[0]).starts_with("-NOPERM"), "{text}");
+        assert!(matches!(&answer.notes[..], [Note::Denied(name)] if text.starts_with(name)));
+        assert_eq!(*store.rows(), before, "{text}");
+    }
+}
+
+#[test]
+fn scan_in_calls_returns_each_key_once() {
+    let mut store = tiny_store();
+    for number in 0..250 {
+        store.run(&format!("SET k{number} 1"));
+    }
+    let mut cursor = "0".to_owned();
+    let mut found = Vec::new();
+    for _ in 0..3 {
+        let Value::Array(reply) = store.run(&format!("SCAN {cursor}")) else { panic!() };
+        let [next, Value::Array(keys)] = &reply[..] else { panic!() };
+        cursor = show(next);
+        found.extend(keys.iter().map(show));
+    }
+    assert_eq!(cursor, "\"0\"");
+    assert_eq!((found.len(), BTreeSet::from_iter(found).len()), (250, 250));
+}

@@ -1,0 +1,60 @@
+use super::*;
+use crate::MemoryStore;
+
+fn done(values: Vec<Value>) -> CallReply {
+    CallReply::Done(Answer { values, ..Answer::default() })
+}
+
+#[test]
+fn request_keeps_its_encoding() {
+    let request = CallRequest {
+        space: Space::database(3).unwrap(),
+        watched: vec![(Key::new("w").unwrap(), None)],
+        waited_ms: Some(7),
+        ..MemoryStore::default().request(vec![MemoryStore::words("LPOP k")])
+    };
+    let bytes = b"\x01\0\0\0\0\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x03\0\
+        \x01\0\0\0\x02\0\0\0\x04\0\0\0LPOP\x01\0\0\0k\
+        \x01\0\0\0\x01\0\0\0w\0\0\0\0\0\0\x01\x07\0\0\0\0";
+    assert_eq!(request.encode(), bytes[..]);
+    assert_eq!(CallRequest::decode(request.encode()), Ok(request));
+    assert!((0..bytes.len()).all(|end| CallRequest::decode(bytes[..end].into()).is_err()));
+}
+
+#[test]
+fn values_keep_their_encoding() {
+    for (value, bytes) in [
+        (Value::OK, &b"\0"[..]),
+        (Value::Line("x".into()), b"\x01\x01\0\0\0x"),
+        (Value::Error("x".into()), b"\x02\x01\0\0\0x"),
+        (Value::Integer(-2), b"\x03\xfe\xff\xff\xff\xff\xff\xff\xff"),
+        (Value::bulk("x"), b"\x04\x01\0\0\0x"),
+        (Value::Array(vec![Value::Null, Value::NullArray]), b"\x07\x02\0\0\0\x05\x06"),
+        (Value::Set(vec![Value::Push(Vec::new())]), b"\x08\x01\0\0\0\x09\0\0\0\0"),
+        (Value::Pairs(vec![(Value::OK, Value::Boolean(true))]), b"\x0a\x01\0\0\0\0\x0c\x01"),
+        (Value::Double(2.0), b"\x0b\0\0\0\0\0\0\0\x40"),
+        (Value::BigNumber("1".into()), b"\x0d\x01\0\0\0\x31"),
+        (Value::Verbatim(*b"txt", "x".into()), b"\x0etxt\x01\0\0\0x"),
+    ] {
+        let reply = done(vec![value]);
+        assert_eq!(reply.encode(), [b"\x01\0\0\0\0\0\0\0\x01\0\0\0", bytes].concat());
+        assert_eq!(CallReply::decode(reply.encode()), Ok(reply));
+    }
+}
+
+#[test]
+fn depth_of_replies_is_limited() {
+    let deep = (0..300).fold(Value::Null, |inner, _| Value::Array(vec![inner]));
+    assert!(CallReply::decode(done(vec![deep]).encode()).is_ok());
+    let endless = [&b"\x01\x02"[..], &b"\x07\x01\0\0\0".repeat(100_000), b"\x05"].concat();
+    assert!(CallReply::decode(endless.into()).is_err());
+}
+
+#[test]
+fn declared_keys_follow_select_and_counts() {
+    let lines = ["MSET a 1 b 2", "SELECT 2", "ZUNIONSTORE c 1 d WEIGHTS 2", "ZUNION 9 e", "GET"];
+    let request = MemoryStore::default().request(lines.map(MemoryStore::words).into());
+    let keys: Vec<_> =
+        request.keys().map(|key| (key.space().number(), key.as_bytes()[0])).collect();
+    assert_eq!(keys, [(0, b'a'), (0, b'b'), (2, b'c'), (2, b'd')]);
+}

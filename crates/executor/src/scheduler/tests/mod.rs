@@ -1,0 +1,263 @@
+//! The executor on a node that the tests control. The simulation runs it on real nodes.
+
+mod collections;
+mod node;
+
+use flotilla_api::redis::Value::{self, Integer};
+use flotilla_commands::{CallReply, CallRequest};
+use flotilla_node::protocol::request::{Failure, FailureReason, Request};
+use flotilla_types::{Key, Mutation, Outcome, Purpose, Slot};
+use node::{Replica, Rig, key, request};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+fn count(counter: &AtomicU64) -> u64 {
+    counter.load(Relaxed)
+}
+
+#[test]
+fn waiting_calls_share_one_commit_and_run_once() {
+    let mut rig = Rig::new();
+    let mut ids = Vec::new();
+    for _ in 0..64 {
+        ids.push(rig.submit("INCR a"));
+        rig.poll();
+    }
+    assert!(rig.reply(ids[0]).is_none(), "no reply comes before its commit");
+    for (sum, id) in (1..).zip(ids) {
+        assert_eq!(rig.value(id), Integer(sum));
+    }
+    assert_eq!((count(&rig.stats.commits), count(&rig.stats.runs)), (2, 64));
+}
+
+#[test]
+fn calls_on_different_keys_are_parallel_conditional_writes() {
+    let mut rig = Rig::new();
+    rig.submit("HSET a f 1");
+    rig.submit("HSET b f 1");
+    rig.poll();
+    let requests: Vec<_> = rig.state().requests.values().cloned().collect();
+    assert!(matches!(requests[..], [Request::Write(_), Request::Write(_)]), "{requests:?}");
+}
+
+#[test]
+fn call_waits_behind_earlier_call_that_waits_for_another_key() {
+    let mut rig = Rig::new();
+    rig.submit("INCR a");
+    rig.poll();
+    let earlier = rig.submit("INCR a; INCR b");
+    let later = rig.submit("INCR b");
+    assert_eq!([rig.value(earlier), rig.value(later)], [Integer(1), Integer(2)]);
+}
+
+#[test]
+fn error_from_stale_row_is_never_returned() {
+    let mut rig = Rig::new();
+    rig.put("a", "text");
+    rig.freeze_replica();
+    rig.put("a", "1");
+    assert_eq!(rig.run("INCR a"), Integer(2));
+    assert_eq!(count(&rig.stats.conflicts), 1);
+}
+
+#[test]
+fn own_commits_are_read_before_the_follower_has_them() {
+    let mut rig = Rig::new();
+    rig.put("a", "1");
+    rig.freeze_replica();
+    rig.run("DEL a; SET b 1 PX 100; SET c 1 PX 200");
+    assert_eq!(rig.run("EXISTS a b"), Integer(1));
+    let deadline = rig.state().rows[&key("c")].head.deadline.unwrap();
+    assert_eq!(rig.run("INCR c; PEXPIRETIME c"), Integer(deadline.0 as i64));
+    assert_eq!(count(&rig.stats.conflicts), 0);
+}
+
+#[test]
+fn stuck_follower_and_no_cache_do_not_stop_calls() {
+    let mut rig = Rig::with(|options| options.cache_bytes_max = 0);
+    rig.put("a", "1");
+    rig.freeze_replica();
+    for _ in 0..5 {
+        assert_eq!(rig.run("RENAME a b; EXISTS a"), Integer(0));
+        assert_eq!(rig.run("RENAMENX b a"), Integer(1));
+    }
+}
+
+#[test]
+fn right_guess_needs_one_run_and_wrong_guess_two() {
+    let mut rig = Rig::new();
+    rig.state().replica = Replica::None;
+    assert_eq!(rig.run("INCR a"), Integer(1));
+    assert_eq!(count(&rig.stats.runs), 1);
+    rig.put("b", "5");
+    rig.put("c", "6");
+    assert_eq!(rig.run("RENAMENX b c"), Integer(0));
+    assert_eq!((count(&rig.stats.runs), count(&rig.stats.conflicts)), (3, 0));
+}
+
+#[test]
+fn wrong_guesses_of_new_calls_do_not_starve_old_ones() {
+    let mut rig = Rig::new();
+    rig.state().replica = Replica::None;
+    let mut ids = Vec::new();
+    for name in ["b", "c", "d", "e"] {
+        rig.put(name, "1");
+        ids.push(rig.submit(&format!("INCR a; INCR {name}")));
+        rig.step();
+    }
+    assert!(rig.reply(ids[0]).is_some());
+    assert_eq!(rig.run("GET a"), Value::bulk(4));
+}
+
+#[test]
+fn contended_key_is_reserved_until_it_is_quiet() {
+    let mut rig = Rig::new();
+    rig.state().hot = Some(key("a"));
+    assert_eq!(rig.run("INCR a"), Integer(2001));
+    for _ in 0..9 {
+        rig.submit("INCR b; INCR a");
+    }
+    assert_eq!(rig.run("INCR a"), Integer(2011));
+    assert_eq!((count(&rig.stats.conflicts), count(&rig.stats.reservations)), (2, 2));
+    rig.state().hot = None;
+    rig.advance(1000);
+    rig.run("INCR a");
+    assert_eq!(count(&rig.stats.reservations), 2);
+}
+
+#[test]
+fn unknown_commit_repeats_only_calls_that_did_not_write() {
+    let mut rig = Rig::new();
+    rig.state().failure = Some((key("a"), Failure::unknown(FailureReason::Timeout, "")));
+    let writer = rig.submit("INCR a");
+    assert_eq!(rig.run("GET a"), Value::bulk(1));
+    assert_eq!(rig.failure(writer).outcome, Outcome::Unknown);
+}
+
+#[test]
+fn refused_commit_gives_each_call_its_own_result() {
+    let mut rig = Rig::new();
+    let full = Failure::not_applied(FailureReason::DiskFull, "");
+    rig.state().failure = Some((key("b"), full.clone()));
+    let ids = ["INCR a", "INCR a; INCR b", "INCR a"].map(|text| rig.submit(text));
+    assert_eq!(rig.failure(ids[1]), full);
+    assert_eq!([rig.value(ids[0]), rig.value(ids[2])], [Integer(1), Integer(2)]);
+}
+
+#[test]
+fn call_on_shard_without_leader_waits_alone() {
+    let mut rig = Rig::new();
+    rig.state().leaderless = Some(key("b"));
+    let stuck = rig.submit("INCR b; INCR a");
+    assert_eq!(rig.run("INCR a"), Integer(1));
+    rig.state().leaderless = None;
+    assert_eq!(rig.value(stuck), Integer(2));
+}
+
+#[test]
+fn late_call_is_not_applied() {
+    let mut rig = Rig::new();
+    rig.submit("INCR a");
+    rig.poll();
+    let late = rig.submit("INCR a");
+    rig.advance(8100);
+    assert_eq!(rig.reply(late).unwrap().unwrap_err().outcome, Outcome::NotApplied);
+    assert_eq!(rig.run("GET a"), Value::bulk(1));
+}
+
+#[test]
+fn calls_beyond_the_limits_are_refused() {
+    let mut rig = Rig::with(|options| options.waiting_bytes_max = 1);
+    let ids = [rig.submit("INCR a"), rig.submit("INCR a")];
+    assert!(rig.failure(ids[1]).detail.contains("--memory-bytes"));
+    assert_eq!(rig.failure(rig.submit_body("junk".into())).outcome, Outcome::NotApplied);
+    assert_eq!(rig.run("INCR a"), Integer(2));
+
+    let mut rig = Rig::new();
+    let ids: Vec<_> = (0..=10_000).map(|_| rig.submit("INCR a")).collect();
+    assert_eq!(rig.failure(ids[10_000]).reason, FailureReason::Overloaded);
+    assert_eq!(rig.value(ids[9_999]), Integer(10_000));
+    assert_eq!(count(&rig.stats.commits), 10, "a group has at most 1,000 calls");
+}
+
+#[test]
+fn slow_call_delays_only_its_keys_and_ends_at_its_limit() {
+    let mut rig = Rig::with(|options| options.limits.time_max = Duration::from_millis(20));
+    // Each rewrite of the value counts as 0.16 ms.
+    let slow_call =
+        |rewrites| format!("INCR n; SETRANGE a 1000000 x{}", ";EXPIRE a 9".repeat(rewrites));
+    let slow = rig.submit(&slow_call(100));
+    let behind = rig.submit("INCR n");
+    let quick = rig.submit("INCR b");
+    rig.step();
+    rig.poll();
+    assert!(rig.reply(quick).is_some() && rig.reply(slow).is_none());
+    assert_eq!(rig.value(behind), Integer(2));
+    assert_eq!(count(&rig.stats.slow_runs), 1);
+    assert!(matches!(rig.run(&slow_call(200)), Value::Error(text) if text.contains("20ms")));
+    assert_eq!(rig.run("GET n"), Value::bulk(2));
+}
+
+#[test]
+fn longest_waiting_client_is_served_first() {
+    let mut rig = Rig::new();
+    let ids = [5, 900, 70].map(|ms| {
+        rig.submit_body(CallRequest { waited_ms: Some(ms), ..request("INCR a") }.encode())
+    });
+    rig.advance(2);
+    assert_eq!(ids.map(|id| rig.value(id)), [3, 1, 2].map(Integer));
+}
+
+#[test]
+fn receipt_has_the_reply_or_prevents_the_pop() {
+    let mut rig = Rig::new();
+    rig.run("RPUSH a x y");
+    let [first, second] = [b"1", b"2"].map(|name| Key::internal(Purpose::Receipt, Slot(0), name));
+    let pop = |key: &Key| CallRequest { receipt: Some(key.clone()), ..request("LPOP a") }.encode();
+    assert_eq!(rig.value(rig.submit_body(pop(&first))), Value::bulk("x"));
+    let receipt = CallReply::decode(rig.state().rows[&first].value.clone()).unwrap();
+    assert_eq!(node::last_value(Ok(receipt)), Value::bulk("x"));
+    let abandoned = rig.submit_body(pop(&second));
+    rig.poll();
+    rig.state().write(&Mutation::put(second, ""));
+    assert!(matches!(rig.value(abandoned), Value::Error(_)));
+    assert_eq!(rig.run("LLEN a"), Integer(1));
+}
+
+#[test]
+fn only_last_writer_of_a_commit_gets_the_version() {
+    let mut rig = Rig::new();
+    let body = CallRequest { is_all_or_nothing: true, ..request("RPUSH a x") }.encode();
+    let ids = [rig.submit_body(body.clone()), rig.submit_body(body)];
+    rig.settle();
+    let versions = ids.map(|id| match rig.reply(id) {
+        Some(Ok(CallReply::Done(answer))) => answer.version,
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(versions, [None, Some(rig.state().rows[&key("a")].head.version)]);
+}
+
+#[test]
+fn time_rises_from_command_to_command() {
+    let mut rig = Rig::new();
+    let time = |micros| Value::Array(vec![Value::bulk(1000), Value::bulk(micros)]);
+    assert_eq!([rig.run("TIME; TIME"), rig.run("TIME")], [time(1), time(2)]);
+}
+
+#[test]
+fn list_of_keys_is_fetched_and_has_own_writes() {
+    let mut rig = Rig::new();
+    rig.run("MSET a1 1 a2 1 a3 1 a4 1 b 1");
+    let keys = rig.run("DEL a1 a2 a3; SET a5 1; SET c 1; KEYS a*");
+    assert_eq!(keys, Value::Array(vec![Value::bulk("a4"), Value::bulk("a5")]));
+}
+
+#[test]
+fn idle_executor_has_no_timer_and_no_memory() {
+    let mut rig = Rig::new();
+    rig.run("MSET a 1 b 2");
+    assert!(count(&rig.stats.cache_bytes) > 0);
+    rig.advance(1000);
+    assert_eq!((count(&rig.stats.cache_bytes), count(&rig.stats.waiting_bytes)), (0, 0));
+    assert_eq!(rig.state().timers, 0);
+}
