@@ -254,7 +254,8 @@ impl<'a> Pipeline<'a> {
 }
 
 /// Runs the requests in parallel. Once a get lacks memory, the large values of later gets are
-/// dropped, because it would wait for them. No other request has the key of such a get.
+/// dropped, because it would wait for them. No other request has the key of such a get. A
+/// transaction cannot be repeated, so its values are copied instead.
 async fn send_all(requests: Vec<Vec<Operation>>, server: &RedisServer) -> Vec<Answer> {
     let mut sent = Vec::with_capacity(requests.len());
     for operations in requests {
@@ -279,7 +280,26 @@ async fn send_all(requests: Vec<Vec<Operation>>, server: &RedisServer) -> Vec<An
             (Err(failure), _) => Answer::Failed(server.failure_reply(failure)),
         });
     }
+    if lacks_memory {
+        for answer in &mut answers {
+            if let Answer::Done(result) = answer {
+                move_to_buffers(&mut result.results, server);
+            }
+        }
+    }
     answers
+}
+
+/// Copies large values, so that they count as buffers of the connection and no longer as reads.
+fn move_to_buffers(results: &mut [OperationResult], server: &RedisServer) {
+    for result in results {
+        if let OperationResult::Value { value, .. } = result
+            && value.len() > SMALL_BYTES_MAX
+        {
+            let space = server.options.unread.buffers.charge(value.len());
+            *value = space.attach(value.to_vec().into());
+        }
+    }
 }
 
 fn needs_space(operation: &Operation) -> bool {

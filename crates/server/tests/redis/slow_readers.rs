@@ -3,6 +3,7 @@
 use super::{Client, start_with};
 use crate::servers::{Server, on_one_thread};
 use flotilla_client::encode_command;
+use flotilla_types::ByteSize;
 use std::net::SocketAddr;
 use std::path::Path;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -119,6 +120,33 @@ fn small_transactions_succeed_while_large_ones_are_open() {
         assert_eq!(server.ask("PUT", "/v1/kv/large", &"x".repeat(300_000)).await.0, 201);
         for client in &mut clients {
             client.expect("EXEC -> *1 +OK").await;
+        }
+        server.stop().await;
+    });
+}
+
+#[test]
+fn get_does_not_wait_for_the_values_of_a_later_transaction() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |config| {
+            config.limits.value_bytes_max = ByteSize(500_000);
+            config.limits.memory.reply_bytes = 1 << 20;
+        })
+        .await;
+        let value = "x".repeat(500_000);
+        for key in ["a", "b", "c", "d"] {
+            server.put(key, &value).await;
+        }
+        for keys in ["abb", "acdbb"] {
+            // After small results, the listener runs more reads together.
+            let mut commands = "GET absent\r\n".repeat(4);
+            let mut replies = "$-1\r\n".repeat(4);
+            for key in keys.chars() {
+                commands += &format!("GET {key}\r\n");
+                replies += &format!("$500000\r\n{value}\r\n");
+            }
+            let received = send_then_read(address, commands.as_bytes()).await;
+            assert!(received == replies.as_bytes(), "{keys}");
         }
         server.stop().await;
     });
