@@ -1,9 +1,9 @@
 //! A parsed command.
 
-use crate::Plan;
+use crate::{Blocking, Plan, ScriptId};
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Protocol, Value};
-use flotilla_types::{Operation, Slot};
+use flotilla_types::{Operation, Slot, Space, ValueType};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
@@ -17,19 +17,30 @@ pub enum Call {
     Exec,
     /// The command runs within a [`crate::CallRequest`].
     Execute,
+    /// Like [`Call::Execute`], but it is repeated until it finds something.
+    Block(Box<Blocking>),
     Keyspace(KeyspaceCall),
     Connection(ConnectionCall),
     Server(ServerCall),
+    ScriptCache(ScriptCacheCall),
 }
 
 /// It concerns many shards, and is not atomic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyspaceCall {
     Keys(Pattern),
-    Scan { cursor: u64, pattern: Pattern, count: u64 },
+    Scan { cursor: u64, pattern: Pattern, count: u64, value_type: Option<ValueType> },
     RandomKey,
     Count,
     CountInSlot(Slot),
+    FlushDatabase,
+    FlushAll,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ScriptCacheCall {
+    /// `None` stands for a word that is not a SHA-1.
+    Exists(Vec<Option<ScriptId>>),
     Flush,
 }
 
@@ -37,6 +48,8 @@ pub enum KeyspaceCall {
 pub enum ConnectionCall {
     Hello { protocol: Option<Protocol>, credentials: Option<Credentials>, name: Option<String> },
     Auth(Credentials),
+    Select(Space),
+    Unblock { id: u64, with_error: bool },
     Quit,
     Reset,
     Multi,

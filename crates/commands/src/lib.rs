@@ -10,12 +10,14 @@
 //! | `table`, `arguments`, `call`, `plan` | finds and parses commands |
 //! | `families` | the commands |
 //! | `collections`, `tree` | how collections are stored: their items; heads and pages |
+//! | `blocking` | the keys and the timeout of a blocking command |
 //! | `context`, `limits` | rows, rights, time and limits, as a command sees them |
 //! | `pass`, `machine` | runs calls, and turns their effects into transactions; its inputs |
 //! | `request` | a call and its reply between nodes |
 //! | `memory_store` | runs calls without a node, for tests |
 
 mod arguments;
+mod blocking;
 mod call;
 pub mod collections;
 mod context;
@@ -32,9 +34,11 @@ mod table;
 mod tree;
 
 pub use arguments::Limits;
-pub use call::{Call, ConnectionCall, Credentials, KeyspaceCall, ServerCall};
+pub use blocking::{Awaited, Blocking};
+pub use call::{Call, ConnectionCall, Credentials, KeyspaceCall, ScriptCacheCall, ServerCall};
 pub use context::{Context, Row, Stop, damage_text};
 pub use families::script::Scripts;
+pub use families::script_cache::{ScriptId, ScriptUse};
 pub use families::stream;
 pub use flotilla_lua::{parse_sha1, sha1, sha1_hex};
 pub use flotilla_types::Lifetime;
@@ -45,5 +49,5 @@ pub use pass::{
     Attempt, Commit, Commits, Delay, Environment, Pass, Wanted, WantedHead, WantedPage, Written,
 };
 pub use plan::{Plan, Shape};
-pub use request::{Answer, CallReply, CallRequest, Caller, Note};
+pub use request::{Answer, CallReply, CallRequest, Caller, Note, reply_bytes};
 pub use table::Command;

@@ -43,6 +43,11 @@ impl Shape {
         let (mut value, mut head, mut sum, mut count, mut holds) = (None, None, 0, 0, true);
         for result in results {
             match result {
+                OperationResult::Value { tag, .. } | OperationResult::Head(Head { tag, .. })
+                    if !tag.is_string() && self.needs_string() =>
+                {
+                    return refusal_reply(WriteRefusal::WrongType);
+                }
                 OperationResult::Written(MutationResult::Refused(refusal)) => {
                     return refusal_reply(*refusal);
                 }
@@ -69,20 +74,29 @@ impl Shape {
             Shape::Stored => Value::Null,
             Shape::Changed => Value::Integer(holds.into()),
             Shape::Value => value.map_or(Value::Null, Value::Bulk),
-            Shape::Values => {
-                Value::Array(results.chunks(1).map(|result| Shape::Value.reply(result)).collect())
-            }
+            Shape::Values => Value::Array(results.iter().map(string_or_null).collect()),
             Shape::Range(first, last) => {
                 Value::Bulk(range_of(&value.unwrap_or_default(), first, last))
             }
             Shape::Count => Value::Integer(count),
             Shape::Sum => Value::Integer(sum),
             Shape::Length => Value::Integer(head.map_or(0, |head| head.value_bytes.into())),
-            Shape::Type => Value::Status(head.map_or("none", |_| "string")),
+            Shape::Type => Value::Status(head.map_or("none", |head| head.tag.value_type.name())),
             Shape::Ttl { unit_ms } => time(unit_ms, |head| head.read_at.0),
             Shape::Deadline { unit_ms } => time(unit_ms, |_| 0),
             Shape::IfPresent(reply) => head.map_or(Value::Null, |_| *reply),
         }
+    }
+
+    fn needs_string(&self) -> bool {
+        matches!(self, Shape::Value | Shape::Range(..) | Shape::Length | Shape::IfPresent(_))
+    }
+}
+
+fn string_or_null(result: &OperationResult) -> Value {
+    match result {
+        OperationResult::Value { tag, value, .. } if tag.is_string() => Value::Bulk(value.clone()),
+        _ => Value::Null,
     }
 }
 

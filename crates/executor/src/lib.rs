@@ -7,23 +7,28 @@
 //! | Module | Content |
 //! |---|---|
 //! | `client`, `read` | on the client's node: sends a call; runs one that only reads |
+//! | `blocked`, `receipt` | also there: waits for elements; recovers the reply of a pop |
 //! | `host`, `stats` | the interface between an executor and its node |
 //! | `scheduler` | queues calls, runs them in passes, and commits their groups |
 //! | `fetch`, `reservation` | gets rows from their leaders; keeps other writers away from them |
 //! | `sweeper` | deletes the pages of removed collections |
 
+mod blocked;
 mod client;
 mod fetch;
 mod host;
 mod read;
+mod receipt;
 mod reservation;
 mod scheduler;
 mod stats;
 mod sweeper;
 
+pub use blocked::{Blocked, Interruption, Waiter};
 pub use client::{call, reply_of, request_of, timeout_of};
 pub use flotilla_commands::NoReplicas;
 pub use host::{Host, Options, local_row};
 pub use read::{read, read_with};
+pub use receipt::{call_with_receipt, needs_receipt};
 pub use scheduler::{Executor, SlowResult, SlowRun};
 pub use stats::Stats;

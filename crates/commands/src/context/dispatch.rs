@@ -63,8 +63,8 @@ impl Context<'_> {
             Call::Keys(plan) => self.run_plan(plan),
             Call::SetIfAbsent(puts) => self.set_if_absent(&puts),
             Call::Keyspace(KeyspaceCall::Keys(pattern)) => self.keys(pattern),
-            Call::Keyspace(KeyspaceCall::Scan { cursor, pattern, count }) => {
-                self.scan(cursor, pattern, count, |_| true)
+            Call::Keyspace(KeyspaceCall::Scan { cursor, pattern, count, value_type }) => {
+                self.scan(cursor, pattern, count, |found| value_type.is_none_or(|own| own == found))
             }
             Call::Server(ServerCall::Time) => {
                 let parts = [self.now_micros / 1_000_000, self.now_micros % 1_000_000];

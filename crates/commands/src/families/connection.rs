@@ -1,10 +1,12 @@
 //! The commands that change or describe a connection.
 
 use crate::Call::{self, Connection};
-use crate::arguments::{Arguments, Parsed, integer, is, shown, syntax_error, wrong_arity};
+use crate::arguments::{
+    Arguments, Parsed, database, integer, is, shown, syntax_error, wrong_arity,
+};
 use crate::table::describe::help;
 use crate::table::{NONE, commands};
-use crate::{ConnectionCall, Credentials};
+use crate::{ConnectionCall, Context, Credentials, Stop};
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_types::parse_integer;
 
@@ -20,8 +22,8 @@ commands! {
             "Selects the protocol version", Parse(hello);
         "auth", -2, NONE, "fast no_auth", "[user] token",
             "Authenticates the connection", Parse(auth);
-        "select", 2, NONE, "fast", "0",
-            "Selects the only database", Parse(select);
+        "select", 2, NONE, "fast", "database",
+            "Selects one of the databases 0 to 15", Both(select, select_in_call);
         "quit", -1, NONE, "fast no_auth", "",
             "Closes the connection", Parse(|_| Ok(Connection(ConnectionCall::Quit)));
         "reset", 1, NONE, "fast no_auth", "",
@@ -40,6 +42,12 @@ commands! {
             Parse(|a| Ok(Connection(ConnectionCall::SetName(name(&a.words[0], "Client names")?))));
         "client|setinfo", 4, NONE, "", "LIB-NAME|LIB-VER value",
             "Names the client library", Parse(set_info);
+        "client|unblock", -3, NONE, "admin", "id [TIMEOUT|ERROR]",
+            "Ends the blocking command of a client of this node", Parse(unblock);
+        "client|no-evict", 3, NONE, "", "ON|OFF",
+            "Has no effect", Parse(ignore_switch);
+        "client|no-touch", 3, NONE, "", "ON|OFF",
+            "Has no effect: keys have no access time", Parse(ignore_switch);
         "client|help", 2, NONE, "", "",
             "Lists the subcommands", Parse(help);
     }
@@ -118,11 +126,27 @@ fn auth(arguments: &Arguments) -> Parsed {
 }
 
 fn select(arguments: &Arguments) -> Parsed {
-    if integer(&arguments.words[0])? == 0 {
-        Ok(Call::Reply(Value::OK))
-    } else {
-        Err(Value::error("DB index is out of range"))
-    }
+    Ok(Connection(ConnectionCall::Select(database(&arguments.words[0])?)))
+}
+
+fn select_in_call(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
+    cx.set_space(database(&arguments.words[0])?);
+    Ok(Value::OK)
+}
+
+fn unblock(Arguments { words, .. }: &Arguments) -> Parsed {
+    let with_error = match &words[1..] {
+        [] => false,
+        [reason] if is(reason, "timeout") => false,
+        [reason] if is(reason, "error") => true,
+        _ => return Err(Value::error("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+    };
+    Ok(Connection(ConnectionCall::Unblock { id: integer(&words[0])? as u64, with_error }))
+}
+
+fn ignore_switch(Arguments { words, .. }: &Arguments) -> Parsed {
+    let is_valid = is(&words[0], "on") || is(&words[0], "off");
+    if is_valid { Ok(Call::Reply(Value::OK)) } else { Err(syntax_error()) }
 }
 
 fn set_info(Arguments { words, .. }: &Arguments) -> Parsed {

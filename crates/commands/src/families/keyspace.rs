@@ -5,6 +5,7 @@ use crate::KeyspaceCall;
 use crate::arguments::{Arguments, Parsed, integer, is, shown, syntax_error};
 use crate::table::{NONE, commands};
 use flotilla_api::redis::{Pattern, Value};
+use flotilla_types::ValueType;
 
 commands! {
     "generic" {
@@ -18,23 +19,25 @@ commands! {
     }
     "server" {
         "dbsize", 1, NONE, "readonly no_multi", "",
-            "Counts the keys of the cluster", Parse(|_| Ok(Keyspace(KeyspaceCall::Count)));
+            "Counts the keys of the database", Parse(|_| Ok(Keyspace(KeyspaceCall::Count)));
         "flushall", -1, NONE, "write no_multi", "[ASYNC|SYNC]",
-            "Deletes all keys of the cluster", Parse(flush);
+            "Deletes the keys of all databases", Parse(|a| flush(a, KeyspaceCall::FlushAll));
         "flushdb", -1, NONE, "write no_multi", "[ASYNC|SYNC]",
-            "The same as FLUSHALL", Parse(flush);
+            "Deletes the keys of the database", Parse(|a| flush(a, KeyspaceCall::FlushDatabase));
     }
 }
 
-fn flush(Arguments { words, .. }: &Arguments) -> Parsed {
+fn flush(Arguments { words, .. }: &Arguments, call: KeyspaceCall) -> Parsed {
     let is_valid =
         words.len() < 2 && words.iter().all(|mode| is(mode, "sync") || is(mode, "async"));
-    if is_valid { Ok(Call::Keyspace(KeyspaceCall::Flush)) } else { Err(syntax_error()) }
+    if is_valid { Ok(Call::Keyspace(call)) } else { Err(syntax_error()) }
 }
 
 fn scan(Arguments { words, .. }: &Arguments) -> Parsed {
     let cursor = shown(&words[0]).parse().map_err(|_| Value::error("invalid cursor"))?;
-    let (mut pattern, mut count, mut wants_strings) = (&b"*"[..], 10, true);
+    let mut pattern = &b"*"[..];
+    let mut count = 10;
+    let mut type_name = None;
     for pair in words[1..].chunks(2) {
         match pair {
             [option, word] if is(option, "match") => pattern = word,
@@ -44,14 +47,14 @@ fn scan(Arguments { words, .. }: &Arguments) -> Parsed {
             {
                 count = number as u64
             }
-            [option, word] if is(option, "type") => wants_strings = is(word, "string"),
+            [option, word] if is(option, "type") => type_name = Some(word),
             _ => return Err(syntax_error()),
         }
     }
-    Ok(match wants_strings {
-        true => {
-            Call::Keyspace(KeyspaceCall::Scan { cursor, pattern: Pattern::parse(pattern)?, count })
-        }
-        false => Call::Reply(Value::Array(vec![Value::bulk(0), Value::Array(Vec::new())])),
-    })
+    let value_type = type_name.and_then(|name| ValueType::from_name(name));
+    if type_name.is_some() && value_type.is_none() {
+        return Ok(Call::Reply(Value::Array(vec![Value::bulk(0), Value::Array(Vec::new())])));
+    }
+    let pattern = Pattern::parse(pattern)?;
+    Ok(Keyspace(KeyspaceCall::Scan { cursor, pattern, count, value_type }))
 }

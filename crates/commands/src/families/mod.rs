@@ -15,6 +15,7 @@ mod list;
 mod object;
 mod rename;
 pub(crate) mod script;
+pub(crate) mod script_cache;
 mod server;
 mod set;
 mod sort;
@@ -45,6 +46,7 @@ pub(crate) static FAMILIES: &[&[Command]] = &[
     object::COMMANDS,
     transaction::COMMANDS,
     script::COMMANDS,
+    script_cache::COMMANDS,
     connection::COMMANDS,
     server::COMMANDS,
     cluster::COMMANDS,

@@ -28,7 +28,7 @@ commands! {
             "Sets the value and returns the old one", Parse(getset);
         "getdel", 2, ONE, "write fast", "key",
             "Deletes the key and returns its value",
-            Parse(|a| plan(vec![Get(a.key()?), delete(a.key()?)], Shape::Value));
+            Parse(|a| get_then(delete(a.key()?)));
         "getex", -2, ONE, "write fast", "key [EX|PX|EXAT|PXAT time|PERSIST]",
             "Returns the value and changes the time to live", Parse(getex);
         "mget", -2, ALL, "readonly fast", "key...",
@@ -95,6 +95,14 @@ impl<'a> Options<'a> {
     }
 }
 
+/// Returns the old value of the key that `write` changes. A collection stays unchanged.
+fn get_then(mut write: Operation) -> Parsed {
+    if let Write(mutation) = &mut write {
+        mutation.condition = std::mem::take(&mut mutation.condition).and_string();
+    }
+    plan(vec![Get(write.key().clone()), write], Shape::Value)
+}
+
 fn put(arguments: &Arguments, value: &Bytes, options: Options, shape: Shape) -> Parsed {
     let ttl = options.ttl.map(|(unit, word)| arguments.ttl(word, unit, 1)).transpose()?;
     let (key, value) = (arguments.key()?, arguments.value(value)?);
@@ -104,11 +112,7 @@ fn put(arguments: &Arguments, value: &Bytes, options: Options, shape: Shape) -> 
         Change::Put { value, ttl }
     };
     let write = Write(Mutation { condition: options.condition, ..Mutation::new(key, change) });
-    if options.returns_old {
-        plan(vec![Get(arguments.key()?), write], Shape::Value)
-    } else {
-        plan(vec![write], shape)
-    }
+    if options.returns_old { get_then(write) } else { plan(vec![write], shape) }
 }
 
 fn set(arguments: &Arguments) -> Parsed {
@@ -154,12 +158,10 @@ fn getex(arguments: &Arguments) -> Parsed {
     }
     let key = arguments.key()?;
     match options.ttl.map(|(unit, word)| arguments.ttl(word, unit, 1)) {
-        Some(Ok(ttl)) => {
-            plan(vec![Get(key.clone()), set_deadline(key, ttl, Vec::new())], Shape::Value)
-        }
+        Some(Ok(ttl)) => get_then(set_deadline(key, ttl, Vec::new())),
         // Redis looks for the key first.
         Some(Err(error)) => plan(vec![Head(key)], Shape::IfPresent(Box::new(error))),
-        None if options.has_ttl_flag => plan(vec![Get(key.clone()), persist(key)], Shape::Value),
+        None if options.has_ttl_flag => get_then(persist(key)),
         None => plan(vec![Get(key)], Shape::Value),
     }
 }

@@ -5,7 +5,7 @@ mod encoding;
 mod tests;
 mod values;
 
-pub(crate) use values::reply_bytes;
+pub use values::reply_bytes;
 
 use crate::Command;
 use crate::arguments::database;

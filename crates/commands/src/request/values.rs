@@ -27,7 +27,7 @@ mod kind {
 }
 
 /// The memory of a value.
-pub(crate) fn reply_bytes(value: &Value) -> usize {
+pub fn reply_bytes(value: &Value) -> usize {
     let content = match value {
         Value::Line(bytes) | Value::Bulk(bytes) => bytes.len(),
         Value::BigNumber(bytes) | Value::Verbatim(_, bytes) => bytes.len(),

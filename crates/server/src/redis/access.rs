@@ -1,15 +1,20 @@
 //! The user of a connection, and whether it may run a command. The password of `AUTH` is a token.
 
 use super::RedisServer;
+use crate::config::Scripts;
 use crate::listener::access::{Identity, LOCAL_USER, REFUSALS_MAX, USERS_UNKNOWN, identify};
 use crate::listener::audit::AuditLine;
 use crate::listener::clients::Client;
+use bytes::Bytes;
 use flotilla_api::Token;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Call, Credentials, KeyspaceCall};
+use flotilla_commands::{
+    Call, Caller, Command, ConnectionCall, Credentials, KeyspaceCall, ScriptCacheCall,
+};
 use flotilla_node::protocol::access::{KeyAccess, Rights, TokenHash};
 use flotilla_types::KeyRange;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// Clients send this name if they have none.
 const DEFAULT_USER: &str = "default";
@@ -25,6 +30,8 @@ pub(super) struct Access<'a> {
     /// The epoch and the sweep of `identity`. Users change with the former, and tokens expire with
     /// time.
     checked: Option<(u64, u32)>,
+    /// `identity` as calls carry it, once one has needed it.
+    caller: Option<Arc<Caller>>,
     refusals: u32,
 }
 
@@ -43,6 +50,7 @@ impl<'a> Access<'a> {
             token: None,
             identity: Identity::Unknown,
             checked: None,
+            caller: None,
             refusals: 0,
         }
     }
@@ -58,6 +66,18 @@ impl<'a> Access<'a> {
         }
     }
 
+    /// A user who was deleted meanwhile has no rights.
+    pub(super) fn caller(&mut self) -> Arc<Caller> {
+        self.refresh();
+        if let Some(caller) = &self.caller {
+            return Arc::clone(caller);
+        }
+        let rights = self.rights().cloned().unwrap_or_default();
+        let caller =
+            Caller { user: self.name().to_owned().into(), rights, client: self.client.id() };
+        Arc::clone(self.caller.insert(Arc::new(caller)))
+    }
+
     /// Looks the user up again if it may have changed.
     fn refresh(&mut self) {
         let now = (self.server.node.epoch(), self.server.sweeps.get());
@@ -65,6 +85,7 @@ impl<'a> Access<'a> {
             return;
         }
         self.checked = Some(now);
+        self.caller = None;
         self.identity = self.identify(self.token.or(self.client_key));
         match name_of(&self.identity) {
             Some(_) => self.client.mark_authenticated(),
@@ -140,12 +161,24 @@ impl<'a> Access<'a> {
         }
     }
 
-    pub(super) fn check_call(&mut self, command: &str, call: &Call) -> Result<(), Value> {
+    pub(super) fn check_call(
+        &mut self,
+        command: &Command,
+        words: &[Bytes],
+        call: &Call,
+    ) -> Result<(), Value> {
         // Each new kind of call needs a decision, so there is no default.
         let is_allowed = match call {
+            Call::ScriptCache(ScriptCacheCall::Flush)
+            | Call::Connection(ConnectionCall::Unblock { .. }) => return self.check_admin(command),
+            Call::ScriptCache(ScriptCacheCall::Exists(_)) => return self.check_scripts(command),
+            Call::Execute | Call::Block(_) => {
+                if command.group == "scripting" {
+                    self.check_scripts(command)?;
+                }
+                self.rights().is_some_and(|rights| allows_declared_keys(rights, command, words))
+            }
             Call::Reply(_) | Call::Exec | Call::Connection(_) | Call::Server(_) => true,
-            // The executor checks each key.
-            Call::Execute => true,
             Call::Keys(_) | Call::SetIfAbsent(_) | Call::Watch(_) => {
                 self.rights().is_some_and(|rights| {
                     call.operations().iter().all(|operation| rights.allows_operation(operation))
@@ -159,7 +192,9 @@ impl<'a> Access<'a> {
                     KeyspaceCall::RandomKey
                     | KeyspaceCall::Count
                     | KeyspaceCall::CountInSlot(_) => (KeyAccess::Read, KeyRange::default()),
-                    KeyspaceCall::Flush => (KeyAccess::Write, KeyRange::default()),
+                    KeyspaceCall::FlushDatabase | KeyspaceCall::FlushAll => {
+                        (KeyAccess::Write, KeyRange::default())
+                    }
                 };
                 self.rights().is_some_and(|rights| rights.allows_range(access, &range))
             }
@@ -172,7 +207,30 @@ impl<'a> Access<'a> {
             }
             _ => "NOPERM No permissions to access a key",
         };
-        Err(self.refuse(command, 403, error))
+        Err(self.refuse(command.name, 403, error))
+    }
+
+    fn check_admin(&mut self, command: &Command) -> Result<(), Value> {
+        if self.rights().is_some_and(|rights| rights.is_admin) {
+            return Ok(());
+        }
+        let error = format!(
+            "NOPERM User {} has no permissions to run the '{}' command",
+            self.name(),
+            command.name
+        );
+        Err(self.refuse(command.name, 403, &error))
+    }
+
+    fn check_scripts(&mut self, command: &Command) -> Result<(), Value> {
+        let is_admin = self.rights().is_some_and(|rights| rights.is_admin);
+        let error = match self.server.options.scripts {
+            Scripts::All => return Ok(()),
+            Scripts::Admin if is_admin => return Ok(()),
+            Scripts::Admin => "NOPERM only administrators may run scripts here (--scripts admin)",
+            Scripts::Off => "NOPERM scripts are switched off here (--scripts off)",
+        };
+        Err(self.refuse(command.name, 403, error))
     }
 
     fn identify(&self, token: Option<TokenHash>) -> Identity {
@@ -204,6 +262,25 @@ impl<'a> Access<'a> {
             if matches!(status, 401 | 403) { audit.add_refusal(line) } else { audit.add(line) }
         }
     }
+}
+
+/// The executor checks each use of a key. This refuses the obvious cases early, so that they abort
+/// a whole `MULTI`, and no client blocks on a key that it may not pop.
+fn allows_declared_keys(rights: &Rights, command: &Command, words: &[Bytes]) -> bool {
+    if rights.is_admin {
+        return true;
+    }
+    let is_blocking = command.has_flag("blocking");
+    // These write only with `STORE`, and then to a second key.
+    let writes_elsewhere = matches!(command.name, "sort" | "georadius" | "georadiusbymember");
+    let has_one_key = command.keys(words).nth(1).is_none();
+    let writes_all = command.has_flag("write") && (is_blocking || has_one_key) && !writes_elsewhere;
+    let reads_all = command.is_read_only() || is_blocking;
+    command.keys(words).all(|key| {
+        let may_read = rights.allows_key(KeyAccess::Read, key);
+        let may_write = rights.allows_key(KeyAccess::Write, key);
+        (may_read || may_write) && (may_read || !reads_all) && (may_write || !writes_all)
+    })
 }
 
 fn users_unknown() -> Value {

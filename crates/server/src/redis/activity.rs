@@ -19,6 +19,8 @@ pub(super) enum Wait {
     #[default]
     NextCommand,
     RestOfCommand,
+    /// The keys of a blocking command.
+    Blocked,
     ClientToRead,
 }
 
@@ -72,7 +74,9 @@ pub(super) fn close_stalled(server: &RedisServer, tasks: &mut Tasks) {
     for (&id, activity) in server.open.borrow().iter() {
         let waited = SWEEP_INTERVAL * (server.sweeps.get() - activity.since_sweep.get());
         match activity.wait.get() {
-            Wait::NextCommand | Wait::RestOfCommand if is_draining => tasks.close(id),
+            Wait::NextCommand | Wait::RestOfCommand | Wait::Blocked if is_draining => {
+                tasks.close(id)
+            }
             Wait::RestOfCommand if waited > server.options.body_timeout => tasks.close(id),
             Wait::ClientToRead if waited > unread_time_max => {
                 let seconds = unread_time_max.as_secs();

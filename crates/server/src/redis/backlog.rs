@@ -33,6 +33,10 @@ impl<'a> Backlog<'a> {
         needs_chunk && !self.budget.has_space(CHUNK_BYTES)
     }
 
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
     pub(super) fn pop(&mut self) -> Option<Vec<u8>> {
         self.chunks.pop_front().map(|(chunk, _)| chunk).filter(|chunk| !chunk.is_empty())
     }
@@ -50,12 +54,20 @@ impl<'a> Backlog<'a> {
         if self.has_ended {
             return Poll::Pending;
         }
-        if self.chunks.back().is_none_or(|(last, _)| last.len() >= CHUNK_BYTES) {
-            let space = self.budget.charge(CHUNK_BYTES);
-            self.chunks.push_back((Vec::with_capacity(CHUNK_BYTES), space));
-        }
-        let (last, _) = self.chunks.back_mut().expect("a missing chunk was just added");
-        let count = ready!(pin!(socket.read_buf(last)).poll(cx))?;
+        let count = match self.chunks.back_mut() {
+            Some((last, _)) if last.len() < CHUNK_BYTES => {
+                ready!(pin!(socket.read_buf(last)).poll(cx))?
+            }
+            _ => {
+                // Most blocked clients send nothing, and need no chunk.
+                let mut start = [0; 256];
+                let count = ready!(pin!(socket.read(&mut start)).poll(cx))?;
+                let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+                chunk.extend_from_slice(&start[..count]);
+                self.chunks.push_back((chunk, self.budget.charge(CHUNK_BYTES)));
+                count
+            }
+        };
         self.has_ended = count == 0;
         Poll::Ready(Ok(count))
     }

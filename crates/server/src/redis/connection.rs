@@ -1,12 +1,12 @@
 //! Serves one connection: reads commands, runs them, and writes their replies in order.
 
-use super::RedisServer;
 use super::activity::{Activity, Wait};
 use super::input::Input;
 use super::pipeline::Pipeline;
 use super::requests::MEMORY_WAIT_MAX;
-use super::session::{Addresses, Session};
+use super::session::{Accepted, Addresses, Session};
 use super::stream::{Stream, StreamError};
+use super::{RedisServer, blocking};
 use crate::listener::clients::Client;
 use crate::runtime::admission::Permit;
 use crate::runtime::unread_replies::Reservation;
@@ -109,11 +109,11 @@ impl Connection<'_> {
             let is_idle =
                 !self.reader.is_in_array() && self.reader.bytes() == 0 && self.permit.is_none();
             let wait = if is_idle { Wait::NextCommand } else { Wait::RestOfCommand };
-            if self.stream.read(&mut input, wait).await? == 0 {
+            if self.stream.read(&mut input, wait, &mut self.session).await? == 0 {
                 break;
             }
             self.accept_commands(input.bytes()).await?;
-            self.pipeline.run(self.session.protocol, &mut self.stream).await?;
+            self.run_pending(None).await?;
             self.count_held_bytes().await;
             self.stream.make_room().await?;
         }
@@ -130,24 +130,35 @@ impl Connection<'_> {
             let is_unauthenticated = self.session.access.rights().is_none();
             self.reader.is_stranger = is_unauthenticated;
             let Some(frame) = self.reader.next(&mut input) else { break };
-            let alone = self.pipeline.add(self.session.accept(frame, limits));
+            let accepted = self.session.accept(frame, limits);
+            let alone = self.pipeline.add(accepted);
             if alone.is_none() && !self.pipeline.is_full() {
                 continue;
             }
-            self.pipeline.run(self.session.protocol, &mut self.stream).await?;
-            if let Some(call) = alone {
-                let reply = match call {
-                    Call::Reply(reply) => reply,
-                    call => Box::pin(self.session.run(call)).await.unwrap_or_else(|error| error),
-                };
-                self.stream.replies.push(reply, self.session.protocol);
-            }
+            self.run_pending(alone).await?;
             if is_unauthenticated {
                 self.stream.flush().await?;
             } else {
                 self.stream.make_room().await?;
             }
             consume_budget().await;
+        }
+        Ok(())
+    }
+
+    /// Runs the pipeline, and then a command that could not join it.
+    async fn run_pending(&mut self, alone: Option<Accepted>) -> Result<(), StreamError> {
+        self.pipeline.run(&mut self.session, &mut self.stream).await?;
+        let Some(Accepted { call, words, .. }) = alone else { return Ok(()) };
+        match call {
+            Call::Reply(reply) => self.stream.replies.push(reply, self.session.protocol),
+            Call::Block(command) => {
+                // It counts its own memory, and must not keep that of requests.
+                self.count_held_bytes().await;
+                Box::pin(blocking::run(*command, words, &mut self.session, &mut self.stream))
+                    .await?;
+            }
+            call => Box::pin(self.session.answer(call, &mut self.stream)).await,
         }
         Ok(())
     }

@@ -5,6 +5,7 @@
 //! served, so the listener never redirects.
 
 use super::RedisServer;
+use super::keyspace::Counts;
 use crate::host::process::resident_bytes;
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
@@ -81,7 +82,7 @@ fn settings(server: &RedisServer) -> Vec<(&'static str, Value)> {
         ("appendfsync", Value::bulk("always")),
         ("maxmemory", Value::bulk(0)),
         ("maxmemory-policy", Value::bulk("noeviction")),
-        ("databases", Value::bulk(1)),
+        ("databases", Value::bulk(server.databases().count())),
         ("maxclients", Value::bulk(server.options.connections_max)),
         ("timeout", Value::bulk(0)),
         ("proto-max-bulk-len", Value::bulk(server.options.value_bytes_max)),
@@ -93,7 +94,7 @@ fn lines(fields: &str) -> String {
     fields.split_whitespace().flat_map(|field| [field, "\r\n"]).collect()
 }
 
-fn info(asked: &[Bytes], keys: Option<u64>, server: &RedisServer) -> Value {
+fn info(asked: &[Bytes], keys: Option<Counts>, server: &RedisServer) -> Value {
     let metrics = server.options.redis_metrics.sum();
     let memory = resident_bytes().unwrap_or_default();
     let version = env!("CARGO_PKG_VERSION");
@@ -109,16 +110,18 @@ fn info(asked: &[Bytes], keys: Option<u64>, server: &RedisServer) -> Value {
         (
             "Clients",
             format!(
-                "connected_clients:{} maxclients:{} blocked_clients:0",
+                "connected_clients:{} maxclients:{} blocked_clients:{}",
                 metrics.connections.get(),
-                server.options.connections_max
+                server.options.connections_max,
+                metrics.blocked.get()
             ),
         ),
         (
             "Memory",
             format!(
                 "used_memory:{memory} used_memory_rss:{memory} maxmemory:0 \
-                 maxmemory_policy:noeviction"
+                 maxmemory_policy:noeviction number_of_cached_scripts:{}",
+                server.shared.scripts.count()
             ),
         ),
         ("Persistence", "loading:0".to_owned()),
@@ -134,9 +137,11 @@ fn info(asked: &[Bytes], keys: Option<u64>, server: &RedisServer) -> Value {
         ("Cluster", "cluster_enabled:0".to_owned()),
         (
             "Keyspace",
-            keys.filter(|keys| *keys > 0)
-                .map(|keys| format!("db0:keys={keys},expires=0,avg_ttl=0"))
-                .unwrap_or_default(),
+            (0..)
+                .zip(keys.unwrap_or_default())
+                .filter(|(_, keys)| *keys > 0)
+                .map(|(number, keys)| format!("db{number}:keys={keys},expires=0,avg_ttl=0 "))
+                .collect(),
         ),
     ];
     let is_asked = |name: &str| asked.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));

@@ -1,4 +1,4 @@
-//! Commands for all keys. They see each shard at its own moment.
+//! Commands for all keys of a database. They see each shard at its own moment.
 //!
 //! `SCAN` reads one shard after the other, each in key order. Its cursor has the first slot of the
 //! shard, and a number for which the shard's leader knows the last slot and key. Without them,
@@ -10,11 +10,11 @@ use super::requests::unexpected;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::{Pattern, Value};
 use flotilla_commands::KeyspaceCall;
-use flotilla_node::protocol::scan::{ITEM_BYTES, PageFill, ScanRequest};
+use flotilla_node::protocol::scan::{ITEM_BYTES, PageFill, ScanItem, ScanRequest};
 use flotilla_node::protocol::transaction::{CURSOR_BITS, ShardRead, ShardReply};
 use flotilla_node::{Failure, FailureReason, Reply, Request};
 use flotilla_types::{
-    Change, Key, KeyRange, Mutation, Operation, SLOT_COUNT, ShardId, Slot, Slots,
+    Change, Key, KeyRange, Mutation, Operation, SLOT_COUNT, ShardId, Slot, Slots, Space, ValueType,
 };
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -37,6 +37,27 @@ const COUNTS_MAX: usize = 256;
 const MOVED_PAUSE: Duration = Duration::from_millis(20);
 const MOVED_TRIES: u32 = 100;
 
+/// The number of keys in each database.
+pub(super) type Counts = [u64; Space::DATABASES as usize];
+
+/// The keys that `KEYS` or `SCAN` returns.
+struct Selection {
+    database: Space,
+    pattern: Pattern,
+    value_type: Option<ValueType>,
+}
+
+impl Selection {
+    fn range(&self) -> KeyRange {
+        self.pattern.range().in_space(self.database)
+    }
+
+    fn contains(&self, item: &ScanItem) -> bool {
+        self.value_type.is_none_or(|own| own == item.tag.value_type)
+            && self.pattern.matches(item.key.as_bytes())
+    }
+}
+
 /// The keys of a range, page by page.
 struct Pages<'a> {
     server: &'a RedisServer,
@@ -49,7 +70,7 @@ impl Pages<'_> {
         Pages { server, fill: slots.map_or(PageFill::Shares, PageFill::Slots), rest: Some(range) }
     }
 
-    async fn next(&mut self, count: u64) -> Result<Option<Vec<Key>>, Value> {
+    async fn next(&mut self, count: u64) -> Result<Option<Vec<ScanItem>>, Value> {
         let Some(range) = self.rest.take() else { return Ok(None) };
         let items_max = count.min(PAGE_KEYS_MAX) as u32;
         let request = ScanRequest {
@@ -64,30 +85,36 @@ impl Pages<'_> {
             return Err(unexpected());
         };
         self.rest = page.rest;
-        Ok(Some(page.items.into_iter().map(|item| item.key).collect()))
+        Ok(Some(page.items))
     }
 }
 
-pub(super) async fn run(call: KeyspaceCall, server: &RedisServer) -> Result<Value, Value> {
+pub(super) async fn run(
+    call: KeyspaceCall,
+    database: Space,
+    server: &RedisServer,
+) -> Result<Value, Value> {
     match call {
-        KeyspaceCall::Keys(pattern) => keys(&pattern, server).await,
-        KeyspaceCall::Scan { cursor, pattern, count } => {
+        KeyspaceCall::Keys(pattern) => {
+            keys(&Selection { database, pattern, value_type: None }, server).await
+        }
+        KeyspaceCall::Scan { cursor, pattern, count, value_type } => {
+            let selection = Selection { database, pattern, value_type };
             let mut found = Vec::new();
             let cursor =
-                scan(cursor, &pattern, count.min(SCAN_KEYS_MAX), &mut found, server).await?;
+                scan(cursor, &selection, count.min(SCAN_KEYS_MAX), &mut found, server).await?;
             Ok(Value::Array(vec![Value::bulk(cursor), Value::Array(found)]))
         }
-        KeyspaceCall::RandomKey => random_key(server).await,
-        KeyspaceCall::Count => Ok(Value::Integer(counts(server).await?.iter().sum::<u64>() as i64)),
-        KeyspaceCall::CountInSlot(slot) => {
-            Ok(Value::Integer(count_by_scan(Slots::only(slot), server).await? as i64))
+        KeyspaceCall::RandomKey => random_key(database, server).await,
+        KeyspaceCall::Count => {
+            let counts = counts_of(database, &known_counts(server).await?, server).await?;
+            Ok(Value::Integer(counts.iter().sum::<u64>() as i64))
         }
-        KeyspaceCall::Flush => flush(server).await.map_err(|error| match error {
-            Value::Error(cause) => {
-                Value::error(format_args!("outcome unknown: some keys may be deleted ({cause})"))
-            }
-            other => other,
-        }),
+        KeyspaceCall::CountInSlot(slot) => {
+            Ok(Value::Integer(count_by_scan(database, Slots::only(slot), server).await? as i64))
+        }
+        KeyspaceCall::FlushDatabase => flush([KeyRange::all(database)], server).await,
+        KeyspaceCall::FlushAll => flush(server.databases().map(KeyRange::all), server).await,
     }
 }
 
@@ -100,11 +127,12 @@ fn read_shard(
 }
 
 /// Returns the memory of the added keys.
-async fn add_matches(keys: &[Key], pattern: &Pattern, found: &mut Vec<Value>) -> usize {
+async fn add_matches(items: &[ScanItem], selection: &Selection, found: &mut Vec<Value>) -> usize {
     let mut compared = 0;
     let mut added = 0;
-    for key in keys.iter().map(Key::as_bytes) {
-        if pattern.matches(key) {
+    for item in items {
+        let key = item.key.as_bytes();
+        if selection.contains(item) {
             // A copy, because the key may be a slice of its whole page.
             found.push(Value::Bulk(key.to_vec().into()));
             added += ITEM_BYTES + key.len();
@@ -118,14 +146,14 @@ async fn add_matches(keys: &[Key], pattern: &Pattern, found: &mut Vec<Value>) ->
     added
 }
 
-async fn keys(pattern: &Pattern, server: &RedisServer) -> Result<Value, Value> {
-    let mut pages = Pages::new(server, None, pattern.range());
+async fn keys(selection: &Selection, server: &RedisServer) -> Result<Value, Value> {
+    let mut pages = Pages::new(server, None, selection.range());
     let mut found = Vec::new();
     let mut bytes = 0;
     let mut permit =
         server.node.admission().admit().map_err(|failure| server.failure_reply(failure))?;
     while let Some(keys) = pages.next(PAGE_KEYS_MAX).await? {
-        let added = add_matches(&keys, pattern, &mut found).await;
+        let added = add_matches(&keys, selection, &mut found).await;
         permit.grow(added).map_err(|failure| server.failure_reply(failure))?;
         bytes += added;
         if bytes > KEYS_BYTES_MAX {
@@ -138,12 +166,12 @@ async fn keys(pattern: &Pattern, server: &RedisServer) -> Result<Value, Value> {
 /// Returns the next cursor.
 async fn scan(
     cursor: u64,
-    pattern: &Pattern,
+    selection: &Selection,
     mut count: u64,
     found: &mut Vec<Value>,
     server: &RedisServer,
 ) -> Result<u64, Value> {
-    let range = pattern.range();
+    let range = selection.range();
     let slot = cursor >> CURSOR_BITS;
     let mut number = cursor & ((1 << CURSOR_BITS) - 1);
     let rest = Slots { start: slot.min(SLOT_COUNT.into()) as u16, ..Slots::ALL };
@@ -169,14 +197,14 @@ async fn scan(
         }
         let mut pages = Pages::new(server, Some(slots), unread);
         while let Some(keys) = pages.next(count).await? {
-            let page_bytes = keys.iter().map(|key| ITEM_BYTES + key.as_bytes().len()).sum();
+            let page_bytes = keys.iter().map(|item| ITEM_BYTES + item.key.as_bytes().len()).sum();
             permit.grow(page_bytes).map_err(|failure| server.failure_reply(failure))?;
             bytes += page_bytes;
             count = if bytes < SCAN_BYTES_MAX { count - keys.len() as u64 } else { 0 };
-            add_matches(&keys, pattern, found).await;
+            add_matches(&keys, selection, found).await;
             if count == 0 && pages.rest.is_some() {
                 let last = keys.last().ok_or_else(unexpected)?;
-                return Ok(start | save_cursor(shard, slots, last, server).await?);
+                return Ok(start | save_cursor(shard, slots, &last.key, server).await?);
             }
         }
         open.start = slots.end;
@@ -206,17 +234,17 @@ async fn save_cursor(
     server: &RedisServer,
 ) -> Result<u64, Value> {
     // A copy, because the key may be a slice of its whole page.
-    let last = Key::new(last.as_bytes().to_vec()).map_err(|_| unexpected())?;
+    let last = last.unshared();
     match read_shard(shard, ShardRead::SaveCursor(slots, last), server).await? {
         Reply::Shard(ShardReply::Cursor(number)) => Ok(number),
         _ => Err(unexpected()),
     }
 }
 
-/// The number of keys in each shard.
-async fn counts(server: &RedisServer) -> Result<Vec<u64>, Value> {
+/// The slots of each shard, and its counts if it knows them.
+async fn known_counts(server: &RedisServer) -> Result<Vec<(Slots, Option<Counts>)>, Value> {
     let mut tries = 0;
-    let known = loop {
+    loop {
         match count_once(server).await {
             Err(Reply::Failed(Failure { reason: FailureReason::Moved(_), .. }))
                 if tries < MOVED_TRIES =>
@@ -224,22 +252,39 @@ async fn counts(server: &RedisServer) -> Result<Vec<u64>, Value> {
                 tokio::time::sleep(MOVED_PAUSE).await
             }
             Err(Reply::Failed(failure)) => return Err(server.failure_reply(failure)),
-            result => break result.map_err(|_| unexpected())?,
+            result => return result.map_err(|_| unexpected()),
         }
         tries += 1;
-    };
+    }
+}
+
+/// The number of keys that a database has in each shard.
+async fn counts_of(
+    database: Space,
+    known: &[(Slots, Option<Counts>)],
+    server: &RedisServer,
+) -> Result<Vec<u64>, Value> {
     let mut counts = Vec::new();
-    for (slots, count) in known {
-        counts.push(match count {
-            Some(count) => count,
-            None => count_by_scan(slots, server).await?,
+    for (slots, of_shard) in known {
+        counts.push(match of_shard {
+            Some(of_shard) => of_shard[usize::from(database.number())],
+            None => count_by_scan(database, *slots, server).await?,
         });
     }
     Ok(counts)
 }
 
-async fn count_by_scan(slots: Slots, server: &RedisServer) -> Result<u64, Value> {
-    let mut pages = Pages::new(server, Some(slots), KeyRange::default());
+async fn total_counts(server: &RedisServer) -> Result<Counts, Value> {
+    let known = known_counts(server).await?;
+    let mut totals = Counts::default();
+    for (total, database) in totals.iter_mut().zip(server.databases()) {
+        *total = counts_of(database, &known, server).await?.iter().sum();
+    }
+    Ok(totals)
+}
+
+async fn count_by_scan(database: Space, slots: Slots, server: &RedisServer) -> Result<u64, Value> {
+    let mut pages = Pages::new(server, Some(slots), KeyRange::all(database));
     let mut count = 0;
     while let Some(keys) = pages.next(PAGE_KEYS_MAX).await? {
         count += keys.len() as u64;
@@ -247,14 +292,14 @@ async fn count_by_scan(slots: Slots, server: &RedisServer) -> Result<u64, Value>
     Ok(count)
 }
 
-/// The slots of each shard, and the number of its keys if it knows that.
-async fn count_once(server: &RedisServer) -> Result<Vec<(Slots, Option<u64>)>, Reply> {
+async fn count_once(server: &RedisServer) -> Result<Vec<(Slots, Option<Counts>)>, Reply> {
     let _permit = server.node.admission().admit().map_err(Reply::Failed)?;
     let shards: Vec<_> = server.node.slots().iter().collect();
     let mut counts = Vec::new();
+    let read = if server.has_calls() { ShardRead::Counts } else { ShardRead::Count };
     let ask = |(shard, slots): &(ShardId, Slots)| {
         server.node.request(
-            Request::ReadShard(shard.group(), Arc::new(ShardRead::Count(*slots))),
+            Request::ReadShard(shard.group(), Arc::new(read(*slots))),
             None,
             TIMEOUT_DEFAULT,
         )
@@ -263,7 +308,12 @@ async fn count_once(server: &RedisServer) -> Result<Vec<(Slots, Option<u64>)>, R
         let replies: Vec<_> = shards.iter().map(ask).collect();
         for ((_, slots), reply) in shards.iter().zip(replies) {
             match reply.await {
-                Reply::Shard(ShardReply::Count(count)) => counts.push((*slots, Some(count))),
+                Reply::Shard(ShardReply::Counts(all)) => counts.push((*slots, Some(*all))),
+                Reply::Shard(ShardReply::Count(count)) => {
+                    let mut all = Counts::default();
+                    all[0] = count;
+                    counts.push((*slots, Some(all)));
+                }
                 Reply::Shard(ShardReply::Uncounted) => counts.push((*slots, None)),
                 other => return Err(other),
             }
@@ -279,12 +329,12 @@ pub(super) struct KeyCount(Mutex<LastCount>);
 #[derive(Default)]
 struct LastCount {
     /// `None` if the count failed.
-    keys: Option<u64>,
+    keys: Option<Counts>,
     began: Option<Instant>,
 }
 
 impl KeyCount {
-    pub(super) fn get(&self) -> Option<u64> {
+    pub(super) fn get(&self) -> Option<Counts> {
         self.lock().keys
     }
 
@@ -294,8 +344,8 @@ impl KeyCount {
             return;
         }
         self.lock().began = Some(Instant::now());
-        let keys = match tokio::time::timeout(INFO_TIME_MAX, counts(server)).await {
-            Ok(Ok(counts)) => Some(counts.iter().sum()),
+        let keys = match tokio::time::timeout(INFO_TIME_MAX, total_counts(server)).await {
+            Ok(Ok(counts)) => Some(counts),
             _ => None,
         };
         self.lock().keys = keys;
@@ -307,8 +357,8 @@ impl KeyCount {
 }
 
 /// One of the first keys of a shard. Shards with more keys are chosen more often.
-async fn random_key(server: &RedisServer) -> Result<Value, Value> {
-    let counts = counts(server).await?;
+async fn random_key(database: Space, server: &RedisServer) -> Result<Value, Value> {
+    let counts = counts_of(database, &known_counts(server).await?, server).await?;
     let mut rest = server.rng.borrow_mut().below(counts.iter().sum::<u64>().max(1));
     let mut chosen = None;
     for (count, (_, slots)) in counts.into_iter().zip(server.node.slots().iter()) {
@@ -320,20 +370,36 @@ async fn random_key(server: &RedisServer) -> Result<Value, Value> {
     }
     // The keys of that shard may have expired. Then any shard will do.
     for slots in [chosen, None] {
-        let mut pages = Pages::new(server, slots, KeyRange::default());
+        let mut pages = Pages::new(server, slots, KeyRange::all(database));
         let keys = pages.next(rest % PAGE_KEYS_MAX + 1).await?.unwrap_or_default();
-        if let Some(key) = keys.last() {
+        if let Some(ScanItem { key, .. }) = keys.last() {
             return Ok(Value::Bulk(key.to_bytes()));
         }
     }
     Ok(Value::Null)
 }
 
-async fn flush(server: &RedisServer) -> Result<Value, Value> {
-    let mut pages = Pages::new(server, None, KeyRange::default());
+/// Deletes all keys of the ranges.
+pub(super) async fn flush(
+    ranges: impl IntoIterator<Item = KeyRange>,
+    server: &RedisServer,
+) -> Result<Value, Value> {
+    for range in ranges {
+        delete_range(range, server).await.map_err(|error| match error {
+            Value::Error(cause) => {
+                Value::error(format_args!("outcome unknown: some keys may be deleted ({cause})"))
+            }
+            other => other,
+        })?;
+    }
+    Ok(Value::OK)
+}
+
+async fn delete_range(range: KeyRange, server: &RedisServer) -> Result<(), Value> {
+    let mut pages = Pages::new(server, None, range);
     while let Some(keys) = pages.next(PAGE_KEYS_MAX).await? {
         let mut deletes = BTreeMap::<ShardId, Vec<Operation>>::new();
-        for key in keys {
+        for ScanItem { key, .. } in keys {
             let shard = server.node.slots().shard_of(&key);
             let delete = Operation::Write(Mutation::new(key, Change::Delete));
             deletes.entry(shard).or_default().push(delete);
@@ -344,5 +410,5 @@ async fn flush(server: &RedisServer) -> Result<Value, Value> {
             reply.await?;
         }
     }
-    Ok(Value::OK)
+    Ok(())
 }

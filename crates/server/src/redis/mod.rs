@@ -9,7 +9,9 @@
 //! | `replies`, `backlog` | unsent replies; commands that wait until the client reads them |
 //! | `session`, `access` | the state of a connection; users and rights |
 //! | `requests` | passes requests to the node |
+//! | `calls`, `script_cache` | passes scripts and collection commands to executors; script texts |
 //! | `pipeline` | runs consecutive commands together |
+//! | `blocking` | waits for `BLPOP` and its kind |
 //! | `multi` | `MULTI`, `EXEC` and `WATCH` |
 //! | `keyspace` | `SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL` |
 //! | `info` | `INFO`, `CONFIG`, `CLUSTER` |
@@ -17,6 +19,8 @@
 mod access;
 mod activity;
 mod backlog;
+mod blocking;
+mod calls;
 mod connection;
 mod info;
 mod input;
@@ -25,6 +29,7 @@ mod multi;
 mod pipeline;
 mod replies;
 mod requests;
+mod script_cache;
 mod session;
 mod stream;
 
@@ -35,8 +40,10 @@ use crate::listener::serve::{ConnectionQueue, Service, Tasks};
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::unread_replies::Budget;
 use activity::{Activity, Registration, SWEEP_INTERVAL};
+use flotilla_executor::Blocked;
 use flotilla_types::Rng;
 use keyspace::KeyCount;
+use script_cache::ScriptCache;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -55,6 +62,10 @@ pub(crate) struct RedisShared {
     /// them for long, so they get only a part of that memory.
     small_held: Budget,
     key_count: KeyCount,
+    scripts: Arc<ScriptCache>,
+    blocked: Blocked,
+    /// The commands and watches of blocked clients.
+    blocked_held: Budget,
     since: Instant,
 }
 
@@ -80,6 +91,9 @@ impl RedisShared {
     pub(crate) fn new(advertised: String, options: ListenerOptions) -> Arc<RedisShared> {
         Arc::new(RedisShared {
             small_held: Budget::new(options.unread.redis_backlogs.bytes_max() / 4),
+            scripts: Arc::new(ScriptCache::new(options.memory.script_state_bytes / 4)),
+            blocked: Blocked::default(),
+            blocked_held: Budget::new(options.unread.redis_backlogs.bytes_max() / 2),
             advertised,
             options,
             key_count: KeyCount::default(),
@@ -89,6 +103,9 @@ impl RedisShared {
 
     /// Runs the server of the calling thread.
     pub(crate) async fn serve(self: Arc<Self>, queue: ConnectionQueue, node: NodeHandle, rng: Rng) {
+        self.scripts.answer_flushes(&node);
+        let watches =
+            tokio::task::spawn_local(self.blocked.clone().watch_keys(Rc::new(node.clone())));
         let server = RedisServer {
             node,
             options: self.options.clone(),
@@ -102,6 +119,7 @@ impl RedisShared {
             shared: self,
         };
         queue.serve(Rc::new(server)).await;
+        watches.abort();
     }
 }
 

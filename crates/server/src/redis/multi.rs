@@ -1,11 +1,14 @@
 //! `MULTI`, `EXEC` and `WATCH`. The queued commands become one transaction, and the versions of the
-//! watched keys its checks.
+//! watched keys its checks. If one of the commands needs an executor, they become one call.
 
 use super::RedisServer;
+use super::calls::{self, CallError};
+use super::requests::unexpected;
+use super::session::Session;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Call, Command};
-use flotilla_types::{Check, Expected, Key, Operation, OperationResult, Transaction};
+use flotilla_commands::{Call, Command, ConnectionCall};
+use flotilla_types::{Check, Expected, Key, Operation, OperationResult, Space, Transaction};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often `EXEC` starts again because a key of an `MSETNX` was created or deleted meanwhile.
@@ -17,13 +20,23 @@ const VERBOSE_BYTES: usize = 128 << 10;
 pub(super) struct Multi {
     watched: BTreeMap<Key, Expected>,
     /// `None` before `MULTI`.
-    queue: Option<Vec<Call>>,
+    queue: Option<Vec<Queued>>,
+    /// That of the last queued `SELECT`.
+    database: Option<Space>,
+    needs_executor: bool,
     /// The keys that queued commands write.
     written: BTreeSet<Key>,
     /// The reply to `EXEC`, if it must not run.
     error: Option<Value>,
     operations: usize,
+    words: usize,
     data_bytes: usize,
+}
+
+pub(super) struct Queued {
+    pub(super) command: &'static Command,
+    pub(super) words: Vec<Bytes>,
+    pub(super) call: Call,
 }
 
 impl Multi {
@@ -31,12 +44,17 @@ impl Multi {
         self.queue.is_some()
     }
 
-    pub(super) fn calls(&self) -> &[Call] {
+    pub(super) fn database(&self) -> Option<Space> {
+        self.database
+    }
+
+    pub(super) fn queued(&self) -> &[Queued] {
         self.queue.as_deref().unwrap_or_default()
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.data_bytes + self.operations * (size_of::<Operation>() + size_of::<Call>())
+        let operation_bytes = size_of::<Operation>() + size_of::<Queued>();
+        self.data_bytes + self.operations * operation_bytes + self.words * size_of::<Bytes>()
     }
 
     pub(super) fn begin(&mut self) -> Result<(), Value> {
@@ -79,7 +97,7 @@ impl Multi {
 
     pub(super) fn queue(
         &mut self,
-        command: &Command,
+        command: &'static Command,
         words: &[Bytes],
         call: Call,
         server: &RedisServer,
@@ -87,7 +105,9 @@ impl Multi {
         if command.has_flag("no_multi") {
             return Err(Value::error("Command not allowed inside a transaction"));
         }
-        if conditional_keys(&call).any(|key| self.written.contains(key)) {
+        // The checks of a transaction cannot see its own writes.
+        let checks_own_write = conditional_keys(&call).any(|key| self.written.contains(key));
+        if checks_own_write && !server.has_calls() {
             return Err(Value::error(
                 "MSETNX must come before other writes of its keys in a transaction",
             ));
@@ -99,7 +119,16 @@ impl Multi {
             for mutation in call.operations().iter().filter_map(Operation::mutation) {
                 self.written.insert(mutation.key.clone());
             }
-            self.queue.get_or_insert_default().push(call);
+            if let Call::Connection(ConnectionCall::Select(database)) = call {
+                self.database = Some(database);
+            }
+            self.needs_executor |= checks_own_write || matches!(call, Call::Execute);
+            self.words += words.len();
+            self.queue.get_or_insert_default().push(Queued {
+                command,
+                words: words.to_vec(),
+                call,
+            });
         }
         Ok(())
     }
@@ -135,12 +164,17 @@ impl Multi {
 
     /// Returns the calls, with a reply in place of each one with keys. `None`: a watched key has
     /// changed.
-    pub(super) async fn exec(self, server: &RedisServer) -> Result<Option<Vec<Call>>, Value> {
-        let Multi { watched, queue, error, .. } = self;
+    pub(super) async fn exec(self, session: &mut Session<'_>) -> Result<Option<Vec<Call>>, Value> {
+        let Multi { watched, queue, error, needs_executor, .. } = self;
         if let Some(error) = error {
             return Err(error);
         }
-        let calls = queue.unwrap_or_default();
+        let queue = queue.unwrap_or_default();
+        if needs_executor {
+            return exec_as_call(queue, watched, session).await;
+        }
+        let server = session.server;
+        let calls: Vec<Call> = queue.into_iter().map(|queued| queued.call).collect();
         let conditional: Vec<Key> = calls.iter().flat_map(conditional_keys).cloned().collect();
         for _ in 0..TRIES_MAX {
             // A transaction has one set of checks. So each `MSETNX` is decided here, and the checks
@@ -164,7 +198,7 @@ impl Multi {
             let then = running.flat_map(Call::operations).cloned().collect();
             let result = server.transact(Transaction { checks, ..Transaction::of(then) }).await?;
             if result.succeeded {
-                return Ok(Some(with_replies(calls, &result.results, runs)));
+                return Ok(Some(with_replies(calls, &result.results, runs, server)));
             }
             if conditional.is_empty() {
                 return Ok(None);
@@ -174,6 +208,46 @@ impl Multi {
             "TRYAGAIN other clients keep creating and deleting the keys of MSETNX".to_owned(),
         ))
     }
+}
+
+async fn exec_as_call(
+    mut queue: Vec<Queued>,
+    watched: BTreeMap<Key, Expected>,
+    session: &mut Session<'_>,
+) -> Result<Option<Vec<Call>>, Value> {
+    let mut commands = Vec::new();
+    let mut sent = Vec::new();
+    for Queued { words, call, .. } in &mut queue {
+        match call {
+            Call::Keys(_) | Call::SetIfAbsent(_) | Call::Execute => sent.push(Some(call)),
+            // These two affect the later commands, and also run on the connection.
+            Call::Connection(ConnectionCall::Select(_)) => sent.push(None),
+            Call::Connection(ConnectionCall::Hello { .. }) => {
+                // The executor needs no credentials.
+                words.truncate(2);
+                sent.push(None);
+            }
+            _ => continue,
+        }
+        commands.push(std::mem::take(words));
+    }
+    let mut request = session.call_of(commands);
+    for (key, expected) in watched {
+        let version = if let Expected::Version(version) = expected { Some(version) } else { None };
+        request.watched.push((key, version));
+    }
+    let mut values = match calls::run(&mut request, session).await {
+        Ok(values) => values.into_iter(),
+        Err(CallError::WatchFailed) => return Ok(None),
+        Err(error) => return Err(error.reply(session.server)),
+    };
+    for call in sent {
+        let value = values.next().ok_or_else(unexpected)?;
+        if let Some(call) = call {
+            *call = Call::Reply(value);
+        }
+    }
+    Ok(Some(queue.into_iter().map(|queued| queued.call).collect()))
 }
 
 /// The keys of an `MSETNX`. Other calls have none.
@@ -190,6 +264,7 @@ fn with_replies(
     calls: Vec<Call>,
     mut results: &[OperationResult],
     has_run: impl Fn(&Call) -> bool,
+    server: &RedisServer,
 ) -> Vec<Call> {
     let mut replies = Vec::with_capacity(calls.len());
     for call in calls {
@@ -197,7 +272,7 @@ fn with_replies(
         let (own, rest) = results.split_at(count);
         results = rest;
         replies.push(match call {
-            Call::Keys(plan) => Call::Reply(plan.shape.reply(own)),
+            Call::Keys(plan) => Call::Reply(server.reply(plan.shape, own)),
             Call::SetIfAbsent(_) => Call::Reply(Value::Integer(i64::from(count > 0))),
             call => call,
         });

@@ -3,16 +3,20 @@
 //! The writes to a shard become one transaction, which keeps their order. A read joins it if
 //! another command has its key. All other reads run on their own. Different shards run in parallel.
 //! If a full disk refuses a transaction, its reads and deletes run one by one. So do gets whose
-//! values do not fit into memory together.
+//! values do not fit into memory together, and commands that together rewrite too much.
+//!
+//! If one of the commands needs an executor, all of them run as calls instead.
 
-use super::RedisServer;
-use super::requests::{DISK_FULL, result_of};
+use super::requests::{may_succeed_alone, result_of};
+use super::session::{Accepted, Session};
 use super::stream::{Stream, StreamError};
+use super::{RedisServer, calls};
 use crate::runtime::unread_replies::{SMALL_BYTES_MAX, lacks_space, too_many_unread};
+use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
-use flotilla_commands::{Call, Plan, Shape};
+use flotilla_commands::{Call, Command, Plan, Shape};
 use flotilla_node::protocol::keyspace::SlotMap;
-use flotilla_node::{Request, returned_bytes_max};
+use flotilla_node::{Failure, FailureReason, Request, returned_bytes_max};
 use flotilla_types::{
     Change, Key, Operation, OperationResult, ShardId, Transaction, TransactionResult,
 };
@@ -36,6 +40,8 @@ const KEPT_COMMANDS_MAX: usize = 16;
 pub(super) struct Pipeline<'a> {
     server: &'a RedisServer,
     commands: Vec<(ShardId, Plan)>,
+    /// Of all commands, including those without a plan.
+    words: Vec<Vec<Bytes>>,
     /// As of the first command. If it changed in between, two commands with the same key could run
     /// in parallel.
     slots: Arc<SlotMap>,
@@ -64,7 +70,7 @@ struct Place {
     request: usize,
     operations: Range<usize>,
     shape: Shape,
-    /// Its operations, if they may succeed alone on a full disk.
+    /// Its operations, if they may succeed alone after the request was refused.
     fallback: Option<Vec<Operation>>,
 }
 
@@ -72,6 +78,8 @@ struct Place {
 enum Answer {
     Done(TransactionResult),
     Failed(Value),
+    /// Nothing was applied, and smaller requests may succeed.
+    Refused(Failure),
     /// A get must run again, after the earlier replies have freed their memory.
     Repeat(Key),
 }
@@ -99,6 +107,7 @@ impl<'a> Pipeline<'a> {
         Pipeline {
             server,
             commands: Vec::new(),
+            words: Vec::new(),
             slots: server.node.slots(),
             size: Size::default(),
             reads_max: READS_FIRST,
@@ -107,9 +116,27 @@ impl<'a> Pipeline<'a> {
         }
     }
 
-    /// Returns a call that must run alone, after the earlier ones.
-    pub(super) fn add(&mut self, call: Call) -> Option<Call> {
-        let Call::Keys(plan) = call else { return Some(call) };
+    /// Returns a command that must run alone, after the earlier ones.
+    pub(super) fn add(&mut self, Accepted { call, words }: Accepted) -> Option<Accepted> {
+        match call {
+            Call::Keys(plan) => {
+                if let Some(plan) = self.add_plan(plan) {
+                    return Some(Accepted { call: Call::Keys(plan), words });
+                }
+            }
+            Call::Execute => {
+                self.size.operations += 1;
+                self.size.bytes += words.iter().map(Bytes::len).sum::<usize>();
+                self.size.reads +=
+                    usize::from(Command::find(&words).is_ok_and(Command::is_read_only));
+            }
+            call => return Some(Accepted { call, words }),
+        }
+        self.words.push(words);
+        None
+    }
+
+    fn add_plan(&mut self, plan: Plan) -> Option<Plan> {
         if self.commands.is_empty() {
             self.slots = self.server.node.slots();
         }
@@ -120,7 +147,7 @@ impl<'a> Pipeline<'a> {
         let gets = operations.iter().filter(|operation| operation.is_get()).count();
         let is_large = bytes > BYTES_MAX || operations.len() > OPERATIONS_MAX || gets > 1;
         if is_large || operations[1..].iter().any(|operation| shard_of(operation) != shard) {
-            return Some(Call::Keys(plan));
+            return Some(plan);
         }
         for operation in operations {
             self.size.add(shard, operation);
@@ -156,10 +183,10 @@ impl<'a> Pipeline<'a> {
     /// Runs the commands, and appends their replies.
     pub(super) async fn run(
         &mut self,
-        protocol: Protocol,
+        session: &mut Session<'_>,
         stream: &mut Stream<'_>,
     ) -> Result<(), StreamError> {
-        if self.commands.is_empty() {
+        if self.words.is_empty() {
             return Ok(());
         }
         let began = Instant::now();
@@ -168,6 +195,14 @@ impl<'a> Pipeline<'a> {
         let expected_bytes = self.uncounted_bytes(size.reads);
         let buffers = &self.server.options.unread.buffers;
         let _space = (expected_bytes > SMALL_BYTES_MAX).then(|| buffers.charge(expected_bytes));
+        if self.words.len() > self.commands.len() {
+            self.commands.clear();
+            let commands = std::mem::take(&mut self.words);
+            self.result_bytes = Box::pin(calls::run_pipeline(commands, session, stream)).await?;
+        }
+        self.words.clear();
+        self.words.shrink_to(KEPT_COMMANDS_MAX);
+        let protocol = session.protocol;
         if self.commands.len() == 1
             && let Some((_, Plan { operations, shape })) = self.commands.pop()
         {
@@ -213,11 +248,13 @@ impl<'a> Pipeline<'a> {
                     own.fill(OperationResult::Absent);
                     value
                 }
-                (Answer::Failed(Value::Error(error)), Some(operations))
-                    if error.starts_with(DISK_FULL) =>
+                (Answer::Refused(failure), Some(operations))
+                    if failure.reason != FailureReason::DiskFull
+                        || !operations.iter().any(needs_space) =>
                 {
                     self.run_one(operations, shape).await
                 }
+                (Answer::Refused(failure), _) => self.server.failure_reply(failure.clone()),
                 (Answer::Failed(error), _) => error.clone(),
                 (Answer::Repeat(key), _) => {
                     if room.is_ok() {
@@ -237,7 +274,7 @@ impl<'a> Pipeline<'a> {
 
     fn reply(&mut self, shape: Shape, results: &[OperationResult]) -> Value {
         self.result_bytes += results.iter().map(OperationResult::bytes).sum::<usize>();
-        shape.reply(results)
+        self.server.reply(shape, results)
     }
 
     /// Sets the number of parallel reads from the results of a run with this many.
@@ -277,6 +314,7 @@ async fn send_all(requests: Vec<Vec<Operation>>, server: &RedisServer) -> Vec<An
                 Answer::Repeat(key)
             }
             (Ok(reply), _) => result_of(reply).map_or_else(Answer::Failed, Answer::Done),
+            (Err(failure), _) if may_succeed_alone(&failure) => Answer::Refused(failure),
             (Err(failure), _) => Answer::Failed(server.failure_reply(failure)),
         });
     }
@@ -373,7 +411,8 @@ fn combine(
             requests.len()
         };
         let start = requests.get(request).map_or(0, Vec::len);
-        let has_fallback = is_ordered && size.needs_space && !operations.iter().any(needs_space);
+        let fits_full_disk = size.needs_space && !operations.iter().any(needs_space);
+        let has_fallback = is_ordered && (fits_full_disk || size.rewrites > 1);
         let fallback = has_fallback.then(|| operations.clone());
         match requests.get_mut(request) {
             Some(earlier) => earlier.extend(operations),

@@ -27,7 +27,7 @@ impl<'a> Replies<'a> {
     pub(super) fn push(&mut self, reply: Value, protocol: Protocol) {
         match reply {
             Value::Array(items) => {
-                Value::write_array_start(items.len(), &mut self.tail);
+                self.begin_array(items.len());
                 for item in items {
                     self.push(item, protocol);
                 }
@@ -40,6 +40,11 @@ impl<'a> Replies<'a> {
             self.piece_bytes += piece.len();
             self.pieces.push_back(self.budget.charge(piece.len()).attach(piece));
         }
+    }
+
+    /// The next `length` replies are its items.
+    pub(super) fn begin_array(&mut self, length: usize) {
+        Value::write_array_start(length, &mut self.tail);
     }
 
     /// The bytes that count towards the shared limit.

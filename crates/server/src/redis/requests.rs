@@ -1,9 +1,11 @@
 //! Passes requests to the node, and turns its failures into the errors of Redis.
 
 use super::{RedisServer, pipeline};
+use crate::runtime::admission::Permit;
 use crate::runtime::unread_replies::{lacks_space, too_many_unread};
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::Value;
+use flotilla_commands::Shape;
 use flotilla_node::protocol::request::{
     Failure, FailureReason, LARGE_REQUEST_BYTES, Reply, Request,
 };
@@ -13,9 +15,7 @@ use std::time::{Duration, Instant};
 /// How long a command waits for memory.
 pub(super) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
 /// While memory for replies is short, commands with larger ones are refused.
-const CROWDED_REPLY_BYTES_MAX: usize = 16 << 10;
-/// The error code of Redis for a disk that it cannot write to.
-pub(super) const DISK_FULL: &str = "MISCONF";
+pub(super) const CROWDED_REPLY_BYTES_MAX: usize = 16 << 10;
 
 enum Submission<F> {
     Sent(Result<F, Failure>),
@@ -77,11 +77,14 @@ impl RedisServer {
     }
 
     fn submit(&self, request: Request) -> Result<impl Future<Output = Reply> + use<>, Failure> {
-        // A large command was counted while it arrived, and its connection still has the permit.
-        let bytes = request.bytes();
-        let uncounted = if bytes > LARGE_REQUEST_BYTES { 0 } else { bytes };
-        let permit = self.node.admission().admit_bytes(uncounted)?;
+        let permit = self.admit(request.bytes())?;
         Ok(self.node.request(request, Some(permit), TIMEOUT_DEFAULT))
+    }
+
+    pub(super) fn admit(&self, bytes: usize) -> Result<Permit, Failure> {
+        // A large command was counted while it arrived, and its connection still has the permit.
+        let uncounted = if bytes > LARGE_REQUEST_BYTES { 0 } else { bytes };
+        self.node.admission().admit_bytes(uncounted)
     }
 
     /// Refuses a transaction whose gets would return large values.
@@ -115,6 +118,20 @@ impl RedisServer {
         self.request(Request::Transaction(Box::new(transaction))).await.and_then(result_of)
     }
 
+    /// The reply to the results of a plan. Counts hits and misses.
+    pub(super) fn reply(&self, shape: Shape, results: &[OperationResult]) -> Value {
+        if matches!(shape, Shape::Value | Shape::Values | Shape::Range(..)) {
+            for result in results {
+                match result {
+                    OperationResult::Value { .. } => self.metrics.hits.increment(),
+                    OperationResult::Absent => self.metrics.misses.increment(),
+                    _ => {}
+                }
+            }
+        }
+        shape.reply(results)
+    }
+
     pub(super) fn data_bytes_max(&self) -> usize {
         Transaction::data_bytes_max(self.options.value_bytes_max)
     }
@@ -133,11 +150,17 @@ impl RedisServer {
                 "TRYAGAIN"
             }
             FailureReason::Restoring | FailureReason::Restored(_) => "LOADING",
-            FailureReason::DiskFull => DISK_FULL,
+            FailureReason::DiskFull => "MISCONF",
             FailureReason::Damaged | FailureReason::TooLarge | FailureReason::Forbidden => "ERR",
         };
         Value::Error(format!("{code} {detail}"))
     }
+}
+
+/// Whether commands that were refused together may succeed one by one.
+pub(super) fn may_succeed_alone(failure: &Failure) -> bool {
+    failure.outcome == Outcome::NotApplied
+        && matches!(failure.reason, FailureReason::DiskFull | FailureReason::TooLarge)
 }
 
 /// The reply to a get, a write or a transaction.

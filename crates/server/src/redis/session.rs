@@ -3,29 +3,42 @@
 use super::access::Access;
 use super::multi::{Multi, set_if_absent};
 use super::requests::unexpected;
-use super::{RedisServer, info, keyspace};
+use super::stream::Stream;
+use super::{RedisServer, info, keyspace, script_cache};
 use crate::listener::clients::Client;
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Protocol, Value};
-use flotilla_commands::{Call, Command, ConnectionCall, KeyspaceCall, Limits, Plan, ServerCall};
+use flotilla_commands::{
+    Blocking, Call, CallRequest, Command, ConnectionCall, KeyspaceCall, Limits, Plan, ServerCall,
+};
+use flotilla_executor::Interruption;
 use flotilla_node::protocol::access::TokenHash;
-use flotilla_types::Transaction;
+use flotilla_types::{Space, Transaction};
 use std::net::SocketAddr;
+use std::task::{Context, Poll};
 use std::time::Instant;
 
 pub(super) struct Session<'a> {
     pub(super) access: Access<'a>,
     pub(super) multi: Multi,
     pub(super) protocol: Protocol,
+    pub(super) database: Space,
     /// The connection closes after the replies so far.
     pub(super) has_ended: bool,
-    server: &'a RedisServer,
-    id: u64,
+    pub(super) server: &'a RedisServer,
+    pub(super) id: u64,
     addresses: Addresses,
     since: Instant,
     name: String,
     library: String,
     library_version: String,
+}
+
+/// A checked command.
+pub(super) struct Accepted {
+    pub(super) call: Call,
+    /// Executors get these, and parse them again.
+    pub(super) words: Vec<Bytes>,
 }
 
 #[derive(Clone, Copy)]
@@ -45,6 +58,7 @@ impl<'a> Session<'a> {
             access: Access::new(server, client, addresses.client.ip(), client_key),
             multi: Multi::default(),
             protocol: Protocol::default(),
+            database: Space::DEFAULT,
             has_ended: false,
             server,
             id: client.id(),
@@ -57,11 +71,11 @@ impl<'a> Session<'a> {
     }
 
     /// Checks and parses a command. After `MULTI`, it queues the command.
-    pub(super) fn accept(&mut self, frame: Frame, limits: Limits) -> Call {
+    pub(super) fn accept(&mut self, frame: Frame, limits: Limits) -> Accepted {
         self.server.metrics.commands.increment();
         let (name, mut error) = match frame {
             Frame::Command(mut words) => match self.parse(&words, limits) {
-                Ok(call) => return call,
+                Ok(call) => return Accepted { call, words },
                 Err(error) => (words.swap_remove(0), error),
             },
             Frame::Discarded(name, error) => (name, error),
@@ -86,7 +100,7 @@ impl<'a> Session<'a> {
                 "EXECABORT Transaction discarded because of previous errors.".to_owned(),
             ));
         }
-        Call::Reply(error)
+        Accepted { call: Call::Reply(error), words: Vec::new() }
     }
 
     fn parse(&mut self, words: &[Bytes], limits: Limits) -> Result<Call, Value> {
@@ -94,45 +108,91 @@ impl<'a> Session<'a> {
         if !command.is_public() {
             self.access.check_user(command.name)?;
         }
-        let call = command.parse(words, limits, flotilla_types::Space::DEFAULT);
+        let call = command.parse(words, limits, self.multi.database().unwrap_or(self.database));
         if command.name == "watch" && matches!(call, Call::Reply(_)) {
             self.multi.note_failed_watch();
         }
-        self.access.check_call(command.name, &call)?;
-        let operations = call.operations();
-        if operations.iter().any(|operation| operation.mutation().is_some()) {
-            self.server.metrics.writes.increment();
-        } else if !operations.is_empty() {
-            self.server.metrics.reads.increment();
-        }
+        self.access.check_call(command, words, &call)?;
+        self.server.check_format_level(&call)?;
+        self.count(command, &call);
         if !self.multi.is_open() || command.skips_queue() {
+            if matches!(call, Call::Execute)
+                && let Some(blocking) = Blocking::parse(command, words, limits, self.database)
+            {
+                return Ok(Call::Block(Box::new(blocking)));
+            }
             return Ok(call);
         }
         self.multi.queue(command, words, call, self.server)?;
         Ok(Call::Reply(Value::Status("QUEUED")))
     }
 
-    pub(super) async fn run(&mut self, call: Call) -> Result<Value, Value> {
+    fn count(&self, command: &Command, call: &Call) {
+        let is_read = match call.operations() {
+            [] if matches!(call, Call::Execute) => command.is_read_only(),
+            [] => return,
+            operations => operations.iter().all(|operation| operation.mutation().is_none()),
+        };
+        let metrics = &self.server.metrics;
+        if is_read { metrics.reads.increment() } else { metrics.writes.increment() }
+    }
+
+    /// A call with the user, the database and the protocol of this connection.
+    pub(super) fn call_of(&mut self, commands: Vec<Vec<Bytes>>) -> CallRequest {
+        CallRequest::new(self.access.caller(), self.database, self.protocol, commands)
+    }
+
+    /// The next message that is not a reply. `None` ends the connection.
+    pub(super) fn poll_push(&mut self, _cx: &mut Context<'_>) -> Poll<Option<Value>> {
+        Poll::Pending
+    }
+
+    /// Runs a command that is not part of a pipeline, and appends its reply.
+    pub(super) async fn answer(&mut self, call: Call, stream: &mut Stream<'_>) {
+        let calls = match call {
+            Call::Exec => match self.exec().await {
+                Ok(Some(calls)) => {
+                    stream.replies.begin_array(calls.len());
+                    calls
+                }
+                Ok(None) => vec![Call::Reply(Value::NullArray)],
+                Err(error) => vec![Call::Reply(error)],
+            },
+            call => vec![call],
+        };
+        for call in calls {
+            let reply = self.run(call).await.unwrap_or_else(|error| error);
+            stream.replies.push(reply, self.protocol);
+        }
+    }
+
+    async fn run(&mut self, call: Call) -> Result<Value, Value> {
         let server = self.server;
         let began = Instant::now();
         let reply = match call {
             Call::Keys(Plan { operations, shape }) => server
                 .transact(Transaction::of(operations))
                 .await
-                .map(|result| shape.reply(&result.results)),
+                .map(|result| server.reply(shape, &result.results)),
             Call::SetIfAbsent(puts) => set_if_absent(puts, server).await,
             Call::Watch(heads) => self
                 .multi
                 .watch(heads, server)
                 .await
                 .inspect_err(|_| self.multi.note_failed_watch()),
-            Call::Exec => self.exec().await,
-            Call::Keyspace(KeyspaceCall::Flush) => {
-                let reply = keyspace::run(KeyspaceCall::Flush, server).await;
-                self.access.audit("flushall", if reply.is_ok() { 200 } else { 503 });
+            Call::Keyspace(call) => {
+                let audited = match call {
+                    KeyspaceCall::FlushAll => Some("flushall"),
+                    KeyspaceCall::FlushDatabase => Some("flushdb"),
+                    _ => None,
+                };
+                let reply = keyspace::run(call, self.database, server).await;
+                if let Some(name) = audited {
+                    self.access.audit(name, if reply.is_ok() { 200 } else { 503 });
+                }
                 reply
             }
-            Call::Keyspace(call) => keyspace::run(call, server).await,
+            Call::ScriptCache(call) => script_cache::run(call, &self.access, server).await,
             Call::Server(ServerCall::Info(_)) => {
                 server.shared.key_count.refresh(server).await;
                 return self.run_here(call);
@@ -143,18 +203,19 @@ impl<'a> Session<'a> {
         reply
     }
 
-    async fn exec(&mut self) -> Result<Value, Value> {
+    /// See [`Multi::exec`].
+    async fn exec(&mut self) -> Result<Option<Vec<Call>>, Value> {
+        let began = Instant::now();
         let multi = self.multi.end("EXEC")?;
         // The rights may have changed since the commands were queued.
-        for call in multi.calls() {
-            self.access.check_call("exec", call).map_err(exec_abort)?;
+        for queued in multi.queued() {
+            self.access
+                .check_call(queued.command, &queued.words, &queued.call)
+                .map_err(exec_abort)?;
         }
-        let Some(rest) = multi.exec(self.server).await? else { return Ok(Value::NullArray) };
-        Ok(Value::Array(
-            rest.into_iter()
-                .map(|call| self.run_here(call).unwrap_or_else(|error| error))
-                .collect(),
-        ))
+        let calls = multi.exec(self).await;
+        self.server.metrics.durations.record(began.elapsed());
+        calls
     }
 
     /// Runs a call without keys.
@@ -186,12 +247,14 @@ impl<'a> Session<'a> {
                 return Ok(info::hello(self.protocol, self.id));
             }
             ConnectionCall::Auth(credentials) => self.access.log_in(&credentials)?,
+            ConnectionCall::Select(database) => self.database = database,
+            ConnectionCall::Unblock { id, with_error } => {
+                let reason = if with_error { Interruption::Error } else { Interruption::Timeout };
+                return Ok(Value::Integer(self.server.shared.blocked.interrupt(id, reason).into()));
+            }
             ConnectionCall::Quit => self.has_ended = true,
             ConnectionCall::Reset => {
-                self.multi = Multi::default();
-                self.protocol = Protocol::default();
-                self.name.clear();
-                self.access.log_out();
+                self.reset();
                 return Ok(Value::Status("RESET"));
             }
             ConnectionCall::Multi => self.multi.begin()?,
@@ -208,16 +271,25 @@ impl<'a> Session<'a> {
         Ok(Value::OK)
     }
 
+    fn reset(&mut self) {
+        self.multi = Multi::default();
+        self.protocol = Protocol::default();
+        self.database = Space::DEFAULT;
+        self.name.clear();
+        self.access.log_out();
+    }
+
     /// Some clients need all fields of Redis. Those for its buffers are 0.
     fn info(&self) -> Value {
         let Session { id, addresses, name, library, library_version, .. } = self;
         let Addresses { client, listener } = addresses;
         let age = self.since.elapsed().as_secs();
         let user = self.access.name();
+        let db = self.database.number();
         let protocol = self.protocol as u8;
         Value::Text(format!(
             "id={id} addr={client} laddr={listener} fd=-1 name={name} age={age} idle=0 flags=N \
-             db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 \
+             db={db} sub=0 psub=0 ssub=0 multi=-1 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 \
              rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd=client|info user={user} redir=-1 \
              resp={protocol} lib-name={library} lib-ver={library_version}\n"
         ))

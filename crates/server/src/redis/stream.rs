@@ -9,10 +9,11 @@ use super::activity::{Activity, Wait};
 use super::backlog::Backlog;
 use super::input::Input;
 use super::replies::Replies;
+use super::session::Session;
 use crate::tls::Socket;
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::AsyncWrite;
@@ -62,11 +63,17 @@ impl<'a> Stream<'a> {
         Stream { socket, replies, backlog, is_stalled: false, server, activity }
     }
 
-    /// Sends replies until there is more input. Returns 0 at its end, or if the server shuts down.
-    pub(super) async fn read(&mut self, input: &mut Input<'_>, wait: Wait) -> io::Result<usize> {
+    /// Sends replies and pushes until there is more input. Returns 0 at its end, or if the server
+    /// shuts down.
+    pub(super) async fn read(
+        &mut self,
+        input: &mut Input<'_>,
+        wait: Wait,
+        session: &mut Session<'_>,
+    ) -> io::Result<usize> {
         poll_fn(|cx| {
-            let is_flushed = self.poll_flush(cx)?.is_ready();
-            let read = if self.server.is_draining.get() {
+            let is_flushed = self.poll_pushes(cx, session)?.is_ready();
+            let read = if self.server.is_draining.get() || session.has_ended {
                 Poll::Ready(Ok(0))
             } else if let Some(chunk) = self.backlog.pop() {
                 input.set(chunk);
@@ -77,6 +84,66 @@ impl<'a> Stream<'a> {
             self.note(if is_flushed { wait } else { Wait::ClientToRead }, read)
         })
         .await
+    }
+
+    /// Serves the socket until `event` happens. Later commands wait in the backlog. Returns `None`
+    /// if the connection ends first.
+    pub(super) async fn wait_for<T>(
+        &mut self,
+        event: impl Future<Output = T>,
+        session: &mut Session<'_>,
+    ) -> Result<Option<T>, StreamError> {
+        let mut event = pin!(event);
+        poll_fn(|cx| {
+            let is_flushed = self.poll_pushes(cx, session)?.is_ready();
+            let is_closed = self.poll_closed(cx)?.is_ready();
+            let ended = if is_closed || self.server.is_draining.get() || session.has_ended {
+                Poll::Ready(Ok(None))
+            } else {
+                event.as_mut().poll(cx).map(|event| Ok(Some(event)))
+            };
+            self.note(if is_flushed { Wait::Blocked } else { Wait::ClientToRead }, ended)
+        })
+        .await
+    }
+
+    /// Whether the client has disconnected, as far as the socket shows now.
+    pub(super) async fn is_closed(&mut self) -> bool {
+        let closed = poll_fn(|cx| Poll::Ready(self.poll_closed(cx))).await;
+        matches!(closed, Poll::Ready(Ok(()) | Err(StreamError::Socket(_))))
+    }
+
+    fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), StreamError>> {
+        while !self.backlog.has_ended() {
+            // A blocked client keeps its backlog for long, so it gets only a part of that memory.
+            if self.backlog.is_full() || self.backlog.bytes() > self.server.backlogs.bytes_max() / 4
+            {
+                return Poll::Ready(Err(StreamError::BacklogFull));
+            }
+            ready!(self.backlog.poll_receive(&mut self.socket, cx))?;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Sends the replies, and then the pushes of the session. Pending while the socket is full.
+    fn poll_pushes(
+        &mut self,
+        cx: &mut Context<'_>,
+        session: &mut Session<'_>,
+    ) -> Poll<io::Result<()>> {
+        loop {
+            ready!(self.poll_flush(cx))?;
+            while !session.has_ended && self.replies.counted_bytes() == 0 {
+                match session.poll_push(cx) {
+                    Poll::Ready(Some(push)) => self.replies.push(push, session.protocol),
+                    Poll::Ready(None) => session.has_ended = true,
+                    Poll::Pending => break,
+                }
+            }
+            if self.replies.front().is_empty() {
+                return Poll::Ready(Ok(()));
+            }
+        }
     }
 
     /// Call this after adding replies. Waits while too many are unsent.
@@ -157,7 +224,7 @@ impl<'a> Stream<'a> {
         .await
     }
 
-    /// Only progress of the socket wakes the task, so each call restarts the time.
+    /// While the socket is full, only its progress wakes the task. So each call restarts the time.
     fn note<T>(&self, wait: Wait, poll: Poll<T>) -> Poll<T> {
         let wait = if poll.is_ready() { Wait::Node } else { wait };
         self.activity.begin(wait, self.server.sweeps.get());

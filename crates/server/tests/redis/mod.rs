@@ -1,10 +1,14 @@
 //! The Redis listener of a real node, where it differs from Redis. `flotilla-harness compare-redis`
 //! tests where it does not.
 
+mod blocking;
+mod calls;
+mod databases;
 mod slow_readers;
 
 use crate::secure;
 use crate::servers::{Server, config, on_one_thread, start};
+use bytes::Bytes;
 use flotilla_client::{Connection, Stream, encode_command};
 use flotilla_commands::Command;
 use flotilla_server::ServerConfig;
@@ -37,6 +41,27 @@ impl Client {
     /// The lines of the reply, separated by blanks.
     pub(crate) async fn ask(&mut self, command: &str) -> String {
         let _ = self.0.send(&encode_command(&command.split_whitespace().collect::<Vec<_>>())).await;
+        self.reply().await
+    }
+
+    /// Sends commands, which are separated by semicolons, in one write.
+    pub(crate) async fn send(&mut self, commands: &str) {
+        let encode = |command: &str| encode_command(&Vec::from_iter(command.split_whitespace()));
+        let bytes: Vec<u8> = commands.split(';').flat_map(encode).collect();
+        self.0.send(&bytes).await.expect("an open connection");
+    }
+
+    /// Like [`Client::send`], and returns the replies in the same form.
+    pub(crate) async fn pipeline(&mut self, commands: &str) -> String {
+        self.send(commands).await;
+        let mut replies = Vec::new();
+        for _ in commands.split(';') {
+            replies.push(self.reply().await);
+        }
+        replies.join("; ")
+    }
+
+    pub(crate) async fn reply(&mut self) -> String {
         String::from_utf8_lossy(self.0.read_redis_reply().await.unwrap_or(b"closed"))
             .trim_end()
             .replace("\r\n", " ")
@@ -94,9 +119,17 @@ fn users_need_tls_a_token_and_rights() {
         for command in
             Command::all().filter(|command| !command.is_public() && !command.has_flag("container"))
         {
-            let required =
-                command.usage.split('[').next().unwrap_or_default().split_whitespace().count();
-            let words = command.name.replace('|', " ") + &" 1".repeat(required);
+            let mut words = Vec::from_iter(command.name.split('|').map(Bytes::from));
+            if command.name == "xreadgroup" {
+                words.extend(["group", "g", "c"].map(Bytes::from));
+            }
+            if command.name.starts_with("xread") {
+                words.push("streams".into());
+            }
+            while Command::find(&words).is_err() {
+                words.push("1".into());
+            }
+            let words = String::from_utf8(words.join(&b' ')).expect("text");
             assert!(anonymous.ask(&words).await.contains("NOAUTH"), "{words}");
             if command.has_flag("readonly") || command.has_flag("write") {
                 user.expect(&format!("{words} -> -NOPERM")).await;

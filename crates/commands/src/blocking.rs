@@ -1,0 +1,93 @@
+//! The keys and the timeout of a blocking command. Within a call, such a command never blocks: it
+//! answers null, and the client's node tries it again later.
+
+use crate::families::collection::pop::parse_timeout;
+use crate::families::stream::StreamRead;
+use crate::{Command, Limits};
+use bytes::Bytes;
+use flotilla_types::{Key, Space, ValueType};
+use std::time::Duration;
+
+/// A longer timeout never ends, so that no deadline overflows.
+const TIMEOUT_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Blocking {
+    /// In the order of their priority.
+    pub keys: Vec<Key>,
+    pub awaited: Awaited,
+    pub timeout: Option<Duration>,
+}
+
+/// The kind of data that a command waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Awaited {
+    List,
+    SortedSet,
+    Stream,
+    StreamGroup,
+}
+
+impl Blocking {
+    /// Each key needs a watch.
+    pub const KEYS_MAX: usize = 1_000;
+
+    /// `None` if the command does not block. That includes invalid arguments, whose error comes
+    /// from running the command.
+    pub fn parse(
+        command: &Command,
+        words: &[Bytes],
+        limits: Limits,
+        space: Space,
+    ) -> Option<Blocking> {
+        let arguments = command.arguments(words, limits, space);
+        let seconds = |word: &Bytes| parse_timeout(&arguments, word).ok();
+        let block_option = || {
+            let ms = StreamRead::parse(command.name, arguments.words).ok()?.block_ms?;
+            Some((ms > 0).then_some(Duration::from_millis(ms)))
+        };
+        let last = words.last()?;
+        let (awaited, timeout) = match command.name {
+            "blpop" | "brpop" | "blmove" | "brpoplpush" => (Awaited::List, seconds(last)?),
+            "blmpop" => (Awaited::List, seconds(&words[1])?),
+            "bzpopmin" | "bzpopmax" => (Awaited::SortedSet, seconds(last)?),
+            "bzmpop" => (Awaited::SortedSet, seconds(&words[1])?),
+            "xread" => (Awaited::Stream, block_option()?),
+            "xreadgroup" => (Awaited::StreamGroup, block_option()?),
+            _ => return None,
+        };
+        let keys = command.keys(words).map(|word| arguments.key_of(word).ok());
+        let mut keys: Vec<Key> = keys.collect::<Option<_>>()?;
+        if matches!(command.name, "blmove" | "brpoplpush") {
+            keys.truncate(1);
+        }
+        Some(Blocking { keys, awaited, timeout: timeout.filter(|timeout| *timeout <= TIMEOUT_MAX) })
+    }
+}
+
+impl Awaited {
+    /// Whether clients compete for the elements of a key. Readers of a stream do not.
+    pub fn is_element(self) -> bool {
+        self.length_command().is_some()
+    }
+
+    /// The command that counts those elements.
+    pub fn length_command(self) -> Option<&'static str> {
+        match self {
+            Awaited::List => Some("llen"),
+            Awaited::SortedSet => Some("zcard"),
+            Awaited::Stream | Awaited::StreamGroup => None,
+        }
+    }
+
+    /// Whether the command is tried after its key was written with this type, or removed.
+    pub fn is_woken_by(self, value_type: Option<ValueType>) -> bool {
+        match self {
+            Awaited::List => value_type == Some(ValueType::List),
+            Awaited::SortedSet => value_type == Some(ValueType::SortedSet),
+            Awaited::Stream => value_type == Some(ValueType::Stream),
+            // It fails if its group no longer exists.
+            Awaited::StreamGroup => true,
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! `SCRIPT`, and the scripts that a command brings or names. The client's node keeps the texts.
+
+use super::script;
+use crate::arguments::{Arguments, Parsed, is};
+use crate::table::describe::help;
+use crate::table::{NONE, commands};
+use crate::{Call, Context, ScriptCacheCall, Stop, parse_sha1, sha1, sha1_hex};
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_types::{Transaction, parse_integer};
+
+/// The SHA-1 of a script's text.
+pub type ScriptId = [u8; 20];
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ScriptUse {
+    /// `EVAL`.
+    Evaluates(ScriptId, Bytes),
+    /// `SCRIPT LOAD`.
+    Loads(ScriptId, Bytes),
+    /// `EVALSHA`.
+    Names(ScriptId),
+}
+
+commands! {
+    "scripting" {
+        "script", -2, NONE, "container", "",
+            "Commands for stored scripts", Parse(help);
+        "script|load", 3, NONE, "noscript", "script",
+            "Stores a script for all nodes, and returns its SHA-1", Run(load);
+        "script|exists", -3, NONE, "noscript", "sha1...",
+            "Returns whether scripts are known", Parse(exists);
+        "script|flush", -2, NONE, "noscript admin", "[ASYNC|SYNC]",
+            "Deletes all scripts", Parse(flush);
+        "script|kill", 2, NONE, "noscript", "",
+            "Answers NOTBUSY: a script ends at its time limit", Parse(kill);
+        "script|help", 2, NONE, "", "",
+            "Lists the subcommands", Parse(help);
+    }
+}
+
+impl ScriptUse {
+    /// `None` for other commands, and for arguments that the command will refuse.
+    pub fn of(words: &[Bytes]) -> Option<ScriptUse> {
+        let [name, first, second, rest @ ..] = words else { return None };
+        let has_keys =
+            || parse_integer(second).is_some_and(|count| (0..=rest.len() as i64).contains(&count));
+        if (is(name, "evalsha") || is(name, "evalsha_ro")) && has_keys() {
+            parse_sha1(first).map(ScriptUse::Names)
+        } else if (is(name, "eval") || is(name, "eval_ro")) && has_keys() {
+            Some(ScriptUse::Evaluates(sha1(first), first.clone()))
+        } else if is(name, "script") && is(first, "load") {
+            Some(ScriptUse::Loads(sha1(second), second.clone()))
+        } else {
+            None
+        }
+    }
+}
+
+/// Only compiles the script. That may be slow, so it happens in an executor.
+fn load(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
+    let text = &arguments.words[0];
+    script::check(cx, text)?;
+    Ok(Value::bulk(sha1_hex(&sha1(text))))
+}
+
+fn exists(Arguments { words, .. }: &Arguments) -> Parsed {
+    let limit = Transaction::OPERATIONS_MAX;
+    if words.len() > limit {
+        return Err(Value::error(format_args!("the command names more than {limit} scripts")));
+    }
+    let ids = words.iter().map(|word| parse_sha1(word)).collect();
+    Ok(Call::ScriptCache(ScriptCacheCall::Exists(ids)))
+}
+
+fn flush(Arguments { words, .. }: &Arguments) -> Parsed {
+    if words.len() > 1 || !words.iter().all(|mode| is(mode, "sync") || is(mode, "async")) {
+        return Err(Value::error("SCRIPT FLUSH only support SYNC|ASYNC option"));
+    }
+    Ok(Call::ScriptCache(ScriptCacheCall::Flush))
+}
+
+fn kill(_: &Arguments) -> Parsed {
+    Err(Value::Error("NOTBUSY No scripts in execution right now.".to_owned()))
+}

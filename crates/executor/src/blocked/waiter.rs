@@ -1,0 +1,173 @@
+//! One blocked command: its tries, and the waits between them.
+
+use super::queues::Ticket;
+use super::{Blocked, Interruption};
+use crate::{call, call_with_receipt};
+use flotilla_api::redis::Value;
+use flotilla_commands::stream::last_id;
+use flotilla_commands::{Awaited, Blocking, CallReply, CallRequest, Caller};
+use flotilla_feed::Gateway;
+use flotilla_node::{Failure, FailureReason, Reply, Request};
+use flotilla_types::{Instant, Outcome, planted_bug};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+/// A woken client repeats tries that were not applied for this long, as other commands wait for a
+/// leader. It then gets the error, because it holds up the clients behind it.
+const FAILING_TIME_MAX: Duration = Duration::from_secs(10);
+const FAILURE_PAUSE: Duration = Duration::from_millis(50);
+
+/// Call [`Waiter::attempt`] and [`Waiter::turn`] alternately. Dropping it leaves the queues.
+pub struct Waiter<'a> {
+    blocked: &'a Blocked,
+    node: &'a dyn Gateway,
+    ticket: Ticket,
+    command: Blocking,
+    request: CallRequest,
+    since: Instant,
+    /// The index of the key that has woken the client. `None` in the first try.
+    woken_by: Option<usize>,
+    /// The start of the first of the tries that have failed in a row.
+    failing_since: Option<Instant>,
+}
+
+impl<'a> Waiter<'a> {
+    pub(super) fn new(
+        blocked: &'a Blocked,
+        node: &'a dyn Gateway,
+        command: Blocking,
+        request: CallRequest,
+    ) -> Waiter<'a> {
+        let ticket = blocked.lock().join(request.caller.client, &command.keys, command.awaited);
+        let since = node.now();
+        Waiter {
+            blocked,
+            node,
+            ticket,
+            command,
+            request,
+            since,
+            woken_by: None,
+            failing_since: None,
+        }
+    }
+
+    /// Tries the command once. Returns `None` if the client must wait. Dropping the future can lose
+    /// an element. `receipt_id` is a random number.
+    pub async fn attempt(
+        &mut self,
+        caller: Arc<Caller>,
+        receipt_id: u128,
+    ) -> Result<Option<Value>, Failure> {
+        let began = self.node.now();
+        self.request.caller = caller;
+        self.blocked.lock().begin_try(self.ticket);
+        let failure = match self.send(receipt_id).await {
+            Ok(reply) => {
+                self.failing_since = None;
+                return Ok(self.handle_reply(reply));
+            }
+            Err(failure) => failure,
+        };
+        planted_bug!(self.node, KeyNotReadyAfterFailedTry, {
+            self.blocked.lock().note_empty(self.ticket);
+            return Ok(None);
+        });
+        let give_up_at = *self.failing_since.get_or_insert(began) + FAILING_TIME_MAX;
+        let may_repeat = self.woken_by.is_some() && is_transient(&failure);
+        if may_repeat && self.node.now() < give_up_at { Ok(None) } else { Err(failure) }
+    }
+
+    /// Waits until the client may try again. It is safe to drop the future.
+    pub async fn turn(&mut self) -> Result<(), Interruption> {
+        if self.failing_since.is_some() {
+            self.node.sleep_until(self.node.now() + FAILURE_PAUSE).await;
+        }
+        let deadline = self.command.timeout.map(|timeout| self.since + timeout);
+        let mut timer = deadline.map(|deadline| self.node.sleep_until(deadline));
+        poll_fn(|cx| {
+            let is_late = deadline.is_some_and(|deadline| deadline <= self.node.now());
+            if is_late || timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
+                return Poll::Ready(Err(Interruption::Timeout));
+            }
+            let ready = self.blocked.lock().poll_turn(self.ticket, cx.waker())?;
+            if ready.is_none() && self.failing_since.is_none() {
+                return Poll::Pending;
+            }
+            self.woken_by = ready.or(self.woken_by);
+            Poll::Ready(Ok(()))
+        })
+        .await
+    }
+
+    async fn send(&mut self, receipt_id: u128) -> Result<CallReply, Failure> {
+        if self.command.awaited == Awaited::Stream {
+            self.resolve_last_ids().await?;
+            return call(self.node, &self.request).await;
+        }
+        if let Some(at) = self.woken_by {
+            let waited = self.node.now().saturating_since(self.since);
+            self.request.waited_ms = Some(waited.as_millis().try_into().unwrap_or(u32::MAX));
+            if let Some(length) = self.command.awaited.length_command() {
+                self.request.commands.truncate(1);
+                self.request.commands.push(vec![length.into(), self.command.keys[at].to_bytes()]);
+            }
+        }
+        call_with_receipt(self.node, &mut self.request, receipt_id).await
+    }
+
+    /// In `XREAD`, `$` stands for the last id at the start of the command, not of each try.
+    async fn resolve_last_ids(&mut self) -> Result<(), Failure> {
+        let ids = self.request.commands[0].iter_mut().rev();
+        let mut reads = Vec::new();
+        for (id, key) in ids.zip(self.command.keys.iter().rev()) {
+            if *id == "$" {
+                reads.push((
+                    id,
+                    self.node.send(Request::Get { key: key.clone() }, FAILING_TIME_MAX),
+                ));
+            }
+        }
+        for (id, read) in reads {
+            let last = match read.await {
+                Reply::Value { tag, value, .. } => last_id(tag, &value),
+                Reply::Failed(failure) => return Err(failure),
+                _ => None,
+            };
+            *id = last.map_or_else(|| "0-0".to_owned(), |last| last.to_string()).into();
+        }
+        Ok(())
+    }
+
+    fn handle_reply(&self, reply: CallReply) -> Option<Value> {
+        let mut values = match reply {
+            CallReply::Done(answer) if !answer.values.is_empty() => answer.values,
+            CallReply::Refused(error) => return Some(error),
+            _ => return Some(Value::error("outcome unknown: the executor answered another call")),
+        };
+        if matches!(values[0], Value::Null | Value::NullArray) {
+            self.blocked.lock().note_empty(self.ticket);
+            return None;
+        }
+        if let Some(at) = self.woken_by
+            && let Some(Value::Integer(remaining)) = values.get(1)
+        {
+            self.blocked.lock().note_remaining(self.ticket, at, *remaining as usize);
+        }
+        Some(values.swap_remove(0))
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.blocked.lock().leave(self.ticket);
+    }
+}
+
+fn is_transient(failure: &Failure) -> bool {
+    use FailureReason::{Damaged, DiskFull, Forbidden, TooLarge};
+    failure.outcome == Outcome::NotApplied
+        && !matches!(failure.reason, Damaged | DiskFull | Forbidden | TooLarge)
+}

@@ -1,0 +1,85 @@
+//! Serves a connection while its command is blocked. `flotilla_executor::Blocked` decides when the
+//! command is tried.
+
+use super::session::Session;
+use super::stream::{Stream, StreamError};
+use crate::metrics::Counter;
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_commands::Blocking;
+use flotilla_node::{Failure, FailureReason};
+
+/// The memory of a key's queue and watch.
+const KEY_BYTES: usize = 1 << 10;
+
+/// Counts a blocked client, also if its task is aborted.
+struct Counted<'a>(&'a Counter);
+
+impl Counted<'_> {
+    fn new(gauge: &Counter) -> Counted<'_> {
+        gauge.increment();
+        Counted(gauge)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.set(self.0.get() - 1);
+    }
+}
+
+/// Appends the reply. If the client disconnects, its later commands do not run.
+pub(super) async fn run(
+    command: Blocking,
+    words: Vec<Bytes>,
+    session: &mut Session<'_>,
+    stream: &mut Stream<'_>,
+) -> Result<(), StreamError> {
+    match wait(command, words, session, stream).await? {
+        Some(reply) => stream.replies.push(reply, session.protocol),
+        None => session.has_ended = true,
+    }
+    Ok(())
+}
+
+async fn wait(
+    command: Blocking,
+    words: Vec<Bytes>,
+    session: &mut Session<'_>,
+    stream: &mut Stream<'_>,
+) -> Result<Option<Value>, StreamError> {
+    let server = session.server;
+    if command.keys.len() > Blocking::KEYS_MAX {
+        let error = format!("a command may block on at most {} keys", Blocking::KEYS_MAX);
+        return Ok(Some(Value::error(error)));
+    }
+    let bytes = command.keys.len() * KEY_BYTES + words.iter().map(Bytes::len).sum::<usize>();
+    let Some(_space) = server.shared.blocked_held.reserve(bytes) else {
+        let detail = "blocked clients wait for too many keys: use fewer, or raise --memory-bytes";
+        let failure = Failure::not_applied(FailureReason::Overloaded, detail);
+        return Ok(Some(server.failure_reply(failure)));
+    };
+    let is_pop = command.awaited.is_element();
+    let mut waiter =
+        server.shared.blocked.join(&server.node, command, session.call_of(vec![words]));
+    let mut counted = None;
+    loop {
+        // Each try has the user's present rights.
+        match waiter.attempt(session.access.caller(), server.random_id()).await {
+            Ok(None) => {}
+            Ok(Some(reply)) => {
+                if is_pop && !matches!(reply, Value::Error(_)) && stream.is_closed().await {
+                    server.metrics.undelivered_pops.increment();
+                }
+                return Ok(Some(reply));
+            }
+            Err(failure) => return Ok(Some(server.failure_reply(failure))),
+        }
+        counted.get_or_insert_with(|| Counted::new(&server.metrics.blocked));
+        match stream.wait_for(waiter.turn(), session).await? {
+            Some(Ok(())) => {}
+            Some(Err(interruption)) => return Ok(Some(interruption.reply())),
+            None => return Ok(None),
+        }
+    }
+}

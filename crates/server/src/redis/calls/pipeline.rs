@@ -1,0 +1,92 @@
+//! Runs pipelined commands as calls.
+//!
+//! Applications store a job and then push its id, without `MULTI`. So the commands form one call.
+//! Only reads, and repetitions of one command or script, are divided by shard and run in parallel.
+//! If a call is refused, its commands run one by one.
+
+use super::{CallError, run};
+use crate::redis::requests::unexpected;
+use crate::redis::session::Session;
+use crate::redis::stream::{Stream, StreamError};
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_commands::{CallRequest, Command, reply_bytes};
+use flotilla_node::protocol::keyspace::SlotMap;
+use flotilla_types::Slot;
+use futures_util::future::join_all;
+use std::collections::BTreeMap;
+
+/// Appends the replies, and returns their size.
+pub(in crate::redis) async fn run_pipeline(
+    commands: Vec<Vec<Bytes>>,
+    session: &mut Session<'_>,
+    stream: &mut Stream<'_>,
+) -> Result<usize, StreamError> {
+    let server = session.server;
+    let division = divide(&commands, &server.node.slots());
+    let mut requests: Vec<CallRequest> = Vec::new();
+    let mut places = Vec::with_capacity(commands.len());
+    for (index, words) in commands.into_iter().enumerate() {
+        let call = division.as_ref().map_or(0, |calls| calls[index]);
+        if call == requests.len() {
+            requests.push(session.call_of(Vec::new()));
+        }
+        places.push((call, requests[call].commands.len()));
+        requests[call].commands.push(words);
+    }
+    let mut results = join_all(requests.iter_mut().map(|request| run(request, session))).await;
+
+    let mut bytes = 0;
+    // Later commands have already run, so they get their replies even if the stream fails.
+    let mut room = Ok(());
+    for (call, at) in places {
+        let request = &requests[call];
+        let value = match &mut results[call] {
+            Ok(values) => std::mem::replace(&mut values[at], Value::Null),
+            Err(error) if room.is_ok() && runs_again(error, request) => {
+                room = stream.make_room().await;
+                let mut alone = session.call_of(vec![request.commands[at].clone()]);
+                match run(&mut alone, session).await {
+                    Ok(mut values) => values.pop().unwrap_or_else(unexpected),
+                    Err(error) => error.reply(server),
+                }
+            }
+            Err(error) => error.clone().reply(server),
+        };
+        bytes += reply_bytes(&value);
+        stream.replies.push(value, session.protocol);
+    }
+    room.map(|()| bytes)
+}
+
+fn runs_again(error: &CallError, request: &CallRequest) -> bool {
+    (request.commands.len() > 1 && error.may_succeed_alone())
+        || (error.lacks_space() && request.is_read_only())
+}
+
+/// The call of each command, numbered in the order of first use. `None`: they form one call.
+fn divide(commands: &[Vec<Bytes>], slots: &SlotMap) -> Option<Vec<usize>> {
+    let [first_words, _, ..] = commands else { return None };
+    let first = Command::find(first_words).ok()?;
+    let mut of_shard = BTreeMap::new();
+    let mut calls = Vec::with_capacity(commands.len());
+    for words in commands {
+        let command = Command::find(words).ok()?;
+        let is_independent = if first.is_script() || command.is_script() {
+            command.name == first.name && words[1] == first_words[1]
+        } else if first.is_read_only() {
+            command.is_read_only()
+        } else {
+            // Messages keep their order, and the patterns of `SORT` name further keys.
+            command.name == first.name && command.group != "pubsub" && command.name != "sort"
+        };
+        let mut shards = command.keys(words).map(|key| slots.find(Slot::of(key)).0);
+        let shard = shards.next()?;
+        if !is_independent || shards.any(|other| other != shard) {
+            return None;
+        }
+        let next = of_shard.len();
+        calls.push(*of_shard.entry(shard).or_insert(next));
+    }
+    Some(calls)
+}

@@ -1,0 +1,255 @@
+//! The texts of scripts, by their SHA-1.
+//!
+//! `SCRIPT LOAD` stores a text as an internal row, so that every node finds it. Each node keeps
+//! recently used texts in memory. Those of `EVAL`, and of users who may not write, are only there.
+
+use super::access::Access;
+use super::{RedisServer, keyspace};
+use crate::runtime::handle::NodeHandle;
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_commands::{ScriptCacheCall, ScriptId, ScriptUse};
+use flotilla_node::protocol::call::{Question, Topic};
+use flotilla_node::{Failure, FailureReason, Reply, Request};
+use flotilla_types::{Key, KeyRange, Mutation, Purpose, Rights, Slot};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// The memory of a cached script, besides its text.
+const ENTRY_BYTES: usize = 128;
+/// Some clients compare the whole text.
+const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+
+pub(super) struct ScriptCache {
+    texts: Mutex<Generations>,
+    bytes_max: usize,
+}
+
+/// A text that is used moves to `recent`. When that has half of the memory, it replaces `old`.
+#[derive(Default)]
+struct Generations {
+    recent: BTreeMap<ScriptId, Bytes>,
+    recent_bytes: usize,
+    old: BTreeMap<ScriptId, Bytes>,
+}
+
+/// The scripts of one call. Numbers are indexes of its commands.
+#[derive(Default)]
+pub(super) struct CallScripts {
+    /// `None` if the script is unknown.
+    texts: BTreeMap<ScriptId, Option<Bytes>>,
+    /// The commands that bring a text.
+    brought: Vec<(usize, ScriptUse)>,
+    /// The commands that name an unknown script, with their words while the call runs.
+    unknown: Vec<(usize, Vec<Bytes>)>,
+}
+
+impl ScriptCache {
+    pub(super) fn new(bytes_max: usize) -> ScriptCache {
+        ScriptCache { texts: Mutex::default(), bytes_max }
+    }
+
+    /// Lets `SCRIPT FLUSH` on any node clear this cache.
+    pub(super) fn answer_flushes(self: &Arc<Self>, node: &NodeHandle) {
+        let cache = Arc::clone(self);
+        node.answer_questions(Topic::Scripts, move |_| {
+            *cache.lock() = Generations::default();
+            Bytes::new()
+        });
+    }
+
+    pub(super) fn count(&self) -> usize {
+        let texts = self.lock();
+        texts.recent.len() + texts.old.len()
+    }
+
+    fn get(&self, id: ScriptId) -> Option<Bytes> {
+        let mut texts = self.lock();
+        if let Some(text) = texts.recent.get(&id) {
+            return Some(text.clone());
+        }
+        let text = texts.old.get(&id)?.clone();
+        texts.insert(id, text.clone(), self.bytes_max);
+        Some(text)
+    }
+
+    fn insert(&self, id: ScriptId, text: Bytes) {
+        self.lock().insert(id, text, self.bytes_max);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Generations> {
+        self.texts.lock().expect("no thread panics with this lock")
+    }
+}
+
+impl Generations {
+    fn insert(&mut self, id: ScriptId, text: Bytes, bytes_max: usize) {
+        if self.recent.contains_key(&id) {
+            return;
+        }
+        self.old.remove(&id);
+        let bytes = ENTRY_BYTES + text.len();
+        if self.recent_bytes + bytes > bytes_max / 2 {
+            self.old = std::mem::take(&mut self.recent);
+            self.recent_bytes = 0;
+        }
+        self.recent.insert(id, text);
+        self.recent_bytes += bytes;
+    }
+}
+
+impl CallScripts {
+    /// A command also finds the scripts that earlier ones bring.
+    pub(super) async fn resolve(
+        commands: &[Vec<Bytes>],
+        server: &RedisServer,
+    ) -> Result<CallScripts, Failure> {
+        let mut scripts = CallScripts::default();
+        let mut bytes = 0;
+        for (at, words) in commands.iter().enumerate() {
+            let Some(used) = ScriptUse::of(words) else { continue };
+            match &used {
+                ScriptUse::Evaluates(id, text) | ScriptUse::Loads(id, text) => {
+                    scripts.texts.insert(*id, Some(text.clone()));
+                    scripts.brought.push((at, used));
+                }
+                ScriptUse::Names(id) => {
+                    if let Entry::Vacant(entry) = scripts.texts.entry(*id) {
+                        let text = entry.insert(find(*id, server).await?);
+                        bytes += text.as_ref().map_or(0, Bytes::len);
+                        check_size(bytes, server)?;
+                    }
+                    if scripts.texts[id].is_none() {
+                        scripts.unknown.push((at, Vec::new()));
+                    }
+                }
+            }
+        }
+        Ok(scripts)
+    }
+
+    pub(super) fn texts(&self) -> Vec<(ScriptId, Bytes)> {
+        self.texts.iter().filter_map(|(id, text)| Some((*id, text.clone()?))).collect()
+    }
+
+    /// An executor may still have a script that was flushed, so it must not see these commands.
+    pub(super) fn take_unknown(&mut self, commands: &mut Vec<Vec<Bytes>>) {
+        for (at, words) in self.unknown.iter_mut().rev() {
+            *words = commands.remove(*at);
+        }
+    }
+
+    pub(super) fn put_unknown_back(&mut self, commands: &mut Vec<Vec<Bytes>>) {
+        for (at, words) in &mut self.unknown {
+            commands.insert(*at, std::mem::take(words));
+        }
+    }
+
+    /// Completes the executor's replies, and keeps the texts that have compiled.
+    pub(super) async fn finish(
+        self,
+        mut replies: Vec<Value>,
+        rights: &Rights,
+        server: &RedisServer,
+    ) -> Vec<Value> {
+        for (at, _) in self.unknown {
+            replies.insert(at, Value::Error(NO_SCRIPT.to_owned()));
+        }
+        let may_store = rights.is_admin || !rights.write.is_empty();
+        for (at, used) in self.brought {
+            match (used, &replies[at]) {
+                (_, Value::Error(error)) if error.starts_with("ERR Error compiling") => {}
+                (ScriptUse::Loads(..), Value::Error(_)) | (ScriptUse::Names(_), _) => {}
+                (ScriptUse::Loads(id, text), _) if may_store => {
+                    if let Err(error) = store(id, text, server).await {
+                        replies[at] = error;
+                    }
+                }
+                (ScriptUse::Loads(id, text) | ScriptUse::Evaluates(id, text), _) => {
+                    server.shared.scripts.insert(id, text)
+                }
+            }
+        }
+        replies
+    }
+}
+
+pub(super) async fn run(
+    call: ScriptCacheCall,
+    access: &Access<'_>,
+    server: &RedisServer,
+) -> Result<Value, Value> {
+    let ScriptCacheCall::Exists(ids) = call else {
+        let reply = flush(server).await;
+        access.audit("script|flush", if reply.is_ok() { 200 } else { 503 });
+        return reply;
+    };
+    let mut replies = Vec::with_capacity(ids.len());
+    for id in ids {
+        let text = match id {
+            Some(id) => find(id, server).await.map_err(|failure| server.failure_reply(failure))?,
+            None => None,
+        };
+        replies.push(Value::Integer(text.is_some().into()));
+    }
+    Ok(Value::Array(replies))
+}
+
+/// A node that is cut off keeps its texts. That is harmless: a SHA-1 always names the same text.
+async fn flush(server: &RedisServer) -> Result<Value, Value> {
+    keyspace::flush([KeyRange::of_purpose(Purpose::Script)], server).await?;
+    server.request(Request::Ask(Question { topic: Topic::Scripts, body: Bytes::new() })).await?;
+    Ok(Value::OK)
+}
+
+fn check_size(bytes: usize, server: &RedisServer) -> Result<(), Failure> {
+    let limit = server.data_bytes_max();
+    if bytes <= limit {
+        return Ok(());
+    }
+    let detail = format!("the scripts of the transaction exceed the limit of {limit} bytes");
+    Err(Failure::not_applied(FailureReason::TooLarge, detail))
+}
+
+fn key_of(id: ScriptId) -> Key {
+    Key::internal(Purpose::Script, Slot::of(&id), &id)
+}
+
+async fn find(id: ScriptId, server: &RedisServer) -> Result<Option<Bytes>, Failure> {
+    if let Some(text) = server.shared.scripts.get(id) {
+        return Ok(Some(text));
+    }
+    let Reply::Value { value, .. } = server.send(Request::Get { key: key_of(id) }).await? else {
+        return Ok(None);
+    };
+    // A copy, because the value counts as an unread reply.
+    let text = Bytes::copy_from_slice(&value);
+    server.shared.scripts.insert(id, text.clone());
+    Ok(Some(text))
+}
+
+/// Each new client loads its scripts, so most of them are stored already.
+async fn store(id: ScriptId, text: Bytes, server: &RedisServer) -> Result<(), Value> {
+    if server.request_alone(Request::Get { key: key_of(id) }).await? == Reply::Absent {
+        server.request(Request::Write(Mutation::put(key_of(id), text.clone()))).await?;
+    }
+    server.shared.scripts.insert(id, text);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn script_in_use_survives_a_flood_of_others() {
+        let text = Bytes::from(vec![b' '; 1_000 - ENTRY_BYTES]);
+        let cache = ScriptCache::new(10_000);
+        for number in 0..100 {
+            cache.insert([number; 20], text.clone());
+            assert!(cache.get([0; 20]).is_some() && cache.count() <= 10);
+        }
+        assert_eq!(cache.get([1; 20]), None);
+    }
+}

@@ -1,0 +1,129 @@
+//! Clients that wait for lists, sorted sets and streams.
+
+use super::{Client, start_with};
+use crate::servers::on_one_thread;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+async fn wait_for_blocked(address: SocketAddr, count: usize) {
+    let mut client = Client::open(address).await;
+    let field = format!("blocked_clients:{count}");
+    while !client.ask("INFO clients").await.split(' ').any(|own| own == field) {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Blocks one client after the other.
+async fn block<const N: usize>(address: SocketAddr, commands: [&str; N]) -> Vec<Client> {
+    let mut clients = Vec::new();
+    for command in commands {
+        let mut client = Client::open(address).await;
+        client.send(command).await;
+        clients.push(client);
+        wait_for_blocked(address, clients.len()).await;
+    }
+    clients
+}
+
+#[test]
+fn clients_are_served_in_order_and_a_closed_one_takes_nothing() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let commands = [
+            "BLPOP jobs 0; SET late 1",
+            "BLPOP other jobs 0",
+            "BLMOVE jobs next LEFT LEFT 0",
+            "BLMPOP 0 1 next LEFT",
+        ];
+        let mut workers = block(address, commands).await;
+        workers.remove(0);
+        wait_for_blocked(address, 3).await;
+        workers[0].send("PING").await;
+        let mut client = Client::open(address).await;
+        client.expect("EVAL return(redis.call('rpush','jobs','a','b','c')) 0 -> :3").await;
+        assert_eq!(workers[0].reply().await, "*2 $4 jobs $1 a");
+        assert_eq!(workers[0].reply().await, "+PONG");
+        assert_eq!(workers[1].reply().await, "$1 b");
+        assert_eq!(workers[2].reply().await, "*2 $4 next *1 $1 b");
+        client.expect("LRANGE jobs 0 -1 -> *1 $1 c\nEXISTS late -> :0").await;
+        server.stop().await;
+    });
+}
+
+#[test]
+fn client_waits_for_its_own_type_and_database() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut workers =
+            block(address, ["SELECT 1; BLPOP k 0", "BLPOP k 0", "BZPOPMIN k 0"]).await;
+        let mut client = Client::open(address).await;
+        client.expect("ZADD k 1 z -> :1").await;
+        assert_eq!(workers[2].reply().await, "*3 $1 k $1 z $1 1");
+        client.expect("RPUSH new a b -> :2\nRENAME new k -> +OK").await;
+        assert_eq!(workers[1].reply().await, "*2 $1 k $1 a");
+        assert_eq!(workers[0].reply().await, "+OK");
+        client.expect("MOVE k 1 -> :1").await;
+        assert_eq!(workers[0].reply().await, "*2 $1 k $1 b");
+        server.stop().await;
+    });
+}
+
+#[test]
+fn all_readers_of_a_stream_wake_up() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut client = Client::open(address).await;
+        client.expect("XADD s 1-0 f old -> $3\nXGROUP CREATE s g $ -> +OK").await;
+        let in_group = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >";
+        let commands =
+            ["XREAD BLOCK 0 STREAMS absent s 5 $", "XREAD BLOCK 0 STREAMS s 1", in_group];
+        let readers = block(address, commands).await;
+        client.expect("XADD s 2-0 f new -> $3").await;
+        for mut reader in readers {
+            assert_eq!(reader.reply().await, "*1 *2 $1 s *1 *2 $3 2-0 *2 $1 f $3 new");
+        }
+        let mut readers = block(address, [in_group]).await;
+        client.expect("DEL s -> :1").await;
+        assert!(readers[0].reply().await.starts_with("-NOGROUP"));
+        server.stop().await;
+    });
+}
+
+#[test]
+fn wait_ends_with_its_timeout_an_operator_or_the_node() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut workers = block(address, ["CLIENT ID; BLPOP k 0", "BLPOP k 1e15"]).await;
+        let id = workers[0].reply().await.split_off(1);
+        let keys = "k ".repeat(1_001);
+        let script = format!(
+            "BLPOP k 0.01 -> *-1
+             BRPOPLPUSH k l 0.01 -> *-1
+             BLPOP k -1 -> -ERR timeout is negative
+             BLMPOP 0 0 k LEFT -> -ERR numkeys
+             BLPOP {keys} 0 -> -ERR a command may block on at most 1000 keys
+             CLIENT UNBLOCK 0 -> :0
+             CLIENT UNBLOCK {id} ERROR -> :1"
+        );
+        Client::open(address).await.expect(&script).await;
+        assert!(workers[0].reply().await.starts_with("-UNBLOCKED"));
+        server.stop().await;
+        assert_eq!(workers[1].reply().await, "closed");
+    });
+}
+
+#[test]
+fn deleted_user_passes_the_element_on() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let token = server.create_user("shop").await;
+        let mut workers =
+            block(address, [&format!("AUTH {token}; BLPOP rw/k 0"), "BLPOP rw/k 0"]).await;
+        assert_eq!(workers[0].reply().await, "+OK");
+        server.ask_until(200, "DELETE", "/v1/users/shop", "").await;
+        Client::open(address).await.expect("RPUSH rw/k a -> :1").await;
+        assert!(workers[0].reply().await.starts_with("-NOPERM"));
+        assert_eq!(workers[1].reply().await, "*2 $4 rw/k $1 a");
+        server.stop().await;
+    });
+}
