@@ -46,6 +46,15 @@ pub struct NodeProcess {
     child: Child,
 }
 
+/// A node did not become ready.
+#[derive(Debug, thiserror::Error)]
+#[error("{summary}: {output}")]
+pub struct StartError {
+    pub summary: String,
+    /// The last lines of the node.
+    pub output: String,
+}
+
 impl NodeSpec {
     /// Stores the data and the output in `dir`.
     pub fn new(
@@ -240,7 +249,8 @@ pub async fn wait_ready(
     let mut last = String::new();
     while Instant::now() < deadline {
         if let Some(status) = process.ended()? {
-            bail!("{} ended ({status}): {}", spec.name, spec.output_tail());
+            let summary = format!("{} ended ({status})", spec.name);
+bail!(StartError { summary, output: spec.output_tail() });
         }
         match client.get("/readyz").await {
             Ok(_) => return Ok(()),
@@ -248,7 +258,8 @@ pub async fn wait_ready(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    bail!("{} was not ready after {time_max:?}: {last}; {}", spec.name, spec.output_tail())
+    let summary = format!("{} was not ready after {time_max:?}: {last}", spec.name);
+bail!(StartError { summary, output: spec.output_tail() })
 }
 
 /// Waits until the cluster has `node_count` members and is settled. See

@@ -9,7 +9,7 @@ mod chaos;
 use super::{CommandError, print_line};
 use anyhow::{Context, anyhow};
 use clap::Args;
-use flotilla::local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready, wait_settled};
+use flotilla::local_cluster::{NodeProcess, NodeSpec, StartError, free_addresses, wait_ready, wait_settled};
 use flotilla::output::warn;
 use flotilla_api::http::parse_duration;
 use flotilla_api::printable;
@@ -80,7 +80,13 @@ impl DemoArgs {
             .map_or_else(|| self.dir.clone().unwrap_or_default(), |dir| dir.path().to_path_buf());
         let memory = memory_per_node(self.nodes);
         let mut demo = tokio::select! {
-            demo = Demo::start(usize::from(self.nodes), &dir, memory) => demo?,
+            demo = Demo::start(usize::from(self.nodes), &dir, memory) => match demo {
+                Ok(demo) => demo,
+                Err(error) => {
+                    report(&error.downcast()?);
+                    return Ok(ExitCode::FAILURE);
+                }
+            },
             () = &mut stop => return Ok(ExitCode::SUCCESS),
         };
         if self.chaos {
@@ -114,6 +120,14 @@ impl DemoArgs {
             ));
         }
         Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// An ordinary error is one line, which would escape the line ends of the node's output.
+fn report(error: &StartError) {
+    warn(format!("{}. Its last output:", error.summary));
+    for line in error.output.lines() {
+        eprintln!("  {}", printable::message(line));
     }
 }
 
