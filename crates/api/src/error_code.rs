@@ -92,6 +92,10 @@ error_codes! {
     NotAnInteger = "not_an_integer", 409, exit 1, "fix", "Not an integer";
     /// The sum does not fit into a signed 64-bit integer.
     IncrementOverflow = "increment_overflow", 409, exit 1, "fix", "Increment would overflow";
+    /// The operation does not fit the type of the key.
+    WrongType = "wrong_type", 409, exit 1, "fix", "Wrong type";
+    /// The request needs formats that begin with `flotilla cluster finish-upgrade`.
+    UpgradeUnfinished = "upgrade_unfinished", 409, exit 1, "fix", "Upgrade not finished";
     /// A restore needs a cluster without keys.
     NotEmpty = "not_empty", 409, exit 1, "fix", "Cluster not empty";
     /// The changes after the id of a watch are no longer known.

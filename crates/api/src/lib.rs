@@ -16,6 +16,6 @@ mod token;
 
 pub use error_code::ErrorCode;
 pub use openapi::OPENAPI;
-pub use outcome::{EXPIRES_HEADER, LAG_HEADER, OUTCOME_HEADER, parse_outcome};
+pub use outcome::{EXPIRES_HEADER, LAG_HEADER, OUTCOME_HEADER, TYPE_HEADER, parse_outcome};
 pub use problem::{CONTENT_TYPE as PROBLEM_CONTENT_TYPE, Problem};
 pub use token::Token;

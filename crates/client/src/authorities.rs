@@ -71,11 +71,9 @@ impl Authorities {
         })
     }
 
-    pub(crate) async fn connect(
-        &self,
-        host: &str,
-        stream: TcpStream,
-    ) -> io::Result<TlsStream<TcpStream>> {
+    /// # Errors
+    /// If the handshake fails.
+    pub async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let name =
             ServerName::try_from(self.name.unwrap_or(host).to_owned()).map_err(io::Error::other)?;
         self.connector.connect(name, stream).await

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_MAX;
+use flotilla_types::Space;
 use hyper::Method;
 use std::time::Duration;
 
@@ -39,6 +40,15 @@ impl Request {
         self
     }
 
+    /// Database 0 adds no parameter, so earlier releases accept the request.
+    #[must_use]
+    pub fn in_database(mut self, space: Space) -> Request {
+        if !space.is_default() {
+            self.path = self.path_with(&format!("db={}", space.number()));
+        }
+        self
+    }
+
     /// The server gets no timeout.
     #[must_use]
     pub fn endless(self) -> Request {
@@ -55,8 +65,13 @@ impl Request {
         if self.is_endless || !self.path.starts_with("/v1/") || self.path.contains("timeout=") {
             return self.path.clone();
         }
-        let separator = if self.path.contains('?') { '&' } else { '?' };
+
         let time = (time * 9 / 10).clamp(Duration::from_millis(1), TIMEOUT_MAX);
-        format!("{}{separator}timeout={}ms", self.path, time.as_millis())
+        self.path_with(&format!("timeout={}ms", time.as_millis()))
+    }
+
+    fn path_with(&self, parameter: &str) -> String {
+        let separator = if self.path.contains('?') { '&' } else { '?' };
+        format!("{}{separator}{parameter}", self.path)
     }
 }

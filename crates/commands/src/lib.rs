@@ -31,6 +31,7 @@ mod pass;
 mod plan;
 mod request;
 mod table;
+pub mod transfer;
 mod tree;
 
 pub use arguments::Limits;

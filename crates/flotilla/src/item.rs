@@ -3,16 +3,27 @@
 use anyhow::{Context, anyhow};
 use flotilla_api::http::{Text, bytes_from_field};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
     /// The original line without its end.
     pub line: Vec<u8>,
     pub key: Vec<u8>,
-    /// `None` if the scan omits values.
+    /// `None` if the scan omits values, or the key is a collection.
     pub value: Option<Vec<u8>>,
     /// In milliseconds since 1970.
     pub expires_at_ms: Option<u64>,
+    pub collection: Option<Summary>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Summary {
+    pub type_name: String,
+    /// `None` if the scan omits values.
+    pub length: Option<u64>,
+    /// Whether the line contains the items.
+    pub has_items: bool,
 }
 
 /// An error of the cluster that a retry does not solve.
@@ -36,6 +47,9 @@ struct Line<'a> {
     value: Option<Text<'a>>,
     value_b64: Option<Text<'a>>,
     expires_at_ms: Option<u64>,
+    r#type: Option<String>,
+    length: Option<u64>,
+    items: Option<IgnoredAny>,
     error: Option<serde_json::Value>,
 }
 
@@ -64,6 +78,11 @@ impl Item {
         let value = bytes_from_field("value", parsed.value, parsed.value_b64)
             .map_err(anyhow::Error::msg)?;
         let expires_at_ms = parsed.expires_at_ms;
-        Ok(Item { line, key, value, expires_at_ms })
+        let collection = parsed.r#type.map(|type_name| Summary {
+            type_name,
+            length: parsed.length,
+            has_items: parsed.items.is_some(),
+        });
+        Ok(Item { line, key, value, expires_at_ms, collection })
     }
 }

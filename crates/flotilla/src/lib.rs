@@ -2,11 +2,14 @@
 //! API.
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and processes")]
 
+pub mod collection;
 pub mod import;
 pub mod input;
 pub mod item;
 pub mod load;
 pub mod local_cluster;
 pub mod output;
+pub mod part;
 pub mod process_cpu;
+pub mod redis_source;
 pub mod scan;

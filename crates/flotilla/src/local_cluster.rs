@@ -250,7 +250,7 @@ pub async fn wait_ready(
     while Instant::now() < deadline {
         if let Some(status) = process.ended()? {
             let summary = format!("{} ended ({status})", spec.name);
-bail!(StartError { summary, output: spec.output_tail() });
+            bail!(StartError { summary, output: spec.output_tail() });
         }
         match client.get("/readyz").await {
             Ok(_) => return Ok(()),
@@ -259,7 +259,7 @@ bail!(StartError { summary, output: spec.output_tail() });
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let summary = format!("{} was not ready after {time_max:?}: {last}", spec.name);
-bail!(StartError { summary, output: spec.output_tail() })
+    bail!(StartError { summary, output: spec.output_tail() })
 }
 
 /// Waits until the cluster has `node_count` members and is settled. See

@@ -8,6 +8,7 @@ use crate::output::warn;
 use anyhow::{Context, bail};
 use flotilla_api::http::{NDJSON_CONTENT_TYPE, encode_segment};
 use flotilla_client::{Client, ClientError, Method, Request, ResponseStream};
+use flotilla_types::Space;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
@@ -17,6 +18,7 @@ const WARN_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, Default)]
 pub struct ScanRequest {
+    pub space: Space,
     pub prefix: Vec<u8>,
     /// The first key.
     pub start: Vec<u8>,
@@ -152,6 +154,7 @@ impl Scan {
             }
         }
         Request::new(Method::GET, format!("/v1/kv?{}", parameters.join("&")))
+            .in_database(request.space)
             .header("accept", NDJSON_CONTENT_TYPE)
     }
 

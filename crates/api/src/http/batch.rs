@@ -3,24 +3,31 @@
 //! The body is `{"ops":[{"put":{...}},{"get":{...}},{"delete":{...}}]}`. One malformed operation
 //! refuses the whole batch.
 
-use super::json::{Text, bytes_from_field, write_bytes_field, write_number_field};
+use super::collection::{CollectionPut, WriteSummary, parse_collection_type};
+use super::json::{
+    Text, bytes_from_field, write_bytes_field, write_compact_field, write_number_field,
+};
 use super::json_input::{JsonBody, Object};
 use super::path::key_of;
 use super::pieces::Pieces;
 use super::query::{TTL_MAX, parse_ttl};
 use crate::{ErrorCode, Problem};
 use bytes::Bytes;
-use flotilla_types::{Change, Condition, Key, Match, Mutation, Outcome, Timestamp, Ttl, Version};
+use flotilla_types::{
+    Change, Condition, Key, Match, Mutation, Outcome, Space, Tag, Timestamp, Ttl, ValueType,
+    Version,
+};
 use serde::Deserialize;
 use serde::de::{Deserializer, IgnoredAny, SeqAccess, Visitor};
+use serde_json::value::RawValue;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-pub const BATCH_PARAMETERS: &[&str] = &["timeout"];
+pub const BATCH_PARAMETERS: &[&str] = &["db", "timeout"];
 pub const BATCH_OPS_MAX: usize = 10_000;
 /// Some JSON parsers cannot represent larger integers.
-const EXPIRES_AT_MS_MAX: u64 = (1 << 53) - 1;
+pub const EXPIRES_AT_MS_MAX: u64 = (1 << 53) - 1;
 /// As seconds, these are the years 2001 to 5138. As milliseconds, they are before 1974.
 const LIKE_SECONDS: RangeInclusive<u64> = 1_000_000_000..=100_000_000_000;
 
@@ -28,6 +35,7 @@ const LIKE_SECONDS: RangeInclusive<u64> = 1_000_000_000..=100_000_000_000;
 pub enum BatchOp {
     Get { key: Key },
     Write(Mutation),
+    PutCollection(Box<CollectionPut>),
 }
 
 /// The result of one operation.
@@ -38,10 +46,15 @@ pub enum BatchResult {
         /// Whether the key did not exist before.
         created: bool,
     },
+    /// A put of items has no version, because a later write of the same commit changed its key.
+    Superseded {
+        created: bool,
+    },
     /// The `expires_at_ms` of the put was in the past, so the key does not exist.
     Expired,
     Value {
         version: Version,
+        tag: Tag,
         value: Bytes,
         expires_at: Option<Timestamp>,
     },
@@ -62,17 +75,22 @@ impl BatchOp {
     pub fn key(&self) -> &Key {
         match self {
             BatchOp::Get { key } | BatchOp::Write(Mutation { key, .. }) => key,
+            BatchOp::PutCollection(put) => &put.key,
         }
     }
 
     pub fn is_write(&self) -> bool {
-        matches!(self, BatchOp::Write(_))
+        !matches!(self, BatchOp::Get { .. })
     }
 }
 
 /// # Errors
 /// If the body or one of its operations is invalid.
-pub fn parse_batch(json: &[u8], value_bytes_max: usize) -> Result<Vec<BatchOp>, Problem> {
+pub fn parse_batch(
+    json: &[u8],
+    space: Space,
+    value_bytes_max: usize,
+) -> Result<Vec<BatchOp>, Problem> {
     let json = JsonBody::decode("batch", json)?;
     let body: Body<'_> = json.parse()?;
     if body.ops.0.len() > BATCH_OPS_MAX {
@@ -80,26 +98,52 @@ pub fn parse_batch(json: &[u8], value_bytes_max: usize) -> Result<Vec<BatchOp>, 
             "invalid batch: expected a list of at most {BATCH_OPS_MAX} operations"
         )));
     }
-    body.ops.convert("ops", |op| op.check(value_bytes_max))
+    body.ops.convert("ops", |op| op.check(space, value_bytes_max))
 }
 
 /// A put that a client sends.
 #[derive(Clone, Copy, Debug)]
 pub struct PutOp<'a> {
     pub key: &'a [u8],
-    pub value: &'a [u8],
+    pub content: Content<'a>,
     /// The version that the key must have. 0 means that it must not exist.
     pub if_version: Option<u64>,
     pub expires_at_ms: Option<u64>,
 }
 
+/// What the key of a [`PutOp`] gets.
+#[derive(Clone, Copy, Debug)]
+pub enum Content<'a> {
+    String(&'a [u8]),
+    Items {
+        value_type: ValueType,
+        json: &'a [u8],
+        is_append: bool,
+    },
+    /// The operation is a delete, and has no deadline.
+    Absent,
+}
+
 impl PutOp<'_> {
     /// Appends the operation in the format of [`parse_batch`].
     pub fn write(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(b"{\"put\":{");
+        let is_delete = matches!(self.content, Content::Absent);
+        out.extend_from_slice(if is_delete { b"{\"delete\":{" } else { b"{\"put\":{" });
         write_bytes_field(out, "key", self.key);
-        out.push(b',');
-        write_bytes_field(out, "value", self.value);
+        match self.content {
+            Content::String(value) => {
+                out.push(b',');
+                write_compact_field(out, "value", value);
+            }
+            Content::Items { value_type, json, is_append } => {
+                let name = value_type.name();
+                out.extend(
+                    format!(",\"type\":\"{name}\",\"append\":{is_append},\"items\":").bytes(),
+                );
+                out.extend_from_slice(json);
+            }
+            Content::Absent => {}
+        }
         if let Some(version) = self.if_version {
             write_number_field(out, "if_version", version);
         }
@@ -111,34 +155,45 @@ impl PutOp<'_> {
 }
 
 /// `{"results":[...]}`, in the order of the operations.
-pub fn batch_response(results: &[BatchResult]) -> Pieces {
-    response("{", results)
+pub fn batch_response(results: &[BatchResult], write_summary: WriteSummary) -> Pieces {
+    response("{", results, write_summary)
 }
 
-pub(super) fn response(start: &str, results: &[BatchResult]) -> Pieces {
+pub(super) fn response(
+    start: &str,
+    results: &[BatchResult],
+    write_summary: WriteSummary,
+) -> Pieces {
     let mut pieces = Pieces::default();
     pieces.text().reserve(40 + 48 * results.len());
     pieces.text().extend_from_slice(start.as_bytes());
     pieces.text().extend_from_slice(b"\"results\":[");
     for (number, result) in results.iter().enumerate() {
         pieces.text().extend_from_slice(if number == 0 { b"\n" } else { b",\n" });
-        write_result(&mut pieces, result);
+        write_result(&mut pieces, result, write_summary);
     }
     pieces.text().extend_from_slice(b"]}\n");
     pieces
 }
 
-fn write_result(pieces: &mut Pieces, result: &BatchResult) {
+fn write_result(pieces: &mut Pieces, result: &BatchResult, write_summary: WriteSummary) {
     let json = pieces.text();
     match result {
         BatchResult::Put { version, created } => {
             json.extend_from_slice(if *created { b"{\"status\":201" } else { b"{\"status\":200" });
             write_number_field(json, "version", version.0);
         }
+        BatchResult::Superseded { created } => {
+            json.extend_from_slice(if *created { b"{\"status\":201" } else { b"{\"status\":200" });
+        }
         BatchResult::Expired => json.extend_from_slice(b"{\"status\":200,\"expired\":true"),
-        BatchResult::Value { version, value, expires_at } => {
+        BatchResult::Value { version, tag, value, expires_at } => {
             json.extend_from_slice(b"{\"status\":200,");
-            pieces.write_value(value);
+            if tag.is_string() {
+                pieces.write_value(value);
+            } else {
+                write_summary(json, *tag, Some(value));
+            }
             let json = pieces.text();
             write_number_field(json, "version", version.0);
             if let Some(deadline) = expires_at {
@@ -198,6 +253,9 @@ pub(super) struct Put<'a> {
     key_b64: Option<Text<'a>>,
     value: Option<Text<'a>>,
     value_b64: Option<Text<'a>>,
+    r#type: Option<Text<'a>>,
+    items: Option<&'a RawValue>,
+    append: Option<bool>,
     ttl: Option<Text<'a>>,
     ttl_ms: Option<u64>,
     expires_at_ms: Option<u64>,
@@ -270,8 +328,11 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for List<T> {
 }
 
 impl Op<'_> {
-    pub(super) fn check(self, value_bytes_max: usize) -> Result<BatchOp, Problem> {
+    pub(super) fn check(self, space: Space, value_bytes_max: usize) -> Result<BatchOp, Problem> {
         Ok(match (self.put, self.get, self.delete) {
+            (Some(Object(put)), None, None) if put.is_of_collection() => {
+                BatchOp::PutCollection(Box::new(put.into_collection(space)?))
+            }
             (Some(Object(put)), None, None) => {
                 let ttl = put.expiry()?;
                 let value = required("value", put.value, put.value_b64)?;
@@ -282,7 +343,7 @@ impl Op<'_> {
                     );
                     return Err(Problem::new(ErrorCode::TooLarge, detail));
                 }
-                let key = key_of(required("key", put.key, put.key_b64)?)?;
+                let key = key_of(space, required("key", put.key, put.key_b64)?)?;
                 let change = Change::Put { value: value.into(), ttl };
                 BatchOp::Write(Mutation {
                     condition: condition(put.if_version),
@@ -290,10 +351,10 @@ impl Op<'_> {
                 })
             }
             (None, Some(Object(get)), None) => {
-                BatchOp::Get { key: key_of(required("key", get.key, get.key_b64)?)? }
+                BatchOp::Get { key: key_of(space, required("key", get.key, get.key_b64)?)? }
             }
             (None, None, Some(Object(delete))) => {
-                let key = key_of(required("key", delete.key, delete.key_b64)?)?;
+                let key = key_of(space, required("key", delete.key, delete.key_b64)?)?;
                 BatchOp::Write(Mutation {
                     condition: condition(delete.if_version),
                     ..Mutation::new(key, Change::Delete)
@@ -305,6 +366,30 @@ impl Op<'_> {
 }
 
 impl Put<'_> {
+    fn is_of_collection(&self) -> bool {
+        self.r#type.is_some() || self.items.is_some() || self.append.is_some()
+    }
+
+    fn into_collection(self, space: Space) -> Result<CollectionPut, Problem> {
+        let ttl = self.expiry()?;
+        let value = self.value.or(self.value_b64);
+        let (Some(Text(name)), Some(items), None) = (self.r#type, self.items, value) else {
+            return Err(bad("a put has either a value, or type and items"));
+        };
+        let is_append = self.append.unwrap_or(false);
+        if is_append && self.if_version.is_none() {
+            return Err(bad("append needs if_version, so that a retry cannot add items twice"));
+        }
+        Ok(CollectionPut {
+            key: key_of(space, required("key", self.key, self.key_b64)?)?,
+            value_type: parse_collection_type(&name).map_err(bad)?,
+            items_json: items.get().to_owned(),
+            is_append,
+            if_version: self.if_version,
+            ttl,
+        })
+    }
+
     fn expiry(&self) -> Result<Option<Ttl>, Problem> {
         let ttl = match (&self.ttl, self.ttl_ms, self.expires_at_ms) {
             (None, None, None) => return Ok(None),
@@ -377,7 +462,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn parse(json: &str) -> Result<Vec<BatchOp>, Problem> {
-        parse_batch(json.as_bytes(), 8)
+        parse_batch(json.as_bytes(), Space::DEFAULT, 8)
     }
 
     #[test]
@@ -496,6 +581,7 @@ mod tests {
             BatchResult::Put { version: Version(1), created: true },
             BatchResult::Put { version: Version(2), created: false },
             BatchResult::Value {
+                tag: Tag::STRING,
                 version: Version(2),
                 value: Bytes::from_static(b"\xff"),
                 expires_at: Some(Timestamp(9)),
@@ -505,9 +591,10 @@ mod tests {
             failed(Some(Outcome::NotApplied), Some(Version(2))),
             failed(None, None),
         ];
-        let json: serde_json::Value =
-            serde_json::from_slice(&Vec::from_iter(batch_response(&results).flatten()))
-                .expect("valid JSON");
+        let json: serde_json::Value = serde_json::from_slice(&Vec::from_iter(
+            batch_response(&results, |_, _, _| ()).flatten(),
+        ))
+        .expect("valid JSON");
         let condition =
             serde_json::json!({"status":412,"code":"condition_failed","detail":"a \"d\""});
         let mut with_outcome = condition.clone();
@@ -536,13 +623,14 @@ mod tests {
             expires_at_ms in prop::option::of(LIKE_SECONDS.end() + 1..=EXPIRES_AT_MS_MAX),
         ) {
             let mut json = b"{\"ops\":[".to_vec();
-            PutOp { key: &key, value: &value, if_version, expires_at_ms }.write(&mut json);
+            let content = Content::String(&value);
+            PutOp { key: &key, content, if_version, expires_at_ms }.write(&mut json);
             json.extend_from_slice(b"]}");
             let ttl = expires_at_ms.map(|ms| Ttl::Until(Timestamp(ms)));
             let change = Change::Put { value: value.into(), ttl };
             let mut put = Mutation::new(Key::new(key).expect("a key"), change);
             put.condition = condition(if_version);
-            prop_assert_eq!(parse_batch(&json, 9), Ok(vec![BatchOp::Write(put)]));
+            prop_assert_eq!(parse_batch(&json, Space::DEFAULT, 9), Ok(vec![BatchOp::Write(put)]));
         }
 
         #[test]

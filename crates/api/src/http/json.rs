@@ -8,6 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 use std::borrow::Cow;
 
+const SHORT_BYTES_MAX: usize = 1 << 10;
 /// JSON allows these in strings, but clients such as Python's `iter_lines` take them for line ends.
 const LINE_BREAKS: [(&str, &str); 3] =
     [("\u{85}", r"\u0085"), ("\u{2028}", r"\u2028"), ("\u{2029}", r"\u2029")];
@@ -41,14 +42,26 @@ pub fn bytes_from_field(
 
 /// Appends `"name":"..."`, or `"name_b64":"..."` if the bytes are not UTF-8.
 pub fn write_bytes_field(out: &mut Vec<u8>, name: &str, bytes: &[u8]) {
+    write_field(out, name, bytes, std::str::from_utf8(bytes).ok());
+}
+
+/// Like [`write_bytes_field`], but also uses base64 for a long text that its escapes would make
+/// much longer, such as a bitmap. So a value of any allowed size fits into a batch.
+pub fn write_compact_field(out: &mut Vec<u8>, name: &str, bytes: &[u8]) {
+    let is_compact = bytes.len() <= SHORT_BYTES_MAX || escaped_length(bytes) <= bytes.len() * 3 / 2;
+    let text = if is_compact { std::str::from_utf8(bytes).ok() } else { None };
+    write_field(out, name, bytes, text);
+}
+
+fn write_field(out: &mut Vec<u8>, name: &str, bytes: &[u8], text: Option<&str>) {
     out.push(b'"');
     out.extend_from_slice(name.as_bytes());
-    match std::str::from_utf8(bytes) {
-        Ok(text) => {
+    match text {
+        Some(text) => {
             out.extend_from_slice(b"\":");
             write_json_string(out, text);
         }
-        Err(_) => {
+        None => {
             out.extend_from_slice(b"_b64\":\"");
             out.extend_from_slice(BASE64_STANDARD.encode(bytes).as_bytes());
             out.push(b'"');

@@ -4,6 +4,7 @@
 //! allocate at most a small multiple of its length.
 
 mod batch;
+mod collection;
 mod etag;
 mod json;
 mod json_input;
@@ -16,21 +17,26 @@ mod scan;
 mod transaction;
 
 pub use batch::{
-    BATCH_OPS_MAX, BATCH_PARAMETERS, BatchOp, BatchResult, PutOp, batch_response,
-    check_expires_at_ms, parse_batch,
+    BATCH_OPS_MAX, BATCH_PARAMETERS, BatchOp, BatchResult, Content, EXPIRES_AT_MS_MAX, PutOp,
+    batch_response, check_expires_at_ms, parse_batch,
+};
+pub use collection::{
+    CollectionPut, ItemCursor, ItemParameters, WriteSummary, parse_collection_type,
 };
 pub use etag::{parse_if_match, parse_if_none_match, write_etag};
-pub use json::{Text, bytes_from_field, write_bytes_field, write_json_string};
+pub use json::{Text, bytes_from_field, write_bytes_field, write_compact_field, write_json_string};
 pub use json_input::{JsonBody, JsonError, Object, parse_json};
 pub use move_rate::{MOVE_RATE_MIN, parse_move_rate};
-pub use path::{decode_key, decode_segment, encode_key, encode_segment};
+pub use path::{decode_key, decode_key_in, decode_segment, encode_key, encode_segment};
 pub use pieces::Pieces;
 pub use query::{
-    Consistency, Query, TIMEOUT_DEFAULT, TIMEOUT_MAX, TTL_MAX, WAIT_MAX, parse_duration,
+    Consistency, Query, TIMEOUT_DEFAULT, TIMEOUT_MAX, TTL_MAX, WAIT_MAX, parse_database,
+    parse_duration,
 };
 pub use response::{increment_response, put_response};
 pub use scan::{
     DELETE_RANGE_PARAMETERS, Item, LIMIT_DEFAULT, LIMIT_MAX, NDJSON_CONTENT_TYPE, SCAN_PARAMETERS,
     ScanParameters, SharedItem, accepts_ndjson, error_line, parse_range, scan_response, write_item,
+    write_item_with,
 };
 pub use transaction::{parse_transaction, transaction_response};

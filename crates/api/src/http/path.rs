@@ -4,7 +4,7 @@
 //! including `/` and `+`.
 
 use crate::{ErrorCode, Problem};
-use flotilla_types::{KEY_BYTES_MAX, Key, KeyError};
+use flotilla_types::{KEY_BYTES_MAX, Key, KeyError, Space};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 /// All bytes except `/` and the unreserved characters of RFC 3986.
@@ -14,15 +14,21 @@ const ENCODED: &AsciiSet =
 /// # Errors
 /// If the encoding or the key is invalid.
 pub fn decode_key(path: &str) -> Result<Key, Problem> {
+    decode_key_in(Space::DEFAULT, path)
+}
+
+/// # Errors
+/// If the encoding or the key is invalid.
+pub fn decode_key_in(space: Space, path: &str) -> Result<Key, Problem> {
     // A huge path is refused without copying it.
     if path.len() > 3 * KEY_BYTES_MAX {
         return Err(too_long(path.len() / 3));
     }
-    key_of(percent_decode(path.as_bytes(), false)?)
+    key_of(space, percent_decode(path.as_bytes(), false)?)
 }
 
-pub(super) fn key_of(bytes: Vec<u8>) -> Result<Key, Problem> {
-    Key::new(bytes).map_err(|error| match error {
+pub(super) fn key_of(space: Space, bytes: Vec<u8>) -> Result<Key, Problem> {
+    Key::in_space(space, bytes).map_err(|error| match error {
         KeyError::Empty => Problem::new(ErrorCode::KeyEmpty, error.to_string()),
         KeyError::TooLong(length) => too_long(length),
     })

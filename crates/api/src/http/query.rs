@@ -2,6 +2,7 @@
 
 use super::path::percent_decode;
 use crate::{ErrorCode, Problem};
+use flotilla_types::Space;
 use std::time::Duration;
 
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -83,6 +84,16 @@ impl Query {
         self.value("wait").map(|value| duration("wait", value, WAIT_MAX, "10m")).transpose()
     }
 
+    /// The default is database 0.
+    ///
+    /// # Errors
+    /// If it is not the number of a database.
+    pub fn database(&self) -> Result<Space, Problem> {
+        let Some(text) = self.text("db")? else { return Ok(Space::DEFAULT) };
+        parse_database(text)
+            .map_err(|error| Problem::new(ErrorCode::BadParameter, format!("invalid db: {error}")))
+    }
+
     /// The amount of an increment. The default is 1.
     ///
     /// # Errors
@@ -130,6 +141,12 @@ impl Query {
             )),
         }
     }
+}
+
+/// # Errors
+/// If it is not the number of a database.
+pub fn parse_database(text: &str) -> Result<Space, &'static str> {
+    text.parse().ok().and_then(Space::database).ok_or("expected a number from 0 to 15")
 }
 
 pub(super) fn parse_ttl(value: &[u8]) -> Result<Duration, Problem> {

@@ -1,9 +1,10 @@
 //! Scans: parameters, cursors, pages and streamed items.
 //!
 //! A cursor contains the rest of the range, so it never expires and works on every node. It also
-//! has a fingerprint of `prefix`, `start`, `end` and `reverse`. A request with a cursor repeats
-//! these parameters or omits all of them.
+//! has a fingerprint of `db`, `prefix`, `start`, `end` and `reverse`. A request with a cursor
+//! repeats these parameters or omits all of them.
 
+use super::collection::WriteSummary;
 use super::json::{write_bytes_field, write_json_string, write_number_field};
 use super::pieces::Pieces;
 use super::query::Query;
@@ -12,7 +13,7 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use flotilla_types::wire::{Reader, Write};
-use flotilla_types::{Key, KeyRange, Space, Timestamp, Version};
+use flotilla_types::{Key, KeyRange, Space, Tag, Timestamp, Version};
 
 pub const SCAN_PARAMETERS: &[&str] = &[
     "prefix",
@@ -23,9 +24,10 @@ pub const SCAN_PARAMETERS: &[&str] = &[
     "keys_only",
     "skip_damaged",
     "cursor",
+    "db",
     "timeout",
 ];
-pub const DELETE_RANGE_PARAMETERS: &[&str] = &["prefix", "start", "end", "timeout"];
+pub const DELETE_RANGE_PARAMETERS: &[&str] = &["prefix", "start", "end", "db", "timeout"];
 /// Items per page.
 pub const LIMIT_DEFAULT: u32 = 100;
 pub const LIMIT_MAX: u32 = 10_000;
@@ -55,8 +57,10 @@ impl ScanParameters {
             (query.switch("reverse")?, query.switch("keys_only")?.unwrap_or(false));
         let (skips_damaged, bounds) =
             (query.switch("skip_damaged")?.unwrap_or(false), parse_range(query)?);
-        let requested = (bounds.is_some() || reverse.is_some()).then(|| {
-            let (range, reverse) = (bounds.unwrap_or_default(), reverse.unwrap_or(false));
+        let all = KeyRange::all(query.database()?);
+        let is_requested = bounds.is_some() || reverse.is_some() || query.value("db").is_some();
+        let requested = is_requested.then(|| {
+            let (range, reverse) = (bounds.unwrap_or(all), reverse.unwrap_or(false));
             (fingerprint(&range, reverse), range, reverse)
         });
         let Some(cursor) = given(query, "cursor") else {
@@ -75,8 +79,8 @@ impl ScanParameters {
         let cursor = Cursor::decode(cursor)
             .ok_or_else(|| bad("invalid cursor: expected the cursor of the previous page"))?;
         if requested.is_some_and(|(fingerprint, ..)| fingerprint != cursor.fingerprint) {
-            return Err(bad("the cursor belongs to another scan: repeat prefix, start, end and \
-                            reverse of the first request, or omit all of them"));
+            return Err(bad("the cursor belongs to another scan: repeat db, prefix, start, end \
+                            and reverse of the first request, or omit all of them"));
         }
         Ok(ScanParameters {
             range: cursor.rest,
@@ -108,14 +112,15 @@ pub fn parse_range(query: &Query) -> Result<Option<KeyRange>, Problem> {
     if prefix.is_none() && start.is_none() && end.is_none() {
         return Ok(None);
     }
+    let space = query.database()?;
     let bounds = KeyRange {
-        space: Space::DEFAULT,
+        space,
         start: Bytes::copy_from_slice(start.unwrap_or_default()),
         end: end.map(Bytes::copy_from_slice),
     };
     Ok(Some(prefix.map_or_else(
         || bounds.clone(),
-        |prefix| bounds.intersection(&KeyRange::of_prefix(prefix)),
+        |prefix| bounds.intersection(&KeyRange::of_prefix(prefix).in_space(space)),
     )))
 }
 
@@ -157,20 +162,32 @@ pub fn write_item(out: &mut Vec<u8>, item: &Item<'_>) {
     write_item_end(out, item.version, item.expires_at);
 }
 
+/// Like [`write_item`], with other fields in place of the value.
+pub fn write_item_with(out: &mut Vec<u8>, item: &Item<'_>, fields: impl FnOnce(&mut Vec<u8>)) {
+    write_item_start(out, item.key);
+    out.push(b',');
+    fields(out);
+    write_item_end(out, item.version, item.expires_at);
+}
+
 /// An [`Item`] whose value a response can keep without a copy.
 #[derive(Clone, Copy, Debug)]
 pub struct SharedItem<'a> {
     pub key: &'a Key,
     pub version: Version,
+    pub tag: Tag,
     pub value: Option<&'a Bytes>,
     pub expires_at: Option<Timestamp>,
 }
 
 impl SharedItem<'_> {
-    /// Appends the same text as [`write_item`].
-    pub fn write(&self, pieces: &mut Pieces) {
+    /// For a string, appends the same text as [`write_item`].
+    pub fn write(&self, pieces: &mut Pieces, write_summary: WriteSummary) {
         write_item_start(pieces.text(), self.key);
-        if let Some(value) = self.value {
+        if !self.tag.is_string() {
+            pieces.text().push(b',');
+            write_summary(pieces.text(), self.tag, self.value);
+        } else if let Some(value) = self.value {
             pieces.text().push(b',');
             pieces.write_value(value);
         }
@@ -195,12 +212,13 @@ fn write_item_end(out: &mut Vec<u8>, version: Version, expires_at: Option<Timest
 pub fn scan_response<'a>(
     items: impl Iterator<Item = SharedItem<'a>>,
     cursor: Option<&str>,
+    write_summary: WriteSummary,
 ) -> Pieces {
     let mut pieces = Pieces::default();
     pieces.text().extend_from_slice(b"{\"items\":[");
     for (number, item) in items.enumerate() {
         pieces.text().extend_from_slice(if number == 0 { b"\n" } else { b",\n" });
-        item.write(&mut pieces);
+        item.write(&mut pieces, write_summary);
     }
     let json = pieces.text();
     json.extend_from_slice(b"],\"cursor\":");
@@ -218,11 +236,11 @@ pub fn error_line(problem: &Problem) -> Vec<u8> {
 }
 
 /// The value of a parameter, unless it is missing or empty.
-fn given<'a>(query: &'a Query, name: &str) -> Option<&'a [u8]> {
+pub(super) fn given<'a>(query: &'a Query, name: &str) -> Option<&'a [u8]> {
     query.value(name).filter(|value| !value.is_empty())
 }
 
-fn parse_limit(value: &[u8], limit_max: u32) -> Result<u32, Problem> {
+pub(super) fn parse_limit(value: &[u8], limit_max: u32) -> Result<u32, Problem> {
     let digits = std::str::from_utf8(value)
         .ok()
         .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
@@ -246,10 +264,13 @@ fn write_range(out: &mut Vec<u8>, range: &KeyRange) {
     out.write_bytes(&range.start);
     out.write_bool(range.end.is_some());
     out.write_bytes(range.end.as_deref().unwrap_or_default());
+    if !range.space.is_default() {
+        out.push(range.space.number());
+    }
 }
 
 /// Encoded as u8 format, bool reverse, u32 fingerprint, the range and u32 CRC-32C, in URL-safe
-/// base64.
+/// base64. The range ends with its database, unless that is 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Cursor {
     reverse: bool,
@@ -281,8 +302,9 @@ impl Cursor {
             (reader.bool("reverse").ok()?, reader.u32("fingerprint").ok()?);
         let (start, has_end, end) =
             (reader.bytes("start").ok()?, reader.bool("end").ok()?, reader.bytes("end").ok()?);
+        let space = Space::database(reader.u8("database").unwrap_or(0))?;
         reader.finish().ok()?;
-        let rest = KeyRange { space: Space::DEFAULT, start, end: has_end.then_some(end) };
+        let rest = KeyRange { space, start, end: has_end.then_some(end) };
         let is_valid = rest.start.len() <= KeyRange::BOUND_BYTES_MAX
             && rest.end.as_ref().is_none_or(|end| end.len() <= KeyRange::BOUND_BYTES_MAX);
         is_valid.then_some(Cursor { reverse, fingerprint, rest })
@@ -429,12 +451,13 @@ mod tests {
             let key = Key::new(key).expect("a key");
             let bytes = value.clone().map(Bytes::from);
             let item = SharedItem {
+                tag: Tag::STRING,
                 key: &key,
                 version: Version(version),
                 value: bytes.as_ref(),
                 expires_at: expires_at_ms.map(Timestamp),
             };
-            let page = scan_response([item; 2].into_iter(), Some("c"));
+            let page = scan_response([item; 2].into_iter(), Some("c"), |_, _, _| ());
             let page = Vec::from_iter(page.flatten());
             let page: serde_json::Value = serde_json::from_slice(&page).expect("valid JSON");
             prop_assert_eq!(&page["cursor"], "c");

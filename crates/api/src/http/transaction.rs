@@ -2,12 +2,13 @@
 //! results are those of batches.
 
 use super::batch::{BatchOp, BatchResult, List, Op, bad, required, response};
+use super::collection::WriteSummary;
 use super::json::{Text, bytes_from_field};
 use super::json_input::JsonBody;
 use super::path::key_of;
 use super::pieces::Pieces;
 use crate::{ErrorCode, Problem};
-use flotilla_types::{Check, Expected, Operation, Transaction, Version};
+use flotilla_types::{Check, Expected, Operation, Space, Transaction, Version};
 use serde::Deserialize;
 
 #[derive(Default, Deserialize)]
@@ -33,7 +34,11 @@ struct Condition<'a> {
 
 /// # Errors
 /// If the body, a condition or an operation is invalid, or there are too many of them.
-pub fn parse_transaction(json: &[u8], value_bytes_max: usize) -> Result<Transaction, Problem> {
+pub fn parse_transaction(
+    json: &[u8],
+    space: Space,
+    value_bytes_max: usize,
+) -> Result<Transaction, Problem> {
     let json = JsonBody::decode("transaction", json)?;
     let body: Body<'_> = json.parse()?;
     if body.r#if.0.len() + body.then.0.len() + body.r#else.0.len() > Transaction::OPERATIONS_MAX {
@@ -43,10 +48,13 @@ pub fn parse_transaction(json: &[u8], value_bytes_max: usize) -> Result<Transact
         );
         return Err(Problem::new(ErrorCode::TooLarge, detail));
     }
-    let operation = |op: Op<'_>| match op.check(value_bytes_max)? {
+    let operation = |op: Op<'_>| match op.check(space, value_bytes_max)? {
         BatchOp::Get { key } => Ok(Operation::Get(key)),
         BatchOp::Write(mutation) if mutation.condition.is_always() => {
             Ok(Operation::Write(mutation))
+        }
+        BatchOp::PutCollection(_) => {
+            Err(bad("a put with items is not allowed in a transaction: use a batch"))
         }
         BatchOp::Write(_) => Err(bad(concat!(
             "if_version is not allowed in a transaction: ",
@@ -54,7 +62,7 @@ pub fn parse_transaction(json: &[u8], value_bytes_max: usize) -> Result<Transact
         ))),
     };
     Ok(Transaction {
-        checks: body.r#if.convert("if", check)?,
+        checks: body.r#if.convert("if", |condition| check(space, condition))?,
         then: body.then.convert("then", operation)?,
         otherwise: body.r#else.convert("else", operation)?,
         request_id: None,
@@ -62,6 +70,7 @@ pub fn parse_transaction(json: &[u8], value_bytes_max: usize) -> Result<Transact
 }
 
 fn check(
+    space: Space,
     Condition { key, key_b64, version, exists, value, value_b64 }: Condition<'_>,
 ) -> Result<Check, Problem> {
     let expected =
@@ -72,10 +81,15 @@ fn check(
             (None, None, Some(value)) => Expected::Value(value.into()),
             _ => return Err(bad("expected exactly one of version, exists and value")),
         };
-    Ok(Check { key: key_of(required("key", key, key_b64)?)?, expected })
+    Ok(Check { key: key_of(space, required("key", key, key_b64)?)?, expected })
 }
 
 /// `{"succeeded":true,"results":[...]}`
-pub fn transaction_response(succeeded: bool, results: &[BatchResult]) -> Pieces {
-    response(if succeeded { r#"{"succeeded":true,"# } else { r#"{"succeeded":false,"# }, results)
+pub fn transaction_response(
+    succeeded: bool,
+    results: &[BatchResult],
+    write_summary: WriteSummary,
+) -> Pieces {
+    let start = if succeeded { r#"{"succeeded":true,"# } else { r#"{"succeeded":false,"# };
+    response(start, results, write_summary)
 }

@@ -1,6 +1,6 @@
 //! `flotilla del`: deletes a key and prints whether it existed.
 
-use super::{CommandError, Target, key_path, print, print_line};
+use super::{CommandError, Database, Target, key_path, print, print_line};
 use anyhow::Context;
 use clap::Args;
 use flotilla_client::{Method, Request};
@@ -18,6 +18,8 @@ pub(crate) struct DelArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
+    database: Database,
+    #[command(flatten)]
     target: Target,
 }
 
@@ -27,6 +29,7 @@ impl DelArgs {
         if let Some(version) = self.if_version {
             request = request.header("if-match", format!("\"{version}\""));
         }
+        let request = request.in_database(self.database.space());
         let response = self.target.send(&request).await?;
         if self.json {
             print(&response.body)?;

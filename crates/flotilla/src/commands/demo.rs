@@ -9,7 +9,9 @@ mod chaos;
 use super::{CommandError, print_line};
 use anyhow::{Context, anyhow};
 use clap::Args;
-use flotilla::local_cluster::{NodeProcess, NodeSpec, StartError, free_addresses, wait_ready, wait_settled};
+use flotilla::local_cluster::{
+    NodeProcess, NodeSpec, StartError, free_addresses, wait_ready, wait_settled,
+};
 use flotilla::output::warn;
 use flotilla_api::http::parse_duration;
 use flotilla_api::printable;

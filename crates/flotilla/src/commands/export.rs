@@ -2,18 +2,24 @@
 //! line.
 //!
 //! An incomplete export has the name `FILE.partial`, and `FILE.partial.export` contains its range.
-//! The same command continues after the last complete line.
+//! The same command continues after the last complete key.
 
-use super::gaps::GapSearch;
+mod collection;
+
+use super::gaps::{GapSearch, damage_of};
 use super::resume::{interruption, is_stream, load, remove, save, with_suffix};
 use super::scan::RangeArgs;
 use super::{CommandError, Target};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
+use flotilla::import::describe_key;
 use flotilla::item::Item;
 use flotilla::output::warn;
 use flotilla::scan::{Scan, ScanRequest};
-use flotilla_types::ClusterId;
+use flotilla_api::ErrorCode;
+use flotilla_api::http::parse_database;
+use flotilla_client::{Client, ClientError};
+use flotilla_types::{ClusterId, Key, Space};
 use indicatif::{HumanBytes, HumanCount, ProgressBar};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -34,6 +40,9 @@ pub(crate) struct ExportArgs {
     file: Option<PathBuf>,
     #[command(flatten)]
     range: RangeArgs,
+    /// Only this database, from 0 to 15 [default: all].
+    #[arg(long, value_name = "NUMBER", value_parser = parse_database)]
+    db: Option<Space>,
     /// Leave out damaged keys and report where, in shards with fewer than three voters.
     #[arg(long)]
     skip_damaged: bool,
@@ -48,6 +57,16 @@ struct ExportState {
     prefix: Vec<u8>,
     start: Vec<u8>,
     end: Vec<u8>,
+    /// `None` means all databases.
+    db: Option<u8>,
+}
+
+/// The fields that an export adds to the lines of a scan.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Place {
+    db: u8,
+    more: bool,
 }
 
 struct Progress {
@@ -60,48 +79,76 @@ struct Progress {
 
 impl ExportArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
-        let ExportArgs { file, range, skip_damaged, target } = self;
+        let ExportArgs { file, range, db, skip_damaged, target } = self;
         let request = ScanRequest { skips_damaged: skip_damaged, ..range.request() };
-        let scan = || Scan::new(target.client(), request.clone(), RETRY_FOR);
+        let spaces = Space::databases().filter(|space| db.is_none_or(|db| db == *space));
+        let scans: Vec<_> = spaces.map(|space| ScanRequest { space, ..request.clone() }).collect();
+        let client = target.client();
         match file.filter(|file| file != Path::new("-")) {
             None => {
-                write(scan(), std::io::stdout().lock(), !std::io::stdout().is_terminal()).await?
+                write(&client, &scans, std::io::stdout().lock(), !std::io::stdout().is_terminal())
+                    .await?
             }
             // A pipe or a device must not be replaced.
             Some(path) if is_stream(&path) => {
                 let stream = File::options().append(true).open(&path);
                 let stream = stream.with_context(|| format!("cannot write {}", path.display()))?;
-                write(scan(), &stream, !stream.is_terminal()).await?;
+                write(&client, &scans, &stream, !stream.is_terminal()).await?;
             }
-            Some(path) => write_file(&path, &target, request.clone()).await?,
+            Some(path) => write_file(&path, &target, db, scans.clone()).await?,
         }
         if skip_damaged {
-            report_gaps(GapSearch { client: target.client(), request, retry_for: RETRY_FOR })
-                .await?;
+            report_gaps(&client, scans).await?;
         }
         Ok(ExitCode::SUCCESS)
     }
 }
 
 /// Runs after the export, so that the readable keys are safe whatever happens here.
-async fn report_gaps(search: GapSearch) -> anyhow::Result<()> {
+async fn report_gaps(client: &Client, scans: Vec<ScanRequest>) -> anyhow::Result<()> {
     let interruption = interruption()?;
-    let gaps = tokio::select! {
-        () = interruption.notified() => Err(anyhow!("interrupted")),
-        gaps = search.run() => gaps,
-    };
-    match gaps {
-        Ok(gaps) => {
-            for gap in gaps {
-                warn(gap);
+    for request in scans {
+        let space = request.space;
+        let search = GapSearch { client: client.clone(), request, retry_for: RETRY_FOR };
+        let gaps = tokio::select! {
+            () = interruption.notified() => Err(anyhow!("interrupted")),
+            gaps = search.run() => gaps,
+        };
+        match gaps {
+            Ok(gaps) => {
+                for gap in gaps {
+                    if space.is_default() {
+                        warn(gap);
+                    } else {
+                        warn(format!("database {}: {gap}", space.number()));
+                    }
+                }
+            }
+            Err(error) if lacks_database(space, &error) => break,
+            Err(error) => {
+                warn(format!("the export is written, but its gaps are unknown: {error:#}"));
+                break;
             }
         }
-        Err(error) => warn(format!("the export is written, but its gaps are unknown: {error:#}")),
     }
     Ok(())
 }
 
-async fn write_file(path: &Path, target: &Target, mut request: ScanRequest) -> anyhow::Result<()> {
+/// A cluster has only database 0 until its upgrade from an earlier release is finished.
+fn lacks_database(space: Space, error: &anyhow::Error) -> bool {
+    let Some(ClientError::Refused(response)) = error.downcast_ref() else { return false };
+    let codes = [ErrorCode::UnknownParameter, ErrorCode::UpgradeUnfinished].map(ErrorCode::as_str);
+    !space.is_default() && response.problem().is_some_and(|problem| codes.contains(&&*problem.code))
+}
+
+async fn write_file(
+    path: &Path,
+    target: &Target,
+    db: Option<Space>,
+    mut scans: Vec<ScanRequest>,
+) -> anyhow::Result<()> {
+    let client = target.client();
+    let request = &scans[0];
     let partial = with_suffix(path, ".partial");
     let state_path = with_suffix(&partial, ".export");
     let cluster_id = target.cluster_id().await?;
@@ -110,13 +157,14 @@ async fn write_file(path: &Path, target: &Target, mut request: ScanRequest) -> a
         prefix: request.prefix.clone(),
         start: request.start.clone(),
         end: request.end.clone(),
+        db: db.map(Space::number),
     };
-    let file = open_partial(&partial, &state_path, &state, &mut request)?;
+    let file = open_partial(&partial, &state_path, &state, &mut scans)?;
     let interruption = interruption()?;
     let written = tokio::select! {
         biased;
         () = interruption.notified() => Err(anyhow!("interrupted")),
-        written = write(Scan::new(target.client(), request, RETRY_FOR), &file, true) => written,
+        written = write(&client, &scans, &file, true) => written,
     };
     written.with_context(|| {
         let partial = partial.display();
@@ -128,13 +176,13 @@ async fn write_file(path: &Path, target: &Target, mut request: ScanRequest) -> a
     remove(&state_path)
 }
 
-/// Creates the partial file or continues an earlier export. Then `request` starts after the last
-/// line of the file.
+/// Creates the partial file or continues an earlier export. Then `scans` start after the last
+/// complete key of the file.
 fn open_partial(
     partial: &Path,
     state_path: &Path,
     state: &ExportState,
-    request: &mut ScanRequest,
+    scans: &mut Vec<ScanRequest>,
 ) -> anyhow::Result<File> {
     let known = load::<ExportState>(state_path)?;
     let resumable = if partial.exists() { known } else { None };
@@ -150,11 +198,21 @@ fn open_partial(
             let context = || format!("cannot continue {}", partial.display());
             let mut file =
                 File::options().read(true).write(true).open(partial).with_context(context)?;
-            if let Some(last) = truncate_after_last_line(&mut file).with_context(context)? {
-                let last = Item::parse(last)
-                    .context("its last line is damaged: delete the file to start again")
-                    .with_context(context)?;
-                request.start = [&last.key[..], &[0]].concat();
+            while let Some(line) = truncate_after_last_line(&mut file).with_context(context)? {
+                let damaged = "its last line is damaged: delete the file to start again";
+                let last = Item::parse(line).context(damaged).with_context(context)?;
+                let place: Place =
+                    serde_json::from_slice(&last.line).context(damaged).with_context(context)?;
+                if place.more {
+                    let end = file.stream_position()? - last.line.len() as u64 - 1;
+                    file.set_len(end).with_context(context)?;
+                    continue;
+                }
+                scans.retain(|scan| scan.space.number() >= place.db);
+                if let Some(scan) = scans.first_mut() {
+                    scan.start = [&last.key[..], &[0]].concat();
+                }
+                break;
             }
             Ok(file)
         }
@@ -196,23 +254,70 @@ fn truncate_after_last_line(file: &mut File) -> anyhow::Result<Option<Vec<u8>>> 
     }
 }
 
-async fn write(mut scan: Scan, out: impl Write, shows_progress: bool) -> anyhow::Result<()> {
+async fn write(
+    client: &Client,
+    scans: &[ScanRequest],
+    out: impl Write,
+    shows_progress: bool,
+) -> anyhow::Result<()> {
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
     let shows_progress = shows_progress && std::io::stderr().is_terminal();
     let now = Instant::now();
     let bar = if shows_progress { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
     let mut progress = Progress { bar, start: now, shown_at: now, keys: 0, bytes: 0 };
-    while let Some(item) = scan.next().await? {
-        out.write_all(&item.line).and_then(|()| out.write_all(b"\n")).context("cannot write")?;
-        progress.keys += 1;
-        progress.bytes += item.line.len() as u64 + 1;
-        if progress.keys.is_multiple_of(1_000) {
-            progress.show();
+    for request in scans {
+        match write_database(client, request, &mut out, &mut progress).await {
+            Err(error) if lacks_database(request.space, &error) => break,
+            written => written?,
         }
     }
     out.flush().context("cannot write")?;
     progress.bar.finish_with_message(progress.text());
     Ok(())
+}
+
+async fn write_database(
+    client: &Client,
+    request: &ScanRequest,
+    out: &mut impl Write,
+    progress: &mut Progress,
+) -> anyhow::Result<()> {
+    let mut scan = Scan::new(client.clone(), request.clone(), RETRY_FOR);
+    while let Some(item) = scan.next().await? {
+        progress.keys += 1;
+        if item.collection.is_some_and(|summary| !summary.has_items) {
+            let key = Key::in_space(request.space, item.key)?;
+            match collection::write(client, &key, out, progress).await {
+                Err(error) if request.skips_damaged && damage_of(&error).is_some() => {
+                    warn(format!(
+                        "left out {}: {error:#}",
+                        describe_key(key.space(), key.as_bytes())
+                    ));
+                }
+                written => written?,
+            }
+            progress.show();
+            continue;
+        }
+        write_line(out, request.space, &item.line).context("cannot write")?;
+        progress.bytes += item.line.len() as u64 + 1;
+        if progress.keys.is_multiple_of(1_000) {
+            progress.show();
+        }
+    }
+    Ok(())
+}
+
+/// Adds the database to a JSON object, unless it is 0.
+fn write_line(out: &mut impl Write, space: Space, object: &[u8]) -> std::io::Result<()> {
+    match object.strip_prefix(b"{") {
+        Some(fields) if !space.is_default() => {
+            write!(out, "{{\"db\":{},", space.number())?;
+            out.write_all(fields)?;
+        }
+        _ => out.write_all(object)?,
+    }
+    out.write_all(b"\n")
 }
 
 impl Progress {
@@ -253,13 +358,15 @@ mod tests {
             prefix: Vec::new(),
             start: start.into(),
             end: Vec::new(),
+            db: None,
         };
         let open = |start: &str| {
-            let mut request = request(start);
-            open_partial(&partial, &state_path, &state(start), &mut request)
-                .map(|file| (file, request.start))
+            let in_space = |space| ScanRequest { space, ..request(start) };
+            let mut scans = Space::databases().map(in_space).collect();
+            open_partial(&partial, &state_path, &state(start), &mut scans)
+                .map(|file| (file, scans.remove(0)))
         };
-        assert_eq!(open("").expect("new").1, b"");
+        assert_eq!(open("").expect("new").1.start, b"");
         let long = format!("{{\"key\":\"b\",\"value\":\"{}\"}}\n", "v".repeat(3 << 20));
         for (content, kept, start) in [
             ("", 0, &b""[..]),
@@ -270,9 +377,18 @@ mod tests {
         ] {
             std::fs::write(&partial, content).expect("written");
             let (mut file, next) = open("").expect("the export continues");
-            assert_eq!((file.stream_position().expect("a file"), &*next), (kept as u64, start));
+            assert_eq!(
+                (file.stream_position().expect("a file"), &*next.start),
+                (kept as u64, start)
+            );
             assert_eq!(std::fs::metadata(&partial).expect("the file").len(), kept as u64);
         }
+        let whole = "{\"db\":3,\"key\":\"a\",\"more\":false}\n";
+        let unfinished = "{\"db\":4,\"key\":\"b\",\"more\":true}\n";
+        std::fs::write(&partial, [whole, unfinished, unfinished].concat()).expect("written");
+        let (_, next) = open("").expect("the export continues");
+        assert_eq!((next.space.number(), &*next.start), (3, &b"a\0"[..]));
+        assert_eq!(std::fs::read_to_string(&partial).expect("the file"), whole);
         assert!(open("x").expect_err("other keys").to_string().contains("other keys"));
         std::fs::write(&partial, "\0\0\n").expect("written");
         assert!(format!("{:#}", open("").expect_err("damaged")).contains("start again"));

@@ -112,7 +112,7 @@ fn append(gaps: &mut Vec<Gap>, gap: Gap) {
 }
 
 /// The cluster reports damage with its status, or in the last line of a stream.
-fn damage_of(error: &anyhow::Error) -> Option<String> {
+pub(super) fn damage_of(error: &anyhow::Error) -> Option<String> {
     let damaged = ErrorCode::Damaged.as_str();
     if let Some(ClientError::Refused(response)) = error.downcast_ref() {
         let problem = response.problem()?;

@@ -1,15 +1,19 @@
-//! `flotilla get`: prints the bytes of a value.
+//! `flotilla get`: prints the bytes of a value, or the items of a collection.
 
-use super::{CommandError, Target, key_path, print};
-use anyhow::{Context, anyhow};
+use super::{CommandError, Database, Target, key_path, print};
+use anyhow::anyhow;
 use clap::Args;
+use flotilla::collection::{KeyReader, Page, item_of, type_of};
 use flotilla::output::warn;
-use flotilla_api::http::{Item, TIMEOUT_MAX, WAIT_MAX, parse_duration, write_item};
-use flotilla_api::{EXPIRES_HEADER, ErrorCode};
-use flotilla_client::{Method, Request};
-use flotilla_types::{Key, Timestamp, Version};
+use flotilla_api::ErrorCode;
+use flotilla_api::http::{
+    Item, TIMEOUT_MAX, WAIT_MAX, parse_duration, write_item, write_item_with,
+};
+use flotilla_client::{Method, Request, Response};
+use flotilla_types::Key;
+use indicatif::{ProgressBar, ProgressFinish};
 use std::ffi::OsString;
-use std::io::IsTerminal;
+use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -29,9 +33,11 @@ pub(crate) struct GetArgs {
     #[arg(long, value_name = "VERSION", requires = "wait")]
     since: Option<u64>,
     /// Print a JSON object with key, value, version and expires_at_ms (key_b64 and value_b64 if not
-    /// UTF-8).
+    /// UTF-8). A collection has type, length and items; without --json, each item is one line.
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    database: Database,
     #[command(flatten)]
     target: Target,
 }
@@ -58,6 +64,7 @@ impl GetArgs {
         }
         // The first endpoint gets half of the time.
         let timeout = self.target.timeout + 2 * self.wait.unwrap_or_default();
+        let request = request.in_database(self.database.space());
         let response = self.target.client().with_timeout(timeout).send(&request).await?;
         if response.status == 304 {
             return Err(anyhow!("the key has not changed").into());
@@ -67,22 +74,72 @@ impl GetArgs {
             return Ok(ExitCode::from(ErrorCode::KeyAbsent.exit_code()));
         }
         let response = response.into_success()?;
-        let mut text = response.body.to_vec();
+        let key = Key::in_space(self.database.space(), self.key.clone().into_vec())?;
+        if let Some(value_type) = type_of(&response) {
+            self.print_collection(&key, value_type.name(), response).await?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        let mut text = Vec::new();
         if self.json {
-            let version = Version(response.version().context("the response has no version")?);
-            let expires_at =
-                response.header(EXPIRES_HEADER).and_then(|ms| ms.parse().ok()).map(Timestamp);
-            let key = Key::new(self.key.into_vec())?;
-            text.clear();
             write_item(
                 &mut text,
-                &Item { key: &key, version, value: Some(&response.body), expires_at },
+                &Item { value: Some(&response.body), ..item_of(&key, &response)? },
             );
+        } else {
+            text.extend_from_slice(&response.body);
         }
         if self.json || (std::io::stdout().is_terminal() && !text.ends_with(b"\n")) {
             text.push(b'\n');
         }
         print(&text)?;
         Ok(ExitCode::SUCCESS)
+    }
+
+    /// Prints each page when it arrives, because the whole may not fit into memory.
+    async fn print_collection(
+        &self,
+        key: &Key,
+        type_name: &str,
+        mut response: Response,
+    ) -> Result<(), CommandError> {
+        let client = &self.target.client();
+        let reader = KeyReader { client, key, limit: None, retry_for: self.target.timeout };
+        let length = Page::of(&response)?.length;
+        let mut text = Vec::new();
+        let mut end = Vec::new();
+        if self.json {
+            let mut items_at = 0;
+            write_item_with(&mut text, &item_of(key, &response)?, |out| {
+                out.extend(
+                    format!("\"type\":\"{type_name}\",\"length\":{length},\"items\":[").bytes(),
+                );
+                items_at = out.len();
+                out.push(b']');
+            });
+            end = text.split_off(items_at);
+        }
+        let mut stdout = std::io::stdout();
+        let bar =
+            if stdout.is_terminal() { ProgressBar::hidden() } else { ProgressBar::new(length) };
+        let bar = bar.with_finish(ProgressFinish::AndClear);
+        let mut separator = "";
+        while response.is_success() {
+            let page = Page::of(&response)?;
+            for item in &page.items {
+                text.extend_from_slice(separator.as_bytes());
+                text.extend_from_slice(item.get().as_bytes());
+                separator = if self.json { "," } else { "\n" };
+            }
+            let Some(cursor) = page.cursor else {
+                return print(&[&text, &end, &b"\n"[..]].concat());
+            };
+            match stdout.write_all(&std::mem::take(&mut text)) {
+                Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
+                written => written?,
+            }
+            bar.inc(page.items.len() as u64);
+            response = reader.get(&cursor).await?;
+        }
+        Err(anyhow!("the key has changed while it was read, so the output is incomplete").into())
     }
 }

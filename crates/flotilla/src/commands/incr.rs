@@ -1,6 +1,6 @@
 //! `flotilla incr`: adds to an integer value and prints the sum.
 
-use super::{CommandError, Target, key_path, print, print_line};
+use super::{CommandError, Database, Target, key_path, print, print_line};
 use anyhow::Context;
 use clap::Args;
 use flotilla_client::{Method, Request};
@@ -21,6 +21,8 @@ pub(crate) struct IncrArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
+    database: Database,
+    #[command(flatten)]
     target: Target,
 }
 
@@ -31,6 +33,7 @@ impl IncrArgs {
         if let Some(version) = self.if_version {
             request = request.header("if-match", format!("\"{version}\""));
         }
+        let request = request.in_database(self.database.space());
         let response = self.target.send(&request).await?;
         if self.json {
             print(&response.body)?;

@@ -27,12 +27,12 @@ mod watch;
 use anyhow::Context;
 use clap::{ArgMatches, Args, Subcommand};
 use flotilla::output::{escape_lines, warn};
-use flotilla_api::http::{encode_key, parse_duration};
+use flotilla_api::http::{encode_key, parse_database, parse_duration};
 use flotilla_api::{ErrorCode, Token};
 use flotilla_client::{Authorities, Client, ClientError, Endpoint, Request, Response, key_files};
 use flotilla_node::protocol::status::ClusterStatus;
 use flotilla_server::{LocalNode, Settings};
-use flotilla_types::{ClusterId, KEY_BYTES_MAX};
+use flotilla_types::{ClusterId, KEY_BYTES_MAX, Space};
 use serde::Deserialize;
 use std::ffi::OsStr;
 use std::io::{ErrorKind, Write};
@@ -93,13 +93,14 @@ If it is interrupted, the same command continues.")]
     #[command(after_help = "Example: flotilla export keys.ndjson
 If it is interrupted, the same command continues.")]
     Export(export::ExportArgs),
-    /// Import keys and values from JSON, CSV, or an export of Flotilla, Consul or etcd.
+    /// Import keys and values from Redis, JSON, CSV, or an export of Flotilla, Consul or etcd.
     #[command(after_help = "Examples:
   flotilla import keys.ndjson.gz
   flotilla import prices.csv --key-field sku --value-field price
   consul kv export | flotilla import
   etcdctl get --prefix '' -w json | flotilla import
-If it is interrupted, the same command continues.")]
+  flotilla import --from redis://127.0.0.1:6379 --follow
+If the import of a file is interrupted, the same command continues.")]
     Import(import::ImportArgs),
     /// Show and manage nodes and shards.
     Cluster(cluster::ClusterArgs),
@@ -156,6 +157,20 @@ pub(crate) struct Target {
     /// /ca.pem.
     #[arg(long, value_name = "FILE", env = "FLOTILLA_CA", value_parser = read_authorities)]
     ca: Option<Authorities>,
+}
+
+/// The database of a command for keys.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct Database {
+    /// The database, from 0 to 15.
+    #[arg(long, value_name = "NUMBER", value_parser = parse_database, default_value = "0")]
+    db: Space,
+}
+
+impl Database {
+    pub(crate) fn space(self) -> Space {
+        self.db
+    }
 }
 
 impl Command {

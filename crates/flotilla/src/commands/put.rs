@@ -1,6 +1,6 @@
 //! `flotilla put`: writes a key and prints its new version.
 
-use super::{CommandError, Target, key_path, print, print_line};
+use super::{CommandError, Database, Target, key_path, print, print_line};
 use anyhow::{Context, anyhow};
 use clap::Args;
 use flotilla_api::http::parse_duration;
@@ -35,6 +35,8 @@ pub(crate) struct PutArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
+    database: Database,
+    #[command(flatten)]
     target: Target,
 }
 
@@ -62,6 +64,7 @@ impl PutArgs {
         if self.if_absent {
             request = request.header("if-none-match", "*");
         }
+        let request = request.in_database(self.database.space());
         let response = self.target.client().send(&request).await?;
         if response.status == 412 && self.if_absent {
             return Err(anyhow!("the key already exists").into());

@@ -2,9 +2,9 @@
 //!
 //! Bytes that are not printable are escaped. A terminal shows only the start of a long value.
 
-use super::{CommandError, Target};
+use super::{CommandError, Database, Target};
 use clap::Args;
-use flotilla::item::Item;
+use flotilla::item::{Item, Summary};
 use flotilla::scan::{Scan, ScanRequest};
 use flotilla_api::printable::escape;
 use std::ffi::OsString;
@@ -32,6 +32,8 @@ pub(crate) struct ScanArgs {
     /// value_b64 if not UTF-8).
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    database: Database,
     #[command(flatten)]
     target: Target,
 }
@@ -63,8 +65,9 @@ impl RangeArgs {
 
 impl ScanArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
-        let ScanArgs { range, limit, reverse, keys_only, json, target } = self;
-        let request = ScanRequest { limit, reverse, keys_only, ..range.request() };
+        let ScanArgs { range, limit, reverse, keys_only, json, database, target } = self;
+        let space = database.space();
+        let request = ScanRequest { space, limit, reverse, keys_only, ..range.request() };
         let mut scan = Scan::new(target.client(), request, target.timeout);
         let is_terminal = std::io::stdout().is_terminal();
         let mut out = BufWriter::new(std::io::stdout().lock());
@@ -90,6 +93,9 @@ impl ScanArgs {
 
 pub(super) fn line(item: &Item, is_terminal: bool) -> String {
     let key = escape(&item.key);
+    if let Some(Summary { type_name, length: Some(length), .. }) = &item.collection {
+        return format!("{key}\t({}, length {length})\n", escape(type_name.as_bytes()));
+    }
     let Some(value) = &item.value else { return format!("{key}\n") };
     let start =
         if is_terminal { &value[..value.len().min(4 * VALUE_CHARS_MAX)] } else { &value[..] };
@@ -108,6 +114,7 @@ mod tests {
     #[test]
     fn long_values_are_truncated_on_terminal() {
         let item = |value: Option<Vec<u8>>| Item {
+            collection: None,
             line: Vec::new(),
             key: b"a\tb".to_vec(),
             value,

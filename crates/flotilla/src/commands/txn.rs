@@ -1,6 +1,6 @@
 //! `flotilla txn`: runs a transaction and prints its results as JSON.
 
-use super::{CommandError, Target, print};
+use super::{CommandError, Database, Target, print};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use flotilla::input::{decompress, json_syntax};
@@ -21,6 +21,8 @@ pub(crate) struct TxnArgs {
     /// Within 15 minutes, a transaction with this key takes effect once, however often it is sent.
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
+    #[command(flatten)]
+    database: Database,
     #[command(flatten)]
     target: Target,
 }
@@ -46,6 +48,7 @@ impl TxnArgs {
         if let Some(key) = self.idempotency_key {
             request = request.header("idempotency-key", key);
         }
+        let request = request.in_database(self.database.space());
         let response = self.target.send(&request).await?;
         print(&response.body)?;
         let result: serde_json::Value =

@@ -1,7 +1,7 @@
 //! `flotilla watch`: prints one line for each event, and resumes after failures.
 
 use super::failover::{Failover, SILENCE_MAX};
-use super::{CommandError, Target, scan};
+use super::{CommandError, Database, Target, scan};
 use anyhow::Context;
 use clap::Args;
 use flotilla::item::Item;
@@ -37,6 +37,8 @@ pub(crate) struct WatchArgs {
     #[arg(long, value_name = "ID")]
     from: Option<String>,
     #[command(flatten)]
+    database: Database,
+    #[command(flatten)]
     target: Target,
 }
 
@@ -71,7 +73,7 @@ impl WatchArgs {
         let request = Request::new(Method::GET, path)
             .header("last-event-id", self.from.clone().unwrap_or_default())
             .endless();
-        let mut stream = nodes.client().stream(&request).await?;
+        let mut stream = nodes.client().stream(&request.in_database(self.database.space())).await?;
         let mut received = Vec::new();
         while let Some(part) = stream.next().await? {
             let searched = received.len().saturating_sub(1);

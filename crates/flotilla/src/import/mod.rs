@@ -2,14 +2,20 @@
 //!
 //! Each key belongs to one lane, and a lane sends one batch at a time. So the lines of a key take
 //! effect in their order. Batches that may have failed are sent again, which is safe, because a
-//! line sets its key to a fixed value.
+//! line sets its key to a fixed value. A collection with several parts is written alone.
+
+mod parts;
 
 use crate::item::is_temporary;
-use anyhow::anyhow;
-use flotilla_api::http::PutOp;
+use crate::part::Part;
+use anyhow::{Context, anyhow};
+use flotilla_api::http::{Content, PutOp};
+use flotilla_api::printable::escape;
 use flotilla_client::{Authorities, Client, ClientError, Endpoint, Method, Request};
+use flotilla_types::Space;
+use parts::Upload;
 use serde::Deserialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::task::{JoinError, JoinSet};
 
@@ -34,19 +40,30 @@ pub struct ImportPlan {
 }
 
 /// A line of the input.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Put {
     /// The number of records before it in the input.
     pub offset: u64,
-    /// The number of the line, from 1.
+    /// The number of the line, from 1. It is 0 if the input is not a file.
     pub line: u64,
+    pub space: Space,
     pub key: Vec<u8>,
+    pub kind: Kind,
     pub value: Vec<u8>,
     /// In milliseconds since 1970.
     pub expires_at_ms: Option<u64>,
 }
 
-/// Numbers of lines.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Kind {
+    #[default]
+    String,
+    /// The value is a JSON list. The parts of a key follow each other directly.
+    Items(Part),
+    Delete,
+}
+
+/// Numbers of lines. The parts of a collection count as one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ImportCount {
     pub written: u64,
@@ -64,7 +81,8 @@ pub struct Import {
     lanes: Vec<Lane>,
     in_flight: JoinSet<(usize, anyhow::Result<ImportCount>)>,
     count: ImportCount,
-    /// The end of the last line.
+    upload: Option<Upload>,
+    /// The end of the last whole key. An interrupted collection starts again.
     end_offset: u64,
 }
 
@@ -87,7 +105,44 @@ struct BatchResult {
     status: u16,
     #[serde(default)]
     expired: bool,
+    version: Option<u64>,
     detail: Option<String>,
+}
+
+/// Names a key in a message.
+pub fn describe_key(space: Space, key: &[u8]) -> String {
+    match space.number() {
+        0 => format!("the key \"{}\"", escape(key)),
+        number => format!("the key \"{}\" of database {number}", escape(key)),
+    }
+}
+
+impl Put {
+    fn op(&self) -> PutOp<'_> {
+        let content = match self.kind {
+            Kind::String => Content::String(&self.value),
+            Kind::Items(Part { value_type, number, .. }) => {
+                Content::Items { value_type, json: &self.value, is_append: number > 1 }
+            }
+            Kind::Delete => Content::Absent,
+        };
+        let expires_at_ms = if self.kind == Kind::Delete { None } else { self.expires_at_ms };
+        PutOp { key: &self.key, content, if_version: None, expires_at_ms }
+    }
+
+    fn describe(&self) -> String {
+        match self.line {
+            0 => describe_key(self.space, &self.key),
+            line => format!("line {line}"),
+        }
+    }
+}
+
+impl BatchResult {
+    fn error(&self) -> anyhow::Error {
+        let detail = self.detail.as_deref().unwrap_or("the server gave no reason");
+        anyhow!("{detail} (status {})", self.status)
+    }
 }
 
 impl Import {
@@ -99,20 +154,40 @@ impl Import {
             lanes,
             in_flight: JoinSet::new(),
             count: ImportCount::default(),
+            upload: None,
             end_offset: offset,
         }
     }
 
-    /// Adds a line, which ends at `end_offset`. Waits while its lane is full.
+    /// Adds a line, which ends at `end_offset`, unless its key has expired.
     ///
     /// # Errors
     /// If any batch failed permanently.
     pub async fn put(&mut self, put: Put, end_offset: u64) -> anyhow::Result<()> {
-        self.end_offset = end_offset;
         let unix_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        if put.expires_at_ms.is_some_and(|expiry| u128::from(expiry) <= unix_time.as_millis()) {
-            self.count.expired += 1;
-            return Ok(());
+        let has_expired =
+            put.expires_at_ms.is_some_and(|expiry| u128::from(expiry) <= unix_time.as_millis());
+        let ends_key = !matches!(put.kind, Kind::Items(Part { is_last: false, .. }));
+        if has_expired && self.upload.is_none() {
+            self.count.expired += u64::from(ends_key);
+        } else {
+            self.write(put).await?;
+        }
+        if ends_key {
+            self.end_offset = end_offset;
+        }
+        Ok(())
+    }
+
+    /// Adds a line. If its deadline has passed, it deletes its key. Waits while its lane is full.
+    ///
+    /// # Errors
+    /// If any batch failed permanently.
+    pub async fn write(&mut self, put: Put) -> anyhow::Result<()> {
+        if let Kind::Items(part) = put.kind
+            && !part.is_whole()
+        {
+            return self.write_part(&put, part).await;
         }
         let lane = crc32c::crc32c(&put.key) as usize % self.lanes.len();
         self.lanes[lane].pending_bytes += put.key.len() + put.value.len();
@@ -126,6 +201,22 @@ impl Import {
         }
         while let Some(finished) = self.in_flight.try_join_next() {
             self.finish_batch(finished)?;
+        }
+        Ok(())
+    }
+
+    async fn write_part(&mut self, put: &Put, part: Part) -> anyhow::Result<()> {
+        if part.number == 1 {
+            // An earlier line may have the same key.
+            self.finish().await?;
+            self.upload = Some(Upload::new(self.plan.clone()));
+        }
+        let context = || format!("cannot write {}", put.describe());
+        let upload =
+            self.upload.as_mut().context("its first part is missing").with_context(context)?;
+        upload.add(put, part, &mut self.count).await.with_context(context)?;
+        if part.is_last {
+            self.upload = None;
         }
         Ok(())
     }
@@ -202,7 +293,7 @@ impl Import {
         // Spreads the lanes over the endpoints.
         let first = number % plan.endpoints.len();
         plan.endpoints.rotate_left(first);
-        self.in_flight.spawn_local(async move { (number, plan.send_until_done(puts).await) });
+        self.in_flight.spawn_local(async move { (number, plan.send_all(puts).await) });
     }
 }
 
@@ -219,14 +310,30 @@ enum BatchError {
 }
 
 impl ImportPlan {
-    async fn send_until_done(mut self, mut puts: Vec<Put>) -> anyhow::Result<ImportCount> {
+    /// A batch has one database.
+    async fn send_all(mut self, puts: Vec<Put>) -> anyhow::Result<ImportCount> {
+        let mut batches: BTreeMap<Space, Vec<Put>> = BTreeMap::new();
+        for put in puts {
+            batches.entry(put.space).or_default().push(put);
+        }
         let mut count = ImportCount::default();
+        for batch in batches.into_values() {
+            self.send_until_done(batch, &mut count).await?;
+        }
+        Ok(count)
+    }
+
+    async fn send_until_done(
+        &mut self,
+        mut puts: Vec<Put>,
+        count: &mut ImportCount,
+    ) -> anyhow::Result<()> {
         let mut retry_interval = RETRY_INTERVAL_MIN;
         let mut last_success = Instant::now();
         loop {
             let attempted = puts.len();
-            let failure = match self.send_once(&mut puts, &mut count).await {
-                Ok(()) => return Ok(count),
+            let failure = match self.send_once(&mut puts, count).await {
+                Ok(()) => return Ok(()),
                 Err(BatchError::Permanent(error)) => return Err(error),
                 Err(BatchError::Temporary(error)) => error,
             };
@@ -236,11 +343,9 @@ impl ImportPlan {
             }
             count.repeated += puts.len() as u64;
             if last_success.elapsed() > self.retry_for {
-                let line = puts.first().map_or(0, |put| put.line);
-                return Err(failure.context(format!(
-                    "cannot write line {line}: retried for {:?}",
-                    self.retry_for
-                )));
+                let line = puts.first().map(Put::describe).unwrap_or_default();
+                return Err(failure
+                    .context(format!("cannot write {line}: retried for {:?}", self.retry_for)));
             }
             tokio::time::sleep(retry_interval).await;
             retry_interval = (retry_interval * 2).min(RETRY_INTERVAL_MAX);
@@ -248,31 +353,24 @@ impl ImportPlan {
         }
     }
 
-    /// Sends `puts`, and removes those that succeed. Fails if any are left.
-    async fn send_once(
-        &self,
-        puts: &mut Vec<Put>,
-        count: &mut ImportCount,
-    ) -> Result<(), BatchError> {
+    fn client(&self) -> Client {
+        Client::new(self.endpoints.clone(), self.timeout).with_authorities(self.authorities.clone())
+    }
+
+    /// Returns one result for each put.
+    async fn post(&self, space: Space, puts: &[PutOp<'_>]) -> Result<Vec<BatchResult>, BatchError> {
         let mut body = b"{\"ops\":[".to_vec();
         for (index, put) in puts.iter().enumerate() {
             body.extend_from_slice(if index == 0 { b"\n" } else { b",\n" });
-            let if_version = self.only_absent.then_some(0);
-            PutOp {
-                key: &put.key,
-                value: &put.value,
-                if_version,
-                expires_at_ms: put.expires_at_ms,
-            }
-            .write(&mut body);
+            put.write(&mut body);
         }
         body.extend_from_slice(b"]}\n");
         let request = Request::new(Method::POST, "/v1/batch")
+            .in_database(space)
             .header("content-type", "application/json")
             .body(body);
-        let client = Client::new(self.endpoints.clone(), self.timeout)
-            .with_authorities(self.authorities.clone());
-        let response = client.send(&request).await.and_then(|response| response.into_success());
+        let response =
+            self.client().send(&request).await.and_then(|response| response.into_success());
         let response = response.map_err(|error| match error {
             ClientError::Refused(response) if !is_temporary(response.status) => {
                 BatchError::Permanent(ClientError::Refused(response).into())
@@ -288,23 +386,34 @@ impl ImportPlan {
                 puts.len()
             )));
         }
+        Ok(response.results)
+    }
+
+    /// Sends `puts`, and removes those that succeed. Fails if any are left.
+    async fn send_once(
+        &self,
+        puts: &mut Vec<Put>,
+        count: &mut ImportCount,
+    ) -> Result<(), BatchError> {
+        let if_version = self.only_absent.then_some(0);
+        let ops: Vec<_> = puts.iter().map(|put| PutOp { if_version, ..put.op() }).collect();
+        let results = self.post(puts[0].space, &ops).await?;
         let mut failed: Vec<Put> = Vec::new();
         let mut failure = None;
         // If a line of a key failed, its later lines must follow in the next attempt.
         let mut failed_keys: BTreeSet<Vec<u8>> = BTreeSet::new();
-        for (put, result) in puts.drain(..).zip(response.results) {
+        for (put, result) in puts.drain(..).zip(results) {
             match result.status {
                 200..300 if failed_keys.contains(&put.key) => failed.push(put),
+                200..300 if put.kind == Kind::Delete => {}
                 200..300 if result.expired => count.expired += 1,
                 200..300 => count.written += 1,
                 412 if self.only_absent => count.skipped += 1,
                 status => {
-                    let detail =
-                        result.detail.unwrap_or_else(|| "the server gave no reason".to_owned());
-                    let error = anyhow!("{detail} (status {status})");
+                    let error = result.error();
                     if !is_temporary(status) {
                         return Err(BatchError::Permanent(
-                            error.context(format!("line {} was refused", put.line)),
+                            error.context(format!("{} was refused", put.describe())),
                         ));
                     }
                     failure.get_or_insert(error);
@@ -363,7 +472,7 @@ mod tests {
     }
 
     fn put(line: u64, key: &str, value: &str) -> Put {
-        Put { offset: line * 10, line, key: key.into(), value: value.into(), expires_at_ms: None }
+        Put { offset: line * 10, line, key: key.into(), value: value.into(), ..Put::default() }
     }
 
     fn import(endpoint: Endpoint, only_absent: bool) -> Import {
@@ -414,6 +523,23 @@ mod tests {
                 "{\"ops\":[\n{\"put\":{\"key\":\"a\",\"value\":\"1\"}},\n\
                  {\"put\":{\"key\":\"a\",\"value\":\"2\"}}]}\n"
             );
+        });
+    }
+
+    #[test]
+    fn unfinished_collection_is_not_acknowledged() {
+        run(async {
+            let (endpoint, _) = serve(&[&[201], &[412]]).await;
+            let mut import = import(endpoint, false);
+            let part = |number| {
+                let value_type = flotilla_types::ValueType::List;
+                let kind = Kind::Items(Part { value_type, number, is_last: number == 2 });
+                Put { kind, ..put(number, "k", r#"[{"value":"v"}]"#) }
+            };
+            import.put(part(1), 20).await.expect("the first part");
+            let error = import.put(part(2), 30).await.expect_err("another writer");
+            assert!(format!("{error:#}").contains("line 2: the key has changed"), "{error:#}");
+            assert_eq!(import.acknowledged_offset(), 0);
         });
     }
 

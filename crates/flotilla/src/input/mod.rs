@@ -7,6 +7,7 @@
 //! part of it is left out, there is a warning.
 
 mod cell_warnings;
+mod collection;
 mod decompress;
 mod header;
 mod json;
@@ -28,6 +29,8 @@ pub use record::Record;
 pub use source::Source;
 
 use anyhow::bail;
+use collection::PartOrder;
+use flotilla_types::Space;
 use json::JsonReader;
 use options::Format;
 use std::collections::BTreeMap;
@@ -45,6 +48,10 @@ pub struct Records {
     options: InputOptions,
     warnings: Warnings,
     count: u64,
+    order: PartOrder,
+    target: Option<Space>,
+    /// The database of the first record.
+    source: Option<Space>,
 }
 
 enum Reader {
@@ -81,7 +88,22 @@ impl Records {
         } else {
             Reader::Json(JsonReader::new(options))
         };
-        Ok(Records { text, reader, options: options.clone(), warnings, count: 0 })
+        Ok(Records {
+            text,
+            reader,
+            options: options.clone(),
+            warnings,
+            count: 0,
+            order: PartOrder::default(),
+            target: None,
+            source: None,
+        })
+    }
+
+    /// Moves all records to this database. They must come from one.
+    #[must_use]
+    pub fn into_database(self, target: Option<Space>) -> Records {
+        Records { target, ..self }
     }
 
     /// The next record, or `None` at the end.
@@ -89,8 +111,8 @@ impl Records {
     /// # Errors
     /// If the input is invalid or ambiguous. The error names the line.
     pub fn read(&mut self) -> anyhow::Result<Option<Record>> {
-        let Records { text, reader, options, warnings, count } = self;
-        let record = match reader {
+        let Records { text, reader, options, warnings, count, order, target, source } = self;
+        let mut record = match reader {
             Reader::Empty => None,
             Reader::Json(reader) => reader.read(text, options, warnings)?,
             Reader::Table(reader) => reader.read(text, options, warnings)?,
@@ -101,6 +123,13 @@ impl Records {
                 "expires_at_ms is a time in 1970, so the key is skipped: leave it out for a key \
                  that does not expire",
             );
+        }
+        order.check(record.as_ref())?;
+        if let (Some(record), Some(target)) = (&mut record, *target) {
+            if *source.get_or_insert(record.space) != record.space {
+                bail!("line {}: --db would merge several databases: export only one", record.line);
+            }
+            record.space = target;
         }
         *count += u64::from(record.is_some());
         Ok(record)

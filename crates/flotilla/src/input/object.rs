@@ -1,5 +1,6 @@
 //! Converts one JSON object to a record, as Flotilla, Consul or etcd means it.
 
+use super::collection::{CollectionFields, parse_db};
 use super::record::{Draft, Field, Record, excerpt, is_same_name};
 use super::{InputOptions, Warnings};
 use anyhow::{anyhow, bail};
@@ -75,12 +76,15 @@ impl Object<'_> {
     ) -> anyhow::Result<Record> {
         let mut draft = Draft::default();
         let mut has_null_value = false;
+        let mut collection = CollectionFields::default();
         for (name, json) in self.fields() {
             let is_null = json.get() == "null";
             match Field::named(name, options) {
                 Some(Field::Value) if is_null => has_null_value = true,
                 Some(_) if is_null => {}
                 Some(field) => dialect.set(&mut draft, field, name, json, options)?,
+                None if name == "db" => draft.space = parse_db(json.get())?,
+                None if self.is_collection(options) && collection.set(name, json.get()) => {}
                 None if name == "error" && is_null => {}
                 None => {
                     let is_this = |(store, known, _): &&(Dialect, &str, _)| {
@@ -97,13 +101,24 @@ impl Object<'_> {
                 }
             }
         }
-        if draft.value.is_none() && dialect != Dialect::Plain {
+        if let Some((part, items)) = collection.finish()? {
+            draft.part = Some(part);
+            draft.value = Some(items);
+        } else if draft.value.is_none() && dialect != Dialect::Plain {
             // Both stores omit an empty value.
             draft.value = Some(Vec::new());
         } else if draft.value.is_none() && has_null_value {
             draft.value = Some(value_text("value", RawValue::NULL, options)?.into_bytes());
         }
         draft.finish(line)
+    }
+
+    fn is_collection(&self, options: &InputOptions) -> bool {
+        let has = |wanted| self.fields().any(|(name, _)| name == wanted);
+        let is_value = |name| Field::named(name, options).is_some_and(Field::is_value);
+        has("type")
+            && (has("items") || has("length"))
+            && !self.fields().any(|(name, _)| is_value(name))
     }
 
     fn fields(&self) -> impl Iterator<Item = (&str, &RawValue)> {

@@ -1,11 +1,12 @@
 //! The fields of a record, which are the same in JSON and in tables.
 
 use super::InputOptions;
+use crate::part::Part;
 use anyhow::{Context, anyhow, bail};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_api::http::check_expires_at_ms;
-use flotilla_types::KEY_BYTES_MAX;
+use flotilla_types::{KEY_BYTES_MAX, Space};
 
 /// A message shows this many characters of a name or a number.
 const EXCERPT_CHARS_MAX: usize = 40;
@@ -14,7 +15,10 @@ const EXCERPT_CHARS_MAX: usize = 40;
 pub struct Record {
     /// The line in which it starts, from 1.
     pub line: u64,
+    pub space: Space,
     pub key: Vec<u8>,
+    /// With a part, `value` is a JSON list of items.
+    pub part: Option<Part>,
     pub value: Vec<u8>,
     /// In milliseconds since 1970.
     pub expires_at_ms: Option<u64>,
@@ -95,6 +99,8 @@ pub(super) fn excerpt(text: &str) -> String {
 /// Collects the fields of one record.
 #[derive(Default)]
 pub(super) struct Draft {
+    pub(super) space: Space,
+    pub(super) part: Option<Part>,
     pub(super) key: Option<Vec<u8>>,
     pub(super) value: Option<Vec<u8>>,
     expires_at_ms: Option<u64>,
@@ -127,7 +133,14 @@ impl Draft {
             bail!("invalid key of {} bytes: expected 1 to {KEY_BYTES_MAX} bytes", key.len());
         }
         let value = self.value.context("missing value: write \"\" for an empty one")?;
-        Ok(Record { line, key, value, expires_at_ms: self.expires_at_ms })
+        Ok(Record {
+            line,
+            space: self.space,
+            key,
+            part: self.part,
+            value,
+            expires_at_ms: self.expires_at_ms,
+        })
     }
 }
 

@@ -26,7 +26,7 @@ impl Identity {
         pem("PRIVATE KEY", &self.key)
     }
 
-    fn certificate_pem(&self) -> String {
+    pub(super) fn certificate_pem(&self) -> String {
         pem("CERTIFICATE", &self.certificate)
     }
 }

@@ -4,6 +4,7 @@
 mod backup;
 mod chaos;
 mod check;
+mod collections;
 mod commands;
 mod doctor;
 mod health;
@@ -11,8 +12,10 @@ mod input;
 mod key_files;
 mod logs;
 mod messages;
+mod migrate;
 mod older_releases;
 mod operate;
+mod redis;
 mod sharding;
 mod shrink;
 mod start_up;
@@ -23,6 +26,7 @@ mod users;
 use flotilla::local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready, wait_settled};
 use flotilla_client::Client;
 use flotilla_node::protocol::status::ClusterStatus;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
@@ -84,6 +88,10 @@ impl Cluster {
         Cluster::start_with(count, &["--shards", "8"])
     }
 
+    fn small() -> Cluster {
+        Cluster::start_with(1, &["--shards", "2"])
+    }
+
     fn start_with(count: usize, flags: &'static [&'static str]) -> Cluster {
         let mut cluster = Cluster {
             dir: tempfile::tempdir().expect("a temporary directory"),
@@ -99,9 +107,10 @@ impl Cluster {
 
     /// Starts a node with an empty data directory. The first one creates the cluster.
     fn add(&mut self, name: &str) {
-        let addresses = free_addresses(2, None).expect("free ports");
+        let addresses = free_addresses(3, None).expect("free ports");
         let join = self.nodes.first().map(|(spec, _)| spec.http).into_iter().collect();
         let mut spec = NodeSpec::new(name, self.dir.path(), addresses[0], addresses[1], join);
+        spec.resp = Some(addresses[2]);
         spec.flags = self.flags.iter().map(Into::into).collect();
         let _ = std::fs::remove_dir_all(&spec.data_dir);
         let mut process = spec.start(binary()).expect("started");
@@ -131,6 +140,28 @@ impl Cluster {
         let urls: Vec<String> =
             self.nodes.iter().map(|(spec, _)| spec.endpoint().to_string()).collect();
         urls.join(",")
+    }
+
+    /// A client command for this cluster.
+    fn prepare(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(binary());
+        command.args(arguments).env("FLOTILLA_ENDPOINT", self.endpoints()).current_dir(&self.dir);
+        command
+    }
+
+    fn run(&self, arguments: &[&str]) -> (i32, String, String) {
+        outcome(self.prepare(arguments).output().expect("the binary runs"))
+    }
+
+    /// Runs a command that must succeed without a message.
+    fn succeed(&self, arguments: &[&str]) -> String {
+        let (code, out, error) = self.run(arguments);
+        assert_eq!((code, &*error), (0, ""), "{arguments:?}");
+        out
+    }
+
+    fn redis_address(&self) -> SocketAddr {
+        self.nodes[0].0.resp.expect("a Redis port")
     }
 
     /// Runs `flotilla cluster` through the first node. It must succeed.

@@ -81,3 +81,17 @@ fn messages_hide_the_password_of_an_address() {
         assert!(text.contains("[hidden password]@") && !text.contains("hunter"), "{text}");
     }
 }
+
+#[test]
+fn demo_prints_output_of_failed_node_in_lines() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let free = flotilla::local_cluster::free_addresses(2, None).expect("free ports");
+    let addresses = serde_json::json!([free]).to_string();
+    // A file takes the place of the data directory.
+    for (name, text) in [("addresses.json", &*addresses), ("n1", ""), ("n1.output", "earlier\n")] {
+        std::fs::write(dir.path().join(name), text).expect("written");
+    }
+    let (code, _, error) = flotilla(&["demo", "--nodes=1", "--dir", &dir.path().to_string_lossy()]);
+    assert!(code == 1 && error.contains("n1 ended"), "{error}");
+    assert!(error.contains("\n  flotilla: ") && !error.contains("\\n"), "{error}");
+}

@@ -4,13 +4,14 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use flotilla_api::http::{
-    BatchOp, DELETE_RANGE_PARAMETERS, Item, LIMIT_MAX, PutOp, Query, SCAN_PARAMETERS,
-    ScanParameters, SharedItem, accepts_ndjson, decode_key, decode_segment, encode_key,
-    increment_response, parse_batch, parse_if_match, parse_if_none_match, parse_range,
+    BatchOp, Content, DELETE_RANGE_PARAMETERS, Item, ItemParameters, LIMIT_MAX, PutOp, Query,
+    SCAN_PARAMETERS, ScanParameters, SharedItem, accepts_ndjson, decode_key, decode_segment,
+    encode_key, increment_response, parse_batch, parse_if_match, parse_if_none_match, parse_range,
     parse_transaction, put_response, scan_response, write_etag, write_item,
 };
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_types::{Change, Key, Mutation, RequestId, Timestamp, Version};
+use flotilla_commands::transfer::{Cursor, parse_items, write_items};
+use flotilla_types::{Change, Key, Mutation, RequestId, Space, Tag, Timestamp, Version};
 
 fn text(input: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(input)
@@ -59,8 +60,16 @@ pub(super) fn query_seeds() -> Vec<Vec<u8>> {
 
 pub(super) fn batch(input: &[u8]) {
     const VALUE_BYTES_MAX: usize = 64 << 10;
-    let _ = parse_transaction(input, VALUE_BYTES_MAX);
-    let Ok(ops) = parse_batch(input, VALUE_BYTES_MAX) else { return };
+    let _ = parse_transaction(input, Space::DEFAULT, VALUE_BYTES_MAX);
+    let Ok(ops) = parse_batch(input, Space::DEFAULT, VALUE_BYTES_MAX) else { return };
+    for op in &ops {
+        let BatchOp::PutCollection(put) = op else { continue };
+        let Ok(items) = parse_items(put.value_type, &put.items_json) else { continue };
+        let mut json = b"[".to_vec();
+        write_items(&mut json, &items);
+        json.push(b']');
+        assert_eq!(parse_items(put.value_type, &text(&json)), Ok(items));
+    }
     let is_plain_put = |op: &BatchOp| {
         let BatchOp::Write(write) = op else { return false };
         write.condition.is_always() && matches!(write.change, Change::Put { ttl: None, .. })
@@ -72,16 +81,25 @@ pub(super) fn batch(input: &[u8]) {
             continue;
         };
         json.extend_from_slice(if number == 0 { b"" } else { b"," });
-        PutOp { key: key.as_bytes(), value, if_version: None, expires_at_ms: None }
-            .write(&mut json);
+        PutOp {
+            key: key.as_bytes(),
+            content: Content::String(value),
+            if_version: None,
+            expires_at_ms: None,
+        }
+        .write(&mut json);
     }
     json.extend_from_slice(b"]}");
-    assert_eq!(parse_batch(&json, VALUE_BYTES_MAX), Ok(puts));
+    assert_eq!(parse_batch(&json, Space::DEFAULT, VALUE_BYTES_MAX), Ok(puts));
 }
 
 pub(super) fn batch_seeds() -> Vec<Vec<u8>> {
     seeds(&[
         r#"{"ops":[]}"#,
+        r#"{"ops":[{"put":{"key":"a","type":"zset","items":[{"member":"m","score":1.5}]}}]}"#,
+        r#"{"ops":[{"put":{"key":"a","type":"stream","append":true,"if_version":1,"items":[
+            {"id":"1-1","fields":[{"field":"f","value_b64":"/w=="}]},{"group":"g","last_id":"0-0"},
+            {"group":"g","consumer":"c","id":"1-1","delivered_at_ms":5,"deliveries":1}]}}]}"#,
         r#"{"if":[{"key":"a","version":1}],"then":[{"delete":{"key":"a"}}],
             "else":[{"get":{"key":"a"}}]}"#,
         r#"{"ops":[{"put":{"key":"a","value":"1"}},{"get":{"key":"a"}},
@@ -91,8 +109,13 @@ pub(super) fn batch_seeds() -> Vec<Vec<u8>> {
 }
 
 pub(super) fn cursor(input: &[u8]) {
+    let key = Key::new("key").expect("a key");
+    if let Some(cursor) = Cursor::decode(input) {
+        cursor.command(&key.to_bytes(), 2);
+    }
     let query = format!("cursor={}", text(input));
     let Ok(query) = Query::parse(Some(&query), SCAN_PARAMETERS) else { return };
+    let _ = ItemParameters::parse(&query, &key);
     let Ok(parameters) = ScanParameters::parse(&query, LIMIT_MAX) else { return };
     let again = format!("cursor={}", parameters.cursor(parameters.range.clone()));
     let again = Query::parse(Some(&again), SCAN_PARAMETERS)
@@ -138,10 +161,15 @@ pub(super) fn json_answers(input: &[u8]) {
     is_json(increment_response(i64::from(tail.len() as u32), version));
     let item = Item { key: &key, version, value: Some(tail), expires_at: Some(Timestamp(7)) };
     let value = Bytes::copy_from_slice(tail);
-    let shared =
-        SharedItem { key: &key, version, value: Some(&value), expires_at: item.expires_at };
+    let shared = SharedItem {
+        key: &key,
+        version,
+        tag: Tag::STRING,
+        value: Some(&value),
+        expires_at: item.expires_at,
+    };
     let items = [shared, SharedItem { value: None, ..shared }];
-    is_json(scan_response(items.into_iter(), Some("c")).flatten().collect());
+    is_json(scan_response(items.into_iter(), Some("c"), |_, _, _| ()).flatten().collect());
     let mut json = Vec::new();
     write_item(&mut json, &item);
     let item = is_json(json);

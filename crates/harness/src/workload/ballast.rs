@@ -48,7 +48,7 @@ pub async fn write(
             line: number + 1,
             key: key(number),
             value: value(number, value_bytes),
-            expires_at_ms: None,
+            ..Put::default()
         };
         import.put(put, number + 1).await.context("writing the ballast")?;
     }

@@ -13,12 +13,13 @@ use crate::runtime::admission::Permit;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use flotilla_api::http::{Query, parse_if_match, parse_if_none_match};
+use flotilla_api::http::{Query, decode_key_in, parse_if_match, parse_if_none_match};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::Gateway;
 use flotilla_node::protocol::access::TokenHash;
+use flotilla_node::protocol::call::CALLS_LEVEL;
 use flotilla_node::protocol::request::{Reply, Request};
-use flotilla_types::{Condition, RequestId};
+use flotilla_types::{Condition, Key, RequestId, Space};
 use hyper::Method;
 use hyper::header::{
     ACCEPT, CONTENT_RANGE, EXPECT, HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH,
@@ -41,6 +42,8 @@ pub(super) struct HttpRequest<'a, B> {
     pub(super) query: Query,
     /// `?timeout=`, from the start of the request.
     pub(super) timeout: Duration,
+    /// `?db=`.
+    pub(super) space: Space,
     /// `None`: only public routes are allowed.
     pub(super) caller: Option<Rc<Caller>>,
     pub(super) connection: &'a ConnectionState,
@@ -99,16 +102,35 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         };
         check_access(route, &query, caller.as_deref())?;
         let timeout = query.timeout()?;
-        Ok(HttpRequest {
+        let space = query.database()?;
+        let request = HttpRequest {
             server,
             query,
             timeout,
+            space,
             caller,
             connection,
             parts,
             began,
             permit: Cell::new(None),
-        })
+        };
+        if !space.is_default() {
+            request.require_upgrade("databases other than 0")?;
+        }
+        Ok(request)
+    }
+
+    /// The key in a path, in the database of the request.
+    pub(super) fn key(&self, path: &str) -> Result<Key, Problem> {
+        decode_key_in(self.space, path)
+    }
+
+    pub(super) fn require_upgrade(&self, features: &str) -> Result<(), Problem> {
+        if self.gateway()?.format_level() >= CALLS_LEVEL {
+            return Ok(());
+        }
+        let detail = format!("{features} need new formats: run `flotilla cluster finish-upgrade`");
+        Err(Problem::new(ErrorCode::UpgradeUnfinished, detail))
     }
 
     /// Passes a request to the node, with the remaining time. Not `async`, because the future would

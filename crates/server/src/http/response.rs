@@ -7,9 +7,10 @@ use bytes::Bytes;
 use flotilla_api::http::{Pieces, write_etag};
 use flotilla_api::{
     EXPIRES_HEADER, ErrorCode, LAG_HEADER, OUTCOME_HEADER, PROBLEM_CONTENT_TYPE, Problem,
+    TYPE_HEADER,
 };
 use flotilla_node::protocol::request::{Failure, FailureReason};
-use flotilla_types::{Outcome, Timestamp, Version};
+use flotilla_types::{Outcome, Timestamp, ValueType, Version};
 use hyper::header::{HeaderMap, HeaderValue};
 use hyper::{Method, StatusCode};
 use std::rc::Rc;
@@ -27,6 +28,8 @@ pub(super) struct Response {
     pub(super) content_type: Option<&'static str>,
     pub(super) etag: Option<Version>,
     pub(super) expires_at: Option<Timestamp>,
+    /// Only for collections.
+    pub(super) value_type: Option<ValueType>,
     /// Whether a failed write was applied.
     pub(super) outcome: Option<Outcome>,
     pub(super) allow: Option<&'static str>,
@@ -56,6 +59,7 @@ impl Response {
             content_type: None,
             etag: None,
             expires_at: None,
+            value_type: None,
             outcome: None,
             allow: None,
             lag_ms: None,
@@ -184,6 +188,9 @@ impl Response {
         }
         if let Some(deadline) = self.expires_at {
             add(EXPIRES_HEADER, digits.format(deadline.0).as_bytes());
+        }
+        if let Some(value_type) = self.value_type {
+            add(TYPE_HEADER, value_type.name().as_bytes());
         }
         if let Some(outcome) = self.outcome {
             add(OUTCOME_HEADER, outcome.as_str().as_bytes());

@@ -288,13 +288,15 @@ impl<'a> Route<'a> {
     /// The allowed query parameters; `None` if they are not checked.
     pub(super) fn parameters(self) -> Option<&'static [&'static str]> {
         match self {
-            Route::KvGet(_) => Some(&["timeout", "consistency", "wait"]),
-            Route::Watch => Some(&["timeout", "key", "prefix", "initial", "keys_only", "from"]),
+            Route::KvGet(_) => Some(&["timeout", "consistency", "wait", "db", "limit", "cursor"]),
+            Route::Watch => {
+                Some(&["timeout", "key", "prefix", "initial", "keys_only", "from", "db"])
+            }
             Route::Backup => Some(&["timeout", "bytes_per_second", "from", "record"]),
             Route::BackupRecord => Some(&["timeout", "restore_point_ms"]),
             Route::Restore => Some(&["timeout"]),
-            Route::KvPut(_) => Some(&["timeout", "ttl"]),
-            Route::KvIncrement(_) => Some(&["timeout", "by"]),
+            Route::KvPut(_) => Some(&["timeout", "ttl", "db"]),
+            Route::KvIncrement(_) => Some(&["timeout", "by", "db"]),
             Route::Scan => Some(SCAN_PARAMETERS),
             Route::DeleteRange => Some(DELETE_RANGE_PARAMETERS),
             Route::Batch | Route::Transaction => Some(BATCH_PARAMETERS),
@@ -311,9 +313,8 @@ impl<'a> Route<'a> {
             Route::Cluster => Some(&["timeout", "consistency"]),
             Route::UserRotate(_) => Some(&["timeout", "now"]),
             Route::JoinTokenCreate => Some(&["timeout", "expires", "rotate"]),
-            Route::KvDelete(_) | Route::Join | Route::Locate(_) | Route::Stats => {
-                Some(&["timeout"])
-            }
+            Route::KvDelete(_) | Route::Locate(_) => Some(&["timeout", "db"]),
+            Route::Join | Route::Stats => Some(&["timeout"]),
             Route::JoinTokens | Route::Users | Route::UserCreate | Route::UserDelete(_) => {
                 Some(&["timeout"])
             }

@@ -3,16 +3,19 @@
 //! After Ctrl-C, a crash or a failure, the same command continues after the acknowledged records.
 //! So it may write some records twice, which overwrites later changes of their keys.
 
+mod redis;
 mod state;
 
 use super::resume::{interruption, is_stream};
 use super::{CommandError, Target, print_line};
 use anyhow::{Context, anyhow};
 use clap::Args;
-use flotilla::import::{Import, ImportCount, ImportPlan, Put};
+use flotilla::import::{Import, ImportCount, ImportPlan, Kind, Put};
 use flotilla::input::{InputOptions, Record, Records, Source};
 use flotilla::output::warn;
-use flotilla_api::http::parse_duration;
+use flotilla_api::http::{parse_database, parse_duration};
+use flotilla_client::{Authorities, key_files};
+use flotilla_types::Space;
 use indicatif::{HumanCount, ProgressBar, ProgressFinish, ProgressStyle};
 use state::StateFile;
 use std::fs::File;
@@ -30,6 +33,19 @@ const STEP_RECORDS: u64 = 256;
 pub(crate) struct ImportArgs {
     /// The file; standard input by default.
     file: Option<PathBuf>,
+    /// Copy a running Redis: redis://HOST:PORT, or rediss:// for TLS. Add /3 for only database 3.
+    /// The password is in the URL, or in REDISCLI_AUTH.
+    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "dry_run", "InputOptions"])]
+    from: Option<String>,
+    /// With --from: keep copying changes until Ctrl-C. The databases must be empty.
+    #[arg(long, requires = "from", conflicts_with_all = ["only_absent", "file"])]
+    follow: bool,
+    /// Certificate authority for rediss:// [default: those of the system].
+    #[arg(long, value_name = "FILE", requires = "from", value_parser = read_authorities)]
+    from_ca: Option<Authorities>,
+    /// Write to this database, from 0 to 15 [default: the one that each key comes from].
+    #[arg(long, value_name = "NUMBER", value_parser = parse_database)]
+    db: Option<Space>,
     /// Number of batches in flight.
     #[arg(long, value_name = "COUNT", default_value = "8")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=256))]
@@ -62,8 +78,16 @@ struct Transfer {
     bar: ProgressBar,
 }
 
+fn read_authorities(file: &str) -> Result<Authorities, String> {
+    Authorities::from_pem(&key_files::read("--from-ca", file.as_ref())?)
+}
+
 impl ImportArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
+        if let Some(url) = &self.from {
+            redis::run(&self, url).await?;
+            return Ok(ExitCode::SUCCESS);
+        }
         let source = self.open().with_context(|| format!("cannot read {}", self.name()))?;
         if !self.dry_run && !source.can_repeat() {
             self.write(&source, None).await?;
@@ -106,7 +130,7 @@ impl ImportArgs {
     }
 
     fn read(&self, source: &Source) -> anyhow::Result<Records> {
-        Records::open(source.bytes()?, &self.input)
+        Ok(Records::open(source.bytes()?, &self.input)?.into_database(self.db))
     }
 
     /// Reads the whole input and returns the number of its records.
@@ -185,15 +209,18 @@ impl ImportArgs {
         if count > 0 {
             bar.println(format!("continuing after {} keys", HumanCount(count)));
         }
-        let plan = ImportPlan {
+        Ok(Transfer { records, count, import: Import::new(self.plan(), count), state_file, bar })
+    }
+
+    fn plan(&self) -> ImportPlan {
+        ImportPlan {
             endpoints: self.target.endpoints(),
             authorities: self.target.authorities(),
             timeout: self.target.timeout,
             lanes: usize::from(self.jobs),
             retry_for: self.retry_for,
             only_absent: self.only_absent,
-        };
-        Ok(Transfer { records, count, import: Import::new(plan, count), state_file, bar })
+        }
     }
 
     fn print_warnings(&self, records: &Records) {
@@ -236,21 +263,24 @@ impl Transfer {
             if let Some(state_file) = &mut self.state_file {
                 state_file.add(&record);
             }
-            let Record { line, key, value, expires_at_ms } = record;
-            let put = Put { offset: self.count, line, key, value, expires_at_ms };
+            let Record { line, space, key, part, value, expires_at_ms } = record;
+            let kind = part.map_or(Kind::String, Kind::Items);
+            let put = Put { offset: self.count, line, space, key, kind, value, expires_at_ms };
             self.count += 1;
             self.import.put(put, self.count).await?;
-            if !self.count.is_multiple_of(STEP_RECORDS) {
+            if part.is_some_and(|part| !part.is_whole()) {
+                self.bar.set_position(self.count);
+            } else if self.count.is_multiple_of(STEP_RECORDS) {
+                self.bar.set_position(self.import.acknowledged_offset());
+            } else {
                 continue;
             }
             tokio::task::yield_now().await;
-            let acknowledged = self.import.acknowledged_offset();
-            self.bar.set_position(acknowledged);
             if let Some(state_file) = &mut self.state_file
                 && saved_at.elapsed() >= SAVE_INTERVAL
             {
                 saved_at = Instant::now();
-                state_file.save(acknowledged);
+                state_file.save(self.import.acknowledged_offset());
             }
         }
         self.import.finish().await

@@ -149,7 +149,10 @@ impl Position {
         let expiry = record.expires_at_ms.unwrap_or(u64::MAX);
         let numbers = [record.key.len() as u64, record.value.len() as u64, expiry];
         let numbers = numbers.map(u64::to_le_bytes);
-        let parts = [numbers.as_flattened(), &record.key, &record.value];
+        // Strings of database 0 have the checksums of earlier releases.
+        let place = [record.space.number(), record.part.map_or(0, |part| part.value_type as u8)];
+        let place = if place == [0, 0] { &[][..] } else { &place };
+        let parts = [numbers.as_flattened(), &record.key, &record.value, place];
         let checksum = parts.into_iter().fold(self.checksum, crc32c::crc32c_append);
         Position { records: self.records + 1, checksum }
     }

@@ -4,6 +4,7 @@ mod admin;
 mod backup;
 mod batch;
 mod cluster;
+mod collection;
 mod dashboard;
 mod delete_range;
 pub mod join;
@@ -114,7 +115,10 @@ fn condition_problem() -> Problem {
 
 fn refusal_problem(refusal: WriteRefusal) -> Problem {
     match refusal {
-        WriteRefusal::NotAnInteger | WriteRefusal::WrongType => {
+        WriteRefusal::WrongType => {
+            Problem::new(ErrorCode::WrongType, "the key is a collection, not a string")
+        }
+        WriteRefusal::NotAnInteger => {
             Problem::new(ErrorCode::NotAnInteger, "the value is not a 64-bit decimal integer")
         }
         WriteRefusal::Overflow => Problem::new(

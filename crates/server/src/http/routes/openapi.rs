@@ -164,7 +164,7 @@ mod tests {
                 let headers = ["if_match", "if_none_match", "idempotency_key", "last_event_id"];
                 let named: BTreeSet<&str> = named
                     .filter(|name| !headers.contains(name))
-                    .map(|name| name.trim_start_matches("watched_"))
+                    .map(|name| name.trim_start_matches("watched_").trim_start_matches("item_"))
                     .collect();
                 let taken: BTreeSet<&str> = route(method, &path)
                     .parameters()

@@ -1,11 +1,11 @@
 //! `GET` and `HEAD /v1/kv/{key}`.
 
-use super::{condition_problem, unexpected};
+use super::{collection, condition_problem, unexpected};
 use crate::http::request::HttpRequest;
 use crate::http::response::Response;
 use crate::listener::node::Backend;
 use crate::runtime::unread_replies::lacks_space;
-use flotilla_api::http::{Consistency, decode_key};
+use flotilla_api::http::Consistency;
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_node::protocol::request::{Reply, Request};
 use flotilla_types::{Condition, Outcome};
@@ -21,11 +21,15 @@ pub(super) async fn get<B: Backend>(
     if matches!(&reply, Reply::Failed(failure) if lacks_space(failure)) {
         reply = Box::pin(retry(request, parse(request, key)?)).await;
     }
+    let is_paged = ["cursor", "limit"].iter().any(|name| request.query.value(name).is_some());
+    if is_paged || collection::head_of(&reply).is_some() {
+        return Box::pin(collection::response(request, request.key(key)?, reply, &condition)).await;
+    }
     Ok(response(reply, &condition))
 }
 
 fn parse<B: Backend>(request: &HttpRequest<'_, B>, key: &str) -> Result<Request, Problem> {
-    let key = decode_key(key)?;
+    let key = request.key(key)?;
     Ok(match request.query.consistency()? {
         Consistency::Linearizable => Request::Get { key },
         Consistency::Stale => Request::GetStale { key },

@@ -4,6 +4,7 @@
 //! the memory of one page, and nothing on the nodes. If a page fails, the last line contains the
 //! error and the body ends without its final chunk, so that the client cannot take it for complete.
 
+use super::collection::write_summary;
 use crate::http::HttpServer;
 use crate::http::access::{Caller, forbidden};
 use crate::http::request::HttpRequest;
@@ -55,7 +56,7 @@ async fn page<B: Backend>(
     };
     let encode = |page: &ScanPage| {
         let cursor = page.rest.clone().map(|rest| parameters.cursor(rest));
-        scan_response(page.items.iter().map(item_of), cursor.as_deref())
+        scan_response(page.items.iter().map(item_of), cursor.as_deref(), write_summary)
     };
     let page = fetch_encoded(server, request, timeout, encode).await?;
     Ok(Response::json_pieces(page.pieces, page.space))
@@ -126,8 +127,8 @@ async fn stream<B: Backend>(
     })
 }
 
-fn item_of(ScanItem { key, version, value, expires_at, .. }: &ScanItem) -> SharedItem<'_> {
-    SharedItem { key, version: *version, value: value.as_ref(), expires_at: *expires_at }
+fn item_of(ScanItem { key, version, tag, value, expires_at }: &ScanItem) -> SharedItem<'_> {
+    SharedItem { key, version: *version, tag: *tag, value: value.as_ref(), expires_at: *expires_at }
 }
 
 fn encode_lines(page: &ScanPage) -> Pieces {
@@ -135,7 +136,7 @@ fn encode_lines(page: &ScanPage) -> Pieces {
     let bytes: usize = page.items.iter().map(|item| item.bytes() + 32).sum();
     pieces.text().reserve(bytes.min(2 * PAGE_BYTES_MAX as usize));
     for item in &page.items {
-        item_of(item).write(&mut pieces);
+        item_of(item).write(&mut pieces, write_summary);
         pieces.text().push(b'\n');
     }
     pieces

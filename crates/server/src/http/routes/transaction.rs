@@ -1,6 +1,7 @@
 //! `POST /v1/txn`: conditions and operations on any keys, atomically.
 
 use super::batch::{absent, lost};
+use super::collection::write_summary;
 use super::{refusal_problem, unexpected};
 use crate::http::access::forbidden;
 use crate::http::request::HttpRequest;
@@ -33,7 +34,7 @@ pub(super) async fn transaction<B: Backend>(
     let json = request.read_body(body, Transaction::data_bytes_max(value_bytes_max)).await?;
     let mut permit = request.permit()?;
     let parse = || {
-        let transaction = parse_transaction(&json, value_bytes_max)?;
+        let transaction = parse_transaction(&json, request.space, value_bytes_max)?;
         let count = transaction.checks.len() + transaction.operations().count();
         Ok((transaction, count))
     };
@@ -68,7 +69,7 @@ pub(super) async fn transaction<B: Backend>(
         .into_iter()
         .zip(&deletes[usize::from(succeeded)])
         .map(|(result, is_delete)| result_of(result, *is_delete));
-    let pieces = transaction_response(succeeded, &results.collect::<Vec<_>>());
+    let pieces = transaction_response(succeeded, &results.collect::<Vec<_>>(), write_summary);
     let space = budget.charge(pieces.memory_bytes());
     Ok(Response::json_pieces(pieces, space))
 }
@@ -76,8 +77,8 @@ pub(super) async fn transaction<B: Backend>(
 fn result_of(result: OperationResult, is_delete: bool) -> BatchResult {
     match result {
         OperationResult::Absent => absent(),
-        OperationResult::Value { version, value, expires_at, .. } => {
-            BatchResult::Value { version, value, expires_at }
+        OperationResult::Value { version, tag, value, expires_at } => {
+            BatchResult::Value { version, tag, value, expires_at }
         }
         OperationResult::Written(MutationResult::Put { version, created }) => {
             BatchResult::Put { version, created }

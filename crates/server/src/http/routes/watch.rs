@@ -1,6 +1,7 @@
 //! `GET /v1/watch`: server-sent events. `GET /v1/kv/{key}?wait=`: a get that waits for a change.
 
-use super::{feed_problem, read};
+use super::collection::{self, write_summary};
+use super::feed_problem;
 use crate::http::HttpServer;
 use crate::http::access::{Caller, forbidden};
 use crate::http::request::HttpRequest;
@@ -11,12 +12,12 @@ use crate::runtime::unread_replies::Reservation;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use flotilla_api::http::{Consistency, Pieces, Query, SharedItem, decode_key};
+use flotilla_api::http::{Consistency, Pieces, Query, SharedItem};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::{Watch, WatchEvent};
 use flotilla_node::Request;
 use flotilla_node::protocol::watch::{ChangeKind, Filter, KeyChange};
-use flotilla_types::{KEY_BYTES_MAX, KeyRange, Space};
+use flotilla_types::{KEY_BYTES_MAX, KeyRange, Tag};
 use hyper::StatusCode;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -47,7 +48,7 @@ pub(in crate::http) fn parse_filter(query: &Query) -> Result<Filter, Problem> {
         ));
     }
     Ok(Filter {
-        spaces: Space::DEFAULT.into(),
+        spaces: query.database()?.into(),
         prefix: Bytes::copy_from_slice(prefix),
         is_exact,
         keys_only: query.switch("keys_only")?.unwrap_or(false),
@@ -147,9 +148,11 @@ impl<B: Backend> Events<B> {
             out.text().extend_from_slice(part.as_bytes());
         }
         match event {
-            WatchEvent::Change(KeyChange { key, version, deadline, value, .. }) => {
+            WatchEvent::Change(KeyChange { key, version, deadline, tag, value, .. }) => {
                 let value = (name == "put" && !self.keys_only).then_some(value);
-                SharedItem { key, version: *version, value, expires_at: *deadline }.write(out);
+                let tag = if name == "put" { *tag } else { Tag::STRING };
+                let item = SharedItem { key, version: *version, tag, value, expires_at: *deadline };
+                item.write(out, write_summary);
             }
             WatchEvent::Progress { unavailable } if !unavailable.is_empty() => {
                 out.text().extend(
@@ -172,7 +175,7 @@ pub(super) async fn get_after_change<B: Backend>(
     time: Duration,
 ) -> Result<Response, Problem> {
     let server = request.server;
-    let key = decode_key(key)?;
+    let key = request.key(key)?;
     let condition = request.condition()?;
     let deadline = Instant::now() + time;
     if request.query.consistency()? == Consistency::Stale {
@@ -194,7 +197,7 @@ pub(super) async fn get_after_change<B: Backend>(
                 .await
                 .map_err(feed_problem)?;
         let reply = server.request(Request::Get { key: key.clone() }, request.timeout).await;
-        let response = read::response(reply, &condition);
+        let response = collection::response(request, key.clone(), reply, &condition).await?;
         let caller = request.caller.as_ref().ok_or_else(forbidden)?;
         if !caller.may_still_read(&*server.backend, &filter.range()) {
             return Err(forbidden());

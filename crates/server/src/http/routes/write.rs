@@ -5,7 +5,7 @@ use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
 use crate::listener::node::Backend;
-use flotilla_api::http::{decode_key, increment_response, put_response};
+use flotilla_api::http::{increment_response, put_response};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_node::protocol::request::{Reply, Request};
 use flotilla_types::{Change, Key, Mutation, MutationResult, Outcome, Ttl};
@@ -16,7 +16,7 @@ pub(super) async fn put<B: Backend>(
     key: &str,
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
-    let key = decode_key(key)?;
+    let key = request.key(key)?;
     let condition = request.condition()?;
     let request_id = request.request_id()?;
     let ttl = request.query.ttl()?.map(Ttl::For);
@@ -40,7 +40,7 @@ pub(super) async fn delete<B: Backend>(
     request: &HttpRequest<'_, B>,
     key: &str,
 ) -> Result<Response, Problem> {
-    let key = decode_key(key)?;
+    let key = request.key(key)?;
     let condition = request.condition()?;
     let request_id = request.request_id()?;
     let mutation = Mutation { key, change: Change::Delete, condition, request_id };
@@ -52,7 +52,7 @@ pub(super) async fn increment<B: Backend>(
     key: &str,
     body: &RequestBody,
 ) -> Result<Response, Problem> {
-    let key = decode_key(key)?;
+    let key = request.key(key)?;
     let condition = request.condition()?;
     let request_id = request.request_id()?;
     let by = request.query.by()?;

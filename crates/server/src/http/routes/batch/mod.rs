@@ -5,8 +5,10 @@
 //! outcome, the batch does not write that key again, because the first write may still be applied.
 //! With an `Idempotency-Key`, a refused write stops them too: a retry would apply it after them.
 
+mod collections;
 mod gets;
 
+use super::collection::write_summary;
 use super::{condition_problem, refusal_problem};
 use crate::http::access::{Caller, forbidden};
 use crate::http::request::HttpRequest;
@@ -75,12 +77,13 @@ pub(super) async fn batch<B: Backend>(
     let json = request.read_body(body, 2 * value_bytes_max).await?;
     let mut permit = request.permit()?;
     let parse = || {
-        let ops = parse_batch(&json, value_bytes_max)?;
+        let ops = parse_batch(&json, request.space, value_bytes_max)?;
         let count = ops.len();
         Ok((ops, count))
     };
     let ops = parse_operations(&mut permit, request.memory_deadline(), parse).await?;
     drop(json);
+    collections::check(request, &ops)?;
     let deadline = Instant::now() + request.time_left()?;
     let budget = &request.server.unread.responses;
     let permit = RefCell::new(permit);
@@ -98,7 +101,7 @@ pub(super) async fn batch<B: Backend>(
     if results.iter().any(is_forbidden) {
         request.audit("some operations were refused".to_owned());
     }
-    let pieces = batch_response(&results);
+    let pieces = batch_response(&results, write_summary);
     let space = budget.charge(pieces.memory_bytes());
     Ok(Response::json_pieces(pieces, space))
 }
@@ -182,6 +185,7 @@ impl<B: Backend> Batch<B> {
         }
         match op {
             BatchOp::Get { key } => result_of(Box::pin(self.get(key)).await, is_write),
+            BatchOp::PutCollection(put) => Box::pin(self.put_collection(*put)).await,
             BatchOp::Write(mutation) => {
                 let request_id = self.id.as_ref().map(|id| RequestId::of_part(id, place as u64));
                 let is_put = matches!(mutation.change, Change::Put { .. });
@@ -219,8 +223,8 @@ fn result_of(reply: Reply, is_write: bool) -> BatchResult {
         Reply::Written(MutationResult::Put { version, created }) => {
             BatchResult::Put { version, created }
         }
-        Reply::Value { version, value, expires_at, .. } => {
-            BatchResult::Value { version, value, expires_at }
+        Reply::Value { version, tag, value, expires_at } => {
+            BatchResult::Value { version, tag, value, expires_at }
         }
         Reply::Absent => absent(),
         Reply::Written(MutationResult::Deleted { deleted }) => BatchResult::Deleted { deleted },

@@ -1,0 +1,149 @@
+//! Writes a collection that has several parts.
+//!
+//! The first part replaces the key. Each later one requires the version that the previous one has
+//! returned, so a retry cannot add items twice. The last part sets the deadline.
+
+use super::{
+    BatchError, BatchResult, ImportCount, ImportPlan, Put, RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN,
+};
+use crate::collection::{KeyReader, Page, type_of};
+use crate::item::is_temporary;
+use crate::output::warn;
+use crate::part::Part;
+use anyhow::{Context, bail};
+use flotilla_api::http::PutOp;
+use flotilla_commands::transfer::parse_items;
+use flotilla_types::{Key, ValueType};
+use std::time::Instant;
+
+/// A collection whose last part is not written yet.
+pub(super) struct Upload {
+    plan: ImportPlan,
+    /// The condition of the next part.
+    if_version: Option<u64>,
+    /// The items so far. In a hash or a set, some may be repetitions.
+    length: u64,
+    /// The key exists, and must not be changed.
+    is_skipped: bool,
+}
+
+/// The collection in the cluster.
+struct Present {
+    version: u64,
+    length: u64,
+}
+
+impl Upload {
+    pub(super) fn new(plan: ImportPlan) -> Upload {
+        let if_version = plan.only_absent.then_some(0);
+        Upload { plan, if_version, length: 0, is_skipped: false }
+    }
+
+    pub(super) async fn add(
+        &mut self,
+        put: &Put,
+        part: Part,
+        count: &mut ImportCount,
+    ) -> anyhow::Result<()> {
+        let items = parse_items(part.value_type, str::from_utf8(&put.value)?);
+        let items = items.map_err(anyhow::Error::msg)?;
+        let added = items.iter().filter(|item| item.adds_to_length()).count() as u64;
+        self.length += added;
+        if !self.is_skipped {
+            let is_ordered = matches!(part.value_type, ValueType::List | ValueType::Stream);
+            let can_repeat = part.number > 1 && (!is_ordered || added == 0);
+            self.write(put, part, can_repeat, count).await?;
+        }
+        if self.is_skipped && part.is_last {
+            count.skipped += 1;
+            let present = self.present(put, part).await?;
+            if present.is_some_and(|present| present.length < self.length) {
+                warn(format!(
+                    "{} exists with fewer items, and is kept: if an interrupted import wrote it, \
+                     delete it and import again",
+                    super::describe_key(put.space, &put.key)
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    async fn write(
+        &mut self,
+        put: &Put,
+        part: Part,
+        can_repeat: bool,
+        count: &mut ImportCount,
+    ) -> anyhow::Result<()> {
+        let start = Instant::now();
+        let mut retry_interval = RETRY_INTERVAL_MIN;
+        let mut may_be_written = false;
+        loop {
+            match self.send(put, part).await {
+                Ok(result) if result.status != 412 => {
+                    self.if_version = Some(result.version.unwrap_or(0));
+                    count.expired += u64::from(result.expired);
+                    count.written += u64::from(part.is_last && !result.expired);
+                    return Ok(());
+                }
+                Ok(_) if !may_be_written => break,
+                Ok(_) => {
+                    let Some(present) = self.present(put, part).await? else { break };
+                    self.if_version = Some(present.version);
+                    may_be_written = false;
+                    if can_repeat {
+                        continue;
+                    }
+                    if present.length != self.length {
+                        break;
+                    }
+                    count.written += u64::from(part.is_last);
+                    return Ok(());
+                }
+                Err(BatchError::Temporary(_)) if start.elapsed() < self.plan.retry_for => {
+                    may_be_written = true;
+                    count.repeated += 1;
+                    tokio::time::sleep(retry_interval).await;
+                    retry_interval = (retry_interval * 2).min(RETRY_INTERVAL_MAX);
+                    self.plan.endpoints.rotate_left(1);
+                }
+                Err(BatchError::Temporary(error) | BatchError::Permanent(error)) => {
+                    return Err(error);
+                }
+            }
+        }
+        if part.number > 1 {
+            bail!("the key has changed in the cluster since its previous part was written");
+        }
+        self.is_skipped = true;
+        Ok(())
+    }
+
+    /// A false condition is not an error.
+    async fn send(&self, put: &Put, part: Part) -> Result<BatchResult, BatchError> {
+        let expires_at_ms = if part.is_last { put.expires_at_ms } else { None };
+        let op = PutOp { if_version: self.if_version, expires_at_ms, ..put.op() };
+        let result = self.plan.post(put.space, &[op]).await?.remove(0);
+        match result.status {
+            200..300 | 412 => Ok(result),
+            status if is_temporary(status) => Err(BatchError::Temporary(result.error())),
+            _ => Err(BatchError::Permanent(result.error())),
+        }
+    }
+
+    /// `None` if the key is absent or has another type.
+    async fn present(&self, put: &Put, part: Part) -> anyhow::Result<Option<Present>> {
+        let reader = KeyReader {
+            client: &self.plan.client(),
+            key: &Key::in_space(put.space, put.key.clone())?,
+            limit: Some(1),
+            retry_for: self.plan.retry_for,
+        };
+        let response = reader.get("").await?;
+        if type_of(&response) != Some(part.value_type) {
+            return Ok(None);
+        }
+        let version = response.version().context("the response has no version")?;
+        Ok(Some(Present { version, length: Page::of(&response)?.length }))
+    }
+}

@@ -1,0 +1,137 @@
+//! `flotilla import --from`, against a real Redis.
+
+use super::key_files::Identity;
+use super::redis::Redis;
+use super::{Cluster, outcome, wait_for};
+use flotilla::local_cluster::{free_addresses, spawn_bound};
+use flotilla_api::redis::Value;
+use std::net::{SocketAddr, TcpStream};
+use std::process::{Child, Command, Stdio};
+
+struct Source {
+    process: Child,
+    address: SocketAddr,
+    redis: Redis,
+}
+
+impl Source {
+    fn start(cluster: &Cluster, flags: &str) -> Source {
+        let address = free_addresses(1, None).expect("a port")[0];
+        let mut command = Command::new("redis-server");
+        command.args(["--bind", "127.0.0.1", "--save", "", "--port", &address.port().to_string()]);
+        command.args(flags.split_whitespace()).current_dir(&cluster.dir).stdout(Stdio::null());
+        let process = spawn_bound(&mut command).expect("redis-server is installed");
+        wait_for("Redis", || TcpStream::connect(address).ok());
+        Source { process, address, redis: Redis::at(address) }
+    }
+
+    /// Calls `write` until the import has finished its first copy.
+    fn follow(&mut self, cluster: &Cluster, mut write: impl FnMut(&mut Redis)) -> Child {
+        let url = format!("redis://{}", self.address);
+        let mut command = cluster.prepare(&["import", "--from", &url, "--follow"]);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut import = spawn_bound(&mut command).expect("started");
+        let mut copy = Redis::at(cluster.redis_address());
+        // The scan may find the first value, but not the second.
+        for value in ["first", "second"] {
+            self.redis.run(&format!("SET marker {value}"));
+            wait_for("copy of the marker", || {
+                write(&mut self.redis);
+                let has_ended = import.try_wait().expect("a process").is_some();
+                (has_ended || copy.run("GET marker") == Value::bulk(value)).then_some(())
+            });
+        }
+        import
+    }
+}
+
+impl Drop for Source {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn follow_under_writes_gives_equal_contents_and_deadlines() {
+    let cluster = Cluster::small();
+    let mut source = Source::start(&cluster, "");
+    source.redis.fill();
+    let mut round = 0;
+    let import = source.follow(&cluster, |redis| {
+        round += 1;
+        for line in ["SELECT 3", "LMOVE list list LEFT RIGHT", "SELECT 0", "INCR counter"] {
+            redis.run(line);
+        }
+        redis.run(&format!("HSET new{} f{round} v", round % 7));
+        redis.run(&format!("DEL new{}", round % 5));
+    });
+    for line in [
+        "RENAME hash set",
+        "PERSIST list",
+        "MOVE zset 9",
+        "PEXPIRE bitmap 0",
+        "XACK stream g 3-1",
+        "XGROUP DESTROY empty idle",
+    ] {
+        source.redis.run(line);
+    }
+    let interrupt = format!("kill -INT {}", import.id());
+    Command::new("sh").args(["-c", &interrupt]).status().expect("a signal");
+    let result = outcome(import.wait_with_output().expect("an end"));
+    assert_eq!(result, (0, String::new(), String::new()));
+    source.redis.assert_equals(&mut Redis::at(cluster.redis_address()));
+
+    let url = format!("redis://{}", source.address);
+    assert!(cluster.run(&["import", "--from", &url, "--follow"]).2.contains("needs an empty one"));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn follow_fails_if_it_may_miss_changes() {
+    for (line, expected) in [("FLUSHDB", "was flushed"), ("CLIENT KILL TYPE normal", "Redis")] {
+        let cluster = Cluster::small();
+        let mut source = Source::start(&cluster, "");
+        let import = source.follow(&cluster, |_| ());
+        source.redis.run(line);
+        let (code, _, error) = outcome(import.wait_with_output().expect("an end"));
+        assert!(code == 1 && error.contains("incomplete") && error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn copy_over_tls_lists_keys_that_it_leaves_out() {
+    let cluster = Cluster::small();
+    let identity = Identity::new();
+    std::fs::write(cluster.dir.path().join("cert"), identity.certificate_pem()).expect("written");
+    std::fs::write(cluster.dir.path().join("key"), identity.key_pem()).expect("written");
+    let tls = free_addresses(1, None).expect("a port")[0];
+    let flags = format!(
+        "--tls-port {} --tls-cert-file cert --tls-key-file key --tls-auth-clients no \
+         --requirepass secret --databases 20 --rename-command PEXPIRETIME hidden",
+        tls.port()
+    );
+    let mut source = Source::start(&cluster, &flags);
+    let push = format!("RPUSH list{}", " v".repeat(300));
+    for line in ["AUTH secret", "SET a 1 EX 1000", &push, "SET  unnamed", "SELECT 17", "SET b 2"] {
+        source.redis.run(line);
+    }
+    let import = |url: &str| cluster.run(&["import", "--from", url, "--from-ca", "cert"]);
+    let url = format!("rediss://default:secret@{tls}");
+    assert!(cluster.run(&["import", "--from", &url]).2.contains("--from-ca"));
+    assert!(import(&format!("rediss://{tls}")).2.contains("needs a password"));
+    let (_, _, error) = import(&format!("rediss://:secret2@{tls}"));
+    assert!(error.contains("WRONGPASS") && !error.contains("secret"), "{error}");
+
+    let (code, _, error) = import(&url);
+    assert!(
+        code == 1 && error.contains("key is empty") && error.contains("database 17"),
+        "{error}"
+    );
+    cluster.succeed(&["import", "--from", &format!("{url}/17"), "--from-ca", "cert", "--db", "0"]);
+    assert_eq!(cluster.succeed(&["scan"]), "a\t1\nb\t2\nlist\t(list, length 300)\n");
+    let ttl = Redis::at(cluster.redis_address()).run("TTL a");
+    assert!(matches!(ttl, Value::Integer(800..=1000)), "{ttl:?}");
+}
