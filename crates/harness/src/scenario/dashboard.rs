@@ -59,6 +59,9 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         "document.querySelector('.traffic figcaption').innerText",
         UPDATE_TIME_MAX,
     )?;
+    let calls = "document.getElementById('calls').innerText";
+    let has_figures = format!("{calls}.includes('scripts/s') && !{calls}.includes('–')");
+    page.expect("figures of scripts", &has_figures, calls, UPDATE_TIME_MAX)?;
     let result = page.use_keyboard();
     page.report.case("arrow keys select a shard", result);
     page.use_keys(&cluster).await;
@@ -170,10 +173,33 @@ impl Page<'_> {
         self.report.case("confirm before overwriting a change of another client", result);
         let result = self.delete(&mut other).await;
         self.report.case("confirm before deleting", result);
+        let result = self.browse_collection();
+        self.report.case("show a collection of another database", result);
         let result = self.list(&mut other).await;
         self.report.case("list keys", result);
         let result = self.watch(&mut other).await;
         self.report.case("watch a prefix", result);
+    }
+
+    fn browse_collection(&mut self) -> anyhow::Result<String> {
+        let items = vec![json!({"value": "<b>job</b>"}); 300];
+        let batch = json!({"ops": [{"put": {"key": "jobs", "type": "list", "items": items}}]});
+        let options = json!({"method": "POST", "body": batch.to_string()});
+        self.browser.evaluate(&format!(
+            "void fetch('v1/batch?db=3', {options}).then(() => window.isWritten = true)"
+        ))?;
+        self.browser.wait_until("window.isWritten === true", UPDATE_TIME_MAX)?;
+        self.browser.evaluate("document.getElementById('database').value = 3")?;
+        self.list_prefix("jobs", 1)?;
+        let is_listed = "document.getElementById('item-rows').innerText.includes('list of 300')";
+        self.browser.wait_until(is_listed, UPDATE_TIME_MAX)?;
+        self.click("#item-rows button", "list of 300 items, the first 100 are shown")?;
+        let shown = self.browser.text("document.getElementById('value').value")?;
+        ensure!(shown.matches("<b>job</b>").count() == 100, "the page shows {shown:?}");
+        let is_protected = self.browser.evaluate("document.getElementById('put').disabled")?;
+        ensure!(is_protected == true, "Put would replace the list with its text");
+        self.browser.evaluate("document.getElementById('database').value = 0")?;
+        self.browser.text(KEY_RESULT)
     }
 
     async fn watch(&mut self, other: &mut NodeClient) -> anyhow::Result<String> {

@@ -10,6 +10,8 @@ const COLORS = 8;
 const CHART_MS = 300_000;
 const ITEMS_PER_PAGE = 20;
 const VALUE_BYTES_SHOWN_MAX = 1 << 20;
+const COLLECTION_ITEMS_SHOWN = 100;
+const DATABASES = 16;
 const TOKEN = "token";
 
 /** The latest responses. */
@@ -18,6 +20,7 @@ const state = {
   here: null, // name of the node that serves this page
   answeredAt: null,
   failures: 0,
+  calls: null, // the counters of the executor, with their time
   shard: 0, // id of the selected shard
   traffic: new Map(), // the figures of the last five minutes by node name, with their time
 };
@@ -129,7 +132,7 @@ async function pollCluster() {
     state.failures = 0;
     state.cluster.nodes.forEach(addTraffic);
     showCluster();
-    await loadMemory();
+    await loadMetrics();
   } catch (failure) {
     state.failures += 1;
     if (failure.status !== 401) showFailure(failure);
@@ -145,8 +148,34 @@ async function loadOwnTraffic() {
   state.here = node;
 }
 
-async function loadMemory() {
+async function loadMetrics() {
   const text = await (await request("metrics")).text();
+  showMemory(text);
+  showCalls(text);
+}
+
+const CALL_RATES = {
+  "calls/s": "calls_total",
+  "scripts/s": "scripts_total",
+  "commits/s": "call_commits_total",
+  "conflicts/s": "call_conflicts_total",
+  "slow runs/s": "call_slow_runs_total",
+  "refused/s": "calls_refused_total",
+};
+
+function showCalls(text) {
+  const lines = [...text.matchAll(/^flotilla_((?:call|script)\w+) (\d+)$/gm)];
+  const now = { at: performance.now(), ...Object.fromEntries(lines.map(([, name, value]) => [name, Number(value)])) };
+  const before = state.calls;
+  state.calls = now;
+  // A restart resets the counters.
+  const rate = (name) => (now[name] >= before?.[name] ? (1000 * (now[name] - before[name])) / (now.at - before.at) : null);
+  const figures = [...Object.entries(CALL_RATES).map(([label, name]) => [label, rate(name)]), ["waiting", now.calls_waiting]];
+  const figure = ([label, value]) => make("div", null, make("dt", null, label), make("dd", null, known(value, (number) => formatRate(number).replace(/\.0$/, ""))));
+  draw("calls", figures, () => figures.map(figure));
+}
+
+function showMemory(text) {
   const lines = [...text.matchAll(/^flotilla_memory_(\w+)(?:\{part="(\w+)"\})? (\d+)$/gm)];
   const valueOf = (name, part) => Number(lines.find((line) => line[1] === name && line[2] === part)?.[3] ?? 0);
   const parts = lines.filter(([, name]) => name === "share_bytes")
@@ -636,7 +665,7 @@ function showKeyResult(text, className = "") {
   byId("key-result").textContent = text;
 }
 
-/** The percent-encoded path of a key. */
+/** The percent-encoded path of a key, with the selected database. */
 function keyPath(bytes) {
   if (bytes.length === 0) throw new Failure("Enter a key.");
   const text = textOf(bytes);
@@ -648,7 +677,7 @@ function keyPath(bytes) {
   if (location.pathname !== "/" && parts.some(isMerged)) {
     throw new Failure("The proxy may change this key. Use the command line, or open the dashboard without a path prefix.");
   }
-  return `v1/kv/${Array.from(bytes, pathByte).join("")}`;
+  return `v1/kv/${Array.from(bytes, pathByte).join("")}?db=${byId("database").value}`;
 }
 
 function pathByte(byte) {
@@ -670,7 +699,9 @@ async function getKey(fields) {
   const key = fields.key.bytes;
   const path = keyPath(key);
   lastKey = { path, version: null };
-  const response = await request(path);
+  const response = await request(`${path}&limit=${COLLECTION_ITEMS_SHOWN}`);
+  if (response.headers.has("flotilla-type")) return showCollection(fields, key, response);
+  allowEditing();
   const value = new Uint8Array(await response.arrayBuffer());
   lastKey.version = versionOf(response);
   const isShown = value.length <= VALUE_BYTES_SHOWN_MAX;
@@ -679,6 +710,26 @@ async function getKey(fields) {
   byId("put").disabled = !isShown;
   const note = isShown ? (textOf(value) === null ? ", not UTF-8" : "") : ", too long to show";
   showKeyResult(`${formatValue(key)}: version ${versionOf(response)}, ${formatBytes(value.length)}${note}`, "good");
+}
+
+const formatCollection = ({ type, length }) => `${type === "zset" ? "sorted set" : type} of ${count(length, "item")}`;
+
+/** `lastKey` gets no version, so a later Put asks before it replaces the collection. */
+async function showCollection(fields, key, response) {
+  const page = await response.json();
+  const items = page.items.slice(0, COLLECTION_ITEMS_SHOWN);
+  lastKey = { path: null, version: null };
+  fields.value.bytes = encoder.encode(items.map((item) => formatValue(encoder.encode(JSON.stringify(item)), 1000)).join("\n"));
+  byId("value").readOnly = true;
+  byId("put").disabled = true;
+  const note = items.length < page.length ? `, the first ${items.length} are shown` : "";
+  showKeyResult(`${formatValue(key)}: version ${versionOf(response)}, ${formatCollection(page)}${note}`, "good");
+}
+
+function allowEditing() {
+  if (byId("value").readOnly) byId("value").value = "";
+  byId("value").readOnly = false;
+  byId("put").disabled = false;
 }
 
 /** Writes the value. If the key has changed since it was shown, the user must confirm. */
@@ -712,6 +763,7 @@ async function deleteKey(fields) {
   const path = keyPath(key);
   if (!(await confirmed(`Delete ${formatValue(key)}?`, "Delete"))) return;
   const { deleted } = await (await request(path, { method: "DELETE" })).json();
+  allowEditing();
   showKeyResult(`${formatValue(key)}: ${deleted ? "deleted" : "it did not exist"}`, "good");
 }
 
@@ -737,7 +789,7 @@ function listenToKeys() {
   byId("key-form").addEventListener("submit", run(getKey));
   byId("put").addEventListener("click", run(putKey));
   byId("delete").addEventListener("click", run(deleteKey));
-  byId("key").addEventListener("input", () => (byId("put").disabled = false));
+  byId("key").addEventListener("input", allowEditing);
   byId("confirm-yes").addEventListener("click", () => byId("confirm").close("yes"));
   byId("confirm-no").addEventListener("click", () => byId("confirm").close());
   byId("item-rows").addEventListener("click", (event) => {
@@ -755,7 +807,7 @@ const scan = { prefix: "", cursors: [], next: null, keys: [] };
 
 async function listPage(cursors) {
   const cursor = cursors.at(-1) ?? "";
-  const query = new URLSearchParams({ prefix: scan.prefix, limit: ITEMS_PER_PAGE, cursor });
+  const query = new URLSearchParams({ db: byId("database").value, prefix: scan.prefix, limit: ITEMS_PER_PAGE, cursor });
   byId("scan-result").className = "muted";
   byId("scan-result").textContent = "loading …";
   try {
@@ -772,7 +824,7 @@ const bytesOf = (item, name) => (item[name] === undefined ? bytesOfBase64(item[`
 
 function showItems(items) {
   scan.keys = items.map((item) => bytesOf(item, "key"));
-  byId("item-rows").replaceChildren(...items.map((item, at) => itemRow(at, scan.keys[at], bytesOf(item, "value"), item.version)));
+  byId("item-rows").replaceChildren(...items.map((item, at) => itemRow(at, scan.keys[at], item)));
   byId("items").hidden = items.length === 0;
   const page = scan.cursors.length + 1;
   byId("scan-result").textContent = items.length === 0 ? "no keys" : `page ${page}, ${count(items.length, "key")}${scan.next ? "" : ", the last page"}`;
@@ -780,12 +832,25 @@ function showItems(items) {
   byId("page-next").disabled = scan.next === null;
 }
 
-function itemRow(at, key, value, version) {
+function itemRow(at, key, item) {
   const note = (bytes) => (textOf(bytes) === null ? make("span", { class: "tag" }, "not UTF-8") : null);
+  const valueCell = (value) =>
+    make("td", null, formatValue(value, textOf(value) === null ? 24 : 80), " ", make("span", { class: "size muted" }, formatBytes(value.length)), note(value));
   return make("tr", null,
     make("td", null, make("button", { type: "button", class: "link", "data-name": at }, formatValue(key)), note(key)),
-    make("td", null, formatValue(value, textOf(value) === null ? 24 : 80), " ", make("span", { class: "size muted" }, formatBytes(value.length)), note(value)),
-    make("td", { class: "number" }, String(version)));
+    item.type ? make("td", { class: "muted" }, formatCollection(item)) : valueCell(bytesOf(item, "value")),
+    make("td", { class: "number" }, String(item.version)));
+}
+
+function listenToDatabase() {
+  byId("database").append(...Array.from({ length: DATABASES }, (_, number) => make("option", null, String(number))));
+  byId("database").addEventListener("change", () => {
+    allowEditing();
+    showKeyResult("");
+    // The rows of the previous database must not stay if the request fails.
+    byId("items").hidden = true;
+    listPage([]);
+  });
 }
 
 function listenToScans() {
@@ -804,10 +869,11 @@ function listenToScans() {
 async function watch(prefix, signal) {
   const token = sessionStorage.getItem(TOKEN);
   const headers = token === null ? {} : { authorization: `Bearer ${token}` };
-  let [from, note] = ["", "watching, newest first"];
+  const db = byId("database").value;
+  let [from, note] = ["", `watching database ${db}, newest first`];
   while (!signal.aborted) {
     try {
-      const response = await fetch(`v1/watch?${new URLSearchParams({ prefix, from })}`, { headers, signal });
+      const response = await fetch(`v1/watch?${new URLSearchParams({ db, prefix, from })}`, { headers, signal });
       if (response.status === 410) [from, note] = ["", "watching, but some changes were missed"];
       // A proxy's errors are not JSON.
       if (!response.ok) throw new Error((await response.json().catch(() => ({}))).detail ?? `status ${response.status}`);
@@ -832,7 +898,8 @@ async function watch(prefix, signal) {
 
 function showChange({ event, data }) {
   const [item, rows] = [JSON.parse(data), byId("change-rows")];
-  const value = event === "put" ? formatValue(bytesOf(item, "value"), 80) : "";
+  const content = () => (item.type ? formatCollection(item) : formatValue(bytesOf(item, "value"), 80));
+  const value = event === "put" ? content() : "";
   const cells = [new Date().toLocaleTimeString(), event, formatValue(bytesOf(item, "key")), value];
   rows.prepend(make("tr", null, ...cells.map((cell) => make("td", null, cell))));
   rows.children[ITEMS_PER_PAGE]?.remove();
@@ -874,6 +941,7 @@ function listenToLogin() {
 listenToLogin();
 listenToShards();
 listenToKeys();
+listenToDatabase();
 listenToScans();
 listenToWatches();
 repeat(pollCluster);
