@@ -15,6 +15,7 @@ mod get;
 mod help;
 mod import;
 mod incr;
+mod lock;
 mod put;
 mod restore;
 mod resume;
@@ -80,6 +81,11 @@ Example:
     /// Print the changes of a key, a prefix or all keys.
     #[command(after_help = "Example: flotilla watch --prefix config/ --initial")]
     Watch(watch::WatchArgs),
+    /// Run a command while holding a lock.
+    #[command(after_help = "Example: flotilla lock locks/report -- ./report.sh
+The command gets a fencing token in FLOTILLA_LOCK_TOKEN, and its exit code is passed on.
+If the lock is lost, the command is stopped and the exit code is 1.")]
+    Lock(lock::LockArgs),
     /// Save all keys as of one moment, while the cluster runs.
     #[command(after_help = "Examples:
   flotilla backup monday.backup
@@ -192,6 +198,7 @@ impl Command {
             Command::Txn(args) => block_on(args.run()),
             Command::Scan(args) => block_on(args.run()),
             Command::Watch(args) => block_on(args.run()),
+            Command::Lock(args) => block_on(args.run()),
             Command::Backup(args) => block_on(args.run()),
             Command::Restore(args) => block_on(args.run()),
             Command::Export(args) => block_on(args.run()),

@@ -1,0 +1,136 @@
+//! The command under a lock. It has its own process group, so that signals reach its children too.
+//!
+//! It gets the terminal when it first tries to use it. Ctrl-Z has no effect, because a suspended
+//! holder could not renew its lease.
+#![expect(unsafe_code, reason = "std has no API for process groups and job control")]
+
+use flotilla::local_cluster::spawn_bound;
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::process::{Child, Command, ExitCode};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// The signals that ask this process to end.
+pub(super) struct Signals {
+    interrupt: Signal,
+    terminate: Signal,
+    quit: Signal,
+    /// `None` under `nohup`.
+    hangup: Option<Signal>,
+}
+
+pub(super) struct Job {
+    /// It is reaped only in `drop`, so no other process gets the id of its group.
+    child: Child,
+    signals: Signals,
+    child_changed: Signal,
+    /// Set once the command has the terminal.
+    terminal: Option<File>,
+}
+
+impl Signals {
+    pub(super) fn new() -> io::Result<Signals> {
+        // SAFETY: ignoring a signal runs no code.
+        let ignores_hangup = unsafe { libc::signal(libc::SIGHUP, libc::SIG_IGN) } == libc::SIG_IGN;
+        Ok(Signals {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+            quit: signal(SignalKind::quit())?,
+            hangup: if ignores_hangup { None } else { Some(signal(SignalKind::hangup())?) },
+        })
+    }
+
+    pub(super) async fn next(&mut self) -> i32 {
+        tokio::select! {
+            _ = self.interrupt.recv() => libc::SIGINT,
+            _ = self.terminate.recv() => libc::SIGTERM,
+            _ = self.quit.recv() => libc::SIGQUIT,
+            Some(()) = async { self.hangup.as_mut()?.recv().await } => libc::SIGHUP,
+        }
+    }
+}
+
+impl Job {
+    pub(super) fn start(command: &mut Command, signals: Signals) -> io::Result<Job> {
+        let child_changed = signal(SignalKind::child())?;
+        let child = spawn_bound(command)?;
+        // Only now, because the command would inherit it.
+        for suspension in [libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU] {
+            // SAFETY: ignoring a signal runs no code.
+            unsafe { libc::signal(suspension, libc::SIG_IGN) };
+        }
+        Ok(Job { child, signals, child_changed, terminal: None })
+    }
+
+    /// Passes signals on until the command ends. Returns its exit code, as a shell reports it.
+    pub(super) async fn wait(&mut self) -> io::Result<ExitCode> {
+        loop {
+            match self.state()? {
+                (libc::CLD_EXITED, code) => return Ok(ExitCode::from(code as u8)),
+                (libc::CLD_KILLED | libc::CLD_DUMPED, signal) => {
+                    return Ok(ExitCode::from(128 + signal as u8));
+                }
+                (libc::CLD_STOPPED, libc::SIGTTIN | libc::SIGTTOU) => self.lend_terminal(),
+                (libc::CLD_STOPPED, libc::SIGTSTP) => self.signal(libc::SIGCONT),
+                _ => {}
+            }
+            tokio::select! {
+                _ = self.child_changed.recv() => {}
+                signal = self.signals.next() => {
+                    self.signal(signal);
+                    self.signal(libc::SIGCONT);
+                }
+            }
+        }
+    }
+
+    pub(super) fn signal(&self, signal: i32) {
+        // SAFETY: the call uses no memory.
+        unsafe { libc::killpg(self.group(), signal) };
+    }
+
+    fn group(&self) -> libc::pid_t {
+        self.child.id() as libc::pid_t
+    }
+
+    /// The code and the status of `waitid`. Both are 0 while the command runs.
+    fn state(&self) -> io::Result<(i32, i32)> {
+        let options = libc::WEXITED | libc::WSTOPPED | libc::WNOHANG | libc::WNOWAIT;
+        // SAFETY: zeros are a valid `siginfo_t`, and `waitid` writes only into it.
+        unsafe {
+            let mut info: libc::siginfo_t = std::mem::zeroed();
+            if libc::waitid(libc::P_PID, self.child.id(), &raw mut info, options) != 0 {
+                return Err(io::Error::last_os_error());
+            }
+            Ok((info.si_code, info.si_status()))
+        }
+    }
+
+    /// Does nothing if this process is in the background.
+    fn lend_terminal(&mut self) {
+        let Ok(terminal) = File::open("/dev/tty") else { return };
+        let descriptor = terminal.as_raw_fd();
+        // SAFETY: the calls use no memory, and the descriptor is open.
+        let is_lent = unsafe {
+            libc::tcgetpgrp(descriptor) == libc::getpgrp()
+                && libc::tcsetpgrp(descriptor, self.group()) == 0
+        };
+        if is_lent {
+            self.terminal = Some(terminal);
+            self.signal(libc::SIGCONT);
+        }
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        // Both fail only if the process has ended.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if let Some(terminal) = &self.terminal {
+            // SAFETY: the calls use no memory, and the descriptor is open.
+            unsafe { libc::tcsetpgrp(terminal.as_raw_fd(), libc::getpgrp()) };
+        }
+    }
+}

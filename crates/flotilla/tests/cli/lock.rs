@@ -1,0 +1,88 @@
+//! `flotilla lock`.
+
+use super::{Cluster, outcome, wait_for};
+use flotilla::local_cluster::spawn_bound;
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+
+/// Returns when the script has printed a line. Waiting for the process closes its input.
+fn hold(cluster: &Cluster, ttl: &str, script: &str) -> Child {
+    let mut command = cluster.prepare(&["lock", "l", "--ttl", ttl, "--", "sh", "-c", script]);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut holder = spawn_bound(&mut command).expect("started");
+    let mut output = BufReader::new(holder.stdout.as_mut().expect("a pipe"));
+    assert_ne!(output.read_line(&mut String::new()).expect("a line"), 0);
+    holder
+}
+
+/// The output ends only when the children of the command have ended too.
+fn finish(holder: Child) -> (i32, String, String) {
+    outcome(holder.wait_with_output().expect("an end"))
+}
+
+#[test]
+fn holders_take_turns_with_rising_tokens() {
+    let cluster = Cluster::small();
+    let script = "mkdir held && echo $FLOTILLA_LOCK_TOKEN >> tokens && sleep 0.05 && rmdir held";
+    std::thread::scope(|scope| {
+        for _ in 0..6 {
+            scope.spawn(|| cluster.succeed(&["lock", "l", "--db", "2", "--", "sh", "-c", script]));
+        }
+    });
+    let tokens = std::fs::read_to_string(cluster.dir.path().join("tokens")).expect("the file");
+    let tokens: Vec<u64> = tokens.lines().map(|line| line.parse().expect("a token")).collect();
+    assert!(tokens.len() == 6 && tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
+}
+
+#[test]
+fn every_end_of_command_releases_lock() {
+    let cluster = Cluster::small();
+    let holder = hold(&cluster, "5m", "echo; cat; exit 7");
+    let (code, out, error) = cluster.run(&["lock", "l", "--wait", "0", "--", "echo", "ran"]);
+    assert!(code == 75 && out.is_empty() && error.contains("is held by"), "{error}");
+    assert_eq!(finish(holder).0, 7);
+    assert_eq!(cluster.run(&["get", "l"]).0, 3);
+
+    let holder = hold(&cluster, "5m", "echo; exec sleep 60");
+    Command::new("sh").args(["-c", &format!("kill {}", holder.id())]).status().expect("a signal");
+    assert_eq!(finish(holder).0, 128 + libc::SIGTERM);
+    assert_eq!(cluster.run(&["get", "l"]).0, 3);
+
+    assert!(cluster.run(&["lock", "l", "--", "./missing"]).2.contains("cannot run ./missing"));
+    cluster.succeed(&["put", "l", "data", "--if-absent"]);
+    assert!(cluster.run(&["lock", "l", "--", "true"]).2.contains("never expires"));
+    assert_eq!(cluster.succeed(&["get", "l"]), "data");
+}
+
+#[test]
+#[ignore = "waits for leases"]
+fn loss_of_lock_stops_command_and_its_children() {
+    let mut cluster = Cluster::small();
+    let stubborn = "trap '' TERM; (sleep 60; echo survived) & echo; wait";
+    let holder = hold(&cluster, "8s", stubborn);
+    let first = cluster.succeed(&["get", "l", "--json"]);
+    wait_for("renewal", || (cluster.succeed(&["get", "l", "--json"]) != first).then_some(()));
+    cluster.succeed(&["put", "l", "other"]);
+    let (code, out, error) = finish(holder);
+    assert!(code == 1 && out.is_empty() && error.contains("the lock is lost"), "{out} {error}");
+    assert_eq!(cluster.succeed(&["get", "l"]), "other");
+
+    cluster.succeed(&["del", "l"]);
+    let holder = hold(&cluster, "5s", stubborn);
+    cluster.nodes[0].1.kill();
+    let (code, out, error) = finish(holder);
+    assert!(code == 1 && out.is_empty() && error.contains("did not renew"), "{out} {error}");
+}
+
+#[test]
+#[ignore = "waits for leases"]
+fn lock_survives_loss_of_its_node() {
+    let mut cluster = Cluster::start_with(3, &["--shards", "1"]);
+    let holder = hold(&cluster, "15s", "echo; cat");
+    cluster.nodes[0].1.kill();
+    let read = || Some(cluster.run(&["get", "l", "--json"]).1).filter(|item| !item.is_empty());
+    let first = wait_for("failover", read);
+    wait_for("renewal", || read().filter(|item| *item != first));
+    assert_eq!(finish(holder).0, 0);
+    assert_eq!(cluster.run(&["get", "l"]).0, 3);
+}
