@@ -423,9 +423,20 @@ mod tests {
         fn is_dropped(&self, _: ShardId) -> bool {
             false
         }
+        fn format_level(&self) -> u32 {
+            1
+        }
         fn has_migrations(&self) -> bool {
             true
         }
+    }
+
+    #[test]
+    fn newer_backup_is_refused_before_a_shard_closes() {
+        let node = Rc::new(Splitting { restore: None, now: Cell::default() });
+        let begin = std::pin::pin!(Restore::begin(node, 7, BackupFormat::Spaces));
+        let error = begin.poll(&mut Context::from_waker(Waker::noop())).map(Result::err);
+        assert_eq!(error, Poll::Ready(Some(FeedError::Invalid(NEEDS_UPGRADE.to_owned()))));
     }
 
     #[test]

@@ -8,4 +8,5 @@ mod placement;
 mod recovery;
 mod scan;
 mod scrub;
+mod spaces;
 mod state_machine;

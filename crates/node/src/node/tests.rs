@@ -8,6 +8,7 @@ use crate::protocol::admin::{AdminAction, AdminRequest};
 use crate::protocol::message::{DegradedReason, Forward};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::scan::{PageFill, ScanRequest};
+use crate::protocol::transaction::ShardRead;
 use crate::state_machine::{GENESIS_START, ReplicaState};
 use crate::store_worker::{StoreWorker, run_read};
 use crate::turn::FollowUp;
@@ -15,7 +16,10 @@ use crate::turn::LocalRequest;
 use crate::turn::event::Ticket;
 use flotilla_storage::log::{LogRecord, RecoveredReplica};
 use flotilla_storage::store::SimulatedStore;
-use flotilla_types::{Key, KeyRange, Membership, Mutation, MutationResult, ReplicaKey, Timestamp};
+use flotilla_types::{
+    Condition, Edit, Key, KeyRange, Membership, Mutation, MutationResult, ReplicaKey, RequestId,
+    Space, Timestamp,
+};
 
 /// A node with a replica of the shard, in a control state.
 pub(super) fn start(control: &ControlState, membership: Membership) -> Node {
@@ -161,6 +165,38 @@ fn acknowledged_write_is_read() {
     );
     let read = alone.ask(get());
     assert!(matches!(&read, Reply::Value { value, .. } if value == "v"), "{read:?}");
+}
+
+#[test]
+fn spaces_and_types_wait_for_the_end_of_the_upgrade() {
+    let mut alone = Alone::start();
+    let plain = Key::new("k").expect("short");
+    let space = Space::database(1).expect("below 16");
+    let key = Key::in_space(space, "k").expect("short");
+    let counts = ShardRead::Counts(alone.node.cx.slots.find(key.slot()).1);
+    let requests = [
+        Request::Get { key: key.clone() },
+        Request::ReadShard(alone.node.cx.group_of(&key), counts.into()),
+        Request::Write(Mutation::put(key, "v")),
+        Request::Write(Mutation::edit(plain.clone(), Edit::Detach)),
+    ];
+    for level in [2, 1] {
+        std::sync::Arc::make_mut(&mut alone.node.cx.control).format_level = level;
+        for request in requests.clone() {
+            match alone.ask(request) {
+                Reply::Failed(failure) => {
+                    assert!(level == 1 && failure.detail.contains("finish-upgrade"), "{failure:?}")
+                }
+                reply => assert_eq!(level, 2, "{reply:?}"),
+            }
+        }
+    }
+    // A retry is recognized only if both entries have the same bytes.
+    let put = Mutation { request_id: Some(RequestId(1)), ..Mutation::put(plain, "v") };
+    let conditional = Mutation { condition: Condition::ALWAYS.and_string(), ..put.clone() };
+    let first = alone.ask(Request::Write(conditional));
+    assert!(matches!(first, Reply::Written(MutationResult::Put { .. })), "{first:?}");
+    assert_eq!(alone.ask(Request::Write(put)), first);
 }
 
 /// Other nodes may have another version or a fault.
