@@ -171,7 +171,7 @@ impl<S: AsyncRead + Unpin> Connection<S> {
                     .and_then(|count| u32::try_from(count).ok()),
             ) {
                 (b'$' | b'=', Some(length)) => self.seen += length as usize + 2,
-                (b'*' | b'~', Some(count)) => values_missing += u64::from(count),
+                (b'*' | b'~' | b'>', Some(count)) => values_missing += u64::from(count),
                 (b'%', Some(count)) => values_missing += 2 * u64::from(count),
                 _ => {}
             }

@@ -1,6 +1,6 @@
 //! A parsed command.
 
-use crate::{Blocking, Plan, ScriptId};
+use crate::{Blocking, Plan, PubSubCall, ScriptId};
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Protocol, Value};
 use flotilla_types::{Operation, Slot, Space, ValueType};
@@ -20,6 +20,7 @@ pub enum Call {
     /// Like [`Call::Execute`], but it is repeated until it finds something.
     Block(Box<Blocking>),
     Keyspace(KeyspaceCall),
+    PubSub(PubSubCall),
     Connection(ConnectionCall),
     Server(ServerCall),
     ScriptCache(ScriptCacheCall),

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `client`, `read` | on the client's node: sends a call; runs one that only reads |
 //! | `blocked`, `receipt` | also there: waits for elements; recovers the reply of a pop |
+//! | `subscribers` | also there: receives published messages and keyspace notifications |
 //! | `host`, `stats` | the interface between an executor and its node |
 //! | `scheduler` | queues calls, runs them in passes, and commits their groups |
 //! | `fetch`, `reservation` | gets rows from their leaders; keeps other writers away from them |
@@ -22,6 +23,7 @@ mod receipt;
 mod reservation;
 mod scheduler;
 mod stats;
+mod subscribers;
 mod sweeper;
 
 pub use blocked::{Blocked, Interruption, Waiter};
@@ -32,3 +34,4 @@ pub use read::{read, read_with};
 pub use receipt::{call_with_receipt, needs_receipt};
 pub use scheduler::{Executor, SlowResult, SlowRun};
 pub use stats::Stats;
+pub use subscribers::{Census, Closed, Delivery, Subscriber, Subscribers, gets_notifications};

@@ -13,6 +13,7 @@ mod keyspace;
 mod lcs;
 mod list;
 mod object;
+pub(crate) mod pubsub;
 mod rename;
 pub(crate) mod script;
 pub(crate) mod script_cache;
@@ -44,6 +45,7 @@ pub(crate) static FAMILIES: &[&[Command]] = &[
     expiry::COMMANDS,
     keyspace::COMMANDS,
     object::COMMANDS,
+    pubsub::COMMANDS,
     transaction::COMMANDS,
     script::COMMANDS,
     script_cache::COMMANDS,

@@ -5,6 +5,7 @@ mod call;
 mod collection;
 mod lines;
 mod node;
+mod pubsub;
 mod redis;
 mod server;
 mod storage;
@@ -29,6 +30,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "rows", run: node::rows, seeds: node::rows_seeds },
     Target { name: "collection", run: collection::rows, seeds: collection::rows_seeds },
     Target { name: "snapshot_chunk", run: node::snapshot_chunk, seeds: node::snapshot_chunk_seeds },
+    Target { name: "pubsub", run: pubsub::messages, seeds: pubsub::messages_seeds },
     Target { name: "control", run: node::control, seeds: node::control_seeds },
     Target { name: "node_state", run: node::node_state, seeds: node::node_state_seeds },
     Target { name: "peer_message", run: node::peer_message, seeds: node::peer_message_seeds },

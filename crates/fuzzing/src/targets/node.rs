@@ -16,9 +16,9 @@ use flotilla_node::protocol::transaction::{Part, Step};
 use flotilla_node::state_machine::{Item, MutationBatch, Mutations, ReplicaState};
 use flotilla_types::wire::Reader;
 use flotilla_types::{
-    Change, ClusterId, Condition, Edit, GroupId, Instant, Key, KeyRange, LogIndex, Match,
-    Membership, MembershipChange, Mutation, MutationResult, NodeId, Operation, ReplicaId,
-    RequestId, Slots, Tag, Term, Timestamp, Transaction, Ttl, Version,
+    Change, ClusterId, Condition, Edit, GroupId, Instant, Key, KeyRange, Lifetime, LogIndex, Match,
+    Membership, MembershipChange, Mutation, MutationResult, NodeId, Operation, Pages, ReplicaId,
+    RequestId, Slot, Slots, Space, Tag, Term, Timestamp, Transaction, Ttl, ValueType, Version,
 };
 use std::time::Duration;
 
@@ -59,6 +59,8 @@ pub(super) fn mutations_seeds() -> Vec<Vec<u8>> {
         batch.finish(Timestamp(42)).to_vec()
     };
     let delete = |name| Mutation::new(key(name), Change::Delete);
+    let page = Pages { id: 1, slot: Slot(2) }.key(3);
+    let store = Edit::store(Tag::of(ValueType::Hash), b"abc", &"axc".into(), Lifetime::Keep);
     let mut run = MutationBatch::default();
     let operations = vec![
         Operation::Get(key("a")),
@@ -67,6 +69,7 @@ pub(super) fn mutations_seeds() -> Vec<Vec<u8>> {
     run.push_step(&Step::Run(Part { transaction: Transaction::of(operations), ..Part::default() }));
     vec![
         run.finish(Timestamp(42)).to_vec(),
+        entry(&[Mutation::edit(page, store), Mutation::edit(key("a"), Edit::Detach)]),
         entry(&[Mutation { condition: condition(), ..Mutation::put(key("a"), "value") }]),
         entry(&[Mutation::put_with_ttl(key("a"), "value", Ttl::For(Duration::from_secs(1)))]),
         entry(&[Mutation { condition: condition(), ..delete("b") }]),
@@ -93,6 +96,8 @@ pub(super) fn rows_seeds() -> Vec<Vec<u8>> {
         row(b"\x01key", &[&[0][..], &[9; 8], b"value"].concat()),
         row(b"\x01key", &[&[1][..], &[9; 8], &[0, 0, 2, 0, 2, 0, 0, 0]].concat()),
         row(b"\x01key", &[&[0x80][..], &[9; 8], &[7; 8], b"value"].concat()),
+        row(b"\x08\x03key", &[&[0x90][..], &[9; 8], b"value"].concat()),
+        row(&[&[10][..], &[0; 8], b"\x10key"].concat(), &[5, 0, 0, 0]),
         row(&[&[3][..], &[5; 16]].concat(), &[&[6; 24][..], &[1], &[1; 8], &[1]].concat()),
         row(&[&[4][..], &[0; 8], b"key"].concat(), &[5, 0, 0, 0]),
     ]
@@ -186,10 +191,13 @@ pub(super) fn node_state_seeds() -> Vec<Vec<u8>> {
     membership.learners.insert(ReplicaId(2), NodeId(8));
     let mut state = ReplicaState::new(membership.clone());
     state.marked_digest = Some((LogIndex(5), 6));
+    let mut with_spaces = state.clone();
+    with_spaces.spaces.add(Space::INTERNAL, 1);
     let mut out = BytesMut::new();
     membership.encode(&mut out);
     vec![
         created.encode().to_vec(),
+        with_spaces.encode().to_vec(),
         state.encode().to_vec(),
         out.to_vec(),
         fuzzing::report_seed().to_vec(),

@@ -181,7 +181,7 @@ fn spaces_and_types_wait_for_the_end_of_the_upgrade() {
         Request::Write(Mutation::edit(plain.clone(), Edit::Detach)),
     ];
     for level in [2, 1] {
-        std::sync::Arc::make_mut(&mut alone.node.cx.control).format_level = level;
+        alone.node.cx.control.format_level = level;
         for request in requests.clone() {
             match alone.ask(request) {
                 Reply::Failed(failure) => {

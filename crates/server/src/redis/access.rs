@@ -1,6 +1,6 @@
 //! The user of a connection, and whether it may run a command. The password of `AUTH` is a token.
 
-use super::RedisServer;
+use super::{RedisServer, pubsub};
 use crate::config::Scripts;
 use crate::listener::access::{Identity, LOCAL_USER, REFUSALS_MAX, USERS_UNKNOWN, identify};
 use crate::listener::audit::AuditLine;
@@ -184,6 +184,9 @@ impl<'a> Access<'a> {
                     call.operations().iter().all(|operation| rights.allows_operation(operation))
                 })
             }
+            Call::PubSub(call) => {
+                self.rights().is_some_and(|rights| pubsub::is_allowed(call, rights))
+            }
             Call::Keyspace(call) => {
                 let (access, range) = match call {
                     KeyspaceCall::Keys(pattern) | KeyspaceCall::Scan { pattern, .. } => {
@@ -205,6 +208,7 @@ impl<'a> Access<'a> {
                 "NOPERM No permissions to access all keys: SCAN and KEYS work with a pattern that \
                  begins with your prefix"
             }
+            _ if command.group == "pubsub" => "NOPERM No permissions to access a channel",
             _ => "NOPERM No permissions to access a key",
         };
         Err(self.refuse(command.name, 403, error))

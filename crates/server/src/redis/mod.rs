@@ -12,6 +12,7 @@
 //! | `calls`, `script_cache` | passes scripts and collection commands to executors; script texts |
 //! | `pipeline` | runs consecutive commands together |
 //! | `blocking` | waits for `BLPOP` and its kind |
+//! | `pubsub` | subscriptions and `PUBSUB` |
 //! | `multi` | `MULTI`, `EXEC` and `WATCH` |
 //! | `keyspace` | `SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL` |
 //! | `info` | `INFO`, `CONFIG`, `CLUSTER` |
@@ -27,6 +28,7 @@ mod input;
 mod keyspace;
 mod multi;
 mod pipeline;
+mod pubsub;
 mod replies;
 mod requests;
 mod script_cache;
@@ -40,7 +42,7 @@ use crate::listener::serve::{ConnectionQueue, Service, Tasks};
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::unread_replies::Budget;
 use activity::{Activity, Registration, SWEEP_INTERVAL};
-use flotilla_executor::Blocked;
+use flotilla_executor::{Blocked, Subscribers};
 use flotilla_types::Rng;
 use keyspace::KeyCount;
 use script_cache::ScriptCache;
@@ -48,7 +50,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 
@@ -66,6 +68,7 @@ pub(crate) struct RedisShared {
     blocked: Blocked,
     /// The commands and watches of blocked clients.
     blocked_held: Budget,
+    subscribers: OnceLock<Subscribers>,
     since: Instant,
 }
 
@@ -73,6 +76,7 @@ pub(crate) struct RedisShared {
 struct RedisServer {
     shared: Arc<RedisShared>,
     node: NodeHandle,
+    subscribers: Subscribers,
     options: ListenerOptions,
     metrics: Arc<RedisMetrics>,
     /// Encoded replies that sockets have not taken yet.
@@ -93,6 +97,7 @@ impl RedisShared {
             small_held: Budget::new(options.unread.redis_backlogs.bytes_max() / 4),
             scripts: Arc::new(ScriptCache::new(options.memory.script_state_bytes / 4)),
             blocked: Blocked::default(),
+            subscribers: OnceLock::new(),
             blocked_held: Budget::new(options.unread.redis_backlogs.bytes_max() / 2),
             advertised,
             options,
@@ -106,7 +111,16 @@ impl RedisShared {
         self.scripts.answer_flushes(&node);
         let watches =
             tokio::task::spawn_local(self.blocked.clone().watch_keys(Rc::new(node.clone())));
+        // The first thread receives the messages for all.
+        let mut deliveries = None;
+        let subscribers = self.subscribers.get_or_init(|| {
+            let subscribers = pubsub::register(&node, self.options.memory.subscriber_bytes);
+            let run = subscribers.clone().run(Rc::new(node.clone()));
+            deliveries = Some(tokio::task::spawn_local(run));
+            subscribers
+        });
         let server = RedisServer {
+            subscribers: subscribers.clone(),
             node,
             options: self.options.clone(),
             metrics: self.options.redis_metrics.add_thread(),
@@ -120,6 +134,9 @@ impl RedisShared {
         };
         queue.serve(Rc::new(server)).await;
         watches.abort();
+        if let Some(deliveries) = deliveries {
+            deliveries.abort();
+        }
     }
 }
 

@@ -2,14 +2,16 @@
 
 use super::access::Access;
 use super::multi::{Multi, set_if_absent};
+use super::pubsub::Subscriptions;
 use super::requests::unexpected;
 use super::stream::Stream;
-use super::{RedisServer, info, keyspace, script_cache};
+use super::{RedisServer, info, keyspace, pubsub, script_cache};
 use crate::listener::clients::Client;
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Protocol, Value};
 use flotilla_commands::{
-    Blocking, Call, CallRequest, Command, ConnectionCall, KeyspaceCall, Limits, Plan, ServerCall,
+    Blocking, Call, CallRequest, Command, ConnectionCall, KeyspaceCall, Limits, Plan, PubSubCall,
+    ServerCall,
 };
 use flotilla_executor::Interruption;
 use flotilla_node::protocol::access::TokenHash;
@@ -21,6 +23,7 @@ use std::time::Instant;
 pub(super) struct Session<'a> {
     pub(super) access: Access<'a>,
     pub(super) multi: Multi,
+    pub(super) subscriptions: Subscriptions,
     pub(super) protocol: Protocol,
     pub(super) database: Space,
     /// The connection closes after the replies so far.
@@ -57,6 +60,7 @@ impl<'a> Session<'a> {
         Session {
             access: Access::new(server, client, addresses.client.ip(), client_key),
             multi: Multi::default(),
+            subscriptions: Subscriptions::default(),
             protocol: Protocol::default(),
             database: Space::DEFAULT,
             has_ended: false,
@@ -114,6 +118,9 @@ impl<'a> Session<'a> {
         }
         self.access.check_call(command, words, &call)?;
         self.server.check_format_level(&call)?;
+        if self.protocol == Protocol::Resp2 && !self.subscriptions.is_empty() {
+            return pubsub::restrict(command, words, call);
+        }
         self.count(command, &call);
         if !self.multi.is_open() || command.skips_queue() {
             if matches!(call, Call::Execute)
@@ -143,8 +150,8 @@ impl<'a> Session<'a> {
     }
 
     /// The next message that is not a reply. `None` ends the connection.
-    pub(super) fn poll_push(&mut self, _cx: &mut Context<'_>) -> Poll<Option<Value>> {
-        Poll::Pending
+    pub(super) fn poll_push(&mut self, cx: &mut Context<'_>) -> Poll<Option<Value>> {
+        self.subscriptions.poll_push(cx, &mut self.access)
     }
 
     /// Runs a command that is not part of a pipeline, and appends its reply.
@@ -158,10 +165,20 @@ impl<'a> Session<'a> {
                 Ok(None) => vec![Call::Reply(Value::NullArray)],
                 Err(error) => vec![Call::Reply(error)],
             },
+            Call::PubSub(PubSubCall::Unsubscribe(..)) => {
+                self.push_arrived(&mut stream.replies);
+                vec![call]
+            }
             call => vec![call],
         };
         for call in calls {
-            let reply = self.run(call).await.unwrap_or_else(|error| error);
+            let reply = match call {
+                Call::PubSub(call) => match self.run_pubsub(call, &mut stream.replies).await {
+                    Ok(()) => continue,
+                    Err(error) => error,
+                },
+                call => self.run(call).await.unwrap_or_else(|error| error),
+            };
             stream.replies.push(reply, self.protocol);
         }
     }
@@ -272,6 +289,7 @@ impl<'a> Session<'a> {
     }
 
     fn reset(&mut self) {
+        self.subscriptions = Subscriptions::default();
         self.multi = Multi::default();
         self.protocol = Protocol::default();
         self.database = Space::DEFAULT;

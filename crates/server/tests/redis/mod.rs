@@ -4,7 +4,9 @@
 mod blocking;
 mod calls;
 mod databases;
+mod pubsub;
 mod slow_readers;
+mod spaces;
 
 use crate::secure;
 use crate::servers::{Server, config, on_one_thread, start};

@@ -73,7 +73,7 @@ impl RedisServer {
 
     pub(super) fn check_format_level(&self, call: &Call) -> Result<(), Value> {
         let is_new = match call {
-            Call::Execute | Call::ScriptCache(_) => true,
+            Call::Execute | Call::ScriptCache(_) | Call::PubSub(_) => true,
             Call::Connection(ConnectionCall::Select(database)) => !database.is_default(),
             _ => false,
         };

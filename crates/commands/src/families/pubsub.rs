@@ -1,0 +1,165 @@
+//! Pub/sub. `PUBLISH` adds a put and a delete of an internal key to the commit of its call, and
+//! nodes with subscribers watch these keys (decision 44).
+
+use crate::arguments::{Arguments, Parsed};
+use crate::table::describe::help;
+use crate::table::{ALL, NONE, ONE, commands};
+use crate::{Call, Context, Stop};
+use SubscriptionKind::{Channel, Pattern as ByPattern, ShardChannel};
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use flotilla_api::redis::{Pattern, Value};
+use flotilla_types::wire::{DecodeError, Reader, Write};
+use flotilla_types::{KEY_BYTES_MAX, Key, KeyAccess, Purpose, Slot};
+
+/// All messages pass through one slot, so that they have one order. A split never moves this one.
+const MESSAGE_SLOT: Slot = Slot(0);
+const MESSAGE_FORMAT: u8 = 1;
+/// A channel has space for the longest key after `__keyspace@15__:`.
+const CHANNEL_BYTES_MAX: usize = KEY_BYTES_MAX + 16;
+
+commands! {
+    "pubsub" {
+        "publish", 3, NONE, "pubsub fast may_replicate", "channel message",
+            "Sends a message to the subscribers of all nodes",
+            Run(|cx, a| publish(cx, a, Channel));
+        "subscribe", -2, NONE, "pubsub noscript", "channel...",
+            "Receives the messages of channels", Parse(|a| subscribe(a, Channel));
+        "unsubscribe", -1, NONE, "pubsub noscript", "[channel...]",
+            "Ends subscriptions to channels", Parse(|a| unsubscribe(a, Channel));
+        "psubscribe", -2, NONE, "pubsub noscript", "pattern...",
+            "Receives the messages of matching channels", Parse(|a| subscribe(a, ByPattern));
+        "punsubscribe", -1, NONE, "pubsub noscript", "[pattern...]",
+            "Ends subscriptions to patterns", Parse(|a| unsubscribe(a, ByPattern));
+        "spublish", 3, ONE, "pubsub fast may_replicate", "channel message",
+            "Sends a message to a shard channel", Run(|cx, a| publish(cx, a, ShardChannel));
+        "ssubscribe", -2, ALL, "pubsub noscript", "channel...",
+            "Receives the messages of shard channels", Parse(|a| subscribe(a, ShardChannel));
+        "sunsubscribe", -1, ALL, "pubsub noscript", "[channel...]",
+            "Ends subscriptions to shard channels", Parse(|a| unsubscribe(a, ShardChannel));
+        "pubsub", -2, NONE, "container", "",
+            "Describes the subscriptions of all nodes", Parse(help);
+        "pubsub|channels", -2, NONE, "pubsub noscript", "[pattern]",
+            "Lists the channels with subscribers", Parse(|a| list(a, Channel));
+        "pubsub|numsub", -2, NONE, "pubsub noscript", "[channel...]",
+            "Counts the subscribers of channels", Parse(|a| count(a, Channel));
+        "pubsub|numpat", 2, NONE, "pubsub noscript", "",
+            "Counts the patterns with subscribers",
+            Parse(|_| Ok(Call::PubSub(PubSubCall::CountPatterns)));
+        "pubsub|shardchannels", -2, NONE, "pubsub noscript", "[pattern]",
+            "Lists the shard channels with subscribers", Parse(|a| list(a, ShardChannel));
+        "pubsub|shardnumsub", -2, NONE, "pubsub noscript", "[channel...]",
+            "Counts the subscribers of shard channels", Parse(|a| count(a, ShardChannel));
+        "pubsub|help", 2, NONE, "", "",
+            "Lists the subcommands", Parse(help);
+    }
+}
+
+/// Each kind has its own names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub enum SubscriptionKind {
+    Channel,
+    Pattern,
+    ShardChannel,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PubSubCall {
+    Subscribe(SubscriptionKind, Vec<Bytes>),
+    /// Without names, it ends all subscriptions of the kind.
+    Unsubscribe(SubscriptionKind, Vec<Bytes>),
+    ListChannels(SubscriptionKind, Pattern),
+    CountSubscribers(SubscriptionKind, Vec<Bytes>),
+    CountPatterns,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message {
+    /// From `SPUBLISH`.
+    pub is_sharded: bool,
+    pub channel: Bytes,
+    pub payload: Bytes,
+}
+
+impl Message {
+    /// The keys of all messages begin with this one.
+    pub fn key_prefix() -> Key {
+        Key::internal(Purpose::Message, MESSAGE_SLOT, &[])
+    }
+
+    pub fn encode(&self) -> Bytes {
+        let mut out = Vec::with_capacity(6 + self.channel.len() + self.payload.len());
+        out.push(MESSAGE_FORMAT);
+        out.write_bool(self.is_sharded);
+        out.write_bytes(&self.channel);
+        out.extend_from_slice(&self.payload);
+        out.into()
+    }
+
+    /// # Errors
+    /// If a newer release has written it.
+    pub fn decode(bytes: Bytes) -> Result<Message, DecodeError> {
+        let mut reader = Reader::new(bytes);
+        match reader.u8("message")? {
+            MESSAGE_FORMAT => Ok(Message {
+                is_sharded: reader.bool("kind of channel")?,
+                channel: reader.bytes("channel")?,
+                payload: reader.rest(),
+            }),
+            other => Err(DecodeError::Format("message", other)),
+        }
+    }
+}
+
+fn publish(cx: &mut Context, arguments: &Arguments, kind: SubscriptionKind) -> Result<Value, Stop> {
+    let channel = arguments.words[0].clone();
+    if !cx.caller().rights.allows_key(KeyAccess::Write, &channel) {
+        return Err(cx.deny("a channel"));
+    }
+    check_name(&channel, kind)?;
+    let payload = arguments.value(&arguments.words[1])?;
+    let message = Message { is_sharded: kind == ShardChannel, channel, payload };
+    // With a key for each connection, its messages keep their order, and publishers share no lock.
+    let key = Key::internal(Purpose::Message, MESSAGE_SLOT, &cx.caller().client.to_le_bytes());
+    cx.emit(key, message.encode())?;
+    Ok(Value::Integer(cx.subscribers(&message.channel, message.is_sharded) as i64))
+}
+
+fn subscribe(arguments: &Arguments, kind: SubscriptionKind) -> Parsed {
+    for name in arguments.words {
+        check_name(name, kind)?;
+    }
+    Ok(Call::PubSub(PubSubCall::Subscribe(kind, arguments.words.to_vec())))
+}
+
+fn unsubscribe(arguments: &Arguments, kind: SubscriptionKind) -> Parsed {
+    Ok(Call::PubSub(PubSubCall::Unsubscribe(kind, arguments.words.to_vec())))
+}
+
+fn list(arguments: &Arguments, kind: SubscriptionKind) -> Parsed {
+    let pattern = match arguments.words {
+        [] => Pattern::parse(b"*")?,
+        [pattern] => Pattern::parse(pattern)?,
+        _ => {
+            let name = arguments.name.trim_start_matches("pubsub|");
+            return Err(Value::error(format_args!(
+                "unknown subcommand or wrong number of arguments for '{name}'. Try PUBSUB HELP."
+            )));
+        }
+    };
+    Ok(Call::PubSub(PubSubCall::ListChannels(kind, pattern)))
+}
+
+fn count(arguments: &Arguments, kind: SubscriptionKind) -> Parsed {
+    Ok(Call::PubSub(PubSubCall::CountSubscribers(kind, arguments.words.to_vec())))
+}
+
+fn check_name(name: &[u8], kind: SubscriptionKind) -> Result<(), Value> {
+    match name.len() {
+        _ if kind == ByPattern => Pattern::parse(name).map(drop),
+        0..=CHANNEL_BYTES_MAX => Ok(()),
+        bytes => Err(Value::error(format_args!(
+            "the channel has {bytes} bytes: the limit is {CHANNEL_BYTES_MAX}"
+        ))),
+    }
+}

@@ -1,0 +1,171 @@
+//! The watches behind the subscriptions of a node.
+//!
+//! A watch may lag, so each subscription reads the positions of the shards and skips the changes up
+//! to them. Versions would not do: a transaction reserves them long before it commits.
+
+use super::notification::messages_for;
+use super::registry::Origin;
+use super::{Closed, Subscribers};
+use flotilla_commands::Message;
+use flotilla_feed::{FeedError, Gateway, Watch, WatchEvent};
+use flotilla_node::protocol::request::{Failure, FailureReason};
+use flotilla_node::protocol::watch::{Filter, KeyChange, Position, Spaces};
+use flotilla_types::{Instant, Slot, Slots};
+use futures_util::future::{Either, select};
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// A watch reports a shard as unavailable after 2 s, so subscribers are closed after 10 s.
+const UNAVAILABLE_TIME_MAX: Duration = Duration::from_secs(8);
+/// After this many deliveries and pattern matches, the connections of the thread get their turn.
+const TURN_WORK_MAX: usize = 16_384;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Feed {
+    Messages,
+    /// For keyspace notifications.
+    Keys,
+}
+
+/// The moment of a subscription in one feed.
+pub(super) struct Start {
+    pub(super) feed: Feed,
+    /// In the order of the slots.
+    pub(super) positions: Vec<(Slots, Position)>,
+    /// The feed begins here unless it is running.
+    pub(super) watch_id: Vec<u8>,
+}
+
+impl Feed {
+    fn filter(self) -> Filter {
+        match self {
+            Feed::Messages => Filter {
+                is_exact: false,
+                keys_only: false,
+                ..Filter::of_key(&Message::key_prefix())
+            },
+            Feed::Keys => Filter { keys_only: true, ..Filter::all(Spaces::Databases) },
+        }
+    }
+}
+
+impl Start {
+    pub(super) async fn read(feed: Feed, node: &Rc<dyn Gateway>) -> Result<Start, Failure> {
+        let watch =
+            match Watch::of_changes(Rc::clone(node), feed.filter(), None, START_TIMEOUT).await {
+                Ok(watch) => watch,
+                Err(FeedError::Failed(failure)) => return Err(failure),
+                Err(other) => {
+                    return Err(Failure::not_applied(FailureReason::NoQuorum, other.to_string()));
+                }
+            };
+        let positions = watch.places().iter().map(|place| (place.slots, place.position)).collect();
+        Ok(Start { feed, positions, watch_id: watch.id() })
+    }
+
+    pub(super) fn precedes(&self, slot: Slot, position: Position) -> bool {
+        let at = self.positions.partition_point(|(slots, _)| slots.end <= slot.0);
+        self.positions.get(at).is_none_or(|(_, start)| *start < position)
+    }
+}
+
+pub(super) async fn run(feed: Feed, subscribers: &Subscribers, node: &Rc<dyn Gateway>) {
+    loop {
+        let id = poll_fn(|cx| subscribers.lock().poll_start(feed, cx)).await;
+        if let Err(reason) = follow(feed, &id, subscribers, node).await {
+            subscribers.lock().fail(feed, reason);
+        }
+    }
+}
+
+/// Delivers changes until no subscription needs them.
+async fn follow(
+    feed: Feed,
+    id: &[u8],
+    subscribers: &Subscribers,
+    node: &Rc<dyn Gateway>,
+) -> Result<(), Closed> {
+    let resumed = Watch::of_changes(Rc::clone(node), feed.filter(), Some(id), START_TIMEOUT).await;
+    let mut watch = resumed.map_err(|_| Closed::Expired)?;
+    // When each unavailable shard must be back.
+    let mut deadlines = BTreeMap::new();
+    let mut work = 0;
+    loop {
+        let event = next_event(&mut watch, deadlines.values().min().copied(), node).await?;
+        if subscribers.lock().stop_if_unused(feed) {
+            return Ok(());
+        }
+        match event {
+            WatchEvent::Change(change) => work += deliver(feed, change, &watch, subscribers)?,
+            WatchEvent::Progress { unavailable } => {
+                deadlines.retain(|shard, _| unavailable.contains(shard));
+                for shard in unavailable {
+                    deadlines.entry(shard).or_insert(node.now() + UNAVAILABLE_TIME_MAX);
+                }
+            }
+            WatchEvent::Reset | WatchEvent::Synced => {}
+        }
+        if work >= TURN_WORK_MAX {
+            work = 0;
+            yield_now().await;
+        }
+    }
+}
+
+async fn next_event(
+    watch: &mut Watch,
+    deadline: Option<Instant>,
+    node: &Rc<dyn Gateway>,
+) -> Result<WatchEvent, Closed> {
+    let event = match deadline {
+        None => watch.next().await,
+        Some(deadline) => match select(node.sleep_until(deadline), pin!(watch.next())).await {
+            Either::Left(_) => return Err(Closed::Unavailable),
+            Either::Right((event, _)) => event,
+        },
+    };
+    event.map_err(|_| Closed::Expired)
+}
+
+/// Returns the work that it took.
+fn deliver(
+    feed: Feed,
+    change: KeyChange,
+    watch: &Watch,
+    subscribers: &Subscribers,
+) -> Result<usize, Closed> {
+    let slot = change.key.slot();
+    let place = watch.places().iter().find(|place| place.slots.contains(slot));
+    let origin = Origin { feed, slot, position: place.ok_or(Closed::Expired)?.position };
+    Ok(match feed {
+        Feed::Messages if change.kind.removes() => 0,
+        Feed::Messages => {
+            // A copy, because a queued message must not keep the memory of a reply.
+            let message =
+                Message::decode(change.value.to_vec().into()).map_err(|_| Closed::Expired)?;
+            subscribers.lock().deliver(message, None, origin)
+        }
+        Feed::Keys => {
+            let mut registry = subscribers.lock();
+            let deliver = |message| registry.deliver(message, Some(change.key.clone()), origin);
+            messages_for(&change).into_iter().flatten().map(deliver).sum()
+        }
+    })
+}
+
+async fn yield_now() {
+    let mut has_yielded = false;
+    let once = |cx: &mut Context<'_>| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    };
+    poll_fn(once).await;
+}

@@ -1,0 +1,137 @@
+//! The subscribers of one node (decision 44). Each gets every message, in order, or is closed.
+//!
+//! The node has one watch of messages and one of keys, each only while a subscription needs it.
+//! They fill a queue for each subscriber, so publishers never wait.
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `feed` | the two watches |
+//! | `notification` | the events for a change of a key |
+//! | `registry` | subscriptions, queues, and their memory |
+//! | `census` | counts the subscriptions of all nodes |
+
+mod census;
+mod feed;
+mod notification;
+mod registry;
+#[cfg(test)]
+mod tests;
+
+pub use census::Census;
+pub use notification::gets_notifications;
+pub use registry::Delivery;
+
+use bytes::Bytes;
+use feed::{Feed, Start};
+use flotilla_commands::SubscriptionKind;
+use flotilla_feed::Gateway;
+use flotilla_node::Failure;
+use registry::Registry;
+use std::rc::Rc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll};
+
+/// Shared by all threads of a node. One of them must run [`Subscribers::run`].
+#[derive(Clone)]
+pub struct Subscribers(Arc<Mutex<Registry>>);
+
+/// The subscriptions of one connection. They end when it is dropped.
+pub struct Subscriber {
+    all: Subscribers,
+    id: u64,
+}
+
+/// Why a subscriber would miss messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Closed {
+    TooSlow,
+    Expired,
+    Unavailable,
+}
+
+impl Closed {
+    pub fn reason(self) -> &'static str {
+        match self {
+            Closed::TooSlow => {
+                "it has too many unread messages: read faster, or raise --memory-bytes"
+            }
+            Closed::Expired => {
+                "this node has missed messages: if this repeats, raise --watch-history-bytes"
+            }
+            Closed::Unavailable => "a shard has had no leader for 10 s",
+        }
+    }
+}
+
+impl Subscribers {
+    /// `used_bytes` is kept up to date. It can exceed `bytes_max` by one message.
+    pub fn new(bytes_max: usize, used_bytes: Arc<AtomicUsize>) -> Subscribers {
+        Subscribers(Arc::new(Mutex::new(Registry::new(bytes_max, used_bytes))))
+    }
+
+    /// Delivers messages. It never returns.
+    pub async fn run(self, node: Rc<dyn Gateway>) {
+        let messages = feed::run(Feed::Messages, &self, &node);
+        futures_util::future::join(messages, feed::run(Feed::Keys, &self, &node)).await;
+    }
+
+    pub fn add(&self) -> Subscriber {
+        Subscriber { id: self.lock().add_client(), all: self.clone() }
+    }
+
+    /// The number of subscriptions that get a message of the channel.
+    pub fn count(&self, channel: &[u8], is_sharded: bool) -> u64 {
+        self.lock().count(channel, is_sharded)
+    }
+
+    /// The number of channels or patterns with subscribers on this node.
+    pub fn name_count(&self, kind: SubscriptionKind) -> usize {
+        self.lock().names(kind).len()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Registry> {
+        self.0.lock().expect("no thread panics with this lock")
+    }
+}
+
+impl Subscriber {
+    /// Afterwards, it gets all later messages. Returns its number of subscriptions of this kind
+    /// after each name.
+    ///
+    /// # Errors
+    /// If a shard does not answer, or memory is short. Then nothing has changed.
+    pub async fn subscribe(
+        &self,
+        node: Rc<dyn Gateway>,
+        kind: SubscriptionKind,
+        names: &[Bytes],
+    ) -> Result<Vec<usize>, Failure> {
+        let mut starts = vec![Start::read(Feed::Messages, &node).await?];
+        if names.iter().any(|name| gets_notifications(kind, name)) {
+            starts.push(Start::read(Feed::Keys, &node).await?);
+        }
+        self.all.lock().subscribe(self.id, kind, names, starts)
+    }
+
+    /// Also drops the unread messages of these subscriptions. Returns the remaining number of this
+    /// kind after each name.
+    pub fn unsubscribe(&self, kind: SubscriptionKind, names: &[Bytes]) -> Vec<usize> {
+        self.all.lock().unsubscribe(self.id, kind, names)
+    }
+
+    pub fn names(&self, kind: SubscriptionKind) -> Vec<Bytes> {
+        self.all.lock().names_of(self.id, kind)
+    }
+
+    /// After an error, the connection must end.
+    pub fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Result<Delivery, Closed>> {
+        self.all.lock().poll_next(self.id, cx)
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        self.all.lock().remove_client(self.id);
+    }
+}

@@ -1,0 +1,123 @@
+//! The queues and limits of subscribers. The server's tests and the simulation cover the watches.
+
+use super::registry::{Origin, UNREAD_BYTES_MAX};
+use super::*;
+use SubscriptionKind::{Channel, Pattern};
+use flotilla_commands::Message;
+use flotilla_node::protocol::call::Answers;
+use flotilla_node::protocol::request::Request;
+use flotilla_node::protocol::watch::Position;
+use flotilla_types::{NodeId, Slot, Slots};
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::Waker;
+
+fn subscribe(
+    all: &Subscribers,
+    kind: SubscriptionKind,
+    name: &'static str,
+    at: u8,
+) -> Result<Subscriber, Failure> {
+    let subscriber = all.add();
+    let start = |feed| Start {
+        feed,
+        positions: vec![(Slots::ALL, Position(at.into()))],
+        watch_id: vec![at],
+    };
+    let starts = vec![start(Feed::Messages), start(Feed::Keys)];
+    let result = all.lock().subscribe(subscriber.id, kind, &[name.into()], starts);
+    result.map(|_| subscriber)
+}
+
+fn publish(all: &Subscribers, payload: impl Into<Bytes>, at: u64) {
+    let message = Message { is_sharded: false, channel: "c".into(), payload: payload.into() };
+    all.lock().deliver(
+        message,
+        None,
+        Origin { feed: Feed::Messages, slot: Slot(0), position: Position(at) },
+    );
+}
+
+fn read(subscriber: &Subscriber) -> Result<Vec<Bytes>, Closed> {
+    let mut payloads = Vec::new();
+    while let Poll::Ready(next) = subscriber.poll_next(&mut Context::from_waker(Waker::noop())) {
+        payloads.push(next?.message().payload.clone());
+    }
+    Ok(payloads)
+}
+
+#[test]
+fn lagging_watch_delivers_only_messages_after_the_subscription() {
+    let all = Subscribers::new(1 << 20, Arc::default());
+    let early = subscribe(&all, Channel, "c", 0).unwrap();
+    let late = subscribe(&all, Pattern, "c*", 2).unwrap();
+    publish(&all, "a", 2);
+    publish(&all, "b", 4);
+    assert_eq!(read(&early).unwrap(), ["a", "b"]);
+    assert_eq!(read(&late).unwrap(), ["b"]);
+}
+
+#[test]
+fn only_the_slow_subscriber_is_closed_and_its_memory_returns() {
+    for (bytes_max, message_bytes) in
+        [(64 << 10, 8 << 10), (64 << 10, 1 << 20), (1 << 30, UNREAD_BYTES_MAX / 8)]
+    {
+        let used = Arc::<AtomicUsize>::default();
+        let all = Subscribers::new(bytes_max, Arc::clone(&used));
+        let [slow, fast] = [(); 2].map(|()| subscribe(&all, Channel, "c", 0).unwrap());
+        for at in 1..=10 {
+            publish(&all, vec![0; message_bytes], at);
+            assert!(used.load(Relaxed) < bytes_max + message_bytes + 1024);
+            assert_eq!(read(&fast).unwrap().len(), 1);
+        }
+        assert_eq!(read(&slow).err(), Some(Closed::TooSlow));
+        assert_eq!(all.count(b"c", false), 1);
+        drop(fast);
+        assert_eq!(used.load(Relaxed), 0);
+    }
+}
+
+#[test]
+fn subscriptions_have_a_limit() {
+    let all = Subscribers::new(2_000, Arc::default());
+    let first = subscribe(&all, Channel, "a", 0).unwrap();
+    assert!(subscribe(&all, Channel, "b", 0).err().unwrap().detail.contains("--memory-bytes"));
+    assert_eq!(first.unsubscribe(Channel, &["other".into(), "a".into()]), [1, 0]);
+    assert!(subscribe(&all, Channel, "b", 0).is_ok());
+}
+
+#[test]
+fn failed_feed_closes_only_its_subscribers_and_starts_again() {
+    let all = Subscribers::new(1 << 20, Arc::default());
+    let start = || all.lock().poll_start(Feed::Keys, &Context::from_waker(Waker::noop()));
+    let of_keys = subscribe(&all, Pattern, "__key*", 1).unwrap();
+    let plain = subscribe(&all, Channel, "c", 2).unwrap();
+    assert_eq!([start(), start()], [Poll::Ready(vec![1]), Poll::Pending]);
+    all.lock().fail(Feed::Keys, Closed::Expired);
+    assert_eq!([read(&of_keys), read(&plain)], [Err(Closed::Expired), Ok(Vec::new())]);
+    let again = subscribe(&all, Pattern, "__key*", 3).unwrap();
+    assert_eq!(start(), Poll::Ready(vec![3]));
+    assert!(!all.lock().stop_if_unused(Feed::Keys));
+    drop(again);
+    assert!(all.lock().stop_if_unused(Feed::Keys));
+}
+
+#[test]
+fn message_and_census_keep_their_encoding() {
+    let message = Message { is_sharded: true, channel: "c".into(), payload: "hi".into() };
+    assert_eq!(message.encode(), "\x01\x01\x01\0\0\0chi");
+    assert_eq!(Message::decode(message.encode()), Ok(message));
+
+    let all = Subscribers::new(1 << 20, Arc::default());
+    let _subscribers = ["b", "c", "d"].map(|name| subscribe(&all, Channel, name, 0));
+    let Request::Ask(question) = Census::WithPrefix(Channel, "c".into()).request() else {
+        panic!("not a question")
+    };
+    assert_eq!(question.body, "\x01\x01\0\x01\0\0\0c");
+    let answer = all.answer(question.body);
+    assert_eq!(answer, "\x01\x01\0\0\0\x01\0\0\0c\x01\0\0\0\0\0\0\0");
+    let bodies = [answer.clone(), Bytes::new(), answer].map(|body| (NodeId(1), body)).into();
+    assert_eq!(
+        Census::add_up(Answers { bodies, silent: Vec::new() }),
+        Ok([("c".into(), 2)].into())
+    );
+}

@@ -1,0 +1,230 @@
+//! The subscriptions of a connection, and `PUBSUB`. `flotilla_executor::Subscribers` receives the
+//! messages.
+
+use super::RedisServer;
+use super::access::Access;
+use super::replies::Replies;
+use super::requests::unexpected;
+use super::session::Session;
+use crate::runtime::handle::NodeHandle;
+use SubscriptionKind::{Channel, Pattern as ByPattern, ShardChannel};
+use bytes::Bytes;
+use flotilla_api::redis::{Pattern, Value};
+use flotilla_commands::{Call, Command, PubSubCall, SubscriptionKind};
+use flotilla_executor::{Census, Delivery, Subscriber, Subscribers, gets_notifications};
+use flotilla_node::protocol::call::Topic;
+use flotilla_node::protocol::request::Reply;
+use flotilla_types::{KeyAccess, Rights};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+
+/// How long `PUBSUB` waits for other nodes.
+const CENSUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct Subscriptions {
+    /// `None` until the first subscription, so that other connections never take the shared lock.
+    subscriber: Option<Subscriber>,
+    /// By kind.
+    counts: [usize; 3],
+}
+
+/// Creates the subscribers of a node.
+pub(super) fn register(node: &NodeHandle, bytes_max: usize) -> Subscribers {
+    let subscribers = Subscribers::new(bytes_max, Arc::clone(node.subscriber_bytes()));
+    let counted = subscribers.clone();
+    node.count_subscribers(move |channel, is_sharded| counted.count(channel, is_sharded));
+    let asked = subscribers.clone();
+    node.answer_questions(Topic::Subscribers, move |question| asked.answer(question));
+    subscribers
+}
+
+/// Channels have the rights of keys. Notifications and lists are filtered instead.
+pub(super) fn is_allowed(call: &PubSubCall, rights: &Rights) -> bool {
+    let may_read = |channel: &Bytes| rights.allows_key(KeyAccess::Read, channel);
+    let may_match = |pattern: Pattern| rights.allows_range(KeyAccess::Read, &pattern.range());
+    match call {
+        PubSubCall::Subscribe(kind, names) => names.iter().all(|name| match kind {
+            _ if gets_notifications(*kind, name) => true,
+            ByPattern => Pattern::parse(name).is_ok_and(may_match),
+            Channel | ShardChannel => may_read(name),
+        }),
+        PubSubCall::CountSubscribers(_, channels) => channels.iter().all(may_read),
+        PubSubCall::Unsubscribe(..) | PubSubCall::ListChannels(..) | PubSubCall::CountPatterns => {
+            true
+        }
+    }
+}
+
+/// In RESP2, a subscriber could not tell most replies from messages.
+pub(super) fn restrict(command: &Command, words: &[Bytes], call: Call) -> Result<Call, Value> {
+    match command.name {
+        "ping" if words.len() <= 2 => {
+            let text = Value::Bulk(words.get(1).cloned().unwrap_or_default());
+            Ok(Call::Reply(Value::Array(vec![Value::bulk("pong"), text])))
+        }
+        "ping" | "quit" | "reset" => Ok(call),
+        name if name.ends_with("subscribe") => Ok(call),
+        name => Err(Value::error(format_args!(
+            "Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
+             RESET are allowed in this context"
+        ))),
+    }
+}
+
+impl Subscriptions {
+    pub(super) fn count(&self, kind: SubscriptionKind) -> usize {
+        self.counts[kind as usize]
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.counts == [0; 3]
+    }
+
+    /// `None` ends the connection.
+    pub(super) fn poll_push(
+        &self,
+        cx: &mut Context<'_>,
+        access: &mut Access<'_>,
+    ) -> Poll<Option<Value>> {
+        let Some(subscriber) = &self.subscriber else { return Poll::Pending };
+        let reason = loop {
+            let delivery = match ready!(subscriber.poll_next(cx)) {
+                Ok(delivery) => delivery,
+                Err(closed) => break closed.reason(),
+            };
+            match access.rights() {
+                Some(rights) if rights.allows_key(KeyAccess::Read, delivery.subject()) => {
+                    return Poll::Ready(Some(push_of(&delivery)));
+                }
+                Some(_) if gets_notifications(delivery.kind(), delivery.name()) => {}
+                _ => break "its user may no longer read a channel",
+            }
+        };
+        tracing::warn!(user = access.name(), "closing a Redis subscriber: {reason}");
+        Poll::Ready(None)
+    }
+
+    /// Notes the new number of subscriptions of a kind, and returns the reply that reports it.
+    fn confirm(&mut self, verb: &str, kind: SubscriptionKind, name: Value, count: usize) -> Value {
+        self.counts[kind as usize] = count;
+        let (prefix, total) = match kind {
+            Channel => ("", count + self.count(ByPattern)),
+            ByPattern => ("p", count + self.count(Channel)),
+            ShardChannel => ("s", count),
+        };
+        let verb = Value::bulk(format_args!("{prefix}{verb}"));
+        Value::Push(vec![verb, name, Value::Integer(total as i64)])
+    }
+}
+
+impl Session<'_> {
+    /// Appends the replies. A change of subscriptions has one for each name.
+    pub(super) async fn run_pubsub(
+        &mut self,
+        call: PubSubCall,
+        replies: &mut Replies<'_>,
+    ) -> Result<(), Value> {
+        let reply = match call {
+            PubSubCall::Subscribe(kind, names) => {
+                return self.subscribe(kind, names, replies).await;
+            }
+            PubSubCall::Unsubscribe(kind, names) => {
+                self.unsubscribe(kind, names, replies);
+                return Ok(());
+            }
+            PubSubCall::ListChannels(kind, pattern) => {
+                let found =
+                    ask(Census::WithPrefix(kind, pattern.range().start), self.server).await?;
+                let rights = self.access.rights().cloned().unwrap_or_default();
+                let is_listed = |name: &Bytes| {
+                    rights.allows_key(KeyAccess::Read, name) && pattern.matches(name)
+                };
+                Value::Array(found.into_keys().filter(is_listed).map(Value::Bulk).collect())
+            }
+            PubSubCall::CountSubscribers(kind, names) => {
+                let found = ask(Census::Named(kind, names.clone()), self.server).await?;
+                let with_count = |name| {
+                    let count = found.get(&name).copied().unwrap_or(0);
+                    [Value::Bulk(name), Value::Integer(count as i64)]
+                };
+                Value::Array(names.into_iter().flat_map(with_count).collect())
+            }
+            PubSubCall::CountPatterns => {
+                let found = ask(Census::WithPrefix(ByPattern, Bytes::new()), self.server).await?;
+                Value::Integer(found.len() as i64)
+            }
+        };
+        replies.push(reply, self.protocol);
+        Ok(())
+    }
+
+    /// Appends the messages that have arrived, as far as they fit into the connection's memory.
+    pub(super) fn push_arrived(&mut self, replies: &mut Replies<'_>) {
+        let mut cx = Context::from_waker(Waker::noop());
+        while !self.has_ended && replies.counted_bytes() < self.server.reply_share() {
+            match self.subscriptions.poll_push(&mut cx, &mut self.access) {
+                Poll::Ready(Some(push)) => replies.push(push, self.protocol),
+                Poll::Ready(None) => self.has_ended = true,
+                Poll::Pending => return,
+            }
+        }
+    }
+
+    async fn subscribe(
+        &mut self,
+        kind: SubscriptionKind,
+        names: Vec<Bytes>,
+        replies: &mut Replies<'_>,
+    ) -> Result<(), Value> {
+        let server = self.server;
+        let own = &mut self.subscriptions;
+        let subscriber = own.subscriber.get_or_insert_with(|| server.subscribers.add());
+        let subscribed = subscriber.subscribe(Rc::new(server.node.clone()), kind, &names).await;
+        let counts = subscribed.map_err(|failure| server.failure_reply(failure))?;
+        for (name, count) in names.into_iter().zip(counts) {
+            replies.push(own.confirm("subscribe", kind, Value::Bulk(name), count), self.protocol);
+        }
+        Ok(())
+    }
+
+    fn unsubscribe(
+        &mut self,
+        kind: SubscriptionKind,
+        names: Vec<Bytes>,
+        replies: &mut Replies<'_>,
+    ) {
+        let own = &mut self.subscriptions;
+        let subscriber = own.subscriber.get_or_insert_with(|| self.server.subscribers.add());
+        let names = if names.is_empty() { subscriber.names(kind) } else { names };
+        let counts = subscriber.unsubscribe(kind, &names);
+        if names.is_empty() {
+            replies.push(own.confirm("unsubscribe", kind, Value::Null, 0), self.protocol);
+        }
+        for (name, count) in names.into_iter().zip(counts) {
+            replies.push(own.confirm("unsubscribe", kind, Value::Bulk(name), count), self.protocol);
+        }
+    }
+}
+
+async fn ask(census: Census, server: &RedisServer) -> Result<BTreeMap<Bytes, u64>, Value> {
+    match server.node.request(census.request(), None, CENSUS_TIMEOUT).await {
+        Reply::Answers(answers) => Census::add_up(answers).map_err(Value::error),
+        Reply::Failed(failure) => Err(server.failure_reply(failure)),
+        _ => Err(unexpected()),
+    }
+}
+
+fn push_of(delivery: &Delivery) -> Value {
+    let word = |text: &'static str| Value::Bulk(text.into());
+    let channel = Value::Bulk(delivery.message().channel.clone());
+    let payload = Value::Bulk(delivery.message().payload.clone());
+    Value::Push(match delivery.kind() {
+        Channel => vec![word("message"), channel, payload],
+        ShardChannel => vec![word("smessage"), channel, payload],
+        ByPattern => vec![word("pmessage"), Value::Bulk(delivery.name().clone()), channel, payload],
+    })
+}
