@@ -97,12 +97,13 @@ pub fn run_seed(seed: u64, variant: Variant, lines: Lines) -> Outcome {
     let family = scenario.family;
     let mut world = World::new(seed, scenario, lines);
     let violation = guarded(|| world.run());
+    let calls = world.calls.take().unwrap_or_default();
     Outcome {
         seed,
         family,
         violation,
-        acknowledged: world.history.acknowledged(),
-        operations: world.history.operations().len() as u64,
+        acknowledged: world.history.acknowledged() + calls.acknowledged.get(),
+        operations: world.history.operations().len() as u64 + calls.sent.get(),
         simulated: world.now,
         events: world.trace.count(),
         trace: world.trace.hash(),

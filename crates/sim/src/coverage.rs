@@ -74,6 +74,8 @@ flotilla_types::listed_enum! {
         Removal,
         /// A shard released slots.
         Migration,
+        /// An executor answered a call.
+        Call,
     }
 }
 

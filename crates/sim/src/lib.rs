@@ -6,11 +6,12 @@
 //!
 //! - [`scenario`] selects the settings of a seed, and [`campaign`] runs seeds.
 //! - [`world`] has the queue of events. `injection` injects faults, and `verdict` ends a run.
-//! - [`machine`] runs and connects the nodes. [`clients`] and `feeds` send requests.
+//! - [`machine`] runs and connects the nodes. [`clients`], `feeds` and `calls` send requests.
 //! - [`checkers`] has one property per file.
 //! - [`families`] concentrate on one feature, and [`fleet`] runs the planner with many modelled
 //!   nodes.
 
+mod calls;
 pub mod campaign;
 pub mod checkers;
 pub mod clients;

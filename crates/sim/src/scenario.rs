@@ -49,6 +49,20 @@ flotilla_types::listed_enum! {
         Split,
         /// More nodes than replicas, so that many pairs exchange no heartbeats.
         Partners,
+        /// Scripts, collections, blocked clients and subscribers, with splits and backups.
+        Calls,
+    }
+}
+
+impl Family {
+    /// Whether it runs watches, backups and restores.
+    pub(crate) fn has_feeds(self) -> bool {
+        self == Family::Feeds || self.reshards()
+    }
+
+    /// Whether an operator splits and merges shards.
+    pub(crate) fn reshards(self) -> bool {
+        matches!(self, Family::Split | Family::Calls)
     }
 }
 
@@ -149,7 +163,7 @@ impl Scenario {
         };
         scenario.faults = draw_faults(&scenario, &mut rng);
         // These depend on the seed's number, so that each short range of seeds has them.
-        if seed % 6 == 5 {
+        if seed % 6 == 5 && family != Family::Calls {
             scenario.formats.max = 1;
         }
         if seed % 5 == 4 {
@@ -202,8 +216,7 @@ impl Scenario {
     /// The largest request, append or chunk of a snapshot.
     pub(crate) fn item_bytes_max(&self) -> usize {
         // A restore writes whole blocks, and a migration whole pages.
-        let page_bytes =
-            if matches!(self.family, Family::Feeds | Family::Split) { 256 << 10 } else { 0 };
+        let page_bytes = if self.family.has_feeds() { 256 << 10 } else { 0 };
         let batch_bytes =
             self.node.snapshot_chunk_bytes.max(self.node.group.message_bytes_max as usize);
         self.workload.value_bytes_max + page_bytes + batch_bytes + (8 << 10)
@@ -241,6 +254,13 @@ impl Scenario {
                     per_node_max: 1,
                     merge_delay: ms(rng.between(1_000, 5_000)),
                 });
+            }
+            Family::Calls => {
+                self.workload.clients = 1;
+                self.shards = rng.between(2, 4) as u32;
+                self.fault_interval = ms(rng.between(800, 2_500));
+                self.fault_time = ms(12_000);
+                self.node.memory.history_bytes = 1 << rng.between(15, 20);
             }
             Family::Transactions => {
                 self.tellers = rng.between(4, 12) as u32;
@@ -362,7 +382,7 @@ fn draw_faults(scenario: &Scenario, rng: &mut Rng) -> Vec<Fault> {
         Family::Wipes => vec![Wipe, Wipe, Wipe, Isolation, Crash],
         Family::Snapshots => vec![Crash, PowerCut, Isolation, Isolation, Pause, SlowStore],
         Family::Forwarding => vec![Reconnect, Reconnect, Reconnect, Crash, Delay, Loss],
-        Family::Transactions | Family::Feeds | Family::Split => {
+        Family::Transactions | Family::Feeds | Family::Split | Family::Calls => {
             vec![Reconnect, Reconnect, Crash, Isolation, Pause, OneWayCut, Operator]
         }
         Family::Retries => vec![Isolation, Isolation, Pause, SlowStore, Crash],
@@ -405,8 +425,11 @@ mod tests {
                 scenario.faults
             );
             // A seed of `feeds` has two clusters, and less time for each.
-            let seconds_min =
-                if matches!(scenario.family, Family::Feeds | Family::Split) { 20 } else { 60 };
+            let seconds_min = match scenario.family {
+                Family::Calls => 12,
+                Family::Feeds | Family::Split => 20,
+                _ => 60,
+            };
             assert!(
                 scenario.fault_time >= Duration::from_secs(seconds_min)
                     && scenario.link.min_us <= scenario.link.max_us

@@ -1,6 +1,7 @@
 //! The end of a run: the faults stop, and the cluster must converge. Then a write to each shard and
 //! a read of each key must succeed, and the checkers verify the whole run.
 
+use crate::calls;
 use crate::checkers::convergence::{self, DesiredMembers, ReplicaStatus};
 use crate::checkers::durability::{self, Survivors};
 use crate::checkers::exactly_once::Counters;
@@ -52,14 +53,21 @@ struct Stores {
 impl World {
     /// Runs to the end and returns the first violation.
     pub fn run(&mut self) -> Option<Violation> {
-        if self.scenario.family == Family::Split {
+        if self.scenario.family == Family::Calls {
+            self.calls = Some(Default::default());
+        }
+        if self.scenario.family.reshards() {
             self.schedule(Duration::from_secs(1), SimEvent::Reshard);
         }
-        if matches!(self.scenario.family, Family::Feeds | Family::Split) {
+        if self.scenario.family.has_feeds() {
             self.start_feeds();
         }
         self.run_until(Moment(0) + self.scenario.fault_time);
-        let (writes, reads) = self.history.served();
+        let (writes, reads) = match &self.calls {
+            // A call both reads and writes.
+            Some(calls) => (calls.acknowledged.get(), calls.acknowledged.get()),
+            None => self.history.served(),
+        };
         // A shard whose only replica is damaged takes no writes until its rows are restored.
         let waits_for_rows =
             self.hosts.iter().any(|host| !host.flipped_rows.is_empty()) && !is_placed(self);
@@ -78,6 +86,7 @@ impl World {
         self.heal();
         self.run_until(self.now + LOAD_AFTER_FAULTS);
         self.load = Load::List(Default::default());
+        self.stop_calls();
         if self.scenario.family == Family::Keys {
             self.check_members_link();
         }
@@ -86,6 +95,7 @@ impl World {
             self.check_locks();
         }
         self.wait_until_converged();
+        self.finish_calls();
         if let Some(fault) = self.scenario.plant.filter(|fault| fault.is_to_be_healed()) {
             self.tamper_and_wait(fault);
         }
@@ -145,9 +155,9 @@ impl World {
     pub(crate) fn undo_operator_requests(&mut self) {
         let Some((control, _)) = desired(self) else { return };
         if control.rebalancing == Rebalancing::Paused
-            || (self.scenario.family == Family::Split && control.move_bytes_per_second > 0)
+            || (self.scenario.family.reshards() && control.move_bytes_per_second > 0)
         {
-            let bytes_per_second = (self.scenario.family == Family::Split).then_some(0);
+            let bytes_per_second = self.scenario.family.reshards().then_some(0);
             self.request_as_operator(AdminAction::SetRebalancing {
                 paused: Some(false),
                 bytes_per_second,
@@ -290,6 +300,7 @@ impl World {
         ];
         results
             .into_iter()
+            .chain(self.check_calls())
             .filter_map(Result::err)
             .find(|violation| self.counts(violation))
             .map_or(Ok(()), Err)
@@ -306,7 +317,8 @@ impl World {
     /// bug finds a violation.
     pub(crate) fn ends_run(&self, violation: &Violation) -> bool {
         let can_continue = [one_leader::PROPERTY, replica_agreement::PROPERTY, "log", "scrub"]
-            .contains(&violation.property);
+            .contains(&violation.property)
+            || calls::PROPERTIES.contains(&violation.property);
         !can_continue || self.counts(violation)
     }
 
@@ -376,7 +388,8 @@ impl World {
                     format!("{replica} still has {expiring} expired keys"),
                 ));
             }
-            if state.keys != present {
+            // With calls, the recorded changes show how many rows there are.
+            if state.keys != present && self.calls.is_none() {
                 return Err(wrong(format!(
                     "{replica} counts {} keys and has {present}",
                     state.keys

@@ -5,6 +5,7 @@
 //! node of a machine is in `start_up`, `event_loop` and `threads`, the network in `links`, the
 //! clients in `clients`, the faults in `injection`, and the end of a run in `verdict`.
 
+use crate::calls::{Calls, Promise};
 use crate::checkers::Violation;
 use crate::checkers::control_copies::ControlCopies;
 use crate::checkers::one_leader::Leaders;
@@ -33,6 +34,7 @@ use flotilla_storage::disk::SimulatedDisk;
 use flotilla_storage::store::{RecentStore, SimulatedStore};
 use flotilla_types::{GroupId, Rng};
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 use std::time::Duration;
 
 /// An event in the queue. The second field of some is the incarnation of the machine's process:
@@ -70,6 +72,8 @@ pub(crate) enum SimEvent {
     SendOrder,
     /// A task of [`crate::feeds`] may continue.
     Poll(usize),
+    /// The futures of [`crate::calls`] in a process may continue.
+    Serve(HostNumber),
     /// A reply reaches the sender of the request.
     Replied(u64, Box<Reply>),
     /// A client stops waiting for a reply.
@@ -93,6 +97,7 @@ pub(crate) enum Waiter {
     Scanner(Box<PendingScan>),
     Teller(Box<Order>),
     Task(usize, ReplySlot),
+    Service(Rc<Promise<Reply>>),
     StaleReader(PendingStaleRead),
     Joiner {
         host: HostNumber,
@@ -133,6 +138,8 @@ pub struct World {
     pub(crate) history: History,
     pub(crate) bank: Bank,
     pub(crate) feeds: Feeds,
+    /// Only with these do the processes run executors.
+    pub(crate) calls: Option<Rc<Calls>>,
     pub(crate) load: Load,
     pub(crate) requests_in_flight: u32,
     pub(crate) tickets: BTreeMap<u64, (Waiter, HostNumber)>,
@@ -191,6 +198,7 @@ impl World {
             history: History::default(),
             bank: Bank::default(),
             feeds: Feeds::default(),
+            calls: None,
             last_messages: None,
             load: Load::Random,
             requests_in_flight: 0,
@@ -332,6 +340,7 @@ impl World {
             SimEvent::Connect => self.connect_all(),
             SimEvent::SendRequest(client) => self.send_request(client),
             SimEvent::Poll(task) => self.poll_task(task),
+            SimEvent::Serve(host) => self.serve(host),
             SimEvent::SendOrder => self.send_next_order(),
             SimEvent::Replied(ticket, reply) => self.replied(ticket, &reply),
             SimEvent::TimeOut(ticket) => self.time_out(ticket),

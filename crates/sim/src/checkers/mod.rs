@@ -15,6 +15,7 @@ pub mod serializability;
 pub mod time;
 pub mod versions;
 
+use crate::calls;
 use crate::scenario::Family;
 use flotilla_types::PlantedFault;
 use std::fmt;
@@ -82,20 +83,18 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         ScanShowsForeignRows => (Family::Split, "answers"),
         ResultsNotCopied => (Family::Split, serializability::PROPERTY),
         ControlChangeSkipped => (Family::Members, control_copies::PROPERTY),
-        ErrorWithoutChecks
-        | AbsentKeyNotChecked
-        | UnknownCommitRunAgain
-        | PageChecksumIgnored
-        | HeadNotRewritten
-        | NoMarkerAfterExpiry
-        | MarkerAfterRename
-        | MarkerByMigration
-        | SweepWithoutCheck
-        | WatchWithoutList
-        | KeyNotReadyAfterFailedTry
-        | ReceiptNotChecked
-        | MessageBeforeCommit
-        | ReservationsOutOfOrder => (Family::Transactions, "calls"),
+        ErrorWithoutChecks => (Family::Calls, calls::SCRIPTS),
+        AbsentKeyNotChecked | UnknownCommitRunAgain | PageChecksumIgnored => {
+            (Family::Calls, serializability::PROPERTY)
+        }
+        HeadNotRewritten | NoMarkerAfterExpiry | MarkerAfterRename | MarkerByMigration => {
+            (Family::Calls, calls::PAGES)
+        }
+        SweepWithoutCheck => (Family::Calls, crate::feeds::BACKUP),
+        WatchWithoutList | KeyNotReadyAfterFailedTry => (Family::Calls, calls::BLOCKING),
+        ReceiptNotChecked => (Family::Calls, calls::JOBS),
+        MessageBeforeCommit => (Family::Calls, calls::MESSAGES),
+        ReservationsOutOfOrder => (Family::Calls, calls::PROGRESS),
         RemovedKeyAccepted => (Family::Keys, "keys"),
     }
 }

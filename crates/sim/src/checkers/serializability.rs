@@ -48,7 +48,7 @@ pub fn item(number: usize, amount: i64) -> String {
     format!("{number:08}{amount:+07};")
 }
 
-fn items(list: &[u8]) -> impl Iterator<Item = (usize, i64)> {
+pub(crate) fn items(list: &[u8]) -> impl Iterator<Item = (usize, i64)> {
     let parse = |item: &[u8]| {
         let (number, amount) =
             std::str::from_utf8(item).ok()?.strip_suffix(';')?.split_at_checked(8)?;

@@ -141,7 +141,7 @@ impl World {
         {
             *answer = Some(reply.clone());
         }
-        let Some((waiter, _)) = self.tickets.remove(&ticket) else { return };
+        let Some((waiter, host)) = self.tickets.remove(&ticket) else { return };
         match waiter {
             Waiter::Client { operation, client } => {
                 let Operation { key, call, .. } = self.history.operations()[operation];
@@ -152,6 +152,11 @@ impl World {
             }
             Waiter::Scanner(scan) => self.finish_scan(&scan, Some(reply)),
             Waiter::Task(task, slot) => self.answer_task(task, &slot, Some(reply)),
+            Waiter::Service(promise) => {
+                self.trace.note(self.now, "served", &[ticket], || format!("#{ticket}: {reply:?}"));
+                promise.resolve(reply.clone());
+                self.wake_services(host);
+            }
             Waiter::Teller(order) => self.finish_order(*order, Some(reply)),
             Waiter::StaleReader(read) => self.finish_stale_read(read, Some(reply)),
             Waiter::Joiner { host, incarnation } if self.is_current(host, incarnation) => {
@@ -180,7 +185,7 @@ impl World {
             Some((Waiter::StaleReader(read), _)) => self.finish_stale_read(read, None),
             #[cfg(test)]
             Some((Waiter::Test(_), _)) => {}
-            Some((Waiter::Joiner { .. } | Waiter::Operator, _)) | None => {}
+            Some((Waiter::Joiner { .. } | Waiter::Operator | Waiter::Service(_), _)) | None => {}
         }
     }
 

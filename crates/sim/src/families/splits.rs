@@ -49,6 +49,7 @@ impl World {
             },
         };
         self.request_as_operator(action);
+        let pause = if self.calls.is_some() { 4 * pause } else { pause };
         self.schedule(pause, SimEvent::Reshard);
     }
 

@@ -14,8 +14,9 @@ use flotilla_feed::{Backup, Block, End, FeedError, Gateway, Place, Restore, Sequ
 use flotilla_node::protocol::keyspace::shard_of;
 use flotilla_node::protocol::watch::Position;
 use flotilla_node::{Reply, Request};
-use flotilla_types::{Key, Mutation};
+use flotilla_types::{Key, Mutation, Pages, Purpose, Transaction};
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -109,7 +110,22 @@ fn check(keys: &Keys, end: &End, places: &[Place], truth: &Truth) -> Result<(), 
     }
 }
 
-async fn restore(port: Rc<Port>, blocks: Vec<Block>) -> Result<(), String> {
+/// The sweeps of collections that the backup has brought back must have no effect.
+async fn repeat_sweeps(port: &Port, restored: &Keys, sweeps: Vec<Transaction>) {
+    let heads = restored.values().filter_map(|row| Pages::of(row.tag, &row.value));
+    let alive: BTreeSet<Pages> = heads.collect();
+    for sweep in sweeps {
+        if sweep.keys().filter_map(Pages::of_key).any(|(pages, _)| alive.contains(&pages)) {
+            port.send(Request::Transaction(Box::new(sweep)), Duration::from_secs(1)).await;
+        }
+    }
+}
+
+async fn restore(
+    port: Rc<Port>,
+    blocks: Vec<Block>,
+    sweeps: Vec<Transaction>,
+) -> Result<(), String> {
     let Some(Sequel::End(end)) = blocks.last().map(|last| last.sequel.clone()) else {
         return Err("no backup is complete".to_owned());
     };
@@ -135,6 +151,7 @@ async fn restore(port: Rc<Port>, blocks: Vec<Block>) -> Result<(), String> {
             Some(Err(error)) => return Err(error.to_string()),
         }
     }
+    repeat_sweeps(&port, &keys_of(&blocks)?, sweeps).await;
     let (copy, new_end, _) = loop {
         if let Some(backup) = take(&port).await? {
             break backup;
@@ -143,6 +160,9 @@ async fn restore(port: Rc<Port>, blocks: Vec<Block>) -> Result<(), String> {
     let (mut found, mut expected) = (keys_of(&copy)?, keys_of(&blocks)?);
     // The write of an interrupted check may arrive late, and keys may have expired.
     found.remove(&intruder());
+    found.retain(|key, _| {
+        key.internal_name(Purpose::Garbage).is_none() || expected.contains_key(key)
+    });
     expected.retain(|key, row| row.deadline.is_none() || found.contains_key(key));
     compare(&found, &expected)?;
     if new_end.positions.iter().min() > end.positions.iter().max() {
@@ -181,7 +201,8 @@ impl World {
         if self.scenario.family == Family::Split {
             world.schedule(Duration::from_millis(700), SimEvent::Reshard);
         }
-        world.spawn(BACKUP, |port| restore(port, blocks));
+        let sweeps = self.calls.as_ref().map(|calls| calls.sweeps.take()).unwrap_or_default();
+        world.spawn(BACKUP, |port| restore(port, blocks, sweeps));
         world.run_until(Moment(0) + RESTORE_FAULT_TIME);
         world.heal();
         world.finish_tasks();
@@ -211,7 +232,7 @@ mod tests {
         };
         let mut world = crate::tests::three_voters(1, None);
         world.spawn(BACKUP, |port| async move {
-            restore(port.clone(), vec![block]).await?;
+            restore(port.clone(), vec![block], Vec::new()).await?;
             // `Idempotency-Key` is refused until 15 minutes after the stored point.
             let read = Request::ReadShard(GroupId(1), ShardRead::State(Slots::ALL).into());
             let reply = port.send(read, Duration::from_secs(5)).await;

@@ -8,7 +8,6 @@ mod watchers;
 use crate::checkers::Violation;
 use crate::clients::history::Moment;
 use crate::machine::network::HostNumber;
-use crate::scenario::Family;
 use crate::world::{SimEvent, Waiter, World};
 use flotilla_feed::{Block, Gateway, Pending};
 use flotilla_node::protocol::keyspace::SlotMap;
@@ -21,7 +20,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
-use truth::Truth;
+pub(crate) use truth::Truth;
 
 pub(crate) const WATCH: &str = "watch";
 pub(crate) const BACKUP: &str = "backup";
@@ -167,7 +166,10 @@ impl Gateway for Port {
 
 impl World {
     pub(crate) fn start_feeds(&mut self) {
-        (0..3).for_each(|_| self.spawn(WATCH, watchers::watch));
+        let watchers = if self.calls.is_some() { 1 } else { 3 };
+        for _ in 0..watchers {
+            self.spawn(WATCH, watchers::watch);
+        }
         let longest = Rc::clone(&self.feeds.backup);
         self.spawn(BACKUP, |port| backups::back_up(port, longest));
     }
@@ -282,7 +284,7 @@ impl World {
                 self.fail(task.property, "a client does not reach the final state without faults");
             }
             // A quorum may need a snapshot, which the rate limit holds back.
-            if self.scenario.family == Family::Split {
+            if self.scenario.family.reshards() {
                 self.undo_operator_requests();
             }
             self.run_until(self.now + Duration::from_millis(100));
@@ -296,7 +298,7 @@ impl World {
         }
         self.check_truth().map_err(|detail| Violation::new(WATCH, detail))?;
         // It takes as long as the run itself.
-        if self.scenario.family == Family::Split && self.rng.faults.chance(3, 4) {
+        if self.scenario.family.reshards() && self.rng.faults.chance(3, 4) {
             Ok(())
         } else {
             self.restore_elsewhere()

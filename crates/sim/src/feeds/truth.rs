@@ -8,7 +8,7 @@ use crate::world::World;
 use flotilla_node::protocol::watch::{ChangeKind, KeyChange, Position};
 use flotilla_node::state_machine::GroupApplied;
 use flotilla_node::state_machine::read::key;
-use flotilla_types::{Key, ReplicaKey, Slot, Slots, Tag, Timestamp};
+use flotilla_types::{Key, ReplicaKey, Slot, Slots, Timestamp};
 use std::collections::BTreeMap;
 
 /// Each as a list would have it.
@@ -46,8 +46,13 @@ pub(super) fn compare(found: &Keys, expected: &Keys) -> Result<(), String> {
 }
 
 impl Truth {
+    /// The rows after all changes so far.
+    pub(crate) fn keys(&self) -> Keys {
+        self.keys_at(Slots::ALL, Position(u64::MAX)).collect()
+    }
+
     /// The changes after a position.
-    pub(super) fn after(
+    pub(crate) fn after(
         &self,
         slots: Slots,
         position: Position,
@@ -146,7 +151,7 @@ impl World {
                         kind: ChangeKind::Create,
                         key: key.clone(),
                         version: head.version,
-                        tag: Tag::STRING,
+                        tag: head.tag,
                         deadline: head.deadline,
                         value,
                     },

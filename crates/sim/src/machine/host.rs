@@ -1,6 +1,7 @@
 //! A machine: its disks, its clocks and its process. The process has an event loop, a log thread
 //! and an apply thread with a queue each, as in `server`.
 
+use crate::calls::Services;
 use crate::clients::history::Moment;
 use crate::machine::clock::Clock;
 use bytes::Bytes;
@@ -68,6 +69,7 @@ pub enum Process {
 pub struct Running {
     pub node: Node,
     pub id: NodeId,
+    pub(crate) services: Option<Services>,
     pub inbox: Vec<Event>,
     pub turn_scheduled: bool,
     /// Time of the next timer event; 0 if none is scheduled.

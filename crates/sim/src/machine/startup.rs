@@ -198,6 +198,7 @@ impl World {
         let running = Running {
             node,
             id,
+            services: None,
             inbox: Vec::new(),
             turn_scheduled: true,
             timer_scheduled: Moment(0),
@@ -214,6 +215,7 @@ impl World {
             scrubs_whole: 0,
         };
         self.hosts[number].process = Some(Process::Running(Box::new(running)));
+        self.start_services(number);
         self.schedule(
             Duration::from_micros(50),
             SimEvent::Turn(number, self.hosts[number].incarnation),

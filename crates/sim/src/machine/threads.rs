@@ -4,7 +4,7 @@
 use crate::checkers::Violation;
 use crate::coverage::Capability;
 use crate::machine::network::HostNumber;
-use crate::scenario::{Family, Scenario};
+use crate::scenario::Scenario;
 use crate::verdict;
 use crate::world::{SimEvent, World};
 use bytes::Bytes;
@@ -50,12 +50,8 @@ impl World {
         let entry_bytes_max = workload.clients as usize * (workload.value_bytes_max + 1_000)
             + *tellers as usize * 8_000;
         // A restore writes whole blocks, and a migration whole pages.
-        let entry_bytes_max = entry_bytes_max
-            + if matches!(self.scenario.family, Family::Feeds | Family::Split) {
-                256 << 10
-            } else {
-                0
-            };
+        let entry_bytes_max =
+            entry_bytes_max + if self.scenario.family.has_feeds() { 256 << 10 } else { 0 };
         let item_bytes = entry_bytes_max.max(node.group.message_bytes_max as usize);
         let limit = node.memory.unsynced_bytes + 3 * item_bytes;
         let Some(running) = self.hosts[number].running() else { return };

@@ -1,0 +1,175 @@
+//! Producers push jobs, and workers block on two queues. Each job is popped once, or remains, or
+//! its worker has failed.
+//!
+//! A later push would hide a lost wake-up. So producers also fill mailboxes: new keys with one
+//! element, on which a client blocks without a timeout.
+
+use super::{Client, has_happened, key, strings, words};
+use crate::calls::JOBS;
+use crate::checkers::Violation;
+use flotilla_api::redis::Value;
+use flotilla_commands::{Awaited, Blocking};
+use flotilla_executor::call_with_receipt;
+use flotilla_types::Outcome;
+use std::sync::Arc;
+use std::time::Duration;
+
+const QUEUES: [&str; 2] = ["queue/high", "queue/low"];
+
+#[derive(Default)]
+pub(in crate::calls) struct Jobs {
+    all: Vec<Job>,
+    /// Pops that never ended, or ended with an unknown outcome. Each may have taken a job.
+    failed_pops: usize,
+}
+
+#[derive(Debug, Default)]
+struct Job {
+    is_pushed: Option<bool>,
+    /// By a worker, or in the end in a queue.
+    times_found: usize,
+}
+
+impl Jobs {
+    fn note_found(&mut self, reply: &Value) {
+        let number_of = |text: &[u8]| str::from_utf8(text).ok()?.parse::<usize>().ok();
+        for number in strings(reply).into_iter().filter_map(|text| number_of(text)) {
+            self.all[number].times_found += 1;
+        }
+    }
+
+    /// Call this after [`read_all`]. Receipts need a majority of correct clocks.
+    pub(in crate::calls) fn check(&self, has_correct_clocks: bool) -> Result<(), Violation> {
+        let mut lost = Vec::new();
+        for (number, job) in self.all.iter().enumerate() {
+            if job.times_found > usize::from(job.is_pushed != Some(false)) {
+                return Err(Violation::new(JOBS, format!("job {number} is in excess: {job:?}")));
+            }
+            if job.times_found == 0 && job.is_pushed == Some(true) {
+                lost.push(number);
+            }
+        }
+        if lost.len() > self.failed_pops && has_correct_clocks {
+            let detail =
+                format!("the jobs {lost:?} are lost, but {} pops failed", self.failed_pops);
+            return Err(Violation::new(JOBS, detail));
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn produce(client: &Client) {
+    let port = &client.port;
+    if port.below(3) == 0 {
+        return fill_mailbox(client).await;
+    }
+    let jobs = &client.calls.jobs;
+    let first = jobs.borrow().all.len();
+    let numbers = first..first + 1 + port.below(2) as usize;
+    jobs.borrow_mut().all.resize_with(numbers.end, Job::default);
+    let mut push = words(&format!("RPUSH {}", QUEUES[port.below(2) as usize]));
+    push.extend(numbers.clone().map(|number| format!("{number:020}").into()));
+    // With another first key, two executors share the queue.
+    let commands = match port.below(2) {
+        0 => vec![words("SADD queues default"), push],
+        _ => vec![push],
+    };
+    let is_pushed = has_happened(&client.run(commands).await);
+    for job in &mut jobs.borrow_mut().all[numbers] {
+        job.is_pushed = is_pushed;
+    }
+}
+
+pub(super) async fn work(client: &Client) {
+    let port = &*client.port;
+    if port.below(4) == 0 {
+        let queue = QUEUES[port.below(2) as usize];
+        let mut request = client.request(vec![words(&format!("RPOP {queue}"))]);
+        let pop = async {
+            let reply = call_with_receipt(port, &mut request, receipt_id(client)).await;
+            Ok(client.values_of(reply)?.pop())
+        };
+        record_pop(client, pop).await;
+        return;
+    }
+    let request = client.request(vec![words(&format!("BLPOP {} 1", QUEUES.join(" ")))]);
+    let timeout = Some(Duration::from_secs(1));
+    let command = Blocking { keys: QUEUES.map(key).into(), awaited: Awaited::List, timeout };
+    let mut waiter = client.listener.blocked.join(port, command, request);
+    loop {
+        let pop = async {
+            let reply = waiter.attempt(Arc::clone(&client.caller), receipt_id(client)).await;
+            reply.map_err(|failure| client.outcome_of(&failure))
+        };
+        if !record_pop(client, pop).await || waiter.turn().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn receipt_id(client: &Client) -> u128 {
+    client.port.below(u64::MAX).into()
+}
+
+/// Returns whether the client must wait.
+async fn record_pop(
+    client: &Client,
+    pop: impl Future<Output = Result<Option<Value>, Outcome>>,
+) -> bool {
+    client.calls.jobs.borrow_mut().failed_pops += 1;
+    let result = pop.await;
+    let mut jobs = client.calls.jobs.borrow_mut();
+    if has_happened(&result).is_some() {
+        jobs.failed_pops -= 1;
+    }
+    if let Ok(Some(reply)) = &result {
+        jobs.note_found(reply);
+    }
+    result == Ok(None)
+}
+
+async fn fill_mailbox(client: &Client) {
+    let port = &client.port;
+    let name = format!("mailbox/{}", port.below(u64::MAX));
+    let (awaited, take, fill) = match port.below(4) {
+        0 => (Awaited::List, "BRPOP % 0", "LPUSH % mail"),
+        1 => (Awaited::SortedSet, "BZPOPMIN % 0", "ZADD % 1 mail"),
+        2 => (Awaited::Stream, "XREAD BLOCK 0 STREAMS % 0", "XADD % * mail 1"),
+        _ => (Awaited::StreamGroup, "XREADGROUP GROUP g c BLOCK 0 STREAMS % >", "XADD % * mail 1"),
+    };
+    if awaited == Awaited::StreamGroup {
+        let create = words(&format!("XGROUP CREATE {name} g 0 MKSTREAM"));
+        if client.run(vec![create]).await.is_err() {
+            return;
+        }
+    }
+    let command = Blocking { keys: vec![key(&name)], awaited, timeout: None };
+    port.spawn(await_mail(client.listener.connect(), command, take.replace('%', &name)));
+    port.sleep(1 << port.below(6)).await;
+    client.insist(vec![words(&fill.replace('%', &name))]).await;
+}
+
+async fn await_mail(client: Client, command: Blocking, line: String) {
+    let mailbox = command.keys[0].clone();
+    let listener = &client.listener;
+    let request = client.request(vec![words(&line)]);
+    let mut waiter = listener.blocked.join(&*client.port, command, request);
+    while let Ok(reply) = waiter.attempt(Arc::clone(&client.caller), receipt_id(&client)).await {
+        if let Some(reply) = reply {
+            if !strings(&reply).iter().any(|text| *text == "mail") {
+                client.calls.fail(JOBS, format!("{line} returned {reply:?}"));
+            }
+            return;
+        }
+        listener.awaited.borrow_mut().insert(mailbox.clone());
+        waiter.turn().await.expect("nothing interrupts it");
+        listener.awaited.borrow_mut().remove(&mailbox);
+    }
+}
+
+pub(in crate::calls) async fn read_all(client: Client) {
+    for queue in QUEUES {
+        let values = client.insist(vec![words(&format!("LRANGE {queue} 0 -1"))]).await;
+        client.calls.jobs.borrow_mut().note_found(&values[0]);
+    }
+}

@@ -1,0 +1,56 @@
+//! The family `calls`: each process also runs the real executor, with its Lua interpreter, and
+//! clients that use scripts, collections, blocking commands and pub/sub.
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `process`, `port` | the futures of one process, and the node as they see it |
+//! | `clients` | the workloads, each with its checks |
+//! | `ending` | the steps after the faults |
+
+mod clients;
+mod ending;
+mod port;
+mod process;
+
+pub(crate) use port::Promise;
+pub(crate) use process::Services;
+
+use crate::checkers::Violation;
+use crate::clients::history::Moment;
+use clients::jobs::Jobs;
+use clients::ledger::Ledger;
+use clients::messages::Subscription;
+use flotilla_types::Transaction;
+use std::cell::{Cell, RefCell};
+
+pub(crate) const SCRIPTS: &str = "scripts";
+pub(crate) const PAGES: &str = "pages";
+pub(crate) const JOBS: &str = "jobs";
+pub(crate) const BLOCKING: &str = "blocking";
+pub(crate) const MESSAGES: &str = "messages";
+pub(crate) const PROGRESS: &str = "progress";
+/// A run can continue after a violation of these properties.
+pub(crate) const PROPERTIES: [&str; 6] = [SCRIPTS, PAGES, JOBS, BLOCKING, MESSAGES, PROGRESS];
+
+/// The observations of all clients. They outlast the processes.
+#[derive(Default)]
+pub(crate) struct Calls {
+    now: Cell<Moment>,
+    is_healed: Cell<bool>,
+    /// Clients begin no new work.
+    is_ending: Cell<bool>,
+    ledger: RefCell<Ledger>,
+    jobs: RefCell<Jobs>,
+    subscriptions: RefCell<Vec<Subscription>>,
+    violations: RefCell<Vec<Violation>>,
+    /// All transactions of sweepers. They arrive again after a restore.
+    pub(crate) sweeps: RefCell<Vec<Transaction>>,
+    pub(crate) sent: Cell<u64>,
+    pub(crate) acknowledged: Cell<u64>,
+}
+
+impl Calls {
+    fn fail(&self, property: &'static str, detail: String) {
+        self.violations.borrow_mut().push(Violation::new(property, detail));
+    }
+}

@@ -1,0 +1,287 @@
+//! The node of a process, as its executor and its clients see it.
+//!
+//! Few faults hit the short life of a call. So until the healing, the port also fails some requests
+//! in the ways that a broken link or a full queue would.
+
+use super::Calls;
+use bytes::Bytes;
+use flotilla_commands::{LocalRow, Machine, Scripts};
+use flotilla_executor::{Host, Options, SlowResult, SlowRun, local_row};
+use flotilla_feed::{Gateway, Pending};
+use flotilla_node::protocol::keyspace::SlotMap;
+use flotilla_node::{Failure, FailureReason, LocalRows, Node, Reply, Request, RowSource};
+use flotilla_types::{
+    ClusterId, GroupId, Instant, Key, NodeId, PlantedFault, Purpose, Rng, ShardId, Slots,
+    Timestamp, Transaction,
+};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::{poll_fn, ready};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+/// One write in this many is refused, and one has an unknown outcome.
+const WRITES_PER_FAILURE: u64 = 30;
+
+/// A result that the world provides later.
+#[derive(Debug)]
+pub(crate) struct Promise<T> {
+    value: RefCell<Option<T>>,
+    waker: RefCell<Option<Waker>>,
+}
+
+pub(super) struct Port {
+    pub(super) calls: Rc<Calls>,
+    pub(super) options: Options,
+    plant: Option<PlantedFault>,
+    rng: RefCell<Rng>,
+    view: RefCell<View>,
+    outbox: RefCell<Vec<Output>>,
+    timers: RefCell<BTreeMap<Instant, Vec<Rc<Promise<()>>>>>,
+    garbage: RefCell<BTreeSet<ShardId>>,
+    sweeper: Cell<Option<Rc<Promise<ShardList>>>>,
+    slow_scripts: Scripts,
+}
+
+type ShardList = Vec<(ShardId, Slots)>;
+
+/// The node at the start of a poll.
+pub(super) struct View {
+    now: Instant,
+    time: Timestamp,
+    slots: Arc<SlotMap>,
+    routes: Vec<Option<NodeId>>,
+    dropped: Vec<ShardId>,
+    led: ShardList,
+    rows: LocalRows,
+}
+
+pub(super) enum Output {
+    Request(Request, Duration, Rc<Promise<Reply>>),
+    Answer(u64, Result<Bytes, Failure>),
+    /// A task that nothing waits for.
+    Task(Pending<()>),
+}
+
+struct SimulatedMachine<'a>(&'a Port);
+
+impl<T: 'static> Promise<T> {
+    fn pair() -> (Rc<Promise<T>>, Pending<T>) {
+        let promise = Rc::new(Promise { value: RefCell::new(None), waker: RefCell::new(None) });
+        let awaited = Rc::clone(&promise);
+        let future = poll_fn(move |cx| {
+            awaited.waker.replace(Some(cx.waker().clone()));
+            awaited.value.take().map_or(Poll::Pending, Poll::Ready)
+        });
+        (promise, Box::pin(future))
+    }
+
+    pub(crate) fn resolve(&self, value: T) {
+        self.value.replace(Some(value));
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+}
+
+impl View {
+    pub(super) fn of(node: &Node, store: &Arc<dyn RowSource>, now: Instant) -> View {
+        let shards = (0..node.control().layout.next_shard).map(ShardId);
+        View {
+            now,
+            time: node.time(),
+            slots: Arc::clone(node.slots()),
+            routes: shards.clone().map(|shard| node.route_of(shard.group())).collect(),
+            dropped: shards.filter(|shard| node.control().is_dropped(shard.group())).collect(),
+            led: node.led_shards(),
+            rows: node.local_rows(Arc::clone(store)),
+        }
+    }
+}
+
+impl Port {
+    pub(super) fn new(
+        calls: Rc<Calls>,
+        options: Options,
+        plant: Option<PlantedFault>,
+        view: View,
+        rng: Rng,
+    ) -> Port {
+        Port {
+            calls,
+            options,
+            plant,
+            rng: RefCell::new(rng),
+            view: RefCell::new(view),
+            outbox: RefCell::default(),
+            timers: RefCell::default(),
+            garbage: RefCell::default(),
+            sweeper: Cell::default(),
+            slow_scripts: Scripts::new(options.scripts_bytes_max),
+        }
+    }
+
+    pub(super) fn below(&self, end: u64) -> u64 {
+        self.rng.borrow_mut().below(end)
+    }
+
+    pub(super) fn sleep(&self, ms_max: u64) -> Pending<()> {
+        self.sleep_until(self.now() + Duration::from_micros(1 + self.below(1_000 * ms_max)))
+    }
+
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        self.outbox.borrow_mut().push(Output::Task(Box::pin(task)));
+    }
+
+    pub(super) fn take_outputs(&self) -> Vec<Output> {
+        self.outbox.take()
+    }
+
+    pub(super) fn note_garbage(&self, shards: Vec<ShardId>) {
+        self.garbage.borrow_mut().extend(shards);
+    }
+
+    pub(super) fn next_timer(&self) -> Option<Instant> {
+        self.timers.borrow().keys().next().copied()
+    }
+
+    /// Wakes the futures whose time has come.
+    pub(super) fn advance(&self, view: View) {
+        for (_, timers) in self.timers.borrow_mut().extract_if(..=view.now, |_, _| true) {
+            for timer in timers {
+                timer.resolve(());
+            }
+        }
+        self.view.replace(view);
+        self.wake_sweeper();
+    }
+
+    fn wake_sweeper(&self) {
+        if self.garbage.borrow().is_empty() {
+            return;
+        }
+        let Some(sweeper) = self.sweeper.take() else { return };
+        let shards = self.garbage.take();
+        let mut led = self.view.borrow().led.clone();
+        led.retain(|(shard, _)| shards.contains(shard));
+        sweeper.resolve(led);
+    }
+
+    fn should_fail(&self, request: &Request) -> bool {
+        request.is_write() && !self.calls.is_healed.get() && self.below(WRITES_PER_FAILURE) == 0
+    }
+}
+
+fn is_sweep(transaction: &Transaction) -> bool {
+    let is_garbage = |key: &Key| {
+        key.internal_name(Purpose::Page).or(key.internal_name(Purpose::Garbage)).is_some()
+    };
+    !transaction.is_read_only() && transaction.keys().all(is_garbage)
+}
+
+impl Gateway for Port {
+    fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
+        if let Some(sweep) = request.transaction().filter(|transaction| is_sweep(transaction)) {
+            self.calls.sweeps.borrow_mut().push(sweep.clone());
+        }
+        if self.should_fail(&request) {
+            let failure = Failure::not_applied(FailureReason::Overloaded, "injected");
+            return Box::pin(ready(Reply::Failed(failure)));
+        }
+        let loses_reply = self.should_fail(&request);
+        let (promise, reply) = Promise::pair();
+        self.outbox.borrow_mut().push(Output::Request(request, timeout, promise));
+        if !loses_reply {
+            return reply;
+        }
+        let noticed = self.sleep(1 << self.below(6));
+        Box::pin(async {
+            noticed.await;
+            Reply::Failed(Failure::unknown(FailureReason::Timeout, "injected"))
+        })
+    }
+
+    fn sleep_until(&self, instant: Instant) -> Pending<()> {
+        let (promise, timer) = Promise::pair();
+        self.timers.borrow_mut().entry(instant).or_default().push(promise);
+        timer
+    }
+
+    fn now(&self) -> Instant {
+        self.view.borrow().now
+    }
+
+    fn time(&self) -> Timestamp {
+        self.view.borrow().time
+    }
+
+    fn route_of(&self, group: GroupId) -> Option<NodeId> {
+        *self.view.borrow().routes.get(group.shard()?.0 as usize)?
+    }
+
+    fn cluster(&self) -> ClusterId {
+        ClusterId(1)
+    }
+
+    fn slots(&self) -> Arc<SlotMap> {
+        Arc::clone(&self.view.borrow().slots)
+    }
+
+    fn is_dropped(&self, shard: ShardId) -> bool {
+        self.view.borrow().dropped.contains(&shard)
+    }
+
+    fn has_fault(&self, fault: PlantedFault) -> bool {
+        self.plant == Some(fault)
+    }
+}
+
+impl Host for Port {
+    fn answer(&self, id: u64, reply: Result<Bytes, Failure>) {
+        self.outbox.borrow_mut().push(Output::Answer(id, reply));
+    }
+
+    fn machine(&self) -> Box<dyn Machine + '_> {
+        Box::new(SimulatedMachine(self))
+    }
+
+    fn leads(&self, shard: ShardId) -> bool {
+        self.view.borrow().led.iter().any(|(led, _)| *led == shard)
+    }
+
+    fn run_slowly(&self, run: SlowRun) -> Pending<SlowResult> {
+        let result = run.run(&SimulatedMachine(self), &self.slow_scripts);
+        let finished = self.sleep(50);
+        Box::pin(async {
+            finished.await;
+            result
+        })
+    }
+
+    fn garbage(&self) -> Pending<ShardList> {
+        let (promise, shards) = Promise::pair();
+        self.sweeper.set(Some(promise));
+        self.wake_sweeper();
+        shards
+    }
+}
+
+impl Machine for SimulatedMachine<'_> {
+    fn row(&self, key: &Key) -> Option<LocalRow> {
+        local_row(&self.0.view.borrow().rows, key)
+    }
+
+    fn now(&self) -> Instant {
+        self.0.now()
+    }
+
+    fn cpu_time(&self) -> Option<Duration> {
+        None
+    }
+
+    fn has_fault(&self, fault: PlantedFault) -> bool {
+        self.0.has_fault(fault)
+    }
+}

@@ -1,0 +1,220 @@
+//! Runs the executor and the clients of a process. They pause and die with it, and use its clock.
+
+use super::clients::{Client, Listener};
+use super::port::{Output, Port, View};
+use crate::clients::history::Moment;
+use crate::coverage::Capability;
+use crate::machine::network::HostNumber;
+use crate::world::{SimEvent, Waiter, World};
+use flotilla_commands::CallLimits;
+use flotilla_executor::{Executor, Options};
+use flotilla_feed::Pending;
+use flotilla_node::{CallJob, Event, RowSource, Ticket};
+use flotilla_types::{Rng, ShardId};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+/// During the faults, one call in this many reaches its executor late.
+const CALLS_PER_DELAY: u64 = 10;
+
+pub(crate) struct Services {
+    pub(super) listener: Rc<Listener>,
+    /// The end of a run waits for these tasks.
+    pub(super) clients: FuturesUnordered<Pending<()>>,
+    background: FuturesUnordered<Pending<()>>,
+    port: Rc<Port>,
+    executor: Executor,
+    store: Arc<dyn RowSource>,
+    woken: Arc<Woken>,
+    /// The time of the next poll. Events for other times are obsolete.
+    due: Option<Moment>,
+}
+
+#[derive(Default)]
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Relaxed);
+    }
+}
+
+impl Services {
+    /// Returns whether a future can continue at once.
+    fn poll(&mut self) -> bool {
+        self.woken.0.store(false, Relaxed);
+        let waker = Waker::from(Arc::clone(&self.woken));
+        let mut cx = Context::from_waker(&waker);
+        for tasks in [&mut self.clients, &mut self.background] {
+            while let Poll::Ready(Some(())) = tasks.poll_next_unpin(&mut cx) {}
+        }
+        self.woken.0.load(Relaxed)
+    }
+
+    fn submit(&self, job: CallJob) {
+        if self.port.calls.is_healed.get() || self.port.below(CALLS_PER_DELAY) > 0 {
+            return self.executor.submit(job);
+        }
+        let executor = self.executor.clone();
+        let port = Rc::clone(&self.port);
+        self.background.push(Box::pin(async move {
+            port.sleep(200).await;
+            executor.submit(job);
+        }));
+    }
+}
+
+/// Pages are tiny, so that a few items make a tree.
+fn draw_options(rng: &mut Rng) -> Options {
+    let limits = CallLimits {
+        page_bytes: 64 << rng.below(2),
+        small_items_max: 2,
+        time_max: Duration::from_millis(30),
+        ..CallLimits::default()
+    };
+    Options {
+        limits,
+        waiting_bytes_max: 1 << rng.between(13, 20),
+        cache_bytes_max: 1 << rng.between(10, 20),
+        scripts_bytes_max: 1 << 20,
+        seed: rng.next_u64(),
+    }
+}
+
+impl World {
+    pub(super) fn services(&mut self, host: HostNumber) -> Option<&mut Services> {
+        self.hosts[host].running()?.services.as_mut()
+    }
+
+    /// Does nothing in the other families.
+    pub(crate) fn start_services(&mut self, number: HostNumber) {
+        let Some(calls) = self.calls.clone() else { return };
+        let mut rng = self.rng.clients.fork();
+        let host = &mut self.hosts[number];
+        let store: Arc<dyn RowSource> = Arc::new(host.store.clone());
+        let now = host.clock.now(self.now).instant;
+        let Some(running) = host.running() else { return };
+        let view = View::of(&running.node, &store, now);
+        let options = draw_options(&mut rng);
+        let port = Rc::new(Port::new(calls, options, self.scenario.plant, view, rng));
+        let executor = Executor::new(port.clone(), options, Arc::default());
+        port.spawn(executor.run());
+        let listener = Listener::start(&port);
+        running.services = Some(Services {
+            clients: listener.usual_clients().into_iter().collect(),
+            background: FuturesUnordered::new(),
+            listener,
+            port,
+            executor,
+            store,
+            woken: Arc::default(),
+            due: None,
+        });
+        self.poll_services(number);
+    }
+
+    pub(super) fn add_client(
+        &mut self,
+        host: HostNumber,
+        work: impl AsyncFnOnce(Client) + 'static,
+    ) {
+        let Some(services) = self.services(host) else { return };
+        let client = services.listener.connect();
+        services.clients.push(Box::pin(async move { work(client).await }));
+        self.wake_services(host);
+    }
+
+    pub(crate) fn pass_to_executor(
+        &mut self,
+        host: HostNumber,
+        calls: Vec<CallJob>,
+        garbage: Vec<ShardId>,
+    ) {
+        if calls.is_empty() && garbage.is_empty() {
+            return;
+        }
+        let Some(services) = self.services(host) else { return };
+        services.port.note_garbage(garbage);
+        for job in calls {
+            services.submit(job);
+        }
+        self.wake_services(host);
+    }
+
+    pub(crate) fn wake_services(&mut self, host: HostNumber) {
+        let after = Duration::from_micros(self.rng.machines.between(10, 300));
+        self.schedule_services(host, self.now + after);
+    }
+
+    fn schedule_services(&mut self, host: HostNumber, at: Moment) {
+        let Some(services) = self.services(host) else { return };
+        if services.due.is_none_or(|due| at < due) {
+            services.due = Some(at);
+            self.queue.push(at, SimEvent::Serve(host));
+        }
+    }
+
+    pub(crate) fn serve(&mut self, host: HostNumber) {
+        let now = self.now;
+        let Some(services) = self.services(host) else { return };
+        if services.due.take_if(|due| *due == now).is_none() {
+            return;
+        }
+        match self.hosts[host].paused_until {
+            until if until > now => self.schedule_services(host, until),
+            _ => self.poll_services(host),
+        }
+    }
+
+    fn poll_services(&mut self, host: HostNumber) {
+        let clock = self.hosts[host].clock;
+        let Some(running) = self.hosts[host].running() else { return };
+        let Some(services) = &mut running.services else { return };
+        let port = Rc::clone(&services.port);
+        port.calls.now.set(self.now);
+        port.calls.is_healed.set(self.healed);
+        port.advance(View::of(&running.node, &services.store, clock.now(self.now).instant));
+        if services.poll() {
+            self.wake_services(host);
+        }
+        for output in port.take_outputs() {
+            self.carry_out(host, output);
+        }
+        for violation in port.calls.violations.take() {
+            self.note_violation(violation);
+        }
+        if let Some(timer) = port.next_timer() {
+            self.schedule_services(host, clock.when(timer).max(Moment(self.now.0 + 1)));
+        }
+    }
+
+    fn carry_out(&mut self, host: HostNumber, output: Output) {
+        match output {
+            Output::Request(request, timeout, reply) => {
+                let ticket = self.add_waiter(Waiter::Service(reply), host);
+                self.trace.note(self.now, "service", &[ticket], || {
+                    format!("#{ticket} on n{}: {request:?}", host + 1)
+                });
+                let expires = self.hosts[host].clock.now(self.now).instant + timeout;
+                self.deliver(host, Event::Request { ticket: Ticket(ticket), request, expires });
+            }
+            Output::Answer(id, reply) => {
+                if reply.is_ok() {
+                    self.coverage.capability(Capability::Call, self.now);
+                }
+                self.deliver(host, Event::CallEnded { id, reply });
+            }
+            Output::Task(task) => {
+                if let Some(services) = self.services(host) {
+                    services.background.push(task);
+                }
+                self.wake_services(host);
+            }
+        }
+    }
+}
