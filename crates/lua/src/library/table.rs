@@ -6,11 +6,12 @@ use crate::globals::require_writable;
 use crate::vm::{Buffer, Error, Item, Lua, Result, TOP};
 
 pub(super) const MEMBERS: &[Member] = &[
-    Standard(&["getn", "maxn", "setn"]),
+    Standard(&["getn", "setn"]),
     Function("concat", concat),
     Function("foreach", foreach),
     Function("foreachi", foreachi),
     Function("insert", insert),
+    Function("maxn", maxn),
     Function("remove", remove),
     Using("sort", sort, "sort"),
 ];
@@ -34,6 +35,18 @@ fn concat(lua: &mut Lua) -> Result<usize> {
         lua.pop(1);
     }
     one(lua.push_string(out.bytes()))
+}
+
+fn maxn(lua: &mut Lua) -> Result<usize> {
+    lua.require(1, Item::Table)?;
+    let mut highest = 0.0;
+    lua.for_each_pair(1, |lua| {
+        if let Item::Number(key) = lua.item(-2) {
+            highest = key.max(highest);
+        }
+        Ok(())
+    })?;
+    one(lua.push_number(highest))
 }
 
 fn insert(lua: &mut Lua) -> Result<usize> {

@@ -44,6 +44,8 @@ fn slow_library_calls_are_stopped() {
         "local s = ('a'):rep(5e5) for i = 1, 1e4 do local joined = s .. i end",
         "local s, t = ('a'):rep(1e5), {} for i = 1, 1e3 do t[i] = s end table.sort(t)",
         "local s, t = ('1'):rep(1e5), {} for i = 1, 1e3 do t[i] = s end bit.bor(unpack(t))",
+        "local t = setmetatable({('a'):rep(5e3):byte(1, -1)}, {__concat = table.maxn})
+            return t .. t .. t .. t .. t .. t .. t",
         "struct.size((' '):rep(1e6))",
         &with_holes("table.foreachi(t, math.randomseed)"),
         // The parser needs quadratic time for this.

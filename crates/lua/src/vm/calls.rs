@@ -19,13 +19,8 @@ impl Lua<'_> {
             self.call(0, Some(0))?;
         }
         self.require_slots(1)?;
-        // SAFETY: there is a free slot, and the registry has no metatable.
-        unsafe {
-            // Without this list, the functions that scripts do not get are garbage.
-            ffi::lua_pushnil(self.state);
-            ffi::lua_setfield(self.state, ffi::LUA_REGISTRYINDEX, c"_LOADED".as_ptr());
-            ffi::lua_pushvalue(self.state, ffi::LUA_GLOBALSINDEX);
-        }
+        // SAFETY: there is a free slot.
+        unsafe { ffi::lua_pushvalue(self.state, ffi::LUA_GLOBALSINDEX) };
         Ok(self.height())
     }
 
