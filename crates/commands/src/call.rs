@@ -1,6 +1,6 @@
 //! A parsed command.
 
-use crate::{Blocking, Plan, PubSubCall, ScriptId};
+use crate::{Blocking, OperatorCall, Plan, PubSubCall, ScriptId};
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Protocol, Value};
 use flotilla_types::{Operation, Slot, Space, ValueType};
@@ -23,6 +23,7 @@ pub enum Call {
     PubSub(PubSubCall),
     Connection(ConnectionCall),
     Server(ServerCall),
+    Operator(OperatorCall),
     ScriptCache(ScriptCacheCall),
 }
 
@@ -50,7 +51,6 @@ pub enum ConnectionCall {
     Hello { protocol: Option<Protocol>, credentials: Option<Credentials>, name: Option<String> },
     Auth(Credentials),
     Select(Space),
-    Unblock { id: u64, with_error: bool },
     Quit,
     Reset,
     Multi,
@@ -78,6 +78,7 @@ pub enum ServerCall {
     Config(Vec<Pattern>),
     Time,
     Wait,
+    WaitForSync,
     Slots,
     Shards,
     Nodes,

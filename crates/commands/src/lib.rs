@@ -38,6 +38,7 @@ pub use arguments::Limits;
 pub use blocking::{Awaited, Blocking};
 pub use call::{Call, ConnectionCall, Credentials, KeyspaceCall, ScriptCacheCall, ServerCall};
 pub use context::{Context, Row, Stop, damage_text};
+pub use families::operator::{ClientAction, ClientFilter, ClientQuery, ClientType, OperatorCall};
 pub use families::pubsub::{Message, PubSubCall, SubscriptionKind};
 pub use families::script::Scripts;
 pub use families::script_cache::{ScriptId, ScriptUse};

@@ -1,9 +1,7 @@
 //! The commands that change or describe a connection.
 
 use crate::Call::{self, Connection};
-use crate::arguments::{
-    Arguments, Parsed, database, integer, is, shown, syntax_error, wrong_arity,
-};
+use crate::arguments::{Arguments, Parsed, database, is, shown, syntax_error, wrong_arity};
 use crate::table::describe::help;
 use crate::table::{NONE, commands};
 use crate::{ConnectionCall, Context, Credentials, Stop};
@@ -29,7 +27,7 @@ commands! {
         "reset", 1, NONE, "fast no_auth", "",
             "Resets the connection", Parse(|_| Ok(Connection(ConnectionCall::Reset)));
         "client", -2, NONE, "container", "",
-            "Commands for this connection", Parse(help);
+            "Commands for connections", Parse(help);
         "client|id", 2, NONE, "", "",
             "Returns the number of the connection", Parse(|_| Ok(Connection(ConnectionCall::Id)));
         "client|info", 2, NONE, "", "",
@@ -42,8 +40,6 @@ commands! {
             Parse(|a| Ok(Connection(ConnectionCall::SetName(name(&a.words[0], "Client names")?))));
         "client|setinfo", 4, NONE, "", "LIB-NAME|LIB-VER value",
             "Names the client library", Parse(set_info);
-        "client|unblock", -3, NONE, "admin", "id [TIMEOUT|ERROR]",
-            "Ends the blocking command of a client of this node", Parse(unblock);
         "client|no-evict", 3, NONE, "", "ON|OFF",
             "Has no effect", Parse(ignore_switch);
         "client|no-touch", 3, NONE, "", "ON|OFF",
@@ -132,16 +128,6 @@ fn select(arguments: &Arguments) -> Parsed {
 fn select_in_call(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     cx.set_space(database(&arguments.words[0])?);
     Ok(Value::OK)
-}
-
-fn unblock(Arguments { words, .. }: &Arguments) -> Parsed {
-    let with_error = match &words[1..] {
-        [] => false,
-        [reason] if is(reason, "timeout") => false,
-        [reason] if is(reason, "error") => true,
-        _ => return Err(Value::error("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
-    };
-    Ok(Connection(ConnectionCall::Unblock { id: integer(&words[0])? as u64, with_error }))
 }
 
 fn ignore_switch(Arguments { words, .. }: &Arguments) -> Parsed {

@@ -13,6 +13,7 @@ mod keyspace;
 mod lcs;
 mod list;
 mod object;
+pub(crate) mod operator;
 pub(crate) mod pubsub;
 mod rename;
 pub(crate) mod script;
@@ -51,6 +52,7 @@ pub(crate) static FAMILIES: &[&[Command]] = &[
     script_cache::COMMANDS,
     connection::COMMANDS,
     server::COMMANDS,
+    operator::COMMANDS,
     cluster::COMMANDS,
     crate::table::describe::COMMANDS,
 ];

@@ -11,7 +11,11 @@ use flotilla_types::parse_integer;
 commands! {
     "generic" {
         "wait", 3, NONE, "", "replicas timeout",
-            "Returns at once: acknowledged writes are on a majority", Parse(wait);
+            "Returns at once: acknowledged writes are on a majority",
+            Parse(|a| wait(a, ServerCall::Wait));
+        "waitaof", 4, NONE, "noscript", "local replicas timeout",
+            "Returns at once: acknowledged writes are synced on a majority",
+            Parse(|a| wait(a, ServerCall::WaitForSync));
     }
     "server" {
         "info", -1, NONE, "", "[section...]",
@@ -40,10 +44,13 @@ fn config(arguments: &Arguments) -> Parsed {
     Ok(Call::Server(ServerCall::Config(patterns.collect::<Result<_, _>>()?)))
 }
 
-fn wait(arguments: &Arguments) -> Parsed {
-    integer(&arguments.words[0])?;
-    match parse_integer(&arguments.words[1]) {
-        Some(0..) => Ok(Call::Server(ServerCall::Wait)),
+fn wait(arguments: &Arguments, call: ServerCall) -> Parsed {
+    let (timeout, counts) = arguments.words.split_last().expect("the arity is checked");
+    for count in counts {
+        integer(count)?;
+    }
+    match parse_integer(timeout) {
+        Some(0..) => Ok(Call::Server(call)),
         Some(_) => Err(Value::error("timeout is negative")),
         None => Err(Value::error("timeout is not an integer or out of range")),
     }

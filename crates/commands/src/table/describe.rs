@@ -2,8 +2,8 @@
 
 use super::{CONTAINER, Command, NONE, commands};
 use crate::Call;
-use crate::arguments::{Arguments, NAMES_MAX, Parsed};
-use flotilla_api::redis::Value;
+use crate::arguments::{Arguments, NAMES_MAX, Parsed, is, shown, syntax_error};
+use flotilla_api::redis::{Pattern, Value};
 
 commands! {
     "server" {
@@ -15,6 +15,10 @@ commands! {
             "Returns arity, flags and keys of commands", Parse(info);
         "command|docs", -2, NONE, "", "[name...]",
             "Returns the help of commands", Parse(docs);
+        "command|getkeys", -3, NONE, "", "command [arg...]",
+            "Returns the keys of a command", Parse(keys);
+        "command|list", -2, NONE, "", "[FILTERBY PATTERN|ACLCAT|MODULE value]",
+            "Returns the names of commands", Parse(list);
         "command|help", 2, NONE, "", "",
             "Lists the subcommands", Parse(help);
     }
@@ -33,6 +37,19 @@ impl Command {
         format!("| Command | Effect |\n|---|---|\n{rows}")
     }
 
+    /// The categories of Redis follow from the group and the flags.
+    fn has_category(&self, category: &str) -> bool {
+        match category {
+            "read" => self.is_read_only(),
+            "slow" => !self.has_flag("fast"),
+            "write" | "fast" | "admin" | "blocking" => self.has_flag(category),
+            "keyspace" => self.group == "generic",
+            "sortedset" => self.group.starts_with("sorted"),
+            "transaction" => self.group == "transactions",
+            _ => self.group == category,
+        }
+    }
+
     fn synopsis(&self) -> String {
         format!("{} {}", self.name.replace('|', " ").to_uppercase(), self.usage)
             .trim_end()
@@ -43,7 +60,8 @@ impl Command {
         let flags = self
             .flags
             .split_whitespace()
-            .filter(|flag| *flag != CONTAINER)
+            .filter(|flag| *flag != CONTAINER && *flag != "movablekeys")
+            .chain(self.keys.are_movable().then_some("movablekeys"))
             .map(Value::Status)
             .collect();
         let mut fields =
@@ -99,6 +117,41 @@ fn docs(arguments: &Arguments) -> Parsed {
     Ok(Call::Reply(Value::Map(
         selected(arguments).into_iter().flatten().map(Command::docs).collect(),
     )))
+}
+
+fn keys(Arguments { words, .. }: &Arguments) -> Parsed {
+    let command = Command::find(words).map_err(|_| match Command::named(&words[0]) {
+        Some(_) => Value::error("Invalid number of arguments specified for command"),
+        None => Value::error("Invalid command specified"),
+    })?;
+    let keys: Vec<_> = command.keys(words).cloned().map(Value::Bulk).collect();
+    if !keys.is_empty() || command.is_script() {
+        Ok(Call::Reply(Value::Array(keys)))
+    } else if command.keys.are_movable() {
+        Err(Value::error("Invalid arguments specified for command"))
+    } else {
+        Err(Value::error("The command has no key arguments"))
+    }
+}
+
+fn list(arguments: &Arguments) -> Parsed {
+    let mut commands: Vec<_> = Command::all().collect();
+    match arguments.words {
+        [] => {}
+        [option, ..] if !is(option, "filterby") => return Err(syntax_error()),
+        [_, filter, _] if is(filter, "module") => commands.clear(),
+        [_, filter, category] if is(filter, "aclcat") => {
+            let category = shown(category).to_lowercase();
+            commands.retain(|command| command.has_category(&category));
+        }
+        [_, filter, pattern] if is(filter, "pattern") => {
+            let pattern = Pattern::parse(&pattern.to_ascii_lowercase())?;
+            commands.retain(|command| pattern.matches(command.name.as_bytes()));
+        }
+        _ => return Err(syntax_error()),
+    }
+    let names = commands.iter().map(|command| Value::bulk(command.name));
+    Ok(Call::Reply(Value::Array(names.collect())))
 }
 
 pub(crate) fn help(arguments: &Arguments) -> Parsed {

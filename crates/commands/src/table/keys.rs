@@ -34,6 +34,11 @@ impl Keys {
         Keys { finder: Some(finder), ..self }
     }
 
+    /// Whether the range does not describe all keys.
+    pub(super) fn are_movable(self) -> bool {
+        self.count_at.is_some() || self.finder.is_some()
+    }
+
     pub(super) fn positions(self, words: &[Bytes]) -> impl Iterator<Item = usize> + use<> {
         let [first, last, step] = self.range;
         let end = match last {

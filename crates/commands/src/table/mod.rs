@@ -76,6 +76,18 @@ impl Command {
         FAMILIES.iter().copied().flatten()
     }
 
+    /// Its position in [`Command::all`].
+    pub fn number(&self) -> usize {
+        let mut earlier = 0;
+        for family in FAMILIES {
+            if let Some(offset) = family.element_offset(self) {
+                return earlier + offset;
+            }
+            earlier += family.len();
+        }
+        unreachable!("each command is in the table")
+    }
+
     /// Ignores case.
     pub fn named(name: &[u8]) -> Option<&'static Command> {
         index::find(name)
@@ -160,7 +172,7 @@ impl Command {
     /// Whether a small request has a large reply, or a large [`Call`].
     pub fn is_verbose(&self) -> bool {
         matches!(self.group, "server" | "cluster")
-            || matches!(self.name, "client|info" | "client|help" | "client|getname")
+            || matches!(self.name, "client|info" | "client|list" | "client|help" | "client|getname")
     }
 
     fn is_subcommand(&self) -> bool {

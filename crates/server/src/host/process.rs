@@ -9,6 +9,15 @@ pub(crate) fn resident_bytes() -> Option<u64> {
     size_of(&std::fs::read_to_string("/proc/self/status").ok()?, "VmRSS:")
 }
 
+pub(crate) fn peak_resident_bytes() -> Option<u64> {
+    size_of(&std::fs::read_to_string("/proc/self/status").ok()?, "VmHWM:")
+}
+
+/// User time and system time.
+pub(crate) fn own_cpu_times() -> Option<[Duration; 2]> {
+    cpu_times(&std::fs::read_to_string("/proc/self/stat").ok()?)
+}
+
 pub(crate) fn open_files() -> Option<u64> {
     let directory = "/proc/self/fd";
     // Since Linux 6.2, the size of the directory is the number of open files. Listing them can
@@ -21,10 +30,14 @@ pub(crate) fn open_files() -> Option<u64> {
 
 /// User and system time from the line of `/proc/PID/stat`.
 pub fn cpu_time(stat: &str) -> Option<Duration> {
+    cpu_times(stat).map(|[user, system]| user + system)
+}
+
+fn cpu_times(stat: &str) -> Option<[Duration; 2]> {
     // The process's name can contain anything, but the later fields have no parentheses.
     let mut fields = stat[stat.rfind(')')? + 1..].split_ascii_whitespace().skip(11);
     let (user, system): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-    Some(Duration::from_millis((user + system) * TICK_MS))
+    Some([user, system].map(|ticks| Duration::from_millis(ticks * TICK_MS)))
 }
 
 /// A size from `/proc/PID/status` or `/proc/meminfo`, in bytes.

@@ -2,12 +2,15 @@
 
 use super::per_thread::Summable;
 use crate::metrics::{Counter, Exposition, Histogram, Sample};
+use flotilla_commands::Command;
 
 #[derive(Debug, Default)]
 pub struct RedisMetrics {
     pub(crate) connections: Counter,
     pub(crate) accepted: Counter,
     pub(crate) commands: Counter,
+    pub(crate) commands_per_second: Counter,
+    pub(crate) by_command: ByCommand,
     pub(crate) reads: Counter,
     pub(crate) writes: Counter,
     pub(crate) failures: Counter,
@@ -18,6 +21,34 @@ pub struct RedisMetrics {
     pub(crate) misses: Counter,
     pub(crate) without_credentials: Counter,
     pub(crate) durations: Histogram,
+}
+
+/// In the order of [`Command::all`].
+#[derive(Debug)]
+pub(crate) struct ByCommand(Vec<CommandMetrics>);
+
+#[derive(Debug, Default)]
+pub(crate) struct CommandMetrics {
+    pub(crate) calls: Counter,
+    pub(crate) nanos: Counter,
+}
+
+impl Default for ByCommand {
+    fn default() -> ByCommand {
+        ByCommand(Command::all().map(|_| CommandMetrics::default()).collect())
+    }
+}
+
+impl ByCommand {
+    pub(crate) fn of(&self, command: &Command) -> &CommandMetrics {
+        &self.0[command.number()]
+    }
+
+    pub(crate) fn record(&self, command: &Command, nanos: u64) {
+        let metrics = self.of(command);
+        metrics.calls.increment();
+        metrics.nanos.add(nanos);
+    }
 }
 
 impl RedisMetrics {
@@ -59,6 +90,11 @@ impl Summable for RedisMetrics {
         self.connections.add(other.connections.get());
         self.accepted.add(other.accepted.get());
         self.commands.add(other.commands.get());
+        self.commands_per_second.add(other.commands_per_second.get());
+        for (sum, part) in self.by_command.0.iter().zip(&other.by_command.0) {
+            sum.calls.add(part.calls.get());
+            sum.nanos.add(part.nanos.get());
+        }
         self.reads.add(other.reads.get());
         self.writes.add(other.writes.get());
         self.failures.add(other.failures.get());

@@ -1,5 +1,6 @@
 //! The user of a connection, and whether it may run a command. The password of `AUTH` is a token.
 
+use super::operator::client_id;
 use super::{RedisServer, pubsub};
 use crate::config::Scripts;
 use crate::listener::access::{Identity, LOCAL_USER, REFUSALS_MAX, USERS_UNKNOWN, identify};
@@ -8,16 +9,14 @@ use crate::listener::clients::Client;
 use bytes::Bytes;
 use flotilla_api::Token;
 use flotilla_api::redis::Value;
-use flotilla_commands::{
-    Call, Caller, Command, ConnectionCall, Credentials, KeyspaceCall, ScriptCacheCall,
-};
+use flotilla_commands::{Call, Caller, Command, Credentials, KeyspaceCall, ScriptCacheCall};
 use flotilla_node::protocol::access::{KeyAccess, Rights, TokenHash};
 use flotilla_types::KeyRange;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 /// Clients send this name if they have none.
-const DEFAULT_USER: &str = "default";
+pub(super) const DEFAULT_USER: &str = "default";
 
 pub(super) struct Access<'a> {
     server: &'a RedisServer,
@@ -73,8 +72,11 @@ impl<'a> Access<'a> {
             return Arc::clone(caller);
         }
         let rights = self.rights().cloned().unwrap_or_default();
-        let caller =
-            Caller { user: self.name().to_owned().into(), rights, client: self.client.id() };
+        let caller = Caller {
+            user: self.name().to_owned().into(),
+            rights,
+            client: client_id(self.server, self.client),
+        };
         Arc::clone(self.caller.insert(Arc::new(caller)))
     }
 
@@ -102,6 +104,10 @@ impl<'a> Access<'a> {
     pub(super) fn may_count_keys(&mut self) -> bool {
         self.rights()
             .is_some_and(|rights| rights.allows_range(KeyAccess::Read, &KeyRange::default()))
+    }
+
+    pub(super) fn user(&self) -> Option<&str> {
+        name_of(&self.identity)
     }
 
     pub(super) fn name(&self) -> &str {
@@ -169,8 +175,9 @@ impl<'a> Access<'a> {
     ) -> Result<(), Value> {
         // Each new kind of call needs a decision, so there is no default.
         let is_allowed = match call {
-            Call::ScriptCache(ScriptCacheCall::Flush)
-            | Call::Connection(ConnectionCall::Unblock { .. }) => return self.check_admin(command),
+            Call::ScriptCache(ScriptCacheCall::Flush) => return self.check_admin(command),
+            Call::Operator(call) if call.needs_admin() => return self.check_admin(command),
+            Call::Operator(_) => true,
             Call::ScriptCache(ScriptCacheCall::Exists(_)) => return self.check_scripts(command),
             Call::Execute | Call::Block(_) => {
                 if command.group == "scripting" {

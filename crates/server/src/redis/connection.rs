@@ -2,6 +2,7 @@
 
 use super::activity::{Activity, Wait};
 use super::input::Input;
+use super::operator::client_id;
 use super::pipeline::Pipeline;
 use super::requests::MEMORY_WAIT_MAX;
 use super::session::{Accepted, Addresses, Session};
@@ -15,6 +16,7 @@ use flotilla_api::redis::{Reader, Value};
 use flotilla_commands::{Call, Limits};
 use flotilla_node::Failure;
 use flotilla_node::protocol::request::LARGE_REQUEST_BYTES;
+use futures_util::future::AbortHandle;
 use std::io;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -43,6 +45,7 @@ pub(super) async fn serve(
     socket: TcpStream,
     client: &Client,
     activity: &Activity,
+    task: AbortHandle,
 ) -> io::Result<()> {
     let addresses = Addresses { client: socket.peer_addr()?, listener: socket.local_addr()? };
     let socket = accept(server, socket).await?;
@@ -50,9 +53,10 @@ pub(super) async fn serve(
         return close(socket, b"-ERR this node needs TLS: use rediss:// or redis-cli --tls\r\n")
             .await;
     }
+    let listed = server.shared.tools.clients.add(client_id(server, client), addresses, task);
     let mut connection = Connection {
         server,
-        session: Session::new(server, client, addresses, socket.client_key()),
+        session: Session::new(server, client, listed, socket.client_key()),
         stream: Stream::new(socket, server, activity),
         reader: Reader::default(),
         pipeline: Pipeline::new(server),
@@ -150,16 +154,22 @@ impl Connection<'_> {
     async fn run_pending(&mut self, alone: Option<Accepted>) -> Result<(), StreamError> {
         self.pipeline.run(&mut self.session, &mut self.stream).await?;
         let Some(Accepted { call, words, .. }) = alone else { return Ok(()) };
+        self.session.observer.begin(&words);
         match call {
             Call::Reply(reply) => self.stream.replies.push(reply, self.session.protocol),
             Call::Block(command) => {
                 // It counts its own memory, and must not keep that of requests.
                 self.count_held_bytes().await;
+                // Waiting for keys does not make a command slow.
+                self.session.observer.end(1);
+                self.session.publish_blocked();
                 Box::pin(blocking::run(*command, words, &mut self.session, &mut self.stream))
                     .await?;
             }
             call => Box::pin(self.session.answer(call, &mut self.stream)).await,
         }
+        self.session.observer.end(1);
+        self.session.publish_status();
         Ok(())
     }
 

@@ -5,9 +5,7 @@
 //! served, so the listener never redirects.
 
 use super::RedisServer;
-use super::keyspace::Counts;
-use crate::host::process::resident_bytes;
-use bytes::Bytes;
+use super::operator::{settings, statistics};
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::ServerCall;
 use flotilla_types::{NodeId, SLOT_COUNT};
@@ -15,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
 /// Clients choose their features by it.
-const REDIS_VERSION: &str = "7.2.0";
+pub(super) const REDIS_VERSION: &str = "7.2.0";
 
 struct Primary {
     id: String,
@@ -30,19 +28,18 @@ pub(super) fn run(call: ServerCall, may_count_keys: bool, server: &RedisServer) 
     match call {
         ServerCall::Info(sections) => {
             let keys = if may_count_keys { server.shared.key_count.get() } else { None };
-            info(&sections, keys, server)
+            statistics::info(&sections, keys, server)
         }
-        ServerCall::Config(patterns) => {
-            let is_asked = |(name, _): &(&str, Value)| {
-                patterns.iter().any(|pattern| pattern.matches(name.as_bytes()))
-            };
-            Value::Map(settings(server).into_iter().filter(is_asked).collect())
-        }
+        ServerCall::Config(patterns) => settings::get(&patterns, server),
         ServerCall::Time => {
             let time = UNIX_EPOCH.elapsed().unwrap_or_default();
             Value::Array(vec![Value::bulk(time.as_secs()), Value::bulk(time.subsec_micros())])
         }
         ServerCall::Wait => Value::Integer(server.node.voters_min() as i64 / 2),
+        // One replica of the majority stands for the local one.
+        ServerCall::WaitForSync => {
+            Value::Array([1, server.node.voters_min() as i64 / 2].map(Value::Integer).into())
+        }
         ServerCall::Slots => {
             let sorted: BTreeMap<i64, Value> =
                 primaries(server).iter().flat_map(Primary::slots).collect();
@@ -75,82 +72,9 @@ pub(super) fn hello(protocol: Protocol, connection: u64) -> Value {
     ])
 }
 
-fn settings(server: &RedisServer) -> Vec<(&'static str, Value)> {
-    vec![
-        ("save", Value::bulk("")),
-        ("appendonly", Value::bulk("yes")),
-        ("appendfsync", Value::bulk("always")),
-        ("maxmemory", Value::bulk(0)),
-        ("maxmemory-policy", Value::bulk("noeviction")),
-        ("databases", Value::bulk(server.databases().count())),
-        ("maxclients", Value::bulk(server.options.connections_max)),
-        ("timeout", Value::bulk(0)),
-        ("proto-max-bulk-len", Value::bulk(server.options.value_bytes_max)),
-    ]
-}
-
 /// One line for each word.
-fn lines(fields: &str) -> String {
+pub(super) fn lines(fields: &str) -> String {
     fields.split_whitespace().flat_map(|field| [field, "\r\n"]).collect()
-}
-
-fn info(asked: &[Bytes], keys: Option<Counts>, server: &RedisServer) -> Value {
-    let metrics = server.options.redis_metrics.sum();
-    let memory = resident_bytes().unwrap_or_default();
-    let version = env!("CARGO_PKG_VERSION");
-    let process = std::process::id();
-    let uptime = server.shared.since.elapsed().as_secs();
-    let identity = format!(
-        "redis_version:{REDIS_VERSION} flotilla_version:{version} redis_mode:standalone \
-         arch_bits:{}",
-        usize::BITS
-    );
-    let sections = [
-        ("Server", format!("{identity} process_id:{process} uptime_in_seconds:{uptime}")),
-        (
-            "Clients",
-            format!(
-                "connected_clients:{} maxclients:{} blocked_clients:{}",
-                metrics.connections.get(),
-                server.options.connections_max,
-                metrics.blocked.get()
-            ),
-        ),
-        (
-            "Memory",
-            format!(
-                "used_memory:{memory} used_memory_rss:{memory} maxmemory:0 \
-                 maxmemory_policy:noeviction number_of_cached_scripts:{}",
-                server.shared.scripts.count()
-            ),
-        ),
-        ("Persistence", "loading:0".to_owned()),
-        (
-            "Stats",
-            format!(
-                "total_connections_received:{} total_commands_processed:{} evicted_keys:0",
-                metrics.accepted.get(),
-                metrics.commands.get()
-            ),
-        ),
-        ("Replication", "role:master connected_slaves:0".to_owned()),
-        ("Cluster", "cluster_enabled:0".to_owned()),
-        (
-            "Keyspace",
-            (0..)
-                .zip(keys.unwrap_or_default())
-                .filter(|(_, keys)| *keys > 0)
-                .map(|(number, keys)| format!("db{number}:keys={keys},expires=0,avg_ttl=0 "))
-                .collect(),
-        ),
-    ];
-    let is_asked = |name: &str| asked.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-    let shown = sections.iter().filter(|(name, _)| {
-        asked.is_empty() || [name, "all", "default", "everything"].into_iter().any(is_asked)
-    });
-    let texts: Vec<String> =
-        shown.map(|(name, fields)| format!("# {name}\r\n{}", lines(fields))).collect();
-    Value::Text(texts.join("\r\n"))
 }
 
 /// The state is `ok` while any shard has a leader. Otherwise, clients would refuse to use the

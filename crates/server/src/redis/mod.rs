@@ -15,7 +15,8 @@
 //! | `pubsub` | subscriptions and `PUBSUB` |
 //! | `multi` | `MULTI`, `EXEC` and `WATCH` |
 //! | `keyspace` | `SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL` |
-//! | `info` | `INFO`, `CONFIG`, `CLUSTER` |
+//! | `info` | `HELLO`, `CLUSTER` |
+//! | `operator` | `CLIENT LIST`, `MONITOR`, `SLOWLOG`, `INFO`, `CONFIG` |
 
 mod access;
 mod activity;
@@ -27,6 +28,7 @@ mod info;
 mod input;
 mod keyspace;
 mod multi;
+mod operator;
 mod pipeline;
 mod pubsub;
 mod replies;
@@ -44,7 +46,10 @@ use crate::runtime::unread_replies::Budget;
 use activity::{Activity, Registration, SWEEP_INTERVAL};
 use flotilla_executor::{Blocked, Subscribers};
 use flotilla_types::Rng;
+use futures_util::future::{AbortHandle, Abortable};
 use keyspace::KeyCount;
+use operator::Tools;
+use operator::statistics::Rate;
 use script_cache::ScriptCache;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -69,6 +74,7 @@ pub(crate) struct RedisShared {
     /// The commands and watches of blocked clients.
     blocked_held: Budget,
     subscribers: OnceLock<Subscribers>,
+    tools: Tools,
     since: Instant,
 }
 
@@ -87,6 +93,7 @@ struct RedisServer {
     open: RefCell<BTreeMap<u64, Rc<Activity>>>,
     /// The number of sweeps so far: a cheap clock.
     sweeps: Cell<u32>,
+    rate: Rate,
     is_draining: Cell<bool>,
     rng: RefCell<Rng>,
 }
@@ -99,6 +106,7 @@ impl RedisShared {
             blocked: Blocked::default(),
             subscribers: OnceLock::new(),
             blocked_held: Budget::new(options.unread.redis_backlogs.bytes_max() / 2),
+            tools: Tools::new(options.memory.total_bytes),
             advertised,
             options,
             key_count: KeyCount::default(),
@@ -109,6 +117,7 @@ impl RedisShared {
     /// Runs the server of the calling thread.
     pub(crate) async fn serve(self: Arc<Self>, queue: ConnectionQueue, node: NodeHandle, rng: Rng) {
         self.scripts.answer_flushes(&node);
+        self.tools.clients.answer_questions(&node, self.blocked.clone());
         let watches =
             tokio::task::spawn_local(self.blocked.clone().watch_keys(Rc::new(node.clone())));
         // The first thread receives the messages for all.
@@ -128,6 +137,7 @@ impl RedisShared {
             backlogs: self.options.unread.redis_backlogs.clone(),
             open: RefCell::default(),
             sweeps: Cell::new(0),
+            rate: Rate::default(),
             is_draining: Cell::new(false),
             rng: RefCell::new(rng),
             shared: self,
@@ -152,7 +162,11 @@ impl RedisServer {
 impl Service for RedisServer {
     async fn serve(self: Rc<Self>, socket: TcpStream, _from: IpAddr, client: Client) {
         let registration = Registration::new(&self, client.id());
-        let _ = connection::serve(&self, socket, &client, registration.activity()).await;
+        let activity = registration.activity();
+        // `CLIENT KILL` ends the connection from another thread.
+        let (task, killed) = AbortHandle::new_pair();
+        let _ =
+            Abortable::new(connection::serve(&self, socket, &client, activity, task), killed).await;
     }
 
     async fn refuse(self: Rc<Self>, socket: TcpStream, _from: IpAddr) {
@@ -165,6 +179,7 @@ impl Service for RedisServer {
 
     fn sweep(&self, tasks: &mut Tasks) {
         self.sweeps.set(self.sweeps.get() + 1);
+        self.rate.update(&self.metrics);
         activity::close_stalled(self, tasks);
     }
 

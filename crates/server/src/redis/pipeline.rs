@@ -23,7 +23,6 @@ use flotilla_types::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Instant;
 
 const OPERATIONS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 1 << 20;
@@ -189,7 +188,8 @@ impl<'a> Pipeline<'a> {
         if self.words.is_empty() {
             return Ok(());
         }
-        let began = Instant::now();
+        let count = self.words.len();
+        session.observer.begin(&self.words[0]);
         let size = std::mem::take(&mut self.size);
         self.result_bytes = 0;
         let expected_bytes = self.uncounted_bytes(size.reads);
@@ -217,7 +217,8 @@ impl<'a> Pipeline<'a> {
         }
         self.commands.shrink_to(KEPT_COMMANDS_MAX);
         self.adjust_reads_max(size.reads);
-        self.server.metrics.durations.record(began.elapsed());
+        self.server.metrics.durations.record(session.observer.end(count));
+        session.publish_status();
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 
 use super::access::Access;
 use super::multi::{Multi, set_if_absent};
+use super::operator::{self, Listed, Observer, Status};
 use super::pubsub::Subscriptions;
 use super::requests::unexpected;
 use super::stream::Stream;
@@ -11,9 +12,8 @@ use bytes::Bytes;
 use flotilla_api::redis::{Frame, Protocol, Value};
 use flotilla_commands::{
     Blocking, Call, CallRequest, Command, ConnectionCall, KeyspaceCall, Limits, Plan, PubSubCall,
-    ServerCall,
+    ServerCall, SubscriptionKind,
 };
-use flotilla_executor::Interruption;
 use flotilla_node::protocol::access::TokenHash;
 use flotilla_types::{Space, Transaction};
 use std::net::SocketAddr;
@@ -30,11 +30,7 @@ pub(super) struct Session<'a> {
     pub(super) has_ended: bool,
     pub(super) server: &'a RedisServer,
     pub(super) id: u64,
-    addresses: Addresses,
-    since: Instant,
-    name: String,
-    library: String,
-    library_version: String,
+    pub(super) observer: Observer<'a>,
 }
 
 /// A checked command.
@@ -54,23 +50,19 @@ impl<'a> Session<'a> {
     pub(super) fn new(
         server: &'a RedisServer,
         client: &'a Client,
-        addresses: Addresses,
+        listed: Listed<'a>,
         client_key: Option<TokenHash>,
     ) -> Session<'a> {
         Session {
-            access: Access::new(server, client, addresses.client.ip(), client_key),
+            access: Access::new(server, client, listed.address().ip(), client_key),
             multi: Multi::default(),
             subscriptions: Subscriptions::default(),
             protocol: Protocol::default(),
             database: Space::DEFAULT,
             has_ended: false,
             server,
-            id: client.id(),
-            addresses,
-            since: Instant::now(),
-            name: String::new(),
-            library: String::new(),
-            library_version: String::new(),
+            id: listed.id(),
+            observer: Observer::new(server, listed),
         }
     }
 
@@ -112,7 +104,8 @@ impl<'a> Session<'a> {
         if !command.is_public() {
             self.access.check_user(command.name)?;
         }
-        let call = command.parse(words, limits, self.multi.database().unwrap_or(self.database));
+        let database = self.multi.database().unwrap_or(self.database);
+        let call = command.parse(words, limits, database);
         if command.name == "watch" && matches!(call, Call::Reply(_)) {
             self.multi.note_failed_watch();
         }
@@ -122,6 +115,7 @@ impl<'a> Session<'a> {
             return pubsub::restrict(command, words, call);
         }
         self.count(command, &call);
+        self.observer.accept(command, words, database);
         if !self.multi.is_open() || command.skips_queue() {
             if matches!(call, Call::Execute)
                 && let Some(blocking) = Blocking::parse(command, words, limits, self.database)
@@ -151,6 +145,9 @@ impl<'a> Session<'a> {
 
     /// The next message that is not a reply. `None` ends the connection.
     pub(super) fn poll_push(&mut self, cx: &mut Context<'_>) -> Poll<Option<Value>> {
+        if let Poll::Ready(line) = self.observer.poll_push(cx, &mut self.access) {
+            return Poll::Ready(line);
+        }
         self.subscriptions.poll_push(cx, &mut self.access)
     }
 
@@ -210,6 +207,7 @@ impl<'a> Session<'a> {
                 reply
             }
             Call::ScriptCache(call) => script_cache::run(call, &self.access, server).await,
+            Call::Operator(call) => return operator::run(call, self).await,
             Call::Server(ServerCall::Info(_)) => {
                 server.shared.key_count.refresh(server).await;
                 return self.run_here(call);
@@ -259,16 +257,12 @@ impl<'a> Session<'a> {
                 self.access.check_user("hello")?;
                 self.protocol = protocol.unwrap_or(self.protocol);
                 if let Some(name) = name {
-                    self.name = name;
+                    self.observer.listed.details().name = name;
                 }
                 return Ok(info::hello(self.protocol, self.id));
             }
             ConnectionCall::Auth(credentials) => self.access.log_in(&credentials)?,
             ConnectionCall::Select(database) => self.database = database,
-            ConnectionCall::Unblock { id, with_error } => {
-                let reason = if with_error { Interruption::Error } else { Interruption::Timeout };
-                return Ok(Value::Integer(self.server.shared.blocked.interrupt(id, reason).into()));
-            }
             ConnectionCall::Quit => self.has_ended = true,
             ConnectionCall::Reset => {
                 self.reset();
@@ -278,12 +272,19 @@ impl<'a> Session<'a> {
             ConnectionCall::Discard => drop(self.multi.end("DISCARD")?),
             ConnectionCall::Unwatch => self.multi = Multi::default(),
             ConnectionCall::Id => return Ok(Value::Integer(self.id as i64)),
-            ConnectionCall::Info => return Ok(self.info()),
-            ConnectionCall::GetName if self.name.is_empty() => return Ok(Value::Null),
-            ConnectionCall::GetName => return Ok(Value::bulk(&self.name)),
-            ConnectionCall::SetName(name) => self.name = name,
-            ConnectionCall::SetLibrary(name) => self.library = name,
-            ConnectionCall::SetLibraryVersion(version) => self.library_version = version,
+            ConnectionCall::Info => {
+                self.publish_status();
+                return Ok(Value::Text(self.observer.listed.line()));
+            }
+            ConnectionCall::GetName => {
+                let name = &self.observer.listed.details().name;
+                return Ok(if name.is_empty() { Value::Null } else { Value::bulk(name) });
+            }
+            ConnectionCall::SetName(name) => self.observer.listed.details().name = name,
+            ConnectionCall::SetLibrary(name) => self.observer.listed.details().library = name,
+            ConnectionCall::SetLibraryVersion(version) => {
+                self.observer.listed.details().library_version = version
+            }
         }
         Ok(Value::OK)
     }
@@ -293,24 +294,30 @@ impl<'a> Session<'a> {
         self.multi = Multi::default();
         self.protocol = Protocol::default();
         self.database = Space::DEFAULT;
-        self.name.clear();
+        self.observer.reset();
         self.access.log_out();
     }
 
-    /// Some clients need all fields of Redis. Those for its buffers are 0.
-    fn info(&self) -> Value {
-        let Session { id, addresses, name, library, library_version, .. } = self;
-        let Addresses { client, listener } = addresses;
-        let age = self.since.elapsed().as_secs();
-        let user = self.access.name();
-        let db = self.database.number();
-        let protocol = self.protocol as u8;
-        Value::Text(format!(
-            "id={id} addr={client} laddr={listener} fd=-1 name={name} age={age} idle=0 flags=N \
-             db={db} sub=0 psub=0 ssub=0 multi=-1 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 \
-             rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd=client|info user={user} redir=-1 \
-             resp={protocol} lib-name={library} lib-ver={library_version}\n"
-        ))
+    /// Shows the present state in `CLIENT LIST`.
+    pub(super) fn publish_status(&self) {
+        self.observer.publish(self.status(), self.access.user());
+    }
+
+    pub(super) fn publish_blocked(&self) {
+        self.observer.publish(Status { is_blocked: true, ..self.status() }, self.access.user());
+    }
+
+    fn status(&self) -> Status {
+        use SubscriptionKind::{Channel, Pattern, ShardChannel};
+        Status {
+            database: self.database.number(),
+            protocol: self.protocol,
+            queued: self.multi.is_open().then(|| self.multi.queued().len()),
+            multi_bytes: self.multi.bytes(),
+            subscriptions: [Channel, Pattern, ShardChannel]
+                .map(|kind| self.subscriptions.count(kind)),
+            is_blocked: false,
+        }
     }
 }
 

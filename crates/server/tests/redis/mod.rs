@@ -4,6 +4,7 @@
 mod blocking;
 mod calls;
 mod databases;
+mod operator;
 mod pubsub;
 mod slow_readers;
 mod spaces;

@@ -1,0 +1,127 @@
+//! The commands with which operators inspect a node and its clients (docs/redis-tools.md).
+
+mod clients;
+
+pub use clients::{ClientAction, ClientFilter, ClientQuery, ClientType};
+
+use crate::Call;
+use crate::arguments::{Arguments, NAMES_MAX, Parsed, shown, syntax_error};
+use crate::table::describe::help;
+use crate::table::{NONE, commands};
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_types::parse_integer;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OperatorCall {
+    Clients(Box<ClientQuery>),
+    Monitor,
+    /// With the number of entries.
+    ReadSlowLog(usize),
+    CountSlowLog,
+    ClearSlowLog,
+    /// Names in lower case, and values.
+    Configure(Vec<(String, Bytes)>),
+    ResetStatistics,
+    WhoAmI,
+}
+
+commands! {
+    "connection" {
+        "client|list", -2, NONE, "noscript", "[TYPE type] [ID id...]",
+            "Describes the connections of all nodes", Parse(clients::list);
+        "client|kill", -3, NONE, "noscript", "address|filter value...",
+            "Closes connections on any node", Parse(clients::kill);
+        "client|unblock", -3, NONE, "admin noscript", "id [TIMEOUT|ERROR]",
+            "Ends the blocking command of a client on any node", Parse(clients::unblock);
+    }
+    "server" {
+        "config|set", -4, NONE, "noscript", "name value...",
+            "Changes the settings of the slow log", Parse(configure);
+        "config|resetstat", 2, NONE, "admin noscript", "",
+            "Resets the counters of INFO", Parse(|_| call(OperatorCall::ResetStatistics));
+        "monitor", 1, NONE, "admin noscript no_multi", "",
+            "Streams the commands that this node receives", Parse(|_| call(OperatorCall::Monitor));
+        "slowlog", -2, NONE, "container", "",
+            "Commands for the slow log", Parse(help);
+        "slowlog|get", -2, NONE, "admin", "[count]",
+            "Returns the latest slow commands of this node", Parse(read_slow_log);
+        "slowlog|len", 2, NONE, "admin", "",
+            "Counts the entries of the slow log", Parse(|_| call(OperatorCall::CountSlowLog));
+        "slowlog|reset", 2, NONE, "admin", "",
+            "Clears the slow log", Parse(|_| call(OperatorCall::ClearSlowLog));
+        "slowlog|help", 2, NONE, "", "",
+            "Lists the subcommands", Parse(help);
+        "latency", -2, NONE, "container", "",
+            "Commands for the latency monitor, which is off", Parse(help);
+        "latency|latest", 2, NONE, "noscript", "",
+            "Returns an empty list: the latency monitor is off", Parse(empty_list);
+        "latency|histogram", -2, NONE, "noscript", "[command...]",
+            "Returns an empty map: latency tracking is off",
+            Parse(|_| Ok(Call::Reply(Value::Map(Vec::new()))));
+        "latency|help", 2, NONE, "", "",
+            "Lists the subcommands", Parse(help);
+        "role", 1, NONE, "noscript fast", "",
+            "Returns master: every node accepts writes", Parse(role);
+        "acl", -2, NONE, "container", "",
+            "Commands for users", Parse(help);
+        "acl|whoami", 2, NONE, "noscript", "",
+            "Returns the user of the connection", Parse(|_| call(OperatorCall::WhoAmI));
+        "acl|help", 2, NONE, "", "",
+            "Lists the subcommands", Parse(help);
+        "module", -2, NONE, "container", "",
+            "Commands for modules", Parse(help);
+        "module|list", 2, NONE, "noscript", "",
+            "Returns an empty list", Parse(empty_list);
+        "module|help", 2, NONE, "", "",
+            "Lists the subcommands", Parse(help);
+    }
+}
+
+impl OperatorCall {
+    pub fn needs_admin(&self) -> bool {
+        match self {
+            OperatorCall::WhoAmI => false,
+            OperatorCall::Clients(query) => matches!(query.action, ClientAction::Unblock { .. }),
+            // Applications set this when they start. It changes nothing.
+            OperatorCall::Configure(settings) => {
+                settings.iter().any(|(name, _)| name != "notify-keyspace-events")
+            }
+            _ => true,
+        }
+    }
+}
+
+fn call(call: OperatorCall) -> Parsed {
+    Ok(Call::Operator(call))
+}
+
+fn empty_list(_: &Arguments) -> Parsed {
+    Ok(Call::Reply(Value::Array(Vec::new())))
+}
+
+fn role(_: &Arguments) -> Parsed {
+    let replicas = Value::Array(Vec::new());
+    Ok(Call::Reply(Value::Array(vec![Value::bulk("master"), Value::Integer(0), replicas])))
+}
+
+fn configure(arguments: &Arguments) -> Parsed {
+    let (pairs, rest) = arguments.words.as_chunks();
+    if !rest.is_empty() || pairs.len() > NAMES_MAX {
+        return Err(syntax_error());
+    }
+    let settings = pairs.iter().map(|[name, value]| (shown(name).to_lowercase(), value.clone()));
+    call(OperatorCall::Configure(settings.collect()))
+}
+
+fn read_slow_log(arguments: &Arguments) -> Parsed {
+    call(OperatorCall::ReadSlowLog(match arguments.words {
+        [] => 10,
+        [count] => match parse_integer(count) {
+            Some(-1) => usize::MAX,
+            Some(count @ 0..) => count as usize,
+            _ => return Err(Value::error("count should be greater than or equal to -1")),
+        },
+        _ => return Err(syntax_error()),
+    }))
+}

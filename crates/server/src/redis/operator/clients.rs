@@ -1,0 +1,255 @@
+//! Lists and closes the connections of all nodes. Each node answers for its own.
+
+use super::lock;
+use crate::listener::clients::Client;
+use crate::redis::RedisServer;
+use crate::redis::access::DEFAULT_USER;
+use crate::redis::requests::unexpected;
+use crate::redis::session::{Addresses, Session};
+use crate::runtime::handle::NodeHandle;
+use flotilla_api::redis::{Protocol, Value};
+use flotilla_commands::{ClientAction, ClientFilter, ClientQuery, ClientType};
+use flotilla_executor::{Blocked, Interruption};
+use flotilla_node::protocol::call::{Question, Topic};
+use flotilla_node::{Reply, Request};
+use futures_util::future::AbortHandle;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Instant;
+
+/// Of the list of one node: about 15,000 connections.
+const LIST_BYTES_MAX: usize = 4 << 20;
+
+/// Each node counts from its own random id, so two ranges practically never meet. The result has
+/// 53 bits, which JavaScript represents exactly.
+pub(in crate::redis) fn client_id(server: &RedisServer, client: &Client) -> u64 {
+    server.node.id().0 % (1 << 52) + client.id()
+}
+
+/// The connections of this node.
+#[derive(Default)]
+pub(in crate::redis) struct Clients(Mutex<BTreeMap<u64, Arc<Entry>>>);
+
+/// A connection is in the list until this is dropped.
+pub(in crate::redis) struct Listed<'a> {
+    clients: &'a Clients,
+    entry: Arc<Entry>,
+}
+
+struct Entry {
+    id: u64,
+    addresses: Addresses,
+    since: Instant,
+    task: AbortHandle,
+    details: Mutex<Details>,
+}
+
+#[derive(Default)]
+pub(in crate::redis) struct Details {
+    pub(in crate::redis) name: String,
+    pub(in crate::redis) library: String,
+    pub(in crate::redis) library_version: String,
+    /// `None` before the client authenticates.
+    pub(super) user: Option<String>,
+    pub(super) status: Status,
+    pub(super) is_monitor: bool,
+    pub(super) last_command: Option<(&'static str, Instant)>,
+}
+
+/// A copy of the state of a session.
+#[derive(Clone, Copy, Default)]
+pub(in crate::redis) struct Status {
+    pub(in crate::redis) database: u8,
+    pub(in crate::redis) protocol: Protocol,
+    /// The commands after `MULTI`.
+    pub(in crate::redis) queued: Option<usize>,
+    pub(in crate::redis) multi_bytes: usize,
+    /// Channels, patterns and shard channels.
+    pub(in crate::redis) subscriptions: [usize; 3],
+    pub(in crate::redis) is_blocked: bool,
+}
+
+/// Nodes that do not answer are left out.
+pub(super) async fn ask_all_nodes(
+    mut query: ClientQuery,
+    session: &mut Session<'_>,
+) -> Result<Value, Value> {
+    query.asker = session.id;
+    if !session.access.rights().is_some_and(|rights| rights.is_admin) {
+        query.owner = Some(session.access.user().unwrap_or_default().to_owned());
+    }
+    session.publish_status();
+    let question = Question { topic: Topic::Clients, body: query.encode() };
+    let Reply::Answers(answers) = session.server.request(Request::Ask(question)).await? else {
+        return Err(unexpected());
+    };
+    let mut lines = String::new();
+    let mut count = 0;
+    for (_, body) in answers.bodies.iter().filter(|(_, body)| !body.is_empty()) {
+        match Value::parse(body) {
+            Ok(Value::Bulk(more)) => lines += &String::from_utf8_lossy(&more),
+            Ok(Value::Integer(more)) => count = more.saturating_add(count),
+            Ok(error @ Value::Error(_)) => return Err(error),
+            _ => return Err(unexpected()),
+        }
+    }
+    if matches!(query.action, ClientAction::Kill | ClientAction::KillOne) && count > 0 {
+        session.access.audit("client|kill", 200);
+        session.has_ended |= session.observer.listed.entry.matches(&query);
+    }
+    match query.action {
+        ClientAction::List => Ok(Value::Text(lines)),
+        ClientAction::KillOne if count == 0 => Err(Value::error("No such client")),
+        ClientAction::KillOne => Ok(Value::OK),
+        ClientAction::Kill | ClientAction::Unblock { .. } => Ok(Value::Integer(count)),
+    }
+}
+
+impl Clients {
+    pub(in crate::redis) fn add(
+        &self,
+        id: u64,
+        addresses: Addresses,
+        task: AbortHandle,
+    ) -> Listed<'_> {
+        let details = Mutex::default();
+        let entry = Arc::new(Entry { id, addresses, since: Instant::now(), task, details });
+        lock(&self.0).insert(id, Arc::clone(&entry));
+        Listed { clients: self, entry }
+    }
+
+    pub(in crate::redis) fn answer_questions(
+        self: &Arc<Self>,
+        node: &NodeHandle,
+        blocked: Blocked,
+    ) {
+        let clients = Arc::clone(self);
+        node.answer_questions(Topic::Clients, move |body| {
+            let answer = ClientQuery::decode(&body).map(|query| clients.answer(&query, &blocked));
+            let mut out = Vec::new();
+            answer.unwrap_or_else(unexpected).write(Protocol::Resp2, &mut out);
+            out.into()
+        });
+    }
+
+    fn answer(&self, query: &ClientQuery, blocked: &Blocked) -> Value {
+        let mut entries: Vec<_> = lock(&self.0).values().cloned().collect();
+        entries.retain(|entry| entry.matches(query));
+        match query.action {
+            ClientAction::List => return list(&entries),
+            // The asker ends after its reply.
+            ClientAction::Kill | ClientAction::KillOne => {
+                for entry in entries.iter().filter(|entry| entry.id != query.asker) {
+                    entry.task.abort();
+                }
+            }
+            ClientAction::Unblock { with_error } => {
+                let reason = if with_error { Interruption::Error } else { Interruption::Timeout };
+                entries.retain(|entry| blocked.interrupt(entry.id, reason));
+            }
+        }
+        Value::Integer(entries.len() as i64)
+    }
+}
+
+fn list(entries: &[Arc<Entry>]) -> Value {
+    let mut lines = String::new();
+    for entry in entries {
+        lines += &entry.line();
+        if lines.len() > LIST_BYTES_MAX {
+            return Value::error(format_args!(
+                "the list of one node exceeds {LIST_BYTES_MAX} bytes: filter by TYPE, USER or ID"
+            ));
+        }
+    }
+    Value::Bulk(lines.into())
+}
+
+impl Listed<'_> {
+    pub(in crate::redis) fn id(&self) -> u64 {
+        self.entry.id
+    }
+
+    pub(in crate::redis) fn address(&self) -> SocketAddr {
+        self.entry.addresses.client
+    }
+
+    pub(in crate::redis) fn details(&self) -> MutexGuard<'_, Details> {
+        lock(&self.entry.details)
+    }
+
+    pub(in crate::redis) fn line(&self) -> String {
+        self.entry.line()
+    }
+}
+
+impl Drop for Listed<'_> {
+    fn drop(&mut self) {
+        lock(&self.clients.0).remove(&self.entry.id);
+    }
+}
+
+impl Entry {
+    fn matches(&self, query: &ClientQuery) -> bool {
+        let ClientFilter { ids, client_type, user, address, listener, skips_asker } = &query.filter;
+        let details = lock(&self.details);
+        let is_skipped = *skips_asker && self.id == query.asker;
+        !is_skipped
+            && !self.task.is_aborted()
+            && (query.owner.is_none() || query.owner == details.user)
+            && (ids.is_empty() || ids.contains(&self.id))
+            && client_type.is_none_or(|asked| asked == details.client_type())
+            && user.as_ref().is_none_or(|asked| asked == details.user_name())
+            && address.as_ref().is_none_or(|asked| asked.parse() == Ok(self.addresses.client))
+            && listener.as_ref().is_none_or(|asked| asked.parse() == Ok(self.addresses.listener))
+    }
+
+    /// Some clients need all fields of Redis. Those for its buffers are 0.
+    fn line(&self) -> String {
+        let Entry { id, addresses: Addresses { client, listener }, since, .. } = self;
+        let details = lock(&self.details);
+        let Details { name, library, library_version, status, .. } = &*details;
+        let Status { database, multi_bytes, subscriptions: [sub, psub, ssub], .. } = status;
+        let (command, last_active) = details.last_command.unwrap_or(("NULL", *since));
+        let age = since.elapsed().as_secs();
+        let idle = last_active.elapsed().as_secs();
+        let flags = details.flags();
+        let multi = status.queued.map_or(-1, |count| count as i64);
+        let user = details.user_name();
+        let protocol = status.protocol as u8;
+        format!(
+            "id={id} addr={client} laddr={listener} fd=-1 name={name} age={age} idle={idle} \
+             flags={flags} db={database} sub={sub} psub={psub} ssub={ssub} multi={multi} qbuf=0 \
+             qbuf-free=0 argv-mem=0 multi-mem={multi_bytes} rbs=0 rbp=0 obl=0 oll=0 omem=0 \
+             tot-mem=0 events=r cmd={command} user={user} redir=-1 resp={protocol} \
+             lib-name={library} lib-ver={library_version}\n"
+        )
+    }
+}
+
+impl Details {
+    fn user_name(&self) -> &str {
+        self.user.as_deref().unwrap_or(DEFAULT_USER)
+    }
+
+    fn client_type(&self) -> ClientType {
+        if self.status.subscriptions == [0; 3] {
+            ClientType::Normal
+        } else {
+            ClientType::Subscriber
+        }
+    }
+
+    fn flags(&self) -> String {
+        let flags = [
+            ('O', self.is_monitor),
+            ('P', self.client_type() == ClientType::Subscriber),
+            ('x', self.status.queued.is_some()),
+            ('b', self.status.is_blocked),
+        ];
+        let set: String =
+            flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).collect();
+        if set.is_empty() { "N".to_owned() } else { set }
+    }
+}

@@ -1,0 +1,99 @@
+//! The tools of operators (docs/redis-tools.md).
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `observer` | reports the commands of one connection to the others |
+//! | `clients` | `CLIENT LIST`, `KILL` and `UNBLOCK`, over all nodes |
+//! | `monitor`, `slow_log`, `redaction` | `MONITOR`; `SLOWLOG`; the words that they show |
+//! | `statistics`, `settings` | `INFO`; `CONFIG` |
+
+mod clients;
+mod monitor;
+mod observer;
+mod redaction;
+pub(super) mod settings;
+mod slow_log;
+pub(super) mod statistics;
+
+pub(super) use clients::{Listed, Status, client_id};
+pub(super) use observer::Observer;
+
+use super::RedisServer;
+use super::session::Session;
+use crate::listener::redis_metrics::RedisMetrics;
+use crate::runtime::unread_replies::{SMALL_BYTES_MAX, too_many_unread};
+use clients::Clients;
+use flotilla_api::redis::Value;
+use flotilla_commands::{OperatorCall, reply_bytes};
+use monitor::Monitors;
+use slow_log::SlowLog;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// The state that all threads share.
+pub(super) struct Tools {
+    pub(super) clients: Arc<Clients>,
+    monitors: Monitors,
+    slow_log: SlowLog,
+    /// The counters at the last `CONFIG RESETSTAT`. Those of Prometheus never go back.
+    baseline: Mutex<RedisMetrics>,
+}
+
+impl Tools {
+    /// `memory_bytes` is the budget of the node.
+    pub(super) fn new(memory_bytes: usize) -> Tools {
+        let share = (memory_bytes / 256).min(16 << 20);
+        Tools {
+            clients: Arc::default(),
+            monitors: Monitors::new(share),
+            slow_log: SlowLog::new(share),
+            baseline: Mutex::default(),
+        }
+    }
+}
+
+/// The user has the rights for the call.
+pub(super) async fn run(call: OperatorCall, session: &mut Session<'_>) -> Result<Value, Value> {
+    let server = session.server;
+    let tools = &server.shared.tools;
+    let audited = match call {
+        OperatorCall::Clients(query) => {
+            return admit(clients::ask_all_nodes(*query, session).await?, server);
+        }
+        OperatorCall::WhoAmI => return Ok(Value::bulk(session.access.name())),
+        OperatorCall::ReadSlowLog(count) => return admit(tools.slow_log.latest(count), server),
+        OperatorCall::CountSlowLog => return Ok(Value::Integer(tools.slow_log.count() as i64)),
+        OperatorCall::ClearSlowLog => {
+            tools.slow_log.clear();
+            "slowlog|reset"
+        }
+        OperatorCall::Monitor => {
+            session.observer.start_monitor();
+            "monitor"
+        }
+        OperatorCall::Configure(ref changes) => {
+            settings::set(changes, server)?;
+            "config|set"
+        }
+        OperatorCall::ResetStatistics => {
+            *lock(&tools.baseline) = server.options.redis_metrics.sum();
+            "config|resetstat"
+        }
+    };
+    if call.needs_admin() {
+        session.access.audit(audited, 200);
+    }
+    Ok(Value::OK)
+}
+
+/// A transaction can ask for many long lists, and does not wait until the client reads them.
+fn admit(reply: Value, server: &RedisServer) -> Result<Value, Value> {
+    let bytes = reply_bytes(&reply);
+    if bytes > SMALL_BYTES_MAX && !server.unread.has_space(bytes) {
+        return Err(server.failure_reply(too_many_unread()));
+    }
+    Ok(reply)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no thread panics with this lock")
+}

@@ -1,0 +1,116 @@
+//! Reports the commands of one connection to the statistics, the slow log and the monitors.
+//!
+//! Every command passes here. Unless it is slow or a monitor runs, it touches no memory that other
+//! threads write.
+
+use super::monitor::Monitor;
+use super::slow_log::Sample;
+use super::{Listed, Status};
+use crate::redis::RedisServer;
+use crate::redis::access::Access;
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_commands::Command;
+use flotilla_types::Space;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+/// Between two runs, a connection keeps the memory for this many commands.
+const KEPT_COMMANDS_MAX: usize = 16;
+
+pub(in crate::redis) struct Observer<'a> {
+    pub(in crate::redis) listed: Listed<'a>,
+    server: &'a RedisServer,
+    /// The accepted commands that have not ended.
+    pending: Vec<&'static Command>,
+    last_command: Option<&'static Command>,
+    /// The start of the latest run, and its first command.
+    began: Instant,
+    sample: Sample,
+    monitor: Option<Monitor<'a>>,
+}
+
+impl<'a> Observer<'a> {
+    pub(in crate::redis) fn new(server: &'a RedisServer, listed: Listed<'a>) -> Observer<'a> {
+        Observer {
+            listed,
+            server,
+            pending: Vec::new(),
+            last_command: None,
+            began: Instant::now(),
+            sample: Sample::default(),
+            monitor: None,
+        }
+    }
+
+    pub(in crate::redis) fn accept(
+        &mut self,
+        command: &'static Command,
+        words: &[Bytes],
+        database: Space,
+    ) {
+        self.pending.push(command);
+        self.last_command = Some(command);
+        let monitors = &self.server.shared.tools.monitors;
+        if monitors.is_active() && !command.has_flag("admin") {
+            monitors.add(command, words, database, self.listed.address());
+        }
+    }
+
+    /// Begins a run of the oldest pending commands. `first` has the words of the first one.
+    pub(in crate::redis) fn begin(&mut self, first: &[Bytes]) {
+        self.began = Instant::now();
+        self.sample.set(first);
+    }
+
+    /// Ends a run of so many commands, and returns its time. They share that time equally.
+    pub(in crate::redis) fn end(&mut self, count: usize) -> Duration {
+        let time = self.began.elapsed();
+        // A refused command is not pending.
+        let count = count.min(self.pending.len());
+        let slow_log = &self.server.shared.tools.slow_log;
+        if count > 0 && slow_log.is_slow(time) {
+            slow_log.add(self.sample.words(&self.pending[..count]), time, &self.listed);
+        }
+        let nanos = time.as_nanos() as u64 / count.max(1) as u64;
+        for command in self.pending.drain(..count) {
+            self.server.metrics.by_command.record(command, nanos);
+        }
+        self.pending.shrink_to(KEPT_COMMANDS_MAX);
+        self.sample.clear();
+        time
+    }
+
+    /// Updates the line of `CLIENT LIST`.
+    pub(in crate::redis) fn publish(&self, status: Status, user: Option<&str>) {
+        let mut details = self.listed.details();
+        details.status = status;
+        details.is_monitor = self.monitor.is_some();
+        details.last_command = self.last_command.map(|command| (command.name, self.began));
+        if details.user.as_deref() != user {
+            details.user = user.map(str::to_owned);
+        }
+    }
+
+    pub(super) fn start_monitor(&mut self) {
+        let monitors = &self.server.shared.tools.monitors;
+        self.monitor.get_or_insert_with(|| monitors.join(self.listed.id()));
+    }
+
+    pub(in crate::redis) fn reset(&mut self) {
+        self.monitor = None;
+        self.listed.details().name.clear();
+    }
+
+    /// The next line of `MONITOR`. `None`: the client is too slow, or no longer an administrator.
+    pub(in crate::redis) fn poll_push(
+        &mut self,
+        cx: &mut Context<'_>,
+        access: &mut Access,
+    ) -> Poll<Option<Value>> {
+        let Some(monitor) = &mut self.monitor else { return Poll::Pending };
+        let line = ready!(monitor.poll_line(cx));
+        let is_admin = access.rights().is_some_and(|rights| rights.is_admin);
+        Poll::Ready(if is_admin { line.map(Value::Line) } else { None })
+    }
+}

@@ -1,0 +1,150 @@
+//! `INFO`: the fields of Redis that have a value here. Each section is a list of words.
+
+use super::lock;
+use crate::host::process::{own_cpu_times, peak_resident_bytes, resident_bytes};
+use crate::listener::redis_metrics::RedisMetrics;
+use crate::metrics::Counter;
+use crate::redis::RedisServer;
+use crate::redis::info::{REDIS_VERSION, lines};
+use crate::redis::keyspace::Counts;
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_commands::{Command, SubscriptionKind};
+use std::cell::Cell;
+use std::time::{Instant, UNIX_EPOCH};
+
+/// Measures the commands per second of one thread, from sweep to sweep.
+#[derive(Default)]
+pub(in crate::redis) struct Rate(Cell<Option<(Instant, u64)>>);
+
+impl Rate {
+    pub(in crate::redis) fn update(&self, metrics: &RedisMetrics) {
+        let commands = metrics.commands.get();
+        if let Some((then, before)) = self.0.replace(Some((Instant::now(), commands))) {
+            let rate = (commands - before) as f64 / then.elapsed().as_secs_f64();
+            metrics.commands_per_second.set(rate.round() as u64);
+        }
+    }
+}
+
+pub(in crate::redis) fn info(asked: &[Bytes], keys: Option<Counts>, server: &RedisServer) -> Value {
+    // In this order, no counter is below its baseline.
+    let baseline = lock(&server.shared.tools.baseline);
+    let metrics = server.options.redis_metrics.sum();
+    let sections: [(&str, &dyn Fn() -> String); _] = [
+        ("Server", &|| identity(server)),
+        ("Clients", &|| clients(&metrics, server)),
+        ("Memory", &|| memory(server)),
+        ("Persistence", &|| "loading:0".to_owned()),
+        ("Stats", &|| totals(&metrics, &baseline) + &subscriptions(server)),
+        ("Replication", &|| "role:master connected_slaves:0".to_owned()),
+        ("CPU", &cpu),
+        ("Commandstats", &|| commands(&metrics, &baseline)),
+        ("Cluster", &|| "cluster_enabled:0".to_owned()),
+        ("Keyspace", &|| keyspace(keys.unwrap_or_default())),
+    ];
+    let is_asked = |name: &str| asked.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
+    let has_defaults = asked.is_empty() || is_asked("default");
+    let shown = sections.iter().filter(|(name, _)| {
+        (has_defaults && *name != "Commandstats")
+            || [name, "all", "everything"].into_iter().any(is_asked)
+    });
+    let texts: Vec<String> =
+        shown.map(|(name, fields)| format!("# {name}\r\n{}", lines(&fields()))).collect();
+    Value::Text(texts.join("\r\n"))
+}
+
+fn identity(server: &RedisServer) -> String {
+    let version = env!("CARGO_PKG_VERSION");
+    let os = std::env::consts::OS;
+    let bits = usize::BITS;
+    let process = std::process::id();
+    let (_, port) = server.shared.advertised.rsplit_once(':').unwrap_or_default();
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
+    let uptime = server.shared.since.elapsed().as_secs();
+    let days = uptime / 86_400;
+    format!(
+        "redis_version:{REDIS_VERSION} flotilla_version:{version} redis_mode:standalone os:{os} \
+         arch_bits:{bits} process_id:{process} tcp_port:{port} server_time_usec:{now} \
+         uptime_in_seconds:{uptime} uptime_in_days:{days}"
+    )
+}
+
+fn clients(metrics: &RedisMetrics, server: &RedisServer) -> String {
+    let connected = metrics.connections.get();
+    let limit = server.options.connections_max;
+    let blocked = metrics.blocked.get();
+    format!("connected_clients:{connected} maxclients:{limit} blocked_clients:{blocked}")
+}
+
+/// `maxmemory` limits the data in Redis. Here, only the disk does.
+fn memory(server: &RedisServer) -> String {
+    let resident = resident_bytes().unwrap_or_default();
+    let sizes = [
+        ("used_memory", resident),
+        ("used_memory_rss", resident),
+        ("used_memory_peak", peak_resident_bytes().unwrap_or_default().max(resident)),
+        ("maxmemory", 0),
+    ];
+    let sizes = sizes.map(|(name, bytes)| format!("{name}:{bytes} {name}_human:{}", human(bytes)));
+    let scripts = server.shared.scripts.count();
+    format!("{} maxmemory_policy:noeviction number_of_cached_scripts:{scripts}", sizes.join(" "))
+}
+
+fn human(bytes: u64) -> String {
+    let power = bytes.max(1).ilog(1024);
+    let unit = char::from(b"BKMGTPE"[power as usize]);
+    let decimals = if power == 0 { 0 } else { 2 };
+    format!("{:.decimals$}{unit}", bytes as f64 / 1024u64.pow(power) as f64)
+}
+
+fn since(counter: &Counter, baseline: &Counter) -> u64 {
+    counter.get().wrapping_sub(baseline.get())
+}
+
+fn totals(metrics: &RedisMetrics, baseline: &RedisMetrics) -> String {
+    let connections = since(&metrics.accepted, &baseline.accepted);
+    let commands = since(&metrics.commands, &baseline.commands);
+    let rate = metrics.commands_per_second.get();
+    let hits = since(&metrics.hits, &baseline.hits);
+    let misses = since(&metrics.misses, &baseline.misses);
+    format!(
+        "total_connections_received:{connections} total_commands_processed:{commands} \
+         instantaneous_ops_per_sec:{rate} evicted_keys:0 keyspace_hits:{hits} \
+         keyspace_misses:{misses} "
+    )
+}
+
+fn subscriptions(server: &RedisServer) -> String {
+    let channels = server.subscribers.name_count(SubscriptionKind::Channel);
+    let patterns = server.subscribers.name_count(SubscriptionKind::Pattern);
+    let sharded = server.subscribers.name_count(SubscriptionKind::ShardChannel);
+    format!("pubsub_channels:{channels} pubsub_patterns:{patterns} pubsubshard_channels:{sharded}")
+}
+
+fn cpu() -> String {
+    let Some(times) = own_cpu_times() else { return String::new() };
+    let [user, system] = times.map(|time| time.as_secs_f64());
+    format!("used_cpu_sys:{system:.6} used_cpu_user:{user:.6}")
+}
+
+fn commands(metrics: &RedisMetrics, baseline: &RedisMetrics) -> String {
+    let mut fields = String::new();
+    for command in Command::all() {
+        let [now, before] = [metrics, baseline].map(|metrics| metrics.by_command.of(command));
+        let calls = since(&now.calls, &before.calls);
+        if calls > 0 {
+            let micros = since(&now.nanos, &before.nanos) / 1000;
+            let mean = micros as f64 / calls as f64;
+            let name = command.name;
+            fields +=
+                &format!("cmdstat_{name}:calls={calls},usec={micros},usec_per_call={mean:.2} ");
+        }
+    }
+    fields
+}
+
+fn keyspace(counts: Counts) -> String {
+    let used = counts.into_iter().enumerate().filter(|(_, keys)| *keys > 0);
+    used.map(|(number, keys)| format!("db{number}:keys={keys},expires=0,avg_ttl=0 ")).collect()
+}
