@@ -4,6 +4,7 @@ mod api;
 mod call;
 mod collection;
 mod lines;
+mod lua;
 mod node;
 mod pubsub;
 mod redis;
@@ -21,6 +22,13 @@ pub const TARGETS: &[Target] = &[
     Target { name: "batch", run: api::batch, seeds: api::batch_seeds },
     Target { name: "call", run: call::call, seeds: call::call_seeds },
     Target { name: "redis", run: redis::commands, seeds: redis::commands_seeds },
+    Target { name: "redis_reply", run: redis::reply, seeds: redis::reply_seeds },
+    Target { name: "client_query", run: redis::client_query, seeds: redis::client_query_seeds },
+    Target { name: "lua_script", run: lua::script, seeds: lua::script_seeds },
+    Target { name: "lua_cjson", run: lua::cjson, seeds: lua::cjson_seeds },
+    Target { name: "lua_cmsgpack", run: lua::cmsgpack, seeds: lua::cmsgpack_seeds },
+    Target { name: "lua_struct", run: lua::structs, seeds: lua::structs_seeds },
+    Target { name: "lua_pattern", run: lua::pattern, seeds: lua::pattern_seeds },
     Target { name: "ndjson_line", run: lines::ndjson_line, seeds: lines::ndjson_line_seeds },
     Target { name: "import_file", run: lines::import_file, seeds: lines::import_file_seeds },
     Target { name: "log_record", run: storage::log_record, seeds: storage::log_record_seeds },

@@ -1,7 +1,9 @@
 //! Commands of the Redis protocol.
 
-use flotilla_api::redis::{Frame, Protocol, Reader};
-use flotilla_commands::{Call, Command, KeyspaceCall, Limits};
+use flotilla_api::redis::{Frame, Protocol, Reader, Value};
+use flotilla_commands::{
+    Call, ClientAction, ClientFilter, ClientQuery, Command, KeyspaceCall, Limits,
+};
 use flotilla_types::{Space, Timestamp};
 
 /// The frames do not depend on how the bytes arrive, and each can be parsed.
@@ -51,4 +53,33 @@ pub(super) fn commands_seeds() -> Vec<Vec<u8>> {
         "expire k 9223372036854775 gt\n",
     ];
     inline.chain(others.map(str::to_owned)).map(String::into_bytes).collect()
+}
+
+pub(super) fn reply(input: &[u8]) {
+    let written = |value: Value| {
+        let mut out = Vec::new();
+        value.write(Protocol::Resp3, &mut out);
+        out
+    };
+    let Ok(once) = Value::parse(input).map(written) else { return };
+    assert_eq!(Value::parse(&once).map(written), Ok(once));
+}
+
+pub(super) fn reply_seeds() -> Vec<Vec<u8>> {
+    let resp2 = "*5\r\n+OK\r\n-ERR x\r\n:-1\r\n$1\r\na\r\n*-1\r\n";
+    let resp3 = ">2\r\n%1\r\n,1.5e-7\r\n#t\r\n~3\r\n(12\r\n=5\r\ntxt:a\r\n_\r\n";
+    vec![resp2.into(), resp3.into()]
+}
+
+pub(super) fn client_query(input: &[u8]) {
+    if let Some(query) = ClientQuery::decode(input) {
+        assert_eq!(query.encode(), input);
+    }
+}
+
+pub(super) fn client_query_seeds() -> Vec<Vec<u8>> {
+    let filter = ClientFilter { ids: [1, 2].into(), ..ClientFilter::default() };
+    let query =
+        ClientQuery { action: ClientAction::Kill, filter, asker: 3, owner: Some("u".into()) };
+    vec![query.encode().into()]
 }
