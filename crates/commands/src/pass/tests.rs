@@ -140,7 +140,7 @@ fn rename_and_delete_write_no_pages() {
     store.run(&format!("RPUSH a{}", " element".repeat(100)));
     let edits = edits_of(&store, &["RENAME a b"]);
     assert!(matches!(edits[..], [Some(Edit::Detach), Some(Edit::Store { .. })]), "{edits:?}");
-    assert_eq!(edits_of(&store, &["LSET a 50 x", "RENAME a b", "DEL b"]), [None]);
+    assert_eq!(edits_of(&store, &["LSET a 50 x", "RENAME a b", "DEL b"]), [None, None]);
 }
 
 #[test]
