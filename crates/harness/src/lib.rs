@@ -25,5 +25,6 @@ pub mod progress;
 pub mod report;
 pub mod runs;
 pub mod scenario;
+pub mod servers;
 pub mod slow_disk;
 pub mod workload;

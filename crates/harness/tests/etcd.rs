@@ -5,8 +5,8 @@ use clap::Parser;
 use flotilla::load::Transport;
 use flotilla_harness::options::Options;
 use flotilla_harness::scenario::compare_etcd::grpc::EtcdGrpc;
-use flotilla_harness::scenario::compare_etcd::servers::Servers;
 use flotilla_harness::scenario::compare_etcd::{Api, Store};
+use flotilla_harness::servers::Servers;
 
 #[tokio::test]
 #[ignore = "needs etcd-server"]

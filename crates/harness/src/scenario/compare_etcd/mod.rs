@@ -2,18 +2,17 @@
 //! Valkey and Kvrocks. The stores take turns, because the speed of the machine varies.
 
 pub mod grpc;
-pub mod servers;
 
 use crate::cluster::{Cluster, loopback_specs, redis_specs};
 use crate::options::{Options, RunContext};
 use crate::plot;
 use crate::progress::log;
 use crate::report::{Report, Summary};
+use crate::servers::{self, Servers};
 use anyhow::Context;
 use flotilla::load::{self, Distribution, LoadError, LoadPlan, LoadReport, Protocol};
 use flotilla::process_cpu::{listening_processes, processor_time_between, processor_times};
 use grpc::EtcdGrpc;
-use servers::Servers;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
