@@ -1,0 +1,24 @@
+"""Adds jobs for `job-queues`. The program's argument is the pause between jobs, in ms."""
+
+import itertools
+import os
+import select
+import sys
+
+
+def record(line):
+    """One system call, so that the lines of threads and processes do not mix."""
+    os.write(1, f"{line}\n".encode())
+
+
+def produce(add, errors):
+    """Calls `add` with rising numbers until the input is closed."""
+    for number in itertools.count():
+        try:
+            add(number)
+            record(f"acknowledged {number}")
+        except errors as error:
+            print("producer:", error, file=sys.stderr)
+        if select.select([sys.stdin], [], [], int(sys.argv[1]) / 1000)[0]:
+            break
+    record("stopped")
