@@ -1,6 +1,6 @@
 //! A cluster of node processes.
 
-use crate::operator::Operator;
+use crate::operator::{Operator, shard_of};
 use crate::programs::flotilla_command;
 use anyhow::{Context, ensure};
 use flotilla::local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready, wait_settled};
@@ -70,6 +70,21 @@ impl Cluster {
     /// Addresses of the HTTP APIs.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.nodes.iter().map(|(spec, _)| spec.http).collect()
+    }
+
+    pub fn redis_addresses(&self) -> Vec<SocketAddr> {
+        self.nodes.iter().filter_map(|(spec, _)| spec.resp).collect()
+    }
+
+    /// Waits until the shard of a key has a leader, and returns that node.
+    pub async fn leader_of(&self, key: &str) -> anyhow::Result<usize> {
+        let leader = |view: &ClusterStatus| {
+            let name = shard_of(view, key)?.leader.as_ref()?;
+            (0..self.size()).find(|node| self.name(*node) == name)
+        };
+        let view =
+            self.operator().wait_until(START_TIME_MAX, |view| leader(view).is_some()).await?;
+        leader(&view).context("the shard has no leader")
     }
 
     pub fn addresses_without(&self, node: usize) -> Vec<SocketAddr> {

@@ -9,6 +9,7 @@
 #![allow(clippy::disallowed_methods, reason = "needs clocks, files and processes")]
 #![allow(clippy::disallowed_types, reason = "nothing depends on the order of these maps")]
 
+pub mod balancer;
 pub mod cgroup;
 pub mod check;
 pub mod cluster;
@@ -22,6 +23,7 @@ pub mod options;
 pub mod plot;
 pub mod programs;
 pub mod progress;
+pub mod redis_client;
 pub mod report;
 pub mod runs;
 pub mod scenario;

@@ -6,6 +6,7 @@ use anyhow::{Context, bail};
 use flotilla_api::Token;
 use flotilla_client::Response;
 use flotilla_node::protocol::status::{ClusterStatus, NodeStatus, ShardStatus};
+use flotilla_types::Slot;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -116,6 +117,11 @@ impl Operator {
         };
         self.wait_until(time_max, is_balanced).await.context("the cluster is not balanced")
     }
+}
+
+pub fn shard_of<'a>(view: &'a ClusterStatus, key: &str) -> Option<&'a ShardStatus> {
+    let Slot(slot) = Slot::of(key.as_bytes());
+    view.shards.iter().find(|shard| (shard.slots[0]..=shard.slots[1]).contains(&slot))
 }
 
 /// The request that halves a shard. It names the slot, so it is safe to repeat.

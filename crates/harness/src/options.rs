@@ -1,6 +1,8 @@
 //! Options of all runs.
 
+use crate::cluster::redis_specs;
 use crate::scenario::pairs::{self, Event};
+use anyhow::ensure;
 use clap::Parser;
 use flotilla::local_cluster::NodeSpec;
 use flotilla_api::http::parse_duration;
@@ -38,7 +40,7 @@ pub struct Options {
     /// Threads for connections of each node, in runs with faults, `pairs`, `cold` and `many-keys`.
     #[arg(long)]
     pub threads: Option<usize>,
-    /// Limit of the cgroup (`cold`), or memory budget of the node (`many-keys`).
+    /// Limit of the cgroup (`cold`, `job-queues`), or memory budget (`many-keys`, `large-set`).
     #[arg(long, default_value_t = 256)]
     pub memory_mib: u64,
     /// Size of all keys and values (`cold`). The default is four times `--memory-mib`.
@@ -110,12 +112,25 @@ pub struct Options {
     /// Run only these, such as split+damage,growth+restart (`pairs`).
     #[arg(long, value_parser = pairs::parse, value_delimiter = ',')]
     pub pairs: Vec<[Event; 2]>,
-    /// The binary of the previous release, from which upgrades start (`pairs`).
+    /// The binary of the previous release, to upgrade (`pairs`) or to measure (`compare-types`).
     #[arg(long, value_name = "FILE")]
     pub previous: Option<PathBuf>,
-    /// Also measure this build of Flotilla, under its file name (`compare-etcd`). Can be repeated.
+    /// Also measure this build of Flotilla, under its file name (`compare-etcd`, `compare-types`).
+    /// Can be repeated.
     #[arg(long, value_name = "FILE")]
     pub other: Vec<PathBuf>,
+    /// Run only these libraries or loads (`apps`, `job-queues`, `compare-types`).
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub only: Vec<String>,
+    /// Run on Valkey instead of Flotilla (`apps`, `pops`).
+    #[arg(long)]
+    pub valkey: bool,
+    /// The programs that use Redis libraries. The default is crates/harness/apps.
+    #[arg(long, value_name = "DIR")]
+    pub apps: Option<PathBuf>,
+    /// Members of the sorted set (`compare-types`, `large-set`).
+    #[arg(long, default_value_t = 1_000_000)]
+    pub members: u64,
     /// Save screenshots here (`dashboard`).
     #[arg(long, value_name = "DIR")]
     pub screenshots: Option<PathBuf>,
@@ -125,6 +140,16 @@ pub struct Options {
 }
 
 impl Options {
+    /// The rows of a table that `--only` names, or all.
+    pub fn select<'a, T>(&self, rows: &'a [T], name: fn(&T) -> &str) -> anyhow::Result<Vec<&'a T>> {
+        let names: Vec<&str> = rows.iter().map(name).collect();
+        for only in &self.only {
+            ensure!(names.contains(&only.as_str()), "--only {only}: expected one of {names:?}");
+        }
+        let is_named = |row| self.only.iter().any(|only| only == name(row));
+        Ok(rows.iter().filter(|row| self.only.is_empty() || is_named(*row)).collect())
+    }
+
     /// Passes `--threads` to a node. Earlier releases ignore the variable, but would refuse a flag.
     pub fn set_threads(&self, spec: &mut NodeSpec) {
         if let Some(threads) = self.threads {
@@ -134,10 +159,25 @@ impl Options {
 }
 
 /// What every run gets.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct RunContext {
     pub binary: PathBuf,
     /// Data and output of the nodes.
     pub directory: PathBuf,
     pub options: Options,
+}
+
+impl RunContext {
+    /// Nodes with Redis listeners, as `--nodes`, `--shards` and `--threads` describe them.
+    pub fn redis_specs(&self) -> anyhow::Result<Vec<NodeSpec>> {
+        ensure!(self.options.nodes > 0, "--nodes must be at least 1");
+        let mut specs = redis_specs(&self.directory, self.options.nodes)?;
+        if let Some(shards) = self.options.shards {
+            specs[0].flags.push(format!("--shards={shards}").into());
+        }
+        for spec in &mut specs {
+            self.options.set_threads(spec);
+        }
+        Ok(specs)
+    }
 }

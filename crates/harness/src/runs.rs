@@ -7,9 +7,10 @@ use crate::fault::{
 use crate::fault_run::{self, Nodes};
 use crate::options::{Options, RunContext};
 use crate::report::Report;
+use crate::scenario::failover::{expiry_events, job_queues, locks, pops};
 use crate::scenario::{
-    bulk, cold, compare_etcd, compare_redis, dashboard, idle, many_keys, mass_expiry, pairs,
-    pressure, redis_pressure, scan, starts, watchers,
+    apps, bulk, cold, compare_etcd, compare_redis, compare_types, dashboard, idle, large_set,
+    many_keys, mass_expiry, pairs, pressure, redis_pressure, scan, starts, watchers,
 };
 use anyhow::bail;
 use clap::Parser;
@@ -219,6 +220,49 @@ pub const RUNS: &[Run] = &[
         options: "--rounds 5 --duration 10s --keys 10000 --value-bytes 256",
         kind: Custom(|context, report| Box::pin(compare_etcd::run(context, report))),
     },
+    Run {
+        name: "compare-types",
+        about: "scripts, collections and streams on Flotilla, Kvrocks and Valkey (their servers)",
+        options: "--rounds 3 --duration 4s --keys 10000",
+        kind: Custom(|context, report| Box::pin(compare_types::run(context, report))),
+    },
+    Run {
+        name: "large-set",
+        about: "ZRANK and DEL of a sorted set that is larger than memory",
+        options: "--members 10000000 --memory-mib 128 --rounds 9 --duration 5m \
+                  --settle-time-max 9m",
+        kind: Custom(|context, report| Box::pin(large_set::run(context, report))),
+    },
+    Run {
+        name: "apps",
+        about: "real Redis libraries through a load balancer (apps/install)",
+        options: "",
+        kind: Custom(|context, report| Box::pin(apps::run(context, report))),
+    },
+    Run {
+        name: "locks",
+        about: "a lock and a rate limiter while their leader is killed",
+        options: "--rounds 20 --clients 16",
+        kind: Custom(|context, report| Box::pin(locks::run(context, report))),
+    },
+    Run {
+        name: "pops",
+        about: "each push is popped exactly once while the leader is killed",
+        options: "--rounds 20 --clients 16 --think-time 0ms --pause 1s",
+        kind: Custom(|context, report| Box::pin(pops::run(context, report))),
+    },
+    Run {
+        name: "expiry-events",
+        about: "one event for each expired key while leaders are killed",
+        options: "--rounds 10 --keys 10000",
+        kind: Custom(|context, report| Box::pin(expiry_events::run(context, report))),
+    },
+    Run {
+        name: "job-queues",
+        about: "BullMQ, Celery and a consumer group under faults (root, apps/install)",
+        options: "--duration 20m --pause 8s --think-time 100ms",
+        kind: Custom(|context, report| Box::pin(job_queues::run(context, report))),
+    },
 ];
 
 /// Finds the run that a command line names, and its options.
@@ -235,7 +279,7 @@ pub fn parse(words: Vec<String>) -> anyhow::Result<(&'static Run, Options)> {
     let Some(run) = RUNS.iter().find(|run| Some(run.name) == name.as_deref()) else {
         let lines: Vec<String> = RUNS
             .iter()
-            .map(|run| format!("  {:13}{}\n{:15}{}", run.name, run.about, "", run.options))
+            .map(|run| format!("  {:15}{}\n{:17}{}", run.name, run.about, "", run.options))
             .collect();
         bail!("expected one of these runs (their default options are below):\n{}", lines.join("\n"))
     };

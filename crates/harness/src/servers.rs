@@ -5,7 +5,9 @@ use crate::node_client::NodeClient;
 use crate::progress::wait_for;
 use anyhow::{Context, ensure};
 use flotilla::local_cluster::{free_addresses, spawn_bound};
+use flotilla::process_cpu::{processor_time_between, processor_times};
 use flotilla_client::{Connection, encode_command};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -128,5 +130,20 @@ impl Drop for Servers {
             let _ = member.kill();
             let _ = member.wait();
         }
+    }
+}
+
+/// Waits until the servers have finished the work of the last load, for at most half a minute.
+pub async fn wait_idle(servers: &BTreeSet<u32>) {
+    let mut before = processor_times(servers);
+    for _ in 0..60 {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        let now = processor_times(servers);
+        if processor_time_between(&before, &now)
+            .is_none_or(|time| time <= Duration::from_millis(100))
+        {
+            return;
+        }
+        before = now;
     }
 }

@@ -9,7 +9,7 @@ use flotilla_harness::runs::parse;
 use std::sync::RwLock;
 
 /// `pressure` overloads the machine and counts timeouts, and `cold` counts overlapping reads. So no
-/// other run may share it with them.
+/// other run may share it with them. `job-queues` must be the only one that changes cgroups.
 static MACHINE: RwLock<()> = RwLock::new(());
 
 /// Runs a command line of the harness. The bars are for a release build on an idle machine, so they
@@ -17,7 +17,7 @@ static MACHINE: RwLock<()> = RwLock::new(());
 fn run(command: &str) -> Report {
     let (run, options) =
         parse(command.split_whitespace().map(str::to_owned).collect()).expect("a run");
-    let is_alone = run.name.ends_with("pressure") || run.name == "cold";
+    let is_alone = run.name.ends_with("pressure") || matches!(run.name, "cold" | "job-queues");
     let _alone = is_alone.then(|| MACHINE.write());
     let _shared = (!is_alone).then(|| MACHINE.read());
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -213,4 +213,40 @@ fn cold() {
 #[ignore = "long"]
 fn many_keys() {
     expect_no_faults("many-keys --keys 100000 --rounds 1 --duration 1s");
+}
+
+#[test]
+#[ignore = "needs crates/harness/apps/install"]
+fn apps() {
+    expect_no_faults("apps");
+}
+
+#[test]
+#[ignore = "long"]
+fn locks() {
+    expect_no_faults("locks --rounds 2 --think-time 100ms");
+}
+
+#[test]
+#[ignore = "long"]
+fn pops() {
+    expect_no_faults("pops --rounds 2 --think-time 20ms");
+}
+
+#[test]
+#[ignore = "long"]
+fn expiry_events() {
+    expect_no_faults("expiry-events --rounds 1 --keys 1000 --pause 5s");
+}
+
+#[test]
+#[ignore = "needs root, a memory cgroup and crates/harness/apps/install"]
+fn job_queues() {
+    expect_no_faults("job-queues --duration 1s --pause 3s");
+}
+
+#[test]
+#[ignore = "long"]
+fn large_set() {
+    expect_no_faults("large-set --members 10000 --rounds 1 --duration 1s");
 }

@@ -1,12 +1,16 @@
 //! Runs that do not combine clients with a fault.
 
+pub mod apps;
 pub mod browser;
 pub mod bulk;
 pub mod cold;
 pub mod compare_etcd;
 pub mod compare_redis;
+pub mod compare_types;
 pub mod dashboard;
+pub mod failover;
 pub mod idle;
+pub mod large_set;
 pub mod many_keys;
 pub mod mass_expiry;
 pub mod pairs;

@@ -1,9 +1,11 @@
 //! Clients of a cluster with faults.
 
+pub mod app;
 pub mod ballast;
 pub mod document_clients;
 pub mod documents;
 pub mod packages;
+pub mod ranking;
 pub mod recorders;
 pub mod tellers;
 pub mod witness;
@@ -16,10 +18,10 @@ use std::io;
 
 /// Counts failed requests by their status or error.
 #[derive(Default)]
-struct Failures(RefCell<BTreeMap<String, u64>>);
+pub(crate) struct Failures(RefCell<BTreeMap<String, u64>>);
 
 impl Failures {
-    fn add(&self, kind: String) {
+    pub(crate) fn add(&self, kind: String) {
         *self.0.borrow_mut().entry(kind).or_default() += 1;
     }
 
@@ -32,7 +34,7 @@ impl Failures {
         }
     }
 
-    fn counts(&self) -> BTreeMap<String, u64> {
+    pub(crate) fn counts(&self) -> BTreeMap<String, u64> {
         self.0.borrow().clone()
     }
 }

@@ -8,12 +8,11 @@ use crate::options::{Options, RunContext};
 use crate::plot;
 use crate::progress::log;
 use crate::report::{Report, Summary};
-use crate::servers::{self, Servers};
+use crate::servers::{self, Servers, wait_idle};
 use anyhow::Context;
 use flotilla::load::{self, Distribution, LoadError, LoadPlan, LoadReport, Protocol};
-use flotilla::process_cpu::{listening_processes, processor_time_between, processor_times};
+use flotilla::process_cpu::listening_processes;
 use grpc::EtcdGrpc;
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -43,11 +42,9 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let valkey = Servers::redis("valkey-server", directory).await?;
     let kvrocks = Servers::kvrocks(directory).await?;
     let cluster = Cluster::start(binary, redis_specs(directory, 3)?).await?;
-    let resp_addresses: Vec<_> =
-        (0..cluster.size()).filter_map(|node| cluster.spec(node).resp).collect();
     let mut stores = vec![
         Store::new("Flotilla", Api::Http, &cluster.addresses()),
-        Store::new("Flotilla as Redis", Api::Redis, &resp_addresses),
+        Store::new("Flotilla as Redis", Api::Redis, &cluster.redis_addresses()),
         Store::new("etcd", Api::Grpc, &etcd.addresses),
         Store::new("Redis", Api::Redis, &redis.addresses),
         Store::new("Valkey", Api::Redis, &valkey.addresses),
@@ -196,19 +193,4 @@ fn summarize(report: &mut Report, name: &str, runs: &[LoadReport]) {
 
 fn median(runs: &[LoadReport], figure: fn(&LoadReport) -> f64) -> f64 {
     Summary::of(runs.iter().map(figure)).median
-}
-
-/// Waits until the servers have finished the work of the last load, for at most half a minute.
-async fn wait_idle(servers: &BTreeSet<u32>) {
-    let mut before = processor_times(servers);
-    for _ in 0..60 {
-        tokio::time::sleep(Duration::from_millis(500)).await;
-        let now = processor_times(servers);
-        if processor_time_between(&before, &now)
-            .is_none_or(|time| time <= Duration::from_millis(100))
-        {
-            return;
-        }
-        before = now;
-    }
 }

@@ -1,0 +1,61 @@
+//! A Redis client that connects again after a failure. It never repeats a command.
+
+use anyhow::{Context, bail};
+use flotilla_api::redis::Value;
+use flotilla_client::{Connection, encode_command};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// Longer than a node tries to find the outcome of a pop.
+const REPLY_TIME_MAX: Duration = Duration::from_secs(60);
+
+pub struct RedisClient {
+    address: SocketAddr,
+    connection: Option<Connection>,
+}
+
+impl RedisClient {
+    pub fn new(address: SocketAddr) -> RedisClient {
+        RedisClient { address, connection: None }
+    }
+
+    /// An error reply is an error.
+    pub async fn call(&mut self, words: &[impl AsRef<[u8]>]) -> anyhow::Result<Value> {
+        self.pipeline(&[encode_command(words)]).await
+    }
+
+    pub async fn integer(&mut self, words: &[&str]) -> anyhow::Result<i64> {
+        match self.call(words).await? {
+            Value::Integer(number) => Ok(number),
+            other => bail!("{}: expected an integer, got {other:?}", words[0]),
+        }
+    }
+
+    /// Sends encoded commands together. Returns the first error, or the last reply.
+    pub async fn pipeline(&mut self, commands: &[Vec<u8>]) -> anyhow::Result<Value> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => Connection::open(self.address).await?,
+        };
+        connection.send(&commands.concat()).await?;
+        let mut last = Value::Null;
+        for _ in commands {
+            let reply = tokio::time::timeout(REPLY_TIME_MAX, connection.read_redis_reply()).await;
+            last = Value::parse(reply.context("no reply")??)?;
+            if let Value::Error(error) = last {
+                bail!(error);
+            }
+        }
+        self.connection = Some(connection);
+        Ok(last)
+    }
+}
+
+/// The string that a reply is, or ends with.
+pub fn last_text(reply: &Value) -> Option<&str> {
+    match reply {
+        Value::Bulk(bytes) => std::str::from_utf8(bytes).ok(),
+        Value::Array(items) => last_text(items.last()?),
+        _ => None,
+    }
+}

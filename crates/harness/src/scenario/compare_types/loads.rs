@@ -1,0 +1,130 @@
+//! The loads of the comparison, and their targets.
+//!
+//! Besides the generator's marks, commands contain `$value`, the name of a script, or `$far`: a key
+//! whose leader is not that of `queue`.
+
+pub(super) const KVROCKS: &str = "Kvrocks";
+pub(super) const VALKEY: &str = "Valkey";
+pub(super) const PREVIOUS: &str = "the previous release";
+
+pub(super) const SCRIPTS: &[(&str, &str)] = &[
+    ("$increment", "return redis.call('INCR', KEYS[1])"),
+    ("$acquire", "return redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', 30000) and 1 or 0"),
+    (
+        "$release",
+        "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0",
+    ),
+];
+
+pub(super) struct Load {
+    pub(super) name: &'static str,
+    pub(super) work: Work,
+    /// The lowest rate, as a multiple of that of another store.
+    pub(super) targets: &'static [(&'static str, f64)],
+}
+
+pub(super) enum Work {
+    /// The requests of one cycle.
+    Commands(Data, &'static [&'static str]),
+    /// BullMQ adds and completes jobs under this prefix.
+    Jobs(&'static str),
+}
+
+/// The data that a load needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Data {
+    None,
+    Scripts,
+    Once(&'static str),
+    /// One command for each of `--keys`.
+    Each(&'static str),
+    /// The sorted set `ranking`, with `--members`.
+    Ranking,
+}
+
+const USUAL: &[(&str, f64)] = &[(KVROCKS, 0.8), (VALKEY, 0.2)];
+const HALF: &[(&str, f64)] = &[(KVROCKS, 0.4), (VALKEY, 0.1)];
+const STRINGS: Data = Data::Each("SET string:######## $value");
+const HASHES: Data = Data::Each("HSET hash:######## id ######## visits 0 state new text $value");
+
+use Work::{Commands, Jobs};
+
+pub(super) const LOADS: &[Load] = &[
+    Load {
+        name: "set",
+        work: Commands(STRINGS, &["SET string:######## $value"]),
+        targets: &[(PREVIOUS, 0.97)],
+    },
+    Load {
+        name: "get",
+        work: Commands(STRINGS, &["GET string:########"]),
+        targets: &[(PREVIOUS, 0.97)],
+    },
+    Load { name: "publish", work: Commands(Data::None, &["PUBLISH news $value"]), targets: &[] },
+    Load {
+        name: "queue",
+        work: Commands(Data::None, &["LPUSH queue $value", "RPOP queue"]),
+        targets: USUAL,
+    },
+    Load {
+        name: "long-queue",
+        work: Commands(Data::Each("LPUSH long $value"), &["LPUSH long $value", "RPOP long"]),
+        targets: USUAL,
+    },
+    Load {
+        name: "multi-queue",
+        work: Commands(
+            Data::None,
+            &["MULTI; SADD $far queue; LPUSH queue $value; EXEC", "RPOP queue"],
+        ),
+        targets: HALF,
+    },
+    Load {
+        name: "counter",
+        work: Commands(Data::Scripts, &["EVALSHA $increment 1 counter"]),
+        targets: USUAL,
+    },
+    Load {
+        name: "lock",
+        work: Commands(
+            Data::Scripts,
+            &["EVALSHA $acquire 1 lock:######## me", "EVALSHA $release 1 lock:######## me"],
+        ),
+        targets: USUAL,
+    },
+    Load {
+        name: "hset",
+        work: Commands(HASHES, &["HSET hash:######## text $value"]),
+        targets: USUAL,
+    },
+    Load {
+        name: "hget",
+        work: Commands(HASHES, &["HGET hash:######## text"]),
+        targets: &[(KVROCKS, 0.6), (VALKEY, 0.4)],
+    },
+    Load {
+        name: "xadd",
+        work: Commands(Data::None, &["XADD events * text $value"]),
+        targets: &[(KVROCKS, 0.8)],
+    },
+    Load {
+        name: "xreadgroup",
+        work: Commands(
+            Data::Once("XGROUP CREATE orders all 0 MKSTREAM"),
+            &["XADD orders * text $value", "XREADGROUP GROUP all me COUNT 1 STREAMS orders >"],
+        ),
+        targets: &[(KVROCKS, 0.8)],
+    },
+    Load { name: "bullmq-tag", work: Jobs("{bull}"), targets: &[(VALKEY, 0.25)] },
+    Load { name: "bullmq", work: Jobs("bull"), targets: &[(VALKEY, 0.1)] },
+    Load {
+        name: "zadd",
+        work: Commands(Data::Ranking, &["ZADD ranking ???????? player:########"]),
+        targets: HALF,
+    },
+    Load {
+        name: "zrank",
+        work: Commands(Data::Ranking, &["ZRANK ranking player:########"]),
+        targets: &[(KVROCKS, 10.0), (VALKEY, 0.25)],
+    },
+];

@@ -1,0 +1,152 @@
+//! Scripts, collections and streams on a cluster, one Kvrocks and one Valkey. All sync each write.
+//! The stores take turns, because the speed of the machine varies.
+
+mod generator;
+mod loads;
+mod store;
+
+use crate::cluster::Cluster;
+use crate::options::{Options, RunContext};
+use crate::progress::log;
+use crate::report::{Report, Summary};
+use crate::servers::{self, Servers, wait_idle};
+use anyhow::{Context, ensure};
+use loads::{KVROCKS, LOADS, Load, PREVIOUS, VALKEY, Work};
+use std::collections::BTreeMap;
+use std::path::Path;
+use store::{Figures, NULLS, PER_COMMIT, RATE, RUNS_PER_CALL, SLOWEST_SHARE, Store};
+
+const FLOTILLA: &str = "Flotilla";
+const PUBLISH_TIMES_SET_MIN: f64 = 0.7;
+
+/// The medians of each store under one load.
+type Results = BTreeMap<String, Figures>;
+
+pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
+    let options = &context.options;
+    ensure!(options.rounds > 0, "--rounds must be at least 1");
+    ensure!(options.keys > 0 && options.members > 0, "--keys and --members must be at least 1");
+    let loads = options.select(LOADS, |load| load.name)?;
+    for program in ["kvrocks", "valkey-server"] {
+        report.figure(program, servers::version(program)?);
+    }
+    let kvrocks = Servers::kvrocks(&context.directory).await?;
+    let valkey = Servers::redis("valkey-server", &context.directory).await?;
+    let mut stores = vec![
+        start_cluster(FLOTILLA, &context.binary, context).await?,
+        Store::new(KVROCKS, kvrocks.addresses.clone(), options),
+        Store::new(VALKEY, valkey.addresses.clone(), options),
+    ];
+    if let Some(binary) = &options.previous {
+        stores.push(start_cluster(PREVIOUS, binary, context).await?);
+    }
+    for binary in &options.other {
+        let name = binary.file_name().unwrap_or_default().to_string_lossy();
+        stores.push(start_cluster(&name, binary, context).await?);
+    }
+
+    let mut rates = BTreeMap::new();
+    for load in loads {
+        match take_turns(&mut stores, load, context).await {
+            Ok(results) => {
+                compare(load, &results, report);
+                check_counts(load, &results[FLOTILLA], options, report);
+                rates.insert(load.name, results[FLOTILLA][RATE]);
+            }
+            Err(error) => report.faults.push(format!("{}: {error:#}", load.name)),
+        }
+    }
+    if let (Some(publish), Some(set)) = (rates.get("publish"), rates.get("set")) {
+        report_ratio("publish: times set", publish / set, PUBLISH_TIMES_SET_MIN, report);
+    }
+    for mut cluster in stores.into_iter().filter_map(|store| store.cluster) {
+        report.add_faults(cluster.stop());
+    }
+    Ok(())
+}
+
+async fn start_cluster(name: &str, binary: &Path, context: &RunContext) -> anyhow::Result<Store> {
+    let options = &context.options;
+    let own = RunContext { directory: context.directory.join(name), ..context.clone() };
+    std::fs::create_dir(&own.directory)?;
+    let cluster = Cluster::start(binary, own.redis_specs()?).await?;
+    cluster.operator().wait_balanced(options.nodes, options.settle_time_max).await?;
+    let mut store = Store::new(name, cluster.redis_addresses(), options);
+    store.cluster = Some(cluster);
+    Ok(store)
+}
+
+/// Every other round has the reverse order.
+async fn take_turns(
+    stores: &mut [Store],
+    load: &Load,
+    context: &RunContext,
+) -> anyhow::Result<Results> {
+    let processes = stores.iter().flat_map(|store| store.processes.clone()).collect();
+    let mut turns = Vec::new();
+    for store in stores.iter_mut().filter(|store| takes_part(store, load)) {
+        store.prepare(&load.work, &context.options).await.context(store.name.clone())?;
+        turns.push((store, Vec::new()));
+    }
+    for _ in 0..context.options.rounds {
+        for (store, runs) in &mut turns {
+            wait_idle(&processes).await;
+            let figures = store.measure(&load.work, context).await.context(store.name.clone())?;
+            log(format!("{}, {}: {:.0} {RATE}", load.name, store.name, figures[RATE]));
+            runs.push(figures);
+        }
+        turns.reverse();
+    }
+    Ok(turns.iter().map(|(store, runs)| (store.name.clone(), medians(runs))).collect())
+}
+
+fn takes_part(store: &Store, load: &Load) -> bool {
+    match store.name.as_str() {
+        PREVIOUS => target(load, PREVIOUS).is_some(),
+        KVROCKS => matches!(load.work, Work::Commands(..)),
+        _ => true,
+    }
+}
+
+fn target(load: &Load, store: &str) -> Option<f64> {
+    load.targets.iter().find(|(name, _)| *name == store).map(|(_, ratio)| *ratio)
+}
+
+fn medians(runs: &[Figures]) -> Figures {
+    let median = |name| Summary::of(runs.iter().filter_map(|run| run.get(name).copied())).median;
+    runs.iter().flat_map(Figures::keys).map(|name| (name.clone(), median(name))).collect()
+}
+
+fn compare(load: &Load, results: &Results, report: &mut Report) {
+    for (store, figures) in results {
+        report.figure(format!("{}: {store}", load.name), figures);
+        if store != FLOTILLA {
+            let name = format!("{}: times {store}", load.name);
+            let ratio = results[FLOTILLA][RATE] / figures[RATE];
+            report_ratio(&name, ratio, target(load, store).unwrap_or(0.0), report);
+        }
+    }
+}
+
+fn report_ratio(name: &str, ratio: f64, target: f64, report: &mut Report) {
+    report.figure(name, (ratio * 100.0).round() / 100.0);
+    report.bar(ratio >= target, format!("{name}: {ratio:.2}, expected {target}"));
+}
+
+fn check_counts(load: &Load, figures: &Figures, options: &Options, report: &mut Report) {
+    report.require(!figures.contains_key(NULLS), format!("{}: data was not found", load.name));
+    let one_key = (RUNS_PER_CALL, 0.0..=1.05);
+    let bars = match load.name {
+        "queue" if options.nodes == 3 => {
+            vec![one_key, (PER_COMMIT, 16.0..=f64::INFINITY), (SLOWEST_SHARE, 20.0..=100.0)]
+        }
+        "queue" | "counter" | "lock" | "hset" => vec![one_key],
+        "bullmq" if options.nodes <= 3 => vec![(RUNS_PER_CALL, 0.0..=1.5)],
+        "bullmq" => vec![(RUNS_PER_CALL, 0.0..=4.0)],
+        _ => Vec::new(),
+    };
+    for (name, bar) in bars {
+        let holds = figures.get(name).is_some_and(|value| bar.contains(value));
+        report.bar(holds, format!("{}: {name}: expected {bar:?}", load.name));
+    }
+}

@@ -1,0 +1,88 @@
+//! Runs the programs in `crates/harness/apps`, which use real Redis libraries.
+
+use crate::options::RunContext;
+use crate::progress::wait_for;
+use anyhow::{Context, ensure};
+use flotilla::local_cluster::spawn_bound;
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+const ERROR_LINES_MAX: usize = 30;
+
+/// Killed with its children when dropped.
+pub struct App {
+    process: Child,
+    output: PathBuf,
+    errors: PathBuf,
+}
+
+impl App {
+    /// `line` is a file and its arguments. The program gets the servers in `REDIS_URL`, separated
+    /// by commas.
+    pub fn start(context: &RunContext, line: &str, servers: &[SocketAddr]) -> anyhow::Result<App> {
+        let apps = match &context.options.apps {
+            Some(directory) => std::path::absolute(directory)?,
+            None => Path::new(env!("CARGO_MANIFEST_DIR")).join("apps"),
+        };
+        ensure!(apps.join("node_modules").exists(), "run {}/install first", apps.display());
+        let words: Vec<&str> = line.split(' ').collect();
+        let mut command = match words[0].rsplit('.').next() {
+            Some("py") => Command::new(apps.join(".venv/bin/python")),
+            Some("rb") => Command::new("ruby"),
+            _ => Command::new("node"),
+        };
+        let name = line.replace(['/', ' '], "-");
+        let output = context.directory.join(format!("{name}.output"));
+        let errors = context.directory.join(format!("{name}.errors"));
+        let urls: Vec<_> = servers.iter().map(|server| format!("redis://{server}")).collect();
+        command.args(words).current_dir(apps).env("REDIS_URL", urls.join(","));
+        command.stdin(Stdio::piped()).stdout(File::create(&output)?).stderr(File::create(&errors)?);
+        let process = spawn_bound(&mut command).with_context(|| format!("starting {line}"))?;
+        Ok(App { process, output, errors })
+    }
+
+    pub fn close_input(&mut self) {
+        self.process.stdin = None;
+    }
+
+    pub fn has_ended(&mut self) -> bool {
+        !matches!(self.process.try_wait(), Ok(None))
+    }
+
+    /// The complete lines that the program has printed.
+    pub fn output(&self) -> anyhow::Result<String> {
+        let mut text = fs::read_to_string(&self.output)?;
+        text.truncate(text.rfind('\n').unwrap_or(0));
+        Ok(text)
+    }
+
+    pub fn last_errors(&self) -> String {
+        let text = fs::read_to_string(&self.errors).unwrap_or_default();
+        let lines: Vec<&str> = text.lines().collect();
+        lines[lines.len().saturating_sub(ERROR_LINES_MAX)..].join("\n")
+    }
+
+    /// Waits until the program has succeeded. Returns its last line.
+    pub async fn finish(mut self, time_max: Duration) -> anyhow::Result<String> {
+        let ended = wait_for("the end of the program", time_max, async || self.has_ended()).await;
+        ended.with_context(|| self.last_errors())?;
+        let status = self.process.wait()?;
+        ensure!(status.success(), "{status}\n{}", self.last_errors());
+        Ok(self.output()?.lines().last().context("the program printed no result")?.to_owned())
+    }
+}
+
+impl Drop for App {
+    #[expect(unsafe_code, reason = "std cannot signal a process group")]
+    fn drop(&mut self) {
+        if !self.has_ended() {
+            // SAFETY: the call uses no memory. Our child leads the group, and keeps its id until we
+            // wait for it.
+            unsafe { libc::killpg(self.process.id() as i32, libc::SIGKILL) };
+            let _ = self.process.wait();
+        }
+    }
+}
