@@ -210,8 +210,8 @@ pub const RUNS: &[Run] = &[
     },
     Run {
         name: "compare-redis",
-        about: "the same random commands to Flotilla and Redis 7 (redis-server)",
-        options: "--rounds 5000",
+        about: "the same random commands to Flotilla and Valkey 9.1 (valkey-server)",
+        options: "--rounds 7000",
         kind: Custom(|context, report| Box::pin(compare_redis::run(context, report))),
     },
     Run {

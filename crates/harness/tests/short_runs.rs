@@ -45,7 +45,7 @@ fn kill() {
 }
 
 #[test]
-#[ignore = "needs redis-server 7"]
+#[ignore = "needs valkey-server 9.1"]
 fn compare_redis() {
     expect_no_faults("compare-redis --rounds 300 --nodes 1");
 }

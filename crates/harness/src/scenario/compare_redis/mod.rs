@@ -1,0 +1,123 @@
+//! Sends the same random pipelines to Flotilla and to `valkey-server`, and compares the replies.
+//!
+//! `commands.txt` describes the commands of all families. A test checks it against the table of
+//! commands.
+
+mod grammar;
+mod pipelines;
+mod replies;
+
+use crate::cluster::{Cluster, START_TIME_MAX, redis_specs};
+use crate::options::RunContext;
+use crate::progress::wait_for;
+use crate::report::Report;
+use anyhow::{Context, bail};
+use flotilla::local_cluster::{free_addresses, spawn_bound};
+use flotilla_client::{Connection, encode_command};
+use pipelines::{Pipelines, Words};
+use replies::Judge;
+use std::net::SocketAddr;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+const RULES: &str = include_str!("commands.txt");
+const ROUNDS_PER_START: usize = 100;
+const REPLY_TIME_MAX: Duration = Duration::from_secs(60);
+
+pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
+    let specs = redis_specs(&context.directory, context.options.nodes)?;
+    let mut cluster = Cluster::start(&context.binary, specs).await?;
+    let ours = cluster.spec(0).resp.context("no listener")?;
+    let theirs = free_addresses(1, None)?[0];
+    let mut command = std::process::Command::new("valkey-server");
+    command.args(["--bind", "127.0.0.1", "--port", &theirs.port().to_string(), "--save", ""]);
+    // Blocking commands time out promptly, and `SORT` compares bytes.
+    command.args(["--hz", "500"]).env("LC_ALL", "C");
+    let mut valkey = spawn_bound(command.current_dir(&context.directory).stdout(Stdio::null()))
+        .context("starting valkey-server")?;
+    report.case("replies", compare(ours, theirs, context).await);
+    valkey.kill()?;
+    valkey.wait()?;
+    report.add_faults(cluster.stop());
+    Ok(())
+}
+
+async fn compare(
+    ours: SocketAddr,
+    theirs: SocketAddr,
+    context: &RunContext,
+) -> anyhow::Result<String> {
+    wait_for("valkey-server", START_TIME_MAX, async || Connection::open(theirs).await.is_ok())
+        .await?;
+    let mut ours = Connection::open(ours).await?;
+    let mut theirs = Connection::open(theirs).await?;
+    let seed = context.options.seed;
+    let mut pipelines = Pipelines::new(RULES, seed);
+    let mut judge = Judge::default();
+    let mut count = 0;
+    let mut errors = 0;
+    for round in 0..context.options.rounds {
+        let commands = match round % ROUNDS_PER_START {
+            0 => pipelines.expand("start-over"),
+            _ => pipelines.choose(),
+        };
+        let began = Instant::now();
+        let our_replies = exchange(&mut ours, &commands).await.context("Flotilla")?;
+        // One at a time, because Valkey 9.1.0 can stall in long pipelines with blocking commands.
+        let mut their_replies = Vec::new();
+        for command in commands.chunks(1) {
+            their_replies.extend(exchange(&mut theirs, command).await.context("Valkey")?);
+        }
+        judge.tolerance_ms = judge.tolerance_ms.max(500 + 2 * began.elapsed().as_millis() as u64);
+        for (at, (ours, theirs)) in our_replies.iter().zip(&their_replies).enumerate() {
+            if let Err(difference) = judge.check(&commands[at], ours, theirs) {
+                let earlier =
+                    commands[..at].iter().map(|words| format!("{:.100}", words.join(" ")));
+                let earlier: Vec<String> = earlier.collect();
+                bail!("seed {seed}, round {round}: {difference}\n  after {earlier:?}");
+            }
+        }
+        count += commands.len();
+        errors += our_replies.iter().filter(|reply| reply.starts_with(b"-")).count();
+    }
+    Ok(format!("{count} equal, of which {errors} are errors"))
+}
+
+async fn exchange(connection: &mut Connection, commands: &[Words]) -> anyhow::Result<Vec<Vec<u8>>> {
+    let encoded: Vec<_> = commands.iter().map(|words| encode_command(words)).collect();
+    connection.send(&encoded.concat()).await?;
+    let mut replies = Vec::new();
+    for words in commands {
+        let reply = tokio::time::timeout(REPLY_TIME_MAX, connection.read_redis_reply()).await;
+        replies.push(reply.with_context(|| format!("no reply to {}", words[0]))??.to_vec());
+    }
+    Ok(replies)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_commands::Command;
+    use std::collections::BTreeSet;
+
+    /// Their replies describe the storage or are random, or Valkey lacks them.
+    const SKIPPED: &[&str] = &["object", "memory", "randomkey", "xrestore"];
+
+    #[test]
+    fn rules_cover_all_commands_on_data() {
+        let mut pipelines = Pipelines::new(RULES, 1);
+        let mut sent = BTreeSet::new();
+        let start = pipelines.expand("start-over");
+        for words in (0..2000).flat_map(|_| pipelines.choose()).chain(start) {
+            sent.insert(words[0].clone());
+            sent.extend(words.get(..2).map(|names| names.join("|")));
+        }
+        let missing: Vec<&str> = Command::all()
+            .filter(|command| command.is_read_only() || command.has_flag("write"))
+            .map(|command| command.name)
+            .filter(|name| !sent.contains(*name))
+            .filter(|name| !SKIPPED.iter().any(|start| name.starts_with(start)))
+            .collect();
+        assert!(missing.is_empty(), "add {missing:?} to commands.txt");
+    }
+}
