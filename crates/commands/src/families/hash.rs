@@ -165,7 +165,11 @@ fn random(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
 }
 
 fn scan(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
-    let scan = Scan::parse(&arguments.words[1..])?;
-    let batch = open(cx, arguments)?.scan(cx, scan.cursor, scan.count)?;
+    let mut scan = Scan::at(&arguments.words[1])?;
+    let hash = open(cx, arguments)?;
+    if hash.len() > 0 {
+        scan.parse_options(&arguments.words[2..])?;
+    }
+    let batch = hash.scan(cx, scan.cursor, scan.count)?;
     scan.reply(cx, batch, |item| (item.key, Some(Value::Bulk(item.value))))
 }

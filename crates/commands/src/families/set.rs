@@ -128,8 +128,12 @@ fn random(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
 }
 
 fn scan(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
-    let scan = Scan::parse(&arguments.words[1..])?;
-    let batch = open(cx, arguments)?.scan(cx, scan.cursor, scan.count)?;
+    let mut scan = Scan::at(&arguments.words[1])?;
+    let set = open(cx, arguments)?;
+    if !set.is_empty() {
+        scan.parse_options(&arguments.words[2..])?;
+    }
+    let batch = set.scan(cx, scan.cursor, scan.count)?;
     scan.reply(cx, batch, |item| (item.key, None))
 }
 

@@ -14,24 +14,27 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    /// `words` begin with the cursor.
-    pub(crate) fn parse(words: &[Bytes]) -> Result<Scan, Value> {
-        let cursor = shown(&words[0]).parse().map_err(|_| Value::error("invalid cursor"))?;
-        let mut scan = Scan { cursor, count: 10, pattern: None, pattern_bytes: 0 };
-        for pair in words[1..].chunks(2) {
+    pub(crate) fn at(cursor: &[u8]) -> Result<Scan, Value> {
+        let cursor = shown(cursor).parse().map_err(|_| Value::error("invalid cursor"))?;
+        Ok(Scan { cursor, count: 10, pattern: None, pattern_bytes: 0 })
+    }
+
+    /// As in Redis, they are checked only if the key exists.
+    pub(crate) fn parse_options(&mut self, words: &[Bytes]) -> Result<(), Value> {
+        for pair in words.chunks(2) {
             match pair {
                 [option, pattern] if is(option, "match") => {
-                    scan.pattern = Some(Pattern::parse(pattern)?);
-                    scan.pattern_bytes = pattern.len();
+                    self.pattern = Some(Pattern::parse(pattern)?);
+                    self.pattern_bytes = pattern.len();
                 }
                 [option, count] if is(option, "count") => match integer(count)? {
-                    count @ 1.. => scan.count = count as u64,
+                    count @ 1.. => self.count = count as u64,
                     _ => return Err(syntax_error()),
                 },
                 _ => return Err(syntax_error()),
             }
         }
-        Ok(scan)
+        Ok(())
     }
 
     /// `parts` returns the member of an item, and what follows it in the reply.
