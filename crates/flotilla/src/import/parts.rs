@@ -50,9 +50,7 @@ impl Upload {
         let added = items.iter().filter(|item| item.adds_to_length()).count() as u64;
         self.length += added;
         if !self.is_skipped {
-            let is_ordered = matches!(part.value_type, ValueType::List | ValueType::Stream);
-            let can_repeat = part.number > 1 && (!is_ordered || added == 0);
-            self.write(put, part, can_repeat, count).await?;
+            self.write(put, part, added, count).await?;
         }
         if self.is_skipped && part.is_last {
             count.skipped += 1;
@@ -72,9 +70,11 @@ impl Upload {
         &mut self,
         put: &Put,
         part: Part,
-        can_repeat: bool,
+        added: u64,
         count: &mut ImportCount,
     ) -> anyhow::Result<()> {
+        let is_ordered = matches!(part.value_type, ValueType::List | ValueType::Stream);
+        let can_repeat = part.number > 1 && (!is_ordered || added == 0);
         let start = Instant::now();
         let mut retry_interval = RETRY_INTERVAL_MIN;
         let mut may_be_written = false;
@@ -91,14 +91,13 @@ impl Upload {
                     let Some(present) = self.present(put, part).await? else { break };
                     self.if_version = Some(present.version);
                     may_be_written = false;
-                    if can_repeat {
-                        continue;
+                    if added > 0 && present.length == self.length {
+                        count.written += u64::from(part.is_last);
+                        return Ok(());
                     }
-                    if present.length != self.length {
+                    if !can_repeat {
                         break;
                     }
-                    count.written += u64::from(part.is_last);
-                    return Ok(());
                 }
                 Err(BatchError::Temporary(_)) if start.elapsed() < self.plan.retry_for => {
                     may_be_written = true;

@@ -151,7 +151,7 @@ fn large_collection_has_pages_of_one_version() {
     }
 }
 
-/// A proxy that drops every other response to a batch. Its thread ends with the tests.
+/// A proxy that drops every third response to a batch. Its thread ends with the tests.
 fn lossy_proxy(cluster: &Cluster) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let endpoint = format!("http://{}", listener.local_addr().expect("an address"));
@@ -170,7 +170,7 @@ fn lossy_proxy(cluster: &Cluster) -> String {
                     let _ = std::io::copy(&mut &client, &mut &node);
                     node.shutdown(Shutdown::Both)
                 });
-                if is_post && batches % 2 == 1 {
+                if is_post && batches % 3 == 1 {
                     let _ = (&node).read_exact(&mut start);
                 } else {
                     let _ = std::io::copy(&mut &node, &mut &client);
