@@ -1,7 +1,6 @@
 //! The rows for a run: those of the local replicas, and those that the executor has committed or
 //! fetched in the last second. The newer one counts. A wrong choice costs only a conflict.
 
-use super::queue::Queue;
 use crate::fetch::{Fetched, row_bytes, unshared};
 use bytes::Bytes;
 use flotilla_commands::{Found, KeyList, KeyQuery, LocalRow, Machine, Source};
@@ -44,8 +43,8 @@ pub(super) struct Rows<'a> {
     pub(super) cache: &'a Cache,
     pub(super) machine: &'a dyn Machine,
     pub(super) lists: &'a [Arc<KeyList>],
-    /// With the number of the call. A slow run does not see the queue.
-    pub(super) queue: Option<(&'a Queue, u64)>,
+    /// Whether the run must stop at this key.
+    pub(super) is_busy: &'a dyn Fn(&Key) -> bool,
 }
 
 impl Cache {
@@ -180,7 +179,7 @@ impl Source for Rows<'_> {
     }
 
     fn is_busy(&self, key: &Key) -> bool {
-        self.queue.is_some_and(|(queue, number)| queue.is_busy(key, number))
+        (self.is_busy)(key)
     }
 
     fn list(&self, query: &KeyQuery) -> Option<&KeyList> {

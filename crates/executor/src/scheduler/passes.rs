@@ -89,10 +89,14 @@ impl Scheduler {
     ) {
         stats::add(&self.stats.runs, 1);
         let now_micros = self.choose_time(&call, machine);
-        let queue = Some((&self.queue, call.number));
+        // The commit would fail for an undeclared key that is contended. The next run reserves it.
+        let is_busy = &|key: &Key| {
+            let is_exposed = self.contention.is_contended(key) && !taken.reserved.contains(key);
+            (is_exposed && call.reservation.is_none()) || self.queue.is_busy(key, call.number)
+        };
         let result = pass.run(&Attempt {
             request: &call.request,
-            source: &Rows { cache: &self.cache, machine, lists: &call.lists, queue },
+            source: &Rows { cache: &self.cache, machine, lists: &call.lists, is_busy },
             now_micros,
             seed: call.seed,
             time_max: QUICK_TIME,

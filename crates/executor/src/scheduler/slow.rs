@@ -58,7 +58,8 @@ impl SlowRun {
         let mut pass = Pass::new(Environment { machine, scripts, limits: &self.limits });
         let result = pass.run(&Attempt {
             request: &self.request,
-            source: &Rows { cache: &self.cache, machine, lists: &self.lists, queue: None },
+            // This thread does not see the queue. The checks find other commits.
+            source: &Rows { cache: &self.cache, machine, lists: &self.lists, is_busy: &|_| false },
             now_micros: self.now_micros,
             seed: self.seed,
             time_max: self.time_max,

@@ -126,6 +126,24 @@ fn contended_key_is_reserved_until_it_is_quiet() {
 }
 
 #[test]
+fn undeclared_contended_key_is_reserved_without_a_conflict() {
+    let mut rig = Rig::new();
+    rig.state().hot = Some(key("a"));
+    assert_eq!(rig.run("INCR a"), Integer(2001));
+    assert_eq!(rig.run("EVAL \"return redis.call('incr', 'a')\" 0"), Integer(2002));
+    assert_eq!(count(&rig.stats.conflicts), 2);
+}
+
+#[test]
+fn script_that_loops_on_stale_rows_gets_fresh_ones() {
+    let mut rig = Rig::new();
+    rig.freeze_replica();
+    rig.put("a", "1");
+    assert_eq!(rig.run("EVAL \"while not redis.call('get', 'a') do end return 7\" 0"), Integer(7));
+    assert_eq!(count(&rig.stats.slow_runs), 1);
+}
+
+#[test]
 fn unknown_commit_repeats_only_calls_that_did_not_write() {
     let mut rig = Rig::new();
     rig.state().failure = Some((key("a"), Failure::unknown(FailureReason::Timeout, "")));

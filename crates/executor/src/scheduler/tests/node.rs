@@ -90,7 +90,7 @@ impl Rig {
             limits: CallLimits { page_bytes: 64, small_items_max: 2, ..CallLimits::default() },
             waiting_bytes_max: 64 << 20,
             cache_bytes_max: 1 << 20,
-            scripts_bytes_max: 1 << 20,
+            scripts_bytes_max: 4 << 20,
             seed: 1,
         };
         change(&mut options);
