@@ -1,7 +1,7 @@
 //! Runs the commands of a call.
 
 use super::{Context, Row, Stop};
-use crate::arguments::{Arguments, database};
+use crate::arguments::Arguments;
 use crate::request::reply_bytes;
 use crate::table::Action;
 use crate::{Answer, Call, CallReply, Command, ConnectionCall, KeyspaceCall, Limits, ServerCall};
@@ -51,10 +51,6 @@ impl Context<'_> {
 
     fn act(&mut self, command: &Command, arguments: &Arguments) -> Result<Value, Stop> {
         let call = match command.action {
-            _ if command.name == "select" => {
-                self.space = database(&arguments.words[0])?;
-                return Ok(Value::OK);
-            }
             Action::Run(runner) | Action::Both(_, runner) => return runner(self, arguments),
             Action::Parse(parser) => parser(arguments)?,
         };
