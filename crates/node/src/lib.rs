@@ -48,7 +48,8 @@ pub use protocol::stats::NodeStats;
 pub use protocol::status::{ClusterStatus, Location};
 pub use state_machine::run_scan;
 pub use store_worker::{
-    LocalRow, LocalRows, LocalShard, RowSource, StoreWorker, StoredStates, run_range, run_read,
+    CachedRows, LocalRow, LocalRows, LocalShard, RowSource, StoreWorker, StoredStates, run_range,
+    run_read,
 };
 pub use turn::effect::{CallJob, Effects, QuestionJob, ReadJob, ReplyTo, StoreJob};
 pub use turn::event::{Event, Now, StoreEvent, Ticket};

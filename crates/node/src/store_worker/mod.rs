@@ -2,6 +2,7 @@
 //! simulation. Only this worker writes to the store.
 
 mod backlog;
+mod cached_rows;
 mod checkpoint;
 mod local_rows;
 mod reads;
@@ -9,6 +10,7 @@ mod reads;
 mod tests;
 mod view_reads;
 
+pub use cached_rows::CachedRows;
 pub use checkpoint::Checkpoint;
 pub use local_rows::{LocalRow, LocalRows, LocalShard, RowSource};
 pub use reads::{ReadAttempt, run_range, run_read};

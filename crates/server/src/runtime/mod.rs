@@ -37,7 +37,7 @@ use admission::Admission;
 use driver::{Driver, DriverStats};
 use executor::SubscriberCounter;
 use flotilla_executor::Stats;
-use flotilla_node::{Event, MemoryBudget, Node, StoreWorker};
+use flotilla_node::{CachedRows, Event, MemoryBudget, Node, RowSource, StoreWorker};
 use flotilla_storage::disk::FileDisk;
 use flotilla_storage::log::RaftLog;
 use flotilla_storage::store::{StateStore, StoreMemory};
@@ -85,6 +85,7 @@ struct Shared {
     clock: Clock,
     admission: Arc<Admission>,
     unread: UnreadReplies,
+    cached_rows: Arc<dyn RowSource>,
     answerers: Answerers,
     subscribers: OnceLock<SubscriberCounter>,
     subscriber_bytes: Arc<AtomicUsize>,
@@ -134,6 +135,7 @@ impl Runtime {
             clock,
             admission,
             unread,
+            cached_rows: Arc::new(CachedRows(rows.clone())),
             answerers: Answerers::default(),
             subscribers: OnceLock::new(),
             subscriber_bytes: Arc::default(),

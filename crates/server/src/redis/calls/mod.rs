@@ -11,9 +11,7 @@ use super::session::Session;
 use crate::runtime::unread_replies::{lacks_space, too_many_unread};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{
-    Call, CallReply, CallRequest, ConnectionCall, NoReplicas, Note, reply_bytes,
-};
+use flotilla_commands::{Call, CallReply, CallRequest, ConnectionCall, Note, reply_bytes};
 use flotilla_executor::{Options, call, call_with_receipt, needs_receipt, read};
 use flotilla_node::Failure;
 use flotilla_node::protocol::call::CALLS_LEVEL;
@@ -141,7 +139,7 @@ async fn send(request: &mut CallRequest, server: &RedisServer) -> Result<CallRep
     let options = &server.options;
     let limits = Options::within(&options.memory, options.value_bytes_max, 0).limits;
     let seed = server.rng.borrow_mut().next_u64();
-    let reply = read(node, &NoReplicas, &limits, request, seed).await?;
+    let reply = read(node, &node.cached_machine(), &limits, request, seed).await?;
     if server.unread.is_crowded()
         && let CallReply::Done(answer) = &reply
         && answer.values.iter().map(reply_bytes).sum::<usize>() > CROWDED_REPLY_BYTES_MAX

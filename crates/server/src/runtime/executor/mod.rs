@@ -3,6 +3,7 @@
 //! The first one runs the executor, which reaches the node through a relay as connections do. The
 //! second one runs slow calls, so that these delay no others. Both sleep while there are no calls.
 
+mod cached;
 mod host;
 mod machine;
 

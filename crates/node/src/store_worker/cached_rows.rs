@@ -1,0 +1,19 @@
+//! Local rows for threads that must not wait for the disk.
+
+use super::{LocalRow, LocalShard, RowSource};
+use crate::state_machine::read::key::{Found, find_cached};
+use flotilla_storage::store::StateStore;
+use flotilla_types::Key;
+
+/// A row counts as unreadable if it is not in memory, or has chunks.
+pub struct CachedRows<S>(pub S);
+
+impl<S: StateStore> RowSource for CachedRows<S> {
+    fn read(&self, shard: &LocalShard, key: &Key) -> LocalRow {
+        match find_cached(&self.0, shard.filing, key, shard.clock, 0) {
+            Some(Found::Value(head, value)) => LocalRow::Value(head, value),
+            Some(Found::Absent) => LocalRow::Absent,
+            Some(Found::TooLong(_)) | None => LocalRow::Unreadable,
+        }
+    }
+}

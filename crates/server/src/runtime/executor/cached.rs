@@ -1,0 +1,42 @@
+//! The pages for a read on the thread of its connection. With them, it needs one run instead of one
+//! for each level of a tree.
+
+use crate::runtime::handle::NodeHandle;
+use flotilla_commands::{LocalRow, Machine};
+use flotilla_executor::local_row;
+use flotilla_node::LocalRows;
+use flotilla_types::{Instant, Key};
+use std::cell::OnceCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+struct CachedMachine<'a> {
+    node: &'a NodeHandle,
+    /// Taking them needs the node's lock, and most reads need no page.
+    rows: OnceCell<LocalRows>,
+}
+
+impl NodeHandle {
+    /// The local rows that are in memory. Work counts as time, so a read needs no clock.
+    pub(crate) fn cached_machine(&self) -> impl Machine {
+        CachedMachine { node: self, rows: OnceCell::new() }
+    }
+}
+
+impl Machine for CachedMachine<'_> {
+    fn row(&self, key: &Key) -> Option<LocalRow> {
+        let rows = self.rows.get_or_init(|| {
+            let store = Arc::clone(&self.node.shared().cached_rows);
+            self.node.with_node(|node| node.local_rows(store))
+        });
+        local_row(rows, key)
+    }
+
+    fn now(&self) -> Instant {
+        Instant::ZERO
+    }
+
+    fn cpu_time(&self) -> Option<Duration> {
+        None
+    }
+}
