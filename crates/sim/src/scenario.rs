@@ -261,6 +261,8 @@ impl Scenario {
                 self.fault_interval = ms(rng.between(800, 2_500));
                 self.fault_time = ms(12_000);
                 self.node.memory.history_bytes = 1 << rng.between(15, 20);
+                let merge_delay = ms(rng.between(1_000, 5_000));
+                self.node.shard_rules = Some(ShardRules { merge_delay, ..ShardRules::default() });
             }
             Family::Transactions => {
                 self.tellers = rng.between(4, 12) as u32;

@@ -48,6 +48,14 @@ fn same_seed_gives_same_trace() {
     );
 }
 
+#[test]
+#[ignore = "long"]
+fn scripts_and_executors_repeat_their_trace() {
+    let calls = Variant { family: Some(Family::Calls), ..Variant::default() };
+    let [first, second] = [(); 2].map(|()| pass(0, calls));
+    assert_eq!((first.trace, first.events), (second.trace, second.events));
+}
+
 fn pass(seed: u64, variant: Variant) -> Outcome {
     let outcome = run_seed(seed, variant, Lines::Dropped);
     assert_eq!(outcome.violation, None, "seed {seed} of {}, {variant:?}", outcome.family.name());

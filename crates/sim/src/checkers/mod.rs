@@ -84,12 +84,9 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         ResultsNotCopied => (Family::Split, serializability::PROPERTY),
         ControlChangeSkipped => (Family::Members, control_copies::PROPERTY),
         ErrorWithoutChecks => (Family::Calls, calls::SCRIPTS),
-        AbsentKeyNotChecked | UnknownCommitRunAgain | PageChecksumIgnored => {
-            (Family::Calls, serializability::PROPERTY)
-        }
-        HeadNotRewritten | NoMarkerAfterExpiry | MarkerAfterRename | MarkerByMigration => {
-            (Family::Calls, calls::PAGES)
-        }
+        AbsentKeyNotChecked | UnknownCommitRunAgain => (Family::Calls, serializability::PROPERTY),
+        PageChecksumIgnored | HeadNotRewritten | NoMarkerAfterExpiry | MarkerAfterRename
+        | MarkerByMigration => (Family::Calls, calls::PAGES),
         SweepWithoutCheck => (Family::Calls, crate::feeds::BACKUP),
         WatchWithoutList | KeyNotReadyAfterFailedTry => (Family::Calls, calls::BLOCKING),
         ReceiptNotChecked => (Family::Calls, calls::JOBS),
