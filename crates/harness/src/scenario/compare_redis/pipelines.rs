@@ -67,7 +67,10 @@ impl Pipelines {
             1 if length > 1 => words.truncate(length - 1),
             2 if length > 2 => words[rng.between(2, length as u64 - 1) as usize] = "x".to_owned(),
             3..9 if family != "script" => {
-                let script = rng.pick(WRAPPERS).expect("there are wrappers");
+                // A map loses its order in a Lua table.
+                let has_map = words[0] == "lcs" || words[0].starts_with("xread");
+                let wrappers = if has_map { &WRAPPERS[..2] } else { WRAPPERS };
+                let script = rng.pick(wrappers).expect("there are wrappers");
                 words.splice(..0, ["eval", script, "0"].map(str::to_owned));
             }
             _ => {}

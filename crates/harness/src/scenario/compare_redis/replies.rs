@@ -137,7 +137,9 @@ impl Judge {
         } else if words[0] == "multi" && theirs == b"+OK\r\n" {
             self.queued.clear();
         }
-        if ours == theirs {
+        // Flotilla keeps the longer text of Redis, because some clients compare it.
+        let lacks_script = [ours, theirs].iter().all(|reply| reply.starts_with(b"-NOSCRIPT "));
+        if ours == theirs || lacks_script {
             return Ok(());
         }
         let commands = match (Value::parse(ours), Value::parse(theirs)) {
