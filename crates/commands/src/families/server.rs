@@ -15,7 +15,7 @@ commands! {
             Parse(|a| wait(a, ServerCall::Wait));
         "waitaof", 4, NONE, "noscript", "local replicas timeout",
             "Returns at once: acknowledged writes are synced on a majority",
-            Parse(|a| wait(a, ServerCall::WaitForSync));
+            Parse(wait_for_sync);
     }
     "server" {
         "info", -1, NONE, "", "[section...]",
@@ -42,6 +42,16 @@ fn config(arguments: &Arguments) -> Parsed {
         .take(NAMES_MAX)
         .map(|word| Pattern::parse(&word.to_ascii_lowercase()));
     Ok(Call::Server(ServerCall::Config(patterns.collect::<Result<_, _>>()?)))
+}
+
+fn wait_for_sync(arguments: &Arguments) -> Parsed {
+    if !matches!(integer(&arguments.words[0])?, 0 | 1) {
+        return Err(Value::error("value is out of range, value must between 0 and 1"));
+    }
+    if integer(&arguments.words[1])? < 0 {
+        return Err(Value::error("value is out of range, must be positive"));
+    }
+    wait(arguments, ServerCall::WaitForSync)
 }
 
 fn wait(arguments: &Arguments, call: ServerCall) -> Parsed {

@@ -43,6 +43,8 @@ commands! {
             "Appends to the value", Parse(|a| splice(a, None, &a.words[1]));
         "getrange", 4, ONE, "readonly", "key start end",
             "Returns a part of the value", Parse(getrange);
+        "substr", 4, ONE, "readonly", "key start end",
+            "The same as GETRANGE", Parse(getrange);
         "setrange", 4, ONE, "write denyoom", "key offset value",
             "Overwrites a part of the value", Parse(setrange);
         "incr", 2, ONE, "write denyoom fast", "key",
