@@ -47,7 +47,7 @@ fn commands_for_strings_leave_a_collection_unchanged() {
         client.expect("RPUSH k a -> :1").await;
         let commands = "GET k; GETSET k 1; GETDEL k; GETEX k EX 100; GETEX k PERSIST; SET k 1 GET; \
                         SET k 1 NX GET; SET k 1 XX GET KEEPTTL; STRLEN k; GETRANGE k 0 1; INCR k; \
-                        APPEND k 1; SETRANGE k 0 1; INCRBYFLOAT k 1";
+                        APPEND k 1; SETRANGE k 0 1; INCRBYFLOAT k 1; SUBSTR k 0 1";
         for command in commands.split(';') {
             client.expect(&format!("{command} -> -WRONGTYPE\nTTL k -> :-1")).await;
         }
@@ -57,6 +57,23 @@ fn commands_for_strings_leave_a_collection_unchanged() {
                       SET k 1 KEEPTTL -> +OK
                       TYPE k -> +string";
         client.expect(script).await;
+        server.stop().await;
+    });
+}
+
+#[test]
+fn new_commands_name_the_unfinished_upgrade() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |config| config.formats.max = 1).await;
+        let mut client = Client::open(address).await;
+        for command in
+            "SELECT 1; LPUSH k a; HLEN k; BLPOP k 0; EVAL return 0; SCRIPT FLUSH".split(';')
+        {
+            let reply = client.ask(command).await;
+            assert!(reply.contains("flotilla cluster finish-upgrade"), "{command}: {reply}");
+        }
+        let replies = client.pipeline("SELECT 0; GETSET k 1; DBSIZE; FLUSHALL; GETDEL k").await;
+        assert_eq!(replies, "+OK; $-1; :1; +OK; $-1");
         server.stop().await;
     });
 }

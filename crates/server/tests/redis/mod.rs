@@ -132,6 +132,9 @@ fn users_need_tls_a_token_and_rights() {
             while Command::find(&words).is_err() {
                 words.push("1".into());
             }
+            if command.is_script() {
+                words.push("key".into());
+            }
             let words = String::from_utf8(words.join(&b' ')).expect("text");
             assert!(anonymous.ask(&words).await.contains("NOAUTH"), "{words}");
             if command.has_flag("readonly") || command.has_flag("write") {
@@ -331,4 +334,32 @@ fn limit_of_results_does_not_depend_on_the_shards() {
         }
         server.stop().await;
     });
+}
+
+#[test]
+fn pipelined_rewrites_succeed_although_one_transaction_may_not_copy_them() {
+    on_one_thread(async |directory| {
+        let (server, address) =
+            start_with(directory.path(), |config| config.limits.memory.total_bytes = 256 << 20)
+                .await;
+        let mut client = Client::open(address).await;
+        client.expect("SETRANGE k 2999999 x -> :3000000").await;
+        let appends = ["APPEND k x"; 4].join(";");
+        client.pipeline(&format!("MULTI; {appends}")).await;
+        client.expect("EXEC -> -ERR").await;
+        assert_eq!(client.pipeline(&appends).await, ":3000001; :3000002; :3000003; :3000004");
+        server.stop().await;
+    });
+}
+
+#[test]
+fn commands_that_the_docs_leave_out_are_unknown() {
+    let docs = include_str!("../../../../docs/redis.md");
+    let (_, section) = docs.split_once("## Commands that stay out").expect("the section");
+    let cells = section.lines().filter_map(|row| row.split('|').nth(2));
+    let names = Vec::from_iter(cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)));
+    assert!(names.contains(&"SWAPDB"));
+    for name in names {
+        assert!(Command::named(name.replace(' ', "|").as_bytes()).is_none(), "{name} exists");
+    }
 }
