@@ -21,6 +21,8 @@ pub(super) struct SlowLane {
     /// By overruns and number.
     waiting: BTreeMap<(u32, u64), Box<Call>>,
     is_running: bool,
+    /// The call of that run. At its deadline it is answered, while its outcome is still certain.
+    running: Option<Box<Call>>,
     script_bytes: usize,
 }
 
@@ -48,7 +50,9 @@ impl SlowLane {
     }
 
     pub(super) fn take_late(&mut self, now: Instant) -> impl Iterator<Item = Box<Call>> {
-        self.waiting.extract_if(.., move |_, call| call.is_late(now)).map(|(_, call)| call)
+        let overdue = self.running.take_if(|call| now >= call.deadline);
+        let late = self.waiting.extract_if(.., move |_, call| call.is_late(now));
+        late.map(|(_, call)| call).chain(overdue)
     }
 }
 
@@ -95,13 +99,16 @@ impl Scheduler {
             seed: call.seed,
             time_max: QUICK_TIME * 10u32.saturating_pow(call.overruns),
         });
-        self.spawn(async move { Event::RanSlowly(call, Box::new(result.await)) });
+        self.slow.running = Some(call);
+        self.spawn(async move { Event::RanSlowly(Box::new(result.await)) });
     }
 
-    pub(super) fn handle_slow_result(&mut self, mut call: Box<Call>, run: SlowResult) {
+    pub(super) fn handle_slow_result(&mut self, run: SlowResult) {
+        let call = self.slow.running.take();
         self.slow.is_running = false;
         self.slow.script_bytes = run.script_bytes;
         self.start_slow_run();
+        let Some(mut call) = call else { return };
         if self.host.now() >= call.deadline {
             return self.answer_late(call);
         }

@@ -217,6 +217,21 @@ fn slow_call_delays_only_its_keys_and_ends_at_its_limit() {
 }
 
 #[test]
+fn slow_run_past_its_deadline_is_not_applied() {
+    let mut rig = Rig::new();
+    rig.state().lacks_cpu = true;
+    let slow = rig.submit(&format!("INCR n; SETRANGE a 1000000 x{}", ";EXPIRE a 9".repeat(100)));
+    rig.settle();
+    assert_eq!(count(&rig.stats.slow_runs), 1);
+    rig.advance(9900);
+    assert_eq!(rig.reply(slow).unwrap().unwrap_err().outcome, Outcome::NotApplied);
+    rig.state().lacks_cpu = false;
+    rig.advance(1);
+    rig.settle();
+    assert_eq!(rig.run("INCR n"), Integer(1));
+}
+
+#[test]
 fn longest_waiting_client_is_served_first() {
     let mut rig = Rig::new();
     let ids = [5, 900, 70].map(|ms| {

@@ -44,6 +44,8 @@ pub(super) struct State {
     pub(super) failure: Option<(Key, Failure)>,
     /// Another client increments it before each write without a reservation.
     pub(super) hot: Option<Key>,
+    /// While this is set, slow runs do not end.
+    pub(super) lacks_cpu: bool,
     pub(super) has_garbage: bool,
     pub(super) requests: BTreeMap<u64, Request>,
     pub(super) timers: usize,
@@ -383,7 +385,8 @@ impl Host for Node {
     }
 
     fn run_slowly(&self, run: SlowRun) -> Pending<SlowResult> {
-        Box::pin(std::future::ready(run.run(self, &Scripts::new(1 << 20))))
+        let result = RefCell::new(Some(run.run(self, &Scripts::new(1 << 20))));
+        self.until(move |state| if state.lacks_cpu { None } else { result.take() })
     }
 
     fn garbage(&self) -> Pending<Vec<(ShardId, Slots)>> {
