@@ -348,15 +348,24 @@ impl Page<'_> {
     fn save_screenshots(&mut self, directory: &Path, name: &str, width: u32) -> anyhow::Result<()> {
         fs::create_dir_all(directory)
             .with_context(|| format!("creating {}", directory.display()))?;
-        let middle =
-            "document.getElementById('moves-title').getBoundingClientRect().top + scrollY - 16";
-        let middle = self.browser.evaluate(middle)?.as_f64().context("the page has no moves")?;
+        let mut top_of = |section: &str| -> anyhow::Result<f64> {
+            let title = format!("document.getElementById('{section}-title')");
+            let top = format!("{title}.getBoundingClientRect().top + scrollY - 16");
+            self.browser
+                .evaluate(&top)?
+                .as_f64()
+                .with_context(|| format!("the page has no {section}"))
+        };
+        let keys = top_of("keys")?;
+        let moves = top_of("moves")?;
         let end = self
             .browser
             .evaluate("document.documentElement.scrollHeight")?
             .as_f64()
             .context("the page has no height")?;
-        for (part, top, bottom) in [("overview", 0.0, middle), ("shards", middle, end)] {
+        for (part, top, bottom) in
+            [("overview", 0.0, keys), ("keys", keys, moves), ("shards", moves, end)]
+        {
             let (file, picture) =
                 (format!("{part}-{name}.png"), self.browser.screenshot(width, top, bottom)?);
             self.report.require(

@@ -317,7 +317,7 @@ function totalRow(nodes) {
 }
 
 function drawMemory({ heap, budget, limit, parts }) {
-  const summary = `It uses ${formatBytes(heap)} of its budget of ${formatBytes(budget)}. Its machine or container has ${formatBytes(limit)}.`;
+  const summary = `Its heap takes ${formatBytes(heap)} of a budget of ${formatBytes(budget)}. Its machine or container has ${formatBytes(limit)}.`;
   const bar = ({ part, used, share }) => make("label", null, part.replaceAll("_", " "),
     make("span", { class: "muted" }, `${formatBytes(used)} of ${formatBytes(share)}`),
     make("progress", { value: used, max: share }));
