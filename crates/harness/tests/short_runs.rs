@@ -250,3 +250,12 @@ fn job_queues() {
 fn large_set() {
     expect_no_faults("large-set --members 10000 --rounds 1 --duration 1s");
 }
+
+#[test]
+#[ignore = "needs valkey-server, kvrocks and crates/harness/apps/install"]
+fn compare_types() {
+    expect_no_faults(
+        "compare-types --only multi-queue,lock,xreadgroup,bullmq --rounds 1 --duration 200ms \
+         --clients 12",
+    );
+}
