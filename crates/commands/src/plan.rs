@@ -104,7 +104,12 @@ fn range_of(value: &Bytes, first: i64, last: i64) -> Bytes {
     let position =
         |at: i64| if at < 0 { (value.len() as i64 + at).max(0) as usize } else { at as usize };
     let (start, end) = (position(first), (position(last) + 1).min(value.len()));
-    if start >= end || (last < first && first < 0) { Bytes::new() } else { value.slice(start..end) }
+    if start >= end || (last < first && first < 0) {
+        return Bytes::new();
+    }
+    // A short slice would keep the whole value in memory, and count only as its own length.
+    let is_short = end - start < value.len() / 2;
+    if is_short { Bytes::copy_from_slice(&value[start..end]) } else { value.slice(start..end) }
 }
 
 pub(crate) fn refusal_reply(refusal: WriteRefusal) -> Value {

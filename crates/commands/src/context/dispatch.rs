@@ -1,8 +1,8 @@
 //! Runs the commands of a call.
 
-use super::{Context, Row, Stop};
+use super::{Context, LOG_BYTES_MAX, Row, Stop};
 use crate::arguments::Arguments;
-use crate::request::reply_bytes;
+use crate::request::{reply_bytes, unshare};
 use crate::table::Action;
 use crate::{Answer, Call, CallReply, Command, ConnectionCall, KeyspaceCall, Limits, ServerCall};
 use bytes::Bytes;
@@ -13,6 +13,9 @@ use std::time::Duration;
 const RECEIPT_TIME: Duration = Duration::from_secs(60);
 /// The work of finding and parsing a command.
 const COMMAND_UNITS: usize = 20;
+/// Each command may leave its own copy of a head or a page behind, which a slice in its reply keeps
+/// in memory. So a reply that is smaller than such a row gets its own strings.
+const COPIED_REPLY_BYTES_MAX: usize = 8 << 10;
 
 impl Context<'_> {
     /// Runs a command. An error reply is a result, so each [`Stop`] is final.
@@ -87,16 +90,21 @@ impl Context<'_> {
         let mut values = Vec::with_capacity(request.commands.len());
         let mut bytes = 0;
         for words in &request.commands {
-            let value = self.run(words)?;
+            let mut value = self.run(words)?;
             if request.is_all_or_nothing && matches!(value, Value::Error(_)) {
                 return Err(value.into());
             }
-            bytes += reply_bytes(&value);
+            let value_bytes = reply_bytes(&value);
+            let is_kept = request.commands.len() > 1 || self.overlay.has_written();
+            if is_kept && value_bytes <= COPIED_REPLY_BYTES_MAX {
+                unshare(&mut value);
+            }
+            bytes += value_bytes;
             self.check_reply(bytes)?;
             values.push(value);
             self.now_micros += 1;
         }
-        self.overlay.add_reply(bytes);
+        self.overlay.add_reply(bytes + self.notes.len() * LOG_BYTES_MAX);
         let has_written = self.overlay.has_written();
         let notes = std::mem::take(&mut self.notes);
         let reply = CallReply::Done(Answer { values, has_written, version: None, notes });

@@ -173,6 +173,20 @@ fn call_beyond_a_limit_changes_nothing() {
 }
 
 #[test]
+fn short_replies_do_not_keep_their_rows_in_memory() {
+    let mut store = MemoryStore::default();
+    store.call(&request(&store, "SETRANGE a 100000 x; HSET b f v"));
+    let call = request(&store, "GETRANGE a 0 9999; HGET b f");
+    let (replies, _) = run_pass(&store, &[call], 0);
+    let [Some(CallReply::Done(answer))] = &replies[..] else { panic!("{replies:?}") };
+    for value in &answer.values {
+        let Value::Bulk(bytes) = value else { panic!("{value:?}") };
+        let mut rows = store.rows().values().map(|row| row.value.as_ptr_range());
+        assert!(rows.all(|row| !row.contains(&bytes.as_ptr())));
+    }
+}
+
+#[test]
 fn error_undoes_the_whole_call_only_on_request() {
     for (is_all_or_nothing, keys) in [(false, 1), (true, 0)] {
         let mut store = tiny_store();

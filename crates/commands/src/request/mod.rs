@@ -6,6 +6,7 @@ mod tests;
 mod values;
 
 pub use values::reply_bytes;
+pub(crate) use values::unshare;
 
 use crate::Command;
 use crate::arguments::database;

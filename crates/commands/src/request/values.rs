@@ -44,6 +44,17 @@ pub fn reply_bytes(value: &Value) -> usize {
     size_of::<Value>() + content
 }
 
+/// Copies the strings of a value, which may be slices of much larger rows.
+pub(crate) fn unshare(value: &mut Value) {
+    match value {
+        Value::Bulk(bytes) => *bytes = bytes.to_vec().into(),
+        Value::Array(items) | Value::Set(items) => items.iter_mut().for_each(unshare),
+        Value::Map(fields) => fields.iter_mut().map(|(_, item)| item).for_each(unshare),
+        Value::Pairs(pairs) => pairs.iter_mut().flat_map(|(a, b)| [a, b]).for_each(unshare),
+        _ => {}
+    }
+}
+
 pub(super) fn encode_values(values: &[Value], depth: usize, out: &mut BytesMut) {
     out.put_u32_le(values.len() as u32);
     for value in values {
