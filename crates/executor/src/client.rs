@@ -15,8 +15,15 @@ pub fn call(
     node: &dyn Gateway,
     request: &CallRequest,
 ) -> impl Future<Output = Result<CallReply, Failure>> + use<> {
-    let reply = node.send(request_of(request), timeout_of(request));
-    async move { reply_of(reply.await) }
+    let routed = request_of(request);
+    let may_write = routed.may_change_something();
+    let reply = node.send(routed, timeout_of(request));
+    async move {
+        // A node that drops a large reply does not know whether its call was a read.
+        reply_of(reply.await).map_err(|failure| {
+            if may_write { failure } else { Failure::not_applied(failure.reason, failure.detail) }
+        })
+    }
 }
 
 pub fn request_of(request: &CallRequest) -> Request {

@@ -1,5 +1,6 @@
 //! Reads rows and lists of keys from their leaders.
 
+use crate::allowance::Claim;
 use crate::client::failure_of;
 use flotilla_commands::{KeyList, KeyQuery, limit_text};
 use flotilla_feed::Gateway;
@@ -11,7 +12,9 @@ use flotilla_types::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The memory of a row besides its key and value.
-const ROW_BYTES: usize = 192;
+pub(crate) const ROW_BYTES: usize = 192;
+/// The memory of the longest pattern. A script can list the keys of any number of them.
+const QUERY_BYTES: usize = 32 << 10;
 /// Matching a pattern holds up the thread, so the pages of a list are small.
 const SCAN_BYTES_MAX: u32 = 128 << 10;
 const SCAN_ITEMS_MAX: u32 = 1000;
@@ -84,12 +87,15 @@ pub(crate) async fn rows_at_once(
 }
 
 /// Like [`rows_at_once`], but it splits a read whose result is too large for a transaction.
+/// `claim` grows by the rows that it holds while it waits for more.
 pub(crate) async fn rows(
     node: &dyn Gateway,
     keys: BTreeSet<Key>,
     bytes_max: usize,
+    claim: &mut Claim,
     deadline: Instant,
 ) -> Result<Fetched, Failure> {
+    let claimed = claim.bytes();
     let keys = Vec::from_iter(keys);
     let mut fetched = Fetched::default();
     let mut parts = vec![&keys[..]];
@@ -97,6 +103,7 @@ pub(crate) async fn rows(
         if fetched.bytes > bytes_max {
             return Err(too_large(bytes_max));
         }
+        claim.resize(claimed + fetched.bytes)?;
         match rows_at_once(node, part, deadline).await {
             Ok(rows) => {
                 for (key, stored) in part.iter().zip(rows) {
@@ -113,15 +120,17 @@ pub(crate) async fn rows(
     Ok(fetched)
 }
 
-/// Returns the matching keys and their memory.
+/// Returns the matching keys and their memory, by which `claim` grows.
 pub(crate) async fn list(
     node: &dyn Gateway,
     query: KeyQuery,
     bytes_max: usize,
+    claim: &mut Claim,
     deadline: Instant,
 ) -> Result<(KeyList, usize), Failure> {
+    let claimed = claim.bytes();
     let mut keys = Vec::new();
-    let mut bytes = ROW_BYTES;
+    let mut bytes = QUERY_BYTES;
     let mut rest = Some(query.pattern.range().in_space(query.space));
     while let Some(range) = rest {
         let page = scan(node, key_scan(range, PageFill::Whole), deadline).await?;
@@ -132,6 +141,7 @@ pub(crate) async fn list(
         if bytes > bytes_max {
             return Err(too_large(bytes_max));
         }
+        claim.resize(claimed + bytes)?;
         rest = page.rest;
     }
     Ok((KeyList::new(query, keys), bytes))

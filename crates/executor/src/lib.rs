@@ -12,8 +12,10 @@
 //! | `host`, `stats` | the interface between an executor and its node |
 //! | `scheduler` | queues calls, runs them in passes, and commits their groups |
 //! | `fetch`, `reservation` | gets rows from their leaders; keeps other writers away from them |
+//! | `allowance` | limits the memory that calls gain after their admission |
 //! | `sweeper` | deletes the pages of removed collections |
 
+mod allowance;
 mod blocked;
 mod client;
 mod fetch;

@@ -3,6 +3,7 @@
 //! The heads are read linearizably, and need no checks afterwards. A page with the checksum that
 //! its parent has belongs to that moment too, whichever replica it comes from.
 
+use crate::allowance::Allowance;
 use crate::{call, fetch};
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
@@ -20,6 +21,8 @@ use std::time::Duration;
 /// Other connections share the thread, so a longer or larger read goes to an executor.
 const RUN_TIME_MAX: Duration = Duration::from_millis(2);
 const PAGES_MAX: usize = 64;
+/// A read does not wait with more bytes of pages. Only an executor limits the sum of such reads.
+const HELD_BYTES_MAX: usize = 128 << 10;
 /// Each level of a tree may need a run.
 const RUNS_MAX: usize = 12;
 
@@ -35,6 +38,7 @@ struct Snapshot<'a> {
     keys: Vec<Key>,
     heads: Vec<Option<Stored>>,
     pages: BTreeMap<Key, Bytes>,
+    page_bytes: usize,
 }
 
 /// Like [`call`], for a request that [only reads](CallRequest::is_read_only). It uses an executor
@@ -57,8 +61,18 @@ pub async fn read(
     }
     let heads = fetch::rows_at_once(node, &keys, deadline).await?;
     let pages = BTreeMap::new();
-    let mut snapshot =
-        Snapshot { node, machine, limits, request, seed, deadline, keys, heads, pages };
+    let mut snapshot = Snapshot {
+        node,
+        machine,
+        limits,
+        request,
+        seed,
+        deadline,
+        keys,
+        heads,
+        pages,
+        page_bytes: 0,
+    };
     for _ in 0..RUNS_MAX {
         let wanted = match snapshot.run(RUN_TIME_MAX, |pass, attempt| pass.run(attempt)) {
             Ok(CallReply::Done(answer)) if answer.has_written => break,
@@ -67,8 +81,13 @@ pub async fn read(
             Err(_) => break,
         };
         let is_small = snapshot.pages.len() + wanted.pages.len() <= PAGES_MAX;
-        if !is_small || !Box::pin(snapshot.fetch_pages(&wanted)).await? {
+        if !is_small {
             break;
+        }
+        match Box::pin(snapshot.fetch_pages(&wanted, HELD_BYTES_MAX)).await {
+            Ok(true) => {}
+            Ok(false) | Err(Failure { reason: FailureReason::TooLarge, .. }) => break,
+            Err(failure) => return Err(failure),
         }
     }
     drop(snapshot);
@@ -95,6 +114,7 @@ pub async fn read_with<T>(
         keys: vec![key.clone()],
         heads: vec![Some(head.clone())],
         pages: BTreeMap::new(),
+        page_bytes: 0,
     };
     loop {
         let mut reason = FailureReason::TooLarge;
@@ -110,7 +130,7 @@ pub async fn read_with<T>(
             Ok(Err(Value::Error(text))) => {
                 return Err(Failure::not_applied(reason, text.trim_start_matches("ERR ")));
             }
-            Err(Delay::Missing(ref wanted)) if snapshot.fetch_pages(wanted).await? => {}
+            Err(Delay::Missing(ref wanted)) if snapshot.fetch_pages(wanted, usize::MAX).await? => {}
             _ => break,
         }
     }
@@ -138,30 +158,41 @@ impl Snapshot<'_> {
     }
 
     /// Returns whether it has got new pages, and all with the right checksums. A few pages come
-    /// from the nearest replica, and the others from their leader.
-    async fn fetch_pages(&mut self, wanted: &Wanted) -> Result<bool, Failure> {
+    /// from the nearest replica, and the others from their leader. It fails if it would wait with
+    /// more than `held_max` bytes of pages.
+    async fn fetch_pages(&mut self, wanted: &Wanted, held_max: usize) -> Result<bool, Failure> {
         let count_before = self.pages.len();
         if wanted.pages.len() <= PAGES_MAX {
             let timeout = self.deadline - self.node.now();
             let get = |key: &Key| self.node.send(Request::GetStale { key: key.clone() }, timeout);
             let replies: Vec<_> = wanted.pages.keys().map(get).collect();
             for (key, reply) in wanted.pages.keys().zip(replies) {
+                self.check_held(held_max)?;
                 let stored = fetch::row_of(reply.await).ok().flatten();
                 self.add_page(key, stored.map(fetch::unshared), wanted);
             }
         }
         let rest = wanted.pages.keys().filter(|key| !self.pages.contains_key(key));
         let rest: BTreeSet<Key> = rest.cloned().collect();
-        let fetched =
-            fetch::rows(self.node, rest, self.limits.read_bytes_max, self.deadline).await?;
+        if !rest.is_empty() {
+            self.check_held(held_max)?;
+        }
+        let bytes_max = self.limits.read_bytes_max.min(held_max);
+        let claim = &mut Allowance::new(bytes_max).claim();
+        let fetched = fetch::rows(self.node, rest, bytes_max, claim, self.deadline).await?;
         for (key, stored) in fetched.rows {
             self.add_page(&key, stored, wanted);
         }
         Ok(!wanted.pages.is_empty() && self.pages.len() == count_before + wanted.pages.len())
     }
 
+    fn check_held(&self, bytes_max: usize) -> Result<(), Failure> {
+        if self.page_bytes > bytes_max { Err(fetch::too_large(bytes_max)) } else { Ok(()) }
+    }
+
     fn add_page(&mut self, key: &Key, stored: Option<Stored>, wanted: &Wanted) {
         if let Some(stored) = stored.filter(|stored| wanted.pages[key].accepts(&stored.value)) {
+            self.page_bytes += stored.value.len();
             self.pages.insert(key.clone(), stored.value);
         }
     }

@@ -29,12 +29,6 @@ impl Arrivals {
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
-
-    /// Counts more memory for an admitted call.
-    pub(super) fn grow(&mut self, call: &mut Call, bytes: usize) {
-        call.bytes += bytes;
-        self.bytes += bytes;
-    }
 }
 
 impl Scheduler {
@@ -50,7 +44,8 @@ impl Scheduler {
         if request.has_script() {
             stats::add(&self.stats.scripts, 1);
         }
-        let call = Call::new(&job, request, self.rng.next_u64(), self.host.now());
+        let seed = self.rng.next_u64();
+        let call = Call::new(&job, request, seed, self.allowance.claim(), self.host.now());
         self.arrivals.calls += 1;
         self.arrivals.bytes += call.bytes;
         if call.request.waited_ms.is_none() {

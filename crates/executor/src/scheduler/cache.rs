@@ -66,6 +66,13 @@ impl Cache {
         content.bytes.saturating_sub(content.bytes_max)
     }
 
+    /// The bytes that the rows need beyond those that they replace.
+    pub(super) fn growth_by(&self, fetched: &Fetched) -> usize {
+        let content = self.lock();
+        let old_bytes = |key| Some(row_bytes(key, content.rows.get(key)?.stored.as_ref()));
+        fetched.bytes.saturating_sub(fetched.rows.keys().filter_map(old_bytes).sum())
+    }
+
     pub(super) fn add_fetched(&self, fetched: Fetched, now: Instant) -> Lease {
         let lease = Lease::default();
         let mut content = self.lock();

@@ -1,12 +1,19 @@
 //! A call from its arrival to its answer.
 
 use super::cache::Lease;
+use crate::allowance::Claim;
 use crate::reservation::Reservation;
 use flotilla_commands::{CallRequest, KeyList};
 use flotilla_node::CallJob;
+use flotilla_node::protocol::request::Failure;
 use flotilla_types::{Instant, Key};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+
+/// The memory of a key in its call and in a line of its own, without its name.
+const LINE_BYTES: usize = 256;
+/// Further declared keys are found by a run, like undeclared ones. Each would need a line.
+const DECLARED_KEYS_MAX: usize = 32_768;
 
 pub(super) struct Call {
     /// The id of its [`CallJob`].
@@ -15,6 +22,8 @@ pub(super) struct Call {
     pub(super) seed: u64,
     /// The memory that it was admitted with.
     pub(super) bytes: usize,
+    /// The memory that it has gained since.
+    pub(super) claim: Claim,
     /// No run starts later, so that its commit has time.
     pub(super) last_start: Instant,
     /// Its requests end here, shortly before the node would answer for it.
@@ -33,21 +42,32 @@ pub(super) struct Call {
     /// Whether it shares no commit, because one was refused.
     pub(super) is_alone: bool,
     pub(super) has_awaited_leader: bool,
+    /// Whether it cannot run without the result of its last fetch.
+    pub(super) needs_supply: bool,
     pub(super) reservation: Option<Reservation>,
     /// The keys that its last reservation was asked for.
     pub(super) reserved_keys: BTreeSet<Key>,
     /// Keeps the rows that were fetched for it in the cache.
     pub(super) leases: Vec<Lease>,
     pub(super) lists: Vec<Arc<KeyList>>,
+    pub(super) list_bytes: usize,
     /// The memory of its fetched pages and lists.
     pub(super) fetched_bytes: usize,
 }
 
 impl Call {
-    pub(super) fn new(job: &CallJob, request: CallRequest, seed: u64, now: Instant) -> Call {
+    pub(super) fn new(
+        job: &CallJob,
+        request: CallRequest,
+        seed: u64,
+        claim: Claim,
+        now: Instant,
+    ) -> Call {
         let mut keys: Vec<Key> = request.keys().collect();
         keys.sort_unstable();
         keys.dedup();
+        keys.truncate(DECLARED_KEYS_MAX);
+        keys.shrink_to(keys.len().max(4));
         let words: usize = request.commands.iter().map(Vec::len).sum();
         let time = job.expires - now;
         Call {
@@ -55,6 +75,7 @@ impl Call {
             request: Arc::new(request),
             seed,
             bytes: 2 * size_of::<Call>() + job.body.len() + (words + keys.len()) * size_of::<Key>(),
+            claim,
             last_start: now + time * 8 / 10,
             deadline: now + time * 19 / 20,
             number: 0,
@@ -66,10 +87,12 @@ impl Call {
             overruns: 0,
             is_alone: false,
             has_awaited_leader: false,
+            needs_supply: false,
             reservation: None,
             reserved_keys: BTreeSet::new(),
             leases: Vec::new(),
             lists: Vec::new(),
+            list_bytes: 0,
             fetched_bytes: 0,
         }
     }
@@ -88,6 +111,14 @@ impl Call {
                 self.keys.push(key.clone());
             }
         }
+    }
+
+    /// Counts what it holds until its next run, with `other_bytes` for the rows that it asks for.
+    pub(super) fn claim_memory(&mut self, other_bytes: usize) -> Result<(), Failure> {
+        self.keys.shrink_to(2 * self.keys.len());
+        let undeclared = self.keys[self.declared..].iter();
+        let key_bytes: usize = undeclared.map(|key| LINE_BYTES + key.as_bytes().len()).sum();
+        self.claim.resize(key_bytes + self.list_bytes + other_bytes)
     }
 
     pub(super) fn is_late(&self, now: Instant) -> bool {

@@ -29,7 +29,7 @@ impl Scheduler {
         }
         for group in groups {
             self.queue.begin_commit(&group.commit.keys);
-            self.group_bytes += group.commit.bytes;
+            self.group_bytes += group.bytes;
             self.start_group(Box::new(group));
         }
     }
@@ -73,7 +73,7 @@ impl Scheduler {
                 call.has_awaited_leader = true;
                 self.fetch_keys(call, vec![key.clone()]);
             } else {
-                self.queue.put_back(call);
+                self.run_again(call);
             }
         }
     }
@@ -184,7 +184,7 @@ impl Scheduler {
             let mut call = member.call;
             planted_bug!(self.host, UnknownCommitRunAgain, {
                 if failure.outcome == Outcome::Unknown {
-                    self.queue.put_back(call);
+                    self.run_again(call);
                     continue;
                 }
             });
@@ -199,7 +199,7 @@ impl Scheduler {
                     continue;
                 }
             }
-            self.queue.put_back(call);
+            self.run_again(call);
         }
     }
 
@@ -207,8 +207,9 @@ impl Scheduler {
         stats::add(&self.stats.fetches, 1);
         let host = self.host.clone();
         let bytes_max = self.options.limits.read_bytes_max;
+        let mut claim = self.allowance.claim();
         self.spawn(async move {
-            let rows = fetch::rows(&*host, keys, bytes_max, group.deadline).await;
+            let rows = fetch::rows(&*host, keys, bytes_max, &mut claim, group.deadline).await;
             event(group, rows)
         });
     }
@@ -220,13 +221,13 @@ impl Scheduler {
         };
         for Member { mut call, .. } in self.end_group(group) {
             call.leases.push(lease.clone());
-            self.queue.put_back(call);
+            self.run_again(call);
         }
     }
 
     fn end_group(&mut self, group: Box<Group>) -> Vec<Member> {
         self.queue.end_commit(&group.commit.keys);
-        self.group_bytes -= group.commit.bytes;
+        self.group_bytes -= group.bytes;
         group.members
     }
 }

@@ -2,6 +2,7 @@
 
 use super::cache::Lease;
 use super::{Call, Event, Scheduler};
+use crate::allowance::{Claim, too_many_large_calls};
 use crate::fetch::{self, Fetched};
 use crate::stats;
 use flotilla_commands::{KeyList, Wanted, WantedHead, damage_text};
@@ -30,11 +31,16 @@ impl Scheduler {
         }
     }
 
+    /// The call can run without these rows, and does so if they need too much memory.
     pub(super) fn fetch_keys(&mut self, call: Box<Call>, keys: Vec<Key>) {
         self.fetch_wanted(call, Wanted { guessed: keys, ..Wanted::default() });
     }
 
     pub(super) fn fetch_wanted(&mut self, mut call: Box<Call>, wanted: Wanted) {
+        if let Err(failure) = call.claim_memory(wanted.pages.len() * fetch::ROW_BYTES) {
+            return self.answer(call, Err(failure));
+        }
+        call.needs_supply = !wanted.pages.is_empty() || wanted.query.is_some();
         let heads = wanted.heads.iter().map(|head| &head.key);
         let keys: BTreeSet<Key> =
             wanted.pages.keys().chain(heads).chain(&wanted.guessed).cloned().collect();
@@ -47,14 +53,18 @@ impl Scheduler {
         let host = self.host.clone();
         let bytes_max = self.options.limits.read_bytes_max;
         self.spawn(async move {
-            let supply = supply(&*host, wanted, keys, bytes_max, call.deadline).await;
+            let supply =
+                supply(&*host, wanted, keys, bytes_max, &mut call.claim, call.deadline).await;
             Event::Supplied(call, supply)
         });
     }
 
     pub(super) fn handle_supplied(&mut self, mut call: Box<Call>, supply: Result<Supply, Failure>) {
         match supply.and_then(|supply| self.take_supply(&mut call, supply)) {
-            Ok(()) => self.queue.put_back(call),
+            Ok(()) => self.run_again(call),
+            Err(Failure {
+                reason: FailureReason::TooLarge | FailureReason::Overloaded, ..
+            }) if !call.needs_supply => self.run_again(call),
             Err(failure) => self.answer(call, Err(failure)),
         }
     }
@@ -73,7 +83,7 @@ impl Scheduler {
         if let Some((list, bytes)) = supply.list {
             call.lists.push(Arc::new(list));
             call.fetched_bytes += bytes;
-            self.arrivals.grow(call, bytes);
+            call.list_bytes += bytes;
         }
         if call.fetched_bytes > self.options.limits.read_bytes_max {
             return Err(fetch::too_large(self.options.limits.read_bytes_max));
@@ -84,9 +94,12 @@ impl Scheduler {
 
     /// Puts fetched rows into the cache. It can exceed its limit by the reads of one call.
     pub(super) fn keep(&mut self, rows: Fetched) -> Result<Lease, Failure> {
-        if self.cache.make_room() > self.options.limits.read_bytes_max {
-            let detail = "too many calls are reading large values: nothing was applied";
-            return Err(Failure::not_applied(FailureReason::Overloaded, detail));
+        let excess = self.cache.make_room();
+        if excess > 0
+            && let growth @ 1.. = self.cache.growth_by(&rows)
+            && excess + growth > self.options.limits.read_bytes_max
+        {
+            return Err(too_many_large_calls());
         }
         Ok(self.cache.add_fetched(rows, self.host.now()))
     }
@@ -97,13 +110,14 @@ async fn supply(
     mut wanted: Wanted,
     keys: BTreeSet<Key>,
     bytes_max: usize,
+    claim: &mut Claim,
     deadline: Instant,
 ) -> Result<Supply, Failure> {
     let list = match wanted.query.take() {
-        Some(query) => Some(fetch::list(node, query, bytes_max, deadline).await?),
+        Some(query) => Some(fetch::list(node, query, bytes_max, claim, deadline).await?),
         None => None,
     };
-    Ok(Supply { wanted, rows: fetch::rows(node, keys, bytes_max, deadline).await?, list })
+    Ok(Supply { wanted, rows: fetch::rows(node, keys, bytes_max, claim, deadline).await?, list })
 }
 
 impl Supply {

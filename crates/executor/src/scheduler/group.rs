@@ -10,9 +10,14 @@ use flotilla_types::{
     Transaction, planted_bug,
 };
 
+/// The memory of a key's line, check and operation, which a commit does not count.
+const KEY_BYTES: usize = 512;
+
 pub(super) struct Group {
     pub(super) members: Vec<Member>,
     pub(super) commit: Commit,
+    /// Its memory, with the replies.
+    pub(super) bytes: usize,
     /// The latest one of its calls. The node answers for a call whose own has passed.
     pub(super) deadline: Instant,
     /// Whether it has one shard, which this node leads. The local replica then has the rows before
@@ -38,7 +43,15 @@ impl Member {
 impl Group {
     pub(super) fn new(commit: Commit) -> Group {
         let members = Vec::with_capacity(1);
-        Group { members, commit, deadline: Instant::ZERO, is_local: false, was_reserved: false }
+        let bytes = commit.bytes + commit.keys.len() * KEY_BYTES;
+        Group {
+            members,
+            commit,
+            bytes,
+            deadline: Instant::ZERO,
+            is_local: false,
+            was_reserved: false,
+        }
     }
 
     pub(super) fn add(&mut self, member: Member) {

@@ -30,6 +30,7 @@ mod tests;
 
 pub use slow::{SlowResult, SlowRun};
 
+use crate::allowance::Allowance;
 use crate::fetch::Fetched;
 use crate::reservation::Reservation;
 use crate::sweeper::sweep;
@@ -81,6 +82,7 @@ struct Scheduler {
     rng: Rng,
     tasks: FuturesUnordered<Pending<Event>>,
     arrivals: Arrivals,
+    allowance: Allowance,
     queue: Queue,
     slow: SlowLane,
     cache: Cache,
@@ -139,6 +141,7 @@ impl Scheduler {
             rng: Rng::new(options.seed),
             tasks: FuturesUnordered::new(),
             arrivals: Arrivals::default(),
+            allowance: Allowance::new(options.limits.read_bytes_max),
             queue: Queue::default(),
             slow: SlowLane::default(),
             cache: Cache::new(options.cache_bytes_max),
@@ -164,19 +167,24 @@ impl Scheduler {
             cx.waker().wake_by_ref();
         }
         stats::set(&self.stats.waiting_calls, self.arrivals.calls());
-        stats::set(&self.stats.waiting_bytes, self.arrivals.bytes());
+        stats::set(&self.stats.waiting_bytes, self.arrivals.bytes() + self.allowance.used());
         stats::set(&self.stats.cache_bytes, self.cache.bytes());
         stats::set(&self.stats.script_bytes, self.scripts.bytes() + self.slow.script_bytes());
         Poll::Pending
     }
 
     fn can_run(&self) -> bool {
-        self.queue.has_ready() && self.group_bytes <= self.options.waiting_bytes_max
+        self.queue.has_ready() && self.has_room_for_groups()
+    }
+
+    fn has_room_for_groups(&self) -> bool {
+        self.group_bytes <= self.options.waiting_bytes_max
     }
 
     fn handle_events(&mut self, cx: &mut Context) {
         loop {
             self.start_timer();
+            self.start_slow_run();
             let Poll::Ready(Some(event)) = self.tasks.poll_next_unpin(cx) else { return };
             match event {
                 Event::Tick => self.handle_tick(),

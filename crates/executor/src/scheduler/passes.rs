@@ -121,7 +121,7 @@ impl Scheduler {
     /// The call is in line.
     pub(super) fn handle_delay(&mut self, mut call: Box<Call>, delay: Delay) {
         match delay {
-            Delay::Busy => self.queue.put_back(call),
+            Delay::Busy => self.run_again(call),
             Delay::Missing(wanted) => self.fetch_wanted(call, *wanted),
             Delay::NeedsScript(sha) => self.answer(call, Ok(CallReply::NeedsScript(sha))),
             // It may be looping on rows that never existed together.
@@ -130,6 +130,14 @@ impl Scheduler {
                 let keys = call.keys().to_vec();
                 self.fetch_keys(call, keys);
             }
+        }
+    }
+
+    /// Queues a call whose run had no effect, if there is memory for the keys that it has found.
+    pub(super) fn run_again(&mut self, mut call: Box<Call>) {
+        match call.claim_memory(0) {
+            Ok(()) => self.queue.put_back(call),
+            Err(failure) => self.answer(call, Err(failure)),
         }
     }
 

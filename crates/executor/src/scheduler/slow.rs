@@ -78,12 +78,13 @@ impl Scheduler {
     pub(super) fn run_slowly(&mut self, mut call: Box<Call>) {
         self.queue.enter_lines(&mut call);
         self.slow.waiting.insert((call.overruns, call.number), call);
-        if !self.slow.is_running {
-            self.start_slow_run();
-        }
     }
 
-    fn start_slow_run(&mut self) {
+    /// Starts the next run, unless the thread is busy or its commit would have no room.
+    pub(super) fn start_slow_run(&mut self) {
+        if self.slow.is_running || !self.has_room_for_groups() {
+            return;
+        }
         let Some((_, call)) = self.slow.waiting.pop_first() else { return };
         self.slow.is_running = true;
         stats::add(&self.stats.runs, 1);
@@ -107,7 +108,6 @@ impl Scheduler {
         let call = self.slow.running.take();
         self.slow.is_running = false;
         self.slow.script_bytes = run.script_bytes;
-        self.start_slow_run();
         let Some(mut call) = call else { return };
         if self.host.now() >= call.deadline {
             return self.answer_late(call);
