@@ -318,7 +318,7 @@ impl World {
     pub(crate) fn ends_run(&self, violation: &Violation) -> bool {
         let can_continue = [one_leader::PROPERTY, replica_agreement::PROPERTY, "log", "scrub"]
             .contains(&violation.property)
-            || calls::PROPERTIES.contains(&violation.property);
+            || (self.calls.is_some() && calls::PROPERTIES.contains(&violation.property));
         !can_continue || self.counts(violation)
     }
 

@@ -17,6 +17,7 @@ pub(crate) use process::Services;
 
 use crate::checkers::Violation;
 use crate::clients::history::Moment;
+use crate::feeds::{BACKUP, WATCH};
 use clients::jobs::Jobs;
 use clients::ledger::Ledger;
 use clients::messages::Subscription;
@@ -29,8 +30,9 @@ pub(crate) const JOBS: &str = "jobs";
 pub(crate) const BLOCKING: &str = "blocking";
 pub(crate) const MESSAGES: &str = "messages";
 pub(crate) const PROGRESS: &str = "progress";
-/// A run can continue after a violation of these properties.
-pub(crate) const PROPERTIES: [&str; 6] = [SCRIPTS, PAGES, JOBS, BLOCKING, MESSAGES, PROGRESS];
+/// A run of this family can continue after a violation of these properties.
+pub(crate) const PROPERTIES: [&str; 8] =
+    [SCRIPTS, PAGES, JOBS, BLOCKING, MESSAGES, PROGRESS, WATCH, BACKUP];
 
 /// The observations of all clients. They outlast the processes.
 #[derive(Default)]
