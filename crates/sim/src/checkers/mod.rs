@@ -83,10 +83,11 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         ScanShowsForeignRows => (Family::Split, "answers"),
         ResultsNotCopied => (Family::Split, serializability::PROPERTY),
         ControlChangeSkipped => (Family::Members, control_copies::PROPERTY),
-        ErrorWithoutChecks => (Family::Calls, calls::SCRIPTS),
+        ErrorWithoutChecks | HeadNotRewritten => (Family::Calls, calls::SCRIPTS),
         AbsentKeyNotChecked | UnknownCommitRunAgain => (Family::Calls, serializability::PROPERTY),
-        PageChecksumIgnored | HeadNotRewritten | NoMarkerAfterExpiry | MarkerAfterRename
-        | MarkerByMigration => (Family::Calls, calls::PAGES),
+        PageChecksumIgnored | NoMarkerAfterExpiry | MarkerAfterRename | MarkerByMigration => {
+            (Family::Calls, calls::PAGES)
+        }
         SweepWithoutCheck => (Family::Calls, crate::feeds::BACKUP),
         WatchWithoutList | KeyNotReadyAfterFailedTry => (Family::Calls, calls::BLOCKING),
         ReceiptNotChecked => (Family::Calls, calls::JOBS),
