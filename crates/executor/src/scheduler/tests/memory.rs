@@ -95,7 +95,9 @@ fn large_value_can_be_fetched_again_after_conflicts() {
 fn read_of_several_large_items_becomes_a_call() {
     let mut rig = Rig::new();
     let item = "x".repeat(300_000);
-    rig.run(&format!("RPUSH a {item} {item}"));
+    let mut push = request("RPUSH a");
+    push.commands[0].extend([item.clone().into(), item.clone().into()]);
+    assert_eq!(rig.value(rig.submit_body(push.encode())), Integer(2));
     let node = rig.node.clone();
     let limits = rig.limits;
     for (text, items, calls) in [("LRANGE a 0 0", 1, 1), ("LRANGE a 0 1", 2, 2)] {
