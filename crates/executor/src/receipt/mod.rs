@@ -28,19 +28,29 @@ const POPS: &[&str] = &[
     "lpop",
     "rpop",
     "lmpop",
-    "lmove",
-    "rpoplpush",
     "spop",
     "zpopmin",
     "zpopmax",
     "zmpop",
     "xreadgroup",
+    "blpop",
+    "brpop",
+    "blmpop",
+    "bzpopmin",
+    "bzpopmax",
+    "bzmpop",
 ];
+/// Their element stays in the second list, also if their reply is lost.
+const MOVES: &[&str] = &["lmove", "rpoplpush", "blmove", "brpoplpush"];
 
-/// Whether the call pops outside of a script. A blocked client's pop always has a receipt.
+/// Whether the call pops outside of a script.
 pub fn needs_receipt(request: &CallRequest) -> bool {
+    has_any(request, POPS) || has_any(request, MOVES)
+}
+
+fn has_any(request: &CallRequest, commands: &[&str]) -> bool {
     let mut names = request.commands.iter().filter_map(|words| words.first());
-    names.any(|name| POPS.iter().any(|pop| name.eq_ignore_ascii_case(pop.as_bytes())))
+    names.any(|name| commands.iter().any(|other| name.eq_ignore_ascii_case(other.as_bytes())))
 }
 
 /// Like [`call`], but the outcome is unknown only if the shard stays unavailable. `id` is a random
@@ -58,6 +68,11 @@ pub async fn call_with_receipt(
         let deadline = node.now() + RECOVERY_TIME_MAX;
         let failure = match call(node, request).await {
             Err(failure) if failure.outcome == Outcome::Unknown => failure,
+            // A move writes its element twice. One that fits only once must not block its queue.
+            Ok(CallReply::Refused(_)) if !has_any(request, POPS) && !request.has_script() => {
+                request.receipt = None;
+                return call(node, request).await;
+            }
             result => return result,
         };
         let Some(receipt) = settle(node, key, deadline).await else { return Err(failure) };

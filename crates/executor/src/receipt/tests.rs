@@ -100,3 +100,26 @@ fn outcome_stays_unknown_once_the_receipt_may_have_expired() {
         assert_eq!((result, calls.len()), (Err(Outcome::Unknown), 1));
     }
 }
+
+#[test]
+fn blocking_pops_have_a_receipt_in_multi() {
+    let blocking = flotilla_commands::Command::all().filter(|command| command.has_flag("blocking"));
+    for command in blocking {
+        let commands = vec![vec![command.name.into()]];
+        let request = CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands);
+        assert_eq!(needs_receipt(&request), command.has_flag("write"), "{}", command.name);
+    }
+}
+
+#[test]
+fn only_a_move_gives_up_its_receipt_to_fit() {
+    let refused = CallReply::Refused(Value::error("too large"));
+    let replies = vec![Reply::Called(refused.encode()), Reply::Called(job().encode())];
+    assert_eq!(pop(replies.clone()).0, Ok(refused));
+
+    let node = FakeNode { replies, requests: RefCell::default() };
+    let commands = vec![vec!["RPOPLPUSH".into(), "jobs".into(), "active".into()]];
+    let mut request = CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands);
+    let result = call_with_receipt(&node, &mut request, 7).now_or_never();
+    assert_eq!((result, request.receipt), (Some(Ok(job())), None));
+}
