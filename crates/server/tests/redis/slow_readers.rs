@@ -151,3 +151,23 @@ fn get_does_not_wait_for_the_values_of_a_later_transaction() {
         server.stop().await;
     });
 }
+
+#[test]
+fn scripts_that_wait_for_large_replies_run_once_and_in_order() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |config| {
+            config.shards = Some(16);
+            config.limits.memory.reply_bytes = 1 << 20;
+        })
+        .await;
+        let mut client = Client::open(address).await;
+        let script = "return{redis.call('incr',KEYS[1]),('x'):rep(7e4)}";
+        let commands = (0..32).map(|number| format!("EVAL {script} 1 {}", number / 2));
+        client.send(&Vec::from_iter(commands).join(";")).await;
+        for number in 0..32 {
+            let reply = client.reply().await;
+            assert!(reply.starts_with(&format!("*2 :{} $70000", number % 2 + 1)), "{reply:.200}");
+        }
+        server.stop().await;
+    });
+}

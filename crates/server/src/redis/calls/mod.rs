@@ -24,6 +24,8 @@ pub(super) enum CallError {
     /// Nothing was applied.
     Refused(Value),
     Failed(Failure),
+    /// It was not sent, because other replies of its pipeline must be read first.
+    Postponed,
     /// The executor's reply does not belong to the call.
     Unexpected,
 }
@@ -40,6 +42,7 @@ impl CallError {
             CallError::WatchFailed => Value::NullArray,
             CallError::Refused(error) => error,
             CallError::Failed(failure) => server.failure_reply(failure),
+            CallError::Postponed => server.failure_reply(too_many_unread()),
             CallError::Unexpected => unexpected(),
         }
     }

@@ -11,10 +11,16 @@ use crate::redis::stream::{Stream, StreamError};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallRequest, Command, reply_bytes};
+use flotilla_executor::needs_receipt;
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_types::Slot;
 use futures_util::future::join_all;
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use tokio::sync::Semaphore;
+
+/// Calls of one pipeline that may be producing large replies. Each has its own limit.
+const RETURNING_CALLS_MAX: usize = 8;
 
 /// Appends the replies, and returns their size.
 pub(in crate::redis) async fn run_pipeline(
@@ -34,7 +40,10 @@ pub(in crate::redis) async fn run_pipeline(
         places.push((call, requests[call].commands.len()));
         requests[call].commands.push(words);
     }
-    let mut results = join_all(requests.iter_mut().map(|request| run(request, session))).await;
+    let mut results = match &mut requests[..] {
+        [request] => vec![run(request, session).await],
+        requests => Box::pin(run_in_parallel(requests, session)).await,
+    };
 
     let mut bytes = 0;
     // Later commands have already run, so they get their replies even if the stream fails.
@@ -59,8 +68,30 @@ pub(in crate::redis) async fn run_pipeline(
     room.map(|()| bytes)
 }
 
+/// The replies wait for each other. Once they are large, no further call starts.
+async fn run_in_parallel(
+    requests: &mut [CallRequest],
+    session: &Session<'_>,
+) -> Vec<Result<Vec<Value>, CallError>> {
+    let first = &requests[0];
+    let returns_data = first.is_read_only() || first.has_script() || needs_receipt(first);
+    let turns = &Semaphore::new(if returns_data { RETURNING_CALLS_MAX } else { requests.len() });
+    let held_bytes = &Cell::new(0);
+    let calls = requests.iter_mut().map(|request| async move {
+        let _turn = turns.acquire().await;
+        if held_bytes.get() > session.server.reply_share() {
+            return Err(CallError::Postponed);
+        }
+        let values = run(request, session).await?;
+        held_bytes.set(held_bytes.get() + values.iter().map(reply_bytes).sum::<usize>());
+        Ok(values)
+    });
+    join_all(calls).await
+}
+
 fn runs_again(error: &CallError, request: &CallRequest) -> bool {
-    (request.commands.len() > 1 && error.may_succeed_alone())
+    matches!(error, CallError::Postponed)
+        || (request.commands.len() > 1 && error.may_succeed_alone())
         || (error.lacks_space() && request.is_read_only())
 }
 
