@@ -132,7 +132,7 @@ async fn next_event(
     event.map_err(|_| Closed::Expired)
 }
 
-/// Returns the work that it took.
+/// Returns the work that it took. It queues copies, which do not keep the memory of a whole reply.
 fn deliver(
     feed: Feed,
     change: KeyChange,
@@ -145,12 +145,12 @@ fn deliver(
     Ok(match feed {
         Feed::Messages if change.kind.removes() => 0,
         Feed::Messages => {
-            // A copy, because a queued message must not keep the memory of a reply.
             let message =
                 Message::decode(change.value.to_vec().into()).map_err(|_| Closed::Expired)?;
             subscribers.lock().deliver(message, None, origin)
         }
         Feed::Keys => {
+            let change = KeyChange { key: change.key.unshared(), ..change };
             let mut registry = subscribers.lock();
             let deliver = |message| registry.deliver(message, Some(change.key.clone()), origin);
             messages_for(&change).into_iter().flatten().map(deliver).sum()

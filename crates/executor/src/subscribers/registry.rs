@@ -12,8 +12,8 @@ use flotilla_node::protocol::request::{Failure, FailureReason};
 use flotilla_node::protocol::watch::Position;
 use flotilla_types::{Key, Slot};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 
 /// The limit of one client, as in Redis.
@@ -92,6 +92,7 @@ pub struct Delivery {
 struct Content {
     message: Message,
     key: Option<Key>,
+    shared_payload: OnceLock<Bytes>,
     used_bytes: Arc<AtomicUsize>,
 }
 
@@ -359,6 +360,11 @@ impl Delivery {
         &self.content.message
     }
 
+    /// `wrap` runs once for all deliveries of the message, so that it can count their memory once.
+    pub fn shared_payload(&self, wrap: impl FnOnce(Bytes) -> Bytes) -> Bytes {
+        self.content.shared_payload.get_or_init(|| wrap(self.message().payload.clone())).clone()
+    }
+
     pub fn kind(&self) -> SubscriptionKind {
         self.subscription.kind
     }
@@ -382,7 +388,12 @@ impl Drop for Delivery {
 
 impl Content {
     fn new(message: Message, key: Option<Key>, used_bytes: &Arc<AtomicUsize>) -> Content {
-        let content = Content { message, key, used_bytes: Arc::clone(used_bytes) };
+        let content = Content {
+            message,
+            key,
+            shared_payload: OnceLock::new(),
+            used_bytes: Arc::clone(used_bytes),
+        };
         used_bytes.fetch_add(content.bytes(), Relaxed);
         content
     }

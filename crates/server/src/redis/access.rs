@@ -167,21 +167,25 @@ impl<'a> Access<'a> {
         }
     }
 
+    /// The audit log shows a refusal as one of `audited`.
     pub(super) fn check_call(
         &mut self,
+        audited: &str,
         command: &Command,
         words: &[Bytes],
         call: &Call,
     ) -> Result<(), Value> {
         // Each new kind of call needs a decision, so there is no default.
         let is_allowed = match call {
-            Call::ScriptCache(ScriptCacheCall::Flush) => return self.check_admin(command),
-            Call::Operator(call) if call.needs_admin() => return self.check_admin(command),
+            Call::ScriptCache(ScriptCacheCall::Flush) => return self.check_admin(audited, command),
+            Call::Operator(call) if call.needs_admin() => {
+                return self.check_admin(audited, command);
+            }
             Call::Operator(_) => true,
-            Call::ScriptCache(ScriptCacheCall::Exists(_)) => return self.check_scripts(command),
+            Call::ScriptCache(ScriptCacheCall::Exists(_)) => return self.check_scripts(audited),
             Call::Execute | Call::Block(_) => {
                 if command.group == "scripting" {
-                    self.check_scripts(command)?;
+                    self.check_scripts(audited)?;
                 }
                 self.rights().is_some_and(|rights| allows_declared_keys(rights, command, words))
             }
@@ -218,10 +222,10 @@ impl<'a> Access<'a> {
             _ if command.group == "pubsub" => "NOPERM No permissions to access a channel",
             _ => "NOPERM No permissions to access a key",
         };
-        Err(self.refuse(command.name, 403, error))
+        Err(self.refuse(audited, 403, error))
     }
 
-    fn check_admin(&mut self, command: &Command) -> Result<(), Value> {
+    fn check_admin(&mut self, audited: &str, command: &Command) -> Result<(), Value> {
         if self.rights().is_some_and(|rights| rights.is_admin) {
             return Ok(());
         }
@@ -230,10 +234,10 @@ impl<'a> Access<'a> {
             self.name(),
             command.name
         );
-        Err(self.refuse(command.name, 403, &error))
+        Err(self.refuse(audited, 403, &error))
     }
 
-    fn check_scripts(&mut self, command: &Command) -> Result<(), Value> {
+    fn check_scripts(&mut self, audited: &str) -> Result<(), Value> {
         let is_admin = self.rights().is_some_and(|rights| rights.is_admin);
         let error = match self.server.options.scripts {
             Scripts::All => return Ok(()),
@@ -241,7 +245,7 @@ impl<'a> Access<'a> {
             Scripts::Admin => "NOPERM only administrators may run scripts here (--scripts admin)",
             Scripts::Off => "NOPERM scripts are switched off here (--scripts off)",
         };
-        Err(self.refuse(command.name, 403, error))
+        Err(self.refuse(audited, 403, error))
     }
 
     fn identify(&self, token: Option<TokenHash>) -> Identity {
@@ -280,6 +284,9 @@ impl<'a> Access<'a> {
 fn allows_declared_keys(rights: &Rights, command: &Command, words: &[Bytes]) -> bool {
     if rights.is_admin {
         return true;
+    }
+    if matches!(command.name, "publish" | "spublish") {
+        return rights.allows_key(KeyAccess::Write, &words[1]);
     }
     let is_blocking = command.has_flag("blocking");
     // These write only with `STORE`, and then to a second key.

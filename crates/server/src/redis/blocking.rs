@@ -53,7 +53,8 @@ async fn wait(
         let error = format!("a command may block on at most {} keys", Blocking::KEYS_MAX);
         return Ok(Some(Value::error(error)));
     }
-    let bytes = command.keys.len() * KEY_BYTES + words.iter().map(Bytes::len).sum::<usize>();
+    let word_bytes = size_of_val(&words[..]) + words.iter().map(Bytes::len).sum::<usize>();
+    let bytes = command.keys.len() * KEY_BYTES + word_bytes;
     let Some(_space) = server.shared.blocked_held.reserve(bytes) else {
         let detail = "blocked clients wait for too many keys: use fewer, or raise --memory-bytes";
         let failure = Failure::not_applied(FailureReason::Overloaded, detail);

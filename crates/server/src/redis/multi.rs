@@ -7,7 +7,7 @@ use super::requests::unexpected;
 use super::session::Session;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Call, Command, ConnectionCall};
+use flotilla_commands::{Call, Command, ConnectionCall, PubSubCall};
 use flotilla_types::{Check, Expected, Key, Operation, OperationResult, Space, Transaction};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -114,7 +114,12 @@ impl Multi {
         }
         if self.error.is_none() {
             let bytes = words.iter().map(Bytes::len).sum::<usize>();
-            let bytes = if command.is_verbose() { VERBOSE_BYTES + 32 * bytes } else { bytes };
+            let has_pattern = matches!(call, Call::PubSub(PubSubCall::ListChannels(..)));
+            let bytes = if command.is_verbose() || has_pattern {
+                VERBOSE_BYTES + 32 * bytes
+            } else {
+                bytes
+            };
             self.grow(call.operations().len().max(1), bytes, server)?;
             for mutation in call.operations().iter().filter_map(Operation::mutation) {
                 self.written.insert(mutation.key.clone());

@@ -218,7 +218,7 @@ impl<'a> Pipeline<'a> {
         self.commands.shrink_to(KEPT_COMMANDS_MAX);
         self.adjust_reads_max(size.reads);
         self.server.metrics.durations.record(session.observer.end(count));
-        session.publish_status();
+        session.publish_activity();
         Ok(())
     }
 

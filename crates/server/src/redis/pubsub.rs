@@ -3,10 +3,11 @@
 
 use super::RedisServer;
 use super::access::Access;
-use super::replies::Replies;
+use super::replies::{PIECE_BYTES, Replies};
 use super::requests::unexpected;
 use super::session::Session;
 use crate::runtime::handle::NodeHandle;
+use crate::runtime::unread_replies::Budget;
 use SubscriptionKind::{Channel, Pattern as ByPattern, ShardChannel};
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Value};
@@ -84,11 +85,12 @@ impl Subscriptions {
         self.counts == [0; 3]
     }
 
-    /// `None` ends the connection.
+    /// The next message for [`Replies::push_message`]. `None` ends the connection.
     pub(super) fn poll_push(
         &self,
         cx: &mut Context<'_>,
         access: &mut Access<'_>,
+        unread: &Budget,
     ) -> Poll<Option<Value>> {
         let Some(subscriber) = &self.subscriber else { return Poll::Pending };
         let reason = loop {
@@ -98,7 +100,7 @@ impl Subscriptions {
             };
             match access.rights() {
                 Some(rights) if rights.allows_key(KeyAccess::Read, delivery.subject()) => {
-                    return Poll::Ready(Some(push_of(&delivery)));
+                    return Poll::Ready(Some(push_of(&delivery, unread)));
                 }
                 Some(_) if gets_notifications(delivery.kind(), delivery.name()) => {}
                 _ => break "its user may no longer read a channel",
@@ -158,7 +160,7 @@ impl Session<'_> {
                 Value::Integer(found.len() as i64)
             }
         };
-        replies.push(reply, self.protocol);
+        replies.push(self.server.admit_reply(reply)?, self.protocol);
         Ok(())
     }
 
@@ -166,8 +168,8 @@ impl Session<'_> {
     pub(super) fn push_arrived(&mut self, replies: &mut Replies<'_>) {
         let mut cx = Context::from_waker(Waker::noop());
         while !self.has_ended && replies.counted_bytes() < self.server.reply_share() {
-            match self.subscriptions.poll_push(&mut cx, &mut self.access) {
-                Poll::Ready(Some(push)) => replies.push(push, self.protocol),
+            match self.subscriptions.poll_push(&mut cx, &mut self.access, &self.server.unread) {
+                Poll::Ready(Some(push)) => replies.push_message(push, self.protocol),
                 Poll::Ready(None) => self.has_ended = true,
                 Poll::Pending => return,
             }
@@ -218,10 +220,13 @@ async fn ask(census: Census, server: &RedisServer) -> Result<BTreeMap<Bytes, u64
     }
 }
 
-fn push_of(delivery: &Delivery) -> Value {
+fn push_of(delivery: &Delivery, unread: &Budget) -> Value {
     let word = |text: &'static str| Value::Bulk(text.into());
     let channel = Value::Bulk(delivery.message().channel.clone());
-    let payload = Value::Bulk(delivery.message().payload.clone());
+    let payload = Value::Bulk(delivery.shared_payload(|payload| match payload.len() {
+        ..PIECE_BYTES => payload,
+        bytes => unread.charge(bytes).attach(payload),
+    }));
     Value::Push(match delivery.kind() {
         Channel => vec![word("message"), channel, payload],
         ShardChannel => vec![word("smessage"), channel, payload],

@@ -6,7 +6,7 @@ use flotilla_api::redis::{Protocol, Value};
 use std::collections::VecDeque;
 
 /// Replies are joined into pieces of at least this size, which count towards the shared limit.
-const PIECE_BYTES: usize = 16 << 10;
+pub(super) const PIECE_BYTES: usize = 16 << 10;
 /// The memory that a connection keeps when all its replies are sent.
 const KEPT_BYTES_MAX: usize = 4 << 10;
 
@@ -35,11 +35,37 @@ impl<'a> Replies<'a> {
             reply => reply.write(protocol, &mut self.tail),
         }
         if self.tail.len() >= PIECE_BYTES {
-            self.tail.shrink_to_fit();
-            let piece = Bytes::from(std::mem::take(&mut self.tail));
-            self.piece_bytes += piece.len();
-            self.pieces.push_back(self.budget.charge(piece.len()).attach(piece));
+            self.end_piece();
         }
+    }
+
+    /// A payload of at least [`PIECE_BYTES`] is not copied, because all its subscribers get it at
+    /// the same moment. It must count towards the shared limit already.
+    pub(super) fn push_message(&mut self, message: Value, protocol: Protocol) {
+        if let Value::Push(items) = &message
+            && let [names @ .., Value::Bulk(payload)] = &items[..]
+            && payload.len() >= PIECE_BYTES
+        {
+            let kind = if protocol == Protocol::Resp3 { '>' } else { '*' };
+            self.tail.extend(format!("{kind}{}\r\n", items.len()).bytes());
+            for name in names {
+                name.write(protocol, &mut self.tail);
+            }
+            self.tail.extend(format!("${}\r\n", payload.len()).bytes());
+            self.end_piece();
+            self.piece_bytes += payload.len();
+            self.pieces.push_back(payload.clone());
+            self.tail.extend(b"\r\n");
+        } else {
+            self.push(message, protocol);
+        }
+    }
+
+    fn end_piece(&mut self) {
+        self.tail.shrink_to_fit();
+        let piece = Bytes::from(std::mem::take(&mut self.tail));
+        self.piece_bytes += piece.len();
+        self.pieces.push_back(self.budget.charge(piece.len()).attach(piece));
     }
 
     /// The next `length` replies are its items.
@@ -67,6 +93,31 @@ impl<'a> Replies<'a> {
             self.tail = Vec::new();
         } else {
             self.tail.drain(..sent);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_message_is_sent_without_a_copy() {
+        let message = Value::Push(vec![Value::bulk("a"), Value::bulk("x".repeat(PIECE_BYTES))]);
+        for protocol in [Protocol::Resp2, Protocol::Resp3] {
+            let budget = Budget::new(1 << 20);
+            let mut replies = Replies::new(&budget);
+            let mut expected = Vec::new();
+            for value in [Value::OK, message.clone(), message.clone()] {
+                value.write(protocol, &mut expected);
+                replies.push_message(value, protocol);
+            }
+            assert_eq!(budget.used(), 0);
+            for byte in expected {
+                assert_eq!(replies.front()[0], byte);
+                replies.advance(1);
+            }
+            assert!(replies.front().is_empty() && replies.counted_bytes() == 0);
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::runtime::admission::Permit;
 use crate::runtime::unread_replies::{lacks_space, too_many_unread};
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::Value;
-use flotilla_commands::Shape;
+use flotilla_commands::{Shape, reply_bytes};
 use flotilla_node::protocol::request::{
     Failure, FailureReason, LARGE_REQUEST_BYTES, Reply, Request,
 };
@@ -85,6 +85,15 @@ impl RedisServer {
         // A large command was counted while it arrived, and its connection still has the permit.
         let uncounted = if bytes > LARGE_REQUEST_BYTES { 0 } else { bytes };
         self.node.admission().admit_bytes(uncounted)
+    }
+
+    /// A transaction can ask for many long lists, and does not wait until the client reads them.
+    pub(super) fn admit_reply(&self, reply: Value) -> Result<Value, Value> {
+        if self.unread.has_space(reply_bytes(&reply)) {
+            Ok(reply)
+        } else {
+            Err(self.failure_reply(too_many_unread()))
+        }
     }
 
     /// Refuses a transaction whose gets would return large values.

@@ -109,7 +109,7 @@ impl<'a> Session<'a> {
         if command.name == "watch" && matches!(call, Call::Reply(_)) {
             self.multi.note_failed_watch();
         }
-        self.access.check_call(command, words, &call)?;
+        self.access.check_call(command.name, command, words, &call)?;
         self.server.check_format_level(&call)?;
         if self.protocol == Protocol::Resp2 && !self.subscriptions.is_empty() {
             return pubsub::restrict(command, words, call);
@@ -148,7 +148,7 @@ impl<'a> Session<'a> {
         if let Poll::Ready(line) = self.observer.poll_push(cx, &mut self.access) {
             return Poll::Ready(line);
         }
-        self.subscriptions.poll_push(cx, &mut self.access)
+        self.subscriptions.poll_push(cx, &mut self.access, &self.server.unread)
     }
 
     /// Runs a command that is not part of a pipeline, and appends its reply.
@@ -195,14 +195,11 @@ impl<'a> Session<'a> {
                 .await
                 .inspect_err(|_| self.multi.note_failed_watch()),
             Call::Keyspace(call) => {
-                let audited = match call {
-                    KeyspaceCall::FlushAll => Some("flushall"),
-                    KeyspaceCall::FlushDatabase => Some("flushdb"),
-                    _ => None,
-                };
+                let is_flush = matches!(call, KeyspaceCall::FlushAll | KeyspaceCall::FlushDatabase);
                 let reply = keyspace::run(call, self.database, server).await;
-                if let Some(name) = audited {
-                    self.access.audit(name, if reply.is_ok() { 200 } else { 503 });
+                if is_flush {
+                    // Alerts on the audit log know both commands by this name.
+                    self.access.audit("flushall", if reply.is_ok() { 200 } else { 503 });
                 }
                 reply
             }
@@ -225,7 +222,7 @@ impl<'a> Session<'a> {
         // The rights may have changed since the commands were queued.
         for queued in multi.queued() {
             self.access
-                .check_call(queued.command, &queued.words, &queued.call)
+                .check_call("exec", queued.command, &queued.words, &queued.call)
                 .map_err(exec_abort)?;
         }
         let calls = multi.exec(self).await;
@@ -301,6 +298,13 @@ impl<'a> Session<'a> {
     /// Shows the present state in `CLIENT LIST`.
     pub(super) fn publish_status(&self) {
         self.observer.publish(self.status(), self.access.user());
+    }
+
+    /// After commands that do not change the state. It takes a lock only once per sweep.
+    pub(super) fn publish_activity(&self) {
+        if self.observer.is_status_old() {
+            self.publish_status();
+        }
     }
 
     pub(super) fn publish_blocked(&self) {

@@ -135,7 +135,7 @@ impl<'a> Stream<'a> {
             ready!(self.poll_flush(cx))?;
             while !session.has_ended && self.replies.counted_bytes() == 0 {
                 match session.poll_push(cx) {
-                    Poll::Ready(Some(push)) => self.replies.push(push, session.protocol),
+                    Poll::Ready(Some(push)) => self.replies.push_message(push, session.protocol),
                     Poll::Ready(None) => session.has_ended = true,
                     Poll::Pending => break,
                 }
@@ -156,7 +156,7 @@ impl<'a> Stream<'a> {
     }
 
     async fn wait_for_room(&mut self) -> Result<(), StreamError> {
-        let other_bytes = self.server.unread.used() - self.replies.counted_bytes();
+        let other_bytes = self.server.unread.used().saturating_sub(self.replies.counted_bytes());
         if other_bytes > (2 * self.server.unread.bytes_max()).max(UNSENT_BYTES_MAX) {
             return Err(StreamError::RepliesFull);
         }

@@ -169,3 +169,29 @@ fn info_and_config_describe_the_node() {
         server.stop().await;
     });
 }
+
+#[test]
+fn client_list_shows_the_latest_plain_command() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut client = Client::open(address).await;
+        client.expect("SET k v -> +OK\nGET k -> $1 v").await;
+        assert_has(&Client::open(address).await.ask("CLIENT LIST").await, &["cmd=get "]);
+        server.stop().await;
+    });
+}
+
+#[test]
+fn flushdb_is_audited_as_flushall() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        Client::open(address).await.expect("FLUSHDB -> +OK").await;
+        let log =
+            || std::fs::read_to_string(directory.path().join("audit.log")).unwrap_or_default();
+        while !log().contains("flush") {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        assert_has(&log(), &["flushall"]);
+        server.stop().await;
+    });
+}

@@ -139,6 +139,10 @@ fn channels_and_notifications_have_the_rights_of_keys() {
         user.expect(
             "PUBLISH r/1 x -> -NOPERM No permissions to access a channel
              PUBLISH w/1 x -> :0
+             MULTI -> +OK
+             PUBLISH r/1 x -> -NOPERM
+             SPUBLISH r/1 x -> -NOPERM
+             EXEC -> -EXECABORT
              SUBSCRIBE r/1 w/1 -> -NOPERM No permissions to access a channel
              PSUBSCRIBE r* -> -NOPERM
              PUBSUB NUMSUB secret -> -NOPERM
@@ -210,5 +214,15 @@ fn subscribers_of_other_nodes_outlast_the_leader() {
         for server in servers {
             server.stop().await;
         }
+    });
+}
+
+#[test]
+fn transaction_lists_channels_a_limited_number_of_times() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let commands = format!("MULTI; {} EXEC", "PUBSUB CHANNELS;".repeat(200));
+        assert!(Client::open(address).await.pipeline(&commands).await.contains("-EXECABORT"));
+        server.stop().await;
     });
 }

@@ -8,13 +8,14 @@ use crate::redis::requests::unexpected;
 use crate::redis::session::{Addresses, Session};
 use crate::runtime::handle::NodeHandle;
 use flotilla_api::redis::{Protocol, Value};
-use flotilla_commands::{ClientAction, ClientFilter, ClientQuery, ClientType};
+use flotilla_commands::{ClientAction, ClientFilter, ClientQuery, ClientType, Command};
 use flotilla_executor::{Blocked, Interruption};
 use flotilla_node::protocol::call::{Question, Topic};
 use flotilla_node::{Reply, Request};
 use futures_util::future::AbortHandle;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
@@ -42,6 +43,8 @@ struct Entry {
     addresses: Addresses,
     since: Instant,
     task: AbortHandle,
+    /// Its [`Command::number`]. `usize::MAX` before the first one.
+    last_command: AtomicUsize,
     details: Mutex<Details>,
 }
 
@@ -54,7 +57,8 @@ pub(in crate::redis) struct Details {
     pub(super) user: Option<String>,
     pub(super) status: Status,
     pub(super) is_monitor: bool,
-    pub(super) last_command: Option<(&'static str, Instant)>,
+    /// It may lag by one sweep.
+    pub(super) last_active: Option<Instant>,
 }
 
 /// A copy of the state of a session.
@@ -114,7 +118,9 @@ impl Clients {
         task: AbortHandle,
     ) -> Listed<'_> {
         let details = Mutex::default();
-        let entry = Arc::new(Entry { id, addresses, since: Instant::now(), task, details });
+        let last_command = AtomicUsize::new(usize::MAX);
+        let entry =
+            Arc::new(Entry { id, addresses, since: Instant::now(), task, last_command, details });
         lock(&self.0).insert(id, Arc::clone(&entry));
         Listed { clients: self, entry }
     }
@@ -175,6 +181,10 @@ impl Listed<'_> {
         self.entry.addresses.client
     }
 
+    pub(super) fn note_command(&self, command: &Command) {
+        self.entry.last_command.store(command.number(), Relaxed);
+    }
+
     pub(in crate::redis) fn details(&self) -> MutexGuard<'_, Details> {
         lock(&self.entry.details)
     }
@@ -211,9 +221,10 @@ impl Entry {
         let details = lock(&self.details);
         let Details { name, library, library_version, status, .. } = &*details;
         let Status { database, multi_bytes, subscriptions: [sub, psub, ssub], .. } = status;
-        let (command, last_active) = details.last_command.unwrap_or(("NULL", *since));
+        let command = Command::all().nth(self.last_command.load(Relaxed));
+        let command = command.map_or("NULL", |command| command.name);
         let age = since.elapsed().as_secs();
-        let idle = last_active.elapsed().as_secs();
+        let idle = details.last_active.unwrap_or(*since).elapsed().as_secs();
         let flags = details.flags();
         let multi = status.queued.map_or(-1, |count| count as i64);
         let user = details.user_name();

@@ -18,13 +18,11 @@ pub(super) mod statistics;
 pub(super) use clients::{Listed, Status, client_id};
 pub(super) use observer::Observer;
 
-use super::RedisServer;
 use super::session::Session;
 use crate::listener::redis_metrics::RedisMetrics;
-use crate::runtime::unread_replies::{SMALL_BYTES_MAX, too_many_unread};
 use clients::Clients;
 use flotilla_api::redis::Value;
-use flotilla_commands::{OperatorCall, reply_bytes};
+use flotilla_commands::OperatorCall;
 use monitor::Monitors;
 use slow_log::SlowLog;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -57,10 +55,12 @@ pub(super) async fn run(call: OperatorCall, session: &mut Session<'_>) -> Result
     let tools = &server.shared.tools;
     let audited = match call {
         OperatorCall::Clients(query) => {
-            return admit(clients::ask_all_nodes(*query, session).await?, server);
+            return server.admit_reply(clients::ask_all_nodes(*query, session).await?);
         }
         OperatorCall::WhoAmI => return Ok(Value::bulk(session.access.name())),
-        OperatorCall::ReadSlowLog(count) => return admit(tools.slow_log.latest(count), server),
+        OperatorCall::ReadSlowLog(count) => {
+            return server.admit_reply(tools.slow_log.latest(count));
+        }
         OperatorCall::CountSlowLog => return Ok(Value::Integer(tools.slow_log.count() as i64)),
         OperatorCall::ClearSlowLog => {
             tools.slow_log.clear();
@@ -83,15 +83,6 @@ pub(super) async fn run(call: OperatorCall, session: &mut Session<'_>) -> Result
         session.access.audit(audited, 200);
     }
     Ok(Value::OK)
-}
-
-/// A transaction can ask for many long lists, and does not wait until the client reads them.
-fn admit(reply: Value, server: &RedisServer) -> Result<Value, Value> {
-    let bytes = reply_bytes(&reply);
-    if bytes > SMALL_BYTES_MAX && !server.unread.has_space(bytes) {
-        return Err(server.failure_reply(too_many_unread()));
-    }
-    Ok(reply)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

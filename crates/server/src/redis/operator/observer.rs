@@ -4,7 +4,7 @@
 //! threads write.
 
 use super::monitor::Monitor;
-use super::slow_log::Sample;
+use super::slow_log::{Run, Sample};
 use super::{Listed, Status};
 use crate::redis::RedisServer;
 use crate::redis::access::Access;
@@ -12,6 +12,7 @@ use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::Command;
 use flotilla_types::Space;
+use std::cell::Cell;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -23,7 +24,8 @@ pub(in crate::redis) struct Observer<'a> {
     server: &'a RedisServer,
     /// The accepted commands that have not ended.
     pending: Vec<&'static Command>,
-    last_command: Option<&'static Command>,
+    /// The sweep in which the status was last published.
+    published: Cell<Option<u32>>,
     /// The start of the latest run, and its first command.
     began: Instant,
     sample: Sample,
@@ -36,7 +38,7 @@ impl<'a> Observer<'a> {
             listed,
             server,
             pending: Vec::new(),
-            last_command: None,
+            published: Cell::new(None),
             began: Instant::now(),
             sample: Sample::default(),
             monitor: None,
@@ -50,7 +52,7 @@ impl<'a> Observer<'a> {
         database: Space,
     ) {
         self.pending.push(command);
-        self.last_command = Some(command);
+        self.listed.note_command(command);
         let monitors = &self.server.shared.tools.monitors;
         if monitors.is_active() && !command.has_flag("admin") {
             monitors.add(command, words, database, self.listed.address());
@@ -70,7 +72,8 @@ impl<'a> Observer<'a> {
         let count = count.min(self.pending.len());
         let slow_log = &self.server.shared.tools.slow_log;
         if count > 0 && slow_log.is_slow(time) {
-            slow_log.add(self.sample.words(&self.pending[..count]), time, &self.listed);
+            let run = Run { first: self.pending[0], count, time, client: self.listed.address() };
+            slow_log.add(run, &mut self.sample, &self.listed.details().name);
         }
         let nanos = time.as_nanos() as u64 / count.max(1) as u64;
         for command in self.pending.drain(..count) {
@@ -81,12 +84,17 @@ impl<'a> Observer<'a> {
         time
     }
 
+    pub(in crate::redis) fn is_status_old(&self) -> bool {
+        self.published.get() != Some(self.server.sweeps.get())
+    }
+
     /// Updates the line of `CLIENT LIST`.
     pub(in crate::redis) fn publish(&self, status: Status, user: Option<&str>) {
+        self.published.set(Some(self.server.sweeps.get()));
         let mut details = self.listed.details();
         details.status = status;
         details.is_monitor = self.monitor.is_some();
-        details.last_command = self.last_command.map(|command| (command.name, self.began));
+        details.last_active = Some(self.began);
         if details.user.as_deref() != user {
             details.user = user.map(str::to_owned);
         }

@@ -1,11 +1,15 @@
 //! `SLOWLOG`: the latest commands for which the clients of this node have waited long.
+//!
+//! On a busy node, every command is slow. So a new entry reuses the memory of the oldest one, and
+//! is formatted only when it is read.
 
+use super::lock;
 use super::redaction::{TOKEN_BYTES_MAX, Word, omitted};
-use super::{Listed, lock};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Command, reply_bytes};
+use flotilla_commands::Command;
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, UNIX_EPOCH};
@@ -28,13 +32,31 @@ pub(super) struct SlowLog {
 #[derive(Default)]
 struct Entries {
     /// Newest first.
-    replies: VecDeque<Value>,
+    list: VecDeque<Entry>,
     bytes: usize,
     next_id: i64,
 }
 
+/// Commands that have run together.
+#[derive(Clone, Copy)]
+pub(super) struct Run {
+    pub(super) first: &'static Command,
+    pub(super) count: usize,
+    pub(super) time: Duration,
+    pub(super) client: SocketAddr,
+}
+
+#[derive(Clone)]
+struct Entry {
+    id: i64,
+    unix_seconds: i64,
+    run: Run,
+    sample: Sample,
+    client_name: String,
+}
+
 /// The start of a running command. A copy keeps no large value alive, and reuses its memory.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Sample {
     starts: Vec<u8>,
     lengths: Vec<usize>,
@@ -55,42 +77,62 @@ impl SlowLog {
         (0..=time.as_micros() as i64).contains(&self.threshold_micros.load(Relaxed))
     }
 
-    pub(super) fn add(&self, words: Vec<Bytes>, time: Duration, client: &Listed) {
-        self.push([
-            Value::Integer(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as i64),
-            Value::Integer(time.as_micros() as i64),
-            Value::Array(words.into_iter().map(Value::Bulk).collect()),
-            Value::bulk(client.address()),
-            Value::bulk(&client.details().name),
-        ]);
-    }
-
-    fn push(&self, fields: impl IntoIterator<Item = Value>) {
+    /// Exchanges `sample` for an old one.
+    pub(super) fn add(&self, run: Run, sample: &mut Sample, name: &str) {
+        let unix_seconds = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as i64;
         let entries_max = self.entries_max.load(Relaxed) as usize;
         let mut entries = lock(&self.entries);
-        let id = Value::Integer(entries.next_id);
-        let reply = Value::Array([id].into_iter().chain(fields).collect());
+        let oldest = if entries.list.len() >= entries_max { entries.pop_oldest() } else { None };
+        let (spare, mut client_name) =
+            oldest.map(|oldest| (oldest.sample, oldest.client_name)).unwrap_or_default();
+        name.clone_into(&mut client_name);
+        let sample = std::mem::replace(sample, spare);
+        let entry = Entry { id: entries.next_id, unix_seconds, run, sample, client_name };
         entries.next_id += 1;
-        entries.bytes += reply_bytes(&reply);
-        entries.replies.push_front(reply);
-        while (entries.replies.len() > entries_max || entries.bytes > self.bytes_max)
-            && let Some(oldest) = entries.replies.pop_back()
-        {
-            entries.bytes -= reply_bytes(&oldest);
+        entries.bytes += entry.bytes();
+        entries.list.push_front(entry);
+        while entries.list.len() > entries_max || entries.bytes > self.bytes_max {
+            entries.pop_oldest();
         }
     }
 
     pub(super) fn latest(&self, count: usize) -> Value {
-        Value::Array(lock(&self.entries).replies.iter().take(count).cloned().collect())
+        let entries: Vec<Entry> = lock(&self.entries).list.iter().take(count).cloned().collect();
+        Value::Array(entries.into_iter().map(Entry::reply).collect())
     }
 
     pub(super) fn count(&self) -> usize {
-        lock(&self.entries).replies.len()
+        lock(&self.entries).list.len()
     }
 
     pub(super) fn clear(&self) {
         let mut entries = lock(&self.entries);
         *entries = Entries { next_id: entries.next_id, ..Entries::default() };
+    }
+}
+
+impl Entries {
+    fn pop_oldest(&mut self) -> Option<Entry> {
+        self.list.pop_back().inspect(|oldest| self.bytes -= oldest.bytes())
+    }
+}
+
+impl Entry {
+    fn bytes(&self) -> usize {
+        let Sample { starts, lengths, .. } = &self.sample;
+        let sample_bytes = starts.capacity() + lengths.capacity() * size_of::<usize>();
+        size_of::<Entry>() + sample_bytes + self.client_name.capacity()
+    }
+
+    fn reply(self) -> Value {
+        Value::Array(vec![
+            Value::Integer(self.id),
+            Value::Integer(self.unix_seconds),
+            Value::Integer(self.run.time.as_micros() as i64),
+            Value::Array(self.sample.words(self.run).into_iter().map(Value::Bulk).collect()),
+            Value::bulk(self.run.client),
+            Value::bulk(self.client_name),
+        ])
     }
 }
 
@@ -111,19 +153,19 @@ impl Sample {
         self.lengths.clear();
     }
 
-    /// The sample is of the first of `commands`, which have run together.
-    pub(super) fn words(&self, commands: &[&Command]) -> Vec<Bytes> {
+    /// The sample is of the first command of `run`.
+    fn words(&self, run: Run) -> Vec<Bytes> {
         let mut rest = &self.starts[..];
         let mut words = Vec::new();
         for (position, &length) in self.lengths.iter().enumerate() {
             let start = rest.split_off(..length.min(SAMPLED_BYTES_MAX)).expect("it was sampled");
-            words.push(Word { position, start, length }.shown(commands[0], WORD_BYTES_MAX));
+            words.push(Word { position, start, length }.shown(run.first, WORD_BYTES_MAX));
         }
         if self.omitted_words > 0 {
             words.push(omitted(self.omitted_words, "arguments"));
         }
-        if commands.len() > 1 {
-            words.push(omitted(commands.len() - 1, "commands"));
+        if run.count > 1 {
+            words.push(omitted(run.count - 1, "commands"));
         }
         words
     }
@@ -136,8 +178,10 @@ mod tests {
     #[test]
     fn memory_limits_the_entries() {
         let log = SlowLog::new(35_000);
+        let first = Command::named(b"get").unwrap();
+        let run = Run { first, count: 1, time: Duration::ZERO, client: ([0; 4], 0).into() };
         for _ in 0..10 {
-            log.push([Value::bulk("x".repeat(10_000))]);
+            log.add(run, &mut Sample::default(), &"x".repeat(10_000));
         }
         assert_eq!(log.count(), 3);
     }
