@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const COLUMNS_MAX: usize = 100;
 
 /// Crates whose code must be deterministic.
-const DETERMINISTIC: &[&str] = &["types", "consensus", "node", "api", "storage"];
+const DETERMINISTIC: &[&str] = &["types", "consensus", "node", "api", "lua", "commands", "storage"];
 /// Files of these crates that may use files and threads. `memtable.rs` has a hash map, whose order
 /// nothing depends on.
 const EXCEPTIONS: &[&str] = &[
@@ -22,8 +22,11 @@ const EXCEPTIONS: &[&str] = &[
     "crates/storage/src/store/recent/tests.rs",
 ];
 /// Libraries, and the only place that may use each.
-const LIBRARIES: &[(&str, &str)] =
-    &[("lsm_tree::", "crates/storage/src/store/engine/"), ("raft::", "crates/consensus/")];
+const LIBRARIES: &[(&str, &str)] = &[
+    ("lsm_tree::", "crates/storage/src/store/engine/"),
+    ("raft::", "crates/consensus/"),
+    ("mlua::", "crates/lua/"),
+];
 
 /// Forbidden in deterministic code.
 const FORBIDDEN: &[&str] = &[
