@@ -15,6 +15,8 @@ const DETERMINISTIC: &[&str] = &["types", "consensus", "node", "api", "lua", "co
 /// Files of these crates that may use files and threads. `memtable.rs` has a hash map, whose order
 /// nothing depends on.
 const EXCEPTIONS: &[&str] = &[
+    "crates/commands/src/golden.rs",
+    "crates/lua/src/tests/limits.rs",
     "crates/storage/src/disk/file_disk.rs",
     "crates/storage/src/store/engine/mod.rs",
     "crates/storage/src/store/engine/tests.rs",
