@@ -153,3 +153,16 @@ fn state_shrinks_and_runs_again_after_a_stop() {
     assert_eq!(script.run(&mut host(), &[], &[]), Ok(Value::Integer(500_001)));
     assert!(script.bytes() < 64 << 10, "{}", script.bytes());
 }
+
+#[test]
+fn collection_in_the_hook_keeps_the_slots_of_a_large_function() {
+    // The hook collects between `rep` and `type`, while few slots are in use.
+    let locals: String = (1..=190).map(|number| format!("local v{number} = {number} ")).collect();
+    let sum: String = (1..=190).map(|number| format!(" + v{number}")).collect();
+    let text = format!(
+        "local live = ('x'):rep(3e5)
+        type(('y'):rep(3e5))
+        {locals} type(1) return 0{sum}"
+    );
+    assert_eq!(run_without_time_limit(&text), Ok(Value::Integer(190 * 191 / 2)));
+}

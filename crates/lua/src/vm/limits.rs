@@ -1,7 +1,7 @@
 //! Counts the work and the memory of a run.
 
 use super::heap::Heap;
-use super::{Error, Lua, Result};
+use super::{Error, Index, Lua, Result};
 use crate::library::Settings;
 use crate::{Host, Stopped};
 use std::cell::RefMut;
@@ -12,6 +12,8 @@ const BYTES_PER_UNIT: usize = 64;
 /// One instruction can read the whole heap, such as a comparison of long strings. So a large heap
 /// gets fewer instructions between two checks.
 const READ_BYTES_PER_CHECK: usize = 128 << 20;
+/// The most slots that a Lua function uses: `MAXSTACK` of the interpreter.
+const FUNCTION_SLOTS_MAX: Index = 250;
 
 /// Memory of Rust values. It counts towards the script's limit until this is dropped.
 pub(crate) struct Reservation<'a> {
@@ -92,6 +94,9 @@ impl<'a> Lua<'a> {
     /// The work of the hook.
     pub(super) fn check_limits(&self) -> Result<()> {
         self.charge(UNITS_PER_CHECK + self.heap.uncharged_bytes.take() / BYTES_PER_UNIT)?;
+        // Between the two calls of `f(g())`, a hook hides the higher slots of the interrupted
+        // function. The collector would free them, and the function would write beyond its stack.
+        self.require_slots(FUNCTION_SLOTS_MAX - self.height())?;
         self.collect_if_due()?;
         self.schedule_check();
         Ok(())
