@@ -92,3 +92,19 @@ fn checksum(key: &Key, body: &[u8]) -> [u8; 4] {
     let parts = [&[key.space().number()], key.as_bytes(), body];
     parts.into_iter().fold(0, crc32c::crc32c_append).to_le_bytes()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursor_keeps_its_bytes_and_belongs_to_one_key() {
+        let text = "AccGAAAAAAAAAQIAAAAAAAAABJ-fBA";
+        let cursor =
+            ItemCursor { version: Version(1735), position: vec![1, 2, 0, 0, 0, 0, 0, 0, 0] };
+        let key = Key::new("q").expect("a key");
+        assert_eq!(cursor.encode(&key), text);
+        assert_eq!(ItemCursor::decode(text.as_bytes(), &key), Some(cursor));
+        assert_eq!(ItemCursor::decode(text.as_bytes(), &Key::new("r").expect("a key")), None);
+    }
+}
