@@ -171,3 +171,19 @@ fn scripts_that_wait_for_large_replies_run_once_and_in_order() {
         server.stop().await;
     });
 }
+
+#[test]
+fn read_of_a_collection_waits_for_memory() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with_limit(directory.path(), 8 << 20).await;
+        let mut client = Client::open(address).await;
+        client.expect(&format!("RPUSH list {} -> :1", "x".repeat(20_000))).await;
+        // This reply fills the memory until the node closes its client.
+        let mut idle = TcpStream::connect(address).await.expect("a connection");
+        let echo = encode_command(&["ECHO", &"x".repeat(7 << 20)]);
+        idle.write_all(&echo).await.expect("an open connection");
+        assert_eq!(idle.read_u8().await.expect("a reply"), b'$');
+        client.expect("LRANGE list 0 -1 -> *1 $20000").await;
+        server.stop().await;
+    });
+}

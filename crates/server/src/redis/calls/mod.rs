@@ -24,7 +24,7 @@ pub(super) enum CallError {
     /// Nothing was applied.
     Refused(Value),
     Failed(Failure),
-    /// It was not sent, because other replies of its pipeline must be read first.
+    /// It has had no effect. Other replies of its pipeline must be read first.
     Postponed,
     /// The executor's reply does not belong to the call.
     Unexpected,

@@ -5,7 +5,7 @@
 //! If a call is refused, its commands run one by one.
 
 use super::{CallError, run};
-use crate::redis::requests::unexpected;
+use crate::redis::requests::{MEMORY_WAIT_MAX, unexpected};
 use crate::redis::session::Session;
 use crate::redis::stream::{Stream, StreamError};
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use flotilla_types::Slot;
 use futures_util::future::join_all;
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::time::Instant;
 use tokio::sync::Semaphore;
 
 /// Calls of one pipeline that may be producing large replies. Each has its own limit.
@@ -54,8 +55,8 @@ pub(in crate::redis) async fn run_pipeline(
             Ok(values) => std::mem::replace(&mut values[at], Value::Null),
             Err(error) if room.is_ok() && runs_again(error, request) => {
                 room = stream.make_room().await;
-                let mut alone = session.call_of(vec![request.commands[at].clone()]);
-                match run(&mut alone, session).await {
+                let alone = session.call_of(vec![request.commands[at].clone()]);
+                match Box::pin(run_alone(alone, session)).await {
                     Ok(mut values) => values.pop().unwrap_or_else(unexpected),
                     Err(error) => error.reply(server),
                 }
@@ -84,9 +85,29 @@ async fn run_in_parallel(
         }
         let values = run(request, session).await?;
         held_bytes.set(held_bytes.get() + values.iter().map(reply_bytes).sum::<usize>());
+        // An earlier read may have to wait for this memory.
+        if held_bytes.get() > session.server.reply_share() && request.is_read_only() {
+            return Err(CallError::Postponed);
+        }
         Ok(values)
     });
     join_all(calls).await
+}
+
+/// A read waits until there is memory for its reply, like a get.
+async fn run_alone(
+    mut request: CallRequest,
+    session: &Session<'_>,
+) -> Result<Vec<Value>, CallError> {
+    match run(&mut request, session).await {
+        Err(error) if error.lacks_space() && request.is_read_only() => {}
+        result => return result,
+    }
+    let read = async || match run(&mut request.clone(), session).await {
+        Err(CallError::Failed(failure)) => Err(failure),
+        result => Ok(result),
+    };
+    session.server.options.unread.retry(Instant::now() + MEMORY_WAIT_MAX, read).await?
 }
 
 fn runs_again(error: &CallError, request: &CallRequest) -> bool {
