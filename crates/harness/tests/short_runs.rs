@@ -242,7 +242,7 @@ fn expiry_events() {
 #[test]
 #[ignore = "needs root, a memory cgroup and crates/harness/apps/install"]
 fn job_queues() {
-    expect_no_faults("job-queues --duration 1s --pause 3s");
+    expect_no_faults("job-queues --duration 1s --pause 3s --think-time 500ms");
 }
 
 #[test]
