@@ -91,6 +91,8 @@ pub struct Scenario {
     pub workload: WorkloadConfig,
     /// Clients of the bank.
     pub tellers: u32,
+    /// Otherwise, only some runs with splits restore their backup.
+    pub must_restore: bool,
     /// A fault that is listed twice occurs twice as often.
     pub faults: Vec<Fault>,
     /// Mean time between two faults.
@@ -152,6 +154,7 @@ impl Scenario {
             },
             workload: draw_workload(&mut rng),
             tellers: 0,
+            must_restore: family == Family::Calls && seed % 8 == 1,
             faults: Vec::new(),
             fault_interval: Duration::from_millis(rng.between(1_000, 5_000)),
             fault_time: Duration::from_secs(rng.between(60, 75)),

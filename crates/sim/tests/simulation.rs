@@ -33,6 +33,7 @@ fn first_seed(fault: PlantedFault) -> u64 {
         PlantedFault::ExpiredKeysKept => 9,
         PlantedFault::StartNotConfirmed => 7,
         PlantedFault::AbortOnSilence => 3,
+        PlantedFault::SweepWithoutCheck => 1,
         _ => 0,
     }
 }

@@ -22,14 +22,18 @@ use std::time::Duration;
 
 const RESTORE_FAULT_TIME: Duration = Duration::from_secs(8);
 
+/// After `latest`, a backup does not replace an earlier one.
 pub(super) async fn back_up(
     port: Rc<Port>,
     longest: Rc<RefCell<Vec<Block>>>,
+    latest: Option<Moment>,
 ) -> Result<(), String> {
     while !port.is_ending.get() || longest.borrow().is_empty() {
         if let Some((blocks, end, places)) = take(&port).await? {
             check(&keys_of(&blocks)?, &end, &places, &port.truth.borrow())?;
-            if blocks.len() > longest.borrow().len() {
+            let is_in_time = latest.is_none_or(|latest| port.now.get() <= latest);
+            let kept = longest.borrow().len();
+            if kept == 0 || (is_in_time && blocks.len() > kept) {
                 longest.replace(blocks);
             }
         }

@@ -171,7 +171,9 @@ impl World {
             self.spawn(WATCH, watchers::watch);
         }
         let longest = Rc::clone(&self.feeds.backup);
-        self.spawn(BACKUP, |port| backups::back_up(port, longest));
+        // Sweeps must follow the backup that is restored.
+        let latest = self.calls.as_ref().map(|_| Moment(0) + self.scenario.fault_time * 2 / 3);
+        self.spawn(BACKUP, |port| backups::back_up(port, longest, latest));
     }
 
     fn spawn<F: Future<Output = Result<(), String>> + 'static>(
@@ -298,10 +300,7 @@ impl World {
         }
         self.check_truth().map_err(|detail| Violation::new(WATCH, detail))?;
         // It takes as long as the run itself.
-        if self.scenario.family.reshards() && self.rng.faults.chance(3, 4) {
-            Ok(())
-        } else {
-            self.restore_elsewhere()
-        }
+        let may_skip = self.scenario.family.reshards() && !self.scenario.must_restore;
+        if may_skip && self.rng.faults.chance(3, 4) { Ok(()) } else { self.restore_elsewhere() }
     }
 }
