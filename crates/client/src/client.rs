@@ -14,14 +14,20 @@ use flotilla_types::Outcome;
 use http_body_util::{BodyExt, Channel, Either, Full};
 use hyper::Method;
 use hyper::client::conn::http1;
+use hyper::header::{CONTENT_LENGTH, EXPECT, HeaderValue};
 use hyper::http::response::Parts;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::Notify;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
 const UPLOAD_TIME_MAX: Duration = Duration::from_hours(365 * 24);
+
+type Body = Either<Full<Bytes>, Channel<Bytes>>;
 
 /// A list of endpoints, and the time that a request may take.
 #[derive(Clone, Debug)]
@@ -260,7 +266,7 @@ impl Client {
         endpoint: &Endpoint,
         untried: &mut Vec<SocketAddr>,
         request: &Request,
-        body: Either<Full<Bytes>, Channel<Bytes>>,
+        body: Body,
         time: AttemptTime,
     ) -> Result<(Parts, ResponseStream), ClientError> {
         let socket = self.connect(endpoint, untried, time.read_by).await?;
@@ -276,7 +282,14 @@ impl Client {
         for (name, value) in &request.headers {
             message = message.header(*name, value);
         }
-        let message = message.body(body).map_err(ClientError::InvalidRequest)?;
+        let mut message = message.body(body).map_err(ClientError::InvalidRequest)?;
+        let sending = request
+            .expects_continue
+            .then(|| send_after_continue(&mut message, request.body.clone(), by));
+        let timeout = async {
+            let by = if let Some(sending) = sending { sending.await.unwrap_or(by) } else { by };
+            sleep_until(by).await;
+        };
         let exchange = async {
             let (mut sender, connection) = http1::handshake(Socket(socket)).await?;
             let driver = tokio::spawn(connection);
@@ -286,11 +299,39 @@ impl Client {
                 ResponseStream { endpoint: endpoint.clone(), body, driver, timeout: self.timeout },
             ))
         };
-        let response = timeout_at(by, exchange)
-            .await
-            .map_err(|_| ClientError::TimedOut { endpoint: endpoint.clone() })?;
-        response.map_err(|error| ClientError::of_exchange(endpoint, error))
+        tokio::select! {
+            biased;
+            response = exchange => {
+                response.map_err(|error| ClientError::of_exchange(endpoint, error))
+            }
+            () = timeout => Err(ClientError::TimedOut { endpoint: endpoint.clone() }),
+        }
     }
+}
+
+/// The task returns the new deadline of the response. It outlives an early refusal, because the
+/// end of an incomplete body would close the connection before that is read.
+fn send_after_continue(
+    message: &mut hyper::Request<Body>,
+    body: Bytes,
+    by: Instant,
+) -> JoinHandle<Instant> {
+    let time = by.saturating_duration_since(Instant::now());
+    let (mut sender, channel) = Channel::new(1);
+    *message.body_mut() = Either::Right(channel);
+    message.headers_mut().insert(CONTENT_LENGTH, body.len().into());
+    message.headers_mut().insert(EXPECT, HeaderValue::from_static("100-continue"));
+    let continued = Arc::new(Notify::new());
+    let notifier = continued.clone();
+    hyper::ext::on_informational(message, move |_| notifier.notify_one());
+    tokio::spawn(async move {
+        if timeout_at(by, continued.notified()).await.is_err() {
+            return by;
+        }
+        // The exchange reports a closed connection.
+        let _ = sender.send_data(body).await;
+        Instant::now() + time
+    })
 }
 
 /// Limits of one endpoint. It gets half of the time that is left, because it may hang. A write that

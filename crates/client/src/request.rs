@@ -14,6 +14,7 @@ pub struct Request {
     pub(crate) headers: Vec<(&'static str, String)>,
     pub(crate) body: Bytes,
     is_endless: bool,
+    pub(crate) expects_continue: bool,
 }
 
 impl Request {
@@ -25,6 +26,7 @@ impl Request {
             headers: Vec::new(),
             body: Bytes::new(),
             is_endless: false,
+            expects_continue: false,
         }
     }
 
@@ -53,6 +55,14 @@ impl Request {
     #[must_use]
     pub fn endless(self) -> Request {
         Request { is_endless: true, ..self }
+    }
+
+    /// Sends the body only after `100 Continue`, when the server's timeout has begun. Otherwise, a
+    /// node that wakes from a pause would execute a request that its client has given up long ago.
+    /// The client's timeout then starts again, so that it ends after the server's.
+    #[must_use]
+    pub fn expect_continue(self) -> Request {
+        Request { expects_continue: true, ..self }
     }
 
     pub(crate) fn is_write(&self) -> bool {

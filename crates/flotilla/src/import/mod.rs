@@ -368,6 +368,7 @@ impl ImportPlan {
         let request = Request::new(Method::POST, "/v1/batch")
             .in_database(space)
             .header("content-type", "application/json")
+            .expect_continue()
             .body(body);
         let response =
             self.client().send(&request).await.and_then(|response| response.into_success());
@@ -451,6 +452,10 @@ mod tests {
                     let mut bytes = [0; 4096];
                     let count = stream.read(&mut bytes).await.expect("a request");
                     text += std::str::from_utf8(&bytes[..count]).expect("text");
+                    if text.ends_with("\r\n\r\n") {
+                        let line = b"HTTP/1.1 100 Continue\r\n\r\n";
+                        stream.write_all(line).await.expect("the client reads");
+                    }
                 }
                 received
                     .borrow_mut()
@@ -523,6 +528,22 @@ mod tests {
                 "{\"ops\":[\n{\"put\":{\"key\":\"a\",\"value\":\"1\"}},\n\
                  {\"put\":{\"key\":\"a\",\"value\":\"2\"}}]}\n"
             );
+        });
+    }
+
+    #[test]
+    fn paused_node_gets_no_batch_that_it_could_apply_later() {
+        run(async {
+            let paused = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+            let mut import = import(paused.local_addr().expect("bound").into(), false);
+            import.plan.timeout = Duration::from_secs(1);
+            import.plan.retry_for = Duration::ZERO;
+            import.write(put(1, "k", "outdated")).await.expect("queued");
+            import.finish().await.expect_err("no response");
+            let (mut stream, _) = paused.accept().await.expect("a client");
+            let mut text = String::new();
+            stream.read_to_string(&mut text).await.expect("a request");
+            assert!(text.starts_with("POST") && !text.contains("outdated"), "{text}");
         });
     }
 
