@@ -52,6 +52,12 @@ impl Drop for Source {
     }
 }
 
+fn interrupt(import: Child) -> (i32, String, String) {
+    let kill = format!("kill -INT {}", import.id());
+    Command::new("sh").args(["-c", &kill]).status().expect("a signal");
+    outcome(import.wait_with_output().expect("an end"))
+}
+
 #[test]
 #[ignore = "needs redis-server"]
 fn follow_under_writes_gives_equal_contents_and_deadlines() {
@@ -77,10 +83,9 @@ fn follow_under_writes_gives_equal_contents_and_deadlines() {
     ] {
         source.redis.run(line);
     }
-    let interrupt = format!("kill -INT {}", import.id());
-    Command::new("sh").args(["-c", &interrupt]).status().expect("a signal");
-    let result = outcome(import.wait_with_output().expect("an end"));
-    assert_eq!(result, (0, String::new(), String::new()));
+    let (code, out, error) = interrupt(import);
+    assert_eq!((code, &*out, error.lines().count()), (0, "", 1), "{error}");
+    assert!(error.starts_with("Following changes"), "{error}");
     source.redis.assert_equals(&mut Redis::at(cluster.redis_address()));
 
     let url = format!("redis://{}", source.address);
@@ -98,6 +103,26 @@ fn follow_fails_if_it_may_miss_changes() {
         let (code, _, error) = outcome(import.wait_with_output().expect("an end"));
         assert!(code == 1 && error.contains("incomplete") && error.contains(expected), "{error}");
     }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn follow_fails_after_changes_that_tracking_does_not_report() {
+    let cluster = Cluster::small();
+    let mut source = Source::start(&cluster, "");
+    let primary = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let demote = format!("REPLICAOF 127.0.0.1 {}", primary.local_addr().expect("bound").port());
+    for (line, expected) in [("SWAPDB 0 1", "SWAPDB"), (&demote, "become a replica")] {
+        let import = source.follow(&cluster, |_| ());
+        source.redis.run(line);
+        let (code, _, error) = interrupt(import);
+        assert!(code == 1 && error.contains(expected), "{error}");
+        Redis::at(cluster.redis_address()).run("FLUSHALL");
+    }
+    let url = format!("redis://{}", source.address);
+    assert!(cluster.run(&["import", "--from", &url, "--follow"]).2.contains("needs the primary"));
+    let (code, _, error) = cluster.run(&["import", "--from", &url]);
+    assert!(code == 0 && error.contains("is a replica"), "{error}");
 }
 
 #[test]

@@ -46,6 +46,16 @@ pub(super) async fn run(args: &ImportArgs, url: &str) -> Result<(), CommandError
     if redis.info("cluster").await?.contains("cluster_enabled:1") {
         warn(format!("{address} is one node of a Redis Cluster: import each primary in turn"));
     }
+    if is_replica(&mut redis).await? {
+        let risk = format!("{address} is a replica, so it may lack the latest writes");
+        if args.follow {
+            return Err(anyhow!("{risk}: --follow needs the primary").into());
+        }
+        warn(risk);
+    }
+    if has_expiring_fields(&redis.info("keyspace").await?) {
+        warn("some hash fields in Redis have deadlines: their copies never expire");
+    }
     let mode = if args.follow { Mode::Follow } else { Mode::Once };
     let copier = Copier::new(redis, Import::new(args.plan(), 0), mode).await?;
     let mut migration = Migration {
@@ -60,6 +70,18 @@ pub(super) async fn run(args: &ImportArgs, url: &str) -> Result<(), CommandError
     let ImportCount { written, skipped, expired, .. } = count;
     args.print_summary(count, written + skipped + expired, result.is_ok())?;
     Ok(result?)
+}
+
+async fn is_replica(redis: &mut Connection) -> anyhow::Result<bool> {
+    Ok(redis.info("replication").await?.contains("role:slave"))
+}
+
+/// Redis and Valkey have different names for the number of such hashes.
+fn has_expiring_fields(keyspace: &str) -> bool {
+    let mut fields = keyspace.split([',', '\r']).filter_map(|field| field.split_once('='));
+    fields.any(|(name, count)| {
+        matches!(name, "subexpiry" | "keys_with_volatile_items") && count != "0"
+    })
 }
 
 fn address_of(args: &ImportArgs, url: &str) -> Result<Address, String> {
@@ -97,7 +119,9 @@ impl Migration<'_> {
             error = changes.failure() => Err(error),
             followed = self.follow(&changes, &interruption) => followed,
         };
-        followed.context("the copy is incomplete; empty its databases before you start again")?;
+        followed.context(
+            "the copy is incomplete; delete the copied keys from Flotilla before you start again",
+        )?;
         self.report_left_out()?;
         self.compare_counts().await
     }
@@ -146,8 +170,10 @@ impl Migration<'_> {
     }
 
     async fn follow(&mut self, changes: &Changes, interruption: &Notify) -> anyhow::Result<()> {
+        let swaps = self.swap_statistics().await?;
         self.copy_all(interruption).await?;
-        note("Following changes. To finish, stop all writers of Redis, then press Ctrl-C once.");
+        // Also without a terminal: a script must not send its signal earlier.
+        eprintln!("Following changes. To finish, stop all writers of Redis, then press Ctrl-C.");
         let spinner = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
         spinner.enable_steady_tick(TICK_INTERVAL);
         while tokio::time::timeout(Duration::ZERO, interruption.notified()).await.is_err() {
@@ -157,7 +183,15 @@ impl Migration<'_> {
         spinner.set_message("copying streams with consumer groups");
         self.copier.copy_groups().await?;
         self.copier.import.finish().await?;
+        ensure!(self.swap_statistics().await? == swaps, "Redis has run SWAPDB during the copy");
+        ensure!(!is_replica(&mut self.copier.redis).await?, "Redis has become a replica");
         self.check_writers_stopped(changes).await
+    }
+
+    /// Tracking does not report `SWAPDB`.
+    async fn swap_statistics(&mut self) -> anyhow::Result<Option<String>> {
+        let info = self.copier.redis.info("commandstats").await?;
+        Ok(info.lines().find(|line| line.starts_with("cmdstat_swapdb:")).map(str::to_owned))
     }
 
     async fn copy_changes(
@@ -246,5 +280,17 @@ impl Migration<'_> {
 fn note(text: &str) {
     if std::io::stderr().is_terminal() {
         eprintln!("{text}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deadlines_of_hash_fields_are_noticed() {
+        assert!(has_expiring_fields("db0:keys=2,expires=0,subexpiry=10\r\n"));
+        assert!(has_expiring_fields("db0:keys=2,keys_with_volatile_items=1\r\n"));
+        assert!(!has_expiring_fields("db0:keys=2,expires=1,subexpiry=0\r\ndb1:keys=1\r\n"));
     }
 }
