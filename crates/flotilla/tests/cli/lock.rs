@@ -55,6 +55,16 @@ fn every_end_of_command_releases_lock() {
 }
 
 #[test]
+fn lock_is_held_until_children_have_handled_signal() {
+    let cluster = Cluster::small();
+    let worker = "trap 'sleep 1; touch saved; exit' TERM; (echo; exec sleep 60) & wait";
+    let holder = hold(&cluster, "5m", &format!("({worker}); true"));
+    Command::new("sh").args(["-c", &format!("kill {}", holder.id())]).status().expect("a signal");
+    cluster.succeed(&["lock", "l", "--", "test", "-e", "saved"]);
+    assert_eq!(finish(holder).0, 128 + libc::SIGTERM);
+}
+
+#[test]
 #[ignore = "waits for leases"]
 fn loss_of_lock_stops_command_and_its_children() {
     let mut cluster = Cluster::small();

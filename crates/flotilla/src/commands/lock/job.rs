@@ -9,7 +9,11 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::process::{Child, Command, ExitCode};
+use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// No signal reports the end of the command's children.
+const GROUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The signals that ask this process to end.
 pub(super) struct Signals {
@@ -25,6 +29,7 @@ pub(super) struct Job {
     child: Child,
     signals: Signals,
     child_changed: Signal,
+    is_stopping: bool,
     /// Set once the command has the terminal.
     terminal: Option<File>,
 }
@@ -60,32 +65,58 @@ impl Job {
             // SAFETY: ignoring a signal runs no code.
             unsafe { libc::signal(suspension, libc::SIG_IGN) };
         }
-        Ok(Job { child, signals, child_changed, terminal: None })
+        Ok(Job { child, signals, child_changed, is_stopping: false, terminal: None })
     }
 
     /// Passes signals on until the command ends. Returns its exit code, as a shell reports it.
+    ///
+    /// After a signal, it waits for the whole group: a shell dies at once, while its child may
+    /// still finish its work.
     pub(super) async fn wait(&mut self) -> io::Result<ExitCode> {
         loop {
+            let mut exit_code = None;
             match self.state()? {
-                (libc::CLD_EXITED, code) => return Ok(ExitCode::from(code as u8)),
+                (libc::CLD_EXITED, code) => exit_code = Some(code as u8),
                 (libc::CLD_KILLED | libc::CLD_DUMPED, signal) => {
-                    return Ok(ExitCode::from(128 + signal as u8));
+                    self.is_stopping = true;
+                    exit_code = Some(128 + signal as u8);
                 }
                 (libc::CLD_STOPPED, libc::SIGTTIN | libc::SIGTTOU) => self.lend_terminal(),
                 (libc::CLD_STOPPED, libc::SIGTSTP) => self.signal(libc::SIGCONT),
                 _ => {}
             }
+            if let Some(code) = exit_code
+                && !(self.is_stopping && self.is_group_running())
+            {
+                return Ok(ExitCode::from(code));
+            }
             tokio::select! {
                 _ = self.child_changed.recv() => {}
-                signal = self.signals.next() => {
-                    self.signal(signal);
-                    self.signal(libc::SIGCONT);
-                }
+                () = tokio::time::sleep(GROUP_POLL_INTERVAL), if exit_code.is_some() => {}
+                signal = self.signals.next() => self.stop(signal),
             }
         }
     }
 
-    pub(super) fn signal(&self, signal: i32) {
+    pub(super) fn stop(&mut self, signal: i32) {
+        self.is_stopping = true;
+        self.signal(signal);
+        self.signal(libc::SIGCONT);
+    }
+
+    /// `killpg` cannot tell, because it also finds zombies.
+    fn is_group_running(&self) -> bool {
+        let group = self.group().to_string();
+        std::fs::read_dir("/proc").into_iter().flatten().flatten().any(|process| {
+            let stat = std::fs::read(process.path().join("stat")).unwrap_or_default();
+            let stat = String::from_utf8_lossy(&stat);
+            let (_, after_name) = stat.rsplit_once(") ").unwrap_or_default();
+            let fields: Vec<&str> = after_name.split(' ').take(3).collect();
+            matches!(fields[..], [state, _parent, own] if state != "Z" && own == group)
+        })
+    }
+
+    fn signal(&self, signal: i32) {
         // SAFETY: the call uses no memory.
         unsafe { libc::killpg(self.group(), signal) };
     }

@@ -109,9 +109,9 @@ impl LockArgs {
             cause = lease.keep() => cause,
             code = job.wait() => return Ok(code?),
         };
-        job.signal(libc::SIGTERM);
+        job.stop(libc::SIGTERM);
         let _ = timeout_at(lease.end_of_grace(), job.wait()).await;
-        job.signal(libc::SIGKILL);
+        job.stop(libc::SIGKILL);
         Err(cause.context("the lock is lost, so the command was stopped"))
     }
 }
