@@ -16,6 +16,6 @@ commands! {
         "touch", -2, ALL, "readonly fast", "key...",
             "The same as EXISTS", Parse(|a| a.each(Head, Shape::Count));
         "type", 2, ONE, "readonly fast", "key",
-            "Returns string or none", Parse(|a| a.each(Head, Shape::Type));
+            "Returns the type, or none", Parse(|a| a.each(Head, Shape::Type));
     }
 }
