@@ -25,27 +25,21 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// The commands whose reply is the only record of the elements that a client has taken.
 const POPS: &[&str] = &[
-    "lpop",
-    "rpop",
-    "lmpop",
-    "spop",
-    "zpopmin",
-    "zpopmax",
-    "zmpop",
-    "xreadgroup",
-    "blpop",
-    "brpop",
-    "blmpop",
-    "bzpopmin",
-    "bzpopmax",
-    "bzmpop",
+    "lpop", "rpop", "lmpop", "spop", "zpopmin", "zpopmax", "zmpop", "blpop", "brpop", "blmpop",
+    "bzpopmin", "bzpopmax", "bzmpop",
 ];
-/// Their element stays in the second list, also if their reply is lost.
-const MOVES: &[&str] = &["lmove", "rpoplpush", "blmove", "brpoplpush"];
+/// Their element stays in the second list or pending, also if their reply is lost.
+const MOVES: &[&str] = &["lmove", "rpoplpush", "blmove", "brpoplpush", "xreadgroup"];
 
 /// Whether the call pops outside of a script.
 pub fn needs_receipt(request: &CallRequest) -> bool {
     has_any(request, POPS) || has_any(request, MOVES)
+}
+
+fn only_moves(request: &CallRequest) -> bool {
+    let has_noack =
+        request.commands.iter().flatten().any(|word| word.eq_ignore_ascii_case(b"noack"));
+    !has_any(request, POPS) && !has_noack && !request.has_script()
 }
 
 fn has_any(request: &CallRequest, commands: &[&str]) -> bool {
@@ -69,7 +63,7 @@ pub async fn call_with_receipt(
         let failure = match call(node, request).await {
             Err(failure) if failure.outcome == Outcome::Unknown => failure,
             // A move writes its element twice. One that fits only once must not block its queue.
-            Ok(CallReply::Refused(_)) if !has_any(request, POPS) && !request.has_script() => {
+            Ok(CallReply::Refused(_)) if only_moves(request) => {
                 request.receipt = None;
                 return call(node, request).await;
             }

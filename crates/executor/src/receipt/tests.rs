@@ -123,3 +123,13 @@ fn only_a_move_gives_up_its_receipt_to_fit() {
     let result = call_with_receipt(&node, &mut request, 7).now_or_never();
     assert_eq!((result, request.receipt), (Some(Ok(job())), None));
 }
+
+#[test]
+fn group_read_is_a_move_if_its_entries_stay_pending() {
+    for (option, is_move) in [("COUNT 9", true), ("NOACK", false)] {
+        let text = format!("XREADGROUP GROUP g c {option} STREAMS s >");
+        let commands = vec![text.split(' ').map(|word| word.to_owned().into()).collect()];
+        let request = CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands);
+        assert_eq!(only_moves(&request), is_move);
+    }
+}
