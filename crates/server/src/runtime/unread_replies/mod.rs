@@ -19,6 +19,9 @@ use tokio::sync::Semaphore;
 
 const TOO_MANY_UNREAD: &str =
     "clients of this node have too many unread bytes of replies: try again shortly";
+/// Replies of calls may exceed their share by this much. Then large ones are dropped.
+const CALL_EXCESS_BYTES_MAX: usize = 32 << 20;
+const LARGE_CALL_BYTES: usize = 64 << 10;
 /// Reads that are repeated at the same time.
 const RETRIES_MAX: usize = 2;
 const PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -134,7 +137,10 @@ impl UnreadReplies {
                 failed @ Reply::Failed(_) => failed,
                 reply => Reply::Stale { lag_ms, reply: Box::new(reply) },
             },
-            // The call may have written, so its reply is never refused.
+            // The call may have written, so dropping its reply is the last resort.
+            Reply::Called(body) if body.len() > LARGE_CALL_BYTES && self.is_far_beyond_share() => {
+                Reply::Failed(Failure::unknown(FailureReason::Overloaded, TOO_MANY_UNREAD))
+            }
             Reply::Called(body) if body.len() > SMALL_BYTES_MAX => {
                 Reply::Called(self.reads.charge(body.len()).attach(body))
             }
@@ -153,6 +159,10 @@ impl UnreadReplies {
             }
             other => other,
         }
+    }
+
+    fn is_far_beyond_share(&self) -> bool {
+        self.reads.used().saturating_sub(self.reads.bytes_max()) > CALL_EXCESS_BYTES_MAX
     }
 
     fn add_watched(&self, shards: &mut [Watched]) -> bool {
@@ -239,6 +249,18 @@ mod tests {
         assert_eq!(unread.add_reply(page(4)), page(4));
         let replies = [page(2), page(1), value(100_000)].map(|reply| unread.add_reply(reply));
         assert_eq!(replies, [page(2), Reply::Failed(too_many_unread()), value(100_000)]);
+    }
+
+    #[test]
+    fn only_large_replies_of_calls_are_dropped_far_beyond_the_share() {
+        let unread = UnreadReplies::new(100_000);
+        let add = |length: usize| unread.add_reply(Reply::Called(vec![0u8; length].into()));
+        let held = [add(CALL_EXCESS_BYTES_MAX), add(200_000), add(LARGE_CALL_BYTES)];
+        assert!(held.iter().all(|reply| matches!(reply, Reply::Called(_))));
+        let unknown = Failure::unknown(FailureReason::Overloaded, TOO_MANY_UNREAD);
+        assert_eq!(add(200_000), Reply::Failed(unknown));
+        drop(held);
+        assert!(matches!(add(200_000), Reply::Called(_)));
     }
 
     #[test]
