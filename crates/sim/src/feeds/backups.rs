@@ -198,6 +198,7 @@ impl World {
         let mut scenario = Scenario::draw(seed, self.scenario.plant, Some(self.scenario.family));
         scenario.workload.clients = 0;
         scenario.tellers = 0;
+        scenario.formats.max = scenario.formats.max.max(self.scenario.formats.max);
         scenario.fault_time = RESTORE_FAULT_TIME;
         scenario.workload.value_bytes_max = self.scenario.workload.value_bytes_max;
         scenario.fault_interval /= 2;
