@@ -84,9 +84,9 @@ impl World {
             );
         }
         self.heal();
+        self.stop_calls();
         self.run_until(self.now + LOAD_AFTER_FAULTS);
         self.load = Load::List(Default::default());
-        self.stop_calls();
         if self.scenario.family == Family::Keys {
             self.check_members_link();
         }

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-const THINK_MS_MAX: u64 = 400;
+const THINK_MS_MAX: u64 = 650;
 
 /// The state that the clients of a process share.
 pub(super) struct Listener {
