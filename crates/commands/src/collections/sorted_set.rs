@@ -123,7 +123,10 @@ impl SortedSet {
     }
 
     pub(crate) fn range(&self, cx: &mut Context, ranks: Range<u64>) -> Result<Vec<Scored>, Stop> {
-        let items = self.0.items(cx, BY_SCORE, ranks)?.into_iter();
+        self.decode(self.0.items(cx, BY_SCORE, ranks)?.into_iter())
+    }
+
+    fn decode(&self, items: impl Iterator<Item = Item>) -> Result<Vec<Scored>, Stop> {
         items.map(|item| Scored::from_key(item.key).ok_or_else(|| self.0.damaged())).collect()
     }
 
@@ -181,10 +184,10 @@ impl SortedSet {
     /// `ranks` must be within the set.
     pub(crate) fn remove_range(&mut self, cx: &mut Context, ranks: Range<u64>) -> Result<(), Stop> {
         let count = ranks.end - ranks.start;
-        if self.0.prefers_restart(cx, count, self.len()) {
-            let kept =
-                gather([0..ranks.start, ranks.end..self.len()], |kept| self.range(cx, kept))?;
-            return self.restart(cx, &kept.concat());
+        let rest = [(BY_SCORE, 0..ranks.start), (BY_SCORE, ranks.end..self.len())];
+        if let Some(rest) = self.0.rest_to_copy(cx, count, self.len(), rest)? {
+            let members = self.decode(rest.into_iter().flatten())?;
+            return self.restart(cx, &members);
         }
         self.take(cx, ranks).map(drop)
     }

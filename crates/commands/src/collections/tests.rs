@@ -315,3 +315,32 @@ fn memory_usage_is_the_size_of_the_key_and_all_values() {
     let bytes: usize = store.rows().values().map(|stored| stored.value.len()).sum();
     assert_eq!(store.run("MEMORY USAGE k"), Value::Integer(1 + bytes as i64));
 }
+
+#[test]
+fn a_trim_works_if_its_rest_is_too_large_to_copy() {
+    for (add, score, trim, length) in [
+        ("RPUSH k", "", "LTRIM k -10 -1", "LLEN k"),
+        ("ZADD k", "0 ", "ZREMRANGEBYRANK k 0 -11", "ZCARD k"),
+    ] {
+        for reply_bytes_max in [50_000, 1 << 20] {
+            let mut store = MemoryStore::default();
+            fill(&mut store, add, &format!("{score}#"), 200);
+            fill(&mut store, add, &format!("{score}x#{:010000}", 0), 10);
+            store.limits.new_bytes_max = 50_000;
+            store.limits.reply_bytes_max = reply_bytes_max;
+            let reply = store.run(trim);
+            assert_eq!(store.run(length), Value::Integer(10), "{trim}: {reply:?}");
+            check_rows(&store);
+        }
+    }
+}
+
+#[test]
+fn deleted_pages_do_not_count_as_rewritten() {
+    let mut store = MemoryStore::default();
+    fill(&mut store, "RPUSH k", &"x".repeat(600), 200);
+    store.limits.rewritten_bytes_max = 20_000;
+    assert_eq!(store.run("LTRIM k 100 -1"), Value::OK);
+    assert_eq!(store.run("LLEN k"), Value::Integer(100));
+    check_rows(&store);
+}

@@ -34,6 +34,8 @@ use std::ops::{ControlFlow, Range};
 pub(crate) const ITEM_WORK: usize = 5;
 /// A small collection has at most the size of this many pages.
 const SMALL_PAGES_MAX: usize = 4;
+/// The usual size of an item in a page, besides its key and value.
+const ITEM_OVERHEAD: usize = 4;
 const NO_ITEMS: [(&[u8], &[u8]); 0] = [];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -381,13 +383,12 @@ impl Collection {
     ) -> Result<(), Stop> {
         let kept = self.clamp(tree, kept);
         let removed = self.len(tree) - (kept.end - kept.start);
-        if !self.prefers_restart(cx, removed, self.head.count()) {
+        let rest = (0..self.head.roots.len())
+            .map(|index| (Tree(index), if index == tree.0 { kept.clone() } else { 0..u64::MAX }));
+        let Some(trees) = self.rest_to_copy(cx, removed, self.head.count(), rest)? else {
             let ends = [kept.end..u64::MAX, 0..kept.start];
             return gather(ends, |ranks| self.replace(cx, tree, ranks, NO_ITEMS)).map(drop);
-        }
-        let trees = gather((0..self.head.roots.len()).map(Tree), |other| {
-            self.items(cx, other, if other == tree { kept.clone() } else { 0..u64::MAX })
-        })?;
+        };
         self.restart_with_pages(cx);
         for (index, items) in trees.iter().enumerate() {
             self.replace(cx, Tree(index), 0..0, items.iter().map(|item| (&item.key, &item.value)))?;
@@ -424,9 +425,32 @@ impl Collection {
         is_large && !self.has_pages()
     }
 
-    /// Whether it is much cheaper to copy the remaining items than to remove these.
-    pub(crate) fn prefers_restart(&self, cx: &Context, removed: u64, total: u64) -> bool {
-        total - removed < total / 8 && self.head.page_bytes() > 32 * cx.limits().page_bytes as u64
+    /// Reads the ranges that remain after a removal, if copying them is much cheaper than removing
+    /// the others, and the copy fits into one call.
+    pub(crate) fn rest_to_copy(
+        &self,
+        cx: &mut Context,
+        removed: u64,
+        total: u64,
+        rest: impl IntoIterator<Item = (Tree, Range<u64>)>,
+    ) -> Result<Option<Vec<Vec<Item>>>, Stop> {
+        let is_cheaper = total - removed < total / 8
+            && self.head.page_bytes() > 32 * cx.limits().page_bytes as u64;
+        if !is_cheaper {
+            return Ok(None);
+        }
+        let returned_bytes = self.returned_bytes.get();
+        let rest = gather(rest, |(tree, ranks)| self.items(cx, tree, ranks));
+        self.returned_bytes.set(returned_bytes);
+        let rest = match rest {
+            Err(Stop::Limit(_)) => return Ok(None),
+            rest => rest?,
+        };
+        let size = |item: &Item| ITEM_OVERHEAD + item.key.len() + item.value.len();
+        let copies = if self.value_type == ValueType::SortedSet { 2 } else { 1 };
+        let bytes = copies * rest.iter().flatten().map(size).sum::<usize>();
+        // The margin is for parents, and for the keys of pages.
+        Ok((bytes + bytes / 4 <= cx.limits().new_bytes_max).then_some(rest))
     }
 
     /// Empties all trees, and takes a new id. Old pages are deleted in the background.

@@ -13,12 +13,16 @@ use std::ops::Deref;
 
 /// The work of reading a page's entries, in the units of `Context::charge`.
 pub(super) const PAGE_WORK: usize = 50;
+/// The memory of a change besides its page.
+const CHANGE_BYTES: usize = 64;
 
 /// The pages that a command has changed. It may change one many times, but stores it only once.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     /// `None` deletes the page.
     pages: BTreeMap<u64, Option<Bytes>>,
+    /// The size of these pages.
+    bytes: usize,
     /// Pages from this number on have no row yet.
     first_new_number: u64,
     next_number: u64,
@@ -43,12 +47,12 @@ impl<'a, 'call, C> Rows<'a, 'call, C> {
 impl Changes {
     pub(super) fn new(head: &Head) -> Changes {
         let next_number = head.paging.map_or(0, |paging| paging.next_number);
-        Changes { pages: BTreeMap::new(), first_new_number: next_number, next_number }
+        Changes { pages: BTreeMap::new(), bytes: 0, first_new_number: next_number, next_number }
     }
 
     /// Bounds its memory. The exact limits of the call apply when it is saved.
     pub(super) fn check(&self, cx: &Context) -> Result<(), Stop> {
-        let bytes = self.pages.len() * cx.limits().page_bytes;
+        let bytes = self.bytes + self.pages.len() * CHANGE_BYTES;
         check_bytes("rewrites", bytes, cx.limits().rewritten_bytes_max)
     }
 
@@ -93,15 +97,18 @@ impl Sink for Rows<'_, '_, &mut Changes> {
     }
 
     fn store(&mut self, number: u64, page: Bytes) {
-        self.changes.pages.insert(number, Some(page));
+        self.changes.bytes += page.len();
+        let old = self.changes.pages.insert(number, Some(page));
+        self.changes.bytes -= old.flatten().map_or(0, |old| old.len());
     }
 
     fn delete(&mut self, number: u64) {
-        if number < self.changes.first_new_number {
-            self.changes.pages.insert(number, None);
+        let old = if number < self.changes.first_new_number {
+            self.changes.pages.insert(number, None)
         } else {
-            self.changes.pages.remove(&number);
-        }
+            self.changes.pages.remove(&number)
+        };
+        self.changes.bytes -= old.flatten().map_or(0, |old| old.len());
     }
 }
 
