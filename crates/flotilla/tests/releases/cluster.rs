@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-const WAIT_MAX: Duration = Duration::from_secs(120);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(120);
 pub(crate) const SHARDS: u32 = 2;
 
 /// Nodes n1, n2 and so on. Dropping the cluster kills them.

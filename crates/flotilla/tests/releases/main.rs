@@ -5,14 +5,19 @@
 mod api_01;
 mod archive;
 mod cluster;
+mod collections;
 mod compression;
 mod content;
 mod earlier_binaries;
 mod names;
+#[expect(dead_code, reason = "fixtures have their own commands")]
+#[path = "../cli/redis.rs"]
+mod redis;
 mod refusals;
 mod replicas;
 mod stored_data;
 
+use cluster::WAIT_MAX;
 use std::path::{Path, PathBuf};
 
 const RELEASE_01: &str = "29d5a4b";

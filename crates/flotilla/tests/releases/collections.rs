@@ -1,0 +1,58 @@
+//! Databases, collections and scripts, as format level 2 first stored them.
+
+use crate::cluster::Cluster;
+use crate::redis::Redis;
+use crate::{current_binary, replicas};
+use flotilla::local_cluster::free_addresses;
+use flotilla_api::redis::Value;
+use std::fs;
+
+const STORED_SCRIPT: &str = "EVALSHA 4cb5ac448c57471a44fc5a20f471368d8655fa8c 0";
+
+fn start(cluster: &mut Cluster) -> Redis {
+    let ports = free_addresses(3, None).expect("free ports");
+    let spec = &mut cluster.specs[0];
+    (spec.http, spec.peer, spec.resp) = (ports[0], ports[1], Some(ports[2]));
+    cluster.start(current_binary());
+    Redis::at(ports[2])
+}
+
+#[test]
+#[ignore = "long"]
+fn directory_backup_and_export_with_all_types_open_whole() {
+    let mut fixture = Cluster::unpack("level-2", "one-types");
+    let mut fresh = Cluster::new(1);
+    let mut expected = start(&mut fresh);
+    for line in fs::read_to_string(fixture.path("commands.txt")).expect("text").lines() {
+        expected.run(line);
+    }
+    assert_eq!(expected.run("DBSIZE"), Value::Integer(11));
+
+    for (command, file) in [("restore", "all.backup"), ("import", "export.ndjson")] {
+        let mut cluster = Cluster::new(1);
+        let mut loaded = start(&mut cluster);
+        fs::copy(fixture.path(file), cluster.path(file)).expect("a copy");
+        cluster.command(current_binary(), &format!("{command} {file}"));
+        loaded.assert_equals(&mut expected);
+        // An export has no scripts.
+        if command == "restore" {
+            assert_eq!(loaded.run(STORED_SCRIPT), Value::Integer(42));
+        }
+    }
+
+    let mut opened = start(&mut fixture);
+    assert_eq!(opened.run(STORED_SCRIPT), Value::Integer(42));
+    // These search the stored trees, which also needs the same hashes of members.
+    for line in [
+        "SELECT 0",
+        "HDEL hash 7.5",
+        "SREM set 7.5",
+        "ZREM zset low",
+        "XACK stream g 3-1",
+        "XGROUP DELCONSUMER stream g worker",
+    ] {
+        assert_eq!(opened.run(line), expected.run(line), "{line}");
+    }
+    opened.assert_equals(&mut expected);
+    replicas::verify(&mut fixture);
+}
