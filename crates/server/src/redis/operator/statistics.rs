@@ -144,8 +144,8 @@ fn commands(metrics: &RedisMetrics, baseline: &RedisMetrics) -> String {
     fields
 }
 
-/// Deadlines are not counted, but tools refuse a line without their fields. -1 means unknown.
+/// Deadlines are not counted, but clients expect their fields.
 fn keyspace(counts: Counts) -> String {
     let used = counts.into_iter().enumerate().filter(|(_, keys)| *keys > 0);
-    used.map(|(number, keys)| format!("db{number}:keys={keys},expires=-1,avg_ttl=-1 ")).collect()
+    used.map(|(number, keys)| format!("db{number}:keys={keys},expires=0,avg_ttl=0 ")).collect()
 }
