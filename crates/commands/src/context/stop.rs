@@ -31,6 +31,10 @@ impl Stop {
         Stop::Error(Value::Error(text.to_owned()))
     }
 
+    pub(crate) fn no_such_key() -> Stop {
+        Stop::error("no such key")
+    }
+
     pub fn damaged(key: &Key) -> Stop {
         Stop::error(damage_text(key))
     }

@@ -231,7 +231,7 @@ fn set(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let element = arguments.value(&arguments.words[2])?;
     let mut list = open(cx, arguments)?;
     if list.is_empty() {
-        return Err(Stop::error("no such key"));
+        return Err(Stop::no_such_key());
     }
     let ranks = element_at(&list, &arguments.words[1])?;
     list.splice(cx, ranks.ok_or_else(|| Stop::error("index out of range"))?, [&element])?;

@@ -23,7 +23,7 @@ commands! {
 fn rename(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let from = arguments.key()?;
     let to = arguments.key_at(1)?;
-    let row = read_source(cx, &from, &to)?.ok_or_else(no_such_key)?;
+    let row = read_source(cx, &from, &to)?.ok_or_else(Stop::no_such_key)?;
     if from != to {
         relocate(cx, row, &from, &to)?;
     }
@@ -33,7 +33,7 @@ fn rename(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
 fn rename_if_absent(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let from = arguments.key()?;
     let to = arguments.key_at(1)?;
-    let row = read_source(cx, &from, &to)?.ok_or_else(no_such_key)?;
+    let row = read_source(cx, &from, &to)?.ok_or_else(Stop::no_such_key)?;
     relocate_if_absent(cx, row, &from, &to)
 }
 
@@ -97,8 +97,4 @@ fn require_different(from: &Key, to: &Key) -> Result<(), Stop> {
     } else {
         Ok(())
     }
-}
-
-fn no_such_key() -> Stop {
-    Stop::error("no such key")
 }

@@ -10,8 +10,7 @@ use crate::table::{ONE, TWO, commands};
 use crate::tree::gather;
 use crate::{Context, Stop};
 use bytes::Bytes;
-use flotilla_api::redis::Protocol;
-use flotilla_api::redis::Value;
+use flotilla_api::redis::{Protocol, Value};
 use point::Point;
 use search::search;
 

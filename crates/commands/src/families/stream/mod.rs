@@ -112,7 +112,7 @@ impl Stream {
     }
 
     fn open_existing(cx: &mut Context, key: &Key) -> Result<Stream, Stop> {
-        Stream::open(cx, key)?.ok_or_else(|| Stop::error("no such key"))
+        Stream::open(cx, key)?.ok_or_else(Stop::no_such_key)
     }
 
     /// Writes nothing if nothing has changed.
