@@ -1,5 +1,4 @@
 //! Tests of whole scripts.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod isolation;
 mod limits;

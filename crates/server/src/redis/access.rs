@@ -297,7 +297,12 @@ fn allows_declared_keys(rights: &Rights, command: &Command, words: &[Bytes]) -> 
     command.keys(words).all(|key| {
         let may_read = rights.allows_key(KeyAccess::Read, key);
         let may_write = rights.allows_key(KeyAccess::Write, key);
-        (may_read || may_write) && (may_read || !reads_all) && (may_write || !writes_all)
+        match (may_read, may_write) {
+            (true, true) => true,
+            (true, false) => !writes_all,
+            (false, true) => !reads_all,
+            (false, false) => false,
+        }
     })
 }
 

@@ -1,5 +1,4 @@
 //! Rights, limits and states. The replies are in `testscripts/script/`.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use super::*;
 use crate::golden::show;

@@ -77,7 +77,7 @@ enum ReadKind {
     Copy {
         request: ListRequest,
         page: Box<Page>,
-        open: Option<PageEnd>,
+        open: Option<Box<PageEnd>>,
     },
     Clean {
         serial: u64,
@@ -149,7 +149,7 @@ impl<S: StateStore> Applier<S> {
                     bytes_max,
                     is_for_restore: false,
                 };
-                ReadKind::Copy { request, page: Box::new(page), open }
+                ReadKind::Copy { request, page: Box::new(page), open: open.map(Box::new) }
             }
         };
         let rows = |view| Rows {
@@ -187,7 +187,7 @@ impl PageRead {
                 let (keys, listed) = rows.list(&request)?;
                 page.changes.extend(keys);
                 match (open, &mut page.end) {
-                    (Some(open), end) if listed == Listed::All => *end = open,
+                    (Some(open), end) if listed == Listed::All => *end = *open,
                     (_, PageEnd::Copied(copied, _)) => copied.listed = listed,
                     _ => unreachable!("the page is not the last one yet"),
                 }
