@@ -69,6 +69,8 @@ impl Context<'_> {
                 let parts = [self.now_micros / 1_000_000, self.now_micros % 1_000_000];
                 Ok(Value::Array(parts.map(Value::bulk).into()))
             }
+            // No replica has the writes of a running script.
+            Call::Server(ServerCall::Wait) if self.is_nested() => Ok(Value::Integer(0)),
             // The connection runs it too, and has the real reply.
             Call::Connection(ConnectionCall::Hello { protocol, .. }) if !self.is_nested() => {
                 self.protocol = protocol.unwrap_or(self.protocol);
