@@ -12,6 +12,8 @@ use flotilla_api::redis::Value;
 /// to a capped stream do not rewrite its first pages.
 const TRIM_STEP_ENTRIES: usize = 100;
 const TRIM_STEP_BYTES: usize = 4096;
+/// A step is at most half of what remains, or this many entries. So a small cap is roughly kept.
+const TRIM_STEP_ENTRIES_SHORT: u64 = 10;
 const TRIM_LIMIT_DEFAULT: u64 = 10_000;
 
 #[derive(Clone, Copy)]
@@ -83,7 +85,9 @@ impl Trim {
                 // The newest entry stands for all, because `XADD` has already read its page.
                 let newest = stream.trees.at(cx, ENTRIES, stream.len() - 1)?;
                 let entry_bytes = stream.intact(newest)?.value.len().max(1);
-                count -= count % (TRIM_STEP_BYTES / entry_bytes).clamp(1, TRIM_STEP_ENTRIES) as u64;
+                let step = (TRIM_STEP_BYTES / entry_bytes).clamp(1, TRIM_STEP_ENTRIES) as u64;
+                let step_max = ((stream.len() - count) / 2).max(TRIM_STEP_ENTRIES_SHORT);
+                count -= count % step.min(step_max);
             }
         }
         if count > 0 {

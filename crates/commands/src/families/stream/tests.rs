@@ -105,7 +105,7 @@ fn approximate_trimming_takes_whole_steps() {
     for _ in 0..350 {
         store.run("XADD s * f v");
     }
-    for (options, removed) in [("251", 0), ("0 LIMIT 199", 100), ("10", 200), ("0", 50)] {
+    for (options, removed) in [("251", 0), ("0 LIMIT 149", 100), ("15", 230), ("0", 20)] {
         assert_eq!(store.run(&format!("XTRIM s MAXLEN ~ {options}")), number(removed));
     }
     for _ in 0..5 {
@@ -162,4 +162,13 @@ fn stored_bytes_are_those_of_the_documented_format() {
     let row = &store.rows()[&key];
     assert_eq!(last_id(row.head.tag, &row.value), StreamId::parse(b"3-4"));
     assert!(Entry::encode(&[vec![7; 255].into()]).starts_with(&[255, 255, 0, 0, 0, 7]));
+}
+
+#[test]
+fn short_stream_stays_near_its_approximate_cap() {
+    let mut store = MemoryStore::default();
+    for added in 1..150 {
+        store.run("XADD s MAXLEN ~ 20 * f v");
+        assert_eq!(store.run("XLEN s"), number(added.min(20 + added % 10)));
+    }
 }
