@@ -160,6 +160,7 @@ impl MemoryStore {
             request,
             source: self,
             now_micros: self.clock.0 * 1000,
+            node_time: self.clock,
             time_max: self.limits.time_max,
             is_repeated: false,
         };

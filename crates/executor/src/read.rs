@@ -146,10 +146,12 @@ impl Snapshot<'_> {
     fn run<T>(&self, time_max: Duration, run: impl FnOnce(&mut Pass, &Attempt) -> T) -> T {
         let scripts = &Scripts::new(0);
         let environment = Environment { machine: self.machine, scripts, limits: self.limits };
+        let node_time = self.node.time();
         let attempt = Attempt {
             request: self.request,
             source: self,
-            now_micros: self.node.time().0.saturating_mul(1000),
+            now_micros: node_time.0.saturating_mul(1000),
+            node_time,
             seed: self.seed,
             time_max,
             is_repeated: false,

@@ -8,11 +8,14 @@ use flotilla_types::{
     Change, Edit, Head, KeyHead, KeyUpdate, Mutation, MutationResult, Operation, OperationResult,
     Stored, Timestamp, Ttl, Version, evaluate,
 };
+use std::time::Duration;
 
 /// Versions are assigned by the commit, and no reply of Redis has one.
 const NO_VERSION: Version = Version(0);
 /// The work of a sum in software.
 const FLOAT_UNITS: usize = 200;
+/// A shard whose clock is further ahead of the node's time has a wrong one.
+const AHEAD_MS_MAX: u64 = 1_000;
 
 impl Context<'_> {
     pub(super) fn run_plan(&mut self, Plan { operations, shape }: Plan) -> Result<Value, Stop> {
@@ -69,6 +72,8 @@ impl Context<'_> {
     }
 
     fn mutate(&mut self, mutation: &Mutation) -> Result<MutationResult, Stop> {
+        let relative = self.with_relative_deadline(mutation);
+        let mutation = relative.as_ref().unwrap_or(mutation);
         let key = &mutation.key;
         // A plain `SET` needs no check, so it conflicts with no other writer.
         let is_blind = mutation.condition.is_always()
@@ -89,6 +94,27 @@ impl Context<'_> {
             self.write(id, after.map(|Stored { head, value }| Row { tag: head.tag, value, ttl }))?;
         }
         Ok(result)
+    }
+
+    /// A clock that is ahead would delete the key early. So a deadline becomes a TTL, as it does at
+    /// the leader for a write outside of a call.
+    fn with_relative_deadline(&self, mutation: &Mutation) -> Option<Mutation> {
+        if self.now().0.saturating_sub(self.node_time.0) <= AHEAD_MS_MAX {
+            return None;
+        }
+        let mut relative = mutation.clone();
+        let ttl = match &mut relative.change {
+            Change::Put { ttl, .. } => ttl,
+            Change::Edit(edit) => match &mut **edit {
+                Edit::SetDeadline { ttl, .. } => ttl,
+                _ => return None,
+            },
+            _ => return None,
+        };
+        let Some(Ttl::Until(deadline)) = *ttl else { return None };
+        let ms = deadline.0.checked_sub(self.node_time.0).filter(|ms| *ms > 0)?;
+        *ttl = Some(Ttl::For(Duration::from_millis(ms)));
+        Some(relative)
     }
 }
 

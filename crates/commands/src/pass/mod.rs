@@ -17,7 +17,7 @@ use crate::context::Timer;
 use crate::{CallLimits, CallReply, CallRequest, Context, Machine, Scripts, Source, Stop};
 use commit::Heads;
 use flotilla_api::redis::Value;
-use flotilla_types::Key;
+use flotilla_types::{Key, Timestamp};
 use groups::{Groups, Load};
 use overlay::{Base, Entry, Overlay};
 use std::time::Duration;
@@ -36,6 +36,8 @@ pub struct Attempt<'a> {
     pub source: &'a dyn Source,
     /// Since the Unix epoch.
     pub now_micros: u64,
+    /// Earlier than `now_micros` if the shard's clock is ahead.
+    pub node_time: Timestamp,
     pub seed: u64,
     /// Below [`CallLimits::time_max`], a slow run ends with [`Delay::TimeUp`].
     pub time_max: Duration,

@@ -26,6 +26,7 @@ fn run_pass(
         request,
         source: store,
         now_micros: store.now().0 * 1000,
+        node_time: store.now(),
         seed,
         time_max: store.limits.time_max,
         is_repeated: false,

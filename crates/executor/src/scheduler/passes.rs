@@ -98,6 +98,7 @@ impl Scheduler {
             request: &call.request,
             source: &Rows { cache: &self.cache, machine, lists: &call.lists, is_busy },
             now_micros,
+            node_time: self.host.time(),
             seed: call.seed,
             time_max: QUICK_TIME,
             is_repeated: call.has_run,

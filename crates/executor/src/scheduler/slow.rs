@@ -11,7 +11,7 @@ use flotilla_commands::{
     Attempt, CallLimits, CallReply, CallRequest, Commits, Delay, Environment, KeyList, Machine,
     Pass, Scripts,
 };
-use flotilla_types::{Instant, Key};
+use flotilla_types::{Instant, Key, Timestamp};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +33,7 @@ pub struct SlowRun {
     lists: Vec<Arc<KeyList>>,
     limits: CallLimits,
     now_micros: u64,
+    node_time: Timestamp,
     seed: u64,
     time_max: Duration,
 }
@@ -65,6 +66,7 @@ impl SlowRun {
             // This thread does not see the queue. The checks find other commits.
             source: &Rows { cache: &self.cache, machine, lists: &self.lists, is_busy: &|_| false },
             now_micros: self.now_micros,
+            node_time: self.node_time,
             seed: self.seed,
             time_max: self.time_max,
             is_repeated: true,
@@ -97,6 +99,7 @@ impl Scheduler {
             lists: call.lists.clone(),
             limits: self.options.limits,
             now_micros,
+            node_time: host.time(),
             seed: call.seed,
             time_max: QUICK_TIME * 10u32.saturating_pow(call.overruns),
         });

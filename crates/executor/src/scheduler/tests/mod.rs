@@ -272,6 +272,16 @@ fn only_last_writer_of_a_commit_gets_the_version() {
 }
 
 #[test]
+fn deadline_counts_from_the_time_of_the_node_if_the_shard_is_ahead() {
+    let mut rig = Rig::new();
+    rig.state().ahead_ms = 900_000;
+    assert_eq!(rig.run("SET a 1 EXAT 160; TTL a"), Integer(60));
+    assert_eq!(rig.run("RPUSH b x; EXPIREAT b 160; EXPIREAT b 170 GT; TTL b"), Integer(70));
+    assert_eq!(rig.run("EXISTS a b"), Integer(2));
+    assert_eq!(rig.run("EXPIREAT a 100; EXISTS a"), Integer(0));
+}
+
+#[test]
 fn time_rises_from_command_to_command() {
     let mut rig = Rig::new();
     let time = |micros| Value::Array(vec![Value::bulk(1000), Value::bulk(micros)]);

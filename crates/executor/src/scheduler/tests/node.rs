@@ -47,6 +47,8 @@ pub(super) struct State {
     /// While this is set, slow runs do not end.
     pub(super) lacks_cpu: bool,
     pub(super) has_garbage: bool,
+    /// How far the clocks of the shards are ahead of the node's time.
+    pub(super) ahead_ms: u64,
     pub(super) requests: BTreeMap<u64, Request>,
     pub(super) timers: usize,
     replies: BTreeMap<u64, Reply>,
@@ -350,7 +352,7 @@ impl Gateway for Node {
     }
 
     fn time(&self) -> Timestamp {
-        TIME
+        Timestamp(TIME.0 - self.0.borrow().ahead_ms)
     }
 
     fn route_of(&self, group: GroupId) -> Option<NodeId> {
