@@ -51,10 +51,13 @@ pub(in crate::redis) async fn run_pipeline(
     let mut room = Ok(());
     for (call, at) in places {
         let request = &requests[call];
+        if room.is_ok() && results[call].as_ref().is_err_and(|error| runs_again(error, request)) {
+            // If this fails, the command does not run: a pop would lose its element.
+            room = stream.make_room().await;
+        }
         let value = match &mut results[call] {
             Ok(values) => std::mem::replace(&mut values[at], Value::Null),
             Err(error) if room.is_ok() && runs_again(error, request) => {
-                room = stream.make_room().await;
                 let alone = session.call_of(vec![request.commands[at].clone()]);
                 match Box::pin(run_alone(alone, session)).await {
                     Ok(mut values) => values.pop().unwrap_or_else(unexpected),
