@@ -55,7 +55,9 @@ pub(super) struct Totals {
 
 impl<'a> Entry<'a> {
     /// Returns `None` unless a valid entry begins at this offset.
-    #[inline]
+    ///
+    /// A command reads hundreds of entries. Inlined, each loop computes only the fields it uses.
+    #[inline(always)]
     pub(super) fn at(page: &'a [u8], offset: usize) -> Option<Entry<'a>> {
         let mut rest = page.get(offset..)?;
         let first = read_number(&mut rest)?;
@@ -88,12 +90,23 @@ impl<'a> Entry<'a> {
 
 /// Stops at invalid bytes. Callers notice that by the counts.
 pub(super) fn entries(page: &[u8]) -> impl Iterator<Item = Entry<'_>> {
-    let mut offset = 0;
-    std::iter::from_fn(move || {
-        let entry = Entry::at(page, offset)?;
-        offset = entry.span.end;
+    Entries { page, offset: 0 }
+}
+
+struct Entries<'a> {
+    page: &'a [u8],
+    offset: usize,
+}
+
+impl<'a> Iterator for Entries<'a> {
+    type Item = Entry<'a>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Entry<'a>> {
+        let entry = Entry::at(self.page, self.offset)?;
+        self.offset = entry.span.end;
         Some(entry)
-    })
+    }
 }
 
 /// The keys and values that are stored in the page itself.
@@ -150,7 +163,7 @@ pub(super) fn write_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn read_bytes<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(read_number(rest)?).ok()?;
     rest.split_off(..length)
@@ -165,7 +178,7 @@ fn write_number(mut number: u64, out: &mut Vec<u8>) {
     out.push(number as u8);
 }
 
-#[inline]
+#[inline(always)]
 fn read_number(rest: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     let mut shift = 0;
