@@ -8,6 +8,9 @@ use bytes::Bytes;
 use std::cmp::Ordering;
 use std::ops::Range;
 
+/// A search compares one of this many entries while it reads a page, and then bisects.
+const STRIDE: usize = 8;
+
 /// The pages of one collection.
 pub(super) trait Source {
     fn load(&mut self, child: &Child) -> Result<Bytes, Stop>;
@@ -62,16 +65,9 @@ pub(super) fn find(source: &mut impl Source, root: &Root, key: &[u8]) -> Result<
     let mut page = root.page.clone();
     let mut level = root.level;
     let mut ranks = 0..root.count;
-    // The offset and the first rank of each entry.
-    let mut starts = Vec::with_capacity(128);
+    let mut starts = Vec::with_capacity(STRIDE);
     loop {
-        starts.clear();
-        let mut rank = ranks.start;
-        for entry in entries(&page) {
-            starts.push((entry.span.start, rank));
-            rank = rank.saturating_add(entry.count());
-        }
-        if rank != ranks.end {
+        if !list_candidates(&page, &ranks, key, &mut starts) {
             return Err(source.damaged());
         }
 
@@ -101,6 +97,31 @@ pub(super) fn find(source: &mut impl Source, root: &Root, key: &[u8]) -> Result<
             Some((_, rank)) => return Ok(Position::absent(rank + 1)),
         }
     }
+}
+
+/// Lists the offset and the first rank of the entries around `key`, and reads no later ones.
+/// Returns whether their counts agree with the `ranks` of the page.
+fn list_candidates(
+    page: &[u8],
+    ranks: &Range<u64>,
+    key: &[u8],
+    starts: &mut Vec<(usize, u64)>,
+) -> bool {
+    starts.clear();
+    let mut rank = ranks.start;
+    for entry in entries(page) {
+        if !starts.is_empty() && starts.len().is_multiple_of(STRIDE) {
+            // The entry may have only a prefix of its key, so only a different byte decides.
+            match entry.key.iter().zip(key).find(|(own, wanted)| own != wanted) {
+                Some((own, wanted)) if own < wanted => starts.clear(),
+                Some(_) => return rank < ranks.end,
+                None => {}
+            }
+        }
+        starts.push((entry.span.start, rank));
+        rank = rank.saturating_add(entry.count());
+    }
+    rank == ranks.end
 }
 
 /// Compares the first key of an entry with `key`.

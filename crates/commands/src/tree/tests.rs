@@ -170,6 +170,25 @@ fn two_sorted_trees_match_two_maps() {
 }
 
 #[test]
+fn searches_in_pages_with_many_entries_match_a_sorted_vec() {
+    let rng = &mut Rng::new(0);
+    let mut random_key = || [random_bytes(rng), random_bytes(rng)].concat();
+    let keys: BTreeSet<_> = (0..3000).map(|_| random_key()).collect();
+    let keys = Vec::from_iter(keys);
+    let mut store = MemoryStore::new(CallLimits { page_bytes: 512, ..CallLimits::default() });
+    change(&mut store, |cx, collection| {
+        collection.splice(cx, TREE, 0..0, keys.iter().map(|key| (key, "")))?;
+        for key in (0..3000).map(|_| random_key()).chain(keys.iter().cloned()) {
+            let Position { rank, is_found, .. } = collection.find(cx, TREE, &key)?;
+            let found = if is_found { Ok(rank as usize) } else { Err(rank as usize) };
+            assert_eq!(found, keys.binary_search(&key), "{key:?}");
+        }
+        Ok(())
+    });
+    assert!(check_rows(&store) >= 3);
+}
+
+#[test]
 fn scattered_removals_merge_pages() {
     let mut store = tiny_store();
     change(&mut store, |cx, collection| collection.splice(cx, TREE, 0..0, [("", "ab"); 1600]));
