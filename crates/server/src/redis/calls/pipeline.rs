@@ -29,23 +29,45 @@ pub(in crate::redis) async fn run_pipeline(
     session: &mut Session<'_>,
     stream: &mut Stream<'_>,
 ) -> Result<usize, StreamError> {
-    let server = session.server;
-    let division = divide(&commands, &server.node.slots());
+    let division = divide(&commands, &session.server.node.slots());
+    if let Some(calls) = division {
+        return Box::pin(run_divided(commands, calls, session, stream)).await;
+    }
+    let places = std::iter::repeat(0).zip(0..commands.len());
+    let mut requests = [session.call_of(commands)];
+    let mut results = [run(&mut requests[0], session).await];
+    append_replies(places, &requests, &mut results, session, stream).await
+}
+
+/// `calls` is the result of [`divide`].
+async fn run_divided(
+    commands: Vec<Vec<Bytes>>,
+    calls: Vec<usize>,
+    session: &mut Session<'_>,
+    stream: &mut Stream<'_>,
+) -> Result<usize, StreamError> {
     let mut requests: Vec<CallRequest> = Vec::new();
     let mut places = Vec::with_capacity(commands.len());
-    for (index, words) in commands.into_iter().enumerate() {
-        let call = division.as_ref().map_or(0, |calls| calls[index]);
+    for (words, call) in commands.into_iter().zip(calls) {
         if call == requests.len() {
             requests.push(session.call_of(Vec::new()));
         }
         places.push((call, requests[call].commands.len()));
         requests[call].commands.push(words);
     }
-    let mut results = match &mut requests[..] {
-        [request] => vec![run(request, session).await],
-        requests => Box::pin(run_in_parallel(requests, session)).await,
-    };
+    let mut results = run_in_parallel(&mut requests, session).await;
+    append_replies(places, &requests, &mut results, session, stream).await
+}
 
+/// `places` has the call of each command, and its position in that call.
+async fn append_replies(
+    places: impl IntoIterator<Item = (usize, usize)>,
+    requests: &[CallRequest],
+    results: &mut [Result<Vec<Value>, CallError>],
+    session: &mut Session<'_>,
+    stream: &mut Stream<'_>,
+) -> Result<usize, StreamError> {
+    let server = session.server;
     let mut bytes = 0;
     // Later commands have already run, so they get their replies even if the stream fails.
     let mut room = Ok(());
@@ -143,5 +165,5 @@ fn divide(commands: &[Vec<Bytes>], slots: &SlotMap) -> Option<Vec<usize>> {
         let next = of_shard.len();
         calls.push(*of_shard.entry(shard).or_insert(next));
     }
-    Some(calls)
+    (of_shard.len() > 1).then_some(calls)
 }
