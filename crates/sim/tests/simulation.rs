@@ -57,6 +57,13 @@ fn scripts_and_executors_repeat_their_trace() {
     assert_eq!((first.trace, first.events), (second.trace, second.events));
 }
 
+/// At format level 1, the merged shard 4 keeps a transaction of a removed node, and is not dropped.
+#[test]
+#[ignore = "long"]
+fn merged_shard_may_stay_for_a_removed_coordinator() {
+    pass(755, Variant { family: Some(Family::Split), ..Variant::default() });
+}
+
 fn pass(seed: u64, variant: Variant) -> Outcome {
     let outcome = run_seed(seed, variant, Lines::Dropped);
     assert_eq!(outcome.violation, None, "seed {seed} of {}, {variant:?}", outcome.family.name());

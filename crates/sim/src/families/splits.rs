@@ -107,7 +107,10 @@ impl World {
         for (_, view) in views(self) {
             let Some(shard) = view.group.shard() else { continue };
             let (own, assigned) = (view.ownership, control.layout.slots.slots_of(shard));
-            if own.phase != Phase::Idle || own.slots.is_some_and(|slots| Some(slots) != assigned) {
+            // A merged shard stays while it has transactions. `open_transactions` checks those.
+            let is_kept = view.committed > 0;
+            let expected = assigned.or(is_kept.then_some(Slots::default()));
+            if own.phase != Phase::Idle || own.slots.is_some_and(|slots| Some(slots) != expected) {
                 problems.push(format!("{shard} should have {assigned:?}, and has {own:?}"));
             }
         }
