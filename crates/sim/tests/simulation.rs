@@ -64,6 +64,13 @@ fn merged_shard_may_stay_for_a_removed_coordinator() {
     pass(755, Variant { family: Some(Family::Split), ..Variant::default() });
 }
 
+/// Each conflict takes about three seconds, so a call must reserve before its third.
+#[test]
+#[ignore = "long"]
+fn call_with_slow_conflicts_does_not_starve() {
+    pass(1475, Variant { family: Some(Family::Calls), ..Variant::default() });
+}
+
 fn pass(seed: u64, variant: Variant) -> Outcome {
     let outcome = run_seed(seed, variant, Lines::Dropped);
     assert_eq!(outcome.violation, None, "seed {seed} of {}, {variant:?}", outcome.family.name());

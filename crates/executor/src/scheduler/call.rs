@@ -24,6 +24,8 @@ pub(super) struct Call {
     pub(super) bytes: usize,
     /// The memory that it has gained since.
     pub(super) claim: Claim,
+    /// From then on, one conflict is enough to reserve all its keys.
+    pub(super) urgent_at: Instant,
     /// No run starts later, so that its commit has time.
     pub(super) last_start: Instant,
     /// Its requests end here, shortly before the node would answer for it.
@@ -76,6 +78,7 @@ impl Call {
             seed,
             bytes: 2 * size_of::<Call>() + job.body.len() + (words + keys.len()) * size_of::<Key>(),
             claim,
+            urgent_at: now + time * 2 / 10,
             last_start: now + time * 8 / 10,
             deadline: now + time * 19 / 20,
             number: 0,

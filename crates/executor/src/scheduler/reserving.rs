@@ -20,7 +20,9 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 impl Scheduler {
     /// The keys that the call should reserve.
     pub(super) fn contended_keys<'a>(&self, call: &'a Call) -> impl Iterator<Item = &'a Key> {
-        let wants_all = call.conflicts >= CONFLICTS_MAX;
+        // On slow links, further conflicts would use up the time of the call.
+        let is_urgent = call.conflicts > 0 && self.host.now() >= call.urgent_at;
+        let wants_all = call.conflicts >= CONFLICTS_MAX || is_urgent;
         call.keys().iter().filter(move |key| wants_all || self.contention.is_contended(key))
     }
 
