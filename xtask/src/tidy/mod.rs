@@ -10,6 +10,9 @@ use std::path::{Path, PathBuf};
 /// rustfmt does not wrap comments, strings and macros.
 const COLUMNS_MAX: usize = 100;
 
+/// Build output and installed libraries.
+const FOREIGN_DIRECTORIES: &[&str] = &["target", "node_modules", ".venv"];
+
 /// Crates whose code must be deterministic.
 const DETERMINISTIC: &[&str] = &["types", "consensus", "node", "api", "lua", "commands", "storage"];
 /// Files of these crates that may use files and threads. `memtable.rs` has a hash map, whose order
@@ -161,7 +164,7 @@ fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.is_dir() {
-            if path.file_name().is_none_or(|name| name != "target") {
+            if !FOREIGN_DIRECTORIES.iter().any(|name| path.ends_with(name)) {
                 collect(&path, files)?;
             }
         } else if path.extension().is_some_and(|extension| extension == "rs") {
