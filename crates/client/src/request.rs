@@ -58,7 +58,7 @@ impl Request {
     }
 
     /// Sends the body only after `100 Continue`, when the server's timeout has begun. Otherwise, a
-    /// node that wakes from a pause would execute a request that its client has given up long ago.
+    /// node that wakes from a pause would execute a request that its client abandoned long ago.
     /// The client's timeout then starts again, so that it ends after the server's.
     #[must_use]
     pub fn expect_continue(self) -> Request {

@@ -73,7 +73,7 @@ impl<'a> Context<'a> {
         self.wanted
     }
 
-    /// The time stands still during a call.
+    /// The time is fixed during a call.
     pub fn now(&self) -> Timestamp {
         self.now
     }
