@@ -1,7 +1,7 @@
 # Three nodes on one machine, to try Flotilla: docker compose up, then http://127.0.0.1:7070.
 # Connections have no TLS and need no credentials. The ports are published on loopback only.
 x-node: &node
-  image: flotilla:0.3.0-dev
+  image: flotilla:0.3.0
   # A node sizes its caches and queues by this limit.
   mem_limit: 1g
   command: [serve, --insecure, --join, "http://n1:7070"]
