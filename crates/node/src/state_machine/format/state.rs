@@ -190,6 +190,26 @@ impl ReplicaState {
             transactions: OpenTransactions::default(),
         };
         reader.finish()?;
+        if has_slots && state.ownership.slots.is_none() {
+            return Err(DecodeError::Derived("replica state", "its slots are missing".into()));
+        }
         Ok(state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The next encoding of such a state would drop the rest of its ownership.
+    #[test]
+    fn format_with_slots_is_refused_without_them() {
+        let mut bytes = BytesMut::new();
+        ReplicaState::new(Membership::default()).encode_into(&mut bytes);
+        bytes[0] = FORMAT_WITH_SLOTS;
+        bytes.write_value(&Ownership { serial: 7, ..Ownership::default() });
+
+        let error = ReplicaState::decode(bytes.freeze()).unwrap_err();
+        assert_eq!(error.to_string(), "invalid replica state: its slots are missing");
     }
 }
