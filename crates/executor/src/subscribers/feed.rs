@@ -147,12 +147,11 @@ fn deliver(
         Feed::Messages => {
             let message =
                 Message::decode(change.value.to_vec().into()).map_err(|_| Closed::Expired)?;
-            subscribers.lock().deliver(message, None, origin)
+            subscribers.deliver(message, None, origin)
         }
         Feed::Keys => {
             let change = KeyChange { key: change.key.unshared(), ..change };
-            let mut registry = subscribers.lock();
-            let deliver = |message| registry.deliver(message, Some(change.key.clone()), origin);
+            let deliver = |message| subscribers.deliver(message, Some(change.key.clone()), origin);
             messages_for(&change).into_iter().flatten().map(deliver).sum()
         }
     })

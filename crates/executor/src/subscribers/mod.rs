@@ -8,11 +8,13 @@
 //! | `feed` | the two watches |
 //! | `notification` | the events for a change of a key |
 //! | `registry` | subscriptions, queues, and their memory |
+//! | `patterns` | finds the patterns that match a channel |
 //! | `census` | counts the subscriptions of all nodes |
 
 mod census;
 mod feed;
 mod notification;
+mod patterns;
 mod registry;
 #[cfg(test)]
 mod tests;
@@ -23,10 +25,11 @@ pub use registry::Delivery;
 
 use bytes::Bytes;
 use feed::{Feed, Start};
-use flotilla_commands::SubscriptionKind;
+use flotilla_commands::{Message, SubscriptionKind};
 use flotilla_feed::Gateway;
 use flotilla_node::Failure;
-use registry::Registry;
+use flotilla_types::Key;
+use registry::{Origin, Registry};
 use std::rc::Rc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -82,12 +85,24 @@ impl Subscribers {
 
     /// The number of subscriptions that get a message of the channel.
     pub fn count(&self, channel: &[u8], is_sharded: bool) -> u64 {
-        self.lock().count(channel, is_sharded)
+        let patterns = self.lock().patterns();
+        let matched = patterns.matching(channel, is_sharded);
+        self.lock().count(channel, is_sharded, &matched)
     }
 
     /// The number of channels or patterns with subscribers on this node.
     pub fn name_count(&self, kind: SubscriptionKind) -> usize {
         self.lock().names(kind).len()
+    }
+
+    /// `key` is the subject of a notification. Returns the work, as a number of deliveries.
+    ///
+    /// A pattern that is added meanwhile misses the message, which is older than its subscription.
+    fn deliver(&self, message: Message, key: Option<Key>, origin: Origin) -> usize {
+        let patterns = self.lock().patterns();
+        let matched = patterns.matching(&message.channel, message.is_sharded);
+        let work = patterns.work_for(&message.channel);
+        work + self.lock().deliver(message, key, origin, &matched)
     }
 
     fn lock(&self) -> MutexGuard<'_, Registry> {

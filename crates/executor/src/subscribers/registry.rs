@@ -4,9 +4,9 @@
 //! If the memory is full, the client with the most unread bytes is closed.
 
 use super::feed::{Feed, Start};
+use super::patterns::Patterns;
 use super::{Closed, gets_notifications};
 use bytes::Bytes;
-use flotilla_api::redis::Pattern;
 use flotilla_commands::{Message, SubscriptionKind};
 use flotilla_node::protocol::request::{Failure, FailureReason};
 use flotilla_node::protocol::watch::Position;
@@ -37,6 +37,8 @@ pub(super) struct Registry {
     next_id: u64,
     /// By kind, then by name.
     audiences: [BTreeMap<Bytes, Audience>; 3],
+    /// The names of the audiences of patterns, parsed.
+    patterns: Patterns,
     feeds: [FeedState; 2],
     subscription_bytes: usize,
     used_bytes: Arc<AtomicUsize>,
@@ -63,7 +65,6 @@ pub(super) struct Audience {
 struct Subscription {
     kind: SubscriptionKind,
     name: Bytes,
-    pattern: Option<Pattern>,
 }
 
 #[derive(Default)]
@@ -102,6 +103,7 @@ impl Registry {
             clients: BTreeMap::new(),
             next_id: 0,
             audiences: Default::default(),
+            patterns: Patterns::default(),
             feeds: Default::default(),
             subscription_bytes: 0,
             used_bytes,
@@ -128,8 +130,13 @@ impl Registry {
         self.clients[&id].names[kind as usize].iter().cloned().collect()
     }
 
-    pub(super) fn count(&self, channel: &[u8], is_sharded: bool) -> u64 {
-        matching(&self.audiences, channel, is_sharded).map(Audience::size).sum()
+    pub(super) fn patterns(&self) -> Patterns {
+        self.patterns.clone()
+    }
+
+    /// `matched` comes from [`Patterns::matching`].
+    pub(super) fn count(&self, channel: &[u8], is_sharded: bool, matched: &[Bytes]) -> u64 {
+        matching(&self.audiences, channel, is_sharded, matched).map(Audience::size).sum()
     }
 
     pub(super) fn subscribe(
@@ -155,6 +162,9 @@ impl Registry {
                 self.used_bytes.fetch_add(bytes, Relaxed);
                 for feed in feeds_of(kind, &name) {
                     self.feeds[*feed as usize].subscriptions += 1;
+                }
+                if kind == SubscriptionKind::Pattern {
+                    self.patterns.add(&name);
                 }
                 let entry = self.audiences[kind as usize].entry(name);
                 let audience = entry.or_insert_with_key(|name| Audience::new(kind, name));
@@ -203,6 +213,9 @@ impl Registry {
             let Some(starts) = audience.clients.remove(&id) else { continue };
             if audience.clients.is_empty() {
                 audiences.remove(name);
+                if kind == SubscriptionKind::Pattern {
+                    self.patterns.remove(name);
+                }
             }
             let bytes = bytes_of(kind, name, &starts);
             self.subscription_bytes -= bytes;
@@ -248,13 +261,21 @@ impl Registry {
         Poll::Ready(Ok(delivery))
     }
 
-    /// `key` is the subject of a notification. Returns the number of deliveries and tried patterns.
-    pub(super) fn deliver(&mut self, message: Message, key: Option<Key>, origin: Origin) -> usize {
-        let mut work = self.names(SubscriptionKind::Pattern).len();
+    /// `matched` comes from [`Patterns::matching`]. Returns the number of deliveries.
+    pub(super) fn deliver(
+        &mut self,
+        message: Message,
+        key: Option<Key>,
+        origin: Origin,
+        matched: &[Bytes],
+    ) -> usize {
+        let mut work = 0;
         let content = Arc::new(Content::new(message, key, &self.used_bytes));
         let Message { channel, is_sharded, .. } = &content.message;
         let mut too_slow = Vec::new();
-        for Audience { subscription, clients } in matching(&self.audiences, channel, *is_sharded) {
+        for Audience { subscription, clients } in
+            matching(&self.audiences, channel, *is_sharded, matched)
+        {
             if !feeds_of(subscription.kind, &subscription.name).contains(&origin.feed) {
                 continue;
             }
@@ -339,9 +360,7 @@ impl Origin {
 
 impl Audience {
     fn new(kind: SubscriptionKind, name: &Bytes) -> Audience {
-        let pattern =
-            if kind == SubscriptionKind::Pattern { Pattern::parse(name).ok() } else { None };
-        let subscription = Arc::new(Subscription { kind, name: name.clone(), pattern });
+        let subscription = Arc::new(Subscription { kind, name: name.clone() });
         Audience { subscription, clients: BTreeMap::new() }
     }
 
@@ -419,13 +438,11 @@ fn matching<'a>(
     [channels, patterns, shard_channels]: &'a [BTreeMap<Bytes, Audience>; 3],
     channel: &'a [u8],
     is_sharded: bool,
+    matched: &'a [Bytes],
 ) -> impl Iterator<Item = &'a Audience> {
-    let (named, patterns) =
-        if is_sharded { (shard_channels, None) } else { (channels, Some(patterns)) };
-    let matches = move |audience: &&Audience| {
-        audience.subscription.pattern.as_ref().is_some_and(|pattern| pattern.matches(channel))
-    };
-    let by_pattern = patterns.into_iter().flat_map(BTreeMap::values).filter(matches);
+    let named = if is_sharded { shard_channels } else { channels };
+    // A pattern may have lost its last subscriber since it matched.
+    let by_pattern = matched.iter().filter_map(|name| patterns.get(name));
     named.get(channel).into_iter().chain(by_pattern)
 }
 

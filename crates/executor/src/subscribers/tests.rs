@@ -30,7 +30,7 @@ fn subscribe(
 
 fn publish(all: &Subscribers, payload: impl Into<Bytes>, at: u64) {
     let message = Message { is_sharded: false, channel: "c".into(), payload: payload.into() };
-    all.lock().deliver(
+    all.deliver(
         message,
         None,
         Origin { feed: Feed::Messages, slot: Slot(0), position: Position(at) },
@@ -74,6 +74,22 @@ fn only_the_slow_subscriber_is_closed_and_its_memory_returns() {
         drop(fast);
         assert_eq!(used.load(Relaxed), 0);
     }
+}
+
+#[test]
+fn pattern_matches_until_its_last_subscriber_leaves() {
+    let all = Subscribers::new(1 << 20, Arc::default());
+    let [first, channel, last] =
+        [Pattern, Channel, Pattern].map(|kind| subscribe(&all, kind, "c*", 0).unwrap());
+    drop((first, channel));
+    assert_eq!([all.count(b"c", false), all.count(b"c", true)], [1, 0]);
+
+    let during_match = all.lock().patterns();
+    drop(last);
+    let matched = during_match.matching(b"c", false);
+    assert_eq!(matched, ["c*"]);
+    assert_eq!(all.lock().count(b"c", false, &matched), 0);
+    assert!(all.lock().patterns().matching(b"c", false).is_empty());
 }
 
 #[test]
