@@ -5,7 +5,7 @@
 //! confirmed by a quorum. The commit needs all its checks.
 
 use flotilla_feed::{Gateway, Pending};
-use flotilla_node::protocol::call::{RESERVATION_TIME, ReservationId};
+use flotilla_node::protocol::call::{Privileges, RESERVATION_TIME, ReservationId};
 use flotilla_node::protocol::transaction::{Part, ShardRead, ShardReply};
 use flotilla_node::{Reply, Request};
 use flotilla_types::{GroupId, Key, Operation, OperationResult, Transaction, planted_bug};
@@ -55,14 +55,20 @@ impl Reservation {
     }
 
     /// Sends the transaction at once, ahead of the writes that wait for the keys.
-    pub(crate) fn commit(mut self, transaction: Transaction, timeout: Duration) -> Pending<Reply> {
+    pub(crate) fn commit(
+        mut self,
+        transaction: Transaction,
+        privileges: Privileges,
+        timeout: Duration,
+    ) -> Pending<Reply> {
         let slots = self.node.slots();
         // A step that reaches the log ends the reservation in its shard.
         let mut logged = BTreeSet::new();
         if !transaction.is_read_only() {
             logged.extend(transaction.keys().map(|key| slots.shard_of(key).group()));
         }
-        let request = Request::Transaction(Box::new(transaction)).holding(Some(self.id));
+        let privileges = Privileges { reservation: Some(self.id), ..privileges };
+        let request = Request::Transaction(Box::new(transaction)).holding(privileges);
         let reply = self.node.send(request, timeout);
         Box::pin(async move {
             let reply = reply.await;

@@ -3,6 +3,7 @@
 mod dispatch;
 mod listing;
 mod operations;
+mod removals;
 mod rows;
 mod stop;
 mod timer;

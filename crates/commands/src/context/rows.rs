@@ -189,6 +189,9 @@ impl Context<'_> {
 
     pub(super) fn write(&mut self, id: EntryId, row: Option<Row>) -> Result<(), Stop> {
         self.charge(ROW_UNITS + row.as_ref().map_or(0, |row| row.value.len() / 64))?;
+        if row.is_some() && !self.overlay.usage().adds_data && !self.is_removing() {
+            self.overlay.note_added_data();
+        }
         self.overlay.write(id, row);
         self.overlay.usage().check(self.limits())
     }

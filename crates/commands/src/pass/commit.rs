@@ -27,6 +27,8 @@ pub struct Commit {
     pub written: Vec<Written>,
     /// The memory of the changed rows and the replies.
     pub bytes: usize,
+    /// Whether they do more than delete keys, and remove or move items.
+    pub adds_data: bool,
 }
 
 /// A row after a commit.

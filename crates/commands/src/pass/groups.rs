@@ -11,6 +11,7 @@ const BYTES_MAX: usize = 1 << 20;
 pub(super) struct Load {
     pub(super) calls: usize,
     pub(super) bytes: usize,
+    pub(super) adds_data: bool,
     /// Whether it has taken an unknown key for absent.
     pub(super) has_guessed: bool,
     /// Whether it has run before.
@@ -41,6 +42,7 @@ impl Groups {
         for other in self.roots.iter().map(|root| self.loads[*root]) {
             sum.calls += other.calls;
             sum.bytes += other.bytes;
+            sum.adds_data |= other.adds_data;
             sum.has_guessed |= other.has_guessed;
             sum.is_repeated |= other.is_repeated;
             has_sure_group |= other.is_repeated && !other.has_guessed;

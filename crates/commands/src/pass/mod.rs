@@ -156,6 +156,7 @@ impl<'a> Pass<'a> {
         let load = Load {
             calls: 1,
             bytes: self.overlay.added_bytes(),
+            adds_data: self.overlay.usage().adds_data,
             has_guessed: touched.clone().any(|entry| matches!(entry.base, Base::Guessed)),
             is_repeated: attempt.is_repeated,
         };
@@ -167,7 +168,11 @@ impl<'a> Pass<'a> {
         let machine = self.environment.machine;
         let Overlay { mut entries, messages, .. } = self.overlay;
         let (positions, loads) = self.groups.finish();
-        let empty = |load: &Load| Commit { bytes: load.bytes, ..Commit::default() };
+        let empty = |load: &Load| Commit {
+            bytes: load.bytes,
+            adds_data: load.adds_data,
+            ..Commit::default()
+        };
         let mut commits: Vec<Commit> = loads.iter().map(empty).collect();
         let group_of = |entry: &Entry| positions[entry.user.expect("undone calls leave no entry")];
         let heads = Heads::new(entries.iter().map(|entry| (group_of(entry), entry)));

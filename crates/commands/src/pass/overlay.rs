@@ -47,6 +47,8 @@ pub(crate) struct Entry {
 pub(crate) struct Usage {
     pub(crate) rows: usize,
     pub(crate) read_bytes: usize,
+    /// See [`super::Commit::adds_data`].
+    pub(crate) adds_data: bool,
     rewritten_bytes: usize,
     reply_bytes: usize,
 }
@@ -208,7 +210,12 @@ impl Overlay {
         }
     }
 
+    pub(crate) fn note_added_data(&mut self) {
+        self.usage.adds_data = true;
+    }
+
     pub(crate) fn emit(&mut self, id: EntryId, value: Bytes) {
+        self.note_added_data();
         self.usage.rows += 1;
         self.usage.rewritten_bytes += value.len();
         self.messages.push((id, value));

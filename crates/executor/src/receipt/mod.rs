@@ -47,8 +47,8 @@ fn has_any(request: &CallRequest, commands: &[&str]) -> bool {
     names.any(|name| commands.iter().any(|other| name.eq_ignore_ascii_case(other.as_bytes())))
 }
 
-/// Like [`call`], but the outcome is unknown only if the shard stays unavailable. `id` is a random
-/// number.
+/// Like [`call`], but the outcome is unknown only if the shard stays unavailable, or has no room
+/// for the receipt. `id` is a random number.
 pub async fn call_with_receipt(
     node: &dyn Gateway,
     request: &mut CallRequest,
@@ -63,10 +63,9 @@ pub async fn call_with_receipt(
         let failure = match call(node, request).await {
             Err(failure) if failure.outcome == Outcome::Unknown => failure,
             // A move writes its element twice. One that fits only once must not block its queue.
-            Ok(CallReply::Refused(_)) if only_moves(request) => {
-                request.receipt = None;
-                return call(node, request).await;
-            }
+            Ok(CallReply::Refused(_)) if only_moves(request) => break,
+            // The receipts of a queue would need as much space as the queue.
+            Err(failure) if failure.reason == FailureReason::DiskFull => break,
             result => return result,
         };
         let Some(receipt) = settle(node, key, deadline).await else { return Err(failure) };
@@ -80,6 +79,8 @@ pub async fn call_with_receipt(
         }
         id = id.wrapping_add(1);
     }
+    request.receipt = None;
+    call(node, request).await
 }
 
 /// Returns the receipt, which is empty if the call will never commit.

@@ -5,6 +5,7 @@
 //! | succeeded | answers the calls |
 //! | a guess or a check was wrong | fetches the keys, and runs the calls again |
 //! | not applied | runs each call alone, so that each gets its own result |
+//! | a disk is full | likewise, and a call that adds no data may then use the reserve |
 //! | unknown | tells that to the calls that wrote, and runs only the others again |
 
 use super::group::{Group, Member};
@@ -176,7 +177,10 @@ impl Scheduler {
     }
 
     fn handle_failure(&mut self, group: Box<Group>, failure: &Failure) {
-        let is_shared = group.members.len() > 1;
+        let may_use_reserve = failure.reason == FailureReason::DiskFull
+            && !group.commit.adds_data
+            && !group.members[0].call.is_alone;
+        let may_pass_alone = group.members.len() > 1 || may_use_reserve;
         // To avoid a deadlock, the holder of a reservation does not wait for every lock.
         let has_yielded = group.was_reserved && failure.reason == FailureReason::Locked;
         for member in self.end_group(group) {
@@ -191,7 +195,7 @@ impl Scheduler {
             match failure.outcome {
                 Outcome::Unknown if !has_written => {}
                 Outcome::NotApplied if has_yielded => call.conflicts += 1,
-                Outcome::NotApplied if is_shared && !call.is_late(self.host.now()) => {
+                Outcome::NotApplied if may_pass_alone && !call.is_late(self.host.now()) => {
                     call.is_alone = true;
                 }
                 _ => {

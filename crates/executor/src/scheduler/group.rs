@@ -4,6 +4,7 @@ use super::Call;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallReply, Commit};
 use flotilla_feed::{Gateway, Pending};
+use flotilla_node::protocol::call::Privileges;
 use flotilla_node::protocol::request::{Reply, Request};
 use flotilla_types::{
     Check, Condition, Expected, Instant, Match, Mutation, Operation, OperationResult, Purpose,
@@ -91,15 +92,21 @@ impl Group {
                 written.filter(|one| one.row.as_ref().is_some_and(|row| row.ttl.is_some()));
             then.extend(expiring.map(|written| Operation::Head(written.key.clone())));
         }
+        // Only a call that was refused asks for this privilege, which rules out the fastest path.
+        let is_removal = !self.commit.adds_data && self.members[0].call.is_alone;
+        let privileges = Privileges { reservation: None, is_removal };
         if !self.was_reserved
+            && !is_removal
             && let Some(write) = take_single_write(self.checks(), &mut then)
         {
             return node.send(Request::Write(write), timeout);
         }
         let transaction = Transaction { checks: self.checks().to_vec(), ..Transaction::of(then) };
         match reservation {
-            Some(reservation) => reservation.commit(transaction, timeout),
-            None => node.send(Request::Transaction(Box::new(transaction)), timeout),
+            Some(reservation) => reservation.commit(transaction, privileges, timeout),
+            None => {
+                node.send(Request::Transaction(Box::new(transaction)).holding(privileges), timeout)
+            }
         }
     }
 

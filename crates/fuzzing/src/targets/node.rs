@@ -259,7 +259,7 @@ pub(super) fn messages() -> Vec<PeerMessage> {
         forward(Request::Get { key: key("k") }),
         forward(Request::Write(put)),
         forward(Request::Call(Box::new(call))),
-        forward(Request::Transaction(Box::default()).holding(Some(ReservationId(7)))),
+        forward(Request::Transaction(Box::default()).holding(ReservationId(7).into())),
         reply(Reply::Called(body.clone())),
         PeerMessage::Answer { number: 7, body: body.clone() },
         PeerMessage::Ask { number: 7, question: Question { topic: Topic::Clients, body } },

@@ -2,7 +2,7 @@
 
 use super::space::{Reservation, result_bytes_max};
 use crate::memory::MemoryBudget;
-use crate::protocol::call::ReservationId;
+use crate::protocol::call::Privileges;
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::protocol::transaction::{Part, ShardReply};
 use crate::turn::effect::Waiter;
@@ -27,8 +27,8 @@ pub(super) struct Client {
     pub(super) is_read_only: bool,
     /// An attempt met other transactions. Later ones lock one shard after the other, and wait.
     pub(super) is_contended: bool,
-    /// Its keys are reserved, until an attempt meets a lock.
-    pub(super) holds: Option<ReservationId>,
+    /// Its reservation ends when an attempt meets a lock.
+    pub(super) holds: Privileges,
     /// An earlier request with the same id may have taken effect.
     pub(super) may_be_repeated: bool,
     /// How often a shard had no leader.
@@ -117,7 +117,7 @@ impl Client {
             order,
             is_read_only,
             is_contended: false,
-            holds: None,
+            holds: Privileges::default(),
             may_be_repeated: false,
             pauses: 0,
             has_grown: false,
@@ -128,7 +128,7 @@ impl Client {
 
     /// Whether its prepares wait for locks. Reserved keys in a higher shard would risk a deadlock.
     pub(super) fn may_wait(&self) -> bool {
-        self.is_contended && self.holds.is_none()
+        self.is_contended && self.holds.reservation.is_none()
     }
 
     fn has_moved_keys(&self, cx: &Context) -> bool {

@@ -16,7 +16,7 @@ mod space;
 #[cfg(test)]
 mod tests;
 
-use crate::protocol::call::ReservationId;
+use crate::protocol::call::Privileges;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{FENCE_LEVEL, ShardReply, Step, TransactionId};
 use crate::turn::effect::{ReplyTo, Waiter};
@@ -99,7 +99,7 @@ impl Coordinator {
         &mut self,
         waiter: Waiter,
         transaction: Transaction,
-        holds: Option<ReservationId>,
+        holds: Privileges,
         has_route: HasRoute,
         cx: &Context,
         turn: &mut Turn,
@@ -148,7 +148,7 @@ impl Coordinator {
         } else if client.is_read_only && !client.is_contended {
             let task = turn.next_number();
             self.reads.insert(task, Box::new(Read::begin(task, client, turn)));
-        } else if client.has_grown || client.holds.is_some() {
+        } else if client.has_grown || client.holds.reservation.is_some() {
             // It has waited for its keys before. The transactions in their queues may now wait for
             // its space, or for its reserved keys.
             let place = self.key_queue.join(std::iter::empty());
@@ -340,7 +340,7 @@ impl Coordinator {
         let now = cx.now.instant;
         let is_locked =
             matches!(refusal, Some(Reply::Failed(Failure { reason: FailureReason::Locked, .. })));
-        let was_holder = is_locked && client.holds.take().is_some();
+        let was_holder = is_locked && client.holds.reservation.take().is_some();
         match refusal {
             // Less time would only turn a certain outcome into an unknown one.
             None if client.waiter.expires <= now + RETRY_PAUSE => {

@@ -21,7 +21,7 @@ fn after_lost_vote(level: u32, first: ShardReply, second: ShardReply) -> (u64, O
     coordinator.begin(
         waiter,
         Transaction::of(vec![put("a"), put("b")]),
-        None,
+        Privileges::default(),
         &|_| true,
         &cx,
         &mut turn,

@@ -195,6 +195,7 @@ impl Node {
             Event::LogSynced { job } => shards.handle_log_synced(job, cx, turn),
             Event::LogDiskFull => shards.handle_log_disk_full(turn),
             Event::DiskRoom { is_low } => shards.handle_disk_room(is_low, turn),
+            Event::DiskReserve { is_spent } => shards.handle_disk_reserve(is_spent),
             Event::AppendUnsent { group, to } => shards.handle_append_unsent(group, to),
             Event::Store(event) => shards.handle_store(event, cx, turn),
             Event::Scanned { part, scanned } => shards.handle_scanned(part, scanned, cx, turn),

@@ -3,7 +3,7 @@
 use super::Node;
 use crate::cluster::recovery::RecoverRequest;
 use crate::protocol::admin::{AdminAction, AdminRequest};
-use crate::protocol::call::{CALLS_LEVEL, ReservationId};
+use crate::protocol::call::{CALLS_LEVEL, Privileges};
 use crate::protocol::level::SPACES_LEVEL;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
@@ -61,12 +61,14 @@ impl Node {
             }
         }
         match request {
-            Request::Transaction(transaction) => self.coordinate(waiter, *transaction, None),
-            Request::Holding(id, commit) => match *commit {
+            Request::Transaction(transaction) => {
+                self.coordinate(waiter, *transaction, Privileges::default())
+            }
+            Request::Holding(privileges, commit) => match *commit {
                 Request::Transaction(transaction) => {
-                    self.coordinate(waiter, *transaction, Some(id))
+                    self.coordinate(waiter, *transaction, privileges)
                 }
-                step => router.route(waiter, step.holding(Some(id)), shards, cx, turn),
+                step => router.route(waiter, step.holding(privileges), shards, cx, turn),
             },
             Request::Call(call) if call.key.is_none() => router.calls.begin(waiter, *call, turn),
             Request::Ask(question) => router.questions.ask(waiter, question, cx, turn),
@@ -89,12 +91,7 @@ impl Node {
         }
     }
 
-    fn coordinate(
-        &mut self,
-        waiter: Waiter,
-        transaction: Transaction,
-        holds: Option<ReservationId>,
-    ) {
+    fn coordinate(&mut self, waiter: Waiter, transaction: Transaction, holds: Privileges) {
         let Node { cx, turn, router, shards, coordinator, .. } = self;
         let has_route = |group| router.route_of(group, shards, cx).is_some();
         coordinator.begin(waiter, transaction, holds, &has_route, cx, turn);

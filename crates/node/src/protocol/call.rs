@@ -49,6 +49,21 @@ pub struct Answers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct ReservationId(pub u64);
 
+/// How a leader prefers the commit of an executor to other writes. They do not reach the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Privileges {
+    /// It goes before the writes that wait for this reservation.
+    pub reservation: Option<ReservationId>,
+    /// It only removes or moves items, so it may use a part of the reserve of a full disk.
+    pub is_removal: bool,
+}
+
+impl From<ReservationId> for Privileges {
+    fn from(id: ReservationId) -> Privileges {
+        Privileges { reservation: Some(id), is_removal: false }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -67,10 +82,12 @@ mod tests {
     fn requests_keep_their_encoding() {
         let call = RoutedCall { key: Key::new("k").ok(), may_write: true, body: BODY };
         let step = Request::Step(GroupId(2), Arc::new(Step::Forget(Vec::new())));
+        let removal = Privileges { reservation: None, is_removal: true };
         let release = Request::ReadShard(GroupId(2), Arc::new(ShardRead::Release(ID)));
         for (request, bytes) in [
             (Request::Call(Box::new(call)), &b"\x0c\x01\x01\0\0\0k\x01\x01\0\0\0b"[..]),
-            (step.holding(Some(ID)), b"\x0e\x07\0\0\0\0\0\0\0\x09\x02\0\0\0\x03\0\0\0\0"),
+            (step.clone().holding(removal), b"\x0e\0\x01\x09\x02\0\0\0\x03\0\0\0\0"),
+            (step.holding(ID.into()), b"\x0e\x01\x07\0\0\0\0\0\0\0\0\x09\x02\0\0\0\x03\0\0\0\0"),
             (release, b"\x0a\x02\0\0\0\x0a\x07\0\0\0\0\0\0\0"),
         ] {
             let mut out = BytesMut::new();
@@ -99,9 +116,9 @@ mod tests {
 
     #[test]
     fn commits_do_not_nest() {
-        let commit = Request::Transaction(Box::default()).holding(Some(ID));
+        let commit = Request::Transaction(Box::default()).holding(ID.into());
         let mut out = BytesMut::new();
-        commit.holding(Some(ID)).encode(&mut out);
+        commit.holding(ID.into()).encode(&mut out);
         assert!(Request::decode(&mut Reader::new(out.freeze())).is_err());
     }
 }

@@ -5,7 +5,7 @@ pub use super::failure::{Failure, FailureReason};
 pub use super::profile::{Formats, JoinRequest, LinkSecurity, NodeProfile};
 
 use super::admin::{AdminReply, AdminRequest};
-use super::call::{Answers, Question, ReservationId, RoutedCall};
+use super::call::{Answers, Privileges, Question, RoutedCall};
 use super::migration::{MigrationStep, PageEnd};
 use super::restore::RestoreStep;
 use super::scan::{ScanPage, ScanRequest};
@@ -50,8 +50,8 @@ pub enum Request {
     Pause(u32),
     Call(Box<RoutedCall>),
     Ask(Question),
-    /// A transaction or a step that goes before the writes that wait for this reservation.
-    Holding(ReservationId, Box<Request>),
+    /// A transaction or a step that holds privileges.
+    Holding(Privileges, Box<Request>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,12 +96,12 @@ pub enum Reply {
 }
 
 impl Request {
-    /// Marks a transaction or a step as the commit of a reservation, if there is one.
-    pub fn holding(self, reservation: Option<ReservationId>) -> Request {
-        match reservation {
-            Some(id) => Request::Holding(id, Box::new(self)),
-            None => self,
+    /// Adds privileges to a transaction or a step, if there are any.
+    pub fn holding(self, privileges: Privileges) -> Request {
+        if privileges == Privileges::default() {
+            return self;
         }
+        Request::Holding(privileges, Box::new(self))
     }
 
     /// Large requests may use only half of each byte limit, so that they do not block small ones.
@@ -270,8 +270,8 @@ impl Request {
             Request::ReadShard(group, read) => out.write_value(&(10u8, group, &**read)),
             Request::Call(call) => out.write_value(&(12u8, call)),
             Request::Ask(question) => out.write_value(&(13u8, question)),
-            Request::Holding(id, request) => {
-                out.write_value(&(14u8, id));
+            Request::Holding(privileges, request) => {
+                out.write_value(&(14u8, privileges));
                 request.encode(out);
             }
         }
@@ -280,10 +280,10 @@ impl Request {
     pub fn decode(r: &mut Reader) -> Result<Request, DecodeError> {
         match r.u8("request kind")? {
             14 => {
-                let id = r.value("reservation")?;
+                let privileges = r.value("privileges")?;
                 // Only transactions and steps follow, so decoding cannot recurse.
                 match r.u8("request kind")? {
-                    kind @ (8 | 9) => Ok(Request::decode_kind(kind, r)?.holding(Some(id))),
+                    kind @ (8 | 9) => Ok(Request::decode_kind(kind, r)?.holding(privileges)),
                     other => Err(DecodeError::Invalid("kind of commit", u64::from(other))),
                 }
             }

@@ -56,6 +56,8 @@ pub enum Event {
     LogDiskFull,
     /// Space on the disk has become low, or is sufficient again.
     DiskRoom { is_low: bool },
+    /// The part of the disk's reserve that removals of items may use is spent, or is free again.
+    DiskReserve { is_spent: bool },
     /// The result of a [`crate::turn::effect::StoreJob`].
     Store(StoreEvent),
     /// The result of a [`crate::state_machine::ScanJob`].

@@ -41,6 +41,12 @@ impl DiskSpace {
         has_changed.then_some(is_low)
     }
 
+    /// Whether the last check found only the space that is kept for deletes. Unlike a delete, the
+    /// removal of an item writes a whole page, which needs space until the next merge.
+    pub(crate) fn is_reserve_spent(&self) -> bool {
+        self.found.is_some_and(|space| space.free < reserve_of(space.total) / 2)
+    }
+
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
@@ -51,9 +57,13 @@ impl DiskSpace {
     }
 }
 
+fn reserve_of(total: u64) -> u64 {
+    RESERVE_BYTES.min(total / 8)
+}
+
 /// The space stays low until slightly more than the reserve is free.
 fn is_low(free: u64, total: u64, was_low: bool) -> bool {
-    let reserve = RESERVE_BYTES.min(total / 8);
+    let reserve = reserve_of(total);
     free < if was_low { reserve + reserve / 8 } else { reserve }
 }
 

@@ -350,8 +350,12 @@ impl<S: StateStore> Driver<S> {
     }
 
     fn check_disk(&mut self) {
+        let was_spent = self.disk_space.is_reserve_spent();
         if let Some(is_low) = self.disk_space.check() {
             self.runtime.inbox.push(Event::DiskRoom { is_low });
+        }
+        if self.disk_space.is_reserve_spent() != was_spent {
+            self.runtime.inbox.push(Event::DiskReserve { is_spent: !was_spent });
         }
         self.runtime.disk_space.set(self.disk_space.found());
         self.shared.node.lock().figures_mut().disk_free_bytes =

@@ -9,7 +9,7 @@ use flotilla_commands::{
 use flotilla_feed::{Gateway, Pending};
 use flotilla_node::CallJob;
 use flotilla_node::protocol::keyspace::SlotMap;
-use flotilla_node::protocol::request::{Failure, Reply, Request};
+use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::scan::{ScanItem, ScanPage, ScanRequest};
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply, Vote};
 use flotilla_types::*;
@@ -42,6 +42,8 @@ pub(super) struct State {
     pub(super) leaderless: Option<Key>,
     /// The reply to writes of this key. With an unknown outcome, they are applied.
     pub(super) failure: Option<(Key, Failure)>,
+    /// Writes are refused, unless they are removals.
+    pub(super) has_full_disk: bool,
     /// Another client increments it before each write without a reservation.
     pub(super) hot: Option<Key>,
     /// While this is set, slow runs do not end.
@@ -224,9 +226,16 @@ impl State {
     }
 
     fn serve(&mut self, request: &Request) -> Reply {
-        if let Request::Holding(_, inner) = request {
-            return self.execute(inner);
-        }
+        let request = match request {
+            Request::Holding(privileges, inner) if privileges.reservation.is_some() => {
+                return self.execute(inner);
+            }
+            Request::Holding(_, removal) => removal,
+            _ if self.has_full_disk && request.is_write() => {
+                return Reply::Failed(Failure::not_applied(FailureReason::DiskFull, ""));
+            }
+            _ => request,
+        };
         if request.is_write()
             && let Some(hot) = self.hot.clone()
         {

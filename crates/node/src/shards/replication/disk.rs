@@ -8,6 +8,8 @@ use crate::turn::effect::Notice;
 pub(crate) struct Disk {
     /// Space is low: writes that need more of it are refused.
     pub(crate) is_low: bool,
+    /// The remaining space is kept for deletes: removals of items are refused too.
+    pub(crate) is_reserve_spent: bool,
     /// The log waits for space: all writes are refused.
     pub(crate) is_log_full: bool,
     /// A table of the store cannot be merged.
@@ -42,6 +44,10 @@ impl Shards {
             Notice::info("the disk has space again: puts are accepted")
         };
         turn.notify(notice);
+    }
+
+    pub(crate) fn handle_disk_reserve(&mut self, is_spent: bool) {
+        self.disk.is_reserve_spent = is_spent;
     }
 
     /// The number of the oldest log job that is not synced.

@@ -16,6 +16,7 @@ use super::Shards;
 use super::replica::Replica;
 use super::replica::clients::Waiting;
 use super::replica::load::Load;
+use crate::protocol::call::Privileges;
 use crate::protocol::migration::MigrationStep;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, Step};
@@ -103,14 +104,28 @@ impl Shards {
 
     /// Serves a read or a write.
     pub(crate) fn serve(&mut self, request: LocalRequest, cx: &Context, turn: &mut Turn) {
-        let LocalRequest { group, waiter, request, confirmed_by } = request;
-        if let Request::Holding(id, commit) = request {
-            self.expect_commit(group, id, waiter.to);
-            self.serve(LocalRequest { group, waiter, request: *commit, confirmed_by }, cx, turn);
-            return self.release(group, id, cx, turn);
+        let Request::Holding(privileges, commit) = request.request else {
+            return self.serve_with(request, Privileges::default(), cx, turn);
+        };
+        if let Some(id) = privileges.reservation {
+            self.expect_commit(request.group, id, request.waiter.to);
         }
+        self.serve_with(LocalRequest { request: *commit, ..request }, privileges, cx, turn);
+        if let Some(id) = privileges.reservation {
+            self.release(request.group, id, cx, turn);
+        }
+    }
+
+    fn serve_with(
+        &mut self,
+        request: LocalRequest,
+        privileges: Privileges,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let LocalRequest { group, waiter, request, confirmed_by } = request;
         self.usage.note_arrived(&waiter, &request);
-        let refusal = self.refusal_of_write(group, &request, cx);
+        let refusal = self.refusal_of_write(group, &request, privileges, cx);
         let Some(replica) = self.replicas.get_mut(&group) else {
             let detail = "the shard's replica left this node";
             return turn.refuse(waiter.to, FailureReason::NotLeader, detail);
@@ -202,6 +217,7 @@ impl Shards {
         &self,
         group: GroupId,
         request: &Request,
+        privileges: Privileges,
         cx: &Context,
     ) -> Option<(FailureReason, &'static str)> {
         if !request.is_write() {
@@ -230,7 +246,9 @@ impl Shards {
                           `flotilla cluster status`";
             return Some((FailureReason::Damaged, detail));
         }
-        if self.disk.is_log_full || (self.disk.is_low && request.needs_room()) {
+        let lacks_room =
+            if privileges.is_removal { self.disk.is_reserve_spent } else { self.disk.is_low };
+        if self.disk.is_log_full || (lacks_room && request.needs_room()) {
             return Some((FailureReason::DiskFull, DISK_FULL));
         }
         let detail = self.lack_of_memory(replica, request, cx)?;

@@ -1,6 +1,7 @@
 //! A node keeps to its shares of the memory.
 
 use super::*;
+use crate::protocol::call::Privileges;
 use crate::protocol::request::{FailureReason, Reply};
 use crate::state_machine::IdempotencyUsage;
 use crate::turn::event::StoreEvent;
@@ -93,4 +94,20 @@ fn delete_passes_on_a_full_disk_although_the_checkpoint_does_not_end() {
     test.serve(0, SHARD.group, Request::Write(delete), 8);
     test.turn();
     assert_eq!(test.shard().group.last_index(), LogIndex(4));
+}
+
+#[test]
+fn removals_leave_the_end_of_the_reserve_to_deletes() {
+    for (is_spent, expected) in [(false, [1, 0, 0]), (true, [1, 1, 0])] {
+        let removal = put(1).holding(Privileges { reservation: None, is_removal: true });
+        let delete = Request::Write(Mutation::new(Key::new("k").expect("short"), Change::Delete));
+        let refusals = [put(1), removal, delete].map(|request| {
+            let mut test = TestShards::leading(1, 1 << 20);
+            test.shards.disk.is_low = true;
+            test.shards.handle_disk_reserve(is_spent);
+            test.serve(0, SHARD.group, request, 8);
+            test.turn.stats.refused
+        });
+        assert_eq!(refusals, expected);
+    }
 }
