@@ -1,4 +1,4 @@
-//! Sends a call to the leader of its first key.
+//! Sends a call to the leader of its routing key, which is usually the first.
 
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_commands::{CallReply, CallRequest};
@@ -28,7 +28,7 @@ pub fn call(
 
 pub fn request_of(request: &CallRequest) -> Request {
     Request::Call(Box::new(RoutedCall {
-        key: request.keys().next(),
+        key: request.routing_key(),
         may_write: !request.is_read_only(),
         body: request.encode(),
     }))

@@ -116,6 +116,13 @@ impl CallRequest {
         declared.chain(self.watched.iter().map(|(key, _)| key.clone()))
     }
 
+    /// The key whose leader runs it. The pop of a woken client ends by asking for the length of
+    /// the key that woke it. It runs at that key's leader, where all its rivals are put in order.
+    pub fn routing_key(&self) -> Option<Key> {
+        let is_woken_pop = self.waited_ms.is_some() && self.commands.len() > 1;
+        if is_woken_pop { self.keys().last() } else { self.keys().next() }
+    }
+
     /// Whether it only reads, and has no script. It can then run on the client's node.
     pub fn is_read_only(&self) -> bool {
         self.known_commands().all(|(command, _)| command.is_read_only() && !command.is_script())

@@ -58,3 +58,12 @@ fn declared_keys_follow_select_and_counts() {
         request.keys().map(|key| (key.space().number(), key.as_bytes()[0])).collect();
     assert_eq!(keys, [(0, b'a'), (0, b'b'), (2, b'c'), (2, b'd')]);
 }
+
+#[test]
+fn woken_pop_runs_at_the_key_that_woke_it() {
+    let commands = ["BLPOP a b c 0", "LLEN b"].map(MemoryStore::words);
+    let mut request = MemoryStore::default().request(commands.into());
+    assert_eq!(request.routing_key(), Key::new("a").ok());
+    request.waited_ms = Some(7);
+    assert_eq!(request.routing_key(), Key::new("b").ok());
+}

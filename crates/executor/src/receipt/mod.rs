@@ -54,7 +54,7 @@ pub async fn call_with_receipt(
     request: &mut CallRequest,
     mut id: u128,
 ) -> Result<CallReply, Failure> {
-    let slot = request.keys().next().map_or(Slot(0), |key| key.slot());
+    let slot = request.routing_key().map_or(Slot(0), |key| key.slot());
     let repeat_until = node.now() + RECOVERY_TIME_MAX;
     loop {
         let key = Key::internal(Purpose::Receipt, slot, &id.to_be_bytes());
