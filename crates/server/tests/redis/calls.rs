@@ -56,6 +56,25 @@ fn pipeline_keeps_the_order_of_each_key() {
 }
 
 #[test]
+fn repeated_script_keeps_the_order_of_messages_and_undeclared_keys() {
+    on_one_thread(async |directory| {
+        let (server, address) =
+            start_with(directory.path(), |config| config.shards = Some(4)).await;
+        let mut client = Client::open(address).await;
+        let mut subscriber = Client::open(address).await;
+        subscriber.expect("SUBSCRIBE c -> *3").await;
+        let script = "redis.call('publish','c',KEYS[1])return(redis.call('incr','n'))";
+        let commands = Vec::from_iter((1..=40).map(|number| format!("EVAL {script} 1 {number}")));
+        client.send(&commands.join(";")).await;
+        for number in 1..=40 {
+            assert_eq!(client.reply().await, format!(":{number}"));
+            assert_eq!(subscriber.receive().await, format!("message c {number}"));
+        }
+        server.stop().await;
+    });
+}
+
+#[test]
 fn limit_fails_one_command_of_a_pipeline_but_a_whole_transaction() {
     on_one_thread(async |directory| {
         let (server, address) = start_with(directory.path(), |_| ()).await;

@@ -1,7 +1,7 @@
 //! Runs pipelined commands as calls.
 //!
 //! Applications store a job and then push its id, without `MULTI`. So the commands form one call.
-//! Only reads, and repetitions of one command or script, are divided by shard and run in parallel.
+//! Only reads, and repetitions of one command, are divided by shard and run in parallel.
 //! If a call is refused, its commands run one by one.
 
 use super::{CallError, run};
@@ -100,7 +100,7 @@ async fn run_in_parallel(
     session: &Session<'_>,
 ) -> Vec<Result<Vec<Value>, CallError>> {
     let first = &requests[0];
-    let returns_data = first.is_read_only() || first.has_script() || needs_receipt(first);
+    let returns_data = first.is_read_only() || needs_receipt(first);
     let turns = &Semaphore::new(if returns_data { RETURNING_CALLS_MAX } else { requests.len() });
     let held_bytes = &Cell::new(0);
     let calls = requests.iter_mut().map(|request| async move {
@@ -149,8 +149,9 @@ fn divide(commands: &[Vec<Bytes>], slots: &SlotMap) -> Option<Vec<usize>> {
     let mut calls = Vec::with_capacity(commands.len());
     for words in commands {
         let command = Command::find(words).ok()?;
-        let is_independent = if first.is_script() || command.is_script() {
-            command.name == first.name && words[1] == first_words[1]
+        let is_independent = if command.is_script() {
+            // It may publish, or use keys that it does not declare.
+            false
         } else if first.is_read_only() {
             command.is_read_only()
         } else {
