@@ -12,7 +12,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 #[ignore = "needs root and e2fsprogs"]
-async fn reads_and_deletes_of_a_pipeline_do_not_fail_with_its_puts() {
+async fn reads_deletes_and_pops_of_a_pipeline_do_not_fail_with_its_puts() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mount_point = directory.path().join("disk");
     let _disk = LoopDisk::create(&directory.path().join("image"), &mount_point, 256 << 20)
@@ -38,6 +38,7 @@ async fn reads_and_deletes_of_a_pipeline_do_not_fail_with_its_puts() {
         replies
     };
     assert_eq!(run(&[&["SET", "{a}old", "v"]]).await, "+OK\r\n");
+    assert_eq!(run(&[&["RPUSH", "q", "1", "2", "3", "4"]]).await, ":4\r\n");
 
     // Less than the node's reserve stays free.
     let (mut filler, deadline) = (
@@ -57,4 +58,8 @@ async fn reads_and_deletes_of_a_pipeline_do_not_fail_with_its_puts() {
         replies.starts_with("-MISCONF") && replies.ends_with("\r\n$1\r\nv\r\n:1\r\n$-1\r\n"),
         "{replies}"
     );
+    let replies = run(&[&["LPUSH", "q", "0"], &["LPOP", "q"]]).await;
+    assert!(replies.starts_with("-MISCONF") && replies.ends_with("\r\n$1\r\n1\r\n"), "{replies}");
+    assert_eq!(run(&[&["BLPOP", "b", "q", "0"]]).await, "*2\r\n$1\r\nq\r\n$1\r\n2\r\n");
+    assert_eq!(run(&[&["RPOPLPUSH", "q", "b"]]).await, "$1\r\n4\r\n");
 }

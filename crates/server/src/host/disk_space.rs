@@ -1,6 +1,7 @@
 //! Watches the free space on the file system of the data directory. Below a reserve, the node
 //! refuses most writes, so that deletes, compactions and restarts still work.
 
+use flotilla_node::MemoryBudget;
 use flotilla_storage::disk::FileDisk;
 use std::path::{Path, PathBuf};
 
@@ -24,6 +25,15 @@ pub(crate) struct Space {
     pub(crate) is_low: bool,
 }
 
+impl Space {
+    /// Whether only deletes may continue. The removal of an item writes a whole page, which needs
+    /// space until a merge, or memory while checkpoints fail. `row_bytes` is that memory.
+    pub(crate) fn is_reserve_spent(&self, row_bytes: u64, memory: &MemoryBudget) -> bool {
+        let lacks_space = self.free < reserve_of(self.total) / 16;
+        self.is_low && (lacks_space || row_bytes > memory.row_bytes() as u64)
+    }
+}
+
 impl DiskSpace {
     /// Watches the file system of `path`. Its space counts as sufficient until the first check.
     pub(crate) fn of(path: &Path) -> DiskSpace {
@@ -39,12 +49,6 @@ impl DiskSpace {
         self.is_low = is_low;
         self.found = Some(Space { free, total, is_low });
         has_changed.then_some(is_low)
-    }
-
-    /// Whether the last check found only the space that is kept for deletes. Unlike a delete, the
-    /// removal of an item writes a whole page, which needs space until the next merge.
-    pub(crate) fn is_reserve_spent(&self) -> bool {
-        self.found.is_some_and(|space| space.free < reserve_of(space.total) / 2)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -78,6 +82,16 @@ mod tests {
         assert!(!is_low(256 * MIB, large, false) && is_low(255 * MIB, large, false));
         assert!(is_low(280 * MIB, large, true) && !is_low(288 * MIB, large, true));
         assert!(!is_low(32 * MIB, 256 * MIB, false) && is_low(31 * MIB, 256 * MIB, false));
+    }
+
+    #[test]
+    fn removals_need_some_space_and_memory() {
+        let memory = MemoryBudget::of(1 << 30);
+        let low = Space { free: 16 << 20, total: 100 << 30, is_low: true };
+        assert!(!low.is_reserve_spent(0, &memory));
+        assert!(low.is_reserve_spent(1 << 30, &memory));
+        assert!(Space { free: 15 << 20, ..low }.is_reserve_spent(0, &memory));
+        assert!(!Space { free: 1 << 30, is_low: false, ..low }.is_reserve_spent(1 << 30, &memory));
     }
 
     #[test]

@@ -57,6 +57,8 @@ pub(crate) struct Driver<S> {
     store: StoreThread,
     readers: Readers<S>,
     disk_space: DiskSpace,
+    /// As the node knows it.
+    is_reserve_spent: bool,
     files: FilesThread,
     merges: MergeProgress,
     /// The last advice that the node got.
@@ -122,6 +124,7 @@ impl<S: StateStore> Driver<S> {
             store,
             readers,
             disk_space,
+            is_reserve_spent: false,
             merges: MergeProgress::default(),
             reports: Vec::new(),
             events: VecDeque::new(),
@@ -350,12 +353,15 @@ impl<S: StateStore> Driver<S> {
     }
 
     fn check_disk(&mut self) {
-        let was_spent = self.disk_space.is_reserve_spent();
         if let Some(is_low) = self.disk_space.check() {
             self.runtime.inbox.push(Event::DiskRoom { is_low });
         }
-        if self.disk_space.is_reserve_spent() != was_spent {
-            self.runtime.inbox.push(Event::DiskReserve { is_spent: !was_spent });
+        if let Some(space) = self.disk_space.found() {
+            let row_bytes = self.readers.store().memory().recent_bytes;
+            let is_spent = space.is_reserve_spent(row_bytes, &self.runtime.memory);
+            if std::mem::replace(&mut self.is_reserve_spent, is_spent) != is_spent {
+                self.runtime.inbox.push(Event::DiskReserve { is_spent });
+            }
         }
         self.runtime.disk_space.set(self.disk_space.found());
         self.shared.node.lock().figures_mut().disk_free_bytes =

@@ -23,7 +23,7 @@ fn removals_pass() {
         ("RPOPLPUSH l active; LLEN active", 1),
         ("HDEL h 1 2", 2),
         ("SREM s 1", 1),
-        ("EVAL return(redis.call('zrem',KEYS[1],1)) 1 z", 1),
+        ("EVAL \"return(redis.call('zrem',KEYS[1],1))\" 1 z", 1),
         ("XREADGROUP GROUP g c STREAMS x >; XACK x g 1", 1),
         ("XDEL x 1", 1),
         ("XTRIM x MAXLEN 1", 1),
@@ -35,7 +35,7 @@ fn removals_pass() {
 #[test]
 fn removal_does_not_let_other_writes_of_its_call_pass() {
     let mut rig = full_rig();
-    for text in ["RPUSH l x", "PUBLISH c m", "COPY h i", "EVAL redis.call('incr','n') 0"] {
+    for text in ["RPUSH l x", "PUBLISH c m", "COPY h i", "EVAL \"redis.call('incr','n')\" 0"] {
         let id = rig.submit(&format!("LPOP l; {text}"));
         assert_eq!(rig.failure(id).reason, FailureReason::DiskFull, "{text}");
     }
