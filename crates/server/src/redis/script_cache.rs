@@ -4,20 +4,27 @@
 //! recently used texts in memory. Those of `EVAL`, and of users who may not write, are only there.
 
 use super::access::Access;
+use super::pipeline::request_of;
+use super::requests::unexpected;
 use super::{RedisServer, keyspace};
 use crate::runtime::handle::NodeHandle;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{ScriptCacheCall, ScriptId, ScriptUse};
 use flotilla_node::protocol::call::{Question, Topic};
+use flotilla_node::protocol::scan::{PageFill, ScanRequest};
 use flotilla_node::{Failure, FailureReason, Reply, Request};
-use flotilla_types::{Key, KeyRange, Mutation, Purpose, Rights, Slot};
+use flotilla_types::{Change, Key, KeyRange, Mutation, Operation, Purpose, Rights, Slot, Space};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The memory of a cached script, besides its text.
 const ENTRY_BYTES: usize = 128;
+/// Limits the scripts of an application that generates their texts. Unlike a limit for the whole
+/// cluster, it needs only one shard.
+const SLOT_SCRIPTS_MAX: usize = 8;
 /// Some clients compare the whole text.
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
@@ -231,11 +238,34 @@ async fn find(id: ScriptId, server: &RedisServer) -> Result<Option<Bytes>, Failu
 
 /// Each new client loads its scripts, so most of them are stored already.
 async fn store(id: ScriptId, text: Bytes, server: &RedisServer) -> Result<(), Value> {
-    if server.request_alone(Request::Get { key: key_of(id) }).await? == Reply::Absent {
-        server.request(Request::Write(Mutation::put(key_of(id), text.clone()))).await?;
+    let key = key_of(id);
+    if server.request_alone(Request::Get { key: key.clone() }).await? == Reply::Absent {
+        let stored = stored_in(key.slot(), server).await?;
+        let oldest = stored.into_iter().skip(SLOT_SCRIPTS_MAX - 1);
+        let deletes = oldest.map(|key| Mutation::new(key, Change::Delete));
+        let writes = deletes.chain([Mutation::put(key, text.clone())]);
+        server.request(request_of(writes.map(Operation::Write).collect())).await?;
     }
     server.shared.scripts.insert(id, text);
     Ok(())
+}
+
+/// The keys of a slot's scripts, newest first. Concurrent loads can leave more than the limit.
+async fn stored_in(slot: Slot, server: &RedisServer) -> Result<Vec<Key>, Value> {
+    let prefix = Key::internal(Purpose::Script, slot, &[]);
+    let scan = ScanRequest {
+        range: KeyRange::of_prefix(prefix.as_bytes()).in_space(Space::INTERNAL),
+        reverse: false,
+        keys_only: true,
+        items_max: 100,
+        bytes_max: 64 << 10,
+        fill: PageFill::Whole,
+    };
+    let Reply::Page(mut page) = server.request(Request::Scan(scan)).await? else {
+        return Err(unexpected());
+    };
+    page.items.sort_by_key(|item| Reverse(item.version));
+    Ok(page.items.into_iter().map(|item| item.key).collect())
 }
 
 #[cfg(test)]

@@ -117,6 +117,26 @@ fn loaded_scripts_last_until_they_are_flushed() {
 }
 
 #[test]
+fn ninth_script_of_a_slot_replaces_the_oldest() {
+    // Their SHA-1s have the same slot.
+    let numbers = [920, 3003, 5015, 6452, 12103, 15274, 15570, 23415, 27498];
+    let texts = numbers.map(|number| format!("return({number})"));
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut client = Client::open(address).await;
+        for text in &texts {
+            client.expect(&format!("SCRIPT LOAD {text} -> $40")).await;
+        }
+        server.stop().await;
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let ids = Vec::from_iter(texts.iter().map(|text| id_of(text))).join(" ");
+        let reply = Client::open(address).await.ask(&format!("SCRIPT EXISTS {ids}")).await;
+        assert_eq!(reply, format!("*9 :0{}", " :1".repeat(8)));
+        server.stop().await;
+    });
+}
+
+#[test]
 fn calls_have_the_rights_of_their_user() {
     on_one_thread(async |directory| {
         let (server, address) = start_with(directory.path(), |_| ()).await;
