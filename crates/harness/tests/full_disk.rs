@@ -38,7 +38,7 @@ async fn reads_deletes_and_pops_of_a_pipeline_do_not_fail_with_its_puts() {
         replies
     };
     assert_eq!(run(&[&["SET", "{a}old", "v"]]).await, "+OK\r\n");
-    assert_eq!(run(&[&["RPUSH", "q", "1", "2", "3", "4"]]).await, ":4\r\n");
+    assert_eq!(run(&[&["RPUSH", "q", "0", "1", "2", "3", "4"]]).await, ":5\r\n");
 
     // Less than the node's reserve stays free.
     let (mut filler, deadline) = (
@@ -46,7 +46,7 @@ async fn reads_deletes_and_pops_of_a_pipeline_do_not_fail_with_its_puts() {
         Instant::now() + WAIT_MAX,
     );
     while filler.write_all(&[0; 1 << 20]).is_ok() {}
-    filler.set_len(filler.metadata().expect("a file").len() - (16 << 20)).expect("a shorter file");
+    filler.set_len(filler.metadata().expect("a file").len() - (24 << 20)).expect("a shorter file");
     while !run(&[&["SET", "{a}new", "v"]]).await.starts_with("-MISCONF") {
         assert!(Instant::now() < deadline, "puts are not refused");
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -58,6 +58,11 @@ async fn reads_deletes_and_pops_of_a_pipeline_do_not_fail_with_its_puts() {
         replies.starts_with("-MISCONF") && replies.ends_with("\r\n$1\r\nv\r\n:1\r\n$-1\r\n"),
         "{replies}"
     );
+    // The node may have measured the disk while the filler had all of it.
+    while run(&[&["LPOP", "q"]]).await.starts_with("-MISCONF") {
+        assert!(Instant::now() < deadline, "pops are refused");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
     let replies = run(&[&["LPUSH", "q", "0"], &["LPOP", "q"]]).await;
     assert!(replies.starts_with("-MISCONF") && replies.ends_with("\r\n$1\r\n1\r\n"), "{replies}");
     assert_eq!(run(&[&["BLPOP", "b", "q", "0"]]).await, "*2\r\n$1\r\nq\r\n$1\r\n2\r\n");
