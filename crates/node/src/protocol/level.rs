@@ -26,7 +26,7 @@ impl Request {
                 changes.iter().any(KeyChange::has_space_or_type)
             }
             Request::ReadShard(_, read) => match &**read {
-                ShardRead::Counts(_) => true,
+                ShardRead::Counts(_) | ShardRead::Deadlines(_) => true,
                 ShardRead::SaveCursor(_, key) => !key.space().is_default(),
                 // The cursor comes from the id of a client.
                 ShardRead::List(ListRequest { after: Some(key), .. })

@@ -8,13 +8,14 @@
 //! | [`admin`], [`access`] | requests of operators, and rights of users |
 //! | [`message`], [`report`] | messages between nodes |
 //! | [`keyspace`], [`ownership`], [`migration`] | slots, and how their keys move |
-//! | [`counts`], [`level`] | numbers of keys by space; requests that need format level 2 |
+//! | [`counts`], [`deadlines`], [`level`] | numbers of keys; requests that need format level 2 |
 //! | [`status`], [`health`], [`stats`] | the status document and the metrics |
 
 pub mod access;
 pub mod admin;
 pub mod call;
 pub mod counts;
+pub mod deadlines;
 mod failure;
 pub mod health;
 pub mod keyspace;

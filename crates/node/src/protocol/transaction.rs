@@ -3,6 +3,7 @@
 
 use super::call::ReservationId;
 use super::counts::DatabaseCounts;
+use super::deadlines::{DeadlinePage, DeadlineRequest};
 use super::migration::{MigrationStep, Page, PageRequest};
 use super::restore::{RestoreState, RestoreStep, ShardState};
 use super::watch::{KeyChange, ListPage, ListRequest, WatchRequest, Watched};
@@ -93,6 +94,8 @@ pub enum ShardRead {
     Release(ReservationId),
     /// Like `Count`, for all databases. Needs format level 2.
     Counts(Slots),
+    /// Needs format level 2.
+    Deadlines(DeadlineRequest),
 }
 
 /// With the 14 bits of a slot, a cursor still fits into a JavaScript number.
@@ -133,6 +136,7 @@ pub enum ShardReply {
     /// the transaction and forgotten it.
     Fenced,
     Counts(Box<DatabaseCounts>),
+    Deadlines(Box<DeadlinePage>),
 }
 
 /// Whether the checks of a part hold, and the results of each branch that may still run.

@@ -112,6 +112,7 @@ impl Replica {
         let own = self.slots(cx);
         match request.shard_read() {
             Some(ShardRead::Count(slots) | ShardRead::Counts(slots)) => own == *slots,
+            Some(ShardRead::Deadlines(request)) => own.covers(request.slots),
             Some(ShardRead::State(slots) | ShardRead::List(ListRequest { slots, .. })) => {
                 own.covers(*slots)
             }

@@ -471,6 +471,7 @@ impl Replica {
             }
             ShardRead::Reserve(id, part) => self.grant_reservation(to, *id, part, cx, turn),
             ShardRead::List(request) => jobs.push(page(PageJob::List(request.clone()))),
+            ShardRead::Deadlines(request) => jobs.push(page(PageJob::Deadlines(request.clone()))),
             ShardRead::Sizes(after) => jobs.push(page(PageJob::Sizes(after.clone()))),
             ShardRead::Page(request) => self.read_page(to, request, cx, turn),
             ShardRead::State(_) => turn.answer(to, Reply::Shard(ShardReply::State(self.state()))),

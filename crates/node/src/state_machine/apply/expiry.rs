@@ -73,6 +73,15 @@ impl ExpirySweep {
         *self = ExpirySweep { soonest_written: Some(Timestamp(0)), ..ExpirySweep::default() };
     }
 
+    /// The relative key from which each index is worth reading. Tombstones precede it.
+    pub(crate) fn index_starts(&self) -> [Vec<u8>; 2] {
+        std::array::from_fn(|index| {
+            let searched = self.from[index].as_ref().map_or(Timestamp(0), |place| place.0);
+            let earliest = self.found.first().map_or(searched, |place| place.0.min(searched));
+            [&[INDEXES[index] as u8][..], &earliest.0.to_be_bytes()].concat()
+        })
+    }
+
     fn note_added(&mut self, deadline: Timestamp, key: &Key) {
         let place = (deadline, key.clone());
         let from = &mut self.from[index_of(key)];

@@ -1,5 +1,6 @@
 //! Reads rows without changing them.
 
+mod deadlines;
 pub mod key;
 pub(crate) mod pages;
 pub mod scan;

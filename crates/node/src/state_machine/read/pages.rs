@@ -1,10 +1,12 @@
-//! Reads the pages of watches, backups and migrations.
+//! Reads the pages of watches, backups, migrations and counts.
 //!
 //! The apply thread takes a view, and a scan thread reads its rows. So a cold disk or a long run of
 //! deleted rows does not delay writes.
 
+use super::deadlines::DeadlineRead;
 use super::key::read_chunks;
 use super::scan::{Row, SharedView, Source};
+use crate::protocol::deadlines::DeadlineRequest;
 use crate::protocol::migration::{Copied, Pace, Page, PageEnd};
 use crate::protocol::request::Reply;
 use crate::protocol::transaction::ShardReply;
@@ -41,6 +43,8 @@ pub enum PageJob {
         may_open: bool,
         bytes_max: u32,
     },
+    /// Counts keys with a deadline.
+    Deadlines(DeadlineRequest),
     /// Finds foreign rows.
     Clean { serial: u64, after: Option<Key>, bytes_max: u32 },
 }
@@ -73,6 +77,7 @@ struct Rows {
 enum ReadKind {
     List(ListRequest, Position, Timestamp),
     Sizes(Option<Key>),
+    Deadlines(DeadlineRead),
     /// `open` replaces the end of the page if the list ends.
     Copy {
         request: ListRequest,
@@ -116,6 +121,10 @@ impl<S: StateStore> Applier<S> {
                 return Some(Ok(PageStart::Done(loaded.moved())));
             }
             PageJob::List(request) => ReadKind::List(request, position, state.clock),
+            PageJob::Deadlines(request) if !state.ownership.covers(request.slots) => {
+                return Some(Ok(PageStart::Done(loaded.moved())));
+            }
+            PageJob::Deadlines(request) => ReadKind::Deadlines(DeadlineRead::new(request, loaded)),
             PageJob::Sizes(after) => ReadKind::Sizes(after),
             PageJob::Clean { serial, after, bytes_max } => ReadKind::Clean {
                 serial,
@@ -173,6 +182,9 @@ impl PageRead {
             ReadKind::List(request, position, clock) => {
                 let (keys, listed) = rows.list(&request)?;
                 Reply::Shard(ShardReply::Listed(ListPage { keys, position, clock, listed }))
+            }
+            ReadKind::Deadlines(read) => {
+                Reply::Shard(ShardReply::Deadlines(Box::new(read.run(&*rows.view.0)?)))
             }
             ReadKind::Sizes(after) => {
                 let mut sizes = Vec::new();
