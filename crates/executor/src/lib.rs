@@ -36,4 +36,6 @@ pub use read::{read, read_with};
 pub use receipt::{call_with_receipt, needs_receipt};
 pub use scheduler::{Executor, SlowResult, SlowRun};
 pub use stats::Stats;
-pub use subscribers::{Census, Closed, Delivery, Subscriber, Subscribers, gets_notifications};
+pub use subscribers::{
+    Census, Closed, Delivery, Subscriber, Subscribers, Unread, UnreadProbe, gets_notifications,
+};

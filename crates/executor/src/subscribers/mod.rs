@@ -45,6 +45,19 @@ pub struct Subscriber {
     id: u64,
 }
 
+/// Measures the queue of a subscriber from any thread.
+pub struct UnreadProbe {
+    all: Subscribers,
+    id: u64,
+}
+
+/// The messages that wait for a subscriber.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Unread {
+    pub messages: usize,
+    pub bytes: usize,
+}
+
 /// Why a subscriber would miss messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Closed {
@@ -139,9 +152,19 @@ impl Subscriber {
         self.all.lock().names_of(self.id, kind)
     }
 
+    pub fn probe(&self) -> UnreadProbe {
+        UnreadProbe { all: self.all.clone(), id: self.id }
+    }
+
     /// After an error, the connection must end.
     pub fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Result<Delivery, Closed>> {
         self.all.lock().poll_next(self.id, cx)
+    }
+}
+
+impl UnreadProbe {
+    pub fn measure(&self) -> Unread {
+        self.all.lock().unread(self.id).unwrap_or_default()
     }
 }
 

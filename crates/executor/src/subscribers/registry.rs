@@ -5,7 +5,7 @@
 
 use super::feed::{Feed, Start};
 use super::patterns::Patterns;
-use super::{Closed, gets_notifications};
+use super::{Closed, Unread, gets_notifications};
 use bytes::Bytes;
 use flotilla_commands::{Message, SubscriptionKind};
 use flotilla_node::protocol::request::{Failure, FailureReason};
@@ -297,6 +297,11 @@ impl Registry {
             self.close_slowest(content.bytes());
         }
         work
+    }
+
+    pub(super) fn unread(&self, id: u64) -> Option<Unread> {
+        let client = self.clients.get(&id)?;
+        Some(Unread { messages: client.queue.len(), bytes: client.unread_bytes })
     }
 
     /// The newest message does not count, so that even one above the limit can be delivered.

@@ -27,6 +27,10 @@ impl<'a> Backlog<'a> {
         self.chunks.len() * CHUNK_BYTES
     }
 
+    pub(super) fn received_bytes(&self) -> usize {
+        self.chunks.back().map_or(0, |(last, _)| self.bytes() - CHUNK_BYTES + last.len())
+    }
+
     /// Each connection may have one chunk, whatever the others use.
     pub(super) fn is_full(&self) -> bool {
         let needs_chunk = self.chunks.back().is_some_and(|(last, _)| last.len() >= CHUNK_BYTES);

@@ -18,6 +18,7 @@ use flotilla_node::Failure;
 use flotilla_node::protocol::request::LARGE_REQUEST_BYTES;
 use futures_util::future::AbortHandle;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -47,17 +48,22 @@ pub(super) async fn serve(
     activity: &Activity,
     task: AbortHandle,
 ) -> io::Result<()> {
-    let addresses = Addresses { client: socket.peer_addr()?, listener: socket.local_addr()? };
+    let addresses = Addresses {
+        client: socket.peer_addr()?,
+        listener: socket.local_addr()?,
+        descriptor: socket.as_raw_fd(),
+    };
     let socket = accept(server, socket).await?;
     if server.options.requires_tls && matches!(socket, Socket::Plain(_)) {
         return close(socket, b"-ERR this node needs TLS: use rediss:// or redis-cli --tls\r\n")
             .await;
     }
     let listed = server.shared.tools.clients.add(client_id(server, client), addresses, task);
+    let buffers = listed.buffers();
     let mut connection = Connection {
         server,
         session: Session::new(server, client, listed, socket.client_key()),
-        stream: Stream::new(socket, server, activity),
+        stream: Stream::new(socket, server, activity, &buffers),
         reader: Reader::default(),
         pipeline: Pipeline::new(server),
         permit: None,
@@ -139,6 +145,7 @@ impl Connection<'_> {
             if alone.is_none() && !self.pipeline.is_full() {
                 continue;
             }
+            self.stream.buffers.note_parsed(input, 0);
             self.run_pending(alone).await?;
             if is_unauthenticated {
                 self.stream.flush().await?;
@@ -147,6 +154,7 @@ impl Connection<'_> {
             }
             consume_budget().await;
         }
+        self.stream.buffers.note_parsed(input, self.reader.bytes());
         Ok(())
     }
 

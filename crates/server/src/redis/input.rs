@@ -32,6 +32,10 @@ impl<'a> Input<'a> {
         &self.bytes
     }
 
+    pub(super) fn capacity(&self) -> usize {
+        self.bytes.capacity()
+    }
+
     /// Replaces the content with bytes that were received earlier.
     pub(super) fn set(&mut self, bytes: Vec<u8>) {
         self.bytes = bytes;

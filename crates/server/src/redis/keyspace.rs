@@ -20,13 +20,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-const PAGE_KEYS_MAX: u64 = 1_000;
+pub(super) const PAGE_KEYS_MAX: u64 = 1_000;
 const PAGE_BYTES_MAX: u32 = 1 << 20;
 /// A higher `COUNT` of `SCAN` has no effect.
 const SCAN_KEYS_MAX: u64 = 10_000;
 const SCAN_BYTES_MAX: usize = 1 << 20;
 /// `INFO` must answer while a shard is down.
-const INFO_TIME_MAX: Duration = Duration::from_millis(200);
+pub(super) const INFO_TIME_MAX: Duration = Duration::from_millis(200);
 /// `INFO` counts the keys at most this often.
 const INFO_INTERVAL: Duration = Duration::from_millis(500);
 const KEYS_BYTES_MAX: usize = 64 << 20;
@@ -59,18 +59,18 @@ impl Selection {
 }
 
 /// The keys of a range, page by page.
-struct Pages<'a> {
+pub(super) struct Pages<'a> {
     server: &'a RedisServer,
     fill: PageFill,
     rest: Option<KeyRange>,
 }
 
 impl Pages<'_> {
-    fn new(server: &RedisServer, slots: Option<Slots>, range: KeyRange) -> Pages<'_> {
+    pub(super) fn new(server: &RedisServer, slots: Option<Slots>, range: KeyRange) -> Pages<'_> {
         Pages { server, fill: slots.map_or(PageFill::Shares, PageFill::Slots), rest: Some(range) }
     }
 
-    async fn next(&mut self, count: u64) -> Result<Option<Vec<ScanItem>>, Value> {
+    pub(super) async fn next(&mut self, count: u64) -> Result<Option<Vec<ScanItem>>, Value> {
         let Some(range) = self.rest.take() else { return Ok(None) };
         let items_max = count.min(PAGE_KEYS_MAX) as u32;
         let request = ScanRequest {
@@ -118,7 +118,7 @@ pub(super) async fn run(
     }
 }
 
-fn read_shard(
+pub(super) fn read_shard(
     shard: ShardId,
     read: ShardRead,
     server: &RedisServer,

@@ -58,6 +58,7 @@ use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
+use tokio::task::spawn_local;
 
 /// The state that the servers of all threads share.
 pub(crate) struct RedisShared {
@@ -118,14 +119,14 @@ impl RedisShared {
     pub(crate) async fn serve(self: Arc<Self>, queue: ConnectionQueue, node: NodeHandle, rng: Rng) {
         self.scripts.answer_flushes(&node);
         self.tools.clients.answer_questions(&node, self.blocked.clone());
-        let watches =
-            tokio::task::spawn_local(self.blocked.clone().watch_keys(Rc::new(node.clone())));
-        // The first thread receives the messages for all.
-        let mut deliveries = None;
+        let mut tasks = vec![spawn_local(self.blocked.clone().watch_keys(Rc::new(node.clone())))];
+        // The first thread receives messages and counts deadlines for all.
+        let mut is_first = false;
         let subscribers = self.subscribers.get_or_init(|| {
             let subscribers = pubsub::register(&node, self.options.memory.subscriber_bytes);
             let run = subscribers.clone().run(Rc::new(node.clone()));
-            deliveries = Some(tokio::task::spawn_local(run));
+            tasks.push(spawn_local(run));
+            is_first = true;
             subscribers
         });
         let server = RedisServer {
@@ -142,10 +143,13 @@ impl RedisShared {
             rng: RefCell::new(rng),
             shared: self,
         };
-        queue.serve(Rc::new(server)).await;
-        watches.abort();
-        if let Some(deliveries) = deliveries {
-            deliveries.abort();
+        let server = Rc::new(server);
+        if is_first {
+            tasks.push(spawn_local(operator::count_on_demand(Rc::clone(&server))));
+        }
+        queue.serve(server).await;
+        for task in tasks {
+            task.abort();
         }
     }
 }

@@ -185,6 +185,7 @@ impl Session<'_> {
         let server = self.server;
         let own = &mut self.subscriptions;
         let subscriber = own.subscriber.get_or_insert_with(|| server.subscribers.add());
+        self.observer.listed.details().messages = Some(subscriber.probe());
         let subscribed = subscriber.subscribe(Rc::new(server.node.clone()), kind, &names).await;
         let counts = subscribed.map_err(|failure| server.failure_reply(failure))?;
         for (name, count) in names.into_iter().zip(counts) {

@@ -78,6 +78,18 @@ impl<'a> Replies<'a> {
         self.piece_bytes
     }
 
+    pub(super) fn piece_count(&self) -> usize {
+        self.pieces.len()
+    }
+
+    pub(super) fn tail_bytes(&self) -> usize {
+        self.tail.len()
+    }
+
+    pub(super) fn tail_capacity(&self) -> usize {
+        self.tail.capacity()
+    }
+
     /// The next bytes to send. Empty if all are sent.
     pub(super) fn front(&self) -> &[u8] {
         self.pieces.front().map_or(&self.tail[..], |piece| piece)

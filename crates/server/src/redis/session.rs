@@ -17,6 +17,7 @@ use flotilla_commands::{
 use flotilla_node::protocol::access::TokenHash;
 use flotilla_types::{Space, Transaction};
 use std::net::SocketAddr;
+use std::os::fd::RawFd;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
@@ -44,6 +45,7 @@ pub(super) struct Accepted {
 pub(super) struct Addresses {
     pub(super) client: SocketAddr,
     pub(super) listener: SocketAddr,
+    pub(super) descriptor: RawFd,
 }
 
 impl<'a> Session<'a> {
@@ -105,14 +107,14 @@ impl<'a> Session<'a> {
             self.access.check_user(command.name)?;
         }
         let database = self.multi.database().unwrap_or(self.database);
-        let call = command.parse(words, limits, database);
+        let mut call = command.parse(words, limits, database);
         if command.name == "watch" && matches!(call, Call::Reply(_)) {
             self.multi.note_failed_watch();
         }
         self.access.check_call(command.name, command, words, &call)?;
         self.server.check_format_level(&call)?;
         if self.protocol == Protocol::Resp2 && !self.subscriptions.is_empty() {
-            return pubsub::restrict(command, words, call);
+            call = pubsub::restrict(command, words, call)?;
         }
         self.count(command, &call);
         self.observer.accept(command, words, database);
@@ -205,8 +207,8 @@ impl<'a> Session<'a> {
             }
             Call::ScriptCache(call) => script_cache::run(call, &self.access, server).await,
             Call::Operator(call) => return operator::run(call, self).await,
-            Call::Server(ServerCall::Info(_)) => {
-                server.shared.key_count.refresh(server).await;
+            Call::Server(ServerCall::Info(ref sections)) if self.access.may_count_keys() => {
+                operator::statistics::count_keys(sections, server).await;
                 return self.run_here(call);
             }
             call => return self.run_here(call),

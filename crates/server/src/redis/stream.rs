@@ -8,6 +8,7 @@ use super::RedisServer;
 use super::activity::{Activity, Wait};
 use super::backlog::Backlog;
 use super::input::Input;
+use super::operator::Buffers;
 use super::replies::Replies;
 use super::session::Session;
 use crate::tls::Socket;
@@ -32,6 +33,7 @@ const DISCARDED_BYTES_MAX: usize = 256 << 20;
 pub(super) struct Stream<'a> {
     pub(super) socket: Socket,
     pub(super) replies: Replies<'a>,
+    pub(super) buffers: &'a Buffers,
     backlog: Backlog<'a>,
     /// The socket has taken nothing for [`STALL_TIME`].
     is_stalled: bool,
@@ -57,10 +59,11 @@ impl<'a> Stream<'a> {
         socket: Socket,
         server: &'a RedisServer,
         activity: &'a Activity,
+        buffers: &'a Buffers,
     ) -> Stream<'a> {
         let replies = Replies::new(&server.unread);
         let backlog = Backlog::new(&server.backlogs);
-        Stream { socket, replies, backlog, is_stalled: false, server, activity }
+        Stream { socket, replies, buffers, backlog, is_stalled: false, server, activity }
     }
 
     /// Sends replies and pushes until there is more input. Returns 0 at its end, or if the server
@@ -81,6 +84,7 @@ impl<'a> Stream<'a> {
             } else {
                 input.poll_read(&mut self.socket, cx)
             };
+            self.buffers.note_input_capacity(input.capacity());
             self.note(if is_flushed { wait } else { Wait::ClientToRead }, read)
         })
         .await
@@ -227,6 +231,7 @@ impl<'a> Stream<'a> {
     /// While the socket is full, only its progress wakes the task. So each call restarts the time.
     fn note<T>(&self, wait: Wait, poll: Poll<T>) -> Poll<T> {
         let wait = if poll.is_ready() { Wait::Node } else { wait };
+        self.buffers.note_backlog(&self.backlog);
         self.activity.begin(wait, self.server.sweeps.get());
         poll
     }
@@ -240,11 +245,13 @@ impl<'a> Stream<'a> {
 
     /// Writes once. There must be unsent replies.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.buffers.note_replies(&self.replies);
         let sent = ready!(Pin::new(&mut self.socket).poll_write(cx, self.replies.front()))?;
         if sent == 0 {
             return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
         }
         self.replies.advance(sent);
+        self.buffers.note_replies(&self.replies);
         self.is_stalled = false;
         Poll::Ready(Ok(()))
     }

@@ -1,9 +1,11 @@
 //! The Redis listener of a real node, where it differs from Redis. `flotilla-harness compare-redis`
 //! tests where it does not.
 
+mod applications;
 mod blocking;
 mod calls;
 mod databases;
+mod figures;
 mod operator;
 mod pubsub;
 mod slow_readers;
@@ -45,6 +47,22 @@ impl Client {
     pub(crate) async fn ask(&mut self, command: &str) -> String {
         let _ = self.0.send(&encode_command(&command.split_whitespace().collect::<Vec<_>>())).await;
         self.reply().await
+    }
+
+    /// Repeats a command until its reply contains `part`.
+    async fn ask_until(&mut self, command: &str, part: &str) -> String {
+        self.ask_while(command, |reply| !reply.contains(part)).await
+    }
+
+    async fn ask_while(&mut self, command: &str, is_early: impl Fn(&str) -> bool) -> String {
+        for _ in 0..6_000 {
+            let reply = self.ask(command).await;
+            if !is_early(&reply) {
+                return reply;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        panic!("{command} still returns {}", self.ask(command).await);
     }
 
     /// Sends commands, which are separated by semicolons, in one write.

@@ -4,17 +4,6 @@ use super::{Client, start_with};
 use crate::servers::{config, on_one_thread, start};
 use std::time::Duration;
 
-async fn ask_until(client: &mut Client, command: &str, part: &str) -> String {
-    for _ in 0..2000 {
-        let reply = client.ask(command).await;
-        if reply.contains(part) {
-            return reply;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("{command} does not show {part}");
-}
-
 async fn id_of(client: &mut Client) -> u64 {
     client.ask("CLIENT ID").await[1..].parse().expect("an id")
 }
@@ -43,18 +32,38 @@ fn clients_are_listed_unblocked_and_killed_from_another_node() {
 
         worker.expect("CLIENT SETNAME w -> +OK\nSELECT 3 -> +OK").await;
         worker.send("BLPOP jobs 0").await;
-        let line = ask_until(&mut operator, &format!("CLIENT LIST ID {id}"), "flags=b").await;
+        let line = operator.ask_until(&format!("CLIENT LIST ID {id}"), "flags=b").await;
         assert_has(&line, &["name=w ", "db=3 ", "cmd=blpop ", &format!("laddr={address} ")]);
         operator.expect(&format!("CLIENT UNBLOCK {id} -> :1")).await;
         assert_eq!(worker.reply().await, "*-1");
 
-        worker.expect("SUBSCRIBE news -> *3").await;
-        assert_has(&operator.ask("CLIENT LIST TYPE pubsub").await, &["flags=P ", " sub=1 "]);
+        worker.expect("SUBSCRIBE news -> *3\nPING -> *2").await;
+        assert_has(
+            &operator.ask("CLIENT LIST TYPE pubsub").await,
+            &["flags=P ", " sub=1 ", "cmd=ping "],
+        );
         assert_has(&operator.ask("CLIENT LIST").await, &["name=w ", "cmd=client|list "]);
         operator.expect("CLIENT KILL TYPE normal -> :0\nCLIENT KILL TYPE pubsub -> :1").await;
         assert_eq!(worker.reply().await, "closed");
         first.stop().await;
-        operator.expect("CLIENT KILL USER default SKIPME no -> :1\nPING -> closed").await;
+
+        let mut local = Client::open(other.parse().expect("an address")).await;
+        local.expect("CLIENT SETNAME local -> +OK").await;
+        assert_has(&operator.ask("CLIENT LIST").await, &["name=local "]);
+        let unknown = "-ERR outcome unknown: no answer from";
+        assert_has(&operator.ask("CLIENT KILL USER default").await, &[unknown, "(1 affected"]);
+        assert_eq!(local.reply().await, "closed");
+        let own_id = id_of(&mut operator).await;
+        let script = format!(
+            "CLIENT KILL ID {id} -> {unknown}
+             CLIENT UNBLOCK {id} -> {unknown}
+             CLIENT KILL ID 1 -> :0
+             CLIENT KILL TYPE replica -> :0
+             CLIENT KILL LADDR {other} -> :0
+             CLIENT KILL ID {own_id} SKIPME no -> :1
+             PING -> closed"
+        );
+        operator.expect(&script).await;
         second.stop().await;
     });
 }
@@ -149,6 +158,7 @@ fn info_and_config_describe_the_node() {
         let info = client.ask("INFO all").await;
         assert_has(&info, &["cmdstat_get:calls=3,", "cmdstat_set:calls=1,", "uptime_in_days:0 "]);
         assert_has(&info, &["keyspace_hits:2 ", "keyspace_misses:1 ", "used_memory_peak_human:"]);
+        assert_has(&info, &["used_memory_human:", "instantaneous_ops_per_sec:"]);
         assert!(!client.ask("INFO").await.contains("cmdstat"));
         assert_has(&client.ask("CONFIG SET notify-keyspace-events KEA").await, &["-ERR", "g$xKE"]);
         let script = "CONFIG GET notify* -> *2 $22 notify-keyspace-events $5 g$xKE

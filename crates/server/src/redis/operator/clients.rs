@@ -1,6 +1,6 @@
 //! Lists and closes the connections of all nodes. Each node answers for its own.
 
-use super::lock;
+use super::{Buffers, lock};
 use crate::listener::clients::Client;
 use crate::redis::RedisServer;
 use crate::redis::access::DEFAULT_USER;
@@ -9,9 +9,10 @@ use crate::redis::session::{Addresses, Session};
 use crate::runtime::handle::NodeHandle;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{ClientAction, ClientFilter, ClientQuery, ClientType, Command};
-use flotilla_executor::{Blocked, Interruption};
-use flotilla_node::protocol::call::{Question, Topic};
+use flotilla_executor::{Blocked, Interruption, UnreadProbe};
+use flotilla_node::protocol::call::{Answers, Question, Topic};
 use flotilla_node::{Reply, Request};
+use flotilla_types::NodeId;
 use futures_util::future::AbortHandle;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,11 +22,17 @@ use std::time::Instant;
 
 /// Of the list of one node: about 15,000 connections.
 const LIST_BYTES_MAX: usize = 4 << 20;
+/// A node accepts fewer connections than this between two starts.
+const IDS_PER_NODE: u64 = 1 << 40;
 
 /// Each node counts from its own random id, so two ranges practically never meet. The result has
 /// 53 bits, which JavaScript represents exactly.
 pub(in crate::redis) fn client_id(server: &RedisServer, client: &Client) -> u64 {
-    server.node.id().0 % (1 << 52) + client.id()
+    first_id(server.node.id()) + client.id()
+}
+
+fn first_id(node: NodeId) -> u64 {
+    node.0 % (1 << 52)
 }
 
 /// The connections of this node.
@@ -46,6 +53,7 @@ struct Entry {
     /// Its [`Command::number`]. `usize::MAX` before the first one.
     last_command: AtomicUsize,
     details: Mutex<Details>,
+    buffers: Arc<Buffers>,
 }
 
 #[derive(Default)]
@@ -53,6 +61,7 @@ pub(in crate::redis) struct Details {
     pub(in crate::redis) name: String,
     pub(in crate::redis) library: String,
     pub(in crate::redis) library_version: String,
+    pub(in crate::redis) messages: Option<UnreadProbe>,
     /// `None` before the client authenticates.
     pub(super) user: Option<String>,
     pub(super) status: Status,
@@ -74,7 +83,7 @@ pub(in crate::redis) struct Status {
     pub(in crate::redis) is_blocked: bool,
 }
 
-/// Nodes that do not answer are left out.
+/// A list leaves out the nodes that do not answer. The other actions report them.
 pub(super) async fn ask_all_nodes(
     mut query: ClientQuery,
     session: &mut Session<'_>,
@@ -102,12 +111,50 @@ pub(super) async fn ask_all_nodes(
         session.access.audit("client|kill", 200);
         session.has_ended |= session.observer.listed.entry.matches(&query);
     }
+    let missed = missed_nodes(&query.filter, count, &answers, &session.server.node);
     match query.action {
         ClientAction::List => Ok(Value::Text(lines)),
+        _ if !missed.is_empty() => Err(incomplete(&missed, count, session.server)),
         ClientAction::KillOne if count == 0 => Err(Value::error("No such client")),
         ClientAction::KillOne => Ok(Value::OK),
         ClientAction::Kill | ClientAction::Unblock { .. } => Ok(Value::Integer(count)),
     }
+}
+
+/// The names of the silent nodes that may have matching connections, after `count` were found.
+fn missed_nodes(
+    filter: &ClientFilter,
+    count: i64,
+    answers: &Answers,
+    node: &NodeHandle,
+) -> Vec<String> {
+    let is_listener = |id| filter.listener.is_some() && node.resp_address_of(id) == filter.listener;
+    let is_complete = filter.client_type == Some(ClientType::Replication)
+        || (filter.address.is_some() && count > 0)
+        || (count > 0 && count == filter.ids.len() as i64)
+        || answers.bodies.iter().any(|(id, _)| is_listener(*id));
+    if is_complete {
+        return Vec::new();
+    }
+    let may_match = |id: &NodeId| {
+        let mut own_ids = filter.ids.range(first_id(*id)..first_id(*id) + IDS_PER_NODE);
+        node.resp_address_of(*id).is_some() && (filter.ids.is_empty() || own_ids.next().is_some())
+    };
+    let name = |id| node.read_control(|control| Some(control.nodes.get(&id)?.profile.name.clone()));
+    answers.silent.iter().copied().filter(may_match).filter_map(name).collect()
+}
+
+fn incomplete(missed: &[String], count: i64, server: &RedisServer) -> Value {
+    let names = missed.join(", ");
+    let advice = if server.has_calls() {
+        "try again later"
+    } else {
+        "run `flotilla cluster finish-upgrade`"
+    };
+    Value::error(format_args!(
+        "outcome unknown: no answer from {names}, which may have matching connections ({count} \
+         affected on the other nodes): send the command there, or {advice}"
+    ))
 }
 
 impl Clients {
@@ -119,8 +166,15 @@ impl Clients {
     ) -> Listed<'_> {
         let details = Mutex::default();
         let last_command = AtomicUsize::new(usize::MAX);
-        let entry =
-            Arc::new(Entry { id, addresses, since: Instant::now(), task, last_command, details });
+        let entry = Arc::new(Entry {
+            id,
+            addresses,
+            since: Instant::now(),
+            task,
+            last_command,
+            details,
+            buffers: Arc::default(),
+        });
         lock(&self.0).insert(id, Arc::clone(&entry));
         Listed { clients: self, entry }
     }
@@ -181,6 +235,10 @@ impl Listed<'_> {
         self.entry.addresses.client
     }
 
+    pub(in crate::redis) fn buffers(&self) -> Arc<Buffers> {
+        Arc::clone(&self.entry.buffers)
+    }
+
     pub(super) fn note_command(&self, command: &Command) {
         self.entry.last_command.store(command.number(), Relaxed);
     }
@@ -215,9 +273,9 @@ impl Entry {
             && listener.as_ref().is_none_or(|asked| asked.parse() == Ok(self.addresses.listener))
     }
 
-    /// Some clients need all fields of Redis. Those for its buffers are 0.
+    /// Some clients need all fields of Redis.
     fn line(&self) -> String {
-        let Entry { id, addresses: Addresses { client, listener }, since, .. } = self;
+        let Entry { id, addresses: Addresses { client, listener, descriptor }, since, .. } = self;
         let details = lock(&self.details);
         let Details { name, library, library_version, status, .. } = &*details;
         let Status { database, multi_bytes, subscriptions: [sub, psub, ssub], .. } = status;
@@ -229,11 +287,12 @@ impl Entry {
         let multi = status.queued.map_or(-1, |count| count as i64);
         let user = details.user_name();
         let protocol = status.protocol as u8;
+        let unread = details.messages.as_ref().map(UnreadProbe::measure).unwrap_or_default();
+        let buffers = self.buffers.fields(*multi_bytes, unread);
         format!(
-            "id={id} addr={client} laddr={listener} fd=-1 name={name} age={age} idle={idle} \
-             flags={flags} db={database} sub={sub} psub={psub} ssub={ssub} multi={multi} qbuf=0 \
-             qbuf-free=0 argv-mem=0 multi-mem={multi_bytes} rbs=0 rbp=0 obl=0 oll=0 omem=0 \
-             tot-mem=0 events=r cmd={command} user={user} redir=-1 resp={protocol} \
+            "id={id} addr={client} laddr={listener} fd={descriptor} name={name} age={age} \
+             idle={idle} flags={flags} db={database} sub={sub} psub={psub} ssub={ssub} \
+             multi={multi} {buffers} cmd={command} user={user} redir=-1 resp={protocol} \
              lib-name={library} lib-ver={library_version}\n"
         )
     }

@@ -3,11 +3,13 @@
 //! | Module | Content |
 //! |---|---|
 //! | `observer` | reports the commands of one connection to the others |
-//! | `clients` | `CLIENT LIST`, `KILL` and `UNBLOCK`, over all nodes |
+//! | `clients`, `buffers` | `CLIENT LIST`, `KILL` and `UNBLOCK`, over all nodes |
 //! | `monitor`, `slow_log`, `redaction` | `MONITOR`; `SLOWLOG`; the words that they show |
-//! | `statistics`, `settings` | `INFO`; `CONFIG` |
+//! | `statistics`, `expiring`, `settings` | `INFO`; its count of deadlines; `CONFIG` |
 
+mod buffers;
 mod clients;
+mod expiring;
 mod monitor;
 mod observer;
 mod redaction;
@@ -15,12 +17,15 @@ pub(super) mod settings;
 mod slow_log;
 pub(super) mod statistics;
 
+pub(super) use buffers::Buffers;
 pub(super) use clients::{Listed, Status, client_id};
+pub(super) use expiring::count_on_demand;
 pub(super) use observer::Observer;
 
 use super::session::Session;
 use crate::listener::redis_metrics::RedisMetrics;
 use clients::Clients;
+use expiring::ExpiringKeys;
 use flotilla_api::redis::Value;
 use flotilla_commands::OperatorCall;
 use monitor::Monitors;
@@ -30,6 +35,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 /// The state that all threads share.
 pub(super) struct Tools {
     pub(super) clients: Arc<Clients>,
+    expiring: ExpiringKeys,
     monitors: Monitors,
     slow_log: SlowLog,
     /// The counters at the last `CONFIG RESETSTAT`. Those of Prometheus never go back.
@@ -42,6 +48,7 @@ impl Tools {
         let share = (memory_bytes / 256).min(16 << 20);
         Tools {
             clients: Arc::default(),
+            expiring: ExpiringKeys::default(),
             monitors: Monitors::new(share),
             slow_log: SlowLog::new(share),
             baseline: Mutex::default(),

@@ -1,17 +1,21 @@
 //! `INFO`: the fields of Redis that have a value here. Each section is a list of words.
 
+use super::expiring::Counted;
 use super::lock;
 use crate::host::process::{own_cpu_times, peak_resident_bytes, resident_bytes};
 use crate::listener::redis_metrics::RedisMetrics;
 use crate::metrics::Counter;
 use crate::redis::RedisServer;
 use crate::redis::info::{REDIS_VERSION, lines};
-use crate::redis::keyspace::Counts;
+use crate::redis::keyspace::{Counts, INFO_TIME_MAX};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Command, SubscriptionKind};
 use std::cell::Cell;
-use std::time::{Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+/// How long `INFO keyspace` waits for a count of deadlines.
+const KEYSPACE_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Measures the commands per second of one thread, from sweep to sweep.
 #[derive(Default)]
@@ -27,28 +31,47 @@ impl Rate {
     }
 }
 
+/// Updates the counts of keys, if these sections show them.
+pub(in crate::redis) async fn count_keys(asked: &[Bytes], server: &RedisServer) {
+    if !is_shown("Keyspace", asked) {
+        return;
+    }
+    let shared = &server.shared;
+    shared.key_count.refresh(server).await;
+    if shared.key_count.get().is_some_and(|keys| keys != Counts::default()) {
+        let patience = if is_named("Keyspace", asked) { KEYSPACE_TIME_MAX } else { INFO_TIME_MAX };
+        shared.tools.expiring.refresh(patience).await;
+    }
+}
+
+fn is_named(section: &str, asked: &[Bytes]) -> bool {
+    asked.iter().any(|word| word.eq_ignore_ascii_case(section.as_bytes()))
+}
+
+fn is_shown(section: &str, asked: &[Bytes]) -> bool {
+    let has_defaults = asked.is_empty() || is_named("default", asked);
+    (has_defaults && section != "Commandstats")
+        || [section, "all", "everything"].into_iter().any(|name| is_named(name, asked))
+}
+
 pub(in crate::redis) fn info(asked: &[Bytes], keys: Option<Counts>, server: &RedisServer) -> Value {
     // In this order, no counter is below its baseline.
     let baseline = lock(&server.shared.tools.baseline);
     let metrics = server.options.redis_metrics.sum();
+    let expiring = server.shared.tools.expiring.latest();
     let sections: [(&str, &dyn Fn() -> String); _] = [
         ("Server", &|| identity(server)),
         ("Clients", &|| clients(&metrics, server)),
         ("Memory", &|| memory(server)),
         ("Persistence", &|| "loading:0".to_owned()),
-        ("Stats", &|| totals(&metrics, &baseline) + &subscriptions(server)),
+        ("Stats", &|| totals(&metrics, &baseline) + &age(&expiring) + &subscriptions(server)),
         ("Replication", &|| "role:master connected_slaves:0".to_owned()),
         ("CPU", &cpu),
         ("Commandstats", &|| commands(&metrics, &baseline)),
         ("Cluster", &|| "cluster_enabled:0".to_owned()),
-        ("Keyspace", &|| keyspace(keys.unwrap_or_default())),
+        ("Keyspace", &|| keyspace(keys.unwrap_or_default(), &expiring)),
     ];
-    let is_asked = |name: &str| asked.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-    let has_defaults = asked.is_empty() || is_asked("default");
-    let shown = sections.iter().filter(|(name, _)| {
-        (has_defaults && *name != "Commandstats")
-            || [name, "all", "everything"].into_iter().any(is_asked)
-    });
+    let shown = sections.iter().filter(|(name, _)| is_shown(name, asked));
     let texts: Vec<String> =
         shown.map(|(name, fields)| format!("# {name}\r\n{}", lines(&fields()))).collect();
     Value::Text(texts.join("\r\n"))
@@ -144,8 +167,20 @@ fn commands(metrics: &RedisMetrics, baseline: &RedisMetrics) -> String {
     fields
 }
 
-/// Deadlines are not counted, but clients expect their fields.
-fn keyspace(counts: Counts) -> String {
-    let used = counts.into_iter().enumerate().filter(|(_, keys)| *keys > 0);
-    used.map(|(number, keys)| format!("db{number}:keys={keys},expires=0,avg_ttl=0 ")).collect()
+/// This is not in the section of the keyspace, where clients take each line for a database.
+fn age(expiring: &Counted) -> String {
+    let seconds = expiring.began.map_or(-1, |began| began.elapsed().as_secs() as i64);
+    format!("expires_age_seconds:{seconds} ")
+}
+
+fn keyspace(counts: Counts, expiring: &Counted) -> String {
+    let mut fields = String::new();
+    for (number, keys) in counts.into_iter().enumerate().filter(|(_, keys)| *keys > 0) {
+        let deadlines = expiring.counts.0[number];
+        // The count of keys may be the newer one.
+        let expires = deadlines.keys.min(keys);
+        let ttl = deadlines.mean_ttl_ms();
+        fields += &format!("db{number}:keys={keys},expires={expires},avg_ttl={ttl} ");
+    }
+    fields
 }
