@@ -1,7 +1,7 @@
 //! Reads a collection page by page. The caller runs the commands, in RESP2.
 
-use super::Item;
-use crate::stream::{StreamCursor, StreamItem};
+use super::{Item, StreamCursor};
+use crate::stream::StreamItem;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -91,8 +91,7 @@ impl Cursor {
                 Ok((items, next.map(Cursor::SortedSet)))
             }
             Cursor::Stream(cursor) => {
-                let (items, mut next) =
-                    cursor.advance(reply, now_ms).map_err(|_| UnexpectedReply)?;
+                let (items, mut next) = cursor.advance(reply, now_ms)?;
                 // A stream with a fast writer may never return an empty page of entries.
                 if items.len() < count && matches!(items.first(), Some(StreamItem::Entry { .. })) {
                     next = Some(StreamCursor::GROUPS);
@@ -128,7 +127,7 @@ fn convert<const N: usize>(
     groups.iter().map(item_of).collect()
 }
 
-fn bytes(value: &Value) -> Result<Bytes, UnexpectedReply> {
+pub(super) fn bytes(value: &Value) -> Result<Bytes, UnexpectedReply> {
     if let Value::Bulk(bytes) = value { Ok(bytes.clone()) } else { Err(UnexpectedReply) }
 }
 

@@ -5,11 +5,13 @@
 
 mod cursor;
 mod json;
+mod stream_cursor;
 #[cfg(test)]
 mod tests;
 
 pub use cursor::{Cursor, UnexpectedReply};
 pub use json::{ITEMS_MAX, parse_items, write_items};
+pub use stream_cursor::StreamCursor;
 
 use crate::collections::Items;
 use crate::stream::{StreamItem, restore_command};

@@ -50,7 +50,7 @@ impl StreamId {
         previous.ok_or_else(|| Value::error("invalid end ID for the interval"))
     }
 
-    pub(super) fn next(self) -> Option<StreamId> {
+    pub(crate) fn next(self) -> Option<StreamId> {
         self.number().checked_add(1).map(StreamId::from_number)
     }
 

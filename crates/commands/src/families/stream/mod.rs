@@ -5,7 +5,6 @@
 //! is a difference of two ranks. docs/formats.md has the bytes.
 
 mod edit;
-mod export;
 mod group_admin;
 mod groups;
 mod id;
@@ -18,7 +17,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use export::{StreamCursor, UnexpectedReply};
 pub use id::StreamId;
 pub use read::StreamRead;
 pub use restore::{StreamItem, restore_command};

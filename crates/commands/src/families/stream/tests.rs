@@ -1,4 +1,5 @@
 use super::*;
+use crate::transfer::StreamCursor;
 use crate::{CallLimits, MemoryStore};
 use flotilla_api::redis::Protocol;
 use flotilla_types::Rng;

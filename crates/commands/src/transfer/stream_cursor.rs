@@ -1,7 +1,8 @@
 //! Reads a whole stream in pages. It uses only commands of Redis 6.2, so one reader serves exports
 //! and imports from Redis.
 
-use super::{StreamId, StreamItem};
+use super::cursor::{UnexpectedReply, bytes};
+use crate::stream::{StreamId, StreamItem};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -26,10 +27,6 @@ enum Step {
         after: Bytes,
     },
 }
-
-#[derive(Debug, thiserror::Error)]
-#[error("the reply does not describe a stream")]
-pub struct UnexpectedReply;
 
 impl StreamCursor {
     pub const START: StreamCursor = StreamCursor(Step::Entries { start: StreamId::ZERO });
@@ -189,10 +186,6 @@ fn field<'a>(map: &'a Value, name: &str) -> &'a Value {
 
 fn array(value: &Value) -> Read<&[Value]> {
     if let Value::Array(items) = value { Ok(items) } else { Err(UnexpectedReply) }
-}
-
-fn bytes(value: &Value) -> Read<Bytes> {
-    if let Value::Bulk(bytes) = value { Ok(bytes.clone()) } else { Err(UnexpectedReply) }
 }
 
 fn unsigned(value: &Value) -> Read<u64> {
