@@ -4,6 +4,7 @@
 //! or the response says so. Each request has its own connection, because a command makes only one
 //! or two. Each address of a name counts as an endpoint, because it may be another node.
 
+use crate::request::Expectation;
 use crate::socket::{Socket, Stream};
 use crate::{
     Authorities, ClientError, Endpoint, LookupError, Request, Resolver, Response, ResponseStream,
@@ -87,6 +88,22 @@ impl Client {
             Err(ClientError::Refused(response)) => Ok(*response),
             result => result,
         }
+    }
+
+    /// Like [`Client::send`], but holds the body back until `100 Continue`, for at most `wait`.
+    /// Also returns how long that took to arrive, if it did.
+    ///
+    /// # Errors
+    /// If no endpoint responds.
+    pub async fn probe_continue(
+        &self,
+        mut request: Request,
+        wait: Duration,
+    ) -> Result<(Response, Option<Duration>), ClientError> {
+        let expectation = Expectation { wait_max: Some(wait), ..Expectation::default() };
+        request.expectation = Some(expectation.clone());
+        let response = self.send(&request).await?;
+        Ok((response, expectation.met_after.get().copied()))
     }
 
     /// Sends a GET request and returns the body.
@@ -283,9 +300,9 @@ impl Client {
             message = message.header(*name, value);
         }
         let mut message = message.body(body).map_err(ClientError::InvalidRequest)?;
-        let sending = request
-            .expects_continue
-            .then(|| send_after_continue(&mut message, request.body.clone(), by));
+        let sending = request.expectation.clone().map(|expectation| {
+            send_after_continue(&mut message, request.body.clone(), expectation, by)
+        });
         let timeout = async {
             let by = if let Some(sending) = sending { sending.await.unwrap_or(by) } else { by };
             sleep_until(by).await;
@@ -314,18 +331,24 @@ impl Client {
 fn send_after_continue(
     message: &mut hyper::Request<Body>,
     body: Bytes,
+    Expectation { wait_max, met_after }: Expectation,
     by: Instant,
 ) -> JoinHandle<Instant> {
-    let time = by.saturating_duration_since(Instant::now());
+    let start = Instant::now();
+    let time = by.saturating_duration_since(start);
     let (mut sender, channel) = Channel::new(1);
     *message.body_mut() = Either::Right(channel);
     message.headers_mut().insert(CONTENT_LENGTH, body.len().into());
     message.headers_mut().insert(EXPECT, HeaderValue::from_static("100-continue"));
     let continued = Arc::new(Notify::new());
     let notifier = continued.clone();
-    hyper::ext::on_informational(message, move |_| notifier.notify_one());
+    hyper::ext::on_informational(message, move |_| {
+        met_after.get_or_init(|| start.elapsed());
+        notifier.notify_one();
+    });
     tokio::spawn(async move {
-        if timeout_at(by, continued.notified()).await.is_err() {
+        let waited = timeout_at(start + wait_max.unwrap_or(time), continued.notified()).await;
+        if waited.is_err() && wait_max.is_none() {
             return by;
         }
         // The exchange reports a closed connection.

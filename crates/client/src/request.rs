@@ -4,6 +4,7 @@ use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_MAX;
 use flotilla_types::Space;
 use hyper::Method;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// An HTTP request without an address.
@@ -14,7 +15,16 @@ pub struct Request {
     pub(crate) headers: Vec<(&'static str, String)>,
     pub(crate) body: Bytes,
     is_endless: bool,
-    pub(crate) expects_continue: bool,
+    pub(crate) expectation: Option<Expectation>,
+}
+
+/// A request waits for `100 Continue` before it sends its body.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Expectation {
+    /// After this time, the body is sent anyway.
+    pub(crate) wait_max: Option<Duration>,
+    /// The time from the head to `100 Continue`, once that has arrived.
+    pub(crate) met_after: Arc<OnceLock<Duration>>,
 }
 
 impl Request {
@@ -26,7 +36,7 @@ impl Request {
             headers: Vec::new(),
             body: Bytes::new(),
             is_endless: false,
-            expects_continue: false,
+            expectation: None,
         }
     }
 
@@ -62,7 +72,7 @@ impl Request {
     /// The client's timeout then starts again, so that it ends after the server's.
     #[must_use]
     pub fn expect_continue(self) -> Request {
-        Request { expects_continue: true, ..self }
+        Request { expectation: Some(Expectation::default()), ..self }
     }
 
     pub(crate) fn is_write(&self) -> bool {

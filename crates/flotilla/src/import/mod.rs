@@ -4,15 +4,18 @@
 //! effect in their order. Batches that may have failed are sent again, which is safe, because a
 //! line sets its key to a fixed value. A collection with several parts is written alone.
 
+mod delivery;
 mod parts;
+
+pub use delivery::Deliveries;
 
 use crate::item::is_temporary;
 use crate::part::Part;
 use anyhow::{Context, anyhow};
 use flotilla_api::http::{Content, PutOp};
 use flotilla_api::printable::escape;
-use flotilla_client::{Authorities, Client, ClientError, Endpoint, Method, Request};
-use flotilla_types::Space;
+use flotilla_client::{Authorities, Client, ClientError, Endpoint, Request, Response};
+use flotilla_types::{Outcome, Space};
 use parts::Upload;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +40,7 @@ pub struct ImportPlan {
     pub retry_for: Duration,
     /// Does not change existing keys.
     pub only_absent: bool,
+    pub deliveries: Deliveries,
 }
 
 /// A line of the input.
@@ -357,6 +361,28 @@ impl ImportPlan {
         Client::new(self.endpoints.clone(), self.timeout).with_authorities(self.authorities.clone())
     }
 
+    /// Tries the next endpoint only if the batch was certainly not applied.
+    async fn deliver(&self, batch: &Request) -> Result<Response, ClientError> {
+        let mut last = ClientError::OutOfTime { timeout: self.timeout };
+        for endpoint in &self.endpoints {
+            let client = Client::new(vec![endpoint.clone()], self.timeout)
+                .with_authorities(self.authorities.clone());
+            match self.deliveries.send(&client, endpoint, batch.clone()).await {
+                Err(ClientError::Refused(response)) if response.status != 503 => {
+                    return Err(ClientError::Refused(response));
+                }
+                Err(error) if error.outcome() == Outcome::NotApplied => {
+                    // A response explains more than a failed connection.
+                    if !matches!(last, ClientError::Refused(_)) {
+                        last = error;
+                    }
+                }
+                result => return result,
+            }
+        }
+        Err(last)
+    }
+
     /// Returns one result for each put.
     async fn post(&self, space: Space, puts: &[PutOp<'_>]) -> Result<Vec<BatchResult>, BatchError> {
         let mut body = b"{\"ops\":[".to_vec();
@@ -365,14 +391,8 @@ impl ImportPlan {
             put.write(&mut body);
         }
         body.extend_from_slice(b"]}\n");
-        let request = Request::new(Method::POST, "/v1/batch")
-            .in_database(space)
-            .header("content-type", "application/json")
-            .expect_continue()
-            .body(body);
-        let response =
-            self.client().send(&request).await.and_then(|response| response.into_success());
-        let response = response.map_err(|error| match error {
+        let batch = delivery::batch_request().in_database(space).body(body);
+        let response = self.deliver(&batch).await.map_err(|error| match error {
             ClientError::Refused(response) if !is_temporary(response.status) => {
                 BatchError::Permanent(ClientError::Refused(response).into())
             }
@@ -434,8 +454,36 @@ mod tests {
     use std::cell::RefCell;
     use std::rc::Rc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpStream};
     use tokio::task::LocalSet;
+
+    const PROBE: &str = "{\"ops\":[]}\n";
+    const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
+
+    async fn read_through(stream: &mut TcpStream, end: &str) -> String {
+        let mut text = String::new();
+        while !text.ends_with(end) {
+            text.push(stream.read_u8().await.expect("a request").into());
+        }
+        text
+    }
+
+    /// Returns the next connection, and the body of its request.
+    async fn accept(listener: &TcpListener) -> (TcpStream, String) {
+        let (mut stream, _) = listener.accept().await.expect("a client");
+        read_through(&mut stream, "\r\n\r\n").await;
+        stream.write_all(CONTINUE).await.expect("the client reads");
+        let body = read_through(&mut stream, "]}\n").await;
+        (stream, body)
+    }
+
+    async fn respond(mut stream: TcpStream, statuses: &[u16]) {
+        let result = |status| format!("{{\"status\":{status},\"detail\":\"reason\"}}");
+        let results: Vec<String> = statuses.iter().map(result).collect();
+        let body = format!("{{\"results\":[{}]}}", results.join(","));
+        let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        stream.write_all(response.as_bytes()).await.expect("the client reads");
+    }
 
     /// Responds to each batch with the next list of statuses. If it is empty, closes the
     /// connection. Returns the received bodies.
@@ -446,31 +494,15 @@ mod tests {
         let received = bodies.clone();
         tokio::task::spawn_local(async move {
             for statuses in responses {
-                let (mut stream, _) = listener.accept().await.expect("a client");
-                let mut text = String::new();
-                while !text.ends_with("]}\n") {
-                    let mut bytes = [0; 4096];
-                    let count = stream.read(&mut bytes).await.expect("a request");
-                    text += std::str::from_utf8(&bytes[..count]).expect("text");
-                    if text.ends_with("\r\n\r\n") {
-                        let line = b"HTTP/1.1 100 Continue\r\n\r\n";
-                        stream.write_all(line).await.expect("the client reads");
-                    }
+                let (mut stream, mut body) = accept(&listener).await;
+                while body == PROBE {
+                    respond(stream, &[]).await;
+                    (stream, body) = accept(&listener).await;
                 }
-                received
-                    .borrow_mut()
-                    .push(text.split("\r\n\r\n").nth(1).expect("a body").to_owned());
-                if statuses.is_empty() {
-                    continue;
+                received.borrow_mut().push(body);
+                if !statuses.is_empty() {
+                    respond(stream, statuses).await;
                 }
-                let results: Vec<String> = statuses
-                    .iter()
-                    .map(|status| format!("{{\"status\":{status},\"detail\":\"reason\"}}"))
-                    .collect();
-                let body = format!("{{\"results\":[{}]}}", results.join(","));
-                let response =
-                    format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-                stream.write_all(response.as_bytes()).await.expect("the client reads");
             }
         });
         (endpoint, bodies)
@@ -491,6 +523,7 @@ mod tests {
                 lanes: 1,
                 retry_for,
                 only_absent,
+                deliveries: Deliveries::default(),
             },
             0,
         )
@@ -544,6 +577,38 @@ mod tests {
             let mut text = String::new();
             stream.read_to_string(&mut text).await.expect("a request");
             assert!(text.starts_with("POST") && !text.contains("outdated"), "{text}");
+        });
+    }
+
+    #[test]
+    fn node_that_pauses_during_the_probe_is_not_taken_for_a_proxy() {
+        run(async {
+            let node = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+            let mut import = import(node.local_addr().expect("bound").into(), false);
+            import.plan.timeout = Duration::from_secs(3);
+            import.plan.retry_for = Duration::ZERO;
+            import.write(put(1, "k", "outdated")).await.expect("queued");
+            let pause_twice = async {
+                let (mut stream, _) = node.accept().await.expect("a client");
+                read_through(&mut stream, PROBE).await;
+                stream.write_all(CONTINUE).await.expect("the client reads");
+                respond(stream, &[]).await;
+                loop {
+                    let (mut stream, _) = node.accept().await.expect("a client");
+                    let mut text = read_through(&mut stream, "\r\n\r\n").await;
+                    if !text.contains(&format!("content-length: {}\r", PROBE.len())) {
+                        stream.read_to_string(&mut text).await.expect("a request");
+                        return text;
+                    }
+                    stream.write_all(CONTINUE).await.expect("the client reads");
+                    read_through(&mut stream, PROBE).await;
+                    respond(stream, &[]).await;
+                }
+            };
+            let pause_twice = tokio::time::timeout(Duration::from_secs(60), pause_twice);
+            let (finished, text) = tokio::join!(import.finish(), pause_twice);
+            finished.expect_err("no response");
+            assert!(!text.expect("the head of the batch").contains("outdated"));
         });
     }
 

@@ -4,7 +4,7 @@ use crate::check::values::{Expected, ExpectedKeys};
 use crate::cluster::Cluster;
 use crate::report::Report;
 use anyhow::{Context, ensure};
-use flotilla::import::{Import, ImportPlan, Put};
+use flotilla::import::{Deliveries, Import, ImportPlan, Put};
 use flotilla::scan::{Scan, ScanRequest};
 use std::time::{Duration, Instant};
 
@@ -39,6 +39,7 @@ pub async fn write(
             lanes: 8,
             retry_for: TIMEOUT,
             only_absent: false,
+            deliveries: Deliveries::default(),
         },
         0,
     );

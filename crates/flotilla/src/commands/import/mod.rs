@@ -10,7 +10,7 @@ use super::resume::{interruption, is_stream};
 use super::{CommandError, Target, print_line};
 use anyhow::{Context, anyhow};
 use clap::Args;
-use flotilla::import::{Import, ImportCount, ImportPlan, Kind, Put};
+use flotilla::import::{Deliveries, Import, ImportCount, ImportPlan, Kind, Put};
 use flotilla::input::{InputOptions, Record, Records, Source};
 use flotilla::output::warn;
 use flotilla_api::http::{parse_database, parse_duration};
@@ -87,6 +87,10 @@ impl ImportArgs {
         if let Some(url) = &self.from {
             redis::run(&self, url).await?;
             return Ok(ExitCode::SUCCESS);
+        }
+        if ["redis://", "rediss://"].iter().any(|scheme| self.name().starts_with(scheme)) {
+            let advice = "to copy a running Redis, put --from before its URL";
+            return Err(CommandError::Usage(advice.to_owned()));
         }
         let source = self.open().with_context(|| format!("cannot read {}", self.name()))?;
         if !self.dry_run && !source.can_repeat() {
@@ -220,6 +224,7 @@ impl ImportArgs {
             lanes: usize::from(self.jobs),
             retry_for: self.retry_for,
             only_absent: self.only_absent,
+            deliveries: Deliveries::default(),
         }
     }
 

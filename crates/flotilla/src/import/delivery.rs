@@ -1,0 +1,83 @@
+//! Sends a batch only after `100 Continue`, unless a proxy makes that impossible (decision 54).
+//!
+//! Such a proxy is as silent as a frozen node, which must not get the batch. So each endpoint first
+//! gets an empty one, which is harmless at any time. A node always sends `100 Continue` for it.
+
+use flotilla_api::ErrorCode;
+use flotilla_client::{Client, ClientError, Endpoint, Method, Request, Response};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+/// How long each probe holds back its body.
+const WAITS: [Duration; 3] =
+    [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(3)];
+/// The body may have caused a `100 Continue` that follows it within this time.
+const ECHO_TIME: Duration = Duration::from_secs(1);
+
+/// How each endpoint takes batches, as far as it is known. Clones share their knowledge.
+#[derive(Clone, Debug, Default)]
+pub struct Deliveries(Arc<Mutex<BTreeMap<String, Delivery>>>);
+
+#[derive(Clone, Copy, Debug)]
+enum Delivery {
+    AfterContinue,
+    AtOnce,
+}
+
+pub(super) fn batch_request() -> Request {
+    Request::new(Method::POST, "/v1/batch").header("content-type", "application/json")
+}
+
+impl Deliveries {
+    /// `client` must have only this endpoint.
+    pub(super) async fn send(
+        &self,
+        client: &Client,
+        endpoint: &Endpoint,
+        mut batch: Request,
+    ) -> Result<Response, ClientError> {
+        let name = endpoint.to_string();
+        let mut delivery = self.known().get(&name).copied();
+        if delivery.is_none()
+            && let Some(found) = probe(client).await?
+        {
+            self.known().insert(name, found);
+            delivery = Some(found);
+        }
+        if !matches!(delivery, Some(Delivery::AtOnce)) {
+            batch = batch.expect_continue();
+        }
+        client.send(&batch).await?.into_success()
+    }
+
+    fn known(&self) -> MutexGuard<'_, BTreeMap<String, Delivery>> {
+        self.0.lock().expect("no holder panics")
+    }
+}
+
+/// `None` if the endpoint is too slow to tell.
+async fn probe(client: &Client) -> Result<Option<Delivery>, ClientError> {
+    for wait in WAITS {
+        let empty = batch_request().body("{\"ops\":[]}\n");
+        let (response, continued_after) = client.probe_continue(empty, wait).await?;
+        // 417 is "Expectation Failed".
+        if response.status == 417 {
+            break;
+        }
+        let is_bad_body =
+            response.problem().is_some_and(|problem| problem.code == ErrorCode::BadBody.as_str());
+        // Other refusals may come before the body is read.
+        if !is_bad_body {
+            response.into_success()?;
+        }
+        match continued_after {
+            None => break,
+            Some(time) if time < wait => return Ok(Some(Delivery::AfterContinue)),
+            // A proxy that forwards only whole requests does this each time; a slow node does not.
+            Some(time) if time < wait + ECHO_TIME => {}
+            Some(_) => return Ok(None),
+        }
+    }
+    Ok(Some(Delivery::AtOnce))
+}
