@@ -10,10 +10,12 @@
 //! | `bookmark` | how far a reader has come |
 //! | `watch` | the events of a watch |
 //! | `backup`, `block`, `restore` | a watch of all keys that ends; its file; the way back |
+//! | `collection_copy` | the rows of one collection, for exports |
 
 mod backup;
 mod block;
 mod bookmark;
+mod collection_copy;
 mod reader;
 mod restore;
 #[cfg(test)]
@@ -23,6 +25,7 @@ mod watch;
 pub use backup::Backup;
 pub use block::{BackupFormat, Block, BlockError, BlockReader, End, MAGIC, Sequel, error_block};
 pub use bookmark::Place;
+pub use collection_copy::CollectionCopy;
 pub use restore::Restore;
 pub use watch::{Watch, WatchEvent};
 

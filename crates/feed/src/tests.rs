@@ -1,14 +1,19 @@
-//! Readers that resume after the nodes were rolled back, and readers of many nodes. The simulation
-//! tests all other faults.
+//! Readers that resume after the nodes were rolled back, readers of many nodes, and copies of busy
+//! collections. The simulation tests all other faults of readers.
 
 use crate::reader::Reader;
-use crate::{Backup, Gateway, Pending, Place, Sequel, Watch, WatchEvent};
+use crate::{Backup, CollectionCopy, Gateway, Pending, Place, Sequel, Watch, WatchEvent};
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::restore::ShardState;
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
-use flotilla_node::protocol::watch::{Filter, Listed, Mark, Position};
-use flotilla_types::{ClusterId, GroupId, Instant, NodeId, ShardId, Slots, Timestamp};
+use flotilla_node::protocol::watch::{
+    ChangeKind, Filter, KeyChange, ListPage, Listed, Mark, Position, Watched,
+};
+use flotilla_types::{
+    ClusterId, GroupId, Instant, Key, NodeId, Pages, ShardId, Slot, Slots, Tag, Timestamp,
+    ValueType, Version,
+};
 use std::cell::Cell;
 use std::future::{pending, ready};
 use std::rc::Rc;
@@ -191,4 +196,125 @@ fn requests_to_many_leaders_share_a_few_pages() {
         node.requested_bytes.get()
     };
     assert_eq!([3, 10, 1000].map(requested_bytes), [3000, 4000, 4000]);
+}
+
+const PAGES: Pages = Pages { id: 7, slot: Slot(0) };
+
+/// Has a collection with one page, which is written before each request. The head and the page have
+/// the number of that write as their version.
+struct BusyKey {
+    writes: Cell<u64>,
+    renamed_at: u64,
+    has_history: bool,
+}
+
+impl BusyKey {
+    fn copy(self) -> CollectionCopy {
+        CollectionCopy::new(Rc::new(self), Key::new("k").expect("a key"), PAGES)
+    }
+
+    fn read(&self, read: &ShardRead) -> ShardReply {
+        let page = |position: Position| KeyChange {
+            kind: ChangeKind::Update,
+            key: PAGES.key(0),
+            version: position.version(),
+            tag: Tag::STRING,
+            deadline: None,
+            value: vec![0; CollectionCopy::BLOCK_BYTES].into(),
+        };
+        let clock = self.time();
+        let ShardRead::Watch(request) = read else {
+            let position = Position::of(Version(self.writes.get()));
+            let keys = vec![page(position)];
+            return ShardReply::Listed(ListPage { keys, position, clock, listed: Listed::All });
+        };
+        let end = Position(request.positions[0].2.0 + 2);
+        let changes = vec![(end, page(end))];
+        let next =
+            Watched::Changes { changes, end, clock, has_more: true, leads: true, departure: None };
+        ShardReply::Watched(vec![if self.has_history { next } else { Watched::Expired }])
+    }
+}
+
+impl Gateway for BusyKey {
+    fn send(&self, request: Request, _timeout: Duration) -> Pending<Reply> {
+        self.writes.set(self.writes.get() + 1);
+        Box::pin(ready(match request {
+            Request::ReadShard(_, read) => Reply::Shard(self.read(&read)),
+            _ if self.writes.get() >= self.renamed_at => Reply::Absent,
+            _ => Reply::Value {
+                version: Version(self.writes.get()),
+                value: PAGES.encode().to_vec().into(),
+                expires_at: None,
+                tag: Tag { value_type: ValueType::List, has_pages: true },
+            },
+        }))
+    }
+
+    fn sleep_until(&self, _instant: Instant) -> Pending<()> {
+        Box::pin(pending())
+    }
+
+    fn now(&self) -> Instant {
+        Instant::ZERO
+    }
+
+    fn time(&self) -> Timestamp {
+        Timestamp(1)
+    }
+
+    fn route_of(&self, _group: GroupId) -> Option<NodeId> {
+        Some(NodeId(1))
+    }
+
+    fn cluster(&self) -> ClusterId {
+        ClusterId(1)
+    }
+
+    fn slots(&self) -> Arc<SlotMap> {
+        Arc::new(SlotMap::even(1))
+    }
+
+    fn is_dropped(&self, _shard: ShardId) -> bool {
+        false
+    }
+}
+
+/// The rows that a copy sends, and whether it completes.
+async fn rows_of(mut copy: CollectionCopy) -> Result<(Vec<KeyChange>, bool), &'static str> {
+    let mut rows = Vec::new();
+    for _ in 0..20 {
+        let Ok(block) = copy.next_block().await else { return Ok((rows, false)) };
+        rows.extend(block.changes);
+        if copy.is_done() {
+            return Ok((rows, true));
+        }
+    }
+    Err("the copy does not end")
+}
+
+#[test]
+fn copy_has_the_page_of_its_head_although_it_never_catches_up() {
+    let key = BusyKey { writes: Cell::new(0), renamed_at: u64::MAX, has_history: true };
+    let (mut rows, is_complete) = run(rows_of(key.copy()));
+    let head = rows.pop().expect("a head");
+    assert!(is_complete && head.tag.has_pages);
+    assert!(rows[0].version < head.version);
+    assert!(rows.iter().any(|page| page.version == head.version));
+}
+
+#[test]
+fn copy_sends_no_page_from_after_a_rename() {
+    for renamed_at in 1..8 {
+        let key = BusyKey { writes: Cell::new(0), renamed_at, has_history: true };
+        let (rows, is_complete) = run(rows_of(key.copy()));
+        assert!(!is_complete && rows.iter().all(|page| page.version.0 < renamed_at));
+    }
+}
+
+#[test]
+fn copy_fails_if_it_misses_changes() {
+    let key = BusyKey { writes: Cell::new(0), renamed_at: u64::MAX, has_history: false };
+    let (_, is_complete) = run(rows_of(key.copy()));
+    assert!(!is_complete);
 }

@@ -32,6 +32,8 @@ pub struct CollectionPut {
 pub struct ItemParameters {
     pub limit: Option<u32>,
     pub cursor: Option<ItemCursor>,
+    /// All stored rows instead of items.
+    pub wants_rows: bool,
 }
 
 /// Encoded as u8 format, u64 version, the position, and a CRC-32C of the key and these bytes, in
@@ -64,6 +66,7 @@ impl ItemParameters {
         Ok(ItemParameters {
             limit: query.value("limit").map(|value| parse_limit(value, LIMIT_MAX)).transpose()?,
             cursor: given(query, "cursor").map(decode).transpose()?,
+            wants_rows: query.switch("rows")?.unwrap_or(false),
         })
     }
 }

@@ -5,12 +5,14 @@
 
 mod cursor;
 mod json;
+mod rows;
 mod stream_cursor;
 #[cfg(test)]
 mod tests;
 
 pub use cursor::{Cursor, UnexpectedReply};
 pub use json::{ITEMS_MAX, parse_items, write_items};
+pub use rows::{RowReader, UnreadableRows};
 pub use stream_cursor::StreamCursor;
 
 use crate::collections::Items;

@@ -5,6 +5,8 @@
 //! The same command continues after the last complete key.
 
 mod collection;
+mod page_file;
+mod rows;
 
 use super::gaps::{GapSearch, damage_of};
 use super::resume::{interruption, is_stream, load, remove, save, with_suffix};
@@ -33,6 +35,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// The default of `import --retry-for`.
 const RETRY_FOR: Duration = Duration::from_secs(60);
 const BUFFER_BYTES: usize = 1 << 20;
+const SPOOL_ERROR: &str = "cannot write a temporary file: set TMPDIR to a directory with space";
 
 #[derive(Args, Debug)]
 pub(crate) struct ExportArgs {

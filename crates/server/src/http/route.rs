@@ -288,7 +288,9 @@ impl<'a> Route<'a> {
     /// The allowed query parameters; `None` if they are not checked.
     pub(super) fn parameters(self) -> Option<&'static [&'static str]> {
         match self {
-            Route::KvGet(_) => Some(&["timeout", "consistency", "wait", "db", "limit", "cursor"]),
+            Route::KvGet(_) => {
+                Some(&["timeout", "consistency", "wait", "db", "limit", "cursor", "rows"])
+            }
             Route::Watch => {
                 Some(&["timeout", "key", "prefix", "initial", "keys_only", "from", "db"])
             }

@@ -1,22 +1,26 @@
 //! Exports a collection whose items are not in the scan.
 //!
 //! Its lines wait in a temporary file until the last page is read. So an export has all items of
-//! one version, or none.
+//! one version, or none. If the key changes meanwhile, the export downloads its stored rows
+//! instead, and reads the items from these.
 
-use super::{Progress, RETRY_FOR, write_line};
-use anyhow::{Context, bail};
+use super::rows::Rows;
+use super::{Progress, RETRY_FOR, SPOOL_ERROR, write_line};
+use anyhow::Context;
 use flotilla::collection::{KeyReader, Page, item_of, type_of};
 use flotilla::import::describe_key;
 use flotilla::part::{Part, Splitter};
 use flotilla_api::http::{Item, write_item, write_item_with};
 use flotilla_client::Client;
+use flotilla_commands::collections::summarize;
+use flotilla_commands::transfer::write_items;
 use flotilla_types::Key;
 use std::io::{Seek, Write};
+use std::time::{Duration, Instant};
 use tempfile::SpooledTempFile;
 
-const REPETITIONS_MAX: usize = 3;
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 const MEMORY_BYTES_MAX: usize = 32 << 20;
-const SPOOL_ERROR: &str = "cannot write a temporary file: set TMPDIR to a directory with space";
 
 pub(super) async fn write(
     client: &Client,
@@ -25,20 +29,61 @@ pub(super) async fn write(
     progress: &mut Progress,
 ) -> anyhow::Result<()> {
     let reader = KeyReader { client, key, limit: None, retry_for: RETRY_FOR };
+    let context = || format!("cannot export {}", describe_key(key.space(), key.as_bytes()));
     let bytes_before = progress.bytes;
-    for _ in 0..=REPETITIONS_MAX {
-        progress.bytes = bytes_before;
+    let mut failing_since = None;
+    loop {
         if let Some(mut lines) = read_lines(&reader, progress).await? {
             lines.rewind()?;
             progress.bytes =
                 bytes_before + std::io::copy(&mut lines, out).context("cannot write")?;
             return Ok(());
         }
+        let downloaded = Rows::download(client, key, progress).await;
+        progress.bytes = bytes_before;
+        match downloaded {
+            Ok(rows) => return write_rows(&rows, out, progress).await.with_context(context),
+            Err(error) => {
+                let since = failing_since.get_or_insert_with(Instant::now);
+                let is_local = error.is::<std::io::Error>();
+                if is_local || since.elapsed() >= RETRY_FOR {
+                    return Err(error.context(context()));
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        }
     }
-    bail!(
-        "{} keeps changing while it is read: stop its writers, or use `flotilla backup`",
-        describe_key(key.space(), key.as_bytes())
-    )
+}
+
+async fn write_rows(
+    rows: &Rows,
+    out: &mut impl Write,
+    progress: &mut Progress,
+) -> anyhow::Result<()> {
+    let head = rows.head();
+    let item =
+        Item { key: &head.key, version: head.version, value: None, expires_at: head.deadline };
+    let length = summarize(head.tag, &head.value)?.length;
+    let mut write_part = |(part, items): (Part, Vec<u8>)| {
+        let line = line_of(&item, length, part, &items);
+        progress.bytes += line.len() as u64 + 1;
+        progress.show();
+        write_line(out, head.key.space(), &line).context("cannot write")
+    };
+    let mut splitter = Splitter::new(head.tag.value_type);
+    let mut json = b"[".to_vec();
+    for items in rows.items() {
+        for item in items? {
+            json.truncate(1);
+            write_items(&mut json, &[item]);
+            if let Some(part) = splitter.push(&json[1..]) {
+                write_part(part)?;
+            }
+        }
+        // Lets Ctrl-C interrupt a large key.
+        tokio::task::yield_now().await;
+    }
+    write_part(splitter.finish())
 }
 
 /// `None` if the key has changed meanwhile. Since the scan, it may have become a string or absent.

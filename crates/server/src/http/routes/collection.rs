@@ -3,7 +3,7 @@
 //! A get reads the pages of the head that it has found. So all its items belong to the version in
 //! its `ETag`.
 
-use super::read;
+use super::{read, rows};
 use crate::http::request::HttpRequest;
 use crate::http::response::{Response, problem_of};
 use crate::listener::node::Backend;
@@ -82,6 +82,9 @@ pub(super) async fn response<B: Backend>(
             let detail = "the key has changed since the previous page: start without a cursor";
             let problem = Problem::new(ErrorCode::ConditionFailed, detail);
             return Ok(Response::problem(&problem).with_etag(response.etag));
+        }
+        if parameters.wants_rows && response.status == StatusCode::OK {
+            return Ok(rows::response(request, key, head)?.with_etag(response.etag));
         }
         let (Some(head), StatusCode::OK) = (head, response.status) else { return Ok(response) };
         let reader = Reader { request, key: &key, head: &head, deadline };

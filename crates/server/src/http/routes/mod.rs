@@ -12,6 +12,7 @@ mod join_tokens;
 mod monitoring;
 mod openapi;
 mod read;
+mod rows;
 mod scan;
 mod transaction;
 mod users;

@@ -21,7 +21,8 @@ pub(super) async fn get<B: Backend>(
     if matches!(&reply, Reply::Failed(failure) if lacks_space(failure)) {
         reply = Box::pin(retry(request, parse(request, key)?)).await;
     }
-    let is_paged = ["cursor", "limit"].iter().any(|name| request.query.value(name).is_some());
+    let is_paged =
+        ["cursor", "limit", "rows"].iter().any(|name| request.query.value(name).is_some());
     if is_paged || collection::head_of(&reply).is_some() {
         return Box::pin(collection::response(request, request.key(key)?, reply, &condition)).await;
     }
