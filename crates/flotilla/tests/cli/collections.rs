@@ -1,11 +1,13 @@
 //! Databases and collections in the HTTP API, the commands, exports and backups.
 
+use super::proxy::{self, Action, EXPECT};
 use super::redis::Redis;
+use super::writer::{Writer, rewind};
 use super::{Cluster, WAIT_MAX, block_on, flotilla};
 use flotilla_client::{Method, Request};
 use serde_json::{Value, json};
-use std::io::{Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::collections::BTreeSet;
+use std::sync::mpsc;
 
 fn send(cluster: &Cluster, request: &Request) -> Value {
     let response = block_on(cluster.client().with_timeout(WAIT_MAX).send(request));
@@ -78,11 +80,14 @@ fn put_of_items_is_atomic_and_conditional() {
     ] {
         assert_eq!(put(&cluster, changes)["code"], code);
     }
+    let empty = batch_of(&json!({"key": "k", "type": "list", "items": []}));
+    assert_eq!(send(&cluster, &empty.header("idempotency-key", "1"))["code"], "not_built");
     let item = &get(&cluster, "/v1/kv")["items"][0];
     assert!(item["version"] == *version && item["expires_at_ms"].is_u64(), "{item}");
     assert_eq!(cluster.succeed(&["get", "k"]), "{\"value\":\"a\"}\n".repeat(2));
     assert_eq!(cluster.succeed(&["get", "k", "--json"]), cluster.succeed(&["scan", "--json"]));
     assert_eq!(cluster.succeed(&["scan"]), "k\t(list, length 2)\n");
+    assert_eq!(get(&cluster, "/v1/kv/k?rows=true")["code"], "wrong_type");
     assert!(cluster.run(&["incr", "k"]).2.contains("wrong_type"));
     let read = cluster.succeed(&["txn", r#"{"then":[{"get":{"key":"k"}}]}"#]);
     assert!(read.contains(r#""type":"list","length":2,"items":[{"#), "{read}");
@@ -109,6 +114,8 @@ fn items_need_the_rights_of_their_key() {
         let response = send(&cluster, &batch_of(&put).header("authorization", &header));
         assert_eq!(response["results"][0]["status"], status, "{response}");
     }
+    let rows = Request::new(Method::GET, "/v1/kv/own/a?rows=true").header("authorization", &header);
+    assert_eq!(send(&cluster, &rows)["status"], 403);
 }
 
 #[test]
@@ -142,6 +149,12 @@ fn large_collection_has_pages_of_one_version() {
     }
     let lines = cluster.succeed(&["get", "k", "--timeout", "60s"]);
     assert_eq!(lines.lines().map(|line| &line[10..11]).collect::<String>(), "01234567");
+    let refusal = "HTTP/1.1 412 Precondition Failed\r\ncontent-length: 0\r\n\r\n";
+    let only_rows = proxy::start(&cluster, move |head| {
+        if head.contains("/k?cursor=") { Action::Answer(refusal) } else { Action::Forward(head) }
+    });
+    let from_rows = cluster.succeed(&["export", "--timeout=60s", "--endpoint", &only_rows]);
+    assert!(from_rows == cluster.succeed(&["export", "--timeout=60s"]), "{from_rows:.200}");
     let page = get(&cluster, "/v1/kv/k");
     let cursor = page["cursor"].as_str().expect("a cursor");
     assert_eq!(get(&cluster, &format!("/v1/kv/other?cursor={cursor}"))["status"], 400);
@@ -151,61 +164,77 @@ fn large_collection_has_pages_of_one_version() {
     }
 }
 
-/// A proxy that drops every third response to a batch. Its thread ends with the tests.
+/// A proxy that drops the response to every third batch, after the node has applied it.
 fn lossy_proxy(cluster: &Cluster) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let endpoint = format!("http://{}", listener.local_addr().expect("an address"));
-    let address = cluster.nodes[0].0.http;
-    std::thread::spawn(move || -> std::io::Result<()> {
-        let mut batches = 0;
-        for client in listener.incoming() {
-            let (client, node) = (client?, TcpStream::connect(address)?);
-            let mut start = [0];
-            (&client).read_exact(&mut start)?;
-            (&node).write_all(&start)?;
-            let is_post = start == *b"P";
-            batches += usize::from(is_post);
-            std::thread::scope(|scope| {
-                scope.spawn(|| {
-                    let _ = std::io::copy(&mut &client, &mut &node);
-                    node.shutdown(Shutdown::Both)
-                });
-                if is_post && batches % 3 == 1 {
-                    let _ = (&node).read_exact(&mut start);
-                } else {
-                    let _ = std::io::copy(&mut &node, &mut &client);
-                }
-                let _ = client.shutdown(Shutdown::Both);
-            });
+    let mut batches = 0;
+    proxy::start(cluster, move |head| {
+        let head = head.replace(EXPECT, "");
+        let is_batch = head.starts_with("POST");
+        batches += usize::from(is_batch);
+        if is_batch && batches % 3 == 2 {
+            Action::DropResponse(head)
+        } else {
+            Action::Forward(head)
         }
-        Ok(())
+    })
+}
+
+/// Exports through a proxy that lets each large collection change between two of its pages, and
+/// breaks the first download of rows.
+fn export_with_conflicts(source: &Cluster, writer: &Writer) {
+    let rounds = writer.rounds();
+    let (sender, downloads) = mpsc::channel();
+    let mut has_dropped = false;
+    let proxy = proxy::start(source, move |head| {
+        if head.contains("rows=true") {
+            sender.send(head.clone()).expect("the test waits");
+            if !std::mem::replace(&mut has_dropped, true) {
+                return Action::DropResponse(head);
+            }
+        } else if head.contains("800?cursor=") {
+            rounds.wait_for_new();
+            return Action::Forward(head.replacen('?', "?limit=10&", 1));
+        }
+        Action::Forward(head)
     });
-    endpoint
+    source.succeed(&["export", "keys", "--timeout=60s", "--endpoint", &proxy]);
+    assert!(BTreeSet::from_iter(downloads.try_iter()).len() >= 5, "one for each type");
 }
 
 #[test]
 #[ignore = "starts three clusters"]
-fn export_and_backup_keep_contents_and_deadlines() {
-    let source = Cluster::small();
+fn export_and_backup_under_writes_keep_contents_and_deadlines() {
+    let source = Cluster::replicated();
     let mut original = Redis::at(source.redis_address());
     original.fill();
     let path = |name| source.dir.path().join(name).display().to_string();
-    source.succeed(&["export", "keys", "--timeout", "60s"]);
+    let writer = Writer::start(source.redis_address());
+    let before_backup = writer.rounds().last();
     assert_eq!(source.run(&["backup", "backup"]).0, 0);
+    let before_export = writer.rounds().last();
+    export_with_conflicts(&source, &writer);
+    writer.stop();
 
-    let imported = Cluster::small();
+    let imported = Cluster::replicated();
     let mut copy = Redis::at(imported.redis_address());
     let proxy = lossy_proxy(&imported);
     let keys = path("keys");
     let summary = imported.succeed(&["import", &keys, "--json", "--jobs=1", "--endpoint", &proxy]);
-    assert!(summary.contains("\"written\":24") && !summary.contains("\"repeated\":0"), "{summary}");
+    assert!(summary.contains("\"written\":34") && !summary.contains("\"repeated\":0"), "{summary}");
+    let rounds = rewind(&mut original, &mut copy);
+    assert!(rounds.iter().all(|round| *round >= before_export), "{rounds:?}");
     original.assert_equals(&mut copy);
     let summary = imported.succeed(&["import", &keys, "--json", "--only-absent"]);
-    assert!(summary.contains("\"skipped\":24"), "{summary}");
+    assert!(summary.contains("\"skipped\":34"), "{summary}");
+    drop(imported);
 
-    let restored = Cluster::small();
+    let restored = Cluster::replicated();
     assert_eq!(restored.run(&["restore", &path("backup")]).0, 0);
-    original.assert_equals(&mut Redis::at(restored.redis_address()));
+    let mut copy = Redis::at(restored.redis_address());
+    let rounds = rewind(&mut original, &mut copy);
+    assert!(rounds[0] >= before_backup, "{rounds:?}");
+    assert_eq!(rounds, [rounds[0]; 10], "a backup has one moment of all keys");
+    original.assert_equals(&mut copy);
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod messages;
 mod migrate;
 mod older_releases;
 mod operate;
+mod proxy;
 mod recipes;
 mod redis;
 mod sharding;
@@ -24,6 +25,7 @@ mod start_up;
 mod timeouts;
 mod usage;
 mod users;
+mod writer;
 
 use flotilla::local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready, wait_settled};
 use flotilla_client::Client;
@@ -92,6 +94,10 @@ impl Cluster {
 
     fn small() -> Cluster {
         Cluster::start_with(1, &["--shards", "2"])
+    }
+
+    fn replicated() -> Cluster {
+        Cluster::start_with(3, &["--shards", "3"])
     }
 
     fn start_with(count: usize, flags: &'static [&'static str]) -> Cluster {

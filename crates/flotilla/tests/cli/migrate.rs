@@ -2,7 +2,8 @@
 
 use super::key_files::Identity;
 use super::redis::Redis;
-use super::{Cluster, outcome, wait_for};
+use super::writer::Writer;
+use super::{Cluster, flotilla, outcome, wait_for};
 use flotilla::local_cluster::{free_addresses, spawn_bound};
 use flotilla_api::redis::Value;
 use std::net::{SocketAddr, TcpStream};
@@ -59,11 +60,18 @@ fn interrupt(import: Child) -> (i32, String, String) {
 }
 
 #[test]
+fn url_without_from_is_explained_and_not_repeated() {
+    let (code, _, error) = flotilla(&["import", "--dry-run", "redis://:secret@localhost"]);
+    assert!(code == 2 && error.contains("--from") && !error.contains("secret"), "{error}");
+}
+
+#[test]
 #[ignore = "needs redis-server"]
 fn follow_under_writes_gives_equal_contents_and_deadlines() {
-    let cluster = Cluster::small();
+    let cluster = Cluster::replicated();
     let mut source = Source::start(&cluster, "");
     source.redis.fill();
+    let writer = Writer::start(source.address);
     let mut round = 0;
     let import = source.follow(&cluster, |redis| {
         round += 1;
@@ -73,6 +81,8 @@ fn follow_under_writes_gives_equal_contents_and_deadlines() {
         redis.run(&format!("HSET new{} f{round} v", round % 7));
         redis.run(&format!("DEL new{}", round % 5));
     });
+    writer.rounds().wait_for_new();
+    writer.stop();
     for line in [
         "RENAME hash set",
         "PERSIST list",

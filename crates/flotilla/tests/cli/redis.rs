@@ -35,6 +35,15 @@ impl Redis {
         }
     }
 
+    pub(crate) fn commit(&mut self, lines: impl IntoIterator<Item = String>) {
+        self.run("MULTI");
+        for line in lines {
+            self.run(&line);
+        }
+        let Value::Array(replies) = self.run("EXEC") else { panic!("EXEC was aborted") };
+        assert_eq!(replies.iter().find(|reply| matches!(reply, Value::Error(_))), None);
+    }
+
     /// The large collections have pages, and several parts in an export.
     pub(crate) fn fill(&mut self) {
         for (database, size) in [(15, 2), (3, 2_100), (0, 3)] {
