@@ -66,7 +66,7 @@ impl Blocking {
 }
 
 impl Awaited {
-    /// Whether clients compete for the elements of a key. Readers of a stream do not.
+    /// Whether the command removes elements from its key. Readers of a stream do not.
     pub fn is_element(self) -> bool {
         self.length_command().is_some()
     }

@@ -2,14 +2,17 @@
 //!
 //! A queue counts the changes of its key. The key is ready while that count is above the one with
 //! which an empty try began. So a client that leaves, fails or pops another key swallows no change.
+//!
+//! Pops take turns, and so do the consumers of one group. Only with `XREAD` do all clients try.
 
 use super::Interruption;
+use bytes::Bytes;
 use flotilla_commands::Awaited;
 use flotilla_types::{Key, ValueType};
 use std::collections::{BTreeMap, BTreeSet};
 use std::task::Waker;
 
-/// The most clients of one key that try to pop together.
+/// The most clients of one queue that have their turn together.
 const TURNS_MAX: usize = 256;
 
 /// Names a blocked command. Later commands have higher tickets.
@@ -21,6 +24,8 @@ pub(super) struct Ticket(u64);
 pub(super) struct Interest {
     pub(super) key: Key,
     pub(super) awaited: Awaited,
+    /// Each consumer group of a stream has its own queue.
+    group: Option<Bytes>,
 }
 
 /// Invariant: a queue exists exactly while it has members or a watch.
@@ -43,7 +48,8 @@ struct Queue {
     changes: u64,
     /// The key had no element after this many changes.
     empty_at: u64,
-    /// The number of elements after the last pop.
+    /// The number of elements after the last pop. For a consumer group it is an estimate, which
+    /// rises with each served consumer and falls with each empty try.
     remaining: usize,
     is_watched: bool,
     /// Whether a client has waited since the last call of [`Queues::keep_watch`].
@@ -59,9 +65,9 @@ struct Client {
 }
 
 impl Queue {
-    /// The clients that may try now. A reader of a stream also needs a change that it has not seen.
+    /// The clients that may try now. `XREAD` also needs a change that it has not seen.
     fn turns(&self, awaited: Awaited) -> impl Iterator<Item = &Ticket> {
-        let count = if !awaited.is_element() {
+        let count = if awaited == Awaited::Stream {
             usize::MAX
         } else if self.changes > self.empty_at {
             self.remaining.clamp(1, TURNS_MAX)
@@ -87,10 +93,16 @@ impl Client {
 }
 
 impl Queues {
-    pub(super) fn join(&mut self, connection: u64, keys: &[Key], awaited: Awaited) -> Ticket {
+    pub(super) fn join(
+        &mut self,
+        connection: u64,
+        keys: &[Key],
+        awaited: Awaited,
+        group: Option<Bytes>,
+    ) -> Ticket {
         let mut interests = Vec::with_capacity(keys.len());
         for key in keys {
-            let interest = Interest { key: key.clone(), awaited };
+            let interest = Interest { key: key.clone(), awaited, group: group.clone() };
             self.queues.entry(interest.clone()).or_default().members += 1;
             interests.push((interest, 0));
         }
@@ -105,7 +117,7 @@ impl Queues {
         for (interest, _) in &client.interests {
             let queue = self.queues.get_mut(interest).expect("it has a member");
             queue.members -= 1;
-            if queue.waiting.remove(&ticket) && interest.awaited.is_element() {
+            if queue.waiting.remove(&ticket) && interest.awaited != Awaited::Stream {
                 queue.wake(interest.awaited, &mut self.clients);
             }
             if queue.members == 0 && !queue.is_watched {
@@ -127,7 +139,10 @@ impl Queues {
             let queue = self.queues.get_mut(interest).expect("it has a member");
             queue.waiting.insert(ticket);
             queue.empty_at = queue.empty_at.max(*seen);
-            queue.remaining = 0;
+            queue.remaining = match interest.awaited {
+                Awaited::StreamGroup => queue.remaining.saturating_sub(1),
+                _ => 0,
+            };
             queue.was_used = true;
             if !queue.is_watched {
                 queue.is_watched = true;
@@ -149,6 +164,14 @@ impl Queues {
         if remaining == 0 {
             queue.empty_at = queue.empty_at.max(*seen);
         }
+    }
+
+    /// A consumer has its reply, after its key with the index `at` woke it. While all tries
+    /// succeed, each round has twice as many.
+    pub(super) fn note_served(&mut self, ticket: Ticket, at: usize) {
+        let (interest, _) = &self.clients[&ticket].interests[at];
+        let queue = self.queues.get_mut(interest).expect("it has a member");
+        queue.remaining = TURNS_MAX.min(queue.remaining + 1);
     }
 
     /// `value_type` is `None` if the key was removed, or may have been.
@@ -173,10 +196,10 @@ impl Queues {
         client.waker = Some(waker.clone());
         Ok(client.interests.iter().position(|(interest, seen)| {
             let queue = &self.queues[interest];
-            if interest.awaited.is_element() {
-                queue.turns(interest.awaited).any(|other| *other == ticket)
-            } else {
+            if interest.awaited == Awaited::Stream {
                 queue.changes > *seen
+            } else {
+                queue.turns(interest.awaited).any(|other| *other == ticket)
             }
         }))
     }
@@ -223,12 +246,12 @@ mod tests {
         let key = Key::new("jobs").expect("a key");
         let mut queues = Queues::default();
         let tickets = [1, 2, 3].map(|connection| {
-            let ticket = queues.join(connection, &[key.clone(), key.clone()], awaited);
+            let ticket = queues.join(connection, &[key.clone(), key.clone()], awaited, None);
             queues.begin_try(ticket);
             queues.note_empty(ticket);
             ticket
         });
-        (queues, Interest { key, awaited }, tickets)
+        (queues, Interest { key, awaited, group: None }, tickets)
     }
 
     fn turns(queues: &mut Queues) -> Vec<Ticket> {
@@ -281,6 +304,34 @@ mod tests {
         queues.begin_try(first);
         queues.note_empty(first);
         assert_eq!(turns(&mut queues), others);
+    }
+
+    #[test]
+    fn more_consumers_of_a_group_try_until_one_finds_nothing() {
+        let key = Key::new("jobs").expect("a key");
+        let mut queues = Queues::default();
+        for connection in 0..100 {
+            let keys = std::slice::from_ref(&key);
+            let ticket = queues.join(connection, keys, Awaited::StreamGroup, Some("g".into()));
+            queues.note_empty(ticket);
+        }
+        let jobs = queues.take_unwatched(Waker::noop()).remove(0);
+        queues.note_change(&jobs, Some(ValueType::Stream));
+        for count in [1, 1, 2, 4, 8] {
+            let round = turns(&mut queues);
+            assert_eq!(round.len(), count);
+            for ticket in round {
+                queues.note_served(ticket, 0);
+                queues.leave(ticket);
+            }
+        }
+        for ticket in turns(&mut queues) {
+            queues.begin_try(ticket);
+            queues.note_empty(ticket);
+        }
+        assert_eq!(turns(&mut queues), []);
+        queues.note_change(&jobs, Some(ValueType::Stream));
+        assert_eq!(turns(&mut queues).len(), 1);
     }
 
     #[test]

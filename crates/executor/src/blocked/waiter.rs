@@ -3,8 +3,9 @@
 use super::queues::Ticket;
 use super::{Blocked, Interruption};
 use crate::{call, call_with_receipt};
+use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::stream::last_id;
+use flotilla_commands::stream::{StreamRead, last_id};
 use flotilla_commands::{Awaited, Blocking, CallReply, CallRequest, Caller};
 use flotilla_feed::Gateway;
 use flotilla_node::{Failure, FailureReason, Reply, Request};
@@ -40,7 +41,9 @@ impl<'a> Waiter<'a> {
         command: Blocking,
         request: CallRequest,
     ) -> Waiter<'a> {
-        let ticket = blocked.lock().join(request.caller.client, &command.keys, command.awaited);
+        let group = group_of(command.awaited, &request.commands[0]);
+        let ticket =
+            blocked.lock().join(request.caller.client, &command.keys, command.awaited, group);
         let since = node.now();
         Waiter {
             blocked,
@@ -151,10 +154,12 @@ impl<'a> Waiter<'a> {
             self.blocked.lock().note_empty(self.ticket);
             return None;
         }
-        if let Some(at) = self.woken_by
-            && let Some(Value::Integer(remaining)) = values.get(1)
-        {
-            self.blocked.lock().note_remaining(self.ticket, at, *remaining as usize);
+        if let Some(at) = self.woken_by {
+            if let Some(Value::Integer(remaining)) = values.get(1) {
+                self.blocked.lock().note_remaining(self.ticket, at, *remaining as usize);
+            } else if self.command.awaited == Awaited::StreamGroup {
+                self.blocked.lock().note_served(self.ticket, at);
+            }
         }
         Some(values.swap_remove(0))
     }
@@ -164,6 +169,14 @@ impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         self.blocked.lock().leave(self.ticket);
     }
+}
+
+/// The consumer group of a command. It is a copy, because a queue outlives the command.
+fn group_of(awaited: Awaited, words: &[Bytes]) -> Option<Bytes> {
+    if awaited != Awaited::StreamGroup {
+        return None;
+    }
+    StreamRead::parse("xreadgroup", &words[1..]).ok()?.group().map(Bytes::copy_from_slice)
 }
 
 fn is_transient(failure: &Failure) -> bool {

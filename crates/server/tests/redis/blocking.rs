@@ -90,6 +90,26 @@ fn all_readers_of_a_stream_wake_up() {
 }
 
 #[test]
+fn consumers_take_turns_within_their_own_group() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut client = Client::open(address).await;
+        client.expect("XGROUP CREATE s ahead 9 MKSTREAM -> +OK\nXGROUP CREATE s g 0 -> +OK").await;
+        let ahead = "XREADGROUP GROUP ahead c BLOCK 0 STREAMS s >";
+        let one = "XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS s >";
+        let mut readers = block(address, [ahead, one, one, one, one]).await;
+        client.expect("XADD s 1-0 f v -> $3\nXADD s 2-0 f v -> $3").await;
+        assert!(readers[1].reply().await.contains("1-0"));
+        assert!(readers[2].reply().await.contains("2-0"));
+        client.expect("DEL s -> :1").await;
+        for at in [0, 3, 4] {
+            assert!(readers[at].reply().await.starts_with("-NOGROUP"));
+        }
+        server.stop().await;
+    });
+}
+
+#[test]
 fn wait_ends_with_its_timeout_an_operator_or_the_node() {
     on_one_thread(async |directory| {
         let (server, address) = start_with(directory.path(), |_| ()).await;

@@ -95,6 +95,11 @@ impl StreamRead {
         Ok(read)
     }
 
+    /// The consumer group of `XREADGROUP`.
+    pub fn group(&self) -> Option<&[u8]> {
+        self.reader.as_ref().map(|reader| &reader.group[..])
+    }
+
     /// `None` leaves the stream out of the reply.
     fn read_alone(
         &self,
