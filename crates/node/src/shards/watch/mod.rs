@@ -47,7 +47,7 @@ pub(crate) struct Watches {
     /// The runs of all histories with their sizes, oldest first.
     runs: VecDeque<(GroupId, Position, usize)>,
     pub(crate) history_bytes: usize,
-    /// Added to the histories since all requests last woke.
+    /// Added to the histories since the ids of waiting clients were last renewed.
     new_bytes: usize,
     /// The answers so far have used the time until then.
     paced_until: Instant,
@@ -140,11 +140,15 @@ impl Watches {
 
     /// Ends waits after their time, or before the ids of their clients expire.
     pub(crate) fn tick(&mut self, replicas: &Replicas, cx: &Context) {
-        let wakes_all = self.new_bytes > cx.config.memory.history_bytes / 4 || cx.is_shutting_down;
-        if wakes_all {
+        let renews_ids = self.new_bytes > cx.config.memory.history_bytes / 4;
+        if renews_ids {
             self.new_bytes = 0;
         }
-        self.wake_if(|one| wakes_all || one.until <= cx.now.instant, replicas);
+        let wakes = |one: &mut Waiting| {
+            let has_ended = cx.is_shutting_down || one.until <= cx.now.instant;
+            has_ended || (renews_ids && one.may_expire(replicas))
+        };
+        self.wake_if(wakes, replicas);
     }
 
     /// Also drops empty lists.
@@ -235,6 +239,13 @@ fn is_quiet(shard: &Watched, cx: &Context) -> bool {
 impl Waiting {
     fn has_shard(&self, group: GroupId) -> bool {
         self.request.positions.iter().any(|(own, ..)| *own == group)
+    }
+
+    /// The end of a history does not expire, however much other shards change.
+    fn may_expire(&self, replicas: &Replicas) -> bool {
+        self.request.positions.iter().any(|(group, _, position)| {
+            replicas.get(group).is_none_or(|replica| replica.history.end != *position)
+        })
     }
 
     fn wake(mut self, replicas: &Replicas) -> (ReplyTo, WatchRequest) {
