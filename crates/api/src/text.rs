@@ -152,7 +152,11 @@ impl BinaryFormat {
             _ if has(257, b"ustar\0") || has(257, b"ustar  \0") => BinaryFormat::Tar,
             _ if has(0, b"PAR1\x15") => BinaryFormat::Parquet,
             _ if has(0, b"SQLite format 3\0") => BinaryFormat::Sqlite,
-            _ if has(0, b"REDIS00") && has(9, b"\xfa") => BinaryFormat::RedisDump,
+            _ if (has(0, b"REDIS00") || has(0, b"VALKEY")) && has(9, b"\xfa") => {
+                BinaryFormat::RedisDump
+            }
+            // An append-only file.
+            _ if has(0, b"*2\r\n$6\r\nSELECT\r\n") => BinaryFormat::RedisDump,
             _ if has(16, b"\xed\xda\x0c\xed") => BinaryFormat::EtcdSnapshot,
             _ => return None,
         })
@@ -170,8 +174,9 @@ impl BinaryFormat {
             BinaryFormat::SevenZip => "extract the file with `7z x`",
             BinaryFormat::Tar => "extract the file with `tar xf`",
             BinaryFormat::Workbook => "save the sheet as \"CSV UTF-8\"",
-            BinaryFormat::Parquet | BinaryFormat::Sqlite | BinaryFormat::RedisDump => {
-                "export its data as CSV or JSON"
+            BinaryFormat::Parquet | BinaryFormat::Sqlite => "export its data as CSV or JSON",
+            BinaryFormat::RedisDump => {
+                "start Redis or Valkey on it, then run `flotilla import --from redis://HOST`"
             }
             BinaryFormat::EtcdSnapshot => "export the keys with `etcdctl get --prefix '' -w json`",
         }
@@ -227,6 +232,9 @@ mod tests {
             (b"\xff\xfea\0b", "line 1 is not UTF-16"),
             (b"\x1f\x8b\x08\0", "it is gzip data, not text: decompress it with `zcat`"),
             (b"PK\x03\x04", "it is a ZIP archive"),
+            (b"REDIS0011\xfa", "it is a Redis dump, not text: start Redis or Valkey on it"),
+            (b"VALKEY080\xfa", "it is a Redis dump"),
+            (b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "it is a Redis dump"),
         ] {
             let error = decode(bytes).expect_err("not text").to_string();
             assert!(error.starts_with(expected), "{error}");

@@ -33,6 +33,11 @@ impl FromStr for Address {
         };
         let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (user, password) = credentials.split_once(':').unwrap_or(("", credentials));
+        if rest.contains('?') {
+            return Err(
+                "remove the options after `?`: use /3 for a database, and --from-ca for TLS",
+            );
+        }
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
         let (host, port) = match authority.rsplit_once(':') {
             Some((host, port)) if !authority.ends_with(']') => {
@@ -40,7 +45,7 @@ impl FromStr for Address {
             }
             _ => (authority, PORT_DEFAULT),
         };
-        if host.is_empty() || host.contains(['?', '#']) {
+        if host.is_empty() || host.contains('#') {
             return Err(EXPECTED);
         }
         Ok(Address {
@@ -87,5 +92,13 @@ mod tests {
         for url in ["h:1", "http://h", "redis://", "redis://h:x", "redis://h/x", "redis://h?db=1"] {
             assert!(url.parse::<Address>().is_err(), "{url}");
         }
+    }
+
+    #[test]
+    fn options_of_client_libraries_are_named_as_the_cause() {
+        let error = "rediss://h/0?ssl_cert_reqs=required".parse::<Address>().err();
+        assert!(error.is_some_and(|error| error.starts_with("remove the options")), "{error:?}");
+        let address: Address = "redis://:a?b@h".parse().expect("valid");
+        assert_eq!(address.password.as_deref(), Some("a?b"));
     }
 }

@@ -36,7 +36,9 @@ impl Connection {
     /// If the server is unreachable, or refuses the credentials.
     pub async fn open(address: &Address) -> anyhow::Result<Connection> {
         let opened = timeout(CONNECT_TIME_MAX, Connection::connect(address)).await;
-        let opened = opened.unwrap_or_else(|_| Err(anyhow!("it did not respond in time")));
+        // Without TLS, Redis takes the handshake for the start of a command, and waits.
+        let hint = if address.is_tls { "; if it has no TLS, use redis://" } else { "" };
+        let opened = opened.unwrap_or_else(|_| Err(anyhow!("it did not respond in time{hint}")));
         opened.with_context(|| format!("cannot connect to Redis at {address}"))
     }
 
