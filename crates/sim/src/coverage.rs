@@ -76,6 +76,8 @@ flotilla_types::listed_enum! {
         Migration,
         /// An executor answered a call.
         Call,
+        /// A subscriber got a message.
+        Message,
     }
 }
 

@@ -10,9 +10,8 @@ use crate::checkers::{
     self, Violation, exactly_once, expiry, honest_outcomes, linearizability, one_leader, versions,
 };
 use crate::clients::bank;
-use crate::clients::history::{KeyNumber, Moment};
+use crate::clients::history::{Call, KeyNumber, Moment};
 use crate::clients::workload::{TTL_MAX, Workload};
-use crate::coverage::Fault;
 use crate::machine::host::Process;
 use crate::machine::network::HostNumber;
 use crate::machine::startup::LARGE;
@@ -141,7 +140,7 @@ impl World {
                 self.undo_operator_requests();
             }
             // Above these limits, a follower drops appends. It then gets about that much per
-            // election timeout.
+            // election timeout. A server's limits are at least 1 MiB.
             let memory = &self.scenario.node.memory;
             let is_tight = memory.unapplied_bytes.min(memory.unsynced_bytes) <= 4 << 10;
             if self.now.since(began) > CONVERGENCE_TIME_MAX * if is_tight { 5 } else { 1 } {
@@ -234,9 +233,7 @@ impl World {
             return;
         }
         let map = self.slot_map();
-        // Finding a key for a narrow shard would take long.
-        let mut missing: BTreeSet<_> =
-            map.iter().filter(|(_, slots)| slots.width() >= 16).map(|(shard, _)| shard).collect();
+        let mut missing: BTreeSet<_> = map.iter().map(|(shard, _)| shard).collect();
         let mut keys: Vec<KeyNumber> = (0..self.workload.key_count()).map(KeyNumber).collect();
         let mut writes = Vec::new();
         for number in 0.. {
@@ -282,12 +279,16 @@ impl World {
         let keys: BTreeSet<KeyNumber> = operations.iter().map(|o| o.key).collect();
         let permanent: Vec<_> =
             operations.iter().copied().filter(|o| Workload::is_permanent(o.key)).collect();
+        let mut timely = operations.clone();
+        if let Some(lost) = self.time_lost {
+            timely.retain(|o| o.call != Call::Get || o.returned < Some(lost));
+        }
         let Stores { survivors, counters, replicas } = self.read_stores(&keys)?;
         let results = [
             exactly_once::check_answers(&operations),
             exactly_once::check_totals(&operations, &counters),
             expiry::check_never_back(&operations),
-            if self.has_correct_clocks() { expiry::check_not_early(&operations) } else { Ok(()) },
+            expiry::check_not_early(&timely),
             replicas
                 .iter()
                 .try_for_each(|(group, rows)| replica_agreement::check_rows(*group, rows)),
@@ -320,11 +321,6 @@ impl World {
             .contains(&violation.property)
             || (self.calls.is_some() && calls::PROPERTIES.contains(&violation.property));
         !can_continue || self.counts(violation)
-    }
-
-    /// Whether wall clocks do not jump in this run.
-    pub(crate) fn has_correct_clocks(&self) -> bool {
-        !self.scenario.faults.contains(&Fault::Clock)
     }
 
     /// Reads the rows of all replicas, and the values of all keys from the leaders.
@@ -377,7 +373,7 @@ impl World {
             }
             // A shard's clock that followed a jump of the wall clocks stands still without a
             // leader. So its keys may expire later.
-            if !self.has_correct_clocks() {
+            if self.time_lost.is_some() {
                 let rows = &stores.replicas[&view.group].last().expect("just pushed").rows;
                 present =
                     rows.iter().filter(|(key, _)| key[0] == layout::RowKind::Key as u8).count()

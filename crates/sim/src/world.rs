@@ -173,6 +173,8 @@ pub struct World {
     pub(crate) disk_lost: Option<Moment>,
     /// Whether a long isolation began while a group had no voter to spare.
     pub(crate) isolated_quorum: bool,
+    /// Since when wrong clocks may have set the time of a node.
+    pub(crate) time_lost: Option<Moment>,
     /// Kills nodes during a move.
     pub(crate) move_kill: Option<MoveKill>,
     /// The time at which the cluster had recovered from these deaths.
@@ -221,6 +223,7 @@ impl World {
             operator_reply: None,
             disk_lost: None,
             isolated_quorum: false,
+            time_lost: None,
             move_kill: None,
             recovered_at: None,
             scenario,

@@ -17,6 +17,10 @@ impl Peers {
         self.clock.time(now, self.clocks_needed(control)).unwrap_or(Timestamp(0))
     }
 
+    pub(crate) fn has_majority_time(&self, now: Now) -> bool {
+        self.clock.recorded(now).is_some()
+    }
+
     /// Advances the time. Call this with each tick.
     pub(crate) fn advance_time(&mut self, control: &ControlState, now: Now) {
         let before = self.clock.recorded(now);

@@ -45,7 +45,7 @@ impl World {
         let Some(calls) = &self.calls else { return Vec::new() };
         vec![
             calls.ledger.borrow().check(),
-            calls.jobs.borrow().check(self.has_correct_clocks()),
+            calls.jobs.borrow().check(self.time_lost.is_none()),
             messages::check(calls, &self.feeds.truth.borrow()),
         ]
     }

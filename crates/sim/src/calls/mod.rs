@@ -23,6 +23,7 @@ use clients::ledger::Ledger;
 use clients::messages::Subscription;
 use flotilla_types::Transaction;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 
 pub(crate) const SCRIPTS: &str = "scripts";
 pub(crate) const PAGES: &str = "pages";
@@ -44,6 +45,10 @@ pub(crate) struct Calls {
     ledger: RefCell<Ledger>,
     jobs: RefCell<Jobs>,
     subscriptions: RefCell<Vec<Subscription>>,
+    /// Whether a subscriber has got a message in this poll.
+    has_delivered: Cell<bool>,
+    /// The results of the increments of the rush.
+    counts: RefCell<BTreeSet<i64>>,
     violations: RefCell<Vec<Violation>>,
     /// All transactions of sweepers. They arrive again after a restore.
     pub(crate) sweeps: RefCell<Vec<Transaction>>,

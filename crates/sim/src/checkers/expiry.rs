@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub(crate) const PROPERTY: &str = "expiry";
-/// Without clock jumps, a key may expire this much too early. Wall clocks differ by up to 200 ms,
+/// With a correct time, a key may expire this much too early. Wall clocks differ by up to 200 ms,
 /// and nodes learn the clocks of others with a delay.
-const EARLY_MAX: Duration = Duration::from_secs(2);
+pub(crate) const EARLY_MAX: Duration = Duration::from_secs(2);
 
 /// A write does not take effect later, because no node accepts a request after its timeout.
 const UNKNOWN_MAX: Duration = Duration::from_secs(20);

@@ -1,4 +1,4 @@
-//! While all wall clocks are correct, the time of each node stays close to its own clock.
+//! While most wall clocks are correct, the time of each node stays close to them.
 
 use super::Violation;
 use flotilla_types::Timestamp;

@@ -4,9 +4,11 @@
 use super::truth::{Keys, Truth, apply, compare};
 use super::{BACKUP, Port};
 use crate::checkers::Violation;
+use crate::checkers::expiry::EARLY_MAX;
 use crate::checkers::serializability::balance;
 use crate::clients::bank;
 use crate::clients::history::Moment;
+use crate::machine::clock::true_time;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::world::{SimEvent, World};
@@ -167,7 +169,9 @@ async fn restore(
     found.retain(|key, _| {
         key.internal_name(Purpose::Garbage).is_none() || expected.contains_key(key)
     });
-    expected.retain(|key, row| row.deadline.is_none() || found.contains_key(key));
+    let latest = true_time(port.now.get() + EARLY_MAX);
+    let may_be_due = |deadline| deadline <= latest || port.is_time_lost.get();
+    expected.retain(|key, row| !row.deadline.is_some_and(may_be_due) || found.contains_key(key));
     compare(&found, &expected)?;
     if new_end.positions.iter().min() > end.positions.iter().max() {
         Ok(())

@@ -53,6 +53,8 @@ struct Port {
     is_ending: Rc<Cell<bool>>,
     rng: RefCell<Rng>,
     now: Rc<Cell<Moment>>,
+    /// See [`World::time_lost`].
+    is_time_lost: Cell<bool>,
     timer: Rc<Cell<Option<Moment>>>,
     host: Cell<HostNumber>,
     routes: RefCell<Vec<Option<NodeId>>>,
@@ -198,6 +200,7 @@ impl World {
             is_ending,
             rng: rng.into(),
             now,
+            is_time_lost: Cell::new(false),
             timer,
             host,
             routes,
@@ -231,6 +234,7 @@ impl World {
             port.slots.replace(Arc::clone(node.slots()));
         }
         port.now.set(self.now);
+        port.is_time_lost.set(self.time_lost.is_some());
         if let Poll::Ready(result) =
             task.future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         {

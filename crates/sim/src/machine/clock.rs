@@ -8,6 +8,13 @@ use flotilla_types::{Instant, Timestamp};
 /// Wall-clock time at the start of a run, in milliseconds since 1970.
 const EPOCH_MS: i64 = 1_700_000_000_000;
 const PPM: i128 = 1_000_000;
+/// A correct wall clock is off by at most this much.
+const OFFSET_MS_MAX: i64 = 100;
+
+/// The time of an exact wall clock.
+pub(crate) fn true_time(now: Moment) -> Timestamp {
+    Clock::new(0, 0, 0).now(now).wall
+}
 
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
@@ -46,6 +53,10 @@ impl Clock {
 
     pub fn set_wall_offset(&mut self, offset_ms: i64) {
         self.wall_offset_ms = offset_ms;
+    }
+
+    pub fn is_wrong(&self) -> bool {
+        self.wall_offset_ms.abs() > OFFSET_MS_MAX
     }
 
     fn local_at(&self, now: Moment) -> u64 {

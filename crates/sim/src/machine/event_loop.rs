@@ -4,6 +4,7 @@
 use crate::checkers::{memory, time};
 use crate::clients::history::Moment;
 use crate::coverage::Capability;
+use crate::machine::clock::true_time;
 use crate::machine::network::{HostNumber, Pipe, Stream};
 use crate::world::{SimEvent, World};
 use bytes::{Bytes, BytesMut};
@@ -59,6 +60,7 @@ impl World {
     /// One turn of a node's loop: the node handles all waiting events, then its effects are carried
     /// out.
     pub(crate) fn turn(&mut self, number: HostNumber) {
+        self.note_wrong_clocks(number);
         let host = &mut self.hosts[number];
         let incarnation = host.incarnation;
         if host.paused_until > self.now {
@@ -104,7 +106,7 @@ impl World {
             self.coverage.capability(Capability::Scrub, self.now);
         }
         let is_planted = self.scenario.plant.is_some_and(PlantedFault::is_to_be_healed);
-        let is_damaged = self.hosts.iter().any(|host| !host.flipped_rows.is_empty());
+        let is_damaged = !self.hosts[number].flipped_rows.is_empty();
         if !is_planted && !is_damaged && stats.scrub_differing + stats.scrub_damage > 0 {
             self.fail("scrub", format!("n{} found that rows differ, or are damaged", number + 1));
         }
@@ -180,14 +182,28 @@ impl World {
         }
     }
 
+    /// Wrong clocks may set a node's time only if they are half of all, or if the node has not
+    /// heard a majority since its start. Both are limits in docs/reliability.md.
+    fn note_wrong_clocks(&mut self, number: HostNumber) {
+        let wrong = self.hosts.iter().filter(|host| host.clock.is_wrong()).count();
+        if wrong == 0 || self.time_lost.is_some() {
+            return;
+        }
+        let Some(running) = self.hosts[number].running() else { return };
+        let members = running.node.control().members().count();
+        if 2 * wrong >= members || !running.node.view().has_majority_time() {
+            self.time_lost = Some(self.now);
+        }
+    }
+
     /// Tests that set clocks do so in a healed world.
     fn check_time(&mut self, number: HostNumber) {
-        if self.healed || !self.has_correct_clocks() {
+        if self.healed || self.time_lost.is_some() {
             return;
         }
         let host = &mut self.hosts[number];
         let Some(used) = host.running().map(|running| running.node.time()) else { return };
-        if let Err(violation) = time::check(&host.name, used, host.clock.now(self.now).wall) {
+        if let Err(violation) = time::check(&host.name, used, true_time(self.now)) {
             self.note_violation(violation);
         }
     }

@@ -1,14 +1,20 @@
 //! A node with a wrong clock transfers its leaderships, and leads again after the clock is
-//! corrected.
+//! corrected. It has no effect on expiry and idempotency keys, unless a node starts meanwhile.
 
+use super::driver::{key_in, quiet, run_for, start};
+use super::{request, seconds};
+use crate::coverage::Fault;
 use crate::machine::network::HostNumber;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::verdict;
 use crate::world::World;
+use flotilla_node::{Reply, Request};
+use flotilla_types::{Mutation, Slots, Ttl};
 use std::time::Duration;
 
 const SHARDS: u32 = 6;
+const HOUR_MS: i64 = 3_600_000;
 
 /// The number of groups that each node leads.
 fn led(world: &World) -> [usize; 3] {
@@ -66,4 +72,50 @@ fn node_with_wrong_clock_does_not_lead() {
         let after = run_until(&mut world, 60, balanced);
         assert!(balanced(after), "seed {seed}: {after:?}");
     }
+}
+
+/// Seeds with clock faults repeat no requests, because most of their clocks may be wrong.
+#[test]
+#[ignore = "long"]
+fn one_wrong_clock_ends_no_key_and_no_idempotency_key_early() {
+    for (seed, offset_ms) in [(1, HOUR_MS), (2, -HOUR_MS)] {
+        let scenario = Scenario {
+            hosts: 3,
+            replicas: 3,
+            grows: false,
+            tellers: 1,
+            faults: vec![Fault::Growth],
+            fault_time: seconds(20),
+            ..Scenario::draw(seed, None, Some(Family::Retries))
+        };
+        let mut world = World::new(seed, scenario, Lines::Dropped);
+        run_for(&mut world, seconds(5));
+        world.hosts[0].clock.set_wall_offset(offset_ms);
+        world.scenario.faults = vec![Fault::Isolation, Fault::Pause, Fault::Reconnect];
+        assert_eq!(world.run(), None, "{offset_ms} ms");
+        assert_eq!(world.time_lost, None, "all checks were active");
+    }
+}
+
+/// A limit in docs/reliability.md: two clocks do not show which one is wrong.
+#[test]
+fn nodes_that_start_with_a_slow_clock_and_no_third_one_expire_keys_early() {
+    let mut world = start(quiet(3, 1));
+    for host in 0..3 {
+        world.kill(host, false);
+    }
+    run_for(&mut world, seconds(600));
+    world.hosts[1].clock.set_wall_offset(-HOUR_MS);
+    world.start(0);
+    world.start(1);
+    run_for(&mut world, seconds(5));
+    let key = key_in(Slots::ALL);
+    let put = Mutation::put_with_ttl(key.clone(), "v", Ttl::For(seconds(300)));
+    let reply = request(&mut world, 0, Request::Write(put), seconds(5));
+    assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
+    world.start(2);
+    run_for(&mut world, seconds(10));
+    let reply = request(&mut world, 0, Request::Get { key }, seconds(5));
+    assert!(matches!(reply, Some(Reply::Absent)), "{reply:?}");
+    assert!(world.time_lost.is_some());
 }

@@ -69,6 +69,11 @@ impl View<'_> {
         self.cx.time()
     }
 
+    /// Whether the clocks of a majority have set the time since this node started.
+    pub fn has_majority_time(&self) -> bool {
+        self.cx.peers.has_majority_time(self.cx.now)
+    }
+
     /// The format level that this node's data directory must be marked with.
     pub fn data_format(&self) -> u32 {
         self.cx.control.data_format(self.cx.time())

@@ -10,11 +10,14 @@ use crate::checkers::Violation;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Awaited, Blocking};
 use flotilla_executor::call_with_receipt;
+use flotilla_feed::Gateway;
 use flotilla_types::Outcome;
 use std::sync::Arc;
 use std::time::Duration;
 
 const QUEUES: [&str; 2] = ["queue/high", "queue/low"];
+/// The outcome of a pop may be unknown only after this time (docs/redis.md).
+const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(in crate::calls) struct Jobs {
@@ -117,7 +120,12 @@ async fn record_pop(
     pop: impl Future<Output = Result<Option<Value>, Outcome>>,
 ) -> bool {
     client.calls.jobs.borrow_mut().failed_pops += 1;
+    let began = client.port.now();
     let result = pop.await;
+    let waited = client.port.now().saturating_since(began);
+    if result == Err(Outcome::Unknown) && waited < RECOVERY_TIME {
+        client.calls.fail(JOBS, format!("a pop has an unknown outcome after only {waited:?}"));
+    }
     let mut jobs = client.calls.jobs.borrow_mut();
     if has_happened(&result).is_some() {
         jobs.failed_pops -= 1;

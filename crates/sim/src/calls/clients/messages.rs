@@ -52,6 +52,7 @@ async fn listen(client: Client, all: Subscribers, kind: SubscriptionKind) {
         while let Ok(delivery) = poll_fn(|cx| subscriber.poll_next(cx)).await {
             let message = delivery.message().payload.escape_ascii().to_string();
             calls.subscriptions.borrow_mut()[number].received.push(message);
+            calls.has_delivered.set(true);
             if port.below(30) == 0 {
                 break;
             }

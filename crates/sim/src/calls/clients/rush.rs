@@ -2,6 +2,7 @@
 
 use super::{Client, words};
 use crate::calls::PROGRESS;
+use flotilla_api::redis::Value;
 use flotilla_executor::{reply_of, timeout_of};
 use flotilla_feed::Gateway;
 use flotilla_node::protocol::call::RoutedCall;
@@ -28,6 +29,10 @@ pub(in crate::calls) async fn run(client: Client) {
         let Ok(counts) = client.values_of(reply) else { continue };
         if counts.iter().any(|count| *count != counts[0]) {
             return client.calls.fail(PROGRESS, format!("the counters differ: {counts:?}"));
+        }
+        let mut seen = client.calls.counts.borrow_mut();
+        if !matches!(counts[0], Value::Integer(count) if seen.insert(count)) {
+            return client.calls.fail(PROGRESS, format!("two increments returned {counts:?}"));
         }
         remaining -= 1;
     }
