@@ -1,5 +1,6 @@
 // A producer and workers of BullMQ for `job-queues`. The argument is the pause between jobs, in ms.
 
+import { existsSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Queue, Worker } from "bullmq";
 
@@ -8,8 +9,11 @@ const logError = (error) => console.error(error.message);
 const queue = new Queue("jobs", { connection }).on("error", logError);
 // A job whose worker got no reply has stalled. By default, its second stall fails it.
 const options = { lockDuration: 5000, stalledInterval: 2500, maxStalledCount: 100 };
+async function work(job) {
+  while (existsSync(`${process.env.RUN_DIRECTORY}/hold`)) await sleep(20);
+  console.log(`completed ${job.data.number}`);
+}
 for (let worker = 0; worker < 2; worker++) {
-  const work = async (job) => console.log(`completed ${job.data.number}`);
   new Worker("jobs", work, { ...options, connection, concurrency: 2 }).on("error", logError);
 }
 

@@ -8,7 +8,7 @@ from threading import Thread
 
 from celery import Celery
 from kombu.exceptions import OperationalError
-from producer import produce, record
+from producer import complete, produce, record
 from redis import RedisError
 
 app = Celery("celery_queue", broker=os.environ["REDIS_URL"])
@@ -17,10 +17,12 @@ app.conf.broker_transport_options = {"visibility_timeout": 5}
 
 @app.task(acks_late=True)
 def work(number):
-    record(f"completed {number}")
+    complete(number)
 
 
 if __name__ == "__main__":
     Thread(target=produce, args=(work.delay, (OperationalError, RedisError)), daemon=True).start()
     command = [sys.executable, "-m", "celery", "--app=celery_queue", "--quiet", "worker", "-c2"]
-    subprocess.run(command, cwd=Path(__file__).parent, check=True)
+    # A worker exits on an error reply, such as `ERR outcome unknown`. So it needs a supervisor.
+    while subprocess.call(command, cwd=Path(__file__).parent) != 0:
+        record("restarted")

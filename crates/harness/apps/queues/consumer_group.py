@@ -5,7 +5,7 @@ import sys
 import time
 from threading import Thread
 
-from producer import produce, record
+from producer import complete, produce
 from redis import Redis, RedisError
 
 STREAM = "orders"
@@ -15,7 +15,7 @@ client = Redis.from_url(os.environ["REDIS_URL"], protocol=2)
 
 
 def read(name):
-    streams = client.xreadgroup(GROUP, name, {STREAM: ">"}, count=10, block=2000)
+    streams = client.xreadgroup(GROUP, name, {STREAM: ">"}, count=2, block=2000)
     return streams[0][1] if streams else []
 
 
@@ -29,7 +29,7 @@ def consume(name, take):
     while True:
         try:
             for entry, fields in take(name):
-                record(f"completed {int(fields[b'number'])}")
+                complete(int(fields[b"number"]))
                 client.xack(STREAM, GROUP, entry)
         except RedisError as error:
             print(f"{name}:", error, file=sys.stderr)

@@ -1,14 +1,23 @@
-"""Adds jobs for `job-queues`. The program's argument is the pause between jobs, in ms."""
+"""Adds and runs jobs for `job-queues`. The program's argument is the pause between jobs, in ms."""
 
 import itertools
 import os
 import select
 import sys
+import time
+from pathlib import Path
 
 
 def record(line):
     """One system call, so that the lines of threads and processes do not mix."""
     os.write(1, f"{line}\n".encode())
+
+
+def complete(number):
+    """Waits while the harness holds the workers back."""
+    while Path(os.environ["RUN_DIRECTORY"], "hold").exists():
+        time.sleep(0.02)
+    record(f"completed {number}")
 
 
 def produce(add, errors):

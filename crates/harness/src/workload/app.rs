@@ -21,7 +21,7 @@ pub struct App {
 
 impl App {
     /// `line` is a file and its arguments. The program gets the servers in `REDIS_URL`, separated
-    /// by commas.
+    /// by commas, and the directory of the run in `RUN_DIRECTORY`.
     pub fn start(context: &RunContext, line: &str, servers: &[SocketAddr]) -> anyhow::Result<App> {
         let apps = match &context.options.apps {
             Some(directory) => std::path::absolute(directory)?,
@@ -39,6 +39,7 @@ impl App {
         let errors = context.directory.join(format!("{name}.errors"));
         let urls: Vec<_> = servers.iter().map(|server| format!("redis://{server}")).collect();
         command.args(words).current_dir(apps).env("REDIS_URL", urls.join(","));
+        command.env("RUN_DIRECTORY", std::path::absolute(&context.directory)?);
         command.stdin(Stdio::piped()).stdout(File::create(&output)?).stderr(File::create(&errors)?);
         let process = spawn_bound(&mut command).with_context(|| format!("starting {line}"))?;
         Ok(App { process, output, errors })

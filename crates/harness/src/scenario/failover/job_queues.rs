@@ -3,6 +3,9 @@
 //!
 //! Each program adds jobs until its input is closed, and then prints `stopped`. Its workers run
 //! until it is killed. It prints each job, so the counts do not depend on the store.
+//!
+//! An empty queue has no job to lose. So before every second kill, the workers wait until a backlog
+//! has formed. The other faults find them in blocking commands.
 
 use crate::balancer::Balancer;
 use crate::cgroup::OwnCgroup;
@@ -15,11 +18,19 @@ use crate::progress::log;
 use crate::report::Report;
 use crate::workload::app::App;
 use anyhow::{Context, ensure};
+use flotilla_types::Rng;
+use std::fs;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 /// A queue that may lose jobs has finished when it completes none for this long.
 const QUIET_TIME: Duration = Duration::from_secs(15);
+/// Workers complete no job while this file exists in the directory of the run.
+const HOLD_FILE: &str = "hold";
+/// More than the workers of a queue fetch in advance.
+const BACKLOG_JOBS: usize = 20;
+/// A kill follows the release of the workers by up to this time, so it interrupts their commands.
+const KILL_DELAY_MS_MAX: u64 = 80;
 
 struct Kind {
     name: &'static str,
@@ -59,7 +70,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         queues.push(Queue { kind, app: App::start(context, &line, &[balancer.address()])? });
     }
 
-    report.case("faults", inject(&mut cluster, &mut queues, options).await);
+    report.case("faults", inject(&mut cluster, &mut queues, context).await);
     for queue in &mut queues {
         queue.app.close_input();
     }
@@ -68,6 +79,8 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
             report.faults.push(format!("{error:#}"));
         }
         report.figure(queue.kind.name, queue.counts()?);
+        let restarts = queue.app.output()?.matches("restarted").count();
+        report.figure(format!("{}, restarts of workers", queue.kind.name), restarts);
     }
     report.figure("resident memory at the end, MiB", resident_mib(&cluster.process_ids()));
     for cgroup in &cgroups {
@@ -81,12 +94,14 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
 async fn inject(
     cluster: &mut Cluster,
     queues: &mut [Queue],
-    options: &Options,
+    context: &RunContext,
 ) -> anyhow::Result<String> {
+    let options = &context.options;
+    let mut rng = Rng::new(options.seed);
     let mut operator = cluster.operator();
     let time_max = options.settle_time_max;
     let began = Instant::now();
-    let mut rounds = 0;
+    let mut rounds: usize = 0;
     recover(queues, options).await?;
     while rounds == 0 || began.elapsed() < options.duration {
         let key = queues[rounds % queues.len()].kind.key;
@@ -98,9 +113,14 @@ async fn inject(
             operator.wait_until(time_max, |view| view.shards_total > old.shards_total).await?;
         }
 
+        if rounds.is_multiple_of(2) {
+            build_backlog(queues, context).await?;
+            sleep(Duration::from_millis(rng.below(KILL_DELAY_MS_MAX))).await;
+        }
         let victim = cluster.leader_of(key).await?;
-        log(format!("killing {}, the leader of {key}", cluster.name(victim)));
         cluster.kill(&[victim]);
+        let open = queues[rounds % queues.len()].counts()?.lost;
+        log(format!("killed {}, the leader of {key}, with {open} open jobs", cluster.name(victim)));
         recover(queues, options).await?;
         cluster.launch_missing().await?;
 
@@ -113,6 +133,24 @@ async fn inject(
         rounds += 1;
     }
     Ok(format!("{rounds} kills, {rounds} freezes, {} splits", rounds.min(queues.len())))
+}
+
+/// Holds the workers back until each queue has accepted [`BACKLOG_JOBS`] more jobs.
+async fn build_backlog(queues: &mut [Queue], context: &RunContext) -> anyhow::Result<()> {
+    let hold = context.directory.join(HOLD_FILE);
+    fs::write(&hold, "")?;
+    let filled = async {
+        let counts = queues.iter().map(Queue::counts).collect::<anyhow::Result<Vec<_>>>()?;
+        for (queue, before) in queues.iter_mut().zip(counts) {
+            let goal = before.acknowledged + BACKLOG_JOBS;
+            let is_filled = |queue: &Queue| Ok(queue.counts()?.acknowledged >= goal);
+            queue.wait_for("a backlog", &context.options, is_filled).await?;
+        }
+        Ok(())
+    };
+    let result = filled.await;
+    fs::remove_file(hold)?;
+    result
 }
 
 /// Pauses, and then waits until each queue accepts and completes jobs.
