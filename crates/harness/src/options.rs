@@ -40,7 +40,8 @@ pub struct Options {
     /// Threads for connections of each node, in runs with faults, `pairs`, `cold` and `many-keys`.
     #[arg(long)]
     pub threads: Option<usize>,
-    /// Limit of the cgroup (`cold`, `job-queues`), or memory budget (`many-keys`, `large-set`).
+    /// Limit of the cgroup (`cold`, `job-queues`), or memory budget (`many-keys`, `large-set`,
+    /// `pairs`).
     #[arg(long, default_value_t = 256)]
     pub memory_mib: u64,
     /// Size of all keys and values (`cold`). The default is four times `--memory-mib`.

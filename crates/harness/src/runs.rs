@@ -133,7 +133,7 @@ pub const RUNS: &[Run] = &[
         name: "pairs",
         about: "each pair of events, such as a split and a full disk, under clients that use all \
                 features (root)",
-        options: "",
+        options: "--memory-mib 96 --threads 3",
         kind: Custom(|context, report| Box::pin(pairs::run(context, report))),
     },
     Run {

@@ -26,6 +26,7 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     );
     std::fs::write(cluster.directory().join("ca.pem"), cluster.client().get("/ca.pem").await?)?;
     let witness = Witness::new(cluster, create_user(cluster).await?, true)?;
+    witness.open_queue().await?;
     let observers = witness.begin().await?;
     let world =
         World::new(cluster, networks.as_ref().context("the nodes need their own networks")?);

@@ -64,11 +64,15 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
 }
 
 async fn test(site: &mut Site, pair: [Event; 2]) -> anyhow::Result<String> {
-    let witness = site.witness(pair[0] != Event::Restore)?;
+    let is_from_earlier_release = site.previous != site.current;
+    let mut witness = site.witness(pair[0] != Event::Restore)?;
     let events = async {
         // A cluster serves no client during its restore.
         if pair[0] == Event::Restore {
             overlap(site, pair, None).await?;
+        }
+        if !is_from_earlier_release {
+            witness.open_queue().await?;
         }
         let observers = witness.begin().await?;
         if pair[0] != Event::Restore {
@@ -77,7 +81,15 @@ async fn test(site: &mut Site, pair: [Event; 2]) -> anyhow::Result<String> {
         anyhow::Ok(observers)
     };
     let observers = witness.during(events).await?;
-    let seen = witness.end(observers, BALLAST_KEYS, BALLAST_VALUE_BYTES).await?;
+    let mut seen = witness.end(observers, BALLAST_KEYS, BALLAST_VALUE_BYTES).await?;
+    // A backup that began before the end of the upgrade cannot store collections.
+    if is_from_earlier_release {
+        witness.set_binary(site.current.clone());
+        witness.open_queue().await?;
+        let observers = witness.begin().await?;
+        seen += "; after the upgrade: ";
+        seen += &witness.end(observers, BALLAST_KEYS, BALLAST_VALUE_BYTES).await?;
+    }
     ballast::verify(&site.cluster, BALLAST_KEYS, BALLAST_VALUE_BYTES).await?;
     let ends = site.cluster.stop();
     ensure!(ends.is_empty(), "{ends:?}");

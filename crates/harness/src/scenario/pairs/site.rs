@@ -49,6 +49,9 @@ impl Site {
         for spec in &mut spares {
             spec.flags = flags(&["--log-level=info"]);
             context.options.set_threads(spec);
+            // Earlier releases ignore the variable, but would refuse a flag.
+            let budget = format!("{}MiB", context.options.memory_mib);
+            spec.environment.push(("FLOTILLA_MEMORY_BYTES".into(), budget.into()));
         }
         let mut first = spares.remove(0);
         first.flags.push(format!("--shards={}", 2 * NODES).into());

@@ -1,8 +1,13 @@
 //! One client that uses all features together, over TLS and with limited rights.
 //!
-//! In each round, it counts up two keys in a transaction with an `Idempotency-Key`, reads them over
-//! the Redis protocol, sets a key that expires, and asks for a forbidden one. Meanwhile,
-//! `flotilla watch` follows its keys, and `flotilla backup` is half done.
+//! In each round, it passes a job through its [`Queue`], counts up two keys in a transaction with
+//! an `Idempotency-Key`, reads them over the Redis protocol, sets a key that expires, and asks for
+//! a forbidden one. Meanwhile, `flotilla watch` follows its keys, and `flotilla backup` is half
+//! done.
+
+mod collections;
+mod queue;
+mod redis;
 
 use super::ballast;
 use crate::cluster::{Cluster, START_TIME_MAX, redis_specs};
@@ -10,20 +15,19 @@ use crate::progress::wait_for;
 use anyhow::{Context, bail, ensure};
 use flotilla::local_cluster::{NodeSpec, spawn_bound};
 use flotilla_api::Token;
-use flotilla_client::{
-    Authorities, Client, Connection, Endpoint, Method, Request, Response, encode_command,
-};
+use flotilla_client::{Authorities, Client, Endpoint, Method, Request, Response};
 use flotilla_types::Key;
+use queue::Queue;
+use redis::Redis;
 use serde_json::{Value, json};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant, UNIX_EPOCH};
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::Mutex;
 
 /// They are in different shards.
 const COUNTERS: [&str; 2] = ["witness/a", "witness/b"];
@@ -37,14 +41,14 @@ const RETRY_TIME_MAX: Duration = Duration::from_mins(4);
 const REPEAT_TIME_MAX: Duration = Duration::from_mins(10);
 /// Socket buffers can absorb a smaller backup, so it may finish before it is read.
 const BUFFERED_BYTES_MAX: u64 = 8 << 20;
-/// Replies after which a Redis client tries again.
-const TRANSIENT: [&str; 5] =
-    ["-CLUSTERDOWN", "-LOADING", "-TRYAGAIN", "-MISCONF", "-ERR outcome unknown"];
+/// A round may still find a connection that an event has broken.
+const LAST_ROUNDS_MAX: usize = 5;
 
 pub struct Witness {
     binary: PathBuf,
     directory: PathBuf,
     nodes: Vec<NodeSpec>,
+    redis: Redis,
     authorities: Authorities,
     user: Token,
     admin: Option<Token>,
@@ -58,7 +62,8 @@ pub struct Witness {
     first_response: OnceCell<Value>,
     /// Selects the node of a request.
     turn: Cell<usize>,
-    in_round: Mutex<()>,
+    /// Locked during a round. `None` until [`Witness::open_queue`].
+    queue: Mutex<Option<Queue>>,
 }
 
 /// The processes of the watch and the backup.
@@ -89,12 +94,15 @@ pub async fn create_user(cluster: &Cluster) -> anyhow::Result<Token> {
 impl Witness {
     /// The directory of the cluster must have its `ca.pem`.
     pub fn new(cluster: &Cluster, user: Token, repeats_writes: bool) -> anyhow::Result<Witness> {
+        let nodes: Vec<_> = (0..cluster.size()).map(|node| cluster.spec(node).clone()).collect();
+        let authorities = Authorities::from_pem(&fs::read(cluster.directory().join("ca.pem"))?)
+            .map_err(anyhow::Error::msg)?;
         Ok(Witness {
             binary: cluster.binary().to_owned(),
             directory: cluster.directory().to_owned(),
-            nodes: (0..cluster.size()).map(|node| cluster.spec(node).clone()).collect(),
-            authorities: Authorities::from_pem(&fs::read(cluster.directory().join("ca.pem"))?)
-                .map_err(anyhow::Error::msg)?,
+            redis: Redis::new(&nodes, Some((authorities.clone(), user.clone()))),
+            nodes,
+            authorities,
             user,
             admin: cluster.token.clone(),
             repeats_writes,
@@ -103,14 +111,26 @@ impl Witness {
             rounds: RefCell::default(),
             first_response: OnceCell::new(),
             turn: Cell::new(0),
-            in_round: Mutex::new(()),
+            queue: Mutex::new(None),
         })
+    }
+
+    /// Selects the program of later watches, backups and restores.
+    pub fn set_binary(&mut self, binary: PathBuf) {
+        self.binary = binary;
+    }
+
+    /// Adds scripts, collections, blocking commands and pub/sub, which 0.2.0 lacks. Call it before
+    /// [`Witness::begin`].
+    pub async fn open_queue(&self) -> anyhow::Result<()> {
+        *self.queue.lock().await = Some(Queue::open(&self.redis, self.count() + 1).await?);
+        Ok(())
     }
 
     /// Makes the first round, and starts the observers.
     pub async fn begin(&self) -> anyhow::Result<Observers> {
         ensure!(
-            self.redis(&[&["SET", LASTING, "", "PXAT", &self.deadline]]).await? == ["+OK"],
+            self.redis.ask(&[&["SET", LASTING, "", "PXAT", &self.deadline]]).await? == ["+OK"],
             "cannot set {LASTING}"
         );
         self.round().await?;
@@ -186,8 +206,8 @@ impl Witness {
     pub async fn pause_when_replicated(
         &self,
         cluster: &Cluster,
-    ) -> anyhow::Result<MutexGuard<'_, ()>> {
-        let guard = self.in_round.lock().await;
+    ) -> anyhow::Result<impl Sized + use<'_>> {
+        let guard = self.queue.lock().await;
         for (node, key) in
             (0..cluster.size()).flat_map(|node| COUNTERS.map(|key| (cluster.spec(node), key)))
         {
@@ -209,11 +229,18 @@ impl Witness {
         ballast_keys: u64,
         value_bytes: usize,
     ) -> anyhow::Result<String> {
+        let delivered = self.end_queue().await?;
+        let queue = self.queue.lock().await;
         let count = self.count().to_string();
-        let expected = BTreeMap::from(
+        let mut expected = BTreeMap::from(
             [(COUNTERS[0], &*count), (COUNTERS[1], &count), (LASTING, "")]
                 .map(|(k, v)| (k.into(), v.into())),
         );
+        if queue.is_some() {
+            expected.extend(
+                collections::lengths().map(|(key, length)| (key.to_owned(), length.to_string())),
+            );
+        }
         let has_all = async || self.watched().ok().is_none_or(|(keys, _)| keys == expected);
         let waited = wait_for("the last events", START_TIME_MAX, has_all).await;
         let (keys, resets) = self.watched()?;
@@ -227,9 +254,11 @@ impl Witness {
             &mut File::options().append(true).open(&file)?,
         )?;
         ensure!(observers.backup.wait()?.success(), self.output_of("backup"));
-        fs::create_dir(self.directory.join("restored"))?;
-        let restored =
-            Cluster::start(&self.binary, redis_specs(&self.directory.join("restored"), 1)?).await?;
+        let directory = self.directory.join(format!("restored-{count}"));
+        fs::create_dir(&directory)?;
+        let specs = redis_specs(&directory, 1)?;
+        let redis = Redis::new(&specs, None);
+        let restored = Cluster::start(&self.binary, specs).await?;
         let output: Value = serde_json::from_slice(
             &restored.run(&["restore", "--json", &file.to_string_lossy()]).await?,
         )?;
@@ -241,8 +270,7 @@ impl Witness {
         } else {
             saved
         };
-        let replies =
-            retry(async || exchange(restored.spec(0).resp, None, &self.reads()).await).await?;
+        let replies = redis.ask(&self.reads()).await?;
         let found = (saved..=self.count()).find(|count| self.check_reads(&replies, *count).is_ok());
         let found = found.with_context(|| {
             format!("the backup must have round {saved}, but its restore has {replies:?}")
@@ -250,7 +278,32 @@ impl Witness {
         ballast::verify(&restored, ballast_keys, value_bytes)
             .await
             .context("the restored backup")?;
-        Ok(format!("{count} rounds, {resets} resets of the watch, a backup of round {found}"))
+        if let Some(queue) = &*queue {
+            queue
+                .collections()
+                .verify_restored(&redis, found)
+                .await
+                .context("the restored backup")?;
+        }
+        Ok(format!(
+            "{count} rounds, {delivered}, {resets} resets of the watch, a backup of round {found}"
+        ))
+    }
+
+    /// Requires that jobs and messages arrive again, and wakes the blocked readers.
+    async fn end_queue(&self) -> anyhow::Result<String> {
+        let mut guard = self.queue.lock().await;
+        let Some(queue) = &mut *guard else { return Ok("only strings".to_owned()) };
+        let woken = queue.wake_readers(&self.redis).await?;
+        let earlier = queue.deliveries();
+        for _ in 0..LAST_ROUNDS_MAX {
+            queue.round(&self.redis, self.count() + 1).await?;
+            self.use_strings().await?;
+            if queue.deliveries() > earlier {
+                return Ok(format!("{} deliveries, {woken} readers woken", queue.deliveries()));
+            }
+        }
+        bail!("jobs or messages do not arrive, although the cluster is healthy")
     }
 
     /// Completed rounds, and the value of the counters.
@@ -259,7 +312,16 @@ impl Witness {
     }
 
     async fn round(&self) -> anyhow::Result<()> {
-        let _guard = self.in_round.lock().await;
+        let mut guard = self.queue.lock().await;
+        // It comes first, so a replica that has the counters also has the collections.
+        if let Some(queue) = &mut *guard {
+            queue.round(&self.redis, self.count() + 1).await?;
+        }
+        self.use_strings().await
+    }
+
+    /// Completes a round.
+    async fn use_strings(&self) -> anyhow::Result<()> {
         let count = self.count() + 1;
         // If a retry were applied again, its condition would be false.
         let response = self.count_up(count).await?;
@@ -279,7 +341,7 @@ impl Witness {
         let brief = format!("witness/brief/{count}");
         let others: [&[&str]; 2] =
             [&["SET", &brief, "", "PX", "200"], &["PEXPIRE", FORBIDDEN, "1"]];
-        let replies = self.redis(&[&self.reads()[..], &others].concat()).await?;
+        let replies = self.redis.ask(&[&self.reads()[..], &others].concat()).await?;
         self.check_reads(&replies, count)?;
         ensure!(
             replies[2] == "+OK" && replies[3].starts_with("-NOPERM"),
@@ -339,20 +401,8 @@ impl Witness {
         .await
     }
 
-    /// The same for Redis commands.
-    async fn redis(&self, commands: &[&[&str]]) -> anyhow::Result<Vec<String>> {
-        retry(async || {
-            let auth = ["AUTH", self.user.as_str()];
-            let commands = [&[&auth[..]], commands].concat();
-            Ok(exchange(self.next_node().resp, Some(&self.authorities), &commands)
-                .await?
-                .split_off(1))
-        })
-        .await
-    }
-
     /// The keys that the watch has seen so far, and how often it had to list them again. Fails if a
-    /// counter skips or repeats a value.
+    /// counter skips or repeats a value. The value of a collection is its length.
     fn watched(&self) -> anyhow::Result<(BTreeMap<String, String>, usize)> {
         let (mut keys, mut lists) = (BTreeMap::<String, String>::new(), 0_usize);
         for line in fs::read_to_string(self.directory.join("events"))?
@@ -364,10 +414,13 @@ impl Witness {
                 ["event", "key", "value"].map(|field| event[field].as_str().unwrap_or_default());
             match name {
                 "reset" => (keys, lists) = (BTreeMap::new(), lists + 1),
-                "expire" => ensure!(
+                "expire" | "delete" => ensure!(
                     keys.remove(key).is_some(),
-                    "the watch has an expiry without a put: {line}"
+                    "the watch has a removal without a put: {line}"
                 ),
+                "put" if event["length"].is_u64() => {
+                    keys.insert(key.to_owned(), event["length"].to_string());
+                }
                 "put" => {
                     if let Some(old) = keys
                         .insert(key.to_owned(), value.to_owned())
@@ -402,32 +455,4 @@ async fn retry<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Resul
             result => return result,
         }
     }
-}
-
-/// Sends Redis commands on a new connection. Each reply is one line. Fails if one is transient.
-async fn exchange(
-    address: Option<SocketAddr>,
-    authorities: Option<&Authorities>,
-    commands: &[&[&str]],
-) -> anyhow::Result<Vec<String>> {
-    let exchange = async {
-        let mut connection =
-            Connection::open_with(address.context("the node has no Redis listener")?, authorities)
-                .await?;
-        let mut replies = Vec::new();
-        for command in commands {
-            connection.send(&encode_command(command)).await?;
-            replies.push(
-                String::from_utf8_lossy(connection.read_redis_reply().await?)
-                    .trim_end()
-                    .replace("\r\n", " "),
-            );
-        }
-        ensure!(
-            !replies.iter().any(|reply| TRANSIENT.iter().any(|error| reply.starts_with(error))),
-            "{replies:?}"
-        );
-        Ok(replies)
-    };
-    tokio::time::timeout(TIMEOUT, exchange).await?
 }
