@@ -1,26 +1,37 @@
-//! Databases, collections and scripts, as format level 2 first stored them.
+//! Databases, collections and scripts in directories, backups and exports.
 
 use crate::cluster::Cluster;
 use crate::redis::Redis;
-use crate::{current_binary, replicas};
+use crate::{RELEASE_03, current_binary, replicas};
 use flotilla::local_cluster::free_addresses;
 use flotilla_api::redis::Value;
 use std::fs;
+use std::path::Path;
 
 const STORED_SCRIPT: &str = "EVALSHA 4cb5ac448c57471a44fc5a20f471368d8655fa8c 0";
 
 fn start(cluster: &mut Cluster) -> Redis {
+    start_with(cluster, current_binary())
+}
+
+/// Starts one node with a Redis listener.
+pub(crate) fn start_with(cluster: &mut Cluster, binary: &Path) -> Redis {
     let ports = free_addresses(3, None).expect("free ports");
     let spec = &mut cluster.specs[0];
     (spec.http, spec.peer, spec.resp) = (ports[0], ports[1], Some(ports[2]));
-    cluster.start(current_binary());
+    cluster.start(binary);
     Redis::at(ports[2])
 }
 
 #[test]
 #[ignore = "long"]
 fn directory_backup_and_export_with_all_types_open_whole() {
-    let mut fixture = Cluster::unpack("level-2", "one-types");
+    for release in ["level-2", RELEASE_03] {
+        assert_opens_whole(Cluster::unpack(release, "one-types"));
+    }
+}
+
+fn assert_opens_whole(mut fixture: Cluster) {
     let mut fresh = Cluster::new(1);
     let mut expected = start(&mut fresh);
     for line in fs::read_to_string(fixture.path("commands.txt")).expect("text").lines() {
@@ -42,6 +53,7 @@ fn directory_backup_and_export_with_all_types_open_whole() {
 
     let mut opened = start(&mut fixture);
     assert_eq!(opened.run(STORED_SCRIPT), Value::Integer(42));
+    opened.assert_equals(&mut expected);
     // These search the stored trees, which also needs the same hashes of members.
     for line in [
         "SELECT 0",

@@ -29,7 +29,7 @@ pub(crate) fn tables(cluster: &Cluster, node: usize) -> Vec<PathBuf> {
     entries.map(|entry| entry.expect("a table").path()).collect()
 }
 
-fn is_compressed(cluster: &Cluster, node: usize, letter: char) -> bool {
+pub(crate) fn is_compressed(cluster: &Cluster, node: usize, letter: char) -> bool {
     let tables = tables(cluster, node);
     assert!(!tables.is_empty(), "the stop has written no table");
     let mut contents = tables.iter().map(|path| fs::read(path).expect("a table"));

@@ -16,15 +16,22 @@ mod redis;
 mod refusals;
 mod replicas;
 mod stored_data;
+mod unfinished_upgrade;
 
 use cluster::WAIT_MAX;
 use std::path::{Path, PathBuf};
 
 const RELEASE_01: &str = "29d5a4b";
 const RELEASE_02: &str = "438c30b";
+/// A release that records its own fixtures cannot know its commit.
+const RELEASE_03: &str = "0.3.0";
 
 fn current_binary() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_flotilla"))
+}
+
+fn current_source() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 fn fixtures(release: &str) -> PathBuf {

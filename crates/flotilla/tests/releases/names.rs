@@ -1,8 +1,8 @@
-//! The public names of a release: commands, flags, variables, settings, routes, fields, codes and
-//! metrics. None may disappear.
+//! The public names of a release: commands, flags, variables, settings, routes, fields, codes,
+//! metrics and Redis commands. None may disappear.
 
 use crate::cluster::Cluster;
-use crate::{RELEASE_01, RELEASE_02, current_binary, fixtures};
+use crate::{RELEASE_01, RELEASE_02, RELEASE_03, current_binary, current_source, fixtures};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,10 +16,9 @@ const UNUSED_CODE: &str = r#"error problem+json.code = "not_member""#;
 
 #[test]
 fn no_name_of_an_earlier_release_has_disappeared() {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let current = collect(current_binary(), &source);
+    let current = collect(current_binary(), &current_source());
     let mut missing = Vec::new();
-    for release in [RELEASE_01, RELEASE_02] {
+    for release in [RELEASE_01, RELEASE_02, RELEASE_03] {
         let listed = fs::read_to_string(fixtures(release).join("names.txt")).expect("a list");
         assert!(listed.lines().count() > 500);
         let lost = listed.lines().filter(|name| {

@@ -2,7 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::content::{Content, Preserved};
-use crate::{RELEASE_01, RELEASE_02, archive, current_binary, replicas};
+use crate::{RELEASE_01, RELEASE_02, RELEASE_03, archive, current_binary, replicas};
 
 /// Starts the stopped nodes with this release, and compares them with their content.
 pub(crate) fn assert_opens_whole(cluster: &mut Cluster) {
@@ -56,6 +56,17 @@ fn three_nodes_of_02_open_whole() {
 }
 
 #[test]
+fn single_node_of_03_opens_whole() {
+    assert_fixtures_open(RELEASE_03, &["one-stopped", "one-killed"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn three_nodes_of_03_open_whole() {
+    assert_fixtures_open(RELEASE_03, &["three-stopped", "three-killed"]);
+}
+
+#[test]
 #[ignore = "long"]
 fn converted_nodes_of_level_2_open_whole() {
     assert_fixtures_open("level-2", &["three-converted"]);
@@ -103,6 +114,8 @@ fn exports_and_backups_load_whole() {
         (RELEASE_01, "import", "export.ndjson", Preserved::Values),
         (RELEASE_02, "import", "export.ndjson", Preserved::Deadlines),
         (RELEASE_02, "restore", "all.backup", Preserved::Versions),
+        (RELEASE_03, "import", "export.ndjson", Preserved::Deadlines),
+        (RELEASE_03, "restore", "all.backup", Preserved::Versions),
     ] {
         let source = Cluster::unpack(release, "one-killed");
         let mut cluster = Cluster::new(1);

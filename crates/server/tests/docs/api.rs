@@ -33,7 +33,11 @@ async fn insert_version(server: &Server, command: &mut CurlCommand) {
 
 #[test]
 fn examples_of_earlier_releases_keep_their_status() {
-    for examples in [include_str!("examples/29d5a4b.txt"), include_str!("examples/438c30b.txt")] {
+    for examples in [
+        include_str!("examples/29d5a4b.txt"),
+        include_str!("examples/438c30b.txt"),
+        include_str!("examples/0.3.0.txt"),
+    ] {
         with_server(async |server| {
             let commands = curl_commands(examples);
             assert!(commands.len() > 30);

@@ -1,5 +1,6 @@
 //! Long proofs with the binaries of earlier releases. `cargo xtask releases` builds and runs them.
 
+mod all_types;
 mod recording;
 mod rolling_upgrade;
 mod way_back;
@@ -7,22 +8,29 @@ mod way_back;
 use crate::cluster::Cluster;
 use crate::content::{Content, Preserved};
 use crate::stored_data::assert_opens_whole;
-use crate::{RELEASE_01, RELEASE_02, archive, current_binary};
+use crate::{RELEASE_01, RELEASE_02, archive, current_binary, current_source};
 use flotilla_types::Rng;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+const THIS_RELEASE: &str = env!("CARGO_PKG_VERSION");
 const KILLS: u32 = 20;
 const CLUSTERS: [&str; 4] = ["one-stopped", "one-killed", "three-stopped", "three-killed"];
 
 fn source_of(release: &str) -> PathBuf {
+    if release == THIS_RELEASE {
+        return current_source();
+    }
     let releases = std::env::var_os("EARLIER_RELEASES").expect("run `cargo xtask releases`");
     PathBuf::from(releases).join(release)
 }
 
 fn binary_of(release: &str) -> PathBuf {
+    if release == THIS_RELEASE {
+        return current_binary().to_owned();
+    }
     source_of(release).join("flotilla")
 }
 

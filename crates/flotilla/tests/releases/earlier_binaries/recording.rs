@@ -1,30 +1,65 @@
 //! Writes the fixtures that do not exist yet. An existing one is never written again.
 
-use super::{CLUSTERS, binary_of, source_of, write_cluster};
+use super::{CLUSTERS, THIS_RELEASE, all_types, binary_of, source_of, write_cluster};
 use crate::cluster::Cluster;
 use crate::content::Content;
-use crate::{RELEASE_01, RELEASE_02, archive, current_binary, fixtures, names};
+use crate::{RELEASE_01, RELEASE_02, archive, current_binary, current_source, fixtures, names};
 use std::fs;
 
 #[test]
 #[ignore = "needs the binaries of earlier releases"]
 fn record_missing_fixtures() {
     for release in [RELEASE_01, RELEASE_02] {
-        for name in CLUSTERS {
-            let ballast_mib = if name == "one-stopped" { 70 } else { 0 };
-            record(release, name, || write_cluster(release, name, ballast_mib));
-        }
-        let list = fixtures(release).join("names.txt");
-        if !list.exists() {
-            let names = names::collect(&binary_of(release), &source_of(release));
-            let lines: String = names.into_iter().map(|name| name + "\n").collect();
-            fs::write(list, lines).expect("a new file");
-        }
+        record_release(release);
     }
     record(RELEASE_01, "one-ruined", || refused_by_02("one-killed", &[0]));
     record(RELEASE_01, "three-refused", || refused_by_02("three-killed", &[1, 2]));
     record(RELEASE_01, "one-recovered", recovered);
     record("level-2", "three-converted", converted);
+}
+
+#[test]
+#[ignore = "writes to the source tree"]
+fn record_this_release() {
+    // A version such as 0.4.0-dev promises nothing. Its run only tests the recorder.
+    if THIS_RELEASE.contains('-') {
+        all_types::write(current_binary());
+        return;
+    }
+    record_release(THIS_RELEASE);
+    record(THIS_RELEASE, "one-types", || all_types::write(current_binary()));
+    record_api_examples();
+}
+
+fn record_release(release: &str) {
+    for name in CLUSTERS {
+        let ballast_mib = if name == "one-stopped" { 70 } else { 0 };
+        record(release, name, || write_cluster(release, name, ballast_mib));
+    }
+    let list = fixtures(release).join("names.txt");
+    if !list.exists() {
+        let names = names::collect(&binary_of(release), &source_of(release));
+        let lines: String = names.into_iter().map(|name| name + "\n").collect();
+        fs::write(list, lines).expect("a new file");
+    }
+}
+
+/// The tests of the server run them.
+fn record_api_examples() {
+    let file =
+        current_source().join(format!("crates/server/tests/docs/examples/{THIS_RELEASE}.txt"));
+    if file.exists() {
+        return;
+    }
+    let page = fs::read_to_string(current_source().join("docs/api.md")).expect("the page");
+    let mut text = format!("The examples of docs/api.md in {THIS_RELEASE}. Never change them.\n\n");
+    for line in page.split_inclusive('\n') {
+        let is_inside_quotes = text.matches('\'').count() % 2 == 1;
+        if is_inside_quotes || line.starts_with("    curl ") {
+            text += line;
+        }
+    }
+    fs::write(file, text).expect("a new file");
 }
 
 fn record(release: &str, name: &str, write: impl FnOnce() -> Cluster) {
