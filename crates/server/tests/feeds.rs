@@ -89,6 +89,30 @@ fn watch_lists_follows_and_resumes_after_a_restart() {
 }
 
 #[test]
+fn id_of_a_quiet_shard_outlasts_the_history_of_a_busy_one() {
+    on_one_thread(async |directory| {
+        let config = config(directory.path(), |settings| {
+            settings.watch_history_bytes = Some(ByteSize(1 << 20));
+            settings.value_bytes_max = Some(ByteSize(256 << 10));
+        });
+        let server = start(config).await.expect("a start");
+        let mut paths = Vec::new();
+        for key in ["quiet", "busy"] {
+            let mut events = Events::open(&server, &format!("key={key}"), None).await;
+            server.put(key, "1").await;
+            events.expect("put").await;
+            paths.push(format!("/v1/watch?key={key}&from={}", events.id));
+        }
+        for _ in 0..8 {
+            server.put("busy", &"x".repeat(256 << 10)).await;
+        }
+        server.ask_until(410, "HEAD", &paths[1], "").await;
+        assert_eq!(server.ask("HEAD", &paths[0], "").await.0, 200);
+        server.stop().await;
+    });
+}
+
+#[test]
 fn foreign_damaged_future_and_undone_ids_get_410() {
     on_one_thread(async |directory| {
         let start_in = async |name| {
