@@ -229,7 +229,7 @@ pub const RUNS: &[Run] = &[
     Run {
         name: "large-set",
         about: "ZRANK and DEL of a sorted set that is larger than memory",
-        options: "--members 10000000 --memory-mib 128 --rounds 9 --duration 5m \
+        options: "--members 10000000 --memory-mib 160 --rounds 9 --duration 5m \
                   --settle-time-max 9m",
         kind: Custom(|context, report| Box::pin(large_set::run(context, report))),
     },
