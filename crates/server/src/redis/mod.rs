@@ -13,11 +13,12 @@
 //! | `pipeline` | runs consecutive commands together |
 //! | `blocking` | waits for `BLPOP` and its kind |
 //! | `pubsub` | subscriptions and `PUBSUB` |
-//! | `multi` | `MULTI`, `EXEC` and `WATCH` |
+//! | `multi`, `absent_keys` | `MULTI`, `EXEC` and `WATCH`; watched keys without a version |
 //! | `keyspace` | `SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL` |
 //! | `info` | `HELLO`, `CLUSTER` |
 //! | `operator` | `CLIENT LIST`, `MONITOR`, `SLOWLOG`, `INFO`, `CONFIG` |
 
+mod absent_keys;
 mod access;
 mod activity;
 mod backlog;

@@ -2,6 +2,7 @@
 //! watched keys its checks. If one of the commands needs an executor, they become one call.
 
 use super::RedisServer;
+use super::absent_keys::{self, AbsentKeys};
 use super::calls::{self, CallError};
 use super::requests::unexpected;
 use super::session::Session;
@@ -19,6 +20,8 @@ const VERBOSE_BYTES: usize = 128 << 10;
 #[derive(Default)]
 pub(super) struct Multi {
     watched: BTreeMap<Key, Expected>,
+    /// The watched keys that had no version.
+    absent: Vec<AbsentKeys>,
     /// `None` before `MULTI`.
     queue: Option<Vec<Queued>>,
     /// That of the last queued `SELECT`.
@@ -163,16 +166,26 @@ impl Multi {
         heads.retain(|head| !self.watched.contains_key(head.key()));
         let found = read_versions(heads.iter().map(Operation::key), server).await?;
         self.grow(found.len(), found.keys().map(|key| key.as_bytes().len()).sum(), server)?;
+        let absent = found.iter().filter(|(_, expected)| **expected == Expected::Exists(false));
+        let absent: Vec<Key> = absent.map(|(key, _)| key.clone()).collect();
         self.watched.extend(found);
+        if !absent.is_empty() {
+            self.absent.extend(Box::pin(absent_keys::locate(absent.clone(), &server.node)).await);
+            // A key may have been created before the position was read.
+            self.watched.extend(read_versions(absent.iter(), server).await?);
+        }
         Ok(Value::OK)
     }
 
     /// Returns the calls, with a reply in place of each one with keys. `None`: a watched key has
     /// changed.
     pub(super) async fn exec(self, session: &mut Session<'_>) -> Result<Option<Vec<Call>>, Value> {
-        let Multi { watched, queue, error, needs_executor, .. } = self;
+        let Multi { watched, absent, queue, error, needs_executor, .. } = self;
         if let Some(error) = error {
             return Err(error);
+        }
+        if !absent.is_empty() && Box::pin(has_appeared(absent, &watched, session.server)).await? {
+            return Ok(None);
         }
         let queue = queue.unwrap_or_default();
         if needs_executor {
@@ -213,6 +226,18 @@ impl Multi {
             "TRYAGAIN other clients keep creating and deleting the keys of MSETNX".to_owned(),
         ))
     }
+}
+
+/// Whether one of the absent keys has existed since `WATCH`.
+async fn has_appeared(
+    absent: Vec<AbsentKeys>,
+    watched: &BTreeMap<Key, Expected>,
+    server: &RedisServer,
+) -> Result<bool, Value> {
+    // Unlike a read of the history, this one waits until all acknowledged writes are applied.
+    let found = read_versions(absent.iter().flat_map(AbsentKeys::keys), server).await?;
+    let differs = found.iter().any(|(key, version)| watched[key] != *version);
+    Ok(differs || absent_keys::any_created(absent, &server.node).await)
 }
 
 async fn exec_as_call(

@@ -1,6 +1,7 @@
 //! The Redis listener of a real node, where it differs from Redis. `flotilla-harness compare-redis`
 //! tests where it does not.
 
+mod absent_keys;
 mod applications;
 mod blocking;
 mod calls;
