@@ -2,7 +2,7 @@
 //! command is tried.
 
 use super::session::Session;
-use super::stream::{Stream, StreamError};
+use super::transport::{Transport, TransportError};
 use crate::metrics::Counter;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -33,10 +33,10 @@ pub(super) async fn run(
     command: Blocking,
     words: Vec<Bytes>,
     session: &mut Session<'_>,
-    stream: &mut Stream<'_>,
-) -> Result<(), StreamError> {
-    match wait(command, words, session, stream).await? {
-        Some(reply) => stream.replies.push(reply, session.protocol),
+    transport: &mut Transport<'_>,
+) -> Result<(), TransportError> {
+    match wait(command, words, session, transport).await? {
+        Some(reply) => transport.replies.push(reply, session.protocol),
         None => session.has_ended = true,
     }
     Ok(())
@@ -46,8 +46,8 @@ async fn wait(
     command: Blocking,
     words: Vec<Bytes>,
     session: &mut Session<'_>,
-    stream: &mut Stream<'_>,
-) -> Result<Option<Value>, StreamError> {
+    transport: &mut Transport<'_>,
+) -> Result<Option<Value>, TransportError> {
     let server = session.server;
     if command.keys.len() > Blocking::KEYS_MAX {
         let error = format!("a command may block on at most {} keys", Blocking::KEYS_MAX);
@@ -69,7 +69,7 @@ async fn wait(
         match waiter.attempt(session.access.caller(), server.random_id()).await {
             Ok(None) => {}
             Ok(Some(reply)) => {
-                if is_pop && !matches!(reply, Value::Error(_)) && stream.is_closed().await {
+                if is_pop && !matches!(reply, Value::Error(_)) && transport.is_closed().await {
                     server.metrics.undelivered_pops.increment();
                 }
                 return Ok(Some(reply));
@@ -77,7 +77,7 @@ async fn wait(
             Err(failure) => return Ok(Some(server.failure_reply(failure))),
         }
         counted.get_or_insert_with(|| Counted::new(&server.metrics.blocked));
-        match stream.wait_for(waiter.turn(), session).await? {
+        match transport.wait_for(waiter.turn(), session).await? {
             Some(Ok(())) => {}
             Some(Err(interruption)) => return Ok(Some(interruption.reply())),
             None => return Ok(None),

@@ -6,7 +6,7 @@ use super::operator::client_id;
 use super::pipeline::Pipeline;
 use super::requests::MEMORY_WAIT_MAX;
 use super::session::{Accepted, Addresses, Session};
-use super::stream::{Stream, StreamError};
+use super::transport::{Transport, TransportError};
 use super::{RedisServer, blocking};
 use crate::listener::clients::Client;
 use crate::runtime::admission::Permit;
@@ -32,7 +32,7 @@ const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
 struct Connection<'a> {
     server: &'a RedisServer,
     session: Session<'a>,
-    stream: Stream<'a>,
+    transport: Transport<'a>,
     reader: Reader,
     pipeline: Pipeline<'a>,
     /// For the incomplete command and the open transaction, if they are large.
@@ -63,7 +63,7 @@ pub(super) async fn serve(
     let mut connection = Connection {
         server,
         session: Session::new(server, client, listed, socket.client_key()),
-        stream: Stream::new(socket, server, activity, &buffers),
+        transport: Transport::new(socket, server, activity, &buffers),
         reader: Reader::default(),
         pipeline: Pipeline::new(server),
         permit: None,
@@ -75,17 +75,17 @@ pub(super) async fn serve(
     connection.small_held = None;
     match ended {
         Ok(()) => {}
-        Err(StreamError::Socket(error)) => return Err(error),
+        Err(TransportError::Socket(error)) => return Err(error),
         Err(limit) => {
             tracing::warn!(client = %addresses.client, "closing a Redis connection: {limit}");
-            if matches!(limit, StreamError::RepliesFull) {
+            if matches!(limit, TransportError::RepliesFull) {
                 return Ok(());
             }
-            connection.stream.replies.push(Value::error(limit), connection.session.protocol);
+            connection.transport.replies.push(Value::error(limit), connection.session.protocol);
         }
     }
-    connection.stream.finish().await?;
-    close(connection.stream.socket, b"").await
+    connection.transport.finish().await?;
+    close(connection.transport.socket, b"").await
 }
 
 /// Answers a connection over the limit.
@@ -113,25 +113,25 @@ async fn close(mut socket: Socket, last: &[u8]) -> io::Result<()> {
 }
 
 impl Connection<'_> {
-    async fn serve_commands(&mut self) -> Result<(), StreamError> {
+    async fn serve_commands(&mut self) -> Result<(), TransportError> {
         let mut input = Input::new(&self.server.options.unread.buffers);
         while !self.session.has_ended {
             let is_idle =
                 !self.reader.is_in_array() && self.reader.bytes() == 0 && self.permit.is_none();
             let wait = if is_idle { Wait::NextCommand } else { Wait::RestOfCommand };
-            if self.stream.read(&mut input, wait, &mut self.session).await? == 0 {
+            if self.transport.read(&mut input, wait, &mut self.session).await? == 0 {
                 break;
             }
             self.accept_commands(input.bytes()).await?;
             self.run_pending(None).await?;
             self.count_held_bytes().await;
-            self.stream.make_room().await?;
+            self.transport.make_room().await?;
         }
         Ok(())
     }
 
     /// Adds the commands in `input` to the pipeline, and runs it whenever it can take no more.
-    async fn accept_commands(&mut self, mut input: &[u8]) -> Result<(), StreamError> {
+    async fn accept_commands(&mut self, mut input: &[u8]) -> Result<(), TransportError> {
         let limits = Limits {
             value_bytes_max: self.server.options.value_bytes_max,
             now: self.server.node.clock().now().wall,
@@ -145,36 +145,36 @@ impl Connection<'_> {
             if alone.is_none() && !self.pipeline.is_full() {
                 continue;
             }
-            self.stream.buffers.note_parsed(input, 0);
+            self.transport.buffers.note_parsed(input, 0);
             self.run_pending(alone).await?;
             if is_unauthenticated {
-                self.stream.flush().await?;
+                self.transport.flush().await?;
             } else {
-                self.stream.make_room().await?;
+                self.transport.make_room().await?;
             }
             consume_budget().await;
         }
-        self.stream.buffers.note_parsed(input, self.reader.bytes());
+        self.transport.buffers.note_parsed(input, self.reader.bytes());
         Ok(())
     }
 
     /// Runs the pipeline, and then a command that could not join it.
-    async fn run_pending(&mut self, alone: Option<Accepted>) -> Result<(), StreamError> {
-        self.pipeline.run(&mut self.session, &mut self.stream).await?;
+    async fn run_pending(&mut self, alone: Option<Accepted>) -> Result<(), TransportError> {
+        self.pipeline.run(&mut self.session, &mut self.transport).await?;
         let Some(Accepted { call, words, .. }) = alone else { return Ok(()) };
         self.session.observer.begin(&words);
         match call {
-            Call::Reply(reply) => self.stream.replies.push(reply, self.session.protocol),
+            Call::Reply(reply) => self.transport.replies.push(reply, self.session.protocol),
             Call::Block(command) => {
                 // It counts its own memory, and must not keep that of requests.
                 self.count_held_bytes().await;
                 // Waiting for keys does not make a command slow.
                 self.session.observer.end(1);
                 self.session.publish_blocked();
-                Box::pin(blocking::run(*command, words, &mut self.session, &mut self.stream))
+                Box::pin(blocking::run(*command, words, &mut self.session, &mut self.transport))
                     .await?;
             }
-            call => Box::pin(self.session.answer(call, &mut self.stream)).await,
+            call => Box::pin(self.session.answer(call, &mut self.transport)).await,
         }
         self.session.observer.end(1);
         self.session.publish_status();

@@ -4,7 +4,7 @@
 //!
 //! | Module | Content |
 //! |---|---|
-//! | `connection`, `stream`, `input` | reads commands and writes replies |
+//! | `connection`, `transport`, `input` | reads commands and writes replies |
 //! | `activity` | finds stalled connections |
 //! | `replies`, `backlog` | unsent replies; commands that wait until the client reads them |
 //! | `session`, `access` | the state of a connection; users and rights |
@@ -36,7 +36,7 @@ mod replies;
 mod requests;
 mod script_cache;
 mod session;
-mod stream;
+mod transport;
 
 use crate::listener::ListenerOptions;
 use crate::listener::clients::Client;

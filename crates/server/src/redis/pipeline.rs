@@ -9,7 +9,7 @@
 
 use super::requests::{may_succeed_alone, result_of};
 use super::session::{Accepted, Session};
-use super::stream::{Stream, StreamError};
+use super::transport::{Transport, TransportError};
 use super::{RedisServer, calls};
 use crate::runtime::unread_replies::{SMALL_BYTES_MAX, lacks_space, too_many_unread};
 use bytes::Bytes;
@@ -183,8 +183,8 @@ impl<'a> Pipeline<'a> {
     pub(super) async fn run(
         &mut self,
         session: &mut Session<'_>,
-        stream: &mut Stream<'_>,
-    ) -> Result<(), StreamError> {
+        transport: &mut Transport<'_>,
+    ) -> Result<(), TransportError> {
         if self.words.is_empty() {
             return Ok(());
         }
@@ -198,7 +198,7 @@ impl<'a> Pipeline<'a> {
         if self.words.len() > self.commands.len() {
             self.commands.clear();
             let commands = std::mem::take(&mut self.words);
-            self.result_bytes = Box::pin(calls::run_pipeline(commands, session, stream)).await?;
+            self.result_bytes = Box::pin(calls::run_pipeline(commands, session, transport)).await?;
         }
         self.words.clear();
         self.words.shrink_to(KEPT_COMMANDS_MAX);
@@ -206,13 +206,13 @@ impl<'a> Pipeline<'a> {
         if self.commands.len() == 1
             && let Some((_, Plan { operations, shape })) = self.commands.pop()
         {
-            stream.replies.push(self.run_one(operations, shape).await, protocol);
+            transport.replies.push(self.run_one(operations, shape).await, protocol);
         }
         while !self.commands.is_empty() {
-            self.run_together(&size, protocol, stream).await?;
+            self.run_together(&size, protocol, transport).await?;
             if !self.commands.is_empty() {
                 // Otherwise its own replies could take the space of the remaining commands.
-                stream.make_room().await?;
+                transport.make_room().await?;
             }
         }
         self.commands.shrink_to(KEPT_COMMANDS_MAX);
@@ -234,11 +234,11 @@ impl<'a> Pipeline<'a> {
         &mut self,
         size: &Size,
         protocol: Protocol,
-        stream: &mut Stream<'_>,
-    ) -> Result<(), StreamError> {
+        transport: &mut Transport<'_>,
+    ) -> Result<(), TransportError> {
         let (requests, places) = combine(&mut self.commands, size, self.server);
         let mut answers = send_all(requests, self.server).await;
-        // Later commands have already run, so they get their replies even if the stream fails.
+        // Later commands have already run, so they get their replies even if the transport fails.
         let mut room = Ok(());
         for Place { request, operations, shape, fallback } in places {
             let value = match (&mut answers[request], fallback) {
@@ -259,7 +259,7 @@ impl<'a> Pipeline<'a> {
                 (Answer::Failed(error), _) => error.clone(),
                 (Answer::Repeat(key), _) => {
                     if room.is_ok() {
-                        room = stream.make_room().await;
+                        room = transport.make_room().await;
                     }
                     if room.is_ok() {
                         self.run_one(vec![Operation::Get(key.clone())], shape).await
@@ -268,7 +268,7 @@ impl<'a> Pipeline<'a> {
                     }
                 }
             };
-            stream.replies.push(value, protocol);
+            transport.replies.push(value, protocol);
         }
         room
     }

@@ -5,7 +5,7 @@ use super::multi::{Multi, set_if_absent};
 use super::operator::{self, Listed, Observer, Status};
 use super::pubsub::Subscriptions;
 use super::requests::unexpected;
-use super::stream::Stream;
+use super::transport::Transport;
 use super::{RedisServer, info, keyspace, pubsub, script_cache};
 use crate::listener::clients::Client;
 use bytes::Bytes;
@@ -154,31 +154,31 @@ impl<'a> Session<'a> {
     }
 
     /// Runs a command that is not part of a pipeline, and appends its reply.
-    pub(super) async fn answer(&mut self, call: Call, stream: &mut Stream<'_>) {
+    pub(super) async fn answer(&mut self, call: Call, transport: &mut Transport<'_>) {
         let calls = match call {
             Call::Exec => match self.exec().await {
                 Ok(Some(calls)) => {
-                    stream.replies.begin_array(calls.len());
+                    transport.replies.begin_array(calls.len());
                     calls
                 }
                 Ok(None) => vec![Call::Reply(Value::NullArray)],
                 Err(error) => vec![Call::Reply(error)],
             },
             Call::PubSub(PubSubCall::Unsubscribe(..)) => {
-                self.push_arrived(&mut stream.replies);
+                self.push_arrived(&mut transport.replies);
                 vec![call]
             }
             call => vec![call],
         };
         for call in calls {
             let reply = match call {
-                Call::PubSub(call) => match self.run_pubsub(call, &mut stream.replies).await {
+                Call::PubSub(call) => match self.run_pubsub(call, &mut transport.replies).await {
                     Ok(()) => continue,
                     Err(error) => error,
                 },
                 call => self.run(call).await.unwrap_or_else(|error| error),
             };
-            stream.replies.push(reply, self.protocol);
+            transport.replies.push(reply, self.protocol);
         }
     }
 

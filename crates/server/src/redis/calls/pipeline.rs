@@ -7,7 +7,7 @@
 use super::{CallError, run};
 use crate::redis::requests::{MEMORY_WAIT_MAX, unexpected};
 use crate::redis::session::Session;
-use crate::redis::stream::{Stream, StreamError};
+use crate::redis::transport::{Transport, TransportError};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallRequest, Command, reply_bytes};
@@ -27,16 +27,16 @@ const RETURNING_CALLS_MAX: usize = 8;
 pub(in crate::redis) async fn run_pipeline(
     commands: Vec<Vec<Bytes>>,
     session: &mut Session<'_>,
-    stream: &mut Stream<'_>,
-) -> Result<usize, StreamError> {
+    transport: &mut Transport<'_>,
+) -> Result<usize, TransportError> {
     let division = divide(&commands, &session.server.node.slots());
     if let Some(calls) = division {
-        return Box::pin(run_divided(commands, calls, session, stream)).await;
+        return Box::pin(run_divided(commands, calls, session, transport)).await;
     }
     let places = std::iter::repeat(0).zip(0..commands.len());
     let mut requests = [session.call_of(commands)];
     let mut results = [run(&mut requests[0], session).await];
-    append_replies(places, &requests, &mut results, session, stream).await
+    append_replies(places, &requests, &mut results, session, transport).await
 }
 
 /// `calls` is the result of [`divide`].
@@ -44,8 +44,8 @@ async fn run_divided(
     commands: Vec<Vec<Bytes>>,
     calls: Vec<usize>,
     session: &mut Session<'_>,
-    stream: &mut Stream<'_>,
-) -> Result<usize, StreamError> {
+    transport: &mut Transport<'_>,
+) -> Result<usize, TransportError> {
     let mut requests: Vec<CallRequest> = Vec::new();
     let mut places = Vec::with_capacity(commands.len());
     for (words, call) in commands.into_iter().zip(calls) {
@@ -56,7 +56,7 @@ async fn run_divided(
         requests[call].commands.push(words);
     }
     let mut results = run_in_parallel(&mut requests, session).await;
-    append_replies(places, &requests, &mut results, session, stream).await
+    append_replies(places, &requests, &mut results, session, transport).await
 }
 
 /// `places` has the call of each command, and its position in that call.
@@ -65,17 +65,17 @@ async fn append_replies(
     requests: &[CallRequest],
     results: &mut [Result<Vec<Value>, CallError>],
     session: &mut Session<'_>,
-    stream: &mut Stream<'_>,
-) -> Result<usize, StreamError> {
+    transport: &mut Transport<'_>,
+) -> Result<usize, TransportError> {
     let server = session.server;
     let mut bytes = 0;
-    // Later commands have already run, so they get their replies even if the stream fails.
+    // Later commands have already run, so they get their replies even if the transport fails.
     let mut room = Ok(());
     for (call, at) in places {
         let request = &requests[call];
         if room.is_ok() && results[call].as_ref().is_err_and(|error| runs_again(error, request)) {
             // If this fails, the command does not run: a pop would lose its element.
-            room = stream.make_room().await;
+            room = transport.make_room().await;
         }
         let value = match &mut results[call] {
             Ok(values) => std::mem::replace(&mut values[at], Value::Null),
@@ -89,7 +89,7 @@ async fn append_replies(
             Err(error) => error.clone().reply(server),
         };
         bytes += reply_bytes(&value);
-        stream.replies.push(value, session.protocol);
+        transport.replies.push(value, session.protocol);
     }
     room.map(|()| bytes)
 }

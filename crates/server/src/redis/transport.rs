@@ -30,7 +30,7 @@ const FULL_TIME_MAX: Duration = Duration::from_secs(1);
 /// Input that a closing connection discards, so that its client gets to read the last replies.
 const DISCARDED_BYTES_MAX: usize = 256 << 20;
 
-pub(super) struct Stream<'a> {
+pub(super) struct Transport<'a> {
     pub(super) socket: Socket,
     pub(super) replies: Replies<'a>,
     pub(super) buffers: &'a Buffers,
@@ -42,7 +42,7 @@ pub(super) struct Stream<'a> {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum StreamError {
+pub(super) enum TransportError {
     #[error(
         "the pipeline is too long, so this command and all later ones were not run: read replies \
          while sending, or raise --request-bytes-max"
@@ -54,16 +54,16 @@ pub(super) enum StreamError {
     Socket(#[from] io::Error),
 }
 
-impl<'a> Stream<'a> {
+impl<'a> Transport<'a> {
     pub(super) fn new(
         socket: Socket,
         server: &'a RedisServer,
         activity: &'a Activity,
         buffers: &'a Buffers,
-    ) -> Stream<'a> {
+    ) -> Transport<'a> {
         let replies = Replies::new(&server.unread);
         let backlog = Backlog::new(&server.backlogs);
-        Stream { socket, replies, buffers, backlog, is_stalled: false, server, activity }
+        Transport { socket, replies, buffers, backlog, is_stalled: false, server, activity }
     }
 
     /// Sends replies and pushes until there is more input. Returns 0 at its end, or if the server
@@ -96,7 +96,7 @@ impl<'a> Stream<'a> {
         &mut self,
         event: impl Future<Output = T>,
         session: &mut Session<'_>,
-    ) -> Result<Option<T>, StreamError> {
+    ) -> Result<Option<T>, TransportError> {
         let mut event = pin!(event);
         poll_fn(|cx| {
             let is_flushed = self.poll_pushes(cx, session)?.is_ready();
@@ -114,15 +114,15 @@ impl<'a> Stream<'a> {
     /// Whether the client has disconnected, as far as the socket shows now.
     pub(super) async fn is_closed(&mut self) -> bool {
         let closed = poll_fn(|cx| Poll::Ready(self.poll_closed(cx))).await;
-        matches!(closed, Poll::Ready(Ok(()) | Err(StreamError::Socket(_))))
+        matches!(closed, Poll::Ready(Ok(()) | Err(TransportError::Socket(_))))
     }
 
-    fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), StreamError>> {
+    fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TransportError>> {
         while !self.backlog.has_ended() {
             // A blocked client keeps its backlog for long, so it gets only a part of that memory.
             if self.backlog.is_full() || self.backlog.bytes() > self.server.backlogs.bytes_max() / 4
             {
-                return Poll::Ready(Err(StreamError::BacklogFull));
+                return Poll::Ready(Err(TransportError::BacklogFull));
             }
             ready!(self.backlog.poll_receive(&mut self.socket, cx))?;
         }
@@ -151,7 +151,7 @@ impl<'a> Stream<'a> {
     }
 
     /// Call this after adding replies. Waits while too many are unsent.
-    pub(super) async fn make_room(&mut self) -> Result<(), StreamError> {
+    pub(super) async fn make_room(&mut self) -> Result<(), TransportError> {
         if self.replies.counted_bytes() == 0 {
             return Ok(());
         }
@@ -159,10 +159,10 @@ impl<'a> Stream<'a> {
         if self.is_full() { Box::pin(self.wait_for_room()).await } else { Ok(()) }
     }
 
-    async fn wait_for_room(&mut self) -> Result<(), StreamError> {
+    async fn wait_for_room(&mut self) -> Result<(), TransportError> {
         let other_bytes = self.server.unread.used().saturating_sub(self.replies.counted_bytes());
         if other_bytes > (2 * self.server.unread.bytes_max()).max(UNSENT_BYTES_MAX) {
-            return Err(StreamError::RepliesFull);
+            return Err(TransportError::RepliesFull);
         }
         while self.is_full() {
             if !self.is_stalled {
@@ -170,7 +170,7 @@ impl<'a> Stream<'a> {
             } else if !self.backlog.is_full() {
                 self.send_or_receive().await?;
             } else if !self.sends_within(FULL_TIME_MAX).await? && self.backlog.is_full() {
-                return Err(StreamError::BacklogFull);
+                return Err(TransportError::BacklogFull);
             }
         }
         Ok(())
