@@ -1,6 +1,6 @@
 //! A hash. A small one keeps its fields in the order of insertion, as in Redis.
 
-use super::hashed::{self, Batch};
+use super::hash_order::{self, Batch};
 use crate::tree::{Collection, Item, Position, Tree};
 use crate::{Context, Stop};
 use bytes::Bytes;
@@ -71,14 +71,14 @@ impl Hash {
         count: u64,
     ) -> Result<Batch<Item>, Stop> {
         if self.0.has_pages() {
-            return hashed::scan(cx, &self.0, FIELDS, cursor, count);
+            return hash_order::scan(cx, &self.0, FIELDS, cursor, count);
         }
         Ok(Batch { items: self.range(cx, 0..self.len())?, cursor: 0 })
     }
 
     pub(super) fn find(&self, cx: &mut Context, field: &[u8]) -> Result<Position, Stop> {
         if self.0.has_pages() {
-            self.0.find(cx, FIELDS, &hashed::key(&self.0, field))
+            self.0.find(cx, FIELDS, &hash_order::key(&self.0, field))
         } else {
             self.0.find_inline(cx, |key| key == field)
         }
@@ -92,7 +92,7 @@ impl Hash {
         value: &[u8],
     ) -> Result<(), Stop> {
         if self.0.has_pages() {
-            let key = hashed::key(&self.0, field);
+            let key = hash_order::key(&self.0, field);
             return self.0.splice(cx, FIELDS, ranks, [(key, value)]);
         }
         self.splice_small(cx, ranks, [(field, value)])
@@ -111,10 +111,10 @@ impl Hash {
         }
         let items = self.range(cx, 0..self.len())?;
         self.0.restart_with_pages(cx);
-        hashed::fill(cx, &mut self.0, FIELDS, items.iter().map(|item| (&item.key, &item.value)))
+        hash_order::fill(cx, &mut self.0, FIELDS, items.iter().map(|item| (&item.key, &item.value)))
     }
 
     fn field(&self, key: Bytes) -> Bytes {
-        if self.0.has_pages() { hashed::member(&key) } else { key }
+        if self.0.has_pages() { hash_order::member(&key) } else { key }
     }
 }

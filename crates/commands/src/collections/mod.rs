@@ -4,7 +4,7 @@
 
 mod algebra;
 mod hash;
-mod hashed;
+mod hash_order;
 mod list;
 mod score;
 mod set;
@@ -14,7 +14,7 @@ mod tests;
 
 pub(crate) use algebra::{Aggregate, Combination, Operand, count_common};
 pub(crate) use hash::Hash;
-pub(crate) use hashed::Batch;
+pub(crate) use hash_order::Batch;
 pub(crate) use list::List;
 pub(crate) use score::{parse_bound, parse_score};
 pub(crate) use set::{Set, sort_integers};

@@ -1,7 +1,7 @@
 //! A sorted set. One tree orders it by score and member. If it has pages, a second tree finds the
 //! score of a member.
 
-use super::hashed::{self, Batch};
+use super::hash_order::{self, Batch};
 use super::score::{self, SCORE_BYTES};
 use crate::tree::{Collection, Direction, ITEM_WORK, Item, Tree, gather};
 use crate::{Context, Stop};
@@ -75,7 +75,7 @@ impl SortedSet {
     pub(crate) fn score(&self, cx: &mut Context, member: &[u8]) -> Result<Option<f64>, Stop> {
         let mut score = None;
         let is_found = if self.0.has_pages() {
-            let value = self.0.get(cx, BY_MEMBER, &hashed::key(&self.0, member))?;
+            let value = self.0.get(cx, BY_MEMBER, &hash_order::key(&self.0, member))?;
             score = value.as_deref().and_then(score::decode);
             value.is_some()
         } else {
@@ -139,7 +139,7 @@ impl SortedSet {
         if !self.0.has_pages() {
             return Ok(Batch { items: self.range(cx, 0..self.len())?, cursor: 0 });
         }
-        let Batch { items, cursor } = hashed::scan(cx, &self.0, BY_MEMBER, cursor, count)?;
+        let Batch { items, cursor } = hash_order::scan(cx, &self.0, BY_MEMBER, cursor, count)?;
         let scored =
             |item: Item| Some(Scored { score: score::decode(&item.value)?, member: item.key });
         let items: Option<_> = items.into_iter().map(scored).collect();
@@ -165,7 +165,7 @@ impl SortedSet {
             }
         })?;
         if self.0.has_pages() {
-            self.0.put(cx, BY_MEMBER, &hashed::key(&self.0, member), &score::encode(new))?;
+            self.0.put(cx, BY_MEMBER, &hash_order::key(&self.0, member), &score::encode(new))?;
         } else if self.0.needs_pages(cx) {
             let members = self.range(cx, 0..self.len())?;
             self.restart(cx, &members)?;
@@ -215,7 +215,7 @@ impl SortedSet {
 
     fn remove_by_member(&mut self, cx: &mut Context, member: &[u8]) -> Result<(), Stop> {
         if self.0.has_pages() {
-            self.0.remove(cx, BY_MEMBER, &hashed::key(&self.0, member))?;
+            self.0.remove(cx, BY_MEMBER, &hash_order::key(&self.0, member))?;
         }
         Ok(())
     }
@@ -225,7 +225,7 @@ impl SortedSet {
         self.0.restart_with_pages(cx);
         self.fill_by_score(cx, members)?;
         let items = members.iter().map(|scored| (&scored.member, score::encode(scored.score)));
-        hashed::fill(cx, &mut self.0, BY_MEMBER, items)
+        hash_order::fill(cx, &mut self.0, BY_MEMBER, items)
     }
 
     fn fill_by_score(&mut self, cx: &mut Context, members: &[Scored]) -> Result<(), Stop> {
