@@ -1,6 +1,6 @@
 //! Admits calls within the limits of an executor, and answers them.
 
-use super::{Call, Event, Scheduler};
+use super::{Event, PendingCall, Scheduler};
 use crate::stats;
 use flotilla_commands::{CallReply, CallRequest};
 use flotilla_node::CallJob;
@@ -18,7 +18,7 @@ const GATHERING_TIME: Duration = Duration::from_millis(2);
 pub(super) struct Arrivals {
     calls: usize,
     bytes: usize,
-    gathered: Vec<Call>,
+    gathered: Vec<PendingCall>,
 }
 
 impl Arrivals {
@@ -45,7 +45,7 @@ impl Scheduler {
             stats::add(&self.stats.scripts, 1);
         }
         let seed = self.rng.next_u64();
-        let call = Call::new(&job, request, seed, self.allowance.claim(), self.host.now());
+        let call = PendingCall::new(&job, request, seed, self.allowance.claim(), self.host.now());
         self.arrivals.calls += 1;
         self.arrivals.bytes += call.bytes;
         if call.request.waited_ms.is_none() {
@@ -77,7 +77,7 @@ impl Scheduler {
         }
     }
 
-    pub(super) fn answer(&mut self, mut call: Box<Call>, reply: Result<CallReply, Failure>) {
+    pub(super) fn answer(&mut self, mut call: Box<PendingCall>, reply: Result<CallReply, Failure>) {
         self.queue.leave_lines(&mut call);
         self.arrivals.calls -= 1;
         self.arrivals.bytes -= call.bytes;
@@ -87,7 +87,7 @@ impl Scheduler {
         self.host.answer(call.id, reply.map(|reply| reply.encode()));
     }
 
-    pub(super) fn answer_late(&mut self, call: Box<Call>) {
+    pub(super) fn answer_late(&mut self, call: Box<PendingCall>) {
         let detail = if call.conflicts > 0 {
             "other clients kept changing the keys of the call: nothing was applied"
         } else if call.overruns > 0 {

@@ -15,7 +15,7 @@ const LINE_BYTES: usize = 256;
 /// Further declared keys are found by a run, like undeclared ones. Each would need a line.
 const DECLARED_KEYS_MAX: usize = 32_768;
 
-pub(super) struct Call {
+pub(super) struct PendingCall {
     /// The id of its [`CallJob`].
     pub(super) id: u64,
     pub(super) request: Arc<CallRequest>,
@@ -57,14 +57,14 @@ pub(super) struct Call {
     pub(super) fetched_bytes: usize,
 }
 
-impl Call {
+impl PendingCall {
     pub(super) fn new(
         job: &CallJob,
         request: CallRequest,
         seed: u64,
         claim: Claim,
         now: Instant,
-    ) -> Call {
+    ) -> PendingCall {
         let mut keys: Vec<Key> = request.keys().collect();
         keys.sort_unstable();
         keys.dedup();
@@ -72,11 +72,13 @@ impl Call {
         keys.shrink_to(keys.len().max(4));
         let words: usize = request.commands.iter().map(Vec::len).sum();
         let time = job.expires - now;
-        Call {
+        PendingCall {
             id: job.id,
             request: Arc::new(request),
             seed,
-            bytes: 2 * size_of::<Call>() + job.body.len() + (words + keys.len()) * size_of::<Key>(),
+            bytes: 2 * size_of::<PendingCall>()
+                + job.body.len()
+                + (words + keys.len()) * size_of::<Key>(),
             claim,
             urgent_at: now + time * 2 / 10,
             last_start: now + time * 8 / 10,

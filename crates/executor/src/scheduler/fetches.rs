@@ -1,7 +1,7 @@
 //! Fetches the rows that one call needs before it runs again.
 
 use super::cache::Lease;
-use super::{Call, Event, Scheduler};
+use super::{Event, PendingCall, Scheduler};
 use crate::allowance::{Claim, too_many_large_calls};
 use crate::fetch::{self, Fetched};
 use crate::stats;
@@ -32,11 +32,11 @@ impl Scheduler {
     }
 
     /// The call can run without these rows, and does so if they need too much memory.
-    pub(super) fn fetch_keys(&mut self, call: Box<Call>, keys: Vec<Key>) {
+    pub(super) fn fetch_keys(&mut self, call: Box<PendingCall>, keys: Vec<Key>) {
         self.fetch_wanted(call, Wanted { guessed: keys, ..Wanted::default() });
     }
 
-    pub(super) fn fetch_wanted(&mut self, mut call: Box<Call>, wanted: Wanted) {
+    pub(super) fn fetch_wanted(&mut self, mut call: Box<PendingCall>, wanted: Wanted) {
         if let Err(failure) = call.claim_memory(wanted.pages.len() * fetch::ROW_BYTES) {
             return self.answer(call, Err(failure));
         }
@@ -59,7 +59,11 @@ impl Scheduler {
         });
     }
 
-    pub(super) fn handle_supplied(&mut self, mut call: Box<Call>, supply: Result<Supply, Failure>) {
+    pub(super) fn handle_supplied(
+        &mut self,
+        mut call: Box<PendingCall>,
+        supply: Result<Supply, Failure>,
+    ) {
         match supply.and_then(|supply| self.take_supply(&mut call, supply)) {
             Ok(()) => self.run_again(call),
             Err(Failure {
@@ -69,7 +73,7 @@ impl Scheduler {
         }
     }
 
-    fn take_supply(&mut self, call: &mut Call, supply: Supply) -> Result<(), Failure> {
+    fn take_supply(&mut self, call: &mut PendingCall, supply: Supply) -> Result<(), Failure> {
         if let Some(key) = supply.damaged_key() {
             return Err(Failure::not_applied(FailureReason::Damaged, damage_text(key)));
         }

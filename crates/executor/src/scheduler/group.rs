@@ -1,6 +1,6 @@
 //! Calls that share a commit, and its request to the node.
 
-use super::Call;
+use super::PendingCall;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallReply, Commit};
 use flotilla_feed::{Gateway, Pending};
@@ -29,7 +29,7 @@ pub(super) struct Group {
 
 /// A call that has completed its run.
 pub(super) struct Member {
-    pub(super) call: Box<Call>,
+    pub(super) call: Box<PendingCall>,
     pub(super) reply: CallReply,
     /// Among the completed calls of its pass.
     pub(super) position: usize,

@@ -37,7 +37,7 @@ use crate::sweeper::sweep;
 use crate::{Host, Options, Stats, stats};
 use arrivals::Arrivals;
 use cache::Cache;
-use call::Call;
+use call::PendingCall;
 use contention::Contention;
 use fetches::Supply;
 use flotilla_commands::Scripts;
@@ -99,8 +99,8 @@ enum Event {
     Tick,
     /// The tries of woken clients have waited for each other.
     Gathered,
-    Reserved(Box<Call>, Reservation, Fetched),
-    Supplied(Box<Call>, Result<Supply, Failure>),
+    Reserved(Box<PendingCall>, Reservation, Fetched),
+    Supplied(Box<PendingCall>, Result<Supply, Failure>),
     RanSlowly(Box<SlowResult>),
     GuessesFetched(Box<Group>, Result<Fetched, Failure>),
     Committed(Box<Group>, Reply),

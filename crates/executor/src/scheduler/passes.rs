@@ -2,7 +2,7 @@
 
 use super::cache::Rows;
 use super::group::Member;
-use super::{Call, Scheduler};
+use super::{PendingCall, Scheduler};
 use crate::stats;
 use flotilla_commands::{Attempt, CallReply, Delay, Environment, Machine, Pass};
 use flotilla_types::Key;
@@ -25,7 +25,7 @@ struct Taken {
     reserved: BTreeSet<Key>,
     /// These calls continue after the pass, when the queue knows its commits. Those without a delay
     /// need a reservation.
-    postponed: Vec<(Box<Call>, Option<Delay>)>,
+    postponed: Vec<(Box<PendingCall>, Option<Delay>)>,
 }
 
 impl Scheduler {
@@ -76,13 +76,13 @@ impl Scheduler {
         taken
     }
 
-    fn lacks_reservation(&self, call: &Call, reserved: &BTreeSet<Key>) -> bool {
+    fn lacks_reservation(&self, call: &PendingCall, reserved: &BTreeSet<Key>) -> bool {
         call.reservation.is_none() && self.contended_keys(call).any(|key| !reserved.contains(key))
     }
 
     fn run(
         &mut self,
-        mut call: Box<Call>,
+        mut call: Box<PendingCall>,
         pass: &mut Pass,
         machine: &dyn Machine,
         taken: &mut Taken,
@@ -120,7 +120,7 @@ impl Scheduler {
     }
 
     /// The call is in line.
-    pub(super) fn handle_delay(&mut self, mut call: Box<Call>, delay: Delay) {
+    pub(super) fn handle_delay(&mut self, mut call: Box<PendingCall>, delay: Delay) {
         match delay {
             Delay::Busy => self.run_again(call),
             Delay::Missing(wanted) => self.fetch_wanted(call, *wanted),
@@ -135,7 +135,7 @@ impl Scheduler {
     }
 
     /// Queues a call whose run had no effect, if there is memory for the keys that it has found.
-    pub(super) fn run_again(&mut self, mut call: Box<Call>) {
+    pub(super) fn run_again(&mut self, mut call: Box<PendingCall>) {
         match call.claim_memory(0) {
             Ok(()) => self.queue.put_back(call),
             Err(failure) => self.answer(call, Err(failure)),
@@ -143,7 +143,7 @@ impl Scheduler {
     }
 
     /// The later of the node's time and the shard's clock. Each command gets its own microsecond.
-    pub(super) fn choose_time(&mut self, call: &Call, machine: &dyn Machine) -> u64 {
+    pub(super) fn choose_time(&mut self, call: &PendingCall, machine: &dyn Machine) -> u64 {
         let clock = call.keys().first().and_then(|key| machine.clock(key));
         let mut micros = self.host.time().max(clock.unwrap_or_default()).0.saturating_mul(1000);
         if self.next_micros.saturating_sub(micros) <= AHEAD_MICROS_MAX {

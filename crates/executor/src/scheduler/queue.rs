@@ -4,15 +4,15 @@
 //! are in the order of arrival, so there is neither deadlock nor starvation. A waiting call is
 //! looked at again only when it becomes the first of a free key.
 
-use super::Call;
+use super::PendingCall;
 use flotilla_types::{Instant, Key};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub(super) struct Queue {
     /// Calls that may be able to run, by number.
-    ready: BTreeMap<u64, Box<Call>>,
-    blocked: BTreeMap<u64, Box<Call>>,
+    ready: BTreeMap<u64, Box<PendingCall>>,
+    blocked: BTreeMap<u64, Box<PendingCall>>,
     /// Only keys with commits or calls have a line.
     lines: BTreeMap<Key, Line>,
     last_number: u64,
@@ -26,14 +26,14 @@ struct Line {
 }
 
 impl Queue {
-    pub(super) fn add(&mut self, mut call: Call) {
+    pub(super) fn add(&mut self, mut call: PendingCall) {
         self.last_number += 1;
         call.number = self.last_number;
         self.put_back(Box::new(call));
     }
 
     /// The call keeps its position.
-    pub(super) fn put_back(&mut self, call: Box<Call>) {
+    pub(super) fn put_back(&mut self, call: Box<PendingCall>) {
         self.ready.insert(call.number, call);
     }
 
@@ -49,7 +49,7 @@ impl Queue {
     }
 
     /// The earliest call that can run.
-    pub(super) fn take_runnable(&mut self) -> Option<Box<Call>> {
+    pub(super) fn take_runnable(&mut self) -> Option<Box<PendingCall>> {
         loop {
             let (number, mut call) = self.ready.pop_first()?;
             if !self.must_wait(&call) {
@@ -62,14 +62,14 @@ impl Queue {
         }
     }
 
-    pub(super) fn take_late(&mut self, now: Instant) -> impl Iterator<Item = Box<Call>> {
+    pub(super) fn take_late(&mut self, now: Instant) -> impl Iterator<Item = Box<PendingCall>> {
         let lists = [&mut self.ready, &mut self.blocked].into_iter();
         let late =
             lists.flat_map(move |calls| calls.extract_if(.., move |_, call| call.is_late(now)));
         late.map(|(_, call)| call)
     }
 
-    pub(super) fn must_wait(&self, call: &Call) -> bool {
+    pub(super) fn must_wait(&self, call: &PendingCall) -> bool {
         call.keys().iter().any(|key| self.is_busy(key, call.number))
     }
 
@@ -80,7 +80,11 @@ impl Queue {
     }
 
     /// The first calls that wait for a key of `call`.
-    pub(super) fn followers(&self, call: &Call, count_max: usize) -> impl Iterator<Item = &Call> {
+    pub(super) fn followers(
+        &self,
+        call: &PendingCall,
+        count_max: usize,
+    ) -> impl Iterator<Item = &PendingCall> {
         let lines = call.keys().iter().filter_map(|key| self.lines.get(key));
         let numbers: BTreeSet<_> =
             lines.flat_map(|line| line.calls.iter().take(count_max)).collect();
@@ -88,7 +92,7 @@ impl Queue {
     }
 
     /// Makes later calls with its keys wait for it.
-    pub(super) fn enter_lines(&mut self, call: &mut Call) {
+    pub(super) fn enter_lines(&mut self, call: &mut PendingCall) {
         if !std::mem::replace(&mut call.is_in_line, true) {
             for key in call.keys() {
                 self.lines.entry(key.clone()).or_default().calls.insert(call.number);
@@ -96,7 +100,7 @@ impl Queue {
         }
     }
 
-    pub(super) fn leave_lines(&mut self, call: &mut Call) {
+    pub(super) fn leave_lines(&mut self, call: &mut PendingCall) {
         if std::mem::take(&mut call.is_in_line) {
             for key in call.keys() {
                 self.shorten(key, |line| {

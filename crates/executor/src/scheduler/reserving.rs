@@ -1,6 +1,6 @@
 //! Reserves contended keys before a call runs, which guarantees its progress.
 
-use super::{Call, Event, Scheduler};
+use super::{Event, PendingCall, Scheduler};
 use crate::fetch::{Fetched, stored_of};
 use crate::reservation::Reservation;
 use crate::stats;
@@ -19,7 +19,10 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl Scheduler {
     /// The keys that the call should reserve.
-    pub(super) fn contended_keys<'a>(&self, call: &'a Call) -> impl Iterator<Item = &'a Key> {
+    pub(super) fn contended_keys<'a>(
+        &self,
+        call: &'a PendingCall,
+    ) -> impl Iterator<Item = &'a Key> {
         // On slow links, further conflicts would use up the time of the call.
         let is_urgent = call.conflicts > 0 && self.host.now() >= call.urgent_at;
         let wants_all = call.conflicts >= CONFLICTS_MAX || is_urgent;
@@ -27,7 +30,7 @@ impl Scheduler {
     }
 
     /// The call is in line, so later ones wait for it.
-    pub(super) fn reserve(&mut self, mut call: Box<Call>) {
+    pub(super) fn reserve(&mut self, mut call: Box<PendingCall>) {
         let mut keys: BTreeSet<Key> = self.contended_keys(&call).cloned().collect();
         for follower in self.queue.followers(&call, FOLLOWERS_MAX) {
             if keys.len() < KEYS_MAX {
@@ -53,7 +56,7 @@ impl Scheduler {
 
     pub(super) fn handle_reserved(
         &mut self,
-        mut call: Box<Call>,
+        mut call: Box<PendingCall>,
         held: Reservation,
         rows: Fetched,
     ) {

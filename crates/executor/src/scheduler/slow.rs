@@ -5,7 +5,7 @@
 use super::cache::{Cache, Rows};
 use super::group::Member;
 use super::passes::QUICK_TIME;
-use super::{Call, Event, Scheduler};
+use super::{Event, PendingCall, Scheduler};
 use crate::stats;
 use flotilla_commands::{
     Attempt, CallLimits, CallReply, CallRequest, Commits, Delay, Environment, KeyList, Machine,
@@ -19,10 +19,10 @@ use std::time::Duration;
 #[derive(Default)]
 pub(super) struct SlowLane {
     /// By overruns and number.
-    waiting: BTreeMap<(u32, u64), Box<Call>>,
+    waiting: BTreeMap<(u32, u64), Box<PendingCall>>,
     is_running: bool,
     /// The call of that run. At its deadline it is answered, while its outcome is still certain.
-    running: Option<Box<Call>>,
+    running: Option<Box<PendingCall>>,
     script_bytes: usize,
 }
 
@@ -50,7 +50,7 @@ impl SlowLane {
         self.script_bytes
     }
 
-    pub(super) fn take_late(&mut self, now: Instant) -> impl Iterator<Item = Box<Call>> {
+    pub(super) fn take_late(&mut self, now: Instant) -> impl Iterator<Item = Box<PendingCall>> {
         let overdue = self.running.take_if(|call| now >= call.deadline);
         let late = self.waiting.extract_if(.., move |_, call| call.is_late(now));
         late.map(|(_, call)| call).chain(overdue)
@@ -77,7 +77,7 @@ impl SlowRun {
 }
 
 impl Scheduler {
-    pub(super) fn run_slowly(&mut self, mut call: Box<Call>) {
+    pub(super) fn run_slowly(&mut self, mut call: Box<PendingCall>) {
         self.queue.enter_lines(&mut call);
         self.slow.waiting.insert((call.overruns, call.number), call);
     }
