@@ -3,9 +3,8 @@
 //! The first part replaces the key. Each later one requires the version that the previous one has
 //! returned, so a retry cannot add items twice. The last part sets the deadline.
 
-use super::{
-    BatchError, BatchResult, ImportCount, ImportPlan, Put, RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN,
-};
+use super::batch::{BatchError, BatchResult, RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN};
+use super::{ImportCount, ImportPlan, Put};
 use crate::collection::{KeyReader, Page, type_of};
 use crate::item::is_temporary;
 use crate::output::warn;
