@@ -1,11 +1,12 @@
 //! Serves one connection: reads commands, runs them, and writes their replies in order.
 
 use super::activity::{Activity, Wait};
+use super::dispatch::Accepted;
 use super::input::Input;
 use super::operator::client_id;
 use super::pipeline::Pipeline;
 use super::requests::MEMORY_WAIT_MAX;
-use super::session::{Accepted, Addresses, Session};
+use super::session::{Addresses, Session};
 use super::transport::{Transport, TransportError};
 use super::{RedisServer, blocking};
 use crate::listener::clients::Client;

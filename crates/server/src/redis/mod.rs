@@ -8,6 +8,7 @@
 //! | `activity` | finds stalled connections |
 //! | `replies`, `backlog` | unsent replies; commands that wait until the client reads them |
 //! | `session`, `access` | the state of a connection; users and rights |
+//! | `dispatch` | checks a command, and passes it to one of the following modules |
 //! | `requests` | passes requests to the node |
 //! | `calls`, `script_cache` | passes scripts and collection commands to executors; script texts |
 //! | `pipeline` | runs consecutive commands together |
@@ -25,6 +26,7 @@ mod backlog;
 mod blocking;
 mod calls;
 mod connection;
+mod dispatch;
 mod info;
 mod input;
 mod keyspace;

@@ -7,8 +7,9 @@
 //!
 //! If one of the commands needs an executor, all of them run as calls instead.
 
+use super::dispatch::Accepted;
 use super::requests::{may_succeed_alone, result_of};
-use super::session::{Accepted, Session};
+use super::session::Session;
 use super::transport::{Transport, TransportError};
 use super::{RedisServer, calls};
 use crate::runtime::unread_replies::{SMALL_BYTES_MAX, lacks_space, too_many_unread};
