@@ -14,6 +14,7 @@
 //! | `context`, `limits` | rows, rights, time and limits, as a command sees them |
 //! | `pass`, `machine` | runs calls, and turns their effects into transactions; its inputs |
 //! | `request` | a call and its reply between nodes |
+//! | `transfer` | collections as items, for HTTP, exports and imports |
 //! | `memory_store` | runs calls without a node, for tests |
 
 mod arguments;
