@@ -11,6 +11,7 @@
 //! | `families` | the commands |
 //! | `collections`, `tree` | how collections are stored: their items; heads and pages |
 //! | `blocking` | the keys and the timeout of a blocking command |
+//! | `removal` | the commands that only remove or move items |
 //! | `context`, `limits` | rows, rights, time and limits, as a command sees them |
 //! | `pass`, `machine` | runs calls, and turns their effects into transactions; its inputs |
 //! | `request` | a call and its reply between nodes |
@@ -30,6 +31,7 @@ mod machine;
 mod memory_store;
 mod pass;
 mod plan;
+mod removal;
 mod request;
 mod table;
 pub mod transfer;
@@ -38,7 +40,7 @@ mod tree;
 pub use arguments::Limits;
 pub use blocking::{Awaited, Blocking};
 pub use call::{Call, ConnectionCall, Credentials, KeyspaceCall, ScriptCacheCall, ServerCall};
-pub use context::{Context, Row, Stop, damage_text};
+pub use context::{Context, Receipt, ReceiptId, Row, Stop, damage_text};
 pub use families::operator::{ClientAction, ClientFilter, ClientQuery, ClientType, OperatorCall};
 pub use families::pubsub::{Message, PubSubCall, SubscriptionKind};
 pub use families::script::Scripts;

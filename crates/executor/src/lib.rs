@@ -7,7 +7,7 @@
 //! | Module | Content |
 //! |---|---|
 //! | `client`, `read` | on the client's node: sends a call; runs one that only reads |
-//! | `blocked`, `receipt` | also there: waits for elements; recovers the reply of a pop |
+//! | `blocked`, `receipt` | also there: waits for elements; recovers the reply of a call |
 //! | `subscribers` | also there: receives published messages and keyspace notifications |
 //! | `host`, `stats` | the interface between an executor and its node |
 //! | `scheduler` | queues calls, runs them in passes, and commits their groups |
@@ -33,7 +33,7 @@ pub use client::{call, reply_of, request_of, timeout_of};
 pub use flotilla_commands::NoReplicas;
 pub use host::{Host, Options, local_row};
 pub use read::{read, read_with};
-pub use receipt::{call_with_receipt, needs_receipt};
+pub use receipt::call_with_receipt;
 pub use scheduler::{Executor, SlowResult, SlowRun};
 pub use stats::Stats;
 pub use subscribers::{

@@ -17,7 +17,7 @@ pub enum Purpose {
     /// A marker for the pages of a deleted collection.
     Garbage = 2,
     Script = 3,
-    /// The reply to a pop.
+    /// The reply to a pop or a `MULTI`.
     Receipt = 4,
     /// A published message.
     Message = 5,

@@ -1,16 +1,13 @@
 //! Runs the commands of a call.
 
-use super::{Context, LOG_BYTES_MAX, Row, Stop};
+use super::{Context, LOG_BYTES_MAX, Stop};
 use crate::arguments::Arguments;
 use crate::request::{reply_bytes, unshare};
 use crate::table::Action;
 use crate::{Answer, Call, CallReply, Command, ConnectionCall, KeyspaceCall, Limits, ServerCall};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_types::{Key, Ttl, planted_bug};
-use std::time::Duration;
 
-const RECEIPT_TIME: Duration = Duration::from_secs(60);
 /// The work of finding and parsing a command.
 const COMMAND_UNITS: usize = 20;
 /// Each command may leave its own copy of a head or a page behind, which a slice in its reply keeps
@@ -111,21 +108,8 @@ impl Context<'_> {
         let notes = std::mem::take(&mut self.notes);
         let reply = CallReply::Done(Answer { values, has_written, version: None, notes });
         if has_written && let Some(key) = &request.receipt {
-            self.write_receipt(key, &reply)?;
+            self.write_receipt(key, &reply, bytes)?;
         }
         Ok(reply)
-    }
-
-    fn write_receipt(&mut self, key: &Key, reply: &CallReply) -> Result<(), Stop> {
-        let receipt = Row { ttl: Some(Ttl::For(RECEIPT_TIME)), ..Row::plain(reply.encode()) };
-        planted_bug!(self, ReceiptNotChecked, {
-            let id = self.touch(key)?;
-            return self.write(id, Some(receipt));
-        });
-        let id = self.read(key)?;
-        if self.overlay.entry(id).row.is_some() {
-            return Err(Value::Error("TRYAGAIN the command was abandoned".to_owned()).into());
-        }
-        self.write(id, Some(receipt))
     }
 }

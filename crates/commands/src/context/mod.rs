@@ -3,11 +3,12 @@
 mod dispatch;
 mod listing;
 mod operations;
-mod removals;
+mod receipt;
 mod rows;
 mod stop;
 mod timer;
 
+pub use receipt::{Receipt, ReceiptId};
 pub use rows::Row;
 pub use stop::{Stop, damage_text};
 pub(crate) use timer::Timer;

@@ -10,6 +10,7 @@ pub(crate) use values::unshare;
 
 use crate::Command;
 use crate::arguments::database;
+use crate::removal::Removal;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
@@ -132,8 +133,28 @@ impl CallRequest {
         self.known_commands().any(|(command, _)| command.is_script())
     }
 
+    /// Whether it pops or moves items outside of a script.
+    pub fn takes_items(&self) -> bool {
+        self.known_commands().any(|(command, _)| takes_items(command))
+    }
+
+    /// Whether it pops or moves items, and writes nothing else.
+    pub fn only_takes_items(&self) -> bool {
+        let mut commands = self.known_commands().map(|(command, _)| command);
+        self.takes_items() && commands.all(|command| takes_items(command) || command.is_read_only())
+    }
+
+    /// Whether it pops items outside of a script.
+    pub fn has_pop(&self) -> bool {
+        self.known_commands().any(|(command, _)| Removal::of(command.name) == Some(Removal::Pop))
+    }
+
     fn known_commands(&self) -> impl Iterator<Item = (&'static Command, &[Bytes])> {
         let commands = self.commands.iter().filter(|words| !words.is_empty());
         commands.filter_map(|words| Some((Command::find(words).ok()?, &words[..])))
     }
+}
+
+fn takes_items(command: &Command) -> bool {
+    matches!(Removal::of(command.name), Some(Removal::Pop | Removal::Move))
 }

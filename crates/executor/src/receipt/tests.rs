@@ -1,6 +1,7 @@
 use super::*;
+use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
-use flotilla_commands::{Answer, Caller};
+use flotilla_commands::{Answer, Caller, Command};
 use flotilla_feed::Pending;
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_types::{
@@ -10,6 +11,8 @@ use futures_util::FutureExt;
 use std::cell::RefCell;
 use std::future::ready;
 use std::sync::Arc;
+
+const START: Timestamp = Timestamp(1_000_000);
 
 /// Gives these replies in order, each after 4 s.
 struct FakeNode {
@@ -33,7 +36,7 @@ impl Gateway for FakeNode {
     }
 
     fn time(&self) -> Timestamp {
-        unreachable!()
+        START
     }
 
     fn route_of(&self, _: GroupId) -> Option<NodeId> {
@@ -61,53 +64,91 @@ fn job() -> CallReply {
     CallReply::Done(Answer { values: vec![Value::bulk("job")], ..Answer::default() })
 }
 
-fn receipt(value: Bytes) -> Reply {
-    let found =
-        OperationResult::Value { version: Version(1), tag: Tag::STRING, value, expires_at: None };
+fn found(receipt: Receipt, expires_at: Timestamp) -> Reply {
+    let (value, expires_at) = (receipt.encode(), Some(expires_at));
+    let found = OperationResult::Value { version: Version(1), tag: Tag::STRING, value, expires_at };
     Reply::Transaction(TransactionResult { succeeded: false, results: vec![found] })
 }
 
-/// Returns the result of a pop, and the calls that were sent.
-fn pop(replies: Vec<Reply>) -> (Result<CallReply, Outcome>, Vec<Request>) {
+/// The shard's clock is this far beyond the start of the call.
+fn cancelled_after(ms: u64) -> Reply {
+    found(Receipt::Cancelled, Ttl::For(CANCELLATION_TIME).deadline(Timestamp(START.0 + ms)))
+}
+
+/// Returns the result of commands that are separated by semicolons, and the calls that were sent.
+fn run(text: &'static str, replies: Vec<Reply>) -> (Result<CallReply, Outcome>, Vec<Request>) {
     let node = FakeNode { replies, requests: RefCell::default() };
-    let commands = vec![vec!["LPOP".into(), "jobs".into()]];
-    let mut request = CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands);
-    assert!(needs_receipt(&request));
+    let commands = text.split("; ").map(|line| line.split(' ').map(Bytes::from).collect());
+    let mut request =
+        CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands.collect());
     let result = call_with_receipt(&node, &mut request, 7).now_or_never().expect("nothing waits");
     let mut calls = node.requests.take();
     calls.retain(|request| matches!(request, Request::Call(_)));
     (result.map_err(|failure| failure.outcome), calls)
 }
 
+fn pop(replies: Vec<Reply>) -> (Result<CallReply, Outcome>, Vec<Request>) {
+    run("LPOP jobs", replies)
+}
+
 #[test]
 fn committed_pop_is_answered_from_its_receipt() {
-    let (result, calls) = pop(vec![unknown(), unknown(), receipt(job().encode())]);
+    let (result, calls) =
+        pop(vec![unknown(), unknown(), found(Receipt::Reply(job().encode()), START)]);
     assert_eq!((result, calls.len()), (Ok(job()), 1));
 }
 
 #[test]
-fn cancelled_pop_is_repeated_with_a_new_receipt() {
-    let (result, calls) =
-        pop(vec![unknown(), unknown(), receipt(Bytes::new()), Reply::Called(job().encode())]);
+fn cancelled_call_is_repeated_with_a_new_receipt() {
+    let replies =
+        vec![unknown(), unknown(), cancelled_after(59_999), Reply::Called(job().encode())];
+    let (result, calls) = run("HINCRBY a b 1", replies);
     assert_eq!(result, Ok(job()));
     assert_ne!(calls[0], calls[1]);
 }
 
 #[test]
-fn outcome_stays_unknown_once_the_receipt_may_have_expired() {
-    for last in [unknown(), receipt(Bytes::new())] {
-        let (result, calls) = pop([vec![unknown(); 7], vec![last]].concat());
-        assert_eq!((result, calls.len()), (Err(Outcome::Unknown), 1));
+fn outcome_stays_unknown_if_the_shard_does_not_return() {
+    let (result, calls) = pop(vec![unknown(); 8]);
+    assert_eq!((result, calls.len()), (Err(Outcome::Unknown), 1));
+}
+
+#[test]
+fn call_is_not_repeated_if_a_jump_of_the_clocks_may_have_expired_its_receipt() {
+    for text in ["HINCRBY a b 1", "LPOP jobs; HINCRBY a b 1", "LPOP jobs; EVAL script 0"] {
+        let (result, calls) = run(text, vec![unknown(), cancelled_after(60_000)]);
+        assert_eq!((result, calls.len()), (Err(Outcome::Unknown), 1), "{text}");
     }
 }
 
 #[test]
+fn pop_is_repeated_in_a_shard_that_is_ahead() {
+    let replies = vec![unknown(), cancelled_after(180_000), Reply::Called(job().encode())];
+    assert_eq!(run("LPOP jobs; LLEN jobs", replies).0, Ok(job()));
+    let late = [vec![unknown(); 7], vec![cancelled_after(180_000)]].concat();
+    assert_eq!(pop(late).0, Err(Outcome::Unknown));
+}
+
+#[test]
+fn call_whose_reply_was_not_stored_is_not_repeated() {
+    let (result, calls) = run("HSET a b c", vec![unknown(), found(Receipt::Applied, START)]);
+    assert_eq!((result, calls.len()), (Err(Outcome::Unknown), 1));
+}
+
+#[test]
+fn script_without_a_declared_key_has_no_receipt() {
+    // Reading a receipt would need a second reply.
+    assert_eq!(run("EVAL script 0", vec![unknown()]).0, Err(Outcome::Unknown));
+}
+
+#[test]
 fn blocking_pops_have_a_receipt_in_multi() {
-    let blocking = flotilla_commands::Command::all().filter(|command| command.has_flag("blocking"));
+    let blocking = Command::all().filter(|command| command.has_flag("blocking"));
     for command in blocking {
-        let commands = vec![vec![command.name.into()]];
+        let mut forms = (1..8).map(|count| vec![Bytes::from(command.name); count]);
+        let commands = vec![forms.find(|words| Command::find(words).is_ok()).unwrap()];
         let request = CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands);
-        assert_eq!(needs_receipt(&request), command.has_flag("write"), "{}", command.name);
+        assert_eq!(request.takes_items(), command.has_flag("write"), "{}", command.name);
     }
 }
 

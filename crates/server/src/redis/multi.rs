@@ -3,7 +3,7 @@
 
 use super::RedisServer;
 use super::absent_keys::{self, AbsentKeys};
-use super::calls::{self, CallError};
+use super::calls::{self, CallError, Origin};
 use super::requests::unexpected;
 use super::session::Session;
 use bytes::Bytes;
@@ -266,7 +266,7 @@ async fn exec_as_call(
         let version = if let Expected::Version(version) = expected { Some(version) } else { None };
         request.watched.push((key, version));
     }
-    let mut values = match calls::run(&mut request, session).await {
+    let mut values = match calls::run(&mut request, Origin::Multi, session).await {
         Ok(values) => values.into_iter(),
         Err(CallError::WatchFailed) => return Ok(None),
         Err(error) => return Err(error.reply(session.server)),

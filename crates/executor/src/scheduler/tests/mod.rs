@@ -4,11 +4,12 @@ mod collections;
 mod full_disk;
 mod memory;
 mod node;
+mod receipts;
 
 use flotilla_api::redis::Value::{self, Integer};
 use flotilla_commands::{CallReply, CallRequest};
 use flotilla_node::protocol::request::{Failure, FailureReason, Request};
-use flotilla_types::{Key, Mutation, Outcome, Purpose, Slot};
+use flotilla_types::Outcome;
 use node::{Replica, Rig, key, request};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -241,22 +242,6 @@ fn longest_waiting_client_is_served_first() {
     });
     rig.advance(2);
     assert_eq!(ids.map(|id| rig.value(id)), [3, 1, 2].map(Integer));
-}
-
-#[test]
-fn receipt_has_the_reply_or_prevents_the_pop() {
-    let mut rig = Rig::new();
-    rig.run("RPUSH a x y");
-    let [first, second] = [b"1", b"2"].map(|name| Key::internal(Purpose::Receipt, Slot(0), name));
-    let pop = |key: &Key| CallRequest { receipt: Some(key.clone()), ..request("LPOP a") }.encode();
-    assert_eq!(rig.value(rig.submit_body(pop(&first))), Value::bulk("x"));
-    let receipt = CallReply::decode(rig.state().rows[&first].value.clone()).unwrap();
-    assert_eq!(node::last_value(Ok(receipt)), Value::bulk("x"));
-    let abandoned = rig.submit_body(pop(&second));
-    rig.poll();
-    rig.state().write(&Mutation::put(second, ""));
-    assert!(matches!(rig.value(abandoned), Value::Error(_)));
-    assert_eq!(rig.run("LLEN a"), Integer(1));
 }
 
 #[test]

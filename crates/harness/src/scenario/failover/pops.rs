@@ -1,5 +1,7 @@
 //! The leader of a list is killed while workers on the other nodes wait in `BRPOP`. Each
-//! acknowledged push must be popped exactly once.
+//! acknowledged push must be popped exactly once. Each worker then records its job in a `MULTI`,
+//! as Celery does. Neither outcome may be unknown, and no job may be recorded twice. In the end,
+//! a frozen leader wakes with a `MULTI` that has been repeated without it.
 //!
 //! With `--valkey`, the same clients use a primary whose replica is promoted after each kill. Both
 //! sync each write. That run only reports its counts.
@@ -14,8 +16,9 @@ use crate::redis_client::{RedisClient, last_text};
 use crate::report::Report;
 use crate::servers::Servers;
 use crate::workload::Failures;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use flotilla_api::redis::Value;
+use flotilla_client::encode_command;
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -25,6 +28,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 const QUEUE: &str = "queue";
+/// A hash that counts the records of each job. Its tag puts it into the slot of the queue.
+const RECORDS: &str = "{queue}:records";
 const LEADER_CHANGES_MAX: usize = 10;
 
 #[derive(Default)]
@@ -35,7 +40,8 @@ struct Shared {
     jobs: RefCell<Jobs>,
     is_draining: Cell<bool>,
     push_failures: Failures,
-    pop_failures: Failures,
+    worker_failures: Failures,
+    acknowledged_records: Cell<usize>,
 }
 
 struct Clients {
@@ -60,9 +66,21 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         Ok(options.rounds.to_string())
     };
     report.case("kills of the leader", kills.await);
+    let shared = Rc::clone(&clients.shared);
     let counts = clients.finish(options, report).await;
+    let errors = shared.worker_failures.counts();
+    let has_unknown = errors.keys().any(|error| error.contains("outcome unknown"));
+    report.require(!has_unknown, "a worker got an unknown outcome");
     report.require(counts.lost == 0, "acknowledged pushes were never popped");
     report.require(counts.repeated == 0, "elements were popped twice");
+    let acknowledged = shared.acknowledged_records.get();
+    report.case("records", check_records(&cluster, acknowledged).await);
+    let next_job = shared.pushes.get();
+    let frozen = async {
+        record_during_freeze(&cluster, next_job).await?;
+        check_records(&cluster, acknowledged + 1).await
+    };
+    report.case("records after a freeze of the leader", frozen.await);
     report.add_faults(cluster.stop());
     Ok(())
 }
@@ -146,7 +164,7 @@ impl Clients {
         let counts = self.shared.jobs.borrow().counts();
         report.figure("elements", counts);
         report.figure("errors of pushes", self.shared.push_failures.counts());
-        report.figure("errors of pops", self.shared.pop_failures.counts());
+        report.figure("errors of workers", self.shared.worker_failures.counts());
         counts
     }
 }
@@ -181,11 +199,50 @@ async fn pop(address: SocketAddr, node: usize, shared: Rc<Shared>) -> anyhow::Re
                 let job = job.filter(|job| *job < shared.pushes.get());
                 let job = job.with_context(|| format!("{reply:?} was never pushed"))?;
                 shared.jobs.borrow_mut().complete(job);
+                match record(&mut client, job).await {
+                    Ok(()) => shared.acknowledged_records.update(|count| count + 1),
+                    Err(error) => shared.worker_failures.add(error.to_string()),
+                }
             }
             Err(error) => {
-                shared.pop_failures.add(error.to_string());
+                shared.worker_failures.add(error.to_string());
                 sleep(RETRY_DELAY).await;
             }
         }
     }
+}
+
+async fn record(client: &mut RedisClient, job: u64) -> anyhow::Result<()> {
+    let increment = ["HINCRBY", RECORDS, &job.to_string(), "1"];
+    let commands =
+        [encode_command(&["MULTI"]), encode_command(&increment), encode_command(&["EXEC"])];
+    let reply = client.pipeline(&commands).await?;
+    ensure!(reply == Value::Array(vec![Value::Integer(1)]), "EXEC returned {reply:?}");
+    Ok(())
+}
+
+/// A kill may find no `MULTI` in flight. A frozen leader always keeps one.
+async fn record_during_freeze(cluster: &Cluster, job: u64) -> anyhow::Result<()> {
+    cluster.wait_settled().await?;
+    let leader = cluster.leader_of(RECORDS).await?;
+    let nodes = cluster.redis_addresses();
+    cluster.signal(leader, libc::SIGSTOP);
+    let result = record(&mut RedisClient::new(nodes[(leader + 1) % nodes.len()]), job).await;
+    cluster.signal(leader, libc::SIGCONT);
+    cluster.wait_settled().await?;
+    result
+}
+
+/// Exactly the acknowledged records must exist, each once.
+async fn check_records(cluster: &Cluster, acknowledged: usize) -> anyhow::Result<String> {
+    ensure!(acknowledged > 0, "no MULTI has succeeded");
+    let reply = RedisClient::new(cluster.redis_addresses()[0]).call(&["HVALS", RECORDS]).await?;
+    let Value::Array(counts) = reply else { bail!("HVALS returned {reply:?}") };
+    ensure!(counts.iter().all(|count| *count == Value::bulk(1)), "a MULTI was applied twice");
+    ensure!(
+        counts.len() == acknowledged,
+        "{} exist, {acknowledged} are acknowledged",
+        counts.len()
+    );
+    Ok(acknowledged.to_string())
 }

@@ -12,10 +12,17 @@ use crate::runtime::unread_replies::{lacks_space, too_many_unread};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Call, CallReply, CallRequest, ConnectionCall, Note, reply_bytes};
-use flotilla_executor::{Options, call, call_with_receipt, needs_receipt, read};
+use flotilla_executor::{Options, call, call_with_receipt, read};
 use flotilla_node::Failure;
 use flotilla_node::protocol::call::CALLS_LEVEL;
 use flotilla_types::Space;
+
+/// How a client has sent the commands of a call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    Pipeline,
+    Multi,
+}
 
 /// The reason why a call has no replies.
 #[derive(Clone)]
@@ -96,29 +103,31 @@ impl RedisServer {
 /// Returns one reply for each command. After an error, `request` still has its commands.
 pub(super) async fn run(
     request: &mut CallRequest,
+    origin: Origin,
     session: &Session<'_>,
 ) -> Result<Vec<Value>, CallError> {
     let server = session.server;
     let _permit = server.admit(request.commands.iter().flatten().map(Bytes::len).sum())?;
     let mut scripts = CallScripts::resolve(&request.commands, server).await?;
     scripts.take_unknown(&mut request.commands);
-    let result = send_with_scripts(request, &scripts, session).await;
+    let result = send_with_scripts(request, origin, &scripts, session).await;
     scripts.put_unknown_back(&mut request.commands);
     Ok(scripts.finish(result?, &request.caller.rights, server).await)
 }
 
 async fn send_with_scripts(
     request: &mut CallRequest,
+    origin: Origin,
     scripts: &CallScripts,
     session: &Session<'_>,
 ) -> Result<Vec<Value>, CallError> {
     if request.commands.is_empty() && request.watched.is_empty() {
         return Ok(Vec::new());
     }
-    let mut reply = send(request, session.server).await?;
+    let mut reply = send(request, origin, session.server).await?;
     if let CallReply::NeedsScript(_) = reply {
         request.scripts = scripts.texts();
-        reply = send(request, session.server).await?;
+        reply = send(request, origin, session.server).await?;
     }
     match reply {
         CallReply::Done(answer) if answer.values.len() == request.commands.len() => {
@@ -131,12 +140,17 @@ async fn send_with_scripts(
     }
 }
 
-async fn send(request: &mut CallRequest, server: &RedisServer) -> Result<CallReply, Failure> {
+async fn send(
+    request: &mut CallRequest,
+    origin: Origin,
+    server: &RedisServer,
+) -> Result<CallReply, Failure> {
     let node = &server.node;
-    if needs_receipt(request) {
-        return call_with_receipt(node, request, server.random_id()).await;
-    }
     if !request.is_read_only() {
+        // A receipt costs a second row, which is too much for every push or script.
+        if origin == Origin::Multi || request.takes_items() {
+            return call_with_receipt(node, request, server.random_id()).await;
+        }
         return call(node, request).await;
     }
     let options = &server.options;

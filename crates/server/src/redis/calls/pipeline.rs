@@ -4,14 +4,13 @@
 //! Only reads, and repetitions of one command, are divided by shard and run in parallel.
 //! If a call is refused, its commands run one by one.
 
-use super::{CallError, run};
+use super::{CallError, Origin, run};
 use crate::redis::requests::{MEMORY_WAIT_MAX, unexpected};
 use crate::redis::session::Session;
 use crate::redis::transport::{Transport, TransportError};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallRequest, Command, reply_bytes};
-use flotilla_executor::needs_receipt;
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_types::Slot;
 use futures_util::future::join_all;
@@ -35,7 +34,7 @@ pub(in crate::redis) async fn run_pipeline(
     }
     let places = std::iter::repeat(0).zip(0..commands.len());
     let mut requests = [session.call_of(commands)];
-    let mut results = [run(&mut requests[0], session).await];
+    let mut results = [run(&mut requests[0], Origin::Pipeline, session).await];
     append_replies(places, &requests, &mut results, session, transport).await
 }
 
@@ -100,7 +99,7 @@ async fn run_in_parallel(
     session: &Session<'_>,
 ) -> Vec<Result<Vec<Value>, CallError>> {
     let first = &requests[0];
-    let returns_data = first.is_read_only() || needs_receipt(first);
+    let returns_data = first.is_read_only() || first.takes_items();
     let turns = &Semaphore::new(if returns_data { RETURNING_CALLS_MAX } else { requests.len() });
     let held_bytes = &Cell::new(0);
     let calls = requests.iter_mut().map(|request| async move {
@@ -108,7 +107,7 @@ async fn run_in_parallel(
         if held_bytes.get() > session.server.reply_share() {
             return Err(CallError::Postponed);
         }
-        let values = run(request, session).await?;
+        let values = run(request, Origin::Pipeline, session).await?;
         held_bytes.set(held_bytes.get() + values.iter().map(reply_bytes).sum::<usize>());
         // An earlier read may have to wait for this memory.
         if held_bytes.get() > session.server.reply_share() && request.is_read_only() {
@@ -124,11 +123,11 @@ async fn run_alone(
     mut request: CallRequest,
     session: &Session<'_>,
 ) -> Result<Vec<Value>, CallError> {
-    match run(&mut request, session).await {
+    match run(&mut request, Origin::Pipeline, session).await {
         Err(error) if error.lacks_space() && request.is_read_only() => {}
         result => return result,
     }
-    let read = async || match run(&mut request.clone(), session).await {
+    let read = async || match run(&mut request.clone(), Origin::Pipeline, session).await {
         Err(CallError::Failed(failure)) => Err(failure),
         result => Ok(result),
     };

@@ -9,14 +9,13 @@ use crate::calls::JOBS;
 use crate::checkers::Violation;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Awaited, Blocking};
-use flotilla_executor::call_with_receipt;
 use flotilla_feed::Gateway;
 use flotilla_types::Outcome;
 use std::sync::Arc;
 use std::time::Duration;
 
 const QUEUES: [&str; 2] = ["queue/high", "queue/low"];
-/// The outcome of a pop may be unknown only after this time (docs/redis.md).
+/// The outcome of a pop or a `MULTI` may be unknown only after this time (docs/redis.md).
 const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -24,6 +23,8 @@ pub(in crate::calls) struct Jobs {
     all: Vec<Job>,
     /// Pops that never ended, or ended with an unknown outcome. Each may have taken a job.
     failed_pops: usize,
+    /// The time of a call that ended with an unknown outcome before [`RECOVERY_TIME`].
+    early_unknown: Option<Duration>,
 }
 
 #[derive(Debug, Default)]
@@ -41,8 +42,18 @@ impl Jobs {
         }
     }
 
+    fn note_end<T>(&mut self, result: &Result<T, Outcome>, waited: Duration) {
+        if has_happened(result).is_none() && waited < RECOVERY_TIME {
+            self.early_unknown = Some(waited);
+        }
+    }
+
     /// Call this after [`read_all`]. Receipts need a majority of correct clocks.
     pub(in crate::calls) fn check(&self, has_correct_clocks: bool) -> Result<(), Violation> {
+        if let Some(waited) = self.early_unknown.filter(|_| has_correct_clocks) {
+            let detail = format!("a call with a receipt has an unknown outcome after {waited:?}");
+            return Err(Violation::new(JOBS, detail));
+        }
         let mut lost = Vec::new();
         for (number, job) in self.all.iter().enumerate() {
             if job.times_found > usize::from(job.is_pushed != Some(false)) {
@@ -72,12 +83,16 @@ pub(super) async fn produce(client: &Client) {
     jobs.borrow_mut().all.resize_with(numbers.end, Job::default);
     let mut push = words(&format!("RPUSH {}", QUEUES[port.below(2) as usize]));
     push.extend(numbers.clone().map(|number| format!("{number:020}").into()));
-    // With another first key, two executors share the queue.
-    let commands = match port.below(2) {
-        0 => vec![words("SADD queues default"), push],
-        _ => vec![push],
+    let began = port.now();
+    let result = if port.below(2) == 0 {
+        // With another first key, two executors share the queue.
+        let result = client.run_with_receipt(vec![words("SADD queues default"), push]).await;
+        jobs.borrow_mut().note_end(&result, port.now().saturating_since(began));
+        result
+    } else {
+        client.run(vec![push]).await
     };
-    let is_pushed = has_happened(&client.run(commands).await);
+    let is_pushed = has_happened(&result);
     for job in &mut jobs.borrow_mut().all[numbers] {
         job.is_pushed = is_pushed;
     }
@@ -87,11 +102,8 @@ pub(super) async fn work(client: &Client) {
     let port = &*client.port;
     if port.below(4) == 0 {
         let queue = QUEUES[port.below(2) as usize];
-        let mut request = client.request(vec![words(&format!("RPOP {queue}"))]);
-        let pop = async {
-            let reply = call_with_receipt(port, &mut request, receipt_id(client)).await;
-            Ok(client.values_of(reply)?.pop())
-        };
+        let commands = vec![words(&format!("RPOP {queue}"))];
+        let pop = async { Ok(client.run_with_receipt(commands).await?.pop()) };
         record_pop(client, pop).await;
         return;
     }
@@ -101,17 +113,13 @@ pub(super) async fn work(client: &Client) {
     let mut waiter = client.listener.blocked.join(port, command, request);
     loop {
         let pop = async {
-            let reply = waiter.attempt(Arc::clone(&client.caller), receipt_id(client)).await;
+            let reply = waiter.attempt(Arc::clone(&client.caller), client.receipt_id()).await;
             reply.map_err(|failure| client.outcome_of(&failure))
         };
         if !record_pop(client, pop).await || waiter.turn().await.is_err() {
             return;
         }
     }
-}
-
-fn receipt_id(client: &Client) -> u128 {
-    client.port.below(u64::MAX).into()
 }
 
 /// Returns whether the client must wait.
@@ -122,11 +130,8 @@ async fn record_pop(
     client.calls.jobs.borrow_mut().failed_pops += 1;
     let began = client.port.now();
     let result = pop.await;
-    let waited = client.port.now().saturating_since(began);
-    if result == Err(Outcome::Unknown) && waited < RECOVERY_TIME {
-        client.calls.fail(JOBS, format!("a pop has an unknown outcome after only {waited:?}"));
-    }
     let mut jobs = client.calls.jobs.borrow_mut();
+    jobs.note_end(&result, client.port.now().saturating_since(began));
     if has_happened(&result).is_some() {
         jobs.failed_pops -= 1;
     }
@@ -162,7 +167,7 @@ async fn await_mail(client: Client, command: Blocking, line: String) {
     let listener = &client.listener;
     let request = client.request(vec![words(&line)]);
     let mut waiter = listener.blocked.join(&*client.port, command, request);
-    while let Ok(reply) = waiter.attempt(Arc::clone(&client.caller), receipt_id(&client)).await {
+    while let Ok(reply) = waiter.attempt(Arc::clone(&client.caller), client.receipt_id()).await {
         if let Some(reply) = reply {
             if !strings(&reply).iter().any(|text| *text == "mail") {
                 client.calls.fail(JOBS, format!("{line} returned {reply:?}"));

@@ -112,11 +112,14 @@ pub(super) async fn step(client: &Client) {
         lines.push(format!("PUBLISH {CHANNEL} {}", payload(number)));
         calls.ledger.borrow_mut().publishers.insert(payload(number), number);
     }
+    let is_multi = mode.is_none() && !appends.is_empty();
     let appends = appends.into_iter().map(Account::key).collect();
     let record = Record { invoked: calls.now.get(), appends, ..Record::default() };
     calls.ledger.borrow_mut().records.push(record);
 
-    let result = client.run(commands_of(client, lines, mode)).await;
+    let commands = commands_of(client, lines, mode);
+    let result =
+        if is_multi { client.run_with_receipt(commands).await } else { client.run(commands).await };
     let record = &mut calls.ledger.borrow_mut().records[number];
     record.has_appended = has_happened(&result);
     let Ok(values) = &result else { return };

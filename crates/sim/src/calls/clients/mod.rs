@@ -11,7 +11,7 @@ use super::{Calls, PAGES, SCRIPTS};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{CallReply, CallRequest, Caller, NoReplicas, damage_text};
-use flotilla_executor::{Blocked, Host, call, read};
+use flotilla_executor::{Blocked, Host, call, call_with_receipt, read};
 use flotilla_feed::Pending;
 use flotilla_node::Failure;
 use flotilla_types::{Key, Outcome, Rights, Space};
@@ -125,6 +125,16 @@ impl Client {
             call(port, &request).await
         };
         self.values_of(reply)
+    }
+
+    /// Runs a pop, or the commands of a `MULTI` that writes.
+    async fn run_with_receipt(&self, commands: Vec<Words>) -> Result<Vec<Value>, Outcome> {
+        let mut request = self.request(commands);
+        self.values_of(call_with_receipt(&*self.port, &mut request, self.receipt_id()).await)
+    }
+
+    fn receipt_id(&self) -> u128 {
+        self.port.below(u64::MAX).into()
     }
 
     /// Repeats the call until it is acknowledged.
