@@ -14,10 +14,26 @@ use std::sync::Arc;
 
 const START: Timestamp = Timestamp(1_000_000);
 
-/// Gives these replies in order, each after 4 s.
+/// Gives these replies in order.
 struct FakeNode {
     replies: Vec<Reply>,
+    reply_time: Duration,
     requests: RefCell<Vec<Request>>,
+}
+
+impl FakeNode {
+    fn new(replies: Vec<Reply>) -> FakeNode {
+        FakeNode { replies, reply_time: Duration::from_secs(4), requests: RefCell::default() }
+    }
+
+    /// Runs commands that are separated by semicolons.
+    fn run(&self, text: &'static str) -> Result<CallReply, Outcome> {
+        let commands = text.split("; ").map(|line| line.split(' ').map(Bytes::from).collect());
+        let mut request =
+            CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands.collect());
+        let result = call_with_receipt(self, &mut request, 7).now_or_never();
+        result.expect("nothing waits").map_err(|failure| failure.outcome)
+    }
 }
 
 impl Gateway for FakeNode {
@@ -32,7 +48,7 @@ impl Gateway for FakeNode {
     }
 
     fn now(&self) -> Instant {
-        Instant::ZERO + Duration::from_secs(4 * self.requests.borrow().len() as u64)
+        Instant::ZERO + self.reply_time * self.requests.borrow().len() as u32
     }
 
     fn time(&self) -> Timestamp {
@@ -75,16 +91,13 @@ fn cancelled_after(ms: u64) -> Reply {
     found(Receipt::Cancelled, Ttl::For(CANCELLATION_TIME).deadline(Timestamp(START.0 + ms)))
 }
 
-/// Returns the result of commands that are separated by semicolons, and the calls that were sent.
+/// Also returns the calls that were sent.
 fn run(text: &'static str, replies: Vec<Reply>) -> (Result<CallReply, Outcome>, Vec<Request>) {
-    let node = FakeNode { replies, requests: RefCell::default() };
-    let commands = text.split("; ").map(|line| line.split(' ').map(Bytes::from).collect());
-    let mut request =
-        CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands.collect());
-    let result = call_with_receipt(&node, &mut request, 7).now_or_never().expect("nothing waits");
+    let node = FakeNode::new(replies);
+    let result = node.run(text);
     let mut calls = node.requests.take();
     calls.retain(|request| matches!(request, Request::Call(_)));
-    (result.map_err(|failure| failure.outcome), calls)
+    (result, calls)
 }
 
 fn pop(replies: Vec<Reply>) -> (Result<CallReply, Outcome>, Vec<Request>) {
@@ -105,6 +118,19 @@ fn cancelled_call_is_repeated_with_a_new_receipt() {
     let (result, calls) = run("HINCRBY a b 1", replies);
     assert_eq!(result, Ok(job()));
     assert_ne!(calls[0], calls[1]);
+}
+
+#[test]
+fn call_leaves_few_cancellations_and_they_outlast_a_long_suspension() {
+    let replies = vec![[unknown(), cancelled_after(0)]; 20].concat();
+    let node = FakeNode { reply_time: Duration::ZERO, ..FakeNode::new(replies) };
+    assert_eq!(node.run("HINCRBY a b 1"), Err(Outcome::NotApplied));
+    let requests = node.requests.take();
+    assert_eq!(requests.len(), 2 * ATTEMPTS_MAX);
+    let Request::Transaction(cancellation) = &requests[1] else { panic!("{requests:?}") };
+    let Operation::Write(mutation) = &cancellation.then[0] else { panic!("{cancellation:?}") };
+    let year = Ttl::For(Duration::from_secs(365 * 86_400));
+    assert_eq!(mutation.change, Change::Put { value: Bytes::new(), ttl: Some(year) });
 }
 
 #[test]
@@ -158,7 +184,7 @@ fn only_a_move_gives_up_its_receipt_to_fit() {
     let replies = vec![Reply::Called(refused.encode()), Reply::Called(job().encode())];
     assert_eq!(pop(replies.clone()).0, Ok(refused));
 
-    let node = FakeNode { replies, requests: RefCell::default() };
+    let node = FakeNode::new(replies);
     let commands = vec![vec!["RPOPLPUSH".into(), "jobs".into(), "active".into()]];
     let mut request = CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands);
     let result = call_with_receipt(&node, &mut request, 7).now_or_never();

@@ -98,6 +98,11 @@ pub(super) const LOADS: &[Load] = &[
         targets: USUAL,
     },
     Load {
+        name: "multi-hset",
+        work: Commands(HASHES, &["MULTI; HSET hash:######## text $value; EXEC"]),
+        targets: &[],
+    },
+    Load {
         name: "hget",
         work: Commands(HASHES, &["HGET hash:######## text"]),
         targets: &[(KVROCKS, 0.6), (VALKEY, 0.4)],
