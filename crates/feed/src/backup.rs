@@ -24,8 +24,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(600);
 /// How often a range may be listed again.
 const REPEATS_MAX: u8 = 5;
-const WAS_UPGRADED: &str = "the backup began before `cluster finish-upgrade`, and cannot store \
-                            the newer data: start a new backup";
+const NEWER_DATA: &str = "this backup has the format of 0.2.0, which cannot store the cluster's \
+                          newer data: start a new one, with the current `flotilla`";
 
 pub struct Backup {
     format: BackupFormat,
@@ -58,13 +58,15 @@ fn failed(reason: FailureReason, detail: String) -> FeedError {
 }
 
 impl Backup {
-    /// Continues after the block with this id, or begins a backup with the number `random`.
+    /// Continues after the block with this id, or begins a backup with the number `random` and
+    /// this format.
     ///
     /// # Errors
     /// If the id is invalid, or the cluster is being restored.
     pub async fn open(
         node: Rc<dyn Gateway>,
         random: u64,
+        format: BackupFormat,
         id: Option<&[u8]>,
     ) -> Result<Backup, FeedError> {
         let restoring = FeedError::Failed(Failure::restoring());
@@ -83,10 +85,7 @@ impl Backup {
             })
         };
         let (format, reader, progress) = match id.map(borsh::from_slice::<(Progress, Vec<u8>)>) {
-            None => {
-                let format = BackupFormat::of(&*node);
-                (format, reader_for(format), Progress { backup: random, blocks: 0, ranges })
-            }
+            None => (format, reader_for(format), Progress { backup: random, blocks: 0, ranges }),
             Some(Ok((progress, id)))
                 if (1..=SLOT_COUNT as usize).contains(&progress.ranges.len())
                     && let Some((format, reader)) = resume(&id) =>
@@ -122,7 +121,7 @@ impl Backup {
             match self.reader.take() {
                 Some(Item::Change(change)) => {
                     if self.format == BackupFormat::Strings && change.has_space_or_type() {
-                        return Err(FeedError::Invalid(WAS_UPGRADED.to_owned()));
+                        return Err(FeedError::Invalid(NEWER_DATA.to_owned()));
                     }
                     let range = shard_of(&change.key, ranges_total).0 as usize;
                     let keys = &mut self.progress.ranges[range].keys;
@@ -207,7 +206,7 @@ impl Backup {
         let counted: KeyCount = states.iter().map(|state| state.keys).sum();
         let keys = self.keys();
         if counted != keys && self.format != BackupFormat::of(&*self.reader.node) {
-            return Err(FeedError::Invalid(WAS_UPGRADED.to_owned()));
+            return Err(FeedError::Invalid(NEWER_DATA.to_owned()));
         }
         if counted != keys && states.iter().all(|state| !state.is_uncounted) {
             return Err(FeedError::Invalid(format!(

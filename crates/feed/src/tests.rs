@@ -2,7 +2,9 @@
 //! collections. The simulation tests all other faults of readers.
 
 use crate::reader::Reader;
-use crate::{Backup, CollectionCopy, Gateway, Pending, Place, Sequel, Watch, WatchEvent};
+use crate::{
+    Backup, BackupFormat, CollectionCopy, Gateway, Pending, Place, Sequel, Watch, WatchEvent,
+};
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::restore::ShardState;
@@ -126,7 +128,7 @@ fn writes_of_a_leader_without_the_time_do_not_hide_a_rollback() {
 fn backup_lists_again_instead_of_ending() {
     let (node, id) = roll_back(Slots::ALL);
     let id = borsh::to_vec(&((1u64, 1u64, vec![(0u64, 0u8)]), id)).expect("a short id");
-    let block = run(run(Backup::open(node, 1, Some(&id))).next_block());
+    let block = run(run(Backup::open(node, 1, BackupFormat::Strings, Some(&id))).next_block());
     assert!(matches!(block.sequel, Sequel::More { .. }));
     assert_eq!(block.discarded, [0]);
 }

@@ -207,18 +207,21 @@ impl BackupArgs {
     /// Returns the end of the backup, and its size.
     async fn write(&self, nodes: &mut Failover, mut out: impl Write) -> anyhow::Result<(End, u64)> {
         let mut reader = BlockReader::default();
-        let mut from = String::new();
+        let mut from: Option<String> = None;
         let bar = progress_bar(None, "starting");
         let mut empty_blocks = 0;
         loop {
-            let request = Request::new(
+            let mut request = Request::new(
                 Method::GET,
                 format!("/v1/backup?record=false&bytes_per_second={}", self.bytes_per_second),
             )
             .endless();
+            // An empty id would ask for the format of 0.2.0.
+            if let Some(id) = &from {
+                request = request.header("last-event-id", id);
+            }
             let copy = async {
-                let mut stream =
-                    nodes.client().stream(&request.header("last-event-id", &from)).await?;
+                let mut stream = nodes.client().stream(&request).await?;
                 while let Some(part) = stream.next().await? {
                     reader.push(&part);
                     while let Some((block, bytes)) = reader.next_block()? {
@@ -237,7 +240,7 @@ impl BackupArgs {
                             });
                         }
                         if let Sequel::More { id, keys } = block.sequel {
-                            from = BASE64_URL_SAFE_NO_PAD.encode(id);
+                            from = Some(BASE64_URL_SAFE_NO_PAD.encode(id));
                             bar.set_message(format!("{} keys", HumanCount(keys)));
                         }
                     }

@@ -196,6 +196,10 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         Some(BASE64_URL_SAFE_NO_PAD.decode(id).unwrap_or_default())
     }
 
+    pub(super) fn has_empty_resume_header(&self) -> bool {
+        self.header(LAST_EVENT_ID).any(<[u8]>::is_empty)
+    }
+
     /// The remaining part of the timeout.
     pub(super) fn time_left(&self) -> Result<Duration, Problem> {
         let left = self.timeout.checked_sub(self.began.elapsed()).filter(|left| !left.is_zero());

@@ -12,7 +12,7 @@ use crate::machine::clock::true_time;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::world::{SimEvent, World};
-use flotilla_feed::{Backup, Block, End, FeedError, Gateway, Place, Restore, Sequel};
+use flotilla_feed::{Backup, BackupFormat, Block, End, FeedError, Gateway, Place, Restore, Sequel};
 use flotilla_node::protocol::keyspace::shard_of;
 use flotilla_node::protocol::watch::Position;
 use flotilla_node::{Reply, Request};
@@ -50,7 +50,8 @@ async fn take(port: &Rc<Port>) -> Result<Option<(Vec<Block>, End, Vec<Place>)>, 
     loop {
         port.reconnect().await;
         let copy = async {
-            let mut backup = Backup::open(port.clone(), 1, from.as_deref()).await?;
+            let format = BackupFormat::of(&**port);
+            let mut backup = Backup::open(port.clone(), 1, format, from.as_deref()).await?;
             loop {
                 match blocks.push_mut(backup.next_block().await?).sequel.clone() {
                     Sequel::More { id, .. } => from = Some(id),

@@ -14,7 +14,9 @@ use crate::runtime::unread_replies::Reservation;
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_feed::{Backup, BlockError, BlockReader, End, Restore, Sequel, error_block};
+use flotilla_feed::{
+    Backup, BackupFormat, BlockError, BlockReader, End, Restore, Sequel, error_block,
+};
 use flotilla_node::protocol::admin::{AdminAction, AdminRequest};
 use flotilla_node::{Reply, Request};
 use flotilla_types::{ByteSize, Outcome, Timestamp};
@@ -44,13 +46,14 @@ pub(super) async fn backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<R
     })?;
     let block_bytes = BLOCK_START_BYTES + request.server.options.value_bytes_max;
     let space = request.server.unread.blocks.reserve(block_bytes).ok_or_else(too_many_blocks)?;
-    let backup = Backup::open(
-        request.gateway()?,
-        u64::from_le_bytes(random),
-        request.resume_id().as_deref(),
-    )
-    .await
-    .map_err(feed_problem)?;
+    let node = request.gateway()?;
+    // `flotilla backup` of 0.2.0 begins with this header, and reads only its own format.
+    let is_earlier_client = request.has_empty_resume_header();
+    let format = if is_earlier_client { BackupFormat::Strings } else { BackupFormat::of(&*node) };
+    let id = request.resume_id();
+    let backup = Backup::open(node, u64::from_le_bytes(random), format, id.as_deref())
+        .await
+        .map_err(feed_problem)?;
     let server = Rc::clone(request.server);
     let caller = request.caller.clone().ok_or_else(forbidden)?;
     let deadline = request.deadline();
