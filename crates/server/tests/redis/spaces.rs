@@ -123,6 +123,7 @@ fn earlier_client_gets_its_backup_format_unless_that_would_omit_data() {
             assert!(error.contains("with the current `flotilla`"), "{add}: {error}");
             client.expect(remove).await;
         }
+        assert_eq!(back_up_as_earlier_client(&server).await.ok(), Some(2));
         server.stop().await;
     });
 }
