@@ -67,10 +67,11 @@ impl Event {
             Event::Split => split(site).await?,
             Event::TlsRenewal => renew_certificates(site).await?,
             Event::Upgrade => {
+                // The other event starts nodes with the last binary, and n1 must stay upgraded.
                 for (node, binary) in [
-                    (0, site.current.clone()),
                     (1, site.current.clone()),
                     (1, site.previous.clone()),
+                    (0, site.current.clone()),
                 ] {
                     site.restart(node, binary).await?;
                 }
