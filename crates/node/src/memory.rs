@@ -112,7 +112,7 @@ impl MemorySettings {
             subscriber_bytes: share(64, 128),
             cache_bytes: 0,
         };
-        // For the program, merges and the allocator.
+        // For the program, compactions and the allocator.
         let reserve = total_bytes / 10;
         let remainder = (total_bytes - reserve).saturating_sub(budget.assigned_bytes());
         let cache_bytes_min = total_bytes / 20;

@@ -36,7 +36,7 @@ fn read(directory: &Path) -> Result<Rows, StoreError> {
 }
 
 #[test]
-fn level_1_never_compresses_and_merges_at_level_2_convert_its_tables() {
+fn level_1_never_compresses_and_compactions_at_level_2_convert_its_tables() {
     let directory = tempfile::tempdir().unwrap();
     let rows = json_rows();
     let value_bytes = rows.iter().map(|(_, value)| value.len() as u64).sum::<u64>();
@@ -45,7 +45,7 @@ fn level_1_never_compresses_and_merges_at_level_2_convert_its_tables() {
         write(&store, &rows);
         assert!(store.disk_bytes() > runs * value_bytes);
     }
-    assert!(store.merge().unwrap());
+    assert!(store.compact().unwrap());
     assert!((value_bytes..2 * value_bytes).contains(&store.disk_bytes()));
     drop(store);
 
@@ -54,7 +54,7 @@ fn level_1_never_compresses_and_merges_at_level_2_convert_its_tables() {
         write(&store, &rows[..1]);
     }
     assert_eq!(read(directory.path()).unwrap(), rows);
-    assert!(store.merge().unwrap());
+    assert!(store.compact().unwrap());
     assert!(store.disk_bytes() < value_bytes / 2);
     assert_eq!(read(directory.path()).unwrap(), rows);
 }

@@ -126,7 +126,7 @@ fn crash_keeps_a_prefix_that_includes_all_persisted_batches() {
 
 /// Each checkpoint adds a run of tables to level 0. The engine cannot store more than 255.
 #[test]
-fn many_checkpoints_are_merged() {
+fn many_checkpoints_are_compacted() {
     let directory = tempfile::tempdir().unwrap();
     let row = |key: &str, value: u32| RowWrite {
         key: Bytes::copy_from_slice(key.as_bytes()),

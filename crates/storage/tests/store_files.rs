@@ -108,10 +108,10 @@ fn missing_files_are_damage() {
     assert_eq!(rows(&open(directory.path()).expect("a store").view().expect("a view")).len(), 1);
 }
 
-/// Writes after a restart must be newer than those before it, also for merges. A view keeps its
-/// rows meanwhile.
+/// Writes after a restart must be newer than those before it, also for compactions. A view keeps
+/// its rows meanwhile.
 #[test]
-fn newest_rows_survive_restarts_and_merges() {
+fn newest_rows_survive_restarts_and_compactions() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (mut expected, mut rng) = (BTreeMap::new(), Rng::new(3));
     for round in 0..12u8 {
@@ -132,7 +132,7 @@ fn newest_rows_survive_restarts_and_merges() {
                 };
             }
             write(&store, changed);
-            while store.merge().expect("valid tables") {}
+            while store.compact().expect("valid tables") {}
         }
         assert_eq!(rows(&view), before, "round {round}");
         assert_eq!(rows(&store.view().expect("a view")), expected, "round {round}");
@@ -167,7 +167,7 @@ fn damaged_table_does_not_end_writes() {
         }
     }
     assert!(refused < 20, "{refused}");
-    assert!(matches!(store.merge(), Err(StoreError::Damaged(_))));
+    assert!(matches!(store.compact(), Err(StoreError::Damaged(_))));
     assert!(store.get(b"key").expect("a valid table").is_some());
     let tables = files(directory.path())
         .into_iter()
@@ -175,7 +175,7 @@ fn damaged_table_does_not_end_writes() {
     let found: u64 = tables.map(|file| file.metadata().expect("a file").len()).sum();
     assert!(
         found < store.disk_bytes() + (1 << 20),
-        "failed merges left {found} bytes, {} are in use",
+        "failed compactions left {found} bytes, {} are in use",
         store.disk_bytes()
     );
 }
@@ -288,10 +288,10 @@ fn open_small(directory: &Path) -> EngineStore {
     .expect("a store")
 }
 
-/// Writes or deletes rows of 4 KiB, and merges.
+/// Writes or deletes rows of 4 KiB, and compacts.
 fn change(store: &EngineStore, keys: impl Iterator<Item = u64>, value: Option<u8>) {
     write(store, keys.map(|key| (format!("{key:04}"), value.map(|byte| vec![byte; 4 << 10]))));
-    while store.merge().expect("valid tables") {}
+    while store.compact().expect("valid tables") {}
 }
 
 fn fill(store: &EngineStore, value: u8) {
@@ -358,7 +358,7 @@ fn view_keeps_only_the_files_that_it_reads() {
     let kept = file_bytes(directory.path()) - store.disk_bytes();
     assert!(kept < 3 << 20, "{kept} bytes");
     drop(view);
-    while store.merge().expect("valid tables") {}
+    while store.compact().expect("valid tables") {}
     let left = file_bytes(directory.path()) - store.disk_bytes();
     assert!(left < 400 << 10, "{left} bytes: more than the indexes of the tables");
 }

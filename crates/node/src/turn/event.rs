@@ -120,7 +120,7 @@ pub enum StoreEvent {
     Damaged { replica: ReplicaKey, detail: String },
     /// The advice of the store has changed.
     Advice(CheckpointAdvice),
-    /// A table cannot be merged. Only a restart gets rid of it.
+    /// A table cannot be compacted. Only a restart gets rid of it.
     TableDamaged,
     /// The result of a [`crate::StoreJob::Scrub`].
     Scrubbed {

@@ -162,8 +162,9 @@ impl Conversion {
         if let Some(error) = failure {
             return Err(error.into());
         }
-        // This only moves the tables to the last level. Later, a merge would rewrite all of them.
-        store.merge()?;
+        // This only moves the tables to the last level. Later, a compaction would rewrite all of
+        // them.
+        store.compact()?;
         Ok(())
     }
 

@@ -27,7 +27,7 @@ pub(crate) struct Space {
 
 impl Space {
     /// Whether only deletes may continue. The removal of an item writes a whole page, which needs
-    /// space until a merge, or memory while checkpoints fail. `row_bytes` is that memory.
+    /// space until a compaction, or memory while checkpoints fail. `row_bytes` is that memory.
     pub(crate) fn is_reserve_spent(&self, row_bytes: u64, memory: &MemoryBudget) -> bool {
         let lacks_space = self.free < reserve_of(self.total) / 16;
         self.is_low && (lacks_space || row_bytes > memory.row_bytes() as u64)

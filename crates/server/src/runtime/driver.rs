@@ -60,7 +60,7 @@ pub(crate) struct Driver<S> {
     /// As the node knows it.
     is_reserve_spent: bool,
     files: FilesThread,
-    merges: MergeProgress,
+    compactions: CompactionProgress,
     /// The last advice that the node got.
     advice: CheckpointAdvice,
     /// Empty between turns. Only the memory is reused.
@@ -80,13 +80,13 @@ pub(super) struct DriverStats {
     pub(super) turn_time_max: Duration,
 }
 
-/// The progress of merges at the last check.
+/// The progress of compactions at the last check.
 #[derive(Default)]
-struct MergeProgress(Duration);
+struct CompactionProgress(Duration);
 
-impl MergeProgress {
-    /// The apply thread may wait for a merge that takes many minutes. While that makes progress,
-    /// the disk does not hang.
+impl CompactionProgress {
+    /// The apply thread may wait for a compaction that takes many minutes. While that makes
+    /// progress, the disk does not hang.
     fn excuse(&mut self, apply: &Watch, progress: Duration, now: Instant) {
         if std::mem::replace(&mut self.0, progress) != progress {
             apply.restart(now);
@@ -125,7 +125,7 @@ impl<S: StateStore> Driver<S> {
             readers,
             disk_space,
             is_reserve_spent: false,
-            merges: MergeProgress::default(),
+            compactions: CompactionProgress::default(),
             reports: Vec::new(),
             events: VecDeque::new(),
         }
@@ -197,8 +197,8 @@ impl<S: StateStore> Driver<S> {
         self.executor = None;
         self.files.finish();
         self.log.finish();
-        // The apply thread may be waiting for a merge.
-        self.readers.store().stop_merging();
+        // The apply thread may be waiting for a compaction.
+        self.readers.store().stop_compacting();
         self.store.finish();
         let store = self.readers.finish();
         // The last checkpoints are kept for deletes. The next start applies the log instead.
@@ -380,7 +380,11 @@ impl<S: StateStore> Driver<S> {
             return Err("a thread of the executor panicked: this is a bug".to_owned());
         }
         let now = self.shared.clock.instant();
-        self.merges.excuse(self.store.watch(), self.readers.store().merge_progress(), now);
+        self.compactions.excuse(
+            self.store.watch(),
+            self.readers.store().compaction_progress(),
+            now,
+        );
         for (name, watch) in [("log", self.log.watch()), ("apply", self.store.watch())] {
             let busy = watch.busy(now);
             if busy > STUCK_AFTER {
@@ -449,12 +453,12 @@ mod tests {
     use crate::host::clock::Clock;
 
     #[test]
-    fn job_is_stuck_only_if_merges_make_no_progress() {
-        let (watch, mut merges) = (Watch::default(), MergeProgress::default());
+    fn job_is_stuck_only_if_compactions_make_no_progress() {
+        let (watch, mut compactions) = (Watch::default(), CompactionProgress::default());
         let began = watch.begin(&Clock::default());
         let mut busy_after = |minutes: u64, progress| {
             let now = began + Duration::from_secs(60 * minutes);
-            merges.excuse(&watch, Duration::from_secs(progress), now);
+            compactions.excuse(&watch, Duration::from_secs(progress), now);
             watch.busy(now).as_secs()
         };
         assert_eq!([busy_after(1, 5), busy_after(20, 9), busy_after(21, 9)], [0, 0, 60]);

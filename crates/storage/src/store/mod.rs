@@ -74,7 +74,7 @@ pub struct WriteBatch {
 /// The store's reasons for and against another [`StateStore::persist`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CheckpointAdvice {
-    /// Set while merges fail or lag: the checkpoints that are possible until one succeeds.
+    /// Set while compactions fail or lag: the checkpoints that are possible until one succeeds.
     pub remaining: Option<u64>,
     /// Scans keep reading deleted rows in memory, which a checkpoint removes from there.
     pub speeds_up_scans: bool,
@@ -105,7 +105,7 @@ pub trait StateStore: Clone + Send + Sync + 'static {
     }
 
     /// Writes a batch, which is durable after [`StateStore::persist`]. Blocks while the engine has
-    /// too much unmerged data. After an error, no further write is accepted. When the store is
+    /// too much uncompacted data. After an error, no further write is accepted. When the store is
     /// opened again, it has a prefix of the batches, which may include this one.
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError>;
 
@@ -138,12 +138,12 @@ pub trait StateStore: Clone + Send + Sync + 'static {
 
     /// Does a part of the work that keeps reads fast and frees space. Returns whether there may be
     /// more of it. Also deletes the files that only closed views used.
-    fn merge(&self) -> Result<bool, StoreError> {
+    fn compact(&self) -> Result<bool, StoreError> {
         Ok(false)
     }
 
-    /// Changes while a merge makes progress.
-    fn merge_progress(&self) -> Duration {
+    /// Changes while a compaction makes progress.
+    fn compaction_progress(&self) -> Duration {
         Duration::ZERO
     }
 
@@ -156,8 +156,8 @@ pub trait StateStore: Clone + Send + Sync + 'static {
         Ok(())
     }
 
-    /// Ends [`StateStore::merge`] early, now and later.
-    fn stop_merging(&self) {}
+    /// Ends [`StateStore::compact`] early, now and later.
+    fn stop_compacting(&self) {}
 
     /// A view of the current rows. Later writes do not change it.
     fn view(&self) -> Result<Self::View, StoreError>;

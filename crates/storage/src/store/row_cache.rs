@@ -1,7 +1,8 @@
 //! Rows that were read from tables. Finding a row in cached blocks costs half as much again as the
 //! rest of a get, and may wait for the disk.
 //!
-//! A write removes only its own keys, so a hot row stays cached through checkpoints and merges.
+//! A write removes only its own keys, so a hot row stays cached through checkpoints and
+//! compactions.
 
 use super::layout::CHUNK_BYTES;
 use bytes::{Buf, Bytes};

@@ -140,7 +140,8 @@ impl Shards {
             || !desired.all(|(key, _)| runs(key))
     }
 
-    /// Without merges, checkpoints fail in the end. The log then keeps all entries, also in memory.
+    /// Without compactions, checkpoints fail in the end. The log then keeps all entries, also in
+    /// memory.
     pub(crate) fn is_store_stuck(&self, cx: &Context) -> bool {
         self.disk.has_damaged_table
             && self.checkpoints.is_running

@@ -1,8 +1,9 @@
 //! Decides when the store writes a checkpoint (docs/decisions/0033-work-of-the-store.md).
 //!
-//! A checkpoint lets the log purge entries, shortens the next start, and lets merges free the space
-//! of deleted rows. But the store accepts only a limited number of them between two merges, and
-//! merges fail on a full disk. The last ones are therefore kept for deletes that can free it.
+//! A checkpoint lets the log purge entries, shortens the next start, and lets compactions free the
+//! space of deleted rows. But the store accepts only a limited number of them between two
+//! compactions, and compactions fail on a full disk. The last ones are therefore kept for deletes
+//! that can free it.
 
 use crate::shards::Shards;
 use crate::state_machine::SWEEP_BYTES;

@@ -12,7 +12,7 @@ pub(crate) struct Disk {
     pub(crate) is_reserve_spent: bool,
     /// The log waits for space: all writes are refused.
     pub(crate) is_log_full: bool,
-    /// A table of the store cannot be merged.
+    /// A table of the store cannot be compacted.
     pub(crate) has_damaged_table: bool,
 }
 

@@ -52,7 +52,7 @@ impl DataDir {
     }
 }
 
-/// A note that the store failed. The engine may read a damaged block again whenever it merges
+/// A note that the store failed. The engine may read a damaged block again whenever it compacts
 /// tables, so the next start verifies the whole store first.
 #[derive(Clone, Debug)]
 pub struct StoreFailure {

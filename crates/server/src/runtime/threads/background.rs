@@ -1,4 +1,4 @@
-//! The checkpoint thread and the merge thread. They write tables beside the apply thread.
+//! The checkpoint thread and the compaction thread. They write tables beside the apply thread.
 
 use super::{StoreNumbers, spawn};
 use crate::host::clock::Clock;
@@ -18,15 +18,15 @@ use std::time::Duration;
 
 /// Wait between attempts to write a checkpoint to a full disk.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
-/// A merge also deletes the tables that closed views have used.
-const MERGE_INTERVAL: Duration = Duration::from_secs(10);
+/// A compaction also deletes the tables that closed views have used.
+const COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The threads that write checkpoints and merge tables.
+/// The threads that write checkpoints and compact tables.
 pub(super) struct Background<S: StateStore> {
     checkpoints: JobQueue<Checkpoint<S>>,
     /// Whether a checkpoint is waiting or running.
     has_checkpoint: AtomicBool,
-    merges: JobQueue<()>,
+    compactions: JobQueue<()>,
     store: S,
     failure: StoreFailure,
     unread: UnreadReplies,
@@ -37,7 +37,7 @@ impl<S: StateStore> Background<S> {
         Background {
             checkpoints: JobQueue::default(),
             has_checkpoint: AtomicBool::new(false),
-            merges: JobQueue::default(),
+            compactions: JobQueue::default(),
             store,
             failure,
             unread,
@@ -56,13 +56,13 @@ impl<S: StateStore> Background<S> {
             shared.run_checkpoints(&clock, &numbers, mailbox)
         });
         let shared = Arc::clone(self);
-        let merges = spawn("merge", mailbox, move |mailbox| shared.run_merges(mailbox));
-        self.request_merge();
-        [checkpoints, merges]
+        let compactions = spawn("merge", mailbox, move |mailbox| shared.run_compactions(mailbox));
+        self.request_compaction();
+        [checkpoints, compactions]
     }
 
-    pub(super) fn request_merge(&self) {
-        self.merges.push_all([()]);
+    pub(super) fn request_compaction(&self) {
+        self.compactions.push_all([()]);
     }
 
     /// Begins a checkpoint, unless one is in progress. Its result then also answers this call.
@@ -86,18 +86,20 @@ impl<S: StateStore> Background<S> {
             numbers.persist_time.record(clock.instant().saturating_since(began));
             self.has_checkpoint.store(false, Ordering::Relaxed);
             self.post(event, mailbox);
-            self.request_merge();
+            self.request_compaction();
         }
     }
 
-    fn run_merges(&self, mailbox: &Mailbox) {
+    fn run_compactions(&self, mailbox: &Mailbox) {
         lower_priority();
         if self.failure.reason().is_some() {
             self.post(StoreEvent::TableDamaged, mailbox);
         }
-        while self.merges.take_all(&mut VecDeque::new(), Some(MERGE_INTERVAL)) != Waited::Closed {
+        while self.compactions.take_all(&mut VecDeque::new(), Some(COMPACTION_INTERVAL))
+            != Waited::Closed
+        {
             loop {
-                match self.store.merge() {
+                match self.store.compact() {
                     Ok(true) => {}
                     Ok(false) | Err(StoreError::DiskFull(_)) => break,
                     Err(StoreError::Damaged(detail)) => {
@@ -120,8 +122,8 @@ impl<S: StateStore> Background<S> {
 
     pub(super) fn stop(&self) {
         self.checkpoints.close();
-        self.store.stop_merging();
-        self.merges.close();
+        self.store.stop_compacting();
+        self.compactions.close();
     }
 
     pub(super) fn post(&self, event: StoreEvent, mailbox: &Mailbox) {

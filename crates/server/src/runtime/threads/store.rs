@@ -1,5 +1,5 @@
 //! The apply thread runs the jobs of the store in order. It merges consecutive apply jobs, so that
-//! they share one batch. Checkpoints and merges of tables have a thread each.
+//! they share one batch. Checkpoints and compactions have a thread each.
 
 use super::background::Background;
 use super::prefetch::PoolPrefetcher;
@@ -127,7 +127,7 @@ impl<S: StateStore> ApplyThread<'_, S> {
         let event = self.worker.run_some(job, self.effort_bytes_max, &mut self.jobs);
         self.watch.end();
         if adds_tables {
-            self.background.request_merge();
+            self.background.request_compaction();
         }
         let ended = self.clock.instant();
         let took = ended.saturating_since(began);

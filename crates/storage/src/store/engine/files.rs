@@ -6,7 +6,7 @@ use lsm_tree::AbstractTree;
 
 impl Engine {
     pub(super) fn check_files(&self, known: &mut KnownFiles) -> Result<(), LostFile> {
-        // No merge deletes a table while this list has it.
+        // No compaction deletes a table while this list has it.
         let tables = self.tables();
         known.check(tables.iter().map(|table| table.path.as_path()))?;
         let number = self.tree().current_version().id();

@@ -1,7 +1,7 @@
 //! Key ranges in which scans have found only tombstones. Later scans jump over them.
 //!
-//! A merge removes a tombstone only at the last level, which may take days in a large store. Until
-//! then, each scan of a queue would read all keys that were ever deleted from it.
+//! A compaction removes a tombstone only at the last level, which may take days in a large store.
+//! Until then, each scan of a queue would read all keys that were ever deleted from it.
 
 use super::lock;
 use lsm_tree::UserKey;

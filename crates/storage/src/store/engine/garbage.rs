@@ -1,6 +1,6 @@
 //! Frees the space of deleted rows (docs/decisions/0029-garbage.md).
 //!
-//! The engine merges tables by their size. Tombstones are small, so they may never reach the rows
+//! The engine compacts tables by their size. Tombstones are small, so they may never reach the rows
 //! that they delete.
 
 use super::samples::Samples;
@@ -10,20 +10,20 @@ use crate::store::StoreError;
 use lsm_tree::{AbstractTree, KeyRange, SeqNo, Table, TableId, UserKey};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One step reads a row for at most this many tables, so that other merges do not wait long.
+/// One step reads a row for at most this many tables, so that other compactions do not wait long.
 pub(super) const EXAMINED_TABLES_MAX: usize = 64;
-/// All tables are merged if deleted rows take this part of them.
+/// All tables are compacted if deleted rows take this part of them.
 const GARBAGE_PART: u64 = 3;
 /// An estimate from one row of each table may be wrong by this many tables.
 const ERROR_TABLES: u64 = 4;
 /// A store up to the size of this many tables needs more samples, and is quickly read.
 const SAMPLED_TABLES_MAX: u64 = 32;
-/// Less garbage than this part of a table is not worth a merge.
+/// Less garbage than this part of a table is not worth a compaction.
 const NEGLIGIBLE_TABLE_PART: u64 = 64;
-/// No other merge runs meanwhile. With more remaining rows, writes would have to wait for it.
+/// No other compaction runs meanwhile. With more remaining rows, writes would have to wait for it.
 const REWRITTEN_BYTES_MAX: u64 = 16 << 30;
-/// With less free space, any delete starts a merge of all tables. It is slightly more than a node
-/// needs to accept puts.
+/// With less free space, any delete starts a compaction of all tables. It is slightly more than a
+/// node needs to accept puts.
 const LOW_FREE_BYTES: u64 = 300 << 20;
 const LOW_FREE_PART: u64 = 7;
 
@@ -63,8 +63,8 @@ struct Garbage {
 struct Survivors(BTreeMap<TableId, UserKey>);
 
 impl Engine {
-    /// Drops a table whose rows are all deleted. If there is none and no other merge is due, may
-    /// merge all tables. Returns whether another step should follow.
+    /// Drops a table whose rows are all deleted. If there is none and no other compaction is due,
+    /// may compact all tables. Returns whether another step should follow.
     pub(super) fn collect_garbage(
         &self,
         findings: &mut Findings,
@@ -97,7 +97,7 @@ impl Engine {
         if !self.is_rewrite_due(bytes, garbage) {
             return Ok(false);
         }
-        self.merge(|number| self.tree().major_compact(table_bytes, number)).map(|()| true)
+        self.compact(|number| self.tree().major_compact(table_bytes, number)).map(|()| true)
     }
 
     /// A closer estimate for a small store. `None` while its tables change between searches, so
@@ -112,7 +112,7 @@ impl Engine {
             return Ok(None);
         }
         if findings.sampled.is_none_or(|(number, _)| number != tables.number) {
-            let bytes = findings.samples.garbage_bytes(tables, &self.merges)?;
+            let bytes = findings.samples.garbage_bytes(tables, &self.compactions)?;
             findings.sampled = Some((tables.number, bytes));
         }
         Ok(findings.sampled.map(|(_, bytes)| bytes))
@@ -139,7 +139,7 @@ impl Engine {
             tables.iter().filter(|table| range.contains_range(&table.metadata.key_range)).count()
         };
         if within(&self.tables()) == within(examined) {
-            self.merge(|_| self.tree().drop_range::<&UserKey, _>(range.min()..=range.max()))?;
+            self.compact(|_| self.tree().drop_range::<&UserKey, _>(range.min()..=range.max()))?;
         }
         Ok(true)
     }

@@ -2,17 +2,17 @@
 //!
 //! - The Raft log is the write-ahead log, so the engine needs none. Each write adds sorted tables,
 //!   atomically and durably.
-//! - [`StateStore::merge`] merges the tables that pile up. The server calls it on a thread.
+//! - [`StateStore::compact`] compacts the tables that pile up. The server calls it on a thread.
 //! - The engine shares our byte strings (its feature `bytes_1`), so rows are not copied.
 
 mod closed;
+mod compaction_watch;
 mod error;
 mod files;
 mod fjall;
 pub mod fuzzing;
 mod gaps;
 mod garbage;
-mod merge_watch;
 mod options;
 mod progress;
 mod samples;
@@ -27,12 +27,12 @@ use super::row_cache::{RowCache, WrittenKeys};
 use super::{CheckpointAdvice, RowWrite, StateStore, StoreError, StoreMemory, WriteBatch};
 use crate::disk::{Disk, DiskError, FileDisk, KnownFiles, LostFile};
 use bytes::Bytes;
+use compaction_watch::{CompactionWatches, Compactions};
 use error::{is_damage, store_error};
 use lsm_tree::compaction::Leveled;
 use lsm_tree::{
     AbstractTree, AnyTree, Cache, Config, SeqNo, SequenceNumberCounter, Table, TableId,
 };
-use merge_watch::{MergeWatches, Merges};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -45,12 +45,12 @@ pub use closed::ClosedStore;
 pub use options::{Compression, EngineOptions};
 pub use tables::EngineView;
 
-/// Reads look into all runs. With more of them, a write waits for the merge, but only one pause per
-/// run: a merge can take minutes.
+/// Reads look into all runs. With more of them, a write waits for the compaction, but only one
+/// pause per run: a compaction can take minutes.
 const RUNS_SLOW: usize = 64;
 const SLOW_PAUSE: Duration = Duration::from_millis(100);
 const PAUSES_MAX: usize = 100;
-/// With more, a write first merges tables itself. The engine stores their number in one byte.
+/// With more, a write first compacts tables itself. The engine stores their number in one byte.
 const RUNS_MAX: usize = 220;
 const RUNS_END: usize = 255;
 const TABLES: &str = "tables";
@@ -72,25 +72,25 @@ struct Engine {
     newest: Mutex<Arc<Tables>>,
     rows: RowCache,
     blocks: Arc<Cache>,
-    merging: Mutex<Merging>,
+    compacting: Mutex<CompactionState>,
     writing: Mutex<()>,
     /// Tables that are listed or that views still use. Dropping the last reference deletes the
     /// file, which readers must not wait for.
     held: Mutex<BTreeMap<TableId, Arc<Table>>>,
-    /// Each write and merge reads it, so that no other tables than theirs are unfinished.
+    /// Each write and compaction reads it, so that no other tables than theirs are unfinished.
     unfinished: RwLock<()>,
-    merges: Arc<Merges>,
+    compactions: Arc<Compactions>,
     _lock: <FileDisk as Disk>::Lock,
 }
 
-/// The state that one merge leaves for the next.
+/// The state that one compaction leaves for the next.
 #[derive(Default)]
-struct Merging {
+struct CompactionState {
     garbage: garbage::Findings,
     shortage: Option<Shortage>,
 }
 
-/// A merge ran out of space. Each attempt fills the disk, so the next one waits for a change.
+/// A compaction ran out of space. Each attempt fills the disk, so the next one waits for a change.
 #[derive(Clone, Copy)]
 struct Shortage {
     tables: SeqNo,
@@ -108,15 +108,17 @@ impl EngineStore {
         verify::find_list(directory)?;
         // The engine deletes the files that are not listed. First, the list must be durable.
         disk.sync_dir()?;
-        let merges = Arc::<Merges>::default();
+        let compactions = Arc::<Compactions>::default();
         let next_write = SequenceNumberCounter::new(1);
         let next_number = SequenceNumberCounter::new(1);
         let tree = options
             .configure(Config::new(directory, next_write.clone(), next_number.clone()))
-            .with_compaction_filter_factory(Some(Arc::new(MergeWatches(Arc::clone(&merges)))))
+            .with_compaction_filter_factory(Some(Arc::new(CompactionWatches(Arc::clone(
+                &compactions,
+            )))))
             .open()
             .map_err(|error| store_error("opening", error))?;
-        merges.writeback.get_or_init(|| Writeback::new(&tree));
+        compactions.writeback.get_or_init(|| Writeback::new(&tree));
         // The engine does not restore its numbers, which decide which of two values is newer.
         let next = tree.get_highest_seqno().unwrap_or_default() + 1;
         next_write.fetch_max(next);
@@ -136,29 +138,30 @@ impl EngineStore {
             sizing: Mutex::default(),
             next_number,
             rows: RowCache::new(options.row_cache_bytes()),
-            merging: Mutex::default(),
+            compacting: Mutex::default(),
             writing: Mutex::default(),
-            merges,
+            compactions,
             _lock: lock,
         })))
     }
 
-    /// Slows a write down while merges lag, and refuses it if the engine can take no more runs.
-    fn wait_for_merges(&self) -> Result<(), StoreError> {
+    /// Slows a write down while compactions lag, and refuses it if the engine can take no more
+    /// runs.
+    fn wait_for_compactions(&self) -> Result<(), StoreError> {
         let engine = &*self.0;
         for _ in 0..pause_count(engine.tree().l0_run_count()) {
-            let is_merging = engine.merging.try_lock().is_err();
-            if !is_merging {
+            let is_compacting = engine.compacting.try_lock().is_err();
+            if !is_compacting {
                 break;
             }
             #[expect(clippy::disallowed_methods, reason = "the simulation replaces the engine")]
             std::thread::sleep(SLOW_PAUSE);
         }
         while engine.tree().l0_run_count() >= RUNS_MAX {
-            match self.merge() {
+            match self.compact() {
                 Ok(true) => {}
                 Err(error @ StoreError::Io { .. }) => return Err(error),
-                // A damaged table cannot be merged, but the store can still be used.
+                // A damaged table cannot be compacted, but the store can still be used.
                 Ok(false) | Err(_) => break,
             }
         }
@@ -181,7 +184,7 @@ impl Engine {
         Arc::clone(&lock(&self.newest))
     }
 
-    /// Shows readers the result of a write or a merge.
+    /// Shows readers the result of a write or a compaction.
     fn publish(&self) {
         // With this lock, an older list cannot replace a newer one.
         let mut held = lock(&self.held);
@@ -217,7 +220,7 @@ impl Engine {
         }
     }
 
-    /// Runs a write or a merge. If it fails, deletes the tables that it has not finished.
+    /// Runs a write or a compaction. If it fails, deletes the tables that it has not finished.
     fn change_tables<T>(
         &self,
         change: impl FnOnce() -> Result<T, StoreError>,
@@ -238,10 +241,13 @@ impl Engine {
         result
     }
 
-    /// Runs a merge, and deletes the tables that nothing uses any more.
-    fn merge(&self, compact: impl FnOnce(SeqNo) -> lsm_tree::Result<()>) -> Result<(), StoreError> {
-        // Views have their own tables, so a merge keeps only the newest version of a row.
-        let merged = self.change_tables(|| {
+    /// Runs a compaction, and deletes the tables that nothing uses any more.
+    fn compact(
+        &self,
+        compact: impl FnOnce(SeqNo) -> lsm_tree::Result<()>,
+    ) -> Result<(), StoreError> {
+        // Views have their own tables, so a compaction keeps only the newest version of a row.
+        let compacted = self.change_tables(|| {
             compact(self.tables().number).map_err(|error| self.error("merging tables", error))
         });
         let cleaned = self
@@ -249,23 +255,23 @@ impl Engine {
             .get_version_history_lock()
             .maintenance(&self.directory, self.tables().number);
         self.delete_unused();
-        merged.and(cleaned.map_err(|error| self.error("removing merged tables", error)))
+        compacted.and(cleaned.map_err(|error| self.error("removing merged tables", error)))
     }
 
-    /// Merges one level, or collects garbage. Returns whether the tables have changed.
-    fn merge_next(&self, garbage: &mut garbage::Findings) -> Result<bool, StoreError> {
+    /// Compacts one level, or collects garbage. Returns whether the tables have changed.
+    fn compact_next(&self, garbage: &mut garbage::Findings) -> Result<bool, StoreError> {
         let before = self.tree().current_version().id();
         self.resize_blocks();
         let table_bytes = self.sizes().table_bytes;
         let strategy = Arc::new(Leveled::default().with_table_target_size(table_bytes));
-        let merged = self.merge(|number| self.tree().compact(strategy, number));
+        let compacted = self.compact(|number| self.tree().compact(strategy, number));
         let has_changed = self.tree().current_version().id() != before;
-        let is_usable = matches!(merged, Ok(()) | Err(StoreError::DiskFull(_)));
+        let is_usable = matches!(compacted, Ok(()) | Err(StoreError::DiskFull(_)));
         let has_time = !has_changed || self.tree().l0_run_count() < RUNS_SLOW / 4;
         if is_usable && has_time && self.collect_garbage(garbage, !has_changed)? {
             return Ok(true);
         }
-        merged.map(|()| has_changed)
+        compacted.map(|()| has_changed)
     }
 
     fn delete_unused(&self) {
@@ -322,7 +328,7 @@ impl StateStore for EngineStore {
 
     fn write_sorted(&self, rows: &mut dyn Iterator<Item = RowWrite>) -> Result<(), StoreError> {
         let engine = &*self.0;
-        self.wait_for_merges()?;
+        self.wait_for_compactions()?;
         let mut keys = WrittenKeys::default();
         let write = || {
             let tree = engine.tree();
@@ -351,47 +357,47 @@ impl StateStore for EngineStore {
         self.0.space().is_none_or(|(free, _)| free >= bytes as u64 / 2 * 3)
     }
 
-    fn merge(&self) -> Result<bool, StoreError> {
+    fn compact(&self) -> Result<bool, StoreError> {
         let engine = &*self.0;
-        let mut merging = lock(&engine.merging);
-        if engine.merges.is_stopped() {
+        let mut compacting = lock(&engine.compacting);
+        if engine.compactions.is_stopped() {
             return Ok(false);
         }
         engine.delete_unused();
         let tables = engine.tables().number;
         let free_bytes = engine.space().map_or(0, |(free, _)| free);
-        if let Some(shortage) = merging.shortage
+        if let Some(shortage) = compacting.shortage
             && shortage.tables == tables
             && free_bytes < shortage.free_bytes + engine.options.table_bytes.0 / 4
         {
             return Err(StoreError::DiskFull(ErrorKind::StorageFull.into()));
         }
-        let measurement = engine.merges.progress.measure();
-        let merged = engine.merge_next(&mut merging.garbage);
-        match merged {
+        let measurement = engine.compactions.progress.measure();
+        let compacted = engine.compact_next(&mut compacting.garbage);
+        match compacted {
             Ok(true) => measurement.keep(),
             Err(StoreError::Io { source: Some(source), .. })
-                if source.kind() == ErrorKind::Interrupted && !engine.merges.is_stopped() =>
+                if source.kind() == ErrorKind::Interrupted && !engine.compactions.is_stopped() =>
             {
-                // The merge has yielded. It begins again when no write uses the tree either.
+                // The compaction has yielded. It begins again when no write uses the tree either.
                 let _writing = lock(&engine.writing);
                 engine.resize_blocks();
                 return Ok(true);
             }
             Err(StoreError::DiskFull(_)) => {
-                merging.shortage = Some(Shortage { tables, free_bytes })
+                compacting.shortage = Some(Shortage { tables, free_bytes })
             }
             Ok(false) | Err(_) => {}
         }
-        if engine.merges.is_stopped() { Ok(false) } else { merged }
+        if engine.compactions.is_stopped() { Ok(false) } else { compacted }
     }
 
-    fn merge_progress(&self) -> Duration {
-        self.0.merges.progress.get()
+    fn compaction_progress(&self) -> Duration {
+        self.0.compactions.progress.get()
     }
 
     fn checkpoint_advice(&self) -> CheckpointAdvice {
-        let runs = self.0.tables().unmerged_runs;
+        let runs = self.0.tables().uncompacted_runs;
         let remaining = (runs >= RUNS_SLOW).then(|| RUNS_END.saturating_sub(runs) as u64);
         CheckpointAdvice { remaining, speeds_up_scans: false }
     }
@@ -400,8 +406,8 @@ impl StateStore for EngineStore {
         self.0.check_files(known)
     }
 
-    fn stop_merging(&self) {
-        self.0.merges.stop();
+    fn stop_compacting(&self) {
+        self.0.compactions.stop();
     }
 
     fn view(&self) -> Result<EngineView, StoreError> {

@@ -11,7 +11,7 @@ const LZ4_FORMAT_LEVEL: u32 = 2;
 pub struct EngineOptions {
     /// A quarter is for single rows, the rest for blocks of tables.
     pub cache_bytes: ByteSize,
-    /// The size of merged tables. Tables whose rows compress very well are smaller.
+    /// The size of compacted tables. Tables whose rows compress very well are smaller.
     pub table_bytes: ByteSize,
     pub compression: Compression,
     pub open_tables_max: usize,

@@ -1,7 +1,7 @@
-//! Measures the progress of merges by the processor time of their thread.
+//! Measures the progress of compactions by the processor time of their thread.
 //!
-//! The engine reports only the rows that a merge keeps, and a merge can read deleted rows for
-//! minutes. A thread that the disk blocks uses no processor time.
+//! The engine reports only the rows that a compaction keeps, and a compaction can read deleted rows
+//! for minutes. A thread that the disk blocks uses no processor time.
 
 use super::lock;
 use std::marker::PhantomData;
@@ -13,7 +13,7 @@ pub(super) struct Progress(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The time of the merges that have changed tables.
+    /// The time of the compactions that have changed tables.
     finished: Duration,
     running: Option<ThreadTimer>,
 }
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_threads_see_progress_before_the_merge_ends() {
+    fn other_threads_see_progress_before_the_compaction_ends() {
         let progress = Progress::default();
         let read_elsewhere =
             || std::thread::scope(|scope| scope.spawn(|| progress.get()).join().expect("no panic"));

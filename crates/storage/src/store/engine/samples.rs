@@ -1,7 +1,7 @@
 //! Estimates the space of deleted rows from keys that are spread evenly over each table.
 
 use super::tables::Tables;
-use super::{Merges, store_error};
+use super::{Compactions, store_error};
 use crate::store::StoreError;
 use lsm_tree::{Table, TableId, UserKey};
 use std::collections::BTreeMap;
@@ -19,12 +19,12 @@ impl Samples {
     pub(super) fn garbage_bytes(
         &mut self,
         tables: &Tables,
-        merges: &Merges,
+        compactions: &Compactions,
     ) -> Result<u64, StoreError> {
         self.0.retain(|id, _| tables.iter().any(|table| table.id() == *id));
         let tombstones = tables.only(|table| table.tombstone_count() > 0);
         let mut garbage = 0;
-        for table in tables.iter().take_while(|_| !merges.is_stopped()) {
+        for table in tables.iter().take_while(|_| !compactions.is_stopped()) {
             let keys = match self.0.entry(table.id()) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => {

@@ -6,7 +6,7 @@
 //! key. So blocks grow until the top levels are small.
 //!
 //! **Tables.** The engine measures tables and levels after compression, but the time and memory of
-//! a merge depend on the size before it. So tables shrink if their rows compress very well.
+//! a compaction depend on the size before it. So tables shrink if their rows compress very well.
 
 use super::tables::Tables;
 use super::{Engine, EngineOptions, lock};
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const BLOCK_BYTES_MIN: u64 = 4 << 10;
-/// Each cold get reads a block, and each scan and merge holds one for each run.
+/// Each cold get reads a block, and each scan and compaction holds one for each run.
 const BLOCK_BYTES_MAX: u64 = 256 << 10;
 /// The top levels should be smaller than these parts of the rows and of the cache.
 const INDEX_ROWS_PART: u64 = 128;
@@ -29,7 +29,7 @@ const INDEX_BYTES_MIN: u64 = 4 << 20;
 const INDEX_FIXED_BYTES: u64 = 256;
 /// The rows of a table should be at most this many times [`EngineOptions::table_bytes`].
 const EXPANSION_MAX: u64 = 2;
-/// A merge is abandoned if blocks must grow by this factor.
+/// A compaction is abandoned if blocks must grow by this factor.
 const URGENT_GROWTH: u32 = 4;
 
 #[derive(Clone, Copy, Debug)]
@@ -74,7 +74,7 @@ impl Engine {
     }
 
     /// Sets the size of new blocks. The settings of the tree can change only while no other thread
-    /// uses it. So each write and each merge tries before it begins.
+    /// uses it. So each write and each compaction tries before it begins.
     pub(super) fn resize_blocks(&self) {
         let desired = self.sizes().block_bytes;
         let mut tree = lock(&self.tree);
@@ -84,9 +84,9 @@ impl Engine {
         {
             config.data_block_size_policy = BlockSizePolicy::all(desired);
         }
-        // A merge can take minutes. Meanwhile, each checkpoint would leave its keys in memory.
+        // A compaction can take minutes. Meanwhile, each checkpoint would leave its keys in memory.
         let actual = tree.tree_config().data_block_size_policy[0];
-        self.merges.set_yielding(desired >= URGENT_GROWTH * actual);
+        self.compactions.set_yielding(desired >= URGENT_GROWTH * actual);
     }
 }
 

@@ -23,7 +23,7 @@ pub(super) struct Tables {
     /// The newest run first. The tables of a run are sorted and do not overlap.
     runs: Vec<Vec<Arc<Table>>>,
     /// The runs of the first level. Each checkpoint adds one.
-    pub(super) unmerged_runs: usize,
+    pub(super) uncompacted_runs: usize,
     skips_damage: bool,
     gaps: Gaps,
 }
@@ -50,8 +50,14 @@ impl Tables {
             .flat_map(|level| level.iter())
             .map(|run| run.iter().map(&mut hold).collect())
             .collect();
-        let unmerged_runs = version.l0().run_count();
-        Arc::new(Tables { number, runs, unmerged_runs, skips_damage: false, gaps: Gaps::default() })
+        let uncompacted_runs = version.l0().run_count();
+        Arc::new(Tables {
+            number,
+            runs,
+            uncompacted_runs,
+            skips_damage: false,
+            gaps: Gaps::default(),
+        })
     }
 
     /// The newest first.

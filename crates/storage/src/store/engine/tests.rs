@@ -40,10 +40,10 @@ fn get_does_not_wait_for_the_lock_of_the_engine() {
 }
 
 #[test]
-fn writes_slow_down_during_a_long_merge_but_do_not_wait_for_its_end() {
+fn writes_slow_down_during_a_long_compaction_but_do_not_wait_for_its_end() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let store = EngineStore::open(directory.path(), EngineOptions::default()).expect("a new store");
-    let _merging = lock(&store.0.merging);
+    let _compacting = lock(&store.0.compacting);
     let write = || {
         store
             .write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter())
@@ -57,7 +57,7 @@ fn writes_slow_down_during_a_long_merge_but_do_not_wait_for_its_end() {
 }
 
 #[test]
-fn tables_of_a_closed_view_are_freed_without_a_merge() {
+fn tables_of_a_closed_view_are_freed_without_a_compaction() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let store = EngineStore::open(directory.path(), EngineOptions::default()).expect("a new store");
     for _ in 0..8 {
@@ -67,10 +67,10 @@ fn tables_of_a_closed_view_are_freed_without_a_merge() {
     }
     let (view, files) =
         (store.view(), || directory.path().join(TABLES).read_dir().expect("a folder").count());
-    while store.merge().expect("no fault") {}
+    while store.compact().expect("no fault") {}
     let before = files();
     drop(view);
-    assert!(!store.merge().expect("no fault"));
+    assert!(!store.compact().expect("no fault"));
     assert!(files() < before, "{before}");
 }
 
@@ -87,21 +87,21 @@ fn full_disk_is_an_error_if_the_new_list_of_tables_is_in_force() {
 }
 
 #[test]
-fn full_disk_stays_one_while_a_merge_ends() {
+fn full_disk_stays_one_while_a_compaction_ends() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let store = EngineStore::open(directory.path(), EngineOptions::default()).expect("a new store");
     std::thread::scope(|scope| {
-        let merges = scope.spawn(|| {
+        let compactions = scope.spawn(|| {
             for _ in 0..40 {
                 let mut rows = (0..500u32).map(|at| RowWrite {
                     key: at.to_be_bytes().to_vec().into(),
                     value: Some(Bytes::new()),
                 });
                 store.write_sorted(&mut rows).expect("there is space");
-                while store.merge().expect("no fault") {}
+                while store.compact().expect("no fault") {}
             }
         });
-        while !merges.is_finished() {
+        while !compactions.is_finished() {
             let full =
                 store.0.error("writing tables", io::Error::from(ErrorKind::StorageFull).into());
             assert!(matches!(full, StoreError::DiskFull(_)), "{full}");
@@ -110,17 +110,17 @@ fn full_disk_stays_one_while_a_merge_ends() {
 }
 
 #[test]
-fn merge_of_only_deleted_rows_is_progress() {
+fn compaction_of_only_deleted_rows_is_progress() {
     let (_directory, store) = open(EngineOptions::default());
     for value in [Some(&b"v"[..]), None, None, None] {
         write(&store, 0..20_000, value);
     }
-    while store.merge().expect("no fault") {}
+    while store.compact().expect("no fault") {}
     assert_eq!(store.disk_bytes(), 0);
-    let progress = store.merge_progress();
+    let progress = store.compaction_progress();
     assert!(progress > Duration::ZERO);
-    assert!(!store.merge().expect("no fault"));
-    assert_eq!(store.merge_progress(), progress, "an idle store must not hide a blocked disk");
+    assert!(!store.compact().expect("no fault"));
+    assert_eq!(store.compaction_progress(), progress, "an idle store must not hide a blocked disk");
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn only_the_first_scan_reads_the_tombstones_of_a_queue() {
         read_bytes() - before
     };
     let first = bytes_to_find(["010000"; 2]);
-    assert!(!store.merge().expect("no fault"), "the periodic merge finds no work");
+    assert!(!store.compact().expect("no fault"), "the periodic compaction finds no work");
     let second = bytes_to_find(["010000"; 2]);
     assert!(second < first / 10, "{first}, then {second} bytes");
     write(&store, [5_000, 15_000], Some(b"inside the gaps"));
@@ -153,24 +153,24 @@ fn only_the_first_scan_reads_the_tombstones_of_a_queue() {
 #[test]
 fn small_store_frees_deleted_rows_although_its_last_row_remains() {
     let (_directory, store) = open(EngineOptions::default());
-    let bytes_after_merges = || {
+    let bytes_after_compactions = || {
         for _ in 0..10 {
-            store.merge().expect("no fault");
+            store.compact().expect("no fault");
         }
         store.disk_bytes()
     };
     write(&store, 0..=2_000, Some(&[7; 4_000]));
-    let full = bytes_after_merges();
+    let full = bytes_after_compactions();
     write(&store, 1..400, None);
-    assert!(bytes_after_merges() > full, "a fifth is not worth a merge");
+    assert!(bytes_after_compactions() > full, "a fifth is not worth a compaction");
     write(&store, (0..2_000).filter(|key| key % 100 != 0), None);
-    assert!(bytes_after_merges() < full / 20);
+    assert!(bytes_after_compactions() < full / 20);
 }
 
 #[test]
 fn store_counts_down_to_its_last_checkpoint_and_opens_after_it() {
     let (directory, store) = open(EngineOptions::default());
-    store.stop_merging();
+    store.stop_compacting();
     for _ in 0..RUNS_SLOW {
         assert_eq!(store.checkpoint_advice().remaining, None);
         write(&store, [1], Some(b"old"));
@@ -184,37 +184,37 @@ fn store_counts_down_to_its_last_checkpoint_and_opens_after_it() {
     let store =
         EngineStore::open(directory.path(), EngineOptions::default()).expect("a valid list");
     assert_eq!(store.get(b"000001").expect("no fault").as_deref(), Some(&[1][..]));
-    while store.merge().expect("no fault") {}
+    while store.compact().expect("no fault") {}
     assert_eq!(store.checkpoint_advice().remaining, None);
 }
 
 #[test]
-fn merge_that_lacked_space_is_repeated_with_more_space_or_other_tables() {
+fn compaction_that_lacked_space_is_repeated_with_more_space_or_other_tables() {
     let (_directory, store) = open(EngineOptions::default());
     let fail_with = |free_bytes| {
         let tables = store.0.tables().number;
-        lock(&store.0.merging).shortage = Some(Shortage { tables, free_bytes });
+        lock(&store.0.compacting).shortage = Some(Shortage { tables, free_bytes });
     };
     fail_with(1 << 60);
-    assert!(matches!(store.merge(), Err(StoreError::DiskFull(_))));
+    assert!(matches!(store.compact(), Err(StoreError::DiskFull(_))));
     write(&store, [1], None);
-    assert!(store.merge().is_ok());
+    assert!(store.compact().is_ok());
     fail_with(0);
-    assert!(store.merge().is_ok());
+    assert!(store.compact().is_ok());
 }
 
 #[test]
-fn files_that_merges_delete_are_not_lost() {
+fn files_that_compactions_delete_are_not_lost() {
     let (_directory, store) = open(EngineOptions::default());
     let mut known = KnownFiles::default();
     std::thread::scope(|scope| {
-        let merges = scope.spawn(|| {
+        let compactions = scope.spawn(|| {
             for _ in 0..40 {
                 write(&store, 0..10, Some(b"v"));
-                while store.merge().expect("no fault") {}
+                while store.compact().expect("no fault") {}
             }
         });
-        while !merges.is_finished() {
+        while !compactions.is_finished() {
             assert_eq!(store.check_files(&mut known), Ok(()));
         }
     });
@@ -238,19 +238,19 @@ fn scan_both_ways(store: &EngineStore, from: u32, to: u32) -> Vec<(u32, u8)> {
 }
 
 #[test]
-fn concurrent_merges_neither_lose_nor_revive_rows_of_deleted_ranges() {
+fn concurrent_compactions_neither_lose_nor_revive_rows_of_deleted_ranges() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let options = EngineOptions { table_bytes: ByteSize(16 << 10), ..Default::default() };
     let mut rng = Rng::new(1);
     let mut model = BTreeMap::new();
     for round in 0..12u8 {
         let store = EngineStore::open(directory.path(), options).expect("an intact store");
-        let merge = || (0..4).for_each(|_| _ = store.merge().expect("no fault"));
+        let compact = || (0..4).for_each(|_| _ = store.compact().expect("no fault"));
         for value in 4 * round..4 * round + 4 {
             let start = rng.below(1_000) as u32;
             let keys = start..start + rng.between(1, 600) as u32;
             std::thread::scope(|scope| {
-                scope.spawn(merge);
+                scope.spawn(compact);
                 if rng.below(2) == 0 {
                     write(&store, keys.clone(), None);
                     model.retain(|key, _| !keys.contains(key));
@@ -268,8 +268,8 @@ fn concurrent_merges_neither_lose_nor_revive_rows_of_deleted_ranges() {
     }
 }
 
-fn merge_all(store: &EngineStore) {
-    assert!((0..1_000).any(|_| !store.merge().expect("no fault")), "merges do not end");
+fn compact_all(store: &EngineStore) {
+    assert!((0..1_000).any(|_| !store.compact().expect("no fault")), "compactions do not end");
 }
 
 /// Writes one run of random keys with empty values.
@@ -293,7 +293,7 @@ fn checkpoint_removes_only_its_own_rows_from_the_cache() {
         store.get(key).expect("no fault");
     }
     write(&store, [1, 2], Some(b"new"));
-    merge_all(&store);
+    compact_all(&store);
     assert_eq!(
         keys.map(|key| store.get_cached(key)),
         [Some(Some("old".into())), None, None, Some(None)]
@@ -307,7 +307,7 @@ fn indexes_in_memory_are_a_small_part_of_keys_of_any_length() {
         let mut rng = Rng::new(1);
         for _ in 0..6 {
             write_random_keys(&store, &mut rng, 500, key_bytes);
-            merge_all(&store);
+            compact_all(&store);
         }
         let index_bytes = store.memory().index_bytes;
         assert!(index_bytes < store.disk_bytes() / 40, "{key_bytes}: {index_bytes}");
@@ -316,17 +316,17 @@ fn indexes_in_memory_are_a_small_part_of_keys_of_any_length() {
 }
 
 #[test]
-fn merge_yields_until_blocks_have_grown() {
+fn compaction_yields_until_blocks_have_grown() {
     let (_directory, store) = open(EngineOptions::default());
     let other_user = store.0.tree();
     let mut rng = Rng::new(1);
     for _ in 0..4 {
         write_random_keys(&store, &mut rng, 100, 4096);
     }
-    assert!(store.merge().expect("yielding is not an error"));
-    assert_eq!(store.0.tables().unmerged_runs, 4);
+    assert!(store.compact().expect("yielding is not an error"));
+    assert_eq!(store.0.tables().uncompacted_runs, 4);
     drop(other_user);
-    merge_all(&store);
+    compact_all(&store);
     assert!(store.memory().index_bytes < store.disk_bytes() / 20);
 }
 
@@ -340,7 +340,7 @@ fn tables_of_very_compressible_rows_do_not_grow_with_the_compression() {
     for _ in 0..4 {
         write(&store, 0..1_000, Some(&[0; 4096]));
     }
-    merge_all(&store);
+    compact_all(&store);
     let rows = store.0.tables().iter().map(|table| table.metadata.item_count).max();
     assert!(matches!(rows, Some(64..256)), "{rows:?}");
 }
@@ -356,16 +356,16 @@ fn search_for_garbage_takes_several_steps_and_rests_until_tables_change() {
     for _ in 0..4 {
         write(&store, 0..count, Some(&[7; 4096]));
     }
-    merge_all(&store);
+    compact_all(&store);
     let full = store.disk_bytes();
     write(&store, [0, 1], None);
-    assert!(store.merge().expect("no fault"));
+    assert!(store.compact().expect("no fault"));
     assert!(store.disk_bytes() > full, "the first step does not reach the deleted tables");
-    merge_all(&store);
+    compact_all(&store);
     assert!(store.disk_bytes() < full);
     write(&store, [1, count], None);
-    merge_all(&store);
+    compact_all(&store);
     let before = read_bytes();
-    merge_all(&store);
+    compact_all(&store);
     assert!(read_bytes() - before < 1_000);
 }

@@ -8,8 +8,8 @@ use std::path::PathBuf;
 
 /// The disk writes each part of this size at once.
 const PART_BYTES: usize = 1 << 20;
-/// The engine does not say which table a row goes to. A checkpoint and a merge write at the same
-/// time, so it is one of the newest few.
+/// The engine does not say which table a row goes to. A checkpoint and a compaction write at the
+/// same time, so it is one of the newest few.
 const NEWEST_TABLES: u64 = 4;
 
 #[derive(Clone, Debug)]

@@ -222,12 +222,12 @@ impl<S: StateStore> StateStore for RecentStore<S> {
         self.engine.has_room(layers.recent.sorted.bytes + layers.written.sorted.bytes + bytes)
     }
 
-    fn merge(&self) -> Result<bool, StoreError> {
-        self.engine.merge()
+    fn compact(&self) -> Result<bool, StoreError> {
+        self.engine.compact()
     }
 
-    fn merge_progress(&self) -> Duration {
-        self.engine.merge_progress()
+    fn compaction_progress(&self) -> Duration {
+        self.engine.compaction_progress()
     }
 
     fn checkpoint_advice(&self) -> CheckpointAdvice {
@@ -242,8 +242,8 @@ impl<S: StateStore> StateStore for RecentStore<S> {
         self.engine.check_files(known)
     }
 
-    fn stop_merging(&self) {
-        self.engine.stop_merging();
+    fn stop_compacting(&self) {
+        self.engine.stop_compacting();
     }
 
     fn is_persist_due(&self) -> bool {

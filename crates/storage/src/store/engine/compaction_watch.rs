@@ -1,4 +1,4 @@
-//! Sees each row of a merge, and ends the merge early if necessary.
+//! Sees each row of a compaction, and ends the compaction early if necessary.
 
 use super::progress::Progress;
 use super::writeback::Writeback;
@@ -7,30 +7,30 @@ use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
-/// A merge ends if less space is free. On a small file system, it is a part of it.
+/// A compaction ends if less space is free. On a small file system, it is a part of it.
 const FREE_BYTES_MIN: u64 = 64 << 20;
 const FREE_PART_MIN: u64 = 32;
 
-/// Shared with the merge in progress.
+/// Shared with the compaction in progress.
 #[derive(Debug, Default)]
-pub(super) struct Merges {
+pub(super) struct Compactions {
     is_stopped: AtomicBool,
-    /// Merges must release the tree, so that its settings can change.
+    /// Compactions must release the tree, so that its settings can change.
     is_yielding: AtomicBool,
     pub(super) progress: Progress,
     /// Set when the tree is open.
     pub(super) writeback: OnceLock<Writeback>,
 }
 
-/// Creates a [`MergeWatch`] for each merge.
-pub(super) struct MergeWatches(pub(super) Arc<Merges>);
+/// Creates a [`CompactionWatch`] for each compaction.
+pub(super) struct CompactionWatches(pub(super) Arc<Compactions>);
 
-struct MergeWatch {
-    merges: Arc<Merges>,
+struct CompactionWatch {
+    compactions: Arc<Compactions>,
     writeback: Writeback,
 }
 
-impl Merges {
+impl Compactions {
     pub(super) fn stop(&self) {
         self.is_stopped.store(true, Relaxed);
     }
@@ -44,24 +44,24 @@ impl Merges {
     }
 }
 
-impl Factory for MergeWatches {
+impl Factory for CompactionWatches {
     fn name(&self) -> &str {
         "merge-watch"
     }
 
     fn make_filter(&self, _context: &Context) -> Box<dyn CompactionFilter> {
-        let writeback = self.0.writeback.get().expect("only an open tree merges").clone();
-        Box::new(MergeWatch { merges: Arc::clone(&self.0), writeback })
+        let writeback = self.0.writeback.get().expect("only an open tree compacts").clone();
+        Box::new(CompactionWatch { compactions: Arc::clone(&self.0), writeback })
     }
 }
 
-impl CompactionFilter for MergeWatch {
+impl CompactionFilter for CompactionWatch {
     fn filter_item(
         &mut self,
         item: ItemAccessor<'_>,
         _context: &Context,
     ) -> lsm_tree::Result<Verdict> {
-        if self.merges.is_stopped() || self.merges.is_yielding.load(Relaxed) {
+        if self.compactions.is_stopped() || self.compactions.is_yielding.load(Relaxed) {
             return Err(io::Error::from(ErrorKind::Interrupted).into());
         }
         let bytes = item.key().len() + item.value()?.len();
