@@ -10,7 +10,7 @@
 //! | `blocked`, `receipt` | also there: waits for elements; recovers the reply of a call |
 //! | `subscribers` | also there: receives published messages and keyspace notifications |
 //! | `host`, `stats` | the interface between an executor and its node |
-//! | `scheduler` | queues calls, runs them in passes, and commits their groups |
+//! | `scheduler` | queues calls, runs them in passes, and commits their batches |
 //! | `fetch`, `reservation` | gets rows from their leaders; keeps other writers away from them |
 //! | `allowance` | limits the memory that calls gain after their admission |
 //! | `sweeper` | deletes the pages of removed collections |

@@ -11,7 +11,7 @@ pub struct Stats {
     /// A call runs again after a conflict, a fetch, or a wait for an undeclared key.
     pub runs: AtomicU64,
     pub passes: AtomicU64,
-    /// Transactions of groups that were sent, including those with only checks.
+    /// Transactions of batches that were sent, including those with only checks.
     pub commits: AtomicU64,
     /// Those of them whose checks failed.
     pub conflicts: AtomicU64,

@@ -78,7 +78,7 @@ impl Scheduler {
     }
 
     pub(super) fn answer(&mut self, mut call: Box<PendingCall>, reply: Result<CallReply, Failure>) {
-        self.queue.leave_lines(&mut call);
+        self.queue.leave_key_queues(&mut call);
         self.arrivals.calls -= 1;
         self.arrivals.bytes -= call.bytes;
         if matches!(reply, Ok(CallReply::Refused(_)) | Err(_)) {

@@ -10,9 +10,9 @@ use flotilla_types::{Instant, Key};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The memory of a key in its call and in a line of its own, without its name.
-const LINE_BYTES: usize = 256;
-/// Further declared keys are found by a run, like undeclared ones. Each would need a line.
+/// The memory of a key in its call and in a queue of its own, without its name.
+const KEY_QUEUE_BYTES: usize = 256;
+/// Further declared keys are found by a run, like undeclared ones. Each would need a queue.
 const DECLARED_KEYS_MAX: usize = 32_768;
 
 pub(super) struct PendingCall {
@@ -33,7 +33,7 @@ pub(super) struct PendingCall {
     /// Its position in the order of arrival.
     pub(super) number: u64,
     /// Whether later calls with its keys wait for it. Meanwhile, `keys` must not change.
-    pub(super) is_in_line: bool,
+    pub(super) is_queued: bool,
     /// The declared keys, sorted. Then the other keys of its last run.
     keys: Vec<Key>,
     declared: usize,
@@ -84,7 +84,7 @@ impl PendingCall {
             last_start: now + time * 8 / 10,
             deadline: now + time * 19 / 20,
             number: 0,
-            is_in_line: false,
+            is_queued: false,
             declared: keys.len(),
             keys,
             has_run: false,
@@ -108,7 +108,7 @@ impl PendingCall {
     }
 
     pub(super) fn note_run(&mut self, used: &[Key]) {
-        assert!(!self.is_in_line, "the queue finds a call by its keys");
+        assert!(!self.is_queued, "the queue finds a call by its keys");
         self.has_run = true;
         self.keys.truncate(self.declared);
         for key in used {
@@ -122,7 +122,7 @@ impl PendingCall {
     pub(super) fn claim_memory(&mut self, other_bytes: usize) -> Result<(), Failure> {
         self.keys.shrink_to(2 * self.keys.len());
         let undeclared = self.keys[self.declared..].iter();
-        let key_bytes: usize = undeclared.map(|key| LINE_BYTES + key.as_bytes().len()).sum();
+        let key_bytes: usize = undeclared.map(|key| KEY_QUEUE_BYTES + key.as_bytes().len()).sum();
         self.claim.resize(key_bytes + self.list_bytes + other_bytes)
     }
 

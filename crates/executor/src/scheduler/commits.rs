@@ -1,4 +1,4 @@
-//! Commits the groups of a pass, and answers or repeats their calls.
+//! Commits the batches of a pass, and answers or repeats their calls.
 //!
 //! | Result | Reaction |
 //! |---|---|
@@ -8,7 +8,7 @@
 //! | a disk is full | likewise, and a call that adds no data may then use the reserve |
 //! | unknown | tells that to the calls that wrote, and runs only the others again |
 
-use super::group::{Group, Member};
+use super::batch::{CommitBatch, Member};
 use super::{Event, Scheduler};
 use crate::client::failure_of;
 use crate::fetch::{self, Fetched};
@@ -20,56 +20,57 @@ use flotilla_types::{
 };
 use std::collections::BTreeSet;
 
-type AfterFetch = fn(Box<Group>, Result<Fetched, Failure>) -> Event;
+type AfterFetch = fn(Box<CommitBatch>, Result<Fetched, Failure>) -> Event;
 
 impl Scheduler {
-    pub(super) fn start_groups(&mut self, members: Vec<Member>, result: Commits) {
-        let mut groups: Vec<Group> = result.commits.into_iter().map(Group::new).collect();
+    pub(super) fn start_batches(&mut self, members: Vec<Member>, result: Commits) {
+        let mut batches: Vec<CommitBatch> =
+            result.commits.into_iter().map(CommitBatch::new).collect();
         for (member, position) in members.into_iter().zip(result.positions) {
-            groups[position].add(member);
+            batches[position].add(member);
         }
-        for group in groups {
-            self.queue.begin_commit(&group.commit.keys);
-            self.group_bytes += group.bytes;
-            self.start_group(Box::new(group));
+        for batch in batches {
+            self.queue.begin_commit(&batch.commit.keys);
+            self.batch_bytes += batch.bytes;
+            self.start_batch(Box::new(batch));
         }
     }
 
-    fn start_group(&mut self, mut group: Box<Group>) {
+    fn start_batch(&mut self, mut batch: Box<CommitBatch>) {
         planted_bug!(self.host, ErrorWithoutChecks, {
-            if group.commit.transaction.is_read_only() && group.has_error() {
-                return self.handle_success(group, &[]);
+            if batch.commit.transaction.is_read_only() && batch.has_error() {
+                return self.handle_success(batch, &[]);
             }
         });
-        if group.commit.transaction.keys().next().is_none() {
-            return self.handle_success(group, &[]);
+        if batch.commit.transaction.keys().next().is_none() {
+            return self.handle_success(batch, &[]);
         }
         let slots = self.host.slots();
-        let shard = slots.shard_of(&group.commit.keys[0]);
-        group.is_local = self.host.leads(shard)
-            && group.commit.transaction.keys().all(|key| slots.shard_of(key) == shard);
-        if !group.is_local
-            && let Some(key) = self.key_without_leader(&group)
+        let shard = slots.shard_of(&batch.commit.keys[0]);
+        batch.is_local = self.host.leads(shard)
+            && batch.commit.transaction.keys().all(|key| slots.shard_of(key) == shard);
+        if !batch.is_local
+            && let Some(key) = self.key_without_leader(&batch)
         {
-            self.wait_for_leader(group, &key);
-        } else if group.commit.guessed.is_empty() {
-            self.send(group);
+            self.wait_for_leader(batch, &key);
+        } else if batch.commit.guessed.is_empty() {
+            self.send(batch);
         } else {
-            self.fetch_guesses(group);
+            self.fetch_guesses(batch);
         }
     }
 
     /// A call waits only once. Afterwards, the router has the last word.
-    fn key_without_leader(&self, group: &Group) -> Option<Key> {
+    fn key_without_leader(&self, batch: &CommitBatch) -> Option<Key> {
         let mut has_leader = self.leader_test();
-        let key = group.commit.keys.iter().find(|key| !has_leader(key))?;
-        let mut calls = group.members.iter().map(|member| &member.call);
+        let key = batch.commit.keys.iter().find(|key| !has_leader(key))?;
+        let mut calls = batch.members.iter().map(|member| &member.call);
         calls.any(|call| !call.has_awaited_leader && call.keys().contains(key)).then(|| key.clone())
     }
 
     /// The calls with the key wait for a read of it. The others run again without them.
-    fn wait_for_leader(&mut self, group: Box<Group>, key: &Key) {
-        for Member { mut call, .. } in self.end_group(group) {
+    fn wait_for_leader(&mut self, batch: Box<CommitBatch>, key: &Key) {
+        for Member { mut call, .. } in self.end_batch(batch) {
             if call.keys().contains(key) {
                 call.has_awaited_leader = true;
                 self.fetch_keys(call, vec![key.clone()]);
@@ -80,67 +81,71 @@ impl Scheduler {
     }
 
     /// Also fetches the declared keys that a wrong guess may have kept the calls from reading.
-    fn fetch_guesses(&mut self, group: Box<Group>) {
-        let calls = group.members.iter().map(|member| &member.call);
+    fn fetch_guesses(&mut self, batch: Box<CommitBatch>) {
+        let calls = batch.members.iter().map(|member| &member.call);
         let mut keys: BTreeSet<Key> = calls.flat_map(|call| call.keys()).cloned().collect();
         let machine = self.host.machine();
         let mut has_leader = self.leader_test();
         keys.retain(|key| machine.clock(key).is_none() && has_leader(key));
         drop(machine);
-        for key in &group.commit.keys {
+        for key in &batch.commit.keys {
             keys.remove(key);
         }
-        keys.extend(group.commit.guessed.iter().cloned());
-        self.fetch_for(group, keys, Event::GuessesFetched);
+        keys.extend(batch.commit.guessed.iter().cloned());
+        self.fetch_for(batch, keys, Event::GuessesFetched);
     }
 
-    pub(super) fn handle_guesses(&mut self, group: Box<Group>, rows: Result<Fetched, Failure>) {
+    pub(super) fn handle_guesses(
+        &mut self,
+        batch: Box<CommitBatch>,
+        rows: Result<Fetched, Failure>,
+    ) {
         match rows {
-            Ok(rows) if group.commit.guessed.iter().all(|key| rows.get(key).is_none()) => {
+            Ok(rows) if batch.commit.guessed.iter().all(|key| rows.get(key).is_none()) => {
                 drop(self.keep(rows));
-                self.send(group);
+                self.send(batch);
             }
-            rows => self.repeat_with(group, rows),
+            rows => self.repeat_with(batch, rows),
         }
     }
 
-    fn send(&mut self, mut group: Box<Group>) {
+    fn send(&mut self, mut batch: Box<CommitBatch>) {
         stats::add(&self.stats.commits, 1);
-        let reply = group.send(&*self.host);
-        self.spawn(async move { Event::Committed(group, reply.await) });
+        let reply = batch.send(&*self.host);
+        self.spawn(async move { Event::Committed(batch, reply.await) });
     }
 
-    pub(super) fn handle_committed(&mut self, group: Box<Group>, reply: Reply) {
+    pub(super) fn handle_committed(&mut self, batch: Box<CommitBatch>, reply: Reply) {
         match reply {
             Reply::Transaction(result) if result.succeeded => {
-                self.handle_success(group, &result.results);
+                self.handle_success(batch, &result.results);
             }
             Reply::Written(
                 result @ (MutationResult::Put { .. } | MutationResult::Deleted { .. }),
             ) => {
-                self.handle_success(group, &[OperationResult::Written(result)]);
+                self.handle_success(batch, &[OperationResult::Written(result)]);
             }
             Reply::Transaction(_) | Reply::Written(MutationResult::ConditionFailed { .. }) => {
                 stats::add(&self.stats.conflicts, 1);
-                let keys = group.checks().iter().map(|check| check.key.clone()).collect();
-                self.fetch_for(group, keys, Event::ConflictFetched);
+                let keys = batch.checks().iter().map(|check| check.key.clone()).collect();
+                self.fetch_for(batch, keys, Event::ConflictFetched);
             }
-            other => self.handle_failure(group, &failure_of(other)),
+            other => self.handle_failure(batch, &failure_of(other)),
         }
     }
 
-    fn handle_success(&mut self, mut group: Box<Group>, results: &[OperationResult]) {
-        group.set_versions(results);
+    fn handle_success(&mut self, mut batch: Box<CommitBatch>, results: &[OperationResult]) {
+        batch.set_versions(results);
         let mut deadlines = results.iter().filter_map(|result| match result {
             OperationResult::Written(_) => None,
             OperationResult::Head(head) => Some(head.expires_at),
             _ => Some(None),
         });
-        for written in std::mem::take(&mut group.commit.written) {
+        for written in std::mem::take(&mut batch.commit.written) {
             let version = written.version(results);
             let Written { key, row, old_version, .. } = written;
             self.contention.note_write(&key, version);
-            if group.is_local {
+            if batch.is_local {
                 self.cache.remove(&key);
                 continue;
             }
@@ -152,38 +157,38 @@ impl Scheduler {
             let version = version.or(old_version).unwrap_or_default();
             self.cache.add_committed(&key, stored, version, self.host.now());
         }
-        for Member { call, reply, .. } in self.end_group(group) {
+        for Member { call, reply, .. } in self.end_batch(batch) {
             self.answer(call, Ok(reply));
         }
     }
 
     pub(super) fn handle_conflict(
         &mut self,
-        mut group: Box<Group>,
+        mut batch: Box<CommitBatch>,
         rows: Result<Fetched, Failure>,
     ) {
         if let Ok(rows) = &rows {
-            for Check { key, expected } in group.checks() {
+            for Check { key, expected } in batch.checks() {
                 let version = rows.get(key).map(|stored| stored.head.version);
                 if *expected != version.map_or(Expected::Exists(false), Expected::Version) {
                     self.contention.note_conflict(key, version, self.host.now());
                 }
             }
         }
-        for member in &mut group.members {
+        for member in &mut batch.members {
             member.call.conflicts += 1;
         }
-        self.repeat_with(group, rows);
+        self.repeat_with(batch, rows);
     }
 
-    fn handle_failure(&mut self, group: Box<Group>, failure: &Failure) {
+    fn handle_failure(&mut self, batch: Box<CommitBatch>, failure: &Failure) {
         let may_use_reserve = failure.reason == FailureReason::DiskFull
-            && !group.commit.adds_data
-            && !group.members[0].call.is_alone;
-        let may_pass_alone = group.members.len() > 1 || may_use_reserve;
+            && !batch.commit.adds_data
+            && !batch.members[0].call.is_alone;
+        let may_pass_alone = batch.members.len() > 1 || may_use_reserve;
         // To avoid a deadlock, the holder of a reservation does not wait for every lock.
-        let has_yielded = group.was_reserved && failure.reason == FailureReason::Locked;
-        for member in self.end_group(group) {
+        let has_yielded = batch.was_reserved && failure.reason == FailureReason::Locked;
+        for member in self.end_batch(batch) {
             let has_written = member.has_written();
             let mut call = member.call;
             planted_bug!(self.host, UnknownCommitRunAgain, {
@@ -207,31 +212,31 @@ impl Scheduler {
         }
     }
 
-    fn fetch_for(&mut self, group: Box<Group>, keys: BTreeSet<Key>, event: AfterFetch) {
+    fn fetch_for(&mut self, batch: Box<CommitBatch>, keys: BTreeSet<Key>, event: AfterFetch) {
         stats::add(&self.stats.fetches, 1);
         let host = self.host.clone();
         let bytes_max = self.options.limits.read_bytes_max;
         let mut claim = self.allowance.claim();
         self.spawn(async move {
-            let rows = fetch::rows(&*host, keys, bytes_max, &mut claim, group.deadline).await;
-            event(group, rows)
+            let rows = fetch::rows(&*host, keys, bytes_max, &mut claim, batch.deadline).await;
+            event(batch, rows)
         });
     }
 
-    fn repeat_with(&mut self, group: Box<Group>, rows: Result<Fetched, Failure>) {
+    fn repeat_with(&mut self, batch: Box<CommitBatch>, rows: Result<Fetched, Failure>) {
         let lease = match rows.and_then(|rows| self.keep(rows)) {
             Ok(lease) => lease,
-            Err(failure) => return self.handle_failure(group, &failure),
+            Err(failure) => return self.handle_failure(batch, &failure),
         };
-        for Member { mut call, .. } in self.end_group(group) {
+        for Member { mut call, .. } in self.end_batch(batch) {
             call.leases.push(lease.clone());
             self.run_again(call);
         }
     }
 
-    fn end_group(&mut self, group: Box<Group>) -> Vec<Member> {
-        self.queue.end_commit(&group.commit.keys);
-        self.group_bytes -= group.bytes;
-        group.members
+    fn end_batch(&mut self, batch: Box<CommitBatch>) -> Vec<Member> {
+        self.queue.end_commit(&batch.commit.keys);
+        self.batch_bytes -= batch.bytes;
+        batch.members
     }
 }

@@ -26,8 +26,8 @@ impl Scheduler {
         let slots = host.slots();
         let mut known = BTreeMap::new();
         move |key| {
-            let group = slots.shard_of(key).group();
-            *known.entry(group).or_insert_with(|| host.route_of(group).is_some())
+            let batch = slots.shard_of(key).batch();
+            *known.entry(batch).or_insert_with(|| host.route_of(batch).is_some())
         }
     }
 
@@ -46,7 +46,7 @@ impl Scheduler {
             wanted.pages.keys().chain(heads).chain(&wanted.guessed).cloned().collect();
         // It waits alone for an election, so that its other keys stay usable.
         if !keys.iter().all(self.leader_test()) {
-            self.queue.leave_lines(&mut call);
+            self.queue.leave_key_queues(&mut call);
             call.reservation = None;
         }
         stats::add(&self.stats.fetches, 1);

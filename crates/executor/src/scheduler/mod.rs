@@ -1,4 +1,4 @@
-//! Queues calls, runs them in passes, and commits their groups.
+//! Queues calls, runs them in passes, and commits their batches.
 //!
 //! One future owns all state. Requests to the node are tasks, and each ends with an [`Event`].
 //!
@@ -12,15 +12,15 @@
 //! 1. Only checks decide. Leadership, the cache and reservations affect speed, never results.
 //! 2. No reply leaves a run before its checks have held.
 //! 3. A call that may have written never runs again.
-#![allow(clippy::boxed_local, reason = "calls and groups move often, so they stay in boxes")]
+#![allow(clippy::boxed_local, reason = "calls and batches move often, so they stay in boxes")]
 
 mod arrivals;
+mod batch;
 mod cache;
 mod call;
 mod commits;
 mod contention;
 mod fetches;
-mod group;
 mod passes;
 mod queue;
 mod reserving;
@@ -36,6 +36,7 @@ use crate::reservation::Reservation;
 use crate::sweeper::sweep;
 use crate::{Host, Options, Stats, stats};
 use arrivals::Arrivals;
+use batch::CommitBatch;
 use cache::Cache;
 use call::PendingCall;
 use contention::Contention;
@@ -49,7 +50,6 @@ use futures_util::StreamExt;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use futures_util::task::AtomicWaker;
-use group::Group;
 use queue::Queue;
 use slow::SlowLane;
 use std::cell::RefCell;
@@ -87,8 +87,8 @@ struct Scheduler {
     slow: SlowLane,
     cache: Cache,
     contention: Contention,
-    /// The memory of the groups in flight.
-    group_bytes: usize,
+    /// The memory of the batches in flight.
+    batch_bytes: usize,
     /// The earliest time of the next run, in microseconds.
     next_micros: u64,
     has_timer: bool,
@@ -102,9 +102,9 @@ enum Event {
     Reserved(Box<PendingCall>, Reservation, Fetched),
     Supplied(Box<PendingCall>, Result<Supply, Failure>),
     RanSlowly(Box<SlowResult>),
-    GuessesFetched(Box<Group>, Result<Fetched, Failure>),
-    Committed(Box<Group>, Reply),
-    ConflictFetched(Box<Group>, Result<Fetched, Failure>),
+    GuessesFetched(Box<CommitBatch>, Result<Fetched, Failure>),
+    Committed(Box<CommitBatch>, Reply),
+    ConflictFetched(Box<CommitBatch>, Result<Fetched, Failure>),
 }
 
 impl Executor {
@@ -146,7 +146,7 @@ impl Scheduler {
             slow: SlowLane::default(),
             cache: Cache::new(options.cache_bytes_max),
             contention: Contention::default(),
-            group_bytes: 0,
+            batch_bytes: 0,
             next_micros: 0,
             has_timer: false,
         }
@@ -174,11 +174,11 @@ impl Scheduler {
     }
 
     fn can_run(&self) -> bool {
-        self.queue.has_ready() && self.has_room_for_groups()
+        self.queue.has_ready() && self.has_room_for_batches()
     }
 
-    fn has_room_for_groups(&self) -> bool {
-        self.group_bytes <= self.options.waiting_bytes_max
+    fn has_room_for_batches(&self) -> bool {
+        self.batch_bytes <= self.options.waiting_bytes_max
     }
 
     fn handle_events(&mut self, cx: &mut Context) {
@@ -192,9 +192,9 @@ impl Scheduler {
                 Event::Reserved(call, held, rows) => self.handle_reserved(call, held, rows),
                 Event::Supplied(call, supply) => self.handle_supplied(call, supply),
                 Event::RanSlowly(result) => self.handle_slow_result(*result),
-                Event::GuessesFetched(group, rows) => self.handle_guesses(group, rows),
-                Event::Committed(group, reply) => self.handle_committed(group, reply),
-                Event::ConflictFetched(group, rows) => self.handle_conflict(group, rows),
+                Event::GuessesFetched(batch, rows) => self.handle_guesses(batch, rows),
+                Event::Committed(batch, reply) => self.handle_committed(batch, reply),
+                Event::ConflictFetched(batch, rows) => self.handle_conflict(batch, rows),
             }
         }
     }

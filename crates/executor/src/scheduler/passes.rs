@@ -1,7 +1,7 @@
 //! Runs the calls that are ready in one pass.
 
+use super::batch::Member;
 use super::cache::Rows;
-use super::group::Member;
 use super::{PendingCall, Scheduler};
 use crate::stats;
 use flotilla_commands::{Attempt, CallReply, Delay, Environment, Machine, Pass};
@@ -40,7 +40,7 @@ impl Scheduler {
         let machine = &*host.machine();
         let mut pass = Pass::new(Environment { machine, scripts: &scripts, limits: &limits });
         let taken = self.fill(&mut pass, machine);
-        self.start_groups(taken.completed, pass.finish());
+        self.start_batches(taken.completed, pass.finish());
         for (call, delay) in taken.postponed {
             match delay {
                 Some(delay) => self.handle_delay(call, delay),
@@ -62,7 +62,7 @@ impl Scheduler {
                 self.queue.put_back(call);
                 break;
             } else if self.lacks_reservation(&call, &taken.reserved) {
-                self.queue.enter_lines(&mut call);
+                self.queue.enter_key_queues(&mut call);
                 taken.postponed.push((call, None));
             } else if call.overruns > 0 {
                 self.run_slowly(call);
@@ -103,7 +103,7 @@ impl Scheduler {
             time_max: QUICK_TIME,
             is_repeated: call.has_run,
         });
-        self.queue.leave_lines(&mut call);
+        self.queue.leave_key_queues(&mut call);
         call.note_run(pass.last_keys());
         match result {
             Ok(reply) => {
@@ -113,13 +113,13 @@ impl Scheduler {
                 taken.completed.push(Member { call, reply, position: taken.completed.len() });
             }
             Err(delay) => {
-                self.queue.enter_lines(&mut call);
+                self.queue.enter_key_queues(&mut call);
                 taken.postponed.push((call, Some(delay)));
             }
         }
     }
 
-    /// The call is in line.
+    /// The call is in the queues of its keys.
     pub(super) fn handle_delay(&mut self, mut call: Box<PendingCall>, delay: Delay) {
         match delay {
             Delay::Busy => self.run_again(call),

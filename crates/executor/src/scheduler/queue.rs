@@ -1,8 +1,8 @@
 //! Decides which calls may run.
 //!
-//! A call waits while one of its keys has a commit in flight, or an earlier call in line. All lines
-//! are in the order of arrival, so there is neither deadlock nor starvation. A waiting call is
-//! looked at again only when it becomes the first of a free key.
+//! A call waits while one of its keys has a commit in flight, or an earlier call in its queue. All
+//! queues are in the order of arrival, so there is neither deadlock nor starvation. A waiting call
+//! is looked at again only when it becomes the first of a free key.
 
 use super::PendingCall;
 use flotilla_types::{Instant, Key};
@@ -13,13 +13,13 @@ pub(super) struct Queue {
     /// Calls that may be able to run, by number.
     ready: BTreeMap<u64, Box<PendingCall>>,
     blocked: BTreeMap<u64, Box<PendingCall>>,
-    /// Only keys with commits or calls have a line.
-    lines: BTreeMap<Key, Line>,
+    /// Only keys with commits or calls have a queue.
+    key_queues: BTreeMap<Key, KeyQueue>,
     last_number: u64,
 }
 
 #[derive(Default)]
-struct Line {
+struct KeyQueue {
     commits: u32,
     /// Includes calls that are away for a fetch, a reservation or a slow run.
     calls: BTreeSet<u64>,
@@ -57,7 +57,7 @@ impl Queue {
             }
             // The commit that it waits for may be waiting for this reservation.
             call.reservation = None;
-            self.enter_lines(&mut call);
+            self.enter_key_queues(&mut call);
             self.blocked.insert(number, call);
         }
     }
@@ -75,8 +75,8 @@ impl Queue {
 
     /// Whether the call with this number must wait for the key.
     pub(super) fn is_busy(&self, key: &Key, number: u64) -> bool {
-        let Some(line) = self.lines.get(key) else { return false };
-        line.commits > 0 || line.calls.first().is_some_and(|first| *first < number)
+        let Some(queue) = self.key_queues.get(key) else { return false };
+        queue.commits > 0 || queue.calls.first().is_some_and(|first| *first < number)
     }
 
     /// The first calls that wait for a key of `call`.
@@ -85,26 +85,26 @@ impl Queue {
         call: &PendingCall,
         count_max: usize,
     ) -> impl Iterator<Item = &PendingCall> {
-        let lines = call.keys().iter().filter_map(|key| self.lines.get(key));
+        let queues = call.keys().iter().filter_map(|key| self.key_queues.get(key));
         let numbers: BTreeSet<_> =
-            lines.flat_map(|line| line.calls.iter().take(count_max)).collect();
+            queues.flat_map(|queue| queue.calls.iter().take(count_max)).collect();
         numbers.into_iter().filter_map(|number| Some(&**self.blocked.get(number)?)).take(count_max)
     }
 
     /// Makes later calls with its keys wait for it.
-    pub(super) fn enter_lines(&mut self, call: &mut PendingCall) {
-        if !std::mem::replace(&mut call.is_in_line, true) {
+    pub(super) fn enter_key_queues(&mut self, call: &mut PendingCall) {
+        if !std::mem::replace(&mut call.is_queued, true) {
             for key in call.keys() {
-                self.lines.entry(key.clone()).or_default().calls.insert(call.number);
+                self.key_queues.entry(key.clone()).or_default().calls.insert(call.number);
             }
         }
     }
 
-    pub(super) fn leave_lines(&mut self, call: &mut PendingCall) {
-        if std::mem::take(&mut call.is_in_line) {
+    pub(super) fn leave_key_queues(&mut self, call: &mut PendingCall) {
+        if std::mem::take(&mut call.is_queued) {
             for key in call.keys() {
-                self.shorten(key, |line| {
-                    line.calls.remove(&call.number);
+                self.shorten(key, |queue| {
+                    queue.calls.remove(&call.number);
                 });
             }
         }
@@ -112,26 +112,26 @@ impl Queue {
 
     pub(super) fn begin_commit(&mut self, keys: &[Key]) {
         for key in keys {
-            self.lines.entry(key.clone()).or_default().commits += 1;
+            self.key_queues.entry(key.clone()).or_default().commits += 1;
         }
     }
 
     pub(super) fn end_commit(&mut self, keys: &[Key]) {
         for key in keys {
-            self.shorten(key, |line| line.commits -= 1);
+            self.shorten(key, |queue| queue.commits -= 1);
         }
     }
 
-    /// Changes a line, and wakes its first call if the key is free.
-    fn shorten(&mut self, key: &Key, change: impl FnOnce(&mut Line)) {
-        let line = self.lines.get_mut(key).expect("a key in use has a line");
-        change(line);
-        if line.commits > 0 {
+    /// Changes a queue, and wakes its first call if the key is free.
+    fn shorten(&mut self, key: &Key, change: impl FnOnce(&mut KeyQueue)) {
+        let queue = self.key_queues.get_mut(key).expect("a key in use has a queue");
+        change(queue);
+        if queue.commits > 0 {
             return;
         }
-        match line.calls.first() {
+        match queue.calls.first() {
             Some(first) => self.ready.extend(self.blocked.remove_entry(first)),
-            None => drop(self.lines.remove(key)),
+            None => drop(self.key_queues.remove(key)),
         }
     }
 }

@@ -29,7 +29,7 @@ impl Scheduler {
         call.keys().iter().filter(move |key| wants_all || self.contention.is_contended(key))
     }
 
-    /// The call is in line, so later ones wait for it.
+    /// The call is in the queues of its keys, so later ones wait for it.
     pub(super) fn reserve(&mut self, mut call: Box<PendingCall>) {
         let mut keys: BTreeSet<Key> = self.contended_keys(&call).cloned().collect();
         for follower in self.queue.followers(&call, FOLLOWERS_MAX) {

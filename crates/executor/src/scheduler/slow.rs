@@ -2,8 +2,8 @@
 //!
 //! Each run has ten times the time of the last, up to the limit of a call. Shorter runs go first.
 
+use super::batch::Member;
 use super::cache::{Cache, Rows};
-use super::group::Member;
 use super::passes::QUICK_TIME;
 use super::{Event, PendingCall, Scheduler};
 use crate::stats;
@@ -78,13 +78,13 @@ impl SlowRun {
 
 impl Scheduler {
     pub(super) fn run_slowly(&mut self, mut call: Box<PendingCall>) {
-        self.queue.enter_lines(&mut call);
+        self.queue.enter_key_queues(&mut call);
         self.slow.waiting.insert((call.overruns, call.number), call);
     }
 
     /// Starts the next run, unless the thread is busy or its commit would have no room.
     pub(super) fn start_slow_run(&mut self) {
-        if self.slow.is_running || !self.has_room_for_groups() {
+        if self.slow.is_running || !self.has_room_for_batches() {
             return;
         }
         let Some((_, call)) = self.slow.waiting.pop_first() else { return };
@@ -115,12 +115,12 @@ impl Scheduler {
         if self.host.now() >= call.deadline {
             return self.answer_late(call);
         }
-        self.queue.leave_lines(&mut call);
+        self.queue.leave_key_queues(&mut call);
         call.note_run(&run.keys);
         match run.result {
-            Ok(reply) => self.start_groups(vec![Member { call, reply, position: 0 }], run.commits),
+            Ok(reply) => self.start_batches(vec![Member { call, reply, position: 0 }], run.commits),
             Err(delay) => {
-                self.queue.enter_lines(&mut call);
+                self.queue.enter_key_queues(&mut call);
                 self.handle_delay(call, delay);
             }
         }

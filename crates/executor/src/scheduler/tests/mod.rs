@@ -198,7 +198,7 @@ fn calls_beyond_the_limits_are_refused() {
     let ids: Vec<_> = (0..=10_000).map(|_| rig.submit("INCR a")).collect();
     assert_eq!(rig.failure(ids[10_000]).reason, FailureReason::Overloaded);
     assert_eq!(rig.value(ids[9_999]), Integer(10_000));
-    assert_eq!(count(&rig.stats.commits), 10, "a group has at most 1,000 calls");
+    assert_eq!(count(&rig.stats.commits), 10, "a batch has at most 1,000 calls");
 }
 
 #[test]

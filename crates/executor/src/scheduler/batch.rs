@@ -11,10 +11,10 @@ use flotilla_types::{
     Transaction, planted_bug,
 };
 
-/// The memory of a key's line, check and operation, which a commit does not count.
+/// The memory of a key's queue, check and operation, which a commit does not count.
 const KEY_BYTES: usize = 512;
 
-pub(super) struct Group {
+pub(super) struct CommitBatch {
     pub(super) members: Vec<Member>,
     pub(super) commit: Commit,
     /// Its memory, with the replies.
@@ -41,11 +41,11 @@ impl Member {
     }
 }
 
-impl Group {
-    pub(super) fn new(commit: Commit) -> Group {
+impl CommitBatch {
+    pub(super) fn new(commit: Commit) -> CommitBatch {
         let members = Vec::with_capacity(1);
         let bytes = commit.bytes + commit.keys.len() * KEY_BYTES;
-        Group {
+        CommitBatch {
             members,
             commit,
             bytes,
@@ -71,7 +71,7 @@ impl Group {
         })
     }
 
-    /// Unless the group is local, the results end with the head of each written row that has a
+    /// Unless the batch is local, the results end with the head of each written row that has a
     /// deadline. Only its shard knows that exactly.
     pub(super) fn send(&mut self, node: &dyn Gateway) -> Pending<Reply> {
         let timeout = self.deadline - node.now();
