@@ -18,7 +18,7 @@ pub(crate) struct Allowance {
 }
 
 /// Counts until it is dropped.
-pub(crate) struct Claim {
+pub(crate) struct Permit {
     allowance: Allowance,
     bytes: usize,
 }
@@ -32,17 +32,17 @@ impl Allowance {
         self.used.get()
     }
 
-    pub(crate) fn claim(&self) -> Claim {
-        Claim { allowance: self.clone(), bytes: 0 }
+    pub(crate) fn permit(&self) -> Permit {
+        Permit { allowance: self.clone(), bytes: 0 }
     }
 }
 
-impl Claim {
+impl Permit {
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// One claim may exceed the allowance while the others have little, so any valid call can end.
+    /// One permit may exceed the allowance while the others have little, so any valid call can end.
     pub(crate) fn resize(&mut self, bytes: usize) -> Result<(), Failure> {
         let Allowance { used, bytes_max } = &self.allowance;
         let others = used.get() - self.bytes;
@@ -56,7 +56,7 @@ impl Claim {
     }
 }
 
-impl Drop for Claim {
+impl Drop for Permit {
     fn drop(&mut self) {
         self.allowance.used.set(self.allowance.used() - self.bytes);
     }

@@ -1,6 +1,6 @@
 //! Reads rows and lists of keys from their leaders.
 
-use crate::allowance::Claim;
+use crate::allowance::Permit;
 use crate::client::failure_of;
 use flotilla_commands::{KeyList, KeyQuery, limit_text};
 use flotilla_feed::Gateway;
@@ -87,15 +87,15 @@ pub(crate) async fn rows_at_once(
 }
 
 /// Like [`rows_at_once`], but it splits a read whose result is too large for a transaction.
-/// `claim` grows by the rows that it holds while it waits for more.
+/// `permit` grows by the rows that it holds while it waits for more.
 pub(crate) async fn rows(
     node: &dyn Gateway,
     keys: BTreeSet<Key>,
     bytes_max: usize,
-    claim: &mut Claim,
+    permit: &mut Permit,
     deadline: Instant,
 ) -> Result<Fetched, Failure> {
-    let claimed = claim.bytes();
+    let held_bytes = permit.bytes();
     let keys = Vec::from_iter(keys);
     let mut fetched = Fetched::default();
     let mut parts = vec![&keys[..]];
@@ -103,7 +103,7 @@ pub(crate) async fn rows(
         if fetched.bytes > bytes_max {
             return Err(too_large(bytes_max));
         }
-        claim.resize(claimed + fetched.bytes)?;
+        permit.resize(held_bytes + fetched.bytes)?;
         match rows_at_once(node, part, deadline).await {
             Ok(rows) => {
                 for (key, stored) in part.iter().zip(rows) {
@@ -120,15 +120,15 @@ pub(crate) async fn rows(
     Ok(fetched)
 }
 
-/// Returns the matching keys and their memory, by which `claim` grows.
+/// Returns the matching keys and their memory, by which `permit` grows.
 pub(crate) async fn list(
     node: &dyn Gateway,
     query: KeyQuery,
     bytes_max: usize,
-    claim: &mut Claim,
+    permit: &mut Permit,
     deadline: Instant,
 ) -> Result<(KeyList, usize), Failure> {
-    let claimed = claim.bytes();
+    let held_bytes = permit.bytes();
     let mut keys = Vec::new();
     let mut bytes = QUERY_BYTES;
     let mut rest = Some(query.pattern.range().in_space(query.space));
@@ -141,7 +141,7 @@ pub(crate) async fn list(
         if bytes > bytes_max {
             return Err(too_large(bytes_max));
         }
-        claim.resize(claimed + bytes)?;
+        permit.resize(held_bytes + bytes)?;
         rest = page.rest;
     }
     Ok((KeyList::new(query, keys), bytes))

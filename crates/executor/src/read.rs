@@ -180,8 +180,8 @@ impl Snapshot<'_> {
             self.check_held(held_max)?;
         }
         let bytes_max = self.limits.read_bytes_max.min(held_max);
-        let claim = &mut Allowance::new(bytes_max).claim();
-        let fetched = fetch::rows(self.node, rest, bytes_max, claim, self.deadline).await?;
+        let permit = &mut Allowance::new(bytes_max).permit();
+        let fetched = fetch::rows(self.node, rest, bytes_max, permit, self.deadline).await?;
         for (key, stored) in fetched.rows {
             self.add_page(&key, stored, wanted);
         }

@@ -1,6 +1,6 @@
 //! Converts between replies and Lua values, by the rules of Redis.
 
-use crate::vm::{Index, Item, Lua, Reservation, Result, TOP, truncate};
+use crate::vm::{Index, Item, Lua, Permit, Result, TOP, truncate};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value, format_double};
 
@@ -112,12 +112,12 @@ fn push_pairs<'v>(
 /// Pops the result of a script.
 pub(crate) fn pop(lua: &mut Lua) -> Result<Value> {
     let protocol = lua.settings().protocol;
-    Conversion { memory: lua.reservation(), protocol }.pop(lua, 0)
+    Conversion { memory: lua.permit(), protocol }.pop(lua, 0)
 }
 
 struct Conversion<'a> {
     /// A small table can contain another one many times, so the reply counts as memory.
-    memory: Reservation<'a>,
+    memory: Permit<'a>,
     protocol: Protocol,
 }
 

@@ -45,7 +45,7 @@ impl Scheduler {
             stats::add(&self.stats.scripts, 1);
         }
         let seed = self.rng.next_u64();
-        let call = PendingCall::new(&job, request, seed, self.allowance.claim(), self.host.now());
+        let call = PendingCall::new(&job, request, seed, self.allowance.permit(), self.host.now());
         self.arrivals.calls += 1;
         self.arrivals.bytes += call.bytes;
         if call.request.waited_ms.is_none() {

@@ -13,9 +13,9 @@ const KEEP_TIME: Duration = Duration::from_secs(1);
 /// A healthy follower has applied a commit after this time.
 const FOLLOWER_LAG: Duration = Duration::from_millis(250);
 
-/// Fetched rows stay in the cache while a call has their lease, so that its next run finds them.
+/// Fetched rows stay in the cache while a call has their pin, so that its next run finds them.
 #[derive(Clone, Default)]
-pub(super) struct Lease(Arc<()>);
+pub(super) struct CachePin(Arc<()>);
 
 /// The second thread shares it.
 #[derive(Clone)]
@@ -24,7 +24,7 @@ pub(super) struct Cache(Arc<Mutex<Content>>);
 struct Content {
     rows: BTreeMap<Key, Cached>,
     bytes: usize,
-    /// Only rows with a lease may exceed it.
+    /// Only rows with a pin may exceed it.
     bytes_max: usize,
     /// The time of the last tick.
     now: Instant,
@@ -35,7 +35,7 @@ struct Cached {
     /// The last version that the key is known to have had, also if it is absent now.
     version: Version,
     since: Instant,
-    lease: Weak<()>,
+    pin: Weak<()>,
 }
 
 /// The [`Source`] of one run.
@@ -57,7 +57,7 @@ impl Cache {
         self.lock().bytes
     }
 
-    /// Drops the rows without a lease if the cache is full. Returns the bytes beyond its limit.
+    /// Drops the rows without a pin if the cache is full. Returns the bytes beyond its limit.
     pub(super) fn make_room(&self) -> usize {
         let mut content = self.lock();
         if content.bytes > content.bytes_max {
@@ -73,17 +73,15 @@ impl Cache {
         fetched.bytes.saturating_sub(fetched.rows.keys().filter_map(old_bytes).sum())
     }
 
-    pub(super) fn add_fetched(&self, fetched: Fetched, now: Instant) -> Lease {
-        let lease = Lease::default();
+    pub(super) fn add_fetched(&self, fetched: Fetched, now: Instant) -> CachePin {
+        let pin = CachePin::default();
         let mut content = self.lock();
         for (key, stored) in fetched.rows {
             let version = stored.as_ref().map_or(Version(0), |stored| stored.head.version);
-            content.insert(
-                &key,
-                Cached { stored, version, since: now, lease: Arc::downgrade(&lease.0) },
-            );
+            content
+                .insert(&key, Cached { stored, version, since: now, pin: Arc::downgrade(&pin.0) });
         }
-        lease
+        pin
     }
 
     /// `version` is the new one of a put, or the one that a delete has removed.
@@ -99,7 +97,7 @@ impl Cache {
             return content.remove(key);
         }
         let stored = stored.map(unshared);
-        content.insert(key, Cached { stored, version, since: now, lease: Weak::new() });
+        content.insert(key, Cached { stored, version, since: now, pin: Weak::new() });
     }
 
     pub(super) fn remove(&self, key: &Key) {
@@ -140,15 +138,15 @@ impl Content {
     }
 
     fn evict(&mut self, is_old: impl Fn(&Cached) -> bool) {
-        for (key, old) in self.rows.extract_if(.., |_, row| is_old(row) && !row.is_leased()) {
+        for (key, old) in self.rows.extract_if(.., |_, row| is_old(row) && !row.is_pinned()) {
             self.bytes -= row_bytes(&key, old.stored.as_ref());
         }
     }
 }
 
 impl Cached {
-    fn is_leased(&self) -> bool {
-        self.lease.strong_count() > 0
+    fn is_pinned(&self) -> bool {
+        self.pin.strong_count() > 0
     }
 
     /// An absent key has no version to compare. A row that was just fetched then wins, so calls
@@ -156,7 +154,7 @@ impl Cached {
     fn is_newer(&self, local: &LocalRow, now: Instant) -> bool {
         match (&self.stored, &local.stored) {
             (Some(_), Some(stored)) => self.version > stored.head.version,
-            _ if self.is_leased() => true,
+            _ if self.is_pinned() => true,
             (_, Some(stored)) => self.version >= stored.head.version,
             // A prepared transaction raises the shard's version before it writes its rows.
             (_, None) => self.version > local.version || now - self.since < FOLLOWER_LAG,

@@ -1,7 +1,7 @@
 //! A call from its arrival to its answer.
 
-use super::cache::Lease;
-use crate::allowance::Claim;
+use super::cache::CachePin;
+use crate::allowance::Permit;
 use crate::reservation::Reservation;
 use flotilla_commands::{CallRequest, KeyList};
 use flotilla_node::CallJob;
@@ -23,7 +23,7 @@ pub(super) struct PendingCall {
     /// The memory that it was admitted with.
     pub(super) bytes: usize,
     /// The memory that it has gained since.
-    pub(super) claim: Claim,
+    pub(super) permit: Permit,
     /// From then on, one conflict is enough to reserve all its keys.
     pub(super) urgent_at: Instant,
     /// No run starts later, so that its commit has time.
@@ -50,7 +50,7 @@ pub(super) struct PendingCall {
     /// The keys that its last reservation was asked for.
     pub(super) reserved_keys: BTreeSet<Key>,
     /// Keeps the rows that were fetched for it in the cache.
-    pub(super) leases: Vec<Lease>,
+    pub(super) pins: Vec<CachePin>,
     pub(super) lists: Vec<Arc<KeyList>>,
     pub(super) list_bytes: usize,
     /// The memory of its fetched pages and lists.
@@ -62,7 +62,7 @@ impl PendingCall {
         job: &CallJob,
         request: CallRequest,
         seed: u64,
-        claim: Claim,
+        permit: Permit,
         now: Instant,
     ) -> PendingCall {
         let mut keys: Vec<Key> = request.keys().collect();
@@ -79,7 +79,7 @@ impl PendingCall {
             bytes: 2 * size_of::<PendingCall>()
                 + job.body.len()
                 + (words + keys.len()) * size_of::<Key>(),
-            claim,
+            permit,
             urgent_at: now + time * 2 / 10,
             last_start: now + time * 8 / 10,
             deadline: now + time * 19 / 20,
@@ -95,7 +95,7 @@ impl PendingCall {
             needs_supply: false,
             reservation: None,
             reserved_keys: BTreeSet::new(),
-            leases: Vec::new(),
+            pins: Vec::new(),
             lists: Vec::new(),
             list_bytes: 0,
             fetched_bytes: 0,
@@ -119,11 +119,11 @@ impl PendingCall {
     }
 
     /// Counts what it holds until its next run, with `other_bytes` for the rows that it asks for.
-    pub(super) fn claim_memory(&mut self, other_bytes: usize) -> Result<(), Failure> {
+    pub(super) fn resize_permit(&mut self, other_bytes: usize) -> Result<(), Failure> {
         self.keys.shrink_to(2 * self.keys.len());
         let undeclared = self.keys[self.declared..].iter();
         let key_bytes: usize = undeclared.map(|key| KEY_QUEUE_BYTES + key.as_bytes().len()).sum();
-        self.claim.resize(key_bytes + self.list_bytes + other_bytes)
+        self.permit.resize(key_bytes + self.list_bytes + other_bytes)
     }
 
     pub(super) fn is_late(&self, now: Instant) -> bool {

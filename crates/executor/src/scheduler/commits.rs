@@ -216,20 +216,20 @@ impl Scheduler {
         stats::add(&self.stats.fetches, 1);
         let host = self.host.clone();
         let bytes_max = self.options.limits.read_bytes_max;
-        let mut claim = self.allowance.claim();
+        let mut permit = self.allowance.permit();
         self.spawn(async move {
-            let rows = fetch::rows(&*host, keys, bytes_max, &mut claim, batch.deadline).await;
+            let rows = fetch::rows(&*host, keys, bytes_max, &mut permit, batch.deadline).await;
             event(batch, rows)
         });
     }
 
     fn repeat_with(&mut self, batch: Box<CommitBatch>, rows: Result<Fetched, Failure>) {
-        let lease = match rows.and_then(|rows| self.keep(rows)) {
-            Ok(lease) => lease,
+        let pin = match rows.and_then(|rows| self.keep(rows)) {
+            Ok(pin) => pin,
             Err(failure) => return self.handle_failure(batch, &failure),
         };
         for Member { mut call, .. } in self.end_batch(batch) {
-            call.leases.push(lease.clone());
+            call.pins.push(pin.clone());
             self.run_again(call);
         }
     }

@@ -1,8 +1,8 @@
 //! Fetches the rows that one call needs before it runs again.
 
-use super::cache::Lease;
+use super::cache::CachePin;
 use super::{Event, PendingCall, Scheduler};
-use crate::allowance::{Claim, too_many_large_calls};
+use crate::allowance::{Permit, too_many_large_calls};
 use crate::fetch::{self, Fetched};
 use crate::stats;
 use flotilla_commands::{KeyList, Wanted, WantedHead, damage_text};
@@ -37,7 +37,7 @@ impl Scheduler {
     }
 
     pub(super) fn fetch_wanted(&mut self, mut call: Box<PendingCall>, wanted: Wanted) {
-        if let Err(failure) = call.claim_memory(wanted.pages.len() * fetch::ROW_BYTES) {
+        if let Err(failure) = call.resize_permit(wanted.pages.len() * fetch::ROW_BYTES) {
             return self.answer(call, Err(failure));
         }
         call.needs_supply = !wanted.pages.is_empty() || wanted.query.is_some();
@@ -54,7 +54,7 @@ impl Scheduler {
         let bytes_max = self.options.limits.read_bytes_max;
         self.spawn(async move {
             let supply =
-                supply(&*host, wanted, keys, bytes_max, &mut call.claim, call.deadline).await;
+                supply(&*host, wanted, keys, bytes_max, &mut call.permit, call.deadline).await;
             Event::Supplied(call, supply)
         });
     }
@@ -92,12 +92,12 @@ impl Scheduler {
         if call.fetched_bytes > self.options.limits.read_bytes_max {
             return Err(fetch::too_large(self.options.limits.read_bytes_max));
         }
-        call.leases.push(self.keep(supply.rows)?);
+        call.pins.push(self.keep(supply.rows)?);
         Ok(())
     }
 
     /// Puts fetched rows into the cache. It can exceed its limit by the reads of one call.
-    pub(super) fn keep(&mut self, rows: Fetched) -> Result<Lease, Failure> {
+    pub(super) fn keep(&mut self, rows: Fetched) -> Result<CachePin, Failure> {
         let excess = self.cache.make_room();
         if excess > 0
             && let growth @ 1.. = self.cache.growth_by(&rows)
@@ -114,14 +114,14 @@ async fn supply(
     mut wanted: Wanted,
     keys: BTreeSet<Key>,
     bytes_max: usize,
-    claim: &mut Claim,
+    permit: &mut Permit,
     deadline: Instant,
 ) -> Result<Supply, Failure> {
     let list = match wanted.query.take() {
-        Some(query) => Some(fetch::list(node, query, bytes_max, claim, deadline).await?),
+        Some(query) => Some(fetch::list(node, query, bytes_max, permit, deadline).await?),
         None => None,
     };
-    Ok(Supply { wanted, rows: fetch::rows(node, keys, bytes_max, claim, deadline).await?, list })
+    Ok(Supply { wanted, rows: fetch::rows(node, keys, bytes_max, permit, deadline).await?, list })
 }
 
 impl Supply {

@@ -136,7 +136,7 @@ impl Scheduler {
 
     /// Queues a call whose run had no effect, if there is memory for the keys that it has found.
     pub(super) fn run_again(&mut self, mut call: Box<PendingCall>) {
-        match call.claim_memory(0) {
+        match call.resize_permit(0) {
             Ok(()) => self.queue.put_back(call),
             Err(failure) => self.answer(call, Err(failure)),
         }

@@ -64,7 +64,7 @@ impl Scheduler {
         for (key, stored) in &rows.rows {
             self.contention.note_read(key, stored.as_ref().map(|stored| stored.head.version), now);
         }
-        call.leases.extend(self.keep(rows).ok());
+        call.pins.extend(self.keep(rows).ok());
         call.reservation = Some(held);
         self.queue.put_back(call);
     }

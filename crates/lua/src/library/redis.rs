@@ -65,7 +65,7 @@ fn words(lua: &mut Lua) -> Result<Vec<Bytes>> {
         return Err(raise(lua, "Please specify at least one argument for this call"));
     }
     let mut words = Vec::with_capacity(count as usize);
-    let mut memory = lua.reservation();
+    let mut memory = lua.permit();
     for position in 1..=count {
         words.push(match lua.argument(position) {
             Item::String(bytes) => {

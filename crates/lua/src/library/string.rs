@@ -30,7 +30,7 @@ fn rep(lua: &mut Lua) -> Result<usize> {
     if text.is_empty() {
         return one(lua.push_string(""));
     }
-    let mut memory = lua.reservation();
+    let mut memory = lua.permit();
     memory.grow(lua, text.len().saturating_mul(count))?;
     one(lua.push_string(text.repeat(count)))
 }
@@ -191,7 +191,7 @@ fn substitute(
     out: &mut Buffer,
 ) -> Result<()> {
     // The script's code can begin more matches, so this one counts while it waits.
-    let mut memory = lua.reservation();
+    let mut memory = lua.permit();
     memory.grow(lua, matcher.bytes())?;
     if lua.argument(3) == Item::Function {
         lua.push_again(3)?;

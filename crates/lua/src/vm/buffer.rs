@@ -1,17 +1,17 @@
 //! Builds a string within the memory limit of a script.
 
-use super::{Lua, Reservation, Result};
+use super::{Lua, Permit, Result};
 
 const CAPACITY_MIN: usize = 128;
 
 pub(crate) struct Buffer<'a> {
     bytes: Vec<u8>,
-    reservation: Reservation<'a>,
+    permit: Permit<'a>,
 }
 
 impl<'a> Buffer<'a> {
     pub(crate) fn new(lua: &Lua<'a>) -> Buffer<'a> {
-        Buffer { bytes: Vec::new(), reservation: lua.reservation() }
+        Buffer { bytes: Vec::new(), permit: lua.permit() }
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
@@ -28,7 +28,7 @@ impl<'a> Buffer<'a> {
         let free = self.bytes.capacity() - self.bytes.len();
         if more > free {
             let growth = (more - free).max(self.bytes.capacity() / 2).max(CAPACITY_MIN);
-            self.reservation.grow(lua, growth)?;
+            self.permit.grow(lua, growth)?;
             self.bytes.reserve_exact(free + growth);
         }
         lua.charge(1)?;

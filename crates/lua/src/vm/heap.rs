@@ -19,7 +19,7 @@ const LARGE_BYTES: usize = 64 << 10;
 #[derive(Default)]
 pub(super) struct Heap {
     pub(super) bytes_max: usize,
-    /// Includes the reservations of Rust code.
+    /// Includes the permits of Rust code.
     pub(super) bytes: Cell<usize>,
     /// Lua 5.1 cannot collect when an allocation fails. So the hook collects above this size.
     pub(super) collect_at: Cell<usize>,

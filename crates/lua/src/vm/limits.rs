@@ -16,7 +16,7 @@ const READ_BYTES_PER_CHECK: usize = 128 << 20;
 const FUNCTION_SLOTS_MAX: Index = 250;
 
 /// Memory of Rust values. It counts towards the script's limit until this is dropped.
-pub(crate) struct Reservation<'a> {
+pub(crate) struct Permit<'a> {
     heap: &'a Heap,
     bytes: usize,
 }
@@ -80,8 +80,8 @@ impl<'a> Lua<'a> {
         Error::Final
     }
 
-    pub(crate) fn reservation(&self) -> Reservation<'a> {
-        Reservation { heap: self.heap, bytes: 0 }
+    pub(crate) fn permit(&self) -> Permit<'a> {
+        Permit { heap: self.heap, bytes: 0 }
     }
 
     pub(crate) fn require_running(&self) -> Result<()> {
@@ -129,7 +129,7 @@ impl<'a> Lua<'a> {
     }
 }
 
-impl Reservation<'_> {
+impl Permit<'_> {
     pub(crate) fn grow(&mut self, lua: &Lua, bytes: usize) -> Result<()> {
         lua.require_room(bytes)?;
         self.bytes += bytes;
@@ -138,7 +138,7 @@ impl Reservation<'_> {
     }
 }
 
-impl Drop for Reservation<'_> {
+impl Drop for Permit<'_> {
     fn drop(&mut self) {
         self.heap.bytes.set(self.heap.bytes.get() - self.bytes);
     }

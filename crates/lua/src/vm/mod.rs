@@ -21,7 +21,7 @@ mod tables;
 
 pub(crate) use arguments::truncate;
 pub(crate) use buffer::Buffer;
-pub(crate) use limits::Reservation;
+pub(crate) use limits::Permit;
 pub(crate) use stack::{Index, Item, Lua, Register, TOP};
 pub(crate) use state::State;
 

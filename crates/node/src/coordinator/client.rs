@@ -1,6 +1,6 @@
 //! The transaction of a client: split into a part for each shard, with the results merged again.
 
-use super::space::{Reservation, result_bytes_max};
+use super::space::{Permit, result_bytes_max};
 use crate::memory::MemoryBudget;
 use crate::protocol::call::Privileges;
 use crate::protocol::request::{Failure, FailureReason, Reply};
@@ -38,7 +38,7 @@ pub(super) struct Client {
     /// The most bytes of values that each part has reported for one branch.
     needs: Vec<Option<usize>>,
     pub(super) has_grown: bool,
-    pub(super) reservation: Option<Reservation>,
+    pub(super) permit: Option<Permit>,
     /// It waits for space until then.
     pub(super) start_by: Instant,
 }
@@ -121,7 +121,7 @@ impl Client {
             may_be_repeated: false,
             pauses: 0,
             has_grown: false,
-            reservation: None,
+            permit: None,
             start_by: cx.now.instant + (waiter.expires - cx.now.instant) * 3 / 4,
         }
     }
@@ -227,7 +227,7 @@ impl Client {
         }
         self.space = space_of(&self.parts);
         self.has_grown = true;
-        self.reservation = None;
+        self.permit = None;
         Ok(())
     }
 
@@ -249,10 +249,10 @@ impl Client {
 
     pub(super) fn answer(self, mut reply: Reply, turn: &mut Turn) {
         if self.has_grown
-            && let Some(reservation) = self.reservation
+            && let Some(permit) = self.permit
             && let Reply::Transaction(result) = &mut reply
         {
-            reservation.pass_to(&mut result.results);
+            permit.pass_to(&mut result.results);
         }
         turn.answer(self.waiter.to, reply);
     }

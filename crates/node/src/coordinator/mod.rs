@@ -79,7 +79,7 @@ struct Queued {
 }
 
 fn needs_space(client: &Client) -> bool {
-    client.space > 0 && client.reservation.is_none()
+    client.space > 0 && client.permit.is_none()
 }
 
 fn send(task: u64, participant: usize, request: Request, expires: Instant, turn: &mut Turn) {
@@ -389,7 +389,7 @@ impl Coordinator {
             }
             _ => return client.fail(failure, turn),
         };
-        client.reservation = None;
+        client.permit = None;
         self.parked.push(Parked { client, not_before, failure });
         turn.stats.transaction_retries += 1;
     }

@@ -55,7 +55,7 @@ impl Read {
     }
 
     /// Returns the reply to act on. `NeedsSpace` is held back until the round is complete, so that
-    /// the next try knows all sizes, and no values arrive after their reservation has ended.
+    /// the next try knows all sizes, and no values arrive after their permit has ended.
     pub(super) fn collect_sizes(&mut self, participant: usize, reply: Reply) -> Option<Reply> {
         self.client.note_size(participant, &reply);
         match reply {

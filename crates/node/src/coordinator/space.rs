@@ -72,7 +72,7 @@ struct Counts {
 
 /// Space for a running transaction. Dropping it frees the space.
 #[derive(Debug)]
-pub(super) struct Reservation {
+pub(super) struct Permit {
     counts: Arc<Counts>,
     bytes: usize,
 }
@@ -93,7 +93,7 @@ impl Space {
         pool.waiting.push_back(client);
     }
 
-    /// The next client that can start, with its reservation.
+    /// The next client that can start, with its permit.
     pub(super) fn pop(&mut self, memory: &MemoryBudget) -> Option<Client> {
         self.first
             .pop(FIRST.within(memory))
@@ -129,12 +129,12 @@ impl Pool {
         })?;
         self.counts.reserved.fetch_add(client.space, Relaxed);
         let counts = Arc::clone(&self.counts);
-        client.reservation = Some(Reservation { counts, bytes: client.space });
+        client.permit = Some(Permit { counts, bytes: client.space });
         Some(client)
     }
 }
 
-impl Reservation {
+impl Permit {
     pub(super) fn pass_to(self, results: &mut [OperationResult]) {
         for result in results {
             if let OperationResult::Value { value, .. } = result {
@@ -146,7 +146,7 @@ impl Reservation {
     }
 }
 
-impl Drop for Reservation {
+impl Drop for Permit {
     fn drop(&mut self) {
         self.counts.reserved.fetch_sub(self.bytes, Relaxed);
     }

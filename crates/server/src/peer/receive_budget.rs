@@ -15,34 +15,34 @@ use tokio::task::JoinSet;
 /// More messages would only make a turn of the loop longer.
 const TURN_BYTES_MAX: usize = 4 << 20;
 /// In a cluster of three nodes, no main connection waits for the other one.
-const LEASES_MIN: usize = 2;
-const LEASES_MAX: usize = 1024;
+const PERMITS_MIN: usize = 2;
+const PERMITS_MAX: usize = 1024;
 /// Heartbeats wait behind a large message. So a frozen or slow peer must not hold up the others
 /// for longer, although its message then takes additional memory.
-pub(super) const LEASE_TIME: Duration = Duration::from_millis(200);
+pub(super) const PERMIT_TIME: Duration = Duration::from_millis(200);
 
 pub(super) struct ReceiveBudget {
     /// Messages that were passed to the loop since its last turn.
     turn_bytes: AtomicUsize,
     turn_bytes_max: usize,
     turn_ended: Notify,
-    leases: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     buffer_bytes: AtomicUsize,
 }
 
-/// The right to assemble a large message. It ends when it is dropped, or after [`LEASE_TIME`].
-pub(super) struct Lease {
+/// The right to assemble a large message. It ends when it is dropped, or after [`PERMIT_TIME`].
+pub(super) struct Permit {
     _holder: JoinSet<()>,
 }
 
 impl ReceiveBudget {
     pub(super) fn new(bytes_max: usize) -> ReceiveBudget {
-        let leases = (bytes_max / VALUE_BYTES_DEFAULT_MAX).clamp(LEASES_MIN, LEASES_MAX);
+        let permits = (bytes_max / VALUE_BYTES_DEFAULT_MAX).clamp(PERMITS_MIN, PERMITS_MAX);
         ReceiveBudget {
             turn_bytes: AtomicUsize::new(0),
             turn_bytes_max: (bytes_max / 2).min(TURN_BYTES_MAX),
             turn_ended: Notify::new(),
-            leases: Arc::new(Semaphore::new(leases)),
+            permits: Arc::new(Semaphore::new(permits)),
             buffer_bytes: AtomicUsize::new(0),
         }
     }
@@ -62,15 +62,15 @@ impl ReceiveBudget {
         }
     }
 
-    /// Connections get leases in the order of their calls.
-    pub(super) async fn lease(&self) -> Lease {
-        let permit = Arc::clone(&self.leases).acquire_owned().await;
+    /// Connections get permits in the order of their calls.
+    pub(super) async fn permit(&self) -> Permit {
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
         let mut holder = JoinSet::new();
         holder.spawn(async move {
-            tokio::time::sleep(LEASE_TIME).await;
+            tokio::time::sleep(PERMIT_TIME).await;
             drop(permit);
         });
-        Lease { _holder: holder }
+        Permit { _holder: holder }
     }
 
     pub(super) fn buffer_bytes(&self) -> usize {

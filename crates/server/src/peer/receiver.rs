@@ -1,7 +1,7 @@
 //! Reads, decrypts and decodes the messages of one open connection, on the thread of its peer.
 
 use super::frame::{FRAME_BYTES_MAX, FrameError, FrameReader};
-use super::receive_budget::{Lease, ReceiveBudget};
+use super::receive_budget::{Permit, ReceiveBudget};
 use super::remote::Remote;
 use super::socket::{self, Traffic};
 use bytes::BytesMut;
@@ -25,8 +25,8 @@ const BUFFER_BYTES_MAX: usize = 64 << 10;
 const BUFFER_READS: usize = 8;
 /// Bytes that a connection reads before it yields to others.
 const READ_TURN_BYTES: usize = 1 << 20;
-/// A connection needs a lease to receive more of one message.
-const UNLEASED_BYTES_MAX: usize = FRAME_BYTES_MAX;
+/// A connection needs a permit to receive more of one message.
+const BYTES_WITHOUT_PERMIT_MAX: usize = FRAME_BYTES_MAX;
 /// How often the buffer shrinks. A connection that is silent for a whole interval is quiet. The
 /// keepalive of a busy connection would have ended it by then if it were broken.
 pub(super) const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -51,7 +51,7 @@ pub(super) struct Receiver {
     decoder: Decoder,
     gate: Arc<Gate>,
     budget: Arc<ReceiveBudget>,
-    lease: Option<Lease>,
+    permit: Option<Permit>,
     traffic: Traffic,
     /// Whether bytes have arrived since the last idle check.
     has_read: bool,
@@ -107,7 +107,7 @@ impl Receiver {
             decoder: Decoder::default(),
             gate,
             budget,
-            lease: None,
+            permit: None,
             traffic: Traffic::Busy,
             has_read: true,
             undelivered_bytes: 0,
@@ -136,7 +136,7 @@ impl Receiver {
             let Some(bytes) = bytes else { return Ok(()) };
             self.note_read(bytes)?;
             self.deliver().await;
-            self.update_lease().await;
+            self.update_permit().await;
             turn_bytes += bytes;
             if turn_bytes >= READ_TURN_BYTES {
                 turn_bytes = 0;
@@ -194,12 +194,12 @@ impl Receiver {
         }
     }
 
-    async fn update_lease(&mut self) {
+    async fn update_permit(&mut self) {
         if std::mem::take(&mut self.decoder.has_assembled) {
-            self.lease = None;
+            self.permit = None;
         }
-        if self.lease.is_none() && self.decoder.frames.parts_bytes() > UNLEASED_BYTES_MAX {
-            self.lease = Some(self.budget.lease().await);
+        if self.permit.is_none() && self.decoder.frames.parts_bytes() > BYTES_WITHOUT_PERMIT_MAX {
+            self.permit = Some(self.budget.permit().await);
         }
     }
 

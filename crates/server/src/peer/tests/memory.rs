@@ -3,7 +3,7 @@
 use super::*;
 use flotilla_types::Tag;
 use frame::FrameWriter;
-use receive_budget::LEASE_TIME;
+use receive_budget::PERMIT_TIME;
 use receiver::{BUFFER_BYTES_MIN, Gate, IDLE_CHECK_INTERVAL, Receiver};
 use send_budget::{Account, OVERDRAFTS_MAX};
 use socket2::SockRef;
@@ -155,17 +155,17 @@ fn receiver_waits_for_the_turn_of_a_busy_loop() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn frozen_peers_delay_a_large_message_only_until_their_leases_end() {
+async fn frozen_peers_delay_a_large_message_only_until_their_permits_end() {
     let budget = ReceiveBudget::new(MIB);
     let start = tokio::time::Instant::now();
-    let _frozen = budget.lease().await;
+    let _frozen = budget.permit().await;
     for _ in 0..10 {
-        drop(budget.lease().await);
+        drop(budget.permit().await);
     }
-    let _also_frozen = budget.lease().await;
+    let _also_frozen = budget.permit().await;
     assert_eq!(start.elapsed(), Duration::ZERO);
-    budget.lease().await;
-    assert_eq!(start.elapsed(), LEASE_TIME);
+    budget.permit().await;
+    assert_eq!(start.elapsed(), PERMIT_TIME);
 }
 
 #[tokio::test]
