@@ -24,7 +24,7 @@ fn control() -> ControlState {
 
 /// The disks of a machine, and the steps of its starts.
 #[derive(Default)]
-struct Machine {
+struct TestDisks {
     log: SimulatedDisk,
     has_store: bool,
     /// The result of each attempt to open the store; an empty store if the list is empty.
@@ -32,7 +32,7 @@ struct Machine {
     steps: Vec<&'static str>,
 }
 
-impl Machine {
+impl TestDisks {
     fn open_log(&self) -> (RaftLog<SimulatedDisk>, Recovered) {
         RaftLog::open(self.log.clone(), LogOptions::default()).expect("the disk works")
     }
@@ -150,40 +150,40 @@ fn identity_round_trips() {
 
 #[test]
 fn first_node_creates_cluster_and_restarts() {
-    let mut machine = Machine::default();
-    let data = machine.run(options(1, CREATE)).expect("it starts");
-    assert_eq!(machine.steps, ["write log", "write log", "open store", "run"]);
+    let mut disks = TestDisks::default();
+    let data = disks.run(options(1, CREATE)).expect("it starts");
+    assert_eq!(disks.steps, ["write log", "write log", "open store", "run"]);
     assert_eq!(
         (data.start, data.identity.node, data.recovered.replicas.len()),
         (StartKind::CreatedCluster, NodeId(1), 5)
     );
-    let again = machine.run(options(2, CREATE)).expect("it starts");
-    assert_eq!(machine.steps, ["open store", "run"]);
+    let again = disks.run(options(2, CREATE)).expect("it starts");
+    assert_eq!(disks.steps, ["open store", "run"]);
     assert_eq!((again.start, again.identity), (StartKind::Restarted, data.identity));
 }
 
 /// Damage to the batch that creates the cluster must not hide the identity.
 #[test]
 fn identity_has_a_batch_before_new_cluster() {
-    let mut machine = Machine::default();
-    machine.start(options(1, CREATE), 1).expect("no step fails");
-    let recovered = machine.open_log().1;
+    let mut disks = TestDisks::default();
+    disks.start(options(1, CREATE), 1).expect("no step fails");
+    let recovered = disks.open_log().1;
     assert_eq!(
         recovered.identity,
         Some(Identity::new(NodeId(1), "node-000001".to_owned()).encode())
     );
     assert!(recovered.replicas.is_empty());
-    assert_eq!(machine.run(options(2, CREATE)).expect("it starts").identity.node, NodeId(1));
+    assert_eq!(disks.run(options(2, CREATE)).expect("it starts").identity.node, NodeId(1));
 }
 
 #[test]
 fn interrupted_join_continues_with_same_id() {
     for steps_max in 0..=5 {
-        let mut machine = Machine::default();
-        machine.start(options(2, JOIN), steps_max).expect("no step fails");
+        let mut disks = TestDisks::default();
+        disks.start(options(2, JOIN), steps_max).expect("no step fails");
         let expected = ["write log", "join", "write log", "open store", "run"];
-        assert_eq!(machine.steps, expected[..steps_max]);
-        let data = machine.run(options(3, JOIN)).expect("it starts");
+        assert_eq!(disks.steps, expected[..steps_max]);
+        let data = disks.run(options(3, JOIN)).expect("it starts");
         let id_is_known = steps_max > 0;
         assert_eq!(
             data.identity.node,
@@ -200,26 +200,26 @@ fn interrupted_join_continues_with_same_id() {
 
 #[test]
 fn name_can_change_only_before_join() {
-    let mut machine = Machine::default();
+    let mut disks = TestDisks::default();
     let named = |name: &str| BootOptions { name: Some(name.to_owned()), ..options(2, JOIN) };
-    machine.start(named("a"), 2).expect("no step fails");
-    assert_eq!(machine.run(named("b")).expect("it starts").identity.name, "b");
-    assert_eq!(machine.steps, ["write log", "join", "write log", "open store", "run"]);
+    disks.start(named("a"), 2).expect("no step fails");
+    assert_eq!(disks.run(named("b")).expect("it starts").identity.name, "b");
+    assert_eq!(disks.steps, ["write log", "join", "write log", "open store", "run"]);
     assert_eq!(
-        machine.run(named("c")),
+        disks.run(named("c")),
         Err(BootError::OtherName { recorded: "b".to_owned(), given: "c".to_owned() })
     );
-    assert_eq!(machine.run(options(2, JOIN)).expect("it starts").identity.name, "b");
+    assert_eq!(disks.run(options(2, JOIN)).expect("it starts").identity.name, "b");
 }
 
 #[test]
 fn damaged_store_is_discarded_if_log_or_other_nodes_have_its_data() {
-    let mut machine = Machine::default();
-    machine.run(options(1, CREATE)).expect("it starts");
-    machine.stores = vec![Err("a block".to_owned()), Err("a list".to_owned())];
-    machine.run(options(1, CREATE)).expect("the log can rebuild all replicas");
+    let mut disks = TestDisks::default();
+    disks.run(options(1, CREATE)).expect("it starts");
+    disks.stores = vec![Err("a block".to_owned()), Err("a list".to_owned())];
+    disks.run(options(1, CREATE)).expect("the log can rebuild all replicas");
     assert_eq!(
-        machine.steps,
+        disks.steps,
         ["open store", "open damaged store", "discard store", "open store", "run"]
     );
 
@@ -264,16 +264,16 @@ fn damaged_store_may_have_replicas_that_log_lost() {
 
 #[test]
 fn hidden_cluster_is_read_from_store() {
-    let mut machine = Machine { has_store: true, ..Machine::default() };
-    assert_eq!(machine.run(options(1, CREATE)), Err(BootError::NoLog));
-    machine.write_log(&new_identity(&Identity::new(NodeId(1), "n1".to_owned())));
-    assert_eq!(machine.run(options(1, CREATE)), Err(BootError::UnknownCluster));
-    assert_eq!(machine.steps, ["open store"]);
+    let mut disks = TestDisks { has_store: true, ..TestDisks::default() };
+    assert_eq!(disks.run(options(1, CREATE)), Err(BootError::NoLog));
+    disks.write_log(&new_identity(&Identity::new(NodeId(1), "n1".to_owned())));
+    assert_eq!(disks.run(options(1, CREATE)), Err(BootError::UnknownCluster));
+    assert_eq!(disks.steps, ["open store"]);
     let state = ReplicaState { control: Some(Arc::new(control())), ..stored(&[1]) };
-    machine.stores =
+    disks.stores =
         vec![Ok([(ReplicaKey { group: GroupId::CONTROL, ..replica(0) }, Ok(state))].into())];
-    let data = machine.run(options(1, CREATE)).expect("it starts");
-    assert_eq!(machine.steps, ["open store", "write log", "run"]);
+    let data = disks.run(options(1, CREATE)).expect("it starts");
+    assert_eq!(disks.steps, ["open store", "write log", "run"]);
     assert_eq!(
         (data.start, data.identity.cluster, data.stored.len()),
         (StartKind::Restarted, Some(CLUSTER), 1)

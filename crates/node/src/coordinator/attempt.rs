@@ -5,7 +5,7 @@
 
 use super::client::Client;
 use super::decision::{Answer, decide};
-use super::key_queue::Place;
+use super::key_queue::QueuePosition;
 use super::send;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{
@@ -32,7 +32,7 @@ pub(super) struct Attempt {
     participants: Vec<Participant>,
     decision: Option<Decision>,
     client: Option<Client>,
-    place: Option<Place>,
+    place: Option<QueuePosition>,
     /// The first reply that refused a prepare.
     refusal: Option<Reply>,
     /// A participant has answered its prepare without preparing, so no node can have committed.
@@ -78,7 +78,7 @@ impl Attempt {
     pub(super) fn new(
         id: TransactionId,
         groups: Vec<GroupId>,
-        client: Option<(Client, Place)>,
+        client: Option<(Client, QueuePosition)>,
         now: Instant,
     ) -> Attempt {
         let (client, place) = client.unzip();
@@ -302,7 +302,7 @@ impl Attempt {
     }
 
     /// The client's place in the queues of its keys, once the client has left this attempt.
-    pub(super) fn take_place(&mut self) -> Option<Place> {
+    pub(super) fn take_place(&mut self) -> Option<QueuePosition> {
         if self.client.is_some() { None } else { self.place.take() }
     }
 

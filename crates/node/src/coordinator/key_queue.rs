@@ -13,7 +13,7 @@ const RUNNING_MAX: usize = 4;
 /// The position of a transaction in the queues of all its keys. Return it with [`KeyQueue::leave`].
 #[derive(Debug)]
 #[must_use]
-pub(super) struct Place {
+pub(super) struct QueuePosition {
     number: u64,
     /// Keys with the same hash share a queue.
     hashes: Vec<u64>,
@@ -34,7 +34,7 @@ pub(super) struct KeyQueue<T> {
 #[derive(Debug)]
 struct Waiting<T> {
     item: T,
-    place: Place,
+    place: QueuePosition,
     busy_keys: usize,
 }
 
@@ -55,25 +55,25 @@ impl<T> KeyQueue<T> {
     }
 
     /// Takes the last place in the queue of each key.
-    pub(super) fn join<'a>(&mut self, keys: impl Iterator<Item = &'a Key>) -> Place {
+    pub(super) fn join<'a>(&mut self, keys: impl Iterator<Item = &'a Key>) -> QueuePosition {
         self.last_number += 1;
         let number = self.last_number;
         let mut hashes: Vec<u64> = keys.map(|key| xxh3_64(key.as_bytes())).collect();
         hashes.retain(|hash| self.places.insert((*hash, number)));
-        Place { number, hashes }
+        QueuePosition { number, hashes }
     }
 
-    pub(super) fn may_run(&self, place: &Place) -> bool {
+    pub(super) fn may_run(&self, place: &QueuePosition) -> bool {
         self.busy_keys(place) == 0
     }
 
     /// Stores the item of a place that may not run yet.
-    pub(super) fn wait(&mut self, item: T, place: Place) {
+    pub(super) fn wait(&mut self, item: T, place: QueuePosition) {
         let busy_keys = self.busy_keys(&place);
         self.waiting.insert(place.number, Waiting { item, place, busy_keys });
     }
 
-    pub(super) fn leave(&mut self, place: Place) {
+    pub(super) fn leave(&mut self, place: QueuePosition) {
         self.ready.remove(&place.number);
         for hash in place.hashes {
             if let Some(next) = self.first_waiting(hash)
@@ -90,7 +90,7 @@ impl<T> KeyQueue<T> {
     }
 
     /// The oldest item that may run now.
-    pub(super) fn pop(&mut self) -> Option<(T, Place)> {
+    pub(super) fn pop(&mut self) -> Option<(T, QueuePosition)> {
         let waiting = self.waiting.remove(&self.ready.pop_first()?)?;
         Some((waiting.item, waiting.place))
     }
@@ -111,7 +111,7 @@ impl<T> KeyQueue<T> {
         Some(*number)
     }
 
-    fn busy_keys(&self, place: &Place) -> usize {
+    fn busy_keys(&self, place: &QueuePosition) -> usize {
         let first_of_each = place.hashes.iter().filter_map(|hash| self.first_waiting(*hash));
         first_of_each.filter(|first| *first <= place.number).count()
     }

@@ -24,7 +24,7 @@ use crate::turn::{Context, FollowUp, Turn};
 use attempt::{Attempt, RESOLVE_TIMEOUT};
 use client::Client;
 use flotilla_types::{GroupId, Instant, Transaction, planted_bug};
-use key_queue::{KeyQueue, Place};
+use key_queue::{KeyQueue, QueuePosition};
 use read::{Progress, Read};
 use space::Space;
 pub use space::returned_bytes_max;
@@ -165,7 +165,13 @@ impl Coordinator {
         }
     }
 
-    fn start_attempt(&mut self, client: Client, place: Place, cx: &Context, turn: &mut Turn) {
+    fn start_attempt(
+        &mut self,
+        client: Client,
+        place: QueuePosition,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         self.last_number += 1;
         let id = TransactionId { coordinator: cx.me, run: self.run, number: self.last_number };
         let attempt =
@@ -174,7 +180,7 @@ impl Coordinator {
     }
 
     /// Starts a client that has a place. It keeps the place, unless it must wait for space.
-    fn resume(&mut self, client: Client, place: Place, cx: &Context, turn: &mut Turn) {
+    fn resume(&mut self, client: Client, place: QueuePosition, cx: &Context, turn: &mut Turn) {
         if needs_space(&client) {
             self.key_queue.leave(place);
             self.space.push(client);

@@ -28,7 +28,7 @@ use flotilla_types::{
     ClusterId, GroupId, Instant, MemberStep, MembershipChange, NodeId, ReplicaId, Rng, Slots,
 };
 use migrations::Weights;
-use shard::{MachineView, Shard};
+use shard::{FleetView, Shard};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ pub struct FleetSize {
 }
 
 #[derive(Debug)]
-struct Machine {
+struct ModelNode {
     up: bool,
     /// The step in which it started or stopped. A node that has just started still lags.
     since: u64,
@@ -70,7 +70,7 @@ pub struct Fleet {
     now: u64,
     state: ControlState,
     shards: BTreeMap<GroupId, Shard>,
-    machines: BTreeMap<NodeId, Machine>,
+    machines: BTreeMap<NodeId, ModelNode>,
     /// The last desired states of each group, and the step of each change.
     records: BTreeMap<GroupId, VecDeque<(u64, GroupRecord)>>,
     limits: PlanLimits,
@@ -137,7 +137,7 @@ impl Fleet {
         };
         fleet
             .machines
-            .insert(NodeId(1), Machine { up: true, since: 0, lag: 0, epoch: 0, report: None });
+            .insert(NodeId(1), ModelNode { up: true, since: 0, lag: 0, epoch: 0, report: None });
         fleet
     }
 
@@ -160,7 +160,7 @@ impl Fleet {
     }
 
     fn elect(&mut self) {
-        let machines = MachineView { machines: &self.machines, now: self.now };
+        let machines = FleetView { machines: &self.machines, now: self.now };
         for shard in self.shards.values_mut() {
             shard.elect(&machines, &mut self.rng);
         }
@@ -300,7 +300,7 @@ impl Fleet {
         for group in groups {
             let Some(leader) = self.shards[&group].leader_node() else { continue };
             let record = self.known_record(group, leader).clone();
-            let machines = MachineView { machines: &self.machines, now: self.now };
+            let machines = FleetView { machines: &self.machines, now: self.now };
             let shard = self.shards.get_mut(&group).expect("the group exists");
             shard.advance(&record, &machines, &mut self.rng);
             let Some(leading) = shard.leader else { continue };
@@ -351,7 +351,7 @@ impl Fleet {
         });
         assert_eq!(answer, ControlAnswer::Accepted);
         self.machines
-            .insert(node, Machine { up: true, since: self.now, lag: 0, epoch: 0, report: None });
+            .insert(node, ModelNode { up: true, since: self.now, lag: 0, epoch: 0, report: None });
         node
     }
 

@@ -1,6 +1,6 @@
 //! A model of a Raft group: its members, its leader and the replicas that have the data.
 
-use super::Machine;
+use super::ModelNode;
 use flotilla_node::control::GroupRecord;
 use flotilla_node::protocol::report::GroupReport;
 use flotilla_types::{Membership, MembershipChange, NodeId, ReplicaId, Rng, Slots, Term};
@@ -11,12 +11,12 @@ use std::time::Duration;
 const CATCH_UP_STEPS: u64 = 2;
 
 /// The machines in the current step.
-pub(super) struct MachineView<'a> {
-    pub(super) machines: &'a BTreeMap<NodeId, Machine>,
+pub(super) struct FleetView<'a> {
+    pub(super) machines: &'a BTreeMap<NodeId, ModelNode>,
     pub(super) now: u64,
 }
 
-impl MachineView<'_> {
+impl FleetView<'_> {
     fn is_up(&self, node: NodeId) -> bool {
         self.machines.get(&node).is_some_and(|machine| machine.up)
     }
@@ -71,7 +71,7 @@ impl Shard {
         self.membership.node_of(self.leader?)
     }
 
-    pub(super) fn is_in_sync(&self, replica: ReplicaId, machines: &MachineView) -> bool {
+    pub(super) fn is_in_sync(&self, replica: ReplicaId, machines: &FleetView) -> bool {
         self.with_data.contains(&replica)
             && self.membership.node_of(replica).is_some_and(|node| machines.is_caught_up(node))
     }
@@ -95,7 +95,7 @@ impl Shard {
 
     /// A leader without a majority steps down. A majority without a leader elects a replica that
     /// has the data.
-    pub(super) fn elect(&mut self, machines: &MachineView, rng: &mut Rng) {
+    pub(super) fn elect(&mut self, machines: &FleetView, rng: &mut Rng) {
         if !self.membership.is_quorum(|_, node| machines.is_up(node)) {
             self.leader = None;
             return;
@@ -152,7 +152,7 @@ impl Shard {
         &mut self,
         change: MembershipChange,
         desired: &GroupRecord,
-        machines: &MachineView,
+        machines: &FleetView,
         rng: &mut Rng,
     ) {
         let before = &self.membership;
@@ -178,7 +178,7 @@ impl Shard {
 
     /// One step of a group with a leader: learners receive data, and the proposed change is
     /// applied.
-    pub(super) fn advance(&mut self, desired: &GroupRecord, machines: &MachineView, rng: &mut Rng) {
+    pub(super) fn advance(&mut self, desired: &GroupRecord, machines: &FleetView, rng: &mut Rng) {
         for (replica, node) in self.membership.learners.clone() {
             if self.with_data.contains(&replica) || !machines.is_up(node) {
                 continue;

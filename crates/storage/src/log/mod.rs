@@ -64,7 +64,7 @@ use crate::disk::{Disk, DiskError, FileDisk};
 use flotilla_types::ReplicaKey;
 use roll::Spares;
 use segment::BATCH_HEADER_BYTES;
-use state::{Place, Plan, State};
+use state::{Plan, RecordLocation, State};
 use std::collections::BTreeMap;
 
 pub const BATCH_BYTES_MAX: usize = 1 << 30;
@@ -469,7 +469,7 @@ impl<D: Disk> RaftLog<D> {
 
     /// Applies a written batch to the state.
     fn apply(&mut self, batch: &LogBatch) {
-        let place = Place {
+        let place = RecordLocation {
             segment: self.number(),
             batch: self.position,
             batch_bytes: self.buffer.len() as u32,
@@ -495,7 +495,7 @@ impl<D: Disk> RaftLog<D> {
                         live,
                         record,
                         record.encoded_len() as u32,
-                        Place { record: offset, ..place },
+                        RecordLocation { record: offset, ..place },
                     );
                 }
             }

@@ -5,7 +5,7 @@
 
 use super::record;
 use super::segment;
-use super::state::{Extent, Place};
+use super::state::{Extent, RecordLocation};
 use super::{LogError, RaftLog, Segment};
 use crate::disk::Disk;
 use bytes::Bytes;
@@ -45,7 +45,7 @@ impl Window {
         &mut self,
         disk: &D,
         segments: &BTreeMap<u64, Segment<D::File>>,
-        place: Place,
+        place: RecordLocation,
     ) -> Result<Bytes, LogError> {
         let path = || disk.path(&segment::segment_name(place.segment));
         let end = u64::from(place.batch) + u64::from(place.batch_bytes);
@@ -105,7 +105,7 @@ impl Window {
     }
 }
 
-fn damaged(file: String, place: Place, reason: &str) -> LogError {
+fn damaged(file: String, place: RecordLocation, reason: &str) -> LogError {
     LogError::Damaged { file, offset: u64::from(place.batch), reason: reason.to_owned() }
 }
 

@@ -7,7 +7,7 @@ use super::replay::{Replay, SegmentEnd};
 use super::roll::Spares;
 use super::segment::{self, BATCH_HEADER_BYTES};
 use super::segment_reader::SegmentReader;
-use super::state::{Extent, Place, Replica, State};
+use super::state::{Extent, RecordLocation, Replica, State};
 use super::{LogError, LogOptions, LogRecord, RaftLog, Segment};
 use crate::disk::{Disk, LOCK_NAME};
 use bytes::Bytes;
@@ -306,7 +306,7 @@ pub(super) fn read_recovered<D: Disk>(
 ) -> Result<Recovered, LogError> {
     let State { identity, replicas, tombstones, may_hide_replicas, live } = &mut replay.state;
     let mut recovered: Vec<RecoveredReplica> = Vec::with_capacity(replicas.len());
-    let mut needed: Vec<(Place, usize, Extent)> = Vec::new();
+    let mut needed: Vec<(RecordLocation, usize, Extent)> = Vec::new();
     let mut window = Window::wide();
     for (at, (key, replica)) in replicas.iter().enumerate() {
         let skipped = applied.get(key).map_or(0, |index| count_applied_extents(replica, *index));
@@ -318,8 +318,10 @@ pub(super) fn read_recovered<D: Disk>(
             start = (last[0].index, last[0].term);
             first_state = Bytes::new();
         }
-        let present =
-            replica.extents.range(skipped..).take_while(|extent| extent.place != Place::MISSING);
+        let present = replica
+            .extents
+            .range(skipped..)
+            .take_while(|extent| extent.place != RecordLocation::MISSING);
         needed.extend(present.clone().map(|extent| (extent.place, at, *extent)));
         recovered.push(RecoveredReplica {
             hard_state: replica.hard_state,

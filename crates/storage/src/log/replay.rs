@@ -15,7 +15,7 @@ use super::record::{
 };
 use super::segment::{BATCH_HEADER_BYTES, SEGMENT_HEADER_BYTES};
 use super::segment_reader::{Batch, SegmentReader};
-use super::state::{Extent, LiveBytes, Place, Replica, State};
+use super::state::{Extent, LiveBytes, RecordLocation, Replica, State};
 use super::{Damage, LogError};
 use crate::disk::Disk;
 use bytes::Bytes;
@@ -97,7 +97,7 @@ impl Replay {
                 Ok(batch @ Batch { frame, .. }) if frame.run >= self.run => {
                     self.run = frame.run;
                     mark = mark.max(frame.synced);
-                    let place = Place {
+                    let place = RecordLocation {
                         segment: segment.number,
                         batch: at,
                         batch_bytes: frame.bytes,
@@ -152,7 +152,12 @@ impl Replay {
 
     /// Reads the records of a batch. Its checksum matches, so an invalid record is not damage:
     /// another release wrote it, and a repair would destroy it.
-    fn read_batch(&mut self, path: &str, place: Place, body: Bytes) -> Result<(), LogError> {
+    fn read_batch(
+        &mut self,
+        path: &str,
+        place: RecordLocation,
+        body: Bytes,
+    ) -> Result<(), LogError> {
         self.batches += 1;
         let total = body.len();
         let mut reader = Reader::new(body);
@@ -165,7 +170,7 @@ impl Replay {
             let Some(decoded) = decoded else { break };
             self.records += 1;
             let bytes = (total - reader.remaining() - begin) as u32;
-            let place = Place { record: BATCH_HEADER_BYTES + begin as u32, ..place };
+            let place = RecordLocation { record: BATCH_HEADER_BYTES + begin as u32, ..place };
             match (decoded.replica, decoded.record) {
                 (None, StoredRecord::Identity(identity)) => self.state.identity = Some(identity),
                 (None, StoredRecord::Opening(head)) => opening.head = Some(head),
@@ -201,7 +206,7 @@ impl Replay {
     fn apply_record(
         &mut self,
         path: &str,
-        place: Place,
+        place: RecordLocation,
         bytes: u32,
         key: ReplicaKey,
         sequence: u64,
@@ -246,7 +251,7 @@ impl Replay {
     fn apply_image(
         &mut self,
         path: &str,
-        place: Place,
+        place: RecordLocation,
         key: ReplicaKey,
         sequence: u64,
         image: &record::ReplicaImage,
@@ -280,7 +285,13 @@ impl Replay {
         replica.cleared = cleared;
     }
 
-    fn close_opening(&mut self, path: &str, place: Place, head: OpeningHead, opening: Opening) {
+    fn close_opening(
+        &mut self,
+        path: &str,
+        place: RecordLocation,
+        head: OpeningHead,
+        opening: Opening,
+    ) {
         let counts = (opening.replicas.len(), opening.tombstones.len());
         if counts != (head.replica_count as usize, head.tombstone_count as usize) {
             self.add_damage(
@@ -309,7 +320,7 @@ impl Replay {
     }
 
     /// Marks a replica as lost: records are missing between its last one and `place`.
-    fn mark_lost(&mut self, path: &str, place: Place, key: ReplicaKey) {
+    fn mark_lost(&mut self, path: &str, place: RecordLocation, key: ReplicaKey) {
         let cleared = self.state.replicas.get(&key).map_or(0, |replica| replica.cleared);
         if !self.lossy[cleared..].contains(&true) {
             self.add_damage(
@@ -420,7 +431,7 @@ impl Replica {
         live: &mut LiveBytes,
         record: &LogRecord,
         bytes: u32,
-        place: Place,
+        place: RecordLocation,
     ) {
         match record {
             LogRecord::Identity(_) | LogRecord::HiddenReplicas(_) | LogRecord::Tombstone { .. } => {

@@ -335,7 +335,7 @@ impl<D: Disk> RaftLog<D> {
         let record_bytes = self.buffer.len() as u32 - segment::BATCH_HEADER_BYTES;
         segment::finish_batch(&mut self.buffer, 0, number, self.position, self.run, self.synced);
         self.write_buffer()?;
-        let place = super::Place {
+        let place = super::RecordLocation {
             segment: number,
             batch: self.position,
             batch_bytes: self.buffer.len() as u32,

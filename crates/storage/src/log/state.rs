@@ -62,12 +62,12 @@ pub(super) struct Extent {
     pub(super) count: u32,
     /// Approximate size of the entries.
     pub(super) bytes: u32,
-    pub(super) place: Place,
+    pub(super) place: RecordLocation,
 }
 
 /// The position of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct RecordLocation {
     pub(super) segment: u64,
     /// Offset of the batch in the segment.
     pub(super) batch: u32,
@@ -76,14 +76,15 @@ pub(super) struct Place {
     pub(super) record: u32,
 }
 
-impl Place {
+impl RecordLocation {
     /// The position of entries that damage has destroyed. No segment has the number 0.
-    pub(super) const MISSING: Place = Place { segment: 0, batch: 0, batch_bytes: 0, record: 0 };
+    pub(super) const MISSING: RecordLocation =
+        RecordLocation { segment: 0, batch: 0, batch_bytes: 0, record: 0 };
 }
 
 impl LiveBytes {
     fn add(&mut self, extent: &Extent) {
-        if extent.place != Place::MISSING {
+        if extent.place != RecordLocation::MISSING {
             let (extents, bytes) = self.0.entry(extent.place.segment).or_default();
             *extents += 1;
             *bytes += u64::from(extent.bytes);
@@ -91,7 +92,7 @@ impl LiveBytes {
     }
 
     fn remove(&mut self, extent: &Extent) {
-        if extent.place == Place::MISSING {
+        if extent.place == RecordLocation::MISSING {
             return;
         }
         let (extents, bytes) =
@@ -228,7 +229,7 @@ impl Replica {
         let gap = self
             .extents
             .iter()
-            .find(|extent| extent.place == Place::MISSING)
+            .find(|extent| extent.place == RecordLocation::MISSING)
             .map(|extent| extent.first);
         if let Some(gap) = gap {
             self.truncate(live, gap);
@@ -261,13 +262,18 @@ impl Replica {
         while self.last < last {
             let first = self.last + 1;
             let count = u32::try_from(last - self.last).unwrap_or(u32::MAX);
-            self.extents.push_back(Extent { first, count, bytes: 0, place: Place::MISSING });
+            self.extents.push_back(Extent {
+                first,
+                count,
+                bytes: 0,
+                place: RecordLocation::MISSING,
+            });
             self.last += u64::from(count);
         }
     }
 
     pub(super) fn is_missing_entries(&self) -> bool {
-        self.extents.iter().any(|extent| extent.place == Place::MISSING)
+        self.extents.iter().any(|extent| extent.place == RecordLocation::MISSING)
     }
 
     /// The state for an opening.

@@ -29,16 +29,16 @@ const DEADLINE_BYTES: usize = 8;
 const INDEXES: [RowKind; 2] = [RowKind::Expiry, RowKind::SpaceExpiry];
 
 /// A position in the index.
-pub(crate) type Place = (Timestamp, Key);
+pub(crate) type DeadlineEntry = (Timestamp, Key);
 
 /// The progress of the search. Invariant: `found` contains all deadlines before `from`, unless they
 /// were passed over.
 #[derive(Debug, Default)]
 pub(crate) struct ExpirySweep {
     /// For each of the [`INDEXES`].
-    from: [Option<Place>; 2],
+    from: [Option<DeadlineEntry>; 2],
     /// Found, but not deleted yet.
-    found: BTreeSet<Place>,
+    found: BTreeSet<DeadlineEntry>,
     /// The earliest deadline that the current job has set.
     pub(crate) soonest_written: Option<Timestamp>,
 }
@@ -100,7 +100,7 @@ impl ExpirySweep {
     }
 
     /// Continues the search at `place`, unless it is already beyond it.
-    fn skip_to(&mut self, index: usize, place: Place) {
+    fn skip_to(&mut self, index: usize, place: DeadlineEntry) {
         self.from[index] = self.from[index].take().max(Some(place));
     }
 }
@@ -260,7 +260,10 @@ pub(crate) fn index_row(deadline: Timestamp, key: &Key, value_bytes: u32) -> Vec
 }
 
 /// Position and length of the value.
-pub(crate) fn read_row(relative_key: &[u8], row: &[u8]) -> Result<(Place, usize), StoreError> {
+pub(crate) fn read_row(
+    relative_key: &[u8],
+    row: &[u8],
+) -> Result<(DeadlineEntry, usize), StoreError> {
     let body = layout::verify(relative_key, row)?;
     let wrong =
         || StoreError::Damaged(format!("invalid deadline row \"{}\"", relative_key.escape_ascii()));
