@@ -1,7 +1,7 @@
 //! The arguments of a command, and the errors that all parsers share.
 
 use crate::plan::refusal_reply;
-use crate::{Call, Plan, Shape};
+use crate::{Parsed, Plan, Shape};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_types::{Key, Operation, Space, Timestamp, Transaction, WriteRefusal, parse_integer};
@@ -24,7 +24,7 @@ pub(crate) struct Arguments<'a> {
 }
 
 /// The error is the reply.
-pub(crate) type Parsed = Result<Call, Value>;
+pub(crate) type ParseResult = Result<Parsed, Value>;
 
 /// Of `INFO`, `CONFIG GET` and `COMMAND`. Further ones are ignored.
 pub(crate) const NAMES_MAX: usize = 128;
@@ -73,13 +73,13 @@ impl Arguments<'_> {
     }
 
     /// The same operation for each argument.
-    pub(crate) fn each(&self, operation: fn(Key) -> Operation, shape: Shape) -> Parsed {
+    pub(crate) fn each(&self, operation: fn(Key) -> Operation, shape: Shape) -> ParseResult {
         plan(self.operations(1, |key, _| Ok(operation(key)))?, shape)
     }
 }
 
-pub(crate) fn plan(operations: Vec<Operation>, shape: Shape) -> Parsed {
-    Ok(Call::Keys(Plan { operations, shape }))
+pub(crate) fn plan(operations: Vec<Operation>, shape: Shape) -> ParseResult {
+    Ok(Parsed::Keys(Plan { operations, shape }))
 }
 
 /// The number of a database.

@@ -1,13 +1,13 @@
 //! The Redis commands (docs/redis.md). This crate has no I/O and no clock.
 //!
-//! [`Command::find`] looks words up in the table, and [`Command::parse`] returns a [`Call`]. For
+//! [`Command::find`] looks words up in the table, and [`Command::parse`] returns a [`Parsed`]. For
 //! strings, that is a [`Plan`]: operations of a transaction, and the reply to their results.
 //! Scripts and collections read before they write. They travel in a [`CallRequest`], and run in a
 //! [`Pass`].
 //!
 //! | Module | Content |
 //! |---|---|
-//! | `table`, `arguments`, `call`, `plan` | finds and parses commands |
+//! | `table`, `arguments`, `parsed`, `plan` | finds and parses commands |
 //! | `families` | the commands |
 //! | `collections`, `tree` | how collections are stored: their items; heads and pages |
 //! | `blocking` | the keys and the timeout of a blocking command |
@@ -20,7 +20,6 @@
 
 mod arguments;
 mod blocking;
-mod call;
 pub mod collections;
 mod context;
 mod families;
@@ -29,6 +28,7 @@ mod golden;
 mod limits;
 mod machine;
 mod memory_store;
+mod parsed;
 mod pass;
 mod plan;
 mod removal;
@@ -39,7 +39,6 @@ mod tree;
 
 pub use arguments::Limits;
 pub use blocking::{Awaited, Blocking};
-pub use call::{Call, ConnectionCall, Credentials, KeyspaceCall, ScriptCacheCall, ServerCall};
 pub use context::{Context, Receipt, ReceiptId, Row, Stop, damage_text};
 pub use families::operator::{ClientAction, ClientFilter, ClientQuery, ClientType, OperatorCall};
 pub use families::pubsub::{Message, PubSubCall, SubscriptionKind};
@@ -51,6 +50,7 @@ pub use flotilla_types::Lifetime;
 pub use limits::{CallLimits, limit_text};
 pub use machine::{Found, KeyList, KeyQuery, LocalRow, Machine, NoReplicas, Source};
 pub use memory_store::MemoryStore;
+pub use parsed::{ConnectionCall, Credentials, KeyspaceCall, Parsed, ScriptCacheCall, ServerCall};
 pub use pass::{
     Attempt, Commit, Commits, Delay, Environment, Pass, Wanted, WantedHead, WantedPage, Written,
 };

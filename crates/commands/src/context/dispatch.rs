@@ -4,7 +4,7 @@ use super::{Context, LOG_BYTES_MAX, Stop};
 use crate::arguments::Arguments;
 use crate::request::{reply_bytes, unshare};
 use crate::table::Action;
-use crate::{Answer, Call, CallReply, Command, ConnectionCall, KeyspaceCall, Limits, ServerCall};
+use crate::{Answer, CallReply, Command, ConnectionCall, KeyspaceCall, Limits, Parsed, ServerCall};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 
@@ -55,21 +55,21 @@ impl Context<'_> {
             Action::Parse(parser) => parser(arguments)?,
         };
         match call {
-            Call::Reply(reply) => Ok(reply),
-            Call::Keys(plan) => self.run_plan(plan),
-            Call::SetIfAbsent(puts) => self.set_if_absent(&puts),
-            Call::Keyspace(KeyspaceCall::Keys(pattern)) => self.keys(pattern),
-            Call::Keyspace(KeyspaceCall::Scan { cursor, pattern, count, value_type }) => {
+            Parsed::Reply(reply) => Ok(reply),
+            Parsed::Keys(plan) => self.run_plan(plan),
+            Parsed::SetIfAbsent(puts) => self.set_if_absent(&puts),
+            Parsed::Keyspace(KeyspaceCall::Keys(pattern)) => self.keys(pattern),
+            Parsed::Keyspace(KeyspaceCall::Scan { cursor, pattern, count, value_type }) => {
                 self.scan(cursor, pattern, count, |found| value_type.is_none_or(|own| own == found))
             }
-            Call::Server(ServerCall::Time) => {
+            Parsed::Server(ServerCall::Time) => {
                 let parts = [self.now_micros / 1_000_000, self.now_micros % 1_000_000];
                 Ok(Value::Array(parts.map(Value::bulk).into()))
             }
             // No replica has the writes of a running script.
-            Call::Server(ServerCall::Wait) if self.is_nested() => Ok(Value::Integer(0)),
+            Parsed::Server(ServerCall::Wait) if self.is_nested() => Ok(Value::Integer(0)),
             // The connection runs it too, and has the real reply.
-            Call::Connection(ConnectionCall::Hello { protocol, .. }) if !self.is_nested() => {
+            Parsed::Connection(ConnectionCall::Hello { protocol, .. }) if !self.is_nested() => {
                 self.protocol = protocol.unwrap_or(self.protocol);
                 Ok(Value::OK)
             }

@@ -1,7 +1,7 @@
 //! The commands of clients for Redis Cluster.
 
-use crate::Call::{self, Reply, Server};
-use crate::arguments::{Arguments, Parsed, integer};
+use crate::Parsed::{self, Reply, Server};
+use crate::arguments::{Arguments, ParseResult, integer};
 use crate::table::describe::help;
 use crate::table::{NONE, commands};
 use crate::{KeyspaceCall, ServerCall};
@@ -37,10 +37,10 @@ commands! {
     }
 }
 
-fn count_in_slot(arguments: &Arguments) -> Parsed {
+fn count_in_slot(arguments: &Arguments) -> ParseResult {
     match integer(&arguments.words[0])? {
         slot if (0..SLOT_COUNT.into()).contains(&slot) => {
-            Ok(Call::Keyspace(KeyspaceCall::CountInSlot(Slot(slot as u16))))
+            Ok(Parsed::Keyspace(KeyspaceCall::CountInSlot(Slot(slot as u16))))
         }
         _ => Err(Value::error("Invalid slot")),
     }

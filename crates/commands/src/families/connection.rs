@@ -1,7 +1,7 @@
 //! The commands that change or describe a connection.
 
-use crate::Call::{self, Connection};
-use crate::arguments::{Arguments, Parsed, database, is, shown, syntax_error, wrong_arity};
+use crate::Parsed::{self, Connection};
+use crate::arguments::{Arguments, ParseResult, database, is, shown, syntax_error, wrong_arity};
 use crate::table::describe::help;
 use crate::table::{NONE, commands};
 use crate::{ConnectionCall, Context, Credentials, Stop};
@@ -61,15 +61,15 @@ fn name(word: &[u8], subject: &str) -> Result<String, Value> {
     }
 }
 
-fn ping(arguments: &Arguments) -> Parsed {
+fn ping(arguments: &Arguments) -> ParseResult {
     match arguments.words {
-        [] => Ok(Call::Reply(Value::Status("PONG"))),
-        [message] => Ok(Call::Reply(Value::Bulk(message.clone()))),
+        [] => Ok(Parsed::Reply(Value::Status("PONG"))),
+        [message] => Ok(Parsed::Reply(Value::Bulk(message.clone()))),
         _ => Err(wrong_arity(arguments.name)),
     }
 }
 
-fn hello(arguments: &Arguments) -> Parsed {
+fn hello(arguments: &Arguments) -> ParseResult {
     let protocol = match arguments.words.first().map(|word| parse_integer(word)) {
         None => None,
         Some(Some(2)) => Some(Protocol::Resp2),
@@ -86,7 +86,7 @@ fn hello(arguments: &Arguments) -> Parsed {
     loop {
         match options {
             [] => {
-                return Ok(Call::Connection(ConnectionCall::Hello {
+                return Ok(Parsed::Connection(ConnectionCall::Hello {
                     protocol,
                     credentials,
                     name: client,
@@ -109,10 +109,10 @@ fn hello(arguments: &Arguments) -> Parsed {
     }
 }
 
-fn auth(arguments: &Arguments) -> Parsed {
+fn auth(arguments: &Arguments) -> ParseResult {
     match arguments.words {
         [user @ .., token] if user.len() < 2 => {
-            Ok(Call::Connection(ConnectionCall::Auth(Credentials {
+            Ok(Parsed::Connection(ConnectionCall::Auth(Credentials {
                 user: user.first().cloned(),
                 token: token.clone(),
             })))
@@ -121,7 +121,7 @@ fn auth(arguments: &Arguments) -> Parsed {
     }
 }
 
-fn select(arguments: &Arguments) -> Parsed {
+fn select(arguments: &Arguments) -> ParseResult {
     Ok(Connection(ConnectionCall::Select(database(&arguments.words[0])?)))
 }
 
@@ -130,19 +130,19 @@ fn select_in_call(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop
     Ok(Value::OK)
 }
 
-fn ignore_switch(Arguments { words, .. }: &Arguments) -> Parsed {
+fn ignore_switch(Arguments { words, .. }: &Arguments) -> ParseResult {
     let is_valid = is(&words[0], "on") || is(&words[0], "off");
-    if is_valid { Ok(Call::Reply(Value::OK)) } else { Err(syntax_error()) }
+    if is_valid { Ok(Parsed::Reply(Value::OK)) } else { Err(syntax_error()) }
 }
 
-fn set_info(Arguments { words, .. }: &Arguments) -> Parsed {
+fn set_info(Arguments { words, .. }: &Arguments) -> ParseResult {
     let value = name(&words[1], &shown(&words[0]));
     match &words[0] {
         option if is(option, "lib-name") => {
-            Ok(Call::Connection(ConnectionCall::SetLibrary(value?)))
+            Ok(Parsed::Connection(ConnectionCall::SetLibrary(value?)))
         }
         option if is(option, "lib-ver") => {
-            Ok(Call::Connection(ConnectionCall::SetLibraryVersion(value?)))
+            Ok(Parsed::Connection(ConnectionCall::SetLibraryVersion(value?)))
         }
         option => Err(Value::error(format_args!("Unrecognized option '{}'", shown(option)))),
     }

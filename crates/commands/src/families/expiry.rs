@@ -1,7 +1,7 @@
 //! Times to live in arguments, and the commands that change them.
 
 use crate::Shape;
-use crate::arguments::{Arguments, Parsed, integer, is, plan, shown};
+use crate::arguments::{Arguments, ParseResult, integer, is, plan, shown};
 use crate::table::{ONE, commands};
 use Unit::{Millis, Seconds, UnixMillis, UnixSeconds};
 use flotilla_api::redis::Value;
@@ -88,7 +88,7 @@ pub(super) fn persist(key: Key) -> Operation {
     ))
 }
 
-fn expire(arguments: &Arguments, unit: Unit) -> Parsed {
+fn expire(arguments: &Arguments, unit: Unit) -> ParseResult {
     use DeadlineRule::*;
     let mut rules = Vec::new();
     for word in &arguments.words[2..] {

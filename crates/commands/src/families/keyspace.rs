@@ -1,8 +1,8 @@
 //! The commands that list, count or delete all keys.
 
-use crate::Call::{self, Keyspace};
 use crate::KeyspaceCall;
-use crate::arguments::{Arguments, Parsed, integer, is, shown, syntax_error};
+use crate::Parsed::{self, Keyspace};
+use crate::arguments::{Arguments, ParseResult, integer, is, shown, syntax_error};
 use crate::table::{NONE, commands};
 use flotilla_api::redis::{Pattern, Value};
 use flotilla_types::ValueType;
@@ -27,13 +27,13 @@ commands! {
     }
 }
 
-fn flush(Arguments { words, .. }: &Arguments, call: KeyspaceCall) -> Parsed {
+fn flush(Arguments { words, .. }: &Arguments, call: KeyspaceCall) -> ParseResult {
     let is_valid =
         words.len() < 2 && words.iter().all(|mode| is(mode, "sync") || is(mode, "async"));
-    if is_valid { Ok(Call::Keyspace(call)) } else { Err(syntax_error()) }
+    if is_valid { Ok(Parsed::Keyspace(call)) } else { Err(syntax_error()) }
 }
 
-fn scan(Arguments { words, .. }: &Arguments) -> Parsed {
+fn scan(Arguments { words, .. }: &Arguments) -> ParseResult {
     let cursor = shown(&words[0]).parse().map_err(|_| Value::error("invalid cursor"))?;
     let mut pattern = &b"*"[..];
     let mut count = 10;
@@ -53,7 +53,7 @@ fn scan(Arguments { words, .. }: &Arguments) -> Parsed {
     }
     let value_type = type_name.and_then(|name| ValueType::from_name(name));
     if type_name.is_some() && value_type.is_none() {
-        return Ok(Call::Reply(Value::Array(vec![Value::bulk(0), Value::Array(Vec::new())])));
+        return Ok(Parsed::Reply(Value::Array(vec![Value::bulk(0), Value::Array(Vec::new())])));
     }
     let pattern = Pattern::parse(pattern)?;
     Ok(Keyspace(KeyspaceCall::Scan { cursor, pattern, count, value_type }))

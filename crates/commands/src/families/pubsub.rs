@@ -1,10 +1,10 @@
 //! Pub/sub. `PUBLISH` adds a put and a delete of an internal key to the commit of its call, and
 //! nodes with subscribers watch these keys (decision 44).
 
-use crate::arguments::{Arguments, Parsed};
+use crate::arguments::{Arguments, ParseResult};
 use crate::table::describe::help;
 use crate::table::{ALL, NONE, ONE, commands};
-use crate::{Call, Context, Stop};
+use crate::{Context, Parsed, Stop};
 use SubscriptionKind::{Channel, Pattern as ByPattern, ShardChannel};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -45,7 +45,7 @@ commands! {
             "Counts the subscribers of channels", Parse(|a| count(a, Channel));
         "pubsub|numpat", 2, NONE, "pubsub noscript", "",
             "Counts the patterns with subscribers",
-            Parse(|_| Ok(Call::PubSub(PubSubCall::CountPatterns)));
+            Parse(|_| Ok(Parsed::PubSub(PubSubCall::CountPatterns)));
         "pubsub|shardchannels", -2, NONE, "pubsub noscript", "[pattern]",
             "Lists the shard channels with subscribers", Parse(|a| list(a, ShardChannel));
         "pubsub|shardnumsub", -2, NONE, "pubsub noscript", "[channel...]",
@@ -125,18 +125,18 @@ fn publish(cx: &mut Context, arguments: &Arguments, kind: SubscriptionKind) -> R
     Ok(Value::Integer(cx.subscribers(&message.channel, message.is_sharded) as i64))
 }
 
-fn subscribe(arguments: &Arguments, kind: SubscriptionKind) -> Parsed {
+fn subscribe(arguments: &Arguments, kind: SubscriptionKind) -> ParseResult {
     for name in arguments.words {
         check_name(name, kind)?;
     }
-    Ok(Call::PubSub(PubSubCall::Subscribe(kind, arguments.words.to_vec())))
+    Ok(Parsed::PubSub(PubSubCall::Subscribe(kind, arguments.words.to_vec())))
 }
 
-fn unsubscribe(arguments: &Arguments, kind: SubscriptionKind) -> Parsed {
-    Ok(Call::PubSub(PubSubCall::Unsubscribe(kind, arguments.words.to_vec())))
+fn unsubscribe(arguments: &Arguments, kind: SubscriptionKind) -> ParseResult {
+    Ok(Parsed::PubSub(PubSubCall::Unsubscribe(kind, arguments.words.to_vec())))
 }
 
-fn list(arguments: &Arguments, kind: SubscriptionKind) -> Parsed {
+fn list(arguments: &Arguments, kind: SubscriptionKind) -> ParseResult {
     let pattern = match arguments.words {
         [] => Pattern::parse(b"*")?,
         [pattern] => Pattern::parse(pattern)?,
@@ -147,11 +147,11 @@ fn list(arguments: &Arguments, kind: SubscriptionKind) -> Parsed {
             )));
         }
     };
-    Ok(Call::PubSub(PubSubCall::ListChannels(kind, pattern)))
+    Ok(Parsed::PubSub(PubSubCall::ListChannels(kind, pattern)))
 }
 
-fn count(arguments: &Arguments, kind: SubscriptionKind) -> Parsed {
-    Ok(Call::PubSub(PubSubCall::CountSubscribers(kind, arguments.words.to_vec())))
+fn count(arguments: &Arguments, kind: SubscriptionKind) -> ParseResult {
+    Ok(Parsed::PubSub(PubSubCall::CountSubscribers(kind, arguments.words.to_vec())))
 }
 
 fn check_name(name: &[u8], kind: SubscriptionKind) -> Result<(), Value> {

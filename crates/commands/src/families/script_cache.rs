@@ -1,10 +1,10 @@
 //! `SCRIPT`, and the scripts that a command brings or names. The client's node keeps the texts.
 
 use super::script;
-use crate::arguments::{Arguments, Parsed, is};
+use crate::arguments::{Arguments, ParseResult, is};
 use crate::table::describe::help;
 use crate::table::{NONE, commands};
-use crate::{Call, Context, ScriptCacheCall, Stop, parse_sha1, sha1, sha1_hex};
+use crate::{Context, Parsed, ScriptCacheCall, Stop, parse_sha1, sha1, sha1_hex};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_types::{Transaction, parse_integer};
@@ -64,22 +64,22 @@ fn load(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     Ok(Value::bulk(sha1_hex(&sha1(text))))
 }
 
-fn exists(Arguments { words, .. }: &Arguments) -> Parsed {
+fn exists(Arguments { words, .. }: &Arguments) -> ParseResult {
     let limit = Transaction::OPERATIONS_MAX;
     if words.len() > limit {
         return Err(Value::error(format_args!("the command names more than {limit} scripts")));
     }
     let ids = words.iter().map(|word| parse_sha1(word)).collect();
-    Ok(Call::ScriptCache(ScriptCacheCall::Exists(ids)))
+    Ok(Parsed::ScriptCache(ScriptCacheCall::Exists(ids)))
 }
 
-fn flush(Arguments { words, .. }: &Arguments) -> Parsed {
+fn flush(Arguments { words, .. }: &Arguments) -> ParseResult {
     if words.len() > 1 || !words.iter().all(|mode| is(mode, "sync") || is(mode, "async")) {
         return Err(Value::error("SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
-    Ok(Call::ScriptCache(ScriptCacheCall::Flush))
+    Ok(Parsed::ScriptCache(ScriptCacheCall::Flush))
 }
 
-fn kill(_: &Arguments) -> Parsed {
+fn kill(_: &Arguments) -> ParseResult {
     Err(Value::Error("NOTBUSY No scripts in execution right now.".to_owned()))
 }

@@ -1,8 +1,8 @@
 //! The commands that describe the node.
 
-use crate::Call::{self, Server};
+use crate::Parsed::{self, Server};
 use crate::ServerCall;
-use crate::arguments::{Arguments, NAMES_MAX, Parsed, integer};
+use crate::arguments::{Arguments, NAMES_MAX, ParseResult, integer};
 use crate::table::describe::help;
 use crate::table::{NONE, commands};
 use flotilla_api::redis::{Pattern, Value};
@@ -31,20 +31,20 @@ commands! {
     }
 }
 
-fn info(arguments: &Arguments) -> Parsed {
+fn info(arguments: &Arguments) -> ParseResult {
     Ok(Server(ServerCall::Info(arguments.words.iter().take(NAMES_MAX).cloned().collect())))
 }
 
-fn config(arguments: &Arguments) -> Parsed {
+fn config(arguments: &Arguments) -> ParseResult {
     let patterns = arguments
         .words
         .iter()
         .take(NAMES_MAX)
         .map(|word| Pattern::parse(&word.to_ascii_lowercase()));
-    Ok(Call::Server(ServerCall::Config(patterns.collect::<Result<_, _>>()?)))
+    Ok(Parsed::Server(ServerCall::Config(patterns.collect::<Result<_, _>>()?)))
 }
 
-fn wait_for_sync(arguments: &Arguments) -> Parsed {
+fn wait_for_sync(arguments: &Arguments) -> ParseResult {
     if !matches!(integer(&arguments.words[0])?, 0 | 1) {
         return Err(Value::error("value is out of range, value must between 0 and 1"));
     }
@@ -54,13 +54,13 @@ fn wait_for_sync(arguments: &Arguments) -> Parsed {
     wait(arguments, ServerCall::WaitForSync)
 }
 
-fn wait(arguments: &Arguments, call: ServerCall) -> Parsed {
+fn wait(arguments: &Arguments, call: ServerCall) -> ParseResult {
     let (timeout, counts) = arguments.words.split_last().expect("the arity is checked");
     for count in counts {
         integer(count)?;
     }
     match parse_integer(timeout) {
-        Some(0..) => Ok(Call::Server(call)),
+        Some(0..) => Ok(Parsed::Server(call)),
         Some(_) => Err(Value::error("timeout is negative")),
         None => Err(Value::error("timeout is not an integer or out of range")),
     }

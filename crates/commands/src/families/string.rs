@@ -2,9 +2,9 @@
 
 use super::expiry::Unit::{Millis, Seconds};
 use super::expiry::{Unit, persist, set_deadline};
-use crate::Call::SetIfAbsent;
+use crate::Parsed::SetIfAbsent;
 use crate::Shape;
-use crate::arguments::{Arguments, Parsed, integer, is, plan, syntax_error};
+use crate::arguments::{Arguments, ParseResult, integer, is, plan, syntax_error};
 use crate::plan::refusal_reply;
 use crate::table::{ALL, ONE, PAIRS, commands};
 use bytes::Bytes;
@@ -98,14 +98,14 @@ impl<'a> Options<'a> {
 }
 
 /// Returns the old value of the key that `write` changes. A collection stays unchanged.
-fn get_then(mut write: Operation) -> Parsed {
+fn get_then(mut write: Operation) -> ParseResult {
     if let Write(mutation) = &mut write {
         mutation.condition = std::mem::take(&mut mutation.condition).and_string();
     }
     plan(vec![Get(write.key().clone()), write], Shape::Value)
 }
 
-fn put(arguments: &Arguments, value: &Bytes, options: Options, shape: Shape) -> Parsed {
+fn put(arguments: &Arguments, value: &Bytes, options: Options, shape: Shape) -> ParseResult {
     let ttl = options.ttl.map(|(unit, word)| arguments.ttl(word, unit, 1)).transpose()?;
     let (key, value) = (arguments.key()?, arguments.value(value)?);
     let change = if options.has_ttl_flag {
@@ -117,7 +117,7 @@ fn put(arguments: &Arguments, value: &Bytes, options: Options, shape: Shape) -> 
     if options.returns_old { get_then(write) } else { plan(vec![write], shape) }
 }
 
-fn set(arguments: &Arguments) -> Parsed {
+fn set(arguments: &Arguments) -> ParseResult {
     put(
         arguments,
         &arguments.words[1],
@@ -126,7 +126,7 @@ fn set(arguments: &Arguments) -> Parsed {
     )
 }
 
-fn setnx(arguments: &Arguments) -> Parsed {
+fn setnx(arguments: &Arguments) -> ParseResult {
     put(
         arguments,
         &arguments.words[1],
@@ -135,7 +135,7 @@ fn setnx(arguments: &Arguments) -> Parsed {
     )
 }
 
-fn setex(arguments: &Arguments, unit: Unit) -> Parsed {
+fn setex(arguments: &Arguments, unit: Unit) -> ParseResult {
     put(
         arguments,
         &arguments.words[2],
@@ -144,7 +144,7 @@ fn setex(arguments: &Arguments, unit: Unit) -> Parsed {
     )
 }
 
-fn getset(arguments: &Arguments) -> Parsed {
+fn getset(arguments: &Arguments) -> ParseResult {
     put(
         arguments,
         &arguments.words[1],
@@ -153,7 +153,7 @@ fn getset(arguments: &Arguments) -> Parsed {
     )
 }
 
-fn getex(arguments: &Arguments) -> Parsed {
+fn getex(arguments: &Arguments) -> ParseResult {
     let options = Options::parse(&arguments.words[1..], "persist")?;
     if options.returns_old || !options.condition.is_always() {
         return Err(syntax_error());
@@ -176,14 +176,14 @@ pub(super) fn delete(key: Key) -> Operation {
     Write(Mutation::new(key, Change::Delete))
 }
 
-fn getrange(arguments: &Arguments) -> Parsed {
+fn getrange(arguments: &Arguments) -> ParseResult {
     plan(
         vec![Get(arguments.key()?)],
         Shape::Range(integer(&arguments.words[1])?, integer(&arguments.words[2])?),
     )
 }
 
-fn setrange(arguments: &Arguments) -> Parsed {
+fn setrange(arguments: &Arguments) -> ParseResult {
     match usize::try_from(integer(&arguments.words[1])?) {
         Ok(_) if arguments.words[2].is_empty() => plan(vec![Head(arguments.key()?)], Shape::Length),
         Ok(offset) => splice(arguments, Some(offset), &arguments.words[2]),
@@ -191,7 +191,7 @@ fn setrange(arguments: &Arguments) -> Parsed {
     }
 }
 
-fn splice(arguments: &Arguments, offset: Option<usize>, bytes: &Bytes) -> Parsed {
+fn splice(arguments: &Arguments, offset: Option<usize>, bytes: &Bytes) -> ParseResult {
     let (key, limit) = (arguments.key()?, arguments.limits.value_bytes_max);
     if offset.unwrap_or(0) + bytes.len() > limit {
         return Err(refusal_reply(WriteRefusal::TooLong));
@@ -204,13 +204,13 @@ fn splice(arguments: &Arguments, offset: Option<usize>, bytes: &Bytes) -> Parsed
     plan(vec![Write(Mutation::edit(key.clone(), edit)), Head(key)], Shape::Length)
 }
 
-fn increment(arguments: &Arguments, sign: i64) -> Parsed {
+fn increment(arguments: &Arguments, sign: i64) -> ParseResult {
     let amount = arguments.words.get(1).map_or(Ok(1), |word| integer(word))?;
     let by = amount.checked_mul(sign).ok_or_else(|| Value::error("decrement would overflow"))?;
     plan(vec![Write(Mutation::new(arguments.key()?, Change::Increment { by }))], Shape::Sum)
 }
 
-fn add_float(arguments: &Arguments) -> Parsed {
+fn add_float(arguments: &Arguments) -> ParseResult {
     let (key, by) = (arguments.key()?, arguments.value(&arguments.words[1])?);
     plan(vec![Write(Mutation::edit(key.clone(), Edit::AddFloat(by))), Get(key)], Shape::Value)
 }

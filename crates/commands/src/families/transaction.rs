@@ -1,7 +1,7 @@
 //! `MULTI` and its companions.
 
-use crate::Call::{Connection, Exec, Watch};
 use crate::ConnectionCall;
+use crate::Parsed::{Connection, Exec, Watch};
 use crate::table::{ALL, NONE, commands};
 use flotilla_types::Operation::Head;
 

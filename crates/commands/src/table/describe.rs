@@ -1,8 +1,8 @@
 //! Describes commands: `COMMAND`, the help of containers, and the table in docs/redis.md.
 
 use super::{CONTAINER, Command, NONE, commands};
-use crate::Call;
-use crate::arguments::{Arguments, NAMES_MAX, Parsed, is, shown, syntax_error};
+use crate::Parsed;
+use crate::arguments::{Arguments, NAMES_MAX, ParseResult, is, shown, syntax_error};
 use flotilla_api::redis::{Pattern, Value};
 
 commands! {
@@ -100,12 +100,12 @@ fn selected(arguments: &Arguments) -> Vec<Option<&'static Command>> {
     }
 }
 
-fn count(arguments: &Arguments) -> Parsed {
-    Ok(Call::Reply(Value::Integer(selected(arguments).len() as i64)))
+fn count(arguments: &Arguments) -> ParseResult {
+    Ok(Parsed::Reply(Value::Integer(selected(arguments).len() as i64)))
 }
 
-fn info(arguments: &Arguments) -> Parsed {
-    Ok(Call::Reply(Value::Array(
+fn info(arguments: &Arguments) -> ParseResult {
+    Ok(Parsed::Reply(Value::Array(
         selected(arguments)
             .into_iter()
             .map(|command| command.map_or(Value::Null, Command::info))
@@ -113,20 +113,20 @@ fn info(arguments: &Arguments) -> Parsed {
     )))
 }
 
-fn docs(arguments: &Arguments) -> Parsed {
-    Ok(Call::Reply(Value::Map(
+fn docs(arguments: &Arguments) -> ParseResult {
+    Ok(Parsed::Reply(Value::Map(
         selected(arguments).into_iter().flatten().map(Command::docs).collect(),
     )))
 }
 
-fn keys(Arguments { words, .. }: &Arguments) -> Parsed {
+fn keys(Arguments { words, .. }: &Arguments) -> ParseResult {
     let command = Command::find(words).map_err(|_| match Command::named(&words[0]) {
         Some(_) => Value::error("Invalid number of arguments specified for command"),
         None => Value::error("Invalid command specified"),
     })?;
     let keys: Vec<_> = command.keys(words).cloned().map(Value::Bulk).collect();
     if !keys.is_empty() || command.is_script() {
-        Ok(Call::Reply(Value::Array(keys)))
+        Ok(Parsed::Reply(Value::Array(keys)))
     } else if command.keys.are_movable() {
         Err(Value::error("Invalid arguments specified for command"))
     } else {
@@ -134,7 +134,7 @@ fn keys(Arguments { words, .. }: &Arguments) -> Parsed {
     }
 }
 
-fn list(arguments: &Arguments) -> Parsed {
+fn list(arguments: &Arguments) -> ParseResult {
     let mut commands: Vec<_> = Command::all().collect();
     match arguments.words {
         [] => {}
@@ -151,10 +151,10 @@ fn list(arguments: &Arguments) -> Parsed {
         _ => return Err(syntax_error()),
     }
     let names = commands.iter().map(|command| Value::bulk(command.name));
-    Ok(Call::Reply(Value::Array(names.collect())))
+    Ok(Parsed::Reply(Value::Array(names.collect())))
 }
 
-pub(crate) fn help(arguments: &Arguments) -> Parsed {
+pub(crate) fn help(arguments: &Arguments) -> ParseResult {
     let container = arguments.name.trim_end_matches("help");
     let title = format!(
         "{} <subcommand> [<arg> ...]. Subcommands are:",
@@ -163,7 +163,7 @@ pub(crate) fn help(arguments: &Arguments) -> Parsed {
     let lines = Command::all()
         .filter(|command| command.name.starts_with(container))
         .map(|command| format!("{}: {}", command.synopsis(), command.summary));
-    Ok(Call::Reply(Value::Array([title].into_iter().chain(lines).map(Value::bulk).collect())))
+    Ok(Parsed::Reply(Value::Array([title].into_iter().chain(lines).map(Value::bulk).collect())))
 }
 
 #[cfg(test)]

@@ -9,9 +9,9 @@ mod keys;
 
 pub(crate) use keys::*;
 
-use crate::arguments::{Arguments, Parsed, shown, wrong_arity};
+use crate::arguments::{Arguments, ParseResult, shown, wrong_arity};
 use crate::families::FAMILIES;
-use crate::{Call, Context, Limits, Stop};
+use crate::{Context, Limits, Parsed, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_types::Space;
@@ -31,13 +31,13 @@ pub struct Command {
     pub(crate) action: Action,
 }
 
-pub(crate) type Parser = fn(&Arguments) -> Parsed;
+pub(crate) type Parser = fn(&Arguments) -> ParseResult;
 pub(crate) type Runner = fn(&mut Context, &Arguments) -> Result<Value, Stop>;
 
 /// How a command takes effect.
 #[derive(Debug)]
 pub(crate) enum Action {
-    /// Its arguments alone determine a [`Call`].
+    /// Its arguments alone determine a [`Parsed`].
     Parse(Parser),
     /// It runs within a call.
     Run(Runner),
@@ -122,12 +122,12 @@ impl Command {
 
     /// `words` are those of [`Command::find`]. Invalid arguments become a reply, which `MULTI`
     /// delays like any other.
-    pub fn parse(&self, words: &[Bytes], limits: Limits, space: Space) -> Call {
+    pub fn parse(&self, words: &[Bytes], limits: Limits, space: Space) -> Parsed {
         match self.action {
             Action::Parse(parser) | Action::Both(parser, _) => {
-                parser(&self.arguments(words, limits, space)).unwrap_or_else(Call::Reply)
+                parser(&self.arguments(words, limits, space)).unwrap_or_else(Parsed::Reply)
             }
-            Action::Run(_) => Call::Execute,
+            Action::Run(_) => Parsed::NeedsExecutor,
         }
     }
 
@@ -169,7 +169,7 @@ impl Command {
         matches!(self.name, "multi" | "exec" | "discard" | "watch" | "quit" | "reset")
     }
 
-    /// Whether a small request has a large reply, or a large [`Call`].
+    /// Whether a small request has a large reply, or a large [`Parsed`].
     pub fn is_verbose(&self) -> bool {
         matches!(self.group, "server" | "cluster")
             || matches!(self.name, "client|info" | "client|list" | "client|help" | "client|getname")

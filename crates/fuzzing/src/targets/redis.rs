@@ -2,7 +2,7 @@
 
 use flotilla_api::redis::{Frame, Protocol, Reader, Value};
 use flotilla_commands::{
-    Call, ClientAction, ClientFilter, ClientQuery, Command, KeyspaceCall, Limits,
+    ClientAction, ClientFilter, ClientQuery, Command, KeyspaceCall, Limits, Parsed,
 };
 use flotilla_types::{Space, Timestamp};
 
@@ -15,8 +15,8 @@ pub(super) fn commands(input: &[u8]) {
         match Command::find(&words).map(|command| {
             command.parse(&words, Limits { value_bytes_max: 64, now: Timestamp(1) }, Space::DEFAULT)
         }) {
-            Ok(Call::Keys(plan)) => assert!(!plan.operations.is_empty()),
-            Ok(Call::Keyspace(
+            Ok(Parsed::Keys(plan)) => assert!(!plan.operations.is_empty()),
+            Ok(Parsed::Keyspace(
                 KeyspaceCall::Keys(pattern) | KeyspaceCall::Scan { pattern, .. },
             )) => {
                 assert!(
@@ -25,7 +25,7 @@ pub(super) fn commands(input: &[u8]) {
                         .all(|word| !pattern.matches(word) || pattern.range().contains(word))
                 );
             }
-            Ok(Call::Reply(reply)) | Err(reply) => reply.write(Protocol::Resp3, &mut Vec::new()),
+            Ok(Parsed::Reply(reply)) | Err(reply) => reply.write(Protocol::Resp3, &mut Vec::new()),
             Ok(_) => {}
         }
     }

@@ -9,7 +9,7 @@ use crate::listener::clients::Client;
 use bytes::Bytes;
 use flotilla_api::Token;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Call, Caller, Command, Credentials, KeyspaceCall, ScriptCacheCall};
+use flotilla_commands::{Caller, Command, Credentials, KeyspaceCall, Parsed, ScriptCacheCall};
 use flotilla_node::protocol::access::{KeyAccess, Rights, TokenHash};
 use flotilla_types::KeyRange;
 use std::net::IpAddr;
@@ -173,32 +173,34 @@ impl<'a> Access<'a> {
         audited: &str,
         command: &Command,
         words: &[Bytes],
-        call: &Call,
+        call: &Parsed,
     ) -> Result<(), Value> {
         // Each new kind of call needs a decision, so there is no default.
         let is_allowed = match call {
-            Call::ScriptCache(ScriptCacheCall::Flush) => return self.check_admin(audited, command),
-            Call::Operator(call) if call.needs_admin() => {
+            Parsed::ScriptCache(ScriptCacheCall::Flush) => {
                 return self.check_admin(audited, command);
             }
-            Call::Operator(_) => true,
-            Call::ScriptCache(ScriptCacheCall::Exists(_)) => return self.check_scripts(audited),
-            Call::Execute | Call::Block(_) => {
+            Parsed::Operator(call) if call.needs_admin() => {
+                return self.check_admin(audited, command);
+            }
+            Parsed::Operator(_) => true,
+            Parsed::ScriptCache(ScriptCacheCall::Exists(_)) => return self.check_scripts(audited),
+            Parsed::NeedsExecutor | Parsed::Block(_) => {
                 if command.group == "scripting" {
                     self.check_scripts(audited)?;
                 }
                 self.rights().is_some_and(|rights| allows_declared_keys(rights, command, words))
             }
-            Call::Reply(_) | Call::Exec | Call::Connection(_) | Call::Server(_) => true,
-            Call::Keys(_) | Call::SetIfAbsent(_) | Call::Watch(_) => {
+            Parsed::Reply(_) | Parsed::Exec | Parsed::Connection(_) | Parsed::Server(_) => true,
+            Parsed::Keys(_) | Parsed::SetIfAbsent(_) | Parsed::Watch(_) => {
                 self.rights().is_some_and(|rights| {
                     call.operations().iter().all(|operation| rights.allows_operation(operation))
                 })
             }
-            Call::PubSub(call) => {
+            Parsed::PubSub(call) => {
                 self.rights().is_some_and(|rights| pubsub::is_allowed(call, rights))
             }
-            Call::Keyspace(call) => {
+            Parsed::Keyspace(call) => {
                 let (access, range) = match call {
                     KeyspaceCall::Keys(pattern) | KeyspaceCall::Scan { pattern, .. } => {
                         (KeyAccess::Read, pattern.range())
@@ -215,7 +217,7 @@ impl<'a> Access<'a> {
         };
         let error = match call {
             _ if is_allowed => return Ok(()),
-            Call::Keyspace(_) => {
+            Parsed::Keyspace(_) => {
                 "NOPERM No permissions to access all keys: SCAN and KEYS work with a pattern that \
                  begins with your prefix"
             }

@@ -14,7 +14,7 @@ use crate::runtime::admission::Permit;
 use crate::runtime::unread_replies::Reservation;
 use crate::tls::Socket;
 use flotilla_api::redis::{Reader, Value};
-use flotilla_commands::{Call, Limits};
+use flotilla_commands::{Limits, Parsed};
 use flotilla_node::Failure;
 use flotilla_node::protocol::request::LARGE_REQUEST_BYTES;
 use futures_util::future::AbortHandle;
@@ -165,8 +165,8 @@ impl Connection<'_> {
         let Some(Accepted { call, words, .. }) = alone else { return Ok(()) };
         self.session.observer.begin(&words);
         match call {
-            Call::Reply(reply) => self.transport.replies.push(reply, self.session.protocol),
-            Call::Block(command) => {
+            Parsed::Reply(reply) => self.transport.replies.push(reply, self.session.protocol),
+            Parsed::Block(command) => {
                 // It counts its own memory, and must not keep that of requests.
                 self.count_held_bytes().await;
                 // Waiting for keys does not make a command slow.

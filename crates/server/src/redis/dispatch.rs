@@ -8,14 +8,14 @@ use super::{info, keyspace, operator, pubsub, script_cache};
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Protocol, Value};
 use flotilla_commands::{
-    Blocking, Call, Command, KeyspaceCall, Limits, Plan, PubSubCall, ServerCall,
+    Blocking, Command, KeyspaceCall, Limits, Parsed, Plan, PubSubCall, ServerCall,
 };
 use flotilla_types::Transaction;
 use std::time::Instant;
 
 /// A checked command.
 pub(super) struct Accepted {
-    pub(super) call: Call,
+    pub(super) call: Parsed,
     /// Executors get these, and parse them again.
     pub(super) words: Vec<Bytes>,
 }
@@ -51,17 +51,17 @@ impl Session<'_> {
                 "EXECABORT Transaction discarded because of previous errors.".to_owned(),
             ));
         }
-        Accepted { call: Call::Reply(error), words: Vec::new() }
+        Accepted { call: Parsed::Reply(error), words: Vec::new() }
     }
 
-    fn parse(&mut self, words: &[Bytes], limits: Limits) -> Result<Call, Value> {
+    fn parse(&mut self, words: &[Bytes], limits: Limits) -> Result<Parsed, Value> {
         let command = Command::find(words)?;
         if !command.is_public() {
             self.access.check_user(command.name)?;
         }
         let database = self.multi.database().unwrap_or(self.database);
         let mut call = command.parse(words, limits, database);
-        if command.name == "watch" && matches!(call, Call::Reply(_)) {
+        if command.name == "watch" && matches!(call, Parsed::Reply(_)) {
             self.multi.note_failed_watch();
         }
         self.access.check_call(command.name, command, words, &call)?;
@@ -72,20 +72,20 @@ impl Session<'_> {
         self.count(command, &call);
         self.observer.accept(command, words, database);
         if !self.multi.is_open() || command.skips_queue() {
-            if matches!(call, Call::Execute)
+            if matches!(call, Parsed::NeedsExecutor)
                 && let Some(blocking) = Blocking::parse(command, words, limits, self.database)
             {
-                return Ok(Call::Block(Box::new(blocking)));
+                return Ok(Parsed::Block(Box::new(blocking)));
             }
             return Ok(call);
         }
         self.multi.queue(command, words, call, self.server)?;
-        Ok(Call::Reply(Value::Status("QUEUED")))
+        Ok(Parsed::Reply(Value::Status("QUEUED")))
     }
 
-    fn count(&self, command: &Command, call: &Call) {
+    fn count(&self, command: &Command, call: &Parsed) {
         let is_read = match call.operations() {
-            [] if matches!(call, Call::Execute) => command.is_read_only(),
+            [] if matches!(call, Parsed::NeedsExecutor) => command.is_read_only(),
             [] => return,
             operations => operations.iter().all(|operation| operation.mutation().is_none()),
         };
@@ -94,17 +94,17 @@ impl Session<'_> {
     }
 
     /// Runs a command that is not part of a pipeline, and appends its reply.
-    pub(super) async fn answer(&mut self, call: Call, transport: &mut Transport<'_>) {
+    pub(super) async fn answer(&mut self, call: Parsed, transport: &mut Transport<'_>) {
         let calls = match call {
-            Call::Exec => match self.exec().await {
+            Parsed::Exec => match self.exec().await {
                 Ok(Some(calls)) => {
                     transport.replies.begin_array(calls.len());
                     calls
                 }
-                Ok(None) => vec![Call::Reply(Value::NullArray)],
-                Err(error) => vec![Call::Reply(error)],
+                Ok(None) => vec![Parsed::Reply(Value::NullArray)],
+                Err(error) => vec![Parsed::Reply(error)],
             },
-            Call::PubSub(PubSubCall::Unsubscribe(..)) => {
+            Parsed::PubSub(PubSubCall::Unsubscribe(..)) => {
                 self.push_arrived(&mut transport.replies);
                 vec![call]
             }
@@ -112,7 +112,7 @@ impl Session<'_> {
         };
         for call in calls {
             let reply = match call {
-                Call::PubSub(call) => match self.run_pubsub(call, &mut transport.replies).await {
+                Parsed::PubSub(call) => match self.run_pubsub(call, &mut transport.replies).await {
                     Ok(()) => continue,
                     Err(error) => error,
                 },
@@ -122,21 +122,21 @@ impl Session<'_> {
         }
     }
 
-    async fn run(&mut self, call: Call) -> Result<Value, Value> {
+    async fn run(&mut self, call: Parsed) -> Result<Value, Value> {
         let server = self.server;
         let began = Instant::now();
         let reply = match call {
-            Call::Keys(Plan { operations, shape }) => server
+            Parsed::Keys(Plan { operations, shape }) => server
                 .transact(Transaction::of(operations))
                 .await
                 .map(|result| server.reply(shape, &result.results)),
-            Call::SetIfAbsent(puts) => set_if_absent(puts, server).await,
-            Call::Watch(heads) => self
+            Parsed::SetIfAbsent(puts) => set_if_absent(puts, server).await,
+            Parsed::Watch(heads) => self
                 .multi
                 .watch(heads, server)
                 .await
                 .inspect_err(|_| self.multi.note_failed_watch()),
-            Call::Keyspace(call) => {
+            Parsed::Keyspace(call) => {
                 let is_flush = matches!(call, KeyspaceCall::FlushAll | KeyspaceCall::FlushDatabase);
                 let reply = keyspace::run(call, self.database, server).await;
                 if is_flush {
@@ -145,9 +145,9 @@ impl Session<'_> {
                 }
                 reply
             }
-            Call::ScriptCache(call) => script_cache::run(call, &self.access, server).await,
-            Call::Operator(call) => return operator::run(call, self).await,
-            Call::Server(ServerCall::Info(ref sections)) if self.access.may_count_keys() => {
+            Parsed::ScriptCache(call) => script_cache::run(call, &self.access, server).await,
+            Parsed::Operator(call) => return operator::run(call, self).await,
+            Parsed::Server(ServerCall::Info(ref sections)) if self.access.may_count_keys() => {
                 operator::statistics::count_keys(sections, server).await;
                 return self.run_here(call);
             }
@@ -158,7 +158,7 @@ impl Session<'_> {
     }
 
     /// See [`Multi::exec`].
-    async fn exec(&mut self) -> Result<Option<Vec<Call>>, Value> {
+    async fn exec(&mut self) -> Result<Option<Vec<Parsed>>, Value> {
         let began = Instant::now();
         let multi = self.multi.end("EXEC")?;
         // The rights may have changed since the commands were queued.
@@ -173,14 +173,14 @@ impl Session<'_> {
     }
 
     /// Runs a call without keys.
-    fn run_here(&mut self, call: Call) -> Result<Value, Value> {
+    fn run_here(&mut self, call: Parsed) -> Result<Value, Value> {
         match call {
-            Call::Reply(reply) => Ok(reply),
-            Call::Server(call) => Ok(info::run(call, self.access.may_count_keys(), self.server)),
-            Call::Connection(_) if self.access.has_failed_too_often() => {
+            Parsed::Reply(reply) => Ok(reply),
+            Parsed::Server(call) => Ok(info::run(call, self.access.may_count_keys(), self.server)),
+            Parsed::Connection(_) if self.access.has_failed_too_often() => {
                 Err(Value::error("too many wrong passwords"))
             }
-            Call::Connection(call) => self
+            Parsed::Connection(call) => self
                 .change(call)
                 .inspect_err(|_| self.has_ended = self.access.has_failed_too_often()),
             _ => Err(unexpected()),

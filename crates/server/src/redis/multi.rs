@@ -8,7 +8,7 @@ use super::requests::unexpected;
 use super::session::Session;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Call, Command, ConnectionCall, PubSubCall};
+use flotilla_commands::{Command, ConnectionCall, Parsed, PubSubCall};
 use flotilla_types::{Check, Expected, Key, Operation, OperationResult, Space, Transaction};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +39,7 @@ pub(super) struct Multi {
 pub(super) struct Queued {
     pub(super) command: &'static Command,
     pub(super) words: Vec<Bytes>,
-    pub(super) call: Call,
+    pub(super) call: Parsed,
 }
 
 impl Multi {
@@ -102,7 +102,7 @@ impl Multi {
         &mut self,
         command: &'static Command,
         words: &[Bytes],
-        call: Call,
+        call: Parsed,
         server: &RedisServer,
     ) -> Result<(), Value> {
         if command.has_flag("no_multi") {
@@ -117,7 +117,7 @@ impl Multi {
         }
         if self.error.is_none() {
             let bytes = words.iter().map(Bytes::len).sum::<usize>();
-            let has_pattern = matches!(call, Call::PubSub(PubSubCall::ListChannels(..)));
+            let has_pattern = matches!(call, Parsed::PubSub(PubSubCall::ListChannels(..)));
             let bytes = if command.is_verbose() || has_pattern {
                 VERBOSE_BYTES + 32 * bytes
             } else {
@@ -127,10 +127,10 @@ impl Multi {
             for mutation in call.operations().iter().filter_map(Operation::mutation) {
                 self.written.insert(mutation.key.clone());
             }
-            if let Call::Connection(ConnectionCall::Select(database)) = call {
+            if let Parsed::Connection(ConnectionCall::Select(database)) = call {
                 self.database = Some(database);
             }
-            self.needs_executor |= checks_own_write || matches!(call, Call::Execute);
+            self.needs_executor |= checks_own_write || matches!(call, Parsed::NeedsExecutor);
             self.words += words.len();
             self.queue.get_or_insert_default().push(Queued {
                 command,
@@ -179,7 +179,10 @@ impl Multi {
 
     /// Returns the calls, with a reply in place of each one with keys. `None`: a watched key has
     /// changed.
-    pub(super) async fn exec(self, session: &mut Session<'_>) -> Result<Option<Vec<Call>>, Value> {
+    pub(super) async fn exec(
+        self,
+        session: &mut Session<'_>,
+    ) -> Result<Option<Vec<Parsed>>, Value> {
         let Multi { watched, absent, queue, error, needs_executor, .. } = self;
         if let Some(error) = error {
             return Err(error);
@@ -192,7 +195,7 @@ impl Multi {
             return exec_as_call(queue, watched, session).await;
         }
         let server = session.server;
-        let calls: Vec<Call> = queue.into_iter().map(|queued| queued.call).collect();
+        let calls: Vec<Parsed> = queue.into_iter().map(|queued| queued.call).collect();
         let conditional: Vec<Key> = calls.iter().flat_map(conditional_keys).cloned().collect();
         for _ in 0..TRIES_MAX {
             // A transaction has one set of checks. So each `MSETNX` is decided here, and the checks
@@ -206,14 +209,14 @@ impl Multi {
                 return Ok(None);
             }
             let exists = |key: &Key| found[key] != Expected::Exists(false);
-            let runs = |call: &Call| !conditional_keys(call).any(exists);
+            let runs = |call: &Parsed| !conditional_keys(call).any(exists);
             let check = |key: &Key| Check {
                 key: key.clone(),
                 expected: watched.get(key).cloned().unwrap_or(Expected::Exists(exists(key))),
             };
             let checks = found.keys().map(check).collect();
             let running = calls.iter().filter(|call| runs(call));
-            let then = running.flat_map(Call::operations).cloned().collect();
+            let then = running.flat_map(Parsed::operations).cloned().collect();
             let result = server.transact(Transaction { checks, ..Transaction::of(then) }).await?;
             if result.succeeded {
                 return Ok(Some(with_replies(calls, &result.results, runs, server)));
@@ -244,15 +247,17 @@ async fn exec_as_call(
     mut queue: Vec<Queued>,
     watched: BTreeMap<Key, Expected>,
     session: &mut Session<'_>,
-) -> Result<Option<Vec<Call>>, Value> {
+) -> Result<Option<Vec<Parsed>>, Value> {
     let mut commands = Vec::new();
     let mut sent = Vec::new();
     for Queued { words, call, .. } in &mut queue {
         match call {
-            Call::Keys(_) | Call::SetIfAbsent(_) | Call::Execute => sent.push(Some(call)),
+            Parsed::Keys(_) | Parsed::SetIfAbsent(_) | Parsed::NeedsExecutor => {
+                sent.push(Some(call))
+            }
             // These two affect the later commands, and also run on the connection.
-            Call::Connection(ConnectionCall::Select(_)) => sent.push(None),
-            Call::Connection(ConnectionCall::Hello { .. }) => {
+            Parsed::Connection(ConnectionCall::Select(_)) => sent.push(None),
+            Parsed::Connection(ConnectionCall::Hello { .. }) => {
                 // The executor needs no credentials.
                 words.truncate(2);
                 sent.push(None);
@@ -274,16 +279,16 @@ async fn exec_as_call(
     for call in sent {
         let value = values.next().ok_or_else(unexpected)?;
         if let Some(call) = call {
-            *call = Call::Reply(value);
+            *call = Parsed::Reply(value);
         }
     }
     Ok(Some(queue.into_iter().map(|queued| queued.call).collect()))
 }
 
 /// The keys of an `MSETNX`. Other calls have none.
-fn conditional_keys(call: &Call) -> impl Iterator<Item = &Key> {
+fn conditional_keys(call: &Parsed) -> impl Iterator<Item = &Key> {
     let puts = match call {
-        Call::SetIfAbsent(puts) => puts.as_slice(),
+        Parsed::SetIfAbsent(puts) => puts.as_slice(),
         _ => &[],
     };
     puts.iter().map(Operation::key)
@@ -291,19 +296,19 @@ fn conditional_keys(call: &Call) -> impl Iterator<Item = &Key> {
 
 /// Replaces each call that has keys with its reply. `results` belong to the calls that have run.
 fn with_replies(
-    calls: Vec<Call>,
+    calls: Vec<Parsed>,
     mut results: &[OperationResult],
-    has_run: impl Fn(&Call) -> bool,
+    has_run: impl Fn(&Parsed) -> bool,
     server: &RedisServer,
-) -> Vec<Call> {
+) -> Vec<Parsed> {
     let mut replies = Vec::with_capacity(calls.len());
     for call in calls {
         let count = if has_run(&call) { call.operations().len() } else { 0 };
         let (own, rest) = results.split_at(count);
         results = rest;
         replies.push(match call {
-            Call::Keys(plan) => Call::Reply(server.reply(plan.shape, own)),
-            Call::SetIfAbsent(_) => Call::Reply(Value::Integer(i64::from(count > 0))),
+            Parsed::Keys(plan) => Parsed::Reply(server.reply(plan.shape, own)),
+            Parsed::SetIfAbsent(_) => Parsed::Reply(Value::Integer(i64::from(count > 0))),
             call => call,
         });
     }

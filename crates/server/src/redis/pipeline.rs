@@ -15,7 +15,7 @@ use super::{RedisServer, calls};
 use crate::runtime::unread_replies::{SMALL_BYTES_MAX, lacks_space, too_many_unread};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
-use flotilla_commands::{Call, Command, Plan, Shape};
+use flotilla_commands::{Command, Parsed, Plan, Shape};
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::{Failure, FailureReason, Request, returned_bytes_max};
 use flotilla_types::{
@@ -119,12 +119,12 @@ impl<'a> Pipeline<'a> {
     /// Returns a command that must run alone, after the earlier ones.
     pub(super) fn add(&mut self, Accepted { call, words }: Accepted) -> Option<Accepted> {
         match call {
-            Call::Keys(plan) => {
+            Parsed::Keys(plan) => {
                 if let Some(plan) = self.add_plan(plan) {
-                    return Some(Accepted { call: Call::Keys(plan), words });
+                    return Some(Accepted { call: Parsed::Keys(plan), words });
                 }
             }
-            Call::Execute => {
+            Parsed::NeedsExecutor => {
                 self.size.operations += 1;
                 self.size.bytes += words.iter().map(Bytes::len).sum::<usize>();
                 self.size.reads +=

@@ -11,7 +11,7 @@ use crate::runtime::unread_replies::Budget;
 use SubscriptionKind::{Channel, Pattern as ByPattern, ShardChannel};
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Value};
-use flotilla_commands::{Call, Command, PubSubCall, SubscriptionKind};
+use flotilla_commands::{Command, Parsed, PubSubCall, SubscriptionKind};
 use flotilla_executor::{Census, Delivery, Subscriber, Subscribers, gets_notifications};
 use flotilla_node::protocol::call::Topic;
 use flotilla_node::protocol::request::Reply;
@@ -61,11 +61,11 @@ pub(super) fn is_allowed(call: &PubSubCall, rights: &Rights) -> bool {
 }
 
 /// In RESP2, a subscriber could not tell most replies from messages.
-pub(super) fn restrict(command: &Command, words: &[Bytes], call: Call) -> Result<Call, Value> {
+pub(super) fn restrict(command: &Command, words: &[Bytes], call: Parsed) -> Result<Parsed, Value> {
     match command.name {
         "ping" if words.len() <= 2 => {
             let text = Value::Bulk(words.get(1).cloned().unwrap_or_default());
-            Ok(Call::Reply(Value::Array(vec![Value::bulk("pong"), text])))
+            Ok(Parsed::Reply(Value::Array(vec![Value::bulk("pong"), text])))
         }
         "ping" | "quit" | "reset" => Ok(call),
         name if name.ends_with("subscribe") => Ok(call),

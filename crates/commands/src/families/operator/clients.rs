@@ -1,7 +1,7 @@
 //! `CLIENT LIST`, `KILL` and `UNBLOCK`, as a question to all nodes (docs/formats.md).
 
 use super::{OperatorCall, call};
-use crate::arguments::{Arguments, Parsed, integer, is, shown, syntax_error};
+use crate::arguments::{Arguments, ParseResult, integer, is, shown, syntax_error};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -61,15 +61,15 @@ impl ClientQuery {
     }
 }
 
-fn query(action: ClientAction, filter: ClientFilter) -> Parsed {
+fn query(action: ClientAction, filter: ClientFilter) -> ParseResult {
     call(OperatorCall::Clients(Box::new(ClientQuery { action, filter, asker: 0, owner: None })))
 }
 
-pub(super) fn list(arguments: &Arguments) -> Parsed {
+pub(super) fn list(arguments: &Arguments) -> ParseResult {
     query(ClientAction::List, parse_filter(arguments.words, ClientFilter::default())?)
 }
 
-pub(super) fn kill(arguments: &Arguments) -> Parsed {
+pub(super) fn kill(arguments: &Arguments) -> ParseResult {
     if let [address] = arguments.words {
         let address = Some(shown(address).into());
         return query(ClientAction::KillOne, ClientFilter { address, ..ClientFilter::default() });
@@ -78,7 +78,7 @@ pub(super) fn kill(arguments: &Arguments) -> Parsed {
     query(ClientAction::Kill, parse_filter(arguments.words, defaults)?)
 }
 
-pub(super) fn unblock(Arguments { words, .. }: &Arguments) -> Parsed {
+pub(super) fn unblock(Arguments { words, .. }: &Arguments) -> ParseResult {
     let with_error = match &words[1..] {
         [] => false,
         [reason] if is(reason, "timeout") => false,

@@ -4,8 +4,8 @@ mod clients;
 
 pub use clients::{ClientAction, ClientFilter, ClientQuery, ClientType};
 
-use crate::Call;
-use crate::arguments::{Arguments, NAMES_MAX, Parsed, shown, syntax_error};
+use crate::Parsed;
+use crate::arguments::{Arguments, NAMES_MAX, ParseResult, shown, syntax_error};
 use crate::table::describe::help;
 use crate::table::{NONE, commands};
 use bytes::Bytes;
@@ -58,7 +58,7 @@ commands! {
             "Returns an empty list: the latency monitor is off", Parse(empty_list);
         "latency|histogram", -2, NONE, "noscript", "[command...]",
             "Returns an empty map: latency tracking is off",
-            Parse(|_| Ok(Call::Reply(Value::Map(Vec::new()))));
+            Parse(|_| Ok(Parsed::Reply(Value::Map(Vec::new()))));
         "latency|help", 2, NONE, "", "",
             "Lists the subcommands", Parse(help);
         "role", 1, NONE, "noscript fast", "",
@@ -92,20 +92,20 @@ impl OperatorCall {
     }
 }
 
-fn call(call: OperatorCall) -> Parsed {
-    Ok(Call::Operator(call))
+fn call(call: OperatorCall) -> ParseResult {
+    Ok(Parsed::Operator(call))
 }
 
-fn empty_list(_: &Arguments) -> Parsed {
-    Ok(Call::Reply(Value::Array(Vec::new())))
+fn empty_list(_: &Arguments) -> ParseResult {
+    Ok(Parsed::Reply(Value::Array(Vec::new())))
 }
 
-fn role(_: &Arguments) -> Parsed {
+fn role(_: &Arguments) -> ParseResult {
     let replicas = Value::Array(Vec::new());
-    Ok(Call::Reply(Value::Array(vec![Value::bulk("master"), Value::Integer(0), replicas])))
+    Ok(Parsed::Reply(Value::Array(vec![Value::bulk("master"), Value::Integer(0), replicas])))
 }
 
-fn configure(arguments: &Arguments) -> Parsed {
+fn configure(arguments: &Arguments) -> ParseResult {
     let (pairs, rest) = arguments.words.as_chunks();
     if !rest.is_empty() || pairs.len() > NAMES_MAX {
         return Err(syntax_error());
@@ -114,7 +114,7 @@ fn configure(arguments: &Arguments) -> Parsed {
     call(OperatorCall::Configure(settings.collect()))
 }
 
-fn read_slow_log(arguments: &Arguments) -> Parsed {
+fn read_slow_log(arguments: &Arguments) -> ParseResult {
     call(OperatorCall::ReadSlowLog(match arguments.words {
         [] => 10,
         [count] => match parse_integer(count) {

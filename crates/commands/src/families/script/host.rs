@@ -1,6 +1,6 @@
 //! Gives a script the commands, the time and the seed of its call.
 
-use crate::{Call, Command, Context, Limits, Note, Stop};
+use crate::{Command, Context, Limits, Note, Parsed, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_lua::{Failure, Host, Stopped};
@@ -84,7 +84,7 @@ impl Host for CallHost<'_, '_> {
         let value_bytes_max = self.cx.limits().value_bytes_max;
         let limits = Limits { value_bytes_max, now: self.cx.now() };
         Some(match command.parse(words, limits, self.cx.space()) {
-            Call::Keys(plan) => plan.operations.iter().all(|each| rights.allows_operation(each)),
+            Parsed::Keys(plan) => plan.operations.iter().all(|each| rights.allows_operation(each)),
             _ if command.group == "server" && command.has_flag("write") => rights.is_admin,
             _ if command.has_flag("admin") => rights.is_admin,
             _ => command.keys(words).all(|key| {

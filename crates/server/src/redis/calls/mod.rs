@@ -11,7 +11,7 @@ use super::session::Session;
 use crate::runtime::unread_replies::{lacks_space, too_many_unread};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Call, CallReply, CallRequest, ConnectionCall, Note, reply_bytes};
+use flotilla_commands::{CallReply, CallRequest, ConnectionCall, Note, Parsed, reply_bytes};
 use flotilla_executor::{Options, call, call_with_receipt, read};
 use flotilla_node::Failure;
 use flotilla_node::protocol::call::CALLS_LEVEL;
@@ -79,10 +79,10 @@ impl RedisServer {
         Space::databases().filter(|space| space.is_default() || self.has_calls())
     }
 
-    pub(super) fn check_format_level(&self, call: &Call) -> Result<(), Value> {
+    pub(super) fn check_format_level(&self, call: &Parsed) -> Result<(), Value> {
         let is_new = match call {
-            Call::Execute | Call::ScriptCache(_) | Call::PubSub(_) => true,
-            Call::Connection(ConnectionCall::Select(database)) => !database.is_default(),
+            Parsed::NeedsExecutor | Parsed::ScriptCache(_) | Parsed::PubSub(_) => true,
+            Parsed::Connection(ConnectionCall::Select(database)) => !database.is_default(),
             _ => false,
         };
         if is_new && !self.has_calls() {

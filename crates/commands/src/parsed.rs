@@ -6,7 +6,7 @@ use flotilla_api::redis::{Pattern, Protocol, Value};
 use flotilla_types::{Operation, Slot, Space, ValueType};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Call {
+pub enum Parsed {
     /// The reply is known already.
     Reply(Value),
     Keys(Plan),
@@ -16,8 +16,8 @@ pub enum Call {
     Watch(Vec<Operation>),
     Exec,
     /// The command runs within a [`crate::CallRequest`].
-    Execute,
-    /// Like [`Call::Execute`], but it is repeated until it finds something.
+    NeedsExecutor,
+    /// Like [`Parsed::NeedsExecutor`], but it is repeated until it finds something.
     Block(Box<Blocking>),
     Keyspace(KeyspaceCall),
     PubSub(PubSubCall),
@@ -86,12 +86,12 @@ pub enum ServerCall {
     MyId,
 }
 
-impl Call {
+impl Parsed {
     pub fn operations(&self) -> &[Operation] {
         match self {
-            Call::Keys(Plan { operations, .. })
-            | Call::SetIfAbsent(operations)
-            | Call::Watch(operations) => operations,
+            Parsed::Keys(Plan { operations, .. })
+            | Parsed::SetIfAbsent(operations)
+            | Parsed::Watch(operations) => operations,
             _ => &[],
         }
     }
