@@ -13,7 +13,7 @@
 //! | `blocking` | the keys and the timeout of a blocking command |
 //! | `removal` | the commands that only remove or move items |
 //! | `context`, `limits` | rows, rights, time and limits, as a command sees them |
-//! | `pass`, `machine` | runs calls, and turns their effects into transactions; its inputs |
+//! | `pass`, `local_store` | runs calls, and turns their effects into transactions; its inputs |
 //! | `request` | a call and its reply between nodes |
 //! | `transfer` | collections as items, for HTTP, exports and imports |
 //! | `memory_store` | runs calls without a node, for tests |
@@ -26,7 +26,7 @@ mod families;
 #[cfg(test)]
 mod golden;
 mod limits;
-mod machine;
+mod local_store;
 mod memory_store;
 mod parsed;
 mod pass;
@@ -48,7 +48,7 @@ pub use families::stream;
 pub use flotilla_lua::{parse_sha1, sha1, sha1_hex};
 pub use flotilla_types::Lifetime;
 pub use limits::{CallLimits, limit_text};
-pub use machine::{Found, KeyList, KeyQuery, LocalRow, Machine, NoReplicas, Source};
+pub use local_store::{Found, KeyList, KeyQuery, LocalRow, LocalStore, NoReplicas, Source};
 pub use memory_store::MemoryStore;
 pub use parsed::{ConnectionCall, Credentials, KeyspaceCall, Parsed, ScriptCacheCall, ServerCall};
 pub use pass::{

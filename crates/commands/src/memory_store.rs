@@ -165,7 +165,7 @@ impl MemoryStore {
             is_repeated: false,
         };
         let environment =
-            Environment { machine: &NoReplicas, scripts: &self.scripts, limits: &self.limits };
+            Environment { local_store: &NoReplicas, scripts: &self.scripts, limits: &self.limits };
         let mut pass = Pass::new(environment);
         let result = run(&mut pass, &attempt);
         for commit in pass.finish().commits {

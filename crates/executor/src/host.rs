@@ -2,7 +2,7 @@
 
 use crate::{SlowResult, SlowRun};
 use bytes::Bytes;
-use flotilla_commands::{CallLimits, LocalRow, Machine};
+use flotilla_commands::{CallLimits, LocalRow, LocalStore};
 use flotilla_feed::{Gateway, Pending};
 use flotilla_node::protocol::request::Failure;
 use flotilla_node::{LocalRows, MemoryBudget};
@@ -13,7 +13,7 @@ pub trait Host: Gateway {
     /// Ends the [`flotilla_node::CallJob`] with this id.
     fn answer(&self, id: u64, reply: Result<Bytes, Failure>);
     /// The local replicas, for one pass. Reads may wait for the disk.
-    fn machine(&self) -> Box<dyn Machine + '_>;
+    fn local_store(&self) -> Box<dyn LocalStore + '_>;
     fn leads(&self, shard: ShardId) -> bool;
     /// Calls [`SlowRun::run`] on another thread. At most one run is in flight.
     fn run_slowly(&self, run: SlowRun) -> Pending<SlowResult>;
@@ -47,7 +47,7 @@ impl Options {
     }
 }
 
-/// [`Machine::row`] for the replicas of a node.
+/// [`LocalStore::row`] for the replicas of a node.
 pub fn local_row(rows: &LocalRows, key: &Key) -> Option<LocalRow> {
     let shard = rows.shard_of(key)?;
     let stored = match rows.read(shard, key) {

@@ -10,7 +10,7 @@ use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{
     Attempt, CallLimits, CallReply, CallRequest, Caller, Context, Delay, Environment, Found,
-    Machine, Pass, Scripts, Source, Stop, Wanted, damage_text,
+    LocalStore, Pass, Scripts, Source, Stop, Wanted, damage_text,
 };
 use flotilla_feed::Gateway;
 use flotilla_node::protocol::request::{Failure, FailureReason, Request};
@@ -29,7 +29,7 @@ const RUNS_MAX: usize = 12;
 /// Some keys as of one moment, and the pages that were fetched for them.
 struct Snapshot<'a> {
     node: &'a dyn Gateway,
-    machine: &'a dyn Machine,
+    local_store: &'a dyn LocalStore,
     limits: &'a CallLimits,
     request: &'a CallRequest,
     seed: u64,
@@ -44,10 +44,10 @@ struct Snapshot<'a> {
 /// Like [`call`], for a request that [only reads](CallRequest::is_read_only). It uses an executor
 /// if the read is large, needs undeclared keys, or finds that a page has changed.
 ///
-/// `machine` must not wait for the disk.
+/// `local_store` must not wait for the disk.
 pub async fn read(
     node: &dyn Gateway,
-    machine: &dyn Machine,
+    local_store: &dyn LocalStore,
     limits: &CallLimits,
     request: &CallRequest,
     seed: u64,
@@ -63,7 +63,7 @@ pub async fn read(
     let pages = BTreeMap::new();
     let mut snapshot = Snapshot {
         node,
-        machine,
+        local_store,
         limits,
         request,
         seed,
@@ -98,7 +98,7 @@ pub async fn read(
 /// the key has changed, so they are gone.
 pub async fn read_with<T>(
     node: &dyn Gateway,
-    machine: &dyn Machine,
+    local_store: &dyn LocalStore,
     limits: &CallLimits,
     key: &Key,
     head: &Stored,
@@ -106,7 +106,7 @@ pub async fn read_with<T>(
 ) -> Result<Option<T>, Failure> {
     let mut snapshot = Snapshot {
         node,
-        machine,
+        local_store,
         limits,
         request: &CallRequest::new(Caller::admin(), key.space(), Protocol::Resp2, Vec::new()),
         seed: 0,
@@ -145,7 +145,8 @@ pub async fn read_with<T>(
 impl Snapshot<'_> {
     fn run<T>(&self, time_max: Duration, run: impl FnOnce(&mut Pass, &Attempt) -> T) -> T {
         let scripts = &Scripts::new(0);
-        let environment = Environment { machine: self.machine, scripts, limits: self.limits };
+        let environment =
+            Environment { local_store: self.local_store, scripts, limits: self.limits };
         let node_time = self.node.time();
         let attempt = Attempt {
             request: self.request,
@@ -210,7 +211,7 @@ impl Source for Snapshot<'_> {
     }
 
     fn page(&self, key: &Key, is_valid: &dyn Fn(&[u8]) -> bool) -> Option<Bytes> {
-        let local = || Some(self.machine.row(key)?.stored?.value);
+        let local = || Some(self.local_store.row(key)?.stored?.value);
         self.pages.get(key).cloned().or_else(local).filter(|page| is_valid(page))
     }
 

@@ -129,20 +129,20 @@ impl<'a> Context<'a> {
         self.depth > 1
     }
 
-    /// See [`crate::Machine::subscribers`].
+    /// See [`crate::LocalStore::subscribers`].
     pub fn subscribers(&self, channel: &[u8], is_sharded: bool) -> u64 {
-        self.environment.machine.subscribers(channel, is_sharded)
+        self.environment.local_store.subscribers(channel, is_sharded)
     }
 
     pub fn has_fault(&self, fault: PlantedFault) -> bool {
-        self.environment.machine.has_fault(fault)
+        self.environment.local_store.has_fault(fault)
     }
 
     /// Counts work, and fails if the time is up. A unit takes about 10 ns: one instruction of Lua,
     /// or 64 bytes.
     #[inline]
     pub fn charge(&mut self, units: usize) -> Result<(), Stop> {
-        self.timer.charge(units, self.environment.machine)
+        self.timer.charge(units, self.environment.local_store)
     }
 
     /// Fails if a reply of this size is too large.

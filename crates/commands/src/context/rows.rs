@@ -115,9 +115,9 @@ impl Context<'_> {
     /// After [`Stop::Missing`], the caller may ask for more pages, so that one round fetches all.
     pub fn page(&mut self, pages: &Pages, number: u64, checksum: u64) -> Result<Bytes, Stop> {
         let key = pages.key(number);
-        let machine = self.environment.machine;
+        let local_store = self.environment.local_store;
         let is_valid = |page: &[u8]| {
-            planted_bug!(machine, PageChecksumIgnored, return true);
+            planted_bug!(local_store, PageChecksumIgnored, return true);
             xxh3_64(page) == checksum
         };
         let page = match self.overlay.find_known(&key) {

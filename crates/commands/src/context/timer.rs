@@ -1,6 +1,6 @@
 //! Decides when the time of a run is up.
 
-use crate::{Machine, Stop};
+use crate::{LocalStore, Stop};
 use flotilla_types::Instant;
 use std::time::Duration;
 
@@ -27,10 +27,14 @@ impl Timer {
     }
 
     #[inline]
-    pub(super) fn charge(&mut self, units: usize, machine: &dyn Machine) -> Result<(), Stop> {
+    pub(super) fn charge(
+        &mut self,
+        units: usize,
+        local_store: &dyn LocalStore,
+    ) -> Result<(), Stop> {
         self.units = self.units.saturating_add(units as u64);
         if self.units >= self.next_check {
-            if self.is_up(machine) {
+            if self.is_up(local_store) {
                 return Err(Stop::TimeUp);
             }
             self.next_check = self.units.saturating_add(UNITS_PER_CHECK);
@@ -38,15 +42,15 @@ impl Timer {
         Ok(())
     }
 
-    fn is_up(&mut self, machine: &dyn Machine) -> bool {
+    fn is_up(&mut self, local_store: &dyn LocalStore) -> bool {
         let Some(cpu_start) = self.cpu_start else {
             return Duration::from_nanos(self.units.saturating_mul(UNIT_NANOS)) > self.time_max;
         };
-        let now = machine.now();
+        let now = local_store.now();
         if now < self.earliest_end {
             return false;
         }
-        let used = machine.cpu_time().unwrap_or_default().saturating_sub(cpu_start);
+        let used = local_store.cpu_time().unwrap_or_default().saturating_sub(cpu_start);
         self.earliest_end = now + self.time_max.saturating_sub(used);
         used >= self.time_max
     }

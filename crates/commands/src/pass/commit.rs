@@ -4,7 +4,7 @@
 //! others.
 
 use super::overlay::{Base, Entry};
-use crate::{Machine, Row};
+use crate::{LocalStore, Row};
 use bytes::Bytes;
 use flotilla_types::{
     Change, Check, Edit, Expected, Key, Lifetime, Mutation, MutationResult, Operation,
@@ -80,13 +80,13 @@ impl Heads {
 }
 
 impl Commit {
-    pub(super) fn add_check(&mut self, entry: &Entry, machine: &dyn Machine) {
+    pub(super) fn add_check(&mut self, entry: &Entry, local_store: &dyn LocalStore) {
         self.keys.push(entry.key.clone());
         let expected = match entry.base {
             Base::Unread => return,
             Base::Present(version, _) => Expected::Version(version),
             Base::Absent => {
-                planted_bug!(machine, AbsentKeyNotChecked, return);
+                planted_bug!(local_store, AbsentKeyNotChecked, return);
                 Expected::Exists(false)
             }
             Base::Guessed => {
@@ -98,7 +98,7 @@ impl Commit {
     }
 
     /// Removes a head without a garbage marker. These operations come first.
-    pub(super) fn detach(&mut self, entry: &mut Entry, machine: &dyn Machine) {
+    pub(super) fn detach(&mut self, entry: &mut Entry, local_store: &dyn LocalStore) {
         let old_version = std::mem::replace(&mut entry.base, Base::Absent).version();
         self.written.push(Written {
             key: entry.key.clone(),
@@ -107,7 +107,7 @@ impl Commit {
             writer: entry.writer.unwrap_or_default(),
             old_version,
         });
-        planted_bug!(machine, MarkerAfterRename, return self.push(&entry.key, Change::Delete));
+        planted_bug!(local_store, MarkerAfterRename, return self.push(&entry.key, Change::Delete));
         self.push(&entry.key, edit(Edit::Detach));
     }
 

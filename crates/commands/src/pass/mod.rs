@@ -14,7 +14,7 @@ pub use commit::{Commit, Written};
 pub use wanted::{Wanted, WantedHead, WantedPage};
 
 use crate::context::Timer;
-use crate::{CallLimits, CallReply, CallRequest, Context, Machine, Scripts, Source, Stop};
+use crate::{CallLimits, CallReply, CallRequest, Context, LocalStore, Scripts, Source, Stop};
 use commit::Heads;
 use flotilla_api::redis::Value;
 use flotilla_types::{Key, Timestamp};
@@ -25,7 +25,7 @@ use std::time::Duration;
 /// The parts that all calls of a thread share.
 #[derive(Clone, Copy)]
 pub struct Environment<'a> {
-    pub machine: &'a dyn Machine,
+    pub local_store: &'a dyn LocalStore,
     pub scripts: &'a Scripts,
     pub limits: &'a CallLimits,
 }
@@ -76,7 +76,7 @@ impl<'a> Pass<'a> {
     pub fn new(environment: Environment<'a>) -> Pass<'a> {
         Pass {
             environment,
-            cpu_start: environment.machine.cpu_time(),
+            cpu_start: environment.local_store.cpu_time(),
             overlay: Overlay::default(),
             groups: Groups::default(),
             keys: Vec::new(),
@@ -94,9 +94,9 @@ impl<'a> Pass<'a> {
         attempt: &Attempt,
         body: impl FnOnce(&mut Context) -> Result<T, Stop>,
     ) -> Result<Result<T, Value>, Delay> {
-        let Environment { machine, limits, .. } = self.environment;
+        let Environment { local_store, limits, .. } = self.environment;
         let timer =
-            Timer::new(machine.now(), self.cpu_start, attempt.time_max.min(limits.time_max));
+            Timer::new(local_store.now(), self.cpu_start, attempt.time_max.min(limits.time_max));
         let mut cx = Context::new(self.environment, attempt, &mut self.overlay, timer);
         let result = body(&mut cx);
         let wanted = cx.into_wanted();
@@ -165,7 +165,7 @@ impl<'a> Pass<'a> {
     }
 
     pub fn finish(self) -> Commits {
-        let machine = self.environment.machine;
+        let local_store = self.environment.local_store;
         let Overlay { mut entries, messages, .. } = self.overlay;
         let (positions, loads) = self.groups.finish();
         let empty = |load: &Load| Commit {
@@ -178,9 +178,9 @@ impl<'a> Pass<'a> {
         let heads = Heads::new(entries.iter().map(|entry| (group_of(entry), entry)));
         for entry in entries.iter_mut().filter(|entry| !entry.is_page) {
             let group = group_of(entry);
-            commits[group].add_check(entry, machine);
+            commits[group].add_check(entry, local_store);
             if heads.has_moved(group, entry) {
-                commits[group].detach(entry, machine);
+                commits[group].detach(entry, local_store);
             }
         }
         for (id, value) in messages {

@@ -21,7 +21,8 @@ fn run_pass(
     seed: u64,
 ) -> (Vec<Option<CallReply>>, Commits) {
     let scripts = &Scripts::new(0);
-    let mut pass = Pass::new(Environment { machine: &NoReplicas, scripts, limits: &store.limits });
+    let mut pass =
+        Pass::new(Environment { local_store: &NoReplicas, scripts, limits: &store.limits });
     let attempts = requests.iter().zip(seed..).map(|(request, seed)| Attempt {
         request,
         source: store,

@@ -58,7 +58,8 @@ impl<'a> RowReader<'a> {
         }
         limits.reply_bytes_max = limits.read_bytes_max;
         let scripts = &Scripts::new(0);
-        let mut pass = Pass::new(Environment { machine: &NoReplicas, scripts, limits: &limits });
+        let mut pass =
+            Pass::new(Environment { local_store: &NoReplicas, scripts, limits: &limits });
         let space = self.key.space();
         let attempt = Attempt {
             request: &CallRequest::new(Caller::admin(), space, Protocol::Resp2, Vec::new()),

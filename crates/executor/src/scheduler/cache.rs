@@ -3,7 +3,7 @@
 
 use crate::fetch::{Fetched, row_bytes, unshared};
 use bytes::Bytes;
-use flotilla_commands::{Found, KeyList, KeyQuery, LocalRow, Machine, Source};
+use flotilla_commands::{Found, KeyList, KeyQuery, LocalRow, LocalStore, Source};
 use flotilla_types::{Instant, Key, Stored, Version};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -41,7 +41,7 @@ struct Cached {
 /// The [`Source`] of one run.
 pub(super) struct Rows<'a> {
     pub(super) cache: &'a Cache,
-    pub(super) machine: &'a dyn Machine,
+    pub(super) local_store: &'a dyn LocalStore,
     pub(super) lists: &'a [Arc<KeyList>],
     /// Whether the run must stop at this key.
     pub(super) is_busy: &'a dyn Fn(&Key) -> bool,
@@ -164,7 +164,7 @@ impl Cached {
 
 impl Source for Rows<'_> {
     fn row(&self, key: &Key) -> Found {
-        let local = self.machine.row(key);
+        let local = self.local_store.row(key);
         let content = self.cache.lock();
         let cached = content.rows.get(key);
         let Some(local) = local else {
@@ -180,7 +180,7 @@ impl Source for Rows<'_> {
     fn page(&self, key: &Key, is_valid: &dyn Fn(&[u8]) -> bool) -> Option<Bytes> {
         let valid = |stored: Option<Stored>| Some(stored?.value).filter(|page| is_valid(page));
         let cached = self.cache.lock().rows.get(key).and_then(|cached| cached.stored.clone());
-        valid(cached).or_else(|| valid(self.machine.row(key)?.stored))
+        valid(cached).or_else(|| valid(self.local_store.row(key)?.stored))
     }
 
     fn is_busy(&self, key: &Key) -> bool {

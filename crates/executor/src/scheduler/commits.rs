@@ -84,10 +84,10 @@ impl Scheduler {
     fn fetch_guesses(&mut self, batch: Box<CommitBatch>) {
         let calls = batch.members.iter().map(|member| &member.call);
         let mut keys: BTreeSet<Key> = calls.flat_map(|call| call.keys()).cloned().collect();
-        let machine = self.host.machine();
+        let local_store = self.host.local_store();
         let mut has_leader = self.leader_test();
-        keys.retain(|key| machine.clock(key).is_none() && has_leader(key));
-        drop(machine);
+        keys.retain(|key| local_store.clock(key).is_none() && has_leader(key));
+        drop(local_store);
         for key in &batch.commit.keys {
             keys.remove(key);
         }

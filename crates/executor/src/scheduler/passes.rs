@@ -4,7 +4,7 @@ use super::batch::Member;
 use super::cache::Rows;
 use super::{PendingCall, Scheduler};
 use crate::stats;
-use flotilla_commands::{Attempt, CallReply, Delay, Environment, Machine, Pass};
+use flotilla_commands::{Attempt, CallReply, Delay, Environment, LocalStore, Pass};
 use flotilla_types::Key;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,9 +37,9 @@ impl Scheduler {
         let host = self.host.clone();
         let scripts = self.scripts.clone();
         let limits = self.options.limits;
-        let machine = &*host.machine();
-        let mut pass = Pass::new(Environment { machine, scripts: &scripts, limits: &limits });
-        let taken = self.fill(&mut pass, machine);
+        let local_store = &*host.local_store();
+        let mut pass = Pass::new(Environment { local_store, scripts: &scripts, limits: &limits });
+        let taken = self.fill(&mut pass, local_store);
         self.start_batches(taken.completed, pass.finish());
         for (call, delay) in taken.postponed {
             match delay {
@@ -50,10 +50,10 @@ impl Scheduler {
         }
     }
 
-    fn fill(&mut self, pass: &mut Pass, machine: &dyn Machine) -> Taken {
+    fn fill(&mut self, pass: &mut Pass, local_store: &dyn LocalStore) -> Taken {
         let mut taken = Taken::default();
         let start = self.host.now();
-        let end = machine.now() + QUICK_TIME;
+        let end = local_store.now() + QUICK_TIME;
         while let Some(mut call) = self.queue.take_runnable() {
             let is_alone = call.is_alone;
             if call.is_late(start) {
@@ -67,9 +67,9 @@ impl Scheduler {
             } else if call.overruns > 0 {
                 self.run_slowly(call);
             } else {
-                self.run(call, pass, machine, &mut taken);
+                self.run(call, pass, local_store, &mut taken);
             }
-            if is_alone || pass.bytes() >= PASS_BYTES_MAX || machine.now() >= end {
+            if is_alone || pass.bytes() >= PASS_BYTES_MAX || local_store.now() >= end {
                 break;
             }
         }
@@ -84,11 +84,11 @@ impl Scheduler {
         &mut self,
         mut call: Box<PendingCall>,
         pass: &mut Pass,
-        machine: &dyn Machine,
+        local_store: &dyn LocalStore,
         taken: &mut Taken,
     ) {
         stats::add(&self.stats.runs, 1);
-        let now_micros = self.choose_time(&call, machine);
+        let now_micros = self.choose_time(&call, local_store);
         // The commit would fail for an undeclared key that is contended. The next run reserves it.
         let is_busy = &|key: &Key| {
             let is_exposed = self.contention.is_contended(key) && !taken.reserved.contains(key);
@@ -96,7 +96,7 @@ impl Scheduler {
         };
         let result = pass.run(&Attempt {
             request: &call.request,
-            source: &Rows { cache: &self.cache, machine, lists: &call.lists, is_busy },
+            source: &Rows { cache: &self.cache, local_store, lists: &call.lists, is_busy },
             now_micros,
             node_time: self.host.time(),
             seed: call.seed,
@@ -143,8 +143,8 @@ impl Scheduler {
     }
 
     /// The later of the node's time and the shard's clock. Each command gets its own microsecond.
-    pub(super) fn choose_time(&mut self, call: &PendingCall, machine: &dyn Machine) -> u64 {
-        let clock = call.keys().first().and_then(|key| machine.clock(key));
+    pub(super) fn choose_time(&mut self, call: &PendingCall, local_store: &dyn LocalStore) -> u64 {
+        let clock = call.keys().first().and_then(|key| local_store.clock(key));
         let mut micros = self.host.time().max(clock.unwrap_or_default()).0.saturating_mul(1000);
         if self.next_micros.saturating_sub(micros) <= AHEAD_MICROS_MAX {
             micros = micros.max(self.next_micros);

@@ -8,7 +8,7 @@ use super::passes::QUICK_TIME;
 use super::{Event, PendingCall, Scheduler};
 use crate::stats;
 use flotilla_commands::{
-    Attempt, CallLimits, CallReply, CallRequest, Commits, Delay, Environment, KeyList, Machine,
+    Attempt, CallLimits, CallReply, CallRequest, Commits, Delay, Environment, KeyList, LocalStore,
     Pass, Scripts,
 };
 use flotilla_types::{Instant, Key, Timestamp};
@@ -59,12 +59,17 @@ impl SlowLane {
 
 impl SlowRun {
     /// `scripts` belongs to the calling thread.
-    pub fn run(self, machine: &dyn Machine, scripts: &Scripts) -> SlowResult {
-        let mut pass = Pass::new(Environment { machine, scripts, limits: &self.limits });
+    pub fn run(self, local_store: &dyn LocalStore, scripts: &Scripts) -> SlowResult {
+        let mut pass = Pass::new(Environment { local_store, scripts, limits: &self.limits });
         let result = pass.run(&Attempt {
             request: &self.request,
             // This thread does not see the queue. The checks find other commits.
-            source: &Rows { cache: &self.cache, machine, lists: &self.lists, is_busy: &|_| false },
+            source: &Rows {
+                cache: &self.cache,
+                local_store,
+                lists: &self.lists,
+                is_busy: &|_| false,
+            },
             now_micros: self.now_micros,
             node_time: self.node_time,
             seed: self.seed,
@@ -92,7 +97,7 @@ impl Scheduler {
         stats::add(&self.stats.runs, 1);
         stats::add(&self.stats.slow_runs, 1);
         let host = self.host.clone();
-        let now_micros = self.choose_time(&call, &*host.machine());
+        let now_micros = self.choose_time(&call, &*host.local_store());
         let result = host.run_slowly(SlowRun {
             request: call.request.clone(),
             cache: self.cache.clone(),

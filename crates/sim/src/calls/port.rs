@@ -5,7 +5,7 @@
 
 use super::Calls;
 use bytes::Bytes;
-use flotilla_commands::{LocalRow, Machine, Scripts};
+use flotilla_commands::{LocalRow, LocalStore, Scripts};
 use flotilla_executor::{Host, Options, SlowResult, SlowRun, local_row};
 use flotilla_feed::{Gateway, Pending};
 use flotilla_node::protocol::keyspace::SlotMap;
@@ -65,7 +65,7 @@ pub(super) enum Output {
     Task(Pending<()>),
 }
 
-struct SimulatedMachine<'a>(&'a Port);
+struct SimulatedLocalStore<'a>(&'a Port);
 
 impl<T: 'static> Promise<T> {
     fn pair() -> (Rc<Promise<T>>, Pending<T>) {
@@ -243,8 +243,8 @@ impl Host for Port {
         self.outbox.borrow_mut().push(Output::Answer(id, reply));
     }
 
-    fn machine(&self) -> Box<dyn Machine + '_> {
-        Box::new(SimulatedMachine(self))
+    fn local_store(&self) -> Box<dyn LocalStore + '_> {
+        Box::new(SimulatedLocalStore(self))
     }
 
     fn leads(&self, shard: ShardId) -> bool {
@@ -252,7 +252,7 @@ impl Host for Port {
     }
 
     fn run_slowly(&self, run: SlowRun) -> Pending<SlowResult> {
-        let result = run.run(&SimulatedMachine(self), &self.slow_scripts);
+        let result = run.run(&SimulatedLocalStore(self), &self.slow_scripts);
         let finished = self.sleep(50);
         Box::pin(async {
             finished.await;
@@ -268,7 +268,7 @@ impl Host for Port {
     }
 }
 
-impl Machine for SimulatedMachine<'_> {
+impl LocalStore for SimulatedLocalStore<'_> {
     fn row(&self, key: &Key) -> Option<LocalRow> {
         local_row(&self.0.view.borrow().rows, key)
     }

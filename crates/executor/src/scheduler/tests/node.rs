@@ -4,7 +4,7 @@ use crate::{Executor, Host, Options, SlowResult, SlowRun, Stats};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{
-    CallLimits, CallReply, CallRequest, Caller, LocalRow, Machine, MemoryStore, Scripts,
+    CallLimits, CallReply, CallRequest, Caller, LocalRow, LocalStore, MemoryStore, Scripts,
 };
 use flotilla_feed::{Gateway, Pending};
 use flotilla_node::CallJob;
@@ -386,7 +386,7 @@ impl Host for Node {
         assert!(self.0.borrow_mut().answers.insert(id, reply).is_none(), "a second answer");
     }
 
-    fn machine(&self) -> Box<dyn Machine + '_> {
+    fn local_store(&self) -> Box<dyn LocalStore + '_> {
         Box::new(self.clone())
     }
 
@@ -407,7 +407,7 @@ impl Host for Node {
     }
 }
 
-impl Machine for Node {
+impl LocalStore for Node {
     fn row(&self, key: &Key) -> Option<LocalRow> {
         let state = self.0.borrow();
         let (rows, version) = match &state.replica {

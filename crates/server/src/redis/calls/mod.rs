@@ -156,7 +156,7 @@ async fn send(
     let options = &server.options;
     let limits = Options::within(&options.memory, options.value_bytes_max, 0).limits;
     let seed = server.rng.borrow_mut().next_u64();
-    let reply = read(node, &node.cached_machine(), &limits, request, seed).await?;
+    let reply = read(node, &node.cached_local_store(), &limits, request, seed).await?;
     if server.unread.is_crowded()
         && let CallReply::Done(answer) = &reply
         && answer.values.iter().map(reply_bytes).sum::<usize>() > CROWDED_REPLY_BYTES_MAX

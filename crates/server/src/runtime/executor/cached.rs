@@ -2,7 +2,7 @@
 //! for each level of a tree.
 
 use crate::runtime::handle::NodeHandle;
-use flotilla_commands::{LocalRow, Machine};
+use flotilla_commands::{LocalRow, LocalStore};
 use flotilla_executor::local_row;
 use flotilla_node::LocalRows;
 use flotilla_types::{Instant, Key};
@@ -10,7 +10,7 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 use std::time::Duration;
 
-struct CachedMachine<'a> {
+struct CachedLocalStore<'a> {
     node: &'a NodeHandle,
     /// Taking them needs the node's lock, and most reads need no page.
     rows: OnceCell<LocalRows>,
@@ -18,12 +18,12 @@ struct CachedMachine<'a> {
 
 impl NodeHandle {
     /// The local rows that are in memory. Work counts as time, so a read needs no clock.
-    pub(crate) fn cached_machine(&self) -> impl Machine {
-        CachedMachine { node: self, rows: OnceCell::new() }
+    pub(crate) fn cached_local_store(&self) -> impl LocalStore {
+        CachedLocalStore { node: self, rows: OnceCell::new() }
     }
 }
 
-impl Machine for CachedMachine<'_> {
+impl LocalStore for CachedLocalStore<'_> {
     fn row(&self, key: &Key) -> Option<LocalRow> {
         let rows = self.rows.get_or_init(|| {
             let store = Arc::clone(&self.node.shared().cached_rows);

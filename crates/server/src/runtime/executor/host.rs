@@ -1,9 +1,9 @@
 //! The node as its executor sees it.
 
-use super::machine::NodeMachine;
+use super::local_store::NodeLocalStore;
 use crate::runtime::handle::NodeHandle;
 use bytes::Bytes;
-use flotilla_commands::{Machine, Scripts};
+use flotilla_commands::{LocalStore, Scripts};
 use flotilla_executor::{Host, SlowResult, SlowRun};
 use flotilla_feed::{Gateway, Pending};
 use flotilla_node::protocol::keyspace::SlotMap;
@@ -31,7 +31,7 @@ pub(super) struct ExecutorHost {
 
 pub(super) struct SlowJob {
     run: SlowRun,
-    machine: NodeMachine,
+    local_store: NodeLocalStore,
     result: oneshot::Sender<SlowResult>,
 }
 
@@ -51,9 +51,9 @@ struct Garbage {
 /// The only task of the second thread.
 pub(super) async fn run_slow_calls(mut jobs: mpsc::UnboundedReceiver<SlowJob>, state_bytes: usize) {
     let scripts = Scripts::new(state_bytes);
-    while let Some(SlowJob { run, machine, result }) = jobs.recv().await {
+    while let Some(SlowJob { run, local_store, result }) = jobs.recv().await {
         if !result.is_closed() {
-            let _ = result.send(run.run(&machine, &scripts));
+            let _ = result.send(run.run(&local_store, &scripts));
         }
     }
 }
@@ -89,8 +89,8 @@ impl Host for ExecutorHost {
         self.node.push(Event::CallEnded { id, reply });
     }
 
-    fn machine(&self) -> Box<dyn Machine + '_> {
-        Box::new(NodeMachine::new(&self.node, &self.store))
+    fn local_store(&self) -> Box<dyn LocalStore + '_> {
+        Box::new(NodeLocalStore::new(&self.node, &self.store))
     }
 
     fn leads(&self, shard: ShardId) -> bool {
@@ -99,8 +99,8 @@ impl Host for ExecutorHost {
 
     fn run_slowly(&self, run: SlowRun) -> Pending<SlowResult> {
         let (result, finished) = oneshot::channel();
-        let machine = NodeMachine::new(&self.node, &self.store);
-        let _ = self.slow_jobs.send(SlowJob { run, machine, result });
+        let local_store = NodeLocalStore::new(&self.node, &self.store);
+        let _ = self.slow_jobs.send(SlowJob { run, local_store, result });
         Box::pin(async {
             match finished.await {
                 Ok(result) => result,

@@ -5,9 +5,9 @@
 
 mod cached;
 mod host;
-mod machine;
+mod local_store;
 
-pub(super) use machine::SubscriberCounter;
+pub(super) use local_store::SubscriberCounter;
 
 use super::relay::Relay;
 use crate::host::async_thread::AsyncThread;

@@ -119,8 +119,9 @@ impl Client {
         let request = self.request(commands);
         let port = &*self.port;
         let reply = if request.is_read_only() {
-            let machine = if port.below(2) == 0 { port.machine() } else { Box::new(NoReplicas) };
-            read(port, &*machine, &port.options.limits, &request, 0).await
+            let local_store =
+                if port.below(2) == 0 { port.local_store() } else { Box::new(NoReplicas) };
+            read(port, &*local_store, &port.options.limits, &request, 0).await
         } else {
             call(port, &request).await
         };

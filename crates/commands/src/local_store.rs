@@ -6,8 +6,8 @@ use flotilla_types::{Instant, Key, PlantedFault, Space, Stored, Timestamp, Value
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The node and the thread that run a call.
-pub trait Machine {
+/// The replicas of the node that runs a call, with its clocks and subscribers.
+pub trait LocalStore {
     /// `None` if the node has no replica of the key, or cannot read it.
     fn row(&self, key: &Key) -> Option<LocalRow>;
 
@@ -42,10 +42,10 @@ pub struct LocalRow {
     pub version: Version,
 }
 
-/// A machine without rows and clocks.
+/// A store without rows and clocks.
 pub struct NoReplicas;
 
-impl Machine for NoReplicas {
+impl LocalStore for NoReplicas {
     fn row(&self, _key: &Key) -> Option<LocalRow> {
         None
     }

@@ -2,7 +2,7 @@
 
 use crate::host::clock::{Clock, thread_cpu_time};
 use crate::runtime::handle::NodeHandle;
-use flotilla_commands::{LocalRow, Machine};
+use flotilla_commands::{LocalRow, LocalStore};
 use flotilla_executor::local_row;
 use flotilla_node::{LocalRows, RowSource};
 use flotilla_types::{Instant, Key, Timestamp};
@@ -12,15 +12,15 @@ use std::time::Duration;
 /// Takes a channel, and whether it is a shard channel.
 pub(in crate::runtime) type SubscriberCounter = Arc<dyn Fn(&[u8], bool) -> u64 + Send + Sync>;
 
-pub(super) struct NodeMachine {
+pub(super) struct NodeLocalStore {
     rows: LocalRows,
     clock: Clock,
     subscribers: Option<SubscriberCounter>,
 }
 
-impl NodeMachine {
-    pub(super) fn new(node: &NodeHandle, store: &Arc<dyn RowSource>) -> NodeMachine {
-        NodeMachine {
+impl NodeLocalStore {
+    pub(super) fn new(node: &NodeHandle, store: &Arc<dyn RowSource>) -> NodeLocalStore {
+        NodeLocalStore {
             rows: node.with_node(|node| node.local_rows(Arc::clone(store))),
             clock: node.clock(),
             subscribers: node.shared().subscribers.get().cloned(),
@@ -28,7 +28,7 @@ impl NodeMachine {
     }
 }
 
-impl Machine for NodeMachine {
+impl LocalStore for NodeLocalStore {
     fn row(&self, key: &Key) -> Option<LocalRow> {
         local_row(&self.rows, key)
     }
