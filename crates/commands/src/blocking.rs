@@ -28,6 +28,36 @@ pub enum Awaited {
     StreamGroup,
 }
 
+/// How a command blocks, as its row declares it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wait {
+    awaited: Awaited,
+    timeout: Timeout,
+    is_first_key_only: bool,
+}
+
+/// Where a command has its timeout.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Timeout {
+    /// In seconds.
+    FirstArgument,
+    /// In seconds.
+    LastArgument,
+    /// In milliseconds. A read of streams blocks only with this option.
+    BlockOption,
+}
+
+impl Wait {
+    pub(crate) const fn on_any_key(awaited: Awaited, timeout: Timeout) -> Wait {
+        Wait { awaited, timeout, is_first_key_only: false }
+    }
+
+    /// For a command whose other key is a destination.
+    pub(crate) const fn on_first_key(awaited: Awaited, timeout: Timeout) -> Wait {
+        Wait { awaited, timeout, is_first_key_only: true }
+    }
+}
+
 impl Blocking {
     /// Each key needs a watch.
     pub const KEYS_MAX: usize = 1_000;
@@ -40,25 +70,21 @@ impl Blocking {
         limits: Limits,
         space: Space,
     ) -> Option<Blocking> {
+        let Wait { awaited, timeout, is_first_key_only } = command.wait?;
         let arguments = command.arguments(words, limits, space);
         let seconds = |word: &Bytes| parse_timeout(&arguments, word).ok();
         let block_option = || {
             let ms = StreamRead::parse(command.name, arguments.words).ok()?.block_ms?;
             Some((ms > 0).then_some(Duration::from_millis(ms)))
         };
-        let last = words.last()?;
-        let (awaited, timeout) = match command.name {
-            "blpop" | "brpop" | "blmove" | "brpoplpush" => (Awaited::List, seconds(last)?),
-            "blmpop" => (Awaited::List, seconds(&words[1])?),
-            "bzpopmin" | "bzpopmax" => (Awaited::SortedSet, seconds(last)?),
-            "bzmpop" => (Awaited::SortedSet, seconds(&words[1])?),
-            "xread" => (Awaited::Stream, block_option()?),
-            "xreadgroup" => (Awaited::StreamGroup, block_option()?),
-            _ => return None,
+        let timeout = match timeout {
+            Timeout::FirstArgument => seconds(arguments.words.first()?)?,
+            Timeout::LastArgument => seconds(arguments.words.last()?)?,
+            Timeout::BlockOption => block_option()?,
         };
         let keys = command.keys(words).map(|word| arguments.key_of(word).ok());
         let mut keys: Vec<Key> = keys.collect::<Option<_>>()?;
-        if matches!(command.name, "blmove" | "brpoplpush") {
+        if is_first_key_only {
             keys.truncate(1);
         }
         Some(Blocking { keys, awaited, timeout: timeout.filter(|timeout| *timeout <= TIMEOUT_MAX) })

@@ -11,7 +11,6 @@
 //! | `families` | the commands |
 //! | `collections`, `tree` | how collections are stored: their items; heads and pages |
 //! | `blocking` | the keys and the timeout of a blocking command |
-//! | `removal` | the commands that only remove or move items |
 //! | `context`, `limits` | rows, rights, time and limits, as a command sees them |
 //! | `pass`, `local_store` | runs calls, and turns their effects into transactions; its inputs |
 //! | `request` | a call and its reply between nodes |
@@ -31,7 +30,6 @@ mod memory_store;
 mod parsed;
 mod pass;
 mod plan;
-mod removal;
 mod request;
 mod table;
 pub mod transfer;
@@ -56,4 +54,4 @@ pub use pass::{
 };
 pub use plan::{Plan, Shape};
 pub use request::{Answer, CallReply, CallRequest, Caller, Note, reply_bytes};
-pub use table::Command;
+pub use table::{Command, Flags};

@@ -35,7 +35,7 @@ impl Context<'_> {
         self.charge(COMMAND_UNITS + words.len())?;
         let limits = Limits { value_bytes_max: self.limits().value_bytes_max, now: self.now() };
         let arguments = command.arguments(words, limits, self.space);
-        let outer = std::mem::replace(&mut self.command, command.name);
+        let outer = std::mem::replace(&mut self.command, command);
         self.depth += 1;
         self.overlay.keep_command();
         let result = self.act(command, &arguments);

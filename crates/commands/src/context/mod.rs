@@ -15,7 +15,9 @@ pub(crate) use timer::Timer;
 
 use crate::limits::check_bytes;
 use crate::pass::overlay::Overlay;
-use crate::{Attempt, CallLimits, CallRequest, Caller, Environment, Note, Scripts, Source, Wanted};
+use crate::{
+    Attempt, CallLimits, CallRequest, Caller, Command, Environment, Note, Scripts, Source, Wanted,
+};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_types::{KeyAccess, PlantedFault, Rng, Space, Timestamp};
@@ -37,8 +39,8 @@ pub struct Context<'a> {
     rng: Rng,
     space: Space,
     protocol: Protocol,
-    /// The name of the innermost running command.
-    command: &'static str,
+    /// The innermost running command.
+    command: &'static Command,
     /// The number of running commands: 2 in a command of a script.
     depth: u32,
     notes: Vec<Note>,
@@ -64,7 +66,7 @@ impl<'a> Context<'a> {
             rng: Rng::new(attempt.seed),
             space: attempt.request.space,
             protocol: attempt.request.protocol,
-            command: "",
+            command: &Command::BLANK,
             depth: 0,
             notes: Vec::new(),
             wanted: Wanted::default(),
@@ -157,7 +159,7 @@ impl<'a> Context<'a> {
 
     /// The error for a missing right. The audit log gets a line.
     pub fn deny(&mut self, subject: &str) -> Stop {
-        self.note(Note::Denied(self.command.to_owned()));
+        self.note(Note::Denied(self.command.name.to_owned()));
         Stop::Error(Value::Error(format!("NOPERM No permissions to access {subject}")))
     }
 

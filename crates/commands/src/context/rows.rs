@@ -1,10 +1,9 @@
 //! Reads and writes keys and pages for a command.
 
 use super::{Context, Stop};
-use crate::Found;
 use crate::pass::overlay::{Base, EntryId};
 use crate::plan::refusal_reply;
-use crate::removal::Removal;
+use crate::{Flags, Found};
 use bytes::Bytes;
 use flotilla_types::{
     Key, KeyAccess, Lifetime, Pages, Stored, Tag, Ttl, ValueType, Version, WriteRefusal,
@@ -190,7 +189,10 @@ impl Context<'_> {
 
     pub(super) fn write(&mut self, id: EntryId, row: Option<Row>) -> Result<(), Stop> {
         self.charge(ROW_UNITS + row.as_ref().map_or(0, |row| row.value.len() / 64))?;
-        if row.is_some() && !self.overlay.usage().adds_data && Removal::of(self.command).is_none() {
+        if row.is_some()
+            && !self.command.has(Flags::REMOVES_ITEMS)
+            && !self.overlay.usage().adds_data
+        {
             self.overlay.note_added_data();
         }
         self.overlay.write(id, row);

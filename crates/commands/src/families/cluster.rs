@@ -10,29 +10,29 @@ use flotilla_types::{SLOT_COUNT, Slot};
 
 commands! {
     "cluster" {
-        "cluster", -2, NONE, "container", "",
+        "cluster", -2, NONE, [CONTAINER, VERBOSE], "",
             "Commands for cluster clients", Parse(help);
-        "cluster|slots", 2, NONE, "", "",
+        "cluster|slots", 2, NONE, [VERBOSE], "",
             "Lists the slots with their leaders", Parse(|_| Ok(Server(ServerCall::Slots)));
-        "cluster|shards", 2, NONE, "", "",
+        "cluster|shards", 2, NONE, [VERBOSE], "",
             "Lists the nodes with the slots that they lead",
             Parse(|_| Ok(Server(ServerCall::Shards)));
-        "cluster|nodes", 2, NONE, "", "",
+        "cluster|nodes", 2, NONE, [VERBOSE], "",
             "The same as text", Parse(|_| Ok(Server(ServerCall::Nodes)));
-        "cluster|info", 2, NONE, "", "",
+        "cluster|info", 2, NONE, [VERBOSE], "",
             "Describes the cluster", Parse(|_| Ok(Server(ServerCall::ClusterInfo)));
-        "cluster|myid", 2, NONE, "", "",
+        "cluster|myid", 2, NONE, [VERBOSE], "",
             "Returns the id of the node", Parse(|_| Ok(Server(ServerCall::MyId)));
-        "cluster|keyslot", 3, NONE, "", "key",
+        "cluster|keyslot", 3, NONE, [VERBOSE], "key",
             "Returns the slot of a key",
             Parse(|a| Ok(Reply(Value::Integer(Slot::of(&a.words[0]).0.into()))));
-        "cluster|countkeysinslot", 3, NONE, "no_multi", "slot",
+        "cluster|countkeysinslot", 3, NONE, [NO_MULTI, VERBOSE], "slot",
             "Counts the keys of a slot", Parse(count_in_slot);
-        "cluster|help", 2, NONE, "", "",
+        "cluster|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);
-        "readonly", 1, NONE, "fast", "",
+        "readonly", 1, NONE, [FAST, VERBOSE], "",
             "Has no effect: all reads are linearizable", Parse(|_| Ok(Reply(Value::OK)));
-        "readwrite", 1, NONE, "fast", "",
+        "readwrite", 1, NONE, [FAST, VERBOSE], "",
             "Has no effect", Parse(|_| Ok(Reply(Value::OK)));
     }
 }

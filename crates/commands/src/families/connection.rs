@@ -12,39 +12,41 @@ const NAME_BYTES_MAX: usize = 1024;
 
 commands! {
     "connection" {
-        "ping", -1, NONE, "fast", "[message]",
+        "ping", -1, NONE, [FAST, WHILE_SUBSCRIBED, PING], "[message]",
             "Returns PONG, or the message", Parse(ping);
-        "echo", 2, NONE, "fast", "message",
+        "echo", 2, NONE, [FAST], "message",
             "Returns the message", Parse(ping);
-        "hello", -1, NONE, "fast no_auth", "[2|3 [AUTH user token] [SETNAME name]]",
-            "Selects the protocol version", Parse(hello);
-        "auth", -2, NONE, "fast no_auth", "[user] token",
-            "Authenticates the connection", Parse(auth);
-        "select", 2, NONE, "fast", "database",
+        "hello", -1, NONE, [FAST, NO_AUTH], "[2|3 [AUTH user token] [SETNAME name]]",
+            "Selects the protocol version", Parse(hello),
+            secrets_from: 2;
+        "auth", -2, NONE, [FAST, NO_AUTH], "[user] token",
+            "Authenticates the connection", Parse(auth),
+            secrets_from: 1;
+        "select", 2, NONE, [FAST, SELECT], "database",
             "Selects one of the databases 0 to 15", Both(select, select_in_call);
-        "quit", -1, NONE, "fast no_auth", "",
+        "quit", -1, NONE, [FAST, NO_AUTH, SKIPS_QUEUE, WHILE_SUBSCRIBED], "",
             "Closes the connection", Parse(|_| Ok(Connection(ConnectionCall::Quit)));
-        "reset", 1, NONE, "fast no_auth", "",
+        "reset", 1, NONE, [FAST, NO_AUTH, SKIPS_QUEUE, WHILE_SUBSCRIBED], "",
             "Resets the connection", Parse(|_| Ok(Connection(ConnectionCall::Reset)));
-        "client", -2, NONE, "container", "",
+        "client", -2, NONE, [CONTAINER], "",
             "Commands for connections", Parse(help);
-        "client|id", 2, NONE, "", "",
+        "client|id", 2, NONE, [], "",
             "Returns the number of the connection", Parse(|_| Ok(Connection(ConnectionCall::Id)));
-        "client|info", 2, NONE, "", "",
+        "client|info", 2, NONE, [VERBOSE], "",
             "Describes the connection", Parse(|_| Ok(Connection(ConnectionCall::Info)));
-        "client|getname", 2, NONE, "", "",
+        "client|getname", 2, NONE, [VERBOSE], "",
             "Returns the name of the connection",
             Parse(|_| Ok(Connection(ConnectionCall::GetName)));
-        "client|setname", 3, NONE, "", "name",
+        "client|setname", 3, NONE, [], "name",
             "Names the connection",
             Parse(|a| Ok(Connection(ConnectionCall::SetName(name(&a.words[0], "Client names")?))));
-        "client|setinfo", 4, NONE, "", "LIB-NAME|LIB-VER value",
+        "client|setinfo", 4, NONE, [], "LIB-NAME|LIB-VER value",
             "Names the client library", Parse(set_info);
-        "client|no-evict", 3, NONE, "", "ON|OFF",
+        "client|no-evict", 3, NONE, [], "ON|OFF",
             "Has no effect", Parse(ignore_switch);
-        "client|no-touch", 3, NONE, "", "ON|OFF",
+        "client|no-touch", 3, NONE, [], "ON|OFF",
             "Has no effect: keys have no access time", Parse(ignore_switch);
-        "client|help", 2, NONE, "", "",
+        "client|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);
     }
 }

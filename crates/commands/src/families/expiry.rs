@@ -11,27 +11,27 @@ use std::time::Duration;
 
 commands! {
     "generic" {
-        "expire", -3, ONE, "write fast", "key seconds [NX|XX|GT|LT]",
+        "expire", -3, ONE, [WRITE, FAST], "key seconds [NX|XX|GT|LT]",
             "Sets the time to live", Parse(|a| expire(a, Seconds));
-        "pexpire", -3, ONE, "write fast", "key milliseconds [NX|XX|GT|LT]",
+        "pexpire", -3, ONE, [WRITE, FAST], "key milliseconds [NX|XX|GT|LT]",
             "Sets the time to live", Parse(|a| expire(a, Millis));
-        "expireat", -3, ONE, "write fast", "key unix-seconds [NX|XX|GT|LT]",
+        "expireat", -3, ONE, [WRITE, FAST], "key unix-seconds [NX|XX|GT|LT]",
             "Sets the deadline", Parse(|a| expire(a, UnixSeconds));
-        "pexpireat", -3, ONE, "write fast", "key unix-milliseconds [NX|XX|GT|LT]",
+        "pexpireat", -3, ONE, [WRITE, FAST], "key unix-milliseconds [NX|XX|GT|LT]",
             "Sets the deadline", Parse(|a| expire(a, UnixMillis));
-        "ttl", 2, ONE, "readonly fast", "key",
+        "ttl", 2, ONE, [READ_ONLY, FAST], "key",
             "Returns the time to live in seconds",
             Parse(|a| a.each(Head, Shape::Ttl { unit_ms: 1000 }));
-        "pttl", 2, ONE, "readonly fast", "key",
+        "pttl", 2, ONE, [READ_ONLY, FAST], "key",
             "Returns the time to live in milliseconds",
             Parse(|a| a.each(Head, Shape::Ttl { unit_ms: 1 }));
-        "expiretime", 2, ONE, "readonly fast", "key",
+        "expiretime", 2, ONE, [READ_ONLY, FAST], "key",
             "Returns the deadline in seconds",
             Parse(|a| a.each(Head, Shape::Deadline { unit_ms: 1000 }));
-        "pexpiretime", 2, ONE, "readonly fast", "key",
+        "pexpiretime", 2, ONE, [READ_ONLY, FAST], "key",
             "Returns the deadline in milliseconds",
             Parse(|a| a.each(Head, Shape::Deadline { unit_ms: 1 }));
-        "persist", 2, ONE, "write fast", "key",
+        "persist", 2, ONE, [WRITE, FAST], "key",
             "Removes the deadline", Parse(|a| a.each(persist, Shape::Changed));
     }
 }

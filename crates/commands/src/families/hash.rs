@@ -14,39 +14,39 @@ use flotilla_types::{WriteRefusal, float, parse_integer};
 
 commands! {
     "hash" {
-        "hset", -4, ONE, "write denyoom fast", "key field value...",
+        "hset", -4, ONE, [WRITE, DENY_OOM, FAST], "key field value...",
             "Sets fields, and counts the new ones", Run(set);
-        "hmset", -4, ONE, "write denyoom fast", "key field value...",
+        "hmset", -4, ONE, [WRITE, DENY_OOM, FAST], "key field value...",
             "Sets fields", Run(|cx, a| set(cx, a).map(|_| Value::OK));
-        "hsetnx", 4, ONE, "write denyoom fast", "key field value",
+        "hsetnx", 4, ONE, [WRITE, DENY_OOM, FAST], "key field value",
             "Sets a field if it is absent", Run(set_if_absent);
-        "hget", 3, ONE, "readonly fast", "key field",
+        "hget", 3, ONE, [READ_ONLY, FAST], "key field",
             "Returns the value of a field",
             Run(|cx, a| open(cx, a)?.get(cx, &a.words[1]).map(bulk_or_null));
-        "hmget", -3, ONE, "readonly fast", "key field...",
+        "hmget", -3, ONE, [READ_ONLY, FAST], "key field...",
             "Returns the values of several fields", Run(get_many);
-        "hgetall", 2, ONE, "readonly", "key",
+        "hgetall", 2, ONE, [READ_ONLY], "key",
             "Returns all fields with their values", Run(get_all);
-        "hkeys", 2, ONE, "readonly", "key",
+        "hkeys", 2, ONE, [READ_ONLY], "key",
             "Returns all fields", Run(fields);
-        "hvals", 2, ONE, "readonly", "key",
+        "hvals", 2, ONE, [READ_ONLY], "key",
             "Returns all values", Run(values);
-        "hdel", -3, ONE, "write fast", "key field...",
+        "hdel", -3, ONE, [WRITE, FAST, REMOVE], "key field...",
             "Removes fields", Run(remove);
-        "hexists", 3, ONE, "readonly fast", "key field",
+        "hexists", 3, ONE, [READ_ONLY, FAST], "key field",
             "Returns whether a field exists",
             Run(|cx, a| open(cx, a)?.contains(cx, &a.words[1]).map(number));
-        "hlen", 2, ONE, "readonly fast", "key",
+        "hlen", 2, ONE, [READ_ONLY, FAST], "key",
             "Counts the fields", Run(|cx, a| Ok(number(open(cx, a)?.len())));
-        "hstrlen", 3, ONE, "readonly fast", "key field",
+        "hstrlen", 3, ONE, [READ_ONLY, FAST], "key field",
             "Returns the length of a value", Run(value_length);
-        "hincrby", 4, ONE, "write denyoom fast", "key field amount",
+        "hincrby", 4, ONE, [WRITE, DENY_OOM, FAST], "key field amount",
             "Adds an integer to a value", Run(increment);
-        "hincrbyfloat", 4, ONE, "write denyoom fast", "key field number",
+        "hincrbyfloat", 4, ONE, [WRITE, DENY_OOM, FAST], "key field number",
             "Adds a floating-point number to a value", Run(add_float);
-        "hrandfield", -2, ONE, "readonly", "key [count [WITHVALUES]]",
+        "hrandfield", -2, ONE, [READ_ONLY], "key [count [WITHVALUES]]",
             "Returns random fields", Run(random);
-        "hscan", -3, ONE, "readonly", "key cursor [MATCH pattern] [COUNT count]",
+        "hscan", -3, ONE, [READ_ONLY], "key cursor [MATCH pattern] [COUNT count]",
             "Iterates over the fields", Run(scan);
     }
 }

@@ -9,20 +9,20 @@ use flotilla_types::ValueType;
 
 commands! {
     "generic" {
-        "keys", 2, NONE, "readonly no_multi", "pattern",
+        "keys", 2, NONE, [READ_ONLY, NO_MULTI], "pattern",
             "Returns all matching keys",
             Parse(|a| Ok(Keyspace(KeyspaceCall::Keys(Pattern::parse(&a.words[0])?))));
-        "scan", -2, NONE, "readonly no_multi", "cursor [MATCH pattern] [COUNT count] [TYPE type]",
+        "scan", -2, NONE, [READ_ONLY, NO_MULTI], "cursor [MATCH pattern] [COUNT count] [TYPE type]",
             "Returns the next keys", Parse(scan);
-        "randomkey", 1, NONE, "readonly no_multi", "",
+        "randomkey", 1, NONE, [READ_ONLY, NO_MULTI], "",
             "Returns a random key", Parse(|_| Ok(Keyspace(KeyspaceCall::RandomKey)));
     }
     "server" {
-        "dbsize", 1, NONE, "readonly no_multi", "",
+        "dbsize", 1, NONE, [READ_ONLY, NO_MULTI, VERBOSE], "",
             "Counts the keys of the database", Parse(|_| Ok(Keyspace(KeyspaceCall::Count)));
-        "flushall", -1, NONE, "write no_multi", "[ASYNC|SYNC]",
+        "flushall", -1, NONE, [WRITE, NO_MULTI, FLUSH, VERBOSE], "[ASYNC|SYNC]",
             "Deletes the keys of all databases", Parse(|a| flush(a, KeyspaceCall::FlushAll));
-        "flushdb", -1, NONE, "write no_multi", "[ASYNC|SYNC]",
+        "flushdb", -1, NONE, [WRITE, NO_MULTI, FLUSH, VERBOSE], "[ASYNC|SYNC]",
             "Deletes the keys of the database", Parse(|a| flush(a, KeyspaceCall::FlushDatabase));
     }
 }

@@ -15,7 +15,7 @@ const TABLE_BYTES_MAX: usize = 16 << 20;
 
 commands! {
     "string" {
-        "lcs", -3, TWO, "readonly", "key key [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
+        "lcs", -3, TWO, [READ_ONLY], "key key [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
             "Returns the longest common subsequence", Run(lcs);
     }
 }

@@ -5,6 +5,7 @@ use super::collection::{
     Indexes, bulk_or_null, bulks, check_sizes, limit, number, rank, signed_count,
 };
 use crate::arguments::{Arguments, integer, is, syntax_error, wrong_arity};
+use crate::blocking::{Awaited, Timeout, Wait};
 use crate::collections::List;
 use crate::table::{Keys, NONE, ONE, TWO, commands};
 use crate::tree::{Direction, check_count};
@@ -19,52 +20,57 @@ const ENDS: Ends = Ends("left", "right");
 
 commands! {
     "list" {
-        "lpush", -3, ONE, "write denyoom fast", "key element...",
+        "lpush", -3, ONE, [WRITE, DENY_OOM, FAST], "key element...",
             "Adds elements at the start", Run(|cx, a| push(cx, a, LEFT));
-        "rpush", -3, ONE, "write denyoom fast", "key element...",
+        "rpush", -3, ONE, [WRITE, DENY_OOM, FAST], "key element...",
             "Adds elements at the end", Run(|cx, a| push(cx, a, RIGHT));
-        "lpushx", -3, ONE, "write denyoom fast", "key element...",
+        "lpushx", -3, ONE, [WRITE, DENY_OOM, FAST], "key element...",
             "LPUSH if the list exists", Run(|cx, a| push_if_present(cx, a, LEFT));
-        "rpushx", -3, ONE, "write denyoom fast", "key element...",
+        "rpushx", -3, ONE, [WRITE, DENY_OOM, FAST], "key element...",
             "RPUSH if the list exists", Run(|cx, a| push_if_present(cx, a, RIGHT));
-        "lpop", -2, ONE, "write fast", "key [count]",
+        "lpop", -2, ONE, [WRITE, FAST, POP], "key [count]",
             "Takes the first elements", Run(|cx, a| pop(cx, a, LEFT));
-        "rpop", -2, ONE, "write fast", "key [count]",
+        "rpop", -2, ONE, [WRITE, FAST, POP], "key [count]",
             "Takes the last elements", Run(|cx, a| pop(cx, a, RIGHT));
-        "lmpop", -4, NONE.and_counted(1), "write", "numkeys key... LEFT|RIGHT [COUNT count]",
+        "lmpop", -4, NONE.and_counted(1), [WRITE, POP], "numkeys key... LEFT|RIGHT [COUNT count]",
             "Takes elements from the first list that exists",
             Run(|cx, a| pop_many(cx, a, &MultiPop::parse(a.words, ENDS)?));
-        "lmove", 5, TWO, "write denyoom", "source destination LEFT|RIGHT LEFT|RIGHT",
+        "lmove", 5, TWO, [WRITE, DENY_OOM, MOVE], "source destination LEFT|RIGHT LEFT|RIGHT",
             "Moves an element to another list", Run(move_between_named_ends);
-        "rpoplpush", 3, TWO, "write denyoom", "source destination",
+        "rpoplpush", 3, TWO, [WRITE, DENY_OOM, MOVE], "source destination",
             "LMOVE with RIGHT LEFT", Run(move_right_to_left);
-        "blpop", -3, Keys::range(1, -2, 1), "write blocking", "key... timeout",
-            "Waits for a list, and takes its first element", Run(|cx, a| try_pop(cx, a, LEFT));
-        "brpop", -3, Keys::range(1, -2, 1), "write blocking", "key... timeout",
-            "Waits for a list, and takes its last element", Run(|cx, a| try_pop(cx, a, RIGHT));
-        "blmpop", -5, NONE.and_counted(2), "write blocking",
+        "blpop", -3, Keys::range(1, -2, 1), [WRITE, BLOCKING, POP], "key... timeout",
+            "Waits for a list, and takes its first element", Run(|cx, a| try_pop(cx, a, LEFT)),
+            wait: Wait::on_any_key(Awaited::List, Timeout::LastArgument);
+        "brpop", -3, Keys::range(1, -2, 1), [WRITE, BLOCKING, POP], "key... timeout",
+            "Waits for a list, and takes its last element", Run(|cx, a| try_pop(cx, a, RIGHT)),
+            wait: Wait::on_any_key(Awaited::List, Timeout::LastArgument);
+        "blmpop", -5, NONE.and_counted(2), [WRITE, BLOCKING, POP],
             "timeout numkeys key... LEFT|RIGHT [COUNT count]",
-            "LMPOP that waits for an element", Run(try_pop_many);
-        "blmove", 6, TWO, "write denyoom blocking",
+            "LMPOP that waits for an element", Run(try_pop_many),
+            wait: Wait::on_any_key(Awaited::List, Timeout::FirstArgument);
+        "blmove", 6, TWO, [WRITE, DENY_OOM, BLOCKING, MOVE],
             "source destination LEFT|RIGHT LEFT|RIGHT timeout",
-            "LMOVE that waits for an element", Run(move_between_named_ends);
-        "brpoplpush", 4, TWO, "write denyoom blocking", "source destination timeout",
-            "BLMOVE with RIGHT LEFT", Run(move_right_to_left);
-        "llen", 2, ONE, "readonly fast", "key",
+            "LMOVE that waits for an element", Run(move_between_named_ends),
+            wait: Wait::on_first_key(Awaited::List, Timeout::LastArgument);
+        "brpoplpush", 4, TWO, [WRITE, DENY_OOM, BLOCKING, MOVE], "source destination timeout",
+            "BLMOVE with RIGHT LEFT", Run(move_right_to_left),
+            wait: Wait::on_first_key(Awaited::List, Timeout::LastArgument);
+        "llen", 2, ONE, [READ_ONLY, FAST], "key",
             "Counts the elements", Run(|cx, a| Ok(number(open(cx, a)?.len())));
-        "lindex", 3, ONE, "readonly", "key index",
+        "lindex", 3, ONE, [READ_ONLY], "key index",
             "Returns an element", Run(get);
-        "lrange", 4, ONE, "readonly", "key start stop",
+        "lrange", 4, ONE, [READ_ONLY], "key start stop",
             "Returns a range of elements", Run(range);
-        "lpos", -3, ONE, "readonly", "key element [RANK rank] [COUNT count] [MAXLEN length]",
+        "lpos", -3, ONE, [READ_ONLY], "key element [RANK rank] [COUNT count] [MAXLEN length]",
             "Returns the indexes of an element", Run(positions);
-        "lset", 4, ONE, "write denyoom", "key index element",
+        "lset", 4, ONE, [WRITE, DENY_OOM], "key index element",
             "Replaces an element", Run(set);
-        "linsert", 5, ONE, "write denyoom", "key BEFORE|AFTER pivot element",
+        "linsert", 5, ONE, [WRITE, DENY_OOM], "key BEFORE|AFTER pivot element",
             "Adds an element next to another", Run(insert);
-        "lrem", 4, ONE, "write", "key count element",
+        "lrem", 4, ONE, [WRITE, REMOVE], "key count element",
             "Removes occurrences of an element", Run(remove);
-        "ltrim", 4, ONE, "write", "key start stop",
+        "ltrim", 4, ONE, [WRITE, REMOVE], "key start stop",
             "Keeps only a range of elements", Run(trim);
     }
 }

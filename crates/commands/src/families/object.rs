@@ -15,24 +15,24 @@ const EMBEDDED_BYTES_MAX: usize = 44;
 
 commands! {
     "generic" {
-        "object", -2, NONE, "container", "",
+        "object", -2, NONE, [CONTAINER], "",
             "Commands that describe a key", Parse(help);
-        "object|encoding", 3, KEY, "readonly", "key",
+        "object|encoding", 3, KEY, [READ_ONLY], "key",
             "Names the closest encoding of Redis", Run(|cx, a| describe(cx, a, encoding));
-        "object|refcount", 3, KEY, "readonly", "key",
+        "object|refcount", 3, KEY, [READ_ONLY], "key",
             "Returns 1: keys do not share values",
             Run(|cx, a| describe(cx, a, |_, _| Ok(Value::Integer(1))));
-        "object|idletime", 3, KEY, "readonly", "key",
+        "object|idletime", 3, KEY, [READ_ONLY], "key",
             "Fails: reads are not tracked", Run(|cx, a| describe(cx, a, not_tracked));
-        "object|freq", 3, KEY, "readonly", "key",
+        "object|freq", 3, KEY, [READ_ONLY], "key",
             "Fails: reads are not tracked", Run(|cx, a| describe(cx, a, not_tracked));
-        "object|help", 2, NONE, "", "",
+        "object|help", 2, NONE, [HELP], "",
             "Lists the subcommands", Parse(help);
-        "memory", -2, NONE, "container", "",
+        "memory", -2, NONE, [CONTAINER], "",
             "Commands for sizes", Parse(help);
-        "memory|usage", -3, KEY, "readonly", "key [SAMPLES count]",
+        "memory|usage", -3, KEY, [READ_ONLY], "key [SAMPLES count]",
             "Returns the stored bytes of a key, before compression", Run(usage);
-        "memory|help", 2, NONE, "", "",
+        "memory|help", 2, NONE, [HELP], "",
             "Lists the subcommands", Parse(help);
     }
 }

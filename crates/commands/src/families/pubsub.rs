@@ -20,37 +20,37 @@ const CHANNEL_BYTES_MAX: usize = KEY_BYTES_MAX + 16;
 
 commands! {
     "pubsub" {
-        "publish", 3, NONE, "pubsub fast may_replicate", "channel message",
+        "publish", 3, NONE, [PUBSUB, FAST, MAY_REPLICATE, PUBLISH], "channel message",
             "Sends a message to the subscribers of all nodes",
             Run(|cx, a| publish(cx, a, Channel));
-        "subscribe", -2, NONE, "pubsub noscript", "channel...",
+        "subscribe", -2, NONE, [PUBSUB, NO_SCRIPT, WHILE_SUBSCRIBED], "channel...",
             "Receives the messages of channels", Parse(|a| subscribe(a, Channel));
-        "unsubscribe", -1, NONE, "pubsub noscript", "[channel...]",
+        "unsubscribe", -1, NONE, [PUBSUB, NO_SCRIPT, WHILE_SUBSCRIBED], "[channel...]",
             "Ends subscriptions to channels", Parse(|a| unsubscribe(a, Channel));
-        "psubscribe", -2, NONE, "pubsub noscript", "pattern...",
+        "psubscribe", -2, NONE, [PUBSUB, NO_SCRIPT, WHILE_SUBSCRIBED], "pattern...",
             "Receives the messages of matching channels", Parse(|a| subscribe(a, ByPattern));
-        "punsubscribe", -1, NONE, "pubsub noscript", "[pattern...]",
+        "punsubscribe", -1, NONE, [PUBSUB, NO_SCRIPT, WHILE_SUBSCRIBED], "[pattern...]",
             "Ends subscriptions to patterns", Parse(|a| unsubscribe(a, ByPattern));
-        "spublish", 3, ONE, "pubsub fast may_replicate", "channel message",
+        "spublish", 3, ONE, [PUBSUB, FAST, MAY_REPLICATE, PUBLISH], "channel message",
             "Sends a message to a shard channel", Run(|cx, a| publish(cx, a, ShardChannel));
-        "ssubscribe", -2, ALL, "pubsub noscript", "channel...",
+        "ssubscribe", -2, ALL, [PUBSUB, NO_SCRIPT, WHILE_SUBSCRIBED], "channel...",
             "Receives the messages of shard channels", Parse(|a| subscribe(a, ShardChannel));
-        "sunsubscribe", -1, ALL, "pubsub noscript", "[channel...]",
+        "sunsubscribe", -1, ALL, [PUBSUB, NO_SCRIPT, WHILE_SUBSCRIBED], "[channel...]",
             "Ends subscriptions to shard channels", Parse(|a| unsubscribe(a, ShardChannel));
-        "pubsub", -2, NONE, "container", "",
+        "pubsub", -2, NONE, [CONTAINER], "",
             "Describes the subscriptions of all nodes", Parse(help);
-        "pubsub|channels", -2, NONE, "pubsub noscript", "[pattern]",
+        "pubsub|channels", -2, NONE, [PUBSUB, NO_SCRIPT], "[pattern]",
             "Lists the channels with subscribers", Parse(|a| list(a, Channel));
-        "pubsub|numsub", -2, NONE, "pubsub noscript", "[channel...]",
+        "pubsub|numsub", -2, NONE, [PUBSUB, NO_SCRIPT], "[channel...]",
             "Counts the subscribers of channels", Parse(|a| count(a, Channel));
-        "pubsub|numpat", 2, NONE, "pubsub noscript", "",
+        "pubsub|numpat", 2, NONE, [PUBSUB, NO_SCRIPT], "",
             "Counts the patterns with subscribers",
             Parse(|_| Ok(Parsed::PubSub(PubSubCall::CountPatterns)));
-        "pubsub|shardchannels", -2, NONE, "pubsub noscript", "[pattern]",
+        "pubsub|shardchannels", -2, NONE, [PUBSUB, NO_SCRIPT], "[pattern]",
             "Lists the shard channels with subscribers", Parse(|a| list(a, ShardChannel));
-        "pubsub|shardnumsub", -2, NONE, "pubsub noscript", "[channel...]",
+        "pubsub|shardnumsub", -2, NONE, [PUBSUB, NO_SCRIPT], "[channel...]",
             "Counts the subscribers of shard channels", Parse(|a| count(a, ShardChannel));
-        "pubsub|help", 2, NONE, "", "",
+        "pubsub|help", 2, NONE, [HELP], "",
             "Lists the subcommands", Parse(help);
     }
 }

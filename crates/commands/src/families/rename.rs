@@ -9,13 +9,13 @@ use flotilla_types::{Key, KeyAccess};
 
 commands! {
     "generic" {
-        "rename", 3, TWO, "write", "key newkey",
+        "rename", 3, TWO, [WRITE], "key newkey",
             "Renames a key atomically", Run(rename);
-        "renamenx", 3, TWO, "write fast", "key newkey",
+        "renamenx", 3, TWO, [WRITE, FAST], "key newkey",
             "Renames a key if the new one is absent", Run(rename_if_absent);
-        "move", 3, ONE, "write fast", "key database",
+        "move", 3, ONE, [WRITE, FAST], "key database",
             "Moves a key to another database if it is absent there", Run(move_to_database);
-        "copy", -3, TWO, "write denyoom", "source destination [DB database] [REPLACE]",
+        "copy", -3, TWO, [WRITE, DENY_OOM], "source destination [DB database] [REPLACE]",
             "Copies a value with its deadline", Run(copy);
     }
 }

@@ -24,17 +24,17 @@ pub enum ScriptUse {
 
 commands! {
     "scripting" {
-        "script", -2, NONE, "container", "",
+        "script", -2, NONE, [CONTAINER, SCRIPTING], "",
             "Commands for stored scripts", Parse(help);
-        "script|load", 3, NONE, "noscript", "script",
+        "script|load", 3, NONE, [NO_SCRIPT, SCRIPTING, LOADS_SCRIPT], "script",
             "Stores a script for all nodes, and returns its SHA-1", Run(load);
-        "script|exists", -3, NONE, "noscript", "sha1...",
+        "script|exists", -3, NONE, [NO_SCRIPT, SCRIPTING], "sha1...",
             "Returns whether scripts are known", Parse(exists);
-        "script|flush", -2, NONE, "noscript admin", "[ASYNC|SYNC]",
+        "script|flush", -2, NONE, [NO_SCRIPT, ADMIN, SCRIPTING], "[ASYNC|SYNC]",
             "Deletes all scripts", Parse(flush);
-        "script|kill", 2, NONE, "noscript", "",
+        "script|kill", 2, NONE, [NO_SCRIPT, SCRIPTING], "",
             "Answers NOTBUSY: a script ends at its time limit", Parse(kill);
-        "script|help", 2, NONE, "", "",
+        "script|help", 2, NONE, [HELP, SCRIPTING], "",
             "Lists the subcommands", Parse(help);
     }
 }

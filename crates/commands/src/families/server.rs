@@ -10,23 +10,23 @@ use flotilla_types::parse_integer;
 
 commands! {
     "generic" {
-        "wait", 3, NONE, "", "replicas timeout",
+        "wait", 3, NONE, [], "replicas timeout",
             "Returns at once: acknowledged writes are on a majority",
             Parse(|a| wait(a, ServerCall::Wait));
-        "waitaof", 4, NONE, "noscript", "local replicas timeout",
+        "waitaof", 4, NONE, [NO_SCRIPT], "local replicas timeout",
             "Returns at once: acknowledged writes are synced on a majority",
             Parse(wait_for_sync);
     }
     "server" {
-        "info", -1, NONE, "", "[section...]",
+        "info", -1, NONE, [VERBOSE], "[section...]",
             "Describes the node", Parse(info);
-        "time", 1, NONE, "fast", "",
+        "time", 1, NONE, [FAST, VERBOSE], "",
             "Returns the time of the node", Parse(|_| Ok(Server(ServerCall::Time)));
-        "config", -2, NONE, "container", "",
+        "config", -2, NONE, [CONTAINER, VERBOSE], "",
             "Commands for settings", Parse(help);
-        "config|get", -3, NONE, "", "pattern...",
+        "config|get", -3, NONE, [VERBOSE], "pattern...",
             "Returns the settings that clients ask for", Parse(config);
-        "config|help", 2, NONE, "", "",
+        "config|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);
     }
 }

@@ -17,40 +17,40 @@ use flotilla_api::redis::Value;
 
 commands! {
     "set" {
-        "sadd", -3, ONE, "write denyoom fast", "key member...",
+        "sadd", -3, ONE, [WRITE, DENY_OOM, FAST], "key member...",
             "Adds members", Run(add);
-        "srem", -3, ONE, "write fast", "key member...",
+        "srem", -3, ONE, [WRITE, FAST, REMOVE], "key member...",
             "Removes members", Run(remove);
-        "scard", 2, ONE, "readonly fast", "key",
+        "scard", 2, ONE, [READ_ONLY, FAST], "key",
             "Counts the members", Run(|cx, a| Ok(number(open(cx, a)?.len())));
-        "sismember", 3, ONE, "readonly fast", "key member",
+        "sismember", 3, ONE, [READ_ONLY, FAST], "key member",
             "Returns whether a member exists",
             Run(|cx, a| open(cx, a)?.contains(cx, &a.words[1]).map(number));
-        "smismember", -3, ONE, "readonly fast", "key member...",
+        "smismember", -3, ONE, [READ_ONLY, FAST], "key member...",
             "Returns whether each member exists", Run(contains_each);
-        "smembers", 2, ONE, "readonly", "key",
+        "smembers", 2, ONE, [READ_ONLY], "key",
             "Returns all members", Run(|cx, a| Ok(Value::Set(bulks(open(cx, a)?.members(cx)?))));
-        "smove", 4, TWO, "write fast", "source destination member",
+        "smove", 4, TWO, [WRITE, FAST, REMOVE], "source destination member",
             "Moves a member to another set", Run(move_member);
-        "spop", -2, ONE, "write fast", "key [count]",
+        "spop", -2, ONE, [WRITE, FAST, POP], "key [count]",
             "Takes random members", Run(pop);
-        "srandmember", -2, ONE, "readonly", "key [count]",
+        "srandmember", -2, ONE, [READ_ONLY], "key [count]",
             "Returns random members", Run(random);
-        "sscan", -3, ONE, "readonly", "key cursor [MATCH pattern] [COUNT count]",
+        "sscan", -3, ONE, [READ_ONLY], "key cursor [MATCH pattern] [COUNT count]",
             "Iterates over the members", Run(scan);
-        "sunion", -2, ALL, "readonly", "key...",
+        "sunion", -2, ALL, [READ_ONLY], "key...",
             "Returns the union", Run(|cx, a| show(cx, a, Union));
-        "sinter", -2, ALL, "readonly", "key...",
+        "sinter", -2, ALL, [READ_ONLY], "key...",
             "Returns the intersection", Run(|cx, a| show(cx, a, Intersection));
-        "sdiff", -2, ALL, "readonly", "key...",
+        "sdiff", -2, ALL, [READ_ONLY], "key...",
             "Returns the members that only the first set has", Run(|cx, a| show(cx, a, Difference));
-        "sunionstore", -3, ALL, "write denyoom", "destination key...",
+        "sunionstore", -3, ALL, [WRITE, DENY_OOM], "destination key...",
             "Stores the result of SUNION", Run(|cx, a| store(cx, a, Union));
-        "sinterstore", -3, ALL, "write denyoom", "destination key...",
+        "sinterstore", -3, ALL, [WRITE, DENY_OOM], "destination key...",
             "Stores the result of SINTER", Run(|cx, a| store(cx, a, Intersection));
-        "sdiffstore", -3, ALL, "write denyoom", "destination key...",
+        "sdiffstore", -3, ALL, [WRITE, DENY_OOM], "destination key...",
             "Stores the result of SDIFF", Run(|cx, a| store(cx, a, Difference));
-        "sintercard", -3, NONE.and_counted(1), "readonly", "numkeys key... [LIMIT limit]",
+        "sintercard", -3, NONE.and_counted(1), [READ_ONLY], "numkeys key... [LIMIT limit]",
             "Counts the members of the intersection", Run(count_intersection);
     }
 }

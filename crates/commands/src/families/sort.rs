@@ -15,11 +15,11 @@ use std::ops::Range;
 
 commands! {
     "generic" {
-        "sort", -2, ONE.and_found(destination), "write denyoom movablekeys",
+        "sort", -2, ONE.and_found(destination), [WRITE, DENY_OOM, OPTIONAL_STORE, KEY_PATTERNS],
             "key [BY pattern] [LIMIT offset count] [GET pattern]... [ASC|DESC] [ALPHA] \
              [STORE destination]",
             "Sorts a list, set or sorted set", Run(sort);
-        "sort_ro", -2, ONE, "readonly movablekeys",
+        "sort_ro", -2, ONE, [READ_ONLY, KEY_PATTERNS],
             "key [BY pattern] [LIMIT offset count] [GET pattern]... [ASC|DESC] [ALPHA]",
             "The same as SORT, without STORE", Run(sort);
     }

@@ -14,48 +14,48 @@ use flotilla_types::{Change, Condition, Edit, Key, Mutation, Operation, WriteRef
 
 commands! {
     "string" {
-        "get", 2, ONE, "readonly fast", "key",
+        "get", 2, ONE, [READ_ONLY, FAST], "key",
             "Returns the value", Parse(|a| a.each(Get, Shape::Value));
-        "set", -3, ONE, "write denyoom", "key value [NX|XX] [GET] [EX|PX|EXAT|PXAT time|KEEPTTL]",
+        "set", -3, ONE, [WRITE, DENY_OOM], "key value [NX|XX] [GET] [EX|PX|EXAT|PXAT time|KEEPTTL]",
             "Sets the value", Parse(set);
-        "setnx", 3, ONE, "write denyoom fast", "key value",
+        "setnx", 3, ONE, [WRITE, DENY_OOM, FAST], "key value",
             "Sets the value if the key is absent", Parse(setnx);
-        "setex", 4, ONE, "write denyoom", "key seconds value",
+        "setex", 4, ONE, [WRITE, DENY_OOM], "key seconds value",
             "Sets the value and the time to live", Parse(|a| setex(a, Seconds));
-        "psetex", 4, ONE, "write denyoom", "key milliseconds value",
+        "psetex", 4, ONE, [WRITE, DENY_OOM], "key milliseconds value",
             "Sets the value and the time to live", Parse(|a| setex(a, Millis));
-        "getset", 3, ONE, "write denyoom fast", "key value",
+        "getset", 3, ONE, [WRITE, DENY_OOM, FAST], "key value",
             "Sets the value and returns the old one", Parse(getset);
-        "getdel", 2, ONE, "write fast", "key",
+        "getdel", 2, ONE, [WRITE, FAST], "key",
             "Deletes the key and returns its value",
             Parse(|a| get_then(delete(a.key()?)));
-        "getex", -2, ONE, "write fast", "key [EX|PX|EXAT|PXAT time|PERSIST]",
+        "getex", -2, ONE, [WRITE, FAST], "key [EX|PX|EXAT|PXAT time|PERSIST]",
             "Returns the value and changes the time to live", Parse(getex);
-        "mget", -2, ALL, "readonly fast", "key...",
+        "mget", -2, ALL, [READ_ONLY, FAST], "key...",
             "Returns several values as of one moment", Parse(|a| a.each(Get, Shape::Values));
-        "mset", -3, PAIRS, "write denyoom", "key value...",
+        "mset", -3, PAIRS, [WRITE, DENY_OOM], "key value...",
             "Sets several values atomically", Parse(|a| plan(puts(a)?, Shape::Stored));
-        "msetnx", -3, PAIRS, "write denyoom", "key value...",
+        "msetnx", -3, PAIRS, [WRITE, DENY_OOM], "key value...",
             "Sets several values if all keys are absent", Parse(|a| puts(a).map(SetIfAbsent));
-        "strlen", 2, ONE, "readonly fast", "key",
+        "strlen", 2, ONE, [READ_ONLY, FAST], "key",
             "Returns the length of the value", Parse(|a| a.each(Head, Shape::Length));
-        "append", 3, ONE, "write denyoom fast", "key value",
+        "append", 3, ONE, [WRITE, DENY_OOM, FAST], "key value",
             "Appends to the value", Parse(|a| splice(a, None, &a.words[1]));
-        "getrange", 4, ONE, "readonly", "key start end",
+        "getrange", 4, ONE, [READ_ONLY], "key start end",
             "Returns a part of the value", Parse(getrange);
-        "substr", 4, ONE, "readonly", "key start end",
+        "substr", 4, ONE, [READ_ONLY], "key start end",
             "The same as GETRANGE", Parse(getrange);
-        "setrange", 4, ONE, "write denyoom", "key offset value",
+        "setrange", 4, ONE, [WRITE, DENY_OOM], "key offset value",
             "Overwrites a part of the value", Parse(setrange);
-        "incr", 2, ONE, "write denyoom fast", "key",
+        "incr", 2, ONE, [WRITE, DENY_OOM, FAST], "key",
             "Adds 1", Parse(|a| increment(a, 1));
-        "incrby", 3, ONE, "write denyoom fast", "key amount",
+        "incrby", 3, ONE, [WRITE, DENY_OOM, FAST], "key amount",
             "Adds an integer", Parse(|a| increment(a, 1));
-        "decr", 2, ONE, "write denyoom fast", "key",
+        "decr", 2, ONE, [WRITE, DENY_OOM, FAST], "key",
             "Subtracts 1", Parse(|a| increment(a, -1));
-        "decrby", 3, ONE, "write denyoom fast", "key amount",
+        "decrby", 3, ONE, [WRITE, DENY_OOM, FAST], "key amount",
             "Subtracts an integer", Parse(|a| increment(a, -1));
-        "incrbyfloat", 3, ONE, "write denyoom fast", "key number",
+        "incrbyfloat", 3, ONE, [WRITE, DENY_OOM, FAST], "key number",
             "Adds a floating-point number", Parse(add_float);
     }
 }

@@ -8,9 +8,8 @@ mod values;
 pub use values::reply_bytes;
 pub(crate) use values::unshare;
 
-use crate::Command;
 use crate::arguments::database;
-use crate::removal::Removal;
+use crate::{Command, Flags};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
@@ -108,7 +107,7 @@ impl CallRequest {
     pub fn keys(&self) -> impl Iterator<Item = Key> {
         let mut selected = self.space;
         let declared = self.known_commands().flat_map(move |(command, words)| {
-            if command.name == "select" {
+            if command.has(Flags::SELECT) {
                 selected = database(&words[1]).unwrap_or(selected);
             }
             let space = selected;
@@ -126,35 +125,33 @@ impl CallRequest {
 
     /// Whether it only reads, and has no script. It can then run on the client's node.
     pub fn is_read_only(&self) -> bool {
-        self.known_commands().all(|(command, _)| command.is_read_only() && !command.is_script())
+        self.known_commands()
+            .all(|(command, _)| command.is_read_only() && !command.has(Flags::RUNS_SCRIPT))
     }
 
     pub fn has_script(&self) -> bool {
-        self.known_commands().any(|(command, _)| command.is_script())
+        self.known_commands().any(|(command, _)| command.has(Flags::RUNS_SCRIPT))
     }
 
     /// Whether it pops or moves items outside of a script.
     pub fn takes_items(&self) -> bool {
-        self.known_commands().any(|(command, _)| takes_items(command))
+        self.known_commands().any(|(command, _)| command.has(Flags::TAKES_ITEMS))
     }
 
     /// Whether it pops or moves items, and writes nothing else.
     pub fn only_takes_items(&self) -> bool {
         let mut commands = self.known_commands().map(|(command, _)| command);
-        self.takes_items() && commands.all(|command| takes_items(command) || command.is_read_only())
+        self.takes_items()
+            && commands.all(|command| command.has(Flags::TAKES_ITEMS) || command.is_read_only())
     }
 
     /// Whether it pops items outside of a script.
     pub fn has_pop(&self) -> bool {
-        self.known_commands().any(|(command, _)| Removal::of(command.name) == Some(Removal::Pop))
+        self.known_commands().any(|(command, _)| command.has(Flags::POP))
     }
 
     fn known_commands(&self) -> impl Iterator<Item = (&'static Command, &[Bytes])> {
         let commands = self.commands.iter().filter(|words| !words.is_empty());
         commands.filter_map(|words| Some((Command::find(words).ok()?, &words[..])))
     }
-}
-
-fn takes_items(command: &Command) -> bool {
-    matches!(Removal::of(command.name), Some(Removal::Pop | Removal::Move))
 }

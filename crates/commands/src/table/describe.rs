@@ -1,25 +1,25 @@
 //! Describes commands: `COMMAND`, the help of containers, and the table in docs/redis.md.
 
-use super::{CONTAINER, Command, NONE, commands};
-use crate::Parsed;
+use super::{Command, NONE, commands};
 use crate::arguments::{Arguments, NAMES_MAX, ParseResult, is, shown, syntax_error};
+use crate::{Flags, Parsed};
 use flotilla_api::redis::{Pattern, Value};
 
 commands! {
     "server" {
-        "command", -1, NONE, "container", "",
+        "command", -1, NONE, [CONTAINER, VERBOSE], "",
             "Describes all commands", Parse(info);
-        "command|count", 2, NONE, "", "",
+        "command|count", 2, NONE, [VERBOSE], "",
             "Counts the commands", Parse(count);
-        "command|info", -2, NONE, "", "[name...]",
+        "command|info", -2, NONE, [VERBOSE], "[name...]",
             "Returns arity, flags and keys of commands", Parse(info);
-        "command|docs", -2, NONE, "", "[name...]",
+        "command|docs", -2, NONE, [VERBOSE], "[name...]",
             "Returns the help of commands", Parse(docs);
-        "command|getkeys", -3, NONE, "", "command [arg...]",
+        "command|getkeys", -3, NONE, [VERBOSE], "command [arg...]",
             "Returns the keys of a command", Parse(keys);
-        "command|list", -2, NONE, "", "[FILTERBY PATTERN|ACLCAT|MODULE value]",
+        "command|list", -2, NONE, [VERBOSE], "[FILTERBY PATTERN|ACLCAT|MODULE value]",
             "Returns the names of commands", Parse(list);
-        "command|help", 2, NONE, "", "",
+        "command|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);
     }
 }
@@ -27,8 +27,8 @@ commands! {
 impl Command {
     /// The table in docs/redis.md.
     pub fn markdown_table() -> String {
-        let commands = Command::all()
-            .filter(|command| command.flags != CONTAINER && !command.name.ends_with("|help"));
+        let commands =
+            Command::all().filter(|command| !command.has(Flags::CONTAINER | Flags::HELP));
         let rows: String = commands
             .map(|command| {
                 format!("| `{}` | {} |\n", command.synopsis().replace('|', "\\|"), command.summary)
@@ -41,8 +41,11 @@ impl Command {
     fn has_category(&self, category: &str) -> bool {
         match category {
             "read" => self.is_read_only(),
-            "slow" => !self.has_flag("fast"),
-            "write" | "fast" | "admin" | "blocking" => self.has_flag(category),
+            "slow" => !self.has(Flags::FAST),
+            "write" => self.has(Flags::WRITE),
+            "fast" => self.has(Flags::FAST),
+            "admin" => self.has(Flags::ADMIN),
+            "blocking" => self.has(Flags::BLOCKING),
             "keyspace" => self.group == "generic",
             "sortedset" => self.group.starts_with("sorted"),
             "transaction" => self.group == "transactions",
@@ -58,9 +61,9 @@ impl Command {
 
     fn info(&self) -> Value {
         let flags = self
-            .flags
-            .split_whitespace()
-            .filter(|flag| *flag != CONTAINER && *flag != "movablekeys")
+            .listed_flags
+            .iter()
+            .filter_map(|flag| flag.redis_name())
             .chain(self.keys.are_movable().then_some("movablekeys"))
             .map(Value::Status)
             .collect();
@@ -82,7 +85,7 @@ impl Command {
         // `redis-cli` shows them as hints.
         let argument =
             |word| Value::Map(vec![("name", Value::bulk(word)), ("type", Value::bulk("string"))]);
-        if self.flags == CONTAINER {
+        if self.has(Flags::CONTAINER) {
             fields
                 .push(("subcommands", Value::Map(self.subcommands().map(Command::docs).collect())));
         } else if !self.usage.is_empty() {
@@ -125,7 +128,7 @@ fn keys(Arguments { words, .. }: &Arguments) -> ParseResult {
         None => Value::error("Invalid command specified"),
     })?;
     let keys: Vec<_> = command.keys(words).cloned().map(Value::Bulk).collect();
-    if !keys.is_empty() || command.is_script() {
+    if !keys.is_empty() || command.has(Flags::RUNS_SCRIPT) {
         Ok(Parsed::Reply(Value::Array(keys)))
     } else if command.keys.are_movable() {
         Err(Value::error("Invalid arguments specified for command"))

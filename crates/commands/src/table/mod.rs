@@ -4,12 +4,17 @@
 //! The rights that a command needs follow from the keys that it reads and writes.
 
 pub(crate) mod describe;
+mod flags;
 mod index;
 mod keys;
+#[cfg(test)]
+mod tests;
 
+pub use flags::Flags;
 pub(crate) use keys::*;
 
 use crate::arguments::{Arguments, ParseResult, shown, wrong_arity};
+use crate::blocking::Wait;
 use crate::families::FAMILIES;
 use crate::{Context, Limits, Parsed, Stop};
 use bytes::Bytes;
@@ -25,11 +30,25 @@ pub struct Command {
     /// The number of words, including the name. A negative one is a minimum.
     pub(crate) arity: i64,
     pub(crate) keys: Keys,
-    /// The flags of Redis, separated by blanks.
-    pub(crate) flags: &'static str,
+    pub(crate) flags: Flags,
+    /// The same flags in the order of the row, which `COMMAND` keeps.
+    pub(crate) listed_flags: &'static [Flags],
     pub(crate) summary: &'static str,
     pub(crate) action: Action,
+    /// Present if it has [`Flags::BLOCKING`].
+    pub(crate) wait: Option<Wait>,
+    /// The position of the first word that may be a password.
+    pub(crate) secrets_from: Option<usize>,
 }
+
+/// Each row has its own name.
+impl PartialEq for Command {
+    fn eq(&self, other: &Command) -> bool {
+        self.name == other.name
+    }
+}
+
+impl Eq for Command {}
 
 pub(crate) type Parser = fn(&Arguments) -> ParseResult;
 pub(crate) type Runner = fn(&mut Context, &Arguments) -> Result<Value, Stop>;
@@ -45,11 +64,12 @@ pub(crate) enum Action {
     Both(Parser, Runner),
 }
 
-/// Defines `COMMANDS`. A row has name, arity, keys, flags, usage, summary and [`Action`].
+/// Defines `COMMANDS`. A row has name, arity, keys, flags, usage, summary and [`Action`]. The
+/// optional fields of [`Command`] follow by name, such as `wait: ...`.
 macro_rules! commands {
     ($($group:literal {$(
-        $name:literal, $arity:literal, $keys:expr, $flags:expr, $usage:expr, $summary:expr,
-        $action:ident($($function:expr),+ $(,)?);
+        $name:literal, $arity:literal, $keys:expr, [$($flag:ident),*], $usage:expr, $summary:expr,
+        $action:ident($($function:expr),+ $(,)?) $(, $field:ident: $value:expr)*;
     )+})+) => {
         pub(crate) static COMMANDS: &[$crate::Command] = &[$($(
             $crate::Command {
@@ -57,20 +77,35 @@ macro_rules! commands {
                 group: $group,
                 arity: $arity,
                 keys: $keys,
-                flags: $flags,
+                flags: $crate::Flags::empty()$(.union($crate::Flags::$flag))*,
+                listed_flags: &[$($crate::Flags::$flag),*],
                 usage: $usage,
                 summary: $summary,
                 action: $crate::table::Action::$action($($function),+),
+                $($field: Some($value),)*
+                ..$crate::Command::BLANK
             },
         )+)+];
     };
 }
 pub(crate) use commands;
 
-/// The flag of commands with subcommands. Clients do not see it.
-const CONTAINER: &str = "container";
-
 impl Command {
+    /// A row without a name and properties. It is not in the table.
+    pub(crate) const BLANK: Command = Command {
+        name: "",
+        usage: "",
+        group: "",
+        arity: 0,
+        keys: NONE,
+        flags: Flags::empty(),
+        listed_flags: &[],
+        summary: "",
+        action: Action::Parse(|_| Err(Value::error("unknown command"))),
+        wait: None,
+        secrets_from: None,
+    };
+
     /// Includes subcommands.
     pub fn all() -> impl Iterator<Item = &'static Command> + Clone {
         FAMILIES.iter().copied().flatten()
@@ -99,7 +134,7 @@ impl Command {
         let mut command = Command::named(&words[0])
             .filter(|command| !command.is_subcommand())
             .ok_or_else(|| unknown(words))?;
-        if command.flags == CONTAINER
+        if command.has(Flags::CONTAINER)
             && let Some(word) = words.get(1)
         {
             let unknown = || {
@@ -147,32 +182,17 @@ impl Command {
     }
 
     pub fn is_read_only(&self) -> bool {
-        self.has_flag("readonly")
+        self.has(Flags::READ_ONLY)
     }
 
-    /// Whether it runs a script.
-    pub fn is_script(&self) -> bool {
-        self.name.starts_with("eval")
+    /// Whether it has at least one of `flags`.
+    pub fn has(&self, flags: Flags) -> bool {
+        self.flags.intersects(flags)
     }
 
-    pub fn has_flag(&self, flag: &str) -> bool {
-        self.flags.as_bytes().split(|byte| *byte == b' ').any(|own| own == flag.as_bytes())
-    }
-
-    /// Whether it runs without credentials.
-    pub fn is_public(&self) -> bool {
-        self.group == "connection" && self.has_flag("no_auth")
-    }
-
-    /// Whether it runs at once after `MULTI`.
-    pub fn skips_queue(&self) -> bool {
-        matches!(self.name, "multi" | "exec" | "discard" | "watch" | "quit" | "reset")
-    }
-
-    /// Whether a small request has a large reply, or a large [`Parsed`].
-    pub fn is_verbose(&self) -> bool {
-        matches!(self.group, "server" | "cluster")
-            || matches!(self.name, "client|info" | "client|list" | "client|help" | "client|getname")
+    /// Whether logs must hide the word at this position. The name has position 0.
+    pub fn may_be_secret(&self, position: usize) -> bool {
+        self.secrets_from.is_some_and(|first| position >= first)
     }
 
     fn is_subcommand(&self) -> bool {

@@ -1,7 +1,7 @@
 use super::*;
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
-use flotilla_commands::{Answer, Caller, Command};
+use flotilla_commands::{Answer, Caller, Command, Flags};
 use flotilla_feed::Pending;
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_types::{
@@ -169,12 +169,12 @@ fn script_without_a_declared_key_has_no_receipt() {
 
 #[test]
 fn blocking_pops_have_a_receipt_in_multi() {
-    let blocking = Command::all().filter(|command| command.has_flag("blocking"));
+    let blocking = Command::all().filter(|command| command.has(Flags::BLOCKING));
     for command in blocking {
         let mut forms = (1..8).map(|count| vec![Bytes::from(command.name); count]);
         let commands = vec![forms.find(|words| Command::find(words).is_ok()).unwrap()];
         let request = CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands);
-        assert_eq!(request.takes_items(), command.has_flag("write"), "{}", command.name);
+        assert_eq!(request.takes_items(), command.has(Flags::WRITE), "{}", command.name);
     }
 }
 

@@ -9,7 +9,9 @@ use crate::listener::clients::Client;
 use bytes::Bytes;
 use flotilla_api::Token;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Caller, Command, Credentials, KeyspaceCall, Parsed, ScriptCacheCall};
+use flotilla_commands::{
+    Caller, Command, Credentials, Flags, KeyspaceCall, Parsed, ScriptCacheCall,
+};
 use flotilla_node::protocol::access::{KeyAccess, Rights, TokenHash};
 use flotilla_types::KeyRange;
 use std::net::IpAddr;
@@ -186,7 +188,7 @@ impl<'a> Access<'a> {
             Parsed::Operator(_) => true,
             Parsed::ScriptCache(ScriptCacheCall::Exists(_)) => return self.check_scripts(audited),
             Parsed::NeedsExecutor | Parsed::Block(_) => {
-                if command.group == "scripting" {
+                if command.has(Flags::SCRIPTING) {
                     self.check_scripts(audited)?;
                 }
                 self.rights().is_some_and(|rights| allows_declared_keys(rights, command, words))
@@ -221,7 +223,7 @@ impl<'a> Access<'a> {
                 "NOPERM No permissions to access all keys: SCAN and KEYS work with a pattern that \
                  begins with your prefix"
             }
-            _ if command.group == "pubsub" => "NOPERM No permissions to access a channel",
+            _ if command.has(Flags::PUBSUB) => "NOPERM No permissions to access a channel",
             _ => "NOPERM No permissions to access a key",
         };
         Err(self.refuse(audited, 403, error))
@@ -287,14 +289,13 @@ fn allows_declared_keys(rights: &Rights, command: &Command, words: &[Bytes]) -> 
     if rights.is_admin {
         return true;
     }
-    if matches!(command.name, "publish" | "spublish") {
+    if command.has(Flags::PUBLISH) {
         return rights.allows_key(KeyAccess::Write, &words[1]);
     }
-    let is_blocking = command.has_flag("blocking");
-    // These write only with `STORE`, and then to a second key.
-    let writes_elsewhere = matches!(command.name, "sort" | "georadius" | "georadiusbymember");
+    let is_blocking = command.has(Flags::BLOCKING);
+    let writes_elsewhere = command.has(Flags::OPTIONAL_STORE);
     let has_one_key = command.keys(words).nth(1).is_none();
-    let writes_all = command.has_flag("write") && (is_blocking || has_one_key) && !writes_elsewhere;
+    let writes_all = command.has(Flags::WRITE) && (is_blocking || has_one_key) && !writes_elsewhere;
     let reads_all = command.is_read_only() || is_blocking;
     command.keys(words).all(|key| {
         let may_read = rights.allows_key(KeyAccess::Read, key);

@@ -8,7 +8,7 @@ use super::{info, keyspace, operator, pubsub, script_cache};
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Protocol, Value};
 use flotilla_commands::{
-    Blocking, Command, KeyspaceCall, Limits, Parsed, Plan, PubSubCall, ServerCall,
+    Blocking, Command, Flags, KeyspaceCall, Limits, Parsed, Plan, PubSubCall, ServerCall,
 };
 use flotilla_types::Transaction;
 use std::time::Instant;
@@ -35,15 +35,13 @@ impl Session<'_> {
                 (Bytes::new(), error)
             }
         };
-        match &name.to_ascii_lowercase()[..] {
-            b"exec" => {
+        match Command::named(&name) {
+            Some(command) if command.has(Flags::EXEC) => {
                 self.multi = Multi::default();
                 error = exec_abort(error);
             }
-            b"watch" => self.multi.note_failed_watch(),
-            // A website can make a browser send HTTP to this port. The lines of its body must not
-            // run.
-            b"post" | b"host:" => self.has_ended = true,
+            Some(command) if command.has(Flags::WATCH) => self.multi.note_failed_watch(),
+            None if is_http(&name) => self.has_ended = true,
             _ => {}
         }
         if self.multi.is_open() {
@@ -56,12 +54,12 @@ impl Session<'_> {
 
     fn parse(&mut self, words: &[Bytes], limits: Limits) -> Result<Parsed, Value> {
         let command = Command::find(words)?;
-        if !command.is_public() {
+        if !command.has(Flags::NO_AUTH) {
             self.access.check_user(command.name)?;
         }
         let database = self.multi.database().unwrap_or(self.database);
         let mut call = command.parse(words, limits, database);
-        if command.name == "watch" && matches!(call, Parsed::Reply(_)) {
+        if command.has(Flags::WATCH) && matches!(call, Parsed::Reply(_)) {
             self.multi.note_failed_watch();
         }
         self.access.check_call(command.name, command, words, &call)?;
@@ -71,7 +69,7 @@ impl Session<'_> {
         }
         self.count(command, &call);
         self.observer.accept(command, words, database);
-        if !self.multi.is_open() || command.skips_queue() {
+        if !self.multi.is_open() || command.has(Flags::SKIPS_QUEUE) {
             if matches!(call, Parsed::NeedsExecutor)
                 && let Some(blocking) = Blocking::parse(command, words, limits, self.database)
             {
@@ -186,6 +184,11 @@ impl Session<'_> {
             _ => Err(unexpected()),
         }
     }
+}
+
+/// A website can make a browser send HTTP to this port. The lines of its body must not run.
+fn is_http(first_word: &[u8]) -> bool {
+    first_word.eq_ignore_ascii_case(b"post") || first_word.eq_ignore_ascii_case(b"host:")
 }
 
 fn exec_abort(error: Value) -> Value {

@@ -8,7 +8,7 @@ use super::requests::unexpected;
 use super::session::Session;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Command, ConnectionCall, Parsed, PubSubCall};
+use flotilla_commands::{Command, ConnectionCall, Flags, Parsed, PubSubCall};
 use flotilla_types::{Check, Expected, Key, Operation, OperationResult, Space, Transaction};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,7 +105,7 @@ impl Multi {
         call: Parsed,
         server: &RedisServer,
     ) -> Result<(), Value> {
-        if command.has_flag("no_multi") {
+        if command.has(Flags::NO_MULTI) {
             return Err(Value::error("Command not allowed inside a transaction"));
         }
         // The checks of a transaction cannot see its own writes.
@@ -118,7 +118,7 @@ impl Multi {
         if self.error.is_none() {
             let bytes = words.iter().map(Bytes::len).sum::<usize>();
             let has_pattern = matches!(call, Parsed::PubSub(PubSubCall::ListChannels(..)));
-            let bytes = if command.is_verbose() || has_pattern {
+            let bytes = if command.has(Flags::VERBOSE) || has_pattern {
                 VERBOSE_BYTES + 32 * bytes
             } else {
                 bytes

@@ -11,7 +11,7 @@ use crate::runtime::unread_replies::Budget;
 use SubscriptionKind::{Channel, Pattern as ByPattern, ShardChannel};
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Value};
-use flotilla_commands::{Command, Parsed, PubSubCall, SubscriptionKind};
+use flotilla_commands::{Command, Flags, Parsed, PubSubCall, SubscriptionKind};
 use flotilla_executor::{Census, Delivery, Subscriber, Subscribers, gets_notifications};
 use flotilla_node::protocol::call::Topic;
 use flotilla_node::protocol::request::Reply;
@@ -62,18 +62,18 @@ pub(super) fn is_allowed(call: &PubSubCall, rights: &Rights) -> bool {
 
 /// In RESP2, a subscriber could not tell most replies from messages.
 pub(super) fn restrict(command: &Command, words: &[Bytes], call: Parsed) -> Result<Parsed, Value> {
-    match command.name {
-        "ping" if words.len() <= 2 => {
-            let text = Value::Bulk(words.get(1).cloned().unwrap_or_default());
-            Ok(Parsed::Reply(Value::Array(vec![Value::bulk("pong"), text])))
-        }
-        "ping" | "quit" | "reset" => Ok(call),
-        name if name.ends_with("subscribe") => Ok(call),
-        name => Err(Value::error(format_args!(
-            "Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
-             RESET are allowed in this context"
-        ))),
+    if !command.has(Flags::WHILE_SUBSCRIBED) {
+        return Err(Value::error(format_args!(
+            "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
+             allowed in this context",
+            command.name
+        )));
     }
+    if command.has(Flags::PING) && words.len() <= 2 {
+        let text = Value::Bulk(words.get(1).cloned().unwrap_or_default());
+        return Ok(Parsed::Reply(Value::Array(vec![Value::bulk("pong"), text])));
+    }
+    Ok(call)
 }
 
 impl Subscriptions {

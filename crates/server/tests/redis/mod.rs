@@ -16,7 +16,7 @@ use crate::secure;
 use crate::servers::{Server, config, on_one_thread, start};
 use bytes::Bytes;
 use flotilla_client::{Connection, Stream, encode_command};
-use flotilla_commands::Command;
+use flotilla_commands::{Command, Flags};
 use flotilla_server::ServerConfig;
 use flotilla_types::Key;
 use std::collections::{BTreeMap, BTreeSet};
@@ -138,8 +138,8 @@ fn users_need_tls_a_token_and_rights() {
              *14"
         ))
         .await;
-        for command in
-            Command::all().filter(|command| !command.is_public() && !command.has_flag("container"))
+        for command in Command::all()
+            .filter(|command| !command.has(Flags::NO_AUTH) && !command.has(Flags::CONTAINER))
         {
             let mut words = Vec::from_iter(command.name.split('|').map(Bytes::from));
             if command.name == "xreadgroup" {
@@ -151,12 +151,12 @@ fn users_need_tls_a_token_and_rights() {
             while Command::find(&words).is_err() {
                 words.push("1".into());
             }
-            if command.is_script() {
+            if command.has(Flags::RUNS_SCRIPT) {
                 words.push("key".into());
             }
             let words = String::from_utf8(words.join(&b' ')).expect("text");
             assert!(anonymous.ask(&words).await.contains("NOAUTH"), "{words}");
-            if command.has_flag("readonly") || command.has_flag("write") {
+            if command.has(Flags::READ_ONLY) || command.has(Flags::WRITE) {
                 user.expect(&format!("{words} -> -NOPERM")).await;
             }
         }

@@ -17,20 +17,20 @@ const BYTES_PER_UNIT: usize = 32;
 
 commands! {
     "bitmap" {
-        "getbit", 3, ONE, "readonly fast", "key offset",
+        "getbit", 3, ONE, [READ_ONLY, FAST], "key offset",
             "Returns a bit", Run(getbit);
-        "setbit", 4, ONE, "write denyoom", "key offset 0|1",
+        "setbit", 4, ONE, [WRITE, DENY_OOM], "key offset 0|1",
             "Sets a bit and returns the old one", Run(setbit);
-        "bitcount", -2, ONE, "readonly", "key [start [end [BYTE|BIT]]]",
+        "bitcount", -2, ONE, [READ_ONLY], "key [start [end [BYTE|BIT]]]",
             "Counts the bits that are set", Run(bitcount);
-        "bitpos", -3, ONE, "readonly", "key 0|1 [start [end [BYTE|BIT]]]",
+        "bitpos", -3, ONE, [READ_ONLY], "key 0|1 [start [end [BYTE|BIT]]]",
             "Finds the first bit that is clear or set", Run(bitpos);
-        "bitop", -4, Keys::range(2, -1, 1), "write denyoom", "AND|OR|XOR|NOT destination key...",
+        "bitop", -4, Keys::range(2, -1, 1), [WRITE, DENY_OOM], "AND|OR|XOR|NOT destination key...",
             "Combines strings bit by bit", Run(bitop);
-        "bitfield", -2, ONE, "write denyoom",
+        "bitfield", -2, ONE, [WRITE, DENY_OOM],
             "key [GET type offset] [SET|INCRBY type offset number] [OVERFLOW WRAP|SAT|FAIL]...",
             "Reads and changes integers of any width", Run(field::bitfield);
-        "bitfield_ro", -2, ONE, "readonly fast", "key [GET type offset]...",
+        "bitfield_ro", -2, ONE, [READ_ONLY, FAST], "key [GET type offset]...",
             "Reads integers of any width", Run(field::bitfield);
     }
 }

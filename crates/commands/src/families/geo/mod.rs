@@ -23,32 +23,33 @@ macro_rules! with_options {
 
 commands! {
     "geo" {
-        "geoadd", -5, ONE, "write denyoom", "key [NX|XX] [CH] longitude latitude member...",
+        "geoadd", -5, ONE, [WRITE, DENY_OOM], "key [NX|XX] [CH] longitude latitude member...",
             "Adds or moves places", Run(geoadd);
-        "geopos", -2, ONE, "readonly", "key [member...]",
+        "geopos", -2, ONE, [READ_ONLY], "key [member...]",
             "Returns the positions of places", Run(geopos);
-        "geohash", -2, ONE, "readonly", "key [member...]",
+        "geohash", -2, ONE, [READ_ONLY], "key [member...]",
             "Returns the geohashes of places", Run(geohash);
-        "geodist", -4, ONE, "readonly", "key member member [M|KM|FT|MI]",
+        "geodist", -4, ONE, [READ_ONLY], "key member member [M|KM|FT|MI]",
             "Returns the distance between two places", Run(geodist);
-        "geosearch", -7, ONE, "readonly",
+        "geosearch", -7, ONE, [READ_ONLY],
             with_options!("key FROMMEMBER member|FROMLONLAT longitude latitude \
                 BYRADIUS radius|BYBOX width height unit"),
             "Returns the places in a circle or box", Run(search);
-        "geosearchstore", -8, TWO, "write denyoom",
+        "geosearchstore", -8, TWO, [WRITE, DENY_OOM],
             "destination key FROMMEMBER member|FROMLONLAT longitude latitude \
              BYRADIUS radius|BYBOX width height unit [ASC|DESC] [COUNT count [ANY]] [STOREDIST]",
             "Stores the places in a circle or box", Run(search);
-        "georadius", -6, ONE.and_found(|words| destination(words, 6)), "write denyoom movablekeys",
+        "georadius", -6, ONE.and_found(|words| destination(words, 6)),
+            [WRITE, DENY_OOM, OPTIONAL_STORE],
             with_options!("key longitude latitude radius unit [STORE|STOREDIST destination]"),
             "Returns or stores the places around a position", Run(search);
-        "georadius_ro", -6, ONE, "readonly", with_options!("key longitude latitude radius unit"),
+        "georadius_ro", -6, ONE, [READ_ONLY], with_options!("key longitude latitude radius unit"),
             "Returns the places around a position", Run(search);
         "georadiusbymember", -5, ONE.and_found(|words| destination(words, 5)),
-            "write denyoom movablekeys",
+            [WRITE, DENY_OOM, OPTIONAL_STORE],
             with_options!("key member radius unit [STORE|STOREDIST destination]"),
             "Returns or stores the places around a place", Run(search);
-        "georadiusbymember_ro", -5, ONE, "readonly", with_options!("key member radius unit"),
+        "georadiusbymember_ro", -5, ONE, [READ_ONLY], with_options!("key member radius unit"),
             "Returns the places around a place", Run(search);
     }
 }

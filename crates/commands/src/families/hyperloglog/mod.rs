@@ -11,11 +11,11 @@ use sketch::{Invalid, Sketch};
 
 commands! {
     "hyperloglog" {
-        "pfadd", -2, ONE, "write denyoom fast", "key [element...]",
+        "pfadd", -2, ONE, [WRITE, DENY_OOM, FAST], "key [element...]",
             "Adds elements to a HyperLogLog", Run(pfadd);
-        "pfcount", -2, ALL, "readonly", "key...",
+        "pfcount", -2, ALL, [READ_ONLY], "key...",
             "Estimates the number of distinct elements", Run(pfcount);
-        "pfmerge", -2, ALL, "write denyoom", "destination [source...]",
+        "pfmerge", -2, ALL, [WRITE, DENY_OOM], "destination [source...]",
             "Adds other HyperLogLogs to one", Run(pfmerge);
     }
 }

@@ -28,52 +28,53 @@ pub enum OperatorCall {
 
 commands! {
     "connection" {
-        "client|list", -2, NONE, "noscript", "[TYPE type] [ID id...]",
+        "client|list", -2, NONE, [NO_SCRIPT, VERBOSE], "[TYPE type] [ID id...]",
             "Describes the connections of all nodes", Parse(clients::list);
-        "client|kill", -3, NONE, "noscript", "address|filter value...",
+        "client|kill", -3, NONE, [NO_SCRIPT], "address|filter value...",
             "Closes connections on any node", Parse(clients::kill);
-        "client|unblock", -3, NONE, "admin noscript", "id [TIMEOUT|ERROR]",
+        "client|unblock", -3, NONE, [ADMIN, NO_SCRIPT], "id [TIMEOUT|ERROR]",
             "Ends the blocking command of a client on any node", Parse(clients::unblock);
     }
     "server" {
-        "config|set", -4, NONE, "noscript", "name value...",
-            "Changes the settings of the slow log", Parse(configure);
-        "config|resetstat", 2, NONE, "admin noscript", "",
+        "config|set", -4, NONE, [NO_SCRIPT, VERBOSE], "name value...",
+            "Changes the settings of the slow log", Parse(configure),
+            secrets_from: 3;
+        "config|resetstat", 2, NONE, [ADMIN, NO_SCRIPT, VERBOSE], "",
             "Resets the counters of INFO", Parse(|_| call(OperatorCall::ResetStatistics));
-        "monitor", 1, NONE, "admin noscript no_multi", "",
+        "monitor", 1, NONE, [ADMIN, NO_SCRIPT, NO_MULTI, VERBOSE], "",
             "Streams the commands that this node receives", Parse(|_| call(OperatorCall::Monitor));
-        "slowlog", -2, NONE, "container", "",
+        "slowlog", -2, NONE, [CONTAINER, VERBOSE], "",
             "Commands for the slow log", Parse(help);
-        "slowlog|get", -2, NONE, "admin", "[count]",
+        "slowlog|get", -2, NONE, [ADMIN, VERBOSE], "[count]",
             "Returns the latest slow commands of this node", Parse(read_slow_log);
-        "slowlog|len", 2, NONE, "admin", "",
+        "slowlog|len", 2, NONE, [ADMIN, VERBOSE], "",
             "Counts the entries of the slow log", Parse(|_| call(OperatorCall::CountSlowLog));
-        "slowlog|reset", 2, NONE, "admin", "",
+        "slowlog|reset", 2, NONE, [ADMIN, VERBOSE], "",
             "Clears the slow log", Parse(|_| call(OperatorCall::ClearSlowLog));
-        "slowlog|help", 2, NONE, "", "",
+        "slowlog|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);
-        "latency", -2, NONE, "container", "",
+        "latency", -2, NONE, [CONTAINER, VERBOSE], "",
             "Commands for the latency monitor, which is off", Parse(help);
-        "latency|latest", 2, NONE, "noscript", "",
+        "latency|latest", 2, NONE, [NO_SCRIPT, VERBOSE], "",
             "Returns an empty list: the latency monitor is off", Parse(empty_list);
-        "latency|histogram", -2, NONE, "noscript", "[command...]",
+        "latency|histogram", -2, NONE, [NO_SCRIPT, VERBOSE], "[command...]",
             "Returns an empty map: latency tracking is off",
             Parse(|_| Ok(Parsed::Reply(Value::Map(Vec::new()))));
-        "latency|help", 2, NONE, "", "",
+        "latency|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);
-        "role", 1, NONE, "noscript fast", "",
+        "role", 1, NONE, [NO_SCRIPT, FAST, VERBOSE], "",
             "Returns master: every node accepts writes", Parse(role);
-        "acl", -2, NONE, "container", "",
+        "acl", -2, NONE, [CONTAINER, VERBOSE], "",
             "Commands for users", Parse(help);
-        "acl|whoami", 2, NONE, "noscript", "",
+        "acl|whoami", 2, NONE, [NO_SCRIPT, VERBOSE], "",
             "Returns the user of the connection", Parse(|_| call(OperatorCall::WhoAmI));
-        "acl|help", 2, NONE, "", "",
+        "acl|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);
-        "module", -2, NONE, "container", "",
+        "module", -2, NONE, [CONTAINER, VERBOSE], "",
             "Commands for modules", Parse(help);
-        "module|list", 2, NONE, "noscript", "",
+        "module|list", 2, NONE, [NO_SCRIPT, VERBOSE], "",
             "Returns an empty list", Parse(empty_list);
-        "module|help", 2, NONE, "", "",
+        "module|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);
     }
 }

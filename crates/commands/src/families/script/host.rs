@@ -1,6 +1,6 @@
 //! Gives a script the commands, the time and the seed of its call.
 
-use crate::{Command, Context, Limits, Note, Parsed, Stop};
+use crate::{Command, Context, Flags, Limits, Note, Parsed, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_lua::{Failure, Host, Stopped};
@@ -44,18 +44,14 @@ impl<'c, 'a> CallHost<'c, 'a> {
             }
             _ => "Unknown command called from script",
         })?;
-        if command.group == "scripting" || command.has_flag("noscript") {
+        if command.has(Flags::SCRIPTING | Flags::NO_SCRIPT) {
             return Err("This Redis command is not allowed from script");
         }
-        if self.is_read_only && (command.has_flag("write") || is_publish(command)) {
+        if self.is_read_only && command.has(Flags::WRITE | Flags::PUBLISH) {
             return Err("Write commands are not allowed from read-only scripts.");
         }
         Ok(command)
     }
-}
-
-fn is_publish(command: &Command) -> bool {
-    matches!(command.name, "publish" | "spublish")
 }
 
 impl Host for CallHost<'_, '_> {
@@ -78,15 +74,14 @@ impl Host for CallHost<'_, '_> {
             return Command::named(&words[0]).map(|_| false);
         };
         let rights = &self.cx.caller().rights;
-        if is_publish(command) {
+        if command.has(Flags::PUBLISH) {
             return Some(rights.allows_key(KeyAccess::Write, &words[1]));
         }
         let value_bytes_max = self.cx.limits().value_bytes_max;
         let limits = Limits { value_bytes_max, now: self.cx.now() };
         Some(match command.parse(words, limits, self.cx.space()) {
             Parsed::Keys(plan) => plan.operations.iter().all(|each| rights.allows_operation(each)),
-            _ if command.group == "server" && command.has_flag("write") => rights.is_admin,
-            _ if command.has_flag("admin") => rights.is_admin,
+            _ if command.has(Flags::ADMIN | Flags::FLUSH) => rights.is_admin,
             _ => command.keys(words).all(|key| {
                 rights.allows_key(KeyAccess::Read, key)
                     && (command.is_read_only() || rights.allows_key(KeyAccess::Write, key))

@@ -16,13 +16,17 @@ use flotilla_lua::{Mode, parse_sha1, sha1};
 use host::CallHost;
 
 commands! { "scripting" {
-    "eval", -3, NONE.and_counted(2), "noscript stale may_replicate no_mandatory_keys",
+    "eval", -3, NONE.and_counted(2),
+        [NO_SCRIPT, STALE, MAY_REPLICATE, NO_MANDATORY_KEYS, SCRIPTING, RUNS_SCRIPT],
         "script numkeys [key...] [arg...]", "Runs a Lua script", Run(eval);
-    "evalsha", -3, NONE.and_counted(2), "noscript stale may_replicate no_mandatory_keys",
+    "evalsha", -3, NONE.and_counted(2),
+        [NO_SCRIPT, STALE, MAY_REPLICATE, NO_MANDATORY_KEYS, SCRIPTING, RUNS_SCRIPT, BY_SHA],
         "sha1 numkeys [key...] [arg...]", "Runs a loaded script", Run(evalsha);
-    "eval_ro", -3, NONE.and_counted(2), "readonly noscript stale no_mandatory_keys",
+    "eval_ro", -3, NONE.and_counted(2),
+        [READ_ONLY, NO_SCRIPT, STALE, NO_MANDATORY_KEYS, SCRIPTING, RUNS_SCRIPT],
         "script numkeys [key...] [arg...]", "Runs a Lua script that only reads", Run(eval);
-    "evalsha_ro", -3, NONE.and_counted(2), "readonly noscript stale no_mandatory_keys",
+    "evalsha_ro", -3, NONE.and_counted(2),
+        [READ_ONLY, NO_SCRIPT, STALE, NO_MANDATORY_KEYS, SCRIPTING, RUNS_SCRIPT, BY_SHA],
         "sha1 numkeys [key...] [arg...]", "Runs a loaded script that only reads", Run(evalsha);
 }}
 

@@ -9,6 +9,7 @@ use super::collection::random::{Sample, choose};
 use super::collection::scan::Scan;
 use super::collection::{bulk_or_null, count_true, number, pairs};
 use crate::arguments::{Arguments, is, syntax_error, wrong_arity};
+use crate::blocking::{Awaited, Timeout, Wait};
 use crate::collections::Combination::{Difference, Intersection, Union};
 use crate::collections::{Scored, SortedSet};
 use crate::table::{Keys, NONE, ONE, TWO, commands};
@@ -20,84 +21,87 @@ use range::By;
 
 commands! {
     "sorted-set" {
-        "zadd", -4, ONE, "write denyoom fast", "key [NX|XX] [GT|LT] [CH] [INCR] score member...",
+        "zadd", -4, ONE, [WRITE, DENY_OOM, FAST], "key [NX|XX] [GT|LT] [CH] [INCR] score member...",
             "Adds members, or changes their scores", Run(add::add);
-        "zincrby", 4, ONE, "write denyoom fast", "key amount member",
+        "zincrby", 4, ONE, [WRITE, DENY_OOM, FAST], "key amount member",
             "Adds to the score of a member", Run(add::increment);
-        "zrem", -3, ONE, "write fast", "key member...",
+        "zrem", -3, ONE, [WRITE, FAST, REMOVE], "key member...",
             "Removes members", Run(remove);
-        "zcard", 2, ONE, "readonly fast", "key",
+        "zcard", 2, ONE, [READ_ONLY, FAST], "key",
             "Counts the members", Run(|cx, a| Ok(number(open(cx, a)?.len())));
-        "zscore", 3, ONE, "readonly fast", "key member",
+        "zscore", 3, ONE, [READ_ONLY, FAST], "key member",
             "Returns the score of a member",
             Run(|cx, a| open(cx, a)?.score(cx, &a.words[1]).map(score_or_null));
-        "zmscore", -3, ONE, "readonly fast", "key member...",
+        "zmscore", -3, ONE, [READ_ONLY, FAST], "key member...",
             "Returns the scores of several members", Run(scores);
-        "zrank", -3, ONE, "readonly fast", "key member [WITHSCORE]",
+        "zrank", -3, ONE, [READ_ONLY, FAST], "key member [WITHSCORE]",
             "Counts the members before a member", Run(|cx, a| rank(cx, a, Forward));
-        "zrevrank", -3, ONE, "readonly fast", "key member [WITHSCORE]",
+        "zrevrank", -3, ONE, [READ_ONLY, FAST], "key member [WITHSCORE]",
             "Counts the members after a member", Run(|cx, a| rank(cx, a, Backward));
-        "zcount", 4, ONE, "readonly fast", "key min max",
+        "zcount", 4, ONE, [READ_ONLY, FAST], "key min max",
             "Counts the members between two scores", Run(|cx, a| range::count(cx, a, By::Score));
-        "zlexcount", 4, ONE, "readonly fast", "key min max",
+        "zlexcount", 4, ONE, [READ_ONLY, FAST], "key min max",
             "Counts the members between two names", Run(|cx, a| range::count(cx, a, By::Member));
-        "zrange", -4, ONE, "readonly",
+        "zrange", -4, ONE, [READ_ONLY],
             "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
             "Returns a range of members", Run(range::show);
-        "zrangestore", -5, TWO, "write denyoom",
+        "zrangestore", -5, TWO, [WRITE, DENY_OOM],
             "destination source start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
             "Stores the result of ZRANGE", Run(range::store);
-        "zrevrange", -4, ONE, "readonly", "key start stop [WITHSCORES]",
+        "zrevrange", -4, ONE, [READ_ONLY], "key start stop [WITHSCORES]",
             "ZRANGE with REV", Run(|cx, a| range::show_by(cx, a, By::Rank, Backward));
-        "zrangebyscore", -4, ONE, "readonly", "key min max [WITHSCORES] [LIMIT offset count]",
+        "zrangebyscore", -4, ONE, [READ_ONLY], "key min max [WITHSCORES] [LIMIT offset count]",
             "ZRANGE with BYSCORE", Run(|cx, a| range::show_by(cx, a, By::Score, Forward));
-        "zrevrangebyscore", -4, ONE, "readonly", "key max min [WITHSCORES] [LIMIT offset count]",
+        "zrevrangebyscore", -4, ONE, [READ_ONLY], "key max min [WITHSCORES] [LIMIT offset count]",
             "ZRANGE with BYSCORE REV", Run(|cx, a| range::show_by(cx, a, By::Score, Backward));
-        "zrangebylex", -4, ONE, "readonly", "key min max [LIMIT offset count]",
+        "zrangebylex", -4, ONE, [READ_ONLY], "key min max [LIMIT offset count]",
             "ZRANGE with BYLEX", Run(|cx, a| range::show_by(cx, a, By::Member, Forward));
-        "zrevrangebylex", -4, ONE, "readonly", "key max min [LIMIT offset count]",
+        "zrevrangebylex", -4, ONE, [READ_ONLY], "key max min [LIMIT offset count]",
             "ZRANGE with BYLEX REV", Run(|cx, a| range::show_by(cx, a, By::Member, Backward));
-        "zremrangebyrank", 4, ONE, "write", "key start stop",
+        "zremrangebyrank", 4, ONE, [WRITE, REMOVE], "key start stop",
             "Removes the members between two ranks", Run(|cx, a| range::remove(cx, a, By::Rank));
-        "zremrangebyscore", 4, ONE, "write", "key min max",
+        "zremrangebyscore", 4, ONE, [WRITE, REMOVE], "key min max",
             "Removes the members between two scores", Run(|cx, a| range::remove(cx, a, By::Score));
-        "zremrangebylex", 4, ONE, "write", "key min max",
+        "zremrangebylex", 4, ONE, [WRITE, REMOVE], "key min max",
             "Removes the members between two names", Run(|cx, a| range::remove(cx, a, By::Member));
-        "zpopmin", -2, ONE, "write fast", "key [count]",
+        "zpopmin", -2, ONE, [WRITE, FAST, POP], "key [count]",
             "Takes the members with the lowest scores", Run(|cx, a| pop::pop(cx, a, Forward));
-        "zpopmax", -2, ONE, "write fast", "key [count]",
+        "zpopmax", -2, ONE, [WRITE, FAST, POP], "key [count]",
             "Takes the members with the highest scores", Run(|cx, a| pop::pop(cx, a, Backward));
-        "zmpop", -4, NONE.and_counted(1), "write", "numkeys key... MIN|MAX [COUNT count]",
+        "zmpop", -4, NONE.and_counted(1), [WRITE, POP], "numkeys key... MIN|MAX [COUNT count]",
             "Takes members from the first sorted set that exists", Run(pop::pop_many);
-        "bzpopmin", -3, Keys::range(1, -2, 1), "write fast blocking", "key... timeout",
-            "ZPOPMIN that waits for a member", Run(|cx, a| pop::try_pop(cx, a, Forward));
-        "bzpopmax", -3, Keys::range(1, -2, 1), "write fast blocking", "key... timeout",
-            "ZPOPMAX that waits for a member", Run(|cx, a| pop::try_pop(cx, a, Backward));
-        "bzmpop", -5, NONE.and_counted(2), "write blocking",
+        "bzpopmin", -3, Keys::range(1, -2, 1), [WRITE, FAST, BLOCKING, POP], "key... timeout",
+            "ZPOPMIN that waits for a member", Run(|cx, a| pop::try_pop(cx, a, Forward)),
+            wait: Wait::on_any_key(Awaited::SortedSet, Timeout::LastArgument);
+        "bzpopmax", -3, Keys::range(1, -2, 1), [WRITE, FAST, BLOCKING, POP], "key... timeout",
+            "ZPOPMAX that waits for a member", Run(|cx, a| pop::try_pop(cx, a, Backward)),
+            wait: Wait::on_any_key(Awaited::SortedSet, Timeout::LastArgument);
+        "bzmpop", -5, NONE.and_counted(2), [WRITE, BLOCKING, POP],
             "timeout numkeys key... MIN|MAX [COUNT count]",
-            "ZMPOP that waits for a member", Run(pop::try_pop_many);
-        "zrandmember", -2, ONE, "readonly", "key [count [WITHSCORES]]",
+            "ZMPOP that waits for a member", Run(pop::try_pop_many),
+            wait: Wait::on_any_key(Awaited::SortedSet, Timeout::FirstArgument);
+        "zrandmember", -2, ONE, [READ_ONLY], "key [count [WITHSCORES]]",
             "Returns random members", Run(random);
-        "zscan", -3, ONE, "readonly", "key cursor [MATCH pattern] [COUNT count]",
+        "zscan", -3, ONE, [READ_ONLY], "key cursor [MATCH pattern] [COUNT count]",
             "Iterates over the members", Run(scan);
-        "zunion", -3, NONE.and_counted(1), "readonly",
+        "zunion", -3, NONE.and_counted(1), [READ_ONLY],
             "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
             "Returns the union", Run(|cx, a| combine::show(cx, a, Union));
-        "zinter", -3, NONE.and_counted(1), "readonly",
+        "zinter", -3, NONE.and_counted(1), [READ_ONLY],
             "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
             "Returns the intersection", Run(|cx, a| combine::show(cx, a, Intersection));
-        "zdiff", -3, NONE.and_counted(1), "readonly", "numkeys key... [WITHSCORES]",
+        "zdiff", -3, NONE.and_counted(1), [READ_ONLY], "numkeys key... [WITHSCORES]",
             "Returns the members that only the first key has",
             Run(|cx, a| combine::show(cx, a, Difference));
-        "zunionstore", -4, ONE.and_counted(2), "write denyoom",
+        "zunionstore", -4, ONE.and_counted(2), [WRITE, DENY_OOM],
             "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
             "Stores the result of ZUNION", Run(|cx, a| combine::store(cx, a, Union));
-        "zinterstore", -4, ONE.and_counted(2), "write denyoom",
+        "zinterstore", -4, ONE.and_counted(2), [WRITE, DENY_OOM],
             "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
             "Stores the result of ZINTER", Run(|cx, a| combine::store(cx, a, Intersection));
-        "zdiffstore", -4, ONE.and_counted(2), "write denyoom", "destination numkeys key...",
+        "zdiffstore", -4, ONE.and_counted(2), [WRITE, DENY_OOM], "destination numkeys key...",
             "Stores the result of ZDIFF", Run(|cx, a| combine::store(cx, a, Difference));
-        "zintercard", -3, NONE.and_counted(1), "readonly", "numkeys key... [LIMIT limit]",
+        "zintercard", -3, NONE.and_counted(1), [READ_ONLY], "numkeys key... [LIMIT limit]",
             "Counts the members of the intersection", Run(combine::count_intersection);
     }
 }

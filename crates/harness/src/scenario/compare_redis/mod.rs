@@ -97,7 +97,7 @@ async fn exchange(connection: &mut Connection, commands: &[Words]) -> anyhow::Re
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_commands::Command;
+    use flotilla_commands::{Command, Flags};
     use std::collections::BTreeSet;
 
     /// Their replies describe the storage or are random, or Valkey lacks them.
@@ -113,7 +113,7 @@ mod tests {
             sent.extend(words.get(..2).map(|names| names.join("|")));
         }
         let missing: Vec<&str> = Command::all()
-            .filter(|command| command.is_read_only() || command.has_flag("write"))
+            .filter(|command| command.is_read_only() || command.has(Flags::WRITE))
             .map(|command| command.name)
             .filter(|name| !sent.contains(*name))
             .filter(|name| !SKIPPED.iter().any(|start| name.starts_with(start)))

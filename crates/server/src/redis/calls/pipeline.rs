@@ -10,7 +10,7 @@ use crate::redis::session::Session;
 use crate::redis::transport::{Transport, TransportError};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{CallRequest, Command, reply_bytes};
+use flotilla_commands::{CallRequest, Command, Flags, reply_bytes};
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_types::Slot;
 use futures_util::future::join_all;
@@ -148,14 +148,14 @@ fn divide(commands: &[Vec<Bytes>], slots: &SlotMap) -> Option<Vec<usize>> {
     let mut calls = Vec::with_capacity(commands.len());
     for words in commands {
         let command = Command::find(words).ok()?;
-        let is_independent = if command.is_script() {
+        let is_independent = if command.has(Flags::RUNS_SCRIPT) {
             // It may publish, or use keys that it does not declare.
             false
         } else if first.is_read_only() {
             command.is_read_only()
         } else {
             // Messages keep their order, and the patterns of `SORT` name further keys.
-            command.name == first.name && command.group != "pubsub" && command.name != "sort"
+            command == first && !command.has(Flags::PUBSUB | Flags::KEY_PATTERNS)
         };
         let mut shards = command.keys(words).map(|key| slots.find(Slot::of(key)).0);
         let shard = shards.next()?;

@@ -10,7 +10,7 @@ use crate::redis::RedisServer;
 use crate::redis::access::Access;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::Command;
+use flotilla_commands::{Command, Flags};
 use flotilla_types::Space;
 use std::cell::Cell;
 use std::task::{Context, Poll, ready};
@@ -54,7 +54,7 @@ impl<'a> Observer<'a> {
         self.pending.push(command);
         self.listed.note_command(command);
         let monitors = &self.server.shared.tools.monitors;
-        if monitors.is_active() && !command.has_flag("admin") {
+        if monitors.is_active() && !command.has(Flags::ADMIN) {
             monitors.add(command, words, database, self.listed.address());
         }
     }

@@ -16,14 +16,8 @@ pub(super) struct Word<'a> {
 
 impl Word<'_> {
     pub(super) fn shown(&self, command: &Command, bytes_max: usize) -> Bytes {
-        let may_be_password = match command.name {
-            "auth" => self.position > 0,
-            "hello" => self.position > 1,
-            "config|set" => self.position > 2,
-            _ => false,
-        };
         let searched = &self.start[..self.length.min(bytes_max + TOKEN_BYTES_MAX)];
-        if may_be_password || has_token(searched) {
+        if command.may_be_secret(self.position) || has_token(searched) {
             return Bytes::from_static(b"(redacted)");
         }
         if self.length <= bytes_max {
