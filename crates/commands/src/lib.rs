@@ -7,7 +7,7 @@
 //!
 //! | Module | Content |
 //! |---|---|
-//! | `table`, `arguments`, `parsed`, `plan` | finds and parses commands |
+//! | `table`, `invocation`, `arguments`, `parsed`, `plan` | finds and parses commands |
 //! | `families` | the commands |
 //! | `collections`, `tree` | how collections are stored: their items; heads and pages |
 //! | `blocking` | the keys and the timeout of a blocking command |
@@ -24,6 +24,7 @@ mod context;
 mod families;
 #[cfg(test)]
 mod golden;
+mod invocation;
 mod limits;
 mod local_store;
 mod memory_store;
@@ -45,6 +46,7 @@ pub use families::script_cache::{ScriptId, ScriptUse};
 pub use families::stream;
 pub use flotilla_lua::{parse_sha1, sha1, sha1_hex};
 pub use flotilla_types::Lifetime;
+pub use invocation::Invocation;
 pub use limits::{CallLimits, limit_text};
 pub use local_store::{Found, KeyList, KeyQuery, LocalRow, LocalStore, NoReplicas, Source};
 pub use memory_store::MemoryStore;
@@ -54,4 +56,4 @@ pub use pass::{
 };
 pub use plan::{Plan, Shape};
 pub use request::{Answer, CallReply, CallRequest, Caller, Note, reply_bytes};
-pub use table::{Command, Flags};
+pub use table::{Command, Flags, LookupError};

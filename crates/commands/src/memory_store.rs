@@ -74,7 +74,7 @@ impl MemoryStore {
     }
 
     pub fn request(&self, commands: Vec<Vec<Bytes>>) -> CallRequest {
-        CallRequest::new(self.caller.clone(), self.space, self.protocol, commands)
+        CallRequest::from_words(self.caller.clone(), self.space, self.protocol, commands)
     }
 
     pub fn call(&mut self, request: &CallRequest) -> CallReply {

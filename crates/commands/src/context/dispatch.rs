@@ -4,7 +4,10 @@ use super::{Context, LOG_BYTES_MAX, Stop};
 use crate::arguments::Arguments;
 use crate::request::{reply_bytes, unshare};
 use crate::table::Action;
-use crate::{Answer, CallReply, Command, ConnectionCall, KeyspaceCall, Limits, Parsed, ServerCall};
+use crate::{
+    Answer, CallReply, Command, ConnectionCall, Invocation, KeyspaceCall, Limits, Parsed,
+    ServerCall,
+};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 
@@ -17,9 +20,6 @@ const COPIED_REPLY_BYTES_MAX: usize = 8 << 10;
 impl Context<'_> {
     /// Runs a command. An error reply is a result, so each [`Stop`] is final.
     pub fn run(&mut self, words: &[Bytes]) -> Result<Value, Stop> {
-        if words.is_empty() {
-            return Ok(Value::error("the command is empty"));
-        }
         match Command::find(words) {
             Ok(command) => self.run_command(command, words),
             Err(error) => Ok(error),
@@ -47,6 +47,14 @@ impl Context<'_> {
         }
         self.overlay.keep_command();
         result
+    }
+
+    fn run_invocation(&mut self, invocation: &Invocation) -> Result<Value, Stop> {
+        if !invocation.is_resolved() {
+            // The lookup fails again, which produces the reply.
+            return self.run(&invocation.words);
+        }
+        self.run_command(invocation.command, &invocation.words)
     }
 
     fn act(&mut self, command: &Command, arguments: &Arguments) -> Result<Value, Stop> {
@@ -88,8 +96,8 @@ impl Context<'_> {
         }
         let mut values = Vec::with_capacity(request.commands.len());
         let mut bytes = 0;
-        for words in &request.commands {
-            let mut value = self.run(words)?;
+        for invocation in &request.commands {
+            let mut value = self.run_invocation(invocation)?;
             if request.is_all_or_nothing && matches!(value, Value::Error(_)) {
                 return Err(value.into());
             }

@@ -4,7 +4,9 @@ use super::script;
 use crate::arguments::{Arguments, ParseResult, is};
 use crate::table::describe::help;
 use crate::table::{NONE, commands};
-use crate::{Context, Parsed, ScriptCacheCall, Stop, parse_sha1, sha1, sha1_hex};
+use crate::{
+    Context, Flags, Invocation, Parsed, ScriptCacheCall, Stop, parse_sha1, sha1, sha1_hex,
+};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_types::{Transaction, parse_integer};
@@ -41,15 +43,15 @@ commands! {
 
 impl ScriptUse {
     /// `None` for other commands, and for arguments that the command will refuse.
-    pub fn of(words: &[Bytes]) -> Option<ScriptUse> {
-        let [name, first, second, rest @ ..] = words else { return None };
+    pub fn of(Invocation { command, words }: &Invocation) -> Option<ScriptUse> {
+        let [_, first, second, rest @ ..] = &words[..] else { return None };
         let has_keys =
             || parse_integer(second).is_some_and(|count| (0..=rest.len() as i64).contains(&count));
-        if (is(name, "evalsha") || is(name, "evalsha_ro")) && has_keys() {
+        if command.has(Flags::BY_SHA) && has_keys() {
             parse_sha1(first).map(ScriptUse::Names)
-        } else if (is(name, "eval") || is(name, "eval_ro")) && has_keys() {
+        } else if command.has(Flags::RUNS_SCRIPT) && has_keys() {
             Some(ScriptUse::Evaluates(sha1(first), first.clone()))
-        } else if is(name, "script") && is(first, "load") {
+        } else if command.has(Flags::LOADS_SCRIPT) {
             Some(ScriptUse::Loads(sha1(second), second.clone()))
         } else {
             None

@@ -2,6 +2,7 @@
 
 use super::values::{decode_value, decode_values, encode_value, encode_values};
 use super::{Answer, CallReply, CallRequest, Caller};
+use crate::Invocation;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_api::redis::Protocol;
 use flotilla_types::Space;
@@ -14,7 +15,7 @@ const FIXED_BYTES: usize = 96;
 
 impl CallRequest {
     pub fn encode(&self) -> Bytes {
-        let word_bytes: usize = self.commands.iter().flatten().map(|word| 8 + word.len()).sum();
+        let word_bytes: usize = self.words().map(|word| 8 + word.len()).sum();
         let mut out = BytesMut::with_capacity(FIXED_BYTES + word_bytes);
         out.put_u8(FORMAT);
         out.write_bytes(&self.caller.user);
@@ -23,7 +24,7 @@ impl CallRequest {
         out.write_value(&self.space);
         out.write_bool(self.protocol == Protocol::Resp3);
         out.put_u32_le(self.commands.len() as u32);
-        for words in &self.commands {
+        for Invocation { words, .. } in &self.commands {
             out.put_u32_le(words.len() as u32);
             for word in words {
                 out.write_bytes(word);
@@ -44,7 +45,7 @@ impl CallRequest {
             }),
             space: decode_database(&mut r)?,
             protocol: if r.bool("protocol")? { Protocol::Resp3 } else { Protocol::Resp2 },
-            commands: decode_list(&mut r, |r| decode_list(r, |r| r.bytes("word")))?,
+            commands: decode_list(&mut r, decode_invocation)?,
             watched: r.value("watched keys")?,
             scripts: r.value("scripts")?,
             receipt: r.value("receipt")?,
@@ -100,6 +101,10 @@ fn open(bytes: Bytes) -> Result<Reader, DecodeError> {
         FORMAT => Ok(r),
         other => Err(DecodeError::Invalid("call format", other.into())),
     }
+}
+
+fn decode_invocation(r: &mut Reader) -> Result<Invocation, DecodeError> {
+    decode_list(r, |r| r.bytes("word")).map(Invocation::resolve_or_defer)
 }
 
 fn decode_database(r: &mut Reader) -> Result<Space, DecodeError> {

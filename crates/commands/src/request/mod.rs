@@ -9,7 +9,7 @@ pub use values::reply_bytes;
 pub(crate) use values::unshare;
 
 use crate::arguments::database;
-use crate::{Command, Flags};
+use crate::{Command, Flags, Invocation};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
@@ -24,8 +24,7 @@ pub struct CallRequest {
     pub space: Space,
     /// Likewise, with `HELLO`.
     pub protocol: Protocol,
-    /// The words of each command.
-    pub commands: Vec<Vec<Bytes>>,
+    pub commands: Vec<Invocation>,
     /// The commands run only if these keys have these versions. `None` stands for an absent key.
     pub watched: Vec<(Key, Option<Version>)>,
     /// Texts of scripts, by their SHA-1.
@@ -88,7 +87,7 @@ impl CallRequest {
         caller: Arc<Caller>,
         space: Space,
         protocol: Protocol,
-        commands: Vec<Vec<Bytes>>,
+        commands: Vec<Invocation>,
     ) -> CallRequest {
         CallRequest {
             caller,
@@ -103,10 +102,26 @@ impl CallRequest {
         }
     }
 
+    /// Resolves each command with [`Invocation::resolve_or_defer`].
+    pub fn from_words(
+        caller: Arc<Caller>,
+        space: Space,
+        protocol: Protocol,
+        commands: Vec<Vec<Bytes>>,
+    ) -> CallRequest {
+        let commands = commands.into_iter().map(Invocation::resolve_or_defer).collect();
+        CallRequest::new(caller, space, protocol, commands)
+    }
+
+    /// The words of all commands.
+    pub fn words(&self) -> impl Iterator<Item = &Bytes> {
+        self.commands.iter().flat_map(|invocation| &invocation.words)
+    }
+
     /// The declared keys, then the watched ones. A key may occur several times.
     pub fn keys(&self) -> impl Iterator<Item = Key> {
         let mut selected = self.space;
-        let declared = self.known_commands().flat_map(move |(command, words)| {
+        let declared = self.commands.iter().flat_map(move |Invocation { command, words }| {
             if command.has(Flags::SELECT) {
                 selected = database(&words[1]).unwrap_or(selected);
             }
@@ -125,33 +140,30 @@ impl CallRequest {
 
     /// Whether it only reads, and has no script. It can then run on the client's node.
     pub fn is_read_only(&self) -> bool {
-        self.known_commands()
-            .all(|(command, _)| command.is_read_only() && !command.has(Flags::RUNS_SCRIPT))
+        self.rows().all(|command| command.is_read_only() && !command.has(Flags::RUNS_SCRIPT))
     }
 
     pub fn has_script(&self) -> bool {
-        self.known_commands().any(|(command, _)| command.has(Flags::RUNS_SCRIPT))
+        self.rows().any(|command| command.has(Flags::RUNS_SCRIPT))
     }
 
     /// Whether it pops or moves items outside of a script.
     pub fn takes_items(&self) -> bool {
-        self.known_commands().any(|(command, _)| command.has(Flags::TAKES_ITEMS))
+        self.rows().any(|command| command.has(Flags::TAKES_ITEMS))
     }
 
     /// Whether it pops or moves items, and writes nothing else.
     pub fn only_takes_items(&self) -> bool {
-        let mut commands = self.known_commands().map(|(command, _)| command);
         self.takes_items()
-            && commands.all(|command| command.has(Flags::TAKES_ITEMS) || command.is_read_only())
+            && self.rows().all(|command| command.has(Flags::TAKES_ITEMS | Flags::READ_ONLY))
     }
 
     /// Whether it pops items outside of a script.
     pub fn has_pop(&self) -> bool {
-        self.known_commands().any(|(command, _)| command.has(Flags::POP))
+        self.rows().any(|command| command.has(Flags::POP))
     }
 
-    fn known_commands(&self) -> impl Iterator<Item = (&'static Command, &[Bytes])> {
-        let commands = self.commands.iter().filter(|words| !words.is_empty());
-        commands.filter_map(|words| Some((Command::find(words).ok()?, &words[..])))
+    fn rows(&self) -> impl Iterator<Item = &'static Command> {
+        self.commands.iter().map(|invocation| invocation.command)
     }
 }

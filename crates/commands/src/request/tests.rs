@@ -67,3 +67,21 @@ fn woken_pop_runs_at_the_key_that_woke_it() {
     request.waited_ms = Some(7);
     assert_eq!(request.routing_key(), Key::new("b").ok());
 }
+
+#[test]
+fn unresolved_command_gets_its_own_error() {
+    let mut store = MemoryStore::default();
+    let mut commands = ["NEWPOP k", "XINFO NEW", "LPOP", "SELECT"].map(MemoryStore::words).to_vec();
+    commands.push(Vec::new());
+    let error = |words| Invocation::resolve(words).unwrap_err();
+    let mut expected: Vec<_> = commands.iter().cloned().map(error).collect();
+    commands.push(MemoryStore::words("LLEN k"));
+    expected.push(Value::Integer(0));
+
+    let bytes = store.request(commands).encode();
+    let request = CallRequest::decode(bytes.clone()).unwrap();
+    assert_eq!(request.encode(), bytes);
+    assert!(request.is_read_only() && !request.takes_items());
+    assert_eq!(request.keys().count(), 1);
+    assert_eq!(store.call(&request), done(expected));
+}

@@ -128,30 +128,28 @@ impl Command {
         index::find(name)
     }
 
-    /// # Errors
-    /// If the command is unknown, or has a wrong number of arguments.
+    /// Like [`Command::lookup`], with the reply as the error.
     pub fn find(words: &[Bytes]) -> Result<&'static Command, Value> {
-        let mut command = Command::named(&words[0])
+        Command::lookup(words).map_err(|error| error.reply(words))
+    }
+
+    /// Finds the row of a command or subcommand, and checks the number of its arguments.
+    pub fn lookup(words: &[Bytes]) -> Result<&'static Command, LookupError> {
+        let name = words.first().ok_or(LookupError::Empty)?;
+        let mut command = Command::named(name)
             .filter(|command| !command.is_subcommand())
-            .ok_or_else(|| unknown(words))?;
+            .ok_or(LookupError::Unknown)?;
         if command.has(Flags::CONTAINER)
             && let Some(word) = words.get(1)
         {
-            let unknown = || {
-                Value::error(format_args!(
-                    "unknown subcommand '{}'. Try {} HELP.",
-                    shown(word),
-                    command.name.to_uppercase()
-                ))
-            };
             let name = [command.name.as_bytes(), b"|", shown(word).as_bytes()].concat();
-            command = Command::named(&name).ok_or_else(unknown)?;
+            command = Command::named(&name).ok_or(LookupError::UnknownSubcommand(command))?;
         }
         let count = words.len() as i64;
         if count == command.arity || (command.arity < 0 && count >= -command.arity) {
             Ok(command)
         } else {
-            Err(wrong_arity(command.name))
+            Err(LookupError::WrongArity(command))
         }
     }
 
@@ -203,6 +201,31 @@ impl Command {
         Command::all().filter(|other| {
             other.name.strip_prefix(self.name).is_some_and(|rest| rest.starts_with('|'))
         })
+    }
+}
+
+/// Why words do not match a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LookupError {
+    Empty,
+    Unknown,
+    /// With the container.
+    UnknownSubcommand(&'static Command),
+    WrongArity(&'static Command),
+}
+
+impl LookupError {
+    fn reply(self, words: &[Bytes]) -> Value {
+        match self {
+            LookupError::Empty => Value::error("the command is empty"),
+            LookupError::Unknown => unknown(words),
+            LookupError::UnknownSubcommand(container) => Value::error(format_args!(
+                "unknown subcommand '{}'. Try {} HELP.",
+                shown(&words[1]),
+                container.name.to_uppercase()
+            )),
+            LookupError::WrongArity(command) => wrong_arity(command.name),
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use crate::{call, call_with_receipt};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::stream::{StreamRead, last_id};
-use flotilla_commands::{Awaited, Blocking, CallReply, CallRequest, Caller};
+use flotilla_commands::{Awaited, Blocking, CallReply, CallRequest, Caller, Invocation};
 use flotilla_feed::Gateway;
 use flotilla_node::{Failure, FailureReason, Reply, Request};
 use flotilla_types::{Instant, Outcome, planted_bug};
@@ -115,7 +115,8 @@ impl<'a> Waiter<'a> {
             self.request.waited_ms = Some(waited.as_millis().try_into().unwrap_or(u32::MAX));
             if let Some(length) = self.command.awaited.length_command() {
                 self.request.commands.truncate(1);
-                self.request.commands.push(vec![length.into(), self.command.keys[at].to_bytes()]);
+                let words = vec![length.into(), self.command.keys[at].to_bytes()];
+                self.request.commands.push(Invocation::resolve_or_defer(words));
             }
         }
         call_with_receipt(self.node, &mut self.request, receipt_id).await
@@ -123,7 +124,7 @@ impl<'a> Waiter<'a> {
 
     /// In `XREAD`, `$` stands for the last id at the start of the command, not of each try.
     async fn resolve_last_ids(&mut self) -> Result<(), Failure> {
-        let ids = self.request.commands[0].iter_mut().rev();
+        let ids = self.request.commands[0].words.iter_mut().rev();
         let mut reads = Vec::new();
         for (id, key) in ids.zip(self.command.keys.iter().rev()) {
             if *id == "$" {
@@ -172,11 +173,11 @@ impl Drop for Waiter<'_> {
 }
 
 /// The consumer group of a command. It is a copy, because a queue outlives the command.
-fn group_of(awaited: Awaited, words: &[Bytes]) -> Option<Bytes> {
+fn group_of(awaited: Awaited, Invocation { command, words }: &Invocation) -> Option<Bytes> {
     if awaited != Awaited::StreamGroup {
         return None;
     }
-    StreamRead::parse("xreadgroup", &words[1..]).ok()?.group().map(Bytes::copy_from_slice)
+    StreamRead::parse(command.name, &words[1..]).ok()?.group().map(Bytes::copy_from_slice)
 }
 
 fn is_transient(failure: &Failure) -> bool {

@@ -40,8 +40,7 @@ impl Settled {
 }
 
 fn only_moves(request: &CallRequest) -> bool {
-    let has_noack =
-        request.commands.iter().flatten().any(|word| word.eq_ignore_ascii_case(b"noack"));
+    let has_noack = request.words().any(|word| word.eq_ignore_ascii_case(b"noack"));
     request.takes_items() && !request.has_pop() && !has_noack && !request.has_script()
 }
 

@@ -29,8 +29,12 @@ impl FakeNode {
     /// Runs commands that are separated by semicolons.
     fn run(&self, text: &'static str) -> Result<CallReply, Outcome> {
         let commands = text.split("; ").map(|line| line.split(' ').map(Bytes::from).collect());
-        let mut request =
-            CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands.collect());
+        let mut request = CallRequest::from_words(
+            Caller::admin(),
+            Space::DEFAULT,
+            Protocol::Resp2,
+            commands.collect(),
+        );
         let result = call_with_receipt(self, &mut request, 7).now_or_never();
         result.expect("nothing waits").map_err(|failure| failure.outcome)
     }
@@ -173,7 +177,8 @@ fn blocking_pops_have_a_receipt_in_multi() {
     for command in blocking {
         let mut forms = (1..8).map(|count| vec![Bytes::from(command.name); count]);
         let commands = vec![forms.find(|words| Command::find(words).is_ok()).unwrap()];
-        let request = CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands);
+        let request =
+            CallRequest::from_words(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands);
         assert_eq!(request.takes_items(), command.has(Flags::WRITE), "{}", command.name);
     }
 }
@@ -186,7 +191,8 @@ fn only_a_move_gives_up_its_receipt_to_fit() {
 
     let node = FakeNode::new(replies);
     let commands = vec![vec!["RPOPLPUSH".into(), "jobs".into(), "active".into()]];
-    let mut request = CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands);
+    let mut request =
+        CallRequest::from_words(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands);
     let result = call_with_receipt(&node, &mut request, 7).now_or_never();
     assert_eq!((result, request.receipt), (Some(Ok(job())), None));
 }
@@ -196,7 +202,8 @@ fn group_read_is_a_move_if_its_entries_stay_pending() {
     for (option, is_move) in [("COUNT 9", true), ("NOACK", false)] {
         let text = format!("XREADGROUP GROUP g c {option} STREAMS s >");
         let commands = vec![text.split(' ').map(|word| word.to_owned().into()).collect()];
-        let request = CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands);
+        let request =
+            CallRequest::from_words(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands);
         assert_eq!(only_moves(&request), is_move);
     }
 }

@@ -70,7 +70,7 @@ impl PendingCall {
         keys.dedup();
         keys.truncate(DECLARED_KEYS_MAX);
         keys.shrink_to(keys.len().max(4));
-        let words: usize = request.commands.iter().map(Vec::len).sum();
+        let words = request.words().count();
         let time = job.expires - now;
         PendingCall {
             id: job.id,

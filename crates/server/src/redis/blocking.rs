@@ -6,7 +6,7 @@ use super::transport::{Transport, TransportError};
 use crate::metrics::Counter;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::Blocking;
+use flotilla_commands::{Blocking, Invocation};
 use flotilla_node::{Failure, FailureReason};
 
 /// The memory of a key's queue and watch.
@@ -31,11 +31,11 @@ impl Drop for Counted<'_> {
 /// Appends the reply. If the client disconnects, its later commands do not run.
 pub(super) async fn run(
     command: Blocking,
-    words: Vec<Bytes>,
+    invocation: Invocation,
     session: &mut Session<'_>,
     transport: &mut Transport<'_>,
 ) -> Result<(), TransportError> {
-    match wait(command, words, session, transport).await? {
+    match wait(command, invocation, session, transport).await? {
         Some(reply) => transport.replies.push(reply, session.protocol),
         None => session.has_ended = true,
     }
@@ -44,7 +44,7 @@ pub(super) async fn run(
 
 async fn wait(
     command: Blocking,
-    words: Vec<Bytes>,
+    invocation: Invocation,
     session: &mut Session<'_>,
     transport: &mut Transport<'_>,
 ) -> Result<Option<Value>, TransportError> {
@@ -53,6 +53,7 @@ async fn wait(
         let error = format!("a command may block on at most {} keys", Blocking::KEYS_MAX);
         return Ok(Some(Value::error(error)));
     }
+    let words = &invocation.words;
     let word_bytes = size_of_val(&words[..]) + words.iter().map(Bytes::len).sum::<usize>();
     let bytes = command.keys.len() * KEY_BYTES + word_bytes;
     let Some(_space) = server.shared.blocked_held.reserve(bytes) else {
@@ -62,7 +63,7 @@ async fn wait(
     };
     let is_pop = command.awaited.is_element();
     let mut waiter =
-        server.shared.blocked.join(&server.node, command, session.call_of(vec![words]));
+        server.shared.blocked.join(&server.node, command, session.call_of(vec![invocation]));
     let mut counted = None;
     loop {
         // Each try has the user's present rights.

@@ -162,8 +162,8 @@ impl Connection<'_> {
     /// Runs the pipeline, and then a command that could not join it.
     async fn run_pending(&mut self, alone: Option<Accepted>) -> Result<(), TransportError> {
         self.pipeline.run(&mut self.session, &mut self.transport).await?;
-        let Some(Accepted { call, words, .. }) = alone else { return Ok(()) };
-        self.session.observer.begin(&words);
+        let Some(Accepted { call, invocation }) = alone else { return Ok(()) };
+        self.session.observer.begin(&invocation.words);
         match call {
             Parsed::Reply(reply) => self.transport.replies.push(reply, self.session.protocol),
             Parsed::Block(command) => {
@@ -172,8 +172,13 @@ impl Connection<'_> {
                 // Waiting for keys does not make a command slow.
                 self.session.observer.end(1);
                 self.session.publish_blocked();
-                Box::pin(blocking::run(*command, words, &mut self.session, &mut self.transport))
-                    .await?;
+                Box::pin(blocking::run(
+                    *command,
+                    invocation,
+                    &mut self.session,
+                    &mut self.transport,
+                ))
+                .await?;
             }
             call => Box::pin(self.session.answer(call, &mut self.transport)).await,
         }

@@ -8,7 +8,8 @@ use super::{info, keyspace, operator, pubsub, script_cache};
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Protocol, Value};
 use flotilla_commands::{
-    Blocking, Command, Flags, KeyspaceCall, Limits, Parsed, Plan, PubSubCall, ServerCall,
+    Blocking, Command, Flags, Invocation, KeyspaceCall, Limits, Parsed, Plan, PubSubCall,
+    ServerCall,
 };
 use flotilla_types::Transaction;
 use std::time::Instant;
@@ -16,8 +17,8 @@ use std::time::Instant;
 /// A checked command.
 pub(super) struct Accepted {
     pub(super) call: Parsed,
-    /// Executors get these, and parse them again.
-    pub(super) words: Vec<Bytes>,
+    /// Executors get its words, and parse them again. It is empty if the command was refused.
+    pub(super) invocation: Invocation,
 }
 
 impl Session<'_> {
@@ -25,8 +26,10 @@ impl Session<'_> {
     pub(super) fn accept(&mut self, frame: Frame, limits: Limits) -> Accepted {
         self.server.metrics.commands.increment();
         let (name, mut error) = match frame {
-            Frame::Command(mut words) => match self.parse(&words, limits) {
-                Ok(call) => return Accepted { call, words },
+            Frame::Command(mut words) => match self.resolve(&words, limits) {
+                Ok((command, call)) => {
+                    return Accepted { call, invocation: Invocation { command, words } };
+                }
                 Err(error) => (words.swap_remove(0), error),
             },
             Frame::Discarded(name, error) => (name, error),
@@ -49,11 +52,24 @@ impl Session<'_> {
                 "EXECABORT Transaction discarded because of previous errors.".to_owned(),
             ));
         }
-        Accepted { call: Parsed::Reply(error), words: Vec::new() }
+        Accepted { call: Parsed::Reply(error), invocation: Invocation::default() }
     }
 
-    fn parse(&mut self, words: &[Bytes], limits: Limits) -> Result<Parsed, Value> {
+    fn resolve(
+        &mut self,
+        words: &[Bytes],
+        limits: Limits,
+    ) -> Result<(&'static Command, Parsed), Value> {
         let command = Command::find(words)?;
+        Ok((command, self.parse(command, words, limits)?))
+    }
+
+    fn parse(
+        &mut self,
+        command: &'static Command,
+        words: &[Bytes],
+        limits: Limits,
+    ) -> Result<Parsed, Value> {
         if !command.has(Flags::NO_AUTH) {
             self.access.check_user(command.name)?;
         }

@@ -8,7 +8,7 @@ use super::requests::unexpected;
 use super::session::Session;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Command, ConnectionCall, Flags, Parsed, PubSubCall};
+use flotilla_commands::{Command, ConnectionCall, Flags, Invocation, Parsed, PubSubCall};
 use flotilla_types::{Check, Expected, Key, Operation, OperationResult, Space, Transaction};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -250,7 +250,7 @@ async fn exec_as_call(
 ) -> Result<Option<Vec<Parsed>>, Value> {
     let mut commands = Vec::new();
     let mut sent = Vec::new();
-    for Queued { words, call, .. } in &mut queue {
+    for Queued { command, words, call, .. } in &mut queue {
         match call {
             Parsed::Keys(_) | Parsed::SetIfAbsent(_) | Parsed::NeedsExecutor => {
                 sent.push(Some(call))
@@ -264,7 +264,7 @@ async fn exec_as_call(
             }
             _ => continue,
         }
-        commands.push(std::mem::take(words));
+        commands.push(Invocation { command, words: std::mem::take(words) });
     }
     let mut request = session.call_of(commands);
     for (key, expected) in watched {

@@ -15,7 +15,7 @@ use super::{RedisServer, calls};
 use crate::runtime::unread_replies::{SMALL_BYTES_MAX, lacks_space, too_many_unread};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
-use flotilla_commands::{Command, Parsed, Plan, Shape};
+use flotilla_commands::{Invocation, Parsed, Plan, Shape};
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::{Failure, FailureReason, Request, returned_bytes_max};
 use flotilla_types::{
@@ -41,7 +41,7 @@ pub(super) struct Pipeline<'a> {
     server: &'a RedisServer,
     commands: Vec<(ShardId, Plan)>,
     /// Of all commands, including those without a plan.
-    words: Vec<Vec<Bytes>>,
+    invocations: Vec<Invocation>,
     /// As of the first command. If it changed in between, two commands with the same key could run
     /// in parallel.
     slots: Arc<SlotMap>,
@@ -107,7 +107,7 @@ impl<'a> Pipeline<'a> {
         Pipeline {
             server,
             commands: Vec::new(),
-            words: Vec::new(),
+            invocations: Vec::new(),
             slots: server.node.slots(),
             size: Size::default(),
             reads_max: READS_FIRST,
@@ -117,22 +117,21 @@ impl<'a> Pipeline<'a> {
     }
 
     /// Returns a command that must run alone, after the earlier ones.
-    pub(super) fn add(&mut self, Accepted { call, words }: Accepted) -> Option<Accepted> {
+    pub(super) fn add(&mut self, Accepted { call, invocation }: Accepted) -> Option<Accepted> {
         match call {
             Parsed::Keys(plan) => {
                 if let Some(plan) = self.add_plan(plan) {
-                    return Some(Accepted { call: Parsed::Keys(plan), words });
+                    return Some(Accepted { call: Parsed::Keys(plan), invocation });
                 }
             }
             Parsed::NeedsExecutor => {
                 self.size.operations += 1;
-                self.size.bytes += words.iter().map(Bytes::len).sum::<usize>();
-                self.size.reads +=
-                    usize::from(Command::find(&words).is_ok_and(Command::is_read_only));
+                self.size.bytes += invocation.words.iter().map(Bytes::len).sum::<usize>();
+                self.size.reads += usize::from(invocation.command.is_read_only());
             }
-            call => return Some(Accepted { call, words }),
+            call => return Some(Accepted { call, invocation }),
         }
-        self.words.push(words);
+        self.invocations.push(invocation);
         None
     }
 
@@ -186,23 +185,23 @@ impl<'a> Pipeline<'a> {
         session: &mut Session<'_>,
         transport: &mut Transport<'_>,
     ) -> Result<(), TransportError> {
-        if self.words.is_empty() {
+        if self.invocations.is_empty() {
             return Ok(());
         }
-        let count = self.words.len();
-        session.observer.begin(&self.words[0]);
+        let count = self.invocations.len();
+        session.observer.begin(&self.invocations[0].words);
         let size = std::mem::take(&mut self.size);
         self.result_bytes = 0;
         let expected_bytes = self.uncounted_bytes(size.reads);
         let buffers = &self.server.options.unread.buffers;
         let _space = (expected_bytes > SMALL_BYTES_MAX).then(|| buffers.charge(expected_bytes));
-        if self.words.len() > self.commands.len() {
+        if self.invocations.len() > self.commands.len() {
             self.commands.clear();
-            let commands = std::mem::take(&mut self.words);
+            let commands = std::mem::take(&mut self.invocations);
             self.result_bytes = Box::pin(calls::run_pipeline(commands, session, transport)).await?;
         }
-        self.words.clear();
-        self.words.shrink_to(KEPT_COMMANDS_MAX);
+        self.invocations.clear();
+        self.invocations.shrink_to(KEPT_COMMANDS_MAX);
         let protocol = session.protocol;
         if self.commands.len() == 1
             && let Some((_, Plan { operations, shape })) = self.commands.pop()

@@ -10,7 +10,7 @@ use super::{RedisServer, keyspace};
 use crate::runtime::handle::NodeHandle;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{ScriptCacheCall, ScriptId, ScriptUse};
+use flotilla_commands::{Invocation, ScriptCacheCall, ScriptId, ScriptUse};
 use flotilla_node::protocol::call::{Question, Topic};
 use flotilla_node::protocol::scan::{PageFill, ScanRequest};
 use flotilla_node::{Failure, FailureReason, Reply, Request};
@@ -48,8 +48,8 @@ pub(super) struct CallScripts {
     texts: BTreeMap<ScriptId, Option<Bytes>>,
     /// The commands that bring a text.
     brought: Vec<(usize, ScriptUse)>,
-    /// The commands that name an unknown script, with their words while the call runs.
-    unknown: Vec<(usize, Vec<Bytes>)>,
+    /// The commands that name an unknown script, which are kept here while the call runs.
+    unknown: Vec<(usize, Invocation)>,
 }
 
 impl ScriptCache {
@@ -109,13 +109,13 @@ impl Generations {
 impl CallScripts {
     /// A command also finds the scripts that earlier ones bring.
     pub(super) async fn resolve(
-        commands: &[Vec<Bytes>],
+        commands: &[Invocation],
         server: &RedisServer,
     ) -> Result<CallScripts, Failure> {
         let mut scripts = CallScripts::default();
         let mut bytes = 0;
-        for (at, words) in commands.iter().enumerate() {
-            let Some(used) = ScriptUse::of(words) else { continue };
+        for (at, invocation) in commands.iter().enumerate() {
+            let Some(used) = ScriptUse::of(invocation) else { continue };
             match &used {
                 ScriptUse::Evaluates(id, text) | ScriptUse::Loads(id, text) => {
                     scripts.texts.insert(*id, Some(text.clone()));
@@ -128,7 +128,7 @@ impl CallScripts {
                         check_size(bytes, server)?;
                     }
                     if scripts.texts[id].is_none() {
-                        scripts.unknown.push((at, Vec::new()));
+                        scripts.unknown.push((at, Invocation::default()));
                     }
                 }
             }
@@ -141,15 +141,15 @@ impl CallScripts {
     }
 
     /// An executor may still have a script that was flushed, so it must not see these commands.
-    pub(super) fn take_unknown(&mut self, commands: &mut Vec<Vec<Bytes>>) {
-        for (at, words) in self.unknown.iter_mut().rev() {
-            *words = commands.remove(*at);
+    pub(super) fn take_unknown(&mut self, commands: &mut Vec<Invocation>) {
+        for (at, invocation) in self.unknown.iter_mut().rev() {
+            *invocation = commands.remove(*at);
         }
     }
 
-    pub(super) fn put_unknown_back(&mut self, commands: &mut Vec<Vec<Bytes>>) {
-        for (at, words) in &mut self.unknown {
-            commands.insert(*at, std::mem::take(words));
+    pub(super) fn put_unknown_back(&mut self, commands: &mut Vec<Invocation>) {
+        for (at, invocation) in &mut self.unknown {
+            commands.insert(*at, std::mem::take(invocation));
         }
     }
 

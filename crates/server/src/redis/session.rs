@@ -6,9 +6,8 @@ use super::operator::{Listed, Observer, Status};
 use super::pubsub::Subscriptions;
 use super::{RedisServer, info};
 use crate::listener::clients::Client;
-use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
-use flotilla_commands::{CallRequest, ConnectionCall, SubscriptionKind};
+use flotilla_commands::{CallRequest, ConnectionCall, Invocation, SubscriptionKind};
 use flotilla_node::protocol::access::TokenHash;
 use flotilla_types::Space;
 use std::net::SocketAddr;
@@ -56,7 +55,7 @@ impl<'a> Session<'a> {
     }
 
     /// A call with the user, the database and the protocol of this connection.
-    pub(super) fn call_of(&mut self, commands: Vec<Vec<Bytes>>) -> CallRequest {
+    pub(super) fn call_of(&mut self, commands: Vec<Invocation>) -> CallRequest {
         CallRequest::new(self.access.caller(), self.database, self.protocol, commands)
     }
 

@@ -96,7 +96,7 @@ fn read_of_several_large_items_becomes_a_call() {
     let mut rig = Rig::new();
     let item = "x".repeat(300_000);
     let mut push = request("RPUSH a");
-    push.commands[0].extend([item.clone().into(), item.clone().into()]);
+    push.commands[0].words.extend([item.clone().into(), item.clone().into()]);
     assert_eq!(rig.value(rig.submit_body(push.encode())), Integer(2));
     let node = rig.node.clone();
     let limits = rig.limits;

@@ -79,7 +79,7 @@ pub(super) fn key(name: &'static str) -> Key {
 /// Semicolons separate the commands.
 pub(super) fn request(text: &str) -> CallRequest {
     let commands = text.split(';').map(MemoryStore::words).collect();
-    CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands)
+    CallRequest::from_words(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands)
 }
 
 fn slots() -> SlotMap {

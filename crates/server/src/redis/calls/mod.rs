@@ -107,7 +107,7 @@ pub(super) async fn run(
     session: &Session<'_>,
 ) -> Result<Vec<Value>, CallError> {
     let server = session.server;
-    let _permit = server.admit(request.commands.iter().flatten().map(Bytes::len).sum())?;
+    let _permit = server.admit(request.words().map(Bytes::len).sum())?;
     let mut scripts = CallScripts::resolve(&request.commands, server).await?;
     scripts.take_unknown(&mut request.commands);
     let result = send_with_scripts(request, origin, &scripts, session).await;

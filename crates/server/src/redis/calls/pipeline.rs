@@ -8,9 +8,8 @@ use super::{CallError, Origin, run};
 use crate::redis::requests::{MEMORY_WAIT_MAX, unexpected};
 use crate::redis::session::Session;
 use crate::redis::transport::{Transport, TransportError};
-use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{CallRequest, Command, Flags, reply_bytes};
+use flotilla_commands::{CallRequest, Flags, Invocation, reply_bytes};
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_types::Slot;
 use futures_util::future::join_all;
@@ -24,7 +23,7 @@ const RETURNING_CALLS_MAX: usize = 8;
 
 /// Appends the replies, and returns their size.
 pub(in crate::redis) async fn run_pipeline(
-    commands: Vec<Vec<Bytes>>,
+    commands: Vec<Invocation>,
     session: &mut Session<'_>,
     transport: &mut Transport<'_>,
 ) -> Result<usize, TransportError> {
@@ -40,19 +39,19 @@ pub(in crate::redis) async fn run_pipeline(
 
 /// `calls` is the result of [`divide`].
 async fn run_divided(
-    commands: Vec<Vec<Bytes>>,
+    commands: Vec<Invocation>,
     calls: Vec<usize>,
     session: &mut Session<'_>,
     transport: &mut Transport<'_>,
 ) -> Result<usize, TransportError> {
     let mut requests: Vec<CallRequest> = Vec::new();
     let mut places = Vec::with_capacity(commands.len());
-    for (words, call) in commands.into_iter().zip(calls) {
+    for (invocation, call) in commands.into_iter().zip(calls) {
         if call == requests.len() {
             requests.push(session.call_of(Vec::new()));
         }
         places.push((call, requests[call].commands.len()));
-        requests[call].commands.push(words);
+        requests[call].commands.push(invocation);
     }
     let mut results = run_in_parallel(&mut requests, session).await;
     append_replies(places, &requests, &mut results, session, transport).await
@@ -141,13 +140,12 @@ fn runs_again(error: &CallError, request: &CallRequest) -> bool {
 }
 
 /// The call of each command, numbered in the order of first use. `None`: they form one call.
-fn divide(commands: &[Vec<Bytes>], slots: &SlotMap) -> Option<Vec<usize>> {
-    let [first_words, _, ..] = commands else { return None };
-    let first = Command::find(first_words).ok()?;
+fn divide(commands: &[Invocation], slots: &SlotMap) -> Option<Vec<usize>> {
+    let [first, _, ..] = commands else { return None };
+    let first = first.command;
     let mut of_shard = BTreeMap::new();
     let mut calls = Vec::with_capacity(commands.len());
-    for words in commands {
-        let command = Command::find(words).ok()?;
+    for Invocation { command, words } in commands {
         let is_independent = if command.has(Flags::RUNS_SCRIPT) {
             // It may publish, or use keys that it does not declare.
             false
@@ -155,7 +153,7 @@ fn divide(commands: &[Vec<Bytes>], slots: &SlotMap) -> Option<Vec<usize>> {
             command.is_read_only()
         } else {
             // Messages keep their order, and the patterns of `SORT` name further keys.
-            command == first && !command.has(Flags::PUBSUB | Flags::KEY_PATTERNS)
+            *command == first && !command.has(Flags::PUBSUB | Flags::KEY_PATTERNS)
         };
         let mut shards = command.keys(words).map(|key| slots.find(Slot::of(key)).0);
         let shard = shards.next()?;

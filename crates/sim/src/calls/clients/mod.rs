@@ -111,7 +111,7 @@ impl Client {
 
     fn request(&self, commands: Vec<Words>) -> CallRequest {
         self.calls.sent.update(|count| count + 1);
-        CallRequest::new(Arc::clone(&self.caller), Space::DEFAULT, Protocol::Resp2, commands)
+        CallRequest::from_words(Arc::clone(&self.caller), Space::DEFAULT, Protocol::Resp2, commands)
     }
 
     /// Runs the commands as one call.

@@ -95,7 +95,8 @@ fn call_of(put: CollectionPut) -> Result<CallRequest, String> {
         None => {}
     }
     commands.push(command("EXISTS"));
-    let mut call = CallRequest::new(Caller::admin(), put.key.space(), Protocol::Resp2, commands);
+    let mut call =
+        CallRequest::from_words(Caller::admin(), put.key.space(), Protocol::Resp2, commands);
     call.is_all_or_nothing = true;
     if let Some(version) = put.if_version {
         call.watched.push((put.key, (version != 0).then_some(Version(version))));
