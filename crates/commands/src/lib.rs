@@ -14,6 +14,7 @@
 //! | `context`, `limits` | rows, rights, time and limits, as a command sees them |
 //! | `pass`, `local_store` | runs calls, and turns their effects into transactions; its inputs |
 //! | `request` | a call and its reply between nodes |
+//! | `error_kind` | classifies error replies |
 //! | `transfer` | collections as items, for HTTP, exports and imports |
 //! | `memory_store` | runs calls without a node, for tests |
 
@@ -21,6 +22,7 @@ mod arguments;
 mod blocking;
 pub mod collections;
 mod context;
+mod error_kind;
 mod families;
 #[cfg(test)]
 mod golden;
@@ -39,6 +41,7 @@ mod tree;
 pub use arguments::Limits;
 pub use blocking::{Awaited, Blocking};
 pub use context::{Context, Receipt, ReceiptId, Row, Stop, damage_text};
+pub use error_kind::ErrorKind;
 pub use families::operator::{ClientAction, ClientFilter, ClientQuery, ClientType, OperatorCall};
 pub use families::pubsub::{Message, PubSubCall, SubscriptionKind};
 pub use families::script::Scripts;

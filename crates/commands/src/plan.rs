@@ -1,5 +1,6 @@
 //! A command for keys as operations, and the reply that follows from their results.
 
+use crate::error_kind::WRONG_TYPE;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_types::{Head, MutationResult, Operation, OperationResult, WriteRefusal};
@@ -115,8 +116,8 @@ fn range_of(value: &Bytes, first: i64, last: i64) -> Bytes {
 pub(crate) fn refusal_reply(refusal: WriteRefusal) -> Value {
     Value::error(match refusal {
         WriteRefusal::WrongType => {
-            let text = "WRONGTYPE Operation against a key holding the wrong kind of value";
-            return Value::Error(text.into());
+            let text = "Operation against a key holding the wrong kind of value";
+            return Value::Error(format!("{WRONG_TYPE} {text}"));
         }
         WriteRefusal::NotAnInteger => "value is not an integer or out of range",
         WriteRefusal::Overflow => "increment or decrement would overflow",

@@ -17,7 +17,7 @@ mod tests;
 mod vm;
 
 pub use host::{Host, Stopped, WithoutCommands};
-pub use script::{Failure, Script};
+pub use script::{COMPILE_ERROR, Failure, Script};
 pub use source::{Mode, SOURCE_BYTES_MAX, parse_sha1, sha1, sha1_hex};
 
 /// A thread that runs untrusted scripts needs this much stack, if the build is not optimized.

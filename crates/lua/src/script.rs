@@ -5,6 +5,9 @@ use crate::{Host, Mode, globals, replies, source};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 
+/// The start of the error message for a script that does not compile.
+pub const COMPILE_ERROR: &str = "Error compiling";
+
 /// A run that has allocated more than this collects its garbage before it returns.
 const GARBAGE_BYTES_MAX: usize = 128 << 10;
 
@@ -37,7 +40,7 @@ impl Script {
             Ok(())
         })?;
         if let Err(Error::Message(message)) = result {
-            return Err(invalid(format!("Error compiling script (new function): {message}")));
+            return Err(invalid(format!("{COMPILE_ERROR} script (new function): {message}")));
         }
         state.collect_garbage();
         Ok(Script { compiled_bytes: state.bytes(), state, mode })

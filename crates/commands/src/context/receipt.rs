@@ -3,6 +3,7 @@
 
 use super::{Context, Row, Stop};
 use crate::CallReply;
+use crate::error_kind::TRY_AGAIN;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_types::{Key, Purpose, Slot, Timestamp, Ttl, planted_bug};
@@ -97,7 +98,7 @@ impl Context<'_> {
         });
         let id = self.read(key)?;
         if self.overlay.entry(id).row.is_some() {
-            return Err(Value::Error("TRYAGAIN the command was abandoned".to_owned()).into());
+            return Err(Value::Error(format!("{TRY_AGAIN} the command was abandoned")).into());
         }
         self.write(id, Some(row))
     }

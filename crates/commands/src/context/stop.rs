@@ -1,7 +1,9 @@
 //! Why a command ends without a reply of its own.
 
+use crate::error_kind::{DAMAGED, NO_SUCH_KEY};
+use crate::plan::refusal_reply;
 use flotilla_api::redis::Value;
-use flotilla_types::Key;
+use flotilla_types::{Key, WriteRefusal};
 use std::fmt::Display;
 
 /// All but [`Stop::Error`] end the run of the whole call. A script cannot catch them.
@@ -27,12 +29,11 @@ impl Stop {
     }
 
     pub fn wrong_type() -> Stop {
-        let text = "WRONGTYPE Operation against a key holding the wrong kind of value";
-        Stop::Error(Value::Error(text.to_owned()))
+        Stop::Error(refusal_reply(WriteRefusal::WrongType))
     }
 
     pub(crate) fn no_such_key() -> Stop {
-        Stop::error("no such key")
+        Stop::error(NO_SUCH_KEY)
     }
 
     pub fn damaged(key: &Key) -> Stop {
@@ -42,7 +43,7 @@ impl Stop {
 
 /// The error message for a collection whose rows do not fit together.
 pub fn damage_text(key: &Key) -> String {
-    format!("the collection \"{key}\" is damaged: delete it, or restore it from a backup")
+    format!("the collection \"{key}\" {DAMAGED}")
 }
 
 impl From<Value> for Stop {

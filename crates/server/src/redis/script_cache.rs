@@ -10,7 +10,7 @@ use super::{RedisServer, keyspace};
 use crate::runtime::handle::NodeHandle;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Invocation, ScriptCacheCall, ScriptId, ScriptUse};
+use flotilla_commands::{ErrorKind, Invocation, ScriptCacheCall, ScriptId, ScriptUse};
 use flotilla_node::protocol::call::{Question, Topic};
 use flotilla_node::protocol::scan::{PageFill, ScanRequest};
 use flotilla_node::{Failure, FailureReason, Reply, Request};
@@ -166,7 +166,7 @@ impl CallScripts {
         let may_store = rights.is_admin || !rights.write.is_empty();
         for (at, used) in self.brought {
             match (used, &replies[at]) {
-                (_, Value::Error(error)) if error.starts_with("ERR Error compiling") => {}
+                (_, reply) if ErrorKind::of(reply) == Some(ErrorKind::Compilation) => {}
                 (ScriptUse::Loads(..), Value::Error(_)) | (ScriptUse::Names(_), _) => {}
                 (ScriptUse::Loads(id, text), _) if may_store => {
                     if let Err(error) = store(id, text, server).await {

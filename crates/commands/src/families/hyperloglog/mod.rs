@@ -3,6 +3,7 @@
 mod sketch;
 
 use crate::arguments::Arguments;
+use crate::error_kind::WRONG_TYPE;
 use crate::table::{ALL, ONE, commands};
 use crate::{Context, Lifetime, Stop};
 use flotilla_api::redis::Value;
@@ -24,10 +25,12 @@ fn load(cx: &mut Context, key: &Key) -> Result<Option<Sketch>, Stop> {
     let Some(value) = cx.string(key)? else { return Ok(None) };
     let text = match Sketch::decode(&value) {
         Ok(sketch) => return cx.charge(value.len() / 4).map(|()| Some(sketch)),
-        Err(Invalid::Header) => "WRONGTYPE Key is not a valid HyperLogLog string value.",
-        Err(Invalid::Runs) => "INVALIDOBJ Corrupted HLL object detected",
+        Err(Invalid::Header) => {
+            format!("{WRONG_TYPE} Key is not a valid HyperLogLog string value.")
+        }
+        Err(Invalid::Runs) => "INVALIDOBJ Corrupted HLL object detected".to_owned(),
     };
-    Err(Value::Error(text.to_owned()).into())
+    Err(Value::Error(text).into())
 }
 
 fn union(cx: &mut Context, arguments: &Arguments) -> Result<Sketch, Stop> {

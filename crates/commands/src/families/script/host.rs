@@ -1,6 +1,7 @@
 //! Gives a script the commands, the time and the seed of its call.
 
-use crate::{Command, Context, Flags, Limits, Note, Parsed, Stop};
+use crate::error_kind::LIMIT;
+use crate::{Command, Context, Flags, Limits, LookupError, Note, Parsed, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_lua::{Failure, Host, Stopped};
@@ -25,7 +26,7 @@ impl<'c, 'a> CallHost<'c, 'a> {
             Failure::Invalid(error) => Stop::Error(error),
             Failure::Stopped => self.stop.take().expect("only this host stops its script"),
             Failure::OutOfMemory => Stop::Limit(format!(
-                "the script needs more than {} bytes of memory, which is the limit with this \
+                "the script needs more than {} bytes of memory, which is the {LIMIT} with this \
                  --memory-bytes: give it less data",
                 self.cx.limits().script_bytes_max
             )),
@@ -38,10 +39,8 @@ impl<'c, 'a> CallHost<'c, 'a> {
     }
 
     fn find_allowed(&self, words: &[Bytes]) -> Result<&'static Command, &'static str> {
-        let command = Command::find(words).map_err(|error| match error {
-            Value::Error(text) if text.starts_with("ERR wrong number") => {
-                "Wrong number of args calling command from script"
-            }
+        let command = Command::lookup(words).map_err(|error| match error {
+            LookupError::WrongArity(_) => "Wrong number of args calling command from script",
             _ => "Unknown command called from script",
         })?;
         if command.has(Flags::SCRIPTING | Flags::NO_SCRIPT) {

@@ -11,7 +11,9 @@ use super::session::Session;
 use crate::runtime::unread_replies::{lacks_space, too_many_unread};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{CallReply, CallRequest, ConnectionCall, Note, Parsed, reply_bytes};
+use flotilla_commands::{
+    CallReply, CallRequest, ConnectionCall, ErrorKind, Note, Parsed, reply_bytes,
+};
 use flotilla_executor::{Options, call, call_with_receipt, read};
 use flotilla_node::Failure;
 use flotilla_node::protocol::call::CALLS_LEVEL;
@@ -62,7 +64,9 @@ impl CallError {
     fn may_succeed_alone(&self) -> bool {
         match self {
             // An executor that ran out of time would need as long again for each command.
-            CallError::Refused(Value::Error(text)) => !text.starts_with("TRYAGAIN"),
+            CallError::Refused(error @ Value::Error(_)) => {
+                ErrorKind::of(error) != Some(ErrorKind::TryAgain)
+            }
             CallError::Failed(failure) => may_succeed_alone(failure),
             _ => false,
         }

@@ -2,6 +2,8 @@
 //! collection may lose a page, and no page may stay without its collection.
 
 use super::{Client, Words, eval, words};
+use flotilla_api::redis::Value;
+use flotilla_commands::ErrorKind;
 use flotilla_feed::Gateway;
 use flotilla_node::Request;
 use flotilla_node::protocol::watch::KeyChange;
@@ -44,8 +46,8 @@ fn in_database(database: u64, command: Words) -> Vec<Words> {
     vec![words(&format!("SELECT {database}")), command]
 }
 
-pub(super) fn is_expected(error: &str) -> bool {
-    error == "ERR no such key"
+pub(super) fn is_expected(error: &Value) -> bool {
+    ErrorKind::of(error) == Some(ErrorKind::NoSuchKey)
 }
 
 pub(super) async fn step(client: &Client) {

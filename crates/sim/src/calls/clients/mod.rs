@@ -10,7 +10,7 @@ use super::port::Port;
 use super::{Calls, PAGES, SCRIPTS};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
-use flotilla_commands::{CallReply, CallRequest, Caller, NoReplicas, damage_text};
+use flotilla_commands::{CallReply, CallRequest, Caller, ErrorKind, NoReplicas};
 use flotilla_executor::{Blocked, Host, call, call_with_receipt, read};
 use flotilla_feed::Pending;
 use flotilla_node::Failure;
@@ -159,9 +159,9 @@ impl Client {
         self.calls.acknowledged.update(|count| count + 1);
         for value in &values {
             if let Value::Error(text) = value
-                && !documents::is_expected(text)
+                && !documents::is_expected(value)
             {
-                let property = if is_damage(text) { PAGES } else { SCRIPTS };
+                let property = if is_damage(value) { PAGES } else { SCRIPTS };
                 self.calls.fail(property, format!("a command failed: {text}"));
                 return Err(Outcome::Unknown);
             }
@@ -170,7 +170,7 @@ impl Client {
     }
 
     fn outcome_of(&self, failure: &Failure) -> Outcome {
-        if is_damage(&failure.detail) {
+        if is_damage(&Value::error(&failure.detail)) {
             self.calls.fail(PAGES, failure.detail.clone());
         }
         failure.outcome
@@ -178,6 +178,6 @@ impl Client {
 }
 
 /// Whether an error reports a page that does not match its head.
-fn is_damage(error: &str) -> bool {
-    damage_text(&key("%")).split('%').all(|part| error.contains(part))
+fn is_damage(error: &Value) -> bool {
+    ErrorKind::of(error) == Some(ErrorKind::Damaged)
 }

@@ -10,7 +10,7 @@ use flotilla_api::http::{BatchOp, BatchResult, CollectionPut};
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_commands::transfer::{add_command, parse_items};
-use flotilla_commands::{Answer, CallReply, CallRequest, Caller};
+use flotilla_commands::{Answer, CallReply, CallRequest, Caller, ErrorKind};
 use flotilla_executor::{reply_of, request_of};
 use flotilla_node::protocol::request::{Reply, Request};
 use flotilla_types::{
@@ -67,7 +67,9 @@ impl<B: Backend> Batch<B> {
                 outcome: Some(Outcome::NotApplied),
                 present: self.version_of(key).await,
             },
-            Ok(CallReply::Refused(Value::Error(error))) => refused(problem_of_reply(&error)),
+            Ok(CallReply::Refused(ref error @ Value::Error(ref text))) => {
+                refused(problem_of_reply(ErrorKind::of(error), text))
+            }
             Ok(_) => lost(true),
             Err(failure) => result_of(Reply::Failed(failure), true),
         }
@@ -104,10 +106,13 @@ fn call_of(put: CollectionPut) -> Result<CallRequest, String> {
     Ok(call)
 }
 
-fn problem_of_reply(error: &str) -> Problem {
-    match error.split_once(' ').unwrap_or_default() {
-        ("WRONGTYPE", _) => Problem::new(ErrorCode::WrongType, "the key has another type"),
-        (_, detail) if detail.contains("limit") => Problem::new(ErrorCode::TooLarge, detail),
-        (_, detail) => Problem::new(ErrorCode::BadBody, detail),
+fn problem_of_reply(kind: Option<ErrorKind>, text: &str) -> Problem {
+    let (_code, detail) = text.split_once(' ').unwrap_or_default();
+    match kind {
+        Some(ErrorKind::WrongType) => {
+            Problem::new(ErrorCode::WrongType, "the key has another type")
+        }
+        Some(ErrorKind::Limit) => Problem::new(ErrorCode::TooLarge, detail),
+        _ => Problem::new(ErrorCode::BadBody, detail),
     }
 }
