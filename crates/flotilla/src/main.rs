@@ -12,9 +12,6 @@ use commands::{Command, CommandError};
 use flotilla::output::warn;
 use std::process::ExitCode;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// A distributed key-value store that keeps serving while nodes fail.
 #[derive(Debug, Parser)]
 #[command(name = "flotilla", version, max_term_width = 110, disable_help_subcommand = true)]

@@ -35,7 +35,11 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("sim", &["types", "storage", "node", "feed", "consensus", "api", "commands", "executor"]),
-    ("flotilla", &["types", "storage", "node", "feed", "api", "client", "server", "commands"]),
+    ("allocator", &["types"]),
+    (
+        "flotilla",
+        &["types", "storage", "node", "feed", "api", "client", "server", "commands", "allocator"],
+    ),
     ("harness", &["types", "api", "client", "node", "server", "flotilla", "sim", "commands"]),
 ];
 

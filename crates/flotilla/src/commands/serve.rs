@@ -3,7 +3,6 @@
 //! Flags override `FLOTILLA_*` variables, which override the file of `--config`. The server checks
 //! all settings.
 
-mod allocator;
 mod logging;
 
 use super::CommandError;
@@ -43,7 +42,7 @@ fn serve(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, CommandErro
     hide_join_token()?;
     let settings = settings.load(flags).map_err(|error| usage(&error))?;
     if let Some(budget) = settings.memory_bytes.or_else(|| default_memory_bytes(1).ok()) {
-        allocator::adapt_to(budget);
+        flotilla_allocator::adapt_to(budget);
     }
     let format = settings.log_format.unwrap_or_default();
     log_to_stderr(settings.log_level.as_deref().unwrap_or("warn"), format)?;
