@@ -7,7 +7,6 @@ pub mod import;
 pub mod input;
 pub mod item;
 pub mod load;
-pub mod local_cluster;
 pub mod output;
 pub mod part;
 pub mod process_cpu;

@@ -2,11 +2,9 @@
 //! node.
 
 use crate::check::values::{ExpectedKeys, verify_all};
-use crate::cluster::{Cluster, flags, loopback_specs};
 use crate::disks::LoopDisk;
 use crate::fault::{Fault, clocks, power};
 use crate::networks::Networks;
-use crate::operator::Operator;
 use crate::options::{Options, RunContext};
 use crate::progress::log;
 use crate::report::Report;
@@ -15,6 +13,8 @@ use crate::workload::packages::packages;
 use crate::workload::recorders::Recorders;
 use crate::workload::tellers::Tellers;
 use crate::workload::writers::{Load, Writers};
+use flotilla_local_cluster::cluster::{Cluster, flags, loopback_specs};
+use flotilla_local_cluster::operator::Operator;
 use flotilla_types::Rng;
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -12,13 +12,11 @@
 pub mod balancer;
 pub mod cgroup;
 pub mod check;
-pub mod cluster;
 pub mod disks;
 pub mod fault;
 pub mod fault_run;
 pub mod networks;
 pub mod node_client;
-pub mod operator;
 pub mod options;
 pub mod plot;
 pub mod programs;

@@ -1,10 +1,10 @@
 //! A network namespace for each node, joined by a bridge. `iptables` cuts connections between
 //! nodes. Needs root.
 
-use crate::cluster::flags;
 use crate::programs::run;
 use anyhow::Context;
-use flotilla::local_cluster::NodeSpec;
+use flotilla_local_cluster::NodeSpec;
+use flotilla_local_cluster::cluster::flags;
 use std::net::Ipv4Addr;
 use std::path::Path;
 

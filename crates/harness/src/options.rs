@@ -1,11 +1,11 @@
 //! Options of all runs.
 
-use crate::cluster::redis_specs;
 use crate::scenario::pairs::{self, Event};
 use anyhow::ensure;
 use clap::Parser;
-use flotilla::local_cluster::NodeSpec;
 use flotilla_api::http::parse_duration;
+use flotilla_local_cluster::NodeSpec;
+use flotilla_local_cluster::cluster::redis_specs;
 use std::path::PathBuf;
 use std::time::Duration;
 

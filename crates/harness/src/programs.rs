@@ -43,13 +43,6 @@ fn build(directory: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Without `FLOTILLA_BINARY`, which the program would report as unknown.
-pub fn flotilla_command(binary: &Path) -> Command {
-    let mut command = Command::new(binary);
-    command.env_remove("FLOTILLA_BINARY");
-    command
-}
-
 /// Runs a command that must succeed.
 pub fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
     output(program, arguments).map(drop)

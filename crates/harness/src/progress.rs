@@ -1,31 +1,10 @@
-//! Logging and waiting.
+//! Logs the progress of a run.
 
-use anyhow::ensure;
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+use std::time::Instant;
 
 /// Logs an event of the run.
 pub fn log(message: impl AsRef<str>) {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     eprintln!("{:6.1} s  {}", START.elapsed().as_secs_f64(), message.as_ref());
-}
-
-/// Waits until `is_done` returns true. `goal` says what did not happen in time.
-pub async fn wait_for(
-    goal: &str,
-    time_max: Duration,
-    mut is_done: impl AsyncFnMut() -> bool,
-) -> anyhow::Result<()> {
-    let began = Instant::now();
-    while !is_done().await {
-        ensure!(
-            began.elapsed() < time_max,
-            "after {} s, still waiting for: {goal}",
-            time_max.as_secs()
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
 }

@@ -1,12 +1,12 @@
 //! Starts the other stores on loopback. Each one syncs a write before it responds.
 
-use crate::cluster::START_TIME_MAX;
 use crate::node_client::NodeClient;
-use crate::progress::wait_for;
 use anyhow::{Context, ensure};
-use flotilla::local_cluster::{free_addresses, spawn_bound};
 use flotilla::process_cpu::{processor_time_between, processor_times};
 use flotilla_client::{Connection, encode_command};
+use flotilla_local_cluster::cluster::START_TIME_MAX;
+use flotilla_local_cluster::polling::wait_for;
+use flotilla_local_cluster::{free_addresses, spawn_bound};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::net::SocketAddr;

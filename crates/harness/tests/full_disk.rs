@@ -1,10 +1,10 @@
 //! A node whose file system is almost full.
 #![allow(clippy::disallowed_methods, reason = "real processes and files")]
 
-use flotilla::local_cluster::{NodeSpec, free_addresses, wait_ready};
 use flotilla_client::{Connection, encode_command};
 use flotilla_harness::disks::LoopDisk;
 use flotilla_harness::programs::flotilla_binary;
+use flotilla_local_cluster::{NodeSpec, free_addresses, wait_ready};
 use std::io::Write;
 use std::time::{Duration, Instant};
 

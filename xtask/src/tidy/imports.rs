@@ -36,11 +36,36 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("sim", &["types", "storage", "node", "feed", "consensus", "api", "commands", "executor"]),
     ("allocator", &["types"]),
+    ("local-cluster", &["types", "api", "client", "node"]),
     (
         "flotilla",
-        &["types", "storage", "node", "feed", "api", "client", "server", "commands", "allocator"],
+        &[
+            "types",
+            "storage",
+            "node",
+            "feed",
+            "api",
+            "client",
+            "server",
+            "commands",
+            "allocator",
+            "local-cluster",
+        ],
     ),
-    ("harness", &["types", "api", "client", "node", "server", "flotilla", "sim", "commands"]),
+    (
+        "harness",
+        &[
+            "types",
+            "api",
+            "client",
+            "node",
+            "server",
+            "flotilla",
+            "sim",
+            "commands",
+            "local-cluster",
+        ],
+    ),
 ];
 
 /// The modules of a crate, from top to bottom. A module may import only those of lower layers.

@@ -9,13 +9,13 @@ mod chaos;
 use super::{CommandError, print_line};
 use anyhow::{Context, anyhow};
 use clap::Args;
-use flotilla::local_cluster::{
-    NodeProcess, NodeSpec, StartError, free_addresses, wait_ready, wait_settled,
-};
 use flotilla::output::warn;
 use flotilla_api::http::parse_duration;
 use flotilla_api::printable;
 use flotilla_client::Client;
+use flotilla_local_cluster::{
+    NodeProcess, NodeSpec, StartError, free_addresses, wait_ready, wait_settled,
+};
 use flotilla_node::memory::BUDGET_BYTES_MIN;
 use flotilla_server::config::default_memory_bytes;
 use flotilla_types::ByteSize;

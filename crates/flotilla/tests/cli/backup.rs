@@ -1,7 +1,7 @@
 //! `watch`, `backup` and `restore`, while their node dies.
 
 use super::{Cluster, binary, flotilla};
-use flotilla::local_cluster::spawn_bound;
+use flotilla_local_cluster::spawn_bound;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
 

@@ -1,7 +1,7 @@
 //! `flotilla demo --chaos` in a pipe.
 
 use super::{binary, flotilla, wait_for};
-use flotilla::local_cluster::{free_addresses, spawn_bound};
+use flotilla_local_cluster::{free_addresses, spawn_bound};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

@@ -1,9 +1,9 @@
 //! The client commands on a demo cluster.
 
 use super::{binary, block_on, flotilla, run, wait_for};
-use flotilla::local_cluster::spawn_bound;
 use flotilla::process_cpu::{listening_processes, processor_times};
 use flotilla_client::{Client, Method, Request};
+use flotilla_local_cluster::spawn_bound;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;

@@ -3,7 +3,7 @@
 use super::{WAIT_MAX, binary, block_on, flotilla, outcome, wait_for};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use flotilla::local_cluster::{NodeSpec, free_addresses, wait_ready};
+use flotilla_local_cluster::{NodeSpec, free_addresses, wait_ready};
 use std::path::Path;
 use std::process::Command;
 

@@ -1,7 +1,7 @@
 //! `flotilla lock`.
 
 use super::{Cluster, outcome, wait_for};
-use flotilla::local_cluster::spawn_bound;
+use flotilla_local_cluster::spawn_bound;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 

@@ -27,8 +27,8 @@ mod usage;
 mod users;
 mod writer;
 
-use flotilla::local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready, wait_settled};
 use flotilla_client::Client;
+use flotilla_local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready, wait_settled};
 use flotilla_node::protocol::status::ClusterStatus;
 use std::net::SocketAddr;
 use std::path::Path;

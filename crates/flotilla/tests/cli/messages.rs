@@ -85,7 +85,7 @@ fn messages_hide_the_password_of_an_address() {
 #[test]
 fn demo_prints_output_of_failed_node_in_lines() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let free = flotilla::local_cluster::free_addresses(2, None).expect("free ports");
+    let free = flotilla_local_cluster::free_addresses(2, None).expect("free ports");
     let addresses = serde_json::json!([free]).to_string();
     // A file takes the place of the data directory.
     for (name, text) in [("addresses.json", &*addresses), ("n1", ""), ("n1.output", "earlier\n")] {

@@ -4,8 +4,8 @@ use super::key_files::Identity;
 use super::redis::Redis;
 use super::writer::Writer;
 use super::{Cluster, flotilla, outcome, wait_for};
-use flotilla::local_cluster::{free_addresses, spawn_bound};
 use flotilla_api::redis::Value;
+use flotilla_local_cluster::{free_addresses, spawn_bound};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};
 

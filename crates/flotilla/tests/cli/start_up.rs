@@ -1,8 +1,8 @@
 //! Probes, messages and signals before a node serves.
 
 use super::{WAIT_MAX, binary, block_on, flotilla, wait_for};
-use flotilla::local_cluster::{NodeSpec, free_addresses};
 use flotilla_client::{Client, Method, Request};
+use flotilla_local_cluster::{NodeSpec, free_addresses};
 use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;

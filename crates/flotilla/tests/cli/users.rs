@@ -1,8 +1,8 @@
 //! Users, their tokens, and nodes that require them.
 
 use super::{WAIT_MAX, binary, block_on, wait_for};
-use flotilla::local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready};
 use flotilla_client::{Client, Method, Request};
+use flotilla_local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready};
 use std::path::Path;
 use std::process::Command;
 

@@ -1,8 +1,8 @@
 //! Nodes of any release. It uses only the flags and fields that all releases have.
 
 use crate::{archive, fixtures};
-use flotilla::local_cluster::{NodeProcess, NodeSpec, free_addresses};
 use flotilla_client::{Connection, Response};
+use flotilla_local_cluster::{NodeProcess, NodeSpec, free_addresses};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

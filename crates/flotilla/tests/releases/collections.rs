@@ -3,8 +3,8 @@
 use crate::cluster::Cluster;
 use crate::redis::Redis;
 use crate::{RELEASE_03, current_binary, replicas};
-use flotilla::local_cluster::free_addresses;
 use flotilla_api::redis::Value;
+use flotilla_local_cluster::free_addresses;
 use std::fs;
 use std::path::Path;
 

@@ -95,7 +95,7 @@ fn add_command(cluster: &Cluster, binary: &Path, command: &str, names: &mut Name
 }
 
 fn add_redis_commands(cluster: &mut Cluster, binary: &Path, names: &mut Names) {
-    let address = flotilla::local_cluster::free_addresses(1, None).expect("a free port")[0];
+    let address = flotilla_local_cluster::free_addresses(1, None).expect("a free port")[0];
     cluster.kill_all();
     cluster.specs[0].resp = Some(address);
     cluster.start(binary);

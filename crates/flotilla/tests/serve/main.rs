@@ -6,8 +6,8 @@ mod memory;
 mod output;
 mod settings;
 
-use flotilla::local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready};
 use flotilla_client::Client;
+use flotilla_local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 

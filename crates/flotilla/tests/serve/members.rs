@@ -1,8 +1,8 @@
 //! Nodes that join, move, or run twice.
 
 use super::{WAIT_MAX, block_on, client, exit_code, spec, start, start_ready, wait_for};
-use flotilla::local_cluster::{NodeProcess, NodeSpec, wait_settled};
 use flotilla_client::{Method, Request};
+use flotilla_local_cluster::{NodeProcess, NodeSpec, wait_settled};
 use std::path::Path;
 use std::process::Command;
 

@@ -2,7 +2,7 @@
 
 use super::{binary, exit_code, spec, start, start_ready};
 use flotilla::load::LoadReport;
-use flotilla::local_cluster::{NodeSpec, free_addresses};
+use flotilla_local_cluster::{NodeSpec, free_addresses};
 use flotilla_server::host::process::size_of;
 use std::path::Path;
 use std::process::Command;

@@ -1,9 +1,9 @@
 //! What a node writes to its log and to systemd, and what happens if they do not read it.
 
 use super::{WAIT_MAX, binary, block_on, client, exit_code, spec, start, start_ready, wait_for};
-use flotilla::local_cluster::{NodeSpec, spawn_bound};
 use flotilla_api::Token;
 use flotilla_client::{Authorities, Client};
+use flotilla_local_cluster::{NodeSpec, spawn_bound};
 use serde_json::Value;
 use std::fs::{self, File};
 use std::io::Write;

@@ -1,10 +1,10 @@
 //! Changes the wall clock of one node at a time by an hour, and kills nodes.
 
-use crate::cluster::START_TIME_MAX;
 use crate::fault_run::FaultRun;
 use crate::programs::compile_library;
-use crate::progress::wait_for;
-use flotilla::local_cluster::NodeSpec;
+use flotilla_local_cluster::NodeSpec;
+use flotilla_local_cluster::cluster::START_TIME_MAX;
+use flotilla_local_cluster::polling::wait_for;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

@@ -5,8 +5,9 @@
 //! because a busy machine has gaps too.
 
 use crate::fault_run::FaultRun;
-use crate::progress::{log, wait_for};
+use crate::progress::log;
 use crate::report::{Report, Summary};
+use flotilla_local_cluster::polling::wait_for;
 use std::time::Instant;
 
 /// Bars: the longest gap after a stop; the 99th percentile and the longest gap after a kill.

@@ -3,10 +3,10 @@
 //! each move in limited time.
 
 use crate::fault_run::FaultRun;
-use crate::operator::spread;
 use crate::progress::log;
 use crate::report::Summary;
 use anyhow::Context;
+use flotilla_local_cluster::operator::spread;
 use flotilla_node::protocol::status::{ClusterStatus, MoveStatus, ShardStatus};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};

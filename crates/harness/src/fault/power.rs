@@ -6,7 +6,7 @@ use crate::disks::LoopDisk;
 use crate::fault_run::FaultRun;
 use crate::programs::compile_library;
 use crate::progress::log;
-use flotilla::local_cluster::NodeSpec;
+use flotilla_local_cluster::NodeSpec;
 use std::fs::File;
 use std::path::Path;
 

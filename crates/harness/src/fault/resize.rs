@@ -4,14 +4,15 @@
 //! With `--load-mib`, further clients write an equal part of that data before the first change and
 //! during each change.
 
-use crate::cluster::loopback_specs;
 use crate::fault_run::FaultRun;
 use crate::node_client::metric;
-use crate::operator::spread;
-use crate::progress::{log, wait_for};
+use crate::progress::log;
 use crate::report::Report;
 use crate::workload::writers::{Load, Period};
 use anyhow::{Context, ensure};
+use flotilla_local_cluster::cluster::loopback_specs;
+use flotilla_local_cluster::operator::spread;
+use flotilla_local_cluster::polling::wait_for;
 use flotilla_node::protocol::status::{ClusterStatus, ShardStatus};
 use flotilla_types::ShardId;
 use std::collections::BTreeSet;

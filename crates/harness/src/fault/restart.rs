@@ -1,7 +1,7 @@
 //! Kills one node and then all nodes, and measures how long they take to serve again.
 
 use crate::fault_run::FaultRun;
-use crate::progress::wait_for;
+use flotilla_local_cluster::polling::wait_for;
 use std::time::Instant;
 
 pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {

@@ -3,8 +3,8 @@
 
 use super::resize::measure_quiet;
 use crate::fault_run::FaultRun;
-use crate::operator::split_path;
 use crate::progress::log;
+use flotilla_local_cluster::operator::split_path;
 use std::time::Instant;
 
 /// Bars: the growth of the slowest put, and the remaining rate of clients.

@@ -7,10 +7,11 @@
 
 use crate::fault_run::FaultRun;
 use crate::node_client::metric;
-use crate::operator::{merge_path, split_path};
-use crate::progress::{log, wait_for};
+use crate::progress::log;
 use crate::report::Summary;
 use anyhow::Context;
+use flotilla_local_cluster::operator::{merge_path, split_path};
+use flotilla_local_cluster::polling::wait_for;
 use flotilla_node::protocol::status::ClusterStatus;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

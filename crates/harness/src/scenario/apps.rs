@@ -1,12 +1,12 @@
 //! Real Redis libraries, unchanged, through a load balancer. Each program checks its own results.
 
 use crate::balancer::Balancer;
-use crate::cluster::Cluster;
 use crate::options::RunContext;
 use crate::progress::log;
 use crate::report::Report;
 use crate::servers::Servers;
 use crate::workload::app::App;
+use flotilla_local_cluster::cluster::Cluster;
 use std::net::SocketAddr;
 
 const PROGRAMS: &[(&str, &str)] = &[

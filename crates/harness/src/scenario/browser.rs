@@ -4,7 +4,7 @@
 use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use flotilla::local_cluster::spawn_bound;
+use flotilla_local_cluster::spawn_bound;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;

@@ -4,19 +4,19 @@
 //! complete and in order.
 
 use crate::check::values::{Expected, verify_all};
-use crate::cluster::{Cluster, loopback_specs};
 use crate::node_client::NodeClient;
 use crate::options::RunContext;
-use crate::programs::{flotilla_command, run as run_command};
+use crate::programs::run as run_command;
 use crate::progress::log;
 use crate::report::Report;
 use crate::workload::packages::packages;
 use crate::workload::writers::{Load, Writers};
 use anyhow::{Context, ensure};
 use flotilla::item::Item;
-use flotilla::local_cluster::spawn_bound;
 use flotilla::scan::{Scan, ScanRequest};
 use flotilla_api::http::{self, write_item};
+use flotilla_local_cluster::cluster::{Cluster, loopback_specs};
+use flotilla_local_cluster::{flotilla_command, spawn_bound};
 use flotilla_types::{Key, Version};
 use std::collections::BTreeMap;
 use std::fs;

@@ -2,13 +2,12 @@
 //! must read and write keys.
 
 use super::browser::{Browser, find_chromium};
-use crate::cluster::{Cluster, flags, loopback_specs};
 use crate::node_client::NodeClient;
 use crate::options::RunContext;
-use crate::programs::flotilla_command;
 use crate::report::Report;
 use anyhow::{Context, ensure};
-use flotilla::local_cluster::spawn_bound;
+use flotilla_local_cluster::cluster::{Cluster, flags, loopback_specs};
+use flotilla_local_cluster::{flotilla_command, spawn_bound};
 use serde_json::json;
 use std::fs;
 use std::path::Path;

@@ -1,10 +1,10 @@
 //! CPU time and memory of nodes without clients.
 
 use crate::check::resources::resident_mib;
-use crate::cluster::{Cluster, loopback_specs};
 use crate::options::RunContext;
 use crate::report::Report;
 use flotilla::process_cpu::processor_times;
+use flotilla_local_cluster::cluster::{Cluster, loopback_specs};
 use std::time::{Duration, Instant};
 
 /// Nodes become idle two seconds after the deadline of their last request.

@@ -5,17 +5,18 @@
 //! leaves fuller pages than an application would. Only the last members arrive in random order.
 
 use crate::check::resources::MemoryWatch;
-use crate::cluster::{Cluster, redis_specs};
 use crate::node_client::metric;
-use crate::operator::POLL_INTERVAL;
 use crate::options::{Options, RunContext};
-use crate::progress::{log, wait_for};
+use crate::progress::log;
 use crate::redis_client::{RedisClient, last_text};
 use crate::report::{Report, Summary};
 use crate::servers::wait_idle;
 use crate::workload::ranking::add_members;
 use anyhow::{Context, ensure};
 use flotilla_api::redis::Value;
+use flotilla_local_cluster::cluster::{Cluster, redis_specs};
+use flotilla_local_cluster::operator::POLL_INTERVAL;
+use flotilla_local_cluster::polling::wait_for;
 use flotilla_types::Rng;
 use std::ops::Range;
 use std::time::Instant;

@@ -1,15 +1,16 @@
 //! Under one memory budget, ten times the keys must cost little more memory and restart time.
 
 use crate::check::resources::{MemoryWatch, resident_mib};
-use crate::cluster::{Cluster, START_TIME_MAX, redis_specs};
 use crate::node_client::NodeClient;
 use crate::options::{Options, RunContext};
-use crate::progress::{log, wait_for};
+use crate::progress::log;
 use crate::report::{Report, Summary};
 use crate::workload::document_clients::{DocumentClients, Operation};
 use crate::workload::documents::Documents;
 use anyhow::{Context, ensure};
 use flotilla_api::http::TIMEOUT_DEFAULT;
+use flotilla_local_cluster::cluster::{Cluster, START_TIME_MAX, redis_specs};
+use flotilla_local_cluster::polling::wait_for;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Instant;

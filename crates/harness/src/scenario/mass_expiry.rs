@@ -1,11 +1,12 @@
 //! Many keys expire at the same time. They must become invisible, and the stores must delete them.
 
-use crate::cluster::{Cluster, loopback_specs};
 use crate::node_client::{NodeClient, metric};
 use crate::options::RunContext;
-use crate::progress::{log, wait_for};
+use crate::progress::log;
 use crate::report::Report;
 use anyhow::ensure;
+use flotilla_local_cluster::cluster::{Cluster, loopback_specs};
+use flotilla_local_cluster::polling::wait_for;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};

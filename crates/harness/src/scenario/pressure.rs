@@ -5,7 +5,6 @@
 //! refusal must have its headers. The cluster must still serve most requests of ordinary clients.
 
 use crate::check::resources::{MemoryWatch, resident_mib};
-use crate::cluster::{Cluster, flags, loopback_specs};
 use crate::node_client::{NodeClient, lacks_headers};
 use crate::options::RunContext;
 use crate::progress::log;
@@ -13,6 +12,7 @@ use crate::report::Report;
 use crate::workload::writers::{Load, Writers};
 use anyhow::ensure;
 use flotilla_client::{Connection, RawResponse, encode_request};
+use flotilla_local_cluster::cluster::{Cluster, flags, loopback_specs};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;

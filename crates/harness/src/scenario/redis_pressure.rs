@@ -2,11 +2,11 @@
 //! read. The memory of their node must stay limited, and it must serve others.
 
 use crate::check::resources::MemoryWatch;
-use crate::cluster::{Cluster, redis_specs};
 use crate::options::RunContext;
 use crate::report::{Report, Summary};
 use anyhow::{Context, ensure};
 use flotilla_client::{Connection, encode_command};
+use flotilla_local_cluster::cluster::{Cluster, redis_specs};
 use flotilla_types::Rng;
 use std::cell::Cell;
 use std::net::SocketAddr;

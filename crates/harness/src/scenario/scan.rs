@@ -2,13 +2,13 @@
 //! that stops reading.
 
 use crate::check::resources::{MemoryWatch, resident_mib};
-use crate::cluster::{Cluster, loopback_specs};
 use crate::options::RunContext;
 use crate::progress::log;
 use crate::report::Report;
 use crate::workload::ballast;
 use crate::workload::writers::{Load, Writers};
 use flotilla_client::{Client, Method, Request, ResponseStream};
+use flotilla_local_cluster::cluster::{Cluster, loopback_specs};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 

@@ -1,16 +1,16 @@
 //! Invalid starts. A node must end soon, with the right exit code and one line that names the
 //! reason, and must not change the disk.
 
-use crate::cluster::{Cluster, flags, loopback_specs};
 use crate::disks::LoopDisk;
 use crate::node_client::NodeClient;
-use crate::operator::Operator;
 use crate::options::RunContext;
 use crate::programs;
-use crate::progress::wait_for;
 use crate::report::Report;
 use anyhow::{Context, bail, ensure};
-use flotilla::local_cluster::{NodeSpec, free_addresses};
+use flotilla_local_cluster::cluster::{Cluster, flags, loopback_specs};
+use flotilla_local_cluster::operator::Operator;
+use flotilla_local_cluster::polling::wait_for;
+use flotilla_local_cluster::{NodeSpec, free_addresses};
 use flotilla_types::Rng;
 use std::collections::BTreeMap;
 use std::fs;

@@ -2,11 +2,11 @@
 //! some that never read.
 
 use crate::check::resources::MemoryWatch;
-use crate::cluster::{Cluster, loopback_specs};
 use crate::options::RunContext;
 use crate::report::{Report, Summary};
 use anyhow::{Context, ensure};
 use flotilla_client::{NodeClient, encode_request};
+use flotilla_local_cluster::cluster::{Cluster, loopback_specs};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};

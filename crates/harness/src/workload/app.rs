@@ -1,9 +1,9 @@
 //! Runs the programs in `crates/harness/apps`, which use real Redis libraries.
 
 use crate::options::RunContext;
-use crate::progress::wait_for;
 use anyhow::{Context, ensure};
-use flotilla::local_cluster::spawn_bound;
+use flotilla_local_cluster::polling::wait_for;
+use flotilla_local_cluster::spawn_bound;
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -1,11 +1,11 @@
 //! Keys that exist before a run.
 
 use crate::check::values::{Expected, ExpectedKeys};
-use crate::cluster::Cluster;
 use crate::report::Report;
 use anyhow::{Context, ensure};
 use flotilla::import::{Deliveries, Import, ImportPlan, Put};
 use flotilla::scan::{Scan, ScanRequest};
+use flotilla_local_cluster::cluster::Cluster;
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(60);

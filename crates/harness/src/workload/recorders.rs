@@ -4,11 +4,11 @@
 
 use super::Failures;
 use crate::check::history::check;
-use crate::cluster::Cluster;
 use crate::node_client::NodeClient;
 use crate::report::Report;
 use flotilla_api::Token;
 use flotilla_client::Response;
+use flotilla_local_cluster::cluster::Cluster;
 use flotilla_node::Reply;
 use flotilla_sim::checkers::durability::Survivors;
 use flotilla_sim::checkers::exactly_once::Counters;

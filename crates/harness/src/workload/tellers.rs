@@ -2,12 +2,12 @@
 //! strictly serializable.
 
 use super::Failures;
-use crate::cluster::Cluster;
 use crate::node_client::NodeClient;
-use crate::progress::wait_for;
 use crate::report::{Report, Summary};
 use flotilla_api::Token;
 use flotilla_client::Response;
+use flotilla_local_cluster::cluster::Cluster;
+use flotilla_local_cluster::polling::wait_for;
 use flotilla_node::{Failure, FailureReason, Reply};
 use flotilla_sim::clients::bank::Bank;
 use flotilla_sim::clients::history::Moment;

@@ -7,9 +7,9 @@
 use super::Failures;
 use crate::check::values::{Expected, ExpectedKeys};
 use crate::node_client::{NodeClient, WriteError};
-use crate::progress::wait_for;
 use crate::report::Summary;
 use flotilla_api::Token;
+use flotilla_local_cluster::polling::wait_for;
 use flotilla_types::{Key, Outcome, Rng, SLOT_COUNT};
 use serde::Serialize;
 use std::cell::{Cell, RefCell};

@@ -5,11 +5,11 @@
 mod name_server;
 mod names;
 
-use flotilla::local_cluster::{spawn_bound, wait_settled};
 use flotilla_api::Token;
 use flotilla_client::{Authorities, Client, Endpoint, Method, Request};
 use flotilla_harness::networks::{Cut, Direction, Networks};
 use flotilla_harness::programs::flotilla_binary;
+use flotilla_local_cluster::{spawn_bound, wait_settled};
 use std::fs::{self, File};
 use std::ops::Range;
 use std::path::{Path, PathBuf};

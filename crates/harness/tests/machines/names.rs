@@ -1,8 +1,8 @@
 //! Nodes and commands that use names: those of Kubernetes, slow ones, and `localhost`.
 
 use super::{Machines, WAIT_MAX, block_on, name_server, read};
-use flotilla::local_cluster::wait_settled;
 use flotilla_harness::networks::{Cut, Direction};
+use flotilla_local_cluster::wait_settled;
 use std::fs;
 use std::time::{Duration, Instant};
 

@@ -4,7 +4,7 @@
 //! holder could not renew its lease.
 #![expect(unsafe_code, reason = "std has no API for process groups and job control")]
 
-use flotilla::local_cluster::spawn_bound;
+use flotilla_local_cluster::spawn_bound;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;

@@ -7,9 +7,10 @@ mod operators;
 mod world;
 
 use crate::fault_run::FaultRun;
-use crate::progress::{log, wait_for};
+use crate::progress::log;
 use crate::workload::witness::{Witness, create_user};
 use anyhow::{Context, ensure};
+use flotilla_local_cluster::polling::wait_for;
 use std::time::{Duration, Instant};
 use world::World;
 

@@ -2,8 +2,9 @@
 //! change. An accepted change must be completed or undone.
 
 use super::world::{End, World};
-use crate::operator::{POLL_INTERVAL, merge_path, split_path};
-use crate::progress::{log, wait_for};
+use crate::progress::log;
+use flotilla_local_cluster::operator::{POLL_INTERVAL, merge_path, split_path};
+use flotilla_local_cluster::polling::wait_for;
 use flotilla_types::Rng;
 use std::time::{Duration, Instant};
 

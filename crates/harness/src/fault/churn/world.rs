@@ -1,11 +1,11 @@
 //! The nodes, and who uses each of them.
 
-use crate::cluster::{Cluster, START_TIME_MAX};
 use crate::networks::Networks;
 use crate::node_client::NodeClient;
-use crate::operator::{Operator, POLL_INTERVAL};
 use crate::progress::log;
 use anyhow::{Context, bail};
+use flotilla_local_cluster::cluster::{Cluster, START_TIME_MAX};
+use flotilla_local_cluster::operator::{Operator, POLL_INTERVAL};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

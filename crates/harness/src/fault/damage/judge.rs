@@ -1,8 +1,8 @@
 //! Compares the output of `flotilla check` with the damage.
 
 use super::inflict::{Damage, Kind, Target};
-use crate::programs::flotilla_command;
 use anyhow::{Context, ensure};
+use flotilla_local_cluster::flotilla_command;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 

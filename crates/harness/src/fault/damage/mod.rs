@@ -9,11 +9,11 @@ mod inflict;
 mod judge;
 
 use crate::check::values::{ExpectedKeys, Verdict, verify};
-use crate::cluster::{START_TIME_MAX, flags};
 use crate::fault_run::FaultRun;
 use crate::progress::log;
 use crate::workload::writers::Load;
 use anyhow::{Context, bail, ensure};
+use flotilla_local_cluster::cluster::{START_TIME_MAX, flags};
 use inflict::{Damage, Kind, choose, files_of};
 use judge::{Detection, check, judge};
 use std::collections::BTreeMap;

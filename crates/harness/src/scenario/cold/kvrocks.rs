@@ -3,11 +3,11 @@
 
 use super::subject::Subject;
 use crate::cgroup::OwnCgroup;
-use crate::cluster::START_TIME_MAX;
 use crate::options::RunContext;
-use crate::progress::wait_for;
-use flotilla::local_cluster::{free_addresses, spawn_bound};
 use flotilla_client::Connection;
+use flotilla_local_cluster::cluster::START_TIME_MAX;
+use flotilla_local_cluster::polling::wait_for;
+use flotilla_local_cluster::{free_addresses, spawn_bound};
 use std::fs::File;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

@@ -5,14 +5,13 @@ mod kvrocks;
 mod subject;
 
 use crate::cgroup::OwnCgroup;
-use crate::cluster::{Cluster, redis_specs};
-use crate::operator::split_path;
 use crate::options::{Options, RunContext};
-use crate::programs::flotilla_command;
 use crate::report::Report;
 use crate::workload::document_clients::{DocumentClients, Operation};
 use anyhow::{Context, ensure};
-use flotilla::local_cluster::spawn_bound;
+use flotilla_local_cluster::cluster::{Cluster, redis_specs};
+use flotilla_local_cluster::operator::split_path;
+use flotilla_local_cluster::{flotilla_command, spawn_bound};
 use kvrocks::Kvrocks;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;

@@ -3,7 +3,6 @@
 
 pub mod grpc;
 
-use crate::cluster::{Cluster, loopback_specs, redis_specs};
 use crate::options::{Options, RunContext};
 use crate::plot;
 use crate::progress::log;
@@ -12,6 +11,7 @@ use crate::servers::{self, Servers, wait_idle};
 use anyhow::Context;
 use flotilla::load::{self, Distribution, LoadError, LoadPlan, LoadReport, Protocol};
 use flotilla::process_cpu::listening_processes;
+use flotilla_local_cluster::cluster::{Cluster, loopback_specs, redis_specs};
 use grpc::EtcdGrpc;
 use std::net::SocketAddr;
 use std::time::Duration;

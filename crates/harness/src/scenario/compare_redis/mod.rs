@@ -7,13 +7,13 @@ mod grammar;
 mod pipelines;
 mod replies;
 
-use crate::cluster::{Cluster, START_TIME_MAX, redis_specs};
 use crate::options::RunContext;
-use crate::progress::wait_for;
 use crate::report::Report;
 use anyhow::{Context, bail};
-use flotilla::local_cluster::{free_addresses, spawn_bound};
 use flotilla_client::{Connection, encode_command};
+use flotilla_local_cluster::cluster::{Cluster, START_TIME_MAX, redis_specs};
+use flotilla_local_cluster::polling::wait_for;
+use flotilla_local_cluster::{free_addresses, spawn_bound};
 use pipelines::{Pipelines, Words};
 use replies::Judge;
 use std::net::SocketAddr;

@@ -5,12 +5,12 @@ mod generator;
 mod loads;
 mod store;
 
-use crate::cluster::Cluster;
 use crate::options::{Options, RunContext};
 use crate::progress::log;
 use crate::report::{Report, Summary};
 use crate::servers::{self, Servers, wait_idle};
 use anyhow::{Context, ensure};
+use flotilla_local_cluster::cluster::Cluster;
 use loads::{KVROCKS, LOADS, Load, PREVIOUS, VALKEY, Work};
 use std::collections::BTreeMap;
 use std::path::Path;

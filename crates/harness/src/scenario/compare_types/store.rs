@@ -2,7 +2,6 @@
 
 use super::generator::{Cycle, Request};
 use super::loads::{Data, SCRIPTS, Work};
-use crate::cluster::Cluster;
 use crate::node_client::metric;
 use crate::options::{Options, RunContext};
 use crate::redis_client::{RedisClient, last_text};
@@ -11,6 +10,7 @@ use crate::workload::app::App;
 use crate::workload::ranking::add_members;
 use anyhow::{Context, ensure};
 use flotilla::process_cpu::{listening_processes, thread_times};
+use flotilla_local_cluster::cluster::Cluster;
 use flotilla_types::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -2,14 +2,15 @@
 //! one event for each.
 
 use crate::check::jobs::Jobs;
-use crate::cluster::Cluster;
 use crate::options::{Options, RunContext};
-use crate::progress::{log, wait_for};
+use crate::progress::log;
 use crate::redis_client::{RedisClient, last_text};
 use crate::report::Report;
 use anyhow::{Context, ensure};
 use flotilla_api::redis::Value;
 use flotilla_client::{Connection, encode_command};
+use flotilla_local_cluster::cluster::Cluster;
+use flotilla_local_cluster::polling::wait_for;
 use flotilla_types::Rng;
 use std::cell::RefCell;
 

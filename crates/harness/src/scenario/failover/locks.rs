@@ -2,12 +2,12 @@
 
 use super::{RETRY_DELAY, kill_and_restart, wait_for_progress};
 use crate::balancer::Balancer;
-use crate::cluster::Cluster;
 use crate::options::RunContext;
-use crate::progress::wait_for;
 use crate::redis_client::RedisClient;
 use crate::report::Report;
 use crate::workload::Failures;
+use flotilla_local_cluster::cluster::Cluster;
+use flotilla_local_cluster::polling::wait_for;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -5,9 +5,10 @@ pub mod job_queues;
 pub mod locks;
 pub mod pops;
 
-use crate::cluster::Cluster;
 use crate::options::Options;
-use crate::progress::{log, wait_for};
+use crate::progress::log;
+use flotilla_local_cluster::cluster::Cluster;
+use flotilla_local_cluster::polling::wait_for;
 use std::time::{Duration, Instant};
 
 /// The pause of a client after an error.

@@ -9,9 +9,7 @@
 use super::{RETRY_DELAY, kill_and_restart, wait_for_progress};
 use crate::balancer::Balancer;
 use crate::check::jobs::{JobCounts, Jobs};
-use crate::cluster::{Cluster, START_TIME_MAX};
 use crate::options::{Options, RunContext};
-use crate::progress::wait_for;
 use crate::redis_client::{RedisClient, last_text};
 use crate::report::Report;
 use crate::servers::Servers;
@@ -19,6 +17,8 @@ use crate::workload::Failures;
 use anyhow::{Context, bail, ensure};
 use flotilla_api::redis::Value;
 use flotilla_client::encode_command;
+use flotilla_local_cluster::cluster::{Cluster, START_TIME_MAX};
+use flotilla_local_cluster::polling::wait_for;
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;

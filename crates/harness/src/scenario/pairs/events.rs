@@ -2,14 +2,14 @@
 //! it has no effect.
 
 use super::site::{BALLAST_KEYS, BALLAST_VALUE_BYTES, NODES, Site};
-use crate::cluster::{Cluster, START_TIME_MAX, loopback_specs};
 use crate::programs;
-use crate::progress::wait_for;
 use crate::report::Report;
 use crate::workload::ballast;
 use crate::workload::witness::{Witness, counter_slot};
 use anyhow::{Context, bail, ensure};
 use flotilla_client::{Authorities, Connection, Method, Request};
+use flotilla_local_cluster::cluster::{Cluster, START_TIME_MAX, loopback_specs};
+use flotilla_local_cluster::polling::wait_for;
 use flotilla_node::protocol::status::{ClusterStatus, ShardStatus};
 use serde_json::Value;
 use std::fs;

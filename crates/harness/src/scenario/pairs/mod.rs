@@ -9,7 +9,6 @@ mod site;
 
 pub use events::Event;
 
-use crate::cluster::START_TIME_MAX;
 use crate::options::RunContext;
 use crate::progress::log;
 use crate::report::Report;
@@ -17,6 +16,7 @@ use crate::workload::ballast;
 use crate::workload::witness::Witness;
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
+use flotilla_local_cluster::cluster::START_TIME_MAX;
 use site::{BALLAST_KEYS, BALLAST_VALUE_BYTES, Site};
 
 /// Parses a pair such as `split+damage`.

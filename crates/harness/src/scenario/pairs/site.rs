@@ -1,18 +1,18 @@
 //! The cluster of one pair: five nodes that require credentials and use TLS with each other.
 
 use super::Event;
-use crate::cluster::{Cluster, START_TIME_MAX, flags, redis_specs};
 use crate::disks::LoopDisk;
 use crate::node_client::NodeClient;
-use crate::operator::Operator;
 use crate::options::RunContext;
-use crate::progress::wait_for;
 use crate::report::Report;
 use crate::workload::ballast;
 use crate::workload::witness::{Witness, create_user};
-use flotilla::local_cluster::NodeSpec;
 use flotilla_api::Token;
 use flotilla_client::Response;
+use flotilla_local_cluster::NodeSpec;
+use flotilla_local_cluster::cluster::{Cluster, START_TIME_MAX, flags, redis_specs};
+use flotilla_local_cluster::operator::Operator;
+use flotilla_local_cluster::polling::wait_for;
 use std::path::{Path, PathBuf};
 
 pub(super) const NODES: usize = 5;

@@ -10,12 +10,12 @@ mod queue;
 mod redis;
 
 use super::ballast;
-use crate::cluster::{Cluster, START_TIME_MAX, redis_specs};
-use crate::progress::wait_for;
 use anyhow::{Context, bail, ensure};
-use flotilla::local_cluster::{NodeSpec, spawn_bound};
 use flotilla_api::Token;
 use flotilla_client::{Authorities, Client, Endpoint, Method, Request, Response};
+use flotilla_local_cluster::cluster::{Cluster, START_TIME_MAX, redis_specs};
+use flotilla_local_cluster::polling::wait_for;
+use flotilla_local_cluster::{NodeSpec, spawn_bound};
 use flotilla_types::Key;
 use queue::Queue;
 use redis::Redis;
@@ -135,7 +135,7 @@ impl Witness {
         );
         self.round().await?;
         let spawn = |arguments: &[&str], token: Option<&Token>, output: Stdio| {
-            let mut command = crate::programs::flotilla_command(&self.binary);
+            let mut command = flotilla_local_cluster::flotilla_command(&self.binary);
             let urls: Vec<_> =
                 self.nodes.iter().map(|node| format!("https://{}", node.http)).collect();
             command

@@ -2,9 +2,9 @@
 
 use super::{RETRY_TIME_MAX, TIMEOUT, retry};
 use anyhow::{Context, ensure};
-use flotilla::local_cluster::NodeSpec;
 use flotilla_api::Token;
 use flotilla_client::{Authorities, Connection, Stream, encode_command};
+use flotilla_local_cluster::NodeSpec;
 use flotilla_types::Rng;
 use std::cell::RefCell;
 use std::net::SocketAddr;

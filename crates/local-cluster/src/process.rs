@@ -1,4 +1,4 @@
-//! Node processes on this machine, for `flotilla demo` and tests.
+//! Starts and stops the process of one node.
 //!
 //! The kernel kills a node when the thread that started it ends (`PR_SET_PDEATHSIG`). Each node has
 //! its own process group, so Ctrl-C on a terminal reaches only the parent, which then stops its
@@ -188,6 +188,13 @@ impl Drop for NodeProcess {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+/// Without `FLOTILLA_BINARY`, which the program would report as unknown.
+pub fn flotilla_command(binary: &Path) -> Command {
+    let mut command = Command::new(binary);
+    command.env_remove("FLOTILLA_BINARY");
+    command
 }
 
 /// Starts a process in its own process group. The kernel kills it when the calling thread ends.

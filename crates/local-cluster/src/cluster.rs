@@ -1,9 +1,8 @@
 //! A cluster of node processes.
 
 use crate::operator::{Operator, shard_of};
-use crate::programs::flotilla_command;
+use crate::{NodeProcess, NodeSpec, flotilla_command, free_addresses, wait_ready, wait_settled};
 use anyhow::{Context, ensure};
-use flotilla::local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready, wait_settled};
 use flotilla_api::Token;
 use flotilla_client::{Client, Endpoint, Method, Request};
 use flotilla_node::protocol::status::ClusterStatus;

@@ -1,10 +1,9 @@
 //! Requests of an operator to a cluster with faults: they are repeated at other nodes, and wait for
 //! their effect.
 
-use crate::node_client::NodeClient;
 use anyhow::{Context, bail};
 use flotilla_api::Token;
-use flotilla_client::Response;
+use flotilla_client::{NodeClient, Response};
 use flotilla_node::protocol::status::{ClusterStatus, NodeStatus, ShardStatus};
 use flotilla_types::Slot;
 use std::net::SocketAddr;
