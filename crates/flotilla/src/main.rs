@@ -8,8 +8,9 @@ mod commands;
 mod usage;
 
 use clap::{FromArgMatches, Parser};
-use commands::{Command, CommandError};
-use flotilla::output::warn;
+use commands::Command;
+use flotilla_bulk::CommandError;
+use flotilla_bulk::output::warn;
 use std::process::ExitCode;
 
 /// A distributed key-value store that keeps serving while nodes fail.

@@ -3,9 +3,9 @@
 use clap::builder::StyledStr;
 use clap::error::{ContextValue, ErrorKind};
 use clap::{Arg, Command, CommandFactory};
-use flotilla::output::escape_lines;
 use flotilla_api::printable;
 use flotilla_api::secret::{self, Secret};
+use flotilla_bulk::output::escape_lines;
 use std::io::Write;
 
 /// The command line. Its help shows the value of a variable only if that is safe.

@@ -2,7 +2,7 @@
 
 use crate::node_client::NodeClient;
 use anyhow::{Context, ensure};
-use flotilla::process_cpu::{processor_time_between, processor_times};
+use flotilla_bulk::process_cpu::{processor_time_between, processor_times};
 use flotilla_client::{Connection, encode_command};
 use flotilla_local_cluster::cluster::START_TIME_MAX;
 use flotilla_local_cluster::polling::wait_for;

@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "real processes and files")]
 
 use clap::Parser;
-use flotilla::load::Transport;
+use flotilla_bulk::load::Transport;
 use flotilla_harness::options::Options;
 use flotilla_harness::scenario::compare_etcd::grpc::EtcdGrpc;
 use flotilla_harness::scenario::compare_etcd::{Api, Store};

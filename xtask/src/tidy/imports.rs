@@ -28,7 +28,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
             "api",
             "client",
             "server",
-            "flotilla",
+            "bulk",
             "lua",
             "commands",
             "executor",
@@ -37,6 +37,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("sim", &["types", "storage", "node", "feed", "consensus", "api", "commands", "executor"]),
     ("allocator", &["types"]),
     ("local-cluster", &["types", "api", "client", "node"]),
+    ("bulk", &["types", "api", "client", "commands", "node", "feed", "server", "storage"]),
     (
         "flotilla",
         &[
@@ -50,21 +51,12 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
             "commands",
             "allocator",
             "local-cluster",
+            "bulk",
         ],
     ),
     (
         "harness",
-        &[
-            "types",
-            "api",
-            "client",
-            "node",
-            "server",
-            "flotilla",
-            "sim",
-            "commands",
-            "local-cluster",
-        ],
+        &["types", "api", "client", "node", "server", "bulk", "sim", "commands", "local-cluster"],
     ),
 ];
 

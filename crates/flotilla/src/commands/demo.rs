@@ -9,9 +9,9 @@ mod chaos;
 use super::{CommandError, print_line};
 use anyhow::{Context, anyhow};
 use clap::Args;
-use flotilla::output::warn;
 use flotilla_api::http::parse_duration;
 use flotilla_api::printable;
+use flotilla_bulk::output::warn;
 use flotilla_client::Client;
 use flotilla_local_cluster::{
     NodeProcess, NodeSpec, StartError, free_addresses, wait_ready, wait_settled,

@@ -1,46 +1,25 @@
-//! The commands. Each has its own file.
+//! The commands. Each has its own file: here, or in `flotilla_bulk` if it loops over data.
 
-mod backup;
-mod bench;
-mod check;
 mod cluster;
 mod del;
 mod demo;
 mod doctor;
 mod environment;
-mod export;
-mod failover;
-mod gaps;
-mod get;
 mod help;
-mod import;
 mod incr;
 mod lock;
 mod put;
-mod restore;
-mod resume;
-mod scan;
 mod serve;
-mod txn;
 mod user;
-mod watch;
 
-use anyhow::Context;
-use clap::{ArgMatches, Args, Subcommand};
-use flotilla::output::{escape_lines, warn};
-use flotilla_api::http::{encode_key, parse_database, parse_duration};
-use flotilla_api::{ErrorCode, Token};
-use flotilla_client::{Authorities, Client, ClientError, Endpoint, Request, Response, key_files};
-use flotilla_node::protocol::status::ClusterStatus;
-use flotilla_server::{LocalNode, Settings};
-use flotilla_types::{ClusterId, KEY_BYTES_MAX, Space};
-use serde::Deserialize;
-use std::ffi::OsStr;
-use std::io::{ErrorKind, Write};
-use std::net::SocketAddr;
-use std::os::unix::ffi::OsStrExt;
+use clap::{ArgMatches, Subcommand};
+use flotilla_bulk::commands::{
+    backup, bench, check, export, get, import, restore, scan, txn, watch,
+};
+use flotilla_bulk::output::{print, print_json, print_line, print_text, warn};
+use flotilla_bulk::{CommandError, Database, Target, key_path};
+use flotilla_server::Settings;
 use std::process::ExitCode;
-use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -131,54 +110,6 @@ If the import of a file is interrupted, the same command continues.")]
     Completions(help::CompletionsArgs),
 }
 
-#[derive(Debug)]
-pub(crate) enum CommandError {
-    /// Exit code 2.
-    Usage(String),
-    Failed(anyhow::Error),
-}
-
-/// The cluster of a client command.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct Target {
-    /// URLs of one or more nodes. If one does not respond, the next one is tried [default: the node
-    /// on this machine, or http://127.0.0.1:7070].
-    #[arg(
-        long,
-        alias = "endpoints",
-        value_name = "URL,URL",
-        value_delimiter = ',',
-        env = "FLOTILLA_ENDPOINT"
-    )]
-    endpoint: Vec<Endpoint>,
-    /// How long to wait for the cluster, over all endpoints.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "5s")]
-    pub(crate) timeout: Duration,
-    /// Token of a user, if the cluster requires credentials. Prefer the variable: other users of
-    /// this machine can see flags.
-    #[arg(long, value_name = "TOKEN", env = "FLOTILLA_TOKEN", hide_env_values = true)]
-    #[arg(value_parser = Token::unchecked)]
-    pub(crate) token: Option<Token>,
-    /// Certificate authority of the cluster, for https://HOST:PORT. Every node has the file at
-    /// /ca.pem.
-    #[arg(long, value_name = "FILE", env = "FLOTILLA_CA", value_parser = read_authorities)]
-    ca: Option<Authorities>,
-}
-
-/// The database of a command for keys.
-#[derive(Args, Clone, Copy, Debug)]
-pub(crate) struct Database {
-    /// The database, from 0 to 15.
-    #[arg(long, value_name = "NUMBER", value_parser = parse_database, default_value = "0")]
-    db: Space,
-}
-
-impl Database {
-    pub(crate) fn space(self) -> Space {
-        self.db
-    }
-}
-
 impl Command {
     pub(crate) fn run(self, matches: &ArgMatches) -> Result<ExitCode, CommandError> {
         if !matches!(self, Command::Serve(_)) {
@@ -214,130 +145,7 @@ impl Command {
     }
 }
 
-impl CommandError {
-    pub(crate) fn exit_code(&self) -> ExitCode {
-        let CommandError::Failed(error) = self else { return ExitCode::from(2) };
-        let problem = match error.downcast_ref() {
-            Some(ClientError::Refused(response)) => response.problem(),
-            _ => None,
-        };
-        let code = problem
-            .and_then(|problem| ErrorCode::ALL.iter().find(|code| code.as_str() == problem.code));
-        code.map_or(ExitCode::FAILURE, |code| ExitCode::from(code.exit_code()))
-    }
-}
-
-impl<E: Into<anyhow::Error>> From<E> for CommandError {
-    fn from(error: E) -> CommandError {
-        CommandError::Failed(error.into())
-    }
-}
-
-impl Target {
-    /// The nodes, each with the token that it gets.
-    pub(crate) fn endpoints(&self) -> Vec<Endpoint> {
-        let local = LocalNode::all();
-        let given = match (&*self.endpoint, &*local) {
-            ([], [node]) => node.url.parse().into_iter().collect(),
-            ([], _) => vec![Endpoint::from(SocketAddr::from(([127, 0, 0, 1], 7070)))],
-            (given, _) => given.to_vec(),
-        };
-        let token_of = |endpoint: &Endpoint| {
-            local.iter().find(|node| node.is_at(endpoint.authority()))?.token()
-        };
-        let with_token = |endpoint: Endpoint| {
-            let token = self
-                .token
-                .clone()
-                .filter(|token| !token.as_str().is_empty())
-                .or_else(|| token_of(&endpoint));
-            endpoint.with_token(token)
-        };
-        given.into_iter().map(with_token).collect()
-    }
-
-    /// The first endpoint that is a node on this machine.
-    fn local_node(&self) -> Option<LocalNode> {
-        let endpoints = self.endpoints();
-        LocalNode::all()
-            .into_iter()
-            .find(|node| endpoints.iter().any(|endpoint| node.is_at(endpoint.authority())))
-    }
-
-    /// For `https` endpoints.
-    pub(crate) fn authorities(&self) -> Option<Authorities> {
-        self.ca.clone().or_else(|| {
-            let pem = self.local_node()?.authorities?;
-            Authorities::from_pem(pem.as_bytes()).ok().map(Authorities::with_cluster_name)
-        })
-    }
-
-    pub(crate) fn client(&self) -> Client {
-        Client::new(self.endpoints(), self.timeout).with_authorities(self.authorities())
-    }
-
-    /// # Errors
-    /// If no endpoint responds, or the response is an error.
-    pub(crate) async fn send(&self, request: &Request) -> Result<Response, ClientError> {
-        self.client().send(request).await?.into_success()
-    }
-
-    pub(crate) async fn cluster_status(&self) -> anyhow::Result<ClusterStatus> {
-        let body = self.client().get("/v1/cluster").await?;
-        ClusterStatus::from_json(&body).context("invalid response")
-    }
-
-    /// Reads no other field of the status, so it works with every release.
-    pub(crate) async fn cluster_id(&self) -> anyhow::Result<ClusterId> {
-        #[derive(Deserialize)]
-        struct Status {
-            cluster_id: ClusterId,
-        }
-        let body = self.client().get("/v1/cluster").await?;
-        let status: Status = serde_json::from_slice(&body).context("invalid response")?;
-        Ok(status.cluster_id)
-    }
-}
-
-fn read_authorities(file: &str) -> Result<Authorities, String> {
-    Authorities::from_pem(&key_files::read("--ca", file.as_ref())?)
-}
-
-/// The path of a key below `route`.
-pub(crate) fn key_path(route: &str, key: &OsStr) -> Result<String, CommandError> {
-    if key.is_empty() || key.len() > KEY_BYTES_MAX {
-        return Err(CommandError::Usage(format!(
-            "invalid key of {} bytes: expected 1 to {KEY_BYTES_MAX} bytes",
-            key.len()
-        )));
-    }
-    Ok(format!("{route}/{}", encode_key(key.as_bytes())))
-}
-
 fn block_on<F: Future<Output = Result<ExitCode, CommandError>>>(future: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     tokio::task::LocalSet::new().block_on(&runtime, future)
-}
-
-/// Writes data unchanged. Standard output may be closed, as in `flotilla scan | head`.
-pub(crate) fn print(bytes: &[u8]) -> Result<(), CommandError> {
-    let mut stdout = std::io::stdout().lock();
-    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
-        _ => Ok(()),
-    }
-}
-
-/// Prints text for people, with control characters escaped.
-pub(crate) fn print_text(text: &str) -> Result<(), CommandError> {
-    print(escape_lines(text).as_bytes())
-}
-
-pub(crate) fn print_line(line: &str) -> Result<(), CommandError> {
-    print_text(&format!("{line}\n"))
-}
-
-/// Prints the body of a response as one line.
-pub(crate) fn print_json(body: &[u8]) -> Result<(), CommandError> {
-    print(&[body.trim_ascii_end(), b"\n"].concat())
 }

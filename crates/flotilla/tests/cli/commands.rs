@@ -1,7 +1,7 @@
 //! The client commands on a demo cluster.
 
 use super::{binary, block_on, flotilla, run, wait_for};
-use flotilla::process_cpu::{listening_processes, processor_times};
+use flotilla_bulk::process_cpu::{listening_processes, processor_times};
 use flotilla_client::{Client, Method, Request};
 use flotilla_local_cluster::spawn_bound;
 use serde_json::{Value, json};

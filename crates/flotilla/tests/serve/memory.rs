@@ -1,7 +1,7 @@
 //! A node with the smallest memory budget.
 
 use super::{binary, exit_code, spec, start, start_ready};
-use flotilla::load::LoadReport;
+use flotilla_bulk::load::LoadReport;
 use flotilla_local_cluster::{NodeSpec, free_addresses};
 use flotilla_server::host::process::size_of;
 use std::path::Path;

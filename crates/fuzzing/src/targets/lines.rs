@@ -1,9 +1,9 @@
 //! The lines of an export, and the files that `flotilla import` reads.
 
-use flotilla::input::{InputOptions, Records};
-use flotilla::item::Item;
 use flotilla_api::http::write_item;
 use flotilla_api::text::BinaryFormat;
+use flotilla_bulk::input::{InputOptions, Records};
+use flotilla_bulk::item::Item;
 use flotilla_types::{Key, Version};
 use std::io::Cursor;
 

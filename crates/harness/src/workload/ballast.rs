@@ -3,8 +3,8 @@
 use crate::check::values::{Expected, ExpectedKeys};
 use crate::report::Report;
 use anyhow::{Context, ensure};
-use flotilla::import::{Deliveries, Import, ImportPlan, Put};
-use flotilla::scan::{Scan, ScanRequest};
+use flotilla_bulk::import::{Deliveries, Import, ImportPlan, Put};
+use flotilla_bulk::scan::{Scan, ScanRequest};
 use flotilla_local_cluster::cluster::Cluster;
 use std::time::{Duration, Instant};
 

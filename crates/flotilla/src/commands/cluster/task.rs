@@ -3,11 +3,11 @@
 //! A command repeats its request until the task is done, and shows the progress on a terminal. If
 //! the command is interrupted, the cluster continues the task.
 
-use crate::commands::resume::interruption;
 use crate::commands::{CommandError, Target, print_json, print_line, print_text};
 use anyhow::Context;
 use clap::Args;
-use flotilla::output::warn;
+use flotilla_bulk::output::warn;
+use flotilla_bulk::resume::interruption;
 use flotilla_client::{ClientError, Method, Request, Response};
 use flotilla_node::protocol::admin::{NodeTask, PlannedChange};
 use indicatif::{HumanBytes, HumanDuration, ProgressBar, ProgressDrawTarget, ProgressStyle};

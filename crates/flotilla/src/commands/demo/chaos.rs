@@ -1,13 +1,11 @@
 //! `flotilla demo --chaos`: kills and freezes nodes while clients write and read, then reads all
 //! keys and prints a verdict.
 
-mod clients;
-
 use super::Demo;
-use crate::commands::resume::interruption;
 use crate::commands::{CommandError, print_line};
 use anyhow::{Context, ensure};
-use clients::{Clients, Problem};
+use flotilla_bulk::chaos_clients::{Clients, Problem};
+use flotilla_bulk::resume::interruption;
 use flotilla_client::Client;
 use flotilla_local_cluster::{wait_ready, wait_settled};
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};

@@ -8,11 +8,11 @@
 //! The holder renews after a quarter of it, and gives up after three. The last quarter is left to
 //! stop the command.
 
-use crate::commands::failover::Failover;
 use crate::commands::{CommandError, Target, key_path};
 use anyhow::{Context, anyhow, bail};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use flotilla_bulk::failover::Failover;
 use flotilla_client::{ClientError, Method, Request, Response};
 use flotilla_types::Space;
 use serde_json::{Value, json};

@@ -9,7 +9,7 @@ use crate::report::Summary;
 use crate::workload::app::App;
 use crate::workload::ranking::add_members;
 use anyhow::{Context, ensure};
-use flotilla::process_cpu::{listening_processes, thread_times};
+use flotilla_bulk::process_cpu::{listening_processes, thread_times};
 use flotilla_local_cluster::cluster::Cluster;
 use flotilla_types::Rng;
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,8 +3,8 @@
 //! The keys of a damaged block are unknown, but a normal scan fails if it touches the block. So the
 //! readable keys divide the export into ranges, and bisection finds those that cannot be scanned.
 
-use flotilla::item::PermanentError;
-use flotilla::scan::{Scan, ScanRequest};
+use crate::item::PermanentError;
+use crate::scan::{Scan, ScanRequest};
 use flotilla_api::{ErrorCode, printable};
 use flotilla_client::{Client, ClientError};
 use std::collections::BTreeSet;

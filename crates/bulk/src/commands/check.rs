@@ -3,7 +3,8 @@
 //! It checks the marker file, the Raft log, the tables of the store, then the rows, and whether log
 //! and store match. It changes nothing, and no node can start in the meantime.
 
-use super::{CommandError, print_json, print_line};
+use crate::CommandError;
+use crate::output::{print_json, print_line};
 use anyhow::anyhow;
 use bytes::Bytes;
 use clap::Args;
@@ -49,7 +50,7 @@ enum Marker {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct CheckArgs {
+pub struct CheckArgs {
     /// The data directory of a stopped node.
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
@@ -77,7 +78,7 @@ struct Report {
 }
 
 impl CheckArgs {
-    pub(super) fn run(self) -> Result<ExitCode, CommandError> {
+    pub fn run(self) -> Result<ExitCode, CommandError> {
         let dir = &self.data_dir;
         if !dir.is_dir() {
             return Err(CommandError::Usage(format!("{} is not a directory", dir.display())));

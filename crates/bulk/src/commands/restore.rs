@@ -1,13 +1,14 @@
 //! `flotilla restore`: verifies a backup and sends it. The cluster remembers how far it has come.
 
 use super::backup::{describe, progress_bar, warn_if_ahead};
-use super::failover::Failover;
-use super::resume::interruption;
-use super::{CommandError, Target, print_line};
+use crate::failover::Failover;
+use crate::input::decompress;
+use crate::output::print_line;
+use crate::resume::interruption;
+use crate::{CommandError, Target};
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use clap::Args;
-use flotilla::input::decompress;
 use flotilla_api::http::parse_duration;
 use flotilla_client::{Client, ClientError, Method, Request};
 use flotilla_feed::{BlockReader, End};
@@ -25,7 +26,7 @@ const PIECE_BYTES: u64 = 256 << 10;
 const STALL_TIME_MAX: Duration = Duration::from_secs(70);
 
 #[derive(Args, Debug)]
-pub(crate) struct RestoreArgs {
+pub struct RestoreArgs {
     /// The file, or - for standard input.
     file: PathBuf,
     /// Only verify the backup. This needs no cluster.
@@ -49,7 +50,7 @@ struct Source {
 }
 
 impl RestoreArgs {
-    pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
+    pub async fn run(self) -> Result<ExitCode, CommandError> {
         if self.dry_run {
             let verified = self.open("verifying")?.verify()?;
             warn_if_ahead(&verified.0);

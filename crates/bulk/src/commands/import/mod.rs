@@ -6,13 +6,13 @@
 mod redis;
 mod state;
 
-use super::resume::{interruption, is_stream};
-use super::{CommandError, Target, print_line};
+use crate::import::{Deliveries, Import, ImportCount, ImportPlan, Kind, Put};
+use crate::input::{InputOptions, Record, Records, Source};
+use crate::output::{print_line, warn};
+use crate::resume::{interruption, is_stream};
+use crate::{CommandError, Target};
 use anyhow::{Context, anyhow};
 use clap::Args;
-use flotilla::import::{Deliveries, Import, ImportCount, ImportPlan, Kind, Put};
-use flotilla::input::{InputOptions, Record, Records, Source};
-use flotilla::output::warn;
 use flotilla_api::http::{parse_database, parse_duration};
 use flotilla_client::{Authorities, key_files};
 use flotilla_types::Space;
@@ -30,7 +30,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 const STEP_RECORDS: u64 = 256;
 
 #[derive(Args, Debug)]
-pub(crate) struct ImportArgs {
+pub struct ImportArgs {
     /// The file; standard input by default.
     file: Option<PathBuf>,
     /// Copy a running Redis: redis://HOST:PORT, or rediss:// for TLS. Add /3 for only database 3.
@@ -83,7 +83,7 @@ fn read_authorities(file: &str) -> Result<Authorities, String> {
 }
 
 impl ImportArgs {
-    pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
+    pub async fn run(self) -> Result<ExitCode, CommandError> {
         if let Some(url) = &self.from {
             redis::run(&self, url).await?;
             return Ok(ExitCode::SUCCESS);

@@ -2,10 +2,10 @@
 //!
 //! Bytes that are not printable are escaped. A terminal shows only the start of a long value.
 
-use super::{CommandError, Database, Target};
+use crate::item::{Item, Summary};
+use crate::scan::{Scan, ScanRequest};
+use crate::{CommandError, Database, Target};
 use clap::Args;
-use flotilla::item::{Item, Summary};
-use flotilla::scan::{Scan, ScanRequest};
 use flotilla_api::printable::escape;
 use std::ffi::OsString;
 use std::io::{BufWriter, ErrorKind, IsTerminal, Write};
@@ -16,7 +16,7 @@ use std::process::ExitCode;
 const VALUE_CHARS_MAX: usize = 100;
 
 #[derive(Args, Debug)]
-pub(crate) struct ScanArgs {
+pub struct ScanArgs {
     #[command(flatten)]
     range: RangeArgs,
     /// Print at most this many keys.
@@ -64,7 +64,7 @@ impl RangeArgs {
 }
 
 impl ScanArgs {
-    pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
+    pub async fn run(self) -> Result<ExitCode, CommandError> {
         let ScanArgs { range, limit, reverse, keys_only, json, database, target } = self;
         let space = database.space();
         let request = ScanRequest { space, limit, reverse, keys_only, ..range.request() };

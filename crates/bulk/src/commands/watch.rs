@@ -1,11 +1,12 @@
 //! `flotilla watch`: prints one line for each event, and resumes after failures.
 
-use super::failover::{Failover, SILENCE_MAX};
-use super::{CommandError, Database, Target, scan};
+use super::scan;
+use crate::failover::{Failover, SILENCE_MAX};
+use crate::item::Item;
+use crate::output::warn;
+use crate::{CommandError, Database, Target};
 use anyhow::Context;
 use clap::Args;
-use flotilla::item::Item;
-use flotilla::output::warn;
 use flotilla_api::http::encode_segment;
 use flotilla_api::printable::escape_controls;
 use flotilla_client::{Method, Request};
@@ -17,7 +18,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 #[derive(Args, Debug)]
-pub(crate) struct WatchArgs {
+pub struct WatchArgs {
     /// Only this key.
     #[arg(conflicts_with = "prefix")]
     key: Option<OsString>,
@@ -43,7 +44,7 @@ pub(crate) struct WatchArgs {
 }
 
 impl WatchArgs {
-    pub(super) async fn run(mut self) -> Result<ExitCode, CommandError> {
+    pub async fn run(mut self) -> Result<ExitCode, CommandError> {
         let mut nodes = Failover::new(&self.target, SILENCE_MAX, Duration::MAX).await?;
         loop {
             match self.follow(&mut nodes).await {

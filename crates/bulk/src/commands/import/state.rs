@@ -3,10 +3,10 @@
 //! It counts records instead of bytes, so it works for every format, encoding and compression. Its
 //! checksum covers the records as they were read, so it also detects a change of flags.
 
-use crate::commands::resume::{load, remove, save, with_suffix};
+use crate::input::{Record, Records};
+use crate::output::warn;
+use crate::resume::{load, remove, save, with_suffix};
 use anyhow::bail;
-use flotilla::input::{Record, Records};
-use flotilla::output::warn;
 use flotilla_types::ClusterId;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -168,7 +168,7 @@ fn sample_before(path: &Path, offset: u64) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla::input::InputOptions;
+    use crate::input::InputOptions;
 
     const LINES: &str = "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"value\":\"2\"}\n";
     /// Both have acknowledged the first of these lines.

@@ -1,9 +1,10 @@
 //! `flotilla txn`: runs a transaction and prints its results as JSON.
 
-use super::{CommandError, Database, Target, print};
+use crate::input::{decompress, json_syntax};
+use crate::output::print;
+use crate::{CommandError, Database, Target};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
-use flotilla::input::{decompress, json_syntax};
 use flotilla_api::text;
 use flotilla_client::{Method, Request};
 use flotilla_types::ByteSize;
@@ -15,7 +16,7 @@ use std::process::ExitCode;
 const INPUT_MAX: ByteSize = ByteSize(512 << 20);
 
 #[derive(Args, Debug)]
-pub(crate) struct TxnArgs {
+pub struct TxnArgs {
     /// Conditions in "if", operations in "then" and "else" [default: standard input].
     json: Option<String>,
     /// Within 15 minutes, a transaction with this key takes effect once, however often it is sent.
@@ -28,7 +29,7 @@ pub(crate) struct TxnArgs {
 }
 
 impl TxnArgs {
-    pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
+    pub async fn run(self) -> Result<ExitCode, CommandError> {
         let json = match self.json {
             Some(file) if Path::new(&file).is_file() => {
                 return Err(CommandError::Usage(format!(

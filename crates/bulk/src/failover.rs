@@ -1,17 +1,17 @@
 //! Moves a long command to the next node after a failure.
 
-use super::Target;
+use crate::Target;
+use crate::output::warn;
 use anyhow::bail;
-use flotilla::output::warn;
 use flotilla_client::{Client, ClientError, Endpoint};
 use flotilla_node::protocol::status::ClusterStatus;
 use std::time::{Duration, Instant};
 
 /// Watches and backups send something more often.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(7);
+pub const SILENCE_MAX: Duration = Duration::from_secs(7);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-pub(super) struct Failover {
+pub struct Failover {
     /// The first one is in use.
     clients: Vec<Client>,
     retry_for: Duration,
@@ -20,7 +20,7 @@ pub(super) struct Failover {
 
 impl Failover {
     /// Uses the endpoints, then the other members.
-    pub(super) async fn new(
+    pub async fn new(
         target: &Target,
         timeout: Duration,
         retry_for: Duration,
@@ -49,16 +49,16 @@ impl Failover {
         })
     }
 
-    pub(super) fn client(&self) -> &Client {
+    pub fn client(&self) -> &Client {
         &self.clients[0]
     }
 
-    pub(super) fn note_progress(&mut self) {
+    pub fn note_progress(&mut self) {
         self.failing_since = None;
     }
 
     /// Changes the node, or returns the error if that cannot help.
-    pub(super) async fn handle(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
+    pub async fn handle(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
         match error.downcast_ref() {
             Some(ClientError::Refused(response)) if !matches!(response.status, 408 | 502..=504) => {
                 return Err(error);
@@ -77,7 +77,7 @@ impl Failover {
         Ok(())
     }
 
-    pub(super) async fn change_node(&mut self) {
+    pub async fn change_node(&mut self) {
         self.clients.rotate_left(1);
         tokio::time::sleep(RETRY_PAUSE).await;
     }

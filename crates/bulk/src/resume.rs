@@ -11,20 +11,20 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 
 /// Appends `suffix` to the file name.
-pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name: OsString = path.as_os_str().to_owned();
     name.push(suffix);
     PathBuf::from(name)
 }
 
 /// Whether the path is a pipe, a device or an open descriptor, which has no place for a state file.
-pub(super) fn is_stream(path: &Path) -> bool {
+pub(crate) fn is_stream(path: &Path) -> bool {
     let descriptors = ["/dev/stdin", "/dev/stdout", "/dev/fd", "/proc/self/fd"];
     descriptors.iter().any(|name| path.starts_with(name)) || (path.exists() && !path.is_file())
 }
 
 /// `None` if the file does not exist.
-pub(super) fn load<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> {
+pub(crate) fn load<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> {
     let bytes = match std::fs::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         bytes => bytes.with_context(|| format!("cannot read {}", path.display()))?,
@@ -36,7 +36,7 @@ pub(super) fn load<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>
 }
 
 /// Replaces the file atomically.
-pub(super) fn save<T: Serialize>(path: &Path, state: &T) -> anyhow::Result<()> {
+pub(crate) fn save<T: Serialize>(path: &Path, state: &T) -> anyhow::Result<()> {
     let new = with_suffix(path, ".new");
     let write = || {
         std::fs::write(&new, serde_json::to_vec(state)?)?;
@@ -46,7 +46,7 @@ pub(super) fn save<T: Serialize>(path: &Path, state: &T) -> anyhow::Result<()> {
     write().with_context(|| format!("cannot write {}", path.display()))
 }
 
-pub(super) fn remove(path: &Path) -> anyhow::Result<()> {
+pub(crate) fn remove(path: &Path) -> anyhow::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(error).with_context(|| format!("cannot delete {}", path.display()))
@@ -56,7 +56,7 @@ pub(super) fn remove(path: &Path) -> anyhow::Result<()> {
 }
 
 /// Notifies at the first Ctrl-C or SIGTERM. The second one ends the process.
-pub(super) fn interruption() -> anyhow::Result<Rc<Notify>> {
+pub fn interruption() -> anyhow::Result<Rc<Notify>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let notify = Rc::new(Notify::new());

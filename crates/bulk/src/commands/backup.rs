@@ -1,14 +1,14 @@
 //! `flotilla backup`: writes only verified blocks, so that another node can continue after the last
 //! one.
 
-use super::failover::{Failover, SILENCE_MAX};
-use super::resume::interruption;
-use super::{CommandError, Target, print_line};
+use crate::failover::{Failover, SILENCE_MAX};
+use crate::output::{print_line, warn};
+use crate::resume::interruption;
+use crate::{CommandError, Target};
 use anyhow::{Context, anyhow};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use clap::Args;
-use flotilla::output::warn;
 use flotilla_api::http::{parse_duration, parse_move_rate};
 use flotilla_client::{ClientError, Method, Request};
 use flotilla_feed::{BlockReader, End, Sequel};
@@ -31,7 +31,7 @@ const PARTIAL_PREFIX: &str = "flotilla-";
 const PARTIAL_SUFFIX: &str = ".partial";
 
 #[derive(Args, Debug)]
-pub(crate) struct BackupArgs {
+pub struct BackupArgs {
     /// The file, or - for standard output. It gets its name only when it is complete.
     file: PathBuf,
     /// Limit the speed. Must be above the cluster's write rate.
@@ -85,7 +85,7 @@ pub(super) fn describe(what: &str, (end, bytes): &(End, u64), json: bool) -> Str
 }
 
 /// How far a restore point is in the future, by the clock of this machine.
-pub(super) fn time_ahead(point_ms: u64) -> Option<HumanDuration> {
+pub fn time_ahead(point_ms: u64) -> Option<HumanDuration> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let ahead = Duration::from_millis(point_ms).saturating_sub(now);
     (ahead > CLOCK_DIFFERENCE_MAX).then_some(HumanDuration(ahead))
@@ -132,7 +132,7 @@ async fn record(nodes: &mut Failover, end: &End) -> anyhow::Result<()> {
 }
 
 impl BackupArgs {
-    pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
+    pub async fn run(self) -> Result<ExitCode, CommandError> {
         let context = || format!("cannot write {}", self.file.display());
         let is_stdout = self.file == Path::new("-");
         if is_stdout && stdout().is_terminal() {

@@ -5,23 +5,24 @@
 //! The same command continues after the last complete key.
 
 mod collection;
+mod gaps;
 mod page_file;
 mod rows;
 
-use super::gaps::{GapSearch, damage_of};
-use super::resume::{interruption, is_stream, load, remove, save, with_suffix};
 use super::scan::RangeArgs;
-use super::{CommandError, Target};
+use crate::import::describe_key;
+use crate::item::Item;
+use crate::output::warn;
+use crate::resume::{interruption, is_stream, load, remove, save, with_suffix};
+use crate::scan::{Scan, ScanRequest};
+use crate::{CommandError, Target};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
-use flotilla::import::describe_key;
-use flotilla::item::Item;
-use flotilla::output::warn;
-use flotilla::scan::{Scan, ScanRequest};
 use flotilla_api::ErrorCode;
 use flotilla_api::http::parse_database;
 use flotilla_client::{Client, ClientError};
 use flotilla_types::{ClusterId, Key, Space};
+use gaps::{GapSearch, damage_of};
 use indicatif::{HumanBytes, HumanCount, ProgressBar};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -38,7 +39,7 @@ const BUFFER_BYTES: usize = 1 << 20;
 const SPOOL_ERROR: &str = "cannot write a temporary file: set TMPDIR to a directory with space";
 
 #[derive(Args, Debug)]
-pub(crate) struct ExportArgs {
+pub struct ExportArgs {
     /// The file; standard output by default.
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -81,7 +82,7 @@ struct Progress {
 }
 
 impl ExportArgs {
-    pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
+    pub async fn run(self) -> Result<ExitCode, CommandError> {
         let ExportArgs { file, range, db, skip_damaged, target } = self;
         let request = ScanRequest { skips_damaged: skip_damaged, ..range.request() };
         let spaces = Space::databases().filter(|space| db.is_none_or(|db| db == *space));

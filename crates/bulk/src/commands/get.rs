@@ -1,10 +1,10 @@
 //! `flotilla get`: prints the bytes of a value, or the items of a collection.
 
-use super::{CommandError, Database, Target, key_path, print};
+use crate::collection::{KeyReader, Page, item_of, type_of};
+use crate::output::{print, warn};
+use crate::{CommandError, Database, Target, key_path};
 use anyhow::anyhow;
 use clap::Args;
-use flotilla::collection::{KeyReader, Page, item_of, type_of};
-use flotilla::output::warn;
 use flotilla_api::ErrorCode;
 use flotilla_api::http::{
     Item, TIMEOUT_MAX, WAIT_MAX, parse_duration, write_item, write_item_with,
@@ -19,7 +19,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 #[derive(Args, Debug)]
-pub(crate) struct GetArgs {
+pub struct GetArgs {
     /// The key.
     key: OsString,
     /// Read from any replica, which may be behind.
@@ -49,7 +49,7 @@ fn parse_wait(text: &str) -> Result<Duration, String> {
 }
 
 impl GetArgs {
-    pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
+    pub async fn run(self) -> Result<ExitCode, CommandError> {
         let query = match self.wait {
             Some(wait) => format!(
                 "?wait={}ms&timeout={}ms",

@@ -1,4 +1,4 @@
-//! Clients that write and read, and check each value.
+//! The clients of `flotilla demo --chaos`. They write and read, and check each value.
 //!
 //! Each key has one writer, which writes 1, 2, 3 and so on, and reads each value back before it
 //! writes the next one. So a read must return at least the last value that was acknowledged when
@@ -22,7 +22,7 @@ const KEY_COUNT: usize = WRITERS * KEYS_PER_WRITER;
 const THINK_TIME: Duration = Duration::from_millis(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(super) struct Clients {
+pub struct Clients {
     addresses: Vec<SocketAddr>,
     /// Differs from the prefix of earlier runs with the same data.
     prefix: String,
@@ -44,7 +44,7 @@ struct Expected {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Problem {
+pub enum Problem {
     /// A read returned an older value than the acknowledged one.
     Lost,
     /// A read returned a value that was never written.
@@ -52,7 +52,7 @@ pub(super) enum Problem {
 }
 
 impl Clients {
-    pub(super) fn new(addresses: Vec<SocketAddr>) -> Clients {
+    pub fn new(addresses: Vec<SocketAddr>) -> Clients {
         Clients {
             addresses,
             prefix: format!(
@@ -67,7 +67,7 @@ impl Clients {
     }
 
     /// Must be called inside a `LocalSet`.
-    pub(super) fn start(self: &Rc<Self>) -> JoinSet<()> {
+    pub fn start(self: &Rc<Self>) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         for number in 0..WRITERS {
             tasks.spawn_local(self.clone().write_keys(number));
@@ -76,27 +76,27 @@ impl Clients {
         tasks
     }
 
-    pub(super) fn acknowledged(&self) -> u64 {
+    pub fn acknowledged(&self) -> u64 {
         self.acknowledged.get()
     }
 
-    pub(super) fn begin_fault(&self) {
+    pub fn begin_fault(&self) {
         self.gaps.borrow_mut().push(Duration::ZERO);
     }
 
     /// For each fault, the longest time in which a writer had no write acknowledged.
-    pub(super) fn gaps(&self) -> Vec<Duration> {
+    pub fn gaps(&self) -> Vec<Duration> {
         self.gaps.borrow().clone()
     }
 
     /// The number of keys with this problem.
-    pub(super) fn count(&self, problem: Problem) -> usize {
+    pub fn count(&self, problem: Problem) -> usize {
         self.problems.borrow().values().filter(|(found, _)| *found == problem).count()
     }
 
     /// # Errors
     /// If a key has a problem, or no write was acknowledged.
-    pub(super) fn result(&self) -> anyhow::Result<()> {
+    pub fn result(&self) -> anyhow::Result<()> {
         ensure!(self.acknowledged.get() > 0, "no write was acknowledged");
         self.problems
             .borrow()
@@ -109,7 +109,7 @@ impl Clients {
     ///
     /// # Errors
     /// If no node returns some keys in time.
-    pub(super) async fn read_back(&self, time_max: Duration) -> anyhow::Result<()> {
+    pub async fn read_back(&self, time_max: Duration) -> anyhow::Result<()> {
         let mut keys: Vec<usize> = self.keys.borrow().keys().copied().collect();
         let read_all = async {
             let mut node = self.connect(0);

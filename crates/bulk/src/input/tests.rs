@@ -272,10 +272,10 @@ fn size_of_a_record_is_limited() {
 fn damaged_compressed_input_is_never_misread() {
     let expected = ["city=Zürich", "user/1=Ada"];
     for file in [
-        &include_bytes!("../../tests/inputs/import.ndjson.gz")[..],
-        include_bytes!("../../tests/inputs/import.ndjson.zst"),
-        include_bytes!("../../tests/inputs/import.ndjson.bz2"),
-        include_bytes!("../../tests/inputs/import.ndjson.xz"),
+        &include_bytes!("../../../flotilla/tests/inputs/import.ndjson.gz")[..],
+        include_bytes!("../../../flotilla/tests/inputs/import.ndjson.zst"),
+        include_bytes!("../../../flotilla/tests/inputs/import.ndjson.bz2"),
+        include_bytes!("../../../flotilla/tests/inputs/import.ndjson.xz"),
     ] {
         assert_read(file, "", &expected);
         for missing in 1..30 {

@@ -1,8 +1,9 @@
 //! `flotilla bench`: generates load and prints throughput, latency and CPU time.
 
-use super::{CommandError, Target, print_line};
+use crate::load::{Distribution, LoadPlan, Protocol, ShardMap, preload, run};
+use crate::output::print_line;
+use crate::{CommandError, Target};
 use clap::{Args, ValueEnum};
-use flotilla::load::{Distribution, LoadPlan, Protocol, ShardMap, preload, run};
 use flotilla_api::http::parse_duration;
 use flotilla_client::{Resolver, dial};
 use flotilla_types::ByteSize;
@@ -13,7 +14,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 #[derive(Args, Debug)]
-pub(crate) struct BenchArgs {
+pub struct BenchArgs {
     /// The workload.
     #[arg(value_enum, default_value = "mixed")]
     workload: Workload,
@@ -83,7 +84,7 @@ enum Workload {
 }
 
 impl BenchArgs {
-    pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
+    pub async fn run(self) -> Result<ExitCode, CommandError> {
         if self.rate.is_some_and(|rate| !(rate > 0.0 && rate <= 1e7)) {
             return Err(CommandError::Usage(
                 "--rate must be above 0 and at most 10,000,000".to_owned(),

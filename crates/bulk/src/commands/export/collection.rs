@@ -6,10 +6,10 @@
 
 use super::rows::Rows;
 use super::{Progress, RETRY_FOR, SPOOL_ERROR, write_line};
+use crate::collection::{KeyReader, Page, item_of, type_of};
+use crate::import::describe_key;
+use crate::part::{Part, Splitter};
 use anyhow::Context;
-use flotilla::collection::{KeyReader, Page, item_of, type_of};
-use flotilla::import::describe_key;
-use flotilla::part::{Part, Splitter};
 use flotilla_api::http::{Item, write_item, write_item_with};
 use flotilla_client::Client;
 use flotilla_commands::collections::summarize;

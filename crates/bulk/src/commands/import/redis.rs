@@ -1,15 +1,15 @@
 //! `flotilla import --from`: copies a running Redis, and with `--follow` also its later changes.
 
 use super::{ImportArgs, progress_bar};
-use crate::commands::CommandError;
-use crate::commands::resume::interruption;
-use anyhow::{Context, anyhow, bail, ensure};
-use flotilla::import::{Import, ImportCount, describe_key};
-use flotilla::output::warn;
-use flotilla::redis_source::{
+use crate::CommandError;
+use crate::import::{Import, ImportCount, describe_key};
+use crate::output::warn;
+use crate::redis_source::{
     Address, BATCH_KEYS, Changes, Connection, Copier, KeyCount, Mode, Route,
 };
-use flotilla::scan::{Scan, ScanRequest};
+use crate::resume::interruption;
+use crate::scan::{Scan, ScanRequest};
+use anyhow::{Context, anyhow, bail, ensure};
 use flotilla_client::Authorities;
 use flotilla_types::Space;
 use indicatif::{HumanCount, ProgressBar, ProgressFinish};

@@ -1,0 +1,138 @@
+//! The cluster, database and key that a client command addresses.
+
+use crate::CommandError;
+use anyhow::Context;
+use clap::Args;
+use flotilla_api::Token;
+use flotilla_api::http::{encode_key, parse_database, parse_duration};
+use flotilla_client::{Authorities, Client, ClientError, Endpoint, Request, Response, key_files};
+use flotilla_node::protocol::status::ClusterStatus;
+use flotilla_server::LocalNode;
+use flotilla_types::{ClusterId, KEY_BYTES_MAX, Space};
+use serde::Deserialize;
+use std::ffi::OsStr;
+use std::net::SocketAddr;
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+
+/// The cluster of a client command.
+#[derive(Args, Clone, Debug)]
+pub struct Target {
+    /// URLs of one or more nodes. If one does not respond, the next one is tried [default: the node
+    /// on this machine, or http://127.0.0.1:7070].
+    #[arg(
+        long,
+        alias = "endpoints",
+        value_name = "URL,URL",
+        value_delimiter = ',',
+        env = "FLOTILLA_ENDPOINT"
+    )]
+    pub(crate) endpoint: Vec<Endpoint>,
+    /// How long to wait for the cluster, over all endpoints.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "5s")]
+    pub timeout: Duration,
+    /// Token of a user, if the cluster requires credentials. Prefer the variable: other users of
+    /// this machine can see flags.
+    #[arg(long, value_name = "TOKEN", env = "FLOTILLA_TOKEN", hide_env_values = true)]
+    #[arg(value_parser = Token::unchecked)]
+    pub token: Option<Token>,
+    /// Certificate authority of the cluster, for https://HOST:PORT. Every node has the file at
+    /// /ca.pem.
+    #[arg(long, value_name = "FILE", env = "FLOTILLA_CA", value_parser = read_authorities)]
+    pub(crate) ca: Option<Authorities>,
+}
+
+/// The database of a command for keys.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct Database {
+    /// The database, from 0 to 15.
+    #[arg(long, value_name = "NUMBER", value_parser = parse_database, default_value = "0")]
+    db: Space,
+}
+
+impl Database {
+    pub fn space(self) -> Space {
+        self.db
+    }
+}
+
+impl Target {
+    /// The nodes, each with the token that it gets.
+    pub fn endpoints(&self) -> Vec<Endpoint> {
+        let local = LocalNode::all();
+        let given = match (&*self.endpoint, &*local) {
+            ([], [node]) => node.url.parse().into_iter().collect(),
+            ([], _) => vec![Endpoint::from(SocketAddr::from(([127, 0, 0, 1], 7070)))],
+            (given, _) => given.to_vec(),
+        };
+        let token_of = |endpoint: &Endpoint| {
+            local.iter().find(|node| node.is_at(endpoint.authority()))?.token()
+        };
+        let with_token = |endpoint: Endpoint| {
+            let token = self
+                .token
+                .clone()
+                .filter(|token| !token.as_str().is_empty())
+                .or_else(|| token_of(&endpoint));
+            endpoint.with_token(token)
+        };
+        given.into_iter().map(with_token).collect()
+    }
+
+    /// The first endpoint that is a node on this machine.
+    pub fn local_node(&self) -> Option<LocalNode> {
+        let endpoints = self.endpoints();
+        LocalNode::all()
+            .into_iter()
+            .find(|node| endpoints.iter().any(|endpoint| node.is_at(endpoint.authority())))
+    }
+
+    /// For `https` endpoints.
+    pub fn authorities(&self) -> Option<Authorities> {
+        self.ca.clone().or_else(|| {
+            let pem = self.local_node()?.authorities?;
+            Authorities::from_pem(pem.as_bytes()).ok().map(Authorities::with_cluster_name)
+        })
+    }
+
+    pub fn client(&self) -> Client {
+        Client::new(self.endpoints(), self.timeout).with_authorities(self.authorities())
+    }
+
+    /// # Errors
+    /// If no endpoint responds, or the response is an error.
+    pub async fn send(&self, request: &Request) -> Result<Response, ClientError> {
+        self.client().send(request).await?.into_success()
+    }
+
+    pub async fn cluster_status(&self) -> anyhow::Result<ClusterStatus> {
+        let body = self.client().get("/v1/cluster").await?;
+        ClusterStatus::from_json(&body).context("invalid response")
+    }
+
+    /// Reads no other field of the status, so it works with every release.
+    pub async fn cluster_id(&self) -> anyhow::Result<ClusterId> {
+        #[derive(Deserialize)]
+        struct Status {
+            cluster_id: ClusterId,
+        }
+        let body = self.client().get("/v1/cluster").await?;
+        let status: Status = serde_json::from_slice(&body).context("invalid response")?;
+        Ok(status.cluster_id)
+    }
+}
+
+fn read_authorities(file: &str) -> Result<Authorities, String> {
+    Authorities::from_pem(&key_files::read("--ca", file.as_ref())?)
+}
+
+/// The path of a key below `route`.
+pub fn key_path(route: &str, key: &OsStr) -> Result<String, CommandError> {
+    if key.is_empty() || key.len() > KEY_BYTES_MAX {
+        return Err(CommandError::Usage(format!(
+            "invalid key of {} bytes: expected 1 to {KEY_BYTES_MAX} bytes",
+            key.len()
+        )));
+    }
+    Ok(format!("{route}/{}", encode_key(key.as_bytes())))
+}
