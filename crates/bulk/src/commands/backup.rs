@@ -1,6 +1,7 @@
 //! `flotilla backup`: writes only verified blocks, so that another node can continue after the last
 //! one.
 
+use super::block_on;
 use crate::failover::{Failover, SILENCE_MAX};
 use crate::output::{print_line, warn};
 use crate::resume::interruption;
@@ -132,7 +133,11 @@ async fn record(nodes: &mut Failover, end: &End) -> anyhow::Result<()> {
 }
 
 impl BackupArgs {
-    pub async fn run(self) -> Result<ExitCode, CommandError> {
+    pub fn run(self) -> Result<ExitCode, CommandError> {
+        block_on(Box::pin(self.execute()))
+    }
+
+    async fn execute(self) -> Result<ExitCode, CommandError> {
         let context = || format!("cannot write {}", self.file.display());
         let is_stdout = self.file == Path::new("-");
         if is_stdout && stdout().is_terminal() {

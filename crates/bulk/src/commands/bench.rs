@@ -1,5 +1,6 @@
 //! `flotilla bench`: generates load and prints throughput, latency and CPU time.
 
+use super::block_on;
 use crate::load::{Distribution, LoadPlan, Protocol, ShardMap, preload, run};
 use crate::output::print_line;
 use crate::{CommandError, Target};
@@ -84,7 +85,11 @@ enum Workload {
 }
 
 impl BenchArgs {
-    pub async fn run(self) -> Result<ExitCode, CommandError> {
+    pub fn run(self) -> Result<ExitCode, CommandError> {
+        block_on(Box::pin(self.execute()))
+    }
+
+    async fn execute(self) -> Result<ExitCode, CommandError> {
         if self.rate.is_some_and(|rate| !(rate > 0.0 && rate <= 1e7)) {
             return Err(CommandError::Usage(
                 "--rate must be above 0 and at most 10,000,000".to_owned(),

@@ -1,5 +1,6 @@
 //! `flotilla get`: prints the bytes of a value, or the items of a collection.
 
+use super::block_on;
 use crate::collection::{KeyReader, Page, item_of, type_of};
 use crate::output::{print, warn};
 use crate::{CommandError, Database, Target, key_path};
@@ -49,7 +50,11 @@ fn parse_wait(text: &str) -> Result<Duration, String> {
 }
 
 impl GetArgs {
-    pub async fn run(self) -> Result<ExitCode, CommandError> {
+    pub fn run(self) -> Result<ExitCode, CommandError> {
+        block_on(Box::pin(self.execute()))
+    }
+
+    async fn execute(self) -> Result<ExitCode, CommandError> {
         let query = match self.wait {
             Some(wait) => format!(
                 "?wait={}ms&timeout={}ms",

@@ -1,6 +1,7 @@
 //! `flotilla restore`: verifies a backup and sends it. The cluster remembers how far it has come.
 
 use super::backup::{describe, progress_bar, warn_if_ahead};
+use super::block_on;
 use crate::failover::Failover;
 use crate::input::decompress;
 use crate::output::print_line;
@@ -50,7 +51,11 @@ struct Source {
 }
 
 impl RestoreArgs {
-    pub async fn run(self) -> Result<ExitCode, CommandError> {
+    pub fn run(self) -> Result<ExitCode, CommandError> {
+        block_on(Box::pin(self.execute()))
+    }
+
+    async fn execute(self) -> Result<ExitCode, CommandError> {
         if self.dry_run {
             let verified = self.open("verifying")?.verify()?;
             warn_if_ahead(&verified.0);

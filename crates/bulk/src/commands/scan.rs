@@ -2,6 +2,7 @@
 //!
 //! Bytes that are not printable are escaped. A terminal shows only the start of a long value.
 
+use super::block_on;
 use crate::item::{Item, Summary};
 use crate::scan::{Scan, ScanRequest};
 use crate::{CommandError, Database, Target};
@@ -64,7 +65,11 @@ impl RangeArgs {
 }
 
 impl ScanArgs {
-    pub async fn run(self) -> Result<ExitCode, CommandError> {
+    pub fn run(self) -> Result<ExitCode, CommandError> {
+        block_on(Box::pin(self.execute()))
+    }
+
+    async fn execute(self) -> Result<ExitCode, CommandError> {
         let ScanArgs { range, limit, reverse, keys_only, json, database, target } = self;
         let space = database.space();
         let request = ScanRequest { space, limit, reverse, keys_only, ..range.request() };

@@ -1,5 +1,6 @@
 //! `flotilla txn`: runs a transaction and prints its results as JSON.
 
+use super::block_on;
 use crate::input::{decompress, json_syntax};
 use crate::output::print;
 use crate::{CommandError, Database, Target};
@@ -29,7 +30,11 @@ pub struct TxnArgs {
 }
 
 impl TxnArgs {
-    pub async fn run(self) -> Result<ExitCode, CommandError> {
+    pub fn run(self) -> Result<ExitCode, CommandError> {
+        block_on(Box::pin(self.execute()))
+    }
+
+    async fn execute(self) -> Result<ExitCode, CommandError> {
         let json = match self.json {
             Some(file) if Path::new(&file).is_file() => {
                 return Err(CommandError::Usage(format!(

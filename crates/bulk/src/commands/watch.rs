@@ -1,6 +1,6 @@
 //! `flotilla watch`: prints one line for each event, and resumes after failures.
 
-use super::scan;
+use super::{block_on, scan};
 use crate::failover::{Failover, SILENCE_MAX};
 use crate::item::Item;
 use crate::output::warn;
@@ -44,7 +44,11 @@ pub struct WatchArgs {
 }
 
 impl WatchArgs {
-    pub async fn run(mut self) -> Result<ExitCode, CommandError> {
+    pub fn run(self) -> Result<ExitCode, CommandError> {
+        block_on(Box::pin(self.execute()))
+    }
+
+    async fn execute(mut self) -> Result<ExitCode, CommandError> {
         let mut nodes = Failover::new(&self.target, SILENCE_MAX, Duration::MAX).await?;
         loop {
             match self.follow(&mut nodes).await {

@@ -122,30 +122,29 @@ impl Command {
             Command::Serve(settings) => {
                 serve::run(*settings, matches.subcommand_matches("serve").expect("this command"))
             }
-            Command::Get(args) => block_on(args.run()),
+            Command::Get(args) => args.run(),
             Command::Put(args) => block_on(args.run()),
             Command::Del(args) => block_on(args.run()),
             Command::Incr(args) => block_on(args.run()),
-            Command::Txn(args) => block_on(args.run()),
-            Command::Scan(args) => block_on(args.run()),
-            Command::Watch(args) => block_on(args.run()),
+            Command::Txn(args) => args.run(),
+            Command::Scan(args) => args.run(),
+            Command::Watch(args) => args.run(),
             Command::Lock(args) => block_on(args.run()),
-            Command::Backup(args) => block_on(args.run()),
-            Command::Restore(args) => block_on(args.run()),
-            Command::Export(args) => block_on(args.run()),
-            Command::Import(args) => block_on(args.run()),
+            Command::Backup(args) => args.run(),
+            Command::Restore(args) => args.run(),
+            Command::Export(args) => args.run(),
+            Command::Import(args) => args.run(),
             Command::Cluster(args) => block_on(args.run()),
             Command::Doctor(args) => block_on(args.run()),
             Command::User(args) => block_on(args.run()),
             Command::Check(args) => args.run(),
-            Command::Bench(args) => block_on(args.run()),
+            Command::Bench(args) => args.run(),
             Command::Help(args) => args.run(),
             Command::Completions(args) => args.run(),
         }
     }
 }
 
-fn block_on<F: Future<Output = Result<ExitCode, CommandError>>>(future: F) -> F::Output {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    tokio::task::LocalSet::new().block_on(&runtime, future)
+fn block_on<F: Future<Output = Result<ExitCode, CommandError>>>(command: F) -> F::Output {
+    flotilla_bulk::commands::block_on(Box::pin(command))
 }

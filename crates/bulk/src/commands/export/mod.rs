@@ -9,6 +9,7 @@ mod gaps;
 mod page_file;
 mod rows;
 
+use super::block_on;
 use super::scan::RangeArgs;
 use crate::import::describe_key;
 use crate::item::Item;
@@ -82,7 +83,11 @@ struct Progress {
 }
 
 impl ExportArgs {
-    pub async fn run(self) -> Result<ExitCode, CommandError> {
+    pub fn run(self) -> Result<ExitCode, CommandError> {
+        block_on(Box::pin(self.execute()))
+    }
+
+    async fn execute(self) -> Result<ExitCode, CommandError> {
         let ExportArgs { file, range, db, skip_damaged, target } = self;
         let request = ScanRequest { skips_damaged: skip_damaged, ..range.request() };
         let spaces = Space::databases().filter(|space| db.is_none_or(|db| db == *space));

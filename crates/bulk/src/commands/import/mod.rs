@@ -6,6 +6,7 @@
 mod redis;
 mod state;
 
+use super::block_on;
 use crate::import::{Deliveries, Import, ImportCount, ImportPlan, Kind, Put};
 use crate::input::{InputOptions, Record, Records, Source};
 use crate::output::{print_line, warn};
@@ -83,7 +84,11 @@ fn read_authorities(file: &str) -> Result<Authorities, String> {
 }
 
 impl ImportArgs {
-    pub async fn run(self) -> Result<ExitCode, CommandError> {
+    pub fn run(self) -> Result<ExitCode, CommandError> {
+        block_on(Box::pin(self.execute()))
+    }
+
+    async fn execute(self) -> Result<ExitCode, CommandError> {
         if let Some(url) = &self.from {
             redis::run(&self, url).await?;
             return Ok(ExitCode::SUCCESS);
