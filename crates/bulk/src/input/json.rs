@@ -18,7 +18,7 @@ use serde_json::value::RawValue;
 const ETCD_FIELDS: [&str; 4] = ["header", "kvs", "more", "count"];
 
 pub(super) struct JsonReader {
-    place: Place,
+    container: Container,
     /// Whether an element has ended, so that a comma or a closing bracket must follow.
     needs_comma: bool,
     /// Whether records were inside an array or another object.
@@ -28,7 +28,7 @@ pub(super) struct JsonReader {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Container {
     Top,
     Array,
     Map,
@@ -43,7 +43,7 @@ impl JsonReader {
             Format::Etcd => Dialect::Etcd,
             _ => Dialect::Plain,
         });
-        JsonReader { place: Place::Top, needs_comma: false, is_nested: false, dialect }
+        JsonReader { container: Container::Top, needs_comma: false, is_nested: false, dialect }
     }
 
     pub(super) fn is_nested(&self) -> bool {
@@ -56,17 +56,17 @@ impl JsonReader {
         options: &InputOptions,
         warnings: &mut Warnings,
     ) -> anyhow::Result<Option<Record>> {
-        use Place::{Array, EtcdArray, EtcdResponse, Map, Top};
+        use Container::{Array, EtcdArray, EtcdResponse, Map, Top};
         while let Some(next) = text.skip_while(is_space)? {
             let line = text.line();
             if let Some(advice) = stray_character_advice(next) {
                 bail!("line {line}: invalid JSON: {advice}");
             }
-            match (self.place, next) {
-                (_, ',') if self.needs_comma => self.enter(self.place, text),
+            match (self.container, next) {
+                (_, ',') if self.needs_comma => self.enter(self.container, text),
                 (Array, ']') | (Map | EtcdResponse, '}') => self.return_to(Top, text),
                 (EtcdArray, ']') => self.return_to(EtcdResponse, text),
-                (place, _) if place != Top && self.needs_comma => {
+                (container, _) if container != Top && self.needs_comma => {
                     bail!("line {line}: invalid JSON: expected a comma or a closing bracket")
                 }
                 (Top, '{') if options.format == Some(Format::Map) => self.enter(Map, text),
@@ -86,24 +86,24 @@ impl JsonReader {
                 ),
             }
         }
-        if self.place != Top {
+        if self.container != Top {
             bail!("line {}: the closing bracket is missing: the input is incomplete", text.line());
         }
         Ok(None)
     }
 
     /// Consumes an opening bracket or a comma.
-    fn enter(&mut self, place: Place, text: &mut Text) {
+    fn enter(&mut self, container: Container, text: &mut Text) {
         text.consume(1);
-        self.place = place;
+        self.container = container;
         self.needs_comma = false;
-        self.is_nested |= place != Place::Top;
+        self.is_nested |= container != Container::Top;
     }
 
     /// Consumes a closing bracket.
-    fn return_to(&mut self, place: Place, text: &mut Text) {
+    fn return_to(&mut self, container: Container, text: &mut Text) {
         text.consume(1);
-        self.place = place;
+        self.container = container;
         self.needs_comma = true;
     }
 
@@ -138,11 +138,11 @@ impl JsonReader {
         warnings: &mut Warnings,
     ) -> anyhow::Result<Record> {
         let dialect = match self.dialect {
-            _ if self.place == Place::EtcdArray => Dialect::Etcd,
+            _ if self.container == Container::EtcdArray => Dialect::Etcd,
             Some(dialect) => dialect,
             None => *self.dialect.insert(object.dialect(options)?),
         };
-        let is_declared = self.place == Place::EtcdArray || options.format.is_some();
+        let is_declared = self.container == Container::EtcdArray || options.format.is_some();
         if is_declared || dialect == Dialect::Plain {
             return object.to_record(line, dialect, options, warnings);
         }
@@ -155,7 +155,7 @@ impl JsonReader {
         let record = object.to_record(line, dialect, options, warnings)?;
         // Words such as `true` are valid base64 too, but rarely that of a text.
         let is_text = str::from_utf8(&record.key).is_ok() && str::from_utf8(&record.value).is_ok();
-        let is_export = self.place == Place::Array && object.has_order_of_export();
+        let is_export = self.container == Container::Array && object.has_order_of_export();
         if is_export && is_text {
             return Ok(record);
         }
@@ -189,7 +189,7 @@ impl JsonReader {
         let line = text.line();
         let name = read_name(text)?;
         if name == "kvs" && text.rest().starts_with('[') {
-            self.enter(Place::EtcdArray, text);
+            self.enter(Container::EtcdArray, text);
             return Ok(());
         }
         let value = parse(text, |json| first_value::<Box<RawValue>>(json))?;

@@ -54,7 +54,7 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     let time_max = run.options.settle_time_max;
     for round in 0..run.options.rounds {
         let (set, roles) = VICTIMS[round % VICTIMS.len()];
-        let step = Step {
+        let step = DrainRequest {
             node: run.cluster.name(round / 2 % run.cluster.size()).to_owned(),
             is_drain: round % 2 == 0,
         };
@@ -90,7 +90,9 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
             .for_each(|(phase, count)| *kills.phases.entry(phase).or_default() += count);
     }
     for node in 0..run.cluster.size() {
-        Step { node: run.cluster.name(node).to_owned(), is_drain: false }.request(run).await?;
+        DrainRequest { node: run.cluster.name(node).to_owned(), is_drain: false }
+            .request(run)
+            .await?;
     }
     for (set, kills) in kills_by_set {
         run.report.require(
@@ -104,12 +106,12 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
 }
 
 /// A drain moves replicas away from a node. Undoing it moves replicas back.
-struct Step {
+struct DrainRequest {
     node: String,
     is_drain: bool,
 }
 
-impl Step {
+impl DrainRequest {
     fn path(&self) -> String {
         format!(
             "/v1/cluster/nodes/{}/drain{}",

@@ -69,7 +69,7 @@ struct ExportState {
 /// The fields that an export adds to the lines of a scan.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Place {
+struct ExportFields {
     db: u8,
     more: bool,
 }
@@ -210,14 +210,14 @@ fn open_partial(
             while let Some(line) = truncate_after_last_line(&mut file).with_context(context)? {
                 let damaged = "its last line is damaged: delete the file to start again";
                 let last = Item::parse(line).context(damaged).with_context(context)?;
-                let place: Place =
+                let fields: ExportFields =
                     serde_json::from_slice(&last.line).context(damaged).with_context(context)?;
-                if place.more {
+                if fields.more {
                     let end = file.stream_position()? - last.line.len() as u64 - 1;
                     file.set_len(end).with_context(context)?;
                     continue;
                 }
-                scans.retain(|scan| scan.space.number() >= place.db);
+                scans.retain(|scan| scan.space.number() >= fields.db);
                 if let Some(scan) = scans.first_mut() {
                     scan.start = [&last.key[..], &[0]].concat();
                 }

@@ -24,10 +24,10 @@ pub struct EtcdGrpc {
     put: Uri,
     range: Uri,
     value: Vec<u8>,
-    queued: Vec<Call>,
+    queued: Vec<GrpcRequest>,
 }
 
-struct Call {
+struct GrpcRequest {
     is_put: bool,
     frame: Bytes,
 }
@@ -70,7 +70,7 @@ impl Transport for EtcdGrpc {
         let mut frame = vec![UNCOMPRESSED];
         frame.put_u32(message.len() as u32);
         frame.extend(message);
-        self.queued.push(Call { is_put, frame: frame.into() });
+        self.queued.push(GrpcRequest { is_put, frame: frame.into() });
     }
 
     async fn exchange(
@@ -78,7 +78,7 @@ impl Transport for EtcdGrpc {
         connection: &mut Self::Connection,
         mut take: impl FnMut(u16, &[u8]),
     ) -> io::Result<bool> {
-        for Call { is_put, frame } in std::mem::take(&mut self.queued) {
+        for GrpcRequest { is_put, frame } in std::mem::take(&mut self.queued) {
             let method = if is_put { &self.put } else { &self.range };
             match call(connection, method, frame).await.map_err(io::Error::other)? {
                 Reply::Message(body) if is_put || self.has_value(&body) => take(200, &body),
