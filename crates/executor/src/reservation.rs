@@ -68,7 +68,7 @@ impl Reservation {
             logged.extend(transaction.keys().map(|key| slots.shard_of(key).group()));
         }
         let privileges = Privileges { reservation: Some(self.id), ..privileges };
-        let request = Request::Transaction(Box::new(transaction)).holding(privileges);
+        let request = Request::Transaction(Box::new(transaction)).with_privileges(privileges);
         let reply = self.node.send(request, timeout);
         Box::pin(async move {
             let reply = reply.await;

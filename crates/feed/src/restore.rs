@@ -10,7 +10,7 @@ use flotilla_node::protocol::counts::KeyCount;
 use flotilla_node::protocol::keyspace::{SlotMap, even_range};
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::restore::{RestoreState, RestoreStep, ShardState};
-use flotilla_node::protocol::transaction::{ShardRead, ShardReply, Step};
+use flotilla_node::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use flotilla_node::protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest};
 use flotilla_node::state_machine::VERSION_MARGIN;
 use flotilla_types::{ShardId, Slots, Version, planted_bug};
@@ -53,7 +53,7 @@ struct ShardBlocks {
 }
 
 fn step(shard: ShardId, step: RestoreStep) -> Request {
-    Request::Step(shard.group(), Arc::new(Step::Restore(step)))
+    Request::WriteShard(shard.group(), Arc::new(ShardWrite::Restore(step)))
 }
 
 impl Restore {

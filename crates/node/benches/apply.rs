@@ -11,7 +11,7 @@ use flotilla_node::state_machine::read::key;
 use flotilla_node::state_machine::{
     Applier, GroupApply, MutationBatch, ReplicaState, StateMachineFaults,
 };
-use flotilla_storage::store::layout::Filing;
+use flotilla_storage::store::layout::RowPrefix;
 use flotilla_storage::store::{EngineOptions, EngineStore, StateStore, StoreView, layout};
 use flotilla_types::{
     Entry, EntryKind, GroupId, Key, LogIndex, Member, Membership, Mutation, NodeId, ReplicaId,
@@ -114,7 +114,8 @@ fn reads(store: &EngineStore) {
     };
     timed("key::get", &mut |key| {
         drop(std::hint::black_box(
-            key::get(store, replica(0), Filing { under: replica(0), generation: 1 }, key).unwrap(),
+            key::get(store, replica(0), RowPrefix { under: replica(0), generation: 1 }, key)
+                .unwrap(),
         ))
     });
     timed("a get through a view", &mut |key| {

@@ -9,7 +9,7 @@ use flotilla_node::control::{ControlCommand, ControlState, NodeState, RecoveredG
 use flotilla_node::protocol::migration::{Migration, MigrationStep};
 use flotilla_node::protocol::ownership::Assignment;
 use flotilla_node::protocol::request::NodeProfile;
-use flotilla_node::protocol::transaction::Step;
+use flotilla_node::protocol::transaction::ShardWrite;
 use flotilla_node::protocol::watch::Position;
 use flotilla_node::state_machine::GENESIS_START;
 use flotilla_node::state_machine::maintenance::check::RowCheck;
@@ -20,7 +20,7 @@ use flotilla_node::state_machine::{
 };
 use flotilla_node::{Node, NodeConfig, Now, StoreJob};
 use flotilla_storage::log::{LogRecord, Recovered, RecoveredReplica};
-use flotilla_storage::store::layout::{self, CHUNK_BYTES, Filing};
+use flotilla_storage::store::layout::{self, CHUNK_BYTES, RowPrefix};
 use flotilla_storage::store::{SimulatedStore, StateStore};
 use flotilla_types::{
     ClusterId, Entry, EntryKind, GroupId, HardState, Instant, Key, LogIndex, Member, Membership,
@@ -89,7 +89,7 @@ fn holds(
     keys: impl IntoIterator<Item = u64>,
 ) {
     for number in keys {
-        let found = key::get(store, of, state.filing(of), &key(number)).unwrap();
+        let found = key::get(store, of, state.row_prefix(of), &key(number)).unwrap();
         assert_eq!(found.map(|(_, value)| value), Some(value(number)), "key {number}");
     }
     let mut check = RowCheck::default();
@@ -122,8 +122,8 @@ fn last_replica_becomes_only_voter_with_its_whole_log() {
     );
     assert!(state.version >= Version(before.version.0 + VERSION_MARGIN), "{}", state.version);
     assert_eq!(
-        (state.keys, state.filing(new)),
-        (8, Filing { under: old, generation: 1 }),
+        (state.keys, state.row_prefix(new)),
+        (8, RowPrefix { under: old, generation: 1 }),
         "the rows do not move"
     );
     holds(applier.store(), new, &state, 1..=8);
@@ -194,7 +194,9 @@ fn replica_with_damaged_row_continues_without_later_writes() {
     let state = applier.recover(job(Some(old), new, vec![again(8), put(9)])).unwrap().unwrap();
     assert_eq!((state.applied.0, state.keys), (LogIndex(7), 7));
     assert_eq!(
-        key::get(applier.store(), new, state.filing(new), &key(7)).unwrap().map(|(_, value)| value),
+        key::get(applier.store(), new, state.row_prefix(new), &key(7))
+            .unwrap()
+            .map(|(_, value)| value),
         Some(value(7))
     );
 }
@@ -236,7 +238,7 @@ fn source_takes_released_slots_back_with_unused_versions() {
         Migration { number: 5, source: ShardId(0), target: ShardId(1), slots: Slots::ALL };
     let entry = |index, step| {
         let mut batch = MutationBatch::default();
-        batch.push_step(&Step::Migrate(step));
+        batch.push_step(&ShardWrite::Migrate(step));
         Entry { data: batch.finish(Timestamp(index)), ..put(index) }
     };
     let release =
@@ -316,8 +318,8 @@ fn restart_completes_recovery_after_crash() {
     .unwrap();
     let view = node.inspect().find(|view| view.group == new.group).unwrap();
     assert_eq!(
-        (view.replica, view.applied, view.filing),
-        (new.replica, LogIndex(7), state.filing(new))
+        (view.replica, view.applied, view.row_prefix),
+        (new.replica, LogIndex(7), state.row_prefix(new))
     );
     assert!(view.term > Term(5), "above the old one's term: {}", view.term);
     let effects = node.flush(now);

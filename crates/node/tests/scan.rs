@@ -11,7 +11,7 @@ use flotilla_node::state_machine::{
     Applier, GroupApply, MutationBatch, ReplicaState, SharedView, StateMachineFaults,
 };
 use flotilla_storage::store::layout::{
-    CHUNK_BYTES, Filing, INLINE_VALUE_BYTES_MAX, RowKind, data_row,
+    CHUNK_BYTES, INLINE_VALUE_BYTES_MAX, RowKind, RowPrefix, data_row,
 };
 use flotilla_storage::store::{EngineOptions, EngineStore, SimulatedStore, StateStore};
 use flotilla_types::{
@@ -70,7 +70,7 @@ fn job(store: &impl StateStore, ask: &ScanRequest, shards: std::ops::Range<u32>)
             .map(|number| {
                 (
                     shard(number),
-                    Filing { under: shard(number), generation: 1 },
+                    RowPrefix { under: shard(number), generation: 1 },
                     Slots::ALL,
                     view.clone(),
                 )

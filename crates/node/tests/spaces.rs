@@ -7,7 +7,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_node::Reply;
 use flotilla_node::protocol::counts::{KeyCount, Size};
-use flotilla_node::protocol::transaction::{Part, Step};
+use flotilla_node::protocol::transaction::{Part, ShardWrite};
 use flotilla_node::protocol::watch::{Filter, Spaces};
 use flotilla_node::state_machine::maintenance::check::RowCheck;
 use flotilla_node::state_machine::read::key::get_at;
@@ -66,11 +66,13 @@ impl Shard {
     fn transact(&mut self, checks: Vec<Check>, mutation: &Mutation) -> GroupApplied {
         let transaction =
             Transaction { checks, ..Transaction::of(vec![Operation::Write(mutation.clone())]) };
-        self.apply(|batch| batch.push_step(&Step::Run(Part { transaction, ..Part::default() })))
+        self.apply(|batch| {
+            batch.push_step(&ShardWrite::Run(Part { transaction, ..Part::default() }))
+        })
     }
 
     fn get(&self, key: &Key) -> Option<(Tag, Bytes)> {
-        let found = get_at(self.applier.store(), self.state().filing(REPLICA), key, self.clock);
+        let found = get_at(self.applier.store(), self.state().row_prefix(REPLICA), key, self.clock);
         found.unwrap().map(|(head, value)| (head.tag, value))
     }
 

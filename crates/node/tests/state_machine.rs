@@ -7,14 +7,14 @@ use bytes::Bytes;
 use flotilla_node::Reply;
 use flotilla_node::control::{ControlAnswer, ControlCommand, ControlState};
 use flotilla_node::protocol::request::NodeProfile;
-use flotilla_node::protocol::transaction::{Part, Step};
+use flotilla_node::protocol::transaction::{Part, ShardWrite};
 use flotilla_node::state_machine::read::key;
 use flotilla_node::state_machine::{
     Applier, ApplyError, ChunkError, DIGEST_EVERY, ENTRY_KEYS_MAX, GroupApplied, GroupApply,
     InstallError, MutationBatch, RETENTION_MS, ReplicaState, SnapshotReader, StateMachineFaults,
     StopReason,
 };
-use flotilla_storage::store::layout::{CHUNK_BYTES, Filing, INLINE_VALUE_BYTES_MAX};
+use flotilla_storage::store::layout::{CHUNK_BYTES, INLINE_VALUE_BYTES_MAX, RowPrefix};
 use flotilla_storage::store::simulated::{InjectedFault, SimulatedView};
 use flotilla_storage::store::{
     EngineOptions, EngineStore, RecentStore, SimulatedStore, StateStore, StoreError, WriteBatch,
@@ -61,8 +61,8 @@ fn replica(group: u32, id: u64) -> ReplicaKey {
 }
 
 /// The rows of a replica that never installed a snapshot.
-fn first_filing(under: ReplicaKey) -> Filing {
-    Filing { under, generation: 1 }
+fn first_row_prefix(under: ReplicaKey) -> RowPrefix {
+    RowPrefix { under, generation: 1 }
 }
 
 fn key(number: u8) -> Key {
@@ -193,7 +193,7 @@ impl Model {
             let key = key(number);
             let expected = self.keys.get(&key).cloned();
             assert_eq!(
-                key::get(store, replica, state.filing(replica), &key).unwrap(),
+                key::get(store, replica, state.row_prefix(replica), &key).unwrap(),
                 expected,
                 "{key}"
             );
@@ -447,7 +447,7 @@ fn real_store_behaves_like_simulated_store() {
     Model::of(&ops).check(applier.store(), b, &installed);
     applier.destroy(a).unwrap();
     while applier.sweep(10).unwrap() {}
-    assert_eq!(key::get(applier.store(), a, first_filing(a), &key(7)).unwrap(), None);
+    assert_eq!(key::get(applier.store(), a, first_row_prefix(a), &key(7)).unwrap(), None);
     assert!(applier.store().disk_bytes() > 0);
 
     // The simulated store had the same digest.
@@ -549,8 +549,8 @@ fn damage_is_detected_and_stops_only_its_replica() {
             continue;
         }
         let number = damaged[damaged.len() - 1] - b'0';
-        assert!(key::get(&store, a, first_filing(a), &key(number)).is_err());
-        assert!(key::get(&store, a, first_filing(a), &key(1 - number)).unwrap().is_some());
+        assert!(key::get(&store, a, first_row_prefix(a), &key(number)).is_err());
+        assert!(key::get(&store, a, first_row_prefix(a), &key(1 - number)).unwrap().is_some());
         let mut reader = SnapshotReader::open(store.view().unwrap(), a).unwrap().unwrap();
         assert!(matches!(reader.next_chunk(1 << 20), Err(StoreError::Damaged(_))));
         let result = apply_one(&mut applier, a, &[put(3, number, 1)]);
@@ -746,7 +746,7 @@ fn key_is_missing_after_its_deadline() {
         .iter()
         .map(|entry| {
             apply_one(&mut one_by_one, a, std::slice::from_ref(entry));
-            let there = key::get(one_by_one.store(), a, first_filing(a), &key(0)).unwrap();
+            let there = key::get(one_by_one.store(), a, first_row_prefix(a), &key(0)).unwrap();
             there.is_some()
         })
         .collect();
@@ -788,7 +788,7 @@ fn put_with_passed_deadline_deletes_key() {
     ];
     assert_eq!(answers(&apply_one(&mut applier, a, &entries[..2])), expected[..2]);
     let (head, _) =
-        key::get_at(applier.store(), first_filing(a), &key(0), Timestamp(0)).unwrap().unwrap();
+        key::get_at(applier.store(), first_row_prefix(a), &key(0), Timestamp(0)).unwrap().unwrap();
     assert_eq!(head.deadline, Some(Timestamp(101)));
     assert_eq!(answers(&apply_one(&mut applier, a, &entries[2..])), expected[2..]);
     assert_eq!(data_rows(applier.store()), 0);
@@ -866,7 +866,11 @@ fn transaction_does_not_depend_on_which_values_are_in_memory() {
                 [vec![write(0, edit.clone()); 32], vec![write(1, append.clone())]].concat(),
             );
             let mut batch = MutationBatch::default();
-            batch.push_step(&Step::Run(Part { transaction, fingerprint: 0, value_bytes_max: 0 }));
+            batch.push_step(&ShardWrite::Run(Part {
+                transaction,
+                fingerprint: 0,
+                value_bytes_max: 0,
+            }));
             let entries = [put(1, 0, size), put(2, 1, 1), normal(3, batch.finish(Timestamp(300)))];
             let [apart, together] = [1, 3].map(|count| {
                 let mut applier = fresh(SimulatedStore::new(), replica(1, 1));
@@ -1042,11 +1046,11 @@ fn stored_rows_match_fixture() {
         ((LogIndex(3), Term(1)), 2, membership())
     );
     assert_eq!(
-        key::get(applier.store(), a, first_filing(a), &key(0)).unwrap(),
+        key::get(applier.store(), a, first_row_prefix(a), &key(0)).unwrap(),
         Some((Version(1), value(SIZES[1], 1)))
     );
     assert_eq!(
-        key::get(applier.store(), a, first_filing(a), &key(1)).unwrap(),
+        key::get(applier.store(), a, first_row_prefix(a), &key(1)).unwrap(),
         Some((Version(2), value(SIZES[3], 2)))
     );
 }

@@ -24,7 +24,7 @@ use flotilla_node::protocol::admin::AdminAction;
 use flotilla_node::protocol::status::GroupView;
 use flotilla_node::protocol::transaction::FENCE_LEVEL;
 use flotilla_node::state_machine::read::key;
-use flotilla_storage::store::layout::{self, Filing};
+use flotilla_storage::store::layout::{self, RowPrefix};
 use flotilla_storage::store::{StateStore, StoreView};
 use flotilla_types::{GroupId, NodeId, PlantedFault, ReplicaKey};
 use std::collections::{BTreeMap, BTreeSet};
@@ -182,7 +182,7 @@ impl World {
         let mut places = Vec::new();
         for (number, view) in views(self).into_iter().filter(|(_, view)| follows(view)) {
             self.persist_store(number);
-            let prefix = layout::data_prefix(view.filing.under, view.filing.generation);
+            let prefix = layout::data_prefix(view.row_prefix.under, view.row_prefix.generation);
             let rows = self.hosts[number]
                 .store
                 .engine()
@@ -334,7 +334,7 @@ impl World {
             let state = read_state(&store, replica)
                 .map_err(wrong)?
                 .ok_or_else(|| wrong(format!("{replica} has no state row")))?;
-            let rows = rows(&store, view.filing).map_err(|error| wrong(error.to_string()))?;
+            let rows = rows(&store, view.row_prefix).map_err(|error| wrong(error.to_string()))?;
             let is_of_bank = |key: &[u8]| {
                 key[0] == layout::RowKind::Key as u8
                     && key[1..].starts_with(bank::PREFIX.as_bytes())
@@ -351,7 +351,7 @@ impl World {
             };
             let (mut present, mut expiring) = (bank_keys, 0);
             for number in keys.iter().filter(|key| map.shard_of(&Workload::key(**key)) == shard) {
-                let found = key::get(&store, replica, view.filing, &Workload::key(*number))
+                let found = key::get(&store, replica, view.row_prefix, &Workload::key(*number))
                     .map_err(|error| wrong(error.to_string()))?;
                 let Some((version, bytes)) = found else { continue };
                 present += 1;
@@ -503,7 +503,7 @@ fn unused_rows(world: &World) -> Vec<String> {
     for (number, host) in world.hosts.iter().enumerate() {
         let here = views.iter().filter(|(at, _)| *at == number);
         let used: BTreeSet<_> = here
-            .map(|(_, view)| layout::data_prefix(view.filing.under, view.filing.generation))
+            .map(|(_, view)| layout::data_prefix(view.row_prefix.under, view.row_prefix.generation))
             .collect();
         let view = host.store.view().expect("a store in memory");
         let scanned = view.scan(&[layout::TABLE_DATA], &[layout::TABLE_DATA + 1], &mut |key, _| {
@@ -549,7 +549,7 @@ pub(crate) fn differing_rows(world: &World, group: GroupId) -> String {
     let views: Vec<(HostNumber, GroupView)> =
         views(world).into_iter().filter(|(_, view)| view.group == group).collect();
     for (number, view) in &views {
-        for row in rows(&world.hosts[*number].store, view.filing).unwrap_or_default() {
+        for row in rows(&world.hosts[*number].store, view.row_prefix).unwrap_or_default() {
             holders.entry(row).or_default().push(view.replica.to_string());
         }
     }
@@ -569,9 +569,9 @@ pub(crate) fn differing_rows(world: &World, group: GroupId) -> String {
 
 fn rows(
     store: &impl StateStore,
-    filing: Filing,
+    row_prefix: RowPrefix,
 ) -> Result<Vec<(Bytes, Bytes)>, flotilla_storage::store::StoreError> {
-    let prefix = layout::data_prefix(filing.under, filing.generation);
+    let prefix = layout::data_prefix(row_prefix.under, row_prefix.generation);
     let mut rows = Vec::new();
     store.view()?.scan(&prefix, &layout::prefix_end(&prefix), &mut |key, value| {
         rows.push((Bytes::copy_from_slice(&key[prefix.len()..]), Bytes::copy_from_slice(value)));

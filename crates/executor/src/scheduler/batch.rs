@@ -104,9 +104,10 @@ impl CommitBatch {
         let transaction = Transaction { checks: self.checks().to_vec(), ..Transaction::of(then) };
         match reservation {
             Some(reservation) => reservation.commit(transaction, privileges, timeout),
-            None => {
-                node.send(Request::Transaction(Box::new(transaction)).holding(privileges), timeout)
-            }
+            None => node.send(
+                Request::Transaction(Box::new(transaction)).with_privileges(privileges),
+                timeout,
+            ),
         }
     }
 

@@ -63,8 +63,8 @@ fn read(data_dir: &Path) -> BTreeMap<GroupId, Replica> {
     for (key, state) in preview_states(&store).expect("intact states") {
         let state = state.expect("an intact state");
         assert_ne!(state.hash, DIGEST_PAUSED, "the digest of {key} has not started again");
-        let filing = state.filing(key);
-        let prefix = layout::data_prefix(filing.under, filing.generation);
+        let row_prefix = state.row_prefix(key);
+        let prefix = layout::data_prefix(row_prefix.under, row_prefix.generation);
         let mut rows_checksum = 0;
         for row in store.rows(&prefix, &layout::prefix_end(&prefix)) {
             let (row_key, value) = row.expect("an intact row");

@@ -12,7 +12,7 @@ use flotilla_node::protocol::message::{
 use flotilla_node::protocol::request::NodeProfile;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
-use flotilla_node::protocol::transaction::{Part, Step};
+use flotilla_node::protocol::transaction::{Part, ShardWrite};
 use flotilla_node::state_machine::{Item, MutationBatch, Mutations, ReplicaState};
 use flotilla_types::wire::Reader;
 use flotilla_types::{
@@ -35,7 +35,7 @@ pub(super) fn mutations(input: &[u8]) {
     let mut batch = MutationBatch::default();
     let push = |item: &Item| match item {
         Item::Mutation(mutation) => batch.push(mutation),
-        Item::Step(step) => batch.push_step(step),
+        Item::ShardWrite(step) => batch.push_step(step),
     };
     if !decoded.iter().all(push) {
         return; // Too large for one entry.
@@ -66,7 +66,10 @@ pub(super) fn mutations_seeds() -> Vec<Vec<u8>> {
         Operation::Get(key("a")),
         Operation::Write(Mutation::edit(key("a"), Edit::AddFloat("1".into()))),
     ];
-    run.push_step(&Step::Run(Part { transaction: Transaction::of(operations), ..Part::default() }));
+    run.push_step(&ShardWrite::Run(Part {
+        transaction: Transaction::of(operations),
+        ..Part::default()
+    }));
     vec![
         run.finish(Timestamp(42)).to_vec(),
         entry(&[Mutation::edit(page, store), Mutation::edit(key("a"), Edit::Detach)]),
@@ -259,7 +262,7 @@ pub(super) fn messages() -> Vec<PeerMessage> {
         forward(Request::Get { key: key("k") }),
         forward(Request::Write(put)),
         forward(Request::Call(Box::new(call))),
-        forward(Request::Transaction(Box::default()).holding(ReservationId(7).into())),
+        forward(Request::Transaction(Box::default()).with_privileges(ReservationId(7).into())),
         reply(Reply::Called(body.clone())),
         PeerMessage::Answer { number: 7, body: body.clone() },
         PeerMessage::Ask { number: 7, question: Question { topic: Topic::Clients, body } },

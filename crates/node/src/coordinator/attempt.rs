@@ -9,7 +9,7 @@ use super::key_queue::QueuePosition;
 use super::send;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{
-    Decision, FENCE_LEVEL, Prepare, ShardReply, Step, TransactionId, Vote,
+    Decision, FENCE_LEVEL, Prepare, ShardReply, ShardWrite, TransactionId, Vote,
 };
 use crate::turn::{Context, Turn};
 use flotilla_types::{GroupId, Instant, Outcome, TransactionResult, planted_bug};
@@ -195,7 +195,7 @@ impl Attempt {
             match (participant.contact, &self.client) {
                 (Contact::Unsent, Some(client)) if may_prepare || !client.may_wait() => {
                     participant.contact = Contact::Preparing;
-                    let step = Step::Prepare(Prepare {
+                    let step = ShardWrite::Prepare(Prepare {
                         id: self.id,
                         participants: client.groups.clone(),
                         part: client.parts[at].clone(),
@@ -203,13 +203,14 @@ impl Attempt {
                     });
                     // The rest of the time is for a query.
                     let expires = now + (client.waiter.expires - now) * 9 / 10;
-                    let request = Request::Step(group, Arc::new(step)).holding(client.holds);
+                    let request =
+                        Request::WriteShard(group, Arc::new(step)).with_privileges(client.holds);
                     send(task, at, request, expires, turn);
                 }
                 (Contact::Idle, _) if needs_resolve => {
                     participant.contact = Contact::Resolving;
-                    let step = Arc::new(Step::Resolve(self.id, self.decision));
-                    send(task, at, Request::Step(group, step), now + RESOLVE_TIMEOUT, turn);
+                    let step = Arc::new(ShardWrite::Resolve(self.id, self.decision));
+                    send(task, at, Request::WriteShard(group, step), now + RESOLVE_TIMEOUT, turn);
                 }
                 _ => {}
             }

@@ -18,7 +18,7 @@ mod tests;
 
 use crate::protocol::call::Privileges;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::{FENCE_LEVEL, ShardReply, Step, TransactionId};
+use crate::protocol::transaction::{FENCE_LEVEL, ShardReply, ShardWrite, TransactionId};
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
 use attempt::{Attempt, RESOLVE_TIMEOUT};
@@ -110,8 +110,10 @@ impl Coordinator {
         match client.groups[..] {
             [] => client.succeed(true, std::iter::empty(), turn),
             [group] if !client.is_read_only && client.space == 0 => {
-                let request = Request::Step(group, Arc::new(Step::Run(client.parts.remove(0))));
-                turn.follow_ups.push(FollowUp::Send { waiter, request: request.holding(holds) });
+                let request =
+                    Request::WriteShard(group, Arc::new(ShardWrite::Run(client.parts.remove(0))));
+                turn.follow_ups
+                    .push(FollowUp::Send { waiter, request: request.with_privileges(holds) });
             }
             _ => self.start_or_park(client, has_route, cx, turn),
         }
@@ -142,8 +144,9 @@ impl Coordinator {
             && !client.is_read_only
         {
             let task = turn.next_number();
-            let request = Request::Step(group, Arc::new(Step::Run(client.parts[0].clone())));
-            send(task, 0, request.holding(client.holds), client.waiter.expires, turn);
+            let request =
+                Request::WriteShard(group, Arc::new(ShardWrite::Run(client.parts[0].clone())));
+            send(task, 0, request.with_privileges(client.holds), client.waiter.expires, turn);
             self.runs.insert(task, client);
         } else if client.is_read_only && !client.is_contended {
             let task = turn.next_number();
@@ -311,14 +314,14 @@ impl Coordinator {
     fn forget(&mut self, now: Instant, turn: &mut Turn) {
         // No task gets the reply. If the rows stay, their leader asks again.
         let mut send_step = |group, step| {
-            let request = Request::Step(group, Arc::new(step));
+            let request = Request::WriteShard(group, Arc::new(step));
             send(turn.next_number(), 0, request, now + RESOLVE_TIMEOUT, turn);
         };
         for (group, ids) in std::mem::take(&mut self.to_forget) {
-            send_step(group, Step::Forget(ids));
+            send_step(group, ShardWrite::Forget(ids));
         }
         for (group, ids) in std::mem::take(&mut self.to_fence) {
-            send_step(group, Step::Fence(ids));
+            send_step(group, ShardWrite::Fence(ids));
         }
     }
 

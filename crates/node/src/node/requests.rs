@@ -7,7 +7,7 @@ use crate::protocol::call::{CALLS_LEVEL, Privileges};
 use crate::protocol::level::SPACES_LEVEL;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::Step;
+use crate::protocol::transaction::ShardWrite;
 use crate::turn::effect::{ReplyTo, Waiter};
 use flotilla_types::{Instant, Slot, Transaction};
 use std::sync::Arc;
@@ -64,11 +64,11 @@ impl Node {
             Request::Transaction(transaction) => {
                 self.coordinate(waiter, *transaction, Privileges::default())
             }
-            Request::Holding(privileges, commit) => match *commit {
+            Request::Privileged(privileges, commit) => match *commit {
                 Request::Transaction(transaction) => {
                     self.coordinate(waiter, *transaction, privileges)
                 }
-                step => router.route(waiter, step.holding(privileges), shards, cx, turn),
+                step => router.route(waiter, step.with_privileges(privileges), shards, cx, turn),
             },
             Request::Call(call) if call.key.is_none() => router.calls.begin(waiter, *call, turn),
             Request::Ask(question) => router.questions.ask(waiter, question, cx, turn),
@@ -144,11 +144,11 @@ impl Node {
 /// The request to route again after its slots have moved. `None`: the client has chosen the shard.
 fn for_new_owner(request: Request) -> Option<Request> {
     match request {
-        Request::Step(_, ref step) if let Step::Run(part) = &**step => {
+        Request::WriteShard(_, ref step) if let ShardWrite::Run(part) = &**step => {
             Some(Request::Transaction(Box::new(part.transaction.clone())))
         }
-        Request::Step(..) | Request::ReadShard(..) => None,
-        Request::Holding(_, commit) => for_new_owner(*commit),
+        Request::WriteShard(..) | Request::ReadShard(..) => None,
+        Request::Privileged(_, commit) => for_new_owner(*commit),
         request => Some(request),
     }
 }

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
     use crate::protocol::message::PeerMessage;
     use crate::protocol::request::{Reply, Request};
-    use crate::protocol::transaction::{ShardRead, Step};
+    use crate::protocol::transaction::{ShardRead, ShardWrite};
     use bytes::BytesMut;
     use flotilla_types::GroupId;
     use flotilla_types::wire::Reader;
@@ -81,13 +81,16 @@ mod tests {
     #[test]
     fn requests_keep_their_encoding() {
         let call = RoutedCall { key: Key::new("k").ok(), may_write: true, body: BODY };
-        let step = Request::Step(GroupId(2), Arc::new(Step::Forget(Vec::new())));
+        let step = Request::WriteShard(GroupId(2), Arc::new(ShardWrite::Forget(Vec::new())));
         let removal = Privileges { reservation: None, is_removal: true };
         let release = Request::ReadShard(GroupId(2), Arc::new(ShardRead::Release(ID)));
         for (request, bytes) in [
             (Request::Call(Box::new(call)), &b"\x0c\x01\x01\0\0\0k\x01\x01\0\0\0b"[..]),
-            (step.clone().holding(removal), b"\x0e\0\x01\x09\x02\0\0\0\x03\0\0\0\0"),
-            (step.holding(ID.into()), b"\x0e\x01\x07\0\0\0\0\0\0\0\0\x09\x02\0\0\0\x03\0\0\0\0"),
+            (step.clone().with_privileges(removal), b"\x0e\0\x01\x09\x02\0\0\0\x03\0\0\0\0"),
+            (
+                step.with_privileges(ID.into()),
+                b"\x0e\x01\x07\0\0\0\0\0\0\0\0\x09\x02\0\0\0\x03\0\0\0\0",
+            ),
             (release, b"\x0a\x02\0\0\0\x0a\x07\0\0\0\0\0\0\0"),
         ] {
             let mut out = BytesMut::new();
@@ -116,9 +119,9 @@ mod tests {
 
     #[test]
     fn commits_do_not_nest() {
-        let commit = Request::Transaction(Box::default()).holding(ID.into());
+        let commit = Request::Transaction(Box::default()).with_privileges(ID.into());
         let mut out = BytesMut::new();
-        commit.holding(ID.into()).encode(&mut out);
+        commit.with_privileges(ID.into()).encode(&mut out);
         assert!(Request::decode(&mut Reader::new(out.freeze())).is_err());
     }
 }

@@ -2,7 +2,7 @@
 
 use super::request::Request;
 use super::restore::RestoreStep;
-use super::transaction::{ShardRead, Step};
+use super::transaction::{ShardRead, ShardWrite};
 use super::watch::{KeyChange, ListRequest, Spaces, WatchRequest};
 use flotilla_types::{Edit, Mutation, Operation};
 
@@ -20,8 +20,8 @@ impl Request {
         }
         match self {
             Request::Scan(scan) => !scan.range.space.is_default(),
-            Request::Step(_, step)
-                if let Step::Restore(RestoreStep::Load { changes, .. }) = &**step =>
+            Request::WriteShard(_, step)
+                if let ShardWrite::Restore(RestoreStep::Load { changes, .. }) = &**step =>
             {
                 changes.iter().any(KeyChange::has_space_or_type)
             }

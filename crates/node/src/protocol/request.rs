@@ -9,7 +9,7 @@ use super::call::{Answers, Privileges, Question, RoutedCall};
 use super::migration::{MigrationStep, PageEnd};
 use super::restore::RestoreStep;
 use super::scan::{ScanPage, ScanRequest};
-use super::transaction::{Prepare, ShardRead, ShardReply, Step};
+use super::transaction::{Prepare, ShardRead, ShardReply, ShardWrite};
 use super::watch::{KeyChange, Watched};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
@@ -44,14 +44,14 @@ pub enum Request {
     Admin(AdminRequest),
     /// The node that receives it is its coordinator.
     Transaction(Box<Transaction>),
-    Step(GroupId, Arc<Step>),
+    WriteShard(GroupId, Arc<ShardWrite>),
     ReadShard(GroupId, Arc<ShardRead>),
     /// Asks all nodes to hold back new writes for so many milliseconds. 0 ends the pause.
     Pause(u32),
     Call(Box<RoutedCall>),
     Ask(Question),
     /// A transaction or a step that holds privileges.
-    Holding(Privileges, Box<Request>),
+    Privileged(Privileges, Box<Request>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,11 +97,11 @@ pub enum Reply {
 
 impl Request {
     /// Adds privileges to a transaction or a step, if there are any.
-    pub fn holding(self, privileges: Privileges) -> Request {
+    pub fn with_privileges(self, privileges: Privileges) -> Request {
         if privileges == Privileges::default() {
             return self;
         }
-        Request::Holding(privileges, Box::new(self))
+        Request::Privileged(privileges, Box::new(self))
     }
 
     /// Large requests may use only half of each byte limit, so that they do not block small ones.
@@ -113,8 +113,8 @@ impl Request {
         match self {
             Request::Transaction(transaction) => !transaction.is_read_only(),
             Request::Call(call) => call.may_write,
-            Request::Holding(_, request) => request.is_write(),
-            _ => matches!(self, Request::Write(_) | Request::Step(..)),
+            Request::Privileged(_, request) => request.is_write(),
+            _ => matches!(self, Request::Write(_) | Request::WriteShard(..)),
         }
     }
 
@@ -137,8 +137,8 @@ impl Request {
     pub fn transaction(&self) -> Option<&Transaction> {
         match self {
             Request::Transaction(transaction) => Some(transaction),
-            Request::Step(_, step) => step.transaction(),
-            Request::Holding(_, request) => request.transaction(),
+            Request::WriteShard(_, step) => step.transaction(),
+            Request::Privileged(_, request) => request.transaction(),
             Request::ReadShard(_, read) if let ShardRead::Reserve(_, part) = &**read => {
                 Some(&part.transaction)
             }
@@ -151,8 +151,10 @@ impl Request {
 
     pub(crate) fn prepare(&self) -> Option<&Prepare> {
         match self {
-            Request::Step(_, step) if let Step::Prepare(prepare) = &**step => Some(prepare),
-            Request::Holding(_, request) => request.prepare(),
+            Request::WriteShard(_, step) if let ShardWrite::Prepare(prepare) = &**step => {
+                Some(prepare)
+            }
+            Request::Privileged(_, request) => request.prepare(),
             _ => None,
         }
     }
@@ -167,7 +169,7 @@ impl Request {
 
     /// Whether it needs [`super::call::CALLS_LEVEL`].
     pub(crate) fn is_for_executors(&self) -> bool {
-        matches!(self, Request::Call(_) | Request::Holding(..))
+        matches!(self, Request::Call(_) | Request::Privileged(..))
             || matches!(self.shard_read(), Some(ShardRead::Reserve(..) | ShardRead::Release(_)))
     }
 
@@ -177,17 +179,19 @@ impl Request {
 
     pub(crate) fn migration_step(&self) -> Option<&MigrationStep> {
         match self {
-            Request::Step(_, step) if let Step::Migrate(step) = &**step => Some(step),
+            Request::WriteShard(_, step) if let ShardWrite::Migrate(step) = &**step => Some(step),
             _ => None,
         }
     }
 
     /// Whether it belongs to a restore or a copy, which can wait for space.
     pub(crate) fn copies_rows(&self) -> bool {
-        let Request::Step(_, step) = self else { return false };
+        let Request::WriteShard(_, step) = self else { return false };
         match &**step {
-            Step::Restore(RestoreStep::Start { .. } | RestoreStep::Load { .. }) => true,
-            Step::Migrate(MigrationStep::Load(page)) => matches!(page.end, PageEnd::Copied(..)),
+            ShardWrite::Restore(RestoreStep::Start { .. } | RestoreStep::Load { .. }) => true,
+            ShardWrite::Migrate(MigrationStep::Load(page)) => {
+                matches!(page.end, PageEnd::Copied(..))
+            }
             _ => false,
         }
     }
@@ -230,12 +234,12 @@ impl Request {
             Request::Join(_) | Request::ClusterStatus | Request::Admin(_) | Request::Pause(_) => {
                 FIXED_BYTES
             }
-            Request::Step(_, step) => step.bytes(),
+            Request::WriteShard(_, step) => step.bytes(),
             Request::Call(call) => {
                 call.body.len() + call.key.as_ref().map_or(0, |key| key.as_bytes().len())
             }
             Request::Ask(question) => question.body.len(),
-            Request::Holding(_, request) => request.bytes(),
+            Request::Privileged(_, request) => request.bytes(),
             Request::Transaction(_) | Request::ReadShard(..) => {
                 self.transaction().map_or(FIXED_BYTES, Transaction::memory_bytes)
             }
@@ -266,11 +270,11 @@ impl Request {
             Request::Pause(ms) => out.write_value(&(11u8, ms)),
             Request::Admin(admin) => out.write_value(&(7u8, admin)),
             Request::Transaction(transaction) => out.write_value(&(8u8, transaction)),
-            Request::Step(group, step) => out.write_value(&(9u8, group, &**step)),
+            Request::WriteShard(group, step) => out.write_value(&(9u8, group, &**step)),
             Request::ReadShard(group, read) => out.write_value(&(10u8, group, &**read)),
             Request::Call(call) => out.write_value(&(12u8, call)),
             Request::Ask(question) => out.write_value(&(13u8, question)),
-            Request::Holding(privileges, request) => {
+            Request::Privileged(privileges, request) => {
                 out.write_value(&(14u8, privileges));
                 request.encode(out);
             }
@@ -283,7 +287,9 @@ impl Request {
                 let privileges = r.value("privileges")?;
                 // Only transactions and steps follow, so decoding cannot recurse.
                 match r.u8("request kind")? {
-                    kind @ (8 | 9) => Ok(Request::decode_kind(kind, r)?.holding(privileges)),
+                    kind @ (8 | 9) => {
+                        Ok(Request::decode_kind(kind, r)?.with_privileges(privileges))
+                    }
                     other => Err(DecodeError::Invalid("kind of commit", u64::from(other))),
                 }
             }
@@ -301,7 +307,7 @@ impl Request {
             6 => Request::ClusterStatus,
             7 => Request::Admin(r.value("operator's request")?),
             8 => Request::Transaction(r.value("transaction")?),
-            9 => Request::Step(r.value("group")?, Arc::new(r.value("step")?)),
+            9 => Request::WriteShard(r.value("group")?, Arc::new(r.value("step")?)),
             10 => Request::ReadShard(r.value("group")?, Arc::new(r.value("read")?)),
             11 => Request::Pause(r.value("time")?),
             12 => Request::Call(r.value("call")?),

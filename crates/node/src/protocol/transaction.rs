@@ -11,7 +11,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::{GroupId, Key, NodeId, OperationResult, Slots, Transaction};
 
-/// The first format level with [`Step::Fence`].
+/// The first format level with [`ShardWrite::Fence`].
 pub const FENCE_LEVEL: u32 = 2;
 
 /// One attempt to commit a transaction.
@@ -36,7 +36,7 @@ pub struct Part {
 
 /// A change of a shard through its log.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum Step {
+pub enum ShardWrite {
     /// A transaction that has no other participant.
     Run(Part),
     /// Locks the keys, and promises to run either branch.
@@ -48,7 +48,7 @@ pub enum Step {
     Forget(Vec<TransactionId>),
     Restore(RestoreStep),
     Migrate(MigrationStep),
-    /// Like [`Step::Forget`], for transactions of removed nodes, which may still run. The shard
+    /// Like [`ShardWrite::Forget`], for transactions of removed nodes, which may still run. The shard
     /// then answers them with [`ShardReply::Fenced`]. Needs [`FENCE_LEVEL`].
     Fence(Vec<TransactionId>),
 }
@@ -147,26 +147,28 @@ pub struct Vote {
     pub otherwise: Vec<OperationResult>,
 }
 
-impl Step {
+impl ShardWrite {
     pub fn transaction(&self) -> Option<&Transaction> {
         match self {
-            Step::Run(part) | Step::Prepare(Prepare { part, .. }) => Some(&part.transaction),
-            Step::Resolve(..)
-            | Step::Forget(_)
-            | Step::Fence(_)
-            | Step::Restore(_)
-            | Step::Migrate(_) => None,
+            ShardWrite::Run(part) | ShardWrite::Prepare(Prepare { part, .. }) => {
+                Some(&part.transaction)
+            }
+            ShardWrite::Resolve(..)
+            | ShardWrite::Forget(_)
+            | ShardWrite::Fence(_)
+            | ShardWrite::Restore(_)
+            | ShardWrite::Migrate(_) => None,
         }
     }
 
     pub fn bytes(&self) -> usize {
         const ID_BYTES: usize = size_of::<TransactionId>();
         match self {
-            Step::Restore(RestoreStep::Load { changes, .. }) => {
+            ShardWrite::Restore(RestoreStep::Load { changes, .. }) => {
                 changes.iter().map(KeyChange::bytes).sum()
             }
-            Step::Migrate(MigrationStep::Load(page)) => page.bytes(),
-            Step::Forget(ids) | Step::Fence(ids) => ids.len() * ID_BYTES,
+            ShardWrite::Migrate(MigrationStep::Load(page)) => page.bytes(),
+            ShardWrite::Forget(ids) | ShardWrite::Fence(ids) => ids.len() * ID_BYTES,
             _ => ID_BYTES + self.transaction().map_or(0, Transaction::memory_bytes),
         }
     }

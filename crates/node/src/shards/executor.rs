@@ -29,7 +29,7 @@ impl Shards {
                 clock: replica.clock,
                 version: replica.history.end.version(),
                 slots,
-                filing: replica.filing,
+                row_prefix: replica.row_prefix,
             });
         }
         shards

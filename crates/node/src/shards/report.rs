@@ -20,7 +20,7 @@ impl Shards {
             leader: replica.group.leader(),
             applied: replica.applied,
             commit: replica.group.commit(),
-            filing: replica.filing,
+            row_prefix: replica.row_prefix,
             ownership: replica.ownership.clone(),
             prepared: replica.locks.holder_count(),
             committed: replica.locks.committed_count(),

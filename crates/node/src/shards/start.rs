@@ -214,7 +214,7 @@ impl Shards {
             .map_err(|error| StartError::Replica { replica: key, reason: error.to_string() })?;
         let mut replica = Replica::new(key, group, cx.now.instant);
         replica.next_generation = used_generation + 1;
-        replica.filing = state.filing(key);
+        replica.row_prefix = state.row_prefix(key);
         replica.load(&state, cx.now.instant);
         self.dirty.insert(key.group);
         self.replicas.insert(replica);

@@ -10,7 +10,7 @@ pub struct CachedRows<S>(pub S);
 
 impl<S: StateStore> RowSource for CachedRows<S> {
     fn read(&self, shard: &LocalShard, key: &Key) -> LocalRow {
-        match find_cached(&self.0, shard.filing, key, shard.clock, 0) {
+        match find_cached(&self.0, shard.row_prefix, key, shard.clock, 0) {
             Some(Found::Value(head, value)) => LocalRow::Value(head, value),
             Some(Found::Absent) => LocalRow::Absent,
             Some(Found::TooLong(_)) | None => LocalRow::Unreadable,

@@ -6,7 +6,7 @@
 use crate::state_machine::read::key::{self, Found};
 use bytes::Bytes;
 use flotilla_storage::store::StateStore;
-use flotilla_storage::store::layout::Filing;
+use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{Key, KeyHead, Slots, Timestamp, Version};
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub struct LocalShard {
     /// The replica has applied all changes up to this version, and perhaps later ones.
     pub version: Version,
     pub(crate) slots: Slots,
-    pub(crate) filing: Filing,
+    pub(crate) row_prefix: RowPrefix,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub trait RowSource: Send + Sync {
 
 impl<S: StateStore> RowSource for S {
     fn read(&self, shard: &LocalShard, key: &Key) -> LocalRow {
-        match key::find(self, shard.filing, key, shard.clock, usize::MAX) {
+        match key::find(self, shard.row_prefix, key, shard.clock, usize::MAX) {
             Ok(Found::Value(head, value)) => LocalRow::Value(head, value),
             Ok(Found::Absent) => LocalRow::Absent,
             // A read through the node, or the next scrub, reports the damage.

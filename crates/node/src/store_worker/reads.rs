@@ -54,12 +54,12 @@ pub fn run_read<S: StateStore>(store: &S, job: &ReadJob) -> (Reply, Option<Store
 impl ReadJob {
     /// Reads the key, unless its value is stored in chunks and exceeds `bytes_max`.
     pub fn read<S: StateStore>(&self, store: &S, bytes_max: usize) -> ReadAttempt {
-        let found = key::find(store, self.filing, &self.key, self.clock, bytes_max);
+        let found = key::find(store, self.row_prefix, &self.key, self.clock, bytes_max);
         // The rows may have been deleted meanwhile, after a snapshot or a move.
         let may_lack_rows = matches!(found, Ok(Found::Absent) | Err(_));
         if may_lack_rows
             && let Ok(false) =
-                key::is_current(store, self.replica, self.filing.generation, &self.key)
+                key::is_current(store, self.replica, self.row_prefix.generation, &self.key)
         {
             let failure = Failure::not_applied(FailureReason::NoQuorum, REPLACED);
             return ReadAttempt::Done(Reply::Failed(failure), None);
@@ -72,9 +72,9 @@ impl ReadJob {
 
     /// Like [`ReadJob::read`], but never waits for the disk. `None` if memory cannot answer.
     pub fn read_cached<S: StateStore>(&self, store: &S, bytes_max: usize) -> Option<ReadAttempt> {
-        let found = key::find_cached(store, self.filing, &self.key, self.clock, bytes_max)?;
+        let found = key::find_cached(store, self.row_prefix, &self.key, self.clock, bytes_max)?;
         if matches!(found, Found::Absent)
-            && !key::is_current_cached(store, self.replica, self.filing.generation, &self.key)
+            && !key::is_current_cached(store, self.replica, self.row_prefix.generation, &self.key)
         {
             return None;
         }

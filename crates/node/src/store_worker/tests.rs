@@ -4,13 +4,13 @@ use super::{ReadAttempt, StoreWorker, run_read};
 use crate::fixtures::SHARD;
 use crate::protocol::migration::{MigrationStep, Page, PageEnd};
 use crate::protocol::request::Reply;
-use crate::protocol::transaction::{Part, Prepare, ShardRead, Step, TransactionId};
+use crate::protocol::transaction::{Part, Prepare, ShardRead, ShardWrite, TransactionId};
 use crate::protocol::watch::{ChangeKind, KeyChange};
 use crate::state_machine::{GroupApply, Lookahead, MutationBatch, Prefetcher, ReplicaState};
 use crate::turn::effect::{ReadJob, ReplyTo, StoreJob};
 use crate::turn::event::{StoreEvent, Ticket};
 use bytes::Bytes;
-use flotilla_storage::store::layout::{self, Filing, RowKind};
+use flotilla_storage::store::layout::{self, RowKind, RowPrefix};
 use flotilla_storage::store::{RecentStore, SimulatedStore, StateStore, StoreError, WriteBatch};
 use flotilla_types::{
     Change, Check, Entry, EntryKind, Expected, Instant, Key, LogIndex, Membership, Mutation,
@@ -53,7 +53,7 @@ fn put(name: &str, value: u8, bytes: usize) -> Mutation {
     Mutation::put(key(name), vec![value; bytes])
 }
 
-fn apply(index: u64, mutations: &[Mutation], steps: &[Step]) -> StoreJob {
+fn apply(index: u64, mutations: &[Mutation], steps: &[ShardWrite]) -> StoreJob {
     let mut batch = MutationBatch::default();
     assert!(mutations.iter().all(|mutation| batch.push(mutation)));
     assert!(steps.iter().all(|step| batch.push_step(step)));
@@ -77,7 +77,7 @@ fn get(name: &str) -> ReadJob {
     ReadJob {
         to: CLIENT,
         replica: SHARD,
-        filing: Filing { under: SHARD, generation: 1 },
+        row_prefix: RowPrefix { under: SHARD, generation: 1 },
         key: key(name),
         clock: Timestamp(1),
         lag_ms: None,
@@ -112,10 +112,10 @@ fn lookahead_lists_exactly_the_rows_that_jobs_read() {
     let read = ShardRead::Part { part: part("d", Operation::Get(key("e"))), known: None };
     let jobs = [
         apply(1, &[put("f", 1, 1), Mutation::new(key("g"), Change::Expire)], &[]),
-        apply(2, &[], &[Step::Run(part("h", Operation::Write(put("i", 1, 1))))]),
-        apply(3, &[], &[Step::Prepare(prepare)]),
+        apply(2, &[], &[ShardWrite::Run(part("h", Operation::Write(put("i", 1, 1))))]),
+        apply(3, &[], &[ShardWrite::Prepare(prepare)]),
         StoreJob::ReadPart { to: CLIENT, replica: SHARD, read: Arc::new(read), now: Timestamp(1) },
-        apply(4, &[], &[Step::Migrate(MigrationStep::Load(Box::new(page)))]),
+        apply(4, &[], &[ShardWrite::Migrate(MigrationStep::Load(Box::new(page)))]),
     ];
     let rows = Arc::default();
     let mut worker = worker(SimulatedStore::new());

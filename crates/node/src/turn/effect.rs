@@ -10,7 +10,7 @@ use crate::state_machine::{
 };
 use bytes::Bytes;
 use flotilla_storage::log::LogBatch;
-use flotilla_storage::store::layout::Filing;
+use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId, ReplicaKey, ShardId, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -146,7 +146,7 @@ pub enum StoreJob {
     /// Find keys whose deadline has passed by this clock or by the shard's own.
     FindExpired { replica: ReplicaKey, clock: Timestamp, is_read_only: bool },
     /// Take a view for some shards of a scan, before later entries lock their keys.
-    View { part: u64, shards: Vec<(ReplicaKey, Filing)>, skips_damage: bool },
+    View { part: u64, shards: Vec<(ReplicaKey, RowPrefix)>, skips_damage: bool },
     /// Read several keys, before later entries lock them.
     ReadPart { to: ReplyTo, replica: ReplicaKey, read: Arc<ShardRead>, now: Timestamp },
     /// Begin to read a page of a watch or a migration.
@@ -196,7 +196,7 @@ pub struct ReadJob {
     pub to: ReplyTo,
     pub replica: ReplicaKey,
     /// Where its current rows are.
-    pub filing: Filing,
+    pub row_prefix: RowPrefix,
     pub key: Key,
     /// The shard's clock when the key was not locked. By a later one, it could expire while a
     /// transaction extends its life.

@@ -7,7 +7,7 @@ use crate::turn::effect::ReplyTo;
 pub use crate::turn::effect::Ticket;
 use bytes::Bytes;
 use flotilla_storage::store::CheckpointAdvice;
-use flotilla_storage::store::layout::Filing;
+use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Timestamp};
 use std::collections::BTreeMap;
 
@@ -109,7 +109,7 @@ pub enum StoreEvent {
     /// The result of a [`crate::StoreJob::FindExpired`], or the damage that it found.
     ExpiredFound { replica: ReplicaKey, found: Result<crate::state_machine::ExpiredKeys, String> },
     /// The result of a [`crate::StoreJob::View`].
-    Viewed { part: u64, shards: Vec<(ReplicaKey, Filing)>, view: SharedView },
+    Viewed { part: u64, shards: Vec<(ReplicaKey, RowPrefix)>, view: SharedView },
     /// The result of a [`crate::StoreJob::ReadPage`] whose rows are not read yet.
     PageViewed { to: ReplyTo, read: Box<crate::state_machine::PageRead> },
     /// The next step of a snapshot or a scrub, whose rows are not read yet.

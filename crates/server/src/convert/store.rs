@@ -7,7 +7,7 @@ use flotilla_node::StoredStates;
 use flotilla_node::control::{ControlState, RowKey};
 use flotilla_node::state_machine::apply::converted;
 use flotilla_node::state_machine::{ReplicaState, VERSION_MARGIN};
-use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
+use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
 use flotilla_storage::store::{ClosedStore, StoreError};
 use flotilla_types::wire::{DecodeError, Reader};
 use flotilla_types::{GroupId, Membership, ReplicaKey, Timestamp, Version};
@@ -28,7 +28,7 @@ impl ConvertedStore {
             let mut state = decode_state(layout::verify_shared(&key, value)?)?;
             let replica = layout::parse_replica(&key).ok_or(DecodeError::Short("a row key"))?;
             if replica.group == GroupId::CONTROL {
-                state.control = read_control(&files, state.filing(replica))?.map(Arc::new);
+                state.control = read_control(&files, state.row_prefix(replica))?.map(Arc::new);
             }
             states.insert(replica, state);
         }
@@ -58,8 +58,9 @@ impl ConvertedStore {
     /// All rows in key order.
     pub fn rows(&self) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreError>> {
         let shards = self.states.iter().filter(|(key, _)| key.group != GroupId::CONTROL);
-        let filings: BTreeSet<Filing> = shards.map(|(key, state)| state.filing(*key)).collect();
-        let copied = filings.into_iter().flat_map(|Filing { under, generation }| {
+        let row_prefixes: BTreeSet<RowPrefix> =
+            shards.map(|(key, state)| state.row_prefix(*key)).collect();
+        let copied = row_prefixes.into_iter().flat_map(|RowPrefix { under, generation }| {
             let prefix = layout::data_prefix(under, generation);
             self.files.rows(&prefix, &layout::prefix_end(&prefix))
         });
@@ -73,7 +74,7 @@ impl ConvertedStore {
             let key = layout::state_key(*replica);
             rows.insert(Bytes::copy_from_slice(&key), layout::seal(&key, &state.encode()));
             let Some(control) = &state.control else { continue };
-            let Filing { under, generation } = state.filing(*replica);
+            let RowPrefix { under, generation } = state.row_prefix(*replica);
             for name in control.row_keys() {
                 let key = layout::data_row(under, generation, RowKind::Control, &name.encode());
                 let body = control.encode_row(name).expect("`row_keys` lists rows that exist");
@@ -111,8 +112,11 @@ fn decode_state(bytes: Bytes) -> Result<ReplicaState, DecodeError> {
 }
 
 /// `None` if the replica waits for its first snapshot.
-fn read_control(files: &ClosedStore, filing: Filing) -> Result<Option<ControlState>, ConvertError> {
-    let prefix = layout::data_row(filing.under, filing.generation, RowKind::Control, &[]);
+fn read_control(
+    files: &ClosedStore,
+    row_prefix: RowPrefix,
+) -> Result<Option<ControlState>, ConvertError> {
+    let prefix = layout::data_row(row_prefix.under, row_prefix.generation, RowKind::Control, &[]);
     let mut rows = BTreeMap::new();
     for row in files.rows(&prefix, &layout::prefix_end(&prefix)) {
         let (key, value) = row?;

@@ -109,7 +109,7 @@ impl World {
                 key::get(
                     &self.hosts[*host].store,
                     ReplicaKey { group, replica: view.replica },
-                    view.filing,
+                    view.row_prefix,
                     key,
                 )
                 .ok()??

@@ -102,7 +102,7 @@ impl Gateway for Port {
     fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
         let (slot, mut outbox, mut steps) =
             (ReplySlot::default(), self.outbox.borrow_mut(), self.steps.borrow_mut());
-        if let Request::Step(..) = request {
+        if let Request::WriteShard(..) = request {
             steps.push(request.clone());
             let late = steps.get(self.below(3 * steps.len() as u64) as usize);
             outbox.extend(late.map(|late| (late.clone(), timeout, ReplySlot::default())));

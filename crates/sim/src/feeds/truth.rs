@@ -144,7 +144,8 @@ impl World {
             let expected: Keys =
                 self.feeds.truth.borrow().keys_at(slots, Position::of(state.version)).collect();
             let row = |key: &Key| {
-                let (head, value) = key::get_at(store, view.filing, key, Timestamp(0)).ok()??;
+                let (head, value) =
+                    key::get_at(store, view.row_prefix, key, Timestamp(0)).ok()??;
                 Some((
                     key.clone(),
                     KeyChange {

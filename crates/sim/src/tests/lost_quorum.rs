@@ -95,7 +95,7 @@ impl Test {
                 let found = key::get(
                     &self.world.hosts[host].store,
                     replica,
-                    view.filing,
+                    view.row_prefix,
                     &Workload::key(KeyNumber(key)),
                 );
                 Some((key, found.expect("it can be read")?))

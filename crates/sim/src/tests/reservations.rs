@@ -44,7 +44,7 @@ fn commit(id: u64, checks: &[Check]) -> Request {
     let put = |check: &Check| Operation::Write(Mutation::put(check.key.clone(), "100"));
     let then = checks.iter().map(put).collect();
     let transaction = Transaction { checks: checks.to_vec(), then, ..Transaction::default() };
-    Request::Transaction(Box::new(transaction)).holding(ReservationId(id).into())
+    Request::Transaction(Box::new(transaction)).with_privileges(ReservationId(id).into())
 }
 
 fn has_succeeded(reply: &ReplySlot) -> Option<bool> {

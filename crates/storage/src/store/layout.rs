@@ -94,14 +94,14 @@ impl RowKind {
 /// The location of a replica's current rows. If the replica gets a new id, its rows stay under the
 /// old one (docs/decisions/0017-lost-quorum.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Filing {
+pub struct RowPrefix {
     /// The first id of the replica.
     pub under: ReplicaKey,
     /// Unique among all generations of the replica, whatever its id was.
     pub generation: u32,
 }
 
-impl Filing {
+impl RowPrefix {
     /// The row of a key, or a bound for such rows.
     pub fn key_row(self, space: Space, key: &[u8]) -> Vec<u8> {
         let mut row = Vec::with_capacity(GENERATION_PREFIX_BYTES + 2 + key.len());

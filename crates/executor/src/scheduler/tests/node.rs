@@ -227,10 +227,10 @@ impl State {
 
     fn serve(&mut self, request: &Request) -> Reply {
         let request = match request {
-            Request::Holding(privileges, inner) if privileges.reservation.is_some() => {
+            Request::Privileged(privileges, inner) if privileges.reservation.is_some() => {
                 return self.execute(inner);
             }
-            Request::Holding(_, removal) => removal,
+            Request::Privileged(_, removal) => removal,
             _ if self.has_full_disk && request.is_write() => {
                 return Reply::Failed(Failure::not_applied(FailureReason::DiskFull, ""));
             }

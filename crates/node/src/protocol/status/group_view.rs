@@ -2,7 +2,7 @@
 
 use crate::protocol::ownership::Ownership;
 use flotilla_consensus::RaftRole;
-use flotilla_storage::store::layout::Filing;
+use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{GroupId, LogIndex, Membership, ReplicaId, Term};
 
 /// One replica, for the checks of the simulation.
@@ -16,7 +16,7 @@ pub struct GroupView {
     pub applied: LogIndex,
     pub commit: LogIndex,
     /// Where its current rows are.
-    pub filing: Filing,
+    pub row_prefix: RowPrefix,
     pub membership: Membership,
     /// Transactions with locks.
     pub prepared: usize,

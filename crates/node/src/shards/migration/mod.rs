@@ -16,7 +16,7 @@ use crate::protocol::migration::{
 };
 use crate::protocol::report::{CLOCKS_LEVEL, SlotReport};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::{ShardRead, ShardReply, Step};
+use crate::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use crate::state_machine::unused_version;
 use crate::turn::effect::{Notice, ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
@@ -55,7 +55,7 @@ pub(crate) struct Migrator {
 }
 
 fn step(group: GroupId, step: MigrationStep) -> Request {
-    Request::Step(group, Arc::new(Step::Migrate(step)))
+    Request::WriteShard(group, Arc::new(ShardWrite::Migrate(step)))
 }
 
 fn read(group: GroupId, read: ShardRead) -> Request {

@@ -164,7 +164,7 @@ impl Clients {
             }
             let is_added = match request {
                 Request::Write(mutation) => entry.push(mutation),
-                Request::Step(_, step) => entry.push_step(step),
+                Request::WriteShard(_, step) => entry.push_step(step),
                 _ => unreachable!("only writes are pending"),
             };
             if !is_added {

@@ -31,7 +31,7 @@ use crate::turn::effect::{ReadJob, Waiter};
 use crate::turn::{Context, Turn};
 use clients::{Clients, Waiting};
 use flotilla_consensus::{Group, RaftRole};
-use flotilla_storage::store::layout::Filing;
+use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{
     Instant, Key, LogIndex, NodeId, ReplicaId, ReplicaKey, Role, Term, Timestamp, planted_bug,
 };
@@ -60,7 +60,7 @@ pub(crate) struct Replica {
     pub(crate) hold: Hold,
     pub(crate) slot_stats: SlotStats,
     /// Where its current rows are.
-    pub(crate) filing: Filing,
+    pub(crate) row_prefix: RowPrefix,
     /// The next generation of rows that a snapshot may fill.
     pub(crate) next_generation: u32,
     pub(crate) applied: LogIndex,
@@ -120,7 +120,7 @@ impl Replica {
             ownership: Ownership::default(),
             hold: Hold::default(),
             slot_stats: SlotStats::default(),
-            filing: Filing { under: key, generation: 1 },
+            row_prefix: RowPrefix { under: key, generation: 1 },
             next_generation: 2,
             applying: VecDeque::new(),
             keys: 0,
@@ -248,7 +248,7 @@ impl Replica {
         ReadJob {
             to: waiter.to,
             replica: self.key,
-            filing: self.filing,
+            row_prefix: self.row_prefix,
             key,
             clock: self.clock,
             lag_ms: None,

@@ -1,7 +1,7 @@
 //! The keys that a proposed entry may change. A get of another key need not wait for the entry.
 
 use crate::protocol::request::Request;
-use crate::protocol::transaction::Step;
+use crate::protocol::transaction::ShardWrite;
 use crate::shards::requests::has_request_id;
 use flotilla_types::Key;
 use xxhash_rust::xxh3::xxh3_64;
@@ -46,12 +46,15 @@ fn affects_all_keys(write: &Request) -> bool {
     if has_request_id(write) {
         return true;
     }
-    let Request::Step(_, step) = write else { return false };
+    let Request::WriteShard(_, step) = write else { return false };
     match **step {
-        Step::Restore(_) | Step::Migrate(_) => true,
+        ShardWrite::Restore(_) | ShardWrite::Migrate(_) => true,
         // Its transaction may have a request id.
-        Step::Resolve(..) => true,
-        Step::Run(_) | Step::Prepare(_) | Step::Forget(_) | Step::Fence(_) => false,
+        ShardWrite::Resolve(..) => true,
+        ShardWrite::Run(_)
+        | ShardWrite::Prepare(_)
+        | ShardWrite::Forget(_)
+        | ShardWrite::Fence(_) => false,
     }
 }
 
@@ -69,8 +72,8 @@ mod tests {
     fn get_waits_for_its_key_for_migrations_and_for_unknown_entries() {
         let key = |name: &'static str| Key::new(name).expect("it is short");
         let put = |name| Request::Write(Mutation::put(key(name), "value"));
-        let migrate = Step::Migrate(MigrationStep::Clean { number: 1 });
-        let migrate = Request::Step(SHARD.group, migrate.into());
+        let migrate = ShardWrite::Migrate(MigrationStep::Clean { number: 1 });
+        let migrate = Request::WriteShard(SHARD.group, migrate.into());
         let waiter = Waiter { to: ReplyTo::Local(Ticket(1)), expires: Instant::ZERO };
         let mut clients = Clients::default();
         for (index, write) in

@@ -8,7 +8,7 @@
 //! Otherwise it would jump at their correction.
 
 use crate::protocol::request::Request;
-use crate::protocol::transaction::{Prepare, Step};
+use crate::protocol::transaction::{Prepare, ShardWrite};
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::turn::Context;
@@ -108,8 +108,9 @@ impl Replica {
             Request::Write(mutation) if mutation.request_id.is_none() => {
                 make_relative(mutation, time)
             }
-            Request::Step(_, step) => {
-                let (Step::Run(part) | Step::Prepare(Prepare { part, .. })) = Arc::make_mut(step)
+            Request::WriteShard(_, step) => {
+                let (ShardWrite::Run(part) | ShardWrite::Prepare(Prepare { part, .. })) =
+                    Arc::make_mut(step)
                 else {
                     return;
                 };

@@ -8,7 +8,7 @@ use super::locks::Holder;
 use super::scan::ScanParts;
 use crate::protocol::call::ReservationId;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::{ShardRead, ShardReply, Step};
+use crate::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use crate::protocol::watch::{ListRequest, Spaces};
 use crate::shards::replica::Replica;
 use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
@@ -370,7 +370,7 @@ impl Replica {
                     return holder.is_prepared.then_some(Obstacle::Holder(holder));
                 }
                 // Such a step may release locks.
-                Request::Step(_, step) if step.transaction().is_none() => return None,
+                Request::WriteShard(_, step) if step.transaction().is_none() => return None,
                 _ => {}
             }
         }
@@ -487,22 +487,22 @@ impl Replica {
     }
 
     fn run_write(&mut self, waiter: Waiter, request: Request, cx: &Context, turn: &mut Turn) {
-        if let Request::Step(_, step) = &request {
+        if let Request::WriteShard(_, step) = &request {
             if let Some(id) = self.reservations.of_commit(waiter.to, &request) {
                 self.reservations.end(id, turn);
             }
             match &**step {
-                Step::Prepare(_) if self.locks.is_full(cx) => {
+                ShardWrite::Prepare(_) if self.locks.is_full(cx) => {
                     let detail = "the shard has too many open transactions: try again shortly";
                     return turn.refuse(waiter.to, FailureReason::Overloaded, detail);
                 }
-                Step::Prepare(prepare) => {
+                ShardWrite::Prepare(prepare) => {
                     self.locks.lock(prepare, cx.now.instant);
                 }
-                Step::Migrate(_) if self.released_by(&request).is_some() => {
+                ShardWrite::Migrate(_) if self.released_by(&request).is_some() => {
                     self.hold.begin_switch(cx.now.instant)
                 }
-                Step::Resolve(id, Some(_)) => self.locks.note_decided(*id),
+                ShardWrite::Resolve(id, Some(_)) => self.locks.note_decided(*id),
                 _ => {}
             }
         }

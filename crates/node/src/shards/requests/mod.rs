@@ -19,7 +19,7 @@ use super::replica::load::Load;
 use crate::protocol::call::Privileges;
 use crate::protocol::migration::MigrationStep;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::{ShardRead, ShardReply, Step};
+use crate::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use crate::turn::effect::{ReadJob, Waiter};
 use crate::turn::{Context, ControlGroup, LocalReplica, LocalRequest, Turn};
 use flotilla_types::{GroupId, Key, NodeId, Term, Timestamp, planted_bug};
@@ -34,8 +34,8 @@ pub(super) fn has_request_id(write: &Request) -> bool {
 }
 
 fn ends_transaction(request: &Request) -> bool {
-    let Request::Step(_, step) = request else { return false };
-    matches!(**step, Step::Resolve(..) | Step::Forget(_) | Step::Fence(_))
+    let Request::WriteShard(_, step) = request else { return false };
+    matches!(**step, ShardWrite::Resolve(..) | ShardWrite::Forget(_) | ShardWrite::Fence(_))
 }
 
 impl Replica {
@@ -104,7 +104,7 @@ impl Shards {
 
     /// Serves a read or a write.
     pub(crate) fn serve(&mut self, request: LocalRequest, cx: &Context, turn: &mut Turn) {
-        let Request::Holding(privileges, commit) = request.request else {
+        let Request::Privileged(privileges, commit) = request.request else {
             return self.serve_with(request, Privileges::default(), cx, turn);
         };
         if let Some(id) = privileges.reservation {
@@ -177,7 +177,7 @@ impl Shards {
                     self.reads.note_waiting(group);
                 }
             }
-            Request::Write(_) | Request::Step(..) => match refusal {
+            Request::Write(_) | Request::WriteShard(..) => match refusal {
                 Some((reason, detail)) => {
                     if matches!(reason, FailureReason::DiskFull | FailureReason::Overloaded) {
                         turn.stats.refused += 1;
@@ -197,7 +197,7 @@ impl Shards {
             | Request::ClusterStatus
             | Request::Call(_)
             | Request::Ask(_)
-            | Request::Holding(..)
+            | Request::Privileged(..)
             | Request::Pause(_) => {
                 let detail = "a shard does not serve such requests";
                 turn.refuse(waiter.to, FailureReason::NotLeader, detail);

@@ -13,7 +13,7 @@ use crate::shards::replica::clients::Waiting;
 use crate::state_machine::{ScanJob, Scanned, SharedView};
 use crate::turn::effect::{RangeJob, StoreJob};
 use crate::turn::{Context, FollowUp, PartId, ScanPartRequest, Turn};
-use flotilla_storage::store::layout::Filing;
+use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey, Slots, planted_bug};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,9 +33,9 @@ struct Part {
     expires: Instant,
     slots: BTreeMap<GroupId, Slots>,
     waiting: BTreeSet<GroupId>,
-    ready: Vec<(ReplicaKey, Filing)>,
+    ready: Vec<(ReplicaKey, RowPrefix)>,
     views_missing: usize,
-    viewed: Vec<(ReplicaKey, Filing, Slots, SharedView)>,
+    viewed: Vec<(ReplicaKey, RowPrefix, Slots, SharedView)>,
     refused: Vec<GroupId>,
     /// The shards that leave out damaged keys.
     skipping: BTreeSet<GroupId>,
@@ -93,7 +93,7 @@ impl ScanParts {
         if let Some(part) = self.parts.get_mut(&number)
             && part.waiting.remove(&replica.key.group)
         {
-            part.ready.push((replica.key, replica.filing));
+            part.ready.push((replica.key, replica.row_prefix));
             self.changed.insert(number);
         }
     }
@@ -101,13 +101,13 @@ impl ScanParts {
     pub(crate) fn handle_viewed(
         &mut self,
         number: u64,
-        shards: Vec<(ReplicaKey, Filing)>,
+        shards: Vec<(ReplicaKey, RowPrefix)>,
         view: &SharedView,
     ) {
         let Some(part) = self.parts.get_mut(&number) else { return };
         part.views_missing -= 1;
-        for (replica, filing) in shards {
-            part.viewed.push((replica, filing, part.slots[&replica.group], view.clone()));
+        for (replica, row_prefix) in shards {
+            part.viewed.push((replica, row_prefix, part.slots[&replica.group], view.clone()));
         }
         self.changed.insert(number);
     }

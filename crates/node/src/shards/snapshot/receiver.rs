@@ -18,7 +18,7 @@ use crate::turn::{Context, ControlApplied, FollowUp, Turn};
 use bytes::Bytes;
 use flotilla_consensus::{Message, Ready, SnapshotMeta};
 use flotilla_storage::log::{InstallPhase, InstallRecord, LogRecord};
-use flotilla_storage::store::layout::Filing;
+use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaKey};
 use std::sync::Arc;
 use std::time::Duration;
@@ -236,7 +236,7 @@ impl Shards {
             InstallPhase::Installed => {
                 let Some(Install { record, state, ready }) = replica.install.take() else { return };
                 let index = state.applied.0;
-                replica.filing = Filing { under: key, generation: record.generation };
+                replica.row_prefix = RowPrefix { under: key, generation: record.generation };
                 replica.load(&state, cx.now.instant);
                 replica.group.on_persisted(ready.number);
                 replica.group.on_applied(index);

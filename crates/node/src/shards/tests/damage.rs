@@ -448,8 +448,8 @@ fn replica_that_a_write_has_stopped_refuses_writes_after_its_recovery() {
 fn transactions_end_in_a_shard_that_refuses_writes() {
     let mut test = TestShards::leading(1, 1 << 20);
     test.shard().is_read_only = true;
-    let step = crate::protocol::transaction::Step::Forget(Vec::new());
-    test.serve(0, SHARD.group, Request::Step(SHARD.group, step.into()), 60);
+    let step = crate::protocol::transaction::ShardWrite::Forget(Vec::new());
+    test.serve(0, SHARD.group, Request::WriteShard(SHARD.group, step.into()), 60);
     assert_eq!(test.flush().replies, []);
 }
 

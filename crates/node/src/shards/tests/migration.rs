@@ -4,7 +4,7 @@ use super::*;
 use crate::protocol::migration::{Copied, Migration, PageRequest, Phase};
 use crate::protocol::ownership::Ownership;
 use crate::protocol::restore::{RestoreState, RestoreStep};
-use crate::protocol::transaction::{ShardRead, ShardReply, Step};
+use crate::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use crate::protocol::watch::{Listed, Position};
 use crate::shards::replica::clients::Waiting;
 use crate::shards::watch::history::History;
@@ -104,7 +104,12 @@ fn low_disk_stops_the_rows_of_a_restore_but_not_its_end() {
     let expected = RestoreState { backup: 1, began: Default::default(), block: 0, point: None };
     test.shards.handle_disk_room(true, &mut test.turn);
     let is_refused = |step| {
-        test.serve(1, SHARD.group, Request::Step(SHARD.group, Step::Restore(step).into()), 9);
+        test.serve(
+            1,
+            SHARD.group,
+            Request::WriteShard(SHARD.group, ShardWrite::Restore(step).into()),
+            9,
+        );
         !test.shard().clients.has_pending()
     };
     let steps = [

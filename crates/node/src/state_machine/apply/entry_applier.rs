@@ -94,7 +94,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         while let Some(item) = mutations.next_item().map_err(stop)? {
             let answer = match item {
                 Item::Mutation(mutation) => self.apply_mutation(mutation)?,
-                Item::Step(step) => {
+                Item::ShardWrite(step) => {
                     self.apply_step(*step, mutations.rewrite_limit(), needs_answers)?
                 }
             };

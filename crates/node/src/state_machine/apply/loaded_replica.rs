@@ -8,7 +8,7 @@ use crate::protocol::ownership::Ownership;
 use crate::protocol::restore::RestoreState;
 use crate::state_machine::format::state::ReplicaState;
 use crate::state_machine::transaction::draft::Creations;
-use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES};
+use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowPrefix};
 use flotilla_types::{ReplicaKey, Term, Timestamp, Version};
 
 /// Versions stay below this, so that JSON parsers read them exactly.
@@ -48,7 +48,7 @@ impl LoadedReplica {
         state: ReplicaState,
         idempotency: IdempotencyTable,
     ) -> LoadedReplica {
-        let Filing { under, generation } = state.filing(replica);
+        let RowPrefix { under, generation } = state.row_prefix(replica);
         LoadedReplica {
             prefix: layout::data_prefix(under, generation),
             creations: Creations::new(state.applied.0),

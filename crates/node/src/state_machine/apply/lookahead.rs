@@ -6,11 +6,11 @@
 use super::converted;
 use crate::protocol::migration::MigrationStep;
 use crate::protocol::restore::RestoreStep;
-use crate::protocol::transaction::{Prepare, ShardRead, Step};
+use crate::protocol::transaction::{Prepare, ShardRead, ShardWrite};
 use crate::protocol::watch::KeyChange;
 use crate::state_machine::format::entry::{Item, Mutations};
 use bytes::Bytes;
-use flotilla_storage::store::layout::Filing;
+use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::Key;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,9 +18,9 @@ use std::sync::Arc;
 /// Yields the store keys of rows, in the order of their jobs. It omits the chunks of long values.
 #[derive(Debug, Default)]
 pub struct Lookahead {
-    sources: VecDeque<(Filing, Source)>,
+    sources: VecDeque<(RowPrefix, Source)>,
     /// The remaining keys of the last decoded source.
-    keys: VecDeque<(Filing, Key)>,
+    keys: VecDeque<(RowPrefix, Key)>,
 }
 
 #[derive(Debug)]
@@ -35,12 +35,12 @@ impl Lookahead {
         self.keys.clear();
     }
 
-    pub(super) fn add_entry(&mut self, filing: Filing, data: &Bytes) {
-        self.sources.push_back((filing, Source::Entry(converted::content(data))));
+    pub(super) fn add_entry(&mut self, row_prefix: RowPrefix, data: &Bytes) {
+        self.sources.push_back((row_prefix, Source::Entry(converted::content(data))));
     }
 
-    pub(super) fn add_read(&mut self, filing: Filing, read: &Arc<ShardRead>) {
-        self.sources.push_back((filing, Source::Read(Arc::clone(read))));
+    pub(super) fn add_read(&mut self, row_prefix: RowPrefix, read: &Arc<ShardRead>) {
+        self.sources.push_back((row_prefix, Source::Read(Arc::clone(read))));
     }
 }
 
@@ -49,15 +49,15 @@ impl Iterator for Lookahead {
 
     fn next(&mut self) -> Option<Vec<u8>> {
         while self.keys.is_empty() {
-            let (filing, source) = self.sources.pop_front()?;
+            let (row_prefix, source) = self.sources.pop_front()?;
             let keys = match source {
                 Source::Entry(data) => keys_of_entry(data),
                 Source::Read(read) => keys_of_read(&read),
             };
-            self.keys.extend(keys.into_iter().map(|key| (filing, key)));
+            self.keys.extend(keys.into_iter().map(|key| (row_prefix, key)));
         }
-        let (filing, key) = self.keys.pop_front()?;
-        Some(filing.key_row(key.space(), key.as_bytes()))
+        let (row_prefix, key) = self.keys.pop_front()?;
+        Some(row_prefix.key_row(key.space(), key.as_bytes()))
     }
 }
 
@@ -75,22 +75,25 @@ fn keys_of_entry(data: Bytes) -> Vec<Key> {
     while let Ok(Some(item)) = mutations.next_item() {
         match item {
             Item::Mutation(mutation) => keys.push(mutation.key),
-            Item::Step(step) => keys.extend(keys_of_step(*step)),
+            Item::ShardWrite(step) => keys.extend(keys_of_step(*step)),
         }
     }
     keys
 }
 
-fn keys_of_step(step: Step) -> Vec<Key> {
+fn keys_of_step(step: ShardWrite) -> Vec<Key> {
     let keys_of = |changes: Vec<KeyChange>| changes.into_iter().map(|change| change.key).collect();
     match step {
-        Step::Run(part) | Step::Prepare(Prepare { part, .. }) => {
+        ShardWrite::Run(part) | ShardWrite::Prepare(Prepare { part, .. }) => {
             part.transaction.keys().cloned().collect()
         }
-        Step::Restore(RestoreStep::Load { changes, .. }) => keys_of(changes),
-        Step::Migrate(MigrationStep::Load(page)) => keys_of(page.changes),
+        ShardWrite::Restore(RestoreStep::Load { changes, .. }) => keys_of(changes),
+        ShardWrite::Migrate(MigrationStep::Load(page)) => keys_of(page.changes),
         // The prepare has already read the rows of a commit.
-        Step::Resolve(..) => Vec::new(),
-        Step::Forget(_) | Step::Fence(_) | Step::Restore(_) | Step::Migrate(_) => Vec::new(),
+        ShardWrite::Resolve(..) => Vec::new(),
+        ShardWrite::Forget(_)
+        | ShardWrite::Fence(_)
+        | ShardWrite::Restore(_)
+        | ShardWrite::Migrate(_) => Vec::new(),
     }
 }

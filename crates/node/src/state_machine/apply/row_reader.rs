@@ -77,16 +77,16 @@ impl<S: StateStore> Applier<S> {
             return;
         }
         let Some(state) = self.state(run.replica) else { return };
-        let filing = state.filing(run.replica);
+        let row_prefix = state.row_prefix(run.replica);
         for entry in run.entries.iter().filter(|entry| entry.kind == EntryKind::Normal) {
-            self.reader.lookahead.add_entry(filing, &entry.data);
+            self.reader.lookahead.add_entry(row_prefix, &entry.data);
         }
     }
 
     /// Adds a read of several keys to the lookahead.
     pub(crate) fn expect_read(&mut self, replica: ReplicaKey, read: &Arc<ShardRead>) {
         let Some(state) = self.state(replica) else { return };
-        let filing = state.filing(replica);
-        self.reader.lookahead.add_read(filing, read);
+        let row_prefix = state.row_prefix(replica);
+        self.reader.lookahead.add_read(row_prefix, read);
     }
 }

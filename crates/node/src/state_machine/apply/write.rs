@@ -8,7 +8,7 @@ use super::{EntryError, LoadedReplica, StopReason};
 use crate::protocol::watch::{KeyChange, Position};
 use crate::state_machine::read::key::read_chunks;
 use crate::state_machine::transaction::draft::rewritten_bytes;
-use flotilla_storage::store::layout::{self, Filing};
+use flotilla_storage::store::layout::{self, RowPrefix};
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{
     Change, Key, KeyHead, KeyUpdate, Mutation, MutationResult, Pages, Stored, Timestamp, Version,
@@ -167,8 +167,12 @@ impl<S: StateStore> EntryApplier<'_, S> {
         if stored.value.len() != stored.head.value_bytes as usize {
             let (under, generation) =
                 layout::parse_generation(&self.loaded.prefix).expect("the prefix of a generation");
-            stored.value =
-                read_chunks(&self.store.view()?, Filing { under, generation }, key, stored.head)?;
+            stored.value = read_chunks(
+                &self.store.view()?,
+                RowPrefix { under, generation },
+                key,
+                stored.head,
+            )?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! A replica stops at an unknown mutation. If it skipped the mutation, it would differ from the
 //! others.
 
-use crate::protocol::transaction::Step;
+use crate::protocol::transaction::ShardWrite;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{Mutation, Timestamp};
@@ -28,7 +28,7 @@ pub const REWRITE_LIMIT_LEVEL: u32 = 2;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
     Mutation(Mutation),
-    Step(Box<Step>),
+    ShardWrite(Box<ShardWrite>),
 }
 
 /// Encodes the mutations of one entry.
@@ -56,7 +56,7 @@ impl MutationBatch {
     }
 
     /// Like [`MutationBatch::push`].
-    pub fn push_step(&mut self, step: &Step) -> bool {
+    pub fn push_step(&mut self, step: &ShardWrite) -> bool {
         // The end of a transaction rewrites whatever its prepare contained.
         let rewrites = step.transaction().map_or(1, |transaction| {
             transaction.mutations().filter(|mutation| mutation.rewrites_value()).count()
@@ -144,10 +144,10 @@ impl Mutations {
         }
         self.rewrite_limit = None;
         Ok(Some(if self.reader.skip_if(STEP) {
-            Item::Step(self.reader.value("step")?)
+            Item::ShardWrite(self.reader.value("step")?)
         } else if self.reader.skip_if(LIMITED_STEP) {
             self.rewrite_limit = Some(self.reader.value("rewrite limit")?);
-            Item::Step(self.reader.value("step")?)
+            Item::ShardWrite(self.reader.value("step")?)
         } else {
             Item::Mutation(Mutation::decode(&mut self.reader)?)
         }))
@@ -239,14 +239,14 @@ mod tests {
         let rewrite = Operation::Write(Mutation::edit(Key::new("k").expect("short"), edit));
         for (count, start, limit) in [(1, &[7][..], None), (2, &[20, 5, 0, 0, 0], Some(5))] {
             let transaction = Transaction::of(vec![rewrite.clone(); count]);
-            let step = Step::Run(Part { transaction, ..Part::default() });
+            let step = ShardWrite::Run(Part { transaction, ..Part::default() });
             let mut batch = MutationBatch::default();
             batch.set_rewrite_limit(Some(5));
             assert!(batch.push_step(&step));
             let data = batch.finish(Timestamp(1));
             assert!(data[HEADER_BYTES..].starts_with(start));
             let mut items = Mutations::decode(data).expect("an entry");
-            assert_eq!(items.next_item(), Ok(Some(Item::Step(Box::new(step)))));
+            assert_eq!(items.next_item(), Ok(Some(Item::ShardWrite(Box::new(step)))));
             assert_eq!(items.rewrite_limit(), limit);
         }
     }

@@ -8,7 +8,7 @@ use super::state::ReplicaState;
 use crate::state_machine::StateMachineFaults;
 use crate::state_machine::maintenance::load::decode_state;
 use bytes::{BufMut, Bytes, BytesMut};
-use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
+use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
 use flotilla_storage::store::{StoreError, StoreView, WriteBatch};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{LogIndex, ReplicaKey, planted_bug};
@@ -79,7 +79,7 @@ impl<V: StoreView> SnapshotReader<V> {
         let key = layout::state_key(replica);
         let Some(row) = view.get(&key)? else { return Ok(None) };
         let mut state = decode_state(&key, &row).map_err(StoreError::Damaged)?;
-        let Filing { under, generation } = state.filing(replica);
+        let RowPrefix { under, generation } = state.row_prefix(replica);
         let prefix = layout::data_prefix(under, generation);
         view.keep_only(&prefix);
         // The receiver stores the rows under its own id.

@@ -8,7 +8,7 @@ use crate::protocol::ownership::Ownership;
 use crate::protocol::restore::RestoreState;
 use crate::state_machine::transaction::open::OpenTransactions;
 use bytes::{BufMut, Bytes, BytesMut};
-use flotilla_storage::store::layout::Filing;
+use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{LogIndex, Membership, ReplicaId, ReplicaKey, Term, Timestamp, Version};
 use std::sync::Arc;
@@ -89,9 +89,9 @@ impl ReplicaState {
     }
 
     /// The location of the current rows.
-    pub fn filing(&self, replica: ReplicaKey) -> Filing {
+    pub fn row_prefix(&self, replica: ReplicaKey) -> RowPrefix {
         let under = ReplicaKey { replica: self.filed_under.unwrap_or(replica.replica), ..replica };
-        Filing { under, generation: self.generation }
+        RowPrefix { under, generation: self.generation }
     }
 
     /// Without the control state (docs/formats.md, "The state store").

@@ -15,7 +15,7 @@ use crate::state_machine::format::rows::{decode_head, parse_name};
 use crate::state_machine::format::state::ReplicaState;
 use bytes::Bytes;
 use flotilla_storage::store::layout::{
-    self, Filing, GENERATION_PREFIX_BYTES, REPLICA_PREFIX_BYTES, RowKind,
+    self, GENERATION_PREFIX_BYTES, REPLICA_PREFIX_BYTES, RowKind, RowPrefix,
 };
 use flotilla_types::{GroupId, Key, KeyHead, ReplicaKey};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ pub struct RowCheck {
     /// The valid states.
     states: BTreeMap<ReplicaKey, ReplicaState>,
     /// The replica of each current generation. All states precede the other rows.
-    current: BTreeMap<Filing, ReplicaKey>,
+    current: BTreeMap<RowPrefix, ReplicaKey>,
     damaged: BTreeSet<ReplicaKey>,
     rows: u64,
     keys: u64,
@@ -43,7 +43,7 @@ pub struct RowCheck {
 #[derive(Debug)]
 struct Generation {
     replica: ReplicaKey,
-    filing: Filing,
+    row_prefix: RowPrefix,
     keys: u64,
     bytes: u64,
     spaces: SpaceCounts,
@@ -76,18 +76,22 @@ impl RowCheck {
     /// Checks the next row.
     pub fn take(&mut self, key: &[u8], value: &[u8], report: RowVerdict<'_>) {
         self.rows += 1;
-        let filing =
-            layout::parse_generation(key).map(|(under, generation)| Filing { under, generation });
-        match (key.first(), filing) {
+        let row_prefix = layout::parse_generation(key)
+            .map(|(under, generation)| RowPrefix { under, generation });
+        match (key.first(), row_prefix) {
             (Some(&layout::TABLE_STATE), _) if key.len() == REPLICA_PREFIX_BYTES => {
                 self.check_state_row(key, value, report)
             }
-            (Some(&layout::TABLE_DATA), Some(filing)) if key.len() > GENERATION_PREFIX_BYTES => {
-                self.check_data_row(filing, key, value, report)
+            (Some(&layout::TABLE_DATA), Some(row_prefix))
+                if key.len() > GENERATION_PREFIX_BYTES =>
+            {
+                self.check_data_row(row_prefix, key, value, report)
             }
-            (Some(&layout::TABLE_DEAD), Some(filing)) if key.len() == GENERATION_PREFIX_BYTES => {
+            (Some(&layout::TABLE_DEAD), Some(row_prefix))
+                if key.len() == GENERATION_PREFIX_BYTES =>
+            {
                 self.close(report);
-                self.check_dead_row(filing, key, value, report);
+                self.check_dead_row(row_prefix, key, value, report);
             }
             _ => report(None, format!("unknown row \"{}\"", shown(key))),
         }
@@ -120,16 +124,22 @@ impl RowCheck {
         let Some(replica) = layout::parse_replica(key) else { return };
         match decode_state(key, value) {
             Ok(state) => {
-                self.current.insert(state.filing(replica), replica);
+                self.current.insert(state.row_prefix(replica), replica);
                 self.states.insert(replica, state);
             }
             Err(what) => self.add_damage(replica, what, report),
         }
     }
 
-    fn check_dead_row(&mut self, filing: Filing, key: &[u8], value: &[u8], report: RowVerdict<'_>) {
-        let Filing { under, generation } = filing;
-        let holder = self.current.get(&filing).copied();
+    fn check_dead_row(
+        &mut self,
+        row_prefix: RowPrefix,
+        key: &[u8],
+        value: &[u8],
+        report: RowVerdict<'_>,
+    ) {
+        let RowPrefix { under, generation } = row_prefix;
+        let holder = self.current.get(&row_prefix).copied();
         let replica = holder.unwrap_or(under);
         if let Err(error) = layout::verify(key, value) {
             self.add_damage(replica, format!("list of dead generations: {error}"), report);
@@ -144,14 +154,20 @@ impl RowCheck {
         self.others.remove(&(under, generation));
     }
 
-    fn check_data_row(&mut self, filing: Filing, key: &[u8], value: &[u8], report: RowVerdict<'_>) {
-        if self.open.as_ref().is_none_or(|open| open.filing != filing) {
+    fn check_data_row(
+        &mut self,
+        row_prefix: RowPrefix,
+        key: &[u8],
+        value: &[u8],
+        report: RowVerdict<'_>,
+    ) {
+        if self.open.as_ref().is_none_or(|open| open.row_prefix != row_prefix) {
             self.close(report);
-            let Some(replica) = self.current.get(&filing) else {
-                *self.others.entry((filing.under, filing.generation)).or_default() += 1;
+            let Some(replica) = self.current.get(&row_prefix) else {
+                *self.others.entry((row_prefix.under, row_prefix.generation)).or_default() += 1;
                 return;
             };
-            self.open = Some(Generation::new(*replica, filing));
+            self.open = Some(Generation::new(*replica, row_prefix));
         }
         let open = self.open.as_mut().expect("it was just opened");
         let replica = open.replica;
@@ -191,10 +207,10 @@ impl LongValue {
 }
 
 impl Generation {
-    fn new(replica: ReplicaKey, filing: Filing) -> Generation {
+    fn new(replica: ReplicaKey, row_prefix: RowPrefix) -> Generation {
         Generation {
             replica,
-            filing,
+            row_prefix,
             keys: 0,
             bytes: 0,
             spaces: SpaceCounts::default(),

@@ -11,7 +11,7 @@ use crate::state_machine::format::rows::RowWriter;
 use crate::state_machine::format::snapshot::{ChunkError, Incoming};
 use crate::state_machine::format::state::ReplicaState;
 use bytes::Bytes;
-use flotilla_storage::store::layout::{self, Filing};
+use flotilla_storage::store::layout::{self, RowPrefix};
 use flotilla_storage::store::{StateStore, StoreError, StoreView, WriteBatch};
 use flotilla_types::{ReplicaKey, planted_bug};
 use std::ops::ControlFlow;
@@ -90,22 +90,24 @@ impl<S: StateStore> Applier<S> {
     pub fn destroy(&mut self, replica: ReplicaKey) -> Result<(), ApplyError> {
         self.check()?;
         let generations = match self.replicas.get(&replica) {
-            Some(loaded) => vec![loaded.state.filing(replica)],
+            Some(loaded) => vec![loaded.state.row_prefix(replica)],
             // The state is damaged, so the generations are unknown. A recovered replica may use one
             // of them.
             None => {
-                let is_used = |filing: &Filing| {
-                    self.replicas.iter().any(|(key, loaded)| loaded.state.filing(*key) == *filing)
+                let is_used = |row_prefix: &RowPrefix| {
+                    self.replicas
+                        .iter()
+                        .any(|(key, loaded)| loaded.state.row_prefix(*key) == *row_prefix)
                 };
                 let found = self
                     .generations_of(replica)?
                     .into_iter()
-                    .map(|generation| Filing { under: replica, generation });
-                found.filter(|filing| !is_used(filing)).collect()
+                    .map(|generation| RowPrefix { under: replica, generation });
+                found.filter(|row_prefix| !is_used(row_prefix)).collect()
             }
         };
         let mut writer = RowWriter::default();
-        for Filing { under, generation } in &generations {
+        for RowPrefix { under, generation } in &generations {
             put_dead(&mut writer, *under, *generation);
         }
         writer.batch.delete(Bytes::copy_from_slice(&layout::state_key(replica)));
@@ -114,7 +116,9 @@ impl<S: StateStore> Applier<S> {
         self.scrubs.remove(&replica);
         // Generations being installed are already in the list of dead ones.
         self.installing.retain(|(owner, _), _| *owner != replica);
-        self.dead.extend(generations.into_iter().map(|filing| (filing.under, filing.generation)));
+        self.dead.extend(
+            generations.into_iter().map(|row_prefix| (row_prefix.under, row_prefix.generation)),
+        );
         Ok(())
     }
 
@@ -206,7 +210,7 @@ impl<S: StateStore> Applier<S> {
             .replicas
             .get(&replica)
             .ok_or(InstallError::NotInProgress { replica, generation })?;
-        let old = loaded.state.filing(replica);
+        let old = loaded.state.row_prefix(replica);
         // The replica has applied newer entries during the transfer. The snapshot would undo them.
         if state.applied.0 < loaded.state.applied.0 {
             return Err(refused(ChunkError::Stale {

@@ -6,7 +6,7 @@ use crate::state_machine::apply::idempotency::IdempotencyTable;
 use crate::state_machine::format::state::ReplicaState;
 use crate::state_machine::transaction::open::OpenTransactions;
 use bytes::Bytes;
-use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
+use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::wire::DecodeError;
 use flotilla_types::{GroupId, ReplicaKey};
@@ -31,7 +31,7 @@ pub fn preview_states(
     let mut states: BTreeMap<_, _> =
         found.damaged.into_iter().map(|(replica, detail)| (replica, Err(detail))).collect();
     for (replica, state) in found.replicas {
-        let Filing { under, generation } = state.filing(replica);
+        let RowPrefix { under, generation } = state.row_prefix(replica);
         let is_control = replica.group == GroupId::CONTROL;
         let control = if is_control { read_control(view, under, generation) } else { Ok(None) };
         let state = match control {
@@ -80,7 +80,7 @@ fn read_state_rows(view: &impl StoreView) -> Result<Found, StoreError> {
         return Err(StoreError::Damaged(format!("unknown row \"{}\"", key.escape_ascii())));
     }
     for (replica, state) in &found.replicas {
-        let Filing { under, generation } = state.filing(*replica);
+        let RowPrefix { under, generation } = state.row_prefix(*replica);
         if found.dead.contains(&(under, generation)) {
             return Err(StoreError::Damaged(format!(
                 "generation {} of {replica} is both current and dead",
@@ -128,7 +128,7 @@ pub(super) fn read_tables<V: StoreView>(
     replica: ReplicaKey,
     state: &mut ReplicaState,
 ) -> Result<IdempotencyTable, StoreError> {
-    let Filing { under, generation } = state.filing(replica);
+    let RowPrefix { under, generation } = state.row_prefix(replica);
     match replica.group {
         GroupId::CONTROL => state.control = read_control(view, under, generation)?,
         _ => state.transactions = OpenTransactions::read(view, under, generation)?,

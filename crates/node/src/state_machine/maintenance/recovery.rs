@@ -91,7 +91,7 @@ impl<S: StateStore> Applier<S> {
         let LoadedReplica { state, prefix, idempotency, .. } =
             self.replicas.remove(&from).expect("its entries were just applied");
         let mut state = ReplicaState {
-            filed_under: Some(state.filing(from).under.replica),
+            filed_under: Some(state.row_prefix(from).under.replica),
             ..first_state(state, to, node)
         };
         assign(&mut state, to, assignment, now);

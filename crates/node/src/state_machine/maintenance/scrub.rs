@@ -11,7 +11,7 @@
 use crate::state_machine::apply::Applier;
 use crate::state_machine::format::state::ReplicaState;
 use bytes::Bytes;
-use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
+use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::{LogIndex, ReplicaKey, Term};
 use std::collections::BTreeMap;
@@ -98,7 +98,7 @@ pub(crate) fn open<V: StoreView>(
             [index.0, term.0, state.version.0, state.clock.0, state.hash, state.keys, state.bytes];
         let counters = counters.into_iter().chain(state.spaces.iter().map(|(_, keys)| keys as u64));
         let hash = counters.fold(0, |hash, number| xxh3_64_with_seed(&number.to_le_bytes(), hash));
-        let Filing { under, generation } = state.filing(replica);
+        let RowPrefix { under, generation } = state.row_prefix(replica);
         let prefix = layout::data_prefix(under, generation);
         let from = prefix.to_vec();
         view.keep_only(&prefix);

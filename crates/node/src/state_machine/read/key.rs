@@ -11,7 +11,7 @@ use crate::state_machine::format::rows::{chunk_rest, decode_head};
 use crate::state_machine::format::state::ReplicaState;
 use crate::state_machine::maintenance::load::decode_state;
 use bytes::{Bytes, BytesMut};
-use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
+use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::{Key, KeyHead, ReplicaKey, Timestamp, Version};
 
@@ -27,22 +27,22 @@ pub(crate) enum Found {
 pub fn get<S: StateStore>(
     store: &S,
     replica: ReplicaKey,
-    filing: Filing,
+    row_prefix: RowPrefix,
     key: &Key,
 ) -> Result<Option<(Version, Bytes)>, StoreError> {
-    let clock = state_of(|key| store.get(key), replica, filing.generation)?
+    let clock = state_of(|key| store.get(key), replica, row_prefix.generation)?
         .map_or(Timestamp(0), |state| state.clock);
-    Ok(get_at(store, filing, key, clock)?.map(|(head, value)| (head.version, value)))
+    Ok(get_at(store, row_prefix, key, clock)?.map(|(head, value)| (head.version, value)))
 }
 
 /// `None` if the key does not exist, or has expired at `clock`.
 pub fn get_at<S: StateStore>(
     store: &S,
-    filing: Filing,
+    row_prefix: RowPrefix,
     key: &Key,
     clock: Timestamp,
 ) -> Result<Option<(KeyHead, Bytes)>, StoreError> {
-    Ok(match find(store, filing, key, clock, usize::MAX)? {
+    Ok(match find(store, row_prefix, key, clock, usize::MAX)? {
         Found::Value(head, value) => Some((head, value)),
         Found::Absent => None,
         Found::TooLong(_) => unreachable!("there is no limit"),
@@ -52,12 +52,12 @@ pub fn get_at<S: StateStore>(
 /// Like [`get_at`], but reads at most `chunk_bytes_max` bytes of chunks.
 pub(crate) fn find<S: StateStore>(
     store: &S,
-    filing: Filing,
+    row_prefix: RowPrefix,
     key: &Key,
     clock: Timestamp,
     chunk_bytes_max: usize,
 ) -> Result<Found, StoreError> {
-    let row_key = filing.key_row(key.space(), key.as_bytes());
+    let row_key = row_prefix.key_row(key.space(), key.as_bytes());
     match decode(&row_key, store.get(&row_key)?, clock, chunk_bytes_max)? {
         Found::Value(head, _) if head.chunks > 0 => {}
         found => return Ok(found),
@@ -65,7 +65,7 @@ pub(crate) fn find<S: StateStore>(
     let view = store.view()?;
     match decode(&row_key, view.get(&row_key)?, clock, chunk_bytes_max)? {
         Found::Value(head, _) if head.chunks > 0 => {
-            Ok(Found::Value(head, read_chunks(&view, filing, key, head)?))
+            Ok(Found::Value(head, read_chunks(&view, row_prefix, key, head)?))
         }
         found => Ok(found),
     }
@@ -74,17 +74,17 @@ pub(crate) fn find<S: StateStore>(
 /// Like [`find`], but never reads a table. `None` if a row is damaged or not in memory.
 pub(crate) fn find_cached<S: StateStore>(
     store: &S,
-    filing: Filing,
+    row_prefix: RowPrefix,
     key: &Key,
     clock: Timestamp,
     chunk_bytes_max: usize,
 ) -> Option<Found> {
-    let row_key = filing.key_row(key.space(), key.as_bytes());
+    let row_key = row_prefix.key_row(key.space(), key.as_bytes());
     match decode(&row_key, store.get_cached(&row_key)?, clock, chunk_bytes_max).ok()? {
         Found::Value(head, _) if head.chunks > 0 => {
             // No view is needed: after a concurrent write, the versions of the chunks do not match.
             let get = |row_key: &[u8]| Ok(store.get_cached(row_key).flatten());
-            Some(Found::Value(head, join_chunks(get, filing, key, head).ok()?))
+            Some(Found::Value(head, join_chunks(get, row_prefix, key, head).ok()?))
         }
         found => Some(found),
     }
@@ -154,16 +154,16 @@ fn decode(
 
 pub(crate) fn read_chunks(
     view: &dyn StoreView,
-    filing: Filing,
+    row_prefix: RowPrefix,
     key: &Key,
     head: KeyHead,
 ) -> Result<Bytes, StoreError> {
-    join_chunks(|row_key| view.get(row_key), filing, key, head)
+    join_chunks(|row_key| view.get(row_key), row_prefix, key, head)
 }
 
 fn join_chunks(
     get: impl Fn(&[u8]) -> Result<Option<Bytes>, StoreError>,
-    Filing { under, generation }: Filing,
+    RowPrefix { under, generation }: RowPrefix,
     key: &Key,
     head: KeyHead,
 ) -> Result<Bytes, StoreError> {

@@ -16,7 +16,7 @@ use crate::protocol::watch::{
 use crate::state_machine::ReplicaState;
 use crate::state_machine::apply::{Applier, LoadedReplica};
 use bytes::Bytes;
-use flotilla_storage::store::layout::Filing;
+use flotilla_storage::store::layout::RowPrefix;
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{Key, ReplicaKey, Slot, Slots, Space, Timestamp, planted_bug};
 use std::iter::once;
@@ -67,7 +67,7 @@ pub struct PageRead {
 #[derive(Debug)]
 struct Rows {
     replica: ReplicaKey,
-    filing: Filing,
+    row_prefix: RowPrefix,
     view: SharedView,
     /// The spaces that may have keys, in order.
     spaces: Vec<Space>,
@@ -163,7 +163,7 @@ impl<S: StateStore> Applier<S> {
         };
         let rows = |view| Rows {
             replica,
-            filing: state.filing(replica),
+            row_prefix: state.row_prefix(replica),
             view: SharedView(Arc::new(view)),
             spaces: once(Space::DEFAULT)
                 .chain(state.spaces.iter().map(|(space, _)| space))
@@ -229,7 +229,7 @@ impl Rows {
             let value = match (request.filter.keys_only, head.chunks) {
                 (true, _) => Bytes::new(),
                 (false, 0) => inline,
-                (false, _) => read_chunks(&*self.view.0, self.filing, &key, head)?,
+                (false, _) => read_chunks(&*self.view.0, self.row_prefix, &key, head)?,
             };
             let bytes = if head.chunks > 0 { value.len() } else { 0 };
             keys.push(KeyChange {
@@ -266,7 +266,7 @@ impl Rows {
                 }
                 _ => range,
             };
-            let source = Source::new(&*self.view.0, self.replica, self.filing, &range);
+            let source = Source::new(&*self.view.0, self.replica, self.row_prefix, &range);
             let listed = source.walk(&mut budget, &is_selected, &mut visit)?;
             if listed != Listed::All {
                 return Ok(listed);

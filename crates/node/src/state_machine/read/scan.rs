@@ -9,7 +9,7 @@ use crate::protocol::scan::{ITEM_BYTES, ScanChunk, ScanItem, ScanRequest};
 use crate::protocol::watch::Listed;
 use crate::state_machine::format::rows::{decode_head, parse_name};
 use bytes::Bytes;
-use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES};
+use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowPrefix};
 use flotilla_storage::store::{StoreError, StoreView};
 use flotilla_types::{GroupId, Key, KeyHead, KeyRange, ReplicaKey, Slot, Slots, Space, Timestamp};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -41,7 +41,7 @@ pub struct ScanJob {
     /// Returned with the result.
     pub part: u64,
     /// The replicas, and their rows at a moment without locks in the range.
-    pub shards: Vec<(ReplicaKey, Filing, Slots, SharedView)>,
+    pub shards: Vec<(ReplicaKey, RowPrefix, Slots, SharedView)>,
     pub request: ScanRequest,
     /// The shards that leave out damaged keys.
     pub skipping: BTreeSet<GroupId>,
@@ -71,16 +71,16 @@ fn scan(
 ) -> Result<(ScanChunk, Vec<GroupId>), StoreError> {
     let mut replaced = Vec::new();
     let mut sources: Vec<Source> = Vec::new();
-    for (replica, filing, slots, SharedView(view)) in &job.shards {
+    for (replica, row_prefix, slots, SharedView(view)) in &job.shards {
         *at = Some(*replica);
         let skips_damage = job.skipping.contains(&replica.group);
         // Check in the same view: rows of an old generation may be partly deleted.
-        match clock_if_current(&**view, *replica, filing.generation)? {
+        match clock_if_current(&**view, *replica, row_prefix.generation)? {
             Some(clock) => sources.push(Source {
                 clock,
                 slots: *slots,
                 skips_damage,
-                ..Source::new(&**view, *replica, *filing, &job.request.range)
+                ..Source::new(&**view, *replica, *row_prefix, &job.request.range)
             }),
             None => replaced.push(replica.group),
         }
@@ -123,7 +123,7 @@ fn merge(
         let value = match (request.keys_only, head.chunks) {
             (true, _) => Ok(None),
             (false, 0) => Ok(Some(inline)),
-            (false, _) => read_chunks(source.view, source.filing, &key, head).map(Some),
+            (false, _) => read_chunks(source.view, source.row_prefix, &key, head).map(Some),
         };
         if !(source.skips_damage && matches!(value, Err(StoreError::Damaged(_)))) {
             bytes += row_bytes;
@@ -155,7 +155,7 @@ pub(crate) struct Row {
 pub(crate) struct Source<'a> {
     view: &'a dyn StoreView,
     replica: ReplicaKey,
-    filing: Filing,
+    row_prefix: RowPrefix,
     /// The shard's clock. Keys that have expired by then are skipped.
     clock: Timestamp,
     /// Rows of other slots are skipped.
@@ -198,15 +198,15 @@ impl<'a> Source<'a> {
     pub(crate) fn new(
         view: &'a dyn StoreView,
         replica: ReplicaKey,
-        filing: Filing,
+        row_prefix: RowPrefix,
         range: &KeyRange,
     ) -> Source<'a> {
-        let row = |key: &[u8]| filing.key_row(range.space, key);
+        let row = |key: &[u8]| row_prefix.key_row(range.space, key);
         let to = range.end.as_ref().map_or_else(|| layout::prefix_end(&row(&[])), |end| row(end));
         Source {
             view,
             replica,
-            filing,
+            row_prefix,
             clock: Timestamp(0),
             slots: Slots::ALL,
             space: range.space,

@@ -12,7 +12,7 @@ use super::apply::entry_applier::EntryApplier;
 use super::apply::idempotency::{RESULT_BYTES_MAX, Recorded};
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::protocol::transaction::{
-    Decision, Part, Prepare, ShardReply, Step, TransactionId, Vote,
+    Decision, Part, Prepare, ShardReply, ShardWrite, TransactionId, Vote,
 };
 use draft::Draft;
 use flotilla_storage::store::StateStore;
@@ -32,13 +32,13 @@ impl<S: StateStore> EntryApplier<'_, S> {
     /// Without `needs_answers`, the reply may lack results.
     pub(crate) fn apply_step(
         &mut self,
-        step: Step,
+        step: ShardWrite,
         rewrite_limit: Option<u32>,
         needs_answers: bool,
     ) -> Result<Reply, EntryError> {
         match step {
-            Step::Run(part) => self.run(&part, rewrite_limit, needs_answers),
-            Step::Prepare(prepare) => {
+            ShardWrite::Run(part) => self.run(&part, rewrite_limit, needs_answers),
+            ShardWrite::Prepare(prepare) => {
                 let id = prepare.id;
                 let reply = self.prepare(prepare, rewrite_limit, needs_answers)?;
                 if !matches!(reply, Reply::Shard(ShardReply::Prepared(_))) {
@@ -47,19 +47,19 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 }
                 Ok(reply)
             }
-            Step::Resolve(id, decision) => self.resolve(id, decision).map(Reply::Shard),
-            Step::Restore(step) => {
+            ShardWrite::Resolve(id, decision) => self.resolve(id, decision).map(Reply::Shard),
+            ShardWrite::Restore(step) => {
                 self.apply_restore(step)?;
                 Ok(Reply::Shard(ShardReply::Restored(self.loaded.state.restore)))
             }
-            Step::Migrate(step) => self.apply_migration(step).map(|()| Reply::Absent),
-            Step::Forget(ids) => {
+            ShardWrite::Migrate(step) => self.apply_migration(step).map(|()| Reply::Absent),
+            ShardWrite::Forget(ids) => {
                 for id in ids {
                     self.forget(id);
                 }
                 Ok(Reply::Absent)
             }
-            Step::Fence(ids) => {
+            ShardWrite::Fence(ids) => {
                 for id in ids {
                     self.fence(id.coordinator);
                     self.forget(id);

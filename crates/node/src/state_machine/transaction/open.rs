@@ -198,7 +198,7 @@ mod tests {
     use super::*;
     use crate::fixtures::SHARD;
     use crate::protocol::request::Reply;
-    use crate::protocol::transaction::{Part, ShardReply, Step};
+    use crate::protocol::transaction::{Part, ShardReply, ShardWrite};
     use crate::state_machine::{Applier, GroupApply, MutationBatch, ReplicaState};
     use bytes::Bytes;
     use flotilla_storage::store::SimulatedStore;
@@ -235,7 +235,7 @@ mod tests {
             let id = TransactionId { coordinator: NodeId(node), run: 6, number: 8 };
             let prepare =
                 Prepare { id, participants: Vec::new(), part: Part::default(), may_wait: false };
-            for step in [Step::Resolve(id, None), Step::Prepare(prepare)] {
+            for step in [ShardWrite::Resolve(id, None), ShardWrite::Prepare(prepare)] {
                 let mut batch = MutationBatch::default();
                 batch.push_step(&step);
                 let reply = apply(&mut applier, batch.finish(Timestamp(0)));

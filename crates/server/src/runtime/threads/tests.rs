@@ -12,7 +12,7 @@ use flotilla_node::state_machine::{GroupApply, MutationBatch, ReplicaState};
 use flotilla_node::{
     FailureReason, MemoryBudget, ReadJob, Reply, ReplyTo, StoreEvent, StoreJob, StoreWorker, Ticket,
 };
-use flotilla_storage::store::layout::Filing;
+use flotilla_storage::store::layout::RowPrefix;
 use flotilla_storage::store::simulated::SimulatedView;
 use flotilla_storage::store::{SimulatedStore, StateStore, StoreError, WriteBatch};
 use flotilla_types::{
@@ -154,7 +154,7 @@ impl Setup {
         ReadJob {
             to: ReplyTo::Local(Ticket(number as u64)),
             replica: REPLICA,
-            filing: Filing { under: REPLICA, generation: 1 },
+            row_prefix: RowPrefix { under: REPLICA, generation: 1 },
             key: key(number),
             clock: Timestamp(0),
             lag_ms: None,
