@@ -48,7 +48,7 @@ pub use families::script::Scripts;
 pub use families::script_cache::{ScriptId, ScriptUse};
 pub use families::stream;
 pub use flotilla_lua::{parse_sha1, sha1, sha1_hex};
-pub use flotilla_types::Lifetime;
+pub use flotilla_types::{Lifetime, LocalRow};
 pub use invocation::Invocation;
 pub use limits::{CallLimits, limit_text};
 pub use local_store::{Found, KeyList, KeyQuery, LocalRow, LocalStore, NoReplicas, Source};

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use flotilla_api::redis::Pattern;
-use flotilla_types::{Instant, Key, PlantedFault, Space, Stored, Timestamp, ValueType, Version};
+use flotilla_types::{
+    Instant, Key, LocalRow, PlantedFault, Space, Stored, Timestamp, ValueType, Version,
+};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -29,17 +31,6 @@ pub trait LocalStore {
     fn has_fault(&self, _fault: PlantedFault) -> bool {
         false
     }
-}
-
-/// A key in a local replica, which may be behind its leader.
-#[derive(Clone, Debug)]
-pub struct LocalRow {
-    /// Has the whole value. It may have expired.
-    pub stored: Option<Stored>,
-    /// The shard's clock before the read.
-    pub clock: Timestamp,
-    /// The shard's last version before the read.
-    pub version: Version,
 }
 
 /// A store without rows and clocks.

@@ -3,7 +3,7 @@
 //!
 //! A call that finds no room is refused. If it waited, it would hold what others need to finish.
 
-use flotilla_node::protocol::request::{Failure, FailureReason};
+use flotilla_protocol::request::{Failure, FailureReason};
 use std::cell::Cell;
 use std::rc::Rc;
 

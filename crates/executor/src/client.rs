@@ -3,8 +3,8 @@
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_commands::{CallReply, CallRequest};
 use flotilla_feed::Gateway;
-use flotilla_node::protocol::call::RoutedCall;
-use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::call::RoutedCall;
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use std::time::Duration;
 
 /// A script needs over 6 s of CPU time to reach its limit, and a busy machine takes longer.

@@ -4,8 +4,8 @@ use crate::allowance::Permit;
 use crate::client::failure_of;
 use flotilla_commands::{KeyList, KeyQuery, limit_text};
 use flotilla_feed::Gateway;
-use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
-use flotilla_node::protocol::scan::{PageFill, ScanPage, ScanRequest};
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::scan::{PageFill, ScanPage, ScanRequest};
 use flotilla_types::{
     Instant, Key, KeyHead, KeyRange, Operation, OperationResult, Stored, Transaction,
 };

@@ -31,7 +31,7 @@ mod sweeper;
 pub use blocked::{Blocked, Interruption, Waiter};
 pub use client::{call, reply_of, request_of, timeout_of};
 pub use flotilla_commands::NoReplicas;
-pub use host::{Host, Options, local_row};
+pub use host::{Host, Options};
 pub use read::{read, read_with};
 pub use receipt::call_with_receipt;
 pub use scheduler::{Executor, SlowResult, SlowRun};

@@ -13,7 +13,7 @@ use flotilla_commands::{
     LocalStore, Pass, Scripts, Source, Stop, Wanted, damage_text,
 };
 use flotilla_feed::Gateway;
-use flotilla_node::protocol::request::{Failure, FailureReason, Request};
+use flotilla_protocol::request::{Failure, FailureReason, Request};
 use flotilla_types::{Instant, Key, Stored};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

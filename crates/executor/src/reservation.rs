@@ -5,9 +5,9 @@
 //! confirmed by a quorum. The commit needs all its checks.
 
 use flotilla_feed::{Gateway, Pending};
-use flotilla_node::protocol::call::{Privileges, RESERVATION_TIME, ReservationId};
-use flotilla_node::protocol::transaction::{Part, ShardRead, ShardReply};
-use flotilla_node::{Reply, Request};
+use flotilla_protocol::call::{Privileges, RESERVATION_TIME, ReservationId};
+use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::transaction::{Part, ShardRead, ShardReply};
 use flotilla_types::{GroupId, Key, Operation, OperationResult, Transaction, planted_bug};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -6,8 +6,8 @@
 use crate::client::failure_of;
 use crate::fetch::{key_scan, scan};
 use crate::{Host, Stats, stats};
-use flotilla_node::protocol::request::{Failure, Reply, Request};
-use flotilla_node::protocol::scan::{PageFill, ScanItem, ScanRequest};
+use flotilla_protocol::request::{Failure, Reply, Request};
+use flotilla_protocol::scan::{PageFill, ScanItem, ScanRequest};
 use flotilla_types::{
     Change, Check, Expected, Key, KeyRange, Mutation, Operation, Pages, Purpose, Slots,
     Transaction, planted_bug,

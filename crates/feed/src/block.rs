@@ -3,9 +3,9 @@
 use crate::Gateway;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use flotilla_node::protocol::counts::KeyCount;
-use flotilla_node::protocol::level::SPACES_LEVEL;
-use flotilla_node::protocol::watch::{Filter, KeyChange, Position, Spaces};
+use flotilla_protocol::counts::KeyCount;
+use flotilla_protocol::level::SPACES_LEVEL;
+use flotilla_protocol::watch::{Filter, KeyChange, Position, Spaces};
 use flotilla_types::{SLOT_COUNT, Timestamp, Version};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

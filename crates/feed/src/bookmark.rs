@@ -1,8 +1,8 @@
 //! How far a reader has come in each range of slots, and the id from which any node can continue
 //! (docs/formats.md, "Watch ids").
 
-use flotilla_node::protocol::restore::ShardState;
-use flotilla_node::protocol::watch::{Listed, Mark, Position};
+use flotilla_protocol::restore::ShardState;
+use flotilla_protocol::watch::{Listed, Mark, Position};
 use flotilla_types::{Key, ShardId, Slots, Space, Timestamp};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

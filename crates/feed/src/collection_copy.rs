@@ -7,9 +7,9 @@
 use crate::block::{BackupFormat, Block, Sequel};
 use crate::reader::{Item, Reader};
 use crate::{FeedError, Gateway, error_of};
-use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
-use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
-use flotilla_node::protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest, Position};
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::transaction::{ShardRead, ShardReply};
+use flotilla_protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest, Position};
 use flotilla_types::{Key, Pages, ShardId, Slots, Space};
 use std::rc::Rc;
 use std::time::Duration;

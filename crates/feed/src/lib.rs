@@ -29,10 +29,10 @@ pub use collection_copy::CollectionCopy;
 pub use restore::Restore;
 pub use watch::{Watch, WatchEvent};
 
-use flotilla_node::protocol::keyspace::SlotMap;
-use flotilla_node::protocol::request::{Failure, FailureReason, Formats, Reply, Request};
-use flotilla_node::protocol::restore::{RestoreState, ShardState};
-use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
+use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::request::{Failure, FailureReason, Formats, Reply, Request};
+use flotilla_protocol::restore::{RestoreState, ShardState};
+use flotilla_protocol::transaction::{ShardRead, ShardReply};
 use flotilla_types::{
     ClusterId, GroupId, Instant, NodeId, PlantedFault, ShardId, Slots, Timestamp,
 };

@@ -13,10 +13,10 @@
 
 use crate::bookmark::{self, Place};
 use crate::{Gateway, Pending};
-use flotilla_node::protocol::migration::Departure;
-use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
-use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
-use flotilla_node::protocol::watch::{
+use flotilla_protocol::migration::Departure;
+use flotilla_protocol::request::{Failure, FailureReason, Reply};
+use flotilla_protocol::transaction::{ShardRead, ShardReply};
+use flotilla_protocol::watch::{
     Filter, KeyChange, ListPage, ListRequest, Listed, Position, WatchRequest, Watched,
 };
 use flotilla_types::{Instant, NodeId, ShardId, Slots, Timestamp, planted_bug};

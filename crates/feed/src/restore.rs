@@ -6,14 +6,13 @@
 
 use crate::block::{BackupFormat, Block, End, VERSION_MAX};
 use crate::{FeedError, Gateway, error_of, is_closed, state_of};
-use flotilla_node::protocol::counts::KeyCount;
-use flotilla_node::protocol::keyspace::{SlotMap, even_range};
-use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
-use flotilla_node::protocol::restore::{RestoreState, RestoreStep, ShardState};
-use flotilla_node::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
-use flotilla_node::protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest};
-use flotilla_node::state_machine::VERSION_MARGIN;
-use flotilla_types::{ShardId, Slots, Version, planted_bug};
+use flotilla_protocol::counts::KeyCount;
+use flotilla_protocol::keyspace::{SlotMap, even_range};
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::restore::{RestoreState, RestoreStep, ShardState};
+use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
+use flotilla_protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest};
+use flotilla_types::{ShardId, Slots, VERSION_MARGIN, Version, planted_bug};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -365,7 +364,7 @@ impl Restore {
 mod tests {
     use super::*;
     use crate::Pending;
-    use flotilla_node::protocol::watch::Position;
+    use flotilla_protocol::watch::Position;
     use flotilla_types::{ClusterId, GroupId, Instant, NodeId, Timestamp};
     use std::cell::Cell;
     use std::task::{Context, Poll, Waker};

@@ -5,11 +5,11 @@ use crate::reader::Reader;
 use crate::{
     Backup, BackupFormat, CollectionCopy, Gateway, Pending, Place, Sequel, Watch, WatchEvent,
 };
-use flotilla_node::protocol::keyspace::SlotMap;
-use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
-use flotilla_node::protocol::restore::ShardState;
-use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
-use flotilla_node::protocol::watch::{
+use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::restore::ShardState;
+use flotilla_protocol::transaction::{ShardRead, ShardReply};
+use flotilla_protocol::watch::{
     ChangeKind, Filter, KeyChange, ListPage, Listed, Mark, Position, Watched,
 };
 use flotilla_types::{

@@ -3,8 +3,8 @@
 use crate::bookmark::Place;
 use crate::reader::{Item, PAUSE, Reader};
 use crate::{FeedError, Gateway};
-use flotilla_node::protocol::restore::ShardState;
-use flotilla_node::protocol::watch::{Filter, KeyChange, Listed};
+use flotilla_protocol::restore::ShardState;
+use flotilla_protocol::watch::{Filter, KeyChange, Listed};
 use flotilla_types::{Instant, ShardId, Slots};
 use std::rc::Rc;
 use std::time::Duration;

@@ -30,7 +30,6 @@ pub mod memory;
 pub mod node;
 mod peers;
 pub mod placement;
-pub mod protocol;
 pub mod router;
 mod shards;
 pub mod state_machine;
@@ -40,16 +39,19 @@ pub mod turn;
 pub use boot::check::StartError;
 pub use config::NodeConfig;
 pub use coordinator::returned_bytes_max;
+pub use flotilla_protocol as protocol;
 pub use memory::{MemoryBudget, MemorySettings};
 pub use node::Node;
+pub use protocol::call::CallJob;
 pub use protocol::message::PeerMessage;
 pub use protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request};
 pub use protocol::stats::NodeStats;
 pub use protocol::status::{ClusterStatus, Location};
+pub use shards::group_view::GroupView;
 pub use state_machine::run_scan;
 pub use store_worker::{
-    CachedRows, LocalRow, LocalRows, LocalShard, RowSource, StoreWorker, StoredStates, run_range,
+    CachedRows, LocalRows, LocalShard, RowLookup, RowSource, StoreWorker, StoredStates, run_range,
     run_read,
 };
-pub use turn::effect::{CallJob, Effects, QuestionJob, ReadJob, ReplyTo, StoreJob};
+pub use turn::effect::{Effects, QuestionJob, ReadJob, ReplyTo, StoreJob};
 pub use turn::event::{Event, Now, StoreEvent, Ticket};

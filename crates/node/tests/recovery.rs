@@ -16,7 +16,7 @@ use flotilla_node::state_machine::maintenance::check::RowCheck;
 use flotilla_node::state_machine::read::key;
 use flotilla_node::state_machine::{
     Applier, GroupApply, MutationBatch, NextControlState, RecoveryJob, ReplicaState,
-    SnapshotReader, StateMachineFaults, VERSION_MARGIN,
+    SnapshotReader, StateMachineFaults,
 };
 use flotilla_node::{Node, NodeConfig, Now, StoreJob};
 use flotilla_storage::log::{LogRecord, Recovered, RecoveredReplica};
@@ -24,7 +24,8 @@ use flotilla_storage::store::layout::{self, CHUNK_BYTES, RowPrefix};
 use flotilla_storage::store::{SimulatedStore, StateStore};
 use flotilla_types::{
     ClusterId, Entry, EntryKind, GroupId, HardState, Instant, Key, LogIndex, Member, Membership,
-    Mutation, NodeId, ReplicaId, ReplicaKey, Rng, ShardId, Slots, Term, Timestamp, Version,
+    Mutation, NodeId, ReplicaId, ReplicaKey, Rng, ShardId, Slots, Term, Timestamp, VERSION_MARGIN,
+    Version,
 };
 use std::sync::Arc;
 

@@ -3,7 +3,7 @@
 
 use crate::servers::{Server, config, on_one_thread, start};
 use flotilla_node::boot::StartKind;
-use flotilla_node::protocol::status::{ClusterStatus, ReplicaStatus, ShardStatus};
+use flotilla_protocol::status::{ClusterStatus, ReplicaStatus, ShardStatus};
 use flotilla_server::{ServerConfig, Settings};
 use std::path::Path;
 use std::time::Duration;

@@ -190,3 +190,14 @@ fn join(old: &[u8], prefix: usize, middle: &Bytes, suffix: usize) -> Option<Byte
 fn refuse(refusal: WriteRefusal) -> Evaluated {
     (MutationResult::Refused(refusal), KeyUpdate::Keep)
 }
+
+/// A key in a local replica, which may be behind its leader.
+#[derive(Clone, Debug)]
+pub struct LocalRow {
+    /// Has the whole value. It may have expired.
+    pub stored: Option<Stored>,
+    /// The shard's clock before the read.
+    pub clock: Timestamp,
+    /// The shard's last version before the read.
+    pub version: Version,
+}

@@ -12,6 +12,10 @@ pub const KEY_BYTES_MAX: usize = 4096;
 pub const VALUE_BYTES_DEFAULT_MAX: usize = 8 << 20;
 /// The same number as in Redis Cluster.
 pub const SLOT_COUNT: u32 = 16384;
+/// Added to the version counter of a recovered shard, because the lost nodes may have used higher
+/// versions. At a million writes per second, this is enough for twelve days. 2^53 versions are
+/// enough for thousands of recoveries.
+pub const VERSION_MARGIN: u64 = 1 << 40;
 /// An internal key begins with its purpose and its slot.
 pub(crate) const INTERNAL_PREFIX_BYTES: usize = 3;
 

@@ -28,12 +28,12 @@ pub mod wire;
 
 pub use edit::{DeadlineRule, Edit, Lifetime, parse_integer};
 pub use entry::{Entry, EntryKind, HardState, LogIndex, Term};
-pub use evaluate::{KeyUpdate, Stored, evaluate};
+pub use evaluate::{KeyUpdate, LocalRow, Stored, evaluate};
 pub use fault::PlantedFault;
 pub use id::{ClusterId, GroupId, NodeId, ReplicaId, ReplicaKey, ShardId};
 pub use key::{
     Condition, KEY_BYTES_MAX, Key, KeyError, Match, SLOT_COUNT, Slot, VALUE_BYTES_DEFAULT_MAX,
-    Version,
+    VERSION_MARGIN, Version,
 };
 pub use key_head::{CHUNK_BYTES, INLINE_VALUE_BYTES_MAX, KeyHead};
 pub use key_range::KeyRange;

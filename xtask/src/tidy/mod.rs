@@ -14,7 +14,8 @@ const COLUMNS_MAX: usize = 100;
 const FOREIGN_DIRECTORIES: &[&str] = &["target", "node_modules", ".venv"];
 
 /// Crates whose code must be deterministic.
-const DETERMINISTIC: &[&str] = &["types", "consensus", "node", "api", "lua", "commands", "storage"];
+const DETERMINISTIC: &[&str] =
+    &["types", "consensus", "protocol", "node", "api", "lua", "commands", "storage"];
 /// Files of these crates that may use files and threads. `memtable.rs` has a hash map, whose order
 /// nothing depends on.
 const EXCEPTIONS: &[&str] = &[

@@ -12,7 +12,7 @@ pub use waiter::Waiter;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Blocking, CallRequest};
 use flotilla_feed::{Gateway, Watch, WatchEvent};
-use flotilla_node::protocol::watch::Filter;
+use flotilla_protocol::watch::Filter;
 use flotilla_types::planted_bug;
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};

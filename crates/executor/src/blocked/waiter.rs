@@ -8,7 +8,7 @@ use flotilla_api::redis::Value;
 use flotilla_commands::stream::{StreamRead, last_id};
 use flotilla_commands::{Awaited, Blocking, CallReply, CallRequest, Caller, Invocation};
 use flotilla_feed::Gateway;
-use flotilla_node::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_types::{Instant, Outcome, planted_bug};
 use std::future::poll_fn;
 use std::sync::Arc;

@@ -11,7 +11,7 @@
 use crate::call;
 use flotilla_commands::{CallReply, CallRequest, Receipt, ReceiptId};
 use flotilla_feed::Gateway;
-use flotilla_node::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_types::{
     Change, Check, Expected, Instant, Key, Mutation, Operation, OperationResult, Outcome,
     Timestamp, Transaction, Ttl,

@@ -3,8 +3,8 @@
 use super::{Event, PendingCall, Scheduler};
 use crate::stats;
 use flotilla_commands::{CallReply, CallRequest};
-use flotilla_node::CallJob;
-use flotilla_node::protocol::request::{Failure, FailureReason};
+use flotilla_protocol::call::CallJob;
+use flotilla_protocol::request::{Failure, FailureReason};
 use std::cmp::Reverse;
 use std::time::Duration;
 

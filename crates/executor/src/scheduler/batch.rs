@@ -4,8 +4,8 @@ use super::PendingCall;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallReply, Commit};
 use flotilla_feed::{Gateway, Pending};
-use flotilla_node::protocol::call::Privileges;
-use flotilla_node::protocol::request::{Reply, Request};
+use flotilla_protocol::call::Privileges;
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{
     Check, Condition, Expected, Instant, Match, Mutation, Operation, OperationResult, Purpose,
     Transaction, planted_bug,

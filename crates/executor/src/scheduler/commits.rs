@@ -14,7 +14,7 @@ use crate::client::failure_of;
 use crate::fetch::{self, Fetched};
 use crate::stats;
 use flotilla_commands::{Commits, Written};
-use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
+use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_types::{
     Check, Expected, Key, KeyHead, MutationResult, OperationResult, Outcome, Stored, planted_bug,
 };

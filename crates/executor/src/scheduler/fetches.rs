@@ -7,7 +7,7 @@ use crate::fetch::{self, Fetched};
 use crate::stats;
 use flotilla_commands::{KeyList, Wanted, WantedHead, damage_text};
 use flotilla_feed::Gateway;
-use flotilla_node::protocol::request::{Failure, FailureReason};
+use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{Instant, Key};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -4,8 +4,8 @@ use super::Subscribers;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_commands::SubscriptionKind;
-use flotilla_node::protocol::call::{Answers, Question, Topic};
-use flotilla_node::protocol::request::Request;
+use flotilla_protocol::call::{Answers, Question, Topic};
+use flotilla_protocol::request::Request;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
 use std::collections::BTreeMap;
 

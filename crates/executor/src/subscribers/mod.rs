@@ -27,7 +27,7 @@ use bytes::Bytes;
 use feed::{Feed, Start};
 use flotilla_commands::{Message, SubscriptionKind};
 use flotilla_feed::Gateway;
-use flotilla_node::Failure;
+use flotilla_protocol::request::Failure;
 use flotilla_types::Key;
 use registry::{Origin, Registry};
 use std::rc::Rc;

@@ -1,7 +1,7 @@
 //! Keyspace notifications. A watch knows changes, not commands, so there are only five events.
 
 use flotilla_commands::{Message, SubscriptionKind};
-use flotilla_node::protocol::watch::{ChangeKind, KeyChange};
+use flotilla_protocol::watch::{ChangeKind, KeyChange};
 
 /// Whether a subscription gets notifications. Others, such as the pattern `*`, must not cost the
 /// node a watch of all keys.

@@ -4,31 +4,27 @@ use super::{ControlState, MigrationRecord, Observed, Stage};
 use crate::protocol::admin::MigrationStatus;
 use crate::protocol::migration::Migration;
 
-impl MigrationStatus {
-    pub(crate) fn of(
-        record: &MigrationRecord,
-        control: &ControlState,
-        observed: &Observed,
-    ) -> MigrationStatus {
-        let Migration { number, source, target, slots } = record.migration;
+impl MigrationRecord {
+    pub(crate) fn status(&self, control: &ControlState, observed: &Observed) -> MigrationStatus {
+        let Migration { number, source, target, slots } = self.migration;
         let [from, to] = [source, target].map(|shard| observed.live_report(shard.group()));
         let is_released = from.is_some_and(|report| report.slots.released == number);
         let (holder, report) =
-            if record.stage == Stage::Cleaning { (target, to) } else { (source, from) };
+            if self.stage == Stage::Cleaning { (target, to) } else { (source, from) };
         let width = control.layout.slots.slots_of(holder).unwrap_or(slots).width();
         let estimate = report
             .map_or(0, |report| report.bytes * u64::from(slots.width()) / u64::from(width.max(1)));
-        let (phase, bytes_done) = match record.stage {
+        let (phase, bytes_done) = match self.stage {
             Stage::Planned => ("planned", 0),
             Stage::Copying if is_released => ("switching", estimate),
             Stage::Copying => ("copying", to.map_or(0, |report| report.slots.foreign_bytes)),
             Stage::Cleaning => ("cleaning", estimate),
         };
         let has_begun = from.is_some_and(|report| report.slots.finished == 0);
-        let is_sending = record.stage == Stage::Copying && has_begun && !is_released;
+        let is_sending = self.stage == Stage::Copying && has_begun && !is_released;
         let waits_for = match (from, to) {
             (None, _) => Some(format!("a leader of shard {}", source.0)),
-            _ if record.stage == Stage::Cleaning => None,
+            _ if self.stage == Stage::Cleaning => None,
             (_, None) => Some(format!("a leader of shard {}", target.0)),
             (Some(from), Some(to)) if from.is_restoring || to.is_restoring => {
                 Some("the end of a restore".to_owned())
@@ -51,7 +47,7 @@ impl MigrationStatus {
             source,
             target,
             slots: slots.bounds(),
-            rule: record.rule.as_str().into(),
+            rule: self.rule.as_str().into(),
             phase: phase.into(),
             bytes_done,
             bytes_total: estimate.max(bytes_done),

@@ -30,23 +30,18 @@ impl Upgrade {
     pub const HELD: Timestamp = Timestamp(u64::MAX);
 }
 
-impl UpgradeStatus {
-    pub(crate) fn of(control: &ControlState, now: Timestamp) -> Option<UpgradeStatus> {
-        (control.newest_level() > control.format_level).then(|| UpgradeStatus {
-            earlier_release_until_ms: control
+impl ControlState {
+    pub(crate) fn upgrade_status(&self, now: Timestamp) -> Option<UpgradeStatus> {
+        (self.newest_level() > self.format_level).then(|| UpgradeStatus {
+            earlier_release_until_ms: self
                 .upgrade
                 .map(|upgrade| upgrade.at)
                 .filter(|at| *at != Upgrade::HELD)
                 .map(|at| at.0),
-            waits_for: control
-                .blocks_upgrade(now)
-                .map(|record| record.profile.name.clone())
-                .collect(),
+            waits_for: self.blocks_upgrade(now).map(|record| record.profile.name.clone()).collect(),
         })
     }
-}
 
-impl ControlState {
     /// The level that the data directory of each node must be marked with.
     pub fn data_format(&self, now: Timestamp) -> u32 {
         self.upgrade

@@ -1,10 +1,10 @@
 //! The calls that this node's executor has. Each is answered once: by the executor, or at its
 //! deadline.
 
-use crate::protocol::call::RoutedCall;
+use crate::protocol::call::{CallJob, RoutedCall};
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::turn::Turn;
-use crate::turn::effect::{CallJob, Waiter};
+use crate::turn::effect::Waiter;
 use bytes::Bytes;
 use flotilla_types::{Instant, Outcome};
 use std::collections::BTreeMap;

@@ -20,6 +20,7 @@
 mod budget;
 mod executor;
 mod group_set;
+pub(crate) mod group_view;
 mod leadership;
 mod lifecycle;
 mod migration;

@@ -4,7 +4,7 @@ use super::Shards;
 use super::replica::Replica;
 use crate::peers::SILENCE_MAX;
 use crate::protocol::report::{Figures, GroupReport, Report, ScrubReport};
-use crate::protocol::status::GroupView;
+use crate::shards::group_view::GroupView;
 use crate::turn::Context;
 use flotilla_types::{GroupId, NodeId, ReplicaId, ReplicaKey, Term};
 use std::collections::{BTreeMap, BTreeSet};

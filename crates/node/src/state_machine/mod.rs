@@ -33,7 +33,7 @@ pub use maintenance::generation::{InstallError, SWEEP_BYTES};
 pub use maintenance::load::preview_states;
 pub(crate) use maintenance::recovery::REPLICA_MARGIN_BITS;
 pub(crate) use maintenance::recovery::unused_version;
-pub use maintenance::recovery::{NextControlState, RecoveryJob, VERSION_MARGIN};
+pub use maintenance::recovery::{NextControlState, RecoveryJob};
 pub use maintenance::scrub::{ScrubMark, ScrubStep};
 pub(crate) use maintenance::scrub::{is_mark as is_scrub_mark, mark as scrub_mark};
 pub use read::pages::{PageJob, PageRead, PageStart};

@@ -1,6 +1,6 @@
 //! Local rows for threads that must not wait for the disk.
 
-use super::{LocalRow, LocalShard, RowSource};
+use super::{LocalShard, RowLookup, RowSource};
 use crate::state_machine::read::key::{Found, find_cached};
 use flotilla_storage::store::StateStore;
 use flotilla_types::Key;
@@ -9,11 +9,11 @@ use flotilla_types::Key;
 pub struct CachedRows<S>(pub S);
 
 impl<S: StateStore> RowSource for CachedRows<S> {
-    fn read(&self, shard: &LocalShard, key: &Key) -> LocalRow {
+    fn read(&self, shard: &LocalShard, key: &Key) -> RowLookup {
         match find_cached(&self.0, shard.row_prefix, key, shard.clock, 0) {
-            Some(Found::Value(head, value)) => LocalRow::Value(head, value),
-            Some(Found::Absent) => LocalRow::Absent,
-            Some(Found::TooLong(_)) | None => LocalRow::Unreadable,
+            Some(Found::Value(head, value)) => RowLookup::Value(head, value),
+            Some(Found::Absent) => RowLookup::Absent,
+            Some(Found::TooLong(_)) | None => RowLookup::Unreadable,
         }
     }
 }

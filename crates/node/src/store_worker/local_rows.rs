@@ -7,7 +7,7 @@ use crate::state_machine::read::key::{self, Found};
 use bytes::Bytes;
 use flotilla_storage::store::StateStore;
 use flotilla_storage::store::layout::RowPrefix;
-use flotilla_types::{Key, KeyHead, Slots, Timestamp, Version};
+use flotilla_types::{Key, KeyHead, LocalRow, Slots, Stored, Timestamp, Version};
 use std::sync::Arc;
 
 /// A readable replica on this node, as of one turn.
@@ -22,7 +22,7 @@ pub struct LocalShard {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LocalRow {
+pub enum RowLookup {
     Value(KeyHead, Bytes),
     /// The row may also have left this node just now. So fetch a row that must exist.
     Absent,
@@ -31,16 +31,16 @@ pub enum LocalRow {
 
 /// Hides the type of the store.
 pub trait RowSource: Send + Sync {
-    fn read(&self, shard: &LocalShard, key: &Key) -> LocalRow;
+    fn read(&self, shard: &LocalShard, key: &Key) -> RowLookup;
 }
 
 impl<S: StateStore> RowSource for S {
-    fn read(&self, shard: &LocalShard, key: &Key) -> LocalRow {
+    fn read(&self, shard: &LocalShard, key: &Key) -> RowLookup {
         match key::find(self, shard.row_prefix, key, shard.clock, usize::MAX) {
-            Ok(Found::Value(head, value)) => LocalRow::Value(head, value),
-            Ok(Found::Absent) => LocalRow::Absent,
+            Ok(Found::Value(head, value)) => RowLookup::Value(head, value),
+            Ok(Found::Absent) => RowLookup::Absent,
             // A read through the node, or the next scrub, reports the damage.
-            Ok(Found::TooLong(_)) | Err(_) => LocalRow::Unreadable,
+            Ok(Found::TooLong(_)) | Err(_) => RowLookup::Unreadable,
         }
     }
 }
@@ -66,8 +66,14 @@ impl LocalRows {
         self.shards[..after].last().filter(|shard| slot < shard.slots.end)
     }
 
-    /// May wait for the disk.
-    pub fn read(&self, shard: &LocalShard, key: &Key) -> LocalRow {
-        self.store.read(shard, key)
+    /// `None` if this node has no readable replica of the key. May wait for the disk.
+    pub fn row(&self, key: &Key) -> Option<LocalRow> {
+        let shard = self.shard_of(key)?;
+        let stored = match self.store.read(shard, key) {
+            RowLookup::Value(head, value) => Some(Stored { head, value }),
+            RowLookup::Absent => None,
+            RowLookup::Unreadable => return None,
+        };
+        Some(LocalRow { stored, clock: shard.clock, version: shard.version })
     }
 }

@@ -12,7 +12,7 @@ mod view_reads;
 
 pub use cached_rows::CachedRows;
 pub use checkpoint::Checkpoint;
-pub use local_rows::{LocalRow, LocalRows, LocalShard, RowSource};
+pub use local_rows::{LocalRows, LocalShard, RowLookup, RowSource};
 pub use reads::{ReadAttempt, run_range, run_read};
 
 use crate::protocol::request::{Failure, FailureReason, Reply};

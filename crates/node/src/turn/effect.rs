@@ -1,7 +1,7 @@
 //! What a node requests in a turn, as values. The server or the simulation does it, and reports the
 //! results as events.
 
-use crate::protocol::call::Question;
+use crate::protocol::call::{CallJob, Question};
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{LinkSecurity, Reply};
 use crate::protocol::transaction::ShardRead;
@@ -39,15 +39,6 @@ pub struct Effects {
     pub notices: Vec<Notice>,
     /// The process must end, for this reason.
     pub fatal: Option<String>,
-}
-
-/// A call for this node's executor. The result is [`crate::Event::CallEnded`].
-#[derive(Clone, Debug)]
-pub struct CallJob {
-    pub id: u64,
-    pub body: Bytes,
-    /// At this time, the node answers that the outcome is unknown.
-    pub expires: Instant,
 }
 
 /// A question for this node. The result is [`crate::Event::Answered`].

@@ -21,7 +21,7 @@ use file::read_token;
 use flotilla_api::Token;
 use flotilla_api::secret::{self, Secret};
 use flotilla_client::Endpoint;
-use flotilla_node::protocol::request::Formats;
+use flotilla_protocol::request::Formats;
 use flotilla_types::ByteSize;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;

@@ -9,7 +9,7 @@ use flotilla_node::control::{
     ControlCommand, ControlState, GroupRecord, GroupRecovery, Layout, NodeRecord, NodeState,
     RecoveredGroup, Recovery, RowKey,
 };
-use flotilla_node::protocol::request::{Formats, LinkSecurity, NodeProfile};
+use flotilla_protocol::request::{Formats, LinkSecurity, NodeProfile};
 use flotilla_types::wire::{DecodeError, Reader};
 use flotilla_types::{ClusterId, ReplicaId, SLOT_COUNT, Timestamp};
 use std::collections::BTreeMap;

@@ -5,12 +5,12 @@ use super::{ConvertError, control};
 use bytes::Bytes;
 use flotilla_node::StoredStates;
 use flotilla_node::control::{ControlState, RowKey};
+use flotilla_node::state_machine::ReplicaState;
 use flotilla_node::state_machine::apply::converted;
-use flotilla_node::state_machine::{ReplicaState, VERSION_MARGIN};
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
 use flotilla_storage::store::{ClosedStore, StoreError};
 use flotilla_types::wire::{DecodeError, Reader};
-use flotilla_types::{GroupId, Membership, ReplicaKey, Timestamp, Version};
+use flotilla_types::{GroupId, Membership, ReplicaKey, Timestamp, VERSION_MARGIN, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -13,7 +13,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_api::http::{Query, ScanParameters, decode_key, parse_range};
 use flotilla_api::{ErrorCode, Problem, Token};
-use flotilla_node::protocol::access::{KeyAccess, Rights, TokenHash};
+use flotilla_protocol::access::{KeyAccess, Rights, TokenHash};
 use flotilla_types::{KeyRange, NodeId};
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use std::rc::Rc;

@@ -5,7 +5,7 @@ use super::access::KnownCredentials;
 use super::metrics::HttpMetrics;
 use crate::listener::clients::Client;
 use crate::listener::options::ListenerOptions;
-use flotilla_node::protocol::access::TokenHash;
+use flotilla_protocol::access::TokenHash;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;

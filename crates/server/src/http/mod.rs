@@ -43,7 +43,7 @@ use access::Caller;
 use connection::serve_connection;
 use connections::Connections;
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_node::protocol::request::{Reply, Request};
+use flotilla_protocol::request::{Reply, Request};
 use hyper::header::HeaderValue;
 use metrics::HttpMetrics;
 use recent_stats::RecentStats;

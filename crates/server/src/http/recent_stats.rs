@@ -6,7 +6,7 @@
 use super::metrics::Totals;
 use crate::host::clock::Clock;
 use bytes::Bytes;
-use flotilla_node::protocol::status::Figures;
+use flotilla_protocol::status::Figures;
 use serde::Serialize;
 use std::collections::VecDeque;
 

@@ -16,9 +16,9 @@ use bytes::Bytes;
 use flotilla_api::http::{Query, decode_key_in, parse_if_match, parse_if_none_match};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::Gateway;
-use flotilla_node::protocol::access::TokenHash;
-use flotilla_node::protocol::call::CALLS_LEVEL;
-use flotilla_node::protocol::request::{Reply, Request};
+use flotilla_protocol::access::TokenHash;
+use flotilla_protocol::call::CALLS_LEVEL;
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{Condition, Key, RequestId, Space};
 use hyper::Method;
 use hyper::header::{

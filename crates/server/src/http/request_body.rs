@@ -5,7 +5,7 @@ use super::response::problem_of;
 use crate::runtime::admission::{Admission, Permit};
 use bytes::{Bytes, BytesMut};
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_node::protocol::request::LARGE_REQUEST_BYTES;
+use flotilla_protocol::request::LARGE_REQUEST_BYTES;
 use http_body_util::{Either, Full};
 use hyper::body::{Body, Incoming};
 use std::future::poll_fn;

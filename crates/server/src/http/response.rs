@@ -9,7 +9,7 @@ use flotilla_api::{
     EXPIRES_HEADER, ErrorCode, LAG_HEADER, OUTCOME_HEADER, PROBLEM_CONTENT_TYPE, Problem,
     TYPE_HEADER,
 };
-use flotilla_node::protocol::request::{Failure, FailureReason};
+use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{Outcome, Timestamp, ValueType, Version};
 use hyper::header::{HeaderMap, HeaderValue};
 use hyper::{Method, StatusCode};

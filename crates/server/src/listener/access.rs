@@ -2,7 +2,7 @@
 
 use super::options::ListenerOptions;
 use crate::runtime::handle::NodeHandle;
-use flotilla_node::protocol::access::{Rights, TokenHash};
+use flotilla_protocol::access::{Rights, TokenHash};
 use std::time::Duration;
 
 /// How long a join token works by default.

@@ -7,7 +7,7 @@ use crate::listener::audit::AuditLog;
 use crate::runtime::unread_replies::UnreadReplies;
 use crate::tls::Acceptor;
 use flotilla_node::MemoryBudget;
-use flotilla_node::protocol::access::TokenHash;
+use flotilla_protocol::access::TokenHash;
 use flotilla_types::VALUE_BYTES_DEFAULT_MAX;
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,7 +7,7 @@
 use super::Links;
 use super::handshake::Hello;
 use super::incoming::key_of;
-use flotilla_node::protocol::message::{Channel, LeaderCommits, PeerMessage};
+use flotilla_protocol::message::{Channel, LeaderCommits, PeerMessage};
 use flotilla_types::NodeId;
 use std::cmp::Ordering;
 use std::time::Duration;

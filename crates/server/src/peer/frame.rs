@@ -8,8 +8,8 @@
 //! A connection sends one large message at a time.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use flotilla_node::protocol::message::PeerMessage;
-use flotilla_node::protocol::request::LARGE_REQUEST_BYTES;
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::request::LARGE_REQUEST_BYTES;
 use flotilla_types::GroupId;
 use flotilla_types::wire::{DecodeError, Reader};
 use std::collections::{BTreeMap, VecDeque};
@@ -337,7 +337,7 @@ impl FrameReader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_node::protocol::request::Reply;
+    use flotilla_protocol::request::Reply;
     use flotilla_types::{ReplicaId, Tag, Version};
 
     fn reply(id: u64, length: usize) -> PeerMessage {

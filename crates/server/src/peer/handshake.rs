@@ -2,7 +2,7 @@
 //! nodes, the cluster and the formats.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use flotilla_node::protocol::message::Channel;
+use flotilla_protocol::message::Channel;
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{ClusterId, NodeId};
 use std::io;

@@ -55,8 +55,8 @@ pub use socket::bind;
 pub(crate) use unsent::LINK_IS_FULL;
 
 use crate::tls::{Acceptor, TlsError};
-use flotilla_node::protocol::message::{Channel, PeerMessage};
 use flotilla_node::turn::event::Event;
+use flotilla_protocol::message::{Channel, PeerMessage};
 use flotilla_types::{NodeId, Rng};
 use outgoing::Outgoing;
 use receive_budget::ReceiveBudget;

@@ -2,9 +2,9 @@
 
 use super::outgoing::Outgoing;
 use super::{Links, Peer, Reported, incoming};
-use flotilla_node::protocol::message::Channel;
 use flotilla_node::turn::effect::PeerAddress;
 use flotilla_node::turn::event::Event;
+use flotilla_protocol::message::Channel;
 use flotilla_types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,7 +5,7 @@ use super::receive_budget::{Permit, ReceiveBudget};
 use super::remote::Remote;
 use super::socket::{self, Traffic};
 use bytes::BytesMut;
-use flotilla_node::protocol::message::PeerMessage;
+use flotilla_protocol::message::PeerMessage;
 use rustls::ServerConnection;
 use std::future::poll_fn;
 use std::io::{self, BufRead};

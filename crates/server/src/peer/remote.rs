@@ -1,8 +1,8 @@
 //! The data that all connections with one node share, on any thread.
 
 use super::{EventSink, unsent};
-use flotilla_node::protocol::message::PeerMessage;
 use flotilla_node::turn::event::Event;
+use flotilla_protocol::message::PeerMessage;
 use flotilla_types::NodeId;
 use std::sync::{Mutex, PoisonError};
 

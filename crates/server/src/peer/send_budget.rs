@@ -9,9 +9,9 @@
 
 use super::frame::FrameWriter;
 use super::unsent::is_long;
-use flotilla_node::protocol::message::PeerMessage;
-use flotilla_node::protocol::request::Reply;
-use flotilla_node::protocol::transaction::ShardReply;
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::request::Reply;
+use flotilla_protocol::transaction::ShardReply;
 use flotilla_types::{Transaction, VALUE_BYTES_DEFAULT_MAX};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

@@ -8,7 +8,7 @@ use super::frame::FrameWriter;
 use super::remote::Remote;
 use super::send_budget::Account;
 use super::unsent;
-use flotilla_node::protocol::message::PeerMessage;
+use flotilla_protocol::message::PeerMessage;
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::io::Interest;

@@ -2,7 +2,7 @@
 
 use super::sender::Sender;
 use crate::host::async_thread::Spawner;
-use flotilla_node::protocol::message::PeerMessage;
+use flotilla_protocol::message::PeerMessage;
 use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;

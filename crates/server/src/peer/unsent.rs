@@ -1,10 +1,10 @@
 //! Substitutes for messages that were not queued, so that no client waits for a timeout.
 
-use flotilla_node::protocol::message::PeerMessage;
-use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
-use flotilla_node::protocol::scan::ScanPart;
-use flotilla_node::protocol::transaction::ShardReply;
 use flotilla_node::turn::event::Event;
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::request::{Failure, FailureReason, Reply};
+use flotilla_protocol::scan::ScanPart;
+use flotilla_protocol::transaction::ShardReply;
 use flotilla_types::NodeId;
 
 /// The detail of a read whose reply did not fit. The node of the client can repeat such a read.

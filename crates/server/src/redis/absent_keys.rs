@@ -3,11 +3,9 @@
 
 use crate::runtime::handle::NodeHandle;
 use flotilla_feed::Gateway;
-use flotilla_node::protocol::request::{Reply, Request};
-use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
-use flotilla_node::protocol::watch::{
-    ChangeKind, Filter, KeyChange, Position, WatchRequest, Watched,
-};
+use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::transaction::{ShardRead, ShardReply};
+use flotilla_protocol::watch::{ChangeKind, Filter, KeyChange, Position, WatchRequest, Watched};
 use flotilla_types::{Key, ShardId, Slots};
 use futures_util::{StreamExt, stream};
 use std::collections::BTreeMap;

@@ -12,7 +12,7 @@ use flotilla_api::redis::Value;
 use flotilla_commands::{
     Caller, Command, Credentials, Flags, KeyspaceCall, Parsed, ScriptCacheCall,
 };
-use flotilla_node::protocol::access::{KeyAccess, Rights, TokenHash};
+use flotilla_protocol::access::{KeyAccess, Rights, TokenHash};
 use flotilla_types::KeyRange;
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use crate::metrics::Counter;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Blocking, Invocation};
-use flotilla_node::{Failure, FailureReason};
+use flotilla_protocol::request::{Failure, FailureReason};
 
 /// The memory of a key's queue and watch.
 const KEY_BYTES: usize = 1 << 10;

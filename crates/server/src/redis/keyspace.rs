@@ -10,9 +10,9 @@ use super::requests::unexpected;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::{Pattern, Value};
 use flotilla_commands::KeyspaceCall;
-use flotilla_node::protocol::scan::{ITEM_BYTES, PageFill, ScanItem, ScanRequest};
-use flotilla_node::protocol::transaction::{CURSOR_BITS, ShardRead, ShardReply};
-use flotilla_node::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::scan::{ITEM_BYTES, PageFill, ScanItem, ScanRequest};
+use flotilla_protocol::transaction::{CURSOR_BITS, ShardRead, ShardReply};
 use flotilla_types::{
     Change, Key, KeyRange, Mutation, Operation, SLOT_COUNT, ShardId, Slot, Slots, Space, ValueType,
 };

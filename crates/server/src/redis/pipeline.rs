@@ -16,8 +16,9 @@ use crate::runtime::unread_replies::{SMALL_BYTES_MAX, lacks_space, too_many_unre
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{Invocation, Parsed, Plan, Shape};
-use flotilla_node::protocol::keyspace::SlotMap;
-use flotilla_node::{Failure, FailureReason, Request, returned_bytes_max};
+use flotilla_node::returned_bytes_max;
+use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::request::{Failure, FailureReason, Request};
 use flotilla_types::{
     Change, Key, Operation, OperationResult, ShardId, Transaction, TransactionResult,
 };

@@ -6,9 +6,7 @@ use crate::runtime::unread_replies::{lacks_space, too_many_unread};
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Shape, reply_bytes};
-use flotilla_node::protocol::request::{
-    Failure, FailureReason, LARGE_REQUEST_BYTES, Reply, Request,
-};
+use flotilla_protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES, Reply, Request};
 use flotilla_types::{Operation, OperationResult, Outcome, Transaction, TransactionResult};
 use std::time::{Duration, Instant};
 

@@ -8,7 +8,7 @@ use super::{RedisServer, info};
 use crate::listener::clients::Client;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{CallRequest, ConnectionCall, Invocation, SubscriptionKind};
-use flotilla_node::protocol::access::TokenHash;
+use flotilla_protocol::access::TokenHash;
 use flotilla_types::Space;
 use std::net::SocketAddr;
 use std::os::fd::RawFd;

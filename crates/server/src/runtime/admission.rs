@@ -11,7 +11,7 @@
 //! A check and its addition are not one atomic step. Each thread can therefore exceed a limit by
 //! one piece of a body.
 
-use flotilla_node::protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
+use flotilla_protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;

@@ -4,9 +4,9 @@
 //! Only the first entry wakes the task, so a burst of results costs one system call.
 
 use crate::peer::EventSink;
-use flotilla_node::protocol::request::Reply;
 use flotilla_node::turn::effect::ReplyTo;
 use flotilla_node::turn::event::Event;
+use flotilla_protocol::request::Reply;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;

@@ -14,7 +14,7 @@
 
 pub mod admission;
 pub(crate) mod driver;
-mod executor;
+pub(crate) mod executor;
 pub mod handle;
 pub(crate) mod job_queue;
 pub(crate) mod mailbox;

@@ -7,10 +7,10 @@
 use super::handle::NodeHandle;
 use flotilla_node::Location;
 use flotilla_node::control::ControlState;
-use flotilla_node::protocol::access::{Rights, TokenHash};
-use flotilla_node::protocol::keyspace::SlotMap;
-use flotilla_node::protocol::request::Failure;
-use flotilla_node::protocol::status::ClusterStatus;
+use flotilla_protocol::access::{Rights, TokenHash};
+use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::request::Failure;
+use flotilla_protocol::status::ClusterStatus;
 use flotilla_types::{Key, NodeId, ShardId, Timestamp};
 use std::sync::Arc;
 

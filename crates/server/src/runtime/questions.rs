@@ -2,8 +2,8 @@
 
 use super::handle::NodeHandle;
 use bytes::Bytes;
-use flotilla_node::protocol::call::Topic;
 use flotilla_node::{Event, QuestionJob};
+use flotilla_protocol::call::Topic;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 

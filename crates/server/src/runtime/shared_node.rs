@@ -5,8 +5,8 @@
 
 use flotilla_node::Node;
 use flotilla_node::control::ControlState;
-use flotilla_node::protocol::access::{Rights, TokenHash};
-use flotilla_node::protocol::keyspace::SlotMap;
+use flotilla_protocol::access::{Rights, TokenHash};
+use flotilla_protocol::keyspace::SlotMap;
 use flotilla_types::{Instant, Timestamp};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -5,8 +5,8 @@
 //! because the request still uses memory.
 
 use crate::runtime::admission::Permit;
-use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
 use flotilla_node::turn::event::Ticket;
+use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_types::{Instant, Outcome};
 use std::task::{Poll, Waker};
 

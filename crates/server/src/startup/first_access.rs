@@ -4,11 +4,9 @@ use crate::host::random::random_bytes;
 use crate::listener::access::JOIN_TOKEN_LIFETIME;
 use crate::runtime::handle::NodeHandle;
 use flotilla_api::Token;
-use flotilla_node::protocol::access::{Rights, TokenHash};
-use flotilla_node::protocol::admin::{
-    AdminAction, AdminReply, AdminRequest, AdminStatus, Credentials,
-};
-use flotilla_node::protocol::request::{Reply, Request};
+use flotilla_protocol::access::{Rights, TokenHash};
+use flotilla_protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus, Credentials};
+use flotilla_protocol::request::{Reply, Request};
 use std::io;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};

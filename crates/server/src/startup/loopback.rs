@@ -1,7 +1,7 @@
 //! Refuses clusters where only some nodes advertise loopback addresses. Nodes on other machines
 //! cannot reach such addresses.
 
-use flotilla_node::protocol::request::NodeProfile;
+use flotilla_protocol::request::NodeProfile;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 

@@ -32,6 +32,7 @@ use crate::listener::audit::AuditLog;
 use crate::peer::{self, LinkOptions};
 use crate::runtime::admission::{Admission, AdmissionLimits};
 use crate::runtime::driver::Driver;
+use crate::runtime::executor::executor_options;
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::unread_replies::UnreadReplies;
 use crate::runtime::{Parts, Runtime};
@@ -42,9 +43,9 @@ use first_access::FirstAccess;
 use flotilla_executor::Options;
 use flotilla_node::boot::{NodeData, StartKind};
 use flotilla_node::control::ControlState;
-use flotilla_node::protocol::access::TokenHash;
-use flotilla_node::protocol::request::NodeProfile;
 use flotilla_node::{Node, NodeConfig};
+use flotilla_protocol::access::TokenHash;
+use flotilla_protocol::request::NodeProfile;
 use flotilla_storage::store::StateStore;
 use flotilla_types::{ByteSize, ClusterId, NodeId, Rng};
 use listeners::Listeners;
@@ -320,7 +321,7 @@ impl Start {
         };
         let mut driver = Runtime::start(parts)?;
         let value_bytes_max = config.limits.value_bytes_max.0 as usize;
-        let options = Options::within(&config.limits.memory, value_bytes_max, self.rng.next_u64());
+        let options = executor_options(&config.limits.memory, value_bytes_max, self.rng.next_u64());
         driver.start_executor(options).map_err(failed_to("start the threads of the executor"))?;
         Ok(driver)
     }

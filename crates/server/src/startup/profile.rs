@@ -8,7 +8,7 @@ use crate::startup::join::Seeds;
 use crate::tls::NodeKey;
 use flotilla_api::Token;
 use flotilla_node::control::ControlState;
-use flotilla_node::protocol::request::{JoinRequest, NodeProfile, Reply, Request};
+use flotilla_protocol::request::{JoinRequest, NodeProfile, Reply, Request};
 use std::ops::ControlFlow;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use crate::config::ServerConfig;
 use crate::listener::bind::{BindError, Listener, listen, listen_for_clients};
-use flotilla_node::protocol::request::NodeProfile;
+use flotilla_protocol::request::NodeProfile;
 use rustls::pki_types::DnsName;
 use std::net::SocketAddr;
 use tokio::net::TcpListener;

@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use flotilla_client::CLUSTER_NAME;
-use flotilla_node::protocol::access::Authority;
+use flotilla_protocol::access::Authority;
 use flotilla_types::ClusterId;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,

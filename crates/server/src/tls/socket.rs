@@ -4,7 +4,7 @@ use super::client_key;
 use crate::tls::Acceptor;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use flotilla_node::protocol::access::TokenHash;
+use flotilla_protocol::access::TokenHash;
 use rustls::ServerConnection;
 use rustls::pki_types::CertificateDer;
 use std::io::{self, IoSlice};

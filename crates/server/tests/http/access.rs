@@ -2,9 +2,9 @@
 
 use super::client::{Server, with_server};
 use flotilla_api::Token;
-use flotilla_node::protocol::access::{Rights, TokenHash};
-use flotilla_node::protocol::request::Request;
-use flotilla_node::protocol::transaction::ShardRead;
+use flotilla_protocol::access::{Rights, TokenHash};
+use flotilla_protocol::request::Request;
+use flotilla_protocol::transaction::ShardRead;
 use flotilla_server::listener::ListenerOptions;
 use flotilla_types::{Rng, Version};
 

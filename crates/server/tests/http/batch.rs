@@ -2,7 +2,7 @@
 
 use super::client::{Server, with_server};
 use bytes::Bytes;
-use flotilla_node::protocol::request::Request;
+use flotilla_protocol::request::Request;
 use flotilla_server::listener::ListenerOptions;
 use flotilla_types::{Key, Version};
 use serde_json::{Value, json};

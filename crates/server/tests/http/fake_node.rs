@@ -4,11 +4,11 @@ use bytes::Bytes;
 use flotilla_api::Token;
 use flotilla_feed::Gateway;
 use flotilla_node::Location;
-use flotilla_node::protocol::access::{Authority, Rights, TokenHash};
-use flotilla_node::protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request};
-use flotilla_node::protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
-use flotilla_node::protocol::status::Figures;
-use flotilla_node::protocol::transaction::{Part, ShardRead, ShardReply, Vote};
+use flotilla_protocol::access::{Authority, Rights, TokenHash};
+use flotilla_protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request};
+use flotilla_protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
+use flotilla_protocol::status::Figures;
+use flotilla_protocol::transaction::{Part, ShardRead, ShardReply, Vote};
 use flotilla_server::listener::{Backend, Users};
 use flotilla_server::runtime::admission::Permit;
 use flotilla_types::{

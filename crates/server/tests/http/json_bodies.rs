@@ -1,7 +1,7 @@
 //! Tests how all routes read JSON.
 
 use super::client::{request, with_server};
-use flotilla_node::Request;
+use flotilla_protocol::request::Request;
 use flotilla_server::listener::ListenerOptions;
 use flotilla_types::{Key, Mutation, Ttl};
 use serde_json::json;

@@ -1,7 +1,7 @@
 //! Tests the routes of single keys.
 
 use super::client::with_server;
-use flotilla_node::protocol::request::Request;
+use flotilla_protocol::request::Request;
 use flotilla_server::listener::ListenerOptions;
 use flotilla_types::{Change, Mutation, RequestId, Ttl};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Tests that plain requests get the same responses as with hyper.
 
 use super::client::with_limits;
-use flotilla_node::protocol::request::Request;
+use flotilla_protocol::request::Request;
 use flotilla_server::listener::ListenerOptions;
 use flotilla_server::runtime::admission::AdmissionLimits;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

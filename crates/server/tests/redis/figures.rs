@@ -3,8 +3,8 @@
 use super::{Client, start_with};
 use crate::servers::on_one_thread;
 use bytes::Bytes;
-use flotilla_node::protocol::deadlines::{DeadlinePage, DeadlineRequest};
-use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
+use flotilla_protocol::deadlines::{DeadlinePage, DeadlineRequest};
+use flotilla_protocol::transaction::{ShardRead, ShardReply};
 use flotilla_types::wire::Write;
 use flotilla_types::{Slots, Space, Timestamp};
 

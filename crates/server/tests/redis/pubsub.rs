@@ -4,7 +4,7 @@ use super::{Client, start_with};
 use crate::server::until;
 use crate::servers::{Server, config, on_one_thread, start};
 use flotilla_client::encode_command;
-use flotilla_node::protocol::status::ShardStatus;
+use flotilla_protocol::status::ShardStatus;
 use std::collections::BTreeSet;
 
 impl Client {

@@ -6,7 +6,7 @@
 use super::Calls;
 use bytes::Bytes;
 use flotilla_commands::{LocalRow, LocalStore, Scripts};
-use flotilla_executor::{Host, Options, SlowResult, SlowRun, local_row};
+use flotilla_executor::{Host, Options, SlowResult, SlowRun};
 use flotilla_feed::{Gateway, Pending};
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::{Failure, FailureReason, LocalRows, Node, Reply, Request, RowSource};
@@ -270,7 +270,7 @@ impl Host for Port {
 
 impl LocalStore for SimulatedLocalStore<'_> {
     fn row(&self, key: &Key) -> Option<LocalRow> {
-        local_row(&self.0.view.borrow().rows, key)
+        self.0.view.borrow().rows.row(key)
     }
 
     fn now(&self) -> Instant {

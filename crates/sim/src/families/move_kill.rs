@@ -8,8 +8,7 @@ use crate::clients::history::Moment;
 use crate::machine::network::HostNumber;
 use crate::verdict;
 use crate::world::{SimEvent, World};
-use flotilla_node::protocol::status::GroupView;
-use flotilla_node::{PeerMessage, StoreEvent};
+use flotilla_node::{GroupView, PeerMessage, StoreEvent};
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{
     EntryKind, GroupId, MemberStep, MembershipChange, NodeId, ReplicaId, ReplicaKey,

@@ -15,10 +15,9 @@ use flotilla_node::control::ShardRules;
 use flotilla_node::protocol::admin::{AdminAction, AdminRequest, AdminStatus};
 use flotilla_node::protocol::keyspace::shard_of;
 use flotilla_node::protocol::scan::{PageFill, ScanRequest};
-use flotilla_node::state_machine::VERSION_MARGIN;
 use flotilla_node::state_machine::read::key;
 use flotilla_node::{Event, FailureReason, Reply, Request};
-use flotilla_types::{GroupId, Key, Mutation, ReplicaKey, Rng, Version};
+use flotilla_types::{GroupId, Key, Mutation, ReplicaKey, Rng, VERSION_MARGIN, Version};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use super::count;
 use super::node::{Replica, Rig, key, last_value, request};
 use crate::{NoReplicas, read};
 use flotilla_api::redis::Value;
-use flotilla_node::protocol::request::{Failure, FailureReason, Request};
+use flotilla_protocol::request::{Failure, FailureReason, Request};
 use flotilla_types::{Key, Mutation};
 use futures_util::FutureExt;
 

@@ -3,7 +3,7 @@
 use super::node::{Rig, key, last_value, request};
 use crate::call_with_receipt;
 use flotilla_api::redis::Value;
-use flotilla_node::protocol::request::{Failure, FailureReason};
+use flotilla_protocol::request::{Failure, FailureReason};
 
 fn full_rig() -> Rig {
     let mut rig = Rig::new();

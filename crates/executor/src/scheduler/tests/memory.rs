@@ -4,7 +4,7 @@ use super::count;
 use super::node::{Replica, Rig, key, last_value, request};
 use crate::{NoReplicas, read};
 use flotilla_api::redis::Value::{self, Integer};
-use flotilla_node::protocol::request::{FailureReason, Request};
+use flotilla_protocol::request::{FailureReason, Request};
 use flotilla_types::{Key, Mutation, Outcome};
 
 const READ_BYTES_MAX: usize = 100_000;

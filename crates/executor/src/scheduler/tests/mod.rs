@@ -8,7 +8,7 @@ mod receipts;
 
 use flotilla_api::redis::Value::{self, Integer};
 use flotilla_commands::{CallReply, CallRequest};
-use flotilla_node::protocol::request::{Failure, FailureReason, Request};
+use flotilla_protocol::request::{Failure, FailureReason, Request};
 use flotilla_types::Outcome;
 use node::{Replica, Rig, key, request};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

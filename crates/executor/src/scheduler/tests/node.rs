@@ -7,11 +7,11 @@ use flotilla_commands::{
     CallLimits, CallReply, CallRequest, Caller, LocalRow, LocalStore, MemoryStore, Scripts,
 };
 use flotilla_feed::{Gateway, Pending};
-use flotilla_node::CallJob;
-use flotilla_node::protocol::keyspace::SlotMap;
-use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
-use flotilla_node::protocol::scan::{ScanItem, ScanPage, ScanRequest};
-use flotilla_node::protocol::transaction::{ShardRead, ShardReply, Vote};
+use flotilla_protocol::call::CallJob;
+use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::scan::{ScanItem, ScanPage, ScanRequest};
+use flotilla_protocol::transaction::{ShardRead, ShardReply, Vote};
 use flotilla_types::*;
 use futures_util::FutureExt;
 use std::cell::RefCell;

@@ -103,9 +103,7 @@ impl Review<'_> {
         ReshardTask {
             shards_total: control.layout.slots.shard_count(),
             shards_planned: Resharding::new(control, &self.observed).shards_planned(),
-            migrations: records
-                .map(|record| MigrationStatus::of(record, control, &self.observed))
-                .collect(),
+            migrations: records.map(|record| record.status(control, &self.observed)).collect(),
         }
     }
 }

@@ -10,7 +10,7 @@ impl Review<'_> {
     pub(super) fn decide_upgrade(&self, is_held: bool) -> Result<Decision, Refused> {
         let control = &self.cx.control;
         let now = self.cx.time();
-        let status = UpgradeStatus::of(control, now);
+        let status = control.upgrade_status(now);
         let Some(upgrade) = control.upgrade else {
             return match status {
                 Some(UpgradeStatus { waits_for, .. }) if !waits_for.is_empty() => {

@@ -7,7 +7,7 @@ use crate::cluster_health::{
 };
 use crate::control::{NodeState, Stage};
 use crate::protocol::report::ScrubResult;
-use crate::protocol::status::GroupView;
+use crate::shards::group_view::GroupView;
 use flotilla_types::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 

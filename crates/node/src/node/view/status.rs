@@ -3,7 +3,8 @@
 use super::View;
 use crate::cluster_health::{Evidence, SUSPECT_TIME, assess};
 use crate::control::{
-    MOVE_BYTES_PER_SECOND, Move, NodeRecord, NodeState, Observed, Rebalancing, Resharding, moves,
+    MOVE_BYTES_PER_SECOND, MigrationRecord, Move, NodeRecord, NodeState, Observed, Rebalancing,
+    Resharding, moves,
 };
 use crate::protocol::report::{GroupReport, Sending};
 use crate::protocol::status::{
@@ -41,7 +42,7 @@ impl View<'_> {
             let by = rule.as_str().into();
             hot_slots.push(HotSlot { slot: median.slot, shard, by, percent: median.percent });
         }
-        let migration_status = |record| MigrationStatus::of(record, control, &observed);
+        let migration_status = |record: &MigrationRecord| record.status(control, &observed);
         let shard_status = |(shard, slots)| self.shard_status(shard, slots, &observed);
         let moves = moves(control, &observed);
         ClusterStatus {
@@ -51,7 +52,7 @@ impl View<'_> {
             shards_planned,
             migrations: layout.migrations.iter().map(migration_status).collect(),
             hot_slots,
-            upgrade: UpgradeStatus::of(control, self.cx.time()),
+            upgrade: control.upgrade_status(self.cx.time()),
             last_backup_ms: Some(control.last_backup.0).filter(|ms| *ms > 0),
             rotating_ca: control.authorities.len() > 1,
             control: self.control_status(&observed),

@@ -395,14 +395,3 @@ impl Round {
         self.answers.iter().filter_map(|(id, hash)| Some((*id, (*hash)?))).collect()
     }
 }
-
-impl ScrubResult {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            ScrubResult::Agreed => "agreed",
-            ScrubResult::Incomplete => "incomplete",
-            ScrubResult::Differed => "differed",
-            ScrubResult::Undecided => "undecided",
-        }
-    }
-}

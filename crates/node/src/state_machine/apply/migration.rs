@@ -12,10 +12,9 @@ use crate::protocol::migration::{
 use crate::protocol::request::{Failure, Reply};
 use crate::protocol::restore::RestoreState;
 use crate::protocol::watch::Position;
-use crate::state_machine::maintenance::recovery::VERSION_MARGIN;
 use crate::state_machine::transaction::draft::Creations;
 use flotilla_storage::store::StateStore;
-use flotilla_types::{Key, Slot, Slots, planted_bug};
+use flotilla_types::{Key, Slot, Slots, VERSION_MARGIN, planted_bug};
 
 impl LoadedReplica {
     pub(crate) fn moved(&self) -> Reply {

@@ -17,14 +17,9 @@ use bytes::Bytes;
 use flotilla_storage::store::layout::RowKind;
 use flotilla_storage::store::{StateStore, layout};
 use flotilla_types::{
-    Entry, Member, Membership, NodeId, ReplicaId, ReplicaKey, Timestamp, Version,
+    Entry, Member, Membership, NodeId, ReplicaId, ReplicaKey, Timestamp, VERSION_MARGIN, Version,
 };
 use std::sync::Arc;
-
-/// Added to the version counter of a recovered shard, because the lost nodes may have used higher
-/// versions. At a million writes per second, this is enough for twelve days. 2^53 versions are
-/// enough for thousands of recoveries.
-pub const VERSION_MARGIN: u64 = 1 << 40;
 
 /// Half of all versions, so that many recoveries cannot use up the versions.
 const VERSION_FLOOR_MAX: u64 = 1 << 52;

@@ -121,7 +121,7 @@ fn sync(directory: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_node::protocol::request::Formats;
+    use flotilla_protocol::request::Formats;
 
     fn fill(directory: &Path, content: &str) {
         for name in ["log", "store"] {

@@ -20,7 +20,7 @@ mod damaged_store;
 pub(crate) use conversion::CONVERTED_FORMAT;
 pub use damaged_store::StoreFailure;
 
-use flotilla_node::protocol::request::Formats;
+use flotilla_protocol::request::Formats;
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};

@@ -7,10 +7,8 @@ use crate::http::response::Response;
 use crate::listener::node::Backend;
 use flotilla_api::http::{MOVE_RATE_MIN, decode_segment, parse_move_rate};
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_node::protocol::admin::{
-    AdminAction, AdminReply, AdminRequest, AdminStatus, RemovalMode,
-};
-use flotilla_node::protocol::request::{Reply, Request};
+use flotilla_protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus, RemovalMode};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{ByteSize, Outcome, Timestamp};
 use hyper::StatusCode;
 use std::str::FromStr;

@@ -17,8 +17,8 @@ use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::{
     Backup, BackupFormat, BlockError, BlockReader, End, Restore, Sequel, error_block,
 };
-use flotilla_node::protocol::admin::{AdminAction, AdminRequest};
-use flotilla_node::{Reply, Request};
+use flotilla_protocol::admin::{AdminAction, AdminRequest};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{ByteSize, Outcome, Timestamp};
 use hyper::StatusCode;
 use std::rc::Rc;

@@ -8,7 +8,7 @@ use crate::listener::node::Backend;
 use bytes::Bytes;
 use flotilla_api::http::{Consistency, decode_key};
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_node::protocol::request::{Reply, Request};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::Outcome;
 use hyper::StatusCode;
 use std::time::Duration;

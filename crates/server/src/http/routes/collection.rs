@@ -16,7 +16,7 @@ use flotilla_commands::collections::summarize;
 use flotilla_commands::transfer::{Cursor, Item, write_items};
 use flotilla_commands::{CallLimits, Context, NoReplicas};
 use flotilla_executor::read_with;
-use flotilla_node::protocol::request::{FailureReason, Reply, Request};
+use flotilla_protocol::request::{FailureReason, Reply, Request};
 use flotilla_types::{Condition, Key, KeyHead, Stored, Tag};
 use hyper::StatusCode;
 use tokio::time::{Instant, timeout_at};

@@ -13,7 +13,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_api::http::JsonBody;
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_node::protocol::request::{JoinRequest, NodeProfile, Reply, Request};
+use flotilla_protocol::request::{JoinRequest, NodeProfile, Reply, Request};
 use flotilla_types::{NodeId, Outcome};
 use hyper::StatusCode;
 

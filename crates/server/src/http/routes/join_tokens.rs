@@ -9,8 +9,8 @@ use bytes::Bytes;
 use flotilla_api::http::parse_duration;
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_node::control::JoinToken;
-use flotilla_node::protocol::access::TokenHash;
-use flotilla_node::protocol::admin::AdminAction;
+use flotilla_protocol::access::TokenHash;
+use flotilla_protocol::admin::AdminAction;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 

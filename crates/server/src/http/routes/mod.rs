@@ -31,7 +31,7 @@ use super::route::Route;
 use crate::listener::node::Backend;
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::FeedError;
-use flotilla_node::protocol::request::Reply;
+use flotilla_protocol::request::Reply;
 use flotilla_types::{Outcome, WriteRefusal};
 
 /// Calls the function of `route`. Rare routes are boxed, which keeps the future of requests for one

@@ -6,7 +6,7 @@ use crate::http::response::Response;
 use crate::listener::node::Backend;
 use bytes::Bytes;
 use flotilla_api::{OPENAPI, Problem};
-use flotilla_node::protocol::request::Reply;
+use flotilla_protocol::request::Reply;
 use flotilla_types::{Tag, Version};
 use hyper::StatusCode;
 

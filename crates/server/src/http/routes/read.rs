@@ -7,7 +7,7 @@ use crate::listener::node::Backend;
 use crate::runtime::unread_replies::lacks_space;
 use flotilla_api::http::Consistency;
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_node::protocol::request::{Reply, Request};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{Condition, Outcome};
 use hyper::StatusCode;
 

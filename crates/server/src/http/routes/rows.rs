@@ -11,7 +11,7 @@ use crate::runtime::unread_replies::{Reservation, too_many_unread};
 use bytes::Bytes;
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::{CollectionCopy, error_block};
-use flotilla_node::protocol::watch::Filter;
+use flotilla_protocol::watch::Filter;
 use flotilla_types::{Key, KeyRange, Pages, Stored};
 use std::rc::Rc;
 use std::time::Instant;

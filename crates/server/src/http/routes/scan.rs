@@ -17,8 +17,8 @@ use flotilla_api::http::{
     LIMIT_DEFAULT, LIMIT_MAX, NDJSON_CONTENT_TYPE, Pieces, ScanParameters, SharedItem,
     accepts_ndjson, error_line, scan_response,
 };
-use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
-use flotilla_node::protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
 use flotilla_types::KeyRange;
 use hyper::StatusCode;
 use std::rc::Rc;

@@ -11,7 +11,7 @@ use crate::listener::node::Backend;
 use crate::runtime::unread_replies::too_many_unread;
 use flotilla_api::http::{BatchResult, parse_transaction, transaction_response};
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_node::protocol::request::{Reply, Request};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{
     Change, MutationResult, Operation, OperationResult, Outcome, Transaction, TransactionResult,
 };

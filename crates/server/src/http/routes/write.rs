@@ -7,7 +7,7 @@ use crate::http::response::Response;
 use crate::listener::node::Backend;
 use flotilla_api::http::{increment_response, put_response};
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_node::protocol::request::{Reply, Request};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{Change, Key, Mutation, MutationResult, Outcome, Ttl};
 use hyper::StatusCode;
 

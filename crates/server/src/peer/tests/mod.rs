@@ -8,9 +8,9 @@ use super::handshake::{self, Answer, Hello, LINK_FORMATS};
 use super::*;
 use crate::tls::NodeKey;
 use bytes::{BufMut, Bytes, BytesMut};
-use flotilla_node::protocol::message::Forward;
-use flotilla_node::protocol::request::{Failure, LinkSecurity, Reply, Request};
 use flotilla_node::turn::effect::PeerAddress;
+use flotilla_protocol::message::Forward;
+use flotilla_protocol::request::{Failure, LinkSecurity, Reply, Request};
 use flotilla_types::wire::{Reader, Write};
 use flotilla_types::{
     ByteSize, ClusterId, EntryKind, GroupId, Key, OperationResult, Outcome, ReplicaId, Tag,

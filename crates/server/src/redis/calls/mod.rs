@@ -8,6 +8,7 @@ use super::RedisServer;
 use super::requests::{CROWDED_REPLY_BYTES_MAX, may_succeed_alone, unexpected};
 use super::script_cache::CallScripts;
 use super::session::Session;
+use crate::runtime::executor::executor_options;
 use crate::runtime::unread_replies::{lacks_space, too_many_unread};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -15,8 +16,8 @@ use flotilla_commands::{
     CallReply, CallRequest, ConnectionCall, ErrorKind, Note, Parsed, reply_bytes,
 };
 use flotilla_executor::{Options, call, call_with_receipt, read};
-use flotilla_node::Failure;
-use flotilla_node::protocol::call::CALLS_LEVEL;
+use flotilla_protocol::call::CALLS_LEVEL;
+use flotilla_protocol::request::Failure;
 use flotilla_types::Space;
 
 /// How a client has sent the commands of a call.
@@ -158,7 +159,7 @@ async fn send(
         return call(node, request).await;
     }
     let options = &server.options;
-    let limits = Options::within(&options.memory, options.value_bytes_max, 0).limits;
+    let limits = executor_options(&options.memory, options.value_bytes_max, 0).limits;
     let seed = server.rng.borrow_mut().next_u64();
     let reply = read(node, &node.cached_local_store(), &limits, request, seed).await?;
     if server.unread.is_crowded()

@@ -10,7 +10,7 @@ use crate::redis::session::Session;
 use crate::redis::transport::{Transport, TransportError};
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallRequest, Flags, Invocation, reply_bytes};
-use flotilla_node::protocol::keyspace::SlotMap;
+use flotilla_protocol::keyspace::SlotMap;
 use flotilla_types::Slot;
 use futures_util::future::join_all;
 use std::cell::Cell;

@@ -3,7 +3,6 @@
 
 use crate::runtime::handle::NodeHandle;
 use flotilla_commands::{LocalRow, LocalStore};
-use flotilla_executor::local_row;
 use flotilla_node::LocalRows;
 use flotilla_types::{Instant, Key};
 use std::cell::OnceCell;
@@ -29,7 +28,7 @@ impl LocalStore for CachedLocalStore<'_> {
             let store = Arc::clone(&self.node.shared().cached_rows);
             self.node.with_node(|node| node.local_rows(store))
         });
-        local_row(rows, key)
+        rows.row(key)
     }
 
     fn now(&self) -> Instant {

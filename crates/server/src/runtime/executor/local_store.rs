@@ -3,7 +3,6 @@
 use crate::host::clock::{Clock, thread_cpu_time};
 use crate::runtime::handle::NodeHandle;
 use flotilla_commands::{LocalRow, LocalStore};
-use flotilla_executor::local_row;
 use flotilla_node::{LocalRows, RowSource};
 use flotilla_types::{Instant, Key, Timestamp};
 use std::sync::Arc;
@@ -30,7 +29,7 @@ impl NodeLocalStore {
 
 impl LocalStore for NodeLocalStore {
     fn row(&self, key: &Key) -> Option<LocalRow> {
-        local_row(&self.rows, key)
+        self.rows.row(key)
     }
 
     fn clock(&self, key: &Key) -> Option<Timestamp> {

@@ -14,7 +14,7 @@ use crate::runtime::driver::DriverStats;
 use crate::runtime::threads::{LogNumbers, ReadPools, StoreNumbers};
 use flotilla_node::NodeStats;
 use flotilla_node::control::Rule;
-use flotilla_node::protocol::request::Formats;
+use flotilla_protocol::request::Formats;
 use std::time::Duration;
 
 /// Name, help and value of a metric per peer.

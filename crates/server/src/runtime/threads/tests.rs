@@ -7,11 +7,9 @@ use crate::host::data_dir::DataDir;
 use crate::runtime::mailbox::Report;
 use crate::runtime::unread_replies::{UnreadReplies, too_many_unread};
 use bytes::Bytes;
-use flotilla_node::protocol::request::Formats;
 use flotilla_node::state_machine::{GroupApply, MutationBatch, ReplicaState};
-use flotilla_node::{
-    FailureReason, MemoryBudget, ReadJob, Reply, ReplyTo, StoreEvent, StoreJob, StoreWorker, Ticket,
-};
+use flotilla_node::{MemoryBudget, ReadJob, ReplyTo, StoreEvent, StoreJob, StoreWorker, Ticket};
+use flotilla_protocol::request::{FailureReason, Formats, Reply};
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_storage::store::simulated::SimulatedView;
 use flotilla_storage::store::{SimulatedStore, StateStore, StoreError, WriteBatch};

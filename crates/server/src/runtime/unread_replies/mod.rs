@@ -9,10 +9,10 @@ pub(crate) use budget::{Budget, Reservation, SMALL_BYTES_MAX};
 
 use crate::peer::LINK_IS_FULL;
 use bytes::Bytes;
-use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
-use flotilla_node::protocol::transaction::ShardReply;
-use flotilla_node::protocol::watch::{KeyChange, Watched};
 use flotilla_node::{Event, ReplyTo, StoreEvent};
+use flotilla_protocol::request::{Failure, FailureReason, Reply};
+use flotilla_protocol::transaction::ShardReply;
+use flotilla_protocol::watch::{KeyChange, Watched};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
@@ -214,7 +214,7 @@ pub(crate) fn lacks_space(failure: &Failure) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_node::protocol::watch::{ChangeKind, ListPage, Position};
+    use flotilla_protocol::watch::{ChangeKind, ListPage, Position};
     use flotilla_types::{Key, Tag, Version};
 
     fn value(length: usize) -> Reply {

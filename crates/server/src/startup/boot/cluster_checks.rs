@@ -10,7 +10,7 @@ use crate::startup::loopback::LoopbackConflict;
 use crate::tls::NodeKey;
 use flotilla_client::Endpoint;
 use flotilla_node::boot::Identity;
-use flotilla_node::protocol::request::NodeProfile;
+use flotilla_protocol::request::NodeProfile;
 
 /// Refuses a join that cannot succeed. All nodes may have the same `--join`, which includes them.
 pub(super) fn check_join(config: &ServerConfig, profile: &NodeProfile) -> Result<(), ServerError> {

@@ -17,7 +17,7 @@ use cluster_checks::{check_cluster, check_join, find_cluster};
 use flotilla_node::StoreWorker;
 use flotilla_node::boot::{Boot, BootOptions, BootStep, NewNode, NodeData};
 use flotilla_node::control::ControlState;
-use flotilla_node::protocol::request::{JoinRequest, LinkSecurity, NodeProfile};
+use flotilla_protocol::request::{JoinRequest, LinkSecurity, NodeProfile};
 use flotilla_storage::disk::FileDisk;
 use flotilla_storage::log::{ClosedLog, RaftLog, Recovered};
 use flotilla_storage::store::{EngineStore, RecentStore, StoreError};

@@ -15,8 +15,8 @@ use flotilla_client::{
 };
 use flotilla_node::cluster_health::HealthLevel;
 use flotilla_node::control::ControlState;
-use flotilla_node::protocol::request::JoinRequest;
-use flotilla_node::protocol::status::{ClusterStatus, ShardStatus};
+use flotilla_protocol::request::JoinRequest;
+use flotilla_protocol::status::{ClusterStatus, ShardStatus};
 use flotilla_types::{ClusterId, NodeId};
 use round::{Round, Seed};
 use serde_json::Value;
@@ -437,7 +437,7 @@ fn post(request: &JoinRequest, timeout: &str) -> Request {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_node::protocol::request::NodeProfile;
+    use flotilla_protocol::request::NodeProfile;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 

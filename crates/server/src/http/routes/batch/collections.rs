@@ -12,7 +12,7 @@ use flotilla_api::{ErrorCode, Problem};
 use flotilla_commands::transfer::{add_command, parse_items};
 use flotilla_commands::{Answer, CallReply, CallRequest, Caller, ErrorKind};
 use flotilla_executor::{reply_of, request_of};
-use flotilla_node::protocol::request::{Reply, Request};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{
     Key, KeyAccess, Operation, OperationResult, Outcome, Transaction, Ttl, Version,
 };

@@ -142,7 +142,7 @@ pub struct Departure {
 }
 
 impl MigrationStep {
-    pub(crate) fn aborts(&self) -> bool {
+    pub fn aborts(&self) -> bool {
         matches!(self, MigrationStep::Undo { .. } | MigrationStep::Abort { .. })
     }
 }

@@ -89,7 +89,7 @@ impl ScanItem {
 
 impl ScanRequest {
     /// The rest of the range after an item.
-    pub(crate) fn rest_after(&self, last: &Key) -> KeyRange {
+    pub fn rest_after(&self, last: &Key) -> KeyRange {
         if self.reverse {
             self.range.before(last.as_bytes())
         } else {
@@ -99,12 +99,12 @@ impl ScanRequest {
 }
 
 impl ScanPart {
-    pub(crate) fn encode(&self, out: &mut BytesMut) {
+    pub fn encode(&self, out: &mut BytesMut) {
         encode_items(&self.chunk.items, out);
         out.write_value(&(self.chunk.more, &self.refused));
     }
 
-    pub(crate) fn decode(reader: &mut Reader) -> Result<ScanPart, DecodeError> {
+    pub fn decode(reader: &mut Reader) -> Result<ScanPart, DecodeError> {
         let chunk = ScanChunk { items: decode_items(reader)?, more: reader.bool("more")? };
         if chunk.more && chunk.items.is_empty() {
             return Err(DecodeError::Invalid("items of an unfinished chunk", 0));
@@ -114,12 +114,12 @@ impl ScanPart {
 }
 
 impl ScanPage {
-    pub(crate) fn encode(&self, out: &mut BytesMut) {
+    pub fn encode(&self, out: &mut BytesMut) {
         encode_items(&self.items, out);
         out.write_value(&self.rest);
     }
 
-    pub(crate) fn decode(reader: &mut Reader) -> Result<ScanPage, DecodeError> {
+    pub fn decode(reader: &mut Reader) -> Result<ScanPage, DecodeError> {
         Ok(ScanPage { items: decode_items(reader)?, rest: reader.value("rest")? })
     }
 }

@@ -7,7 +7,7 @@
 //! | 0.1 | a list of problems | |
 
 use super::{ClusterStatus, ShardStatus};
-use crate::protocol::health::{Health, HealthLevel};
+use crate::health::{Health, HealthLevel};
 use serde_json::{Map, Value, json};
 
 impl ClusterStatus {

@@ -98,7 +98,7 @@ pub struct NodeStats {
     pub leaders: u64,
     pub shards: u64,
     /// Migrations of the whole cluster that have ended, in the order of
-    /// [`crate::control::Rule::ALL`].
+    /// `Rule::ALL`.
     pub migrations: [u64; 5],
     /// Bytes of keys and values that leaders here have copied from other shards.
     pub migrated_bytes: u64,

@@ -69,7 +69,7 @@ impl Ownership {
     }
 
     /// Whether this target has neither opened nor aborted.
-    pub(crate) fn may_abort(&self, migration: Migration) -> bool {
+    pub fn may_abort(&self, migration: Migration) -> bool {
         match self.phase {
             Phase::Idle | Phase::Cleaning(_) => self.number < migration.number,
             Phase::Receiving(own, _) => own == migration,
@@ -90,7 +90,7 @@ impl Ownership {
     }
 
     /// The rows of a key have grown by these numbers.
-    pub(crate) fn count(&mut self, key: &Key, keys: i64, bytes: i64, position: Position) {
+    pub fn count(&mut self, key: &Key, keys: i64, bytes: i64, position: Position) {
         let counts = match self.phase {
             Phase::Idle => false,
             Phase::Sending(migration) => migration.slots.has_key(key),
@@ -103,7 +103,7 @@ impl Ownership {
     }
 
     /// The state of a shard that continues from a replica of any age, at this position.
-    pub(crate) fn after_recovery(
+    pub fn after_recovery(
         self,
         Assignment { slots, epoch, migration }: Assignment,
         position: Position,

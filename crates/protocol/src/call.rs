@@ -3,7 +3,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{Key, NodeId};
+use flotilla_types::{Instant, Key, NodeId};
 use std::time::Duration;
 
 /// The first format level with calls, questions and reservations.
@@ -19,6 +19,15 @@ pub struct RoutedCall {
     /// Such a call is sent again only if no executor has got it.
     pub may_write: bool,
     pub body: Bytes,
+}
+
+/// A call for this node's executor. The result is the event `CallEnded`.
+#[derive(Clone, Debug)]
+pub struct CallJob {
+    pub id: u64,
+    pub body: Bytes,
+    /// At this time, the node answers that the outcome is unknown.
+    pub expires: Instant,
 }
 
 /// A question that each node answers from its own memory.
@@ -67,9 +76,9 @@ impl From<ReservationId> for Privileges {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::message::PeerMessage;
-    use crate::protocol::request::{Reply, Request};
-    use crate::protocol::transaction::{ShardRead, ShardWrite};
+    use crate::message::PeerMessage;
+    use crate::request::{Reply, Request};
+    use crate::transaction::{ShardRead, ShardWrite};
     use bytes::BytesMut;
     use flotilla_types::GroupId;
     use flotilla_types::wire::Reader;

@@ -74,7 +74,7 @@ pub enum Reply {
     Written(MutationResult),
     /// The node is a member of the cluster.
     Joined {
-        /// An encoded [`crate::control::ControlState`].
+        /// An encoded `ControlState`.
         state: Bytes,
     },
     /// Another member has the name of the joining node.
@@ -83,7 +83,7 @@ pub enum Reply {
         /// Whether that node responds.
         alive: bool,
     },
-    /// [`crate::protocol::status::ClusterStatus`] as JSON.
+    /// [`crate::status::ClusterStatus`] as JSON.
     Status(Bytes),
     Page(ScanPage),
     Admin(AdminReply),
@@ -149,7 +149,7 @@ impl Request {
         }
     }
 
-    pub(crate) fn prepare(&self) -> Option<&Prepare> {
+    pub fn prepare(&self) -> Option<&Prepare> {
         match self {
             Request::WriteShard(_, step) if let ShardWrite::Prepare(prepare) = &**step => {
                 Some(prepare)
@@ -159,25 +159,25 @@ impl Request {
         }
     }
 
-    pub(crate) fn shard_read(&self) -> Option<&ShardRead> {
+    pub fn shard_read(&self) -> Option<&ShardRead> {
         if let Request::ReadShard(_, read) = self { Some(read) } else { None }
     }
 
-    pub(crate) fn is_reservation(&self) -> bool {
+    pub fn is_reservation(&self) -> bool {
         matches!(self.shard_read(), Some(ShardRead::Reserve(..)))
     }
 
     /// Whether it needs [`super::call::CALLS_LEVEL`].
-    pub(crate) fn is_for_executors(&self) -> bool {
+    pub fn is_for_executors(&self) -> bool {
         matches!(self, Request::Call(_) | Request::Privileged(..))
             || matches!(self.shard_read(), Some(ShardRead::Reserve(..) | ShardRead::Release(_)))
     }
 
-    pub(crate) fn is_watch(&self) -> bool {
+    pub fn is_watch(&self) -> bool {
         matches!(self.shard_read(), Some(ShardRead::Watch(_)))
     }
 
-    pub(crate) fn migration_step(&self) -> Option<&MigrationStep> {
+    pub fn migration_step(&self) -> Option<&MigrationStep> {
         match self {
             Request::WriteShard(_, step) if let ShardWrite::Migrate(step) = &**step => Some(step),
             _ => None,
@@ -185,7 +185,7 @@ impl Request {
     }
 
     /// Whether it belongs to a restore or a copy, which can wait for space.
-    pub(crate) fn copies_rows(&self) -> bool {
+    pub fn copies_rows(&self) -> bool {
         let Request::WriteShard(_, step) = self else { return false };
         match &**step {
             ShardWrite::Restore(RestoreStep::Start { .. } | RestoreStep::Load { .. }) => true,
@@ -196,11 +196,11 @@ impl Request {
         }
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
         self.key().into_iter().chain(self.transaction().into_iter().flat_map(Transaction::keys))
     }
 
-    pub(crate) fn has_mutation(&self, matches: impl Fn(&Mutation) -> bool) -> bool {
+    pub fn has_mutation(&self, matches: impl Fn(&Mutation) -> bool) -> bool {
         match self {
             Request::Write(mutation) => matches(mutation),
             _ => self.transaction().is_some_and(|transaction| transaction.mutations().any(matches)),
@@ -208,13 +208,13 @@ impl Request {
     }
 
     /// Whether it may need more disk space than it frees.
-    pub(crate) fn needs_room(&self) -> bool {
+    pub fn needs_room(&self) -> bool {
         let may_grow = |write: &Mutation| !matches!(write.change, Change::Delete | Change::Expire);
         self.copies_rows() || self.has_mutation(may_grow)
     }
 
     /// Whether its effect depends on the time.
-    pub(crate) fn needs_time(&self) -> bool {
+    pub fn needs_time(&self) -> bool {
         let has_ttl = |change: &Change| match change {
             Change::Edit(edit) => matches!(
                 **edit,
@@ -417,7 +417,7 @@ impl Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::admin::AdminAction;
+    use crate::admin::AdminAction;
 
     #[test]
     fn admin_request_without_reply_has_unknown_outcome() {

@@ -92,7 +92,7 @@ pub enum PeerMessage {
         replica: ReplicaId,
         index: LogIndex,
     },
-    /// An encoded [`crate::protocol::report::Report`].
+    /// An encoded [`crate::report::Report`].
     Report(Bytes),
     /// Asks for a report immediately.
     ReportAsk,
@@ -126,7 +126,7 @@ pub enum PeerMessage {
     },
     Inventory {
         number: u64,
-        /// An encoded [`crate::control::Inventory`].
+        /// An encoded `Inventory`.
         inventory: Bytes,
     },
     /// An encoded recovery order, for the node that can carry it out.
@@ -247,7 +247,7 @@ pub enum DegradedReason {
 
 impl DegradedReason {
     /// The name in the status document.
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             DegradedReason::SlowDisk => "slow-disk",
             DegradedReason::StandsStill => "stands-still",
@@ -260,7 +260,7 @@ impl DegradedReason {
     }
 
     /// The end of a sentence that starts with the node's name.
-    pub(crate) fn in_words(self) -> &'static str {
+    pub fn in_words(self) -> &'static str {
         match self {
             DegradedReason::SlowDisk => "has a slow disk",
             DegradedReason::StandsStill => "pauses repeatedly",
@@ -283,7 +283,7 @@ pub enum Channel {
 
 impl PeerMessage {
     /// Whether nodes also send it when nothing happens.
-    pub(crate) fn is_periodic(&self) -> bool {
+    pub fn is_periodic(&self) -> bool {
         match self {
             PeerMessage::Raft { message, .. } => {
                 matches!(message.kind(), MessageKind::Heartbeat | MessageKind::HeartbeatAnswer)

@@ -65,7 +65,7 @@ impl SlotMap {
         }
     }
 
-    pub(crate) fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         let mut end = 0;
         for (_, slots) in self.iter() {
             if slots.start != end || slots.is_empty() {

@@ -1,15 +1,13 @@
 //! The status of the cluster, as the HTTP API, the command line and the dashboard show it. `view`
 //! builds it from the parts of the node.
 
-mod group_view;
 mod json;
 
-pub use crate::protocol::admin::MigrationStatus;
-use crate::protocol::health::Health;
-pub use crate::protocol::report::Figures;
+pub use crate::admin::MigrationStatus;
+use crate::health::Health;
+pub use crate::report::Figures;
 use bytes::Bytes;
 use flotilla_types::{ClusterId, NodeId, ShardId};
-pub use group_view::GroupView;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 

@@ -1,5 +1,4 @@
-//! The plain data that several parts of the node share, and its encoding. This module imports no
-//! other part.
+//! The plain data that a node shares with its clients and with other nodes, and its encoding.
 //!
 //! | Modules | Content |
 //! |---|---|

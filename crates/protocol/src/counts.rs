@@ -60,7 +60,7 @@ impl SpaceCounts {
 
 impl Size {
     /// A key of this space has changed.
-    pub(crate) fn grow(&mut self, space: Space, keys: i64, bytes: i64) {
+    pub fn grow(&mut self, space: Space, keys: i64, bytes: i64) {
         self.keys = self.keys.wrapping_add(keys);
         self.bytes = self.bytes.wrapping_add(bytes);
         self.spaces.add(space, keys);

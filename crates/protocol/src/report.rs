@@ -16,27 +16,27 @@ const FORMAT: u8 = 9;
 /// The same, followed by each [`SlotReport::clock_ahead_ms`] that is not 0.
 const FORMAT_WITH_CLOCKS: u8 = 10;
 /// The first format level with [`FORMAT_WITH_CLOCKS`].
-pub(crate) const CLOCKS_LEVEL: u32 = 2;
+pub const CLOCKS_LEVEL: u32 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Report {
+pub struct Report {
     /// The time on the clock of the reporting node. The response repeats it.
-    pub(crate) at: Instant,
+    pub at: Instant,
     /// The epoch of the control state that the node has.
-    pub(crate) epoch: u64,
-    pub(crate) replicas: u64,
-    pub(crate) bytes: u64,
-    pub(crate) keys: u64,
-    pub(crate) shutting_down: bool,
+    pub epoch: u64,
+    pub replicas: u64,
+    pub bytes: u64,
+    pub keys: u64,
+    pub shutting_down: bool,
     /// Damaged replicas that must be replaced.
-    pub(crate) damaged: Vec<ReplicaKey>,
+    pub damaged: Vec<ReplicaKey>,
     /// The members that the node monitors, and for how long it has not reached them; `None`: it
     /// reaches them. The state of other links is unknown.
     #[borsh(serialize_with = "serialize_links", deserialize_with = "deserialize_links")]
-    pub(crate) links: BTreeMap<NodeId, Option<Duration>>,
+    pub links: BTreeMap<NodeId, Option<Duration>>,
     /// The groups that the node leads.
-    pub(crate) groups: BTreeMap<GroupId, GroupReport>,
-    pub(crate) figures: Figures,
+    pub groups: BTreeMap<GroupId, GroupReport>,
+    pub figures: Figures,
 }
 
 /// What the process of a node measures.
@@ -209,7 +209,7 @@ pub struct ScrubReport {
 }
 
 impl Report {
-    pub(crate) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         let clocks = self.groups.iter().map(|(group, one)| (*group, one.slots.clock_ahead_ms));
         let ahead: BTreeMap<GroupId, u64> = clocks.filter(|(_, ms)| *ms > 0).collect();
         if ahead.is_empty() {
@@ -218,7 +218,7 @@ impl Report {
         encode_with_format(FORMAT_WITH_CLOCKS, &(self, ahead))
     }
 
-    pub(crate) fn decode(bytes: Bytes) -> Result<Report, DecodeError> {
+    pub fn decode(bytes: Bytes) -> Result<Report, DecodeError> {
         if bytes.first() != Some(&FORMAT_WITH_CLOCKS) {
             return decode_with_format(FORMAT, "report", bytes);
         }
@@ -255,14 +255,36 @@ fn deserialize_links(input: &mut impl io::Read) -> io::Result<BTreeMap<NodeId, O
     Ok(in_ms.into_iter().map(|(node, time)| (node, time.map(Duration::from_millis))).collect())
 }
 
+impl ScrubResult {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            ScrubResult::Agreed => "agreed",
+            ScrubResult::Incomplete => "incomplete",
+            ScrubResult::Differed => "differed",
+            ScrubResult::Undecided => "undecided",
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::report_of;
 
     fn report_with(clock_ahead_ms: u64) -> Report {
-        let mut group = report_of(NodeId(1), Term(1), Membership::default());
-        group.slots.clock_ahead_ms = clock_ahead_ms;
+        let group = GroupReport {
+            slots: SlotReport { clock_ahead_ms, ..SlotReport::default() },
+            leader: NodeId(1),
+            term: Term(1),
+            membership: Membership::default(),
+            change_pending: false,
+            record_epoch: 0,
+            bytes: 0,
+            load: None,
+            scrub: Default::default(),
+            lagging: Vec::new(),
+            sending: None,
+            is_restoring: false,
+        };
         Report {
             at: Instant::ZERO,
             epoch: 1,

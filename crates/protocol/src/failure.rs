@@ -46,7 +46,7 @@ impl Failure {
         Failure { reason, outcome: Outcome::NotApplied, detail: detail.into() }
     }
 
-    pub(crate) fn no_leader(group: GroupId) -> Failure {
+    pub fn no_leader(group: GroupId) -> Failure {
         let detail = format!(
             "no leader of {group} could be reached in time: a majority of its replicas may be \
              down or cut off"

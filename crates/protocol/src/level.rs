@@ -11,7 +11,7 @@ pub const SPACES_LEVEL: u32 = 2;
 
 impl Request {
     /// Whether it needs [`SPACES_LEVEL`].
-    pub(crate) fn has_spaces_or_types(&self) -> bool {
+    pub fn has_spaces_or_types(&self) -> bool {
         let is_typed = |mutation: &Mutation| {
             matches!(mutation.as_edit(), Some(Edit::Store { .. } | Edit::Detach))
         };
@@ -45,7 +45,7 @@ impl Request {
     }
 
     /// Before [`SPACES_LEVEL`], all keys are strings, and nodes may not know that condition.
-    pub(crate) fn drop_string_conditions(&mut self) {
+    pub fn drop_string_conditions(&mut self) {
         let drop_from = |mutation: &mut Mutation| {
             if mutation.condition.requires_string() {
                 mutation.condition.if_none_match = None;
