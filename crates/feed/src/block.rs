@@ -4,9 +4,8 @@ use crate::Gateway;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_protocol::counts::KeyCount;
-use flotilla_protocol::level::SPACES_LEVEL;
 use flotilla_protocol::watch::{Filter, KeyChange, Position, Spaces};
-use flotilla_types::{SLOT_COUNT, Timestamp, Version};
+use flotilla_types::{Feature, SLOT_COUNT, Timestamp, Version};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Begins each block. The digit of its format follows.
@@ -106,11 +105,7 @@ pub fn error_block(reason: &str) -> Vec<u8> {
 impl BackupFormat {
     /// The newest one that the cluster supports.
     pub fn of(node: &dyn Gateway) -> BackupFormat {
-        if node.format_level() >= SPACES_LEVEL {
-            BackupFormat::Spaces
-        } else {
-            BackupFormat::Strings
-        }
+        if node.allows(Feature::Spaces) { BackupFormat::Spaces } else { BackupFormat::Strings }
     }
 
     pub(crate) fn filter(self) -> Filter {

@@ -34,7 +34,7 @@ use flotilla_protocol::request::{Failure, FailureReason, Formats, Reply, Request
 use flotilla_protocol::restore::{RestoreState, ShardState};
 use flotilla_protocol::transaction::{ShardRead, ShardReply};
 use flotilla_types::{
-    ClusterId, GroupId, Instant, NodeId, PlantedFault, ShardId, Slots, Timestamp,
+    ClusterId, Feature, GroupId, Instant, NodeId, PlantedFault, ShardId, Slots, Timestamp,
 };
 use std::pin::Pin;
 use std::sync::Arc;
@@ -61,6 +61,11 @@ pub trait Gateway {
     /// The cluster's format level, as far as this node knows.
     fn format_level(&self) -> u32 {
         Formats::SUPPORTED.max
+    }
+
+    /// Whether that level has the feature.
+    fn allows(&self, feature: Feature) -> bool {
+        feature.is_allowed_at(self.format_level())
     }
 
     /// Whether a split or a merge is planned or in progress.

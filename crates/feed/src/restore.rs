@@ -12,7 +12,7 @@ use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::restore::{RestoreState, RestoreStep, ShardState};
 use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use flotilla_protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest};
-use flotilla_types::{ShardId, Slots, VERSION_MARGIN, Version, planted_bug};
+use flotilla_types::{Feature, ShardId, Slots, VERSION_MARGIN, Version, planted_bug};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -29,8 +29,6 @@ const HAS_BACKUP: &str =
 const IS_STUCK: &str = "`cluster recover` has interrupted this restore: restore into a new cluster";
 const WAS_CHANGED: &str =
     "another restore or a recovery has changed a shard: run the restore again";
-const NEEDS_UPGRADE: &str = "this backup needs the new formats: upgrade all nodes, then run \
-                             `flotilla cluster finish-upgrade`";
 const HAS_OTHER: &str =
     "the cluster is restoring another backup: complete that one, or restore into a new cluster";
 
@@ -66,7 +64,7 @@ impl Restore {
         format: BackupFormat,
     ) -> Result<Restore, FeedError> {
         if format == BackupFormat::Spaces && BackupFormat::of(&*node) != format {
-            return Err(FeedError::Invalid(NEEDS_UPGRADE.to_owned()));
+            return Err(FeedError::Invalid(Feature::Spaces.refusal("this backup")));
         }
         let deadline = node.now() + RETRY_TIME_MAX;
         loop {
@@ -435,7 +433,10 @@ mod tests {
         let node = Rc::new(Splitting { restore: None, now: Cell::default() });
         let begin = std::pin::pin!(Restore::begin(node, 7, BackupFormat::Spaces));
         let error = begin.poll(&mut Context::from_waker(Waker::noop())).map(Result::err);
-        assert_eq!(error, Poll::Ready(Some(FeedError::Invalid(NEEDS_UPGRADE.to_owned()))));
+        assert_eq!(
+            error,
+            Poll::Ready(Some(FeedError::Invalid(Feature::Spaces.refusal("this backup"))))
+        );
     }
 
     #[test]

@@ -6,8 +6,6 @@ use bytes::Bytes;
 use flotilla_types::{Instant, Key, NodeId};
 use std::time::Duration;
 
-/// The first format level with calls, questions and reservations.
-pub const CALLS_LEVEL: u32 = 2;
 /// A leader ends a reservation this long after it has granted it.
 pub const RESERVATION_TIME: Duration = Duration::from_secs(1);
 

@@ -6,11 +6,8 @@ use super::transaction::{ShardRead, ShardWrite};
 use super::watch::{KeyChange, ListRequest, Spaces, WatchRequest};
 use flotilla_types::{Edit, Mutation, Operation};
 
-/// The first format level with collections, and with spaces other than database 0.
-pub const SPACES_LEVEL: u32 = 2;
-
 impl Request {
-    /// Whether it needs [`SPACES_LEVEL`].
+    /// Whether it needs `Feature::Spaces`.
     pub fn has_spaces_or_types(&self) -> bool {
         let is_typed = |mutation: &Mutation| {
             matches!(mutation.as_edit(), Some(Edit::Store { .. } | Edit::Detach))
@@ -44,7 +41,7 @@ impl Request {
         }
     }
 
-    /// Before [`SPACES_LEVEL`], all keys are strings, and nodes may not know that condition.
+    /// Before `Feature::Spaces`, all keys are strings, and nodes may not know that condition.
     pub fn drop_string_conditions(&mut self) {
         let drop_from = |mutation: &mut Mutation| {
             if mutation.condition.requires_string() {
@@ -66,7 +63,7 @@ impl Request {
 }
 
 impl KeyChange {
-    /// Whether it needs [`SPACES_LEVEL`].
+    /// Whether it needs `Feature::Spaces`.
     pub fn has_space_or_type(&self) -> bool {
         !self.key.space().is_default() || !self.tag.is_string()
     }

@@ -15,8 +15,6 @@ use std::time::Duration;
 const FORMAT: u8 = 9;
 /// The same, followed by each [`SlotReport::clock_ahead_ms`] that is not 0.
 const FORMAT_WITH_CLOCKS: u8 = 10;
-/// The first format level with [`FORMAT_WITH_CLOCKS`].
-pub const CLOCKS_LEVEL: u32 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Report {

@@ -167,7 +167,7 @@ impl Request {
         matches!(self.shard_read(), Some(ShardRead::Reserve(..)))
     }
 
-    /// Whether it needs [`super::call::CALLS_LEVEL`].
+    /// Whether it needs `Feature::Calls`.
     pub fn is_for_executors(&self) -> bool {
         matches!(self, Request::Call(_) | Request::Privileged(..))
             || matches!(self.shard_read(), Some(ShardRead::Reserve(..) | ShardRead::Release(_)))

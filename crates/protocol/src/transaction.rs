@@ -11,9 +11,6 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::{GroupId, Key, NodeId, OperationResult, Slots, Transaction};
 
-/// The first format level with [`ShardWrite::Fence`].
-pub const FENCE_LEVEL: u32 = 2;
-
 /// One attempt to commit a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct TransactionId {
@@ -49,7 +46,7 @@ pub enum ShardWrite {
     Restore(RestoreStep),
     Migrate(MigrationStep),
     /// Like [`ShardWrite::Forget`], for transactions of removed nodes, which may still run. The shard
-    /// then answers them with [`ShardReply::Fenced`]. Needs [`FENCE_LEVEL`].
+    /// then answers them with [`ShardReply::Fenced`]. Needs `Feature::Fences`.
     Fence(Vec<TransactionId>),
 }
 

@@ -22,11 +22,10 @@ use bytes::Bytes;
 use flotilla_node::GroupView;
 use flotilla_node::control::{ControlState, NodeState, Rebalancing};
 use flotilla_node::protocol::admin::AdminAction;
-use flotilla_node::protocol::transaction::FENCE_LEVEL;
 use flotilla_node::state_machine::read::key;
 use flotilla_storage::store::layout::{self, RowPrefix};
 use flotilla_storage::store::{StateStore, StoreView};
-use flotilla_types::{GroupId, NodeId, PlantedFault, ReplicaKey};
+use flotilla_types::{Feature, GroupId, NodeId, PlantedFault, ReplicaKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -488,7 +487,7 @@ fn unready_nodes(world: &World) -> impl Iterator<Item = String> {
 /// Without fences, the committed transactions of a removed coordinator stay (decision 32).
 fn open_transactions(world: &World, control: &ControlState) -> Vec<String> {
     let has_removed = control.nodes.values().any(|node| node.state == NodeState::Removed);
-    let keeps_committed = has_removed && control.format_level < FENCE_LEVEL;
+    let keeps_committed = has_removed && !control.allows(Feature::Fences);
     views(world)
         .into_iter()
         .filter(|(_, view)| view.prepared > 0 || (view.committed > 0 && !keeps_committed))

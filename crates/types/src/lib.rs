@@ -6,6 +6,7 @@ mod edit;
 mod entry;
 mod evaluate;
 mod fault;
+mod feature;
 pub mod float;
 mod id;
 mod key;
@@ -30,6 +31,7 @@ pub use edit::{DeadlineRule, Edit, Lifetime, parse_integer};
 pub use entry::{Entry, EntryKind, HardState, LogIndex, Term};
 pub use evaluate::{KeyUpdate, LocalRow, Stored, evaluate};
 pub use fault::PlantedFault;
+pub use feature::Feature;
 pub use id::{ClusterId, GroupId, NodeId, ReplicaId, ReplicaKey, ShardId};
 pub use key::{
     Condition, KEY_BYTES_MAX, Key, KeyError, Match, SLOT_COUNT, Slot, VALUE_BYTES_DEFAULT_MAX,

@@ -9,11 +9,9 @@ use crate::control::{ControlChange, ControlChanges, ControlState, PlacementStatu
 use crate::protocol::message::PeerMessage;
 use crate::turn::{Context, Turn};
 use bytes::Bytes;
-use flotilla_types::{GroupId, NodeId, ReplicaId, ReplicaKey};
+use flotilla_types::{Feature, GroupId, NodeId, ReplicaId, ReplicaKey};
 use std::collections::VecDeque;
 
-/// The first format level with [`PeerMessage::ControlChanges`].
-const CHANGES_LEVEL: u32 = 2;
 /// A node that has missed more changes gets a full copy.
 pub(crate) const HISTORY_MAX: usize = 4 * PLAN_COMMANDS_MAX;
 
@@ -56,7 +54,7 @@ impl ControlSender {
 
     /// The message for a node with an older copy, which other nodes may answer too.
     pub(crate) fn announcement(&mut self, control: &ControlState) -> PeerMessage {
-        if control.format_level < CHANGES_LEVEL {
+        if !control.allows(Feature::ControlChanges) {
             return self.full_copy(control);
         }
         changes_message(control, Vec::new())
@@ -92,7 +90,7 @@ impl ControlSender {
     }
 
     fn changes_since(&self, epoch: u64, control: &ControlState) -> Option<PeerMessage> {
-        if control.format_level < CHANGES_LEVEL || self.history_end() != control.epoch {
+        if !control.allows(Feature::ControlChanges) || self.history_end() != control.epoch {
             return None;
         }
         let known = epoch.checked_sub(self.history.front()?.epoch_before)?;

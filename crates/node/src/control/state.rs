@@ -18,7 +18,9 @@ use crate::placement::NodeWeight;
 use crate::protocol::access::Authority;
 use crate::protocol::request::NodeProfile;
 use borsh::{BorshDeserialize, BorshSerialize};
-use flotilla_types::{ClusterId, GroupId, Member, NodeId, ReplicaId, ReplicaKey, Timestamp};
+use flotilla_types::{
+    ClusterId, Feature, GroupId, Member, NodeId, ReplicaId, ReplicaKey, Timestamp,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The default limit for snapshots that one node sends.
@@ -126,6 +128,11 @@ pub struct Applied {
 }
 
 impl ControlState {
+    /// Whether the format level has the feature.
+    pub fn allows(&self, feature: Feature) -> bool {
+        feature.is_allowed_at(self.format_level)
+    }
+
     /// The first state of a cluster: one node with the only voter of every group. Replica ids start
     /// at 1, in the order of the groups.
     pub fn genesis(

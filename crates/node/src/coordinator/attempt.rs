@@ -9,10 +9,10 @@ use super::key_queue::QueuePosition;
 use super::send;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{
-    Decision, FENCE_LEVEL, Prepare, ShardReply, ShardWrite, TransactionId, Vote,
+    Decision, Prepare, ShardReply, ShardWrite, TransactionId, Vote,
 };
 use crate::turn::{Context, Turn};
-use flotilla_types::{GroupId, Instant, Outcome, TransactionResult, planted_bug};
+use flotilla_types::{Feature, GroupId, Instant, Outcome, TransactionResult, planted_bug};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -234,7 +234,7 @@ impl Attempt {
     /// other nodes have committed and forgotten it, or if a recovery has lost it.
     fn check_abort(&self, cx: &Context) -> Abort {
         // Nodes of the earlier release forget without a fence, and a dropped shard loses it.
-        let trusts_fences = cx.control.format_level >= FENCE_LEVEL && !cx.is_removed(cx.me);
+        let trusts_fences = cx.control.allows(Feature::Fences) && !cx.is_removed(cx.me);
         if self.is_fenced {
             Abort::Doubtful("this node was removed from the cluster during the transaction")
         } else if !self.can_commit() {

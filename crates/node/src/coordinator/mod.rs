@@ -18,12 +18,12 @@ mod tests;
 
 use crate::protocol::call::Privileges;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::{FENCE_LEVEL, ShardReply, ShardWrite, TransactionId};
+use crate::protocol::transaction::{ShardReply, ShardWrite, TransactionId};
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
 use attempt::{Attempt, RESOLVE_TIMEOUT};
 use client::Client;
-use flotilla_types::{GroupId, Instant, Transaction, planted_bug};
+use flotilla_types::{Feature, GroupId, Instant, Transaction, planted_bug};
 use key_queue::{KeyQueue, QueuePosition};
 use read::{Progress, Read};
 use space::Space;
@@ -306,7 +306,7 @@ impl Coordinator {
         planted_bug!(cx, DeleteBeforeAnswer, return attempt.list_committed(&mut self.to_forget));
         if coordinator == cx.me {
             attempt.list_committed(&mut self.to_forget);
-        } else if cx.is_removed(coordinator) && cx.control.format_level >= FENCE_LEVEL {
+        } else if cx.is_removed(coordinator) && cx.control.allows(Feature::Fences) {
             attempt.list_committed(&mut self.to_fence);
         }
     }

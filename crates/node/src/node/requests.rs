@@ -3,13 +3,12 @@
 use super::Node;
 use crate::cluster::recovery::RecoverRequest;
 use crate::protocol::admin::{AdminAction, AdminRequest};
-use crate::protocol::call::{CALLS_LEVEL, Privileges};
-use crate::protocol::level::SPACES_LEVEL;
+use crate::protocol::call::Privileges;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::ShardWrite;
 use crate::turn::effect::{ReplyTo, Waiter};
-use flotilla_types::{Instant, Slot, Transaction};
+use flotilla_types::{Feature, Instant, Slot, Transaction};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,15 +30,13 @@ impl Node {
                 "this node is shutting down: try another one",
             );
         }
-        let level = cx.control.format_level;
-        if level < SPACES_LEVEL {
+        if !cx.control.allows(Feature::Spaces) {
             request.drop_string_conditions();
         }
-        if (level < CALLS_LEVEL && request.is_for_executors())
-            || (level < SPACES_LEVEL && request.has_spaces_or_types())
+        if (!cx.control.allows(Feature::Calls) && request.is_for_executors())
+            || (!cx.control.allows(Feature::Spaces) && request.has_spaces_or_types())
         {
-            let detail = "this command needs the new formats: upgrade all nodes, then run \
-                          `flotilla cluster finish-upgrade`";
+            let detail = Feature::Calls.refusal("this command");
             return turn.refuse(waiter.to, FailureReason::Forbidden, detail);
         }
         if let Request::Join(join) = &request {

@@ -17,12 +17,10 @@ use crate::control::ControlState;
 use crate::protocol::message::PeerMessage;
 use crate::turn::effect::Effects;
 use crate::turn::event::Now;
-use flotilla_types::{Instant, NodeId};
+use flotilla_types::{Feature, Instant, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Below this format level, all nodes are partners.
-pub(super) const PARTNERS_LEVEL: u32 = 2;
 /// A monitored peer gets a probe if its last clock is this old. Heartbeats are more frequent.
 const PROBE_AFTER: Duration = Duration::from_millis(300);
 /// The time between two probes of links that are not monitored.
@@ -86,7 +84,7 @@ impl Peers {
         now: Now,
     ) {
         let heartbeat = PeerMessage::Clock { wall: now.wall };
-        if control.format_level < PARTNERS_LEVEL {
+        if !control.allows(Feature::Partners) {
             return self.send_to_all(&heartbeat, effects);
         }
         let leader = self.clock.relayed(now.instant).map(|relayed| relayed.leader);
@@ -139,7 +137,7 @@ impl Peers {
         effects: &mut Effects,
         now: Instant,
     ) {
-        if control.format_level < PARTNERS_LEVEL {
+        if !control.allows(Feature::Partners) {
             return;
         }
         let is_silent = |node: &NodeId| self.unreachable_for(*node, now) >= Some(SILENCE_MAX);

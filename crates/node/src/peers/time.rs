@@ -2,13 +2,12 @@
 
 use super::Peers;
 use super::clock::{FALL_BACK_MS_MAX, Needed, Relayed};
-use super::heartbeats::PARTNERS_LEVEL;
 use crate::config::NodeConfig;
 use crate::control::ControlState;
 use crate::protocol::access::TokenHash;
 use crate::protocol::message::PeerMessage;
 use crate::turn::event::Now;
-use flotilla_types::{GroupId, Instant, NodeId, Timestamp, planted_bug};
+use flotilla_types::{Feature, GroupId, Instant, NodeId, Timestamp, planted_bug};
 
 impl Peers {
     /// The time for an entry that is proposed now. 0, which changes no shard's clock, if the time
@@ -60,7 +59,7 @@ impl Peers {
         control: &ControlState,
         now: Now,
     ) -> Option<PeerMessage> {
-        if control.format_level < PARTNERS_LEVEL {
+        if !control.allows(Feature::Partners) {
             return None;
         }
         let clocks = self.clock.peers.summary(self.clocks_needed(control).majority, now)?;

@@ -1,13 +1,13 @@
 //! Sends a question to all nodes, and collects their answers. It does not wait for a node that is
 //! unreachable.
 
-use crate::protocol::call::{Answers, CALLS_LEVEL, Question};
+use crate::protocol::call::{Answers, Question};
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::Reply;
 use crate::turn::effect::{QuestionJob, Waiter};
 use crate::turn::{Context, Turn};
 use bytes::Bytes;
-use flotilla_types::NodeId;
+use flotilla_types::{Feature, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl Questions {
         let number = turn.next_number();
         let mut open = Open { waiter, awaited: [cx.me].into(), answers: Answers::default() };
         for (node, _) in cx.control.members().filter(|(node, _)| *node != cx.me) {
-            if cx.control.format_level >= CALLS_LEVEL && can_answer(node, cx) {
+            if cx.control.allows(Feature::Calls) && can_answer(node, cx) {
                 open.awaited.insert(node);
                 turn.send(node, PeerMessage::Ask { number, question: question.clone() });
             } else {

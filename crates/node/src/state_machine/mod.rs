@@ -24,9 +24,7 @@ pub use apply::idempotency::{IdempotencyUsage, RECORDS_MAX, RETENTION_MS};
 pub use apply::lookahead::Lookahead;
 pub use apply::row_reader::Prefetcher;
 pub use apply::{Applier, ApplyError, GroupApplied, GroupApply, StateMachineFaults, StopReason};
-pub use format::entry::{
-    ENTRY_BYTES_MAX, ENTRY_KEYS_MAX, Item, MutationBatch, Mutations, REWRITE_LIMIT_LEVEL,
-};
+pub use format::entry::{ENTRY_BYTES_MAX, ENTRY_KEYS_MAX, Item, MutationBatch, Mutations};
 pub use format::snapshot::{ChunkError, SnapshotReader};
 pub use format::state::{DIGEST_EVERY, GENESIS_START, ReplicaState};
 pub use maintenance::generation::{InstallError, SWEEP_BYTES};

@@ -17,9 +17,8 @@ use flotilla_api::http::{Query, decode_key_in, parse_if_match, parse_if_none_mat
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::Gateway;
 use flotilla_protocol::access::TokenHash;
-use flotilla_protocol::call::CALLS_LEVEL;
 use flotilla_protocol::request::{Reply, Request};
-use flotilla_types::{Condition, Key, RequestId, Space};
+use flotilla_types::{Condition, Feature, Key, RequestId, Space};
 use hyper::Method;
 use hyper::header::{
     ACCEPT, CONTENT_RANGE, EXPECT, HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH,
@@ -115,7 +114,7 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
             permit: Cell::new(None),
         };
         if !space.is_default() {
-            request.require_upgrade("databases other than 0")?;
+            request.require_upgrade("a database other than 0")?;
         }
         Ok(request)
     }
@@ -125,11 +124,11 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         decode_key_in(self.space, path)
     }
 
-    pub(super) fn require_upgrade(&self, features: &str) -> Result<(), Problem> {
-        if self.gateway()?.format_level() >= CALLS_LEVEL {
+    pub(super) fn require_upgrade(&self, subject: &str) -> Result<(), Problem> {
+        if self.gateway()?.allows(Feature::Calls) {
             return Ok(());
         }
-        let detail = format!("{features} need new formats: run `flotilla cluster finish-upgrade`");
+        let detail = Feature::Calls.refusal(subject);
         Err(Problem::new(ErrorCode::UpgradeUnfinished, detail))
     }
 

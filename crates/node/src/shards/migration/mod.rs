@@ -14,13 +14,13 @@ use crate::control::Stage;
 use crate::protocol::migration::{
     Migration, MigrationStep, Pace, Page, PageEnd, PageRequest, Phase,
 };
-use crate::protocol::report::{CLOCKS_LEVEL, SlotReport};
+use crate::protocol::report::SlotReport;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use crate::state_machine::unused_version;
 use crate::turn::effect::{Notice, ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
-use flotilla_types::{GroupId, Instant, ReplicaId, ReplicaKey, planted_bug};
+use flotilla_types::{Feature, GroupId, Instant, ReplicaId, ReplicaKey, planted_bug};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -310,7 +310,7 @@ impl Shards {
             (1_000 * migrator.copied_bytes)
                 .checked_div((cx.now.instant - migrator.since).as_millis() as u64)
         };
-        let reports_clock = cx.control.format_level >= CLOCKS_LEVEL;
+        let reports_clock = cx.control.allows(Feature::ClockReports);
         let has_load = replica.measured_load(cx.now.instant).is_some_and(|load| load > 0);
         SlotReport {
             clock_ahead_ms: if reports_clock { replica.clock_ahead_ms(cx.time(), cx) } else { 0 },

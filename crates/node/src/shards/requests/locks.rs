@@ -4,11 +4,11 @@
 //! The rows of the state machine define the locks. This is a copy for the node's loop.
 
 use crate::protocol::message::PeerMessage;
-use crate::protocol::transaction::{FENCE_LEVEL, Prepare, TransactionId};
+use crate::protocol::transaction::{Prepare, TransactionId};
 use crate::shards::Shards;
 use crate::state_machine::transaction::open::OpenTransaction;
 use crate::turn::{Context, FollowUp, Turn};
-use flotilla_types::{GroupId, Instant, Key, KeyRange, Slots};
+use flotilla_types::{Feature, GroupId, Instant, Key, KeyRange, Slots};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -197,7 +197,7 @@ impl Locks {
                 continue;
             }
             *remind_at = now + COMMITTED_REMINDER;
-            if cx.is_removed(id.coordinator) && cx.control.format_level >= FENCE_LEVEL {
+            if cx.is_removed(id.coordinator) && cx.control.allows(Feature::Fences) {
                 ask(cx.me, *id, participants);
             } else if is_available(id.coordinator) {
                 ask(id.coordinator, *id, participants);

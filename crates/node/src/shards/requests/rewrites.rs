@@ -11,11 +11,11 @@ use super::scan::ScanParts;
 use crate::protocol::request::{FailureReason, Request};
 use crate::shards::replica::Replica;
 use crate::shards::replica::clients::Waiting;
+use crate::state_machine::COSTLY_BYTES;
 use crate::state_machine::transaction::draft::REWRITTEN_BYTES_MAX;
-use crate::state_machine::{COSTLY_BYTES, REWRITE_LIMIT_LEVEL};
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
-use flotilla_types::{Change, Edit, GroupId, Instant, Key, Mutation};
+use flotilla_types::{Change, Edit, Feature, GroupId, Instant, Key, Mutation};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
@@ -217,7 +217,7 @@ impl Replica {
 pub(super) fn rewrite_limit(cx: &Context) -> Option<u32> {
     // The draft, the rows and the history for watches each have a copy.
     let bytes = (cx.config.memory.total_bytes as u64 / 32).max(COSTLY_BYTES);
-    let applies = cx.control.format_level >= REWRITE_LIMIT_LEVEL && bytes < REWRITTEN_BYTES_MAX;
+    let applies = cx.control.allows(Feature::RewriteLimits) && bytes < REWRITTEN_BYTES_MAX;
     applies.then_some(bytes as u32)
 }
 

@@ -22,8 +22,6 @@ const HEADER_BYTES: usize = 9;
 const STEP: u8 = 7;
 /// Begins a step with a limit for its rewrites.
 const LIMITED_STEP: u8 = 20;
-/// The first format level with such steps.
-pub const REWRITE_LIMIT_LEVEL: u32 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
@@ -69,7 +67,7 @@ impl MutationBatch {
     }
 
     /// Replicas refuse each later step that would copy more than this many bytes of stored values,
-    /// besides its largest one. Needs [`REWRITE_LIMIT_LEVEL`].
+    /// besides its largest one. Needs `Feature::RewriteLimits`.
     pub fn set_rewrite_limit(&mut self, limit: Option<u32>) {
         self.rewrite_limit = limit;
     }

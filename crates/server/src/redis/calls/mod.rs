@@ -16,9 +16,9 @@ use flotilla_commands::{
     CallReply, CallRequest, ConnectionCall, ErrorKind, Note, Parsed, reply_bytes,
 };
 use flotilla_executor::{Options, call, call_with_receipt, read};
-use flotilla_protocol::call::CALLS_LEVEL;
+use flotilla_feed::Gateway;
 use flotilla_protocol::request::Failure;
-use flotilla_types::Space;
+use flotilla_types::{Feature, Space};
 
 /// How a client has sent the commands of a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,7 +77,7 @@ impl CallError {
 impl RedisServer {
     /// Whether the cluster's format level allows calls and databases other than 0.
     pub(super) fn has_calls(&self) -> bool {
-        self.node.format_level() >= CALLS_LEVEL
+        self.node.allows(Feature::Calls)
     }
 
     pub(super) fn databases(&self) -> impl Iterator<Item = Space> {
@@ -91,10 +91,7 @@ impl RedisServer {
             _ => false,
         };
         if is_new && !self.has_calls() {
-            return Err(Value::error(
-                "this command needs format level 2: upgrade all nodes, then run `flotilla cluster \
-                 finish-upgrade`",
-            ));
+            return Err(Value::error(Feature::Calls.refusal("this command")));
         }
         Ok(())
     }

@@ -1,11 +1,9 @@
 //! The settings of the store on disk.
 
-use flotilla_types::ByteSize;
+use flotilla_types::{ByteSize, Feature};
 use lsm_tree::config::{CompressionPolicy, PinningPolicy};
 use lsm_tree::{Cache, CompressionType, Config, DescriptorTable};
 use std::sync::Arc;
-
-const LZ4_FORMAT_LEVEL: u32 = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub struct EngineOptions {
@@ -28,7 +26,7 @@ impl Compression {
     /// For a data directory that is marked with this level. Release 0.2.0 starts at level 1, and
     /// would take a compressed table for damage.
     pub fn of_format_level(level: u32) -> Compression {
-        if level >= LZ4_FORMAT_LEVEL { Compression::Lz4 } else { Compression::None }
+        if Feature::Compression.is_allowed_at(level) { Compression::Lz4 } else { Compression::None }
     }
 }
 

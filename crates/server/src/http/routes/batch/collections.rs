@@ -24,7 +24,7 @@ pub(super) fn check<B: Backend>(
 ) -> Result<(), Problem> {
     for (place, op) in ops.iter().enumerate() {
         let BatchOp::PutCollection(put) = op else { continue };
-        request.require_upgrade("collections")?;
+        request.require_upgrade("a collection")?;
         if request.idempotency_key()?.is_some() {
             return Err(not_built("the header Idempotency-Key on a put with items"));
         }

@@ -1,0 +1,50 @@
+//! The features that a cluster may use only from some format level on (decision 22).
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// Calls for executors, questions for all nodes, and reservations of keys.
+    Calls,
+    /// Collections, and spaces other than database 0.
+    Spaces,
+    /// Shards refuse the transactions of removed nodes.
+    Fences,
+    /// Entries limit the bytes that they may copy.
+    RewriteLimits,
+    /// Reports name the shards whose clocks are ahead.
+    ClockReports,
+    /// Nodes send frequent heartbeats only to their partners.
+    Partners,
+    /// Nodes get the changes of the control state instead of whole copies.
+    ControlChanges,
+    /// The store compresses its tables.
+    Compression,
+}
+
+impl Feature {
+    /// The first format level that has it.
+    pub const fn level(self) -> u32 {
+        match self {
+            Feature::Calls
+            | Feature::Spaces
+            | Feature::Fences
+            | Feature::RewriteLimits
+            | Feature::ClockReports
+            | Feature::Partners
+            | Feature::ControlChanges
+            | Feature::Compression => 2,
+        }
+    }
+
+    pub const fn is_allowed_at(self, format_level: u32) -> bool {
+        format_level >= self.level()
+    }
+
+    /// The error at an earlier level. `subject` needs the feature, such as "this command".
+    pub fn refusal(self, subject: &str) -> String {
+        format!(
+            "{subject} needs format level {}: upgrade all nodes, then run `flotilla cluster \
+             finish-upgrade`",
+            self.level()
+        )
+    }
+}
