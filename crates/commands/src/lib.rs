@@ -51,7 +51,7 @@ pub use flotilla_lua::{parse_sha1, sha1, sha1_hex};
 pub use flotilla_types::{Lifetime, LocalRow};
 pub use invocation::Invocation;
 pub use limits::{CallLimits, limit_text};
-pub use local_store::{Found, KeyList, KeyQuery, LocalRow, LocalStore, NoReplicas, Source};
+pub use local_store::{Found, KeyList, KeyQuery, LocalStore, NoReplicas, Source};
 pub use memory_store::MemoryStore;
 pub use parsed::{ConnectionCall, Credentials, KeyspaceCall, Parsed, ScriptCacheCall, ServerCall};
 pub use pass::{

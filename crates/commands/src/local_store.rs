@@ -2,9 +2,7 @@
 
 use bytes::Bytes;
 use flotilla_api::redis::Pattern;
-use flotilla_types::{
-    Instant, Key, LocalRow, PlantedFault, Space, Stored, Timestamp, ValueType, Version,
-};
+use flotilla_types::{Instant, Key, LocalRow, PlantedFault, Space, Stored, Timestamp, ValueType};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 

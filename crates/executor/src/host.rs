@@ -2,10 +2,10 @@
 
 use crate::{SlowResult, SlowRun};
 use bytes::Bytes;
-use flotilla_commands::{CallLimits, LocalRow, LocalStore};
+use flotilla_commands::{CallLimits, LocalStore};
 use flotilla_feed::{Gateway, Pending};
 use flotilla_protocol::request::Failure;
-use flotilla_types::{Key, ShardId, Slots, Stored};
+use flotilla_types::{ShardId, Slots};
 
 /// The node of an executor.
 pub trait Host: Gateway {

@@ -26,8 +26,8 @@ impl Scheduler {
         let slots = host.slots();
         let mut known = BTreeMap::new();
         move |key| {
-            let batch = slots.shard_of(key).batch();
-            *known.entry(batch).or_insert_with(|| host.route_of(batch).is_some())
+            let group = slots.shard_of(key).group();
+            *known.entry(group).or_insert_with(|| host.route_of(group).is_some())
         }
     }
 

@@ -40,7 +40,6 @@ use crate::tls::{Certificate, NodeKey};
 use boot::{OpenedNode, start_up};
 use error::failed_to;
 use first_access::FirstAccess;
-use flotilla_executor::Options;
 use flotilla_node::boot::{NodeData, StartKind};
 use flotilla_node::control::ControlState;
 use flotilla_node::{Node, NodeConfig};

@@ -4,7 +4,7 @@ use super::review::{Decision, Refused, Review, json, progress, refusal, reply};
 use crate::control::{
     ControlCommand, ControlState, MigrationRecord, Rebalancing, Resharding, Rule,
 };
-use crate::protocol::admin::{AdminReply, AdminStatus, MigrationStatus, ReshardTask};
+use crate::protocol::admin::{AdminReply, AdminStatus, ReshardTask};
 use flotilla_types::{SLOT_COUNT, ShardId, Slots};
 
 impl Review<'_> {

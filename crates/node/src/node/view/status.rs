@@ -8,9 +8,8 @@ use crate::control::{
 };
 use crate::protocol::report::{GroupReport, Sending};
 use crate::protocol::status::{
-    ClusterStatus, ControlStatus, HotSlot, LastScrubStatus, MigrationStatus, MoveStatus,
-    NodeStatus, RebalancingStatus, ReplicaStatus, ScrubProgress, ScrubStatus, ShardStatus,
-    UpgradeStatus,
+    ClusterStatus, ControlStatus, HotSlot, LastScrubStatus, MoveStatus, NodeStatus,
+    RebalancingStatus, ReplicaStatus, ScrubProgress, ScrubStatus, ShardStatus,
 };
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaId, Role, ShardId, Slots};
 use std::collections::{BTreeMap, BTreeSet};

@@ -15,7 +15,7 @@ use flotilla_api::redis::Value;
 use flotilla_commands::{
     CallReply, CallRequest, ConnectionCall, ErrorKind, Note, Parsed, reply_bytes,
 };
-use flotilla_executor::{Options, call, call_with_receipt, read};
+use flotilla_executor::{call, call_with_receipt, read};
 use flotilla_feed::Gateway;
 use flotilla_protocol::request::Failure;
 use flotilla_types::{Feature, Space};
