@@ -1,14 +1,12 @@
 //! Reads rows and lists of keys from their leaders.
 
 use crate::allowance::Permit;
-use crate::client::failure_of;
 use flotilla_commands::{KeyList, KeyQuery, limit_text};
-use flotilla_feed::Gateway;
-use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_gateway::requests::Row;
+use flotilla_gateway::{Gateway, requests};
+use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::scan::{PageFill, ScanPage, ScanRequest};
-use flotilla_types::{
-    Instant, Key, KeyHead, KeyRange, Operation, OperationResult, Stored, Transaction,
-};
+use flotilla_types::{Instant, Key, KeyRange, Operation, OperationResult, Stored};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The memory of a row besides its key and value.
@@ -50,20 +48,7 @@ pub(crate) fn unshared(stored: Stored) -> Stored {
 
 /// The result of a get.
 pub(crate) fn stored_of(result: OperationResult) -> Option<Stored> {
-    let OperationResult::Value { version, tag, value, expires_at } = result else { return None };
-    Some(Stored { head: KeyHead::of_value(version, tag, &value, expires_at), value })
-}
-
-/// The reply to a linearizable or a stale get.
-pub(crate) fn row_of(reply: Reply) -> Result<Option<Stored>, Failure> {
-    match reply {
-        Reply::Value { version, tag, value, expires_at } => {
-            Ok(stored_of(OperationResult::Value { version, tag, value, expires_at }))
-        }
-        Reply::Absent => Ok(None),
-        Reply::Stale { reply, .. } => row_of(*reply),
-        other => Err(failure_of(other)),
-    }
+    Row::of(result).map(Row::into_stored)
 }
 
 /// Reads the keys as of one moment.
@@ -72,18 +57,12 @@ pub(crate) async fn rows_at_once(
     keys: &[Key],
     deadline: Instant,
 ) -> Result<Vec<Option<Stored>>, Failure> {
-    let request = match keys {
-        [] => return Ok(Vec::new()),
-        [key] => Request::Get { key: key.clone() },
-        _ => {
-            let gets = keys.iter().cloned().map(Operation::Get).collect();
-            Request::Transaction(Box::new(Transaction::of(gets)))
-        }
-    };
-    match node.send(request, deadline - node.now()).await {
-        Reply::Transaction(result) => Ok(result.results.into_iter().map(stored_of).collect()),
-        reply => Ok(vec![row_of(reply)?]),
+    if keys.is_empty() {
+        return Ok(Vec::new());
     }
+    let gets = requests::run(keys.iter().cloned().map(Operation::Get).collect());
+    let result = gets.send(node, deadline - node.now()).await?;
+    Ok(result.results.into_iter().map(stored_of).collect())
 }
 
 /// Like [`rows_at_once`], but it splits a read whose result is too large for a transaction.
@@ -167,10 +146,7 @@ pub(crate) async fn scan(
         let detail = "listing the keys took too long: begin the pattern with a longer prefix";
         return Err(Failure::not_applied(FailureReason::Timeout, detail));
     }
-    match node.send(Request::Scan(request), deadline - node.now()).await {
-        Reply::Page(page) => Ok(page),
-        other => Err(failure_of(other)),
-    }
+    requests::scan(request).send(node, deadline - node.now()).await
 }
 
 pub(crate) fn too_large(bytes_max: usize) -> Failure {

@@ -3,7 +3,7 @@
 use crate::{SlowResult, SlowRun};
 use bytes::Bytes;
 use flotilla_commands::{CallLimits, LocalStore};
-use flotilla_feed::{Gateway, Pending};
+use flotilla_gateway::{Gateway, Pending};
 use flotilla_protocol::request::Failure;
 use flotilla_types::{ShardId, Slots};
 

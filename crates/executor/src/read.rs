@@ -12,8 +12,9 @@ use flotilla_commands::{
     Attempt, CallLimits, CallReply, CallRequest, Caller, Context, Delay, Environment, Found,
     LocalStore, Pass, Scripts, Source, Stop, Wanted, damage_text,
 };
-use flotilla_feed::Gateway;
-use flotilla_protocol::request::{Failure, FailureReason, Request};
+use flotilla_gateway::requests::Row;
+use flotilla_gateway::{Gateway, requests};
+use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{Instant, Key, Stored};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -167,11 +168,11 @@ impl Snapshot<'_> {
         let count_before = self.pages.len();
         if wanted.pages.len() <= PAGES_MAX {
             let timeout = self.deadline - self.node.now();
-            let get = |key: &Key| self.node.send(Request::GetStale { key: key.clone() }, timeout);
+            let get = |key: &Key| requests::get_stale(key.clone()).send(self.node, timeout);
             let replies: Vec<_> = wanted.pages.keys().map(get).collect();
             for (key, reply) in wanted.pages.keys().zip(replies) {
                 self.check_held(held_max)?;
-                let stored = fetch::row_of(reply.await).ok().flatten();
+                let stored = reply.await.ok().and_then(|found| found.row).map(Row::into_stored);
                 self.add_page(key, stored.map(fetch::unshared), wanted);
             }
         }

@@ -4,14 +4,13 @@
 //! A reservation is only a hint. It may lack some keys or end early, and its rows are not
 //! confirmed by a quorum. The commit needs all its checks.
 
-use flotilla_feed::{Gateway, Pending};
+use flotilla_gateway::requests::LimitedRows;
+use flotilla_gateway::{Gateway, Pending, requests};
 use flotilla_protocol::call::{Privileges, RESERVATION_TIME, ReservationId};
-use flotilla_protocol::request::{Reply, Request};
-use flotilla_protocol::transaction::{Part, ShardRead, ShardReply};
-use flotilla_types::{GroupId, Key, Operation, OperationResult, Transaction, planted_bug};
+use flotilla_protocol::request::Failure;
+use flotilla_types::{Key, OperationResult, ShardId, Transaction, TransactionResult, planted_bug};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// A shard with more bytes of values reserves its keys, but returns no rows.
@@ -22,7 +21,7 @@ pub(crate) struct Reservation {
     node: Rc<dyn Gateway>,
     id: ReservationId,
     /// The shards that may have granted it.
-    groups: BTreeSet<GroupId>,
+    shards: BTreeSet<ShardId>,
 }
 
 impl Reservation {
@@ -36,19 +35,16 @@ impl Reservation {
     ) -> (Reservation, Vec<(Key, OperationResult)>) {
         let deadline = node.now() + timeout;
         let shards = in_locking_order(&*node, id, keys);
-        let mut reservation = Reservation { node, id: ReservationId(id), groups: BTreeSet::new() };
+        let mut reservation = Reservation { node, id: ReservationId(id), shards: BTreeSet::new() };
         let mut rows = Vec::new();
-        for (group, keys) in shards {
-            reservation.groups.insert(group);
-            let transaction = Transaction::of(keys.iter().cloned().map(Operation::Get).collect());
-            let part = Part { transaction, fingerprint: 0, value_bytes_max: VALUE_BYTES_MAX };
+        for (shard, keys) in shards {
+            reservation.shards.insert(shard);
+            let reserve = requests::reserve(shard, reservation.id, keys.clone(), VALUE_BYTES_MAX);
             let time = deadline.saturating_since(reservation.node.now());
-            match reservation.send(group, ShardRead::Reserve(reservation.id, part), time).await {
-                Reply::Shard(ShardReply::Read { vote: Some(vote), .. }) => {
-                    rows.extend(keys.into_iter().zip(vote.then));
-                }
-                Reply::Shard(ShardReply::NeedsSpace(_)) => {}
-                _ => break,
+            match reserve.send(&*reservation.node, time).await {
+                Ok(LimitedRows::Read(results)) => rows.extend(keys.into_iter().zip(results)),
+                Ok(LimitedRows::NeedSpace(_)) => {}
+                Err(_) => break,
             }
         }
         (reservation, rows)
@@ -60,50 +56,46 @@ impl Reservation {
         transaction: Transaction,
         privileges: Privileges,
         timeout: Duration,
-    ) -> Pending<Reply> {
+    ) -> Pending<Result<TransactionResult, Failure>> {
         let slots = self.node.slots();
         // A step that reaches the log ends the reservation in its shard.
         let mut logged = BTreeSet::new();
         if !transaction.is_read_only() {
-            logged.extend(transaction.keys().map(|key| slots.shard_of(key).group()));
+            logged.extend(transaction.keys().map(|key| slots.shard_of(key)));
         }
         let privileges = Privileges { reservation: Some(self.id), ..privileges };
-        let request = Request::Transaction(Box::new(transaction)).with_privileges(privileges);
-        let reply = self.node.send(request, timeout);
+        let request = requests::transact(transaction).with_privileges(privileges);
+        let reply = request.send(&*self.node, timeout);
         Box::pin(async move {
             let reply = reply.await;
-            if matches!(reply, Reply::Transaction(_)) {
-                self.groups.retain(|group| !logged.contains(group));
+            if reply.is_ok() {
+                self.shards.retain(|shard| !logged.contains(shard));
             }
             drop(self);
             reply
         })
     }
-
-    fn send(&self, group: GroupId, read: ShardRead, timeout: Duration) -> Pending<Reply> {
-        self.node.send(Request::ReadShard(group, Arc::new(read)), timeout)
-    }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        for group in &self.groups {
-            drop(self.send(*group, ShardRead::Release(self.id), RESERVATION_TIME));
+        for shard in &self.shards {
+            drop(requests::release(*shard, self.id).send(&*self.node, RESERVATION_TIME));
         }
     }
 }
 
 /// A holder waits only for higher shards, as transactions do. So there is no deadlock.
-fn in_locking_order(node: &dyn Gateway, id: u64, keys: Vec<Key>) -> Vec<(GroupId, Vec<Key>)> {
+fn in_locking_order(node: &dyn Gateway, id: u64, keys: Vec<Key>) -> Vec<(ShardId, Vec<Key>)> {
     let slots = node.slots();
-    let mut by_group: BTreeMap<GroupId, Vec<Key>> = BTreeMap::new();
+    let mut by_shard: BTreeMap<ShardId, Vec<Key>> = BTreeMap::new();
     for key in keys {
-        by_group.entry(slots.shard_of(&key).group()).or_default().push(key);
+        by_shard.entry(slots.shard_of(&key)).or_default().push(key);
     }
     planted_bug!(node, ReservationsOutOfOrder, {
         if id.is_multiple_of(2) {
-            return by_group.into_iter().rev().collect();
+            return by_shard.into_iter().rev().collect();
         }
     });
-    by_group.into_iter().collect()
+    by_shard.into_iter().collect()
 }

@@ -3,10 +3,10 @@
 //! The state machine leaves a garbage marker for each, and the leader of the marker's shard sweeps.
 //! The marker is deleted last, so any leader can continue.
 
-use crate::client::failure_of;
 use crate::fetch::{key_scan, scan};
 use crate::{Host, Stats, stats};
-use flotilla_protocol::request::{Failure, Reply, Request};
+use flotilla_gateway::requests;
+use flotilla_protocol::request::Failure;
 use flotilla_protocol::scan::{PageFill, ScanItem, ScanRequest};
 use flotilla_types::{
     Change, Check, Expected, Key, KeyRange, Mutation, Operation, Pages, Purpose, Slots,
@@ -71,21 +71,19 @@ async fn sweep_marker(host: &dyn Host, marker: &ScanItem, stats: &Stats) -> Resu
         if rest.is_none() {
             keys.push(marker.key.clone());
         }
-        match host.send(Request::Transaction(deletion(host, marker, keys)), TIMEOUT).await {
-            Reply::Transaction(result) if result.succeeded => {
-                stats::add(&stats.swept_pages, page_count);
-            }
-            Reply::Transaction(_) => break,
-            other => return Err(failure_of(other)),
+        let delete = requests::transact(deletion(host, marker, keys));
+        if !delete.send(host, TIMEOUT).await?.succeeded {
+            break;
         }
+        stats::add(&stats.swept_pages, page_count);
     }
     Ok(())
 }
 
 /// Without its check, a late transaction could delete pages that a restore has brought back.
-fn deletion(host: &dyn Host, marker: &ScanItem, keys: Vec<Key>) -> Box<Transaction> {
+fn deletion(host: &dyn Host, marker: &ScanItem, keys: Vec<Key>) -> Transaction {
     let delete = |key| Operation::Write(Mutation::new(key, Change::Delete));
-    let mut transaction = Box::new(Transaction::of(keys.into_iter().map(delete).collect()));
+    let mut transaction = Transaction::of(keys.into_iter().map(delete).collect());
     planted_bug!(host, SweepWithoutCheck, return transaction);
     let expected = Expected::Version(marker.version);
     transaction.checks.push(Check { key: marker.key.clone(), expected });

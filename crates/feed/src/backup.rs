@@ -6,11 +6,12 @@
 
 use crate::block::{BackupFormat, Block, End, Sequel};
 use crate::reader::{Item, Reader};
-use crate::{FeedError, Gateway, Place};
+use crate::{FeedError, Place, states};
 use borsh::{BorshDeserialize, BorshSerialize};
+use flotilla_gateway::{Gateway, requests};
 use flotilla_protocol::counts::KeyCount;
 use flotilla_protocol::keyspace::{SlotMap, even_range, shard_of};
-use flotilla_protocol::request::{Failure, FailureReason, Request};
+use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::restore::ShardState;
 use flotilla_types::{Instant, SLOT_COUNT, ShardId, Slots, Timestamp, planted_bug};
 use std::rc::Rc;
@@ -69,9 +70,11 @@ impl Backup {
         format: BackupFormat,
         id: Option<&[u8]>,
     ) -> Result<Backup, FeedError> {
-        let restoring = FeedError::Failed(Failure::restoring());
-        if node.states(node.slots().iter(), BLOCK_TIME).await.contains(&Err(restoring.clone())) {
-            return Err(restoring);
+        if states(&*node, node.slots().iter(), BLOCK_TIME)
+            .await
+            .contains(&Err(Failure::restoring()))
+        {
+            return Err(Failure::restoring().into());
         }
         let page_bytes = 4 * node.page_bytes();
         let ranges = vec![RangeProgress::default(); node.slots().shard_count() as usize];
@@ -237,9 +240,9 @@ impl Backup {
         // While a shard is down, a pause would be in vain.
         let found = match self.read_states(&map).await {
             Ok(states) => {
-                node.send(Request::Pause(self.pause.as_millis() as u32), PAUSE_MAX).await;
+                let _ = requests::pause(self.pause).send(&*node, PAUSE_MAX).await;
                 let found = self.read_until_equal(&map, states).await;
-                node.send(Request::Pause(0), PAUSE_MAX).await;
+                let _ = requests::pause(Duration::ZERO).send(&*node, PAUSE_MAX).await;
                 if found.is_err() {
                     self.pause = PAUSE_MAX.min(2 * self.pause);
                 }
@@ -260,7 +263,8 @@ impl Backup {
     }
 
     async fn read_states(&self, map: &SlotMap) -> Result<Vec<ShardState>, FeedError> {
-        self.reader.node.states(map.iter(), PAUSE_MAX).await.into_iter().collect()
+        let states = states(&*self.reader.node, map.iter(), PAUSE_MAX).await;
+        Ok(states.into_iter().collect::<Result<_, _>>()?)
     }
 
     async fn read_until_equal(

@@ -1,8 +1,8 @@
 //! The file of a backup: numbered blocks with checksums (docs/formats.md, "Backups").
 
-use crate::Gateway;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use flotilla_gateway::Gateway;
 use flotilla_protocol::counts::KeyCount;
 use flotilla_protocol::watch::{Filter, KeyChange, Position, Spaces};
 use flotilla_types::{Feature, SLOT_COUNT, Timestamp, Version};

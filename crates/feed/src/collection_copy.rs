@@ -4,11 +4,12 @@
 //! the changes up to that moment. So the copy has every page of this head, among older and newer
 //! versions. The checksums in the tree identify the right ones, and no writer has to pause.
 
+use crate::FeedError;
 use crate::block::{BackupFormat, Block, Sequel};
 use crate::reader::{Item, Reader};
-use crate::{FeedError, Gateway, error_of};
-use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
-use flotilla_protocol::transaction::{ShardRead, ShardReply};
+use flotilla_gateway::requests::Row;
+use flotilla_gateway::{Gateway, requests};
+use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest, Position};
 use flotilla_types::{Key, Pages, ShardId, Slots, Space};
 use std::rc::Rc;
@@ -125,14 +126,13 @@ impl CollectionCopy {
 
     async fn read_head(&self) -> Result<KeyChange, FeedError> {
         let key = self.key.clone();
-        match self.reader.node.send(Request::Get { key: key.clone() }, TIMEOUT).await {
-            Reply::Value { version, value, expires_at: deadline, tag }
+        match requests::get(key.clone()).send(&*self.reader.node, TIMEOUT).await?.row {
+            Some(Row { version, value, expires_at: deadline, tag })
                 if Pages::of(tag, &value) == Some(self.pages) =>
             {
                 Ok(KeyChange { kind: ChangeKind::Create, key, version, tag, deadline, value })
             }
-            Reply::Value { .. } | Reply::Absent => Err(FeedError::Invalid(WAS_REPLACED.to_owned())),
-            other => Err(error_of(other)),
+            _ => Err(FeedError::Invalid(WAS_REPLACED.to_owned())),
         }
     }
 
@@ -147,9 +147,6 @@ impl CollectionCopy {
             is_for_restore: false,
         };
         let shard = self.reader.places[0].shard;
-        match self.reader.node.read(shard, ShardRead::List(request), TIMEOUT).await {
-            Reply::Shard(ShardReply::Listed(page)) => Ok(page.position),
-            other => Err(error_of(other)),
-        }
+        Ok(requests::list(shard, request).send(&*self.reader.node, TIMEOUT).await?.position)
     }
 }

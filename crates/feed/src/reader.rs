@@ -12,10 +12,10 @@
 //! large values for all readers together. A refused reply is requested again.
 
 use crate::bookmark::{self, Place};
-use crate::{Gateway, Pending};
+use flotilla_gateway::{Gateway, Pending, TypedRequest, requests};
 use flotilla_protocol::migration::Departure;
-use flotilla_protocol::request::{Failure, FailureReason, Reply};
-use flotilla_protocol::transaction::{ShardRead, ShardReply};
+use flotilla_protocol::request::Failure;
+use flotilla_protocol::restore::ShardState;
 use flotilla_protocol::watch::{
     Filter, KeyChange, ListPage, ListRequest, Listed, Position, WatchRequest, Watched,
 };
@@ -81,7 +81,13 @@ struct Call {
     route: NodeId,
     /// Indexes of `places`.
     shards: Vec<usize>,
-    reply: Pending<Reply>,
+    reply: Pending<Result<Answer, Failure>>,
+}
+
+enum Answer {
+    Page(ListPage),
+    State(ShardState),
+    Changes(Vec<Watched>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -404,7 +410,8 @@ impl Reader {
             let only_follows = place.listed != Listed::None && listing != Some(at);
             if contact.is_in_doubt {
                 let slots = if contact.has_moved { Slots::NONE } else { place.slots };
-                self.call(CallKind::Check, route, vec![at], ShardRead::State(slots));
+                let request = requests::shard_state(place.shard, slots);
+                self.call(CallKind::Check, route, vec![at], request, Answer::State);
             } else if only_follows || end.is_some() || contact.has_moved || contact.has_more {
                 // A reply must show soon that a shard is back. A client with short connections
                 // needs a newer id from each.
@@ -440,7 +447,8 @@ impl Reader {
             bytes_max: self.page_bytes,
             is_for_restore: false,
         };
-        self.call(CallKind::List, route, vec![at], ShardRead::List(request));
+        let request = requests::list(place.shard, request);
+        self.call(CallKind::List, route, vec![at], request, Answer::Page);
     }
 
     fn request_changes(&mut self, batch: Batch, mut shards: Vec<usize>, bytes_max: u32) {
@@ -465,15 +473,24 @@ impl Reader {
             wait_ms: wait.as_millis() as u32,
         };
         let kind = if waits { CallKind::Wait } else { CallKind::Poll };
-        self.call(kind, route, shards, ShardRead::Watch(request));
+        let request = requests::changes(self.places[shards[0]].shard, request);
+        self.call(kind, route, shards, request, Answer::Changes);
     }
 
-    fn call(&mut self, kind: CallKind, route: NodeId, shards: Vec<usize>, read: ShardRead) {
+    fn call<T: 'static>(
+        &mut self,
+        kind: CallKind,
+        route: NodeId,
+        shards: Vec<usize>,
+        request: TypedRequest<T>,
+        answer: fn(T) -> Answer,
+    ) {
         for at in &shards {
             self.contacts[*at].is_busy = true;
         }
         let timeout = if kind == CallKind::Wait { WAIT_MAX + TIMEOUT } else { TIMEOUT };
-        let reply = self.node.read(self.places[shards[0]].shard, read, timeout);
+        let result = request.send(&*self.node, timeout);
+        let reply = Box::pin(async move { result.await.map(answer) });
         self.calls.push(Call { kind, route, shards, reply });
     }
 
@@ -490,7 +507,7 @@ impl Reader {
         self.pause(at, if now - since < 20 * PAUSE { PAUSE } else { 10 * PAUSE });
     }
 
-    fn handle_reply(&mut self, call: &Call, reply: Reply, may_wait: bool) {
+    fn handle_reply(&mut self, call: &Call, reply: Result<Answer, Failure>, may_wait: bool) {
         for at in &call.shards {
             self.contacts[*at].is_busy = false;
         }
@@ -499,14 +516,14 @@ impl Reader {
         // The reads are linearizable, so a later position does not exist.
         let is_ahead_of = |position| place.listed != Listed::None && place.position > position;
         match reply {
-            Reply::Shard(ShardReply::Listed(page)) if is_ahead_of(page.position) => {
+            Ok(Answer::Page(page)) if is_ahead_of(page.position) => {
                 self.ready.push_back((first, Step::Expire))
             }
-            Reply::Shard(ShardReply::Listed(page)) => {
+            Ok(Answer::Page(page)) => {
                 self.contacts[first] = Contact::default();
                 self.page = Some((first, page));
             }
-            Reply::Shard(ShardReply::State(state)) => {
+            Ok(Answer::State(state)) => {
                 // The target of a migration reaches the position only when it opens.
                 let is_ahead = is_ahead_of(state.position) && !self.contacts[first].has_moved;
                 if is_ahead || place.is_undone(&state) {
@@ -514,13 +531,13 @@ impl Reader {
                 }
                 self.contacts[first].is_in_doubt = false;
             }
-            Reply::Shard(ShardReply::Watched(shards)) => {
+            Ok(Answer::Changes(shards)) => {
                 for (at, watched) in call.shards.iter().zip(shards) {
                     self.handle_watched(*at, watched, call.route, may_wait);
                 }
             }
-            Reply::Failed(Failure { reason: FailureReason::Moved(_), .. })
-                if matches!(call.kind, CallKind::List | CallKind::Check) =>
+            Err(failure)
+                if failure.is_moved() && matches!(call.kind, CallKind::List | CallKind::Check) =>
             {
                 self.contacts[first].has_moved = place.listed != Listed::None;
                 self.note_failure(first);

@@ -5,12 +5,12 @@
 //! what a shard already has.
 
 use crate::block::{BackupFormat, Block, End, VERSION_MAX};
-use crate::{FeedError, Gateway, error_of, is_closed, state_of};
+use crate::{FeedError, is_closed};
+use flotilla_gateway::{Gateway, Retry, TypedRequest, requests};
 use flotilla_protocol::counts::KeyCount;
 use flotilla_protocol::keyspace::{SlotMap, even_range};
-use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::restore::{RestoreState, RestoreStep, ShardState};
-use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use flotilla_protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest};
 use flotilla_types::{Feature, ShardId, Slots, VERSION_MARGIN, Version, planted_bug};
 use std::collections::BTreeMap;
@@ -49,9 +49,7 @@ struct ShardBlocks {
     loaded: u64,
 }
 
-fn step(shard: ShardId, step: RestoreStep) -> Request {
-    Request::WriteShard(shard.group(), Arc::new(ShardWrite::Restore(step)))
-}
+type StepRequest = TypedRequest<Option<RestoreState>>;
 
 impl Restore {
     /// Closes all shards, or continues an earlier attempt.
@@ -66,26 +64,21 @@ impl Restore {
         if format == BackupFormat::Spaces && BackupFormat::of(&*node) != format {
             return Err(FeedError::Invalid(Feature::Spaces.refusal("this backup")));
         }
-        let deadline = node.now() + RETRY_TIME_MAX;
-        loop {
-            match Restore::try_begin(Rc::clone(&node), backup).await {
-                Err(error) if error.is_moved() && node.now() < deadline => {
-                    node.sleep_until(node.now() + 5 * RETRY_PAUSE).await
-                }
-                Err(error) if error.is_moved() && Restore::is_stuck(&node).await => {
-                    return Err(FeedError::NotEmpty(IS_STUCK));
-                }
-                result => return result,
+        let until = node.now() + RETRY_TIME_MAX;
+        let retry = Retry { is_transient: FeedError::is_moved, pause: 5 * RETRY_PAUSE, until };
+        match retry.run(&*node, async || Restore::try_begin(Rc::clone(&node), backup).await).await {
+            Err(error) if error.is_moved() && Restore::is_stuck(&*node).await => {
+                Err(FeedError::NotEmpty(IS_STUCK))
             }
+            result => result,
         }
     }
 
     /// A migration that is planned just as the shards close waits for the restore. A recovery then
     /// makes the restore wait for it.
-    async fn is_stuck(node: &Rc<dyn Gateway>) -> bool {
+    async fn is_stuck(node: &dyn Gateway) -> bool {
         for (shard, _) in node.slots().iter() {
-            if let Reply::Shard(ShardReply::State(state)) =
-                node.read(shard, ShardRead::State(Slots::NONE), TIMEOUT).await
+            if let Ok(state) = requests::shard_state(shard, Slots::NONE).send(node, TIMEOUT).await
                 && state.is_migrating
                 && is_closed(&state)
             {
@@ -138,7 +131,7 @@ impl Restore {
     }
 
     /// The steps that close the remaining shards. `None` if one of these is in use.
-    fn start_steps(&self, states: &[ShardState]) -> Option<Vec<Request>> {
+    fn start_steps(&self, states: &[ShardState]) -> Option<Vec<StepRequest>> {
         let mut steps = Vec::new();
         for (shard, state) in self.shards().zip(states) {
             if self.own(state.restore).is_some() {
@@ -148,7 +141,7 @@ impl Restore {
                 return None;
             }
             let start = RestoreStep::Start { expected: state.position, state: self.start };
-            steps.push(step(shard, start));
+            steps.push(requests::restore(shard, start));
         }
         Some(steps)
     }
@@ -173,7 +166,7 @@ impl Restore {
             if own != self.start {
                 return Ok(());
             }
-            steps.push(step(shard, RestoreStep::Cancel { expected: self.start }));
+            steps.push(requests::restore(shard, RestoreStep::Cancel { expected: self.start }));
         }
         self.send(steps).await?;
         Ok(())
@@ -214,7 +207,10 @@ impl Restore {
             let expected = self.expected(shard);
             let blocks = self.blocks.entry(shard).or_default();
             if blocks.loaded < number {
-                requests.push(step(shard, RestoreStep::Load { expected, block: number, changes }));
+                requests.push(requests::restore(
+                    shard,
+                    RestoreStep::Load { expected, block: number, changes },
+                ));
             }
             blocks.last = number;
         }
@@ -249,7 +245,10 @@ impl Restore {
         let mut version = Version((highest + used_since).max(1_000 * now.0)).min(VERSION_MAX);
         planted_bug!(self.node, VersionNotRaised, version = Version(0));
         let finish = |shard| {
-            step(shard, RestoreStep::Finish { expected: self.expected(shard), point, version })
+            requests::restore(
+                shard,
+                RestoreStep::Finish { expected: self.expected(shard), point, version },
+            )
         };
         self.apply(self.shards().map(finish).collect(), |state| !state.is_closed()).await
     }
@@ -287,16 +286,12 @@ impl Restore {
             is_for_restore: true,
         };
         loop {
-            let read = Request::ReadShard(shard.group(), Arc::new(ShardRead::List(list.clone())));
-            let page = match self.send([read]).await?.remove(0) {
-                Reply::Shard(ShardReply::Listed(page)) => page,
-                other => return Err(error_of(other)),
-            };
+            let page = self.send([requests::list(shard, list.clone())]).await?.remove(0);
             list.after = page.listed.cursor();
             let delete = |key| KeyChange { kind: ChangeKind::Delete, ..key };
             let changes = page.keys.into_iter().map(delete).collect();
             let load = RestoreStep::Load { expected, block: expected.block, changes };
-            self.send([step(shard, load)]).await?;
+            self.send([requests::restore(shard, load)]).await?;
             if list.after.is_none() {
                 return Ok(());
             }
@@ -305,15 +300,11 @@ impl Restore {
 
     async fn apply(
         &self,
-        steps: Vec<Request>,
+        steps: Vec<StepRequest>,
         is_done: impl Fn(RestoreState) -> bool,
     ) -> Result<(), FeedError> {
-        for reply in self.send(steps).await? {
-            let state = match reply {
-                Reply::Shard(ShardReply::Restored(state)) => self.own(state),
-                _ => None,
-            };
-            if !state.is_some_and(&is_done) {
+        for state in self.send(steps).await? {
+            if !self.own(state).is_some_and(&is_done) {
                 return Err(FeedError::Invalid(WAS_CHANGED.to_owned()));
             }
         }
@@ -321,47 +312,39 @@ impl Restore {
     }
 
     async fn states(&self) -> Result<Vec<ShardState>, FeedError> {
-        let reads = self.map.iter().map(|(shard, slots)| {
-            Request::ReadShard(shard.group(), Arc::new(ShardRead::State(slots)))
-        });
-        self.send(reads).await?.into_iter().map(state_of).collect()
+        self.send(self.map.iter().map(|(shard, slots)| requests::shard_state(shard, slots))).await
     }
 
     /// Sends requests in parallel, and repeats those that fail.
-    async fn send(
+    async fn send<T: Clone>(
         &self,
-        requests: impl IntoIterator<Item = Request>,
-    ) -> Result<Vec<Reply>, FeedError> {
-        let node = &self.node;
-        let deadline = node.now() + RETRY_TIME_MAX;
-        let mut sent = Vec::new();
-        for request in requests {
-            sent.push((node.send(request.clone(), TIMEOUT), request));
+        requests: impl IntoIterator<Item = TypedRequest<T>>,
+    ) -> Result<Vec<T>, FeedError> {
+        let node = &*self.node;
+        let retry = Retry { is_transient, pause: RETRY_PAUSE, until: node.now() + RETRY_TIME_MAX };
+        let send = |request: &TypedRequest<T>| request.clone().send(node, TIMEOUT);
+        let sent: Vec<_> = requests.into_iter().map(|request| (send(&request), request)).collect();
+        let mut results = Vec::new();
+        for (first, request) in sent {
+            let mut first = Some(first);
+            let attempt = async || first.take().unwrap_or_else(|| send(&request)).await;
+            results.push(retry.run(node, attempt).await?);
         }
-        let mut replies = Vec::new();
-        for (reply, request) in sent {
-            let mut reply = reply.await;
-            while let Reply::Failed(Failure { reason, .. }) = reply {
-                let is_final = matches!(
-                    reason,
-                    FailureReason::DiskFull | FailureReason::Moved(_) | FailureReason::ShuttingDown
-                );
-                if is_final || node.now() >= deadline {
-                    return Err(error_of(reply));
-                }
-                node.sleep_until(node.now() + RETRY_PAUSE).await;
-                reply = node.send(request.clone(), TIMEOUT).await;
-            }
-            replies.push(reply);
-        }
-        Ok(replies)
+        Ok(results)
     }
+}
+
+fn is_transient(failure: &Failure) -> bool {
+    use FailureReason::{DiskFull, Moved, ShuttingDown};
+    !matches!(failure.reason, DiskFull | Moved(_) | ShuttingDown)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Pending;
+    use flotilla_gateway::Pending;
+    use flotilla_protocol::request::{Reply, Request};
+    use flotilla_protocol::transaction::{ShardRead, ShardReply};
     use flotilla_protocol::watch::Position;
     use flotilla_types::{ClusterId, GroupId, Instant, NodeId, Timestamp};
     use std::cell::Cell;

@@ -2,9 +2,8 @@
 //! collections. The simulation tests all other faults of readers.
 
 use crate::reader::Reader;
-use crate::{
-    Backup, BackupFormat, CollectionCopy, Gateway, Pending, Place, Sequel, Watch, WatchEvent,
-};
+use crate::{Backup, BackupFormat, CollectionCopy, Place, Sequel, Watch, WatchEvent};
+use flotilla_gateway::{Gateway, Pending};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::restore::ShardState;

@@ -1,8 +1,9 @@
 //! The events of one watch. After each of them, [`Watch::id`] lets any node continue.
 
 use crate::bookmark::Place;
-use crate::reader::{Item, PAUSE, Reader};
-use crate::{FeedError, Gateway};
+use crate::reader::{Item, Reader};
+use crate::{FeedError, states};
+use flotilla_gateway::{Gateway, follow_slots};
 use flotilla_protocol::restore::ShardState;
 use flotilla_protocol::watch::{Filter, KeyChange, Listed};
 use flotilla_types::{Instant, ShardId, Slots};
@@ -86,18 +87,11 @@ impl Watch {
 
     async fn start_now(&mut self, timeout: Duration) -> Result<(), FeedError> {
         let node = Rc::clone(&self.reader.node);
-        let deadline = node.now() + timeout;
-        let states: Vec<_> = loop {
-            let time_left = deadline.saturating_since(node.now());
-            let states = node.states(self.reader.shards(), time_left).await;
-            match states.into_iter().collect::<Result<_, _>>() {
-                Err(error) if error.is_moved() && node.now() + PAUSE < deadline => {
-                    node.sleep_until(node.now() + PAUSE).await
-                }
-                result => break result?,
-            }
+        let read = async |time_left| {
             self.reader.list_again(Slots::ALL);
+            states(&*node, self.reader.shards(), time_left).await.into_iter().collect()
         };
+        let states: Vec<_> = follow_slots(&*node, timeout, read).await?;
         for (place, state) in self.reader.places.iter_mut().zip(states) {
             place.position = state.position;
             place.clock = state.clock;
@@ -111,7 +105,7 @@ impl Watch {
     async fn check_places(&mut self) -> Result<(), FeedError> {
         let node = Rc::clone(&self.reader.node);
         let shards = self.reader.shards().map(|(shard, _)| (shard, Slots::NONE));
-        let states = node.states(shards, RESUME_TIME_MAX).await;
+        let states = states(&*node, shards, RESUME_TIME_MAX).await;
         for (at, state) in states.into_iter().enumerate() {
             let place = &self.places()[at];
             // The target of a migration reaches the position when it opens.

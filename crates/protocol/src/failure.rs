@@ -40,7 +40,61 @@ pub enum FailureReason {
     Restored(u32),
 }
 
+/// Tells apart failures that have the same reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    UnreadReplies,
+    FullLink,
+    /// The reply does not belong to the request.
+    WrongReply,
+}
+
+impl Cause {
+    const ALL: [Cause; 3] = [Cause::UnreadReplies, Cause::FullLink, Cause::WrongReply];
+
+    /// Between nodes, only this text carries the cause. So it is part of the link format.
+    fn detail(self) -> &'static str {
+        match self {
+            Cause::UnreadReplies => {
+                "clients of this node have too many unread bytes of replies: try again shortly"
+            }
+            Cause::FullLink => {
+                "a link between two nodes has too many unread bytes of replies: try again shortly"
+            }
+            Cause::WrongReply => "the node answered a different request: this is a bug",
+        }
+    }
+}
+
 impl Failure {
+    pub fn cause(&self) -> Option<Cause> {
+        Cause::ALL.into_iter().find(|cause| self.detail == cause.detail())
+    }
+
+    /// Whether a node had no memory for the reply. A read can be repeated.
+    pub fn lacks_space(&self) -> bool {
+        matches!(self.cause(), Some(Cause::UnreadReplies | Cause::FullLink))
+    }
+
+    pub fn is_moved(&self) -> bool {
+        matches!(self.reason, FailureReason::Moved(_))
+    }
+
+    pub fn too_many_unread() -> Failure {
+        Failure::not_applied(FailureReason::Overloaded, Cause::UnreadReplies.detail())
+    }
+
+    pub fn link_is_full() -> Failure {
+        Failure::not_applied(FailureReason::Overloaded, Cause::FullLink.detail())
+    }
+
+    /// It borrows a reason that all releases know, and that neither invites a retry nor reports
+    /// damage.
+    pub fn wrong_reply(outcome: Outcome) -> Failure {
+        let detail = Cause::WrongReply.detail().to_owned();
+        Failure { reason: FailureReason::Forbidden, outcome, detail }
+    }
+
     /// The request had no effect.
     pub fn not_applied(reason: FailureReason, detail: impl Into<String>) -> Failure {
         Failure { reason, outcome: Outcome::NotApplied, detail: detail.into() }
@@ -76,5 +130,21 @@ impl Failure {
     /// The write may have happened.
     pub fn unknown(reason: FailureReason, detail: impl Into<String>) -> Failure {
         Failure { reason, outcome: Outcome::Unknown, detail: detail.into() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn causes_are_decoded_from_the_texts_of_earlier_releases() {
+        let cause_of = |subject: &str| {
+            let detail = format!("{subject} too many unread bytes of replies: try again shortly");
+            Failure::not_applied(FailureReason::Overloaded, detail).cause()
+        };
+        assert_eq!(cause_of("clients of this node have"), Some(Cause::UnreadReplies));
+        assert_eq!(cause_of("a link between two nodes has"), Some(Cause::FullLink));
+        assert_eq!(cause_of("a queue has"), None);
     }
 }

@@ -1,7 +1,7 @@
 //! Client requests and their replies. HTTP and Redis use the same types, and nodes forward them to
 //! each other.
 
-pub use super::failure::{Failure, FailureReason};
+pub use super::failure::{Cause, Failure, FailureReason};
 pub use super::profile::{Formats, JoinRequest, LinkSecurity, NodeProfile};
 
 use super::admin::{AdminReply, AdminRequest};

@@ -2,6 +2,7 @@
 //! Plain values with their encodings, and the effect of a mutation on its key: no I/O or clocks.
 //! `docs/glossary.md` defines the terms.
 
+mod counter;
 mod edit;
 mod entry;
 mod evaluate;
@@ -17,6 +18,7 @@ mod membership;
 mod mutation;
 mod outcome;
 mod pages;
+mod pool;
 mod rights;
 mod rng;
 mod size;
@@ -27,6 +29,7 @@ mod time;
 mod transaction;
 pub mod wire;
 
+pub use counter::{Counter, Histogram};
 pub use edit::{DeadlineRule, Edit, Lifetime, parse_integer};
 pub use entry::{Entry, EntryKind, HardState, LogIndex, Term};
 pub use evaluate::{KeyUpdate, LocalRow, Stored, evaluate};
@@ -43,6 +46,7 @@ pub use membership::{Member, MemberStep, Membership, MembershipChange, Role};
 pub use mutation::{Change, Mutation, MutationResult, RequestId, WriteRefusal};
 pub use outcome::Outcome;
 pub use pages::Pages;
+pub use pool::{Permit, Pool, SMALL_BYTES_MAX};
 pub use rights::{KeyAccess, Rights};
 pub use rng::Rng;
 pub use size::ByteSize;

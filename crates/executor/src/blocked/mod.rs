@@ -11,7 +11,8 @@ pub use waiter::Waiter;
 
 use flotilla_api::redis::Value;
 use flotilla_commands::{Blocking, CallRequest};
-use flotilla_feed::{Gateway, Watch, WatchEvent};
+use flotilla_feed::{Watch, WatchEvent};
+use flotilla_gateway::Gateway;
 use flotilla_protocol::watch::Filter;
 use flotilla_types::planted_bug;
 use futures_util::StreamExt;

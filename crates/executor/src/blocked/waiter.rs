@@ -7,8 +7,8 @@ use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::stream::{StreamRead, last_id};
 use flotilla_commands::{Awaited, Blocking, CallReply, CallRequest, Caller, Invocation};
-use flotilla_feed::Gateway;
-use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_gateway::{Gateway, requests};
+use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{Instant, Outcome, planted_bug};
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -128,18 +128,11 @@ impl<'a> Waiter<'a> {
         let mut reads = Vec::new();
         for (id, key) in ids.zip(self.command.keys.iter().rev()) {
             if *id == "$" {
-                reads.push((
-                    id,
-                    self.node.send(Request::Get { key: key.clone() }, FAILING_TIME_MAX),
-                ));
+                reads.push((id, requests::get(key.clone()).send(self.node, FAILING_TIME_MAX)));
             }
         }
         for (id, read) in reads {
-            let last = match read.await {
-                Reply::Value { tag, value, .. } => last_id(tag, &value),
-                Reply::Failed(failure) => return Err(failure),
-                _ => None,
-            };
+            let last = read.await?.row.and_then(|row| last_id(row.tag, &row.value));
             *id = last.map_or_else(|| "0-0".to_owned(), |last| last.to_string()).into();
         }
         Ok(())

@@ -10,11 +10,12 @@
 
 use crate::call;
 use flotilla_commands::{CallReply, CallRequest, Receipt, ReceiptId};
-use flotilla_feed::Gateway;
-use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_gateway::requests::Row;
+use flotilla_gateway::{Gateway, Retry, requests};
+use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{
-    Change, Check, Expected, Instant, Key, Mutation, Operation, OperationResult, Outcome,
-    Timestamp, Transaction, Ttl,
+    Change, Check, Expected, Instant, Key, Mutation, Operation, Outcome, Timestamp, Transaction,
+    Ttl,
 };
 use std::time::Duration;
 
@@ -100,18 +101,16 @@ async fn settle(node: &dyn Gateway, key: Key, deadline: Instant) -> Option<Settl
         otherwise: vec![get],
         request_id: None,
     };
-    while node.now() < deadline {
-        let request = Request::Transaction(Box::new(transaction.clone()));
+    let attempt = async || {
         let timeout = TIMEOUT.min(deadline.saturating_since(node.now()));
-        if let Reply::Transaction(mut result) = node.send(request, timeout).await {
-            let OperationResult::Value { value, expires_at, .. } = result.results.pop()? else {
-                return None;
-            };
-            return Some(Settled { receipt: Receipt::decode(value), expires_at: expires_at? });
+        if timeout.is_zero() {
+            return Err(());
         }
-        node.sleep_until(node.now() + PAUSE).await;
-    }
-    None
+        requests::transact(transaction.clone()).send(node, timeout).await.map_err(drop)
+    };
+    let retry = Retry { is_transient: |()| true, pause: PAUSE, until: deadline };
+    let row = Row::of(retry.run(node, attempt).await.ok()?.results.pop()?)?;
+    Some(Settled { receipt: Receipt::decode(row.value), expires_at: row.expires_at? })
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@ use super::*;
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{Answer, Caller, Command, Flags};
-use flotilla_feed::Pending;
+use flotilla_gateway::Pending;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_types::{
     ClusterId, GroupId, NodeId, ShardId, Space, Tag, Timestamp, TransactionResult, Version,

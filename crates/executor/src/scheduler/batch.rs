@@ -3,12 +3,12 @@
 use super::PendingCall;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallReply, Commit};
-use flotilla_feed::{Gateway, Pending};
+use flotilla_gateway::{Gateway, Pending, requests};
 use flotilla_protocol::call::Privileges;
-use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::request::Failure;
 use flotilla_types::{
     Check, Condition, Expected, Instant, Match, Mutation, Operation, OperationResult, Purpose,
-    Transaction, planted_bug,
+    Transaction, TransactionResult, planted_bug,
 };
 
 /// The memory of a key's queue, check and operation, which a commit does not count.
@@ -73,14 +73,17 @@ impl CommitBatch {
 
     /// Unless the batch is local, the results end with the head of each written row that has a
     /// deadline. Only its shard knows that exactly.
-    pub(super) fn send(&mut self, node: &dyn Gateway) -> Pending<Reply> {
+    pub(super) fn send(
+        &mut self,
+        node: &dyn Gateway,
+    ) -> Pending<Result<TransactionResult, Failure>> {
         let timeout = self.deadline - node.now();
         let mut then = std::mem::take(&mut self.commit.transaction.then);
         planted_bug!(node, MessageBeforeCommit, {
             let messages =
                 then.iter().filter(|one| one.key().internal_name(Purpose::Message).is_some());
             let early = Transaction::of(messages.cloned().collect());
-            drop(node.send(Request::Transaction(Box::new(early)), timeout));
+            drop(requests::transact(early).send(node, timeout));
         });
         // A commit can use one reservation, and would wait for the others.
         let held = self.members.iter_mut().filter_map(|member| member.call.reservation.take());
@@ -99,14 +102,13 @@ impl CommitBatch {
             && !is_removal
             && let Some(write) = take_single_write(self.checks(), &mut then)
         {
-            return node.send(Request::Write(write), timeout);
+            return Box::pin(requests::transact_one(write).send(node, timeout));
         }
         let transaction = Transaction { checks: self.checks().to_vec(), ..Transaction::of(then) };
         match reservation {
             Some(reservation) => reservation.commit(transaction, privileges, timeout),
-            None => node.send(
-                Request::Transaction(Box::new(transaction)).with_privileges(privileges),
-                timeout,
+            None => Box::pin(
+                requests::transact(transaction).with_privileges(privileges).send(node, timeout),
             ),
         }
     }

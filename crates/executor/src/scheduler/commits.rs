@@ -10,13 +10,12 @@
 
 use super::batch::{CommitBatch, Member};
 use super::{Event, Scheduler};
-use crate::client::failure_of;
 use crate::fetch::{self, Fetched};
 use crate::stats;
 use flotilla_commands::{Commits, Written};
-use flotilla_protocol::request::{Failure, FailureReason, Reply};
+use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{
-    Check, Expected, Key, KeyHead, MutationResult, OperationResult, Outcome, Stored, planted_bug,
+    Check, Expected, Key, KeyHead, OperationResult, Outcome, Stored, TransactionResult, planted_bug,
 };
 use std::collections::BTreeSet;
 
@@ -115,22 +114,21 @@ impl Scheduler {
         self.spawn(async move { Event::Committed(batch, reply.await) });
     }
 
-    pub(super) fn handle_committed(&mut self, batch: Box<CommitBatch>, reply: Reply) {
+    pub(super) fn handle_committed(
+        &mut self,
+        batch: Box<CommitBatch>,
+        reply: Result<TransactionResult, Failure>,
+    ) {
         match reply {
-            Reply::Transaction(result) if result.succeeded => {
+            Ok(result) if result.succeeded => {
                 self.handle_success(batch, &result.results);
             }
-            Reply::Written(
-                result @ (MutationResult::Put { .. } | MutationResult::Deleted { .. }),
-            ) => {
-                self.handle_success(batch, &[OperationResult::Written(result)]);
-            }
-            Reply::Transaction(_) | Reply::Written(MutationResult::ConditionFailed { .. }) => {
+            Ok(_) => {
                 stats::add(&self.stats.conflicts, 1);
                 let keys = batch.checks().iter().map(|check| check.key.clone()).collect();
                 self.fetch_for(batch, keys, Event::ConflictFetched);
             }
-            other => self.handle_failure(batch, &failure_of(other)),
+            Err(failure) => self.handle_failure(batch, &failure),
         }
     }
 

@@ -6,7 +6,7 @@ use crate::allowance::{Permit, too_many_large_calls};
 use crate::fetch::{self, Fetched};
 use crate::stats;
 use flotilla_commands::{KeyList, Wanted, WantedHead, damage_text};
-use flotilla_feed::Gateway;
+use flotilla_gateway::Gateway;
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{Instant, Key};
 use std::collections::{BTreeMap, BTreeSet};

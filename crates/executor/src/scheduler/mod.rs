@@ -42,10 +42,10 @@ use call::PendingCall;
 use contention::Contention;
 use fetches::Supply;
 use flotilla_commands::Scripts;
-use flotilla_feed::Pending;
+use flotilla_gateway::Pending;
 use flotilla_protocol::call::CallJob;
-use flotilla_protocol::request::{Failure, Reply};
-use flotilla_types::Rng;
+use flotilla_protocol::request::Failure;
+use flotilla_types::{Rng, TransactionResult};
 use futures_util::StreamExt;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
@@ -103,7 +103,7 @@ enum Event {
     Supplied(Box<PendingCall>, Result<Supply, Failure>),
     RanSlowly(Box<SlowResult>),
     GuessesFetched(Box<CommitBatch>, Result<Fetched, Failure>),
-    Committed(Box<CommitBatch>, Reply),
+    Committed(Box<CommitBatch>, Result<TransactionResult, Failure>),
     ConflictFetched(Box<CommitBatch>, Result<Fetched, Failure>),
 }
 

@@ -5,7 +5,6 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_commands::SubscriptionKind;
 use flotilla_protocol::call::{Answers, Question, Topic};
-use flotilla_protocol::request::Request;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
 use std::collections::BTreeMap;
 
@@ -22,8 +21,8 @@ pub enum Census {
 }
 
 impl Census {
-    pub fn request(&self) -> Request {
-        Request::Ask(Question { topic: Topic::Subscribers, body: encode_with_format(FORMAT, self) })
+    pub fn question(&self) -> Question {
+        Question { topic: Topic::Subscribers, body: encode_with_format(FORMAT, self) }
     }
 
     /// Only names with subscribers are in the result. Silent nodes count as having none.
@@ -43,7 +42,7 @@ impl Census {
 }
 
 impl Subscribers {
-    /// This node's answer to [`Census::request`].
+    /// This node's answer to [`Census::question`].
     pub fn answer(&self, question: Bytes) -> Bytes {
         let Ok(census) = decode_with_format(FORMAT, "census", question) else {
             return Bytes::new();

@@ -26,7 +26,7 @@ pub use registry::Delivery;
 use bytes::Bytes;
 use feed::{Feed, Start};
 use flotilla_commands::{Message, SubscriptionKind};
-use flotilla_feed::Gateway;
+use flotilla_gateway::Gateway;
 use flotilla_protocol::request::Failure;
 use flotilla_types::Key;
 use registry::{Origin, Registry};

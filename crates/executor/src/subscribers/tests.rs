@@ -5,7 +5,6 @@ use super::*;
 use SubscriptionKind::{Channel, Pattern};
 use flotilla_commands::Message;
 use flotilla_protocol::call::Answers;
-use flotilla_protocol::request::Request;
 use flotilla_protocol::watch::Position;
 use flotilla_types::{NodeId, Slot, Slots};
 use std::sync::atomic::Ordering::Relaxed;
@@ -125,9 +124,7 @@ fn message_and_census_keep_their_encoding() {
 
     let all = Subscribers::new(1 << 20, Arc::default());
     let _subscribers = ["b", "c", "d"].map(|name| subscribe(&all, Channel, name, 0));
-    let Request::Ask(question) = Census::WithPrefix(Channel, "c".into()).request() else {
-        panic!("not a question")
-    };
+    let question = Census::WithPrefix(Channel, "c".into()).question();
     assert_eq!(question.body, "\x01\x01\0\x01\0\0\0c");
     let answer = all.answer(question.body);
     assert_eq!(answer, "\x01\x01\0\0\0\x01\0\0\0c\x01\0\0\0\0\0\0\0");

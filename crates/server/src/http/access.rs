@@ -61,14 +61,14 @@ impl Caller {
         Caller { rights: Rights::ADMIN, user: None, kind: CallerKind::Client }
     }
 
-    pub(super) fn is_still_admin<B: Backend>(&self, backend: &B) -> bool {
+    pub(super) fn is_still_admin(&self, backend: &dyn Backend) -> bool {
         self.user.as_ref().is_none_or(|(_, token)| {
             backend.user_of(*token).is_some_and(|(_, rights)| rights.is_admin)
         })
     }
 
     /// Whether the user still exists and may read the range. Long responses check this again.
-    pub(super) fn may_still_read<B: Backend>(&self, backend: &B, range: &KeyRange) -> bool {
+    pub(super) fn may_still_read(&self, backend: &dyn Backend, range: &KeyRange) -> bool {
         let allows = |(_, rights): (String, Rights)| rights.allows_range(KeyAccess::Read, range);
         self.user.as_ref().is_none_or(|(_, token)| backend.user_of(*token).is_some_and(allows))
     }
@@ -78,8 +78,8 @@ impl Caller {
 ///
 /// # Errors
 /// If its credentials are invalid.
-pub(super) fn authenticate<B: Backend>(
-    server: &HttpServer<B>,
+pub(super) fn authenticate(
+    server: &HttpServer,
     connection: &ConnectionState,
     headers: &HeaderMap,
     now: Instant,
@@ -116,10 +116,7 @@ pub(super) fn authenticate<B: Backend>(
     Ok(Some(caller))
 }
 
-fn caller_of_certificate<B: Backend>(
-    server: &HttpServer<B>,
-    key: TokenHash,
-) -> Result<Caller, Problem> {
+fn caller_of_certificate(server: &HttpServer, key: TokenHash) -> Result<Caller, Problem> {
     if let Some(id) = server.backend.member_of(key) {
         let user = Some((format!("(node {id})"), key));
         return Ok(Caller { rights: Rights::default(), user, kind: CallerKind::Member(id) });
@@ -130,10 +127,7 @@ fn caller_of_certificate<B: Backend>(
     caller_of(identity, key, unknown)
 }
 
-fn caller_of_header<B: Backend>(
-    server: &HttpServer<B>,
-    header: Option<&HeaderValue>,
-) -> Result<Caller, Problem> {
+fn caller_of_header(server: &HttpServer, header: Option<&HeaderValue>) -> Result<Caller, Problem> {
     let Some(text) = header.and_then(|header| parse_credentials(header.as_bytes())) else {
         return Err(unauthorized("invalid Authorization header: expected Bearer TOKEN"));
     };

@@ -8,7 +8,6 @@ use super::plain_requests::serve_plain_requests;
 use super::read_buffer::{BUFFER_BYTES_MAX, HEAD_BYTES_MAX};
 use super::response::raw_problem;
 use super::stream::HttpStream;
-use crate::listener::node::Backend;
 use crate::tls::Socket;
 use flotilla_api::{ErrorCode, Problem};
 use hyper::server::conn::http1;
@@ -31,8 +30,8 @@ pub(super) enum Reuse {
     Never,
 }
 
-pub(super) async fn serve_connection<B: Backend>(
-    server: Rc<HttpServer<B>>,
+pub(super) async fn serve_connection(
+    server: Rc<HttpServer>,
     socket: TcpStream,
     registration: Registration,
 ) {
@@ -66,8 +65,8 @@ pub(super) async fn serve_connection<B: Backend>(
     serve_with_hyper(&server, &state, stream, Reuse::KeepAlive).await;
 }
 
-pub(super) async fn serve_with_hyper<B: Backend>(
-    server: &Rc<HttpServer<B>>,
+pub(super) async fn serve_with_hyper(
+    server: &Rc<HttpServer>,
     state: &Rc<ConnectionState>,
     stream: HttpStream,
     reuse: Reuse,

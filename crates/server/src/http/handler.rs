@@ -10,7 +10,6 @@ use super::route::{Route, RouteKind};
 use super::routes;
 use crate::listener::access::REFUSALS_MAX;
 use crate::listener::audit::AuditLine;
-use crate::listener::node::Backend;
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_types::Outcome;
 use http_body_util::Either;
@@ -21,8 +20,8 @@ use std::rc::Rc;
 use std::time::Instant;
 
 /// Serves a request that hyper has parsed.
-pub(super) async fn handle<B: Backend>(
-    server: Rc<HttpServer<B>>,
+pub(super) async fn handle(
+    server: Rc<HttpServer>,
     connection: Rc<ConnectionState>,
     request: hyper::Request<Incoming>,
 ) -> hyper::Response<ResponseBody> {
@@ -40,8 +39,8 @@ pub(super) async fn handle<B: Backend>(
 }
 
 /// Executes a request and counts it.
-pub(super) async fn respond<B: Backend>(
-    server: &Rc<HttpServer<B>>,
+pub(super) async fn respond(
+    server: &Rc<HttpServer>,
     connection: &ConnectionState,
     parts: &Parts,
     path: &str,

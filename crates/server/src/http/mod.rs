@@ -2,8 +2,8 @@
 //! requests without hyper. Each thread that serves connections has its own server.
 //!
 //! `route` finds the route of a request, and `routes` has one function for each. The function turns
-//! the request into one for the node, and the node's reply into a response. [`Backend`] is the
-//! node. `flotilla_api` has the text formats.
+//! the request into one for the node, and the node's reply into a response. [`Backend`] leads to
+//! the node. `flotilla_api` has the text formats.
 //!
 //! [`ListenerOptions`] limits connections, request heads and times. [`Admission`] limits requests
 //! and their bodies. `access` checks users and their rights.
@@ -37,13 +37,13 @@ use crate::listener::clients::Client;
 use crate::listener::per_thread::PerThread;
 use crate::listener::serve::{ConnectionQueue, Service, Tasks};
 use crate::listener::{Backend, ListenerOptions};
-use crate::runtime::admission::Admission;
-use crate::runtime::unread_replies::UnreadReplies;
 use access::Caller;
 use connection::serve_connection;
 use connections::Connections;
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_protocol::request::{Reply, Request};
+use flotilla_gateway::Admission;
+use flotilla_gateway::{TypedRequest, UnreadReplies};
+use flotilla_protocol::request::Failure;
 use hyper::header::HeaderValue;
 use metrics::HttpMetrics;
 use recent_stats::RecentStats;
@@ -71,9 +71,9 @@ pub(crate) struct HttpShared {
 }
 
 /// The state that the connections of one thread share.
-struct HttpServer<B> {
+struct HttpServer {
     shared: Arc<HttpShared>,
-    backend: Rc<B>,
+    backend: Rc<dyn Backend>,
     admission: Arc<Admission>,
     options: ListenerOptions,
     metrics: Arc<HttpMetrics>,
@@ -90,9 +90,9 @@ struct HttpServer<B> {
 
 /// Serves HTTP on the calling thread, until `shutdown` resolves and all requests in flight have
 /// ended. The thread must allow local tasks.
-pub async fn serve<B: Backend>(
+pub async fn serve(
     listener: impl Into<Listener>,
-    backend: Rc<B>,
+    backend: Rc<dyn Backend>,
     admission: Arc<Admission>,
     options: ListenerOptions,
     shutdown: impl Future<Output = ()>,
@@ -119,7 +119,7 @@ impl HttpShared {
     }
 
     /// Runs the server of the calling thread.
-    pub(crate) async fn serve<B: Backend>(self: Arc<Self>, queue: ConnectionQueue, backend: Rc<B>) {
+    pub(crate) async fn serve(self: Arc<Self>, queue: ConnectionQueue, backend: Rc<dyn Backend>) {
         let metrics = self.metrics.add_thread();
         let server = HttpServer {
             backend,
@@ -147,7 +147,7 @@ impl HttpShared {
     }
 }
 
-impl<B: Backend> Service for HttpServer<B> {
+impl Service for HttpServer {
     fn serve(
         self: Rc<Self>,
         socket: TcpStream,
@@ -191,7 +191,7 @@ impl<B: Backend> Service for HttpServer<B> {
     }
 }
 
-impl<B: Backend> HttpServer<B> {
+impl HttpServer {
     /// Runs long work until the deadline, or until the server shuts down, which wakes all
     /// connections.
     async fn until<T>(
@@ -220,11 +220,18 @@ impl<B: Backend> HttpServer<B> {
     }
 
     /// Executes a request without a body, or a part of a request.
-    async fn request(&self, request: Request, timeout: Duration) -> Reply {
-        match self.admission.admit() {
-            Ok(permit) => self.backend.request(request, permit, timeout).await,
-            Err(failure) => Reply::Failed(failure),
-        }
+    async fn request<T>(&self, request: TypedRequest<T>, timeout: Duration) -> Result<T, Failure> {
+        request.send_admitted(&*self.backend.gateway(), self.admission.admit()?, timeout).await
+    }
+
+    /// Repeats a read until there is memory for its reply.
+    async fn retry_for_space<T>(
+        &self,
+        deadline: std::time::Instant,
+        read: impl AsyncFn() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let time_max = deadline.saturating_duration_since(std::time::Instant::now());
+        self.unread.retry(&*self.backend.gateway(), time_max, read).await
     }
 }
 

@@ -12,7 +12,6 @@ use super::connections::ConnectionState;
 use super::handler::respond;
 use super::request_body::RequestBody;
 use super::stream::HttpStream;
-use crate::listener::node::Backend;
 use bytes::{Bytes, BytesMut};
 use http_body_util::{Either, Full};
 use hyper::Method;
@@ -42,8 +41,8 @@ struct PlainRequest<'a> {
 
 /// Serves requests until one is not plain, and returns the received bytes from that request on.
 /// `None` if the connection ends.
-pub(super) async fn serve_plain_requests<B: Backend>(
-    server: &Rc<HttpServer<B>>,
+pub(super) async fn serve_plain_requests(
+    server: &Rc<HttpServer>,
     connection: &ConnectionState,
     stream: &mut HttpStream,
 ) -> Option<Bytes> {

@@ -3,7 +3,7 @@
 //! The buffer grows when a read fills it, or when a request head does not fit. The connection then
 //! keeps it. So a connection reads in small steps until it has reserved the memory for a large one.
 
-use crate::runtime::unread_replies::{Budget, Reservation};
+use flotilla_types::{Permit, Pool};
 
 /// Enough for the longest key, percent-encoded, and many headers.
 pub(super) const HEAD_BYTES_MAX: usize = 80 << 10;
@@ -17,12 +17,12 @@ const LARGE_READ_BYTES: usize = 32 << 10;
 const SMALL_HEAD_BYTES_MAX: usize = 16 << 10;
 
 pub(super) struct ReadBuffer {
-    budget: Budget,
-    large: Option<Reservation>,
+    budget: Pool,
+    large: Option<Permit>,
 }
 
 impl ReadBuffer {
-    pub(super) fn new(budget: Budget) -> ReadBuffer {
+    pub(super) fn new(budget: Pool) -> ReadBuffer {
         ReadBuffer { budget, large: None }
     }
 

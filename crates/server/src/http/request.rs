@@ -8,16 +8,13 @@ use super::request_body::{RequestBody, body_stalled};
 use super::response::problem_of;
 use super::route::{Route, RouteKind};
 use super::routes::not_built;
-use crate::listener::node::Backend;
-use crate::runtime::admission::Permit;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use flotilla_api::http::{Query, decode_key_in, parse_if_match, parse_if_none_match};
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_feed::Gateway;
+use flotilla_gateway::{Gateway, PendingResult, RequestPermit, TypedRequest};
 use flotilla_protocol::access::TokenHash;
-use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{Condition, Feature, Key, RequestId, Space};
 use hyper::Method;
 use hyper::header::{
@@ -36,8 +33,8 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
-pub(super) struct HttpRequest<'a, B> {
-    pub(super) server: &'a Rc<HttpServer<B>>,
+pub(super) struct HttpRequest<'a> {
+    pub(super) server: &'a Rc<HttpServer>,
     pub(super) query: Query,
     /// `?timeout=`, from the start of the request.
     pub(super) timeout: Duration,
@@ -49,7 +46,7 @@ pub(super) struct HttpRequest<'a, B> {
     parts: &'a Parts,
     began: Instant,
     /// The permit from the body, until the request is submitted.
-    permit: Cell<Option<Permit>>,
+    permit: Cell<Option<RequestPermit>>,
 }
 
 /// Whether the method may change data. Errors of such requests need an outcome.
@@ -73,15 +70,15 @@ pub(super) fn may_start_later(parts: &Parts) -> bool {
     matches!(query.switch("initial"), Ok(Some(true))) || ids.any(|id| !id.is_empty())
 }
 
-impl<'a, B: Backend> HttpRequest<'a, B> {
+impl<'a> HttpRequest<'a> {
     /// Makes the checks that all routes share.
     pub(super) fn new(
-        server: &'a Rc<HttpServer<B>>,
+        server: &'a Rc<HttpServer>,
         connection: &'a ConnectionState,
         parts: &'a Parts,
         route: Route<'_>,
         began: Instant,
-    ) -> Result<HttpRequest<'a, B>, Problem> {
+    ) -> Result<HttpRequest<'a>, Problem> {
         check_site(server, parts, route)?;
         check_transfer_encoding(&parts.headers)?;
         let query = match (route.parameters(), parts.uri.query()) {
@@ -125,7 +122,7 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
     }
 
     pub(super) fn require_upgrade(&self, subject: &str) -> Result<(), Problem> {
-        if self.gateway()?.allows(Feature::Calls) {
+        if self.gateway().allows(Feature::Calls) {
             return Ok(());
         }
         let detail = Feature::Calls.refusal(subject);
@@ -134,14 +131,14 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
 
     /// Passes a request to the node, with the remaining time. Not `async`, because the future would
     /// keep a copy of the request.
-    pub(super) fn submit(&self, request: Request) -> Result<impl Future<Output = Reply>, Problem> {
+    pub(super) fn submit<T>(&self, request: TypedRequest<T>) -> Result<PendingResult<T>, Problem> {
         let permit = self.permit()?;
         let time_left = self.time_left()?;
-        Ok(self.server.backend.request(request, permit, time_left))
+        Ok(request.send_admitted(&*self.gateway(), permit, time_left))
     }
 
     /// The permit of the request, from its body if it has one.
-    pub(super) fn permit(&self) -> Result<Permit, Problem> {
+    pub(super) fn permit(&self) -> Result<RequestPermit, Problem> {
         self.permit.take().map_or_else(|| self.server.admission.admit().map_err(problem_of), Ok)
     }
 
@@ -170,11 +167,8 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         Ok(bytes)
     }
 
-    pub(super) fn gateway(&self) -> Result<Rc<dyn Gateway>, Problem> {
-        self.server
-            .backend
-            .gateway()
-            .ok_or_else(|| Problem::new(ErrorCode::NotReady, "the node has not started yet"))
+    pub(super) fn gateway(&self) -> Rc<dyn Gateway> {
+        self.server.backend.gateway()
     }
 
     /// The end of a wait for memory. It leaves the node time to execute the request.
@@ -272,7 +266,7 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
 }
 
 /// Refuses requests that a website may have sent through a visitor's browser.
-fn check_site<B>(server: &HttpServer<B>, parts: &Parts, route: Route<'_>) -> Result<(), Problem> {
+fn check_site(server: &HttpServer, parts: &Parts, route: Route<'_>) -> Result<(), Problem> {
     let host = find_host(&parts.uri, parts.version, &parts.headers)?;
     if !host.is_empty() && *server.accepted_host.borrow() != host {
         check_new_host(server, host)?;
@@ -293,7 +287,7 @@ fn check_site<B>(server: &HttpServer<B>, parts: &Parts, route: Route<'_>) -> Res
     Ok(())
 }
 
-fn check_new_host<B>(server: &HttpServer<B>, host: &[u8]) -> Result<(), Problem> {
+fn check_new_host(server: &HttpServer, host: &[u8]) -> Result<(), Problem> {
     let names = &server.options.host_names;
     if let Some(api) = server.shared.open_to_any_site() {
         if let Ok(parsed) = parse_host(host)

@@ -2,9 +2,9 @@
 
 use super::connections::{ConnectionState, Phase};
 use super::response::problem_of;
-use crate::runtime::admission::{Admission, Permit};
 use bytes::{Bytes, BytesMut};
 use flotilla_api::{ErrorCode, Problem};
+use flotilla_gateway::{Admission, RequestPermit};
 use flotilla_protocol::request::LARGE_REQUEST_BYTES;
 use http_body_util::{Either, Full};
 use hyper::body::{Body, Incoming};
@@ -61,7 +61,7 @@ impl RequestBody {
         wait_until: Instant,
         admission: &Arc<Admission>,
         connection: &ConnectionState,
-    ) -> Result<(Bytes, Option<Permit>), Problem> {
+    ) -> Result<(Bytes, Option<RequestPermit>), Problem> {
         if self.is_read {
             return Ok((Bytes::new(), None));
         }
@@ -74,7 +74,7 @@ impl RequestBody {
         admission.check_length(length).map_err(problem_of)?;
         connection.phase.set(Phase::Body);
         let mut received = Received::default();
-        let mut permit: Option<Permit> = None;
+        let mut permit: Option<RequestPermit> = None;
         while let Some(data) = self.next(connection).await? {
             if data.len() > bytes_max - received.len() {
                 return Err(too_large(bytes_max));
@@ -90,7 +90,10 @@ impl RequestBody {
                 // The wait is not a stall of the client.
                 connection.phase.set(Phase::Node);
                 let time_max = wait_until.saturating_duration_since(Instant::now());
-                permit.grow_within(data.len(), time_max).await.map_err(problem_of)?;
+                permit
+                    .grow_within(data.len(), time_max, tokio::time::sleep)
+                    .await
+                    .map_err(problem_of)?;
                 connection.phase.set(Phase::Body);
             }
             received.push(data, announced);
@@ -175,7 +178,7 @@ impl Received {
 /// Parses a list of operations, and adds their memory to `permit`: short operations need many times
 /// the size of their JSON. `parse` also returns their number.
 pub(super) async fn parse_operations<T>(
-    permit: &mut Permit,
+    permit: &mut RequestPermit,
     wait_until: Instant,
     parse: impl Fn() -> Result<(T, usize), Problem>,
 ) -> Result<T, Problem> {
@@ -188,7 +191,7 @@ pub(super) async fn parse_operations<T>(
     drop(parsed);
     permit.set_large();
     let time_max = wait_until.saturating_duration_since(Instant::now());
-    permit.grow_within(bytes, time_max).await.map_err(problem_of)?;
+    permit.grow_within(bytes, time_max, tokio::time::sleep).await.map_err(problem_of)?;
     parse().map(|(parsed, _)| parsed)
 }
 

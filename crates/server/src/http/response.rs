@@ -2,15 +2,14 @@
 
 use super::connections::ConnectionState;
 use super::response_body::{Next, ResponseBody, Step, StepFuture};
-use crate::runtime::unread_replies::Reservation;
 use bytes::Bytes;
 use flotilla_api::http::{Pieces, write_etag};
 use flotilla_api::{
     EXPIRES_HEADER, ErrorCode, LAG_HEADER, OUTCOME_HEADER, PROBLEM_CONTENT_TYPE, Problem,
     TYPE_HEADER,
 };
-use flotilla_protocol::request::{Failure, FailureReason};
-use flotilla_types::{Outcome, Timestamp, ValueType, Version};
+use flotilla_protocol::request::{Cause, Failure, FailureReason};
+use flotilla_types::{Outcome, Permit, Timestamp, ValueType, Version};
 use hyper::header::{HeaderMap, HeaderValue};
 use hyper::{Method, StatusCode};
 use std::rc::Rc;
@@ -86,7 +85,7 @@ impl Response {
     }
 
     /// A 200 response with values. `space` stays reserved until it is written.
-    pub(super) fn json_pieces(pieces: Pieces, space: Reservation) -> Response {
+    pub(super) fn json_pieces(pieces: Pieces, space: Permit) -> Response {
         let length = pieces.encoded_bytes();
         match Step::of_pieces(pieces, space, Next::End) {
             Step { bytes, next: Next::End } => Response::json(StatusCode::OK, bytes),
@@ -214,8 +213,11 @@ impl Response {
 }
 
 /// Converts a failure of the node, without its outcome.
-pub(super) fn problem_of(Failure { reason, detail, .. }: Failure) -> Problem {
+pub(super) fn problem_of(failure: Failure) -> Problem {
+    let is_bug = failure.cause() == Some(Cause::WrongReply);
+    let Failure { reason, detail, .. } = failure;
     let code = match reason {
+        _ if is_bug => ErrorCode::Internal,
         // Only nodes use `NotLeader`. A client should retry, as without a quorum.
         FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::Moved(_) => {
             ErrorCode::NoQuorum

@@ -1,9 +1,9 @@
 //! The body of a response: complete bytes, or a stream.
 
 use super::connections::ConnectionState;
-use crate::runtime::unread_replies::Reservation;
 use bytes::Bytes;
 use flotilla_api::http::Pieces;
+use flotilla_types::Permit;
 use hyper::body::{Body, Frame, SizeHint};
 use std::future::Future;
 use std::pin::Pin;
@@ -47,7 +47,7 @@ pub(super) struct Aborted;
 
 impl Step {
     /// The first of the steps that send `pieces`. `space` stays reserved until the last is written.
-    pub(super) fn of_pieces(mut pieces: Pieces, space: Reservation, after: Next) -> Step {
+    pub(super) fn of_pieces(mut pieces: Pieces, space: Permit, after: Next) -> Step {
         let is_last = pieces.is_at_last();
         let bytes = pieces.next().unwrap_or_default();
         if is_last {

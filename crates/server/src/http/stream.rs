@@ -67,9 +67,9 @@ enum Framing {
 }
 
 impl HttpStream {
-    pub(super) fn new<B>(
+    pub(super) fn new(
         socket: Socket,
-        server: &HttpServer<B>,
+        server: &HttpServer,
         state: Rc<ConnectionState>,
     ) -> HttpStream {
         let framing = Framing::Start;

@@ -5,7 +5,6 @@ use super::HttpServer;
 use super::connection::{Reuse, refuse, serve_with_hyper};
 use super::route::Route;
 use super::stream::HttpStream;
-use crate::listener::node::Backend;
 use crate::tls::Socket;
 use bytes::BytesMut;
 use flotilla_api::{ErrorCode, Problem};
@@ -23,15 +22,11 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(10);
 const LINE_TIME_MAX: Duration = Duration::from_secs(2);
 const LINE_BYTES_MAX: usize = 1 << 10;
 
-pub(super) async fn serve<B: Backend>(server: Rc<HttpServer<B>>, stream: TcpStream, from: IpAddr) {
+pub(super) async fn serve(server: Rc<HttpServer>, stream: TcpStream, from: IpAddr) {
     let _ = timeout(CONNECTION_TIME_MAX, answer(server, stream, from)).await;
 }
 
-async fn answer<B: Backend>(
-    server: Rc<HttpServer<B>>,
-    stream: TcpStream,
-    from: IpAddr,
-) -> io::Result<()> {
+async fn answer(server: Rc<HttpServer>, stream: TcpStream, from: IpAddr) -> io::Result<()> {
     let mut socket = match &server.options.tls {
         Some(tls) => Socket::accept(stream, tls).await?,
         None => Socket::Plain(stream),

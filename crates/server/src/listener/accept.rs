@@ -5,7 +5,7 @@ use super::bind::Listener;
 use super::clients::Clients;
 use super::options::ListenerOptions;
 use super::serve::{Accepted, Command, ConnectionQueue};
-use crate::runtime::admission::Admission;
+use flotilla_gateway::Admission;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;

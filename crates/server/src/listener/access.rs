@@ -37,11 +37,7 @@ pub(crate) enum Identity {
     Unknown,
 }
 
-pub(crate) fn identify(
-    token: TokenHash,
-    options: &ListenerOptions,
-    users: &impl Users,
-) -> Identity {
+pub(crate) fn identify(token: TokenHash, options: &ListenerOptions, users: &dyn Users) -> Identity {
     if options.local_token == Some(token) {
         return Identity::Local;
     }

@@ -1,6 +1,6 @@
 //! The admitted connections of one listener, on all threads.
 
-use crate::runtime::admission::Place;
+use flotilla_gateway::ConnectionPermit;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -21,7 +21,7 @@ pub(crate) struct Client {
     id: u64,
     thread: usize,
     clients: Clients,
-    _place: Place,
+    _place: ConnectionPermit,
 }
 
 impl Clients {
@@ -31,7 +31,7 @@ impl Clients {
     }
 
     /// Assigns a connection to the thread with the fewest.
-    pub(super) fn add(&self, place: Place) -> Client {
+    pub(super) fn add(&self, place: ConnectionPermit) -> Client {
         let mut state = self.lock();
         let threads = 0..state.loads.len();
         let thread = threads.min_by_key(|thread| state.loads[*thread]).expect("there is a thread");
@@ -84,7 +84,7 @@ impl Drop for Client {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::admission::{Admission, AdmissionLimits};
+    use flotilla_gateway::{Admission, AdmissionLimits};
 
     fn connect(clients: &Clients) -> Client {
         let admission = Admission::new(AdmissionLimits { requests_max: 1, bytes_max: 1 });

@@ -1,42 +1,28 @@
-//! The node behind the HTTP server: the queries of [`crate::NodeHandle`], and the time before the
-//! node has started. Tests implement it with a fake node.
+//! The administration of the node behind the HTTP server, and the time before the node has started.
+//! Tests implement it with a fake node.
 //!
 //! Each thread has its own backend, so nothing is `Send`.
 
 use super::access::Users;
-use crate::runtime::admission::Permit;
 use bytes::Bytes;
 use flotilla_api::{Problem, Token};
-use flotilla_feed::Gateway;
+use flotilla_gateway::Gateway;
 use flotilla_node::Location;
 use flotilla_protocol::access::{Authority, TokenHash};
-use flotilla_protocol::request::{Failure, JoinRequest, Reply, Request};
+use flotilla_protocol::request::{Failure, JoinRequest};
 use flotilla_protocol::status::Figures;
-use flotilla_types::{GroupId, Key, NodeId};
-use std::future::Future;
+use flotilla_types::{Key, NodeId};
+use futures_util::future::LocalBoxFuture;
 use std::io;
 use std::rc::Rc;
-use std::time::Duration;
 
 pub trait Backend: Users + 'static {
     /// The current step of a starting node; `None` once it has started. Until then, the server
     /// answers only probes.
     fn starting(&self) -> Option<String>;
 
-    /// Executes a request. A reply always arrives within `timeout`, so the server needs no timer.
-    /// Dropping the future does not cancel the request, which keeps its permit.
-    fn request(
-        &self,
-        request: Request,
-        permit: Permit,
-        timeout: Duration,
-    ) -> impl Future<Output = Reply>;
-
-    /// The group that stores a key, from this node's own data.
-    fn group_of(&self, key: &Key) -> GroupId;
-
-    /// For watches, backups and restores.
-    fn gateway(&self) -> Option<Rc<dyn Gateway>>;
+    /// The way for all requests. The node must have started.
+    fn gateway(&self) -> Rc<dyn Gateway>;
 
     /// Changes whenever users, tokens or members may have changed.
     fn epoch(&self) -> u64;
@@ -54,7 +40,7 @@ pub trait Backend: Users + 'static {
     ///
     /// # Errors
     /// If there are no random numbers.
-    fn new_join_token(&self) -> impl Future<Output = io::Result<Token>>;
+    fn new_join_token(&self) -> LocalBoxFuture<'_, io::Result<Token>>;
 
     /// The join tokens, as JSON.
     fn join_tokens(&self) -> Bytes;
@@ -80,7 +66,7 @@ pub trait Backend: Users + 'static {
     ///
     /// # Errors
     /// With the reason if a connection fails.
-    fn reach(&self, join: &JoinRequest) -> impl Future<Output = Result<(), String>>;
+    fn reach(&self, join: JoinRequest) -> LocalBoxFuture<'_, Result<(), String>>;
 
     /// The node's name.
     fn name(&self) -> String;
@@ -101,5 +87,5 @@ pub trait Backend: Users + 'static {
     fn set_figures(&self, figures: Figures);
 
     /// The metrics of the node, as text. The server adds its own.
-    fn metrics(&self) -> impl Future<Output = String>;
+    fn metrics(&self) -> LocalBoxFuture<'_, String>;
 }

@@ -1,6 +1,6 @@
 //! Writes the text format.
 
-use super::counter::Histogram;
+use flotilla_types::Histogram;
 use std::fmt::{self, Write as _};
 
 /// The `Content-Type` of [`Exposition`].

@@ -52,7 +52,6 @@ pub use options::LinkOptions;
 pub use reach::{answer_while_joining, runs_at};
 pub use remote::LinkStats;
 pub use socket::bind;
-pub(crate) use unsent::LINK_IS_FULL;
 
 use crate::tls::{Acceptor, TlsError};
 use flotilla_node::turn::event::Event;

@@ -7,10 +7,6 @@ use flotilla_protocol::scan::ScanPart;
 use flotilla_protocol::transaction::ShardReply;
 use flotilla_types::NodeId;
 
-/// The detail of a read whose reply did not fit. The node of the client can repeat such a read.
-pub(crate) const LINK_IS_FULL: &str =
-    "a link between two nodes has too many unread bytes of replies: try again shortly";
-
 /// Reports an unsent message to the node, as an answer of the peer if possible.
 ///
 /// A request fails as not applied. So the message must never have been in a connection's frames.
@@ -54,7 +50,7 @@ pub(super) fn without_data(message: &PeerMessage) -> Option<PeerMessage> {
                 | Reply::Stale { .. }
                 | Reply::Shard(
                     ShardReply::Read { .. } | ShardReply::Listed(_) | ShardReply::Watched(_),
-                ) => Reply::Failed(link_is_full()),
+                ) => Reply::Failed(Failure::link_is_full()),
                 _ => Reply::Failed(Failure::unknown(
                     FailureReason::Timeout,
                     "a link between two nodes had no space for the results",
@@ -63,12 +59,8 @@ pub(super) fn without_data(message: &PeerMessage) -> Option<PeerMessage> {
             Some(PeerMessage::Reply { id: *id, reply, leader: *leader })
         }
         PeerMessage::ScanPart { number, answer: Ok(_) } => {
-            Some(PeerMessage::ScanPart { number: *number, answer: Err(link_is_full()) })
+            Some(PeerMessage::ScanPart { number: *number, answer: Err(Failure::link_is_full()) })
         }
         _ => None,
     }
-}
-
-fn link_is_full() -> Failure {
-    Failure::not_applied(FailureReason::Overloaded, LINK_IS_FULL)
 }

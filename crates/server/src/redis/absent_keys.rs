@@ -2,7 +2,7 @@
 //! shows that it has existed since (decision 55). A history that is missing counts as no change.
 
 use crate::runtime::handle::NodeHandle;
-use flotilla_feed::Gateway;
+use flotilla_gateway::Gateway;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::transaction::{ShardRead, ShardReply};
 use flotilla_protocol::watch::{ChangeKind, Filter, KeyChange, Position, WatchRequest, Watched};
@@ -138,7 +138,7 @@ async fn read(
     node: &NodeHandle,
 ) -> Option<ShardReply> {
     let timeout = deadline.checked_duration_since(Instant::now())?;
-    match node.request(Request::ReadShard(shard.group(), Arc::new(request)), None, timeout).await {
+    match node.send(Request::ReadShard(shard.group(), Arc::new(request)), timeout).await {
         Reply::Shard(reply) => Some(reply),
         _ => None,
     }

@@ -1,7 +1,7 @@
 //! Commands that were received, but wait until their client reads earlier replies.
 
-use crate::runtime::unread_replies::{Budget, Reservation};
 use crate::tls::Socket;
+use flotilla_types::{Permit, Pool};
 use std::collections::VecDeque;
 use std::io;
 use std::pin::pin;
@@ -12,14 +12,14 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 pub(super) struct Backlog<'a> {
     /// All but the last one are full.
-    chunks: VecDeque<(Vec<u8>, Reservation)>,
+    chunks: VecDeque<(Vec<u8>, Permit)>,
     /// The client has closed its side.
     has_ended: bool,
-    budget: &'a Budget,
+    budget: &'a Pool,
 }
 
 impl<'a> Backlog<'a> {
-    pub(super) fn new(budget: &'a Budget) -> Backlog<'a> {
+    pub(super) fn new(budget: &'a Pool) -> Backlog<'a> {
         Backlog { chunks: VecDeque::new(), has_ended: false, budget }
     }
 

@@ -10,12 +10,12 @@ use super::session::{Addresses, Session};
 use super::transport::{Transport, TransportError};
 use super::{RedisServer, blocking};
 use crate::listener::clients::Client;
-use crate::runtime::admission::Permit;
-use crate::runtime::unread_replies::Reservation;
 use crate::tls::Socket;
 use flotilla_api::redis::{Reader, Value};
 use flotilla_commands::{Limits, Parsed};
+use flotilla_gateway::RequestPermit;
 use flotilla_protocol::request::{Failure, LARGE_REQUEST_BYTES};
+use flotilla_types::Permit;
 use futures_util::future::AbortHandle;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -36,9 +36,9 @@ struct Connection<'a> {
     reader: Reader,
     pipeline: Pipeline<'a>,
     /// For the incomplete command and the open transaction, if they are large.
-    permit: Option<Permit>,
+    permit: Option<RequestPermit>,
     /// Set while they count as a small request.
-    small_held: Option<Reservation>,
+    small_held: Option<Permit>,
 }
 
 pub(super) async fn serve(
@@ -224,7 +224,7 @@ impl Connection<'_> {
         }
         let added = bytes - permit.bytes();
         if !is_small || self.reader.bytes() > UNCOUNTED_BYTES_MAX {
-            permit.grow_within(added, MEMORY_WAIT_MAX).await?;
+            permit.grow_within(added, MEMORY_WAIT_MAX, tokio::time::sleep).await?;
         } else {
             permit.grow(added)?;
         }

@@ -3,7 +3,7 @@
 //! Its size limits how many commands run together. It grows while reads fill it and the node has
 //! memory for connections. A connection that waits for its client keeps only the smallest buffer.
 
-use crate::runtime::unread_replies::{Budget, Reservation};
+use flotilla_types::{Permit, Pool};
 use std::io;
 use std::pin::pin;
 use std::task::{Context, Poll};
@@ -19,12 +19,12 @@ pub(super) struct Input<'a> {
     /// The size for the next read.
     desired_bytes: usize,
     /// For a buffer above the minimum, and for its commands.
-    space: Option<Reservation>,
-    budget: &'a Budget,
+    space: Option<Permit>,
+    budget: &'a Pool,
 }
 
 impl<'a> Input<'a> {
-    pub(super) fn new(budget: &'a Budget) -> Input<'a> {
+    pub(super) fn new(budget: &'a Pool) -> Input<'a> {
         Input { bytes: Vec::new(), desired_bytes: BYTES_MIN, space: None, budget }
     }
 
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn buffer_grows_only_with_memory_that_no_busy_connection_uses() {
-        let budget = Budget::new((PARSED_FACTOR + 1) * BYTES_MAX);
+        let budget = Pool::new((PARSED_FACTOR + 1) * BYTES_MAX);
         let mut first = Input::new(&budget);
         let mut second = Input::new(&budget);
         let mut busy = tokio::io::repeat(0);

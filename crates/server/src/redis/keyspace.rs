@@ -10,6 +10,7 @@ use super::requests::unexpected;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::{Pattern, Value};
 use flotilla_commands::KeyspaceCall;
+use flotilla_gateway::Gateway;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::scan::{ITEM_BYTES, PageFill, ScanItem, ScanRequest};
 use flotilla_protocol::transaction::{CURSOR_BITS, ShardRead, ShardReply};
@@ -298,11 +299,7 @@ async fn count_once(server: &RedisServer) -> Result<Vec<(Slots, Option<Counts>)>
     let mut counts = Vec::new();
     let read = if server.has_calls() { ShardRead::Counts } else { ShardRead::Count };
     let ask = |(shard, slots): &(ShardId, Slots)| {
-        server.node.request(
-            Request::ReadShard(shard.group(), Arc::new(read(*slots))),
-            None,
-            TIMEOUT_DEFAULT,
-        )
+        server.node.send(Request::ReadShard(shard.group(), Arc::new(read(*slots))), TIMEOUT_DEFAULT)
     };
     for shards in shards.chunks(COUNTS_MAX) {
         let replies: Vec<_> = shards.iter().map(ask).collect();

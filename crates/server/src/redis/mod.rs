@@ -45,10 +45,9 @@ use crate::listener::clients::Client;
 use crate::listener::redis_metrics::RedisMetrics;
 use crate::listener::serve::{ConnectionQueue, Service, Tasks};
 use crate::runtime::handle::NodeHandle;
-use crate::runtime::unread_replies::Budget;
 use activity::{Activity, Registration, SWEEP_INTERVAL};
 use flotilla_executor::{Blocked, Subscribers};
-use flotilla_types::Rng;
+use flotilla_types::{Pool, Rng};
 use futures_util::future::{AbortHandle, Abortable};
 use keyspace::KeyCount;
 use operator::Tools;
@@ -71,12 +70,12 @@ pub(crate) struct RedisShared {
 
     /// Incomplete commands and open transactions that count as small requests. Clients may keep
     /// them for long, so they get only a part of that memory.
-    small_held: Budget,
+    small_held: Pool,
     key_count: KeyCount,
     scripts: Arc<ScriptCache>,
     blocked: Blocked,
     /// The commands and watches of blocked clients.
-    blocked_held: Budget,
+    blocked_held: Pool,
     subscribers: OnceLock<Subscribers>,
     tools: Tools,
     since: Instant,
@@ -90,9 +89,9 @@ struct RedisServer {
     options: ListenerOptions,
     metrics: Arc<RedisMetrics>,
     /// Encoded replies that sockets have not taken yet.
-    unread: Budget,
+    unread: Pool,
     /// Received commands that wait until their clients read.
-    backlogs: Budget,
+    backlogs: Pool,
     /// By the id of the client.
     open: RefCell<BTreeMap<u64, Rc<Activity>>>,
     /// The number of sweeps so far: a cheap clock.
@@ -105,11 +104,11 @@ struct RedisServer {
 impl RedisShared {
     pub(crate) fn new(advertised: String, options: ListenerOptions) -> Arc<RedisShared> {
         Arc::new(RedisShared {
-            small_held: Budget::new(options.unread.redis_backlogs.bytes_max() / 4),
+            small_held: Pool::new(options.unread.redis_backlogs.bytes_max() / 4),
             scripts: Arc::new(ScriptCache::new(options.memory.script_state_bytes / 4)),
             blocked: Blocked::default(),
             subscribers: OnceLock::new(),
-            blocked_held: Budget::new(options.unread.redis_backlogs.bytes_max() / 2),
+            blocked_held: Pool::new(options.unread.redis_backlogs.bytes_max() / 2),
             tools: Tools::new(options.memory.total_bytes),
             advertised,
             options,

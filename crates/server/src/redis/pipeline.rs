@@ -12,7 +12,6 @@ use super::requests::{may_succeed_alone, result_of};
 use super::session::Session;
 use super::transport::{Transport, TransportError};
 use super::{RedisServer, calls};
-use crate::runtime::unread_replies::{SMALL_BYTES_MAX, lacks_space, too_many_unread};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{Invocation, Parsed, Plan, Shape};
@@ -20,7 +19,8 @@ use flotilla_node::returned_bytes_max;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason, Request};
 use flotilla_types::{
-    Change, Key, Operation, OperationResult, ShardId, Transaction, TransactionResult,
+    Change, Key, Operation, OperationResult, SMALL_BYTES_MAX, ShardId, Transaction,
+    TransactionResult,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -265,7 +265,7 @@ impl<'a> Pipeline<'a> {
                     if room.is_ok() {
                         self.run_one(vec![Operation::Get(key.clone())], shape).await
                     } else {
-                        self.server.failure_reply(too_many_unread())
+                        self.server.failure_reply(Failure::too_many_unread())
                     }
                 }
             };
@@ -308,7 +308,7 @@ async fn send_all(requests: Vec<Vec<Operation>>, server: &RedisServer) -> Vec<An
     let mut lacks_memory = false;
     for (reply, get) in sent {
         answers.push(match (reply.await, get) {
-            (Err(failure), Some(key)) if lacks_space(&failure) => {
+            (Err(failure), Some(key)) if failure.lacks_space() => {
                 lacks_memory = true;
                 Answer::Repeat(key)
             }

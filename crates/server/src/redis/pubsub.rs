@@ -4,18 +4,16 @@
 use super::RedisServer;
 use super::access::Access;
 use super::replies::{PIECE_BYTES, Replies};
-use super::requests::unexpected;
 use super::session::Session;
 use crate::runtime::handle::NodeHandle;
-use crate::runtime::unread_replies::Budget;
 use SubscriptionKind::{Channel, Pattern as ByPattern, ShardChannel};
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Value};
 use flotilla_commands::{Command, Flags, Parsed, PubSubCall, SubscriptionKind};
 use flotilla_executor::{Census, Delivery, Subscriber, Subscribers, gets_notifications};
+use flotilla_gateway::requests;
 use flotilla_protocol::call::Topic;
-use flotilla_protocol::request::Reply;
-use flotilla_types::{KeyAccess, Rights};
+use flotilla_types::{KeyAccess, Pool, Rights};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -90,7 +88,7 @@ impl Subscriptions {
         &self,
         cx: &mut Context<'_>,
         access: &mut Access<'_>,
-        unread: &Budget,
+        unread: &Pool,
     ) -> Poll<Option<Value>> {
         let Some(subscriber) = &self.subscriber else { return Poll::Pending };
         let reason = loop {
@@ -214,14 +212,12 @@ impl Session<'_> {
 }
 
 async fn ask(census: Census, server: &RedisServer) -> Result<BTreeMap<Bytes, u64>, Value> {
-    match server.node.request(census.request(), None, CENSUS_TIMEOUT).await {
-        Reply::Answers(answers) => Census::add_up(answers).map_err(Value::error),
-        Reply::Failed(failure) => Err(server.failure_reply(failure)),
-        _ => Err(unexpected()),
-    }
+    let answers =
+        requests::ask_all_nodes(census.question()).send(&server.node, CENSUS_TIMEOUT).await;
+    Census::add_up(answers.map_err(|failure| server.failure_reply(failure))?).map_err(Value::error)
 }
 
-fn push_of(delivery: &Delivery, unread: &Budget) -> Value {
+fn push_of(delivery: &Delivery, unread: &Pool) -> Value {
     let word = |text: &'static str| Value::Bulk(text.into());
     let channel = Value::Bulk(delivery.message().channel.clone());
     let payload = Value::Bulk(delivery.shared_payload(|payload| match payload.len() {

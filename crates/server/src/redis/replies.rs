@@ -1,8 +1,8 @@
 //! The encoded replies of a connection that its socket has not taken yet.
 
-use crate::runtime::unread_replies::Budget;
 use bytes::{Buf, Bytes};
 use flotilla_api::redis::{Protocol, Value};
+use flotilla_types::Pool;
 use std::collections::VecDeque;
 
 /// Replies are joined into pieces of at least this size, which count towards the shared limit.
@@ -15,11 +15,11 @@ pub(super) struct Replies<'a> {
     piece_bytes: usize,
     /// Follows the pieces.
     tail: Vec<u8>,
-    budget: &'a Budget,
+    budget: &'a Pool,
 }
 
 impl<'a> Replies<'a> {
-    pub(super) fn new(budget: &'a Budget) -> Replies<'a> {
+    pub(super) fn new(budget: &'a Pool) -> Replies<'a> {
         Replies { pieces: VecDeque::new(), piece_bytes: 0, tail: Vec::new(), budget }
     }
 
@@ -117,7 +117,7 @@ mod tests {
     fn large_message_is_sent_without_a_copy() {
         let message = Value::Push(vec![Value::bulk("a"), Value::bulk("x".repeat(PIECE_BYTES))]);
         for protocol in [Protocol::Resp2, Protocol::Resp3] {
-            let budget = Budget::new(1 << 20);
+            let budget = Pool::new(1 << 20);
             let mut replies = Replies::new(&budget);
             let mut expected = Vec::new();
             for value in [Value::OK, message.clone(), message.clone()] {

@@ -1,14 +1,13 @@
 //! Passes requests to the node, and turns its failures into the errors of Redis.
 
 use super::{RedisServer, pipeline};
-use crate::runtime::admission::Permit;
-use crate::runtime::unread_replies::{lacks_space, too_many_unread};
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Shape, reply_bytes};
+use flotilla_gateway::{Gateway, RequestPermit};
 use flotilla_protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES, Reply, Request};
 use flotilla_types::{Operation, OperationResult, Outcome, Transaction, TransactionResult};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// How long a command waits for memory.
 pub(super) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -35,9 +34,8 @@ impl RedisServer {
         let Request::Get { key } = request else { return self.request(request).await };
         let get = async || self.send(Request::Get { key: key.clone() }).await;
         let mut reply = get().await;
-        if reply.as_ref().is_err_and(lacks_space) {
-            let deadline = Instant::now() + MEMORY_WAIT_MAX;
-            reply = Box::pin(self.options.unread.retry(deadline, get)).await;
+        if reply.as_ref().is_err_and(Failure::lacks_space) {
+            reply = Box::pin(self.options.unread.retry(&self.node, MEMORY_WAIT_MAX, get)).await;
         }
         reply.map_err(|failure| self.failure_reply(failure))
     }
@@ -67,7 +65,7 @@ impl RedisServer {
                         && self.unread.is_crowded()
                         && reply.value_bytes() > CROWDED_REPLY_BYTES_MAX =>
                 {
-                    Err(too_many_unread())
+                    Err(Failure::too_many_unread())
                 }
                 reply => Ok(reply),
             }
@@ -76,10 +74,10 @@ impl RedisServer {
 
     fn submit(&self, request: Request) -> Result<impl Future<Output = Reply> + use<>, Failure> {
         let permit = self.admit(request.bytes())?;
-        Ok(self.node.request(request, Some(permit), TIMEOUT_DEFAULT))
+        Ok(self.node.send_admitted(request, permit, TIMEOUT_DEFAULT))
     }
 
-    pub(super) fn admit(&self, bytes: usize) -> Result<Permit, Failure> {
+    pub(super) fn admit(&self, bytes: usize) -> Result<RequestPermit, Failure> {
         // A large command was counted while it arrived, and its connection still has the permit.
         let uncounted = if bytes > LARGE_REQUEST_BYTES { 0 } else { bytes };
         self.node.admission().admit_bytes(uncounted)
@@ -90,7 +88,7 @@ impl RedisServer {
         if self.unread.has_space(reply_bytes(&reply)) {
             Ok(reply)
         } else {
-            Err(self.failure_reply(too_many_unread()))
+            Err(self.failure_reply(Failure::too_many_unread()))
         }
     }
 
@@ -101,14 +99,14 @@ impl RedisServer {
         let results = match self.submit(pipeline::request_of(heads))?.await {
             Reply::Transaction(result) => result.results,
             Reply::Failed(failure) => return Err(failure),
-            _ => return Err(too_many_unread()),
+            _ => return Err(Failure::too_many_unread()),
         };
         let length = |result: &OperationResult| match result {
             OperationResult::Head(head) => head.value_bytes as usize,
             _ => 0,
         };
         let bytes: usize = results.iter().map(length).sum();
-        if bytes > CROWDED_REPLY_BYTES_MAX { Err(too_many_unread()) } else { Ok(()) }
+        if bytes > CROWDED_REPLY_BYTES_MAX { Err(Failure::too_many_unread()) } else { Ok(()) }
     }
 
     pub(super) async fn transact(

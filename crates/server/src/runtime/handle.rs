@@ -2,15 +2,14 @@
 //! no lock and no allocation.
 
 use super::Shared;
-use super::admission::{Admission, Permit};
 use super::mailbox::Inbox;
 use super::metrics::write_node_metrics;
 use super::shared_node::NodeCopy;
 use super::tickets::{ThreadNumber, Tickets};
-use super::unread_replies::UnreadReplies;
 use crate::host::clock::Clock;
 use crate::metrics::Exposition;
-use flotilla_feed::{Gateway, Pending};
+use flotilla_gateway::{Admission, RequestPermit};
+use flotilla_gateway::{Gateway, Pending, PendingReply, ReplySlots, UnreadReplies};
 use flotilla_node::Node;
 use flotilla_node::control::ControlState;
 use flotilla_node::turn::event::{Event, Ticket};
@@ -20,12 +19,10 @@ use flotilla_protocol::request::{NodeProfile, Reply, Request};
 use flotilla_protocol::status::Figures;
 use flotilla_types::{ClusterId, GroupId, Instant, NodeId, ShardId, Timestamp};
 use std::cell::{RefCell, RefMut};
-use std::future::Future;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::task::{Context, Poll};
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 /// Clones share the node.
@@ -48,18 +45,16 @@ impl NodeHandle {
         NodeHandle(Rc::new(Local { shared, inbox, tickets, copy }))
     }
 
-    /// Executes a request. A reply always arrives within `timeout`. Dropping the future does not
-    /// cancel the request, which keeps its permit. The node's own requests need none.
-    pub fn request(
+    fn request(
         &self,
         request: Request,
-        permit: Option<Permit>,
+        permit: Option<RequestPermit>,
         timeout: Duration,
-    ) -> impl Future<Output = Reply> + use<> {
+    ) -> PendingReply {
         let expires = self.clock().instant() + timeout;
         let ticket = self.tickets().open(permit, expires, request.may_change_something());
         self.0.inbox.push(Event::Request { ticket, request, expires });
-        PendingReply { handle: self.clone(), ticket, is_taken: false }
+        PendingReply::in_slot(self.0.clone(), ticket.0)
     }
 
     /// Passes a control state to the node as if the member `from` had sent it.
@@ -140,10 +135,18 @@ impl NodeHandle {
     }
 }
 
-/// Its requests need no permit: they may wait for long, and a connection has few of them.
 impl Gateway for NodeHandle {
     fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
         Box::pin(self.request(request, None, timeout))
+    }
+
+    fn send_admitted(
+        &self,
+        request: Request,
+        permit: RequestPermit,
+        timeout: Duration,
+    ) -> PendingReply {
+        self.request(request, Some(permit), timeout)
     }
 
     fn sleep_until(&self, instant: Instant) -> Pending<()> {
@@ -183,26 +186,12 @@ impl Gateway for NodeHandle {
     }
 }
 
-struct PendingReply {
-    handle: NodeHandle,
-    ticket: Ticket,
-    is_taken: bool,
-}
-
-impl Future for PendingReply {
-    type Output = Reply;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Reply> {
-        let polled = self.handle.tickets().poll(self.ticket, context.waker());
-        self.is_taken = polled.is_ready();
-        polled
+impl ReplySlots for Local {
+    fn poll(&self, ticket: u64, waker: &Waker) -> Poll<Reply> {
+        self.tickets.borrow_mut().poll(Ticket(ticket), waker)
     }
-}
 
-impl Drop for PendingReply {
-    fn drop(&mut self) {
-        if !self.is_taken {
-            self.handle.tickets().abandon(self.ticket);
-        }
+    fn abandon(&self, ticket: u64) {
+        self.tickets.borrow_mut().abandon(Ticket(ticket));
     }
 }

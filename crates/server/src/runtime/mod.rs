@@ -12,7 +12,6 @@
 //! | `admission`, `unread_replies` | limits for requests and replies |
 //! | `metrics` | the metrics of the node |
 
-pub mod admission;
 pub(crate) mod driver;
 pub(crate) mod executor;
 pub mod handle;
@@ -25,7 +24,6 @@ pub(crate) mod relay;
 mod shared_node;
 pub(crate) mod threads;
 mod tickets;
-pub mod unread_replies;
 
 use crate::host::async_thread::Spawner;
 use crate::host::clock::Clock;
@@ -33,10 +31,11 @@ use crate::host::data_dir::DataDir;
 use crate::host::disk_space::{DiskSpace, Space};
 use crate::peer::{LinkOptions, Links};
 use crate::tls::{Certificate, TlsError};
-use admission::Admission;
 use driver::{Driver, DriverStats};
 use executor::SubscriberCounter;
 use flotilla_executor::Stats;
+use flotilla_gateway::Admission;
+use flotilla_gateway::UnreadReplies;
 use flotilla_node::{CachedRows, Event, MemoryBudget, Node, RowSource, StoreWorker};
 use flotilla_storage::disk::FileDisk;
 use flotilla_storage::log::RaftLog;
@@ -54,7 +53,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 use threads::{LogNumbers, LogThread, ReadPools, Readers, StoreContext, StoreNumbers, StoreThread};
 use tickets::ThreadNumber;
-use unread_replies::UnreadReplies;
 
 /// A running node, as the loop's thread sees it. Other threads have only a [`NodeHandle`].
 pub(crate) struct Runtime {

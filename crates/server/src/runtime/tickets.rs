@@ -4,7 +4,7 @@
 //! requests of a slot. A slot stays in use until the node replies, even if no task waits any more,
 //! because the request still uses memory.
 
-use crate::runtime::admission::Permit;
+use flotilla_gateway::RequestPermit;
 use flotilla_node::turn::event::Ticket;
 use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_types::{Instant, Outcome};
@@ -29,7 +29,7 @@ pub(super) struct Tickets {
 struct Slot {
     generation: u32,
     state: State,
-    permit: Option<Permit>,
+    permit: Option<RequestPermit>,
     expires: Instant,
     is_write: bool,
 }
@@ -76,7 +76,7 @@ impl Tickets {
     /// Adds a request, which keeps its permit until the reply.
     pub(super) fn open(
         &mut self,
-        permit: Option<Permit>,
+        permit: Option<RequestPermit>,
         expires: Instant,
         is_write: bool,
     ) -> Ticket {
@@ -187,7 +187,7 @@ impl Tickets {
 mod tests {
     use super::*;
 
-    use crate::runtime::admission::{Admission, AdmissionLimits};
+    use flotilla_gateway::{Admission, AdmissionLimits};
 
     #[test]
     fn ticket_names_its_thread_also_after_the_last_generation() {

@@ -3,7 +3,6 @@
 use crate::host::process::resident_bytes;
 use crate::http::{join_tokens_json, users_json};
 use crate::listener::{Backend, Users};
-use crate::runtime::admission::Permit;
 use crate::runtime::handle::NodeHandle;
 use crate::startup::first_access::new_join_token;
 use crate::startup::loopback::LoopbackConflict;
@@ -11,23 +10,23 @@ use crate::startup::progress::StartProgress;
 use crate::tls;
 use bytes::Bytes;
 use flotilla_api::{ErrorCode, Problem, Token};
-use flotilla_feed::Gateway;
+use flotilla_gateway::Gateway;
 use flotilla_node::Location;
 use flotilla_node::control::NodeRecord;
 use flotilla_protocol::access::{Authority, Rights, TokenHash};
-use flotilla_protocol::request::{Failure, JoinRequest, Reply, Request};
+use flotilla_protocol::request::{Failure, JoinRequest};
 use flotilla_protocol::status::Figures;
-use flotilla_types::{GroupId, Key, NodeId, Timestamp};
+use flotilla_types::{Key, NodeId, Timestamp};
+use futures_util::future::LocalBoxFuture;
 use std::cell::OnceCell;
 use std::io;
 use std::rc::Rc;
-use std::time::Duration;
 
 const STARTING: &str = "the node is starting";
 
 /// Answers only probes until the node has started.
 pub(crate) struct NodeBackend {
-    node: OnceCell<NodeHandle>,
+    node: OnceCell<Rc<NodeHandle>>,
     progress: StartProgress,
 }
 
@@ -38,10 +37,10 @@ impl NodeBackend {
 
     /// Serves requests from now on.
     pub(crate) fn set_started(&self, node: NodeHandle) {
-        assert!(self.node.set(node).is_ok(), "a node starts once");
+        assert!(self.node.set(Rc::new(node)).is_ok(), "a node starts once");
     }
 
-    fn node(&self) -> &NodeHandle {
+    fn node(&self) -> &Rc<NodeHandle> {
         self.node.get().expect("the HTTP server calls `starting` first")
     }
 }
@@ -53,7 +52,7 @@ impl Users for NodeBackend {
     }
 
     fn may_lack_users(&self) -> bool {
-        self.node.get().is_none_or(NodeHandle::may_lack_users)
+        self.node.get().is_none_or(|node| node.may_lack_users())
     }
 }
 
@@ -70,25 +69,12 @@ impl Backend for NodeBackend {
         Some(format!("{STARTING}: {step}"))
     }
 
-    fn request(
-        &self,
-        request: Request,
-        permit: Permit,
-        timeout: Duration,
-    ) -> impl Future<Output = Reply> {
-        self.node().request(request, Some(permit), timeout)
-    }
-
-    fn group_of(&self, key: &Key) -> GroupId {
-        self.node().slots().shard_of(key).group()
-    }
-
-    fn gateway(&self) -> Option<Rc<dyn Gateway>> {
-        Some(Rc::new(self.node.get()?.clone()))
+    fn gateway(&self) -> Rc<dyn Gateway> {
+        self.node().clone()
     }
 
     fn epoch(&self) -> u64 {
-        self.node.get().map_or(0, NodeHandle::epoch)
+        self.node.get().map_or(0, |node| node.epoch())
     }
 
     fn member_of(&self, key: TokenHash) -> Option<NodeId> {
@@ -117,8 +103,8 @@ impl Backend for NodeBackend {
         }
     }
 
-    async fn new_join_token(&self) -> io::Result<Token> {
-        new_join_token(self.node()).await
+    fn new_join_token(&self) -> LocalBoxFuture<'_, io::Result<Token>> {
+        Box::pin(async move { new_join_token(self.node()).await })
     }
 
     fn join_tokens(&self) -> Bytes {
@@ -143,30 +129,33 @@ impl Backend for NodeBackend {
         self.node().refusal_of_put(key)
     }
 
-    async fn reach(&self, join: &JoinRequest) -> Result<(), String> {
-        let is_member = self.node().read_control(|control| control.nodes.contains_key(&join.id));
-        // All nodes may have new addresses at once. Without TLS, there is nothing to verify.
-        if is_member && join.profile.security.accepts_plain {
-            return Ok(());
-        }
-        let joiner = &join.profile;
-        let conflict = self.node().read_control(|control| {
-            let others = control
-                .members()
-                .map(|(_, record)| &record.profile)
-                .filter(|other| other.name != joiner.name);
-            LoopbackConflict::find(joiner, others).map(|conflict| conflict.to_string())
-        });
-        if let Some(conflict) = conflict {
-            return Err(conflict);
-        }
-        let found = self.node().reach(join.id, joiner.clone()).await;
-        found.map_err(|found| {
-            format!(
-                "{} cannot reach {} at {found}; use an address that all other nodes can reach",
-                Backend::name(self),
-                joiner.name
-            )
+    fn reach(&self, join: JoinRequest) -> LocalBoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let is_member =
+                self.node().read_control(|control| control.nodes.contains_key(&join.id));
+            // All nodes may have new addresses at once. Without TLS, there is nothing to verify.
+            if is_member && join.profile.security.accepts_plain {
+                return Ok(());
+            }
+            let joiner = &join.profile;
+            let conflict = self.node().read_control(|control| {
+                let others = control
+                    .members()
+                    .map(|(_, record)| &record.profile)
+                    .filter(|other| other.name != joiner.name);
+                LoopbackConflict::find(joiner, others).map(|conflict| conflict.to_string())
+            });
+            if let Some(conflict) = conflict {
+                return Err(conflict);
+            }
+            let found = self.node().reach(join.id, joiner.clone()).await;
+            found.map_err(|found| {
+                format!(
+                    "{} cannot reach {} at {found}; use an address that all other nodes can reach",
+                    Backend::name(self),
+                    joiner.name
+                )
+            })
         })
     }
 
@@ -199,10 +188,12 @@ impl Backend for NodeBackend {
         node.set_figures(figures);
     }
 
-    async fn metrics(&self) -> String {
-        match self.node.get() {
-            Some(node) => node.metrics().await,
-            None => String::new(),
-        }
+    fn metrics(&self) -> LocalBoxFuture<'_, String> {
+        Box::pin(async move {
+            match self.node.get() {
+                Some(node) => node.metrics().await,
+                None => String::new(),
+            }
+        })
     }
 }

@@ -4,9 +4,9 @@ use super::local_access::LocalAccess;
 use crate::config::CertificateFiles;
 use crate::runtime::handle::NodeHandle;
 use crate::tls::{Certificate, TlsError, new_authority, to_pem};
+use flotilla_gateway::requests;
 use flotilla_protocol::access::Authority;
 use flotilla_protocol::admin::{AdminAction, AdminRequest};
-use flotilla_protocol::request::Request;
 use flotilla_types::{ClusterId, Timestamp};
 use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -111,5 +111,5 @@ async fn propose_authority(handle: &NodeHandle, cluster: ClusterId) {
     let Ok(authority) = new_authority(cluster) else { return };
     let action = AdminAction::AddAuthority { authority, is_successor: false };
     let request = AdminRequest { action, dry_run: false, token: None };
-    handle.request(Request::Admin(request), None, AUTHORITY_TIME_MAX).await;
+    let _ = requests::admin(request).send(handle, AUTHORITY_TIME_MAX).await;
 }

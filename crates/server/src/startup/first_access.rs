@@ -4,9 +4,9 @@ use crate::host::random::random_bytes;
 use crate::listener::access::JOIN_TOKEN_LIFETIME;
 use crate::runtime::handle::NodeHandle;
 use flotilla_api::Token;
+use flotilla_gateway::requests;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus, Credentials};
-use flotilla_protocol::request::{Reply, Request};
 use std::io;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -60,9 +60,9 @@ pub(crate) async fn new_join_token(handle: &NodeHandle) -> io::Result<Token> {
 async fn repeat(handle: &NodeHandle, deadline: Instant, action: AdminAction) -> Option<()> {
     while Instant::now() < deadline {
         let request =
-            Request::Admin(AdminRequest { action: action.clone(), dry_run: false, token: None });
-        if let Reply::Admin(AdminReply { status: AdminStatus::Done, .. }) =
-            handle.request(request, None, TIME_MAX).await
+            requests::admin(AdminRequest { action: action.clone(), dry_run: false, token: None });
+        if let Ok(AdminReply { status: AdminStatus::Done, .. }) =
+            request.send(handle, TIME_MAX).await
         {
             return Some(());
         }

@@ -14,10 +14,10 @@ use crate::listener::accept::AcceptLoop;
 use crate::listener::bind::Listener;
 use crate::listener::serve::ConnectionQueue;
 use crate::redis::RedisShared;
-use crate::runtime::admission::Admission;
 use crate::runtime::driver::Driver;
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::relay::Relay;
+use flotilla_gateway::Admission;
 use flotilla_storage::store::StateStore;
 use flotilla_types::Rng;
 use std::io;
@@ -174,7 +174,7 @@ impl Servers {
     fn start(http: Arc<HttpShared>, queue: ConnectionQueue, progress: StartProgress) -> Servers {
         let backend = Rc::new(NodeBackend::new(progress));
         let mut tasks = JoinSet::new();
-        tasks.spawn_local(http.serve(queue, Rc::clone(&backend)));
+        tasks.spawn_local(http.serve(queue, backend.clone()));
         Servers { backend, tasks }
     }
 

@@ -7,8 +7,10 @@ use crate::runtime::handle::NodeHandle;
 use crate::startup::join::Seeds;
 use crate::tls::NodeKey;
 use flotilla_api::Token;
+use flotilla_gateway::requests;
+use flotilla_gateway::requests::JoinResult;
 use flotilla_node::control::ControlState;
-use flotilla_protocol::request::{JoinRequest, NodeProfile, Reply, Request};
+use flotilla_protocol::request::{JoinRequest, NodeProfile};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -128,11 +130,11 @@ impl Reporter {
 
     /// Breaks if no later attempt can succeed.
     async fn send_profile(&self) -> ControlFlow<()> {
-        match self.handle.request(Request::Join(self.request()), None, REPORT_TIME_MAX).await {
-            Reply::Joined { .. } => {
+        match requests::join(self.request()).send(&self.handle, REPORT_TIME_MAX).await {
+            Ok(JoinResult::Joined(_)) => {
                 tracing::info!("the cluster has this node's new addresses and formats");
             }
-            Reply::NameTaken { holder, .. } => {
+            Ok(JoinResult::NameTaken { holder, .. }) => {
                 tracing::error!(
                     "node {holder} now has the name {}: this node cannot report its new addresses",
                     self.profile.name

@@ -1,9 +1,9 @@
 //! A server on a free port, and a client that sends arbitrary bytes.
 
 use super::fake_node::FakeNode;
+use flotilla_gateway::{Admission, AdmissionLimits};
 use flotilla_server::http::serve;
 use flotilla_server::listener::ListenerOptions;
-use flotilla_server::runtime::admission::{Admission, AdmissionLimits};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -78,7 +78,7 @@ impl Server {
     async fn start(admission: Arc<Admission>, options: ListenerOptions) -> Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (node, shutdown) = (Rc::new(FakeNode::default()), Rc::new(Notify::new()));
+        let (node, shutdown) = (FakeNode::new(), Rc::new(Notify::new()));
         let signal = shutdown.clone();
         let task = tokio::task::spawn_local(serve(
             listener,

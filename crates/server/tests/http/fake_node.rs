@@ -2,22 +2,25 @@
 
 use bytes::Bytes;
 use flotilla_api::Token;
-use flotilla_feed::Gateway;
+use flotilla_gateway::{Gateway, Pending};
 use flotilla_node::Location;
 use flotilla_protocol::access::{Authority, Rights, TokenHash};
+use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request};
 use flotilla_protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
 use flotilla_protocol::status::Figures;
 use flotilla_protocol::transaction::{Part, ShardRead, ShardReply, Vote};
+use flotilla_server::host::clock::Clock;
 use flotilla_server::listener::{Backend, Users};
-use flotilla_server::runtime::admission::Permit;
 use flotilla_types::{
-    Change, GroupId, Key, Mutation, MutationResult, NodeId, OperationResult, RequestId, ShardId,
-    Tag, Version, WriteRefusal,
+    Change, ClusterId, GroupId, Instant, Key, Mutation, MutationResult, NodeId, OperationResult,
+    RequestId, ShardId, Tag, Timestamp, TransactionResult, Version, WriteRefusal,
 };
+use futures_util::future::LocalBoxFuture;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -40,8 +43,11 @@ pub(crate) struct FakeNode {
     pub(crate) in_flight_max: Cell<usize>,
     /// Limit for pages of streams and of deletes.
     pub(crate) page_items_max: Cell<Option<u32>>,
+    pub(crate) shards: Cell<u32>,
     in_flight: Cell<usize>,
     writes: Cell<u64>,
+    me: Weak<FakeNode>,
+    clock: Clock,
 }
 
 impl Users for FakeNode {
@@ -65,31 +71,16 @@ impl Backend for FakeNode {
         self.is_starting.get().then(|| "the node is starting".to_owned())
     }
 
-    async fn request(&self, request: Request, _permit: Permit, _timeout: Duration) -> Reply {
-        self.seen.borrow_mut().push(request.clone());
-        self.in_flight.set(self.in_flight.get() + 1);
-        self.in_flight_max.set(self.in_flight_max.get().max(self.in_flight.get()));
-        while self.paused.get() {
-            self.resumed.notified().await;
-        }
-        tokio::task::yield_now().await;
-        while self.seen.borrow().len() < self.awaited.get() {
-            tokio::task::yield_now().await;
-        }
-        self.in_flight.set(self.in_flight.get() - 1);
-        self.reply(request)
-    }
-
-    fn gateway(&self) -> Option<Rc<dyn Gateway>> {
-        None
+    fn gateway(&self) -> Rc<dyn Gateway> {
+        self.me.upgrade().unwrap()
     }
 
     fn member_of(&self, _key: TokenHash) -> Option<NodeId> {
         None
     }
 
-    async fn new_join_token(&self) -> std::io::Result<Token> {
-        std::future::pending().await
+    fn new_join_token(&self) -> LocalBoxFuture<'_, std::io::Result<Token>> {
+        Box::pin(async move { std::future::pending().await })
     }
 
     fn join_tokens(&self) -> Bytes {
@@ -123,12 +114,10 @@ impl Backend for FakeNode {
         is_full.then(|| Failure::not_applied(FailureReason::DiskFull, "full"))
     }
 
-    async fn reach(&self, join: &JoinRequest) -> Result<(), String> {
-        if join.profile.name == "silent" { std::future::pending().await } else { Ok(()) }
-    }
-
-    fn group_of(&self, key: &Key) -> GroupId {
-        self.locate(key).shard.group()
+    fn reach(&self, join: JoinRequest) -> LocalBoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            if join.profile.name == "silent" { std::future::pending().await } else { Ok(()) }
+        })
     }
 
     fn name(&self) -> String {
@@ -152,12 +141,71 @@ impl Backend for FakeNode {
         if self.paused.get() { Err("no leader of s3 is known".into()) } else { Ok(()) }
     }
 
-    async fn metrics(&self) -> String {
-        String::new()
+    fn metrics(&self) -> LocalBoxFuture<'_, String> {
+        Box::pin(async move { String::new() })
+    }
+}
+
+impl Gateway for FakeNode {
+    fn send(&self, request: Request, _: Duration) -> Pending<Reply> {
+        let node = self.me.upgrade().unwrap();
+        let task = tokio::task::spawn_local(async move { node.serve(request).await });
+        Box::pin(async { task.await.unwrap() })
+    }
+
+    fn sleep_until(&self, instant: Instant) -> Pending<()> {
+        Box::pin(tokio::time::sleep(instant.saturating_since(self.now())))
+    }
+
+    fn now(&self) -> Instant {
+        self.clock.instant()
+    }
+
+    fn time(&self) -> Timestamp {
+        self.clock.now().wall
+    }
+
+    fn route_of(&self, _: GroupId) -> Option<NodeId> {
+        None
+    }
+
+    fn cluster(&self) -> ClusterId {
+        ClusterId(1)
+    }
+
+    fn slots(&self) -> Arc<SlotMap> {
+        SlotMap::even(self.shards.get()).into()
+    }
+
+    fn is_dropped(&self, _: ShardId) -> bool {
+        false
     }
 }
 
 impl FakeNode {
+    pub(crate) fn new() -> Rc<FakeNode> {
+        Rc::new_cyclic(|me| FakeNode {
+            me: me.clone(),
+            shards: Cell::new(1),
+            ..FakeNode::default()
+        })
+    }
+
+    async fn serve(&self, request: Request) -> Reply {
+        self.seen.borrow_mut().push(request.clone());
+        self.in_flight.set(self.in_flight.get() + 1);
+        self.in_flight_max.set(self.in_flight_max.get().max(self.in_flight.get()));
+        while self.paused.get() {
+            self.resumed.notified().await;
+        }
+        tokio::task::yield_now().await;
+        while self.seen.borrow().len() < self.awaited.get() {
+            tokio::task::yield_now().await;
+        }
+        self.in_flight.set(self.in_flight.get() - 1);
+        self.reply(request)
+    }
+
     /// Waits until this number of requests has arrived.
     pub(crate) async fn has_seen(&self, count: usize) {
         while self.seen.borrow().len() < count {
@@ -194,6 +242,11 @@ impl FakeNode {
             }
             Request::GetStale { .. } => Reply::Stale { lag_ms: 17, reply: Box::new(Reply::Absent) },
             Request::Write(mutation) => Reply::Written(self.write(mutation)),
+            Request::Transaction(transaction) => {
+                let write = |mutation| OperationResult::Written(self.write(mutation));
+                let results = transaction.mutations().cloned().map(write).collect();
+                Reply::Transaction(TransactionResult { succeeded: true, results })
+            }
             Request::Scan(scan) => self.page(&scan),
             Request::Join(join) if join.profile.name == "taken" => {
                 Reply::NameTaken { holder: NodeId(7), alive: false }

@@ -1,9 +1,9 @@
 //! Tests limits on bodies, connections and times.
 
 use super::client::{with_limits, with_server};
+use flotilla_gateway::AdmissionLimits;
+use flotilla_gateway::UnreadReplies;
 use flotilla_server::listener::ListenerOptions;
-use flotilla_server::runtime::admission::AdmissionLimits;
-use flotilla_server::runtime::unread_replies::UnreadReplies;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

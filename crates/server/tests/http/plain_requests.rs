@@ -1,9 +1,9 @@
 //! Tests that plain requests get the same responses as with hyper.
 
 use super::client::with_limits;
+use flotilla_gateway::AdmissionLimits;
 use flotilla_protocol::request::Request;
 use flotilla_server::listener::ListenerOptions;
-use flotilla_server::runtime::admission::AdmissionLimits;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The effects of some connections.

@@ -143,9 +143,10 @@ fn range_is_deleted_in_parallel() {
         .collect();
     with_keys(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>(), |server| async move {
         server.node.page_items_max.set(Some(200));
+        server.node.shards.set(6);
         let response = server.request("DELETE", "/v1/kv?prefix=x", &[], "").await;
         assert_eq!((response.status, response.text()), (200, "{\"deleted\":300}\n"));
-        assert_eq!(server.node.in_flight_max.get(), 64);
+        assert_eq!(server.node.in_flight_max.get(), 6, "one request for each shard");
         for empty in ["prefix=x", "start=z&end=a"] {
             assert_eq!(
                 server.request("DELETE", &format!("/v1/kv?{empty}"), &[], "").await.text(),
@@ -160,6 +161,7 @@ fn range_is_deleted_in_parallel() {
 #[test]
 fn failed_delete_of_range_has_count() {
     with_keys(&[b"a", b"b", b"fail-no-quorum"], |server| async move {
+        server.node.shards.set(64);
         let response = server.request("DELETE", "/v1/kv?end=z", &[], "").await;
         assert_eq!(
             (response.problem(), &response.json()["deleted"]),

@@ -7,7 +7,7 @@ use super::Calls;
 use bytes::Bytes;
 use flotilla_commands::{LocalRow, LocalStore, Scripts};
 use flotilla_executor::{Host, Options, SlowResult, SlowRun};
-use flotilla_feed::{Gateway, Pending};
+use flotilla_gateway::{Gateway, Pending};
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::{Failure, FailureReason, LocalRows, Node, Reply, Request, RowSource};
 use flotilla_types::{
@@ -127,7 +127,7 @@ impl Port {
         self.rng.borrow_mut().below(end)
     }
 
-    pub(super) fn sleep(&self, ms_max: u64) -> Pending<()> {
+    pub(super) fn sleep_up_to(&self, ms_max: u64) -> Pending<()> {
         self.sleep_until(self.now() + Duration::from_micros(1 + self.below(1_000 * ms_max)))
     }
 
@@ -196,7 +196,7 @@ impl Gateway for Port {
         if !loses_reply {
             return reply;
         }
-        let noticed = self.sleep(1 << self.below(6));
+        let noticed = self.sleep_up_to(1 << self.below(6));
         Box::pin(async {
             noticed.await;
             Reply::Failed(Failure::unknown(FailureReason::Timeout, "injected"))
@@ -253,7 +253,7 @@ impl Host for Port {
 
     fn run_slowly(&self, run: SlowRun) -> Pending<SlowResult> {
         let result = run.run(&SimulatedLocalStore(self), &self.slow_scripts);
-        let finished = self.sleep(50);
+        let finished = self.sleep_up_to(50);
         Box::pin(async {
             finished.await;
             result

@@ -8,7 +8,7 @@ use crate::machine::network::HostNumber;
 use crate::world::{SimEvent, Waiter, World};
 use flotilla_commands::CallLimits;
 use flotilla_executor::{Executor, Options};
-use flotilla_feed::Pending;
+use flotilla_gateway::Pending;
 use flotilla_node::{CallJob, Event, RowSource, Ticket};
 use flotilla_types::{Rng, ShardId};
 use futures_util::StreamExt;
@@ -63,7 +63,7 @@ impl Services {
         let executor = self.executor.clone();
         let port = Rc::clone(&self.port);
         self.background.push(Box::pin(async move {
-            port.sleep(200).await;
+            port.sleep_up_to(200).await;
             executor.submit(job);
         }));
     }

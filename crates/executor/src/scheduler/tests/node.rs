@@ -6,7 +6,7 @@ use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{
     CallLimits, CallReply, CallRequest, Caller, LocalRow, LocalStore, MemoryStore, Scripts,
 };
-use flotilla_feed::{Gateway, Pending};
+use flotilla_gateway::{Gateway, Pending};
 use flotilla_protocol::call::CallJob;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};

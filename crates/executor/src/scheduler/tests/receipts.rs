@@ -4,7 +4,7 @@ use super::node::{Rig, last_value, request};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallReply, CallRequest, Receipt, ReceiptId};
-use flotilla_feed::Gateway;
+use flotilla_gateway::Gateway;
 use flotilla_types::{Mutation, Slot, Stored, Timestamp};
 
 fn id(random: u128) -> ReceiptId {

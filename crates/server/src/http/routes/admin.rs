@@ -1,22 +1,20 @@
 //! The routes of operators: drain and remove nodes, move leaders, split and merge shards,
 //! rebalance, record a backup, recover, rotate the certificate authority, finish an upgrade.
 
-use super::unexpected;
 use crate::http::request::HttpRequest;
 use crate::http::response::Response;
-use crate::listener::node::Backend;
 use flotilla_api::http::{MOVE_RATE_MIN, decode_segment, parse_move_rate};
 use flotilla_api::{ErrorCode, Problem};
+use flotilla_gateway::requests;
 use flotilla_protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus, RemovalMode};
-use flotilla_protocol::request::{Reply, Request};
-use flotilla_types::{ByteSize, Outcome, Timestamp};
+use flotilla_types::{ByteSize, Timestamp};
 use hyper::StatusCode;
 use std::str::FromStr;
 use std::time::UNIX_EPOCH;
 
 /// `DELETE /v1/cluster/nodes/{name}`
-pub(super) async fn remove_node<B: Backend>(
-    request: &HttpRequest<'_, B>,
+pub(super) async fn remove_node(
+    request: &HttpRequest<'_>,
     name: &str,
 ) -> Result<Response, Problem> {
     let mode = match (is_set(request, "force")?, is_set(request, "allow_degraded")?) {
@@ -28,10 +26,7 @@ pub(super) async fn remove_node<B: Backend>(
 }
 
 /// `POST /v1/cluster/nodes/{name}/drain`
-pub(super) async fn drain_node<B: Backend>(
-    request: &HttpRequest<'_, B>,
-    name: &str,
-) -> Result<Response, Problem> {
+pub(super) async fn drain_node(request: &HttpRequest<'_>, name: &str) -> Result<Response, Problem> {
     let node = decode_segment(name)?;
     let action = if is_set(request, "undo")? {
         AdminAction::Undrain { node }
@@ -42,44 +37,31 @@ pub(super) async fn drain_node<B: Backend>(
 }
 
 /// `POST /v1/shards/{id}/leader`
-pub(super) async fn move_leader<B: Backend>(
-    request: &HttpRequest<'_, B>,
-    id: &str,
-) -> Result<Response, Problem> {
+pub(super) async fn move_leader(request: &HttpRequest<'_>, id: &str) -> Result<Response, Problem> {
     let to = request.query.text("to")?.map(str::to_owned);
     run(request, AdminAction::MoveLeader { shard: parse_shard(id)?, to }).await
 }
 
 /// `POST /v1/shards/{id}/split`
-pub(super) async fn split_shard<B: Backend>(
-    request: &HttpRequest<'_, B>,
-    id: &str,
-) -> Result<Response, Problem> {
+pub(super) async fn split_shard(request: &HttpRequest<'_>, id: &str) -> Result<Response, Problem> {
     let slot = request.query.text("slot")?.map(|slot| parse_number("slot", slot)).transpose()?;
     run(request, AdminAction::Split { shard: parse_shard(id)?, slot }).await
 }
 
 /// `POST /v1/shards/{id}/merge`
-pub(super) async fn merge_shards<B: Backend>(
-    request: &HttpRequest<'_, B>,
-    id: &str,
-) -> Result<Response, Problem> {
+pub(super) async fn merge_shards(request: &HttpRequest<'_>, id: &str) -> Result<Response, Problem> {
     let shards = [parse_shard(id)?, parse_shard(required(request, "with")?)?];
     run(request, AdminAction::Merge { shards }).await
 }
 
 /// `POST /v1/cluster/split`
-pub(super) async fn request_shards<B: Backend>(
-    request: &HttpRequest<'_, B>,
-) -> Result<Response, Problem> {
+pub(super) async fn request_shards(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     let total = parse_number("total", required(request, "total")?)?;
     run(request, AdminAction::RequestShards { total }).await
 }
 
 /// `POST /v1/cluster/rebalance`
-pub(super) async fn rebalance<B: Backend>(
-    request: &HttpRequest<'_, B>,
-) -> Result<Response, Problem> {
+pub(super) async fn rebalance(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     let rate = rate_of(request)?;
     let paused = request.query.switch("paused")?;
     run(request, AdminAction::SetRebalancing { paused, bytes_per_second: rate.map(|rate| rate.0) })
@@ -87,7 +69,7 @@ pub(super) async fn rebalance<B: Backend>(
 }
 
 /// `?bytes_per_second=`
-pub(super) fn rate_of<B>(request: &HttpRequest<'_, B>) -> Result<Option<ByteSize>, Problem> {
+pub(super) fn rate_of(request: &HttpRequest<'_>) -> Result<Option<ByteSize>, Problem> {
     let Some(text) = request.query.text("bytes_per_second")? else { return Ok(None) };
     let rate = parse_move_rate(text).map_err(|error| {
         Problem::new(ErrorCode::BadParameter, format!("invalid bytes_per_second: {error}"))
@@ -99,9 +81,7 @@ pub(super) fn rate_of<B>(request: &HttpRequest<'_, B>) -> Result<Option<ByteSize
 }
 
 /// `POST /v1/backup`
-pub(super) async fn record_backup<B: Backend>(
-    request: &HttpRequest<'_, B>,
-) -> Result<Response, Problem> {
+pub(super) async fn record_backup(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     let point: u64 = parse_number("restore_point_ms", required(request, "restore_point_ms")?)?;
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
     // Other clocks may be a little ahead.
@@ -112,15 +92,13 @@ pub(super) async fn record_backup<B: Backend>(
 }
 
 /// `POST /v1/cluster/recover`
-pub(super) async fn recover<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
+pub(super) async fn recover(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     run(request, AdminAction::Recover { plan: request.query.text("plan")?.map(str::to_owned) })
         .await
 }
 
 /// `POST /v1/cluster/authority`
-pub(super) async fn rotate_authority<B: Backend>(
-    request: &HttpRequest<'_, B>,
-) -> Result<Response, Problem> {
+pub(super) async fn rotate_authority(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     if is_set(request, "finish")? {
         return run(request, AdminAction::RetireAuthority).await;
     }
@@ -133,9 +111,7 @@ pub(super) async fn rotate_authority<B: Backend>(
 }
 
 /// `POST /v1/cluster/upgrade`
-pub(super) async fn finish_upgrade<B: Backend>(
-    request: &HttpRequest<'_, B>,
-) -> Result<Response, Problem> {
+pub(super) async fn finish_upgrade(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     run(request, AdminAction::FinishUpgrade { is_held: is_set(request, "hold")? }).await
 }
 
@@ -159,29 +135,23 @@ fn parse_number<T: FromStr>(parameter: &str, text: &str) -> Result<T, Problem> {
     })
 }
 
-fn required<'a, B: Backend>(
-    request: &'a HttpRequest<'_, B>,
-    parameter: &str,
-) -> Result<&'a str, Problem> {
+fn required<'a>(request: &'a HttpRequest<'_>, parameter: &str) -> Result<&'a str, Problem> {
     request.query.text(parameter)?.ok_or_else(|| {
         Problem::new(ErrorCode::BadParameter, format!("the parameter {parameter} is missing"))
     })
 }
 
-fn is_set<B: Backend>(request: &HttpRequest<'_, B>, parameter: &str) -> Result<bool, Problem> {
+fn is_set(request: &HttpRequest<'_>, parameter: &str) -> Result<bool, Problem> {
     Ok(request.query.switch(parameter)?.unwrap_or(false))
 }
 
-pub(super) async fn run<B: Backend>(
-    request: &HttpRequest<'_, B>,
+pub(super) async fn run(
+    request: &HttpRequest<'_>,
     action: AdminAction,
 ) -> Result<Response, Problem> {
     let dry_run = is_set(request, "dry_run")?;
     let admin = AdminRequest { action, dry_run, token: request.token() };
-    Ok(match request.submit(Request::Admin(admin))?.await {
-        Reply::Admin(reply) => response(reply),
-        other => unexpected(other, Outcome::Unknown),
-    })
+    Ok(request.submit(requests::admin(admin))?.await.map_or_else(Response::failure, response))
 }
 
 fn response(AdminReply { status, body }: AdminReply) -> Response {

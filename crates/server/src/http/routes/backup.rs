@@ -9,17 +9,15 @@ use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
 use crate::http::response_body::{Next, Step, StepFuture};
-use crate::listener::node::Backend;
-use crate::runtime::unread_replies::Reservation;
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::{
     Backup, BackupFormat, BlockError, BlockReader, End, Restore, Sequel, error_block,
 };
+use flotilla_gateway::requests;
 use flotilla_protocol::admin::{AdminAction, AdminRequest};
-use flotilla_protocol::request::{Reply, Request};
-use flotilla_types::{ByteSize, Outcome, Timestamp};
+use flotilla_types::{ByteSize, Outcome, Permit, Timestamp};
 use hyper::StatusCode;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -38,7 +36,7 @@ fn too_many_blocks() -> Problem {
     Problem::new(ErrorCode::Overloaded, detail)
 }
 
-pub(super) async fn backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
+pub(super) async fn backup(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     let ByteSize(rate) = rate_of(request)?.unwrap_or(RATE_DEFAULT);
     let records = request.query.switch("record")?.unwrap_or(true);
     let random = random_bytes().map_err(|error| {
@@ -46,7 +44,7 @@ pub(super) async fn backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<R
     })?;
     let block_bytes = BLOCK_START_BYTES + request.server.options.value_bytes_max;
     let space = request.server.unread.blocks.reserve(block_bytes).ok_or_else(too_many_blocks)?;
-    let node = request.gateway()?;
+    let node = request.gateway();
     // `flotilla backup` of 0.2.0 begins with this header, and reads only its own format.
     let is_earlier_client = request.has_empty_resume_header();
     let format = if is_earlier_client { BackupFormat::Strings } else { BackupFormat::of(&*node) };
@@ -72,8 +70,8 @@ pub(super) async fn backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<R
     Ok(Response::stream("application/octet-stream", Box::new(blocks).step()))
 }
 
-struct Blocks<B> {
-    server: Rc<HttpServer<B>>,
+struct Blocks {
+    server: Rc<HttpServer>,
     caller: Rc<Caller>,
     deadline: Option<Instant>,
     backup: Backup,
@@ -84,12 +82,12 @@ struct Blocks<B> {
     due: Instant,
     unsent: Bytes,
     /// For the largest block, so that a backup that has begun never lacks memory.
-    _space: Reservation,
+    _space: Permit,
     /// Set with the last block.
     point: Option<Timestamp>,
 }
 
-impl<B: Backend> Blocks<B> {
+impl Blocks {
     fn step(mut self: Box<Self>) -> StepFuture {
         Box::pin(async move {
             let server = Rc::clone(&self.server);
@@ -140,20 +138,20 @@ impl<B: Backend> Blocks<B> {
     }
 }
 
-async fn note_backup<B: Backend>(server: Rc<HttpServer<B>>, point: Timestamp) -> Step {
-    let request = Request::Admin(AdminRequest {
+async fn note_backup(server: Rc<HttpServer>, point: Timestamp) -> Step {
+    let request = requests::admin(AdminRequest {
         action: AdminAction::NoteBackup { point },
         dry_run: false,
         token: None,
     });
-    if let Reply::Failed(failure) = server.request(request, TIMEOUT_DEFAULT).await {
+    if let Err(failure) = server.request(request, TIMEOUT_DEFAULT).await {
         tracing::warn!("a backup is complete, but its time was not recorded: {}", failure.detail);
     }
     Step { bytes: Bytes::new(), next: Next::End }
 }
 
-pub(super) async fn restore<B: Backend>(
-    request: &HttpRequest<'_, B>,
+pub(super) async fn restore(
+    request: &HttpRequest<'_>,
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
     let mut outcome = Outcome::NotApplied;
@@ -169,8 +167,8 @@ pub(super) async fn restore<B: Backend>(
     })
 }
 
-async fn load<B: Backend>(
-    request: &HttpRequest<'_, B>,
+async fn load(
+    request: &HttpRequest<'_>,
     body: &mut RequestBody,
     outcome: &mut Outcome,
 ) -> Result<End, Problem> {
@@ -200,7 +198,7 @@ async fn load<B: Backend>(
             let restore = match &mut restore {
                 Some(restore) => restore,
                 None => restore.insert(
-                    Restore::begin(request.gateway()?, block.backup, block.format)
+                    Restore::begin(request.gateway(), block.backup, block.format)
                         .await
                         .map_err(feed_problem)?,
                 ),

@@ -6,8 +6,6 @@
 use super::{read, rows};
 use crate::http::request::HttpRequest;
 use crate::http::response::{Response, problem_of};
-use crate::listener::node::Backend;
-use crate::runtime::unread_replies::{Reservation, too_many_unread};
 use bytes::Bytes;
 use flotilla_api::http::{ItemCursor, ItemParameters, write_json_string};
 use flotilla_api::redis::Value;
@@ -16,8 +14,10 @@ use flotilla_commands::collections::summarize;
 use flotilla_commands::transfer::{Cursor, Item, write_items};
 use flotilla_commands::{CallLimits, Context, NoReplicas};
 use flotilla_executor::read_with;
-use flotilla_protocol::request::{FailureReason, Reply, Request};
-use flotilla_types::{Condition, Key, KeyHead, Stored, Tag};
+use flotilla_gateway::requests;
+use flotilla_gateway::requests::{Found, Row};
+use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_types::{Condition, Key, KeyHead, Permit, Stored, Tag};
 use hyper::StatusCode;
 use tokio::time::{Instant, timeout_at};
 
@@ -46,22 +46,15 @@ pub(super) fn write_summary(out: &mut Vec<u8>, tag: Tag, head: Option<&Bytes>) {
 }
 
 /// The head in the reply to a get, if the key is a collection.
-pub(super) fn head_of(reply: &Reply) -> Option<Stored> {
-    match reply {
-        Reply::Stale { reply, .. } => head_of(reply),
-        Reply::Value { version, value, expires_at, tag } if !tag.is_string() => {
-            let head = KeyHead::of_value(*version, *tag, value, *expires_at);
-            Some(Stored { head, value: value.clone() })
-        }
-        _ => None,
-    }
+pub(super) fn head_of(found: &Found) -> Option<Stored> {
+    found.row.as_ref().filter(|row| !row.tag.is_string()).cloned().map(Row::into_stored)
 }
 
 /// The response to a get of a key of any type.
-pub(super) async fn response<B: Backend>(
-    request: &HttpRequest<'_, B>,
+pub(super) async fn response(
+    request: &HttpRequest<'_>,
     key: Key,
-    mut reply: Reply,
+    mut found: Found,
     condition: &Condition,
 ) -> Result<Response, Problem> {
     let parameters = ItemParameters::parse(&request.query, &key)?;
@@ -73,8 +66,8 @@ pub(super) async fn response<B: Backend>(
     };
     let deadline = Instant::now() + time;
     for _ in 0..ATTEMPTS_MAX {
-        let head = head_of(&reply);
-        let response = read::response(reply, condition);
+        let head = head_of(&found);
+        let response = read::response(found, condition);
         if let Some(cursor) = &parameters.cursor
             && matches!(response.status, StatusCode::OK | StatusCode::NOT_FOUND)
             && response.etag != Some(cursor.version)
@@ -101,14 +94,15 @@ pub(super) async fn response<B: Backend>(
             });
         }
         let time_left = deadline.saturating_duration_since(Instant::now());
-        reply = request.server.request(Request::Get { key: key.clone() }, time_left).await;
+        let get = request.server.request(requests::get(key.clone()), time_left);
+        found = get.await.map_err(problem_of)?;
     }
     let detail = "the key changes faster than it can be read: ask for fewer items with ?limit=";
     Err(Problem::new(ErrorCode::ConditionFailed, detail))
 }
 
-struct Reader<'a, B> {
-    request: &'a HttpRequest<'a, B>,
+struct Reader<'a> {
+    request: &'a HttpRequest<'a>,
     key: &'a Key,
     head: &'a Stored,
     deadline: Instant,
@@ -120,7 +114,7 @@ enum Step {
     Changed,
 }
 
-impl<B: Backend> Reader<'_, B> {
+impl Reader<'_> {
     /// `None` if the key has changed meanwhile.
     async fn read_page(&self, parameters: &ItemParameters) -> Result<Option<Bytes>, Problem> {
         let Stored { head: KeyHead { tag, version, .. }, value } = self.head;
@@ -173,13 +167,14 @@ impl<B: Backend> Reader<'_, B> {
         Ok(Some(space.attach(json.into())))
     }
 
-    async fn reserve(&self, bytes: usize) -> Result<Reservation, Problem> {
+    async fn reserve(&self, bytes: usize) -> Result<Permit, Problem> {
         let unread = &self.request.server.unread;
         if let Some(space) = unread.responses.reserve(bytes) {
             return Ok(space);
         }
-        let attempt = async || unread.responses.reserve(bytes).ok_or_else(too_many_unread);
-        unread.retry(self.request.memory_deadline(), attempt).await.map_err(problem_of)
+        let attempt = async || unread.responses.reserve(bytes).ok_or_else(Failure::too_many_unread);
+        let deadline = self.request.memory_deadline();
+        self.request.server.retry_for_space(deadline, attempt).await.map_err(problem_of)
     }
 
     async fn read_step(&self, cursor: &Cursor, count: usize) -> Result<Step, Problem> {
@@ -190,7 +185,7 @@ impl<B: Backend> Reader<'_, B> {
         }
         let command = cursor.command(&self.key.to_bytes(), count);
         let run = |cx: &mut Context<'_>| Ok((cx.run(&command)?, cx.now()));
-        let gateway = self.request.gateway()?;
+        let gateway = self.request.gateway();
         match read_with(&*gateway, &NoReplicas, &limits, self.key, self.head, run).await {
             Ok(Some((Value::Error(error), _))) => Err(self.damaged(error)),
             Ok(Some((reply, now))) => {

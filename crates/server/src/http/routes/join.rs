@@ -2,19 +2,19 @@
 //!
 //! Both sides use this file. The bodies are JSON, with the control group's state in base64.
 
-use super::unexpected;
 use crate::http::access::{CallerKind, forbidden};
 use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
-use crate::listener::node::Backend;
 use crate::tls::hash_of_node_key;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_api::http::JsonBody;
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_protocol::request::{JoinRequest, NodeProfile, Reply, Request};
-use flotilla_types::{NodeId, Outcome};
+use flotilla_gateway::requests;
+use flotilla_gateway::requests::JoinResult;
+use flotilla_protocol::request::{JoinRequest, NodeProfile};
+use flotilla_types::NodeId;
 use hyper::StatusCode;
 
 /// Enough for names and addresses.
@@ -25,8 +25,8 @@ struct JoinAnswer {
     state_b64: String,
 }
 
-pub(super) async fn join<B: Backend>(
-    request: &HttpRequest<'_, B>,
+pub(super) async fn join(
+    request: &HttpRequest<'_>,
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
     let json = request.read_body(body, JOIN_BYTES_MAX).await?;
@@ -40,20 +40,20 @@ pub(super) async fn join<B: Backend>(
     }
     request.audit(format!("node {} at {}", join.profile.name, join.profile.peer));
     check_address(request, &join).await?;
-    Ok(match request.submit(Request::Join(join))?.await {
-        Reply::Joined { state } => Response::json(StatusCode::OK, encode_answer(&state)),
-        Reply::NameTaken { holder, alive } => Response::problem(&name_taken(holder, alive)),
-        other => unexpected(other, Outcome::Unknown),
+    Ok(match request.submit(requests::join(join))?.await {
+        Ok(JoinResult::Joined(state)) => Response::json(StatusCode::OK, encode_answer(&state)),
+        Ok(JoinResult::NameTaken { holder, alive }) => {
+            Response::problem(&name_taken(holder, alive))
+        }
+        Err(failure) => Response::failure(failure),
     })
 }
 
-async fn check_address<B: Backend>(
-    request: &HttpRequest<'_, B>,
-    join: &JoinRequest,
-) -> Result<(), Problem> {
+async fn check_address(request: &HttpRequest<'_>, join: &JoinRequest) -> Result<(), Problem> {
     let JoinRequest { profile, .. } = join;
     let reached =
-        tokio::time::timeout(request.time_left()?, request.server.backend.reach(join)).await;
+        tokio::time::timeout(request.time_left()?, request.server.backend.reach(join.clone()))
+            .await;
     let reached = reached.map_err(|_| {
         let detail = format!(
             "{} did not answer in time at {} or {}",

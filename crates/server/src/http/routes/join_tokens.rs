@@ -4,7 +4,6 @@ use super::admin;
 use crate::http::request::HttpRequest;
 use crate::http::response::Response;
 use crate::listener::access::JOIN_TOKEN_LIFETIME;
-use crate::listener::node::Backend;
 use bytes::Bytes;
 use flotilla_api::http::parse_duration;
 use flotilla_api::{ErrorCode, Problem};
@@ -15,12 +14,12 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 
 /// `GET /v1/cluster/join-tokens`
-pub(super) fn list<B: Backend>(request: &HttpRequest<'_, B>) -> Response {
+pub(super) fn list(request: &HttpRequest<'_>) -> Response {
     Response::json(StatusCode::OK, request.server.backend.join_tokens())
 }
 
 /// `POST /v1/cluster/join-tokens`. Only this response has the token. The cluster stores its hash.
-pub(super) async fn create<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
+pub(super) async fn create(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     let lifetime = match request.query.text("expires")? {
         Some("never") => None,
         Some(text) => Some(parse_duration(text).map_err(|wrong| {

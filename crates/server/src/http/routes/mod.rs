@@ -28,17 +28,15 @@ use super::request::HttpRequest;
 use super::request_body::RequestBody;
 use super::response::{Response, problem_of};
 use super::route::Route;
-use crate::listener::node::Backend;
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::FeedError;
-use flotilla_protocol::request::Reply;
-use flotilla_types::{Outcome, WriteRefusal};
+use flotilla_types::WriteRefusal;
 
 /// Calls the function of `route`. Rare routes are boxed, which keeps the future of requests for one
 /// key small.
-pub(super) async fn respond<B: Backend>(
+pub(super) async fn respond(
     route: Route<'_>,
-    request: &HttpRequest<'_, B>,
+    request: &HttpRequest<'_>,
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
     match route {
@@ -140,20 +138,5 @@ fn refusal_problem(refusal: WriteRefusal) -> Problem {
             let detail = "the key's shard cannot remember more requests with an Idempotency-Key";
             Problem::new(ErrorCode::IdempotencyTableFull, detail)
         }
-    }
-}
-
-/// The response to a failure, or to a reply of the wrong kind, which is a bug. `outcome` belongs to
-/// the latter.
-fn unexpected(reply: Reply, outcome: Outcome) -> Response {
-    match reply {
-        Reply::Failed(failure) => Response::failure(failure),
-        _ => Response {
-            outcome: Some(outcome),
-            ..Response::problem(&Problem::new(
-                ErrorCode::Internal,
-                "the node answered a different request: this is a bug",
-            ))
-        },
     }
 }

@@ -3,7 +3,6 @@
 use crate::http::HttpServer;
 use crate::http::response::Response;
 use crate::listener::audit::AuditLog;
-use crate::listener::node::Backend;
 use crate::metrics::{CONTENT_TYPE, Exposition, Sample};
 use flotilla_api::{ErrorCode, Problem};
 use hyper::StatusCode;
@@ -12,13 +11,13 @@ pub(super) fn livez() -> Response {
     Response::new(StatusCode::OK, "text/plain; charset=utf-8", "ok\n")
 }
 
-pub(super) fn readyz<B: Backend>(server: &HttpServer<B>) -> Result<Response, Problem> {
+pub(super) fn readyz(server: &HttpServer) -> Result<Response, Problem> {
     server.backend.ready().map_err(|missing| Problem::new(ErrorCode::NotReady, missing))?;
     Ok(livez())
 }
 
 /// `GET /ca.pem`
-pub(super) fn authorities<B: Backend>(server: &HttpServer<B>) -> Result<Response, Problem> {
+pub(super) fn authorities(server: &HttpServer) -> Result<Response, Problem> {
     let missing = || {
         Problem::new(
             ErrorCode::NotReady,
@@ -32,7 +31,7 @@ pub(super) fn authorities<B: Backend>(server: &HttpServer<B>) -> Result<Response
     ))
 }
 
-pub(super) async fn metrics<B: Backend>(server: &HttpServer<B>) -> Response {
+pub(super) async fn metrics(server: &HttpServer) -> Response {
     let mut exposition = Exposition::default();
     server.shared.metrics.sum().write(&mut exposition, &server.options.redis_metrics.sum());
     let dropped = server.options.audit.as_ref().map_or(0, AuditLog::dropped);
@@ -50,7 +49,7 @@ pub(super) async fn metrics<B: Backend>(server: &HttpServer<B>) -> Response {
     Response::new(StatusCode::OK, CONTENT_TYPE, text)
 }
 
-pub(super) fn stats<B: Backend>(server: &HttpServer<B>) -> Response {
+pub(super) fn stats(server: &HttpServer) -> Response {
     let name = server.backend.name();
     let mut response = Response::json(StatusCode::OK, server.shared.recent().to_json(&name));
     if server.shared.open_to_any_site().is_some() {

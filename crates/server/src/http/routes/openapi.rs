@@ -3,22 +3,22 @@
 use super::read;
 use crate::http::request::HttpRequest;
 use crate::http::response::Response;
-use crate::listener::node::Backend;
 use bytes::Bytes;
 use flotilla_api::{OPENAPI, Problem};
-use flotilla_protocol::request::Reply;
+use flotilla_gateway::requests::{Found, Row};
 use flotilla_types::{Tag, Version};
 use hyper::StatusCode;
 
-pub(super) fn document<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
+pub(super) fn document(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     let version = Version(u64::from(crc32c::crc32c(OPENAPI.as_bytes())));
-    let document = Reply::Value {
+    let document = Row {
         version,
         tag: Tag::STRING,
         value: Bytes::from_static(OPENAPI.as_bytes()),
         expires_at: None,
     };
-    let response = read::response(document, &request.condition()?);
+    let response =
+        read::response(Found { row: Some(document), lag_ms: None }, &request.condition()?);
     Ok(match response.status {
         StatusCode::OK => Response { content_type: Some("application/json"), ..response },
         _ => response,

@@ -6,19 +6,18 @@ use crate::http::access::{Caller, forbidden};
 use crate::http::request::HttpRequest;
 use crate::http::response::{Response, problem_of};
 use crate::http::response_body::{Next, Step, StepFuture};
-use crate::listener::node::Backend;
-use crate::runtime::unread_replies::{Reservation, too_many_unread};
 use bytes::Bytes;
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::{CollectionCopy, error_block};
+use flotilla_protocol::request::Failure;
 use flotilla_protocol::watch::Filter;
-use flotilla_types::{Key, KeyRange, Pages, Stored};
+use flotilla_types::{Key, KeyRange, Pages, Permit, Stored};
 use std::rc::Rc;
 use std::time::Instant;
 
 /// `head` is `None` for a string.
-pub(super) fn response<B: Backend>(
-    request: &HttpRequest<'_, B>,
+pub(super) fn response(
+    request: &HttpRequest<'_>,
     key: Key,
     head: Option<Stored>,
 ) -> Result<Response, Problem> {
@@ -32,23 +31,23 @@ pub(super) fn response<B: Backend>(
         caller: request.caller.clone().ok_or_else(forbidden)?,
         range: Filter::of_key(&key).range(),
         deadline: request.deadline(),
-        copy: CollectionCopy::new(request.gateway()?, key, pages),
-        _space: space.ok_or_else(|| problem_of(too_many_unread()))?,
+        copy: CollectionCopy::new(request.gateway(), key, pages),
+        _space: space.ok_or_else(|| problem_of(Failure::too_many_unread()))?,
     };
     Ok(Response::stream("application/octet-stream", Box::new(rows).step()))
 }
 
-struct Rows<B> {
-    server: Rc<HttpServer<B>>,
+struct Rows {
+    server: Rc<HttpServer>,
     caller: Rc<Caller>,
     range: KeyRange,
     deadline: Option<Instant>,
     copy: CollectionCopy,
     /// For the next block, and the replies that it is made of.
-    _space: Reservation,
+    _space: Permit,
 }
 
-impl<B: Backend> Rows<B> {
+impl Rows {
     fn step(mut self: Box<Self>) -> StepFuture {
         Box::pin(async move {
             let server = Rc::clone(&self.server);

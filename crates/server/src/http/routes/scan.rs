@@ -10,26 +10,25 @@ use crate::http::access::{Caller, forbidden};
 use crate::http::request::HttpRequest;
 use crate::http::response::{Response, problem_of};
 use crate::http::response_body::{Next, Step, StepFuture};
-use crate::listener::node::Backend;
-use crate::runtime::unread_replies::{Reservation, lacks_space, too_many_unread};
 use flotilla_api::Problem;
 use flotilla_api::http::{
     LIMIT_DEFAULT, LIMIT_MAX, NDJSON_CONTENT_TYPE, Pieces, ScanParameters, SharedItem,
     accepts_ndjson, error_line, scan_response,
 };
-use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_gateway::requests;
+use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
-use flotilla_types::KeyRange;
+use flotilla_types::{KeyRange, Permit};
 use hyper::StatusCode;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 /// Approximate size of a page. A larger item gets its own page.
-pub(super) const PAGE_BYTES_MAX: u32 = 1 << 20;
+const PAGE_BYTES_MAX: u32 = 1 << 20;
 /// Items in one page of a stream.
-pub(super) const STREAM_ITEMS_MAX: u32 = 10_000;
+const STREAM_ITEMS_MAX: u32 = 10_000;
 
-pub(super) async fn scan<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
+pub(super) async fn scan(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     let is_stream = accepts_ndjson(request.accept());
     let parameters =
         ScanParameters::parse(&request.query, if is_stream { u32::MAX } else { LIMIT_MAX })?;
@@ -41,8 +40,8 @@ pub(super) async fn scan<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Res
     Ok(response.unwrap_or_else(Response::failure))
 }
 
-async fn page<B: Backend>(
-    server: &HttpServer<B>,
+async fn page(
+    server: &HttpServer,
     parameters: ScanParameters,
     timeout: Duration,
 ) -> Result<Response, Failure> {
@@ -65,38 +64,38 @@ async fn page<B: Backend>(
 /// A page whose memory is reserved.
 struct EncodedPage {
     pieces: Pieces,
-    space: Reservation,
+    space: Permit,
     items: usize,
     rest: Option<KeyRange>,
 }
 
 /// A page that does not fit is dropped and read again, so a scan that waits needs no memory.
-async fn fetch_encoded<B: Backend>(
-    server: &HttpServer<B>,
+async fn fetch_encoded(
+    server: &HttpServer,
     request: ScanRequest,
     timeout: Duration,
     encode: impl Fn(&ScanPage) -> Pieces,
 ) -> Result<EncodedPage, Failure> {
     let began = Instant::now();
-    let fetch = async || {
+    let fetch = async || -> Result<EncodedPage, Failure> {
         let time_left = timeout.saturating_sub(began.elapsed());
         let page = fetch_page(server, request.clone(), time_left).await?;
         let pieces = encode(&page);
         let space = server.unread.responses.reserve(pieces.memory_bytes());
-        let space = space.ok_or_else(too_many_unread)?;
+        let space = space.ok_or_else(Failure::too_many_unread)?;
         Ok(EncodedPage { pieces, space, items: page.items.len(), rest: page.rest })
     };
     match fetch().await {
-        Err(failure) if lacks_space(&failure) => {
-            Box::pin(server.unread.retry(began + timeout / 2, fetch)).await
+        Err(failure) if failure.lacks_space() => {
+            Box::pin(server.retry_for_space(began + timeout / 2, fetch)).await
         }
         result => result,
     }
 }
 
 /// Waits for the first page, so that an error before it has its own status.
-async fn stream<B: Backend>(
-    request: &HttpRequest<'_, B>,
+async fn stream(
+    request: &HttpRequest<'_>,
     parameters: ScanParameters,
 ) -> Result<Response, Failure> {
     let server = request.server.clone();
@@ -143,8 +142,8 @@ fn encode_lines(page: &ScanPage) -> Pieces {
 }
 
 /// The rest of a stream.
-struct Lines<B> {
-    server: Rc<HttpServer<B>>,
+struct Lines {
+    server: Rc<HttpServer>,
     caller: Option<Rc<Caller>>,
     /// The request for the next page.
     request: ScanRequest,
@@ -153,7 +152,7 @@ struct Lines<B> {
     left: u64,
 }
 
-impl<B: Backend> Lines<B> {
+impl Lines {
     async fn fetch(&self) -> Result<EncodedPage, Failure> {
         let items_max = self.left.min(u64::from(self.request.items_max)) as u32;
         let request = ScanRequest { items_max, ..self.request.clone() };
@@ -191,20 +190,13 @@ impl<B: Backend> Lines<B> {
     }
 }
 
-pub(super) async fn fetch_page<B: Backend>(
-    server: &HttpServer<B>,
+async fn fetch_page(
+    server: &HttpServer,
     request: ScanRequest,
     timeout: Duration,
 ) -> Result<ScanPage, Failure> {
     if timeout.is_zero() {
         return Err(Failure::not_applied(FailureReason::Timeout, "the request ran out of time"));
     }
-    match server.request(Request::Scan(request), timeout).await {
-        Reply::Page(page) => Ok(page),
-        Reply::Failed(failure) => Err(failure),
-        _ => Err(Failure::not_applied(
-            FailureReason::Damaged,
-            "the node answered a different request: this is a bug",
-        )),
-    }
+    server.request(requests::scan(request), timeout).await
 }

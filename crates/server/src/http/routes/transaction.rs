@@ -2,25 +2,24 @@
 
 use super::batch::{absent, lost};
 use super::collection::write_summary;
-use super::{refusal_problem, unexpected};
+use super::refusal_problem;
 use crate::http::access::forbidden;
 use crate::http::request::HttpRequest;
 use crate::http::request_body::{RequestBody, parse_operations};
 use crate::http::response::Response;
-use crate::listener::node::Backend;
-use crate::runtime::unread_replies::too_many_unread;
 use flotilla_api::http::{BatchResult, parse_transaction, transaction_response};
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_protocol::request::{Reply, Request};
+use flotilla_gateway::requests;
+use flotilla_protocol::request::Failure;
 use flotilla_types::{
-    Change, MutationResult, Operation, OperationResult, Outcome, Transaction, TransactionResult,
+    Change, MutationResult, Operation, OperationResult, Transaction, TransactionResult,
 };
 
 /// The node returns about this much for each get without reserving memory until it is sent.
 const GET_BYTES: usize = 1 << 10;
 
-pub(super) async fn transaction<B: Backend>(
-    request: &HttpRequest<'_, B>,
+pub(super) async fn transaction(
+    request: &HttpRequest<'_>,
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
     let request_id = request.request_id()?;
@@ -50,7 +49,7 @@ pub(super) async fn transaction<B: Backend>(
     let budget = &request.server.unread.responses;
     let gets = transaction.operations().filter(|operation| operation.is_get()).count();
     if !budget.has_space(gets * GET_BYTES) {
-        return Err(Problem::new(ErrorCode::Overloaded, too_many_unread().detail));
+        return Err(Problem::new(ErrorCode::Overloaded, Failure::too_many_unread().detail));
     }
     let is_delete = |operation: &Operation| {
         operation.mutation().is_some_and(|mutation| mutation.change == Change::Delete)
@@ -58,12 +57,11 @@ pub(super) async fn transaction<B: Backend>(
     let deletes = [false, true]
         .map(|succeeded| transaction.branch(succeeded).iter().map(is_delete).collect::<Vec<_>>());
 
-    let transaction = Request::Transaction(Box::new(transaction));
-    let reply = request.server.backend.request(transaction, permit, request.time_left()?).await;
+    let transaction = requests::transact_once(transaction);
+    let reply = transaction.send_admitted(&*request.gateway(), permit, request.time_left()?).await;
     let TransactionResult { succeeded, results } = match reply {
-        Reply::Transaction(result) => result,
-        Reply::Written(MutationResult::Refused(refusal)) => return Err(refusal_problem(refusal)),
-        other => return Ok(unexpected(other, Outcome::Unknown)),
+        Ok(result) => result.map_err(refusal_problem)?,
+        Err(failure) => return Ok(Response::failure(failure)),
     };
     let results = results
         .into_iter()

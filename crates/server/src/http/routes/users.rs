@@ -5,7 +5,6 @@ use crate::host::random::random_bytes;
 use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
-use crate::listener::node::Backend;
 use crate::tls::client_key;
 use bytes::Bytes;
 use flotilla_api::http::{JsonBody, decode_segment};
@@ -50,13 +49,13 @@ struct RotationDocument {
 }
 
 /// `GET /v1/users`
-pub(super) fn list<B: Backend>(request: &HttpRequest<'_, B>) -> Response {
+pub(super) fn list(request: &HttpRequest<'_>) -> Response {
     Response::json(StatusCode::OK, request.server.backend.users())
 }
 
 /// `POST /v1/users`
-pub(super) async fn create<B: Backend>(
-    request: &HttpRequest<'_, B>,
+pub(super) async fn create(
+    request: &HttpRequest<'_>,
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
     let invalid = |detail: String| Problem::new(ErrorCode::BadBody, detail);
@@ -88,8 +87,8 @@ pub(super) async fn create<B: Backend>(
 }
 
 /// `POST /v1/users/{name}/rotate`
-pub(super) async fn rotate<B: Backend>(
-    request: &HttpRequest<'_, B>,
+pub(super) async fn rotate(
+    request: &HttpRequest<'_>,
     name: &str,
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
@@ -107,10 +106,7 @@ pub(super) async fn rotate<B: Backend>(
 }
 
 /// `DELETE /v1/users/{name}`
-pub(super) async fn delete<B: Backend>(
-    request: &HttpRequest<'_, B>,
-    name: &str,
-) -> Result<Response, Problem> {
+pub(super) async fn delete(request: &HttpRequest<'_>, name: &str) -> Result<Response, Problem> {
     admin::run(request, AdminAction::DeleteUser { name: decode_segment(name)? }).await
 }
 

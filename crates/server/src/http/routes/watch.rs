@@ -5,19 +5,17 @@ use super::feed_problem;
 use crate::http::HttpServer;
 use crate::http::access::{Caller, forbidden};
 use crate::http::request::HttpRequest;
-use crate::http::response::{EVENT_STREAM, Response};
+use crate::http::response::{EVENT_STREAM, Response, problem_of};
 use crate::http::response_body::{Next, Step, StepFuture};
-use crate::listener::node::Backend;
-use crate::runtime::unread_replies::Reservation;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use flotilla_api::http::{Consistency, Pieces, Query, SharedItem};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::{Watch, WatchEvent};
-use flotilla_protocol::request::Request;
+use flotilla_gateway::requests;
 use flotilla_protocol::watch::{ChangeKind, Filter, KeyChange};
-use flotilla_types::{KEY_BYTES_MAX, KeyRange, Tag};
+use flotilla_types::{KEY_BYTES_MAX, KeyRange, Permit, Tag};
 use hyper::StatusCode;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -55,15 +53,15 @@ pub(in crate::http) fn parse_filter(query: &Query) -> Result<Filter, Problem> {
     })
 }
 
-pub(super) async fn watch<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
+pub(super) async fn watch(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     let filter = parse_filter(&request.query)?;
     let id = request.resume_id();
     let caller = request.caller.clone().ok_or_else(forbidden)?;
     let range = filter.range();
     let keys_only = filter.keys_only;
     let watch = match request.query.switch("initial")? {
-        Some(true) => Watch::with_list(request.gateway()?, filter, id.as_deref()),
-        _ => Watch::of_changes(request.gateway()?, filter, id.as_deref(), request.time_left()?)
+        Some(true) => Watch::with_list(request.gateway(), filter, id.as_deref()),
+        _ => Watch::of_changes(request.gateway(), filter, id.as_deref(), request.time_left()?)
             .await
             .map_err(feed_problem)?,
     };
@@ -82,8 +80,8 @@ pub(super) async fn watch<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Re
 
 /// The rest of a stream. After any failure it simply ends: the client resumes, and gets the error
 /// as a status.
-struct Events<B> {
-    server: Rc<HttpServer<B>>,
+struct Events {
+    server: Rc<HttpServer>,
     caller: Rc<Caller>,
     range: KeyRange,
     keys_only: bool,
@@ -92,7 +90,7 @@ struct Events<B> {
     has_ended: bool,
 }
 
-impl<B: Backend> Events<B> {
+impl Events {
     fn step(mut self: Box<Self>) -> StepFuture {
         Box::pin(async move {
             let server = Rc::clone(&self.server);
@@ -106,7 +104,7 @@ impl<B: Backend> Events<B> {
         })
     }
 
-    async fn next_part(&mut self) -> Option<(Pieces, Reservation)> {
+    async fn next_part(&mut self) -> Option<(Pieces, Permit)> {
         let budget = &self.server.unread.events;
         let mut next = Some(self.watch.next().await.ok()?);
         let mut pieces = Pieces::default();
@@ -169,8 +167,8 @@ impl<B: Backend> Events<B> {
     }
 }
 
-pub(super) async fn get_after_change<B: Backend>(
-    request: &HttpRequest<'_, B>,
+pub(super) async fn get_after_change(
+    request: &HttpRequest<'_>,
     key: &str,
     time: Duration,
 ) -> Result<Response, Problem> {
@@ -192,12 +190,12 @@ pub(super) async fn get_after_change<B: Backend>(
     let filter = Filter::of_key(&key);
     loop {
         // The watch begins before the get, so no change falls between them.
-        let mut watch =
-            Watch::of_changes(request.gateway()?, filter.clone(), None, request.timeout)
-                .await
-                .map_err(feed_problem)?;
-        let reply = server.request(Request::Get { key: key.clone() }, request.timeout).await;
-        let response = collection::response(request, key.clone(), reply, &condition).await?;
+        let mut watch = Watch::of_changes(request.gateway(), filter.clone(), None, request.timeout)
+            .await
+            .map_err(feed_problem)?;
+        let get = server.request(requests::get(key.clone()), request.timeout);
+        let found = get.await.map_err(problem_of)?;
+        let response = collection::response(request, key.clone(), found, &condition).await?;
         let caller = request.caller.as_ref().ok_or_else(forbidden)?;
         if !caller.may_still_read(&*server.backend, &filter.range()) {
             return Err(forbidden());
@@ -212,8 +210,8 @@ pub(super) async fn get_after_change<B: Backend>(
 }
 
 /// Waits for a change or the deadline. Returns false if the client has closed its side meanwhile.
-async fn wait_for_change<B: Backend>(
-    request: &HttpRequest<'_, B>,
+async fn wait_for_change(
+    request: &HttpRequest<'_>,
     watch: &mut Watch,
     deadline: Instant,
 ) -> Result<bool, Problem> {

@@ -1,18 +1,17 @@
 //! `PUT` and `DELETE /v1/kv/{key}`, and `POST /v1/kv/{key}/incr`.
 
-use super::{condition_problem, refusal_problem, unexpected};
+use super::{condition_problem, refusal_problem};
 use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
-use crate::listener::node::Backend;
 use flotilla_api::http::{increment_response, put_response};
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_protocol::request::{Reply, Request};
-use flotilla_types::{Change, Key, Mutation, MutationResult, Outcome, Ttl};
+use flotilla_gateway::requests;
+use flotilla_types::{Change, Key, Mutation, MutationResult, Ttl};
 use hyper::StatusCode;
 
-pub(super) async fn put<B: Backend>(
-    request: &HttpRequest<'_, B>,
+pub(super) async fn put(
+    request: &HttpRequest<'_>,
     key: &str,
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
@@ -36,10 +35,7 @@ pub(super) async fn put<B: Backend>(
     Ok(write(request, mutation)?.await)
 }
 
-pub(super) async fn delete<B: Backend>(
-    request: &HttpRequest<'_, B>,
-    key: &str,
-) -> Result<Response, Problem> {
+pub(super) async fn delete(request: &HttpRequest<'_>, key: &str) -> Result<Response, Problem> {
     let key = request.key(key)?;
     let condition = request.condition()?;
     let request_id = request.request_id()?;
@@ -47,8 +43,8 @@ pub(super) async fn delete<B: Backend>(
     Ok(write(request, mutation)?.await)
 }
 
-pub(super) async fn increment<B: Backend>(
-    request: &HttpRequest<'_, B>,
+pub(super) async fn increment(
+    request: &HttpRequest<'_>,
     key: &str,
     body: &RequestBody,
 ) -> Result<Response, Problem> {
@@ -63,17 +59,16 @@ pub(super) async fn increment<B: Backend>(
     Ok(write(request, mutation)?.await)
 }
 
-fn write<B: Backend>(
-    request: &HttpRequest<'_, B>,
+fn write(
+    request: &HttpRequest<'_>,
     mutation: Mutation,
 ) -> Result<impl Future<Output = Response>, Problem> {
     let key = mutation.key.clone();
-    let reply = request.submit(Request::Write(mutation))?;
-    Ok(async move { response(reply.await, &key) })
+    let reply = request.submit(requests::write(mutation))?;
+    Ok(async move { reply.await.map_or_else(Response::failure, |result| response(result, &key)) })
 }
 
-fn response(reply: Reply, key: &Key) -> Response {
-    let Reply::Written(result) = reply else { return unexpected(reply, Outcome::Unknown) };
+fn response(result: MutationResult, key: &Key) -> Response {
     match result {
         MutationResult::Put { version, created } => {
             let status = if created { StatusCode::CREATED } else { StatusCode::OK };

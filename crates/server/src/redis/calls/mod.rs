@@ -9,14 +9,13 @@ use super::requests::{CROWDED_REPLY_BYTES_MAX, may_succeed_alone, unexpected};
 use super::script_cache::CallScripts;
 use super::session::Session;
 use crate::runtime::executor::executor_options;
-use crate::runtime::unread_replies::{lacks_space, too_many_unread};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{
     CallReply, CallRequest, ConnectionCall, ErrorKind, Note, Parsed, reply_bytes,
 };
 use flotilla_executor::{call, call_with_receipt, read};
-use flotilla_feed::Gateway;
+use flotilla_gateway::Gateway;
 use flotilla_protocol::request::Failure;
 use flotilla_types::{Feature, Space};
 
@@ -52,13 +51,13 @@ impl CallError {
             CallError::WatchFailed => Value::NullArray,
             CallError::Refused(error) => error,
             CallError::Failed(failure) => server.failure_reply(failure),
-            CallError::Postponed => server.failure_reply(too_many_unread()),
+            CallError::Postponed => server.failure_reply(Failure::too_many_unread()),
             CallError::Unexpected => unexpected(),
         }
     }
 
     fn lacks_space(&self) -> bool {
-        matches!(self, CallError::Failed(failure) if lacks_space(failure))
+        matches!(self, CallError::Failed(failure) if failure.lacks_space())
     }
 
     /// Whether nothing was applied, and the commands may succeed one by one.
@@ -163,7 +162,7 @@ async fn send(
         && let CallReply::Done(answer) = &reply
         && answer.values.iter().map(reply_bytes).sum::<usize>() > CROWDED_REPLY_BYTES_MAX
     {
-        return Err(too_many_unread());
+        return Err(Failure::too_many_unread());
     }
     Ok(reply)
 }

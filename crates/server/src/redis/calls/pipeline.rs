@@ -15,7 +15,6 @@ use flotilla_types::Slot;
 use futures_util::future::join_all;
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::time::Instant;
 use tokio::sync::Semaphore;
 
 /// Calls of one pipeline that may be producing large replies. Each has its own limit.
@@ -130,7 +129,7 @@ async fn run_alone(
         Err(CallError::Failed(failure)) => Err(failure),
         result => Ok(result),
     };
-    session.server.options.unread.retry(Instant::now() + MEMORY_WAIT_MAX, read).await?
+    session.server.options.unread.retry(&session.server.node, MEMORY_WAIT_MAX, read).await?
 }
 
 fn runs_again(error: &CallError, request: &CallRequest) -> bool {

@@ -5,7 +5,7 @@ use crate::runtime::handle::NodeHandle;
 use bytes::Bytes;
 use flotilla_commands::{LocalStore, Scripts};
 use flotilla_executor::{Host, SlowResult, SlowRun};
-use flotilla_feed::{Gateway, Pending};
+use flotilla_gateway::{Gateway, Pending};
 use flotilla_node::{Event, RowSource};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, Reply, Request};

@@ -1,12 +1,13 @@
 //! The checkpoint thread and the compaction thread. They write tables beside the apply thread.
 
+use super::read::count_reply;
 use super::{StoreNumbers, spawn};
 use crate::host::clock::Clock;
 use crate::host::data_dir::StoreFailure;
 use crate::host::priority::lower_priority;
 use crate::runtime::job_queue::{JobQueue, Waited};
 use crate::runtime::mailbox::{Mailbox, Report};
-use crate::runtime::unread_replies::UnreadReplies;
+use flotilla_gateway::UnreadReplies;
 use flotilla_node::store_worker::{Checkpoint, StoreWorker};
 use flotilla_node::turn::event::{Event, StoreEvent};
 use flotilla_storage::store::{StateStore, StoreError};
@@ -130,6 +131,6 @@ impl<S: StateStore> Background<S> {
         if let StoreEvent::Failed { disk_full: false, detail, .. } = &event {
             self.failure.note(detail);
         }
-        mailbox.post(Report::Event(self.unread.add_event(Event::Store(event))));
+        mailbox.post(Report::Event(count_reply(Event::Store(event), &self.unread)));
     }
 }

@@ -24,7 +24,7 @@ use crate::host::clock::Clock;
 use crate::host::data_dir::StoreFailure;
 use crate::runtime::job_queue::JobQueue;
 use crate::runtime::mailbox::{Mailbox, Report};
-use crate::runtime::unread_replies::UnreadReplies;
+use flotilla_gateway::UnreadReplies;
 use flotilla_node::MemoryBudget;
 use flotilla_types::Instant;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -14,13 +14,13 @@ use super::pool::{Lane, Pool};
 use crate::host::clock::Clock;
 use crate::host::data_dir::StoreFailure;
 use crate::runtime::mailbox::{Mailbox, Report};
-use crate::runtime::unread_replies::{Reservation, UnreadReplies, too_many_unread};
+use flotilla_gateway::UnreadReplies;
 use flotilla_node::store_worker::ReadAttempt;
 use flotilla_node::turn::effect::RangeJob;
 use flotilla_node::{Event, MemoryBudget, ReadJob, ReplyTo, StoreEvent, run_range};
-use flotilla_protocol::request::Reply;
+use flotilla_protocol::request::{Failure, Reply};
 use flotilla_storage::store::StateStore;
-use flotilla_types::Instant;
+use flotilla_types::{Instant, Permit};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -140,7 +140,7 @@ impl<S: StateStore> Readers<S> {
                     if let Event::Store(StoreEvent::Failed { disk_full: false, detail }) = &event {
                         failure.note(detail);
                     }
-                    mailbox.post(Report::Event(shared.unread.add_event(event)));
+                    mailbox.post(Report::Event(count_reply(event, &shared.unread)));
                 }
             });
         }
@@ -220,7 +220,7 @@ impl<S: StateStore> Shared<S> {
             let Some(space) = self.unread.reads.reserve(bytes) else {
                 let reserved_at = Instant::from_nanos(self.reserved_at.load(Relaxed));
                 if now.saturating_since(reserved_at) > SPACE_TIMEOUT {
-                    return (Reply::Failed(too_many_unread()), None);
+                    return (Reply::Failed(Failure::too_many_unread()), None);
                 }
                 std::thread::sleep(SPACE_PAUSE);
                 continue;
@@ -245,7 +245,7 @@ impl<S: StateStore> Shared<S> {
 }
 
 /// Keeps the reservation until the value in the reply is dropped.
-fn attach(space: Reservation, reply: &mut Reply) {
+fn attach(space: Permit, reply: &mut Reply) {
     match reply {
         Reply::Value { value, .. } => *value = space.attach(std::mem::take(value)),
         Reply::Stale { reply, .. } => attach(space, reply),
@@ -258,4 +258,14 @@ fn post(to: ReplyTo, (reply, damage): Answer, mailbox: &Mailbox) {
         mailbox.post(Report::Event(Event::Store(damage)));
     }
     mailbox.post(Report::Read { to, reply });
+}
+
+/// Counts a reply for another node. The loop counts those to local clients.
+pub(super) fn count_reply(event: Event, unread: &UnreadReplies) -> Event {
+    match event {
+        Event::Store(StoreEvent::PartRead { to, reply }) if !matches!(to, ReplyTo::Local(_)) => {
+            Event::Store(StoreEvent::PartRead { to, reply: unread.add_reply(reply) })
+        }
+        other => other,
+    }
 }

@@ -4,7 +4,7 @@
 use super::{Client, Words, eval, words};
 use flotilla_api::redis::Value;
 use flotilla_commands::ErrorKind;
-use flotilla_feed::Gateway;
+use flotilla_gateway::Gateway;
 use flotilla_node::Request;
 use flotilla_node::protocol::watch::KeyChange;
 use flotilla_types::{Change, Key, Mutation, Pages, Purpose};

@@ -9,7 +9,7 @@ use crate::calls::JOBS;
 use crate::checkers::Violation;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Awaited, Blocking};
-use flotilla_feed::Gateway;
+use flotilla_gateway::Gateway;
 use flotilla_types::Outcome;
 use std::sync::Arc;
 use std::time::Duration;
@@ -158,7 +158,7 @@ async fn fill_mailbox(client: &Client) {
     }
     let command = Blocking { keys: vec![key(&name)], awaited, timeout: None };
     port.spawn(await_mail(client.listener.connect(), command, take.replace('%', &name)));
-    port.sleep(1 << port.below(6)).await;
+    port.sleep_up_to(1 << port.below(6)).await;
     client.insist(vec![words(&fill.replace('%', &name))]).await;
 }
 

@@ -38,7 +38,7 @@ pub(super) fn start(client: &Client) {
 async fn listen(client: Client, all: Subscribers, kind: SubscriptionKind) {
     let Client { port, calls, .. } = client;
     while !calls.is_ending.get() {
-        port.sleep(3_000).await;
+        port.sleep_up_to(3_000).await;
         let subscriber = Rc::new(all.add());
         if subscriber.subscribe(port.clone(), kind, &[CHANNEL.into()]).await.is_err() {
             continue;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{CallReply, CallRequest, Caller, ErrorKind, NoReplicas};
 use flotilla_executor::{Blocked, Host, call, call_with_receipt, read};
-use flotilla_feed::Pending;
+use flotilla_gateway::Pending;
 use flotilla_node::Failure;
 use flotilla_types::{Key, Outcome, Rights, Space};
 use std::cell::RefCell;
@@ -102,10 +102,10 @@ impl Listener {
 
 impl Client {
     async fn repeat(self, step: impl AsyncFn(&Client)) {
-        self.port.sleep(1_000).await;
+        self.port.sleep_up_to(1_000).await;
         while !self.calls.is_ending.get() {
             step(&self).await;
-            self.port.sleep(THINK_MS_MAX).await;
+            self.port.sleep_up_to(THINK_MS_MAX).await;
         }
     }
 
@@ -144,7 +144,7 @@ impl Client {
             if let Ok(values) = self.run(commands.clone()).await {
                 return values;
             }
-            self.port.sleep(THINK_MS_MAX).await;
+            self.port.sleep_up_to(THINK_MS_MAX).await;
         }
     }
 

@@ -4,9 +4,9 @@ use super::{Client, words};
 use crate::calls::PROGRESS;
 use flotilla_api::redis::Value;
 use flotilla_executor::{reply_of, timeout_of};
-use flotilla_feed::Gateway;
+use flotilla_gateway::requests;
+use flotilla_node::FailureReason;
 use flotilla_node::protocol::call::RoutedCall;
-use flotilla_node::{FailureReason, Request};
 
 pub(in crate::calls) const CLIENTS: usize = 64;
 const CALLS_PER_CLIENT: usize = 3;
@@ -17,10 +17,11 @@ const COUNTERS: [&str; 3] = ["counter/{a}", "counter/{b}", "counter/{c}"];
 pub(in crate::calls) async fn run(client: Client) {
     let mut remaining = CALLS_PER_CLIENT;
     while remaining > 0 {
-        client.port.sleep(100).await;
+        client.port.sleep_up_to(100).await;
         let request = client.request(COUNTERS.map(|key| words(&format!("INCR {key}"))).into());
-        let call = Box::new(RoutedCall { key: None, may_write: true, body: request.encode() });
-        let reply = reply_of(client.port.send(Request::Call(call), timeout_of(&request)).await);
+        let call =
+            requests::call(RoutedCall { key: None, may_write: true, body: request.encode() });
+        let reply = call.send(&*client.port, timeout_of(&request)).await.and_then(reply_of);
         if let Err(failure) = &reply
             && failure.reason == FailureReason::Timeout
         {

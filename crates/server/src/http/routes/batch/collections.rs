@@ -1,10 +1,9 @@
 //! The puts of a batch that have `type` and `items`. Each is one call of the executor.
 
-use super::{Batch, failed, lost, result_of};
+use super::{Batch, failed, failed_write, lost};
 use crate::http::access::forbidden;
 use crate::http::request::HttpRequest;
 use crate::http::routes::{condition_problem, not_built};
-use crate::listener::node::Backend;
 use bytes::Bytes;
 use flotilla_api::http::{BatchOp, BatchResult, CollectionPut};
 use flotilla_api::redis::{Protocol, Value};
@@ -12,16 +11,11 @@ use flotilla_api::{ErrorCode, Problem};
 use flotilla_commands::transfer::{add_command, parse_items};
 use flotilla_commands::{Answer, CallReply, CallRequest, Caller, ErrorKind};
 use flotilla_executor::{reply_of, request_of};
-use flotilla_protocol::request::{Reply, Request};
-use flotilla_types::{
-    Key, KeyAccess, Operation, OperationResult, Outcome, Transaction, Ttl, Version,
-};
+use flotilla_gateway::requests;
+use flotilla_types::{Key, KeyAccess, Operation, OperationResult, Outcome, Ttl, Version};
 
 /// Refuses the whole batch, like any malformed operation.
-pub(super) fn check<B: Backend>(
-    request: &HttpRequest<'_, B>,
-    ops: &[BatchOp],
-) -> Result<(), Problem> {
+pub(super) fn check(request: &HttpRequest<'_>, ops: &[BatchOp]) -> Result<(), Problem> {
     for (place, op) in ops.iter().enumerate() {
         let BatchOp::PutCollection(put) = op else { continue };
         request.require_upgrade("a collection")?;
@@ -35,7 +29,7 @@ pub(super) fn check<B: Backend>(
     Ok(())
 }
 
-impl<B: Backend> Batch<B> {
+impl Batch {
     /// The caller may write the key.
     pub(super) async fn put_collection(&self, put: CollectionPut) -> BatchResult {
         let refused = |problem| failed(problem, Some(Outcome::NotApplied));
@@ -50,7 +44,7 @@ impl<B: Backend> Batch<B> {
             Ok(call) => request_of(&call),
             Err(error) => return refused(Problem::new(ErrorCode::BadBody, error)),
         };
-        match reply_of(self.send(request).await) {
+        match self.send(request).await.and_then(reply_of) {
             Ok(CallReply::Done(Answer { values, version, has_written, .. })) => {
                 let existed = values.first() == Some(&Value::Integer(1));
                 let exists = values.last() == Some(&Value::Integer(1));
@@ -71,13 +65,12 @@ impl<B: Backend> Batch<B> {
                 refused(problem_of_reply(ErrorKind::of(error), text))
             }
             Ok(_) => lost(true),
-            Err(failure) => result_of(Reply::Failed(failure), true),
+            Err(failure) => failed_write(failure),
         }
     }
 
     async fn version_of(&self, key: Key) -> Option<Version> {
-        let read = Request::Transaction(Box::new(Transaction::of(vec![Operation::Head(key)])));
-        let Reply::Transaction(result) = self.send(read).await else { return None };
+        let result = self.send(requests::run(vec![Operation::Head(key)])).await.ok()?;
         let OperationResult::Head(head) = result.results.first()? else { return None };
         Some(head.version)
     }

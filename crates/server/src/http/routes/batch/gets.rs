@@ -4,17 +4,16 @@
 //! the length, and a second request reads the value if the response has space for it. Gets of
 //! one shard first try a common request, which is enough for small values.
 
-use super::{Batch, Chain, Job, JobEnd, result_of};
-use crate::listener::node::Backend;
-use crate::runtime::unread_replies::too_many_unread;
-use flotilla_api::http::BatchOp;
+use super::{Batch, Chain, Job, JobEnd, absent, failed};
+use crate::http::response::problem_of;
+use flotilla_api::http::{BatchOp, BatchResult};
+use flotilla_gateway::requests::{LimitedRows, Row};
+use flotilla_gateway::{TypedRequest, requests};
 use flotilla_protocol::access::KeyAccess;
-use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
-use flotilla_protocol::transaction::{Part, ShardRead, ShardReply};
-use flotilla_types::{Key, Operation, OperationResult, Transaction};
+use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_types::Key;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub(super) const PARALLEL_MAX: usize = 64;
@@ -26,11 +25,12 @@ const FIRST_BYTES_MAX: usize = 64 << 10;
 const COMMON_GETS_MAX: usize = 16;
 const COMMON_TIME_MAX: Duration = Duration::from_millis(250);
 
-impl<B: Backend> Batch<B> {
+impl Batch {
     pub(super) fn combine_gets(&self, chains: Vec<Chain>) -> VecDeque<Job> {
         let may_read = |key: &Key| self.caller.rights.allows_key(KeyAccess::Read, key.as_bytes());
+        let slots = self.node.slots();
         let mut jobs = VecDeque::new();
-        let mut last_of_group = BTreeMap::new();
+        let mut last_of_shard = BTreeMap::new();
         for chain in chains {
             let (place, key) = match &chain[..] {
                 [(place, BatchOp::Get { key })] if may_read(key) => (*place, key.clone()),
@@ -39,11 +39,11 @@ impl<B: Backend> Batch<B> {
                     continue;
                 }
             };
-            let group = self.backend.group_of(&key);
-            match last_of_group.get(&group).and_then(|at| jobs.get_mut(*at)) {
+            let shard = slots.shard_of(&key);
+            match last_of_shard.get(&shard).and_then(|at| jobs.get_mut(*at)) {
                 Some(Job::Gets(gets)) if gets.len() < COMMON_GETS_MAX => gets.push((place, key)),
                 _ => {
-                    last_of_group.insert(group, jobs.len());
+                    last_of_shard.insert(shard, jobs.len());
                     jobs.push_back(Job::Gets(vec![(place, key)]));
                 }
             }
@@ -56,61 +56,57 @@ impl<B: Backend> Batch<B> {
         let _turn = self.gets.acquire().await;
         let now = Instant::now();
         let time = COMMON_TIME_MAX.min(self.deadline.saturating_duration_since(now) / 4);
-        let request = self.limited_read(gets.iter().map(|(_, key)| key));
+        let request = self.limited_read(gets.iter().map(|(_, key)| key.clone()).collect());
         let reply = self.send_until(request, now + time).await;
-        let Reply::Shard(ShardReply::Read { vote: Some(vote), .. }) = reply else {
+        let Ok(LimitedRows::Read(results)) = reply else {
             let alone = |(place, key)| Job::Chain(vec![(place, BatchOp::Get { key })]);
             return JobEnd::Divided(gets.into_iter().map(alone).collect());
         };
         let mut done = Vec::with_capacity(gets.len());
-        for ((place, _), result) in gets.into_iter().zip(vote.then) {
-            let reply = self.keep(reply_of(result)).unwrap_or_else(Reply::Failed);
-            done.push((place, result_of(reply, false)));
+        for ((place, _), result) in gets.into_iter().zip(results) {
+            done.push((place, self.keep(Ok(Row::of(result)))));
         }
         JobEnd::Results(done)
     }
 
-    pub(super) async fn get(&self, key: Key) -> Reply {
+    pub(super) async fn get(&self, key: Key) -> BatchResult {
         let _turn = self.gets.acquire().await;
-        self.read_within_limits(key).await.unwrap_or_else(Reply::Failed)
+        self.keep(self.read_within_limits(key).await)
     }
 
-    async fn read_within_limits(&self, key: Key) -> Result<Reply, Failure> {
-        let reply = match self.send(self.limited_read([&key])).await {
-            Reply::Shard(ShardReply::Read { vote: Some(mut vote), .. }) if vote.then.len() == 1 => {
-                reply_of(vote.then.remove(0))
+    async fn read_within_limits(&self, key: Key) -> Result<Option<Row>, Failure> {
+        match self.send(self.limited_read(vec![key.clone()])).await {
+            Ok(LimitedRows::Read(mut results)) if results.len() == 1 => {
+                Ok(Row::of(results.remove(0)))
             }
-            Reply::Shard(ShardReply::NeedsSpace(bytes)) => {
+            Ok(LimitedRows::NeedSpace(bytes)) => {
                 self.reserve(bytes as usize)?;
-                let reply = self.send(Request::Get { key }).await;
+                let found = self.send(requests::get(key)).await;
                 // The value may have changed since.
                 self.release(bytes as usize);
-                reply
+                Ok(found?.row)
             }
-            Reply::Failed(failure) if Instant::now() >= self.deadline => return Err(failure),
+            Err(failure) if Instant::now() >= self.deadline => Err(failure),
             // Only a plain get follows its key to another shard, and waits for a new leader.
-            _ => self.send(Request::Get { key }).await,
-        };
-        self.keep(reply)
+            _ => Ok(self.send(requests::get(key)).await?.row),
+        }
     }
 
-    fn keep(&self, reply: Reply) -> Result<Reply, Failure> {
-        self.reserve(reply.value_bytes())?;
-        Ok(reply)
+    /// Reserves memory for the value in the response.
+    fn keep(&self, read: Result<Option<Row>, Failure>) -> BatchResult {
+        let kept = read.and_then(|row| {
+            let Some(Row { version, tag, value, expires_at }) = row else { return Ok(absent()) };
+            self.reserve(value.len())?;
+            Ok(BatchResult::Value { version, tag, value, expires_at })
+        });
+        kept.unwrap_or_else(|failure| failed(problem_of(failure), None))
     }
 
     /// There is at least one key, and all are in one shard.
-    fn limited_read<'a>(&self, keys: impl IntoIterator<Item = &'a Key>) -> Request {
-        let gets: Vec<_> = keys.into_iter().cloned().map(Operation::Get).collect();
-        let group = self.backend.group_of(gets[0].key());
+    fn limited_read(&self, keys: Vec<Key>) -> TypedRequest<LimitedRows> {
+        let shard = self.node.slots().shard_of(&keys[0]);
         let bytes_left = VALUES_BYTES_MAX - self.space.borrow().bytes();
-        let part = Part {
-            transaction: Transaction::of(gets),
-            value_bytes_max: bytes_left.min(FIRST_BYTES_MAX) as u32,
-            ..Part::default()
-        };
-        let read = ShardRead::Part { part, known: None };
-        Request::ReadShard(group, Arc::new(read))
+        requests::get_limited(shard, keys, bytes_left.min(FIRST_BYTES_MAX) as u32)
     }
 
     fn reserve(&self, bytes: usize) -> Result<(), Failure> {
@@ -122,21 +118,12 @@ impl<B: Backend> Batch<B> {
             );
             return Err(Failure::not_applied(FailureReason::TooLarge, detail));
         }
-        if space.resize(total) { Ok(()) } else { Err(too_many_unread()) }
+        if space.resize(total) { Ok(()) } else { Err(Failure::too_many_unread()) }
     }
 
     fn release(&self, bytes: usize) {
         let mut space = self.space.borrow_mut();
         let rest = space.bytes() - bytes;
         space.resize(rest);
-    }
-}
-
-fn reply_of(result: OperationResult) -> Reply {
-    match result {
-        OperationResult::Value { version, tag, value, expires_at } => {
-            Reply::Value { version, tag, value, expires_at }
-        }
-        _ => Reply::Absent,
     }
 }

@@ -14,15 +14,13 @@ use crate::http::access::{Caller, forbidden};
 use crate::http::request::HttpRequest;
 use crate::http::request_body::{RequestBody, parse_operations};
 use crate::http::response::{Response, problem_of};
-use crate::listener::node::Backend;
-use crate::runtime::admission::Permit;
-use crate::runtime::unread_replies::Reservation;
 use bytes::Bytes;
 use flotilla_api::http::{BatchOp, BatchResult, batch_response, parse_batch};
 use flotilla_api::{ErrorCode, Problem};
+use flotilla_gateway::{Gateway, RequestPermit, TypedRequest, requests};
 use flotilla_protocol::access::KeyAccess;
-use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
-use flotilla_types::{Change, Key, Mutation, MutationResult, Outcome, RequestId};
+use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_types::{Change, Key, Mutation, MutationResult, Outcome, Permit, RequestId};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -33,17 +31,17 @@ use tokio::task::JoinSet;
 /// Keys that a batch works on in parallel.
 const CHAINS_MAX: usize = 1_024;
 
-struct Batch<B> {
-    backend: Rc<B>,
+struct Batch {
+    node: Rc<dyn Gateway>,
     caller: Rc<Caller>,
     /// Each operation takes over its bytes.
-    permit: RefCell<Permit>,
+    permit: RefCell<RequestPermit>,
     deadline: Instant,
     /// The `Idempotency-Key`. The id of each write is derived from it.
     id: Option<Bytes>,
     gets: Semaphore,
     /// For the values in the response.
-    space: RefCell<Reservation>,
+    space: RefCell<Permit>,
 }
 
 /// The operations on one key, with their places in the batch.
@@ -61,8 +59,8 @@ enum JobEnd {
     Divided(Vec<Job>),
 }
 
-pub(super) async fn batch<B: Backend>(
-    request: &HttpRequest<'_, B>,
+pub(super) async fn batch(
+    request: &HttpRequest<'_>,
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
     let id = request.idempotency_key()?.map(Bytes::from);
@@ -89,7 +87,7 @@ pub(super) async fn batch<B: Backend>(
     let permit = RefCell::new(permit);
     let caller = request.caller.clone().expect("the route is not public");
     let batch = Batch {
-        backend: request.server.backend.clone(),
+        node: request.gateway(),
         caller,
         permit,
         deadline,
@@ -110,7 +108,7 @@ fn is_forbidden(result: &BatchResult) -> bool {
     matches!(result, BatchResult::Failed { problem, .. } if problem.code == ErrorCode::Forbidden)
 }
 
-async fn run<B: Backend>(batch: Batch<B>, ops: Vec<BatchOp>) -> Vec<BatchResult> {
+async fn run(batch: Batch, ops: Vec<BatchOp>) -> Vec<BatchResult> {
     let batch = Rc::new(batch);
     let mut results: Vec<BatchResult> = ops.iter().map(|op| lost(op.is_write())).collect();
     let mut jobs = batch.combine_gets(chains_of(ops));
@@ -152,7 +150,7 @@ fn chains_of(ops: Vec<BatchOp>) -> Vec<Chain> {
     chains
 }
 
-impl<B: Backend> Batch<B> {
+impl Batch {
     async fn run_chain(self: Rc<Self>, chain: Chain) -> JobEnd {
         let mut done = Vec::with_capacity(chain.len());
         let mut stopped_by: Option<ErrorCode> = None;
@@ -184,64 +182,59 @@ impl<B: Backend> Batch<B> {
             return failed(forbidden(), is_write.then_some(Outcome::NotApplied));
         }
         match op {
-            BatchOp::Get { key } => result_of(Box::pin(self.get(key)).await, is_write),
+            BatchOp::Get { key } => Box::pin(self.get(key)).await,
             BatchOp::PutCollection(put) => Box::pin(self.put_collection(*put)).await,
             BatchOp::Write(mutation) => {
                 let request_id = self.id.as_ref().map(|id| RequestId::of_part(id, place as u64));
                 let is_put = matches!(mutation.change, Change::Put { .. });
-                match self.send(Request::Write(Mutation { request_id, ..mutation })).await {
-                    Reply::Written(MutationResult::Deleted { .. }) if is_put => {
-                        BatchResult::Expired
-                    }
-                    reply => result_of(reply, is_write),
+                match self.send(requests::write(Mutation { request_id, ..mutation })).await {
+                    Ok(MutationResult::Deleted { .. }) if is_put => BatchResult::Expired,
+                    Ok(result) => written(result),
+                    Err(failure) => failed_write(failure),
                 }
             }
         }
     }
 
-    async fn send(&self, request: Request) -> Reply {
+    async fn send<T>(&self, request: TypedRequest<T>) -> Result<T, Failure> {
         self.send_until(request, self.deadline).await
     }
 
-    async fn send_until(&self, request: Request, deadline: Instant) -> Reply {
+    async fn send_until<T>(
+        &self,
+        request: TypedRequest<T>,
+        deadline: Instant,
+    ) -> Result<T, Failure> {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
             let detail = "the batch ran out of time before this operation started: give a longer \
                           ?timeout=, or send the rest again";
-            return Reply::Failed(Failure::not_applied(FailureReason::Timeout, detail));
+            return Err(Failure::not_applied(FailureReason::Timeout, detail));
         }
-        let permit = self.permit.borrow_mut().split(request.bytes());
-        match permit {
-            Ok(permit) => self.backend.request(request, permit, left).await,
-            Err(failure) => Reply::Failed(failure),
-        }
+        let permit = self.permit.borrow_mut().split(request.request().bytes())?;
+        request.send_admitted(&*self.node, permit, left).await
     }
 }
 
-fn result_of(reply: Reply, is_write: bool) -> BatchResult {
-    match reply {
-        Reply::Written(MutationResult::Put { version, created }) => {
-            BatchResult::Put { version, created }
-        }
-        Reply::Value { version, tag, value, expires_at } => {
-            BatchResult::Value { version, tag, value, expires_at }
-        }
-        Reply::Absent => absent(),
-        Reply::Written(MutationResult::Deleted { deleted }) => BatchResult::Deleted { deleted },
-        Reply::Written(MutationResult::ConditionFailed { present }) => BatchResult::Failed {
+fn written(result: MutationResult) -> BatchResult {
+    match result {
+        MutationResult::Put { version, created } => BatchResult::Put { version, created },
+        MutationResult::Deleted { deleted } => BatchResult::Deleted { deleted },
+        MutationResult::ConditionFailed { present } => BatchResult::Failed {
             problem: condition_problem(),
             outcome: Some(Outcome::NotApplied),
             present,
         },
-        Reply::Written(MutationResult::Refused(refusal)) => {
+        MutationResult::Refused(refusal) => {
             failed(refusal_problem(refusal), Some(Outcome::NotApplied))
         }
-        Reply::Failed(failure) => {
-            let outcome = is_write.then_some(failure.outcome);
-            failed(problem_of(failure), outcome)
-        }
-        _ => lost(is_write),
+        MutationResult::Incremented { .. } => lost(true),
     }
+}
+
+fn failed_write(failure: Failure) -> BatchResult {
+    let outcome = Some(failure.outcome);
+    failed(problem_of(failure), outcome)
 }
 
 pub(super) fn absent() -> BatchResult {
@@ -254,9 +247,6 @@ pub(super) fn failed(problem: Problem, outcome: Option<Outcome>) -> BatchResult 
 
 /// The result of an operation whose reply is missing or wrong, which is a bug.
 pub(super) fn lost(is_write: bool) -> BatchResult {
-    let problem = Problem::new(
-        ErrorCode::Internal,
-        "the node did not answer the request, or answered a different one",
-    );
+    let problem = problem_of(Failure::wrong_reply(Outcome::Unknown));
     failed(problem, is_write.then_some(Outcome::Unknown))
 }

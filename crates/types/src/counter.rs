@@ -22,18 +22,22 @@ pub struct Histogram {
 }
 
 impl Counter {
+    #[inline]
     pub fn increment(&self) {
         self.add(1);
     }
 
+    #[inline]
     pub fn add(&self, count: u64) {
         self.set(self.get().wrapping_add(count));
     }
 
+    #[inline]
     pub fn set(&self, value: u64) {
         self.0.store(value, Ordering::Relaxed);
     }
 
+    #[inline]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

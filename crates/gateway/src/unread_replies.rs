@@ -3,22 +3,16 @@
 //! A reply counts from when it is read from the store until its last byte is written to the socket.
 //! Small replies do not count, because the number of connections is limited.
 
-mod budget;
-
-pub(crate) use budget::{Budget, Reservation, SMALL_BYTES_MAX};
-
-use crate::peer::LINK_IS_FULL;
+use crate::{Gateway, timeout_at};
 use bytes::Bytes;
-use flotilla_node::{Event, ReplyTo, StoreEvent};
-use flotilla_protocol::request::{Failure, FailureReason, Reply};
+use flotilla_protocol::request::{Failure, Reply};
 use flotilla_protocol::transaction::ShardReply;
 use flotilla_protocol::watch::{KeyChange, Watched};
+use flotilla_types::{Outcome, Pool, SMALL_BYTES_MAX};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::Semaphore;
 
-const TOO_MANY_UNREAD: &str =
-    "clients of this node have too many unread bytes of replies: try again shortly";
 /// Replies of calls may exceed their share by this much. Then large ones are dropped.
 const CALL_EXCESS_BYTES_MAX: usize = 32 << 20;
 const LARGE_CALL_BYTES: usize = 64 << 10;
@@ -31,24 +25,24 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug)]
 pub struct UnreadReplies {
     /// Values that were read for gets.
-    pub(crate) reads: Budget,
+    pub reads: Pool,
     /// Watches repeat their requests, so slow ones use all the space that they can get.
-    pub(crate) watches: Budget,
+    pub watches: Pool,
     /// Listed keys. A feed keeps them until the earlier changes arrive, so they must not take the
     /// space of these.
-    pages: Budget,
+    pages: Pool,
     /// HTTP responses to scans, batches and transactions.
-    pub(crate) responses: Budget,
+    pub responses: Pool,
     /// Encoded events of watches.
-    pub(crate) events: Budget,
+    pub events: Pool,
     /// Blocks of backups and restores.
-    pub(crate) blocks: Budget,
+    pub blocks: Pool,
     /// Encoded replies to Redis clients.
-    pub(crate) redis_replies: Budget,
+    pub redis_replies: Pool,
     /// Commands that wait behind these replies.
-    pub(crate) redis_backlogs: Budget,
+    pub redis_backlogs: Pool,
     /// The buffers of connections beyond their minimum.
-    pub(crate) buffers: Budget,
+    pub buffers: Pool,
     retries: Arc<Semaphore>,
 }
 
@@ -56,21 +50,21 @@ impl UnreadReplies {
     /// `bytes_max` is the share of replies in the memory budget.
     pub fn new(bytes_max: usize) -> UnreadReplies {
         UnreadReplies {
-            reads: Budget::new(bytes_max),
-            watches: Budget::new(bytes_max / 2),
-            pages: Budget::new(bytes_max / 2),
-            responses: Budget::new(bytes_max),
-            events: Budget::new(bytes_max / 2),
-            blocks: Budget::new(bytes_max / 2),
-            redis_replies: Budget::new(bytes_max),
-            redis_backlogs: Budget::new(bytes_max),
-            buffers: Budget::new(bytes_max),
+            reads: Pool::new(bytes_max),
+            watches: Pool::new(bytes_max / 2),
+            pages: Pool::new(bytes_max / 2),
+            responses: Pool::new(bytes_max),
+            events: Pool::new(bytes_max / 2),
+            blocks: Pool::new(bytes_max / 2),
+            redis_replies: Pool::new(bytes_max),
+            redis_backlogs: Pool::new(bytes_max),
+            buffers: Pool::new(bytes_max),
             retries: Arc::new(Semaphore::new(RETRIES_MAX)),
         }
     }
 
     /// The bytes of all kinds of replies.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         let budgets = [
             &self.reads,
             &self.watches,
@@ -81,56 +75,45 @@ impl UnreadReplies {
             &self.redis_replies,
             &self.redis_backlogs,
         ];
-        budgets.into_iter().map(Budget::used).sum()
+        budgets.into_iter().map(Pool::used).sum()
     }
 
     /// Whether watches that are not read must be closed early.
-    pub(crate) fn are_feeds_crowded(&self) -> bool {
+    pub fn are_feeds_crowded(&self) -> bool {
         self.watches.is_crowded() || self.pages.is_crowded() || self.events.is_crowded()
     }
 
-    /// Repeats a read that lacked space until its reply fits, or until `deadline`. Such reads take
+    /// Repeats a read that lacked space until its reply fits, or for `time_max`. Such reads take
     /// turns, because each attempt may read a large value only to drop it.
-    pub(crate) async fn retry<T>(
+    pub async fn retry<T>(
         &self,
-        deadline: Instant,
+        node: &dyn Gateway,
+        time_max: Duration,
         read: impl AsyncFn() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let deadline = deadline.into();
-        let turn = tokio::time::timeout_at(deadline, self.retries.acquire()).await;
-        let _turn = turn.map_err(|_| too_many_unread())?;
+        let deadline = node.now() + time_max;
+        let turn = timeout_at(node, deadline, self.retries.acquire()).await;
+        let _turn = turn.ok_or_else(Failure::too_many_unread)?;
         let mut pause = PAUSE_MIN;
-        while tokio::time::Instant::now() < deadline {
+        while node.now() < deadline {
             match read().await {
-                Err(failure) if lacks_space(&failure) => tokio::time::sleep(pause).await,
+                Err(failure) if failure.lacks_space() => node.sleep(pause).await,
                 result => return result,
             }
             pause = PAUSE_MAX.min(2 * pause);
         }
-        Err(too_many_unread())
-    }
-
-    /// Counts a reply that another thread has read. The loop counts those to local clients.
-    pub(crate) fn add_event(&self, event: Event) -> Event {
-        match event {
-            Event::Store(StoreEvent::PartRead { to, reply })
-                if !matches!(to, ReplyTo::Local(_)) =>
-            {
-                Event::Store(StoreEvent::PartRead { to, reply: self.add_reply(reply) })
-            }
-            other => other,
-        }
+        Err(Failure::too_many_unread())
     }
 
     /// Counts the values of a read, or replaces the reply with a failure.
-    pub(crate) fn add_reply(&self, reply: Reply) -> Reply {
+    pub fn add_reply(&self, reply: Reply) -> Reply {
         match reply {
             Reply::Value { version, tag, value, expires_at } if value.len() > SMALL_BYTES_MAX => {
                 match self.reads.reserve(value.len()) {
                     Some(space) => {
                         Reply::Value { version, tag, value: space.attach(value), expires_at }
                     }
-                    None => Reply::Failed(too_many_unread()),
+                    None => Reply::Failed(Failure::too_many_unread()),
                 }
             }
             Reply::Stale { lag_ms, reply } => match self.add_reply(*reply) {
@@ -139,7 +122,7 @@ impl UnreadReplies {
             },
             // The call may have written, so dropping its reply is the last resort.
             Reply::Called(body) if body.len() > LARGE_CALL_BYTES && self.is_far_beyond_share() => {
-                Reply::Failed(Failure::unknown(FailureReason::Overloaded, TOO_MANY_UNREAD))
+                Reply::Failed(Failure { outcome: Outcome::Unknown, ..Failure::too_many_unread() })
             }
             Reply::Called(body) if body.len() > SMALL_BYTES_MAX => {
                 Reply::Called(self.reads.charge(body.len()).attach(body))
@@ -155,7 +138,7 @@ impl UnreadReplies {
                     ShardReply::Watched(shards) => self.add_watched(shards),
                     other => self.add_values(other.read_values()),
                 };
-                if fits { Reply::Shard(reply) } else { Reply::Failed(too_many_unread()) }
+                if fits { Reply::Shard(reply) } else { Reply::Failed(Failure::too_many_unread()) }
             }
             other => other,
         }
@@ -191,7 +174,7 @@ impl UnreadReplies {
 }
 
 /// Feeds drop changes in order. So one value can carry the count for the small changes before it.
-fn charge_changes<'a>(budget: &Budget, changes: impl IntoIterator<Item = &'a mut KeyChange>) {
+fn charge_changes<'a>(budget: &Pool, changes: impl IntoIterator<Item = &'a mut KeyChange>) {
     let mut bytes = 0;
     for change in changes {
         bytes += change.bytes();
@@ -200,15 +183,6 @@ fn charge_changes<'a>(budget: &Budget, changes: impl IntoIterator<Item = &'a mut
             bytes = 0;
         }
     }
-}
-
-pub(crate) fn too_many_unread() -> Failure {
-    Failure::not_applied(FailureReason::Overloaded, TOO_MANY_UNREAD)
-}
-
-/// Whether a node has refused a read because its reply did not fit.
-pub(crate) fn lacks_space(failure: &Failure) -> bool {
-    failure.detail == TOO_MANY_UNREAD || failure.detail == LINK_IS_FULL
 }
 
 #[cfg(test)]
@@ -248,7 +222,7 @@ mod tests {
         let unread = UnreadReplies::new(100_000);
         assert_eq!(unread.add_reply(page(4)), page(4));
         let replies = [page(2), page(1), value(100_000)].map(|reply| unread.add_reply(reply));
-        assert_eq!(replies, [page(2), Reply::Failed(too_many_unread()), value(100_000)]);
+        assert_eq!(replies, [page(2), Reply::Failed(Failure::too_many_unread()), value(100_000)]);
     }
 
     #[test]
@@ -257,7 +231,7 @@ mod tests {
         let add = |length: usize| unread.add_reply(Reply::Called(vec![0u8; length].into()));
         let held = [add(CALL_EXCESS_BYTES_MAX), add(200_000), add(LARGE_CALL_BYTES)];
         assert!(held.iter().all(|reply| matches!(reply, Reply::Called(_))));
-        let unknown = Failure::unknown(FailureReason::Overloaded, TOO_MANY_UNREAD);
+        let unknown = Failure { outcome: Outcome::Unknown, ..Failure::too_many_unread() };
         assert_eq!(add(200_000), Reply::Failed(unknown));
         drop(held);
         assert!(matches!(add(200_000), Reply::Called(_)));
@@ -269,16 +243,16 @@ mod tests {
         let first = unread.add_reply(value(60_000));
         let second = first.clone();
         assert_eq!(first, value(60_000));
-        assert_eq!(unread.add_reply(value(60_000)), Reply::Failed(too_many_unread()));
+        assert_eq!(unread.add_reply(value(60_000)), Reply::Failed(Failure::too_many_unread()));
         let stale = Reply::Stale { lag_ms: 1, reply: Box::new(value(60_000)) };
-        assert_eq!(unread.add_reply(stale), Reply::Failed(too_many_unread()));
+        assert_eq!(unread.add_reply(stale), Reply::Failed(Failure::too_many_unread()));
         assert_eq!(
             unread.add_reply(value(SMALL_BYTES_MAX)),
             value(SMALL_BYTES_MAX),
             "small replies do not count"
         );
         drop(first);
-        assert_eq!(unread.add_reply(value(60_000)), Reply::Failed(too_many_unread()));
+        assert_eq!(unread.add_reply(value(60_000)), Reply::Failed(Failure::too_many_unread()));
         drop(second);
         assert_eq!(unread.add_reply(value(60_000)), value(60_000));
         assert_eq!(

@@ -42,19 +42,19 @@ pub struct Admission {
     long_overdrafts: Arc<Semaphore>,
     waiters: Semaphore,
     refused: AtomicU64,
-    /// Each place has a reference.
-    places: Arc<()>,
+    /// Each connection has a reference.
+    connections: Arc<()>,
 }
 
 /// An open connection. It counts until this is dropped.
 #[derive(Debug)]
-pub struct Place {
+pub struct ConnectionPermit {
     _counted: Arc<()>,
 }
 
 /// A request in flight. It counts until this is dropped.
 #[derive(Debug)]
-pub struct Permit {
+pub struct RequestPermit {
     admission: Arc<Admission>,
     bytes: usize,
     is_large: bool,
@@ -79,21 +79,21 @@ impl Admission {
             long_overdrafts: Arc::new(Semaphore::new(OVERDRAFTS - 1)),
             waiters: Semaphore::new(limits.bytes_max / WAITER_BYTES),
             refused: AtomicU64::new(0),
-            places: Arc::default(),
+            connections: Arc::default(),
         })
     }
 
     /// Counts a connection, unless there are `connections_max` already.
-    pub fn connect(&self, connections_max: usize) -> Option<Place> {
-        let place = Place { _counted: Arc::clone(&self.places) };
-        (self.connections() <= connections_max).then_some(place)
+    pub fn connect(&self, connections_max: usize) -> Option<ConnectionPermit> {
+        let permit = ConnectionPermit { _counted: Arc::clone(&self.connections) };
+        (self.connections() <= connections_max).then_some(permit)
     }
 
     /// Counts a request with its whole body.
     ///
     /// # Errors
     /// If there is no space for it.
-    pub fn admit_bytes(self: &Arc<Self>, bytes: usize) -> Result<Permit, Failure> {
+    pub fn admit_bytes(self: &Arc<Self>, bytes: usize) -> Result<RequestPermit, Failure> {
         let mut permit = self.admit()?;
         permit.grow(bytes).map(|()| permit)
     }
@@ -102,9 +102,9 @@ impl Admission {
     ///
     /// # Errors
     /// If there are too many requests.
-    pub fn admit(self: &Arc<Self>) -> Result<Permit, Failure> {
+    pub fn admit(self: &Arc<Self>) -> Result<RequestPermit, Failure> {
         let other_requests = self.requests.fetch_add(1, Relaxed);
-        let permit = Permit {
+        let permit = RequestPermit {
             admission: Arc::clone(self),
             bytes: 0,
             is_large: false,
@@ -130,7 +130,7 @@ impl Admission {
 
     /// The number of open connections.
     pub fn connections(&self) -> usize {
-        Arc::strong_count(&self.places) - 1
+        Arc::strong_count(&self.connections) - 1
     }
 
     /// The number of requests in flight.
@@ -164,17 +164,19 @@ impl Admission {
         bytes: usize,
         overdraft: impl Future<Output = Option<Overdraft>>,
         time_max: Duration,
+        sleep: impl AsyncFn(Duration),
     ) -> Result<Option<Overdraft>, Failure> {
         let _waiter = self.waiters.try_acquire().map_err(|_| self.refusal())?;
         let space = async {
             while !self.fits_large(bytes) {
-                tokio::time::sleep(POLL_INTERVAL).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         tokio::select! {
+            biased;
             overdraft = overdraft => Ok(overdraft),
             () = space => Ok(None),
-            () = tokio::time::sleep(time_max) => Err(self.refusal()),
+            () = sleep(time_max) => Err(self.refusal()),
         }
     }
 
@@ -190,7 +192,7 @@ impl Admission {
     }
 }
 
-impl Permit {
+impl RequestPermit {
     /// Counts more bytes of the body.
     ///
     /// # Errors
@@ -199,24 +201,29 @@ impl Permit {
         if self.try_grow(bytes) { Ok(()) } else { Err(self.admission.refusal()) }
     }
 
-    /// Like [`Permit::grow`], but a large request waits for space.
+    /// Like [`RequestPermit::grow`], but a large request waits for space.
     ///
     /// # Errors
     /// If there is none within `time_max`, or too many requests wait.
-    pub async fn grow_within(&mut self, bytes: usize, time_max: Duration) -> Result<(), Failure> {
+    pub async fn grow_within(
+        &mut self,
+        bytes: usize,
+        time_max: Duration,
+        sleep: impl AsyncFn(Duration),
+    ) -> Result<(), Failure> {
         if self.try_grow(bytes) {
             return Ok(());
         }
         if !self.is_large {
             return Err(self.admission.refusal());
         }
-        let waiting = Box::pin(self.admission.wait(bytes, self.next_overdraft(), time_max));
+        let waiting = Box::pin(self.admission.wait(bytes, self.next_overdraft(), time_max, sleep));
         self.overdraft = waiting.await?;
         self.add(bytes);
         Ok(())
     }
 
-    /// Like [`Permit::grow`], but a failure is not counted as a refusal.
+    /// Like [`RequestPermit::grow`], but a failure is not counted as a refusal.
     pub fn try_grow(&mut self, bytes: usize) -> bool {
         if self.bytes + bytes > LARGE_REQUEST_BYTES {
             self.set_large();
@@ -257,7 +264,7 @@ impl Permit {
     ///
     /// # Errors
     /// If there are too many requests.
-    pub fn split(&mut self, bytes: usize) -> Result<Permit, Failure> {
+    pub fn split(&mut self, bytes: usize) -> Result<RequestPermit, Failure> {
         let mut part = self.admission.admit()?;
         part.is_large = self.is_large;
         part.bytes = bytes.min(self.bytes);
@@ -299,7 +306,7 @@ impl Permit {
     }
 }
 
-impl Drop for Permit {
+impl Drop for RequestPermit {
     fn drop(&mut self) {
         self.admission.requests.fetch_sub(1, Relaxed);
         if self.bytes > 0 {
@@ -311,6 +318,7 @@ impl Drop for Permit {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::time::sleep;
 
     fn counts(admission: &Admission) -> (usize, usize, u64) {
         (admission.requests(), admission.bytes(), admission.refused())
@@ -339,7 +347,7 @@ mod tests {
     const MIB: usize = 1 << 20;
     const WAIT: Duration = Duration::from_secs(5);
 
-    fn overdrawn(bytes_max: usize) -> (Arc<Admission>, [Permit; OVERDRAFTS]) {
+    fn overdrawn(bytes_max: usize) -> (Arc<Admission>, [RequestPermit; OVERDRAFTS]) {
         let admission = Admission::new(AdmissionLimits { requests_max: 9, bytes_max });
         let permits =
             std::array::from_fn(|_| admission.admit_bytes(8 * MIB).expect("an overdraft"));
@@ -361,7 +369,7 @@ mod tests {
         first.set_long_lived();
         second.set_long_lived();
         assert!(first.grow(0).is_ok());
-        assert!(second.grow_within(0, WAIT).await.is_err());
+        assert!(second.grow_within(0, WAIT, sleep).await.is_err());
         assert!(admission.admit_bytes(8 * MIB).is_ok());
     }
 
@@ -369,13 +377,13 @@ mod tests {
     async fn large_request_waits_and_is_not_overtaken() {
         let (admission, [first, _second]) = overdrawn(MIB);
         let mut waiter = admission.admit().expect("space");
-        assert!(waiter.grow_within(MIB, WAIT).await.is_err());
+        assert!(waiter.grow_within(MIB, WAIT, sleep).await.is_err());
         let finish_first = async {
             tokio::time::sleep(WAIT / 2).await;
             drop(first);
             assert!(admission.admit_bytes(MIB).is_err());
         };
-        let (grown, ()) = tokio::join!(waiter.grow_within(MIB, WAIT), finish_first);
+        let (grown, ()) = tokio::join!(waiter.grow_within(MIB, WAIT, sleep), finish_first);
         assert_eq!(grown, Ok(()));
         assert_eq!(admission.bytes(), 9 * MIB);
     }
@@ -386,7 +394,7 @@ mod tests {
         let began = tokio::time::Instant::now();
         let refused_after = async || {
             let mut permit = admission.admit().expect("space");
-            permit.grow_within(MIB, WAIT).await.expect_err("no space");
+            permit.grow_within(MIB, WAIT, sleep).await.expect_err("no space");
             began.elapsed()
         };
         assert_eq!(tokio::join!(refused_after(), refused_after()), (WAIT, Duration::ZERO));

@@ -1,0 +1,99 @@
+//! The one way into a node, for both listeners, the executor and the feeds (decision 57).
+//!
+//! [`requests`] has a function for each operation, which knows the type of its result:
+//! `requests::get(key).send(node, timeout).await` is a `Result<Found, Failure>`.
+//!
+//! The futures need no runtime, because [`Gateway`] provides requests and timers. So the simulation
+//! runs the same code as the server.
+//!
+//! | Module | Content |
+//! |---|---|
+//! | [`requests`], `typed` | the operations of one request; how their replies are awaited |
+//! | [`ranges`] | the operations of many requests: lists, counts and deletes keys |
+//! | `retry` | repeats an operation, and follows slots that have moved |
+//! | `admission`, `unread_replies` | limit the requests of clients, and their replies |
+
+mod admission;
+pub mod ranges;
+pub mod requests;
+mod retry;
+#[cfg(test)]
+mod tests;
+mod typed;
+mod unread_replies;
+
+pub use admission::{Admission, AdmissionLimits, ConnectionPermit, RequestPermit};
+pub use retry::{Retry, follow_slots, timeout_at};
+pub use typed::{PendingReply, PendingResult, ReplySlots, TypedRequest};
+pub use unread_replies::UnreadReplies;
+
+use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::request::{Formats, Reply, Request};
+use flotilla_types::{
+    ClusterId, Feature, GroupId, Instant, NodeId, PlantedFault, ShardId, Timestamp,
+};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub type Pending<T> = Pin<Box<dyn Future<Output = T>>>;
+
+/// A node, as the clients in its process see it.
+pub trait Gateway {
+    /// Sends the request at once, not when the future is polled. A reply always arrives within
+    /// `timeout`. Dropping the future does not cancel the request.
+    fn send(&self, request: Request, timeout: Duration) -> Pending<Reply>;
+    fn sleep_until(&self, instant: Instant) -> Pending<()>;
+    fn now(&self) -> Instant;
+    /// The cluster's time, as far as this node knows it.
+    fn time(&self) -> Timestamp;
+    /// The node to which a request for the group would go.
+    fn route_of(&self, group: GroupId) -> Option<NodeId>;
+    fn cluster(&self) -> ClusterId;
+    /// The shard of each slot. It may be out of date.
+    fn slots(&self) -> Arc<SlotMap>;
+    /// Whether the shard was removed after a merge.
+    fn is_dropped(&self, shard: ShardId) -> bool;
+
+    /// Like [`Gateway::send`], for a request that keeps its permit until the reply.
+    fn send_admitted(
+        &self,
+        request: Request,
+        permit: RequestPermit,
+        timeout: Duration,
+    ) -> PendingReply {
+        let reply = self.send(request, timeout);
+        PendingReply::boxed(Box::pin(async move {
+            let _permit = permit;
+            reply.await
+        }))
+    }
+
+    fn sleep(&self, time: Duration) -> Pending<()> {
+        self.sleep_until(self.now() + time)
+    }
+
+    /// The cluster's format level, as far as this node knows.
+    fn format_level(&self) -> u32 {
+        Formats::SUPPORTED.max
+    }
+
+    /// Whether that level has the feature.
+    fn allows(&self, feature: Feature) -> bool {
+        feature.is_allowed_at(self.format_level())
+    }
+
+    /// Whether a split or a merge is planned or in progress.
+    fn has_migrations(&self) -> bool {
+        false
+    }
+
+    /// The size of the replies for a watch.
+    fn page_bytes(&self) -> u32 {
+        64 << 10
+    }
+
+    fn has_fault(&self, _fault: PlantedFault) -> bool {
+        false
+    }
+}

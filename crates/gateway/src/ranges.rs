@@ -1,0 +1,186 @@
+//! Lists, counts and deletes the keys of many shards. Each shard is seen at its own moment.
+//!
+//! The requests have no permits, so a listener holds one for the whole operation.
+
+use crate::{Gateway, follow_slots, requests};
+use flotilla_protocol::counts::DatabaseCounts;
+use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_protocol::scan::{PageFill, ScanItem, ScanRequest};
+use flotilla_types::{
+    Change, Instant, KeyRange, Mutation, MutationResult, Operation, OperationResult, Outcome,
+    ShardId, Slots, Space,
+};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+pub const PAGE_KEYS_MAX: u64 = 1_000;
+const PAGE_BYTES_MAX: u32 = 1 << 20;
+/// Shards that are counted in parallel.
+const COUNTS_MAX: usize = 256;
+
+/// The time for an operation of many requests.
+#[derive(Clone, Copy, Debug)]
+pub enum TimeLimit {
+    PerRequest(Duration),
+    Until(Instant),
+}
+
+/// The keys of a range, page by page and without their values.
+pub struct KeyPages<'a> {
+    node: &'a dyn Gateway,
+    limit: TimeLimit,
+    fill: PageFill,
+    rest: Option<KeyRange>,
+}
+
+/// The keys of one shard.
+pub struct ShardCount {
+    pub slots: Slots,
+    known: Option<DatabaseCounts>,
+}
+
+/// A range that may be deleted only in part.
+#[derive(Debug, PartialEq, Eq)]
+pub struct PartialDelete {
+    pub deleted: u64,
+    /// Its outcome is that of the whole range.
+    pub failure: Failure,
+}
+
+impl TimeLimit {
+    fn next_timeout(self, node: &dyn Gateway) -> Result<Duration, Failure> {
+        let timeout = match self {
+            TimeLimit::PerRequest(timeout) => timeout,
+            TimeLimit::Until(deadline) => deadline.saturating_since(node.now()),
+        };
+        if timeout.is_zero() {
+            return Err(Failure::not_applied(
+                FailureReason::Timeout,
+                "the request ran out of time",
+            ));
+        }
+        Ok(timeout)
+    }
+}
+
+impl<'a> KeyPages<'a> {
+    pub fn new(node: &'a dyn Gateway, range: KeyRange, limit: TimeLimit) -> KeyPages<'a> {
+        KeyPages { node, limit, fill: PageFill::Shares, rest: Some(range) }
+    }
+
+    pub fn in_slots(self, slots: Slots) -> KeyPages<'a> {
+        KeyPages { fill: PageFill::Slots(slots), ..self }
+    }
+
+    pub fn has_more(&self) -> bool {
+        self.rest.is_some()
+    }
+
+    /// At most `count` keys. `None` after the last page.
+    pub async fn next(&mut self, count: u64) -> Result<Option<Vec<ScanItem>>, Failure> {
+        let Some(range) = self.rest.clone() else { return Ok(None) };
+        let scan = requests::scan(ScanRequest {
+            range,
+            reverse: false,
+            keys_only: true,
+            items_max: count.min(PAGE_KEYS_MAX) as u32,
+            bytes_max: PAGE_BYTES_MAX,
+            fill: self.fill,
+        });
+        let page = scan.send(self.node, self.limit.next_timeout(self.node)?).await?;
+        self.rest = page.rest;
+        Ok(Some(page.items))
+    }
+
+    pub async fn count(mut self) -> Result<u64, Failure> {
+        let mut count = 0;
+        while let Some(keys) = self.next(PAGE_KEYS_MAX).await? {
+            count += keys.len() as u64;
+        }
+        Ok(count)
+    }
+}
+
+/// Asks all shards for the number of their keys. The result has each slot once.
+pub async fn count(node: &dyn Gateway, timeout: Duration) -> Result<Vec<ShardCount>, Failure> {
+    follow_slots(node, timeout, async |time_left| {
+        let shards: Vec<_> = node.slots().iter().collect();
+        let ask = |&(shard, slots): &(ShardId, Slots)| {
+            (slots, requests::count(shard, slots, node.format_level()).send(node, time_left))
+        };
+        let mut counts = Vec::new();
+        for shards in shards.chunks(COUNTS_MAX) {
+            let sent: Vec<_> = shards.iter().map(ask).collect();
+            for (slots, known) in sent {
+                counts.push(ShardCount { slots, known: known.await? });
+            }
+        }
+        Ok(counts)
+    })
+    .await
+}
+
+impl ShardCount {
+    /// Lists the keys if the shard does not know their number.
+    pub async fn of(
+        &self,
+        database: Space,
+        node: &dyn Gateway,
+        limit: TimeLimit,
+    ) -> Result<u64, Failure> {
+        if let Some(counts) = self.known {
+            return Ok(counts[usize::from(database.number())]);
+        }
+        KeyPages::new(node, KeyRange::all(database), limit).in_slots(self.slots).count().await
+    }
+}
+
+/// Returns the number of deleted keys. It is not atomic.
+pub async fn delete_range(
+    node: &dyn Gateway,
+    range: KeyRange,
+    limit: TimeLimit,
+) -> Result<u64, PartialDelete> {
+    let mut deleted = 0;
+    let Err(mut failure) = delete_pages(KeyPages::new(node, range, limit), &mut deleted).await
+    else {
+        return Ok(deleted);
+    };
+    if deleted > 0 {
+        failure.outcome = Outcome::Unknown;
+    }
+    Err(PartialDelete { deleted, failure })
+}
+
+async fn delete_pages(mut pages: KeyPages<'_>, deleted: &mut u64) -> Result<(), Failure> {
+    let node = pages.node;
+    while let Some(items) = pages.next(PAGE_KEYS_MAX).await? {
+        let timeout = pages.limit.next_timeout(node)?;
+        let slots = node.slots();
+        let mut by_shard = BTreeMap::<ShardId, Vec<Operation>>::new();
+        for ScanItem { key, .. } in items {
+            let deletes = by_shard.entry(slots.shard_of(&key)).or_default();
+            deletes.push(Operation::Write(Mutation::new(key, Change::Delete)));
+        }
+        let send = |deletes| requests::run(deletes).send(node, timeout);
+        let sent: Vec<_> = by_shard.into_values().map(send).collect();
+        // After a failure, the other deletes in flight must still be counted.
+        let mut failures = Vec::new();
+        for result in sent {
+            match result.await {
+                Ok(result) => *deleted += count_deleted(&result.results),
+                Err(failure) => failures.push(failure),
+            }
+        }
+        let is_unknown = |failure: &Failure| failure.outcome == Outcome::Unknown;
+        if let Some(worst) = failures.into_iter().max_by_key(is_unknown) {
+            return Err(worst);
+        }
+    }
+    Ok(())
+}
+
+fn count_deleted(results: &[OperationResult]) -> u64 {
+    let deleted = OperationResult::Written(MutationResult::Deleted { deleted: true });
+    results.iter().filter(|result| **result == deleted).count() as u64
+}
