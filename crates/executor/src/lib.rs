@@ -7,8 +7,7 @@
 //! | Module | Content |
 //! |---|---|
 //! | `client`, `read` | on the client's node: sends a call; runs one that only reads |
-//! | `blocked`, `receipt` | also there: waits for elements; recovers the reply of a call |
-//! | `subscribers` | also there: receives published messages and keyspace notifications |
+//! | `receipt` | also there: recovers the reply of a call |
 //! | `host`, `stats` | the interface between an executor and its node |
 //! | `scheduler` | queues calls, runs them in passes, and commits their batches |
 //! | `fetch`, `reservation` | gets rows from their leaders; keeps other writers away from them |
@@ -16,7 +15,6 @@
 //! | `sweeper` | deletes the pages of removed collections |
 
 mod allowance;
-mod blocked;
 mod client;
 mod fetch;
 mod host;
@@ -25,10 +23,8 @@ mod receipt;
 mod reservation;
 mod scheduler;
 mod stats;
-mod subscribers;
 mod sweeper;
 
-pub use blocked::{Blocked, Interruption, Waiter};
 pub use client::{call, reply_of, request_of, timeout_of};
 pub use flotilla_commands::NoReplicas;
 pub use host::{Host, Options};
@@ -36,6 +32,3 @@ pub use read::{read, read_with};
 pub use receipt::call_with_receipt;
 pub use scheduler::{Executor, SlowResult, SlowRun};
 pub use stats::Stats;
-pub use subscribers::{
-    Census, Closed, Delivery, Subscriber, Subscribers, Unread, UnreadProbe, gets_notifications,
-};

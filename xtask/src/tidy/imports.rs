@@ -18,7 +18,8 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("feed", &["types", "protocol", "gateway"]),
     ("lua", &["types", "api"]),
     ("commands", &["types", "api", "lua"]),
-    ("executor", &["types", "api", "commands", "protocol", "gateway", "feed"]),
+    ("executor", &["types", "api", "commands", "protocol", "gateway"]),
+    ("redis", &["types", "api", "commands", "protocol", "gateway", "feed", "executor"]),
     (
         "server",
         &[
@@ -39,7 +40,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
             "bulk",
             "lua",
             "commands",
-            "executor",
+            "redis",
         ],
     ),
     (

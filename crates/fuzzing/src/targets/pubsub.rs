@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use flotilla_commands::Message;
-use flotilla_executor::{Census, Subscribers};
 use flotilla_node::protocol::call::Answers;
+use flotilla_redis::{Census, Subscribers};
 use flotilla_types::NodeId;
 use std::sync::Arc;
 

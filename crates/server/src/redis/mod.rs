@@ -46,7 +46,7 @@ use crate::listener::redis_metrics::RedisMetrics;
 use crate::listener::serve::{ConnectionQueue, Service, Tasks};
 use crate::runtime::handle::NodeHandle;
 use activity::{Activity, Registration, SWEEP_INTERVAL};
-use flotilla_executor::{Blocked, Subscribers};
+use flotilla_redis::{Blocked, Subscribers};
 use flotilla_types::{Pool, Rng};
 use futures_util::future::{AbortHandle, Abortable};
 use keyspace::KeyCount;

@@ -4,7 +4,7 @@
 use crate::metrics::Counter;
 use crate::redis::backlog::Backlog;
 use crate::redis::replies::Replies;
-use flotilla_executor::Unread;
+use flotilla_redis::Unread;
 
 #[derive(Default)]
 pub(in crate::redis) struct Buffers {

@@ -2,11 +2,11 @@
 
 use super::queues::Ticket;
 use super::{Blocked, Interruption};
-use crate::{call, call_with_receipt};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::stream::{StreamRead, last_id};
 use flotilla_commands::{Awaited, Blocking, CallReply, CallRequest, Caller, Invocation};
+use flotilla_executor::{call, call_with_receipt};
 use flotilla_gateway::{Gateway, requests};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{Instant, Outcome, planted_bug};
