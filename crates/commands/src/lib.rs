@@ -53,7 +53,9 @@ pub use invocation::Invocation;
 pub use limits::{CallLimits, limit_text};
 pub use local_store::{Found, KeyList, KeyQuery, LocalStore, NoReplicas, Source};
 pub use memory_store::MemoryStore;
-pub use parsed::{ConnectionCall, Credentials, KeyspaceCall, Parsed, ScriptCacheCall, ServerCall};
+pub use parsed::{
+    ClientCall, ConnectionCall, Credentials, KeyspaceCall, Parsed, ScriptCacheCall, ServerCall,
+};
 pub use pass::{
     Attempt, Commit, Commits, Delay, Environment, Pass, Wanted, WantedHead, WantedPage, Written,
 };

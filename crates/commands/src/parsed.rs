@@ -56,6 +56,12 @@ pub enum ConnectionCall {
     Multi,
     Discard,
     Unwatch,
+    Client(ClientCall),
+}
+
+/// It reads or changes the entry of the connection in `CLIENT LIST`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ClientCall {
     Id,
     Info,
     GetName,

@@ -10,12 +10,14 @@
 //! | `bookmark` | how far a reader has come |
 //! | `watch` | the events of a watch |
 //! | `backup`, `block`, `restore` | a watch of all keys that ends; its file; the way back |
+//! | `histories` | whether keys were created since some moment, for `WATCH` |
 //! | `collection_copy` | the rows of one collection, for exports |
 
 mod backup;
 mod block;
 mod bookmark;
 mod collection_copy;
+mod histories;
 mod reader;
 mod restore;
 #[cfg(test)]
@@ -26,6 +28,7 @@ pub use backup::Backup;
 pub use block::{BackupFormat, Block, BlockError, BlockReader, End, MAGIC, Sequel, error_block};
 pub use bookmark::Place;
 pub use collection_copy::CollectionCopy;
+pub use histories::Histories;
 pub use restore::Restore;
 pub use watch::{Watch, WatchEvent};
 

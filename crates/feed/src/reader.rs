@@ -179,7 +179,7 @@ impl Reader {
     }
 
     /// Drops the items that were not taken. They are requested again.
-    fn set_places(&mut self, places: Vec<Place>) {
+    pub(crate) fn set_places(&mut self, places: Vec<Place>) {
         let is_in_doubt = self.is_in_doubt();
         self.contacts = vec![Contact::default(); places.len()];
         self.places = places;
@@ -277,6 +277,11 @@ impl Reader {
 
     pub(crate) fn is_synced(&self) -> bool {
         self.places.iter().all(|place| place.listed == Listed::All)
+    }
+
+    /// Whether each leader has answered with the end of its history.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.contacts.iter().all(|contact| contact.has_answered && !contact.has_more)
     }
 
     /// The shards whose requests have failed for this long.

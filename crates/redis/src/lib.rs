@@ -1,9 +1,52 @@
-//! The blocked clients and the subscribers of a node.
+//! A Redis connection without its socket (decision 58). A [`Connection`] takes bytes, and appends
+//! replies. It decides the order, the atomicity and the retries of commands.
+//!
+//! Like `feed`, this crate has futures without a runtime, so the simulation runs the same code as
+//! the server. `flotilla_api::redis` has the formats, and `flotilla_commands` the commands.
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `host` | the traits that the server implements |
+//! | `service`, `stats` | what connections share; what they count |
+//! | `connection`, `replies` | reads commands and runs them; the unsent replies |
+//! | `session`, `rights` | the state of a connection; what its user may do |
+//! | `dispatch` | checks a command, and passes it to one of the following modules |
+//! | `pipeline` | runs consecutive commands together |
+//! | `multi` | `MULTI`, `EXEC` and `WATCH` |
+//! | `blocking`, `blocked` | `BLPOP` and its kind; the queues of all such commands |
+//! | `pubsub`, `subscribers` | the subscriptions of a connection; the messages for all of them |
+//! | `keyspace` | `SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL` |
+//! | `requests`, `error` | passes operations on strings to the node; turns failures into replies |
+//! | `calls`, `script_cache` | passes scripts and collection commands to executors; script texts |
 
 mod blocked;
+mod blocking;
+mod calls;
+mod connection;
+mod dispatch;
+mod error;
+mod host;
+mod keyspace;
+mod multi;
+mod pipeline;
+mod pubsub;
+mod replies;
+mod requests;
+mod rights;
+mod script_cache;
+mod service;
+mod session;
+mod stats;
 mod subscribers;
 
 pub use blocked::{Blocked, Interruption, Waiter};
+pub use connection::Connection;
+pub use host::{DEFAULT_USER, Node, Status, Tools, Transport, TransportError, Turn, User};
+pub use replies::Replies;
+pub use script_cache::ScriptCache;
+pub use service::{Service, Settings, Shared};
+pub use session::{REDIS_VERSION, Session};
+pub use stats::Stats;
 pub use subscribers::{
     Census, Closed, Delivery, Subscriber, Subscribers, Unread, UnreadProbe, gets_notifications,
 };

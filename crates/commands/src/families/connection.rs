@@ -4,7 +4,7 @@ use crate::Parsed::{self, Connection};
 use crate::arguments::{Arguments, ParseResult, database, is, shown, syntax_error, wrong_arity};
 use crate::table::describe::help;
 use crate::table::{NONE, commands};
-use crate::{ConnectionCall, Context, Credentials, Stop};
+use crate::{ClientCall, ConnectionCall, Context, Credentials, Stop};
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_types::parse_integer;
 
@@ -31,15 +31,15 @@ commands! {
         "client", -2, NONE, [CONTAINER], "",
             "Commands for connections", Parse(help);
         "client|id", 2, NONE, [], "",
-            "Returns the number of the connection", Parse(|_| Ok(Connection(ConnectionCall::Id)));
+            "Returns the number of the connection", Parse(|_| Ok(client(ClientCall::Id)));
         "client|info", 2, NONE, [VERBOSE], "",
-            "Describes the connection", Parse(|_| Ok(Connection(ConnectionCall::Info)));
+            "Describes the connection", Parse(|_| Ok(client(ClientCall::Info)));
         "client|getname", 2, NONE, [VERBOSE], "",
             "Returns the name of the connection",
-            Parse(|_| Ok(Connection(ConnectionCall::GetName)));
+            Parse(|_| Ok(client(ClientCall::GetName)));
         "client|setname", 3, NONE, [], "name",
             "Names the connection",
-            Parse(|a| Ok(Connection(ConnectionCall::SetName(name(&a.words[0], "Client names")?))));
+            Parse(|a| Ok(client(ClientCall::SetName(name(&a.words[0], "Client names")?))));
         "client|setinfo", 4, NONE, [], "LIB-NAME|LIB-VER value",
             "Names the client library", Parse(set_info);
         "client|no-evict", 3, NONE, [], "ON|OFF",
@@ -140,12 +140,12 @@ fn ignore_switch(Arguments { words, .. }: &Arguments) -> ParseResult {
 fn set_info(Arguments { words, .. }: &Arguments) -> ParseResult {
     let value = name(&words[1], &shown(&words[0]));
     match &words[0] {
-        option if is(option, "lib-name") => {
-            Ok(Parsed::Connection(ConnectionCall::SetLibrary(value?)))
-        }
-        option if is(option, "lib-ver") => {
-            Ok(Parsed::Connection(ConnectionCall::SetLibraryVersion(value?)))
-        }
+        option if is(option, "lib-name") => Ok(client(ClientCall::SetLibrary(value?))),
+        option if is(option, "lib-ver") => Ok(client(ClientCall::SetLibraryVersion(value?))),
         option => Err(Value::error(format_args!("Unrecognized option '{}'", shown(option)))),
     }
+}
+
+fn client(call: ClientCall) -> Parsed {
+    Connection(ConnectionCall::Client(call))
 }

@@ -4,8 +4,10 @@ use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{Answer, Caller, Command, Flags};
 use flotilla_gateway::Pending;
 use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{
-    ClusterId, GroupId, NodeId, ShardId, Space, Tag, Timestamp, TransactionResult, Version,
+    ClusterId, GroupId, NodeId, OperationResult, ShardId, Space, Tag, Timestamp, TransactionResult,
+    Version,
 };
 use futures_util::FutureExt;
 use std::cell::RefCell;

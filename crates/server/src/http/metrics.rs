@@ -81,16 +81,16 @@ impl HttpMetrics {
     pub(super) fn totals(&self, redis: &RedisMetrics) -> Totals {
         let sum = |counters: &[Counter]| counters.iter().map(Counter::get).sum::<u64>();
         let count = |route: &RouteKind| sum(&self.requests[*route as usize]);
-        let mut errors = redis.failures.get();
+        let mut errors = redis.stats.failures.get();
         let durations = Histogram::default();
-        durations.add(&redis.durations);
+        durations.add(&redis.stats.durations);
         for route in READS.into_iter().chain(WRITES) {
             errors += sum(&self.requests[route as usize][FAILED]);
             durations.add(&self.durations[route as usize]);
         }
         Totals {
-            reads: READS.iter().map(count).sum::<u64>() + redis.reads.get(),
-            writes: WRITES.iter().map(count).sum::<u64>() + redis.writes.get(),
+            reads: READS.iter().map(count).sum::<u64>() + redis.stats.reads.get(),
+            writes: WRITES.iter().map(count).sum::<u64>() + redis.stats.writes.get(),
             errors,
             durations: durations.buckets().collect(),
         }

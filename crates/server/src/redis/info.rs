@@ -6,14 +6,11 @@
 
 use super::RedisServer;
 use super::operator::{settings, statistics};
-use flotilla_api::redis::{Protocol, Value};
+use flotilla_api::redis::Value;
 use flotilla_commands::ServerCall;
 use flotilla_types::{NodeId, SLOT_COUNT};
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
-
-/// Clients choose their features by it.
-pub(super) const REDIS_VERSION: &str = "7.2.0";
 
 struct Primary {
     id: String,
@@ -24,10 +21,11 @@ struct Primary {
     ranges: Vec<[i64; 2]>,
 }
 
-pub(super) fn run(call: ServerCall, may_count_keys: bool, server: &RedisServer) -> Value {
+pub(super) async fn run(call: ServerCall, may_count_keys: bool, server: &RedisServer) -> Value {
     match call {
         ServerCall::Info(sections) => {
-            let keys = if may_count_keys { server.shared.key_count.get() } else { None };
+            let keys =
+                if may_count_keys { statistics::count_keys(&sections, server).await } else { None };
             statistics::info(&sections, keys, server)
         }
         ServerCall::Config(patterns) => settings::get(&patterns, server),
@@ -58,18 +56,6 @@ pub(super) fn run(call: ServerCall, may_count_keys: bool, server: &RedisServer) 
         ServerCall::ClusterInfo => cluster_info(server),
         ServerCall::MyId => Value::bulk(long_id(server.node.id())),
     }
-}
-
-pub(super) fn hello(protocol: Protocol, connection: u64) -> Value {
-    Value::Map(vec![
-        ("server", Value::bulk("redis")),
-        ("version", Value::bulk(REDIS_VERSION)),
-        ("proto", Value::Integer(protocol as i64)),
-        ("id", Value::Integer(connection as i64)),
-        ("mode", Value::bulk("standalone")),
-        ("role", Value::bulk("master")),
-        ("modules", Value::Array(Vec::new())),
-    ])
 }
 
 /// One line for each word.

@@ -1,58 +1,42 @@
-//! The Redis listener: one task per connection, and one server per thread. It sends the node the
-//! same requests as the HTTP server, and has the same users, certificates and limits.
-//! `flotilla_api::redis` has the formats, and `flotilla_commands` the commands.
+//! The Redis listener: one task per connection, and one server per thread. It has the same users,
+//! certificates and limits as the HTTP server. `flotilla_redis` runs the commands, and this module
+//! implements its traits.
 //!
 //! | Module | Content |
 //! |---|---|
-//! | `connection`, `transport`, `input` | reads commands and writes replies |
+//! | `connection`, `transport`, `input` | the socket, and its flow control |
 //! | `activity` | finds stalled connections |
-//! | `replies`, `backlog` | unsent replies; commands that wait until the client reads them |
-//! | `session`, `access` | the state of a connection; users and rights |
-//! | `dispatch` | checks a command, and passes it to one of the following modules |
-//! | `requests` | passes requests to the node |
-//! | `calls`, `script_cache` | passes scripts and collection commands to executors; script texts |
-//! | `pipeline` | runs consecutive commands together |
-//! | `blocking` | waits for `BLPOP` and its kind |
-//! | `pubsub` | subscriptions and `PUBSUB` |
-//! | `multi`, `absent_keys` | `MULTI`, `EXEC` and `WATCH`; watched keys without a version |
-//! | `keyspace` | `SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL` |
-//! | `info` | `HELLO`, `CLUSTER` |
+//! | `backlog` | commands that wait until the client reads earlier replies |
+//! | `access` | the user of a connection |
+//! | `info` | `CLUSTER` |
 //! | `operator` | `CLIENT LIST`, `MONITOR`, `SLOWLOG`, `INFO`, `CONFIG` |
 
-mod absent_keys;
 mod access;
 mod activity;
 mod backlog;
-mod blocking;
-mod calls;
 mod connection;
-mod dispatch;
 mod info;
 mod input;
-mod keyspace;
-mod multi;
 mod operator;
-mod pipeline;
-mod pubsub;
-mod replies;
-mod requests;
-mod script_cache;
-mod session;
 mod transport;
 
 use crate::listener::ListenerOptions;
 use crate::listener::clients::Client;
 use crate::listener::redis_metrics::RedisMetrics;
 use crate::listener::serve::{ConnectionQueue, Service, Tasks};
+use crate::runtime::executor::executor_options;
 use crate::runtime::handle::NodeHandle;
 use activity::{Activity, Registration, SWEEP_INTERVAL};
-use flotilla_redis::{Blocked, Subscribers};
+use bytes::Bytes;
+use flotilla_commands::LocalStore;
+use flotilla_gateway::Pending;
+use flotilla_node::returned_bytes_max;
+use flotilla_protocol::call::Topic;
+use flotilla_redis::{Settings, Shared, Subscribers};
 use flotilla_types::{Pool, Rng};
 use futures_util::future::{AbortHandle, Abortable};
-use keyspace::KeyCount;
-use operator::Tools;
+use operator::SharedTools;
 use operator::statistics::Rate;
-use script_cache::ScriptCache;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -67,17 +51,9 @@ pub(crate) struct RedisShared {
     /// HOST:PORT.
     advertised: String,
     options: ListenerOptions,
-
-    /// Incomplete commands and open transactions that count as small requests. Clients may keep
-    /// them for long, so they get only a part of that memory.
-    small_held: Pool,
-    key_count: KeyCount,
-    scripts: Arc<ScriptCache>,
-    blocked: Blocked,
-    /// The commands and watches of blocked clients.
-    blocked_held: Pool,
-    subscribers: OnceLock<Subscribers>,
-    tools: Tools,
+    /// The first thread that gets the node creates it.
+    commands: OnceLock<Arc<Shared>>,
+    tools: SharedTools,
     since: Instant,
 }
 
@@ -85,7 +61,7 @@ pub(crate) struct RedisShared {
 struct RedisServer {
     shared: Arc<RedisShared>,
     node: NodeHandle,
-    subscribers: Subscribers,
+    service: flotilla_redis::Service,
     options: ListenerOptions,
     metrics: Arc<RedisMetrics>,
     /// Encoded replies that sockets have not taken yet.
@@ -98,55 +74,53 @@ struct RedisServer {
     sweeps: Cell<u32>,
     rate: Rate,
     is_draining: Cell<bool>,
-    rng: RefCell<Rng>,
 }
 
 impl RedisShared {
     pub(crate) fn new(advertised: String, options: ListenerOptions) -> Arc<RedisShared> {
         Arc::new(RedisShared {
-            small_held: Pool::new(options.unread.redis_backlogs.bytes_max() / 4),
-            scripts: Arc::new(ScriptCache::new(options.memory.script_state_bytes / 4)),
-            blocked: Blocked::default(),
-            subscribers: OnceLock::new(),
-            blocked_held: Pool::new(options.unread.redis_backlogs.bytes_max() / 2),
-            tools: Tools::new(options.memory.total_bytes),
+            commands: OnceLock::new(),
+            tools: SharedTools::new(options.memory.total_bytes),
             advertised,
             options,
-            key_count: KeyCount::default(),
             since: Instant::now(),
         })
     }
 
     /// Runs the server of the calling thread.
     pub(crate) async fn serve(self: Arc<Self>, queue: ConnectionQueue, node: NodeHandle, rng: Rng) {
-        self.scripts.answer_flushes(&node);
-        self.tools.clients.answer_questions(&node, self.blocked.clone());
-        let mut tasks = vec![spawn_local(self.blocked.clone().watch_keys(Rc::new(node.clone())))];
-        // The first thread receives messages and counts deadlines for all.
         let mut is_first = false;
-        let subscribers = self.subscribers.get_or_init(|| {
-            let subscribers = pubsub::register(&node, self.options.memory.subscriber_bytes);
-            let run = subscribers.clone().run(Rc::new(node.clone()));
-            tasks.push(spawn_local(run));
+        let commands = self.commands.get_or_init(|| {
             is_first = true;
-            subscribers
+            self.register(&node)
         });
+        let gateway = Rc::new(node.clone());
+        let metrics = self.options.redis_metrics.add_thread();
+        let stats = Arc::clone(&metrics.stats);
         let server = RedisServer {
-            subscribers: subscribers.clone(),
+            service: flotilla_redis::Service::new(
+                gateway.clone(),
+                Arc::clone(commands),
+                stats,
+                rng,
+            ),
             node,
             options: self.options.clone(),
-            metrics: self.options.redis_metrics.add_thread(),
+            metrics,
             unread: self.options.unread.redis_replies.clone(),
             backlogs: self.options.unread.redis_backlogs.clone(),
             open: RefCell::default(),
             sweeps: Cell::new(0),
             rate: Rate::default(),
             is_draining: Cell::new(false),
-            rng: RefCell::new(rng),
             shared: self,
         };
         let server = Rc::new(server);
+        let commands = server.service.shared();
+        let mut tasks = vec![spawn_local(commands.blocked().clone().watch_keys(gateway.clone()))];
+        // The first thread receives messages and counts deadlines for all.
         if is_first {
+            tasks.push(spawn_local(commands.subscribers().clone().run(gateway)));
             tasks.push(spawn_local(operator::count_on_demand(Rc::clone(&server))));
         }
         queue.serve(server).await;
@@ -154,13 +128,41 @@ impl RedisShared {
             task.abort();
         }
     }
+
+    /// Creates the state of the commands, and lets it answer the questions of other nodes.
+    fn register(&self, node: &NodeHandle) -> Arc<Shared> {
+        let ListenerOptions { memory, value_bytes_max, unread, .. } = &self.options;
+        let subscribers =
+            Subscribers::new(memory.subscriber_bytes, Arc::clone(node.subscriber_bytes()));
+        let shared = Shared::new(Settings {
+            value_bytes_max: *value_bytes_max,
+            call_limits: executor_options(memory, *value_bytes_max, 0).limits,
+            script_cache_bytes: memory.script_state_bytes / 4,
+            returned_bytes_max: returned_bytes_max(unread.redis_replies.bytes_max()),
+            admission: Arc::clone(node.admission()),
+            unread: unread.clone(),
+            subscribers: subscribers.clone(),
+        });
+        let counted = subscribers.clone();
+        node.count_subscribers(move |channel, is_sharded| counted.count(channel, is_sharded));
+        node.answer_questions(Topic::Subscribers, move |question| subscribers.answer(question));
+        let flushed = Arc::clone(&shared);
+        node.answer_questions(Topic::Scripts, move |_| {
+            flushed.scripts().clear();
+            Bytes::new()
+        });
+        self.tools.clients.answer_questions(node, shared.blocked().clone());
+        shared
+    }
 }
 
-impl RedisServer {
-    /// The memory for replies that one connection may plan with. Several such connections still
-    /// leave space for the large replies of others.
-    fn reply_share(&self) -> usize {
-        self.unread.bytes_max() / 16
+impl flotilla_redis::Node for NodeHandle {
+    fn cached_store(&self) -> Box<dyn LocalStore + '_> {
+        Box::new(self.cached_local_store())
+    }
+
+    fn yield_now(&self) -> Pending<()> {
+        Box::pin(tokio::task::yield_now())
     }
 }
 

@@ -9,15 +9,16 @@ use super::activity::{Activity, Wait};
 use super::backlog::Backlog;
 use super::input::Input;
 use super::operator::Buffers;
-use super::replies::Replies;
-use super::session::Session;
 use crate::tls::Socket;
+use flotilla_redis::{Interruption, Replies, Session, Transport, TransportError, Turn};
+use futures_util::future::LocalBoxFuture;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::AsyncWrite;
+use tokio::task::coop::consume_budget;
 
 /// The limit of unsent replies grows with the backlog. So a pipeline needs little memory if either
 /// its commands or its replies are small.
@@ -30,10 +31,10 @@ const FULL_TIME_MAX: Duration = Duration::from_secs(1);
 /// Input that a closing connection discards, so that its client gets to read the last replies.
 const DISCARDED_BYTES_MAX: usize = 256 << 20;
 
-pub(super) struct Transport<'a> {
+pub(super) struct SocketTransport<'a> {
     pub(super) socket: Socket,
-    pub(super) replies: Replies<'a>,
-    pub(super) buffers: &'a Buffers,
+    replies: Replies,
+    buffers: &'a Buffers,
     backlog: Backlog<'a>,
     /// The socket has taken nothing for [`STALL_TIME`].
     is_stalled: bool,
@@ -41,29 +42,16 @@ pub(super) struct Transport<'a> {
     activity: &'a Activity,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub(super) enum TransportError {
-    #[error(
-        "the pipeline is too long, so this command and all later ones were not run: read replies \
-         while sending, or raise --request-bytes-max"
-    )]
-    BacklogFull,
-    #[error("unread replies exceed twice --request-bytes-max")]
-    RepliesFull,
-    #[error(transparent)]
-    Socket(#[from] io::Error),
-}
-
-impl<'a> Transport<'a> {
+impl<'a> SocketTransport<'a> {
     pub(super) fn new(
         socket: Socket,
         server: &'a RedisServer,
         activity: &'a Activity,
         buffers: &'a Buffers,
-    ) -> Transport<'a> {
-        let replies = Replies::new(&server.unread);
+    ) -> SocketTransport<'a> {
+        let replies = Replies::new(server.unread.clone());
         let backlog = Backlog::new(&server.backlogs);
-        Transport { socket, replies, buffers, backlog, is_stalled: false, server, activity }
+        SocketTransport { socket, replies, buffers, backlog, is_stalled: false, server, activity }
     }
 
     /// Sends replies and pushes until there is more input. Returns 0 at its end, or if the server
@@ -76,7 +64,7 @@ impl<'a> Transport<'a> {
     ) -> io::Result<usize> {
         poll_fn(|cx| {
             let is_flushed = self.poll_pushes(cx, session)?.is_ready();
-            let read = if self.server.is_draining.get() || session.has_ended {
+            let read = if self.server.is_draining.get() || session.has_ended() {
                 Poll::Ready(Ok(0))
             } else if let Some(chunk) = self.backlog.pop() {
                 input.set(chunk);
@@ -88,33 +76,6 @@ impl<'a> Transport<'a> {
             self.note(if is_flushed { wait } else { Wait::ClientToRead }, read)
         })
         .await
-    }
-
-    /// Serves the socket until `event` happens. Later commands wait in the backlog. Returns `None`
-    /// if the connection ends first.
-    pub(super) async fn wait_for<T>(
-        &mut self,
-        event: impl Future<Output = T>,
-        session: &mut Session<'_>,
-    ) -> Result<Option<T>, TransportError> {
-        let mut event = pin!(event);
-        poll_fn(|cx| {
-            let is_flushed = self.poll_pushes(cx, session)?.is_ready();
-            let is_closed = self.poll_closed(cx)?.is_ready();
-            let ended = if is_closed || self.server.is_draining.get() || session.has_ended {
-                Poll::Ready(Ok(None))
-            } else {
-                event.as_mut().poll(cx).map(|event| Ok(Some(event)))
-            };
-            self.note(if is_flushed { Wait::Blocked } else { Wait::ClientToRead }, ended)
-        })
-        .await
-    }
-
-    /// Whether the client has disconnected, as far as the socket shows now.
-    pub(super) async fn is_closed(&mut self) -> bool {
-        let closed = poll_fn(|cx| Poll::Ready(self.poll_closed(cx))).await;
-        matches!(closed, Poll::Ready(Ok(()) | Err(TransportError::Socket(_))))
     }
 
     fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TransportError>> {
@@ -137,29 +98,14 @@ impl<'a> Transport<'a> {
     ) -> Poll<io::Result<()>> {
         loop {
             ready!(self.poll_flush(cx))?;
-            while !session.has_ended && self.replies.counted_bytes() == 0 {
-                match session.poll_push(cx) {
-                    Poll::Ready(Some(push)) => self.replies.push_message(push, session.protocol),
-                    Poll::Ready(None) => session.has_ended = true,
-                    Poll::Pending => break,
-                }
-            }
+            session.append_pushes(cx, &mut self.replies);
             if self.replies.front().is_empty() {
                 return Poll::Ready(Ok(()));
             }
         }
     }
 
-    /// Call this after adding replies. Waits while too many are unsent.
-    pub(super) async fn make_room(&mut self) -> Result<(), TransportError> {
-        if self.replies.counted_bytes() == 0 {
-            return Ok(());
-        }
-        let _ = poll_fn(|cx| Poll::Ready(self.poll_flush(cx))).await?;
-        if self.is_full() { Box::pin(self.wait_for_room()).await } else { Ok(()) }
-    }
-
-    async fn wait_for_room(&mut self) -> Result<(), TransportError> {
+    async fn wait_while_full(&mut self) -> Result<(), TransportError> {
         let other_bytes = self.server.unread.used().saturating_sub(self.replies.counted_bytes());
         if other_bytes > (2 * self.server.unread.bytes_max()).max(UNSENT_BYTES_MAX) {
             return Err(TransportError::RepliesFull);
@@ -176,7 +122,7 @@ impl<'a> Transport<'a> {
         Ok(())
     }
 
-    pub(super) async fn flush(&mut self) -> io::Result<()> {
+    async fn send_all(&mut self) -> io::Result<()> {
         poll_fn(|cx| {
             let flushed = self.poll_flush(cx);
             self.note(Wait::ClientToRead, flushed)
@@ -194,7 +140,7 @@ impl<'a> Transport<'a> {
                 return Err(io::ErrorKind::QuotaExceeded.into());
             }
         }
-        self.flush().await
+        self.send_all().await
     }
 
     fn is_full(&self) -> bool {
@@ -203,7 +149,7 @@ impl<'a> Transport<'a> {
         } else if self.backlog.is_full() {
             UNSENT_BYTES_MAX
         } else {
-            let unsent_min = UNSENT_BYTES_MIN.min(self.server.reply_share());
+            let unsent_min = UNSENT_BYTES_MIN.min(self.server.service.reply_share());
             self.backlog.bytes().clamp(unsent_min, UNSENT_BYTES_MAX)
         };
         self.replies.counted_bytes() > unsent_max
@@ -254,5 +200,55 @@ impl<'a> Transport<'a> {
         self.buffers.note_replies(&self.replies);
         self.is_stalled = false;
         Poll::Ready(Ok(()))
+    }
+}
+
+impl Transport for SocketTransport<'_> {
+    fn replies(&mut self) -> &mut Replies {
+        &mut self.replies
+    }
+
+    fn wait_for_room(&mut self) -> LocalBoxFuture<'_, Result<(), TransportError>> {
+        Box::pin(async {
+            let _ = poll_fn(|cx| Poll::Ready(self.poll_flush(cx))).await?;
+            if self.is_full() { self.wait_while_full().await } else { Ok(()) }
+        })
+    }
+
+    fn flush(&mut self) -> LocalBoxFuture<'_, Result<(), TransportError>> {
+        Box::pin(async { Ok(self.send_all().await?) })
+    }
+
+    /// Later commands wait in the backlog.
+    fn wait_for<'a>(
+        &'a mut self,
+        mut turn: Turn<'a>,
+        session: &'a mut Session<'_>,
+    ) -> LocalBoxFuture<'a, Result<Option<Result<(), Interruption>>, TransportError>> {
+        Box::pin(poll_fn(move |cx| {
+            let is_flushed = self.poll_pushes(cx, session)?.is_ready();
+            let is_closed = self.poll_closed(cx)?.is_ready();
+            let ended = if is_closed || self.server.is_draining.get() || session.has_ended() {
+                Poll::Ready(Ok(None))
+            } else {
+                turn.as_mut().poll(cx).map(|turn| Ok(Some(turn)))
+            };
+            self.note(if is_flushed { Wait::Blocked } else { Wait::ClientToRead }, ended)
+        }))
+    }
+
+    fn is_closed(&mut self) -> LocalBoxFuture<'_, bool> {
+        Box::pin(poll_fn(|cx| {
+            let closed = self.poll_closed(cx);
+            Poll::Ready(matches!(closed, Poll::Ready(Ok(()) | Err(TransportError::Socket(_)))))
+        }))
+    }
+
+    fn poll_proceed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        pin!(consume_budget()).poll(cx)
+    }
+
+    fn note_parsed(&mut self, rest: &[u8], command_bytes: usize) {
+        self.buffers.note_parsed(rest, command_bytes);
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::metrics::Counter;
 use crate::redis::backlog::Backlog;
-use crate::redis::replies::Replies;
+use flotilla_redis::Replies;
 use flotilla_redis::Unread;
 
 #[derive(Default)]
@@ -36,7 +36,7 @@ impl Buffers {
         self.backlog_capacity.set(backlog.bytes() as u64);
     }
 
-    pub(in crate::redis) fn note_replies(&self, replies: &Replies<'_>) {
+    pub(in crate::redis) fn note_replies(&self, replies: &Replies) {
         let tail_bytes = replies.tail_bytes() as u64;
         self.tail_bytes.set(tail_bytes);
         self.tail_bytes_peak.set(self.tail_bytes_peak.get().max(tail_bytes));

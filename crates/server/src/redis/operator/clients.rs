@@ -1,21 +1,20 @@
 //! Lists and closes the connections of all nodes. Each node answers for its own.
 
-use super::{Buffers, lock};
+use super::{Buffers, Observer, lock};
 use crate::listener::clients::Client;
 use crate::redis::RedisServer;
-use crate::redis::access::DEFAULT_USER;
-use crate::redis::requests::unexpected;
-use crate::redis::session::{Addresses, Session};
 use crate::runtime::handle::NodeHandle;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{ClientAction, ClientFilter, ClientQuery, ClientType, Command};
+use flotilla_gateway::{Gateway, requests};
 use flotilla_protocol::call::{Answers, Question, Topic};
-use flotilla_protocol::request::{Reply, Request};
-use flotilla_redis::{Blocked, Interruption, UnreadProbe};
-use flotilla_types::NodeId;
+use flotilla_protocol::request::Failure;
+use flotilla_redis::{Blocked, DEFAULT_USER, Interruption, Status, UnreadProbe, User};
+use flotilla_types::{Feature, NodeId, Outcome};
 use futures_util::future::AbortHandle;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
@@ -45,6 +44,13 @@ pub(in crate::redis) struct Listed<'a> {
     entry: Arc<Entry>,
 }
 
+#[derive(Clone, Copy)]
+pub(in crate::redis) struct Addresses {
+    pub(in crate::redis) client: SocketAddr,
+    pub(in crate::redis) listener: SocketAddr,
+    pub(in crate::redis) descriptor: RawFd,
+}
+
 struct Entry {
     id: u64,
     addresses: Addresses,
@@ -70,33 +76,19 @@ pub(in crate::redis) struct Details {
     pub(super) last_active: Option<Instant>,
 }
 
-/// A copy of the state of a session.
-#[derive(Clone, Copy, Default)]
-pub(in crate::redis) struct Status {
-    pub(in crate::redis) database: u8,
-    pub(in crate::redis) protocol: Protocol,
-    /// The commands after `MULTI`.
-    pub(in crate::redis) queued: Option<usize>,
-    pub(in crate::redis) multi_bytes: usize,
-    /// Channels, patterns and shard channels.
-    pub(in crate::redis) subscriptions: [usize; 3],
-    pub(in crate::redis) is_blocked: bool,
-}
-
 /// A list leaves out the nodes that do not answer. The other actions report them.
 pub(super) async fn ask_all_nodes(
     mut query: ClientQuery,
-    session: &mut Session<'_>,
+    observer: &mut Observer<'_>,
+    user: &mut dyn User,
 ) -> Result<Value, Value> {
-    query.asker = session.id;
-    if !session.access.rights().is_some_and(|rights| rights.is_admin) {
-        query.owner = Some(session.access.user().unwrap_or_default().to_owned());
+    query.asker = observer.listed.id();
+    if !user.rights().is_some_and(|rights| rights.is_admin) {
+        query.owner = Some(user.known_name().unwrap_or_default().to_owned());
     }
-    session.publish_status();
     let question = Question { topic: Topic::Clients, body: query.encode() };
-    let Reply::Answers(answers) = session.server.request(Request::Ask(question)).await? else {
-        return Err(unexpected());
-    };
+    let service = &observer.server.service;
+    let answers = service.request(requests::ask_all_nodes(question)).await?;
     let mut lines = String::new();
     let mut count = 0;
     for (_, body) in answers.bodies.iter().filter(|(_, body)| !body.is_empty()) {
@@ -104,17 +96,17 @@ pub(super) async fn ask_all_nodes(
             Ok(Value::Bulk(more)) => lines += &String::from_utf8_lossy(&more),
             Ok(Value::Integer(more)) => count = more.saturating_add(count),
             Ok(error @ Value::Error(_)) => return Err(error),
-            _ => return Err(unexpected()),
+            _ => return Err(service.failure_reply(Failure::wrong_reply(Outcome::Unknown))),
         }
     }
     if matches!(query.action, ClientAction::Kill | ClientAction::KillOne) && count > 0 {
-        session.access.audit("client|kill", 200);
-        session.has_ended |= session.observer.listed.entry.matches(&query);
+        user.audit("client|kill", 200);
+        observer.is_killed |= observer.listed.entry.matches(&query);
     }
-    let missed = missed_nodes(&query.filter, count, &answers, &session.server.node);
+    let missed = missed_nodes(&query.filter, count, &answers, &observer.server.node);
     match query.action {
         ClientAction::List => Ok(Value::Text(lines)),
-        _ if !missed.is_empty() => Err(incomplete(&missed, count, session.server)),
+        _ if !missed.is_empty() => Err(incomplete(&missed, count, observer.server)),
         ClientAction::KillOne if count == 0 => Err(Value::error("No such client")),
         ClientAction::KillOne => Ok(Value::OK),
         ClientAction::Kill | ClientAction::Unblock { .. } => Ok(Value::Integer(count)),
@@ -146,7 +138,7 @@ fn missed_nodes(
 
 fn incomplete(missed: &[String], count: i64, server: &RedisServer) -> Value {
     let names = missed.join(", ");
-    let advice = if server.has_calls() {
+    let advice = if server.node.allows(Feature::Calls) {
         "try again later"
     } else {
         "run `flotilla cluster finish-upgrade`"
@@ -188,7 +180,8 @@ impl Clients {
         node.answer_questions(Topic::Clients, move |body| {
             let answer = ClientQuery::decode(&body).map(|query| clients.answer(&query, &blocked));
             let mut out = Vec::new();
-            answer.unwrap_or_else(unexpected).write(Protocol::Resp2, &mut out);
+            let invalid = || Value::error("outcome unknown: a node could not decode the command");
+            answer.unwrap_or_else(invalid).write(Protocol::Resp2, &mut out);
             out.into()
         });
     }

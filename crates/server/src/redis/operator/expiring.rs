@@ -4,14 +4,13 @@
 //! proportion to its cost.
 
 use crate::redis::RedisServer;
-use crate::redis::keyspace::{PAGE_KEYS_MAX, Pages, read_shard};
-use crate::redis::requests::unexpected;
 use bytes::Bytes;
-use flotilla_api::redis::Value;
+use flotilla_api::http::TIMEOUT_DEFAULT;
+use flotilla_gateway::ranges::{KeyPages, PAGE_KEYS_MAX, TimeLimit};
+use flotilla_gateway::{Gateway, follow_slots, requests};
 use flotilla_protocol::deadlines::{DeadlineCounts, DeadlineRequest};
-use flotilla_protocol::request::Reply;
-use flotilla_protocol::transaction::{ShardRead, ShardReply};
-use flotilla_types::{KeyRange, ShardId, Slot, Slots, Space, Timestamp};
+use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_types::{Feature, KeyRange, ShardId, Slot, Slots, Space, Timestamp};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -20,9 +19,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 /// After a count, the task rests this many times as long as it took, and at least so long per key.
 const REST_FACTOR: u32 = 20;
 const REST_MICROS_PER_KEY: u64 = 20;
-/// A shard is counted again if it splits or fails meanwhile.
-const RETRIES_MAX: u32 = 3;
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(in crate::redis) struct ExpiringKeys(watch::Sender<State>);
@@ -90,20 +86,15 @@ impl ExpiringKeys {
     async fn count(&self, server: &RedisServer) -> Option<DeadlineCounts> {
         let mut total = DeadlineCounts::default();
         let mut start = 0;
-        let mut retries = 0;
         while start < Slots::ALL.end {
-            let (shard, owned) = server.node.slots().find(Slot(start));
-            match count_shard(shard, Slots { start, ..owned }, server).await {
-                Ok(counts) => {
-                    total.merge(&counts);
-                    start = owned.end;
-                }
-                Err(_) if retries == RETRIES_MAX => return None,
-                Err(_) => {
-                    retries += 1;
-                    sleep(RETRY_PAUSE).await;
-                }
-            }
+            let count_next = async |_| {
+                let (shard, owned) = server.node.slots().find(Slot(start));
+                Ok((count_shard(shard, Slots { start, ..owned }, server).await?, owned.end))
+            };
+            let (counts, end) =
+                follow_slots(&server.node, TIMEOUT_DEFAULT, count_next).await.ok()?;
+            total.merge(&counts);
+            start = end;
             if self.latest().began.is_none() {
                 self.0.send_modify(|state| state.latest.counts = total);
             }
@@ -122,16 +113,16 @@ async fn count_shard(
     shard: ShardId,
     slots: Slots,
     server: &RedisServer,
-) -> Result<DeadlineCounts, Value> {
-    if !server.has_calls() {
+) -> Result<DeadlineCounts, Failure> {
+    if !server.node.allows(Feature::Spaces) {
         return count_by_scan(slots, server).await;
     }
     let mut counts = DeadlineCounts::default();
     let mut next = Some(Bytes::new());
     while let Some(from) = next {
         let request = DeadlineRequest { slots, now: known_time(server)?, from };
-        let reply = read_shard(shard, ShardRead::Deadlines(request), server).await?;
-        let Reply::Shard(ShardReply::Deadlines(page)) = reply else { return Err(unexpected()) };
+        let count = requests::count_deadlines(shard, request);
+        let page = count.send(&server.node, TIMEOUT_DEFAULT).await?;
         counts.merge(&page.counts);
         next = page.next;
     }
@@ -139,9 +130,11 @@ async fn count_shard(
 }
 
 /// Nodes of format level 1 cannot count their index.
-async fn count_by_scan(slots: Slots, server: &RedisServer) -> Result<DeadlineCounts, Value> {
+async fn count_by_scan(slots: Slots, server: &RedisServer) -> Result<DeadlineCounts, Failure> {
     let mut counts = DeadlineCounts::default();
-    let mut pages = Pages::new(server, Some(slots), KeyRange::all(Space::DEFAULT));
+    let limit = TimeLimit::PerRequest(TIMEOUT_DEFAULT);
+    let mut pages =
+        KeyPages::new(&server.node, KeyRange::all(Space::DEFAULT), limit).in_slots(slots);
     while let Some(items) = pages.next(PAGE_KEYS_MAX).await? {
         let now = known_time(server)?;
         for deadline in items.iter().filter_map(|item| item.expires_at) {
@@ -151,9 +144,12 @@ async fn count_by_scan(slots: Slots, server: &RedisServer) -> Result<DeadlineCou
     Ok(counts)
 }
 
-fn known_time(server: &RedisServer) -> Result<Timestamp, Value> {
+fn known_time(server: &RedisServer) -> Result<Timestamp, Failure> {
     match server.node.cluster_time() {
-        Timestamp(0) => Err(Value::error("this node does not know the time yet")),
+        Timestamp(0) => Err(Failure::not_applied(
+            FailureReason::NoQuorum,
+            "this node does not know the time yet",
+        )),
         now => Ok(now),
     }
 }

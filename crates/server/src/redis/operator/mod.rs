@@ -5,11 +5,13 @@
 //! | `observer` | reports the commands of one connection to the others |
 //! | `clients`, `buffers` | `CLIENT LIST`, `KILL` and `UNBLOCK`, over all nodes |
 //! | `monitor`, `slow_log`, `redaction` | `MONITOR`; `SLOWLOG`; the words that they show |
-//! | `statistics`, `expiring`, `settings` | `INFO`; its count of deadlines; `CONFIG` |
+//! | `statistics`, `key_count`, `expiring` | `INFO`; its counts of keys and of deadlines |
+//! | `settings` | `CONFIG` |
 
 mod buffers;
 mod clients;
 mod expiring;
+mod key_count;
 mod monitor;
 mod observer;
 mod redaction;
@@ -18,23 +20,25 @@ mod slow_log;
 pub(super) mod statistics;
 
 pub(super) use buffers::Buffers;
-pub(super) use clients::{Listed, Status, client_id};
+pub(super) use clients::{Addresses, Listed, client_id};
 pub(super) use expiring::count_on_demand;
 pub(super) use observer::Observer;
 
-use super::session::Session;
 use crate::listener::redis_metrics::RedisMetrics;
 use clients::Clients;
 use expiring::ExpiringKeys;
 use flotilla_api::redis::Value;
 use flotilla_commands::OperatorCall;
+use flotilla_redis::User;
+use key_count::KeyCount;
 use monitor::Monitors;
 use slow_log::SlowLog;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The state that all threads share.
-pub(super) struct Tools {
+pub(super) struct SharedTools {
     pub(super) clients: Arc<Clients>,
+    key_count: KeyCount,
     expiring: ExpiringKeys,
     monitors: Monitors,
     slow_log: SlowLog,
@@ -42,12 +46,13 @@ pub(super) struct Tools {
     baseline: Mutex<RedisMetrics>,
 }
 
-impl Tools {
+impl SharedTools {
     /// `memory_bytes` is the budget of the node.
-    pub(super) fn new(memory_bytes: usize) -> Tools {
+    pub(super) fn new(memory_bytes: usize) -> SharedTools {
         let share = (memory_bytes / 256).min(16 << 20);
-        Tools {
+        SharedTools {
             clients: Arc::default(),
+            key_count: KeyCount::default(),
             expiring: ExpiringKeys::default(),
             monitors: Monitors::new(share),
             slow_log: SlowLog::new(share),
@@ -57,16 +62,22 @@ impl Tools {
 }
 
 /// The user has the rights for the call.
-pub(super) async fn run(call: OperatorCall, session: &mut Session<'_>) -> Result<Value, Value> {
-    let server = session.server;
+async fn run(
+    call: OperatorCall,
+    observer: &mut Observer<'_>,
+    user: &mut dyn User,
+) -> Result<Value, Value> {
+    let server = observer.server;
     let tools = &server.shared.tools;
     let audited = match call {
         OperatorCall::Clients(query) => {
-            return server.admit_reply(clients::ask_all_nodes(*query, session).await?);
+            return server
+                .service
+                .admit_reply(clients::ask_all_nodes(*query, observer, user).await?);
         }
-        OperatorCall::WhoAmI => return Ok(Value::bulk(session.access.name())),
+        OperatorCall::WhoAmI => return Ok(Value::bulk(user.name())),
         OperatorCall::ReadSlowLog(count) => {
-            return server.admit_reply(tools.slow_log.latest(count));
+            return server.service.admit_reply(tools.slow_log.latest(count));
         }
         OperatorCall::CountSlowLog => return Ok(Value::Integer(tools.slow_log.count() as i64)),
         OperatorCall::ClearSlowLog => {
@@ -74,7 +85,7 @@ pub(super) async fn run(call: OperatorCall, session: &mut Session<'_>) -> Result
             "slowlog|reset"
         }
         OperatorCall::Monitor => {
-            session.observer.start_monitor();
+            observer.start_monitor();
             "monitor"
         }
         OperatorCall::Configure(ref changes) => {
@@ -87,7 +98,7 @@ pub(super) async fn run(call: OperatorCall, session: &mut Session<'_>) -> Result
         }
     };
     if call.needs_admin() {
-        session.access.audit(audited, 200);
+        user.audit(audited, 200);
     }
     Ok(Value::OK)
 }

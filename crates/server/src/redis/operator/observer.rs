@@ -3,15 +3,16 @@
 //! Every command passes here. Unless it is slow or a monitor runs, it touches no memory that other
 //! threads write.
 
+use super::Listed;
 use super::monitor::Monitor;
 use super::slow_log::{Run, Sample};
-use super::{Listed, Status};
-use crate::redis::RedisServer;
-use crate::redis::access::Access;
+use crate::redis::{RedisServer, info};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Command, Flags};
-use flotilla_types::Space;
+use flotilla_commands::{ClientCall, Command, Flags, OperatorCall, ServerCall};
+use flotilla_redis::{Status, Tools, UnreadProbe, User};
+use flotilla_types::{KeyAccess, KeyRange, Rights, Space};
+use futures_util::future::LocalBoxFuture;
 use std::cell::Cell;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
@@ -20,8 +21,9 @@ use std::time::{Duration, Instant};
 const KEPT_COMMANDS_MAX: usize = 16;
 
 pub(in crate::redis) struct Observer<'a> {
-    pub(in crate::redis) listed: Listed<'a>,
-    server: &'a RedisServer,
+    pub(super) listed: Listed<'a>,
+    pub(super) server: &'a RedisServer,
+    pub(super) is_killed: bool,
     /// The accepted commands that have not ended.
     pending: Vec<&'static Command>,
     /// The sweep in which the status was last published.
@@ -37,6 +39,7 @@ impl<'a> Observer<'a> {
         Observer {
             listed,
             server,
+            is_killed: false,
             pending: Vec::new(),
             published: Cell::new(None),
             began: Instant::now(),
@@ -45,12 +48,57 @@ impl<'a> Observer<'a> {
         }
     }
 
-    pub(in crate::redis) fn accept(
-        &mut self,
-        command: &'static Command,
-        words: &[Bytes],
-        database: Space,
-    ) {
+    pub(super) fn start_monitor(&mut self) {
+        let monitors = &self.server.shared.tools.monitors;
+        self.monitor.get_or_insert_with(|| monitors.join(self.listed.id()));
+    }
+}
+
+impl Tools for Observer<'_> {
+    fn run_client(&mut self, call: ClientCall) -> Value {
+        match call {
+            ClientCall::Id => return Value::Integer(self.listed.id() as i64),
+            ClientCall::Info => return Value::Text(self.listed.line()),
+            ClientCall::GetName => {
+                let name = &self.listed.details().name;
+                return if name.is_empty() { Value::Null } else { Value::bulk(name) };
+            }
+            ClientCall::SetName(name) => self.listed.details().name = name,
+            ClientCall::SetLibrary(name) => self.listed.details().library = name,
+            ClientCall::SetLibraryVersion(version) => {
+                self.listed.details().library_version = version
+            }
+        }
+        Value::OK
+    }
+
+    fn run_server<'a>(
+        &'a mut self,
+        call: ServerCall,
+        user: &'a mut dyn User,
+    ) -> LocalBoxFuture<'a, Value> {
+        let may_read_all =
+            |rights: &Rights| rights.allows_range(KeyAccess::Read, &KeyRange::default());
+        Box::pin(info::run(call, user.rights().is_some_and(may_read_all), self.server))
+    }
+
+    fn run_operator<'a>(
+        &'a mut self,
+        call: OperatorCall,
+        user: &'a mut dyn User,
+    ) -> LocalBoxFuture<'a, Result<Value, Value>> {
+        Box::pin(super::run(call, self, user))
+    }
+
+    fn is_killed(&self) -> bool {
+        self.is_killed
+    }
+
+    fn note_subscriber(&mut self, probe: UnreadProbe) {
+        self.listed.details().messages = Some(probe);
+    }
+
+    fn accept(&mut self, command: &'static Command, words: &[Bytes], database: Space) {
         self.pending.push(command);
         self.listed.note_command(command);
         let monitors = &self.server.shared.tools.monitors;
@@ -59,14 +107,13 @@ impl<'a> Observer<'a> {
         }
     }
 
-    /// Begins a run of the oldest pending commands. `first` has the words of the first one.
-    pub(in crate::redis) fn begin(&mut self, first: &[Bytes]) {
+    fn begin(&mut self, first: &[Bytes]) {
         self.began = Instant::now();
         self.sample.set(first);
     }
 
-    /// Ends a run of so many commands, and returns its time. They share that time equally.
-    pub(in crate::redis) fn end(&mut self, count: usize) -> Duration {
+    /// The commands share the time equally.
+    fn end(&mut self, count: usize) -> Duration {
         let time = self.began.elapsed();
         // A refused command is not pending.
         let count = count.min(self.pending.len());
@@ -84,12 +131,11 @@ impl<'a> Observer<'a> {
         time
     }
 
-    pub(in crate::redis) fn is_status_old(&self) -> bool {
+    fn is_status_old(&self) -> bool {
         self.published.get() != Some(self.server.sweeps.get())
     }
 
-    /// Updates the line of `CLIENT LIST`.
-    pub(in crate::redis) fn publish(&self, status: Status, user: Option<&str>) {
+    fn publish(&self, status: Status, user: Option<&str>) {
         self.published.set(Some(self.server.sweeps.get()));
         let mut details = self.listed.details();
         details.status = status;
@@ -100,25 +146,16 @@ impl<'a> Observer<'a> {
         }
     }
 
-    pub(super) fn start_monitor(&mut self) {
-        let monitors = &self.server.shared.tools.monitors;
-        self.monitor.get_or_insert_with(|| monitors.join(self.listed.id()));
-    }
-
-    pub(in crate::redis) fn reset(&mut self) {
+    fn reset(&mut self) {
         self.monitor = None;
         self.listed.details().name.clear();
     }
 
-    /// The next line of `MONITOR`. `None`: the client is too slow, or no longer an administrator.
-    pub(in crate::redis) fn poll_push(
-        &mut self,
-        cx: &mut Context<'_>,
-        access: &mut Access,
-    ) -> Poll<Option<Value>> {
+    /// `None`: the client is too slow, or no longer an administrator.
+    fn poll_push(&mut self, cx: &mut Context<'_>, user: &mut dyn User) -> Poll<Option<Value>> {
         let Some(monitor) = &mut self.monitor else { return Poll::Pending };
         let line = ready!(monitor.poll_line(cx));
-        let is_admin = access.rights().is_some_and(|rights| rights.is_admin);
+        let is_admin = user.rights().is_some_and(|rights| rights.is_admin);
         Poll::Ready(if is_admin { line.map(Value::Line) } else { None })
     }
 }

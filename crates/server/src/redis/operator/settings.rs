@@ -27,7 +27,7 @@ fn all(server: &RedisServer) -> Vec<(&'static str, Setting<'_>)> {
         ("appendfsync", fixed("always")),
         ("maxmemory", fixed(0)),
         ("maxmemory-policy", fixed("noeviction")),
-        ("databases", fixed(server.databases().count())),
+        ("databases", fixed(server.service.databases().count())),
         ("maxclients", fixed(server.options.connections_max)),
         ("timeout", fixed(0)),
         ("proto-max-bulk-len", fixed(server.options.value_bytes_max)),

@@ -1,16 +1,18 @@
 //! `INFO`: the fields of Redis that have a value here. Each section is a list of words.
 
 use super::expiring::Counted;
+use super::key_count::INFO_TIME_MAX;
 use super::lock;
 use crate::host::process::{own_cpu_times, peak_resident_bytes, resident_bytes};
 use crate::listener::redis_metrics::RedisMetrics;
 use crate::metrics::Counter;
 use crate::redis::RedisServer;
-use crate::redis::info::{REDIS_VERSION, lines};
-use crate::redis::keyspace::{Counts, INFO_TIME_MAX};
+use crate::redis::info::lines;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Command, SubscriptionKind};
+use flotilla_protocol::counts::DatabaseCounts;
+use flotilla_redis::REDIS_VERSION;
 use std::cell::Cell;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -23,7 +25,7 @@ pub(in crate::redis) struct Rate(Cell<Option<(Instant, u64)>>);
 
 impl Rate {
     pub(in crate::redis) fn update(&self, metrics: &RedisMetrics) {
-        let commands = metrics.commands.get();
+        let commands = metrics.stats.commands.get();
         if let Some((then, before)) = self.0.replace(Some((Instant::now(), commands))) {
             let rate = (commands - before) as f64 / then.elapsed().as_secs_f64();
             metrics.commands_per_second.set(rate.round() as u64);
@@ -31,17 +33,21 @@ impl Rate {
     }
 }
 
-/// Updates the counts of keys, if these sections show them.
-pub(in crate::redis) async fn count_keys(asked: &[Bytes], server: &RedisServer) {
+/// Updates and returns the counts of keys, if these sections show them.
+pub(in crate::redis) async fn count_keys(
+    asked: &[Bytes],
+    server: &RedisServer,
+) -> Option<DatabaseCounts> {
     if !is_shown("Keyspace", asked) {
-        return;
+        return None;
     }
-    let shared = &server.shared;
-    shared.key_count.refresh(server).await;
-    if shared.key_count.get().is_some_and(|keys| keys != Counts::default()) {
+    let tools = &server.shared.tools;
+    tools.key_count.refresh(server).await;
+    if tools.key_count.get().is_some_and(|keys| keys != DatabaseCounts::default()) {
         let patience = if is_named("Keyspace", asked) { KEYSPACE_TIME_MAX } else { INFO_TIME_MAX };
-        shared.tools.expiring.refresh(patience).await;
+        tools.expiring.refresh(patience).await;
     }
+    tools.key_count.get()
 }
 
 fn is_named(section: &str, asked: &[Bytes]) -> bool {
@@ -54,7 +60,11 @@ fn is_shown(section: &str, asked: &[Bytes]) -> bool {
         || [section, "all", "everything"].into_iter().any(|name| is_named(name, asked))
 }
 
-pub(in crate::redis) fn info(asked: &[Bytes], keys: Option<Counts>, server: &RedisServer) -> Value {
+pub(in crate::redis) fn info(
+    asked: &[Bytes],
+    keys: Option<DatabaseCounts>,
+    server: &RedisServer,
+) -> Value {
     // In this order, no counter is below its baseline.
     let baseline = lock(&server.shared.tools.baseline);
     let metrics = server.options.redis_metrics.sum();
@@ -96,7 +106,7 @@ fn identity(server: &RedisServer) -> String {
 fn clients(metrics: &RedisMetrics, server: &RedisServer) -> String {
     let connected = metrics.connections.get();
     let limit = server.options.connections_max;
-    let blocked = metrics.blocked.get();
+    let blocked = metrics.stats.blocked.get();
     format!("connected_clients:{connected} maxclients:{limit} blocked_clients:{blocked}")
 }
 
@@ -110,7 +120,7 @@ fn memory(server: &RedisServer) -> String {
         ("maxmemory", 0),
     ];
     let sizes = sizes.map(|(name, bytes)| format!("{name}:{bytes} {name}_human:{}", human(bytes)));
-    let scripts = server.shared.scripts.count();
+    let scripts = server.service.shared().scripts().count();
     format!("{} maxmemory_policy:noeviction number_of_cached_scripts:{scripts}", sizes.join(" "))
 }
 
@@ -127,10 +137,10 @@ fn since(counter: &Counter, baseline: &Counter) -> u64 {
 
 fn totals(metrics: &RedisMetrics, baseline: &RedisMetrics) -> String {
     let connections = since(&metrics.accepted, &baseline.accepted);
-    let commands = since(&metrics.commands, &baseline.commands);
+    let commands = since(&metrics.stats.commands, &baseline.stats.commands);
     let rate = metrics.commands_per_second.get();
-    let hits = since(&metrics.hits, &baseline.hits);
-    let misses = since(&metrics.misses, &baseline.misses);
+    let hits = since(&metrics.stats.hits, &baseline.stats.hits);
+    let misses = since(&metrics.stats.misses, &baseline.stats.misses);
     format!(
         "total_connections_received:{connections} total_commands_processed:{commands} \
          instantaneous_ops_per_sec:{rate} evicted_keys:0 keyspace_hits:{hits} \
@@ -139,9 +149,9 @@ fn totals(metrics: &RedisMetrics, baseline: &RedisMetrics) -> String {
 }
 
 fn subscriptions(server: &RedisServer) -> String {
-    let channels = server.subscribers.name_count(SubscriptionKind::Channel);
-    let patterns = server.subscribers.name_count(SubscriptionKind::Pattern);
-    let sharded = server.subscribers.name_count(SubscriptionKind::ShardChannel);
+    let channels = server.service.shared().subscribers().name_count(SubscriptionKind::Channel);
+    let patterns = server.service.shared().subscribers().name_count(SubscriptionKind::Pattern);
+    let sharded = server.service.shared().subscribers().name_count(SubscriptionKind::ShardChannel);
     format!("pubsub_channels:{channels} pubsub_patterns:{patterns} pubsubshard_channels:{sharded}")
 }
 
@@ -173,7 +183,7 @@ fn age(expiring: &Counted) -> String {
     format!("expires_age_seconds:{seconds} ")
 }
 
-fn keyspace(counts: Counts, expiring: &Counted) -> String {
+fn keyspace(counts: DatabaseCounts, expiring: &Counted) -> String {
     let mut fields = String::new();
     for (number, keys) in counts.into_iter().enumerate().filter(|(_, keys)| *keys > 0) {
         let deadlines = expiring.counts.0[number];

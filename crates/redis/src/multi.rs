@@ -1,27 +1,33 @@
 //! `MULTI`, `EXEC` and `WATCH`. The queued commands become one transaction, and the versions of the
 //! watched keys its checks. If one of the commands needs an executor, they become one call.
 
-use super::RedisServer;
-use super::absent_keys::{self, AbsentKeys};
-use super::calls::{self, CallError, Origin};
-use super::requests::unexpected;
-use super::session::Session;
+use crate::calls::{self, Origin};
+use crate::error::BatchError;
+use crate::{Service, Session};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Command, ConnectionCall, Flags, Invocation, Parsed, PubSubCall};
-use flotilla_types::{Check, Expected, Key, Operation, OperationResult, Space, Transaction};
+use flotilla_feed::Histories;
+use flotilla_gateway::Gateway;
+use flotilla_types::{
+    Check, Expected, Feature, Key, Operation, OperationResult, Space, Transaction,
+};
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
 
 /// How often `EXEC` starts again because a key of an `MSETNX` was created or deleted meanwhile.
 const TRIES_MAX: usize = 16;
+/// How long `WATCH` tries to read the positions of shards, and `EXEC` their histories.
+const HISTORY_TIME_MAX: Duration = Duration::from_secs(5);
 /// A command with a large reply counts as this many bytes.
 const VERBOSE_BYTES: usize = 128 << 10;
 
 #[derive(Default)]
-pub(super) struct Multi {
+pub(crate) struct Multi {
     watched: BTreeMap<Key, Expected>,
     /// The watched keys that had no version.
-    absent: Vec<AbsentKeys>,
+    absent: Histories,
     /// `None` before `MULTI`.
     queue: Option<Vec<Queued>>,
     /// That of the last queued `SELECT`.
@@ -36,40 +42,40 @@ pub(super) struct Multi {
     data_bytes: usize,
 }
 
-pub(super) struct Queued {
-    pub(super) command: &'static Command,
-    pub(super) words: Vec<Bytes>,
-    pub(super) call: Parsed,
+pub(crate) struct Queued {
+    pub(crate) command: &'static Command,
+    pub(crate) words: Vec<Bytes>,
+    pub(crate) parsed: Parsed,
 }
 
 impl Multi {
-    pub(super) fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.queue.is_some()
     }
 
-    pub(super) fn database(&self) -> Option<Space> {
+    pub(crate) fn database(&self) -> Option<Space> {
         self.database
     }
 
-    pub(super) fn queued(&self) -> &[Queued] {
+    pub(crate) fn queued(&self) -> &[Queued] {
         self.queue.as_deref().unwrap_or_default()
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let operation_bytes = size_of::<Operation>() + size_of::<Queued>();
         self.data_bytes + self.operations * operation_bytes + self.words * size_of::<Bytes>()
     }
 
-    pub(super) fn begin(&mut self) -> Result<(), Value> {
+    pub(crate) fn begin(&mut self) -> Result<(), Value> {
         if self.is_open() {
-            return Err(Value::error("MULTI calls can not be nested"));
+            return Err(Value::error("MULTI commands can not be nested"));
         }
         self.queue = Some(Vec::new());
         Ok(())
     }
 
     /// Takes the transaction. Afterwards, no key is watched.
-    pub(super) fn end(&mut self, command: &str) -> Result<Multi, Value> {
+    pub(crate) fn end(&mut self, command: &str) -> Result<Multi, Value> {
         if self.is_open() {
             Ok(std::mem::take(self))
         } else {
@@ -79,7 +85,7 @@ impl Multi {
 
     /// A client may send `EXEC` before it reads that `WATCH` has failed. The commands must not run
     /// unguarded.
-    pub(super) fn note_failed_watch(&mut self) {
+    pub(crate) fn note_failed_watch(&mut self) {
         if !self.is_open() {
             self.error = Some(Value::Error(
                 "EXECABORT Transaction discarded because WATCH failed.".to_owned(),
@@ -88,7 +94,7 @@ impl Multi {
     }
 
     /// Frees the commands and watched keys, if there are any. The next `EXEC` then fails.
-    pub(super) fn abandon(&mut self, error: Value) {
+    pub(crate) fn abandon(&mut self, error: Value) {
         if self.is_open() || !self.watched.is_empty() {
             *self = Multi {
                 queue: self.is_open().then(Vec::new),
@@ -98,52 +104,52 @@ impl Multi {
         }
     }
 
-    pub(super) fn queue(
+    pub(crate) fn queue(
         &mut self,
         command: &'static Command,
         words: &[Bytes],
-        call: Parsed,
-        server: &RedisServer,
+        parsed: Parsed,
+        service: &Service,
     ) -> Result<(), Value> {
         if command.has(Flags::NO_MULTI) {
             return Err(Value::error("Command not allowed inside a transaction"));
         }
         // The checks of a transaction cannot see its own writes.
-        let checks_own_write = conditional_keys(&call).any(|key| self.written.contains(key));
-        if checks_own_write && !server.has_calls() {
+        let checks_own_write = conditional_keys(&parsed).any(|key| self.written.contains(key));
+        if checks_own_write && !service.node.allows(Feature::Calls) {
             return Err(Value::error(
                 "MSETNX must come before other writes of its keys in a transaction",
             ));
         }
         if self.error.is_none() {
             let bytes = words.iter().map(Bytes::len).sum::<usize>();
-            let has_pattern = matches!(call, Parsed::PubSub(PubSubCall::ListChannels(..)));
+            let has_pattern = matches!(parsed, Parsed::PubSub(PubSubCall::ListChannels(..)));
             let bytes = if command.has(Flags::VERBOSE) || has_pattern {
                 VERBOSE_BYTES + 32 * bytes
             } else {
                 bytes
             };
-            self.grow(call.operations().len().max(1), bytes, server)?;
-            for mutation in call.operations().iter().filter_map(Operation::mutation) {
+            self.grow(parsed.operations().len().max(1), bytes, service)?;
+            for mutation in parsed.operations().iter().filter_map(Operation::mutation) {
                 self.written.insert(mutation.key.clone());
             }
-            if let Parsed::Connection(ConnectionCall::Select(database)) = call {
+            if let Parsed::Connection(ConnectionCall::Select(database)) = parsed {
                 self.database = Some(database);
             }
-            self.needs_executor |= checks_own_write || matches!(call, Parsed::NeedsExecutor);
+            self.needs_executor |= checks_own_write || matches!(parsed, Parsed::NeedsExecutor);
             self.words += words.len();
             self.queue.get_or_insert_default().push(Queued {
                 command,
                 words: words.to_vec(),
-                call,
+                parsed,
             });
         }
         Ok(())
     }
 
-    fn grow(&mut self, operations: usize, bytes: usize, server: &RedisServer) -> Result<(), Value> {
+    fn grow(&mut self, operations: usize, bytes: usize, service: &Service) -> Result<(), Value> {
         let operations_max = Transaction::OPERATIONS_MAX;
-        let bytes_max = server.data_bytes_max();
+        let bytes_max = service.data_bytes_max();
         if self.operations + operations > operations_max || self.data_bytes + bytes > bytes_max {
             return Err(Value::error(format_args!(
                 "the transaction is too large: the limits are {operations_max} operations and \
@@ -155,31 +161,32 @@ impl Multi {
         Ok(())
     }
 
-    pub(super) async fn watch(
+    pub(crate) async fn watch(
         &mut self,
         mut heads: Vec<Operation>,
-        server: &RedisServer,
+        service: &Service,
     ) -> Result<Value, Value> {
         if self.is_open() {
             return Err(Value::error("WATCH inside MULTI is not allowed"));
         }
         heads.retain(|head| !self.watched.contains_key(head.key()));
-        let found = read_versions(heads.iter().map(Operation::key), server).await?;
-        self.grow(found.len(), found.keys().map(|key| key.as_bytes().len()).sum(), server)?;
+        let found = read_versions(heads.iter().map(Operation::key), service).await?;
+        self.grow(found.len(), found.keys().map(|key| key.as_bytes().len()).sum(), service)?;
         let absent = found.iter().filter(|(_, expected)| **expected == Expected::Exists(false));
         let absent: Vec<Key> = absent.map(|(key, _)| key.clone()).collect();
         self.watched.extend(found);
         if !absent.is_empty() {
-            self.absent.extend(Box::pin(absent_keys::locate(absent.clone(), &server.node)).await);
+            let histories = Histories::from_now(absent.clone(), &*service.node, HISTORY_TIME_MAX);
+            self.absent.append(Box::pin(histories).await);
             // A key may have been created before the position was read.
-            self.watched.extend(read_versions(absent.iter(), server).await?);
+            self.watched.extend(read_versions(absent.iter(), service).await?);
         }
         Ok(Value::OK)
     }
 
-    /// Returns the calls, with a reply in place of each one with keys. `None`: a watched key has
+    /// Returns the commands, with a reply in place of each one with keys. `None`: a watched key has
     /// changed.
-    pub(super) async fn exec(
+    pub(crate) async fn exec(
         self,
         session: &mut Session<'_>,
     ) -> Result<Option<Vec<Parsed>>, Value> {
@@ -187,39 +194,39 @@ impl Multi {
         if let Some(error) = error {
             return Err(error);
         }
-        if !absent.is_empty() && Box::pin(has_appeared(absent, &watched, session.server)).await? {
+        if !absent.is_empty() && Box::pin(has_appeared(absent, &watched, session.service)).await? {
             return Ok(None);
         }
         let queue = queue.unwrap_or_default();
         if needs_executor {
             return exec_as_call(queue, watched, session).await;
         }
-        let server = session.server;
-        let calls: Vec<Parsed> = queue.into_iter().map(|queued| queued.call).collect();
-        let conditional: Vec<Key> = calls.iter().flat_map(conditional_keys).cloned().collect();
+        let service = session.service;
+        let commands: Vec<Parsed> = queue.into_iter().map(|queued| queued.parsed).collect();
+        let conditional: Vec<Key> = commands.iter().flat_map(conditional_keys).cloned().collect();
         for _ in 0..TRIES_MAX {
             // A transaction has one set of checks. So each `MSETNX` is decided here, and the checks
             // confirm that.
             let found = if conditional.is_empty() {
                 watched.clone()
             } else {
-                read_versions(watched.keys().chain(&conditional), server).await?
+                read_versions(watched.keys().chain(&conditional), service).await?
             };
             if watched.iter().any(|(key, expected)| found[key] != *expected) {
                 return Ok(None);
             }
             let exists = |key: &Key| found[key] != Expected::Exists(false);
-            let runs = |call: &Parsed| !conditional_keys(call).any(exists);
+            let runs = |parsed: &Parsed| !conditional_keys(parsed).any(exists);
             let check = |key: &Key| Check {
                 key: key.clone(),
                 expected: watched.get(key).cloned().unwrap_or(Expected::Exists(exists(key))),
             };
             let checks = found.keys().map(check).collect();
-            let running = calls.iter().filter(|call| runs(call));
+            let running = commands.iter().filter(|parsed| runs(parsed));
             let then = running.flat_map(Parsed::operations).cloned().collect();
-            let result = server.transact(Transaction { checks, ..Transaction::of(then) }).await?;
+            let result = service.transact(Transaction { checks, ..Transaction::of(then) }).await?;
             if result.succeeded {
-                return Ok(Some(with_replies(calls, &result.results, runs, server)));
+                return Ok(Some(with_replies(commands, &result.results, runs, service)));
             }
             if conditional.is_empty() {
                 return Ok(None);
@@ -233,14 +240,15 @@ impl Multi {
 
 /// Whether one of the absent keys has existed since `WATCH`.
 async fn has_appeared(
-    absent: Vec<AbsentKeys>,
+    absent: Histories,
     watched: &BTreeMap<Key, Expected>,
-    server: &RedisServer,
+    service: &Service,
 ) -> Result<bool, Value> {
     // Unlike a read of the history, this one waits until all acknowledged writes are applied.
-    let found = read_versions(absent.iter().flat_map(AbsentKeys::keys), server).await?;
+    let found = read_versions(absent.keys(), service).await?;
     let differs = found.iter().any(|(key, version)| watched[key] != *version);
-    Ok(differs || absent_keys::any_created(absent, &server.node).await)
+    let node: Rc<dyn Gateway> = service.node.clone();
+    Ok(differs || absent.show_creation(&node, HISTORY_TIME_MAX).await)
 }
 
 async fn exec_as_call(
@@ -250,10 +258,10 @@ async fn exec_as_call(
 ) -> Result<Option<Vec<Parsed>>, Value> {
     let mut commands = Vec::new();
     let mut sent = Vec::new();
-    for Queued { command, words, call, .. } in &mut queue {
-        match call {
+    for Queued { command, words, parsed, .. } in &mut queue {
+        match parsed {
             Parsed::Keys(_) | Parsed::SetIfAbsent(_) | Parsed::NeedsExecutor => {
-                sent.push(Some(call))
+                sent.push(Some(parsed))
             }
             // These two affect the later commands, and also run on the connection.
             Parsed::Connection(ConnectionCall::Select(_)) => sent.push(None),
@@ -273,43 +281,43 @@ async fn exec_as_call(
     }
     let mut values = match calls::run(&mut request, Origin::Multi, session).await {
         Ok(values) => values.into_iter(),
-        Err(CallError::WatchFailed) => return Ok(None),
-        Err(error) => return Err(error.reply(session.server)),
+        Err(BatchError::WatchFailed) => return Ok(None),
+        Err(error) => return Err(error.reply(session.service)),
     };
-    for call in sent {
-        let value = values.next().ok_or_else(unexpected)?;
-        if let Some(call) = call {
-            *call = Parsed::Reply(value);
+    for parsed in sent {
+        let value = values.next().expect("each command has a reply");
+        if let Some(parsed) = parsed {
+            *parsed = Parsed::Reply(value);
         }
     }
-    Ok(Some(queue.into_iter().map(|queued| queued.call).collect()))
+    Ok(Some(queue.into_iter().map(|queued| queued.parsed).collect()))
 }
 
-/// The keys of an `MSETNX`. Other calls have none.
-fn conditional_keys(call: &Parsed) -> impl Iterator<Item = &Key> {
-    let puts = match call {
+/// The keys of an `MSETNX`. Other commands have none.
+fn conditional_keys(parsed: &Parsed) -> impl Iterator<Item = &Key> {
+    let puts = match parsed {
         Parsed::SetIfAbsent(puts) => puts.as_slice(),
         _ => &[],
     };
     puts.iter().map(Operation::key)
 }
 
-/// Replaces each call that has keys with its reply. `results` belong to the calls that have run.
+/// Replaces each command that has keys with its reply. `results` belong to those that have run.
 fn with_replies(
-    calls: Vec<Parsed>,
+    commands: Vec<Parsed>,
     mut results: &[OperationResult],
     has_run: impl Fn(&Parsed) -> bool,
-    server: &RedisServer,
+    service: &Service,
 ) -> Vec<Parsed> {
-    let mut replies = Vec::with_capacity(calls.len());
-    for call in calls {
-        let count = if has_run(&call) { call.operations().len() } else { 0 };
+    let mut replies = Vec::with_capacity(commands.len());
+    for parsed in commands {
+        let count = if has_run(&parsed) { parsed.operations().len() } else { 0 };
         let (own, rest) = results.split_at(count);
         results = rest;
-        replies.push(match call {
-            Parsed::Keys(plan) => Parsed::Reply(server.reply(plan.shape, own)),
+        replies.push(match parsed {
+            Parsed::Keys(plan) => Parsed::Reply(service.reply(plan.shape, own)),
             Parsed::SetIfAbsent(_) => Parsed::Reply(Value::Integer(i64::from(count > 0))),
-            call => call,
+            parsed => parsed,
         });
     }
     replies
@@ -317,9 +325,9 @@ fn with_replies(
 
 async fn read_versions(
     keys: impl Iterator<Item = &Key> + Clone,
-    server: &RedisServer,
+    service: &Service,
 ) -> Result<BTreeMap<Key, Expected>, Value> {
-    let result = server
+    let result = service
         .transact(Transaction::of(keys.clone().cloned().map(Operation::Head).collect()))
         .await?;
     let expected = |result| {
@@ -333,14 +341,11 @@ async fn read_versions(
 }
 
 /// `MSETNX` outside of `MULTI`.
-pub(super) async fn set_if_absent(
-    puts: Vec<Operation>,
-    server: &RedisServer,
-) -> Result<Value, Value> {
+pub(crate) async fn set_if_absent(puts: Vec<Operation>, service: &Service) -> Result<Value, Value> {
     let checks = puts
         .iter()
         .map(|put| Check { key: put.key().clone(), expected: Expected::Exists(false) })
         .collect();
-    let result = server.transact(Transaction { checks, ..Transaction::of(puts) }).await?;
+    let result = service.transact(Transaction { checks, ..Transaction::of(puts) }).await?;
     Ok(Value::Integer(result.succeeded.into()))
 }

@@ -6,25 +6,25 @@ use flotilla_types::Pool;
 use std::collections::VecDeque;
 
 /// Replies are joined into pieces of at least this size, which count towards the shared limit.
-pub(super) const PIECE_BYTES: usize = 16 << 10;
+pub(crate) const PIECE_BYTES: usize = 16 << 10;
 /// The memory that a connection keeps when all its replies are sent.
 const KEPT_BYTES_MAX: usize = 4 << 10;
 
-pub(super) struct Replies<'a> {
+pub struct Replies {
     pieces: VecDeque<Bytes>,
     piece_bytes: usize,
     /// Follows the pieces.
     tail: Vec<u8>,
-    budget: &'a Pool,
+    pool: Pool,
 }
 
-impl<'a> Replies<'a> {
-    pub(super) fn new(budget: &'a Pool) -> Replies<'a> {
-        Replies { pieces: VecDeque::new(), piece_bytes: 0, tail: Vec::new(), budget }
+impl Replies {
+    pub fn new(pool: Pool) -> Replies {
+        Replies { pieces: VecDeque::new(), piece_bytes: 0, tail: Vec::new(), pool }
     }
 
     /// Each item of an array is freed as soon as it is encoded, so a reply never exists twice.
-    pub(super) fn push(&mut self, reply: Value, protocol: Protocol) {
+    pub fn push(&mut self, reply: Value, protocol: Protocol) {
         match reply {
             Value::Array(items) => {
                 self.begin_array(items.len());
@@ -41,7 +41,7 @@ impl<'a> Replies<'a> {
 
     /// A payload of at least [`PIECE_BYTES`] is not copied, because all its subscribers get it at
     /// the same moment. It must count towards the shared limit already.
-    pub(super) fn push_message(&mut self, message: Value, protocol: Protocol) {
+    pub(crate) fn push_message(&mut self, message: Value, protocol: Protocol) {
         if let Value::Push(items) = &message
             && let [names @ .., Value::Bulk(payload)] = &items[..]
             && payload.len() >= PIECE_BYTES
@@ -65,38 +65,38 @@ impl<'a> Replies<'a> {
         self.tail.shrink_to_fit();
         let piece = Bytes::from(std::mem::take(&mut self.tail));
         self.piece_bytes += piece.len();
-        self.pieces.push_back(self.budget.charge(piece.len()).attach(piece));
+        self.pieces.push_back(self.pool.charge(piece.len()).attach(piece));
     }
 
     /// The next `length` replies are its items.
-    pub(super) fn begin_array(&mut self, length: usize) {
+    pub(crate) fn begin_array(&mut self, length: usize) {
         Value::write_array_start(length, &mut self.tail);
     }
 
     /// The bytes that count towards the shared limit.
-    pub(super) fn counted_bytes(&self) -> usize {
+    pub fn counted_bytes(&self) -> usize {
         self.piece_bytes
     }
 
-    pub(super) fn piece_count(&self) -> usize {
+    pub fn piece_count(&self) -> usize {
         self.pieces.len()
     }
 
-    pub(super) fn tail_bytes(&self) -> usize {
+    pub fn tail_bytes(&self) -> usize {
         self.tail.len()
     }
 
-    pub(super) fn tail_capacity(&self) -> usize {
+    pub fn tail_capacity(&self) -> usize {
         self.tail.capacity()
     }
 
     /// The next bytes to send. Empty if all are sent.
-    pub(super) fn front(&self) -> &[u8] {
+    pub fn front(&self) -> &[u8] {
         self.pieces.front().map_or(&self.tail[..], |piece| piece)
     }
 
     /// Drops the start of [`Replies::front`].
-    pub(super) fn advance(&mut self, sent: usize) {
+    pub fn advance(&mut self, sent: usize) {
         if let Some(piece) = self.pieces.front_mut() {
             piece.advance(sent);
             self.piece_bytes -= sent;
@@ -117,14 +117,14 @@ mod tests {
     fn large_message_is_sent_without_a_copy() {
         let message = Value::Push(vec![Value::bulk("a"), Value::bulk("x".repeat(PIECE_BYTES))]);
         for protocol in [Protocol::Resp2, Protocol::Resp3] {
-            let budget = Pool::new(1 << 20);
-            let mut replies = Replies::new(&budget);
+            let pool = Pool::new(1 << 20);
+            let mut replies = Replies::new(pool.clone());
             let mut expected = Vec::new();
             for value in [Value::OK, message.clone(), message.clone()] {
                 value.write(protocol, &mut expected);
                 replies.push_message(value, protocol);
             }
-            assert_eq!(budget.used(), 0);
+            assert_eq!(pool.used(), 0);
             for byte in expected {
                 assert_eq!(replies.front()[0], byte);
                 replies.advance(1);

@@ -3,22 +3,21 @@
 //! `SCRIPT LOAD` stores a text as an internal row, so that every node finds it. Each node keeps
 //! recently used texts in memory. Those of `EVAL`, and of users who may not write, are only there.
 
-use super::access::Access;
-use super::pipeline::request_of;
-use super::requests::unexpected;
-use super::{RedisServer, keyspace};
-use crate::runtime::handle::NodeHandle;
+use crate::{Service, User, keyspace};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{ErrorKind, Invocation, ScriptCacheCall, ScriptId, ScriptUse};
+use flotilla_gateway::requests;
 use flotilla_protocol::call::{Question, Topic};
-use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::scan::{PageFill, ScanRequest};
-use flotilla_types::{Change, Key, KeyRange, Mutation, Operation, Purpose, Rights, Slot, Space};
+use flotilla_types::{
+    Change, Key, KeyRange, Mutation, Operation, OperationResult, Purpose, Rights, Slot, Space,
+};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard};
 
 /// The memory of a cached script, besides its text.
 const ENTRY_BYTES: usize = 128;
@@ -28,7 +27,7 @@ const SLOT_SCRIPTS_MAX: usize = 8;
 /// Some clients compare the whole text.
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
-pub(super) struct ScriptCache {
+pub struct ScriptCache {
     texts: Mutex<Generations>,
     bytes_max: usize,
 }
@@ -43,7 +42,7 @@ struct Generations {
 
 /// The scripts of one call. Numbers are indexes of its commands.
 #[derive(Default)]
-pub(super) struct CallScripts {
+pub(crate) struct CallScripts {
     /// `None` if the script is unknown.
     texts: BTreeMap<ScriptId, Option<Bytes>>,
     /// The commands that bring a text.
@@ -53,20 +52,16 @@ pub(super) struct CallScripts {
 }
 
 impl ScriptCache {
-    pub(super) fn new(bytes_max: usize) -> ScriptCache {
+    pub(crate) fn new(bytes_max: usize) -> ScriptCache {
         ScriptCache { texts: Mutex::default(), bytes_max }
     }
 
-    /// Lets `SCRIPT FLUSH` on any node clear this cache.
-    pub(super) fn answer_flushes(self: &Arc<Self>, node: &NodeHandle) {
-        let cache = Arc::clone(self);
-        node.answer_questions(Topic::Scripts, move |_| {
-            *cache.lock() = Generations::default();
-            Bytes::new()
-        });
+    /// For `SCRIPT FLUSH`, which asks all nodes with `Topic::Scripts`.
+    pub fn clear(&self) {
+        *self.lock() = Generations::default();
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         let texts = self.lock();
         texts.recent.len() + texts.old.len()
     }
@@ -108,9 +103,9 @@ impl Generations {
 
 impl CallScripts {
     /// A command also finds the scripts that earlier ones bring.
-    pub(super) async fn resolve(
+    pub(crate) async fn resolve(
         commands: &[Invocation],
-        server: &RedisServer,
+        service: &Service,
     ) -> Result<CallScripts, Failure> {
         let mut scripts = CallScripts::default();
         let mut bytes = 0;
@@ -123,9 +118,9 @@ impl CallScripts {
                 }
                 ScriptUse::Names(id) => {
                     if let Entry::Vacant(entry) = scripts.texts.entry(*id) {
-                        let text = entry.insert(find(*id, server).await?);
+                        let text = entry.insert(find(*id, service).await?);
                         bytes += text.as_ref().map_or(0, Bytes::len);
-                        check_size(bytes, server)?;
+                        check_size(bytes, service)?;
                     }
                     if scripts.texts[id].is_none() {
                         scripts.unknown.push((at, Invocation::default()));
@@ -136,29 +131,29 @@ impl CallScripts {
         Ok(scripts)
     }
 
-    pub(super) fn texts(&self) -> Vec<(ScriptId, Bytes)> {
+    pub(crate) fn texts(&self) -> Vec<(ScriptId, Bytes)> {
         self.texts.iter().filter_map(|(id, text)| Some((*id, text.clone()?))).collect()
     }
 
     /// An executor may still have a script that was flushed, so it must not see these commands.
-    pub(super) fn take_unknown(&mut self, commands: &mut Vec<Invocation>) {
+    pub(crate) fn take_unknown(&mut self, commands: &mut Vec<Invocation>) {
         for (at, invocation) in self.unknown.iter_mut().rev() {
             *invocation = commands.remove(*at);
         }
     }
 
-    pub(super) fn put_unknown_back(&mut self, commands: &mut Vec<Invocation>) {
+    pub(crate) fn put_unknown_back(&mut self, commands: &mut Vec<Invocation>) {
         for (at, invocation) in &mut self.unknown {
             commands.insert(*at, std::mem::take(invocation));
         }
     }
 
     /// Completes the executor's replies, and keeps the texts that have compiled.
-    pub(super) async fn finish(
+    pub(crate) async fn finish(
         self,
         mut replies: Vec<Value>,
         rights: &Rights,
-        server: &RedisServer,
+        service: &Service,
     ) -> Vec<Value> {
         for (at, _) in self.unknown {
             replies.insert(at, Value::Error(NO_SCRIPT.to_owned()));
@@ -169,12 +164,12 @@ impl CallScripts {
                 (_, reply) if ErrorKind::of(reply) == Some(ErrorKind::Compilation) => {}
                 (ScriptUse::Loads(..), Value::Error(_)) | (ScriptUse::Names(_), _) => {}
                 (ScriptUse::Loads(id, text), _) if may_store => {
-                    if let Err(error) = store(id, text, server).await {
+                    if let Err(error) = store(id, text, service).await {
                         replies[at] = error;
                     }
                 }
                 (ScriptUse::Loads(id, text) | ScriptUse::Evaluates(id, text), _) => {
-                    server.shared.scripts.insert(id, text)
+                    service.shared.scripts.insert(id, text)
                 }
             }
         }
@@ -182,20 +177,22 @@ impl CallScripts {
     }
 }
 
-pub(super) async fn run(
+pub(crate) async fn run(
     call: ScriptCacheCall,
-    access: &Access<'_>,
-    server: &RedisServer,
+    user: &dyn User,
+    service: &Service,
 ) -> Result<Value, Value> {
     let ScriptCacheCall::Exists(ids) = call else {
-        let reply = flush(server).await;
-        access.audit("script|flush", if reply.is_ok() { 200 } else { 503 });
+        let reply = flush(service).await;
+        user.audit("script|flush", if reply.is_ok() { 200 } else { 503 });
         return reply;
     };
     let mut replies = Vec::with_capacity(ids.len());
     for id in ids {
         let text = match id {
-            Some(id) => find(id, server).await.map_err(|failure| server.failure_reply(failure))?,
+            Some(id) => {
+                find(id, service).await.map_err(|failure| service.failure_reply(failure))?
+            }
             None => None,
         };
         replies.push(Value::Integer(text.is_some().into()));
@@ -204,14 +201,16 @@ pub(super) async fn run(
 }
 
 /// A node that is cut off keeps its texts. That is harmless: a SHA-1 always names the same text.
-async fn flush(server: &RedisServer) -> Result<Value, Value> {
-    keyspace::flush([KeyRange::of_purpose(Purpose::Script)], server).await?;
-    server.request(Request::Ask(Question { topic: Topic::Scripts, body: Bytes::new() })).await?;
+async fn flush(service: &Service) -> Result<Value, Value> {
+    keyspace::flush([KeyRange::of_purpose(Purpose::Script)], service).await?;
+    service
+        .request(requests::ask_all_nodes(Question { topic: Topic::Scripts, body: Bytes::new() }))
+        .await?;
     Ok(Value::OK)
 }
 
-fn check_size(bytes: usize, server: &RedisServer) -> Result<(), Failure> {
-    let limit = server.data_bytes_max();
+fn check_size(bytes: usize, service: &Service) -> Result<(), Failure> {
+    let limit = service.data_bytes_max();
     if bytes <= limit {
         return Ok(());
     }
@@ -223,35 +222,38 @@ fn key_of(id: ScriptId) -> Key {
     Key::internal(Purpose::Script, Slot::of(&id), &id)
 }
 
-async fn find(id: ScriptId, server: &RedisServer) -> Result<Option<Bytes>, Failure> {
-    if let Some(text) = server.shared.scripts.get(id) {
+async fn find(id: ScriptId, service: &Service) -> Result<Option<Bytes>, Failure> {
+    if let Some(text) = service.shared.scripts.get(id) {
         return Ok(Some(text));
     }
-    let Reply::Value { value, .. } = server.send(Request::Get { key: key_of(id) }).await? else {
+    let mut read = service.send(requests::run(vec![Operation::Get(key_of(id))])).await?;
+    let Some(OperationResult::Value { value, .. }) = read.results.pop() else {
         return Ok(None);
     };
     // A copy, because the value counts as an unread reply.
     let text = Bytes::copy_from_slice(&value);
-    server.shared.scripts.insert(id, text.clone());
+    service.shared.scripts.insert(id, text.clone());
     Ok(Some(text))
 }
 
 /// Each new client loads its scripts, so most of them are stored already.
-async fn store(id: ScriptId, text: Bytes, server: &RedisServer) -> Result<(), Value> {
+async fn store(id: ScriptId, text: Bytes, service: &Service) -> Result<(), Value> {
     let key = key_of(id);
-    if server.request_alone(Request::Get { key: key.clone() }).await? == Reply::Absent {
-        let stored = stored_in(key.slot(), server).await?;
+    let read = service.run_alone(vec![Operation::Get(key.clone())]).await;
+    if read.map_err(|failure| service.failure_reply(failure))?.results == [OperationResult::Absent]
+    {
+        let stored = stored_in(key.slot(), service).await?;
         let oldest = stored.into_iter().skip(SLOT_SCRIPTS_MAX - 1);
         let deletes = oldest.map(|key| Mutation::new(key, Change::Delete));
         let writes = deletes.chain([Mutation::put(key, text.clone())]);
-        server.request(request_of(writes.map(Operation::Write).collect())).await?;
+        service.request(requests::run(writes.map(Operation::Write).collect())).await?;
     }
-    server.shared.scripts.insert(id, text);
+    service.shared.scripts.insert(id, text);
     Ok(())
 }
 
 /// The keys of a slot's scripts, newest first. Concurrent loads can leave more than the limit.
-async fn stored_in(slot: Slot, server: &RedisServer) -> Result<Vec<Key>, Value> {
+async fn stored_in(slot: Slot, service: &Service) -> Result<Vec<Key>, Value> {
     let prefix = Key::internal(Purpose::Script, slot, &[]);
     let scan = ScanRequest {
         range: KeyRange::of_prefix(prefix.as_bytes()).in_space(Space::INTERNAL),
@@ -261,9 +263,7 @@ async fn stored_in(slot: Slot, server: &RedisServer) -> Result<Vec<Key>, Value> 
         bytes_max: 64 << 10,
         fill: PageFill::Whole,
     };
-    let Reply::Page(mut page) = server.request(Request::Scan(scan)).await? else {
-        return Err(unexpected());
-    };
+    let mut page = service.request(requests::scan(scan)).await?;
     page.items.sort_by_key(|item| Reverse(item.version));
     Ok(page.items.into_iter().map(|item| item.key).collect())
 }

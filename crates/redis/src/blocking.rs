@@ -1,13 +1,13 @@
-//! Serves a connection while its command is blocked. `flotilla_executor::Blocked` decides when the
-//! command is tried.
+//! Serves a connection while its command is blocked. [`crate::Blocked`] decides when the command is
+//! tried.
 
-use super::session::Session;
-use super::transport::{Transport, TransportError};
-use crate::metrics::Counter;
+use crate::{Session, Transport, TransportError};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Blocking, Invocation};
 use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_types::Counter;
+use std::pin::pin;
 
 /// The memory of a key's queue and watch.
 const KEY_BYTES: usize = 1 << 10;
@@ -29,14 +29,14 @@ impl Drop for Counted<'_> {
 }
 
 /// Appends the reply. If the client disconnects, its later commands do not run.
-pub(super) async fn run(
+pub(crate) async fn run(
     command: Blocking,
     invocation: Invocation,
     session: &mut Session<'_>,
-    transport: &mut Transport<'_>,
+    transport: &mut dyn Transport,
 ) -> Result<(), TransportError> {
     match wait(command, invocation, session, transport).await? {
-        Some(reply) => transport.replies.push(reply, session.protocol),
+        Some(reply) => transport.replies().push(reply, session.protocol),
         None => session.has_ended = true,
     }
     Ok(())
@@ -46,9 +46,9 @@ async fn wait(
     command: Blocking,
     invocation: Invocation,
     session: &mut Session<'_>,
-    transport: &mut Transport<'_>,
+    transport: &mut dyn Transport,
 ) -> Result<Option<Value>, TransportError> {
-    let server = session.server;
+    let service = session.service;
     if command.keys.len() > Blocking::KEYS_MAX {
         let error = format!("a command may block on at most {} keys", Blocking::KEYS_MAX);
         return Ok(Some(Value::error(error)));
@@ -56,29 +56,30 @@ async fn wait(
     let words = &invocation.words;
     let word_bytes = size_of_val(&words[..]) + words.iter().map(Bytes::len).sum::<usize>();
     let bytes = command.keys.len() * KEY_BYTES + word_bytes;
-    let Some(_space) = server.shared.blocked_held.reserve(bytes) else {
+    let Some(_space) = service.shared.blocked_held.reserve(bytes) else {
         let detail = "blocked clients wait for too many keys: use fewer, or raise --memory-bytes";
         let failure = Failure::not_applied(FailureReason::Overloaded, detail);
-        return Ok(Some(server.failure_reply(failure)));
+        return Ok(Some(service.failure_reply(failure)));
     };
     let is_pop = command.awaited.is_element();
     let mut waiter =
-        server.shared.blocked.join(&server.node, command, session.call_of(vec![invocation]));
+        service.shared.blocked().join(&*service.node, command, session.call_of(vec![invocation]));
     let mut counted = None;
     loop {
         // Each try has the user's present rights.
-        match waiter.attempt(session.access.caller(), server.random_id()).await {
+        match waiter.attempt(session.user.caller(), service.random_id()).await {
             Ok(None) => {}
             Ok(Some(reply)) => {
                 if is_pop && !matches!(reply, Value::Error(_)) && transport.is_closed().await {
-                    server.metrics.undelivered_pops.increment();
+                    service.stats.undelivered_pops.increment();
                 }
                 return Ok(Some(reply));
             }
-            Err(failure) => return Ok(Some(server.failure_reply(failure))),
+            Err(failure) => return Ok(Some(service.failure_reply(failure))),
         }
-        counted.get_or_insert_with(|| Counted::new(&server.metrics.blocked));
-        match transport.wait_for(waiter.turn(), session).await? {
+        counted.get_or_insert_with(|| Counted::new(&service.stats.blocked));
+        let turn = transport.wait_for(pin!(waiter.turn()), session).await?;
+        match turn {
             Some(Ok(())) => {}
             Some(Err(interruption)) => return Ok(Some(interruption.reply())),
             None => return Ok(None),

@@ -1,22 +1,14 @@
-//! The subscriptions of a connection, and `PUBSUB`. `flotilla_executor::Subscribers` receives the
-//! messages.
+//! The subscriptions of a connection, and `PUBSUB`. [`crate::Subscribers`] receives the messages.
 
-use super::RedisServer;
-use super::access::Access;
-use super::replies::{PIECE_BYTES, Replies};
-use super::session::Session;
-use crate::runtime::handle::NodeHandle;
+use crate::replies::{PIECE_BYTES, Replies};
+use crate::{Census, Delivery, Service, Session, Subscriber, User, gets_notifications};
 use SubscriptionKind::{Channel, Pattern as ByPattern, ShardChannel};
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Value};
 use flotilla_commands::{Command, Flags, Parsed, PubSubCall, SubscriptionKind};
 use flotilla_gateway::requests;
-use flotilla_protocol::call::Topic;
-use flotilla_redis::{Census, Delivery, Subscriber, Subscribers, gets_notifications};
 use flotilla_types::{KeyAccess, Pool, Rights};
 use std::collections::BTreeMap;
-use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -24,25 +16,15 @@ use std::time::Duration;
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-pub(super) struct Subscriptions {
+pub(crate) struct Subscriptions {
     /// `None` until the first subscription, so that other connections never take the shared lock.
     subscriber: Option<Subscriber>,
     /// By kind.
     counts: [usize; 3],
 }
 
-/// Creates the subscribers of a node.
-pub(super) fn register(node: &NodeHandle, bytes_max: usize) -> Subscribers {
-    let subscribers = Subscribers::new(bytes_max, Arc::clone(node.subscriber_bytes()));
-    let counted = subscribers.clone();
-    node.count_subscribers(move |channel, is_sharded| counted.count(channel, is_sharded));
-    let asked = subscribers.clone();
-    node.answer_questions(Topic::Subscribers, move |question| asked.answer(question));
-    subscribers
-}
-
 /// Channels have the rights of keys. Notifications and lists are filtered instead.
-pub(super) fn is_allowed(call: &PubSubCall, rights: &Rights) -> bool {
+pub(crate) fn is_allowed(call: &PubSubCall, rights: &Rights) -> bool {
     let may_read = |channel: &Bytes| rights.allows_key(KeyAccess::Read, channel);
     let may_match = |pattern: Pattern| rights.allows_range(KeyAccess::Read, &pattern.range());
     match call {
@@ -59,7 +41,7 @@ pub(super) fn is_allowed(call: &PubSubCall, rights: &Rights) -> bool {
 }
 
 /// In RESP2, a subscriber could not tell most replies from messages.
-pub(super) fn restrict(command: &Command, words: &[Bytes], call: Parsed) -> Result<Parsed, Value> {
+pub(crate) fn restrict(command: &Command, words: &[Bytes], call: Parsed) -> Result<Parsed, Value> {
     if !command.has(Flags::WHILE_SUBSCRIBED) {
         return Err(Value::error(format_args!(
             "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
@@ -75,19 +57,19 @@ pub(super) fn restrict(command: &Command, words: &[Bytes], call: Parsed) -> Resu
 }
 
 impl Subscriptions {
-    pub(super) fn count(&self, kind: SubscriptionKind) -> usize {
+    pub(crate) fn count(&self, kind: SubscriptionKind) -> usize {
         self.counts[kind as usize]
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.counts == [0; 3]
     }
 
     /// The next message for [`Replies::push_message`]. `None` ends the connection.
-    pub(super) fn poll_push(
+    pub(crate) fn poll_push(
         &self,
         cx: &mut Context<'_>,
-        access: &mut Access<'_>,
+        user: &mut dyn User,
         unread: &Pool,
     ) -> Poll<Option<Value>> {
         let Some(subscriber) = &self.subscriber else { return Poll::Pending };
@@ -96,7 +78,7 @@ impl Subscriptions {
                 Ok(delivery) => delivery,
                 Err(closed) => break closed.reason(),
             };
-            match access.rights() {
+            match user.rights() {
                 Some(rights) if rights.allows_key(KeyAccess::Read, delivery.subject()) => {
                     return Poll::Ready(Some(push_of(&delivery, unread)));
                 }
@@ -104,7 +86,7 @@ impl Subscriptions {
                 _ => break "its user may no longer read a channel",
             }
         };
-        tracing::warn!(user = access.name(), "closing a Redis subscriber: {reason}");
+        tracing::warn!(user = user.name(), "closing a Redis subscriber: {reason}");
         Poll::Ready(None)
     }
 
@@ -123,10 +105,10 @@ impl Subscriptions {
 
 impl Session<'_> {
     /// Appends the replies. A change of subscriptions has one for each name.
-    pub(super) async fn run_pubsub(
+    pub(crate) async fn run_pubsub(
         &mut self,
         call: PubSubCall,
-        replies: &mut Replies<'_>,
+        replies: &mut Replies,
     ) -> Result<(), Value> {
         let reply = match call {
             PubSubCall::Subscribe(kind, names) => {
@@ -138,15 +120,15 @@ impl Session<'_> {
             }
             PubSubCall::ListChannels(kind, pattern) => {
                 let found =
-                    ask(Census::WithPrefix(kind, pattern.range().start), self.server).await?;
-                let rights = self.access.rights().cloned().unwrap_or_default();
+                    ask(Census::WithPrefix(kind, pattern.range().start), self.service).await?;
+                let rights = self.user.rights().cloned().unwrap_or_default();
                 let is_listed = |name: &Bytes| {
                     rights.allows_key(KeyAccess::Read, name) && pattern.matches(name)
                 };
                 Value::Array(found.into_keys().filter(is_listed).map(Value::Bulk).collect())
             }
             PubSubCall::CountSubscribers(kind, names) => {
-                let found = ask(Census::Named(kind, names.clone()), self.server).await?;
+                let found = ask(Census::Named(kind, names.clone()), self.service).await?;
                 let with_count = |name| {
                     let count = found.get(&name).copied().unwrap_or(0);
                     [Value::Bulk(name), Value::Integer(count as i64)]
@@ -154,19 +136,19 @@ impl Session<'_> {
                 Value::Array(names.into_iter().flat_map(with_count).collect())
             }
             PubSubCall::CountPatterns => {
-                let found = ask(Census::WithPrefix(ByPattern, Bytes::new()), self.server).await?;
+                let found = ask(Census::WithPrefix(ByPattern, Bytes::new()), self.service).await?;
                 Value::Integer(found.len() as i64)
             }
         };
-        replies.push(self.server.admit_reply(reply)?, self.protocol);
+        replies.push(self.service.admit_reply(reply)?, self.protocol);
         Ok(())
     }
 
     /// Appends the messages that have arrived, as far as they fit into the connection's memory.
-    pub(super) fn push_arrived(&mut self, replies: &mut Replies<'_>) {
+    pub(crate) fn push_arrived(&mut self, replies: &mut Replies) {
         let mut cx = Context::from_waker(Waker::noop());
-        while !self.has_ended && replies.counted_bytes() < self.server.reply_share() {
-            match self.subscriptions.poll_push(&mut cx, &mut self.access, &self.server.unread) {
+        while !self.has_ended && replies.counted_bytes() < self.service.reply_share() {
+            match self.subscriptions.poll_push(&mut cx, &mut *self.user, self.service.unread()) {
                 Poll::Ready(Some(push)) => replies.push_message(push, self.protocol),
                 Poll::Ready(None) => self.has_ended = true,
                 Poll::Pending => return,
@@ -178,28 +160,24 @@ impl Session<'_> {
         &mut self,
         kind: SubscriptionKind,
         names: Vec<Bytes>,
-        replies: &mut Replies<'_>,
+        replies: &mut Replies,
     ) -> Result<(), Value> {
-        let server = self.server;
+        let service = self.service;
         let own = &mut self.subscriptions;
-        let subscriber = own.subscriber.get_or_insert_with(|| server.subscribers.add());
-        self.observer.listed.details().messages = Some(subscriber.probe());
-        let subscribed = subscriber.subscribe(Rc::new(server.node.clone()), kind, &names).await;
-        let counts = subscribed.map_err(|failure| server.failure_reply(failure))?;
+        let subscriber = own.subscriber.get_or_insert_with(|| service.shared.subscribers().add());
+        self.tools.note_subscriber(subscriber.probe());
+        let subscribed = subscriber.subscribe(service.node.clone(), kind, &names).await;
+        let counts = subscribed.map_err(|failure| service.failure_reply(failure))?;
         for (name, count) in names.into_iter().zip(counts) {
             replies.push(own.confirm("subscribe", kind, Value::Bulk(name), count), self.protocol);
         }
         Ok(())
     }
 
-    fn unsubscribe(
-        &mut self,
-        kind: SubscriptionKind,
-        names: Vec<Bytes>,
-        replies: &mut Replies<'_>,
-    ) {
+    fn unsubscribe(&mut self, kind: SubscriptionKind, names: Vec<Bytes>, replies: &mut Replies) {
         let own = &mut self.subscriptions;
-        let subscriber = own.subscriber.get_or_insert_with(|| self.server.subscribers.add());
+        let subscriber =
+            own.subscriber.get_or_insert_with(|| self.service.shared.subscribers().add());
         let names = if names.is_empty() { subscriber.names(kind) } else { names };
         let counts = subscriber.unsubscribe(kind, &names);
         if names.is_empty() {
@@ -211,10 +189,10 @@ impl Session<'_> {
     }
 }
 
-async fn ask(census: Census, server: &RedisServer) -> Result<BTreeMap<Bytes, u64>, Value> {
+async fn ask(census: Census, service: &Service) -> Result<BTreeMap<Bytes, u64>, Value> {
     let answers =
-        requests::ask_all_nodes(census.question()).send(&server.node, CENSUS_TIMEOUT).await;
-    Census::add_up(answers.map_err(|failure| server.failure_reply(failure))?).map_err(Value::error)
+        requests::ask_all_nodes(census.question()).send(&*service.node, CENSUS_TIMEOUT).await;
+    Census::add_up(answers.map_err(|failure| service.failure_reply(failure))?).map_err(Value::error)
 }
 
 fn push_of(delivery: &Delivery, unread: &Pool) -> Value {

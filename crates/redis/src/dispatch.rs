@@ -1,0 +1,214 @@
+//! Checks each command of a connection, and passes it to the module that runs it.
+
+use crate::multi::{Multi, set_if_absent};
+use crate::{Replies, Session, keyspace, pubsub, script_cache};
+use bytes::Bytes;
+use flotilla_api::redis::{Frame, Protocol, Value};
+use flotilla_commands::{
+    Blocking, Command, ConnectionCall, Flags, Invocation, KeyspaceCall, Parsed, Plan, PubSubCall,
+};
+use flotilla_types::{Feature, Transaction};
+
+/// A checked command.
+pub(crate) struct Accepted {
+    pub(crate) parsed: Parsed,
+    /// Executors get its words, and parse them again. It is empty if the command was refused.
+    pub(crate) invocation: Invocation,
+}
+
+impl Session<'_> {
+    /// Checks and parses a command. After `MULTI`, it queues the command.
+    pub(crate) fn accept(&mut self, frame: Frame) -> Accepted {
+        self.service.stats.commands.increment();
+        let (name, mut error) = match frame {
+            Frame::Command(mut words) => match self.resolve(&words) {
+                Ok((command, parsed)) => {
+                    return Accepted { parsed, invocation: Invocation { command, words } };
+                }
+                Err(error) => (words.swap_remove(0), error),
+            },
+            Frame::Discarded(name, error) => (name, error),
+            Frame::Invalid(error) => {
+                self.has_ended = true;
+                (Bytes::new(), error)
+            }
+        };
+        match Command::named(&name) {
+            Some(command) if command.has(Flags::EXEC) => {
+                self.multi = Multi::default();
+                error = exec_abort(error);
+            }
+            Some(command) if command.has(Flags::WATCH) => self.multi.note_failed_watch(),
+            None if is_http(&name) => self.has_ended = true,
+            _ => {}
+        }
+        if self.multi.is_open() {
+            self.multi.abandon(Value::Error(
+                "EXECABORT Transaction discarded because of previous errors.".to_owned(),
+            ));
+        }
+        Accepted { parsed: Parsed::Reply(error), invocation: Invocation::default() }
+    }
+
+    fn resolve(&mut self, words: &[Bytes]) -> Result<(&'static Command, Parsed), Value> {
+        let command = Command::find(words)?;
+        Ok((command, self.parse(command, words)?))
+    }
+
+    fn parse(&mut self, command: &'static Command, words: &[Bytes]) -> Result<Parsed, Value> {
+        if !command.has(Flags::NO_AUTH) {
+            self.user.check_login(command.name)?;
+        }
+        let database = self.multi.database().unwrap_or(self.database);
+        let mut parsed = command.parse(words, self.limits, database);
+        if command.has(Flags::WATCH) && matches!(parsed, Parsed::Reply(_)) {
+            self.multi.note_failed_watch();
+        }
+        self.user.check_rights(command.name, command, words, &parsed)?;
+        self.check_format_level(&parsed)?;
+        if self.protocol == Protocol::Resp2 && !self.subscriptions.is_empty() {
+            parsed = pubsub::restrict(command, words, parsed)?;
+        }
+        self.count(command, &parsed);
+        self.tools.accept(command, words, database);
+        if !self.multi.is_open() || command.has(Flags::SKIPS_QUEUE) {
+            if matches!(parsed, Parsed::NeedsExecutor)
+                && let Some(blocking) = Blocking::parse(command, words, self.limits, self.database)
+            {
+                return Ok(Parsed::Block(Box::new(blocking)));
+            }
+            return Ok(parsed);
+        }
+        self.multi.queue(command, words, parsed, self.service)?;
+        Ok(Parsed::Reply(Value::Status("QUEUED")))
+    }
+
+    fn check_format_level(&self, parsed: &Parsed) -> Result<(), Value> {
+        let feature = match parsed {
+            Parsed::NeedsExecutor | Parsed::ScriptCache(_) | Parsed::PubSub(_) => Feature::Calls,
+            Parsed::Connection(ConnectionCall::Select(database)) if !database.is_default() => {
+                Feature::Spaces
+            }
+            _ => return Ok(()),
+        };
+        if self.service.node.allows(feature) {
+            return Ok(());
+        }
+        Err(Value::error(feature.refusal("this command")))
+    }
+
+    fn count(&self, command: &Command, parsed: &Parsed) {
+        let is_read = match parsed.operations() {
+            [] if matches!(parsed, Parsed::NeedsExecutor) => command.is_read_only(),
+            [] => return,
+            operations => operations.iter().all(|operation| operation.mutation().is_none()),
+        };
+        let stats = &self.service.stats;
+        if is_read { stats.reads.increment() } else { stats.writes.increment() }
+    }
+
+    /// Runs a command that is not part of a pipeline, and appends its reply.
+    pub(crate) async fn answer(&mut self, parsed: Parsed, replies: &mut Replies) {
+        let commands = match parsed {
+            Parsed::Exec => match self.exec().await {
+                Ok(Some(commands)) => {
+                    replies.begin_array(commands.len());
+                    commands
+                }
+                Ok(None) => vec![Parsed::Reply(Value::NullArray)],
+                Err(error) => vec![Parsed::Reply(error)],
+            },
+            Parsed::PubSub(PubSubCall::Unsubscribe(..)) => {
+                self.push_arrived(replies);
+                vec![parsed]
+            }
+            parsed => vec![parsed],
+        };
+        for parsed in commands {
+            let reply = match parsed {
+                Parsed::PubSub(call) => match self.run_pubsub(call, replies).await {
+                    Ok(()) => continue,
+                    Err(error) => error,
+                },
+                parsed => self.run(parsed).await.unwrap_or_else(|error| error),
+            };
+            replies.push(reply, self.protocol);
+        }
+    }
+
+    async fn run(&mut self, parsed: Parsed) -> Result<Value, Value> {
+        let service = self.service;
+        let began = self.service.node.now();
+        let reply = match parsed {
+            Parsed::Keys(Plan { operations, shape }) => service
+                .transact(Transaction::of(operations))
+                .await
+                .map(|result| service.reply(shape, &result.results)),
+            Parsed::SetIfAbsent(puts) => set_if_absent(puts, service).await,
+            Parsed::Watch(heads) => self
+                .multi
+                .watch(heads, service)
+                .await
+                .inspect_err(|_| self.multi.note_failed_watch()),
+            Parsed::Keyspace(call) => {
+                let is_flush = matches!(call, KeyspaceCall::FlushAll | KeyspaceCall::FlushDatabase);
+                let reply = keyspace::run(call, self.database, service).await;
+                if is_flush {
+                    // Alerts on the audit log know both commands by this name.
+                    self.user.audit("flushall", if reply.is_ok() { 200 } else { 503 });
+                }
+                reply
+            }
+            Parsed::ScriptCache(call) => script_cache::run(call, &*self.user, service).await,
+            Parsed::Operator(call) => {
+                self.publish_status();
+                let reply = self.tools.run_operator(call, &mut *self.user).await;
+                self.has_ended |= self.tools.is_killed();
+                return reply;
+            }
+            Parsed::Server(call) => return Ok(self.tools.run_server(call, &mut *self.user).await),
+            Parsed::Reply(reply) => return Ok(reply),
+            Parsed::Connection(_) if self.user.has_failed_too_often() => {
+                return Err(Value::error("too many wrong passwords"));
+            }
+            Parsed::Connection(call) => {
+                let reply = self.change(call);
+                self.has_ended |= self.user.has_failed_too_often();
+                return reply;
+            }
+            Parsed::Exec | Parsed::NeedsExecutor | Parsed::Block(_) | Parsed::PubSub(_) => {
+                unreachable!("the callers run these")
+            }
+        };
+        service.stats.durations.record(self.service.node.now() - began);
+        reply
+    }
+
+    /// See [`Multi::exec`].
+    async fn exec(&mut self) -> Result<Option<Vec<Parsed>>, Value> {
+        let began = self.service.node.now();
+        let multi = self.multi.end("EXEC")?;
+        // The rights may have changed since the commands were queued.
+        for queued in multi.queued() {
+            self.user
+                .check_rights("exec", queued.command, &queued.words, &queued.parsed)
+                .map_err(exec_abort)?;
+        }
+        let commands = multi.exec(self).await;
+        self.service.stats.durations.record(self.service.node.now() - began);
+        commands
+    }
+}
+
+/// A website can make a browser send HTTP to this port. The lines of its body must not run.
+fn is_http(first_word: &[u8]) -> bool {
+    first_word.eq_ignore_ascii_case(b"post") || first_word.eq_ignore_ascii_case(b"host:")
+}
+
+fn exec_abort(error: Value) -> Value {
+    let Value::Error(text) = error else { return error };
+    Value::Error(format!(
+        "EXECABORT Transaction discarded because of: {}",
+        text.trim_start_matches("ERR ")
+    ))
+}

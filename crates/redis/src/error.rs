@@ -1,0 +1,53 @@
+//! Why commands that were sent together have no replies.
+
+use crate::Service;
+use flotilla_api::redis::Value;
+use flotilla_commands::ErrorKind;
+use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_types::Outcome;
+
+#[derive(Clone)]
+pub(crate) enum BatchError {
+    WatchFailed,
+    /// By an executor. Nothing was applied.
+    Refused(Value),
+    Failed(Failure),
+    /// It has had no effect. Other replies of its pipeline must be read first.
+    Postponed,
+}
+
+impl From<Failure> for BatchError {
+    fn from(failure: Failure) -> BatchError {
+        BatchError::Failed(failure)
+    }
+}
+
+impl BatchError {
+    pub(crate) fn reply(self, service: &Service) -> Value {
+        match self {
+            BatchError::WatchFailed => Value::NullArray,
+            BatchError::Refused(error) => error,
+            BatchError::Failed(failure) => service.failure_reply(failure),
+            BatchError::Postponed => service.failure_reply(Failure::too_many_unread()),
+        }
+    }
+
+    pub(crate) fn lacks_space(&self) -> bool {
+        matches!(self, BatchError::Failed(failure) if failure.lacks_space())
+    }
+
+    /// Whether nothing was applied, and the `count` commands may succeed one by one.
+    pub(crate) fn may_succeed_alone(&self, count: usize) -> bool {
+        match self {
+            BatchError::Postponed => true,
+            BatchError::WatchFailed => false,
+            _ if count == 1 => false,
+            // An executor that ran out of time would need as long again for each command.
+            BatchError::Refused(error) => ErrorKind::of(error) != Some(ErrorKind::TryAgain),
+            BatchError::Failed(Failure { reason, outcome, .. }) => {
+                *outcome == Outcome::NotApplied
+                    && matches!(reason, FailureReason::DiskFull | FailureReason::TooLarge)
+            }
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! What a connection needs from the server, or from the simulation.
+
+use crate::{Interruption, Replies, Session, UnreadProbe};
+use bytes::Bytes;
+use flotilla_api::redis::{Protocol, Value};
+use flotilla_commands::{
+    Caller, ClientCall, Command, Credentials, LocalStore, OperatorCall, ServerCall,
+};
+use flotilla_gateway::{Gateway, Pending};
+use flotilla_types::{Rights, Space};
+use futures_util::future::LocalBoxFuture;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+/// Clients send this name if they have none.
+pub const DEFAULT_USER: &str = "default";
+
+/// The node, on the thread of a connection.
+pub trait Node: Gateway {
+    /// The local rows that are in memory.
+    fn cached_store(&self) -> Box<dyn LocalStore + '_>;
+    /// Lets the other tasks of the thread run.
+    fn yield_now(&self) -> Pending<()>;
+}
+
+/// The wait of a blocked command for its next try.
+pub type Turn<'a> = Pin<&'a mut dyn Future<Output = Result<(), Interruption>>>;
+
+/// The socket of a connection.
+pub trait Transport {
+    fn replies(&mut self) -> &mut Replies;
+    /// Waits while too many replies are unsent.
+    fn wait_for_room(&mut self) -> LocalBoxFuture<'_, Result<(), TransportError>>;
+    /// Waits until all replies are sent.
+    fn flush(&mut self) -> LocalBoxFuture<'_, Result<(), TransportError>>;
+    /// Sends replies and pushes until the turn comes. `None` if the connection ends first.
+    fn wait_for<'a>(
+        &'a mut self,
+        turn: Turn<'a>,
+        session: &'a mut Session<'_>,
+    ) -> LocalBoxFuture<'a, Result<Option<Result<(), Interruption>>, TransportError>>;
+    /// Whether the client has disconnected, as far as the socket shows now.
+    fn is_closed(&mut self) -> LocalBoxFuture<'_, bool>;
+
+    /// Pending if the connection has run for so long that others must go first.
+    fn poll_proceed(&mut self, _cx: &mut Context<'_>) -> Poll<()> {
+        Poll::Ready(())
+    }
+
+    /// Reports the input that is not parsed yet, and the memory of an incomplete command.
+    fn note_parsed(&mut self, _rest: &[u8], _command_bytes: usize) {}
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum TransportError {
+    #[error(
+        "the pipeline is too long, so this command and all later ones were not run: read replies \
+         while sending, or raise --request-bytes-max"
+    )]
+    BacklogFull,
+    #[error("unread replies exceed twice --request-bytes-max")]
+    RepliesFull,
+    #[error(transparent)]
+    Socket(#[from] io::Error),
+}
+
+impl dyn Transport + '_ {
+    /// Call this after adding replies. While they are small, it allocates nothing.
+    pub(crate) async fn make_room(&mut self) -> Result<(), TransportError> {
+        if self.replies().counted_bytes() == 0 { Ok(()) } else { self.wait_for_room().await }
+    }
+}
+
+/// The user of a connection. An error is the reply to the command.
+pub trait User {
+    /// `None`: the client must authenticate.
+    fn rights(&mut self) -> Option<&Rights>;
+    /// The user as calls carry it. One who was deleted meanwhile has no rights.
+    fn caller(&mut self) -> Arc<Caller>;
+    /// `None` before the client authenticates.
+    fn known_name(&self) -> Option<&str>;
+    fn log_in(&mut self, credentials: &Credentials) -> Result<(), Value>;
+    fn log_out(&mut self);
+    fn has_failed_too_often(&self) -> bool;
+    /// Refuses the command if the client must authenticate.
+    fn check_login(&mut self, command: &str) -> Result<(), Value>;
+    /// Refuses the command if the user may not run scripts.
+    fn check_scripts(&mut self, command: &str) -> Result<(), Value>;
+    /// `status` is the one that the HTTP API would log.
+    fn audit(&self, command: &str, status: u16);
+
+    fn name(&self) -> &str {
+        self.known_name().unwrap_or(DEFAULT_USER)
+    }
+
+    /// Audits a refusal, and returns its reply.
+    fn refuse(&self, command: &str, status: u16, error: &str) -> Value {
+        self.audit(command, status);
+        Value::Error(error.to_owned())
+    }
+}
+
+/// The tools of operators: they answer the commands about the server, and observe all others.
+pub trait Tools {
+    fn run_client(&mut self, call: ClientCall) -> Value;
+    fn run_server<'a>(
+        &'a mut self,
+        call: ServerCall,
+        user: &'a mut dyn User,
+    ) -> LocalBoxFuture<'a, Value>;
+    /// The user has the rights for the call.
+    fn run_operator<'a>(
+        &'a mut self,
+        call: OperatorCall,
+        user: &'a mut dyn User,
+    ) -> LocalBoxFuture<'a, Result<Value, Value>>;
+
+    /// Whether the connection has matched its own `CLIENT KILL`.
+    fn is_killed(&self) -> bool {
+        false
+    }
+
+    /// A command has passed its checks.
+    fn accept(&mut self, _command: &'static Command, _words: &[Bytes], _database: Space) {}
+
+    /// Begins a run of the oldest accepted commands, with the words of the first one.
+    fn begin(&mut self, _first: &[Bytes]) {}
+
+    /// Ends a run of so many commands, and returns its time.
+    fn end(&mut self, _count: usize) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Whether the status must be published even if it has not changed.
+    fn is_status_old(&self) -> bool {
+        false
+    }
+
+    /// Updates the line of `CLIENT LIST`.
+    fn publish(&self, _status: Status, _user: Option<&str>) {}
+
+    /// The connection has subscribed, and the probe shows its unread messages.
+    fn note_subscriber(&mut self, _probe: UnreadProbe) {}
+
+    /// For `RESET`.
+    fn reset(&mut self) {}
+
+    /// The next line of `MONITOR`. `None` ends the connection.
+    fn poll_push(&mut self, _cx: &mut Context<'_>, _user: &mut dyn User) -> Poll<Option<Value>> {
+        Poll::Pending
+    }
+}
+
+/// A copy of the state of a session.
+#[derive(Clone, Copy, Default)]
+pub struct Status {
+    pub database: u8,
+    pub protocol: Protocol,
+    /// The commands after `MULTI`.
+    pub queued: Option<usize>,
+    pub multi_bytes: usize,
+    /// Channels, patterns and shard channels.
+    pub subscriptions: [usize; 3],
+    pub is_blocked: bool,
+}

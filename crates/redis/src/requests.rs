@@ -1,0 +1,179 @@
+//! Passes requests to the node, and turns its failures into the errors of Redis.
+
+use crate::Service;
+use flotilla_api::http::TIMEOUT_DEFAULT;
+use flotilla_api::redis::Value;
+use flotilla_commands::{Shape, reply_bytes};
+use flotilla_gateway::{PendingResult, RequestPermit, TypedRequest, requests};
+use flotilla_protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
+use flotilla_types::{Operation, OperationResult, Outcome, Transaction, TransactionResult};
+use std::time::Duration;
+
+/// How long a command waits for memory.
+pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
+/// While memory for replies is short, commands with larger ones are refused.
+pub(crate) const CROWDED_REPLY_BYTES_MAX: usize = 16 << 10;
+
+enum Submission {
+    Sent(Result<PendingResult<TransactionResult>, Failure>),
+    /// It writes, so its reply cannot be refused later. Its size is checked first.
+    Held(Box<TypedRequest<TransactionResult>>),
+}
+
+impl Service {
+    /// Passes a request to the node. A failure becomes an error reply.
+    pub async fn request<T>(&self, request: TypedRequest<T>) -> Result<T, Value> {
+        let result = async { self.submit(request)?.await };
+        result.await.map_err(|failure| self.failure_reply(failure))
+    }
+
+    /// Runs operations. A single get waits until there is memory for its value. One of several
+    /// requests must not wait, because the replies of the others may hold that memory.
+    pub(crate) async fn run_alone(
+        &self,
+        operations: Vec<Operation>,
+    ) -> Result<TransactionResult, Failure> {
+        let read_key =
+            if let [Operation::Get(key)] = &operations[..] { Some(key.clone()) } else { None };
+        match (self.send(requests::run(operations)).await, read_key) {
+            (Err(failure), Some(key)) if failure.lacks_space() => {
+                let get =
+                    async || self.send(requests::run(vec![Operation::Get(key.clone())])).await;
+                Box::pin(self.retry_for_space(get)).await
+            }
+            (result, _) => result,
+        }
+    }
+
+    /// Repeats a read until there is memory for its reply.
+    pub(crate) async fn retry_for_space<T>(
+        &self,
+        read: impl AsyncFn() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        self.settings().unread.retry(&*self.node, MEMORY_WAIT_MAX, read).await
+    }
+
+    /// Passes a request that may return values to the node: at once, not when the future is polled,
+    /// unless it is [`Submission::Held`].
+    pub(crate) fn send(
+        &self,
+        typed: TypedRequest<TransactionResult>,
+    ) -> impl Future<Output = Result<TransactionResult, Failure>> {
+        let is_read = !typed.request().is_write();
+        let has_gets = || typed.request().transaction().is_some_and(Transaction::has_gets);
+        let submission = if !is_read && self.unread().is_crowded() && has_gets() {
+            Submission::Held(Box::new(typed))
+        } else {
+            Submission::Sent(self.submit(typed))
+        };
+        async move {
+            let result = match submission {
+                Submission::Sent(result) => result?.await?,
+                Submission::Held(typed) => Box::pin(self.send_if_small(*typed)).await?,
+            };
+            if is_read
+                && self.unread().is_crowded()
+                && result_bytes(&result.results) > CROWDED_REPLY_BYTES_MAX
+            {
+                return Err(Failure::too_many_unread());
+            }
+            Ok(result)
+        }
+    }
+
+    fn submit<T>(&self, typed: TypedRequest<T>) -> Result<PendingResult<T>, Failure> {
+        let permit = self.admit(typed.request().bytes())?;
+        Ok(typed.send_admitted(&*self.node, permit, TIMEOUT_DEFAULT))
+    }
+
+    pub(crate) fn admit(&self, bytes: usize) -> Result<RequestPermit, Failure> {
+        // A large command was counted while it arrived, and its connection still has the permit.
+        let uncounted = if bytes > LARGE_REQUEST_BYTES { 0 } else { bytes };
+        self.settings().admission.admit_bytes(uncounted)
+    }
+
+    /// A transaction can ask for many long lists, and does not wait until the client reads them.
+    pub fn admit_reply(&self, reply: Value) -> Result<Value, Value> {
+        if self.unread().has_space(reply_bytes(&reply)) {
+            Ok(reply)
+        } else {
+            Err(self.failure_reply(Failure::too_many_unread()))
+        }
+    }
+
+    /// Refuses a transaction whose gets would return large values.
+    async fn send_if_small(
+        &self,
+        typed: TypedRequest<TransactionResult>,
+    ) -> Result<TransactionResult, Failure> {
+        let operations =
+            typed.request().transaction().into_iter().flat_map(Transaction::operations);
+        let gets = operations.filter(|operation| operation.is_get());
+        let heads = gets.map(|get| Operation::Head(get.key().clone())).collect();
+        let results = self.submit(requests::run(heads))?.await?.results;
+        let length = |result: &OperationResult| match result {
+            OperationResult::Head(head) => head.value_bytes as usize,
+            _ => 0,
+        };
+        let bytes: usize = results.iter().map(length).sum();
+        if bytes > CROWDED_REPLY_BYTES_MAX {
+            return Err(Failure::too_many_unread());
+        }
+        self.submit(typed)?.await
+    }
+
+    pub(crate) async fn transact(
+        &self,
+        transaction: Transaction,
+    ) -> Result<TransactionResult, Value> {
+        let bytes = transaction.data_bytes();
+        let limit = self.data_bytes_max();
+        if bytes > limit {
+            return Err(Value::error(format_args!(
+                "the keys and values have {bytes} bytes: the limit is {limit}"
+            )));
+        }
+        self.send(requests::transact(transaction))
+            .await
+            .map_err(|failure| self.failure_reply(failure))
+    }
+
+    /// The reply to the results of a plan. Counts hits and misses.
+    pub(crate) fn reply(&self, shape: Shape, results: &[OperationResult]) -> Value {
+        if matches!(shape, Shape::Value | Shape::Values | Shape::Range(..)) {
+            for result in results {
+                match result {
+                    OperationResult::Value { .. } => self.stats.hits.increment(),
+                    OperationResult::Absent => self.stats.misses.increment(),
+                    _ => {}
+                }
+            }
+        }
+        shape.reply(results)
+    }
+
+    /// Clients repeat commands after `CLUSTERDOWN` and `TRYAGAIN`, so these mean that nothing was
+    /// applied.
+    pub fn failure_reply(&self, Failure { reason, outcome, detail }: Failure) -> Value {
+        self.stats.failures.increment();
+        let code = match reason {
+            _ if outcome == Outcome::Unknown => "ERR outcome unknown:",
+            FailureReason::NoQuorum
+            | FailureReason::NotLeader
+            | FailureReason::Moved(_)
+            | FailureReason::ShuttingDown => "CLUSTERDOWN",
+            FailureReason::Overloaded | FailureReason::Locked | FailureReason::Timeout => {
+                "TRYAGAIN"
+            }
+            FailureReason::Restoring | FailureReason::Restored(_) => "LOADING",
+            FailureReason::DiskFull => "MISCONF",
+            FailureReason::Damaged | FailureReason::TooLarge | FailureReason::Forbidden => "ERR",
+        };
+        Value::Error(format!("{code} {detail}"))
+    }
+}
+
+/// The length of the values.
+pub(crate) fn result_bytes(results: &[OperationResult]) -> usize {
+    results.iter().map(OperationResult::bytes).sum()
+}

@@ -1,0 +1,107 @@
+//! Whether a user may run a command.
+
+use crate::{User, pubsub};
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_commands::{Command, Flags, KeyspaceCall, Parsed, ScriptCacheCall};
+use flotilla_types::{KeyAccess, KeyRange, Rights};
+
+impl dyn User + '_ {
+    /// The audit log shows a refusal as one of `audited`.
+    pub(crate) fn check_rights(
+        &mut self,
+        audited: &str,
+        command: &Command,
+        words: &[Bytes],
+        parsed: &Parsed,
+    ) -> Result<(), Value> {
+        // Each new kind of command needs a decision, so there is no default.
+        let is_allowed = match parsed {
+            Parsed::ScriptCache(ScriptCacheCall::Flush) => {
+                return self.check_admin(audited, command);
+            }
+            Parsed::Operator(call) if call.needs_admin() => {
+                return self.check_admin(audited, command);
+            }
+            Parsed::Operator(_) => true,
+            Parsed::ScriptCache(ScriptCacheCall::Exists(_)) => return self.check_scripts(audited),
+            Parsed::NeedsExecutor | Parsed::Block(_) => {
+                if command.has(Flags::SCRIPTING) {
+                    self.check_scripts(audited)?;
+                }
+                self.rights().is_some_and(|rights| allows_declared_keys(rights, command, words))
+            }
+            Parsed::Reply(_) | Parsed::Exec | Parsed::Connection(_) | Parsed::Server(_) => true,
+            Parsed::Keys(_) | Parsed::SetIfAbsent(_) | Parsed::Watch(_) => {
+                self.rights().is_some_and(|rights| {
+                    parsed.operations().iter().all(|operation| rights.allows_operation(operation))
+                })
+            }
+            Parsed::PubSub(call) => {
+                self.rights().is_some_and(|rights| pubsub::is_allowed(call, rights))
+            }
+            Parsed::Keyspace(call) => {
+                let (access, range) = match call {
+                    KeyspaceCall::Keys(pattern) | KeyspaceCall::Scan { pattern, .. } => {
+                        (KeyAccess::Read, pattern.range())
+                    }
+                    KeyspaceCall::RandomKey
+                    | KeyspaceCall::Count
+                    | KeyspaceCall::CountInSlot(_) => (KeyAccess::Read, KeyRange::default()),
+                    KeyspaceCall::FlushDatabase | KeyspaceCall::FlushAll => {
+                        (KeyAccess::Write, KeyRange::default())
+                    }
+                };
+                self.rights().is_some_and(|rights| rights.allows_range(access, &range))
+            }
+        };
+        let error = match parsed {
+            _ if is_allowed => return Ok(()),
+            Parsed::Keyspace(_) => {
+                "NOPERM No permissions to access all keys: SCAN and KEYS work with a pattern that \
+                 begins with your prefix"
+            }
+            _ if command.has(Flags::PUBSUB) => "NOPERM No permissions to access a channel",
+            _ => "NOPERM No permissions to access a key",
+        };
+        Err(self.refuse(audited, 403, error))
+    }
+
+    fn check_admin(&mut self, audited: &str, command: &Command) -> Result<(), Value> {
+        if self.rights().is_some_and(|rights| rights.is_admin) {
+            return Ok(());
+        }
+        let error = format!(
+            "NOPERM User {} has no permissions to run the '{}' command",
+            self.name(),
+            command.name
+        );
+        Err(self.refuse(audited, 403, &error))
+    }
+}
+
+/// The executor checks each use of a key. This refuses the obvious cases early, so that they abort
+/// a whole `MULTI`, and no client blocks on a key that it may not pop.
+fn allows_declared_keys(rights: &Rights, command: &Command, words: &[Bytes]) -> bool {
+    if rights.is_admin {
+        return true;
+    }
+    if command.has(Flags::PUBLISH) {
+        return rights.allows_key(KeyAccess::Write, &words[1]);
+    }
+    let is_blocking = command.has(Flags::BLOCKING);
+    let writes_elsewhere = command.has(Flags::OPTIONAL_STORE);
+    let has_one_key = command.keys(words).nth(1).is_none();
+    let writes_all = command.has(Flags::WRITE) && (is_blocking || has_one_key) && !writes_elsewhere;
+    let reads_all = command.is_read_only() || is_blocking;
+    command.keys(words).all(|key| {
+        let may_read = rights.allows_key(KeyAccess::Read, key);
+        let may_write = rights.allows_key(KeyAccess::Write, key);
+        match (may_read, may_write) {
+            (true, true) => true,
+            (true, false) => !writes_all,
+            (false, true) => !reads_all,
+            (false, false) => false,
+        }
+    })
+}

@@ -1,0 +1,109 @@
+//! The state that connections share: [`Shared`] for all threads, and [`Service`] for one.
+
+use crate::script_cache::ScriptCache;
+use crate::{Blocked, Node, Stats, Subscribers};
+use flotilla_commands::CallLimits;
+use flotilla_gateway::{Admission, UnreadReplies};
+use flotilla_types::{Feature, Pool, Rng, Space, Transaction};
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+pub struct Settings {
+    pub value_bytes_max: usize,
+    /// For the reads that run on the thread of their connection.
+    pub call_limits: CallLimits,
+    pub script_cache_bytes: usize,
+    /// The node's limit for values that transactions have returned, and clients still hold.
+    pub returned_bytes_max: usize,
+    pub admission: Arc<Admission>,
+    pub unread: UnreadReplies,
+    pub subscribers: Subscribers,
+}
+
+pub struct Shared {
+    settings: Settings,
+    /// Incomplete commands and open transactions that count as small requests. Clients may keep
+    /// them for long, so they get only a part of that memory.
+    pub(crate) small_held: Pool,
+    pub(crate) scripts: ScriptCache,
+    blocked: Blocked,
+    /// The commands and watches of blocked clients.
+    pub(crate) blocked_held: Pool,
+}
+
+pub struct Service {
+    pub(crate) node: Rc<dyn Node>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) stats: Arc<Stats>,
+    pub(crate) rng: RefCell<Rng>,
+}
+
+impl Shared {
+    /// The caller must run [`Blocked::watch_keys`] and [`Subscribers::run`].
+    pub fn new(settings: Settings) -> Arc<Shared> {
+        let backlog_bytes = settings.unread.redis_backlogs.bytes_max();
+        Arc::new(Shared {
+            small_held: Pool::new(backlog_bytes / 4),
+            scripts: ScriptCache::new(settings.script_cache_bytes),
+            blocked: Blocked::default(),
+            blocked_held: Pool::new(backlog_bytes / 2),
+            settings,
+        })
+    }
+
+    pub fn blocked(&self) -> &Blocked {
+        &self.blocked
+    }
+
+    pub fn subscribers(&self) -> &Subscribers {
+        &self.settings.subscribers
+    }
+
+    pub fn scripts(&self) -> &ScriptCache {
+        &self.scripts
+    }
+}
+
+impl Service {
+    pub fn new(node: Rc<dyn Node>, shared: Arc<Shared>, stats: Arc<Stats>, rng: Rng) -> Service {
+        Service { node, shared, stats, rng: RefCell::new(rng) }
+    }
+
+    pub fn shared(&self) -> &Shared {
+        &self.shared
+    }
+
+    pub fn stats(&self) -> &Stats {
+        &self.stats
+    }
+
+    /// Encoded replies that sockets have not taken yet.
+    pub fn unread(&self) -> &Pool {
+        &self.settings().unread.redis_replies
+    }
+
+    /// The memory for replies that one connection may plan with. Several such connections still
+    /// leave space for the large replies of others.
+    pub fn reply_share(&self) -> usize {
+        self.unread().bytes_max() / 16
+    }
+
+    /// Those that the cluster's format level allows.
+    pub fn databases(&self) -> impl Iterator<Item = Space> {
+        Space::databases().filter(|space| space.is_default() || self.node.allows(Feature::Spaces))
+    }
+
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.shared.settings
+    }
+
+    pub(crate) fn data_bytes_max(&self) -> usize {
+        Transaction::data_bytes_max(self.settings().value_bytes_max)
+    }
+
+    pub(crate) fn random_id(&self) -> u128 {
+        let mut rng = self.rng.borrow_mut();
+        (u128::from(rng.next_u64()) << 64) | u128::from(rng.next_u64())
+    }
+}

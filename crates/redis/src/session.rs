@@ -1,0 +1,165 @@
+//! The state of a connection, and the commands that change it.
+
+use crate::multi::Multi;
+use crate::pubsub::Subscriptions;
+use crate::{Replies, Service, Status, Tools, User};
+use flotilla_api::redis::{Protocol, Value};
+use flotilla_commands::{
+    CallRequest, ClientCall, ConnectionCall, Invocation, Limits, SubscriptionKind,
+};
+use flotilla_types::{Space, Timestamp};
+use std::task::{Context, Poll};
+
+/// Clients choose their features by it.
+pub const REDIS_VERSION: &str = "7.2.0";
+
+pub struct Session<'a> {
+    pub(crate) user: Box<dyn User + 'a>,
+    pub(crate) multi: Multi,
+    pub(crate) subscriptions: Subscriptions,
+    pub(crate) protocol: Protocol,
+    pub(crate) database: Space,
+    /// The connection closes after the replies so far.
+    pub(crate) has_ended: bool,
+    pub(crate) service: &'a Service,
+    /// For the commands that arrived last.
+    pub(crate) limits: Limits,
+    pub(crate) tools: Box<dyn Tools + 'a>,
+}
+
+impl<'a> Session<'a> {
+    pub(crate) fn new(
+        service: &'a Service,
+        user: Box<dyn User + 'a>,
+        tools: Box<dyn Tools + 'a>,
+    ) -> Session<'a> {
+        Session {
+            user,
+            multi: Multi::default(),
+            subscriptions: Subscriptions::default(),
+            protocol: Protocol::default(),
+            database: Space::DEFAULT,
+            has_ended: false,
+            service,
+            limits: Limits {
+                value_bytes_max: service.settings().value_bytes_max,
+                now: Timestamp(0),
+            },
+            tools,
+        }
+    }
+
+    /// A call with the user, the database and the protocol of this connection.
+    pub(crate) fn call_of(&mut self, commands: Vec<Invocation>) -> CallRequest {
+        CallRequest::new(self.user.caller(), self.database, self.protocol, commands)
+    }
+
+    pub fn protocol(&self) -> Protocol {
+        self.protocol
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Appends messages that are not replies, until they fill a piece or none is left. Then `cx` is
+    /// woken by the next one.
+    pub fn append_pushes(&mut self, cx: &mut Context<'_>, replies: &mut Replies) {
+        while !self.has_ended && replies.counted_bytes() == 0 {
+            match self.poll_push(cx) {
+                Poll::Ready(Some(push)) => replies.push_message(push, self.protocol),
+                Poll::Ready(None) => self.has_ended = true,
+                Poll::Pending => break,
+            }
+        }
+    }
+
+    /// `None` ends the connection.
+    fn poll_push(&mut self, cx: &mut Context<'_>) -> Poll<Option<Value>> {
+        if let Poll::Ready(line) = self.tools.poll_push(cx, &mut *self.user) {
+            return Poll::Ready(line);
+        }
+        self.subscriptions.poll_push(cx, &mut *self.user, self.service.unread())
+    }
+
+    pub(crate) fn change(&mut self, call: ConnectionCall) -> Result<Value, Value> {
+        match call {
+            ConnectionCall::Hello { protocol, credentials, name } => {
+                if let Some(credentials) = &credentials {
+                    self.user.log_in(credentials)?;
+                }
+                self.user.check_login("hello")?;
+                self.protocol = protocol.unwrap_or(self.protocol);
+                if let Some(name) = name {
+                    self.tools.run_client(ClientCall::SetName(name));
+                }
+                return Ok(hello(self.protocol, self.tools.run_client(ClientCall::Id)));
+            }
+            ConnectionCall::Auth(credentials) => self.user.log_in(&credentials)?,
+            ConnectionCall::Select(database) => self.database = database,
+            ConnectionCall::Quit => self.has_ended = true,
+            ConnectionCall::Reset => {
+                self.reset();
+                return Ok(Value::Status("RESET"));
+            }
+            ConnectionCall::Multi => self.multi.begin()?,
+            ConnectionCall::Discard => drop(self.multi.end("DISCARD")?),
+            ConnectionCall::Unwatch => self.multi = Multi::default(),
+            ConnectionCall::Client(call) => {
+                self.publish_status();
+                return Ok(self.tools.run_client(call));
+            }
+        }
+        Ok(Value::OK)
+    }
+
+    fn reset(&mut self) {
+        self.subscriptions = Subscriptions::default();
+        self.multi = Multi::default();
+        self.protocol = Protocol::default();
+        self.database = Space::DEFAULT;
+        self.tools.reset();
+        self.user.log_out();
+    }
+
+    /// Shows the present state in `CLIENT LIST`.
+    pub(crate) fn publish_status(&self) {
+        self.tools.publish(self.status(), self.user.known_name());
+    }
+
+    /// After commands that do not change the state. It takes a lock only once per sweep.
+    pub(crate) fn publish_activity(&self) {
+        if self.tools.is_status_old() {
+            self.publish_status();
+        }
+    }
+
+    pub(crate) fn publish_blocked(&self) {
+        self.tools.publish(Status { is_blocked: true, ..self.status() }, self.user.known_name());
+    }
+
+    fn status(&self) -> Status {
+        use SubscriptionKind::{Channel, Pattern, ShardChannel};
+        Status {
+            database: self.database.number(),
+            protocol: self.protocol,
+            queued: self.multi.is_open().then(|| self.multi.queued().len()),
+            multi_bytes: self.multi.bytes(),
+            subscriptions: [Channel, Pattern, ShardChannel]
+                .map(|kind| self.subscriptions.count(kind)),
+            is_blocked: false,
+        }
+    }
+}
+
+fn hello(protocol: Protocol, id: Value) -> Value {
+    Value::Map(vec![
+        ("service", Value::bulk("redis")),
+        ("version", Value::bulk(REDIS_VERSION)),
+        ("proto", Value::Integer(protocol as i64)),
+        ("id", id),
+        ("mode", Value::bulk("standalone")),
+        ("role", Value::bulk("master")),
+        ("modules", Value::Array(Vec::new())),
+    ])
+}

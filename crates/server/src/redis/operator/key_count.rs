@@ -1,0 +1,58 @@
+//! Counts the keys of each database for `INFO`.
+
+use crate::redis::RedisServer;
+use flotilla_gateway::ranges::{self, TimeLimit};
+use flotilla_protocol::counts::DatabaseCounts;
+use flotilla_protocol::request::Failure;
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+/// `INFO` must answer while a shard is down.
+pub(super) const INFO_TIME_MAX: Duration = Duration::from_millis(200);
+/// `INFO` counts the keys at most this often.
+const INFO_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The number of keys that `INFO` shows.
+#[derive(Default)]
+pub(super) struct KeyCount(Mutex<LastCount>);
+
+#[derive(Default)]
+struct LastCount {
+    /// `None` if the count failed.
+    keys: Option<DatabaseCounts>,
+    began: Option<Instant>,
+}
+
+impl KeyCount {
+    pub(super) fn get(&self) -> Option<DatabaseCounts> {
+        self.lock().keys
+    }
+
+    /// Counts again, unless another count began recently.
+    pub(super) async fn refresh(&self, server: &RedisServer) {
+        if self.lock().began.is_some_and(|began| began.elapsed() < INFO_INTERVAL) {
+            return;
+        }
+        self.lock().began = Some(Instant::now());
+        let keys = match tokio::time::timeout(INFO_TIME_MAX, total_counts(server)).await {
+            Ok(Ok(counts)) => Some(counts),
+            _ => None,
+        };
+        self.lock().keys = keys;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, LastCount> {
+        self.0.lock().expect("no thread panics with this lock")
+    }
+}
+
+async fn total_counts(server: &RedisServer) -> Result<DatabaseCounts, Failure> {
+    let limit = TimeLimit::PerRequest(INFO_TIME_MAX);
+    let mut totals = DatabaseCounts::default();
+    for shard in ranges::count(&server.node, INFO_TIME_MAX).await? {
+        for (total, database) in totals.iter_mut().zip(server.service.databases()) {
+            *total += shard.of(database, &server.node, limit).await?;
+        }
+    }
+    Ok(totals)
+}
