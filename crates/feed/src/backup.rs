@@ -6,7 +6,7 @@
 
 use crate::block::{BackupFormat, Block, End, Sequel};
 use crate::reader::{Item, Reader};
-use crate::{FeedError, Place, states};
+use crate::{FeedError, ShardCursor, states};
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_gateway::{Gateway, requests};
 use flotilla_protocol::counts::KeyCount;
@@ -203,7 +203,7 @@ impl Backup {
     fn end(&self) -> Result<Option<End>, FeedError> {
         let Some((point, states)) = &self.point else { return Ok(None) };
         let ends = self.reader.ends.iter().flatten();
-        if self.places().iter().zip(ends).any(|(place, end)| place.position < *end) {
+        if self.cursors().iter().zip(ends).any(|(cursor, end)| cursor.position < *end) {
             return Ok(None);
         }
         let counted: KeyCount = states.iter().map(|state| state.keys).sum();
@@ -223,16 +223,17 @@ impl Backup {
         }))
     }
 
-    pub fn places(&self) -> &[Place] {
-        &self.reader.places
+    pub fn cursors(&self) -> &[ShardCursor] {
+        &self.reader.cursors
     }
 
     async fn try_point(&mut self) -> Result<(), FeedError> {
         let node = Rc::clone(&self.reader.node);
         let first_try = *self.first_try.get_or_insert(node.now());
         let map = node.slots();
-        let owner = |place: &Place| map.iter().position(|(_, slots)| slots.covers(place.slots));
-        let Some(owners) = self.reader.places.iter().map(owner).collect::<Option<Vec<_>>>() else {
+        let owner =
+            |cursor: &ShardCursor| map.iter().position(|(_, slots)| slots.covers(cursor.slots));
+        let Some(owners) = self.reader.cursors.iter().map(owner).collect::<Option<Vec<_>>>() else {
             // The reader has not reached a split yet.
             self.next_try = node.now() + FIRST_PAUSE;
             return Ok(());

@@ -13,7 +13,7 @@ const LENGTH_BITS: u32 = 24;
 /// The client has exactly the listed keys of these slots, as of the position. Before the first key,
 /// the position has no meaning.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct ShardCursor {
     pub slots: Slots,
     /// The shard with their next changes.
     pub shard: ShardId,
@@ -23,7 +23,7 @@ pub struct Place {
     pub listed: Listed,
 }
 
-impl Place {
+impl ShardCursor {
     pub(crate) fn is_dated(&self) -> bool {
         self.clock > Timestamp(0) && self.listed != Listed::None
     }
@@ -39,21 +39,21 @@ impl Place {
 }
 
 /// `seed` stands for the cluster and the parameters.
-pub(crate) fn encode(places: &[Place], seed: u64) -> Vec<u8> {
-    let lowest = places
+pub(crate) fn encode(cursors: &[ShardCursor], seed: u64) -> Vec<u8> {
+    let lowest = cursors
         .iter()
-        .filter(|place| place.listed != Listed::None)
-        .map(|place| place.position.0)
+        .filter(|cursor| cursor.listed != Listed::None)
+        .map(|cursor| cursor.position.0)
         .min()
         .unwrap_or(0);
-    let latest = places.iter().map(|place| place.clock.0).max().unwrap_or(0);
-    let mut id = Vec::with_capacity(26 + 9 * places.len());
-    let mut sorted = Vec::from_iter(places);
-    sorted.sort_by_key(|place| place.slots);
+    let latest = cursors.iter().map(|cursor| cursor.clock.0).max().unwrap_or(0);
+    let mut id = Vec::with_capacity(26 + 9 * cursors.len());
+    let mut sorted = Vec::from_iter(cursors);
+    sorted.sort_by_key(|cursor| cursor.slots);
     id.push(FORMAT);
     put_number(&mut id, lowest);
     put_number(&mut id, latest);
-    for Place { slots, shard, position, clock, listed } in sorted {
+    for ShardCursor { slots, shard, position, clock, listed } in sorted {
         put_number(&mut id, slots.width().into());
         put_number(&mut id, shard.0.into());
         put_number(&mut id, latest - clock.0);
@@ -74,9 +74,14 @@ pub(crate) fn encode(places: &[Place], seed: u64) -> Vec<u8> {
     id
 }
 
-/// The places must add up to `open`. Clients can forge ids, and each place costs requests, so there
+/// The cursors must add up to `open`. Clients can forge ids, and each cursor costs requests, so there
 /// must not be many more than `shards`.
-pub(crate) fn decode(id: &[u8], mut open: Slots, shards: u32, seed: u64) -> Option<Vec<Place>> {
+pub(crate) fn decode(
+    id: &[u8],
+    mut open: Slots,
+    shards: u32,
+    seed: u64,
+) -> Option<Vec<ShardCursor>> {
     let (body, checksum) = id.split_last_chunk()?;
     if xxh3_64_with_seed(body, seed).to_le_bytes() != *checksum {
         return None;
@@ -84,7 +89,7 @@ pub(crate) fn decode(id: &[u8], mut open: Slots, shards: u32, seed: u64) -> Opti
     let rest = &mut body.strip_prefix(&[FORMAT])?;
     let lowest = take_number(rest)?;
     let latest = take_number(rest)?;
-    let mut places = Vec::new();
+    let mut cursors = Vec::new();
     while !open.is_empty() {
         let width =
             take_number(rest).filter(|width| (1..=open.width().into()).contains(width))? as u16;
@@ -101,7 +106,7 @@ pub(crate) fn decode(id: &[u8], mut open: Slots, shards: u32, seed: u64) -> Opti
             }
             _ => Listed::All,
         };
-        places.push(Place {
+        cursors.push(ShardCursor {
             slots: Slots { end: open.start + width, ..open },
             shard,
             position: Position(lowest + (number / 2).saturating_sub(1)),
@@ -110,7 +115,7 @@ pub(crate) fn decode(id: &[u8], mut open: Slots, shards: u32, seed: u64) -> Opti
         });
         open.start += width;
     }
-    (places.len() <= 4 * shards as usize + 64).then_some(places)
+    (cursors.len() <= 4 * shards as usize + 64).then_some(cursors)
 }
 
 fn put_number(out: &mut Vec<u8>, mut number: u64) {
@@ -134,24 +139,25 @@ mod tests {
 
     #[test]
     fn damaged_foreign_and_oversized_ids_do_not_decode() {
-        let place = |shard, position, listed| Place {
+        let cursor = |shard, position, listed| ShardCursor {
             slots: Slots { start: shard, end: shard + 1 },
             shard: ShardId(shard.into()),
             position: Position(position),
             clock: Timestamp(shard.into()),
             listed,
         };
-        let cursor = Listed::Through(Key::in_space(Space::INTERNAL, "k").expect("a key"));
-        let places = vec![
-            place(0, 7, Listed::All),
-            place(1, (1 << 54) - 1, cursor),
-            place(2, 7, Listed::None),
+        let partly = Listed::Through(Key::in_space(Space::INTERNAL, "k").expect("a key"));
+        let cursors = vec![
+            cursor(0, 7, Listed::All),
+            cursor(1, (1 << 54) - 1, partly),
+            cursor(2, 7, Listed::None),
         ];
-        let (id, read) =
-            (encode(&places, 1), |id: &[u8], seed| decode(id, Slots { start: 0, end: 3 }, 3, seed));
-        assert_eq!((read(&id, 1), read(&id, 2)), (Some(places), None));
+        let (id, read) = (encode(&cursors, 1), |id: &[u8], seed| {
+            decode(id, Slots { start: 0, end: 3 }, 3, seed)
+        });
+        assert_eq!((read(&id, 1), read(&id, 2)), (Some(cursors), None));
         assert!((0..id.len()).all(|length| read(&id[..length], 1).is_none()));
-        let many = encode(&Vec::from_iter((0..100).map(|shard| place(shard, 7, Listed::All))), 1);
+        let many = encode(&Vec::from_iter((0..100).map(|shard| cursor(shard, 7, Listed::All))), 1);
         assert_eq!(
             [6, 48].map(|shards| decode(&many, Slots { start: 0, end: 100 }, shards, 1).is_some()),
             [false, true]

@@ -92,7 +92,7 @@ impl CollectionCopy {
         match self.stage {
             Stage::Listing => self.reader.is_synced(),
             Stage::Following { end, .. } => {
-                self.reader.places.iter().all(|place| place.position >= end)
+                self.reader.cursors.iter().all(|cursor| cursor.position >= end)
             }
             Stage::Done => true,
         }
@@ -146,7 +146,7 @@ impl CollectionCopy {
             bytes_max: 1,
             is_for_restore: false,
         };
-        let shard = self.reader.places[0].shard;
+        let shard = self.reader.cursors[0].shard;
         Ok(requests::list(shard, request).send(&*self.reader.node, TIMEOUT).await?.position)
     }
 }

@@ -1,7 +1,7 @@
 //! Searches the recent changes of shards for the creation of some keys, for `WATCH` (decision 55).
 //! A history that is missing, or that cannot be read in time, counts as no change.
 
-use crate::bookmark::Place;
+use crate::bookmark::ShardCursor;
 use crate::reader::{Item, PAUSE, Reader};
 use flotilla_gateway::{Gateway, Retry, requests};
 use flotilla_protocol::watch::{ChangeKind, Filter, Listed};
@@ -20,7 +20,7 @@ const PAGE_BYTES: u32 = 16 << 10;
 pub struct Histories(Vec<History>);
 
 struct History {
-    start: Place,
+    start: ShardCursor,
     /// Sorted, not empty, and all in one database.
     keys: Vec<Key>,
 }
@@ -53,7 +53,8 @@ impl Histories {
                 return Err(keys);
             };
             let position = state.position;
-            let start = Place { slots, shard, position, clock: Timestamp(0), listed: Listed::All };
+            let start =
+                ShardCursor { slots, shard, position, clock: Timestamp(0), listed: Listed::All };
             Ok(History { start, keys })
         });
         let mut results = reads.buffer_unordered(PARALLEL_SHARDS_MAX);
@@ -91,7 +92,7 @@ impl Histories {
 impl History {
     async fn shows_creation(&self, node: &Rc<dyn Gateway>, deadline: Instant) -> bool {
         let mut reader = Reader::new(Rc::clone(node), self.filter(), PAGE_BYTES);
-        reader.set_places(self.readable(std::slice::from_ref(&self.start), None, &**node));
+        reader.set_cursors(self.readable(std::slice::from_ref(&self.start), None, &**node));
         loop {
             match reader.take() {
                 Some(Item::Change(change)) => {
@@ -103,7 +104,7 @@ impl History {
                 }
                 Some(Item::Synced) => unreachable!("no keys are listed"),
                 Some(Item::Expired(slots)) => {
-                    reader.set_places(self.readable(&reader.places, Some(slots), &**node))
+                    reader.set_cursors(self.readable(&reader.cursors, Some(slots), &**node))
                 }
                 None if reader.has_caught_up() || node.now() >= deadline => return false,
                 None => reader.fetch(false, deadline).await,
@@ -112,17 +113,22 @@ impl History {
     }
 
     /// Where the search continues. The history of a merged shard continues in its successor.
-    fn readable(&self, places: &[Place], expired: Option<Slots>, node: &dyn Gateway) -> Vec<Place> {
+    fn readable(
+        &self,
+        cursors: &[ShardCursor],
+        expired: Option<Slots>,
+        node: &dyn Gateway,
+    ) -> Vec<ShardCursor> {
         let mut readable = Vec::new();
-        for place in places {
-            if node.is_dropped(place.shard) {
-                let successor = |(shard, slots)| Place { shard, slots, ..place.clone() };
-                readable.extend(node.slots().parts_of(place.slots).map(successor));
-            } else if expired != Some(place.slots) {
-                readable.push(place.clone());
+        for cursor in cursors {
+            if node.is_dropped(cursor.shard) {
+                let successor = |(shard, slots)| ShardCursor { shard, slots, ..cursor.clone() };
+                readable.extend(node.slots().parts_of(cursor.slots).map(successor));
+            } else if expired != Some(cursor.slots) {
+                readable.push(cursor.clone());
             }
         }
-        readable.retain(|place| self.keys.iter().any(|key| place.slots.has_key(key)));
+        readable.retain(|cursor| self.keys.iter().any(|key| cursor.slots.has_key(key)));
         readable
     }
 

@@ -26,7 +26,7 @@ mod watch;
 
 pub use backup::Backup;
 pub use block::{BackupFormat, Block, BlockError, BlockReader, End, MAGIC, Sequel, error_block};
-pub use bookmark::Place;
+pub use bookmark::ShardCursor;
 pub use collection_copy::CollectionCopy;
 pub use histories::Histories;
 pub use restore::Restore;

@@ -11,7 +11,7 @@
 //! share the size of a few pages. Each reply can exceed its size by one value, so the server counts
 //! large values for all readers together. A refused reply is requested again.
 
-use crate::bookmark::{self, Place};
+use crate::bookmark::{self, ShardCursor};
 use flotilla_gateway::{Gateway, Pending, TypedRequest, requests};
 use flotilla_protocol::migration::Departure;
 use flotilla_protocol::request::Failure;
@@ -38,11 +38,11 @@ pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 /// With more requests in flight, each asks for less than a page.
 const PAGES_MAX: usize = 4;
 
-/// Invariants: each place has a contact with the same index, and is in at most one call.
+/// Invariants: each cursor has a contact with the same index, and is in at most one request.
 pub(crate) struct Reader {
     pub(crate) node: Rc<dyn Gateway>,
     /// After the items that were taken.
-    pub(crate) places: Vec<Place>,
+    pub(crate) cursors: Vec<ShardCursor>,
     /// Later changes are not delivered.
     pub(crate) ends: Option<Vec<Position>>,
     slots: Slots,
@@ -51,14 +51,14 @@ pub(crate) struct Reader {
     seed: u64,
     since: Instant,
     contacts: Vec<Contact>,
-    calls: Vec<Call>,
+    in_flight: Vec<SentRequest>,
     page: Option<(usize, ListPage)>,
-    ready: VecDeque<(usize, Step)>,
+    ready: VecDeque<(usize, Update)>,
     /// Rotates the shards of a request, because the first one may fill the reply.
     rounds: usize,
 }
 
-/// The state of the requests for one place.
+/// The state of the requests for one cursor.
 #[derive(Clone, Default)]
 struct Contact {
     is_busy: bool,
@@ -76,10 +76,10 @@ struct Contact {
     has_moved: bool,
 }
 
-struct Call {
-    kind: CallKind,
+struct SentRequest {
+    kind: RequestKind,
     route: NodeId,
-    /// Indexes of `places`.
+    /// Indexes of `cursors`.
     shards: Vec<usize>,
     reply: Pending<Result<Answer, Failure>>,
 }
@@ -91,7 +91,7 @@ enum Answer {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum CallKind {
+enum RequestKind {
     List,
     Check,
     Poll,
@@ -103,12 +103,12 @@ enum CallKind {
 struct Batch {
     route: NodeId,
     waits: bool,
-    /// A place that needs its own request.
+    /// A cursor that needs its own request.
     only: Option<usize>,
 }
 
-/// An update of a place that has arrived. It takes effect when the caller takes it.
-enum Step {
+/// An update of a cursor that has arrived. It takes effect when the caller takes it.
+enum Update {
     Change(Position, KeyChange),
     Advance(Position),
     List(KeyChange),
@@ -126,10 +126,10 @@ pub(crate) enum Item {
     Expired(Slots),
 }
 
-fn unlisted(node: &dyn Gateway, slots: Slots) -> Vec<Place> {
+fn unlisted(node: &dyn Gateway, slots: Slots) -> Vec<ShardCursor> {
     node.slots()
         .parts_of(slots)
-        .map(|(shard, slots)| Place {
+        .map(|(shard, slots)| ShardCursor {
             slots,
             shard,
             position: Position(0),
@@ -149,20 +149,20 @@ fn outside(range: Slots, hole: Slots) -> impl Iterator<Item = Slots> {
 impl Reader {
     pub(crate) fn new(node: Rc<dyn Gateway>, filter: Filter, page_bytes: u32) -> Reader {
         let slots = filter.slot().map_or(Slots::ALL, Slots::only);
-        let places = unlisted(&*node, slots);
+        let cursors = unlisted(&*node, slots);
         let seed =
             xxh3_64(&borsh::to_vec(&(node.cluster().0, &filter)).expect("lengths are below 4 GiB"));
         Reader {
             since: node.now(),
-            contacts: vec![Contact::default(); places.len()],
+            contacts: vec![Contact::default(); cursors.len()],
             node,
-            places,
+            cursors,
             ends: None,
             slots,
             filter,
             page_bytes,
             seed,
-            calls: Vec::new(),
+            in_flight: Vec::new(),
             page: None,
             ready: VecDeque::new(),
             rounds: 0,
@@ -171,66 +171,66 @@ impl Reader {
 
     /// Forgets the keys of these slots.
     pub(crate) fn list_again(&mut self, slots: Slots) {
-        let kept = self.places.iter().flat_map(|place| {
-            outside(place.slots, slots).map(|slots| Place { slots, ..place.clone() })
+        let kept = self.cursors.iter().flat_map(|cursor| {
+            outside(cursor.slots, slots).map(|slots| ShardCursor { slots, ..cursor.clone() })
         });
         let forgotten = unlisted(&*self.node, slots.intersection(self.slots).unwrap_or_default());
-        self.set_places(kept.chain(forgotten).collect());
+        self.set_cursors(kept.chain(forgotten).collect());
     }
 
     /// Drops the items that were not taken. They are requested again.
-    pub(crate) fn set_places(&mut self, places: Vec<Place>) {
+    pub(crate) fn set_cursors(&mut self, cursors: Vec<ShardCursor>) {
         let is_in_doubt = self.is_in_doubt();
-        self.contacts = vec![Contact::default(); places.len()];
-        self.places = places;
+        self.contacts = vec![Contact::default(); cursors.len()];
+        self.cursors = cursors;
         self.ends = None;
-        self.calls.clear();
+        self.in_flight.clear();
         self.page = None;
         self.ready.clear();
         if is_in_doubt {
-            self.doubt_places();
+            self.doubt_cursors();
         }
     }
 
     /// Handles splits and merges that no history shows.
-    fn update_places(&mut self) {
+    fn update_cursors(&mut self) {
         let map = self.node.slots();
-        for at in (0..self.places.len()).filter(|at| self.contacts[*at].failing_since.is_some()) {
-            let Place { slots, shard, ref listed, .. } = self.places[at];
+        for at in (0..self.cursors.len()).filter(|at| self.contacts[*at].failing_since.is_some()) {
+            let ShardCursor { slots, shard, ref listed, .. } = self.cursors[at];
             if *listed == Listed::None && !map.parts_of(slots).eq([(shard, slots)]) {
                 return self.list_again(slots);
             }
             if self.node.is_dropped(shard) {
-                return self.ready.push_back((at, Step::Expire));
+                return self.ready.push_back((at, Update::Expire));
             }
         }
-        if self.places.len() > map.shard_count() as usize && self.ends.is_none() {
-            let mut places = self.places.clone();
-            places.sort_by_key(|place| place.slots);
-            places.dedup_by(|next, place| {
+        if self.cursors.len() > map.shard_count() as usize && self.ends.is_none() {
+            let mut cursors = self.cursors.clone();
+            cursors.sort_by_key(|cursor| cursor.slots);
+            cursors.dedup_by(|next, cursor| {
                 let is_same = (next.shard, next.position, &next.listed)
-                    == (place.shard, place.position, &place.listed);
+                    == (cursor.shard, cursor.position, &cursor.listed);
                 if is_same {
-                    place.slots.end = next.slots.end;
+                    cursor.slots.end = next.slots.end;
                 }
                 is_same
             });
-            if places.len() < self.places.len() {
-                self.set_places(places);
+            if cursors.len() < self.cursors.len() {
+                self.set_cursors(cursors);
             }
         }
     }
 
     fn follow(&mut self, at: usize, Departure { position, slots, target }: Departure) {
-        let before = Place { position, ..self.places[at].clone() };
+        let before = ShardCursor { position, ..self.cursors[at].clone() };
         for kept in outside(before.slots, slots) {
-            self.places.push(Place { slots: kept, ..before.clone() });
+            self.cursors.push(ShardCursor { slots: kept, ..before.clone() });
             self.contacts.push(Contact::default());
             if let Some(ends) = &mut self.ends {
                 ends.push(ends[at]);
             }
         }
-        self.places[at] = Place {
+        self.cursors[at] = ShardCursor {
             slots: before.slots.intersection(slots).unwrap_or_default(),
             shard: target,
             clock: Timestamp(0),
@@ -241,32 +241,32 @@ impl Reader {
     }
 
     pub(crate) fn shards(&self) -> impl Iterator<Item = (ShardId, Slots)> {
-        self.places.iter().map(|place| (place.shard, place.slots))
+        self.cursors.iter().map(|cursor| (cursor.shard, cursor.slots))
     }
 
     pub(crate) fn id(&self) -> Vec<u8> {
-        bookmark::encode(&self.places, self.seed)
+        bookmark::encode(&self.cursors, self.seed)
     }
 
     /// For a new reader. Returns whether the id is valid.
     pub(crate) fn resume(&mut self, id: &[u8]) -> bool {
-        let Some(places) =
+        let Some(cursors) =
             bookmark::decode(id, self.slots, self.node.slots().shard_count(), self.seed)
         else {
             return false;
         };
-        self.set_places(places);
-        self.doubt_places();
+        self.set_cursors(cursors);
+        self.doubt_cursors();
         true
     }
 
-    fn doubt_places(&mut self) {
-        for (contact, place) in self.contacts.iter_mut().zip(&self.places) {
-            contact.is_in_doubt = place.is_dated();
+    fn doubt_cursors(&mut self) {
+        for (contact, cursor) in self.contacts.iter_mut().zip(&self.cursors) {
+            contact.is_in_doubt = cursor.is_dated();
         }
     }
 
-    /// The caller has compared the place with the state of its shard.
+    /// The caller has compared the cursor with the state of its shard.
     pub(crate) fn trust(&mut self, at: usize) {
         self.contacts[at].is_in_doubt = false;
     }
@@ -276,7 +276,7 @@ impl Reader {
     }
 
     pub(crate) fn is_synced(&self) -> bool {
-        self.places.iter().all(|place| place.listed == Listed::All)
+        self.cursors.iter().all(|cursor| cursor.listed == Listed::All)
     }
 
     /// Whether each leader has answered with the end of its history.
@@ -302,35 +302,35 @@ impl Reader {
             if self.ready.is_empty() {
                 self.release_page();
             }
-            let (at, step) = self.ready.pop_front()?;
-            let place = &mut self.places[at];
-            match step {
-                Step::Advance(position) => place.position = position,
-                Step::Change(position, change) => {
-                    place.position = position;
+            let (at, update) = self.ready.pop_front()?;
+            let cursor = &mut self.cursors[at];
+            match update {
+                Update::Advance(position) => cursor.position = position,
+                Update::Change(position, change) => {
+                    cursor.position = position;
                     planted_bug!(
                         self.node,
                         ListedChangesSkipped,
-                        if place.listed != Listed::All {
+                        if cursor.listed != Listed::All {
                             continue;
                         }
                     );
-                    if place.listed.contains(&change.key) {
+                    if cursor.listed.contains(&change.key) {
                         return Some(Item::Change(change));
                     }
                 }
-                Step::List(key) => {
-                    place.listed = Listed::Through(key.key.clone());
+                Update::List(key) => {
+                    cursor.listed = Listed::Through(key.key.clone());
                     return Some(Item::Change(key));
                 }
-                Step::EndPage(listed) => {
-                    place.listed = listed;
+                Update::EndPage(listed) => {
+                    cursor.listed = listed;
                     if self.is_synced() {
                         return Some(Item::Synced);
                     }
                 }
-                Step::Expire => return Some(Item::Expired(place.slots)),
-                Step::Move(departure) => self.follow(at, departure),
+                Update::Expire => return Some(Item::Expired(cursor.slots)),
+                Update::Move(departure) => self.follow(at, departure),
             }
         }
     }
@@ -339,18 +339,19 @@ impl Reader {
     fn is_page_due(&self) -> bool {
         let Some((at, page)) = &self.page else { return false };
         planted_bug!(self.node, PageBeforeChanges, return true);
-        let place = &self.places[*at];
-        place.listed == Listed::None || place.position == page.position
+        let cursor = &self.cursors[*at];
+        cursor.listed == Listed::None || cursor.position == page.position
     }
 
     fn release_page(&mut self) {
         if self.is_page_due()
             && let Some((at, page)) = self.page.take()
         {
-            self.places[at].position = page.position;
-            self.places[at].clock = page.clock;
-            let steps = page.keys.into_iter().map(Step::List).chain([Step::EndPage(page.listed)]);
-            self.ready.extend(steps.map(|step| (at, step)));
+            self.cursors[at].position = page.position;
+            self.cursors[at].clock = page.clock;
+            let updates =
+                page.keys.into_iter().map(Update::List).chain([Update::EndPage(page.listed)]);
+            self.ready.extend(updates.map(|update| (at, update)));
         }
     }
 
@@ -358,28 +359,28 @@ impl Reader {
     /// drop the future.
     pub(crate) async fn fetch(&mut self, may_wait: bool, deadline: Instant) {
         assert!(self.ready.is_empty(), "these items would be requested twice");
-        assert_eq!(self.places.len(), self.contacts.len(), "each place has a contact");
-        self.update_places();
+        assert_eq!(self.cursors.len(), self.contacts.len(), "each cursor has a contact");
+        self.update_cursors();
         if !self.ready.is_empty() {
             return;
         }
-        let retry_at = self.send_calls(may_wait && self.is_synced());
+        let retry_at = self.send_requests(may_wait && self.is_synced());
         let mut timer = self.node.sleep_until(retry_at.map_or(deadline, |at| at.min(deadline)));
         let answered = poll_fn(|cx| {
-            for (at, call) in self.calls.iter_mut().enumerate() {
-                if let Poll::Ready(reply) = call.reply.as_mut().poll(cx) {
+            for (at, sent) in self.in_flight.iter_mut().enumerate() {
+                if let Poll::Ready(reply) = sent.reply.as_mut().poll(cx) {
                     return Poll::Ready(Some((at, reply)));
                 }
             }
             timer.as_mut().poll(cx).map(|()| None)
         });
         if let Some((at, reply)) = answered.await {
-            let call = self.calls.remove(at);
-            self.handle_reply(&call, reply, may_wait && self.is_synced());
+            let sent = self.in_flight.remove(at);
+            self.handle_reply(&sent, reply, may_wait && self.is_synced());
         }
     }
 
-    /// The position after which the changes of a place are not delivered yet.
+    /// The position after which the changes of a cursor are not delivered yet.
     fn end_of(&self, at: usize) -> Option<Position> {
         match &self.page {
             Some((own, page)) if *own == at => Some(page.position),
@@ -388,35 +389,35 @@ impl Reader {
     }
 
     /// Returns when a paused shard is due.
-    fn send_calls(&mut self, may_wait: bool) -> Option<Instant> {
+    fn send_requests(&mut self, may_wait: bool) -> Option<Instant> {
         let now = self.node.now();
         let mut batches = BTreeMap::<Batch, Vec<usize>>::new();
         // After a split, several lists can be unfinished. The first continues, and the others only
         // follow their changes.
         let listing =
-            self.places.iter().position(|place| matches!(place.listed, Listed::Through(_)));
+            self.cursors.iter().position(|cursor| matches!(cursor.listed, Listed::Through(_)));
         let is_behind =
             self.contacts.iter().any(|contact| contact.has_more && contact.failing_since.is_none());
         let mut may_list = !is_behind
             && self.page.is_none()
-            && self.calls.iter().all(|call| call.kind != CallKind::List);
-        for at in 0..self.places.len() {
-            let place = &self.places[at];
+            && self.in_flight.iter().all(|sent| sent.kind != RequestKind::List);
+        for at in 0..self.cursors.len() {
+            let cursor = &self.cursors[at];
             let contact = &self.contacts[at];
             let end = self.end_of(at);
-            let is_at_end = end.is_some_and(|end| place.position >= end);
+            let is_at_end = end.is_some_and(|end| cursor.position >= end);
             if contact.is_busy || contact.not_before > now || is_at_end {
                 continue;
             }
-            let Some(route) = self.node.route_of(place.shard.group()) else {
+            let Some(route) = self.node.route_of(cursor.shard.group()) else {
                 self.note_failure(at);
                 continue;
             };
-            let only_follows = place.listed != Listed::None && listing != Some(at);
+            let only_follows = cursor.listed != Listed::None && listing != Some(at);
             if contact.is_in_doubt {
-                let slots = if contact.has_moved { Slots::NONE } else { place.slots };
-                let request = requests::shard_state(place.shard, slots);
-                self.call(CallKind::Check, route, vec![at], request, Answer::State);
+                let slots = if contact.has_moved { Slots::NONE } else { cursor.slots };
+                let request = requests::shard_state(cursor.shard, slots);
+                self.send(RequestKind::Check, route, vec![at], request, Answer::State);
             } else if only_follows || end.is_some() || contact.has_moved || contact.has_more {
                 // A reply must show soon that a shard is back. A client with short connections
                 // needs a newer id from each.
@@ -428,7 +429,7 @@ impl Reader {
                 may_list = false;
             }
         }
-        let requests = (self.calls.len() + batches.len()).max(PAGES_MAX);
+        let requests = (self.in_flight.len() + batches.len()).max(PAGES_MAX);
         let bytes_max = (PAGES_MAX * self.page_bytes as usize).div_ceil(requests) as u32;
         for (batch, shards) in batches {
             self.request_changes(batch, shards, bytes_max);
@@ -436,24 +437,24 @@ impl Reader {
         let retry_at =
             self.contacts.iter().map(|contact| contact.not_before).filter(|at| *at > now).min();
         debug_assert!(
-            self.is_synced() || !self.calls.is_empty() || retry_at.is_some(),
+            self.is_synced() || !self.in_flight.is_empty() || retry_at.is_some(),
             "the list is stuck at {:?}",
-            self.places
+            self.cursors
         );
         retry_at
     }
 
     fn request_page(&mut self, at: usize, route: NodeId) {
-        let place = &self.places[at];
+        let cursor = &self.cursors[at];
         let request = ListRequest {
-            slots: place.slots,
+            slots: cursor.slots,
             filter: self.filter.clone(),
-            after: place.listed.cursor(),
+            after: cursor.listed.cursor(),
             bytes_max: self.page_bytes,
             is_for_restore: false,
         };
-        let request = requests::list(place.shard, request);
-        self.call(CallKind::List, route, vec![at], request, Answer::Page);
+        let request = requests::list(cursor.shard, request);
+        self.send(RequestKind::List, route, vec![at], request, Answer::Page);
     }
 
     fn request_changes(&mut self, batch: Batch, mut shards: Vec<usize>, bytes_max: u32) {
@@ -463,28 +464,29 @@ impl Reader {
             wait = (4 * (self.node.now() - self.since)).clamp(PAUSE, WAIT_MAX);
             // One waiting request for each node is enough. The reply to the replaced one is
             // ignored.
-            let is_replaced = |call: &mut Call| call.kind == CallKind::Wait && call.route == route;
-            shards.extend(self.calls.extract_if(.., is_replaced).flat_map(|call| call.shards));
+            let is_replaced =
+                |sent: &mut SentRequest| sent.kind == RequestKind::Wait && sent.route == route;
+            shards.extend(self.in_flight.extract_if(.., is_replaced).flat_map(|sent| sent.shards));
         }
         self.rounds += 1;
         let first = xxh3_64(&self.rounds.to_le_bytes()) as usize % shards.len();
         shards.rotate_left(first);
-        let places = shards.iter().map(|at| &self.places[*at]);
-        let positions = places.map(|place| (place.shard.group(), place.slots, place.position));
+        let cursors = shards.iter().map(|at| &self.cursors[*at]);
+        let positions = cursors.map(|cursor| (cursor.shard.group(), cursor.slots, cursor.position));
         let request = WatchRequest {
             filter: self.filter.clone(),
             positions: positions.collect(),
             bytes_max,
             wait_ms: wait.as_millis() as u32,
         };
-        let kind = if waits { CallKind::Wait } else { CallKind::Poll };
-        let request = requests::changes(self.places[shards[0]].shard, request);
-        self.call(kind, route, shards, request, Answer::Changes);
+        let kind = if waits { RequestKind::Wait } else { RequestKind::Poll };
+        let request = requests::changes(self.cursors[shards[0]].shard, request);
+        self.send(kind, route, shards, request, Answer::Changes);
     }
 
-    fn call<T: 'static>(
+    fn send<T: 'static>(
         &mut self,
-        kind: CallKind,
+        kind: RequestKind,
         route: NodeId,
         shards: Vec<usize>,
         request: TypedRequest<T>,
@@ -493,10 +495,10 @@ impl Reader {
         for at in &shards {
             self.contacts[*at].is_busy = true;
         }
-        let timeout = if kind == CallKind::Wait { WAIT_MAX + TIMEOUT } else { TIMEOUT };
+        let timeout = if kind == RequestKind::Wait { WAIT_MAX + TIMEOUT } else { TIMEOUT };
         let result = request.send(&*self.node, timeout);
         let reply = Box::pin(async move { result.await.map(answer) });
-        self.calls.push(Call { kind, route, shards, reply });
+        self.in_flight.push(SentRequest { kind, route, shards, reply });
     }
 
     /// Paused shards become due together, so that they share a request.
@@ -512,17 +514,17 @@ impl Reader {
         self.pause(at, if now - since < 20 * PAUSE { PAUSE } else { 10 * PAUSE });
     }
 
-    fn handle_reply(&mut self, call: &Call, reply: Result<Answer, Failure>, may_wait: bool) {
-        for at in &call.shards {
+    fn handle_reply(&mut self, sent: &SentRequest, reply: Result<Answer, Failure>, may_wait: bool) {
+        for at in &sent.shards {
             self.contacts[*at].is_busy = false;
         }
-        let first = call.shards[0];
-        let place = &self.places[first];
+        let first = sent.shards[0];
+        let cursor = &self.cursors[first];
         // The reads are linearizable, so a later position does not exist.
-        let is_ahead_of = |position| place.listed != Listed::None && place.position > position;
+        let is_ahead_of = |position| cursor.listed != Listed::None && cursor.position > position;
         match reply {
             Ok(Answer::Page(page)) if is_ahead_of(page.position) => {
-                self.ready.push_back((first, Step::Expire))
+                self.ready.push_back((first, Update::Expire))
             }
             Ok(Answer::Page(page)) => {
                 self.contacts[first] = Contact::default();
@@ -531,24 +533,25 @@ impl Reader {
             Ok(Answer::State(state)) => {
                 // The target of a migration reaches the position only when it opens.
                 let is_ahead = is_ahead_of(state.position) && !self.contacts[first].has_moved;
-                if is_ahead || place.is_undone(&state) {
-                    self.ready.push_back((first, Step::Expire));
+                if is_ahead || cursor.is_undone(&state) {
+                    self.ready.push_back((first, Update::Expire));
                 }
                 self.contacts[first].is_in_doubt = false;
             }
             Ok(Answer::Changes(shards)) => {
-                for (at, watched) in call.shards.iter().zip(shards) {
-                    self.handle_watched(*at, watched, call.route, may_wait);
+                for (at, watched) in sent.shards.iter().zip(shards) {
+                    self.handle_watched(*at, watched, sent.route, may_wait);
                 }
             }
             Err(failure)
-                if failure.is_moved() && matches!(call.kind, CallKind::List | CallKind::Check) =>
+                if failure.is_moved()
+                    && matches!(sent.kind, RequestKind::List | RequestKind::Check) =>
             {
-                self.contacts[first].has_moved = place.listed != Listed::None;
+                self.contacts[first].has_moved = cursor.listed != Listed::None;
                 self.note_failure(first);
             }
             _ => {
-                for at in &call.shards {
+                for at in &sent.shards {
                     self.note_failure(*at);
                 }
             }
@@ -559,14 +562,14 @@ impl Reader {
         let mut limit = self.end_of(at);
         planted_bug!(self.node, ChangesAfterPoint, limit.take_if(|_| self.ends.is_some()));
         match watched {
-            Watched::Expired => self.ready.push_back((at, Step::Expire)),
+            Watched::Expired => self.ready.push_back((at, Update::Expire)),
             Watched::Behind => {
                 self.contacts[at].is_in_doubt = true;
                 self.contacts[at].has_moved = false;
                 self.note_failure(at);
             }
             Watched::Changes { changes, end, clock, has_more, leads, departure } => {
-                self.places[at].clock = clock;
+                self.cursors[at].clock = clock;
                 let end = limit.map_or(end, |limit| limit.min(end));
                 let departure = departure.filter(|departure| departure.position == end);
                 self.queue_changes(at, changes, end, departure);
@@ -586,7 +589,7 @@ impl Reader {
         }
     }
 
-    /// Queues the changes up to `end`, and then the step that takes the place there.
+    /// Queues the changes up to `end`, and then the update that takes the cursor there.
     fn queue_changes(
         &mut self,
         at: usize,
@@ -597,7 +600,7 @@ impl Reader {
         planted_bug!(self.node, WatchSkipsToTarget, changes.retain(|_| departure.is_none()));
         if changes.is_empty() && departure.is_none() {
             // The ids of the other shards' changes should include this position already.
-            self.places[at].position = end;
+            self.cursors[at].position = end;
         }
         changes.retain(|(position, _)| *position <= end);
         if departure.is_none()
@@ -608,8 +611,8 @@ impl Reader {
         }
         for (mut position, change) in changes {
             planted_bug!(self.node, IdAheadOfEvents, position = end);
-            self.ready.push_back((at, Step::Change(position, change)));
+            self.ready.push_back((at, Update::Change(position, change)));
         }
-        self.ready.push_back((at, departure.map_or(Step::Advance(end), Step::Move)));
+        self.ready.push_back((at, departure.map_or(Update::Advance(end), Update::Move)));
     }
 }

@@ -2,7 +2,7 @@
 //! collections. The simulation tests all other faults of readers.
 
 use crate::reader::Reader;
-use crate::{Backup, BackupFormat, CollectionCopy, Place, Sequel, Watch, WatchEvent};
+use crate::{Backup, BackupFormat, CollectionCopy, Sequel, ShardCursor, Watch, WatchEvent};
 use flotilla_gateway::{Gateway, Pending};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
@@ -39,8 +39,8 @@ fn state(since: u64, clock: u64, position: Position) -> ShardState {
     }
 }
 
-fn place(clock: u64) -> Place {
-    Place {
+fn cursor(clock: u64) -> ShardCursor {
+    ShardCursor {
         slots: Slots::ALL,
         shard: ShardId(0),
         position: POSITION,
@@ -102,7 +102,7 @@ impl Gateway for RolledBack {
 fn roll_back(slots: Slots) -> (Rc<dyn Gateway>, Vec<u8>) {
     let node: Rc<dyn Gateway> = Rc::new(RolledBack { slots, now: Rc::default() });
     let mut reader = Reader::new(Rc::clone(&node), Filter::default(), 1);
-    reader.places = vec![place(1)];
+    reader.cursors = vec![cursor(1)];
     (node, reader.id())
 }
 
@@ -118,7 +118,8 @@ fn run<T, E: std::fmt::Debug>(future: impl Future<Output = Result<T, E>>) -> T {
 fn writes_of_a_leader_without_the_time_do_not_hide_a_rollback() {
     // The copy is from time 3. Writes reached the position before the leader learned that it is 7,
     // or while it still does not know.
-    let undone_at = |state| Vec::from_iter((1..=8).filter(|clock| place(*clock).is_undone(&state)));
+    let undone_at =
+        |state| Vec::from_iter((1..=8).filter(|clock| cursor(*clock).is_undone(&state)));
     assert_eq!(undone_at(state(3, 7, POSITION)), [4, 5, 6, 8]);
     assert_eq!(undone_at(state(3, 3, POSITION)), [4, 5, 6, 7, 8]);
 }
@@ -189,8 +190,8 @@ fn requests_to_many_leaders_share_a_few_pages() {
     let requested_bytes = |shards| {
         let node = Rc::new(Silent { shards, requested_bytes: Cell::new(0) });
         let mut reader = Reader::new(Rc::<Silent>::clone(&node), Filter::default(), 1000);
-        for place in &mut reader.places {
-            place.listed = Listed::All;
+        for cursor in &mut reader.cursors {
+            cursor.listed = Listed::All;
         }
         let fetch = std::pin::pin!(reader.fetch(false, Instant::ZERO));
         assert!(fetch.poll(&mut Context::from_waker(Waker::noop())).is_ready());

@@ -1,6 +1,6 @@
 //! The events of one watch. After each of them, [`Watch::id`] lets any node continue.
 
-use crate::bookmark::Place;
+use crate::bookmark::ShardCursor;
 use crate::reader::{Item, Reader};
 use crate::{FeedError, states};
 use flotilla_gateway::{Gateway, follow_slots};
@@ -78,7 +78,7 @@ impl Watch {
             return Err(FeedError::Expired);
         }
         if id.is_some() {
-            watch.check_places().await?;
+            watch.check_cursors().await?;
         } else {
             watch.start_now(timeout).await?;
         }
@@ -92,30 +92,30 @@ impl Watch {
             states(&*node, self.reader.shards(), time_left).await.into_iter().collect()
         };
         let states: Vec<_> = follow_slots(&*node, timeout, read).await?;
-        for (place, state) in self.reader.places.iter_mut().zip(states) {
-            place.position = state.position;
-            place.clock = state.clock;
-            place.listed = Listed::All;
+        for (cursor, state) in self.reader.cursors.iter_mut().zip(states) {
+            cursor.position = state.position;
+            cursor.clock = state.clock;
+            cursor.listed = Listed::All;
         }
         Ok(())
     }
 
     /// A client must learn at the start that its id has expired. Otherwise, it would reconnect
     /// forever.
-    async fn check_places(&mut self) -> Result<(), FeedError> {
+    async fn check_cursors(&mut self) -> Result<(), FeedError> {
         let node = Rc::clone(&self.reader.node);
         let shards = self.reader.shards().map(|(shard, _)| (shard, Slots::NONE));
         let states = states(&*node, shards, RESUME_TIME_MAX).await;
         for (at, state) in states.into_iter().enumerate() {
-            let place = &self.places()[at];
+            let cursor = &self.cursors()[at];
             // The target of a migration reaches the position when it opens.
             let is_outside = |state: &ShardState| {
-                place.position < state.oldest
-                    || place.is_undone(state)
-                    || (place.position > state.position && !state.is_migrating)
+                cursor.position < state.oldest
+                    || cursor.is_undone(state)
+                    || (cursor.position > state.position && !state.is_migrating)
             };
-            if place.listed != Listed::None
-                && (state.as_ref().is_ok_and(is_outside) || node.is_dropped(place.shard))
+            if cursor.listed != Listed::None
+                && (state.as_ref().is_ok_and(is_outside) || node.is_dropped(cursor.shard))
             {
                 return Err(FeedError::Expired);
             }
@@ -130,8 +130,8 @@ impl Watch {
         self.reader.id()
     }
 
-    pub fn places(&self) -> &[Place] {
-        &self.reader.places
+    pub fn cursors(&self) -> &[ShardCursor] {
+        &self.reader.cursors
     }
 
     /// Waits for the next event. It is safe to drop the future.
@@ -185,6 +185,6 @@ impl Watch {
     }
 
     fn position_sum(&self) -> u64 {
-        self.places().iter().fold(0, |sum, place| sum.wrapping_add(place.position.0))
+        self.cursors().iter().fold(0, |sum, cursor| sum.wrapping_add(cursor.position.0))
     }
 }

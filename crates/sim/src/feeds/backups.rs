@@ -12,7 +12,7 @@ use crate::machine::clock::true_time;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::world::{SimEvent, World};
-use flotilla_feed::{Backup, BackupFormat, Block, End, FeedError, Place, Restore, Sequel};
+use flotilla_feed::{Backup, BackupFormat, Block, End, FeedError, Restore, Sequel, ShardCursor};
 use flotilla_gateway::Gateway;
 use flotilla_node::protocol::keyspace::shard_of;
 use flotilla_node::protocol::watch::Position;
@@ -46,7 +46,7 @@ pub(super) async fn back_up(
 }
 
 /// `None` if the histories were too short.
-async fn take(port: &Rc<Port>) -> Result<Option<(Vec<Block>, End, Vec<Place>)>, String> {
+async fn take(port: &Rc<Port>) -> Result<Option<(Vec<Block>, End, Vec<ShardCursor>)>, String> {
     let (mut blocks, mut from) = (Vec::new(), None);
     loop {
         port.reconnect().await;
@@ -56,7 +56,7 @@ async fn take(port: &Rc<Port>) -> Result<Option<(Vec<Block>, End, Vec<Place>)>, 
             loop {
                 match blocks.push_mut(backup.next_block().await?).sequel.clone() {
                     Sequel::More { id, .. } => from = Some(id),
-                    Sequel::End(end) => return Ok((end, backup.places().to_vec())),
+                    Sequel::End(end) => return Ok((end, backup.cursors().to_vec())),
                 }
             }
         };
@@ -81,7 +81,7 @@ fn keys_of(blocks: &[Block]) -> Result<Keys, String> {
     Ok(keys)
 }
 
-fn check(keys: &Keys, end: &End, places: &[Place], truth: &Truth) -> Result<(), String> {
+fn check(keys: &Keys, end: &End, places: &[ShardCursor], truth: &Truth) -> Result<(), String> {
     let shards = || places.iter().map(|place| (place.slots, place.position));
     compare(
         keys,

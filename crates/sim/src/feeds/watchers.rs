@@ -6,7 +6,7 @@ use super::truth::{Keys, Truth, apply, compare};
 use crate::clients::bank;
 use crate::clients::history::KeyNumber;
 use crate::clients::workload::Workload;
-use flotilla_feed::{FeedError, Place, Watch, WatchEvent};
+use flotilla_feed::{FeedError, ShardCursor, Watch, WatchEvent};
 use flotilla_node::protocol::watch::{Filter, KeyChange, Listed};
 use flotilla_types::Space;
 use std::rc::Rc;
@@ -18,7 +18,7 @@ struct Client {
     filter: Filter,
     has_list: bool,
     id: Option<Vec<u8>>,
-    places: Vec<Place>,
+    places: Vec<ShardCursor>,
     keys: Keys,
 }
 
@@ -73,7 +73,7 @@ impl Client {
             return Ok(());
         };
         while let Ok(event) = watch.next().await {
-            if let Some(place) = watch.places().iter().find(|place| {
+            if let Some(place) = watch.cursors().iter().find(|place| {
                 place.listed != Listed::None
                     && is_new
                     && port
@@ -99,7 +99,7 @@ impl Client {
 
     /// Its ids must move past no change but that of the event.
     fn handle(&mut self, event: &WatchEvent, watch: &Watch, truth: &Truth) -> Result<(), String> {
-        let before = std::mem::replace(&mut self.places, watch.places().to_vec());
+        let before = std::mem::replace(&mut self.places, watch.cursors().to_vec());
         if self.id.replace(watch.id()).is_none() || *event == WatchEvent::Reset {
             self.keys = if self.has_list { Keys::new() } else { self.expected_keys(truth) };
             return Ok(());
@@ -133,8 +133,8 @@ impl Client {
 
     fn changes<'a>(
         &self,
-        from: &Place,
-        to: &Place,
+        from: &ShardCursor,
+        to: &ShardCursor,
         truth: &'a Truth,
     ) -> impl Iterator<Item = &'a KeyChange> {
         let changes = truth
