@@ -47,6 +47,7 @@ use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::request::NodeProfile;
 use flotilla_storage::store::StateStore;
 use flotilla_types::{ByteSize, ClusterId, NodeId, Rng};
+use futures_util::future::LocalBoxFuture;
 use listeners::Listeners;
 use local_access::LocalAccess;
 use progress::StartProgress;
@@ -109,12 +110,28 @@ struct Start {
 ///
 /// # Errors
 /// If the node cannot start, or had to stop.
-pub async fn run(
+pub fn run<'a>(
+    config: ServerConfig,
+    on_started: impl FnOnce(&Started) + 'a,
+    shutdown: impl Future<Output = ()> + 'a,
+) -> LocalBoxFuture<'a, Result<(), ServerError>> {
+    run_boxed(config, Box::new(on_started), Box::pin(shutdown))
+}
+
+/// A generic or async function would compile the whole server again in each crate that calls it.
+fn run_boxed<'a>(
+    config: ServerConfig,
+    on_started: Box<dyn FnOnce(&Started) + 'a>,
+    shutdown: LocalBoxFuture<'a, ()>,
+) -> LocalBoxFuture<'a, Result<(), ServerError>> {
+    Box::pin(start_and_serve(config, on_started, shutdown))
+}
+
+async fn start_and_serve(
     config: ServerConfig,
     on_started: impl FnOnce(&Started),
-    shutdown: impl Future<Output = ()>,
+    mut shutdown: LocalBoxFuture<'_, ()>,
 ) -> Result<(), ServerError> {
-    let mut shutdown = pin!(shutdown);
     let sockets = Sockets::bind(&config)?;
     let mut start = Start::new(config, &sockets)?;
     let mut listeners = start.create_listeners()?;
@@ -173,10 +190,7 @@ pub async fn run(
 ///
 /// # Errors
 /// If a setting is invalid, and as [`run`].
-pub fn serve_blocking(
-    settings: Settings,
-    on_started: impl FnOnce(&Started),
-) -> Result<(), ServerError> {
+pub fn serve_blocking(settings: Settings, on_started: fn(&Started)) -> Result<(), ServerError> {
     signals::end_on_panic();
     file_limit::raise();
     let runtime = local_runtime().map_err(failed_to("start the runtime"))?;
