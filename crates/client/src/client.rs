@@ -78,6 +78,10 @@ impl Client {
         Client { timeout, ..self.clone() }
     }
 
+    pub(crate) fn rotate_endpoints(&mut self) {
+        self.endpoints.rotate_left(1);
+    }
+
     /// Returns the response of the first endpoint that takes the request, whatever its status.
     ///
     /// # Errors
@@ -191,7 +195,9 @@ impl Client {
                     Err(error) => Err(error),
                 };
                 match result {
-                    Err(ClientError::Refused(response)) if can_retry(request, &response) => {
+                    Err(ClientError::Refused(response))
+                        if can_try_next_endpoint(request, &response) =>
+                    {
                         last = ClientError::Refused(response)
                     }
                     Ok(_) | Err(ClientError::Refused(_)) => return result,
@@ -372,10 +378,10 @@ impl AttemptTime {
 }
 
 /// Whether another endpoint may succeed, and the request is safe to repeat.
-fn can_retry(request: &Request, response: &Response) -> bool {
+fn can_try_next_endpoint(request: &Request, response: &Response) -> bool {
     match response.status {
         503 => !request.is_write() || response.outcome() == Some(Outcome::NotApplied),
-        504 => !request.is_write(),
+        502 | 504 => !request.is_write(),
         _ => false,
     }
 }

@@ -1,6 +1,6 @@
 //! Reasons why a request has no response.
 
-use crate::{Endpoint, Response};
+use crate::{Endpoint, Response, is_temporary};
 use flotilla_types::Outcome;
 use std::io;
 use std::time::Duration;
@@ -42,6 +42,16 @@ impl ClientError {
             ClientError::WriteUnknown(_) => Outcome::Unknown,
             ClientError::Refused(response) => response.outcome().unwrap_or(Outcome::Unknown),
             _ => Outcome::NotApplied,
+        }
+    }
+
+    /// Whether the request may succeed later. That does not make a write safe to repeat.
+    pub fn is_temporary(&self) -> bool {
+        match self {
+            ClientError::Refused(response) => is_temporary(response.status),
+            ClientError::WriteUnknown(cause) => cause.is_temporary(),
+            ClientError::InvalidRequest(_) => false,
+            _ => true,
         }
     }
 

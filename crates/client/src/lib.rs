@@ -8,7 +8,7 @@
 //!   `flotilla bench` and the fault tests use it.
 //!
 //! All speak HTTP/1.1, and `Client` also HTTPS. [`Resolver`] and [`dial()`] turn a name into a
-//! connection, also for the links between nodes.
+//! connection, also for the links between nodes. [`Retry`] repeats requests that have failed.
 
 mod authorities;
 mod client;
@@ -21,6 +21,7 @@ mod node_client;
 mod request;
 mod resolver;
 mod response;
+mod retry;
 mod socket;
 
 pub use authorities::{Authorities, CLUSTER_NAME};
@@ -34,4 +35,5 @@ pub use node_client::{NodeClient, WriteError, lacks_headers};
 pub use request::Request;
 pub use resolver::{LookupError, Resolver, look_up};
 pub use response::{ProblemDocument, Response, ResponseStream};
+pub use retry::{Retry, is_temporary};
 pub use socket::Stream;

@@ -39,6 +39,10 @@ impl Response {
     pub fn error_text(&self) -> String {
         let (reason, code) = match self.problem() {
             Some(problem) => (problem.reason(), format!(", {}", problem.code)),
+            None if self.status == 502 => {
+                let reason = "a proxy got no response from the node, so the outcome is unknown";
+                (reason.to_owned(), String::new())
+            }
             None => {
                 ("unexpected response: is the endpoint a Flotilla node?".to_owned(), String::new())
             }

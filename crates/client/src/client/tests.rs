@@ -1,4 +1,5 @@
 use super::*;
+use crate::Retry;
 use std::cell::Cell;
 use std::rc::Rc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -8,6 +9,7 @@ const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 const NOT_APPLIED: &str =
     "HTTP/1.1 503 x\r\nflotilla-outcome: not-applied\r\ncontent-length: 0\r\n\r\n";
 const UNKNOWN: &str = "HTTP/1.1 503 x\r\nflotilla-outcome: unknown\r\ncontent-length: 0\r\n\r\n";
+const BAD_GATEWAY: &str = "HTTP/1.1 502 x\r\ncontent-length: 6\r\n\r\n<html>";
 
 /// A server that gives every request the same response. If that is empty, it closes the connection.
 /// Counts requests.
@@ -74,6 +76,39 @@ fn read_is_retried_after_any_failure() {
         let (closing, _) = serve("").await;
         let client = Client::new(vec![closing, good], Duration::from_secs(5));
         assert_eq!(client.get("/v1/kv/a").await.expect("the second endpoint responds"), "ok");
+    });
+}
+
+#[test]
+fn write_is_repeated_after_a_502_only_by_a_retry() {
+    run(async {
+        let (proxy, _) = serve(BAD_GATEWAY).await;
+        let (good, requests) = serve(OK).await;
+        let client = Client::new(vec![proxy, good], Duration::from_secs(20));
+        let error = client.send(&put()).await.and_then(Response::into_success).expect_err("502");
+        assert_eq!((error.outcome(), requests.get()), (Outcome::Unknown, 0));
+        let response = Retry::new(client.timeout()).send(&client, &put()).await;
+        assert_eq!((response.expect("a response").status, requests.get()), (200, 1));
+        assert_eq!(client.get("/v1/kv/a").await.expect("the second endpoint responds"), "ok");
+    });
+}
+
+#[test]
+fn retry_repeats_only_temporary_failures_until_its_time_is_over() {
+    run(async {
+        let time_max = Duration::from_secs(1);
+        for (retry, response, expected) in [
+            (Retry::first_request as fn(Duration) -> Retry, BAD_GATEWAY, 2..=4),
+            (Retry::first_request, "", 1..=1),
+            (Retry::new, "", 2..=4),
+            (Retry::new, "HTTP/1.1 403 x\r\ncontent-length: 0\r\n\r\n", 1..=1),
+        ] {
+            let (endpoint, requests) = serve(response).await;
+            let client = Client::new(vec![endpoint], Duration::from_secs(20));
+            let result = retry(time_max).send(&client, &put()).await;
+            result.and_then(Response::into_success).expect_err("every attempt fails");
+            assert!(expected.contains(&requests.get()), "{requests:?} times {response:?}");
+        }
     });
 }
 
