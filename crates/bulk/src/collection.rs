@@ -1,16 +1,13 @@
 //! Reads a collection over HTTP, page by page.
 
-use crate::item::is_temporary;
 use anyhow::Context;
 use flotilla_api::http::{Item, encode_key, encode_segment, parse_collection_type};
 use flotilla_api::{EXPIRES_HEADER, TYPE_HEADER};
-use flotilla_client::{Client, Method, Request, Response};
+use flotilla_client::{Client, Method, Request, Response, Retry};
 use flotilla_types::{Key, Timestamp, ValueType, Version};
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use std::time::{Duration, Instant};
-
-const RETRY_INTERVAL: Duration = Duration::from_millis(300);
+use std::time::Duration;
 
 /// The body of the response to a get.
 #[derive(Deserialize)]
@@ -55,17 +52,11 @@ impl KeyReader<'_> {
             path += &format!("&limit={limit}");
         }
         let request = Request::new(Method::GET, path).in_database(self.key.space());
-        let start = Instant::now();
-        loop {
-            match self.client.send(&request).await {
-                Ok(response) if matches!(response.status, 404 | 412) => return Ok(response),
-                Ok(response) if !is_temporary(response.status) => {
-                    return Ok(response.into_success()?);
-                }
-                failed if start.elapsed() >= self.retry_for => return Ok(failed?.into_success()?),
-                _ => tokio::time::sleep(RETRY_INTERVAL).await,
-            }
+        let response = Retry::new(self.retry_for).send(self.client, &request).await?;
+        if matches!(response.status, 404 | 412) {
+            return Ok(response);
         }
+        Ok(response.into_success()?)
     }
 }
 

@@ -3,19 +3,21 @@
 use crate::Target;
 use crate::output::warn;
 use anyhow::bail;
-use flotilla_client::{Client, ClientError, Endpoint};
+use flotilla_client::{Client, ClientError, Endpoint, Retry};
 use flotilla_node::protocol::status::ClusterStatus;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Watches and backups send something more often.
 pub const SILENCE_MAX: Duration = Duration::from_secs(7);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Limits the rate of requests if every node ends its stream at once.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct Failover {
     /// The first one is in use.
     clients: Vec<Client>,
     retry_for: Duration,
-    failing_since: Option<Instant>,
+    /// Starts at the first failure after progress.
+    retry: Option<Retry>,
 }
 
 impl Failover {
@@ -25,7 +27,7 @@ impl Failover {
         timeout: Duration,
         retry_for: Duration,
     ) -> anyhow::Result<Failover> {
-        let body = target.client().get("/v1/cluster?consistency=stale").await?;
+        let body = target.get("/v1/cluster?consistency=stale").await?;
         let status = ClusterStatus::from_json(&body)?;
         let mut all = Target { endpoint: target.endpoints(), ..target.clone() };
         let scheme = if all.endpoint[0].is_tls() { "https" } else { "http" };
@@ -45,7 +47,7 @@ impl Failover {
         Ok(Failover {
             clients: all.endpoints().into_iter().map(client).collect(),
             retry_for,
-            failing_since: None,
+            retry: None,
         })
     }
 
@@ -54,31 +56,32 @@ impl Failover {
     }
 
     pub fn note_progress(&mut self) {
-        self.failing_since = None;
+        self.retry = None;
     }
 
     /// Changes the node, or returns the error if that cannot help.
     pub async fn handle(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
-        match error.downcast_ref() {
-            Some(ClientError::Refused(response)) if !matches!(response.status, 408 | 502..=504) => {
-                return Err(error);
+        let cause = match error.downcast_ref::<ClientError>() {
+            Some(cause) if cause.is_temporary() => cause,
+            _ => return Err(error),
+        };
+        if self.retry.is_none() {
+            match cause {
+                ClientError::Disconnected { .. } => warn(format!("{cause}; retrying")),
+                _ => warn(format!("{error:#}; retrying")),
             }
-            None => return Err(error),
-            Some(lost @ ClientError::Disconnected { .. }) if self.failing_since.is_none() => {
-                warn(format!("{lost}; retrying"))
-            }
-            Some(_) if self.failing_since.is_none() => warn(format!("{error:#}; retrying")),
-            Some(_) => {}
         }
-        if self.failing_since.get_or_insert_with(Instant::now).elapsed() > self.retry_for {
+        self.clients.rotate_left(1);
+        let retry = self.retry.get_or_insert_with(|| Retry::new(self.retry_for));
+        if !retry.pause().await {
             bail!("no progress for {} s: {error:#}", self.retry_for.as_secs());
         }
-        self.change_node().await;
         Ok(())
     }
 
-    pub async fn change_node(&mut self) {
+    /// For a stream that has ended without an error.
+    pub(crate) async fn change_node(&mut self) {
         self.clients.rotate_left(1);
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RECONNECT_INTERVAL).await;
     }
 }

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, anyhow};
 use flotilla_api::http::{Text, bytes_from_field};
+use flotilla_client::is_temporary;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -32,11 +33,6 @@ pub struct Summary {
 pub struct PermanentError {
     pub code: String,
     pub detail: String,
-}
-
-/// Whether a request that failed with this status may succeed later.
-pub(crate) fn is_temporary(status: u16) -> bool {
-    matches!(status, 408 | 429 | 503 | 504 | 507)
 }
 
 #[derive(Deserialize)]

@@ -3,16 +3,15 @@
 //! The server streams one JSON object per line. If the stream breaks, the scan continues after the
 //! last item, perhaps through another endpoint.
 
-use crate::item::{Item, PermanentError, is_temporary};
+use crate::item::{Item, PermanentError};
 use crate::output::warn;
 use anyhow::{Context, bail};
 use flotilla_api::http::{NDJSON_CONTENT_TYPE, encode_segment};
-use flotilla_client::{Client, ClientError, Method, Request, ResponseStream};
+use flotilla_client::{Client, ClientError, Method, Request, ResponseStream, Retry};
 use flotilla_types::Space;
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// After this time without a response, the scan prints a warning.
 const WARN_AFTER: Duration = Duration::from_secs(3);
 
@@ -38,9 +37,6 @@ pub struct Scan {
     request: ScanRequest,
     /// Limits the time without a new item.
     retry_for: Duration,
-    /// When the scan began to wait for the next item.
-    waiting_since: Option<Instant>,
-    has_warned: bool,
     response: Option<ResponseStream>,
     /// Complete lines that were received.
     lines: VecDeque<Vec<u8>>,
@@ -55,8 +51,6 @@ impl Scan {
             client,
             request,
             retry_for,
-            waiting_since: None,
-            has_warned: false,
             response: None,
             lines: VecDeque::new(),
             partial_line: Vec::new(),
@@ -68,42 +62,35 @@ impl Scan {
     /// # Errors
     /// If the cluster refuses the request, or does not respond for too long.
     pub async fn next(&mut self) -> anyhow::Result<Option<Item>> {
+        if self.request.limit == Some(0) {
+            return Ok(None);
+        }
+        let mut retry = Retry::new(self.retry_for);
+        let mut has_warned = false;
         loop {
-            if self.request.limit == Some(0) {
-                return Ok(None);
-            }
-            let time_left = self
-                .retry_for
-                .saturating_sub(self.waiting_since.get_or_insert_with(Instant::now).elapsed());
-            match self.read(time_left).await {
+            let error = match self.read(&retry).await {
                 Ok(Some(item)) => {
-                    self.waiting_since = None;
-                    self.has_warned = false;
                     self.continue_after(&item.key);
                     return Ok(Some(item));
                 }
                 Ok(None) => return Ok(None),
-                Err(error) => {
-                    self.response = None;
-                    self.lines.clear();
-                    self.partial_line.clear();
-                    let waited = self.waiting_since.map_or(Duration::ZERO, |since| since.elapsed());
-                    if waited + RETRY_INTERVAL >= self.retry_for || !can_retry(&error) {
-                        return Err(error);
-                    }
-                    if waited >= WARN_AFTER && !std::mem::replace(&mut self.has_warned, true) {
-                        warn(format!(
-                            "no response yet, retrying for up to {} s: {error:#}",
-                            self.retry_for.as_secs()
-                        ));
-                    }
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                }
+                Err(error) => error,
+            };
+            self.response = None;
+            self.lines.clear();
+            self.partial_line.clear();
+            if !can_retry(&error) || !retry.pause().await {
+                return Err(error);
+            }
+            if retry.elapsed() >= WARN_AFTER && !has_warned {
+                has_warned = true;
+                let seconds = self.retry_for.as_secs();
+                warn(format!("no response yet, retrying for up to {seconds} s: {error:#}"));
             }
         }
     }
 
-    async fn read(&mut self, time_left: Duration) -> anyhow::Result<Option<Item>> {
+    async fn read(&mut self, retry: &Retry) -> anyhow::Result<Option<Item>> {
         loop {
             if let Some(line) = self.lines.pop_front() {
                 return Item::parse(line).context("invalid response").map(Some);
@@ -111,7 +98,8 @@ impl Scan {
             let response = match &mut self.response {
                 Some(response) => response,
                 None => {
-                    let client = self.client.with_timeout(self.client.timeout().min(time_left));
+                    let timeout = self.client.timeout().min(retry.time_left());
+                    let client = self.client.with_timeout(timeout);
                     self.response.insert(client.stream(&self.http_request()).await?)
                 }
             };
@@ -171,9 +159,9 @@ impl Scan {
 }
 
 fn can_retry(error: &anyhow::Error) -> bool {
-    match error.downcast_ref() {
-        Some(ClientError::Refused(response)) => is_temporary(response.status),
-        _ => !error.is::<PermanentError>(),
+    match error.downcast_ref::<ClientError>() {
+        Some(error) => error.is_temporary(),
+        None => !error.is::<PermanentError>(),
     }
 }
 

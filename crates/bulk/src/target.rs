@@ -2,10 +2,13 @@
 
 use crate::CommandError;
 use anyhow::Context;
+use bytes::Bytes;
 use clap::Args;
 use flotilla_api::Token;
 use flotilla_api::http::{encode_key, parse_database, parse_duration};
-use flotilla_client::{Authorities, Client, ClientError, Endpoint, Request, Response, key_files};
+use flotilla_client::{
+    Authorities, Client, ClientError, Endpoint, Method, Request, Response, Retry, key_files,
+};
 use flotilla_node::protocol::status::ClusterStatus;
 use flotilla_server::LocalNode;
 use flotilla_types::{ClusterId, KEY_BYTES_MAX, Space};
@@ -105,8 +108,19 @@ impl Target {
         self.client().send(request).await?.into_success()
     }
 
+    /// Like [`Target::send`], with retries for up to `--timeout`. The request must be safe to
+    /// repeat.
+    pub async fn send_with_retries(&self, request: &Request) -> Result<Response, ClientError> {
+        Retry::first_request(self.timeout).send(&self.client(), request).await?.into_success()
+    }
+
+    /// Sends a GET request with retries, and returns the body.
+    pub async fn get(&self, path: &str) -> Result<Bytes, ClientError> {
+        Ok(self.send_with_retries(&Request::new(Method::GET, path)).await?.body)
+    }
+
     pub async fn cluster_status(&self) -> anyhow::Result<ClusterStatus> {
-        let body = self.client().get("/v1/cluster").await?;
+        let body = self.get("/v1/cluster").await?;
         ClusterStatus::from_json(&body).context("invalid response")
     }
 
@@ -116,7 +130,7 @@ impl Target {
         struct Status {
             cluster_id: ClusterId,
         }
-        let body = self.client().get("/v1/cluster").await?;
+        let body = self.get("/v1/cluster").await?;
         let status: Status = serde_json::from_slice(&body).context("invalid response")?;
         Ok(status.cluster_id)
     }

@@ -10,7 +10,7 @@ use flotilla_api::ErrorCode;
 use flotilla_api::http::{
     Item, TIMEOUT_MAX, WAIT_MAX, parse_duration, write_item, write_item_with,
 };
-use flotilla_client::{Method, Request, Response};
+use flotilla_client::{Method, Request, Response, Retry, is_temporary};
 use flotilla_types::Key;
 use indicatif::{ProgressBar, ProgressFinish};
 use std::ffi::OsString;
@@ -55,22 +55,14 @@ impl GetArgs {
     }
 
     async fn execute(self) -> Result<ExitCode, CommandError> {
-        let query = match self.wait {
-            Some(wait) => format!(
-                "?wait={}ms&timeout={}ms",
-                wait.as_millis(),
-                self.target.timeout.min(TIMEOUT_MAX).as_millis() / 2
-            ),
-            None => if self.stale { "?consistency=stale" } else { "" }.to_owned(),
+        let response = match self.wait {
+            Some(wait) => self.wait_for_change(wait).await?,
+            None => {
+                let request = self.request(if self.stale { "?consistency=stale" } else { "" })?;
+                let retry = Retry::first_request(self.target.timeout);
+                retry.send(&self.target.client(), &request).await?
+            }
         };
-        let mut request = Request::new(Method::GET, key_path("/v1/kv", &self.key)? + &query);
-        if let Some(version) = self.since {
-            request = request.header("if-none-match", format!("\"{version}\""));
-        }
-        // The first endpoint gets half of the time.
-        let timeout = self.target.timeout + 2 * self.wait.unwrap_or_default();
-        let request = request.in_database(self.database.space());
-        let response = self.target.client().with_timeout(timeout).send(&request).await?;
         if response.status == 304 {
             return Err(anyhow!("the key has not changed").into());
         }
@@ -98,6 +90,31 @@ impl GetArgs {
         }
         print(&text)?;
         Ok(ExitCode::SUCCESS)
+    }
+
+    fn request(&self, query: &str) -> Result<Request, CommandError> {
+        let mut request = Request::new(Method::GET, key_path("/v1/kv", &self.key)? + query);
+        if let Some(version) = self.since {
+            request = request.header("if-none-match", format!("\"{version}\""));
+        }
+        Ok(request.in_database(self.database.space()))
+    }
+
+    /// Each attempt waits only for the rest of the time.
+    async fn wait_for_change(&self, wait: Duration) -> Result<Response, CommandError> {
+        let timeout_ms = self.target.timeout.min(TIMEOUT_MAX).as_millis() / 2;
+        let mut retry = Retry::new(wait);
+        loop {
+            let wait = retry.time_left();
+            let wait_ms = wait.as_micros().div_ceil(1_000).max(1);
+            let request = self.request(&format!("?wait={wait_ms}ms&timeout={timeout_ms}ms"))?;
+            // The first endpoint gets half of the time.
+            let client = self.target.client().with_timeout(self.target.timeout + 2 * wait);
+            let response = client.send(&request).await?;
+            if !is_temporary(response.status) || !retry.pause().await {
+                return Ok(response);
+            }
+        }
     }
 
     /// Prints each page when it arrives, because the whole may not fit into memory.

@@ -1,18 +1,12 @@
 //! Sends the lines of one batch, and repeats those that fail.
 
 use super::{ImportCount, ImportPlan, Kind, Put, delivery};
-use crate::item::is_temporary;
 use anyhow::anyhow;
 use flotilla_api::http::PutOp;
-use flotilla_client::{Client, ClientError, Request, Response};
+use flotilla_client::{Client, ClientError, Request, Response, Retry, is_temporary};
 use flotilla_types::{Outcome, Space};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
-
-/// Doubles after each failed attempt.
-pub(super) const RETRY_INTERVAL_MIN: Duration = Duration::from_millis(100);
-pub(super) const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Deserialize)]
 struct BatchResponse {
@@ -60,8 +54,7 @@ impl ImportPlan {
         mut puts: Vec<Put>,
         count: &mut ImportCount,
     ) -> anyhow::Result<()> {
-        let mut retry_interval = RETRY_INTERVAL_MIN;
-        let mut last_success = Instant::now();
+        let mut retry = Retry::new(self.retry_for);
         loop {
             let attempted = puts.len();
             let failure = match self.send_once(&mut puts, count).await {
@@ -70,17 +63,14 @@ impl ImportPlan {
                 Err(BatchError::Temporary(error)) => error,
             };
             if puts.len() < attempted {
-                retry_interval = RETRY_INTERVAL_MIN;
-                last_success = Instant::now();
+                retry = Retry::new(self.retry_for);
             }
             count.repeated += puts.len() as u64;
-            if last_success.elapsed() > self.retry_for {
+            if !retry.pause().await {
                 let line = puts.first().map(Put::describe).unwrap_or_default();
                 return Err(failure
                     .context(format!("cannot write {line}: retried for {:?}", self.retry_for)));
             }
-            tokio::time::sleep(retry_interval).await;
-            retry_interval = (retry_interval * 2).min(RETRY_INTERVAL_MAX);
             self.endpoints.rotate_left(1);
         }
     }
@@ -96,10 +86,7 @@ impl ImportPlan {
             let client = Client::new(vec![endpoint.clone()], self.timeout)
                 .with_authorities(self.authorities.clone());
             match self.deliveries.send(&client, endpoint, batch.clone()).await {
-                Err(ClientError::Refused(response)) if response.status != 503 => {
-                    return Err(ClientError::Refused(response));
-                }
-                Err(error) if error.outcome() == Outcome::NotApplied => {
+                Err(error) if error.is_temporary() && error.outcome() == Outcome::NotApplied => {
                     // A response explains more than a failed connection.
                     if !matches!(last, ClientError::Refused(_)) {
                         last = error;
@@ -124,11 +111,12 @@ impl ImportPlan {
         }
         body.extend_from_slice(b"]}\n");
         let batch = delivery::batch_request().in_database(space).body(body);
-        let response = self.deliver(&batch).await.map_err(|error| match error {
-            ClientError::Refused(response) if !is_temporary(response.status) => {
-                BatchError::Permanent(ClientError::Refused(response).into())
+        let response = self.deliver(&batch).await.map_err(|error| {
+            if error.is_temporary() {
+                BatchError::Temporary(error.into())
+            } else {
+                BatchError::Permanent(error.into())
             }
-            error => BatchError::Temporary(error.into()),
         })?;
         let response: BatchResponse = serde_json::from_slice(&response.body)
             .map_err(|error| BatchError::Permanent(error.into()))?;

@@ -3,17 +3,16 @@
 //! The first part replaces the key. Each later one requires the version that the previous one has
 //! returned, so a retry cannot add items twice. The last part sets the deadline.
 
-use super::batch::{BatchError, BatchResult, RETRY_INTERVAL_MAX, RETRY_INTERVAL_MIN};
+use super::batch::{BatchError, BatchResult};
 use super::{ImportCount, ImportPlan, Put};
 use crate::collection::{KeyReader, Page, type_of};
-use crate::item::is_temporary;
 use crate::output::warn;
 use crate::part::Part;
 use anyhow::{Context, bail};
 use flotilla_api::http::PutOp;
+use flotilla_client::{Retry, is_temporary};
 use flotilla_commands::transfer::parse_items;
 use flotilla_types::{Key, ValueType};
-use std::time::Instant;
 
 /// A collection whose last part is not written yet.
 pub(super) struct Upload {
@@ -74,8 +73,7 @@ impl Upload {
     ) -> anyhow::Result<()> {
         let is_ordered = matches!(part.value_type, ValueType::List | ValueType::Stream);
         let can_repeat = part.number > 1 && (!is_ordered || added == 0);
-        let start = Instant::now();
-        let mut retry_interval = RETRY_INTERVAL_MIN;
+        let mut retry = Retry::new(self.plan.retry_for);
         let mut may_be_written = false;
         loop {
             match self.send(put, part).await {
@@ -98,16 +96,15 @@ impl Upload {
                         break;
                     }
                 }
-                Err(BatchError::Temporary(_)) if start.elapsed() < self.plan.retry_for => {
+                Err(BatchError::Temporary(error)) => {
+                    if !retry.pause().await {
+                        return Err(error);
+                    }
                     may_be_written = true;
                     count.repeated += 1;
-                    tokio::time::sleep(retry_interval).await;
-                    retry_interval = (retry_interval * 2).min(RETRY_INTERVAL_MAX);
                     self.plan.endpoints.rotate_left(1);
                 }
-                Err(BatchError::Temporary(error) | BatchError::Permanent(error)) => {
-                    return Err(error);
-                }
+                Err(BatchError::Permanent(error)) => return Err(error),
             }
         }
         if part.number > 1 {

@@ -10,6 +10,7 @@ use super::transport::{Native, Transport};
 use crate::process_cpu::{
     listening_processes, processor_time_between, processor_times, thread_times,
 };
+use flotilla_client::{Retry, is_temporary};
 use flotilla_types::{Key, Rng};
 use hdrhistogram::Histogram;
 use std::cell::{Cell, RefCell};
@@ -25,6 +26,8 @@ const LATENCY_NANOS_MAX: u64 = 120_000_000_000;
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(20);
 /// Limits the wait for responses after the last request.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
+/// Limits the retries for each key that is written before the run.
+const PRELOAD_RETRY_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
@@ -202,23 +205,10 @@ pub async fn preload_over<T: Transport>(
             let key_count = plan.key_count;
             let mut transport = T::new(plan, target);
             local.spawn_local(async move {
-                let mut connection = transport
-                    .connect()
-                    .await
-                    .map_err(|source| LoadError::Connect { target, source })?;
+                let mut connection = None;
                 while next.get() < key_count {
                     let number = next.replace(next.get() + 1);
-                    transport.queue(true, || number);
-                    let mut problem = None;
-                    let take = |status, body: &[u8]| {
-                        problem = (status >= 300)
-                            .then(|| format!("status {status}: {}", String::from_utf8_lossy(body)))
-                    };
-                    let error = transport.exchange(&mut connection, take).await.err();
-                    let Some(problem) = error.map(|error| error.to_string()).or(problem) else {
-                        continue;
-                    };
-                    return Err(LoadError::Preload { key: key_of(number), problem });
+                    preload_key(&mut transport, &mut connection, target, number).await?;
                 }
                 Ok(())
             })
@@ -236,6 +226,41 @@ pub async fn preload_over<T: Transport>(
             Ok(())
         })
         .await
+}
+
+/// Leaves the connection in `idle` if it stays open.
+async fn preload_key<T: Transport>(
+    transport: &mut T,
+    idle: &mut Option<T::Connection>,
+    target: SocketAddr,
+    number: u64,
+) -> Result<(), LoadError> {
+    let failure = |problem| LoadError::Preload { key: key_of(number), problem };
+    let mut retry = Retry::new(PRELOAD_RETRY_TIME);
+    loop {
+        let mut connection = match idle.take() {
+            Some(connection) => connection,
+            None => {
+                transport.connect().await.map_err(|source| LoadError::Connect { target, source })?
+            }
+        };
+        transport.queue(true, || number);
+        let mut refusal = None;
+        let take = |status, body: &[u8]| {
+            if status >= 300 {
+                refusal = Some((status, String::from_utf8_lossy(body).into_owned()));
+            }
+        };
+        let exchanged = transport.exchange(&mut connection, take).await;
+        let stays_open = exchanged.map_err(|error| failure(error.to_string()))?;
+        if stays_open {
+            *idle = Some(connection);
+        }
+        let Some((status, body)) = refusal else { return Ok(()) };
+        if !is_temporary(status) || !retry.pause().await {
+            return Err(failure(format!("status {status}: {body}")));
+        }
+    }
 }
 
 impl Worker {

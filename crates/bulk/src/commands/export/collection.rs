@@ -11,15 +11,13 @@ use crate::import::describe_key;
 use crate::part::{Part, Splitter};
 use anyhow::Context;
 use flotilla_api::http::{Item, write_item, write_item_with};
-use flotilla_client::Client;
+use flotilla_client::{Client, Retry};
 use flotilla_commands::collections::summarize;
 use flotilla_commands::transfer::write_items;
 use flotilla_types::Key;
 use std::io::{Seek, Write};
-use std::time::{Duration, Instant};
 use tempfile::SpooledTempFile;
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 const MEMORY_BYTES_MAX: usize = 32 << 20;
 
 pub(super) async fn write(
@@ -31,7 +29,7 @@ pub(super) async fn write(
     let reader = KeyReader { client, key, limit: None, retry_for: RETRY_FOR };
     let context = || format!("cannot export {}", describe_key(key.space(), key.as_bytes()));
     let bytes_before = progress.bytes;
-    let mut failing_since = None;
+    let mut retry = None;
     loop {
         if let Some(mut lines) = read_lines(&reader, progress).await? {
             lines.rewind()?;
@@ -44,12 +42,12 @@ pub(super) async fn write(
         match downloaded {
             Ok(rows) => return write_rows(&rows, out, progress).await.with_context(context),
             Err(error) => {
-                let since = failing_since.get_or_insert_with(Instant::now);
+                // Even a refusal is temporary here: the key may have been replaced or deleted.
+                let retry = retry.get_or_insert_with(|| Retry::new(RETRY_FOR));
                 let is_local = error.is::<std::io::Error>();
-                if is_local || since.elapsed() >= RETRY_FOR {
+                if is_local || !retry.pause().await {
                     return Err(error.context(context()));
                 }
-                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
     }

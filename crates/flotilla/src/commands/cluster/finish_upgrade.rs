@@ -21,7 +21,7 @@ impl FinishUpgradeArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let path = format!("/v1/cluster/upgrade?hold={}", self.hold);
         let request = Request::new(Method::POST, path);
-        let response = self.target.send(&request).await?;
+        let response = self.target.send_with_retries(&request).await?;
         print_line(match (self.hold, response.status) {
             (true, _) => {
                 "nodes can return to the earlier release until you run `flotilla cluster \

@@ -25,8 +25,9 @@ impl LeaderArgs {
         let path = format!("/v1/shards/{}/leader", encode_segment(shard.as_bytes()));
         let to = match to {
             // Without a name, each request would choose another node.
-            None if !task.dry_run && !task.no_wait => {
-                Some(parse(&task.target.send(&Request::new(Method::POST, &*path)).await?)?.to)
+            None if !task.dry_run => {
+                let dry_run = Request::new(Method::POST, format!("{path}?dry_run=true"));
+                Some(parse(&task.target.send_with_retries(&dry_run).await?)?.to)
             }
             to => to,
         };

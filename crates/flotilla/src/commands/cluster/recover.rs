@@ -8,7 +8,7 @@ use crate::commands::{CommandError, Target, print, print_json, print_line, print
 use anyhow::{Context, anyhow};
 use clap::Args;
 use flotilla_api::http::encode_segment;
-use flotilla_client::{Method, Request, Response};
+use flotilla_client::{Method, Request, Response, Retry};
 use flotilla_node::protocol::admin::{LostGroupStatus, RecoveryTask};
 use flotilla_types::ShardId;
 use indicatif::HumanBytes;
@@ -85,14 +85,8 @@ impl RecoverArgs {
 
     async fn request(&self, parameters: &str) -> anyhow::Result<Response> {
         let request = Request::new(Method::POST, format!("/v1/cluster/recover?{parameters}"));
-        let give_up_at = Instant::now() + LEADER_WAIT_MAX;
-        loop {
-            let response = self.target.client().send(&request).await?;
-            if response.status != 503 || Instant::now() >= give_up_at {
-                return Ok(response.into_success()?);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let retry = Retry::first_request(LEADER_WAIT_MAX);
+        Ok(retry.send(&self.target.client(), &request).await?.into_success()?)
     }
 }
 

@@ -38,10 +38,8 @@ impl SplitArgs {
             Some(slot) => slot,
             // Without a slot, a repeated request would split the shard again.
             None => {
-                let plan = task
-                    .target
-                    .send(&Request::new(Method::POST, format!("{path}?dry_run=true")))
-                    .await?;
+                let dry_run = Request::new(Method::POST, format!("{path}?dry_run=true"));
+                let plan = task.target.send_with_retries(&dry_run).await?;
                 migrations::parse(&plan)?
                     .migrations
                     .first()

@@ -8,7 +8,7 @@ use anyhow::Context;
 use clap::Args;
 use flotilla_bulk::output::warn;
 use flotilla_bulk::resume::interruption;
-use flotilla_client::{ClientError, Method, Request, Response};
+use flotilla_client::{ClientError, Method, Request, Response, Retry};
 use flotilla_node::protocol::admin::{NodeTask, PlannedChange};
 use indicatif::{HumanBytes, HumanDuration, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
@@ -105,25 +105,15 @@ impl TaskArgs {
     ) -> Result<Response, ClientError> {
         let dry_run = if self.dry_run { "dry_run=true&" } else { "" };
         let request = Request::new(method, format!("{path}?{dry_run}{parameters}"));
-        let mut give_up_at = Instant::now() + self.target.timeout;
-        let mut was_accepted = false;
-        loop {
-            match self.target.client().send(&request).await {
-                Ok(response) if response.status == 202 && !self.no_wait && !self.dry_run => {
-                    was_accepted = true;
-                    give_up_at = Instant::now() + SILENCE_TIME_MAX;
-                    show(&response);
-                }
-                Ok(response)
-                    if matches!(response.status, 503 | 504)
-                        && Instant::now() + POLL_INTERVAL < give_up_at => {}
-                Ok(response) => return response.into_success(),
-                // The request names the desired state, so repeating it is safe.
-                Err(_) if was_accepted && Instant::now() < give_up_at => {}
-                Err(error) => return Err(error),
-            }
+        // The request names the desired state, so repeating it is safe.
+        let mut response = self.target.send_with_retries(&request).await?;
+        while response.status == 202 && !self.no_wait && !self.dry_run {
+            show(&response);
             tokio::time::sleep(POLL_INTERVAL).await;
+            let retry = Retry::new(SILENCE_TIME_MAX);
+            response = retry.send(&self.target.client(), &request).await?.into_success()?;
         }
+        Ok(response)
     }
 }
 
