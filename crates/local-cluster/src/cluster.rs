@@ -5,6 +5,7 @@ use crate::{NodeProcess, NodeSpec, flotilla_command, free_addresses, wait_ready,
 use anyhow::{Context, ensure};
 use flotilla_api::Token;
 use flotilla_client::{Client, Endpoint, Method, Request};
+use flotilla_node::node::REMOVED;
 use flotilla_node::protocol::status::ClusterStatus;
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -210,11 +211,7 @@ impl Cluster {
 
     /// Whether the last output of the node says that it was removed from the cluster.
     pub fn reports_removal(&self, node: usize) -> bool {
-        self.spec(node)
-            .output_tail()
-            .lines()
-            .last()
-            .is_some_and(|line| line.contains("was removed"))
+        self.spec(node).output_tail().lines().last().is_some_and(|line| line.contains(REMOVED))
     }
 
     pub fn signal(&self, node: usize, signal: i32) {

@@ -3,23 +3,41 @@
 
 use flotilla_api::text::BYTE_ORDER_MARK;
 
+/// The parser has no codes for its errors, so an example of each mistake identifies it.
+const MISTAKES: [(&str, &str); 4] = [
+    ("[1,]", "delete the trailing comma"),
+    (r#""\x""#, "invalid escape: write a backslash as \\\\"),
+    ("text", "expected an object, or text in double quotes"),
+    (
+        "\"\t\"",
+        "a string has a line end, a tab or another control character: close it, or write \\n or \
+         \\t",
+    ),
+];
+const UNQUOTED_NAME: &str = "{a:1}";
+
 /// The cause of an error in `json`, without its position. It quotes nothing of the input.
 pub fn advice(json: &str, error: &serde_json::Error) -> String {
     let last_seen = json.get(error_offset(json, error).saturating_sub(1)..).unwrap_or_default();
     let stray = last_seen.chars().next().and_then(stray_character_advice);
-    let message = error.to_string();
-    let advice = match message.split(" at line ").next().unwrap_or_default() {
-        "key must be a string" => stray.unwrap_or("expected a name in straight double quotes"),
-        "trailing comma" => "delete the trailing comma",
-        "invalid escape" => "invalid escape: write a backslash as \\\\",
-        "expected ident" => "expected an object, or text in double quotes",
-        reason if reason.starts_with("control character") => {
-            "a string has a line end, a tab or another control character: close it, or write \\n \
-             or \\t"
+    let reason = reason_of(error);
+    let is_like = |example: &str| {
+        let parsed = serde_json::from_str::<serde_json::Value>(example);
+        parsed.is_err_and(|error| reason_of(&error) == reason)
+    };
+    let advice = match MISTAKES.into_iter().find(|(example, _)| is_like(example)) {
+        Some((_, advice)) => advice,
+        None if is_like(UNQUOTED_NAME) => {
+            stray.unwrap_or("expected a name in straight double quotes")
         }
-        reason => stray.unwrap_or(reason),
+        None => stray.unwrap_or(&reason),
     };
     advice.to_owned()
+}
+
+fn reason_of(error: &serde_json::Error) -> String {
+    let position = format!(" at line {} column {}", error.line(), error.column());
+    error.to_string().replace(&position, "")
 }
 
 /// For the usual remains of copying, outside a string.

@@ -17,6 +17,7 @@ use flotilla_local_cluster::{
     NodeProcess, NodeSpec, StartError, free_addresses, wait_ready, wait_settled,
 };
 use flotilla_node::memory::BUDGET_BYTES_MIN;
+use flotilla_node::node::REMOVED;
 use flotilla_server::config::default_memory_bytes;
 use flotilla_types::ByteSize;
 use std::net::SocketAddr;
@@ -275,7 +276,7 @@ impl Demo {
                     continue;
                 };
                 *process = None;
-                if spec.output_tail().contains("was removed from the cluster") {
+                if spec.output_tail().contains(REMOVED) {
                     warn(format!("node {} was removed from the cluster", spec.name));
                     continue;
                 }

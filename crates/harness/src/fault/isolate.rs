@@ -76,9 +76,9 @@ async fn check_refusals(run: &mut FaultRun, address: SocketAddr) {
                 Instant::now(),
             );
             let is_refused = if number % 2 == 0 {
-                node.get(key.as_bytes())
-                    .await
-                    .is_err_and(|error| !error.to_string().starts_with("status 4"))
+                let path = format!("/v1/kv/{key}?timeout={}ms", REQUEST_TIMEOUT.as_millis());
+                let response = node.exchange("GET", &path, b"").await;
+                !response.is_ok_and(|response| response.status < 500)
             } else {
                 node.put(key.as_bytes(), b"1").await.is_err()
             };
