@@ -18,7 +18,7 @@ pub(crate) fn run(filter: &str) -> Result<()> {
     }
     execute(
         Command::new("cargo")
-            .args(["test", "--workspace", "--test", "releases"])
+            .args(["test", "--workspace", "--test", "end_to_end"])
             .arg(format!("earlier_binaries::{filter}"))
             .args(["--", "--ignored", "--nocapture", "--test-threads=1"])
             .env("EARLIER_RELEASES", releases),

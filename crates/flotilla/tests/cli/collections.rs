@@ -1,9 +1,9 @@
 //! Databases and collections in the HTTP API, the commands, exports and backups.
 
 use super::proxy::{self, Action, EXPECT};
-use super::redis::Redis;
 use super::writer::{Writer, rewind};
 use super::{Cluster, WAIT_MAX, block_on, flotilla};
+use crate::redis::Redis;
 use flotilla_client::{Method, Request};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

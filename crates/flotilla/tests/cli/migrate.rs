@@ -1,9 +1,9 @@
 //! `flotilla import --from`, against a real Redis.
 
 use super::key_files::Identity;
-use super::redis::Redis;
 use super::writer::Writer;
 use super::{Cluster, flotilla, outcome, wait_for};
+use crate::redis::Redis;
 use flotilla_api::redis::Value;
 use flotilla_local_cluster::{free_addresses, spawn_bound};
 use std::net::{SocketAddr, TcpStream};

@@ -3,8 +3,8 @@
 //! A round is one transaction, and puts its number into the deadlines. So each key of a copy names
 //! its moment, and a replay up to that round gives the contents that it must have.
 
-use super::redis::Redis;
 use super::wait_for;
+use crate::redis::Redis;
 use flotilla_api::redis::Value;
 use std::net::SocketAddr;
 use std::sync::Arc;

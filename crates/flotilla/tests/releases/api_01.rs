@@ -1,7 +1,7 @@
 //! Where two releases contradict each other, a converted node behaves like release 0.1.
 
-use crate::cluster::{Cluster, items};
-use crate::{RELEASE_01, RELEASE_02, current_binary};
+use super::cluster::{Cluster, items};
+use super::{RELEASE_01, RELEASE_02, current_binary};
 
 const OLD: [u16; 4] = [200; 4];
 const NEW: [u16; 4] = [421, 403, 403, 401];

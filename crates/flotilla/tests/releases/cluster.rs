@@ -1,6 +1,6 @@
 //! Nodes of any release. It uses only the flags and fields that all releases have.
 
-use crate::{archive, fixtures};
+use super::{archive, fixtures};
 use flotilla_client::{Connection, Response};
 use flotilla_local_cluster::{NodeProcess, NodeSpec, free_addresses};
 use serde_json::Value;

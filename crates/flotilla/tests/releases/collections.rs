@@ -1,8 +1,8 @@
 //! Databases, collections and scripts in directories, backups and exports.
 
-use crate::cluster::Cluster;
+use super::cluster::Cluster;
+use super::{RELEASE_03, current_binary, replicas};
 use crate::redis::Redis;
-use crate::{RELEASE_03, current_binary, replicas};
 use flotilla_api::redis::Value;
 use flotilla_local_cluster::free_addresses;
 use std::fs;

@@ -1,7 +1,7 @@
 //! Tables are compressed exactly when no node can return to release 0.2.0.
 
-use crate::cluster::{Cluster, send};
-use crate::{RELEASE_02, current_binary};
+use super::cluster::{Cluster, send};
+use super::{RELEASE_02, current_binary};
 use flotilla_client::Response;
 use std::fs;
 use std::path::{Path, PathBuf};

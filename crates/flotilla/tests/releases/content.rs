@@ -1,6 +1,6 @@
 //! Writes keys with any release, remembers what it acknowledged, and compares a cluster with that.
 
-use crate::cluster::{Cluster, items};
+use super::cluster::{Cluster, items};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

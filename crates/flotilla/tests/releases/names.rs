@@ -1,8 +1,8 @@
 //! The public names of a release: commands, flags, variables, settings, routes, fields, codes,
 //! metrics and Redis commands. None may disappear.
 
-use crate::cluster::Cluster;
-use crate::{RELEASE_01, RELEASE_02, RELEASE_03, current_binary, current_source, fixtures};
+use super::cluster::Cluster;
+use super::{RELEASE_01, RELEASE_02, RELEASE_03, current_binary, current_source, fixtures};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,8 +1,8 @@
 //! A refused start and `flotilla check` change no file.
 
-use crate::archive::{fingerprint, walk};
-use crate::cluster::Cluster;
-use crate::{RELEASE_01, RELEASE_02, current_binary};
+use super::archive::{fingerprint, walk};
+use super::cluster::Cluster;
+use super::{RELEASE_01, RELEASE_02, current_binary};
 use flotilla_storage::store::{EngineOptions, EngineStore, StateStore, WriteBatch, layout};
 use flotilla_types::{GroupId, ReplicaId, ReplicaKey};
 use std::fs::{self, File};
@@ -105,8 +105,8 @@ fn node_continues_without_the_log_that_02_deleted_only_on_request() {
     fs::write(cluster.path("n1/accept-lost-log"), "").expect("a new file");
     cluster.start(current_binary());
     assert_eq!(cluster.json("/v1/kv/a/counter"), 8);
-    crate::content::Content::load(&cluster).verify_state(&cluster);
-    crate::replicas::verify(&mut cluster);
+    super::content::Content::load(&cluster).verify_state(&cluster);
+    super::replicas::verify(&mut cluster);
 }
 
 #[test]

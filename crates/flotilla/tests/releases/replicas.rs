@@ -1,7 +1,7 @@
 //! Checks that no replica is damaged or differs from the others.
 
-use crate::cluster::{Cluster, items, send};
-use crate::current_binary;
+use super::cluster::{Cluster, items, send};
+use super::current_binary;
 use flotilla_node::state_machine::apply::converted::DIGEST_PAUSED;
 use flotilla_node::state_machine::{DIGEST_EVERY, preview_states};
 use flotilla_storage::store::{ClosedStore, layout};

@@ -1,8 +1,8 @@
 //! Directories, backups and exports that earlier releases wrote.
 
-use crate::cluster::Cluster;
-use crate::content::{Content, Preserved};
-use crate::{RELEASE_01, RELEASE_02, RELEASE_03, archive, current_binary, replicas};
+use super::cluster::Cluster;
+use super::content::{Content, Preserved};
+use super::{RELEASE_01, RELEASE_02, RELEASE_03, archive, current_binary, replicas};
 
 /// Starts the stopped nodes with this release, and compares them with their content.
 pub(crate) fn assert_opens_whole(cluster: &mut Cluster) {
@@ -90,7 +90,7 @@ fn interrupted_conversion_begins_again_and_keeps_the_old_files() {
         parts.into_iter().flat_map(|part| part.into_values()).collect::<Vec<_>>()
     };
     let before = old_files(&cluster, "n1");
-    archive::unpack(&crate::fixtures(RELEASE_02).join("one-killed.zip"), &cluster.path("other"));
+    archive::unpack(&super::fixtures(RELEASE_02).join("one-killed.zip"), &cluster.path("other"));
     std::fs::rename(cluster.path("other/n1"), cluster.path("n1/converting")).expect("a leftover");
     assert_opens_whole(&mut cluster);
     assert_eq!(old_files(&cluster, "n1/release-0.1"), before);

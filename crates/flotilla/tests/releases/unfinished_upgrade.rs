@@ -1,8 +1,8 @@
 //! The HTTP API refuses new formats while a cluster can return to release 0.2.0.
 
-use crate::cluster::Cluster;
-use crate::content::{Content, Preserved};
-use crate::{RELEASE_02, current_binary};
+use super::cluster::Cluster;
+use super::content::{Content, Preserved};
+use super::{RELEASE_02, current_binary};
 
 const STRING_AND_LIST: &str = r#"{"ops": [
     {"put": {"key": "string", "value": "a"}},

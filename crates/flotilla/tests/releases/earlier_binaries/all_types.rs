@@ -1,8 +1,8 @@
 //! Writes the fixture `one-types`: a node with all types in its table and in its log.
 
-use crate::cluster::Cluster;
-use crate::collections::start_with;
-use crate::compression::{is_compressed, value};
+use crate::releases::cluster::Cluster;
+use crate::releases::collections::start_with;
+use crate::releases::compression::{is_compressed, value};
 use std::path::Path;
 
 /// Enough for pages.

@@ -5,10 +5,10 @@ mod recording;
 mod rolling_upgrade;
 mod way_back;
 
-use crate::cluster::Cluster;
-use crate::content::{Content, Preserved};
-use crate::stored_data::assert_opens_whole;
-use crate::{RELEASE_01, RELEASE_02, archive, current_binary, current_source};
+use crate::releases::cluster::Cluster;
+use crate::releases::content::{Content, Preserved};
+use crate::releases::stored_data::assert_opens_whole;
+use crate::releases::{RELEASE_01, RELEASE_02, archive, current_binary, current_source};
 use flotilla_types::Rng;
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,9 +1,11 @@
 //! Writes the fixtures that do not exist yet. An existing one is never written again.
 
 use super::{CLUSTERS, THIS_RELEASE, all_types, binary_of, source_of, write_cluster};
-use crate::cluster::Cluster;
-use crate::content::Content;
-use crate::{RELEASE_01, RELEASE_02, archive, current_binary, current_source, fixtures, names};
+use crate::releases::cluster::Cluster;
+use crate::releases::content::Content;
+use crate::releases::{
+    RELEASE_01, RELEASE_02, archive, current_binary, current_source, fixtures, names,
+};
 use std::fs;
 
 #[test]

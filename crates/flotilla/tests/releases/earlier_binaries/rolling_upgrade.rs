@@ -1,9 +1,9 @@
 //! Upgrades a cluster of 0.2.0 node by node under load, returns to 0.2.0, and upgrades it again.
 
 use super::{binary_of, write_cluster};
-use crate::cluster::{Cluster, send};
-use crate::content::{Content, Preserved};
-use crate::{RELEASE_02, current_binary, replicas};
+use crate::releases::cluster::{Cluster, send};
+use crate::releases::content::{Content, Preserved};
+use crate::releases::{RELEASE_02, current_binary, replicas};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,9 +1,9 @@
 //! Until the upgrade ends, release 0.2.0 reads what this release stores.
 
 use super::binary_of;
-use crate::cluster::Cluster;
-use crate::compression::{checkpoint, tables, value};
-use crate::{RELEASE_02, current_binary};
+use crate::releases::cluster::Cluster;
+use crate::releases::compression::{checkpoint, tables, value};
+use crate::releases::{RELEASE_02, current_binary};
 
 #[test]
 #[ignore = "needs the binaries of earlier releases"]

@@ -1,5 +1,4 @@
 //! `flotilla serve` in difficult surroundings: broken output, wrong settings, copied data.
-#![allow(clippy::disallowed_methods, reason = "tests of processes need clocks and files")]
 
 mod members;
 mod memory;

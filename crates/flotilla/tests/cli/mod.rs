@@ -1,5 +1,4 @@
 //! Runs the binary as users do: commands, and nodes that start, fail and leave.
-#![allow(clippy::disallowed_methods, reason = "tests of processes need clocks and files")]
 
 mod backup;
 mod chaos;
@@ -18,7 +17,6 @@ mod older_releases;
 mod operate;
 mod proxy;
 mod recipes;
-mod redis;
 mod sharding;
 mod shrink;
 mod start_up;

@@ -1,6 +1,5 @@
 //! The two promises to users of earlier releases: their data opens whole, and their programs keep
 //! working. `fixtures/README.md` describes the recorded files.
-#![expect(clippy::disallowed_methods, reason = "tests of processes need clocks and files")]
 
 mod api_01;
 mod archive;
@@ -10,9 +9,6 @@ mod compression;
 mod content;
 mod earlier_binaries;
 mod names;
-#[expect(dead_code, reason = "fixtures have their own commands")]
-#[path = "../cli/redis.rs"]
-mod redis;
 mod refusals;
 mod replicas;
 mod stored_data;
