@@ -56,6 +56,7 @@ fn long_tests() -> Result<()> {
     cargo(&[
         "test",
         "--workspace",
+        "--features=flotilla-harness/long-tests",
         "--no-fail-fast",
         "--",
         "--ignored",
