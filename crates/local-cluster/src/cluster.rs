@@ -27,11 +27,15 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// No node runs yet.
+    pub fn new(binary: &Path, specs: Vec<NodeSpec>) -> Cluster {
+        let nodes = specs.into_iter().map(|spec| (spec, None)).collect();
+        Cluster { binary: binary.to_owned(), nodes, unexpected_ends: Vec::new(), token: None }
+    }
+
     /// Starts the nodes, and waits until each shard has its replicas.
     pub async fn start(binary: &Path, specs: Vec<NodeSpec>) -> anyhow::Result<Cluster> {
-        let nodes = specs.into_iter().map(|spec| (spec, None)).collect();
-        let mut cluster =
-            Cluster { binary: binary.to_owned(), nodes, unexpected_ends: Vec::new(), token: None };
+        let mut cluster = Cluster::new(binary, specs);
         cluster.launch_missing().await?;
         Ok(cluster)
     }
@@ -56,6 +60,10 @@ impl Cluster {
 
     pub fn spec(&self, node: usize) -> &NodeSpec {
         &self.nodes[node].0
+    }
+
+    pub fn specs(&self) -> impl Iterator<Item = &NodeSpec> {
+        self.nodes.iter().map(|(spec, _)| spec)
     }
 
     /// Changes apply at the next start.
@@ -180,6 +188,16 @@ impl Cluster {
     pub fn add(&mut self, spec: NodeSpec) -> anyhow::Result<()> {
         self.nodes.push((spec, None));
         self.launch(self.nodes.len() - 1)
+    }
+
+    /// Kills a node and drops its settings. The numbers of later nodes decrease by one.
+    pub fn remove(&mut self, node: usize) {
+        self.nodes.remove(node);
+    }
+
+    /// The caller becomes responsible for the process, and the node counts as stopped.
+    pub fn take_process(&mut self, node: usize) -> Option<NodeProcess> {
+        self.nodes[node].1.take()
     }
 
     pub fn launch(&mut self, node: usize) -> anyhow::Result<()> {
@@ -348,13 +366,8 @@ mod tests {
     #[test]
     fn process_that_ended_before_its_kill_is_reported() {
         let directory = tempfile::tempdir().expect("a directory");
-        let nodes = loopback_specs(directory.path(), 1)
-            .expect("free ports")
-            .into_iter()
-            .map(|spec| (spec, None))
-            .collect();
-        let mut cluster =
-            Cluster { binary: "false".into(), nodes, unexpected_ends: Vec::new(), token: None };
+        let specs = loopback_specs(directory.path(), 1).expect("free ports");
+        let mut cluster = Cluster::new(Path::new("false"), specs);
         cluster.launch(0).expect("it starts");
         while !cluster.has_ended(0) {
             std::thread::yield_now();

@@ -1,13 +1,14 @@
 //! Requests of an operator to a cluster with faults: they are repeated at other nodes, and wait for
 //! their effect.
 
-use anyhow::{Context, bail};
+use crate::polling::poll;
+use anyhow::{Context, bail, ensure};
 use flotilla_api::Token;
 use flotilla_client::{NodeClient, Response};
 use flotilla_node::protocol::status::{ClusterStatus, NodeStatus, ShardStatus};
 use flotilla_types::Slot;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -59,18 +60,16 @@ impl Operator {
         statuses: &[u16],
         time_max: Duration,
     ) -> anyhow::Result<Response> {
-        let deadline = Instant::now() + time_max;
-        loop {
-            let last = match self.send(method, path).await {
-                Ok(response) if statuses.contains(&response.status) => return Ok(response),
-                Ok(response) => response.error_text(),
-                Err(error) => error.to_string(),
-            };
-            if Instant::now() > deadline {
-                bail!("{method} {path} after {} s: {last}", time_max.as_secs());
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let probe = async || {
+            let response = self.send(method, path).await?;
+            ensure!(
+                statuses.contains(&response.status),
+                "{method} {path}: {}",
+                response.error_text()
+            );
+            Ok(response)
+        };
+        poll(time_max, POLL_INTERVAL, probe).await
     }
 
     pub async fn view(&mut self) -> anyhow::Result<ClusterStatus> {
@@ -83,18 +82,12 @@ impl Operator {
         time_max: Duration,
         holds: impl Fn(&ClusterStatus) -> bool,
     ) -> anyhow::Result<ClusterStatus> {
-        let deadline = Instant::now() + time_max;
-        loop {
-            let last = match self.view().await {
-                Ok(view) if holds(&view) => return Ok(view),
-                Ok(view) => describe(&view),
-                Err(error) => error.to_string(),
-            };
-            if Instant::now() > deadline {
-                bail!("after {} s: {last}", time_max.as_secs());
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let probe = async || {
+            let view = self.view().await?;
+            ensure!(holds(&view), describe(&view));
+            Ok(view)
+        };
+        poll(time_max, POLL_INTERVAL, probe).await
     }
 
     /// Waits until no replica moves and all nodes have equal shares of replicas and leaders.

@@ -5,7 +5,8 @@
 //! nodes.
 #![allow(unsafe_code, reason = "std has no safe API for prctl after fork, and for signals")]
 
-use anyhow::{Context, bail};
+use crate::polling::{poll, wait_blocking};
+use anyhow::{Context, anyhow, bail, ensure};
 use flotilla_client::{Client, Endpoint};
 use flotilla_node::protocol::status::ClusterStatus;
 use std::ffi::OsString;
@@ -14,7 +15,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// After this time, a node that does not stop is killed.
 const STOP_TIME_MAX: Duration = Duration::from_secs(10);
@@ -172,15 +173,9 @@ impl NodeProcess {
         if matches!(self.ended(), Ok(None)) {
             self.signal(libc::SIGTERM);
         }
-        let deadline = Instant::now() + STOP_TIME_MAX;
-        while Instant::now() < deadline {
-            if !matches!(self.ended(), Ok(None)) {
-                return true;
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        let ended = wait_blocking("an exit", STOP_TIME_MAX, || self.ended().transpose());
         self.kill();
-        false
+        ended.is_ok()
     }
 }
 
@@ -252,20 +247,18 @@ pub async fn wait_ready(
     time_max: Duration,
 ) -> anyhow::Result<()> {
     let client = Client::new(vec![spec.endpoint()], Duration::from_secs(1));
-    let deadline = Instant::now() + time_max;
-    let mut last = String::new();
-    while Instant::now() < deadline {
-        if let Some(status) = process.ended()? {
-            let summary = format!("{} ended ({status})", spec.name);
-            bail!(StartError { summary, output: spec.output_tail() });
+    let probe = async || {
+        let exit_status = process.ended()?;
+        if exit_status.is_none() {
+            client.get("/readyz").await?;
         }
-        match client.get("/readyz").await {
-            Ok(_) => return Ok(()),
-            Err(error) => last = format!("{error:#}"),
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    let summary = format!("{} was not ready after {time_max:?}: {last}", spec.name);
+        Ok(exit_status)
+    };
+    let summary = match poll(time_max, POLL_INTERVAL, probe).await {
+        Ok(None) => return Ok(()),
+        Ok(Some(status)) => format!("{} ended ({status})", spec.name),
+        Err(error) => format!("{} was not ready {error}", spec.name),
+    };
     bail!(StartError { summary, output: spec.output_tail() })
 }
 
@@ -279,23 +272,15 @@ pub async fn wait_settled(
     node_count: usize,
     time_max: Duration,
 ) -> anyhow::Result<ClusterStatus> {
-    let deadline = Instant::now() + time_max;
-    let mut last = String::new();
-    while Instant::now() < deadline {
-        match client.get("/v1/cluster").await {
-            Ok(body) => {
-                let status =
-                    ClusterStatus::from_json(&body).context("invalid response of /v1/cluster")?;
-                if status.is_settled() && status.members().count() == node_count {
-                    return Ok(status);
-                }
-                last = status.health.to_string();
-            }
-            Err(error) => last = format!("{error:#}"),
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    bail!("the cluster was not settled on {node_count} nodes after {time_max:?}: {last}")
+    let probe = async || {
+        let body = client.get("/v1/cluster").await?;
+        let status = ClusterStatus::from_json(&body).context("invalid response of /v1/cluster")?;
+        let has_all_nodes = status.members().count() == node_count;
+        ensure!(has_all_nodes && status.is_settled(), "{}", status.health);
+        Ok(status)
+    };
+    let settled = poll(time_max, POLL_INTERVAL, probe).await;
+    settled.map_err(|error| anyhow!("the cluster was not settled on {node_count} nodes {error}"))
 }
 
 #[cfg(test)]
@@ -306,11 +291,9 @@ mod tests {
     fn process_ends_with_thread_that_started_it() {
         let start = || spawn_bound(Command::new("sleep").arg("600")).expect("sleep is installed");
         let mut child = std::thread::spawn(start).join().expect("no panic");
-        let deadline = Instant::now() + Duration::from_secs(10);
-        while child.try_wait().expect("our child").is_none() {
-            assert!(Instant::now() < deadline, "the process still runs");
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        let ended =
+            wait_blocking("an exit", STOP_TIME_MAX, || child.try_wait().expect("our child"));
+        assert!(!ended.expect("the process ends").success());
     }
 
     #[test]

@@ -1,11 +1,11 @@
 //! `watch`, `backup` and `restore`, while their node dies.
 
-use super::{Cluster, binary, flotilla};
+use super::{TestCluster, binary, flotilla};
 use flotilla_local_cluster::spawn_bound;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
 
-fn succeed(cluster: &Cluster, arguments: &[&str]) -> String {
+fn succeed(cluster: &TestCluster, arguments: &[&str]) -> String {
     let (code, out, error) =
         flotilla(&[arguments, &["--endpoint", &cluster.endpoints(), "--timeout", "30s"]].concat());
     assert_eq!(code, 0, "{}: {error}", arguments[0]);
@@ -14,7 +14,7 @@ fn succeed(cluster: &Cluster, arguments: &[&str]) -> String {
 
 #[test]
 fn watch_and_backup_continue_at_another_node() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = TestCluster::start(3);
     (0..10).for_each(|number| {
         _ = succeed(&cluster, &["put", &format!("k{number}"), &"x".repeat(100_000)])
     });
@@ -35,7 +35,7 @@ fn watch_and_backup_continue_at_another_node() {
     let (mut blocks, mut backup) = spawn("backup - --bytes-per-second 128KiB");
     blocks.fill_buf().expect("the first block");
 
-    cluster.nodes[0].1.kill();
+    cluster.kill(0);
     let mut bytes = Vec::new();
     blocks.read_to_end(&mut bytes).expect("the rest");
     assert!(backup.wait().expect("our child").success());
@@ -44,7 +44,7 @@ fn watch_and_backup_continue_at_another_node() {
     assert_eq!(events.next().as_deref(), Some("put\tnew\t1"));
     watch.kill().and_then(|()| watch.wait()).expect("our child");
 
-    let (file, target) = (tempfile::NamedTempFile::new().expect("a file"), Cluster::start(1));
+    let (file, target) = (tempfile::NamedTempFile::new().expect("a file"), TestCluster::start(1));
     let path = file.path().to_str().expect("text");
     std::fs::write(path, &bytes[..bytes.len() - 1]).expect("space");
     assert!(flotilla(&["restore", "--dry-run", path]).2.contains("incomplete"));
@@ -55,7 +55,7 @@ fn watch_and_backup_continue_at_another_node() {
 
 #[test]
 fn backup_follows_links_and_does_not_replace_data_with_nothing() {
-    let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+    let (cluster, directory) = (TestCluster::start(1), tempfile::tempdir().expect("a directory"));
     let [file, link] =
         ["file", "link"].map(|name| directory.path().join(name).to_str().expect("text").to_owned());
     std::fs::write(&file, "")

@@ -1,6 +1,6 @@
 //! `flotilla check` on the data directory of a real node.
 
-use super::{Cluster, flotilla};
+use super::{TestCluster, flotilla};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -13,7 +13,7 @@ fn flip_bit(file: &Path, offset: usize) {
 
 #[test]
 fn check_finds_damage_and_changes_nothing() {
-    let mut cluster = Cluster::start_with(1, &["--shards", "4"]);
+    let mut cluster = TestCluster::start_with(1, &["--shards", "4"]);
     let endpoint = cluster.endpoints();
     let long = "x".repeat(100_000);
     for key in ["a", "b", "c", "d", "e"] {
@@ -32,14 +32,14 @@ fn check_finds_damage_and_changes_nothing() {
             0
         );
     }
-    let data_dir = cluster.nodes[0].0.data_dir.clone();
+    let data_dir = cluster.spec(0).data_dir.clone();
     let dir = data_dir.to_str().expect("text");
     let (code, _, error) = flotilla(&["check", "--data-dir", dir]);
     assert!(
         code == 1 && error.contains("a node uses the data directory") && error.lines().count() == 1,
         "{code} {error}"
     );
-    assert!(cluster.nodes[0].1.stop(), "SIGTERM does not stop the node");
+    cluster.stop(0);
 
     let before = files(&data_dir);
     let (code, out, error) = flotilla(&["check", "--data-dir", dir]);
@@ -75,14 +75,14 @@ fn check_finds_damage_and_changes_nothing() {
 
 #[test]
 fn export_saves_the_readable_keys_of_a_damaged_node() {
-    let mut cluster = Cluster::start_with(1, &["--shards", "2"]);
-    let (endpoint, file) = (cluster.endpoints(), cluster.dir.path().join("keys"));
+    let mut cluster = TestCluster::start_with(1, &["--shards", "2"]);
+    let (endpoint, file) = (cluster.endpoints(), cluster.path("keys"));
     let lines =
         (0..2_000).map(|number| format!("{{\"key\":\"k{number}\",\"value\":\"{number:0500}\"}}\n"));
     std::fs::write(&file, lines.collect::<String>()).expect("writable");
     assert_eq!(flotilla(&["import", file.to_str().expect("text"), "--endpoint", &endpoint]).0, 0);
-    assert!(cluster.nodes[0].1.stop(), "SIGTERM does not stop the node");
-    let tables = files(&cluster.nodes[0].0.data_dir.join("store/tables"));
+    cluster.stop(0);
+    let tables = files(&cluster.spec(0).data_dir.join("store/tables"));
     let (table, _, bytes) =
         tables.iter().max_by_key(|(.., bytes)| bytes.len()).expect("the stop has written a table");
     flip_bit(table, bytes.len() / 4);

@@ -2,19 +2,19 @@
 
 use super::proxy::{self, Action, EXPECT};
 use super::writer::{Writer, rewind};
-use super::{Cluster, WAIT_MAX, block_on, flotilla};
+use super::{TestCluster, WAIT_MAX, block_on, flotilla};
 use crate::redis::Redis;
 use flotilla_client::{Method, Request};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::mpsc;
 
-fn send(cluster: &Cluster, request: &Request) -> Value {
-    let response = block_on(cluster.client().with_timeout(WAIT_MAX).send(request));
+fn send(cluster: &TestCluster, request: &Request) -> Value {
+    let response = block_on(cluster.nodes.client().with_timeout(WAIT_MAX).send(request));
     serde_json::from_slice(&response.expect("a response").body).expect("JSON")
 }
 
-fn get(cluster: &Cluster, path: &str) -> Value {
+fn get(cluster: &TestCluster, path: &str) -> Value {
     send(cluster, &Request::new(Method::GET, path))
 }
 
@@ -23,7 +23,7 @@ fn batch_of(put: &Value) -> Request {
 }
 
 /// The result of a put with these changes, or the error of its batch.
-fn put(cluster: &Cluster, changes: Value) -> Value {
+fn put(cluster: &TestCluster, changes: Value) -> Value {
     let mut put = json!({"key": "k", "type": "list", "items": [{"value": "a"}]});
     for (name, value) in changes.as_object().expect("an object") {
         put[name] = value.clone();
@@ -34,7 +34,7 @@ fn put(cluster: &Cluster, changes: Value) -> Value {
 
 #[test]
 fn databases_are_separate_in_every_command() {
-    let cluster = Cluster::small();
+    let cluster = TestCluster::small();
     let in_3 = |arguments: &[&str]| cluster.succeed(&[arguments, &["--db", "3"]].concat());
     cluster.succeed(&["put", "a", "zero"]);
     in_3(&["put", "a", "1"]);
@@ -61,7 +61,7 @@ fn databases_are_separate_in_every_command() {
 
 #[test]
 fn put_of_items_is_atomic_and_conditional() {
-    let cluster = Cluster::small();
+    let cluster = TestCluster::small();
     let created = put(&cluster, json!({"ttl": "1h", "if_version": 0}));
     assert_eq!(created["status"], 201, "{created}");
     let append = json!({"append": true, "if_version": created["version"]});
@@ -102,7 +102,7 @@ fn put_of_items_is_atomic_and_conditional() {
 
 #[test]
 fn items_need_the_rights_of_their_key() {
-    let cluster = Cluster::small();
+    let cluster = TestCluster::small();
     let user = r#"{"name":"writer","write":["own/"]}"#;
     let user = send(&cluster, &Request::new(Method::POST, "/v1/users").body(user));
     let header = format!("Bearer {}", user["token"].as_str().expect("a token"));
@@ -120,12 +120,12 @@ fn items_need_the_rights_of_their_key() {
 
 #[test]
 fn watch_shows_collections_of_its_database() {
-    let cluster = Cluster::small();
+    let cluster = TestCluster::small();
     let mut redis = Redis::at(cluster.redis_address());
     block_on(async {
         let request = Request::new(Method::GET, "/v1/watch?db=2");
         let mut stream =
-            cluster.client().with_timeout(WAIT_MAX).stream(&request).await.expect("200");
+            cluster.nodes.client().with_timeout(WAIT_MAX).stream(&request).await.expect("200");
         for line in ["SET other 1", "SELECT 2", "HSET h f v", "DEL h"] {
             redis.run(line);
         }
@@ -142,7 +142,7 @@ fn watch_shows_collections_of_its_database() {
 #[test]
 #[ignore = "moves 12 MiB"]
 fn large_collection_has_pages_of_one_version() {
-    let cluster = Cluster::small();
+    let cluster = TestCluster::small();
     let mut redis = Redis::at(cluster.redis_address());
     for digit in 0..8 {
         redis.run(&format!("RPUSH k {}", digit.to_string().repeat(3 << 19)));
@@ -165,7 +165,7 @@ fn large_collection_has_pages_of_one_version() {
 }
 
 /// A proxy that drops the response to every third batch, after the node has applied it.
-fn lossy_proxy(cluster: &Cluster) -> String {
+fn lossy_proxy(cluster: &TestCluster) -> String {
     let mut batches = 0;
     proxy::start(cluster, move |head| {
         let head = head.replace(EXPECT, "");
@@ -181,7 +181,7 @@ fn lossy_proxy(cluster: &Cluster) -> String {
 
 /// Exports through a proxy that lets each large collection change between two of its pages, and
 /// breaks the first download of rows.
-fn export_with_conflicts(source: &Cluster, writer: &Writer) {
+fn export_with_conflicts(source: &TestCluster, writer: &Writer) {
     let rounds = writer.rounds();
     let (sender, downloads) = mpsc::channel();
     let mut has_dropped = false;
@@ -204,10 +204,10 @@ fn export_with_conflicts(source: &Cluster, writer: &Writer) {
 #[test]
 #[ignore = "starts three clusters"]
 fn export_and_backup_under_writes_keep_contents_and_deadlines() {
-    let source = Cluster::replicated();
+    let source = TestCluster::replicated();
     let mut original = Redis::at(source.redis_address());
     original.fill();
-    let path = |name| source.dir.path().join(name).display().to_string();
+    let path = |name| source.path(name).display().to_string();
     let writer = Writer::start(source.redis_address());
     let before_backup = writer.rounds().last();
     assert_eq!(source.run(&["backup", "backup"]).0, 0);
@@ -215,7 +215,7 @@ fn export_and_backup_under_writes_keep_contents_and_deadlines() {
     export_with_conflicts(&source, &writer);
     writer.stop();
 
-    let imported = Cluster::replicated();
+    let imported = TestCluster::replicated();
     let mut copy = Redis::at(imported.redis_address());
     let proxy = lossy_proxy(&imported);
     let keys = path("keys");
@@ -228,7 +228,7 @@ fn export_and_backup_under_writes_keep_contents_and_deadlines() {
     assert!(summary.contains("\"skipped\":34"), "{summary}");
     drop(imported);
 
-    let restored = Cluster::replicated();
+    let restored = TestCluster::replicated();
     assert_eq!(restored.run(&["restore", &path("backup")]).0, 0);
     let mut copy = Redis::at(restored.redis_address());
     let rounds = rewind(&mut original, &mut copy);

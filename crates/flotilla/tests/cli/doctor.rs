@@ -1,8 +1,8 @@
 //! `flotilla doctor` on a healthy cluster, and while nodes fail.
 
-use super::{Cluster, flotilla, wait_for};
+use super::{TestCluster, flotilla, wait_for};
 
-impl Cluster {
+impl TestCluster {
     /// Repeats the diagnosis until it has this many problems and contains `texts`.
     fn diagnose(&self, problems: usize, texts: &[&str]) -> String {
         let endpoints = self.endpoints();
@@ -17,12 +17,12 @@ impl Cluster {
 
 #[test]
 fn doctor_finds_killed_and_frozen_nodes() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = TestCluster::start(3);
     let healthy = cluster.diagnose(0, &["can lose any 1 node"]);
     assert_eq!(healthy.matches("ok    ").count(), 14, "{healthy}");
 
     // The first endpoint does not respond any more.
-    cluster.nodes[0].1.kill();
+    cluster.kill(0);
     cluster.diagnose(
         1,
         &[
@@ -43,7 +43,7 @@ fn doctor_finds_killed_and_frozen_nodes() {
     );
 
     // Only one node is left, so no shard has a quorum.
-    cluster.nodes[1].1.signal(libc::SIGSTOP);
+    cluster.nodes.signal(1, libc::SIGSTOP);
     cluster.diagnose(
         3,
         &[

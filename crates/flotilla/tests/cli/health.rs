@@ -1,9 +1,9 @@
 //! The health that `cluster status` and the log report while nodes fail.
 
-use super::{Cluster, flotilla, wait_for};
+use super::{TestCluster, flotilla, wait_for};
 use flotilla_node::cluster_health::{Health, HealthLevel};
 
-impl Cluster {
+impl TestCluster {
     fn wait_for_health(&self, is_expected: impl Fn(&Health) -> bool) -> Health {
         wait_for("expected health", || Some(self.status().health).filter(&is_expected))
     }
@@ -16,14 +16,14 @@ impl Cluster {
 
 #[test]
 fn status_counts_killed_and_frozen_nodes_as_lost() {
-    let mut cluster = Cluster::start_with(3, &[]);
+    let mut cluster = TestCluster::start_with(3, &[]);
     let health = cluster.wait_for_health(|health| health.can_lose_nodes == 1);
     assert_eq!(health.to_string(), "ok: 3 nodes, 6 shards: can lose any 1 node");
     cluster.command(&["rebalance", "pause"]);
     assert!(cluster.command(&["status"]).contains("rebalancing is paused"));
     cluster.command(&["rebalance", "resume"]);
 
-    cluster.nodes[2].1.kill();
+    cluster.kill(2);
     let health = cluster.status().health;
     assert!(
         health.can_lose_nodes == 0
@@ -37,7 +37,9 @@ fn status_counts_killed_and_frozen_nodes_as_lost() {
     cluster.wait_settled();
     cluster.wait_for_health(|health| health.can_lose_nodes == 1);
 
-    cluster.nodes[1..].iter().for_each(|(_, process)| process.signal(libc::SIGSTOP));
+    for node in 1..cluster.size() {
+        cluster.nodes.signal(node, libc::SIGSTOP);
+    }
     let health = cluster.status().health;
     assert_eq!(health.can_lose_nodes, 0, "{health}");
     cluster.wait_for_health(|health| {
@@ -47,7 +49,9 @@ fn status_counts_killed_and_frozen_nodes_as_lost() {
         "ERROR flotilla_node: 7 replicas on this node (control, s0, s1, s2, s3, ...) have no \
          leader",
     );
-    cluster.nodes[1..].iter().for_each(|(_, process)| process.signal(libc::SIGCONT));
+    for node in 1..cluster.size() {
+        cluster.nodes.signal(node, libc::SIGCONT);
+    }
     cluster.wait_for_log("all replicas on this node have a leader again");
     assert_eq!(log.matches("have no leader").count(), 1, "one line for all shards: {log}");
     cluster.wait_settled();
@@ -55,8 +59,8 @@ fn status_counts_killed_and_frozen_nodes_as_lost() {
 
 #[test]
 fn new_cluster_can_lose_a_node_as_soon_as_its_status_says_so() {
-    let mut cluster = Cluster::start_with(1, &[]);
-    let put = |cluster: &Cluster, key: &str| {
+    let mut cluster = TestCluster::start_with(1, &[]);
+    let put = |cluster: &TestCluster, key: &str| {
         flotilla(&["put", key, key, "--endpoint", &cluster.endpoints()]).0 == 0
     };
     let keys = Vec::from_iter((0..30).map(|number| format!("k{number}")));
@@ -65,7 +69,7 @@ fn new_cluster_can_lose_a_node_as_soon_as_its_status_says_so() {
     cluster.add("n3");
     cluster.wait_for_health(|health| health.can_lose_nodes == 1);
     // The node that had the only replicas.
-    cluster.nodes[0].1.kill();
+    cluster.kill(0);
     for key in &keys {
         let get = || {
             Some(flotilla(&["get", key, "--endpoint", &cluster.endpoints()]))
@@ -78,9 +82,9 @@ fn new_cluster_can_lose_a_node_as_soon_as_its_status_says_so() {
 
 #[test]
 fn status_reports_missing_replicas_of_removed_node() {
-    let mut cluster = Cluster::start_with(4, &["--shards", "64"]);
-    cluster.nodes[3].1.kill();
-    let endpoint = cluster.nodes[0].0.endpoint().to_string();
+    let mut cluster = TestCluster::start_with(4, &["--shards", "64"]);
+    cluster.kill(3);
+    let endpoint = cluster.spec(0).endpoint().to_string();
     // The command is refused until the node is down.
     wait_for("removal of n4", || {
         (flotilla(&["cluster", "remove", "n4", "--force", "--endpoint", &endpoint]).0 == 0)

@@ -1,6 +1,6 @@
 //! Files as other programs write them, through `import`, `txn` and `restore`.
 
-use super::{Cluster, binary, flotilla, outcome};
+use super::{TestCluster, binary, flotilla, outcome};
 use flate2::write::GzEncoder;
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -15,7 +15,7 @@ fn content(name: &str) -> Vec<u8> {
     std::fs::read(path(name)).expect("a fixture")
 }
 
-impl Cluster {
+impl TestCluster {
     /// Runs a command whose standard input is a pipe.
     fn pipe(&self, input: &[u8], arguments: &[&str]) -> (i32, String, String) {
         let mut child = Command::new(binary())
@@ -43,7 +43,7 @@ impl Cluster {
 
 #[test]
 fn import_reads_ordinary_files_and_pipes() {
-    let cluster = Cluster::start(1);
+    let cluster = TestCluster::start(1);
     for name in [
         "import-expected.ndjson",
         "import-bom.ndjson",
@@ -56,7 +56,7 @@ fn import_reads_ordinary_files_and_pipes() {
         "import.csv.zip",
         "import.ndjson.gz",
     ] {
-        let copy = cluster.dir.path().join("keys");
+        let copy = cluster.path("keys");
         std::fs::copy(path(name), &copy).expect("copied");
         for file in [copy.to_str().expect("text"), "/dev/fd/0"] {
             let (code, _, error) = cluster.pipe(&content(name), &["import", file]);
@@ -84,7 +84,7 @@ fn refusal_names_the_file_and_the_cause() {
 
 #[test]
 fn import_writes_nothing_if_the_last_line_is_invalid() {
-    let cluster = Cluster::start(1);
+    let cluster = TestCluster::start(1);
     let line = |number| format!("{{\"key\":\"k{number}\",\"value\":\"v\"}}\n");
     let input = (0..2_500).map(line).collect::<String>() + "{";
     let (code, _, error) = cluster.pipe(input.as_bytes(), &["import", "--jobs", "1"]);
@@ -94,7 +94,7 @@ fn import_writes_nothing_if_the_last_line_is_invalid() {
 
 #[test]
 fn summary_counts_all_lines_of_ndjson() {
-    let cluster = Cluster::start(1);
+    let cluster = TestCluster::start(1);
     for (text, lines) in
         [("@", 1), ("\n@\r\n\r\n@\n\n", 5), ("\n\n", 2), ("@\nx\n@", 2), ("[@,@]", 2)]
     {
@@ -122,7 +122,7 @@ fn import_ignores_the_hidden_files_of_macos_in_an_archive() {
 
 #[test]
 fn txn_reads_any_unicode() {
-    let cluster = Cluster::start(1);
+    let cluster = TestCluster::start(1);
     for input in
         [content("txn-bom.json"), content("txn-utf16.json"), gzip(&content("txn-bom.json"))]
     {
@@ -146,7 +146,7 @@ fn txn_reads_any_unicode() {
 
 #[test]
 fn export_writes_to_a_pipe() {
-    let cluster = Cluster::start(1);
+    let cluster = TestCluster::start(1);
     cluster.pipe(&content("import-expected.ndjson"), &["import"]);
     let (code, lines, error) = cluster.pipe(b"", &["export", "/dev/fd/1"]);
     assert_eq!((code, lines.lines().count()), (0, 2), "{error}");
@@ -154,7 +154,7 @@ fn export_writes_to_a_pipe() {
 
 #[test]
 fn restore_reads_a_compressed_backup() {
-    let [source, target] = [Cluster::start(1), Cluster::start(1)];
+    let [source, target] = [TestCluster::start(1), TestCluster::start(1)];
     source.pipe(&content("import-expected.ndjson"), &["import"]);
     let backup = super::run(&["backup", "-", "--endpoint", &source.endpoints()]).stdout;
     let (code, _, error) = target.pipe(&gzip(&backup), &["restore", "-"]);

@@ -1,12 +1,12 @@
 //! `flotilla lock`.
 
-use super::{Cluster, outcome, wait_for};
+use super::{TestCluster, outcome, wait_for};
 use flotilla_local_cluster::spawn_bound;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
 /// Returns when the script has printed a line. Waiting for the process closes its input.
-fn hold(cluster: &Cluster, ttl: &str, script: &str) -> Child {
+fn hold(cluster: &TestCluster, ttl: &str, script: &str) -> Child {
     let mut command = cluster.prepare(&["lock", "l", "--ttl", ttl, "--", "sh", "-c", script]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut holder = spawn_bound(&mut command).expect("started");
@@ -22,21 +22,21 @@ fn finish(holder: Child) -> (i32, String, String) {
 
 #[test]
 fn holders_take_turns_with_rising_tokens() {
-    let cluster = Cluster::small();
+    let cluster = TestCluster::small();
     let script = "mkdir held && echo $FLOTILLA_LOCK_TOKEN >> tokens && sleep 0.05 && rmdir held";
     std::thread::scope(|scope| {
         for _ in 0..6 {
             scope.spawn(|| cluster.succeed(&["lock", "l", "--db", "2", "--", "sh", "-c", script]));
         }
     });
-    let tokens = std::fs::read_to_string(cluster.dir.path().join("tokens")).expect("the file");
+    let tokens = std::fs::read_to_string(cluster.path("tokens")).expect("the file");
     let tokens: Vec<u64> = tokens.lines().map(|line| line.parse().expect("a token")).collect();
     assert!(tokens.len() == 6 && tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
 }
 
 #[test]
 fn every_end_of_command_releases_lock() {
-    let cluster = Cluster::small();
+    let cluster = TestCluster::small();
     let holder = hold(&cluster, "5m", "echo; cat; exit 7");
     let (code, out, error) = cluster.run(&["lock", "l", "--wait", "0", "--", "echo", "ran"]);
     assert!(code == 75 && out.is_empty() && error.contains("is held by"), "{error}");
@@ -56,7 +56,7 @@ fn every_end_of_command_releases_lock() {
 
 #[test]
 fn lock_is_held_until_children_have_handled_signal() {
-    let cluster = Cluster::small();
+    let cluster = TestCluster::small();
     let worker = "trap 'sleep 1; touch saved; exit' TERM; (echo; exec sleep 60) & wait";
     let holder = hold(&cluster, "5m", &format!("({worker}); true"));
     Command::new("sh").args(["-c", &format!("kill {}", holder.id())]).status().expect("a signal");
@@ -67,7 +67,7 @@ fn lock_is_held_until_children_have_handled_signal() {
 #[test]
 #[ignore = "waits for leases"]
 fn loss_of_lock_stops_command_and_its_children() {
-    let mut cluster = Cluster::small();
+    let mut cluster = TestCluster::small();
     let stubborn = "trap '' TERM; (sleep 60; echo survived) & echo; wait";
     let holder = hold(&cluster, "8s", stubborn);
     let first = cluster.succeed(&["get", "l", "--json"]);
@@ -79,7 +79,7 @@ fn loss_of_lock_stops_command_and_its_children() {
 
     cluster.succeed(&["del", "l"]);
     let holder = hold(&cluster, "5s", stubborn);
-    cluster.nodes[0].1.kill();
+    cluster.kill(0);
     let (code, out, error) = finish(holder);
     assert!(code == 1 && out.is_empty() && error.contains("did not renew"), "{out} {error}");
 }
@@ -87,9 +87,9 @@ fn loss_of_lock_stops_command_and_its_children() {
 #[test]
 #[ignore = "waits for leases"]
 fn lock_survives_loss_of_its_node() {
-    let mut cluster = Cluster::start_with(3, &["--shards", "1"]);
+    let mut cluster = TestCluster::start_with(3, &["--shards", "1"]);
     let holder = hold(&cluster, "15s", "echo; cat");
-    cluster.nodes[0].1.kill();
+    cluster.kill(0);
     let read = || Some(cluster.run(&["get", "l", "--json"]).1).filter(|item| !item.is_empty());
     let first = wait_for("failover", read);
     wait_for("renewal", || read().filter(|item| *item != first));

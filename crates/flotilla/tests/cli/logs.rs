@@ -1,6 +1,6 @@
 //! The log has one JSON object per event, and nothing while the cluster does not change.
 
-use super::{Cluster, binary, wait_for};
+use super::{TestCluster, binary, wait_for};
 use serde_json::Value;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 /// Nodes send reports twice per second. A cluster without new logs for this time is idle.
 const IDLE_TIME: Duration = Duration::from_secs(3);
 
-impl Cluster {
+impl TestCluster {
     /// Complete JSON lines of the output. The output also has text lines.
     fn logs(&self, index: usize) -> Vec<Value> {
         let text = self.output(index);
@@ -22,9 +22,8 @@ impl Cluster {
 
     /// Returns the number of logs per node.
     fn wait_idle(&self) -> Vec<usize> {
-        let counts = || -> Vec<usize> {
-            (0..self.nodes.len()).map(|index| self.logs(index).len()).collect()
-        };
+        let counts =
+            || -> Vec<usize> { (0..self.size()).map(|index| self.logs(index).len()).collect() };
         let (mut last, mut since) = (counts(), Instant::now());
         wait_for("idle cluster", || {
             let current = counts();
@@ -38,8 +37,10 @@ impl Cluster {
 
 #[test]
 fn changes_are_logged_once_and_requests_are_not_logged() {
-    let mut cluster =
-        Cluster::start_with(3, &["--log-level", "info", "--log-format", "json", "--shards", "8"]);
+    let mut cluster = TestCluster::start_with(
+        3,
+        &["--log-level", "info", "--log-format", "json", "--shards", "8"],
+    );
     let before = cluster.wait_idle();
     assert!(before.iter().all(|count| *count >= 2), "too few logs of the start: {before:?}");
 
@@ -74,7 +75,7 @@ fn changes_are_logged_once_and_requests_are_not_logged() {
     });
     assert!(new.len() <= if has_stalled { 60 } else { 0 }, "logs without a change: {new:#?}");
 
-    cluster.nodes[2].1.kill();
+    cluster.kill(2);
     let is_down = |log: &&Value| {
         log["peer"] == "n3"
             && log["message"].as_str().is_some_and(|message| message.contains("is down"))

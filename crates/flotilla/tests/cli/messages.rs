@@ -1,7 +1,7 @@
 //! No message has a secret or a raw control character.
 
 use super::key_files::Identity;
-use super::{Cluster, binary, flotilla, outcome};
+use super::{TestCluster, binary, flotilla, outcome};
 use flotilla_api::Token;
 use std::process::Command;
 
@@ -67,7 +67,7 @@ fn messages_escape_control_characters() {
 
 #[test]
 fn prefix_cannot_forge_a_user() {
-    let cluster = Cluster::start(1);
+    let cluster = TestCluster::start(1);
     let endpoint = format!("--endpoint={}", cluster.endpoints());
     flotilla(&["user", "create", "shop", "--read=ä\x1b[2J", "--write=b/\nroot: admin", &endpoint]);
     let (_, users, _) = flotilla(&["user", "list", &endpoint]);

@@ -2,7 +2,7 @@
 
 use super::key_files::Identity;
 use super::writer::Writer;
-use super::{Cluster, flotilla, outcome, wait_for};
+use super::{TestCluster, flotilla, outcome, wait_for};
 use crate::redis::Redis;
 use flotilla_api::redis::Value;
 use flotilla_local_cluster::{free_addresses, spawn_bound};
@@ -16,7 +16,7 @@ struct Source {
 }
 
 impl Source {
-    fn start(cluster: &Cluster, flags: &str) -> Source {
+    fn start(cluster: &TestCluster, flags: &str) -> Source {
         let address = free_addresses(1, None).expect("a port")[0];
         let mut command = Command::new("redis-server");
         command.args(["--bind", "127.0.0.1", "--save", "", "--port", &address.port().to_string()]);
@@ -27,7 +27,7 @@ impl Source {
     }
 
     /// Calls `write` until the import has finished its first copy.
-    fn follow(&mut self, cluster: &Cluster, mut write: impl FnMut(&mut Redis)) -> Child {
+    fn follow(&mut self, cluster: &TestCluster, mut write: impl FnMut(&mut Redis)) -> Child {
         let url = format!("redis://{}", self.address);
         let mut command = cluster.prepare(&["import", "--from", &url, "--follow"]);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -68,7 +68,7 @@ fn url_without_from_is_explained_and_not_repeated() {
 #[test]
 #[ignore = "needs redis-server"]
 fn follow_under_writes_gives_equal_contents_and_deadlines() {
-    let cluster = Cluster::replicated();
+    let cluster = TestCluster::replicated();
     let mut source = Source::start(&cluster, "");
     source.redis.fill();
     let writer = Writer::start(source.address);
@@ -106,7 +106,7 @@ fn follow_under_writes_gives_equal_contents_and_deadlines() {
 #[ignore = "needs redis-server"]
 fn follow_fails_if_it_may_miss_changes() {
     for (line, expected) in [("FLUSHDB", "was flushed"), ("CLIENT KILL TYPE normal", "Redis")] {
-        let cluster = Cluster::small();
+        let cluster = TestCluster::small();
         let mut source = Source::start(&cluster, "");
         let import = source.follow(&cluster, |_| ());
         source.redis.run(line);
@@ -118,7 +118,7 @@ fn follow_fails_if_it_may_miss_changes() {
 #[test]
 #[ignore = "needs redis-server"]
 fn follow_fails_after_changes_that_tracking_does_not_report() {
-    let cluster = Cluster::small();
+    let cluster = TestCluster::small();
     let mut source = Source::start(&cluster, "");
     let primary = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let demote = format!("REPLICAOF 127.0.0.1 {}", primary.local_addr().expect("bound").port());
@@ -138,10 +138,10 @@ fn follow_fails_after_changes_that_tracking_does_not_report() {
 #[test]
 #[ignore = "needs redis-server"]
 fn copy_over_tls_lists_keys_that_it_leaves_out() {
-    let cluster = Cluster::small();
+    let cluster = TestCluster::small();
     let identity = Identity::new();
-    std::fs::write(cluster.dir.path().join("cert"), identity.certificate_pem()).expect("written");
-    std::fs::write(cluster.dir.path().join("key"), identity.key_pem()).expect("written");
+    std::fs::write(cluster.path("cert"), identity.certificate_pem()).expect("written");
+    std::fs::write(cluster.path("key"), identity.key_pem()).expect("written");
     let tls = free_addresses(1, None).expect("a port")[0];
     let flags = format!(
         "--tls-port {} --tls-cert-file cert --tls-key-file key --tls-auth-clients no \

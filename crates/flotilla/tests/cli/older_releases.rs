@@ -1,6 +1,6 @@
 //! Commands against the recorded responses of earlier releases, and the flags of those releases.
 
-use super::{Cluster, flotilla};
+use super::{TestCluster, flotilla};
 use flotilla_node::cluster_health::HealthLevel;
 use flotilla_node::protocol::status::ClusterStatus;
 use serde_json::{Value, json};
@@ -136,7 +136,7 @@ fn recover_with_yes_prints_the_plan_and_carries_it_out() {
 
 #[test]
 fn rebalance_limit_takes_plain_numbers_and_warns_of_low_ones() {
-    let cluster = Cluster::start(1);
+    let cluster = TestCluster::start(1);
     let endpoint = format!("--endpoint={}", cluster.endpoints());
     for (rate, expected, warns) in [("10485760", "10MiB/s", false), ("32KiB", "32KiB/s", true)] {
         let (code, out, error) = flotilla(&["cluster", "rebalance", "limit", rate, &endpoint]);

@@ -1,10 +1,10 @@
 //! Commands that move replicas and leaders.
 
-use super::{Cluster, wait_for};
+use super::{TestCluster, wait_for};
 
 #[test]
 fn drain_replace_and_leader_change_the_cluster() {
-    let mut cluster = Cluster::start(4);
+    let mut cluster = TestCluster::start(4);
     cluster.command(&["drain", "n4"]);
     let status = cluster.status();
     let drained = status.node("n4").expect("n4 is still a member");
@@ -13,8 +13,7 @@ fn drain_replace_and_leader_change_the_cluster() {
     wait_for("replicas on n4", || (cluster.status().node("n4")?.replicas > 0).then_some(()));
 
     cluster.command(&["replace", "n3", "n4"]);
-    let (_, mut process) = cluster.nodes.remove(2);
-    wait_for("end of the replaced node", || process.ended().expect("our child"));
+    cluster.wait_removed(2);
     cluster.wait_settled();
     assert!(cluster.status().members().all(|node| node.name != "n3" && node.replicas == 8));
 

@@ -1,6 +1,6 @@
 //! A proxy that forwards only whole requests, and imports through it.
 
-use super::Cluster;
+use super::TestCluster;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
@@ -15,12 +15,12 @@ pub(crate) enum Action {
 
 /// Returns its endpoint. It serves one request at a time, and its thread ends with the tests.
 pub(crate) fn start(
-    cluster: &Cluster,
+    cluster: &TestCluster,
     mut choose: impl FnMut(String) -> Action + Send + 'static,
 ) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let endpoint = format!("http://{}", listener.local_addr().expect("an address"));
-    let node = cluster.nodes[0].0.http;
+    let node = cluster.spec(0).http;
     std::thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
             // The client notices a failure.
@@ -55,8 +55,8 @@ fn serve(
 }
 
 fn assert_import_works(choose: fn(String) -> Action) {
-    let cluster = Cluster::small();
-    std::fs::write(cluster.dir.path().join("keys"), r#"{"key":"k","value":"v"}"#).expect("written");
+    let cluster = TestCluster::small();
+    std::fs::write(cluster.path("keys"), r#"{"key":"k","value":"v"}"#).expect("written");
     cluster.succeed(&["import", "keys", "--endpoint", &start(&cluster, choose)]);
     assert_eq!(cluster.succeed(&["get", "k"]), "v");
 }

@@ -1,6 +1,6 @@
 //! Runs the shell functions of `docs/recipes.md`.
 
-use super::{Cluster, binary, outcome};
+use super::{TestCluster, binary, outcome};
 use std::process::Command;
 
 const RECIPES: &str = include_str!("../../../../docs/recipes.md");
@@ -41,7 +41,7 @@ test "$(instances web)" = two
 #[ignore = "needs curl, jq and redis-cli"]
 fn recipes_work_with_both_clients() {
     for fence in ["sh curl\n", "sh redis\n"] {
-        let cluster = Cluster::small();
+        let cluster = TestCluster::small();
         let functions: String =
             RECIPES.split("```").filter_map(|block| block.strip_prefix(fence)).collect();
         let output = Command::new("timeout")

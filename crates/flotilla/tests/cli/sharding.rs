@@ -1,10 +1,10 @@
 //! Commands that split and merge shards.
 
-use super::{Cluster, flotilla, wait_for};
+use super::{TestCluster, flotilla, wait_for};
 
 #[test]
 fn split_and_merge_change_the_shards_and_keep_the_keys() {
-    let cluster = Cluster::start_with(3, &["--shards", "2"]);
+    let cluster = TestCluster::start_with(3, &["--shards", "2"]);
     let endpoints = cluster.endpoints();
     let run = |arguments: &[&str]| flotilla(&[arguments, &["--endpoint", &endpoints]].concat());
     let first_slots =

@@ -1,6 +1,6 @@
 //! A cluster shrinks from three nodes to one and grows again, under writes.
 
-use super::{Cluster, block_on, flotilla, wait_for};
+use super::{TestCluster, block_on, flotilla};
 use flotilla_client::{Client, Method, Request};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,8 +32,8 @@ impl Drop for StopOnDrop<'_> {
 
 #[test]
 fn cluster_shrinks_to_one_node_and_grows_without_losing_writes() {
-    let mut cluster = Cluster::start(3);
-    let first = cluster.nodes[0].0.endpoint();
+    let mut cluster = TestCluster::start(3);
+    let first = cluster.spec(0).endpoint();
     let (code, _, error) = flotilla(&["cluster", "remove", "n3", "--endpoint", &first.to_string()]);
     assert!(code == 1 && error.contains("--allow-degraded"), "{code} {error}");
 
@@ -50,8 +50,7 @@ fn cluster_shrinks_to_one_node_and_grows_without_losing_writes() {
         for name in ["n3", "n2"] {
             let out = cluster.command(&["remove", name, "--allow-degraded"]);
             assert_eq!(out, format!("{name} is removed: its data directory can be deleted\n"));
-            let (_, mut process) = cluster.nodes.pop().expect("a node");
-            wait_for("end of the removed node", || process.ended().expect("our child"));
+            cluster.wait_removed(cluster.size() - 1);
             cluster.wait_settled();
         }
         cluster.add("n2");

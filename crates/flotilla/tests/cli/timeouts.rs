@@ -1,14 +1,12 @@
 //! `--timeout` without a quorum.
 
-use super::{Cluster, flotilla};
+use super::{TestCluster, flotilla};
 use std::time::{Duration, Instant};
 
 #[test]
 fn timeout_limits_commands_without_quorum() {
-    let mut cluster = Cluster::start(3);
-    for (_, process) in &mut cluster.nodes[..2] {
-        process.kill();
-    }
+    let mut cluster = TestCluster::start(3);
+    cluster.nodes.kill(&[0, 1]);
     let endpoints = cluster.endpoints();
     let run = |arguments: &[&str]| {
         let start = Instant::now();

@@ -123,8 +123,8 @@ fn tokens_are_required_except_on_the_machine_of_the_node() {
 
 #[test]
 fn restarted_node_does_not_call_a_token_invalid_before_it_has_caught_up() {
-    let mut cluster = super::Cluster::start(3);
-    cluster.nodes[2].1.kill();
+    let mut cluster = super::TestCluster::start(3);
+    cluster.kill(2);
     // A request that fails during the election may still create its user.
     let mut names = (0..).map(|number| format!("u{number}"));
     let token = wait_for("token", || {
@@ -137,9 +137,9 @@ fn restarted_node_does_not_call_a_token_invalid_before_it_has_caught_up() {
         ]);
         (code == 0).then_some(token)
     });
-    cluster.nodes[..2].iter_mut().for_each(|(_, process)| process.kill());
+    cluster.nodes.kill(&[0, 1]);
     cluster.restart(2);
-    let client = Client::new(vec![cluster.nodes[2].0.endpoint()], WAIT_MAX);
+    let client = Client::new(vec![cluster.spec(2).endpoint()], WAIT_MAX);
     let request = Request::new(Method::GET, "/v1/cluster")
         .header("authorization", format!("Bearer {}", token.trim()));
     let ask = || {

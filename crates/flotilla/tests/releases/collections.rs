@@ -1,7 +1,7 @@
 //! Databases, collections and scripts in directories, backups and exports.
 
-use super::cluster::Cluster;
 use super::{RELEASE_03, current_binary, replicas};
+use crate::cluster::TestCluster;
 use crate::redis::Redis;
 use flotilla_api::redis::Value;
 use flotilla_local_cluster::free_addresses;
@@ -10,16 +10,16 @@ use std::path::Path;
 
 const STORED_SCRIPT: &str = "EVALSHA 4cb5ac448c57471a44fc5a20f471368d8655fa8c 0";
 
-fn start(cluster: &mut Cluster) -> Redis {
+fn start(cluster: &mut TestCluster) -> Redis {
     start_with(cluster, current_binary())
 }
 
 /// Starts one node with a Redis listener.
-pub(crate) fn start_with(cluster: &mut Cluster, binary: &Path) -> Redis {
+pub(crate) fn start_with(cluster: &mut TestCluster, binary: &Path) -> Redis {
     let ports = free_addresses(3, None).expect("free ports");
-    let spec = &mut cluster.specs[0];
+    let spec = cluster.nodes.spec_mut(0);
     (spec.http, spec.peer, spec.resp) = (ports[0], ports[1], Some(ports[2]));
-    cluster.start(binary);
+    cluster.start_all(binary);
     Redis::at(ports[2])
 }
 
@@ -27,12 +27,12 @@ pub(crate) fn start_with(cluster: &mut Cluster, binary: &Path) -> Redis {
 #[ignore = "long"]
 fn directory_backup_and_export_with_all_types_open_whole() {
     for release in ["level-2", RELEASE_03] {
-        assert_opens_whole(Cluster::unpack(release, "one-types"));
+        assert_opens_whole(TestCluster::unpack(release, "one-types"));
     }
 }
 
-fn assert_opens_whole(mut fixture: Cluster) {
-    let mut fresh = Cluster::new(1);
+fn assert_opens_whole(mut fixture: TestCluster) {
+    let mut fresh = TestCluster::new(1);
     let mut expected = start(&mut fresh);
     for line in fs::read_to_string(fixture.path("commands.txt")).expect("text").lines() {
         expected.run(line);
@@ -40,10 +40,10 @@ fn assert_opens_whole(mut fixture: Cluster) {
     assert_eq!(expected.run("DBSIZE"), Value::Integer(11));
 
     for (command, file) in [("restore", "all.backup"), ("import", "export.ndjson")] {
-        let mut cluster = Cluster::new(1);
+        let mut cluster = TestCluster::new(1);
         let mut loaded = start(&mut cluster);
         fs::copy(fixture.path(file), cluster.path(file)).expect("a copy");
-        cluster.command(current_binary(), &format!("{command} {file}"));
+        cluster.command_of(current_binary(), &format!("{command} {file}"));
         loaded.assert_equals(&mut expected);
         // An export has no scripts.
         if command == "restore" {

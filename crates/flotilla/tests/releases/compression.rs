@@ -1,7 +1,8 @@
 //! Tables are compressed exactly when no node can return to release 0.2.0.
 
-use super::cluster::{Cluster, send};
+use super::cluster::send;
 use super::{RELEASE_02, current_binary};
+use crate::cluster::TestCluster;
 use flotilla_client::Response;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,11 +13,11 @@ pub(crate) fn value(letter: char) -> String {
 }
 
 /// Starts the nodes, writes a key, and stops them, which writes a checkpoint.
-pub(crate) fn checkpoint(cluster: &mut Cluster, binary: &Path, letter: char) {
-    cluster.start(binary);
+pub(crate) fn checkpoint(cluster: &mut TestCluster, binary: &Path, letter: char) {
+    cluster.start_all(binary);
     cluster.ask(&format!("PUT /v1/kv/letter-{letter}"), "", value(letter).as_bytes());
     let read = format!("GET /v1/kv/letter-{letter}?consistency=stale");
-    for spec in &cluster.specs {
+    for spec in cluster.nodes.specs() {
         cluster.wait_for("the replica", || {
             send(spec.http, &read, "", b"").filter(Response::is_success)
         });
@@ -24,12 +25,12 @@ pub(crate) fn checkpoint(cluster: &mut Cluster, binary: &Path, letter: char) {
     cluster.stop_all();
 }
 
-pub(crate) fn tables(cluster: &Cluster, node: usize) -> Vec<PathBuf> {
-    let entries = fs::read_dir(cluster.specs[node].data_dir.join("store/tables")).expect("a store");
+pub(crate) fn tables(cluster: &TestCluster, node: usize) -> Vec<PathBuf> {
+    let entries = fs::read_dir(cluster.spec(node).data_dir.join("store/tables")).expect("a store");
     entries.map(|entry| entry.expect("a table").path()).collect()
 }
 
-pub(crate) fn is_compressed(cluster: &Cluster, node: usize, letter: char) -> bool {
+pub(crate) fn is_compressed(cluster: &TestCluster, node: usize, letter: char) -> bool {
     let tables = tables(cluster, node);
     assert!(!tables.is_empty(), "the stop has written no table");
     let mut contents = tables.iter().map(|path| fs::read(path).expect("a table"));
@@ -38,23 +39,23 @@ pub(crate) fn is_compressed(cluster: &Cluster, node: usize, letter: char) -> boo
 
 #[test]
 fn new_cluster_and_joining_node_compress_from_their_first_start() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = TestCluster::new(3);
     checkpoint(&mut cluster, current_binary(), 'Q');
     for node in 0..cluster.size() {
         assert!(is_compressed(&cluster, node, 'Q'), "node {node}");
     }
-    cluster.command(current_binary(), "check --data-dir n2");
+    cluster.command_of(current_binary(), "check --data-dir n2");
 }
 
 #[test]
 fn upgraded_node_compresses_from_its_first_start_after_the_upgrade() {
-    let mut cluster = Cluster::unpack(RELEASE_02, "one-stopped");
+    let mut cluster = TestCluster::unpack(RELEASE_02, "one-stopped");
     checkpoint(&mut cluster, current_binary(), 'Q');
     assert!(!is_compressed(&cluster, 0, 'Q'));
-    cluster.start(current_binary());
+    cluster.start_all(current_binary());
     cluster.finish_upgrade();
     cluster.stop_all();
     checkpoint(&mut cluster, current_binary(), 'R');
     assert!(is_compressed(&cluster, 0, 'R'));
-    cluster.command(current_binary(), "check --data-dir n1");
+    cluster.command_of(current_binary(), "check --data-dir n1");
 }

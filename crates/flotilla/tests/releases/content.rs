@@ -1,6 +1,7 @@
 //! Writes keys with any release, remembers what it acknowledged, and compares a cluster with that.
 
-use super::cluster::{Cluster, items};
+use super::cluster::items;
+use crate::cluster::TestCluster;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -40,17 +41,17 @@ pub(crate) enum Preserved {
 }
 
 impl Content {
-    pub(crate) fn load(cluster: &Cluster) -> Content {
+    pub(crate) fn load(cluster: &TestCluster) -> Content {
         serde_json::from_slice(&std::fs::read(cluster.path(FILE)).expect("a file")).expect("JSON")
     }
 
-    pub(crate) fn save(&self, cluster: &Cluster) {
+    pub(crate) fn save(&self, cluster: &TestCluster) {
         let json = serde_json::to_vec(self).expect("JSON");
         std::fs::write(cluster.path(FILE), json).expect("a writable directory");
     }
 
     /// Uses each kind of write that release 0.1 has.
-    pub(crate) fn write(&mut self, cluster: &Cluster, prefix: &str) {
+    pub(crate) fn write(&mut self, cluster: &TestCluster, prefix: &str) {
         let key = |name: &str| format!("{prefix}/{name}");
         let expired = cluster.ask(&format!("PUT /v1/kv/{}?ttl=1ms", key("expired")), "", b"x");
         self.deleted.insert(key("expired"), expired.version().expect("an ETag"));
@@ -76,7 +77,7 @@ impl Content {
     }
 
     /// Writes enough for a table and a purge of the log, then changes keys that are in the table.
-    pub(crate) fn write_ballast(&mut self, cluster: &Cluster, mebibytes: u8) {
+    pub(crate) fn write_ballast(&mut self, cluster: &TestCluster, mebibytes: u8) {
         for number in 0..mebibytes {
             self.put(cluster, &format!("ballast{number}"), &vec![number; 1 << 20]);
         }
@@ -85,8 +86,8 @@ impl Content {
     }
 
     /// Adds a user, transactions and a split, which release 0.1 does not have.
-    pub(crate) fn write_features_of_02(&mut self, cluster: &Cluster, binary: &Path) {
-        let created = cluster.command(binary, "user create reader --read a/");
+    pub(crate) fn write_features_of_02(&mut self, cluster: &TestCluster, binary: &Path) {
+        let created = cluster.command_of(binary, "user create reader --read a/");
         let token = created.split_whitespace().find(|word| word.starts_with("ft_"));
         self.token = Some(token.expect("a token").to_owned());
         self.put_atomically(cluster, "before");
@@ -96,7 +97,7 @@ impl Content {
         self.put_atomically(cluster, "after");
     }
 
-    pub(crate) fn verify(&self, cluster: &Cluster, preserved: Preserved) {
+    pub(crate) fn verify(&self, cluster: &TestCluster, preserved: Preserved) {
         let mut count = 0;
         for (key, expected) in &self.keys {
             let is_over = expected.deadline.as_ref().is_some_and(|range| *range.end() < now_ms());
@@ -120,7 +121,7 @@ impl Content {
     }
 
     /// Checks what only the cluster itself preserves: users, and the versions of deleted keys.
-    pub(crate) fn verify_state(&self, cluster: &Cluster) {
+    pub(crate) fn verify_state(&self, cluster: &TestCluster) {
         for (key, last) in &self.deleted {
             let created = cluster.ask(&format!("PUT /v1/kv/{key}"), "", b"again");
             assert!(created.version() > Some(*last), "{key} has an earlier version again");
@@ -133,19 +134,19 @@ impl Content {
         }
     }
 
-    fn put(&mut self, cluster: &Cluster, key: &str, value: &[u8]) {
+    fn put(&mut self, cluster: &TestCluster, key: &str, value: &[u8]) {
         cluster.ask(&format!("PUT /v1/kv/{key}"), "", value);
         self.note(cluster, key, value);
     }
 
-    fn put_with_ttl(&mut self, cluster: &Cluster, key: &str) {
+    fn put_with_ttl(&mut self, cluster: &TestCluster, key: &str) {
         let earliest = now_ms() + TTL_MS - CLOCK_ERROR_MS;
         cluster.ask(&format!("PUT /v1/kv/{key}?ttl=3650d"), "", b"for now");
         let latest = now_ms() + TTL_MS + CLOCK_ERROR_MS;
         self.note(cluster, key, b"for now").deadline.get_or_insert(earliest..=latest);
     }
 
-    fn put_atomically(&mut self, cluster: &Cluster, prefix: &str) {
+    fn put_atomically(&mut self, cluster: &TestCluster, prefix: &str) {
         let keys: Vec<String> = (0..8).map(|number| format!("{prefix}{number}")).collect();
         let put = |key| serde_json::json!({"put": {"key": key, "value": "atomic"}});
         let body = serde_json::json!({"then": keys.iter().map(put).collect::<Vec<_>>()});
@@ -156,13 +157,13 @@ impl Content {
         }
     }
 
-    fn delete(&mut self, cluster: &Cluster, key: &str) {
+    fn delete(&mut self, cluster: &TestCluster, key: &str) {
         cluster.ask(&format!("DELETE /v1/kv/{key}"), "", b"");
         let last = self.keys.remove(key).expect("it was written");
         self.deleted.insert(key.to_owned(), last.version);
     }
 
-    fn note(&mut self, cluster: &Cluster, key: &str, value: &[u8]) -> &mut Expected {
+    fn note(&mut self, cluster: &TestCluster, key: &str, value: &[u8]) -> &mut Expected {
         let found = cluster.ask(&format!("GET /v1/kv/{key}"), "", b"");
         assert!(found.body == value, "{key} has another value");
         let expected = Expected {

@@ -14,17 +14,13 @@ mod replicas;
 mod stored_data;
 mod unfinished_upgrade;
 
-use cluster::WAIT_MAX;
+use crate::binary as current_binary;
 use std::path::{Path, PathBuf};
 
 const RELEASE_01: &str = "29d5a4b";
 const RELEASE_02: &str = "438c30b";
 /// A release that records its own fixtures cannot know its commit.
 const RELEASE_03: &str = "0.3.0";
-
-fn current_binary() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_flotilla"))
-}
 
 fn current_source() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")

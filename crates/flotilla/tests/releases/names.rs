@@ -1,8 +1,8 @@
 //! The public names of a release: commands, flags, variables, settings, routes, fields, codes,
 //! metrics and Redis commands. None may disappear.
 
-use super::cluster::Cluster;
 use super::{RELEASE_01, RELEASE_02, RELEASE_03, current_binary, current_source, fixtures};
+use crate::cluster::TestCluster;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
@@ -32,15 +32,16 @@ fn no_name_of_an_earlier_release_has_disappeared() {
 /// Whether the name is a flag that works, although the help does not list it.
 fn is_hidden_flag(name: &str) -> bool {
     let Some(words) = name.strip_prefix("flag ") else { return false };
-    let (code, output) = Cluster::new(1).try_command(current_binary(), &format!("{words} --help"));
+    let (code, output) =
+        TestCluster::new(1).try_command(current_binary(), &format!("{words} --help"));
     code == 0 || output.contains("a value is required")
 }
 
 /// Other tests tie the OpenAPI document, the sample configuration and the page of metrics to the
 /// code.
 pub(crate) fn collect(binary: &Path, source: &Path) -> Names {
-    let mut cluster = Cluster::new(1);
-    cluster.start(binary);
+    let mut cluster = TestCluster::new(1);
+    cluster.start_all(binary);
     let mut names = Names::new();
     add_command(&cluster, binary, "", &mut names);
     add_routes(&cluster.json("/openapi.json"), &mut names);
@@ -69,8 +70,8 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// `command` is empty, or starts with a blank.
-fn add_command(cluster: &Cluster, binary: &Path, command: &str, names: &mut Names) {
-    let help = cluster.command(binary, &format!("{command} --help"));
+fn add_command(cluster: &TestCluster, binary: &Path, command: &str, names: &mut Names) {
+    let help = cluster.command_of(binary, &format!("{command} --help"));
     let variables = words(&help).filter(|word| word.starts_with("FLOTILLA_"));
     names.extend(variables.map(|variable| format!("variable {variable}")));
     let mut section = "";
@@ -94,11 +95,11 @@ fn add_command(cluster: &Cluster, binary: &Path, command: &str, names: &mut Name
     }
 }
 
-fn add_redis_commands(cluster: &mut Cluster, binary: &Path, names: &mut Names) {
+fn add_redis_commands(cluster: &mut TestCluster, binary: &Path, names: &mut Names) {
     let address = flotilla_local_cluster::free_addresses(1, None).expect("a free port")[0];
     cluster.kill_all();
-    cluster.specs[0].resp = Some(address);
-    cluster.start(binary);
+    cluster.nodes.spec_mut(0).resp = Some(address);
+    cluster.start_all(binary);
     let mut stream = std::net::TcpStream::connect(address).expect("a Redis listener");
     let mut reply = String::new();
     stream.write_all(b"COMMAND\r\nQUIT\r\n").expect("a request");

@@ -1,7 +1,8 @@
 //! Checks that no replica is damaged or differs from the others.
 
-use super::cluster::{Cluster, items, send};
+use super::cluster::{items, send};
 use super::current_binary;
+use crate::cluster::TestCluster;
 use flotilla_node::state_machine::apply::converted::DIGEST_PAUSED;
 use flotilla_node::state_machine::{DIGEST_EVERY, preview_states};
 use flotilla_storage::store::{ClosedStore, layout};
@@ -17,14 +18,14 @@ struct Replica {
 }
 
 /// Stops the cluster.
-pub(crate) fn verify(cluster: &mut Cluster) {
+pub(crate) fn verify(cluster: &mut TestCluster) {
     if cluster.size() > 1 {
         pass_checkpoints(cluster);
     }
     cluster.stop_all();
-    let first = read(&cluster.specs[0].data_dir);
-    for (node, spec) in cluster.specs.iter().enumerate() {
-        cluster.command(current_binary(), &format!("check --data-dir {}", spec.name));
+    let first = read(&cluster.spec(0).data_dir);
+    for (node, spec) in cluster.nodes.specs().enumerate() {
+        cluster.command_of(current_binary(), &format!("check --data-dir {}", spec.name));
         assert_eq!(read(&spec.data_dir), first, "{} differs from n1", spec.name);
         let output = cluster.output(node);
         assert!(
@@ -35,7 +36,7 @@ pub(crate) fn verify(cluster: &mut Cluster) {
 }
 
 /// Adds so many entries to each group that its leader compares digests, and logs any difference.
-fn pass_checkpoints(cluster: &Cluster) {
+fn pass_checkpoints(cluster: &TestCluster) {
     for number in 0..=DIGEST_EVERY {
         let rate = 64 + number;
         cluster.ask(&format!("POST /v1/cluster/rebalance?bytes_per_second={rate}MiB"), "", b"");
@@ -50,7 +51,7 @@ fn pass_checkpoints(cluster: &Cluster) {
             cluster.ask(&format!("PUT /v1/kv/{key}"), "", b"");
         }
         let last = cluster.ask(&format!("PUT /v1/kv/{key}"), "", b"").version();
-        for spec in &cluster.specs {
+        for spec in cluster.nodes.specs() {
             let read = || send(spec.http, &format!("GET /v1/kv/{key}?consistency=stale"), "", b"");
             cluster.wait_for("the last write", || read().filter(|found| found.version() == last));
         }

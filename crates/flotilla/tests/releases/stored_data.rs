@@ -1,16 +1,16 @@
 //! Directories, backups and exports that earlier releases wrote.
 
-use super::cluster::Cluster;
 use super::content::{Content, Preserved};
 use super::{RELEASE_01, RELEASE_02, RELEASE_03, archive, current_binary, replicas};
+use crate::cluster::TestCluster;
 
 /// Starts the stopped nodes with this release, and compares them with their content.
-pub(crate) fn assert_opens_whole(cluster: &mut Cluster) {
+pub(crate) fn assert_opens_whole(cluster: &mut TestCluster) {
     let content = Content::load(cluster);
-    cluster.start(current_binary());
+    cluster.start_all(current_binary());
     content.verify(cluster, Preserved::Versions);
     cluster.kill_all();
-    cluster.start(current_binary());
+    cluster.start_all(current_binary());
     content.verify(cluster, Preserved::Versions);
     content.verify_state(cluster);
     replicas::verify(cluster);
@@ -18,7 +18,7 @@ pub(crate) fn assert_opens_whole(cluster: &mut Cluster) {
 
 fn assert_fixtures_open(release: &str, names: &[&str]) {
     for name in names {
-        assert_opens_whole(&mut Cluster::unpack(release, name));
+        assert_opens_whole(&mut TestCluster::unpack(release, name));
     }
 }
 
@@ -74,17 +74,17 @@ fn converted_nodes_of_level_2_open_whole() {
 
 #[test]
 fn log_of_01_rebuilds_a_missing_store() {
-    let mut cluster = Cluster::unpack(RELEASE_01, "one-killed");
+    let mut cluster = TestCluster::unpack(RELEASE_01, "one-killed");
     std::fs::remove_dir_all(cluster.path("n1/store")).expect("a store");
-    cluster.command(current_binary(), "check --data-dir n1");
+    cluster.command_of(current_binary(), "check --data-dir n1");
     assert_opens_whole(&mut cluster);
 }
 
 #[test]
 #[ignore = "long"]
 fn interrupted_conversion_begins_again_and_keeps_the_old_files() {
-    let mut cluster = Cluster::unpack(RELEASE_01, "one-stopped");
-    let old_files = |cluster: &Cluster, dir: &str| {
+    let mut cluster = TestCluster::unpack(RELEASE_01, "one-stopped");
+    let old_files = |cluster: &TestCluster, dir: &str| {
         let parts =
             ["log", "store"].map(|part| archive::fingerprint(&cluster.path(dir).join(part)));
         parts.into_iter().flat_map(|part| part.into_values()).collect::<Vec<_>>()
@@ -98,8 +98,8 @@ fn interrupted_conversion_begins_again_and_keeps_the_old_files() {
 
 #[test]
 fn directory_of_02_keeps_its_marker_until_the_upgrade_ends() {
-    let mut cluster = Cluster::unpack(RELEASE_02, "one-killed");
-    cluster.start(current_binary());
+    let mut cluster = TestCluster::unpack(RELEASE_02, "one-killed");
+    cluster.start_all(current_binary());
     let marker = || std::fs::read_to_string(cluster.path("n1/flotilla-data")).expect("a marker");
     let end = || cluster.json("/v1/cluster")["upgrade"]["earlier_release_until_ms"].as_u64();
     cluster.wait_for("a scheduled upgrade", end);
@@ -117,11 +117,11 @@ fn exports_and_backups_load_whole() {
         (RELEASE_03, "import", "export.ndjson", Preserved::Deadlines),
         (RELEASE_03, "restore", "all.backup", Preserved::Versions),
     ] {
-        let source = Cluster::unpack(release, "one-killed");
-        let mut cluster = Cluster::new(1);
-        cluster.start(current_binary());
+        let source = TestCluster::unpack(release, "one-killed");
+        let mut cluster = TestCluster::new(1);
+        cluster.start_all(current_binary());
         std::fs::copy(source.path(file), cluster.path(file)).expect("a copy");
-        cluster.command(current_binary(), &format!("{command} {file}"));
+        cluster.command_of(current_binary(), &format!("{command} {file}"));
         Content::load(&source).verify(&cluster, preserved);
     }
 }

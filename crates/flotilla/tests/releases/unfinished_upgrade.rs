@@ -1,8 +1,8 @@
 //! The HTTP API refuses new formats while a cluster can return to release 0.2.0.
 
-use super::cluster::Cluster;
 use super::content::{Content, Preserved};
 use super::{RELEASE_02, current_binary};
+use crate::cluster::TestCluster;
 
 const STRING_AND_LIST: &str = r#"{"ops": [
     {"put": {"key": "string", "value": "a"}},
@@ -20,8 +20,8 @@ const REQUESTS: [(&str, &str); 7] = [
 
 #[test]
 fn databases_and_collections_get_upgrade_unfinished_until_the_upgrade_ends() {
-    let mut cluster = Cluster::unpack(RELEASE_02, "one-killed");
-    cluster.start(current_binary());
+    let mut cluster = TestCluster::unpack(RELEASE_02, "one-killed");
+    cluster.start_all(current_binary());
     for (line, body) in REQUESTS {
         let response = cluster.request(line, "", body.as_bytes());
         let problem = response.problem().unwrap_or_else(|| panic!("{line}: {response:?}"));
@@ -34,7 +34,7 @@ fn databases_and_collections_get_upgrade_unfinished_until_the_upgrade_ends() {
     assert!(code == 1 && output.contains("flotilla cluster finish-upgrade"), "{output}");
     Content::load(&cluster).verify(&cluster, Preserved::Versions);
     // An export skips the databases that the cluster refuses.
-    cluster.command(current_binary(), "export again.ndjson");
+    cluster.command_of(current_binary(), "export again.ndjson");
 
     cluster.finish_upgrade();
     for (line, body) in REQUESTS {

@@ -5,16 +5,15 @@ mod memory;
 mod output;
 mod settings;
 
+use crate::{WAIT_MAX, block_on, wait_for};
 use flotilla_client::Client;
 use flotilla_local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
-
-const WAIT_MAX: Duration = Duration::from_secs(60);
+use std::time::Duration;
 
 /// `FLOTILLA_BINARY` selects another build.
 fn binary() -> PathBuf {
-    std::env::var_os("FLOTILLA_BINARY").unwrap_or(env!("CARGO_BIN_EXE_flotilla").into()).into()
+    std::env::var_os("FLOTILLA_BINARY").unwrap_or(crate::binary().into()).into()
 }
 
 /// A node on free ports.
@@ -43,21 +42,4 @@ fn client(spec: &NodeSpec) -> Client {
 
 fn exit_code(process: &mut NodeProcess) -> Option<i32> {
     wait_for("end of the process", || process.ended().expect("our child")).code()
-}
-
-fn block_on<F: Future>(future: F) -> F::Output {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.expect("a runtime").block_on(future)
-}
-
-/// Polls until `probe` returns a value.
-fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + WAIT_MAX;
-    loop {
-        if let Some(value) = probe() {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "no {what} after {WAIT_MAX:?}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }

@@ -1,6 +1,6 @@
 //! Writes the fixture `one-types`: a node with all types in its table and in its log.
 
-use crate::releases::cluster::Cluster;
+use crate::cluster::TestCluster;
 use crate::releases::collections::start_with;
 use crate::releases::compression::{is_compressed, value};
 use std::path::Path;
@@ -9,22 +9,22 @@ use std::path::Path;
 const LARGE: usize = 300;
 const SMALL: usize = 2;
 
-pub(super) fn write(binary: &Path) -> Cluster {
+pub(super) fn write(binary: &Path) -> TestCluster {
     let in_table = fill(0, LARGE) + &fill(15, SMALL) + "SCRIPT LOAD return(42)\n";
     let in_log = fill(3, LARGE) + &fill(4, SMALL) + "SELECT 0\nLSET list 200 new\nSREM set 8.5\n";
-    let mut cluster = Cluster::new(1);
+    let mut cluster = TestCluster::new(1);
     run(&mut cluster, binary, &in_table);
     cluster.stop_all();
     assert!(is_compressed(&cluster, 0, 'x'));
     run(&mut cluster, binary, &in_log);
     std::fs::write(cluster.path("commands.txt"), in_table + &in_log).expect("a new file");
-    cluster.command(binary, "export export.ndjson");
-    cluster.command(binary, "backup all.backup");
+    cluster.command_of(binary, "export export.ndjson");
+    cluster.command_of(binary, "backup all.backup");
     cluster.kill_all();
     cluster
 }
 
-fn run(cluster: &mut Cluster, binary: &Path, commands: &str) {
+fn run(cluster: &mut TestCluster, binary: &Path, commands: &str) {
     let mut redis = start_with(cluster, binary);
     for line in commands.lines() {
         redis.run(line);

@@ -5,7 +5,7 @@ mod recording;
 mod rolling_upgrade;
 mod way_back;
 
-use crate::releases::cluster::Cluster;
+use crate::cluster::TestCluster;
 use crate::releases::content::{Content, Preserved};
 use crate::releases::stored_data::assert_opens_whole;
 use crate::releases::{RELEASE_01, RELEASE_02, archive, current_binary, current_source};
@@ -35,10 +35,10 @@ fn binary_of(release: &str) -> PathBuf {
 }
 
 /// Lets a release write one of [`CLUSTERS`]. In `three-killed`, n3 misses the last writes.
-fn write_cluster(release: &str, name: &str, ballast_mib: u8) -> Cluster {
+fn write_cluster(release: &str, name: &str, ballast_mib: u8) -> TestCluster {
     let binary = &binary_of(release);
-    let mut cluster = Cluster::new(if name.starts_with("three") { 3 } else { 1 });
-    cluster.start(binary);
+    let mut cluster = TestCluster::new(if name.starts_with("three") { 3 } else { 1 });
+    cluster.start_all(binary);
     let mut content = Content::default();
     content.write(&cluster, "a");
     if release != RELEASE_01 {
@@ -54,9 +54,9 @@ fn write_cluster(release: &str, name: &str, ballast_mib: u8) -> Cluster {
     content.write(&cluster, "b");
     content.save(&cluster);
     if name == "one-killed" {
-        cluster.command(binary, "export export.ndjson");
+        cluster.command_of(binary, "export export.ndjson");
         if release != RELEASE_01 {
-            cluster.command(binary, "backup all.backup");
+            cluster.command_of(binary, "backup all.backup");
         }
     }
     if name.ends_with("stopped") {
@@ -72,7 +72,7 @@ fn clusters_open_whole() {
     for release in [RELEASE_01, RELEASE_02] {
         for name in CLUSTERS {
             let mut cluster = write_cluster(release, name, 160);
-            cluster.start(current_binary());
+            cluster.start_all(current_binary());
             // A retry from before the upgrade takes effect only once.
             cluster.ask("POST /v1/kv/b/counter/incr", "idempotency-key: b7", b"");
             assert_opens_whole(&mut cluster);
@@ -106,7 +106,7 @@ fn conversion_survives_kills() {
             cluster.kill_all();
             let stage = ["api-0.1", "release-0.1", "converting/log", "converting"]
                 .into_iter()
-                .find(|name| cluster.specs[node].data_dir.join(name).exists());
+                .find(|name| cluster.spec(node).data_dir.join(name).exists());
             if stage == Some("api-0.1") {
                 // The conversion had ended.
                 delay_max = delay_max * 9 / 10;
@@ -114,7 +114,7 @@ fn conversion_survives_kills() {
             }
             *stages.entry(stage).or_default() += 1;
             if stage == Some("converting") && round % 2 == 0 {
-                cluster.start(&binary_of(RELEASE_01));
+                cluster.start_all(&binary_of(RELEASE_01));
                 Content::load(&cluster).verify(&cluster, Preserved::Values);
                 cluster.kill_all();
             }
@@ -130,7 +130,7 @@ fn conversion_survives_kills() {
 fn converted_node_serves_old_commands_and_refuses_old_servers() {
     let old = &binary_of(RELEASE_01);
     let mut cluster = write_cluster(RELEASE_01, "one-killed", 0);
-    cluster.start(current_binary());
+    cluster.start_all(current_binary());
     for command in [
         "put k v --ttl 1h",
         "get k",
@@ -145,7 +145,7 @@ fn converted_node_serves_old_commands_and_refuses_old_servers() {
         "cluster locate k",
         "cluster rebalance limit 64MiB",
     ] {
-        cluster.command(old, command);
+        cluster.command_of(old, command);
     }
     cluster.stop_all();
     let before = archive::fingerprint(&cluster.path("n1"));
@@ -154,16 +154,16 @@ fn converted_node_serves_old_commands_and_refuses_old_servers() {
     }
     assert_eq!(archive::fingerprint(&cluster.path("n1")), before);
 
-    cluster.specs[0].data_dir.push("release-0.1");
+    cluster.nodes.spec_mut(0).data_dir.push("release-0.1");
     cluster.refusal(0, old);
-    cluster.specs[0].data_dir.pop();
+    cluster.nodes.spec_mut(0).data_dir.pop();
 
     let page = include_str!("../../../../../docs/upgrade.md");
     let way_back = page.lines().skip_while(|line| *line != "    cd DIR &&").skip(1).take(3);
     let script = way_back.collect::<String>();
     let status = Command::new("sh").args(["-c", &script]).current_dir(cluster.path("n1")).status();
     assert!(status.expect("a shell").success());
-    cluster.start(old);
+    cluster.start_all(old);
     let mut content = Content::load(&cluster);
     content.write(&cluster, "c");
     content.save(&cluster);

@@ -1,7 +1,7 @@
 //! Writes the fixtures that do not exist yet. An existing one is never written again.
 
 use super::{CLUSTERS, THIS_RELEASE, all_types, binary_of, source_of, write_cluster};
-use crate::releases::cluster::Cluster;
+use crate::cluster::TestCluster;
 use crate::releases::content::Content;
 use crate::releases::{
     RELEASE_01, RELEASE_02, archive, current_binary, current_source, fixtures, names,
@@ -64,7 +64,7 @@ fn record_api_examples() {
     fs::write(file, text).expect("a new file");
 }
 
-fn record(release: &str, name: &str, write: impl FnOnce() -> Cluster) {
+fn record(release: &str, name: &str, write: impl FnOnce() -> TestCluster) {
     let file = fixtures(release).join(format!("{name}.zip"));
     if !file.exists() {
         fs::create_dir_all(fixtures(release)).expect("a writable source tree");
@@ -72,7 +72,7 @@ fn record(release: &str, name: &str, write: impl FnOnce() -> Cluster) {
     }
 }
 
-fn refused_by_02(name: &str, nodes: &[usize]) -> Cluster {
+fn refused_by_02(name: &str, nodes: &[usize]) -> TestCluster {
     let cluster = write_cluster(RELEASE_01, name, 0);
     for node in nodes {
         cluster.refusal(*node, &binary_of(RELEASE_02));
@@ -81,11 +81,12 @@ fn refused_by_02(name: &str, nodes: &[usize]) -> Cluster {
 }
 
 /// The last of three nodes. Its rows are stored under the ids of earlier replicas.
-fn recovered() -> Cluster {
+fn recovered() -> TestCluster {
     let binary = &binary_of(RELEASE_01);
     let mut cluster = write_cluster(RELEASE_01, "three-killed", 0);
-    for spec in cluster.specs.split_off(1) {
-        fs::remove_dir_all(spec.data_dir).expect("a data directory");
+    for node in [2, 1] {
+        fs::remove_dir_all(&cluster.spec(node).data_dir).expect("a data directory");
+        cluster.nodes.remove(node);
     }
     cluster.launch(0, binary);
     let recover = || cluster.try_command(binary, "cluster recover --yes").0;
@@ -98,14 +99,14 @@ fn recovered() -> Cluster {
 }
 
 /// Its logs have converted entries, and new ones after them.
-fn converted() -> Cluster {
+fn converted() -> TestCluster {
     let mut cluster = write_cluster(RELEASE_01, "three-killed", 0);
-    cluster.start(current_binary());
+    cluster.start_all(current_binary());
     let mut content = Content::load(&cluster);
     content.write_features_of_02(&cluster, current_binary());
     content.save(&cluster);
     cluster.kill_all();
-    for spec in &cluster.specs {
+    for spec in cluster.nodes.specs() {
         fs::remove_dir_all(spec.data_dir.join("release-0.1")).expect("the old files");
     }
     cluster

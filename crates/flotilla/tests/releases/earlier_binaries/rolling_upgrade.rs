@@ -1,7 +1,8 @@
 //! Upgrades a cluster of 0.2.0 node by node under load, returns to 0.2.0, and upgrades it again.
 
 use super::{binary_of, write_cluster};
-use crate::releases::cluster::{Cluster, send};
+use crate::cluster::TestCluster;
+use crate::releases::cluster::send;
 use crate::releases::content::{Content, Preserved};
 use crate::releases::{RELEASE_02, current_binary, replicas};
 use serde_json::{Value, json};
@@ -28,10 +29,10 @@ struct Load {
 fn upgrade_and_return_lose_nothing() {
     let old = &binary_of(RELEASE_02);
     let mut cluster = write_cluster(RELEASE_02, "three-stopped", 0);
-    cluster.start(old);
+    cluster.start_all(old);
     let load = Arc::new(Load::default());
     let clients = [0, 1, 2].map(|client| {
-        let mut nodes: Vec<SocketAddr> = cluster.specs.iter().map(|spec| spec.http).collect();
+        let mut nodes: Vec<SocketAddr> = cluster.nodes.specs().map(|spec| spec.http).collect();
         nodes.rotate_left(client);
         let load = Arc::clone(&load);
         std::thread::spawn(move || load.run(client, &nodes))
@@ -56,7 +57,7 @@ fn upgrade_and_return_lose_nothing() {
     println!("{rounds} writes and {rounds} transactions, each applied once");
 }
 
-fn replace_nodes(cluster: &mut Cluster, binary: &Path, load: &Load) {
+fn replace_nodes(cluster: &mut TestCluster, binary: &Path, load: &Load) {
     for node in 0..cluster.size() {
         // After a kill, the other release has to apply the log.
         if node == 1 {
@@ -64,7 +65,7 @@ fn replace_nodes(cluster: &mut Cluster, binary: &Path, load: &Load) {
         } else {
             cluster.stop(node)
         }
-        cluster.start(binary);
+        cluster.start_all(binary);
         load.wait_for_rounds(cluster);
     }
 }
@@ -87,7 +88,7 @@ impl Load {
         }
     }
 
-    fn wait_for_rounds(&self, cluster: &Cluster) {
+    fn wait_for_rounds(&self, cluster: &TestCluster) {
         let goal = self.rounds.load(Relaxed) + ROUNDS_PER_STEP;
         cluster.wait_for("more writes", || (self.rounds.load(Relaxed) >= goal).then_some(()));
     }
