@@ -1,5 +1,6 @@
 //! `flotilla import --from`, against a real Redis.
 
+use super::bad_gateway::Loss;
 use super::key_files::Identity;
 use super::writer::Writer;
 use super::{TestCluster, flotilla, outcome, wait_for};
@@ -100,6 +101,19 @@ fn follow_under_writes_gives_equal_contents_and_deadlines() {
 
     let url = format!("redis://{}", source.address);
     assert!(cluster.run(&["import", "--from", &url, "--follow"]).2.contains("needs an empty one"));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn copy_survives_a_502() {
+    for loss in Loss::ALL {
+        let cluster = TestCluster::small();
+        let mut source = Source::start(&cluster, "");
+        source.redis.fill();
+        let line = format!("import --from redis://{}", source.address);
+        cluster.survive(loss, &["GET /v1/cluster", "POST /v1/batch"], &line);
+        source.redis.assert_equals(&mut Redis::at(cluster.redis_address()));
+    }
 }
 
 #[test]
