@@ -1,6 +1,6 @@
 //! `watch`, `backup` and `restore`, while their node dies.
 
-use super::{TestCluster, binary, flotilla};
+use super::{TestCluster, binary, flotilla, outcome};
 use flotilla_local_cluster::spawn_bound;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
@@ -25,20 +25,22 @@ fn watch_and_backup_continue_at_another_node() {
             .args(arguments.split(' '))
             .arg("--endpoint")
             .args(endpoints.split(',').take(1))
-            .stdout(Stdio::piped());
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         let mut process = spawn_bound(&mut command).expect("the binary runs");
         (BufReader::new(process.stdout.take().expect("piped")), process)
     };
     let (events, mut watch) = spawn("watch --prefix new --initial");
     let mut events = events.lines().map(|line| line.expect("text"));
     assert_eq!(events.by_ref().take(2).collect::<Vec<_>>(), ["reset", "synced"]);
-    let (mut blocks, mut backup) = spawn("backup - --bytes-per-second 128KiB");
+    let (mut blocks, backup) = spawn("backup - --bytes-per-second 384KiB");
     blocks.fill_buf().expect("the first block");
 
     cluster.kill(0);
     let mut bytes = Vec::new();
     blocks.read_to_end(&mut bytes).expect("the rest");
-    assert!(backup.wait().expect("our child").success());
+    let (code, _, error) = outcome(backup.wait_with_output().expect("our child"));
+    assert!(code == 0 && error.contains("retrying"), "{code} {error}");
     let keys = succeed(&cluster, &["export"]);
     succeed(&cluster, &["put", "new", "1"]);
     assert_eq!(events.next().as_deref(), Some("put\tnew\t1"));

@@ -20,15 +20,17 @@ fn timeout_limits_commands_without_quorum() {
         );
         (code, out)
     };
-    for arguments in [
-        &["scan"][..],
-        &["get", "a"],
-        &["put", "a", "1"],
-        &["incr", "a"],
-        &["cluster", "remove", "n1"],
-    ] {
-        assert_eq!(run(arguments).0, 1, "{arguments:?}");
-    }
+    std::thread::scope(|scope| {
+        for arguments in [
+            &["scan"][..],
+            &["get", "a"],
+            &["put", "a", "1"],
+            &["incr", "a"],
+            &["cluster", "remove", "n1"],
+        ] {
+            scope.spawn(move || assert_eq!(run(arguments).0, 1, "{arguments:?}"));
+        }
+    });
     let (code, status) = run(&["cluster", "status"]);
     assert!(code == 0 && status.contains("n3"), "{status}");
 }
