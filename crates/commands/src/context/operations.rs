@@ -8,14 +8,11 @@ use flotilla_types::{
     Change, Edit, Head, KeyHead, KeyUpdate, Mutation, MutationResult, Operation, OperationResult,
     Stored, Timestamp, Ttl, Version, evaluate,
 };
-use std::time::Duration;
 
 /// Versions are assigned by the commit, and no reply of Redis has one.
 const NO_VERSION: Version = Version(0);
 /// The work of a sum in software.
 const FLOAT_UNITS: usize = 200;
-/// A shard whose clock is further ahead of the node's time has a wrong one.
-const AHEAD_MS_MAX: u64 = 1_000;
 
 impl Context<'_> {
     pub(super) fn run_plan(&mut self, Plan { operations, shape }: Plan) -> Result<Value, Stop> {
@@ -99,21 +96,11 @@ impl Context<'_> {
     /// A clock that is ahead would delete the key early. So a deadline becomes a TTL, as it does at
     /// the leader for a write outside of a call.
     fn with_relative_deadline(&self, mutation: &Mutation) -> Option<Mutation> {
-        if self.now().0.saturating_sub(self.node_time.0) <= AHEAD_MS_MAX {
+        if !self.now().is_ahead_of(self.node_time) || mutation.deadline().is_none() {
             return None;
         }
         let mut relative = mutation.clone();
-        let ttl = match &mut relative.change {
-            Change::Put { ttl, .. } => ttl,
-            Change::Edit(edit) => match &mut **edit {
-                Edit::SetDeadline { ttl, .. } => ttl,
-                _ => return None,
-            },
-            _ => return None,
-        };
-        let Some(Ttl::Until(deadline)) = *ttl else { return None };
-        let ms = deadline.0.checked_sub(self.node_time.0).filter(|ms| *ms > 0)?;
-        *ttl = Some(Ttl::For(Duration::from_millis(ms)));
+        relative.make_deadline_relative(self.node_time);
         Some(relative)
     }
 }

@@ -5,7 +5,7 @@ use super::cache::Rows;
 use super::{PendingCall, Scheduler};
 use crate::stats;
 use flotilla_commands::{Attempt, CallReply, Delay, Environment, LocalStore, Pass};
-use flotilla_types::Key;
+use flotilla_types::{CLOCK_TOLERANCE_MS, Key};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub(super) const QUICK_TIME: Duration = Duration::from_millis(10);
 const PASS_BYTES_MAX: usize = 4 << 20;
 /// The time of a run does not follow an earlier one that is further ahead. The clock of that shard
 /// was wrong.
-const AHEAD_MICROS_MAX: u64 = 1_000_000;
+const AHEAD_MICROS_MAX: u64 = CLOCK_TOLERANCE_MS * 1_000;
 
 /// The calls that a pass has taken from the queue.
 #[derive(Default)]

@@ -1,5 +1,6 @@
 //! Creates the replicas of a node from what its log and its store contain.
 
+use super::Shards;
 use super::readiness::Readiness;
 use super::repair::damage::{Damaged, Remains};
 use super::repair::recovery::Recoveries;
@@ -11,8 +12,8 @@ use super::replication::log_queue::LogQueue;
 use super::requests::reads::Reads;
 use super::requests::scan::ScanParts;
 use super::snapshot::sender::Transfers;
-use super::{Replicas, Shards};
 use crate::boot::check::{self, StartError, successor};
+use crate::shards::replica::table::Replicas;
 use crate::state_machine::{GENESIS_START, ReplicaState};
 use crate::store_worker::StoredStates;
 use crate::turn::effect::{Notice, StoreJob};

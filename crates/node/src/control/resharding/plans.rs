@@ -8,12 +8,10 @@ use crate::control::planner::choose_roles;
 use crate::control::reconcile::is_settled;
 use crate::placement::assign;
 use crate::protocol::report::GroupReport;
-use flotilla_types::{GroupId, NodeId, ShardId, Slots};
+use flotilla_types::{CLOCK_TOLERANCE_MS, GroupId, NodeId, ShardId, Slots};
 
 /// Migrations of smaller shards need not take turns.
 const SMALL_BYTES: u64 = 1 << 20;
-/// A merged shard continues with the later of both clocks, so they may differ only this much.
-const CLOCK_GAP_MS_MAX: u64 = 1_000;
 
 impl<'a> Resharding<'a> {
     pub(super) fn command_for(
@@ -144,7 +142,8 @@ impl<'a> Resharding<'a> {
             ));
         }
         let gap_ms = report_a.slots.clock_ahead_ms.abs_diff(report_b.slots.clock_ahead_ms);
-        if gap_ms > CLOCK_GAP_MS_MAX {
+        // A merged shard continues with the later of both clocks.
+        if gap_ms > CLOCK_TOLERANCE_MS {
             return Err(format!(
                 "the clocks of the shards differ by {} s, so keys would expire early: run \
                  `flotilla doctor`",

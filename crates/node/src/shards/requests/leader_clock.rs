@@ -12,12 +12,9 @@ use crate::protocol::transaction::{Prepare, ShardWrite};
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::turn::Context;
-use flotilla_types::{Change, Edit, Instant, Lifetime, Mutation, Operation, Timestamp, Ttl};
+use flotilla_types::{Instant, Operation, Timestamp, Ttl};
 use std::sync::Arc;
-use std::time::Duration;
 
-/// The times of two nodes differ by up to this much. Such a shard just waits for its leader's time.
-const TOLERANCE_MS: u64 = 1_000;
 /// A clock that is ahead runs slower by one part in this many, until the time has reached it.
 const SLEW: u32 = 100;
 
@@ -38,7 +35,7 @@ impl LeaderClock {
             return self.has_left_former_time;
         }
         // A new shard has the clock 0. It takes the time of the shard whose keys it gets.
-        former.0.saturating_sub(clock.0) > TOLERANCE_MS
+        former.is_ahead_of(clock)
     }
 
     fn continued(&self, now: Instant) -> Timestamp {
@@ -50,7 +47,7 @@ impl LeaderClock {
 
 /// `time` is 0 while it is not known.
 fn is_ahead(clock: Timestamp, time: Timestamp) -> bool {
-    time != Timestamp(0) && clock.0.saturating_sub(time.0) > TOLERANCE_MS
+    time != Timestamp(0) && clock.is_ahead_of(time)
 }
 
 impl Replica {
@@ -96,7 +93,7 @@ impl Replica {
 
     /// Turns absolute deadlines into TTLs if the shard is ahead. It would delete their keys early.
     pub(crate) fn adapt_deadlines(&self, request: &mut Request, cx: &Context) {
-        if !request.has_mutation(|mutation| deadline_of(mutation).is_some()) {
+        if !request.has_mutation(|mutation| mutation.deadline().is_some()) {
             return;
         }
         let time = cx.time();
@@ -106,7 +103,7 @@ impl Replica {
         match request {
             // The retry of a mutation is recognized by its bytes.
             Request::Write(mutation) if mutation.request_id.is_none() => {
-                make_relative(mutation, time)
+                mutation.make_deadline_relative(time)
             }
             Request::WriteShard(_, step) => {
                 let (ShardWrite::Run(part) | ShardWrite::Prepare(Prepare { part, .. })) =
@@ -117,38 +114,12 @@ impl Replica {
                 let transaction = &mut part.transaction;
                 for operation in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
                     if let Operation::Write(mutation) = operation {
-                        make_relative(mutation, time);
+                        mutation.make_deadline_relative(time);
                     }
                 }
             }
             _ => {}
         }
-    }
-}
-
-fn deadline_of(mutation: &Mutation) -> Option<Timestamp> {
-    let ttl = match &mutation.change {
-        Change::Put { ttl, .. } => *ttl,
-        Change::Edit(edit) if let Edit::SetDeadline { ttl, .. } = **edit => ttl,
-        Change::Edit(edit) if let Edit::Store { lifetime: Lifetime::Set(ttl), .. } = **edit => {
-            Some(ttl)
-        }
-        _ => None,
-    };
-    if let Ttl::Until(deadline) = ttl? { Some(deadline) } else { None }
-}
-
-fn make_relative(mutation: &mut Mutation, time: Timestamp) {
-    let Some(deadline) = deadline_of(mutation).filter(|deadline| *deadline > time) else { return };
-    let relative = Ttl::For(Duration::from_millis(deadline.0 - time.0));
-    match &mut mutation.change {
-        Change::Put { ttl, .. } => *ttl = Some(relative),
-        Change::Edit(edit) => match &mut **edit {
-            Edit::SetDeadline { ttl, .. } => *ttl = Some(relative),
-            Edit::Store { lifetime, .. } => *lifetime = Lifetime::Set(relative),
-            _ => {}
-        },
-        _ => {}
     }
 }
 

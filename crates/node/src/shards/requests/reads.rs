@@ -8,8 +8,8 @@
 use super::scan::ScanParts;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::FailureReason;
-use crate::shards::Replicas;
 use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
+use crate::shards::replica::table::Replicas;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{LeadershipChecks, ReadConfirmed, ReadToConfirm, ResolvedRead};
 use flotilla_types::{GroupId, NodeId, planted_bug};

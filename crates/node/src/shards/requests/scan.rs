@@ -7,9 +7,9 @@
 
 use super::reads::Reads;
 use crate::protocol::scan::{PageFill, ScanChunk, ScanPart, ScanRequest};
-use crate::shards::Replicas;
 use crate::shards::replica::Replica;
 use crate::shards::replica::clients::Waiting;
+use crate::shards::replica::table::Replicas;
 use crate::state_machine::{ScanJob, Scanned, SharedView};
 use crate::turn::effect::{RangeJob, StoreJob};
 use crate::turn::{Context, FollowUp, PartId, ScanPartRequest, Turn};

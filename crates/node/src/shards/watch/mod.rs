@@ -7,10 +7,10 @@
 
 pub(crate) mod history;
 
-use super::Replicas;
 use crate::protocol::request::{FailureReason, Reply};
 use crate::protocol::transaction::ShardReply;
 use crate::protocol::watch::{Position, WatchRequest, Watched};
+use crate::shards::replica::table::Replicas;
 use crate::state_machine::GroupApplied;
 use crate::state_machine::apply::changes::ChangeRun;
 use crate::turn::effect::ReplyTo;
