@@ -99,14 +99,14 @@ impl Node {
                 cx.peers.handle_monotonic_clock(from, asked, clock, now)
             }
             PeerMessage::Degraded { reason } => cx.peers.handle_degraded(from, reason, now),
-            PeerMessage::Clock { wall } => cx.peers.handle_clock(from, wall, cx.now),
+            PeerMessage::Clock { wall } => cx.peers.time.handle_clock(from, wall, cx.now),
             PeerMessage::Probe { wall } => {
-                cx.peers.handle_clock(from, wall, cx.now);
+                cx.peers.time.handle_clock(from, wall, cx.now);
                 turn.send(from, PeerMessage::Clock { wall: cx.now.wall });
             }
             PeerMessage::ClusterTime { report_at, clocks } => {
                 let answer = Relayed { leader: from, clocks, asked: report_at, received: now };
-                cx.peers.handle_cluster_time(answer, &cx.control, &cx.config);
+                cx.peers.time.handle_cluster_time(answer, &cx.control, &cx.config);
             }
             PeerMessage::Unreachable(nodes) => {
                 cx.peers.handle_unreachable(nodes, &mut turn.effects, cx.now)

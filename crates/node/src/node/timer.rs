@@ -51,7 +51,7 @@ impl Node {
         self.idle_ticks = if is_idle { shards.idle_ticks(cx) as u32 } else { 0 };
         router.tick(shards, cx, turn);
         self.coordinator.tick(&|group| router.route_of(group, shards, cx).is_some(), cx, turn);
-        cx.peers.advance_time(&cx.control, cx.now);
+        cx.peers.time.advance(&cx.control, cx.now);
         self.monitor_peers();
         self.deliver();
     }

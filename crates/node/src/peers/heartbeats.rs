@@ -74,6 +74,20 @@ impl Heartbeats {
 }
 
 impl Peers {
+    /// The control leader's answer to a report.
+    pub(crate) fn cluster_time(
+        &self,
+        report_at: Instant,
+        control: &ControlState,
+        now: Now,
+    ) -> Option<PeerMessage> {
+        if !control.allows(Feature::Partners) {
+            return None;
+        }
+        let clocks = self.time.summary(control, now)?;
+        Some(PeerMessage::ClusterTime { report_at, clocks })
+    }
+
     /// Sends heartbeats and probes. `awaited` yields the peers that owe this node a reply.
     pub(crate) fn send_heartbeats(
         &mut self,
@@ -87,7 +101,7 @@ impl Peers {
         if !control.allows(Feature::Partners) {
             return self.send_to_all(&heartbeat, effects);
         }
-        let leader = self.clock.relayed(now.instant).map(|relayed| relayed.leader);
+        let leader = self.time.relayed_by(now.instant);
         let (partners, others): (Vec<_>, Vec<_>) =
             self.linked().into_iter().partition(|peer| match partners {
                 Partners::All => true,
@@ -122,7 +136,7 @@ impl Peers {
     fn monitor(&mut self, peer: NodeId, now: Now) -> Option<PeerMessage> {
         let contact = self.members.get_mut(&peer)?;
         contact.monitor_from(now.instant);
-        if self.clock.peers.received_at(peer).is_some_and(|at| now.instant < at + PROBE_AFTER) {
+        if self.time.received_at(peer).is_some_and(|at| now.instant < at + PROBE_AFTER) {
             return None;
         }
         contact.owes_answer = true;

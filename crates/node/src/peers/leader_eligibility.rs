@@ -104,7 +104,7 @@ impl Peers {
     /// Checks whether this node should lead, and notifies the peers if not. Call this with each
     /// tick.
     pub(crate) fn watch_own_health(&mut self, signs: Signs, effects: &mut Effects, now: Now) {
-        let offset_ms = self.clock.offset_ms(now);
+        let offset_ms = self.time.offset_ms(now);
         let before = self.leader_eligibility.own();
         let is_due = self.leader_eligibility.watch(signs, offset_ms, now.instant);
         let Some(reason) = self.leader_eligibility.own() else {

@@ -17,10 +17,8 @@ use crate::control::{ControlState, NodeState};
 use crate::protocol::message::PeerMessage;
 use crate::turn::effect::Effects;
 pub(crate) use clock::Relayed;
-use clock::{Clock, Needed};
 use duplicates::Duplicates;
 use flotilla_types::{Instant, NodeId};
-use former_time::{SteadyTime, TokenTimes};
 use heartbeats::Heartbeats;
 pub(crate) use heartbeats::Partners;
 use leader_eligibility::LeaderEligibility;
@@ -30,6 +28,7 @@ use reachability::Contact;
 pub(crate) use reachability::SILENCE_MAX;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use time::NodeTime;
 
 #[derive(Debug)]
 pub(crate) struct Peers {
@@ -42,11 +41,7 @@ pub(crate) struct Peers {
     addresses: BTreeMap<NodeId, String>,
     pub(crate) duplicates: Duplicates,
     heartbeats: Heartbeats,
-    clock: Clock,
-    /// Cached for one epoch of the control state, because each request reads the time.
-    needed: Option<(u64, Needed)>,
-    steady_time: SteadyTime,
-    token_times: TokenTimes,
+    pub(crate) time: NodeTime,
     leader_eligibility: LeaderEligibility,
 }
 
@@ -68,10 +63,7 @@ impl Peers {
             addresses: BTreeMap::new(),
             duplicates: Duplicates::default(),
             heartbeats: Heartbeats::new(me),
-            clock: Clock::default(),
-            needed: None,
-            steady_time: SteadyTime::default(),
-            token_times: TokenTimes::default(),
+            time: NodeTime::default(),
             leader_eligibility: LeaderEligibility::new(now),
         }
     }

@@ -2,6 +2,7 @@
 
 use super::Peers;
 use flotilla_types::{Instant, NodeId};
+use std::ops::Range;
 
 /// The monotonic clocks of two nodes differ in speed by less than one part in this many.
 const CLOCK_DRIFT_MAX: u32 = 8;
@@ -9,13 +10,31 @@ const CLOCK_DRIFT_MAX: u32 = 8;
 /// What a peer's last answer to [`crate::protocol::message::LeaderCommits`] says about its
 /// monotonic clock.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PeerClock {
+pub(crate) struct PeerClock {
     /// The peer's clock when it answered, and this node's clock when the answer arrived.
     clock: Instant,
     received: Instant,
     /// This node's clock when it sent the question. The peer sends everything after its answer
     /// later than that.
     asked: Instant,
+}
+
+impl PeerClock {
+    /// The peer has read `clock` within `round_trip`, which is in the time of this node.
+    pub(crate) fn new(clock: Instant, round_trip: Range<Instant>) -> PeerClock {
+        PeerClock { clock, received: round_trip.end, asked: round_trip.start }
+    }
+
+    /// The peer's clock shows at least this now.
+    pub(crate) fn lower_bound(self, now: Instant) -> Instant {
+        let since = now.saturating_since(self.received);
+        self.clock + (since - since / CLOCK_DRIFT_MAX)
+    }
+
+    /// The peer has sent its later messages after this time of this node.
+    pub(crate) fn sent_after(self) -> Instant {
+        self.asked
+    }
 }
 
 impl Peers {
@@ -28,7 +47,7 @@ impl Peers {
         now: Instant,
     ) {
         if let Some(link) = self.links.get_mut(&from) {
-            link.clock = Some(PeerClock { clock, received: now, asked });
+            link.clock = Some(PeerClock::new(clock, asked..now));
         }
     }
 
@@ -36,15 +55,11 @@ impl Peers {
     /// `None`: it is not linked.
     pub(crate) fn monotonic_clock_of(&self, node: NodeId, now: Instant) -> Option<Instant> {
         let link = self.links.get(&node).filter(|link| link.is_up)?;
-        let at_least = |clock: PeerClock| {
-            let since = now.saturating_since(clock.received);
-            clock.clock + (since - since / CLOCK_DRIFT_MAX)
-        };
-        Some(link.clock.map_or(Instant::ZERO, at_least))
+        Some(link.clock.map_or(Instant::ZERO, |clock| clock.lower_bound(now)))
     }
 
     /// A moment of this node's clock after which a message that arrives from the peer now was sent.
     pub(crate) fn sent_after(&self, from: NodeId) -> Option<Instant> {
-        self.links.get(&from)?.clock.map(|clock| clock.asked)
+        self.links.get(&from)?.clock.map(|clock| clock.sent_after())
     }
 }

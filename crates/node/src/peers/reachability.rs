@@ -91,7 +91,7 @@ impl Peers {
         if let Some(time) = self.unreachable_for(node, now) {
             return Some(time);
         }
-        let leader = self.clock.relayed(now).map(|relayed| relayed.leader);
+        let leader = self.time.relayed_by(now);
         let leader_answers = leader.is_some_and(|node| self.unreachable_since(node, now).is_none());
         let is_confirmed = leader_answers || self.members.get(&node)?.was_just_heard(now);
         if is_confirmed { None } else { Some(Duration::ZERO) }
@@ -116,7 +116,7 @@ impl Peers {
 
     /// This process was paused, so the others only seem silent: their messages wait.
     pub(crate) fn handle_pause(&mut self, now: Instant) {
-        self.clock.peers.expire(|_| true, now);
+        self.time.drop_old_clocks(now);
         for (node, contact) in &mut self.members {
             if self.links.get(node).is_some_and(|link| link.is_up) {
                 contact.heard = now;

@@ -1,27 +1,37 @@
 //! The time of this node, and the exchange of wall clocks that it is based on.
 
-use super::Peers;
-use super::clock::{FALL_BACK_MS_MAX, Needed, Relayed};
+use super::clock::{Clock, FALL_BACK_MS_MAX, Needed, Relayed};
+use super::former_time::{SteadyTime, TokenTimes};
 use crate::config::NodeConfig;
 use crate::control::ControlState;
 use crate::protocol::access::TokenHash;
-use crate::protocol::message::PeerMessage;
+use crate::protocol::message::ClockSummary;
 use crate::turn::event::Now;
 use flotilla_types::{Feature, GroupId, Instant, NodeId, Timestamp, planted_bug};
 
-impl Peers {
+/// The time that a majority of the nodes has reached, as far as this node knows.
+#[derive(Debug, Default)]
+pub(crate) struct NodeTime {
+    clock: Clock,
+    /// Cached for one epoch of the control state, because each request reads the time.
+    needed: Option<(u64, Needed)>,
+    steady_time: SteadyTime,
+    token_times: TokenTimes,
+}
+
+impl NodeTime {
     /// The time for an entry that is proposed now. 0, which changes no shard's clock, if the time
     /// is not known.
-    pub(crate) fn time(&self, control: &ControlState, now: Now) -> Timestamp {
+    pub(crate) fn current(&self, control: &ControlState, now: Now) -> Timestamp {
         self.clock.time(now, self.clocks_needed(control)).unwrap_or(Timestamp(0))
     }
 
-    pub(crate) fn has_majority_time(&self, now: Now) -> bool {
+    pub(crate) fn has_majority(&self, now: Now) -> bool {
         self.clock.recorded(now).is_some()
     }
 
     /// Advances the time. Call this with each tick.
-    pub(crate) fn advance_time(&mut self, control: &ControlState, now: Now) {
+    pub(crate) fn advance(&mut self, control: &ControlState, now: Now) {
         let before = self.clock.recorded(now);
         let needed = self.clocks_needed(control);
         self.needed = Some((control.epoch, needed));
@@ -38,12 +48,12 @@ impl Peers {
     }
 
     /// What the time would be if it had not returned to clocks that may be wrong.
-    pub(crate) fn former_time(&self, now: Now) -> Option<Timestamp> {
+    pub(crate) fn former(&self, now: Now) -> Option<Timestamp> {
         self.steady_time.ahead(now)
     }
 
     /// What the time would be if it had never returned since the token got its deadline.
-    pub(crate) fn former_time_of(&self, token: TokenHash, now: Now) -> Option<Timestamp> {
+    pub(crate) fn former_of(&self, token: TokenHash, now: Now) -> Option<Timestamp> {
         self.token_times.time_of(token, now)
     }
 
@@ -51,19 +61,29 @@ impl Peers {
         self.clock.peers.note(from, wall, now.instant);
     }
 
-    /// The control leader's answer to a report. It is based only on clocks that the leader has
-    /// received itself, so a wrong time cannot pass from one leader to the next.
-    pub(crate) fn cluster_time(
-        &self,
-        report_at: Instant,
-        control: &ControlState,
-        now: Now,
-    ) -> Option<PeerMessage> {
-        if !control.allows(Feature::Partners) {
-            return None;
-        }
-        let clocks = self.clock.peers.summary(self.clocks_needed(control).majority, now)?;
-        Some(PeerMessage::ClusterTime { report_at, clocks })
+    /// It is based only on clocks that this node has received itself, so a wrong time cannot pass
+    /// from one control leader to the next.
+    pub(crate) fn summary(&self, control: &ControlState, now: Now) -> Option<ClockSummary> {
+        self.clock.peers.summary(self.clocks_needed(control).majority, now)
+    }
+
+    /// The control leader, while its last answer to a report is valid.
+    pub(crate) fn relayed_by(&self, now: Instant) -> Option<NodeId> {
+        self.clock.relayed(now).map(|relayed| relayed.leader)
+    }
+
+    /// When the last wall clock of a peer arrived.
+    pub(crate) fn received_at(&self, peer: NodeId) -> Option<Instant> {
+        self.clock.peers.received_at(peer)
+    }
+
+    /// How far this node's wall clock is ahead of the median. `None` if too few clocks are known.
+    pub(crate) fn offset_ms(&self, now: Now) -> Option<i64> {
+        self.clock.offset_ms(now)
+    }
+
+    pub(crate) fn drop_old_clocks(&mut self, now: Instant) {
+        self.clock.peers.expire(|_| true, now);
     }
 
     pub(crate) fn handle_cluster_time(
@@ -86,5 +106,26 @@ impl Peers {
         }
         let voters = control.groups.get(&GroupId::CONTROL).map_or(1, |record| record.voters.len());
         Needed { majority: control.members().count() / 2 + 1, quorum: voters / 2 + 1 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{add_nodes, at, control};
+
+    #[test]
+    fn one_fast_clock_of_three_does_not_advance_the_time() {
+        let mut control = control();
+        add_nodes(&mut control, 2..=3);
+        let now = Now { wall: Timestamp(900_000), ..at(0) };
+        let mut time = NodeTime::default();
+        time.advance(&control, now);
+        assert!(!time.has_majority(now));
+        time.handle_clock(NodeId(2), Timestamp(5_000), now);
+        time.handle_clock(NodeId(3), Timestamp(5_100), now);
+        time.advance(&control, now);
+        assert!(time.has_majority(now));
+        assert_eq!(time.current(&control, now), Timestamp(5_100));
     }
 }

@@ -41,12 +41,12 @@ impl Context {
     /// The time for an entry that is proposed now. 0, which changes no shard's clock, if the time
     /// is not known.
     pub(crate) fn time(&self) -> Timestamp {
-        self.peers.time(&self.control, self.now)
+        self.peers.time.current(&self.control, self.now)
     }
 
     /// The time by which a token expires. Clocks that are set back do not extend its life.
     pub(crate) fn token_time(&self, token: Option<TokenHash>) -> Timestamp {
-        let former = token.and_then(|token| self.peers.former_time_of(token, self.now));
+        let former = token.and_then(|token| self.peers.time.former_of(token, self.now));
         self.time().max(former.unwrap_or(Timestamp(0)))
     }
 

@@ -71,7 +71,7 @@ impl View<'_> {
 
     /// Whether the clocks of a majority have set the time since this node started.
     pub fn has_majority_time(&self) -> bool {
-        self.cx.peers.has_majority_time(self.cx.now)
+        self.cx.peers.time.has_majority(self.cx.now)
     }
 
     /// The format level that this node's data directory must be marked with.

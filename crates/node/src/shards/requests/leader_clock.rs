@@ -27,7 +27,54 @@ pub(crate) struct LeaderClock {
     has_left_former_time: bool,
 }
 
+/// The clocks that the time of an entry depends on, read at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Clocks {
+    /// As last applied on this node.
+    pub(crate) shard: Timestamp,
+    /// 0 while the node's time is not known.
+    pub(crate) node: Timestamp,
+    /// What the node's time would be if it had not returned to clocks that may be wrong.
+    pub(crate) former: Option<Timestamp>,
+    pub(crate) monotonic: Instant,
+}
+
 impl LeaderClock {
+    /// The time for an entry that is proposed now. 0 if the node's time is not known.
+    pub(crate) fn time(&self, clocks: Clocks) -> Timestamp {
+        let mut clock = self.continued(clocks.monotonic).max(clocks.shard);
+        if let Some(former) = clocks.former
+            && !self.has_left(former, clocks.shard)
+        {
+            clock = clock.max(former);
+        }
+        if is_ahead(clock, clocks.node) { clock } else { clocks.node }
+    }
+
+    pub(crate) fn tick_as_leader(&mut self, clocks: Clocks) {
+        self.observe(clocks);
+        let continued = self.continued(clocks.monotonic);
+        if clocks.node == Timestamp(0) {
+            self.reading = None;
+        } else if clocks.shard > continued {
+            self.reading = Some((clocks.shard, clocks.monotonic));
+        } else if continued > clocks.node && !is_ahead(continued, clocks.node) {
+            // A fast monotonic clock must not put the shard ahead.
+            self.reading = Some((clocks.node, clocks.monotonic));
+        }
+    }
+
+    pub(crate) fn tick_as_follower(&mut self, clocks: Clocks) {
+        self.observe(clocks);
+        self.reading = None;
+    }
+
+    fn observe(&mut self, clocks: Clocks) {
+        self.has_left_former_time =
+            clocks.former.is_some_and(|former| self.has_left(former, clocks.shard));
+        self.seen = Some(clocks.shard);
+    }
+
     /// Whether another leader has advanced the shard by an earlier time than `former`. Resuming
     /// that time would expire its keys.
     fn has_left(&self, former: Timestamp, clock: Timestamp) -> bool {
@@ -58,13 +105,16 @@ impl Replica {
 
     /// The same for callers that have the node's time.
     pub(crate) fn time_at(&self, node_time: Timestamp, cx: &Context) -> Timestamp {
-        let mut clock = self.leader_clock.continued(cx.now.instant).max(self.clock);
-        if let Some(former) = cx.peers.former_time(cx.now)
-            && !self.leader_clock.has_left(former, self.clock)
-        {
-            clock = clock.max(former);
+        self.leader_clock.time(self.clocks(node_time, cx))
+    }
+
+    fn clocks(&self, node: Timestamp, cx: &Context) -> Clocks {
+        Clocks {
+            shard: self.clock,
+            node,
+            former: cx.peers.time.former(cx.now),
+            monotonic: cx.now.instant,
         }
-        if is_ahead(clock, node_time) { clock } else { node_time }
     }
 
     /// How far the time of new entries is ahead of the node's time.
@@ -74,20 +124,11 @@ impl Replica {
 
     /// Call this with each tick.
     pub(crate) fn read_clock(&mut self, node_time: Timestamp, cx: &Context) {
-        let former = cx.peers.former_time(cx.now);
-        self.leader_clock.has_left_former_time =
-            former.is_some_and(|former| self.leader_clock.has_left(former, self.clock));
-        self.leader_clock.seen = Some(self.clock);
-
-        let now = cx.now.instant;
-        let continued = self.leader_clock.continued(now);
-        if !self.is_leader() || node_time == Timestamp(0) {
-            self.leader_clock.reading = None;
-        } else if self.clock > continued {
-            self.leader_clock.reading = Some((self.clock, now));
-        } else if continued > node_time && !is_ahead(continued, node_time) {
-            // A fast monotonic clock must not put the shard ahead.
-            self.leader_clock.reading = Some((node_time, now));
+        let clocks = self.clocks(node_time, cx);
+        if self.is_leader() {
+            self.leader_clock.tick_as_leader(clocks);
+        } else {
+            self.leader_clock.tick_as_follower(clocks);
         }
     }
 
@@ -128,5 +169,45 @@ impl Shards {
     pub(crate) fn clock_ahead_ms(&self, node_time: Timestamp, cx: &Context) -> u64 {
         let led = self.replicas.values().filter(|replica| replica.is_leader());
         led.map(|replica| replica.clock_ahead_ms(node_time, cx)).max().unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::at;
+
+    /// The node's time is 100 s at the start.
+    fn clocks(shard_ms: u64, seconds: u64) -> Clocks {
+        Clocks {
+            shard: Timestamp(shard_ms),
+            node: Timestamp(100_000 + 1_000 * seconds),
+            former: None,
+            monotonic: at(seconds).instant,
+        }
+    }
+
+    #[test]
+    fn shard_within_the_tolerance_gets_the_time_of_the_node() {
+        assert_eq!(LeaderClock::default().time(clocks(101_000, 0)), Timestamp(100_000));
+    }
+
+    #[test]
+    fn only_a_leader_advances_a_clock_that_is_ahead() {
+        let mut clock = LeaderClock::default();
+        clock.tick_as_leader(clocks(500_000, 0));
+        assert_eq!(clock.time(clocks(500_000, 10)), Timestamp(509_900));
+        clock.tick_as_follower(clocks(500_000, 10));
+        assert_eq!(clock.time(clocks(500_000, 20)), Timestamp(500_000));
+    }
+
+    #[test]
+    fn former_time_applies_until_another_leader_uses_an_earlier_one() {
+        let former = Timestamp(900_000);
+        let returned = |shard_ms| Clocks { former: Some(former), ..clocks(shard_ms, 0) };
+        let mut clock = LeaderClock::default();
+        clock.tick_as_follower(clocks(50_000, 0));
+        assert_eq!(clock.time(returned(50_000)), former);
+        assert_eq!(clock.time(returned(99_000)), Timestamp(100_000));
     }
 }
