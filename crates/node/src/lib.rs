@@ -9,7 +9,8 @@
 //! | `coordinator` | runs transactions over several shards |
 //! | `shards` | the replicas on this node: writes, reads, snapshots, members, damage |
 //! | [`cluster`] | reports, planning, joins, operator requests, recovery |
-//! | `peers` | connections, addresses, clocks and health of the other nodes |
+//! | `peers` | connections, addresses and health of the other nodes |
+//! | `time` | the time of the node and of its shards, from the clocks of a majority |
 //! | [`control`], [`placement`] | the control state, and the placement of replicas |
 //! | [`state_machine`], [`store_worker`] | applies committed entries, on the apply thread |
 //! | [`protocol`] | requests, replies, reports, messages and the status |
@@ -34,6 +35,7 @@ pub mod router;
 mod shards;
 pub mod state_machine;
 pub mod store_worker;
+mod time;
 pub mod turn;
 
 pub use boot::check::StartError;

@@ -94,6 +94,7 @@ const NODE: Layers = &[
     &["store_worker"],
     &["turn"],
     &["peers"],
+    &["time"],
     &["turn::event"],
     &["turn::effect"],
     &["state_machine", "cluster_health"],

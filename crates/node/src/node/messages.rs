@@ -2,8 +2,8 @@
 
 use super::Node;
 use crate::cluster::recovery;
-use crate::peers::Relayed;
 use crate::protocol::message::{PeerMessage, ScanForward};
+use crate::time::clock::Relayed;
 use crate::turn::ScanPartRequest;
 use crate::turn::effect::QuestionJob;
 use flotilla_types::NodeId;

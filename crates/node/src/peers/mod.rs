@@ -1,34 +1,29 @@
 //! The other nodes as this one sees them: links, addresses, clocks, and whether they can lead.
 //!
-//! [`Peers`] knows which nodes are reachable, which ones can lead, and what time it is.
+//! [`Peers`] knows which nodes are reachable, and which ones can lead. It also owns the
+//! [`NodeTime`].
 
 mod addresses;
-mod clock;
 mod duplicates;
-mod former_time;
 mod heartbeats;
 mod leader_eligibility;
-mod monotonic;
 mod reachability;
-mod time;
-mod wall_clocks;
 
 use crate::control::{ControlState, NodeState};
 use crate::protocol::message::PeerMessage;
+use crate::time::NodeTime;
+use crate::time::monotonic::PeerClock;
 use crate::turn::effect::Effects;
-pub(crate) use clock::Relayed;
 use duplicates::Duplicates;
 use flotilla_types::{Instant, NodeId};
 use heartbeats::Heartbeats;
 pub(crate) use heartbeats::Partners;
 use leader_eligibility::LeaderEligibility;
 pub(crate) use leader_eligibility::Signs;
-use monotonic::PeerClock;
 use reachability::Contact;
 pub(crate) use reachability::SILENCE_MAX;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use time::NodeTime;
 
 #[derive(Debug)]
 pub(crate) struct Peers {
@@ -108,6 +103,31 @@ impl Peers {
     /// The linked nodes that are not degraded.
     pub(crate) fn able_to_lead(&self, now: Instant) -> Vec<NodeId> {
         self.links.keys().copied().filter(|node| self.can_lead(*node, now)).collect()
+    }
+
+    /// A peer answered with its monotonic clock.
+    pub(crate) fn handle_monotonic_clock(
+        &mut self,
+        from: NodeId,
+        asked: Instant,
+        clock: Instant,
+        now: Instant,
+    ) {
+        if let Some(link) = self.links.get_mut(&from) {
+            link.clock = Some(PeerClock::new(clock, asked..now));
+        }
+    }
+
+    /// What the monotonic clock of a linked peer shows now at least; zero if that is not known.
+    /// `None`: it is not linked.
+    pub(crate) fn monotonic_clock_of(&self, node: NodeId, now: Instant) -> Option<Instant> {
+        let link = self.links.get(&node).filter(|link| link.is_up)?;
+        Some(link.clock.map_or(Instant::ZERO, |clock| clock.lower_bound(now)))
+    }
+
+    /// A moment of this node's clock after which a message that arrives from the peer now was sent.
+    pub(crate) fn sent_after(&self, from: NodeId) -> Option<Instant> {
+        self.links.get(&from)?.clock.map(|clock| clock.sent_after())
     }
 
     /// Sends a message to all linked nodes.

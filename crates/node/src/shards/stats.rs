@@ -3,8 +3,15 @@
 use super::Shards;
 use crate::protocol::stats::NodeStats;
 use crate::turn::Context;
+use flotilla_types::Timestamp;
 
 impl Shards {
+    /// The most that the clock of a shard led here is ahead of the node's time.
+    pub(crate) fn clock_ahead_ms(&self, node_time: Timestamp, cx: &Context) -> u64 {
+        let led = self.replicas.values().filter(|replica| replica.is_leader());
+        led.map(|replica| replica.clock_ahead_ms(node_time, cx)).max().unwrap_or(0)
+    }
+
     /// Averages the load of the groups led here. Call this before each report.
     pub(crate) fn measure_load(&mut self, cx: &Context) {
         for replica in self.replicas.values_mut() {

@@ -3,7 +3,6 @@
 pub(crate) mod cursors;
 pub(crate) mod expiry;
 pub(crate) mod lag;
-pub(crate) mod leader_clock;
 pub(crate) mod lock_queue;
 pub(crate) mod locks;
 pub(crate) mod reads;

@@ -1,7 +1,6 @@
 //! Bounds for the monotonic clocks of peers. They limit the age of stale reads.
 
-use super::Peers;
-use flotilla_types::{Instant, NodeId};
+use flotilla_types::Instant;
 use std::ops::Range;
 
 /// The monotonic clocks of two nodes differ in speed by less than one part in this many.
@@ -34,32 +33,5 @@ impl PeerClock {
     /// The peer has sent its later messages after this time of this node.
     pub(crate) fn sent_after(self) -> Instant {
         self.asked
-    }
-}
-
-impl Peers {
-    /// A peer answered with its monotonic clock.
-    pub(crate) fn handle_monotonic_clock(
-        &mut self,
-        from: NodeId,
-        asked: Instant,
-        clock: Instant,
-        now: Instant,
-    ) {
-        if let Some(link) = self.links.get_mut(&from) {
-            link.clock = Some(PeerClock::new(clock, asked..now));
-        }
-    }
-
-    /// What the monotonic clock of a linked peer shows now at least; zero if that is not known.
-    /// `None`: it is not linked.
-    pub(crate) fn monotonic_clock_of(&self, node: NodeId, now: Instant) -> Option<Instant> {
-        let link = self.links.get(&node).filter(|link| link.is_up)?;
-        Some(link.clock.map_or(Instant::ZERO, |clock| clock.lower_bound(now)))
-    }
-
-    /// A moment of this node's clock after which a message that arrives from the peer now was sent.
-    pub(crate) fn sent_after(&self, from: NodeId) -> Option<Instant> {
-        self.links.get(&from)?.clock.map(|clock| clock.sent_after())
     }
 }

@@ -1,13 +1,27 @@
 //! The time of this node, and the exchange of wall clocks that it is based on.
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `wall_clocks` | the clocks that peers have sent |
+//! | `clock` | the time that a majority of them has reached |
+//! | `former_time` | the time before it returned to clocks that are behind |
+//! | `leader_clock` | the time that a leader writes into entries |
+//! | `monotonic` | bounds for the monotonic clocks of peers |
 
-use super::clock::{Clock, FALL_BACK_MS_MAX, Needed, Relayed};
-use super::former_time::{SteadyTime, TokenTimes};
+pub(crate) mod clock;
+mod former_time;
+pub(crate) mod leader_clock;
+pub(crate) mod monotonic;
+mod wall_clocks;
+
 use crate::config::NodeConfig;
 use crate::control::ControlState;
 use crate::protocol::access::TokenHash;
 use crate::protocol::message::ClockSummary;
 use crate::turn::event::Now;
-use flotilla_types::{Feature, GroupId, Instant, NodeId, Timestamp, planted_bug};
+use clock::{Clock, FALL_BACK_MS_MAX, Needed, Relayed};
+use flotilla_types::{GroupId, Instant, NodeId, Timestamp, planted_bug};
+use former_time::{SteadyTime, TokenTimes};
 
 /// The time that a majority of the nodes has reached, as far as this node knows.
 #[derive(Debug, Default)]

@@ -1,0 +1,76 @@
+//! The time of the entries that a replica proposes.
+
+use super::Replica;
+use crate::protocol::request::Request;
+use crate::protocol::transaction::{Prepare, ShardWrite};
+use crate::time::leader_clock::Clocks;
+use crate::turn::Context;
+use flotilla_types::{Operation, Timestamp};
+use std::sync::Arc;
+
+impl Replica {
+    /// The time for an entry that is proposed now. 0 if the node's time is not known.
+    pub(crate) fn time(&self, cx: &Context) -> Timestamp {
+        self.time_at(cx.time(), cx)
+    }
+
+    /// The same for callers that have the node's time.
+    pub(crate) fn time_at(&self, node_time: Timestamp, cx: &Context) -> Timestamp {
+        self.leader_clock.time(self.clocks(node_time, cx))
+    }
+
+    fn clocks(&self, node: Timestamp, cx: &Context) -> Clocks {
+        Clocks {
+            shard: self.clock,
+            node,
+            former: cx.peers.time.former(cx.now),
+            monotonic: cx.now.instant,
+        }
+    }
+
+    /// How far the time of new entries is ahead of the node's time.
+    pub(crate) fn clock_ahead_ms(&self, node_time: Timestamp, cx: &Context) -> u64 {
+        self.time_at(node_time, cx).0 - node_time.0
+    }
+
+    /// Call this with each tick.
+    pub(crate) fn read_clock(&mut self, node_time: Timestamp, cx: &Context) {
+        let clocks = self.clocks(node_time, cx);
+        if self.is_leader() {
+            self.leader_clock.tick_as_leader(clocks);
+        } else {
+            self.leader_clock.tick_as_follower(clocks);
+        }
+    }
+
+    /// Turns absolute deadlines into TTLs if the shard is ahead. It would delete their keys early.
+    pub(crate) fn adapt_deadlines(&self, request: &mut Request, cx: &Context) {
+        if !request.has_mutation(|mutation| mutation.deadline().is_some()) {
+            return;
+        }
+        let time = cx.time();
+        if self.time_at(time, cx) == time {
+            return;
+        }
+        match request {
+            // The retry of a mutation is recognized by its bytes.
+            Request::Write(mutation) if mutation.request_id.is_none() => {
+                mutation.make_deadline_relative(time)
+            }
+            Request::WriteShard(_, step) => {
+                let (ShardWrite::Run(part) | ShardWrite::Prepare(Prepare { part, .. })) =
+                    Arc::make_mut(step)
+                else {
+                    return;
+                };
+                let transaction = &mut part.transaction;
+                for operation in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
+                    if let Operation::Write(mutation) = operation {
+                        mutation.make_deadline_relative(time);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+}
