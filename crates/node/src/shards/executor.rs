@@ -9,8 +9,7 @@ use flotilla_types::{ShardId, Slots};
 impl Replica {
     /// Wakes the sweeper. Call this when the leader may have got garbage markers.
     pub(super) fn report_garbage(&self, turn: &mut Turn) {
-        let has_internal_keys = self.spaces.split(self.keys).internal > 0;
-        if has_internal_keys && self.is_leader() && !self.is_restoring() {
+        if self.applied().has_internal_keys() && self.is_leader() && !self.is_restoring() {
             turn.effects.garbage.extend(self.key.group.shard());
         }
     }
@@ -26,7 +25,7 @@ impl Shards {
                 continue;
             }
             shards.push(LocalShard {
-                clock: replica.clock,
+                clock: replica.applied().clock(),
                 version: replica.history.end.version(),
                 slots,
                 row_prefix: replica.row_prefix,

@@ -18,7 +18,7 @@ impl Shards {
             role: replica.group.role(),
             term: replica.group.term(),
             leader: replica.group.leader(),
-            applied: replica.applied,
+            applied: replica.applied().index(),
             commit: replica.group.commit(),
             row_prefix: replica.row_prefix,
             ownership: replica.ownership.clone(),
@@ -54,7 +54,7 @@ impl Shards {
             epoch: cx.control.epoch,
             replicas: self.replicas.len() as u64,
             bytes: self.bytes(),
-            keys: self.replicas.values().map(|replica| replica.database_keys()).sum(),
+            keys: self.replicas.values().map(|replica| replica.applied().database_keys()).sum(),
             shutting_down: cx.is_shutting_down,
             damaged: self.reported_damage(cx),
             links: cx.peers.known_links(&cx.control, cx.now.instant),
@@ -65,7 +65,7 @@ impl Shards {
 
     /// Bytes of all keys and values on this node.
     pub(crate) fn bytes(&self) -> u64 {
-        self.replicas.values().map(|replica| replica.bytes).sum()
+        self.replicas.values().map(|replica| replica.applied().bytes()).sum()
     }
 
     fn report_group(&self, replica: &Replica, cx: &Context) -> GroupReport {
@@ -79,7 +79,7 @@ impl Shards {
                 .groups
                 .get(&replica.key.group)
                 .map_or(0, |record| record.epoch),
-            bytes: replica.bytes,
+            bytes: replica.applied().bytes(),
             load: replica.measured_load(cx.now.instant),
             scrub: self.scrub_report(replica),
             lagging: lagging_replicas(replica, cx),
@@ -100,7 +100,7 @@ impl Shards {
                 membership: replica.group.membership().clone(),
                 change_pending: false,
                 record_epoch: 0,
-                bytes: replica.bytes,
+                bytes: replica.applied().bytes(),
                 load: None,
                 scrub: if replica.is_leader() {
                     self.scrub_report(replica)

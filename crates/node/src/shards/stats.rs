@@ -25,13 +25,14 @@ impl Shards {
     pub(crate) fn add_stats(&self, stats: &mut NodeStats) {
         let replicas = || self.replicas.values();
         let leaders = || replicas().filter(|replica| replica.is_leader());
-        let lags = || replicas().map(|replica| replica.group.commit().0 - replica.applied.0);
+        let lags =
+            || replicas().map(|replica| replica.group.commit().0 - replica.applied().index().0);
         stats.replicas = self.replicas.len() as u64;
         stats.leaders = leaders().count() as u64;
         stats.leaderless = replicas().filter_map(|replica| replica.leaderless_since).count() as u64;
         stats.damaged = self.damaged.keys().count() as u64;
         stats.term_max = replicas().map(|replica| replica.group.term().0).max().unwrap_or(0);
-        stats.keys = replicas().map(|replica| replica.database_keys()).sum();
+        stats.keys = replicas().map(|replica| replica.applied().database_keys()).sum();
         stats.key_bytes = self.bytes();
         stats.scrub_views = self.scrubs.views() as u64;
 
@@ -49,7 +50,8 @@ impl Shards {
         let lock_bytes: usize =
             replicas().map(|replica| replica.locks.bytes() + replica.reservations.bytes()).sum();
         stats.waiting_bytes = stats.queued_bytes + (lock_bytes + self.cursors.bytes()) as u64;
-        stats.idempotency_bytes = replicas().map(|replica| replica.idempotency.bytes as u64).sum();
+        stats.idempotency_bytes =
+            replicas().map(|replica| replica.applied().idempotency().bytes as u64).sum();
         stats.snapshot_bytes = self.transfers.bytes() as u64;
         stats.history_bytes = self.watches.history_bytes as u64;
     }

@@ -52,7 +52,7 @@ impl Shards {
         usage.stuck_lock_bytes = 0;
         for replica in self.replicas.values() {
             usage.entry_bytes += replica.group.entries_bytes();
-            usage.idempotency_bytes += replica.idempotency.bytes;
+            usage.idempotency_bytes += replica.applied().idempotency().bytes;
             usage.stuck_lock_bytes += replica.locks.stuck_bytes(cx.now.instant);
             if replica.is_leader() {
                 usage.proposed_bytes += replica.clients.proposed_bytes();
@@ -84,8 +84,8 @@ impl Shards {
         // Only entries remove old records, so a write must pass once it would do that.
         if self.usage.idempotency_bytes > memory.idempotency_bytes
             && has_request_id(write)
-            && replica.idempotency.bytes > self.fair_part(memory.idempotency_bytes)
-            && replica.time(cx) < replica.idempotency.frees_at
+            && replica.applied().idempotency().bytes > self.fair_part(memory.idempotency_bytes)
+            && replica.time(cx) < replica.applied().idempotency().frees_at
         {
             return Some(
                 "the shard's leader has no memory for more idempotency keys: try again later, or \

@@ -129,7 +129,8 @@ impl Shards {
         let soon = Timestamp(cx.time().0.saturating_add(EXPIRY_SOON_MS));
         let expires = |replica: &Replica| {
             let Some(leader) = &replica.leader else { return false };
-            replica.key.group != GroupId::CONTROL && leader.expiry.is_due(soon.max(replica.clock))
+            replica.key.group != GroupId::CONTROL
+                && leader.expiry.is_due(soon.max(replica.applied().clock()))
         };
         let needs_ticks = self
             .replicas

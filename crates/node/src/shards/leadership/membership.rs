@@ -120,7 +120,8 @@ impl Shards {
         cx: &Context,
     ) -> bool {
         let mark = replica.leader.as_ref().and_then(|leader| leader.membership_mark);
-        mark.is_some_and(|index| replica.applied >= index) || !has_former_members(replica, cx)
+        mark.is_some_and(|index| replica.applied().index() >= index)
+            || !has_former_members(replica, cx)
     }
 }
 

@@ -193,9 +193,11 @@ fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Requ
             Some(step(group, MigrationStep::Undo { number: own.number, owned, version }))
         }
         (Phase::Idle, None) => {
-            let is_large =
-                cx.config.shard_rules.is_some_and(|rules| replica.bytes > rules.bytes_max)
-                    && replica.slot_stats.is_outdated(replica.bytes);
+            let is_large = cx
+                .config
+                .shard_rules
+                .is_some_and(|rules| replica.applied().bytes() > rules.bytes_max)
+                && replica.slot_stats.is_outdated(replica.applied().bytes());
             is_large.then(|| read(group, ShardRead::Sizes(replica.slot_stats.cursor.clone())))
         }
         (Phase::Released(migration), Some(record))
@@ -286,7 +288,7 @@ impl Shards {
             }) => migrator.next_at = now + DISK_PAUSE,
             Reply::Failed(_) => migrator.next_at = now + RETRY_PAUSE,
             Reply::Shard(ShardReply::Sizes(rows, cursor)) => {
-                replica.slot_stats.add_sizes(rows, cursor, replica.bytes)
+                replica.slot_stats.add_sizes(rows, cursor, replica.applied().bytes())
             }
             Reply::Shard(ShardReply::Page(page)) => {
                 migrator.load(page, replica, &mut self.transfers, cx, turn)

@@ -137,7 +137,7 @@ impl Shards {
             if replica.install.is_some() {
                 return;
             }
-            let Some(tail) = replica.group.entries_after(replica.applied) else { return };
+            let Some(tail) = replica.group.entries_after(replica.applied().index()) else { return };
             entries = tail;
             term = replica.group.term();
         }

@@ -369,7 +369,7 @@ impl Shards {
         };
         let bytes_done = scrub.round.as_ref().map(|round| match reading {
             Some(reading) => reading.bytes_done,
-            None if has_ended(round) => replica.bytes,
+            None if has_ended(round) => replica.applied().bytes(),
             None => 0,
         });
         ScrubReport { last: scrub.last, bytes_done }

@@ -1,7 +1,10 @@
 //! One member of a Raft group: the Raft state, the clients that wait for it, and the position of
 //! its state machine.
 
+pub(crate) mod applied;
 pub(crate) mod clients;
+#[cfg(test)]
+mod fixtures;
 pub(crate) mod leader;
 pub(crate) mod load;
 pub(crate) mod table;
@@ -20,21 +23,22 @@ use super::requests::scan::ScanParts;
 use super::snapshot::receiver::{Incoming, Install};
 use super::watch::history::History;
 use crate::control::HeldReplica;
-use crate::protocol::counts::{Size, SpaceCounts};
+use crate::protocol::counts::Size;
 use crate::protocol::migration::Phase;
 use crate::protocol::ownership::Ownership;
 use crate::protocol::request::Request;
-use crate::protocol::restore::{RestoreState, ShardState};
+use crate::protocol::restore::ShardState;
 use crate::protocol::watch::Position;
-use crate::state_machine::{IdempotencyUsage, ReplicaState};
+use crate::state_machine::{GroupApplied, ReplicaState};
 use crate::time::leader_clock::LeaderClock;
 use crate::turn::effect::{ReadJob, Waiter};
 use crate::turn::{Context, Turn};
+use applied::Applied;
 use clients::{Clients, Waiting};
 use flotilla_consensus::{Group, RaftRole};
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{
-    Instant, Key, LogIndex, NodeId, ReplicaId, ReplicaKey, Role, Term, Timestamp, planted_bug,
+    Instant, Key, LogIndex, NodeId, ReplicaId, ReplicaKey, Role, Term, planted_bug,
 };
 use leader::Leader;
 use std::collections::{BTreeMap, VecDeque};
@@ -47,7 +51,6 @@ const HEARD_WITHIN: Duration = Duration::from_secs(3);
 /// One member of a Raft group. Invariants:
 /// - While `install` is set, no `Ready` is taken from the Raft group.
 /// - `synced_wait` is the number of the last log job with records of this replica, or 0.
-/// - `applied` never goes back, and never exceeds the commit index.
 pub(crate) struct Replica {
     pub(crate) key: ReplicaKey,
     pub(crate) group: Group,
@@ -56,7 +59,6 @@ pub(crate) struct Replica {
     pub(crate) lock_queue: LockQueue,
     pub(crate) reservations: Reservations,
     pub(crate) history: History,
-    pub(crate) restore: Option<RestoreState>,
     pub(crate) ownership: Ownership,
     pub(crate) hold: Hold,
     pub(crate) slot_stats: SlotStats,
@@ -64,17 +66,9 @@ pub(crate) struct Replica {
     pub(crate) row_prefix: RowPrefix,
     /// The next generation of rows that a snapshot may fill.
     pub(crate) next_generation: u32,
-    pub(crate) applied: LogIndex,
-    pub(crate) applied_term: Term,
-    /// The shard's clock, as last applied here.
-    pub(crate) clock: Timestamp,
+    applied: Applied,
     /// Entries that the apply thread has not finished: the last index and the bytes of each run.
     pub(crate) applying: VecDeque<(LogIndex, usize)>,
-    /// Keys in the state machine, and the bytes of these and their values.
-    pub(crate) keys: u64,
-    pub(crate) spaces: SpaceCounts,
-    pub(crate) bytes: u64,
-    pub(crate) idempotency: IdempotencyUsage,
     pub(crate) synced_wait: u64,
     pub(crate) incoming: Option<Incoming>,
     pub(crate) install: Option<Install>,
@@ -107,27 +101,20 @@ pub(crate) struct Replica {
 impl Replica {
     pub(crate) fn new(key: ReplicaKey, group: Group, now: Instant) -> Replica {
         Replica {
-            applied: group.applied(),
+            applied: Applied::default(),
             key,
             group,
-            applied_term: Term(0),
-            clock: Timestamp(0),
             clients: Clients::default(),
             locks: Locks::default(),
             lock_queue: LockQueue::default(),
             reservations: Reservations::default(),
             history: History::default(),
-            restore: None,
             ownership: Ownership::default(),
             hold: Hold::default(),
             slot_stats: SlotStats::default(),
             row_prefix: RowPrefix { under: key, generation: 1 },
             next_generation: 2,
             applying: VecDeque::new(),
-            keys: 0,
-            spaces: SpaceCounts::default(),
-            bytes: 0,
-            idempotency: IdempotencyUsage::default(),
             synced_wait: 0,
             incoming: None,
             install: None,
@@ -149,19 +136,39 @@ impl Replica {
 
     /// Continues with a state from the store or from a snapshot.
     pub(crate) fn load(&mut self, state: &ReplicaState, now: Instant) {
-        (self.applied, self.applied_term) = state.applied;
-        self.keys = state.keys;
-        self.spaces = state.spaces;
-        self.bytes = state.bytes;
-        self.clock = state.clock;
+        self.applied.load(state);
         self.history = History::starting_at(Position::of(state.version), state.clock);
-        self.restore = state.restore;
         self.ownership = state.ownership.clone();
         self.slot_stats = SlotStats::default();
         self.locks = Locks::default();
         for (id, open) in state.transactions.iter() {
             self.locks.update(id, Some(open), None, now);
         }
+    }
+
+    /// Adopts the state after applied entries, and answers their clients.
+    pub(crate) fn advance(&mut self, applied: &mut GroupApplied, cx: &Context, turn: &mut Turn) {
+        let current_at = self.freshness.current_at(self.applied.index());
+        for (id, open) in &applied.transactions {
+            self.locks.update(*id, open.as_deref(), current_at, cx.now.instant);
+        }
+        let (index, term) = applied.applied;
+        self.applied.advance(applied, self.group.commit());
+        if let Some(leader) = &mut self.leader {
+            leader.expiry.take_applied(applied);
+        }
+        self.group.on_applied(index);
+
+        let costly_keys = std::mem::take(&mut applied.effort.costly_keys);
+        self.clients.rewrites.note_costly(costly_keys, cx.now.instant);
+        for (index, term, results) in applied.answers.drain(..) {
+            self.clients.handle_results(index, term, results, turn);
+        }
+        self.clients.settle_superseded((term, index.next()), false, turn);
+    }
+
+    pub(crate) fn applied(&self) -> &Applied {
+        &self.applied
     }
 
     /// Whether it has applied its own removal from the group.
@@ -171,7 +178,7 @@ impl Replica {
 
     /// Whether it has data. A new replica waits for its first snapshot.
     pub(crate) fn is_initialized(&self) -> bool {
-        self.applied > LogIndex(0)
+        self.applied.index() > LogIndex(0)
     }
 
     /// What the inventory of this node shows of it.
@@ -181,10 +188,10 @@ impl Replica {
             key: self.key,
             last: (self.group.term_at(last).unwrap_or_default(), last),
             commit: self.group.commit(),
-            applied: self.applied,
+            applied: self.applied.index(),
             membership: self.group.membership().clone(),
-            keys: self.database_keys(),
-            bytes: self.bytes,
+            keys: self.applied.database_keys(),
+            bytes: self.applied.bytes(),
             is_damaged: false,
         }
     }
@@ -195,7 +202,7 @@ impl Replica {
     }
 
     pub(crate) fn is_restoring(&self) -> bool {
-        self.restore.is_some_and(RestoreState::is_closed)
+        self.applied.is_restoring()
     }
 
     pub(crate) fn state(&self) -> Box<ShardState> {
@@ -208,19 +215,13 @@ impl Replica {
             has_locks: self.locks.holder_count() > 0,
             is_migrating: self.ownership.phase != Phase::Idle,
             is_uncounted: self.ownership.is_recovered,
-            restore: self.restore,
+            restore: self.applied.restore(),
         })
-    }
-
-    /// The keys that operators see. Pages and other internal keys count only as bytes.
-    pub(crate) fn database_keys(&self) -> u64 {
-        self.spaces.split(self.keys).databases
     }
 
     /// Without foreign rows.
     pub(crate) fn own_size(&self) -> Size {
-        let size = Size { keys: self.keys as i64, bytes: self.bytes as i64, spaces: self.spaces };
-        size.minus(self.ownership.foreign_size())
+        self.applied.size().minus(self.ownership.foreign_size())
     }
 
     pub(crate) fn accepts_writes(&self) -> bool {
@@ -251,7 +252,7 @@ impl Replica {
             replica: self.key,
             row_prefix: self.row_prefix,
             key,
-            clock: self.clock,
+            clock: self.applied.clock(),
             lag_ms: None,
             expires: waiter.expires,
         }
@@ -266,12 +267,12 @@ impl Replica {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        if self.applied < index
+        if self.applied.index() < index
             && let Waiting::Request(_, Request::Get { key }) = &read
         {
             index = self.clients.index_needed_by(key, index, self.group.term());
         }
-        if self.applied < index {
+        if self.applied.index() < index {
             return self.clients.add_confirmed_read(index, read);
         }
         self.admit(read, scans, cx, turn);
@@ -279,7 +280,7 @@ impl Replica {
 
     /// Runs the confirmed reads that waited for the entries that are applied now.
     pub(crate) fn run_reads(&mut self, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
-        while let Some(read) = self.clients.next_confirmed_read(self.applied) {
+        while let Some(read) = self.clients.next_confirmed_read(self.applied.index()) {
             self.admit(read, scans, cx, turn);
         }
     }

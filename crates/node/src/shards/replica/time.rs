@@ -21,7 +21,7 @@ impl Replica {
 
     fn clocks(&self, node: Timestamp, cx: &Context) -> Clocks {
         Clocks {
-            shard: self.clock,
+            shard: self.applied.clock(),
             node,
             former: cx.peers.time.former(cx.now),
             monotonic: cx.now.instant,

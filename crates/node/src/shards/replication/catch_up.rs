@@ -105,7 +105,7 @@ impl CatchUp {
             // so each further try earns half as much.
             let kept_bytes = cx.config.memory.retained_bytes as u64 / 2;
             let budget = kept_bytes.unbounded_shr(self.wasted_snapshots);
-            let total = leader.bytes + leader.keys * ROW_OVERHEAD;
+            let total = leader.applied().bytes() + leader.applied().keys() * ROW_OVERHEAD;
             sent_bytes.saturating_mul(budget) / total.max(1)
         } else {
             leader.group.bytes_between(last.matched, reading.matched) as u64 / 2

@@ -100,7 +100,7 @@ impl Shards {
 
     /// By how much the data must shrink to deserve one of the `remaining` checkpoints.
     fn shrunk_bytes_min(&self, remaining: u64) -> u64 {
-        let data_bytes: u64 = self.replicas.values().map(|replica| replica.bytes).sum();
+        let data_bytes: u64 = self.replicas.values().map(|replica| replica.applied().bytes()).sum();
         let share = data_bytes * SHARE / remaining.max(1);
         if remaining > RESERVED { share.min(GARBAGE_BYTES) } else { share }
     }

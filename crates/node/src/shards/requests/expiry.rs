@@ -72,14 +72,14 @@ impl Shards {
             }
             let time = replica.time_at(node_time, cx);
             let Some(Leader { expiry, .. }) = &mut replica.leader else { continue };
-            let elapsed_ms = time.0.saturating_sub(replica.clock.0);
+            let elapsed_ms = time.0.saturating_sub(replica.applied().clock().0);
             let is_busy = expiry.is_finding || expiry.proposed.is_some();
             let may_delete = has_room && !replica.is_read_only;
             if is_busy || (!may_delete && elapsed_ms < step_ms) {
                 continue;
             }
             let needs_steps = time > node_time && expiry.due.is_some();
-            if expiry.is_due(time.max(replica.clock)) {
+            if expiry.is_due(time.max(replica.applied().clock())) {
                 expiry.is_finding = true;
                 turn.effects.store.push(StoreJob::FindExpired {
                     replica: replica.key,

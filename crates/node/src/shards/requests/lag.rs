@@ -57,10 +57,10 @@ pub(crate) fn lag_ms(replica: &Replica, key: &Key, cx: &Context) -> u64 {
 /// The last moment at which a replica is known to have had all committed data.
 pub(crate) fn current_at(replica: &Replica, cx: &Context) -> Option<Instant> {
     let leads_up_to_date =
-        replica.group.serves_reads() && replica.applied >= replica.group.commit();
+        replica.group.serves_reads() && replica.applied().index() >= replica.group.commit();
     let confirmed =
         if leads_up_to_date { confirmed_at(replica, cx.now.instant, None) } else { None };
-    confirmed.max(replica.freshness.current_at(replica.applied))
+    confirmed.max(replica.freshness.current_at(replica.applied().index()))
 }
 
 /// The last moment at which a quorum that includes `confirming` knew no later leader than this one.
@@ -99,7 +99,7 @@ impl Shards {
             let term = replica.group.term();
             let commit = replica.group.commit();
             if let Some(confirmed) = confirmed_at(replica, cx.now.instant, None) {
-                replica.freshness.note_commit(commit, confirmed, replica.applied);
+                replica.freshness.note_commit(commit, confirmed, replica.applied().index());
             }
             for (follower, node) in replica.group.membership().members() {
                 if node == cx.me {
@@ -143,7 +143,11 @@ impl Shards {
                 && replica.group.term() == *term
                 && let Some(at) = sent_after.as_nanos().checked_sub(unconfirmed_nanos)
             {
-                replica.freshness.note_commit(*commit, Instant::from_nanos(at), replica.applied);
+                replica.freshness.note_commit(
+                    *commit,
+                    Instant::from_nanos(at),
+                    replica.applied().index(),
+                );
             }
         }
     }

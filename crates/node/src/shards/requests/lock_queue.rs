@@ -374,7 +374,7 @@ impl Replica {
                 _ => {}
             }
         }
-        if !self.is_leader() || self.applied_term != self.group.term() {
+        if !self.is_leader() || self.applied().term() != self.group.term() {
             return Some(Obstacle::UnknownLocks);
         }
         if self.locks.holder_count() == 0 && self.reservations.is_empty() {
@@ -450,8 +450,9 @@ impl Replica {
         match request {
             Request::Get { key } => {
                 let mut job = self.read_job(waiter, key);
-                if self.applied < self.group.commit() {
-                    let passed = self.clients.time_passed_by(&job.key, self.applied, &self.group);
+                if self.applied().index() < self.group.commit() {
+                    let passed =
+                        self.clients.time_passed_by(&job.key, self.applied().index(), &self.group);
                     job.clock = job.clock.max(passed);
                 }
                 turn.effects.reads.push(job);

@@ -87,7 +87,8 @@ impl Shards {
         ControlGroup {
             leader: replica.leader_node(),
             leads: replica.is_leader(),
-            is_current: replica.group.serves_reads() && replica.applied >= replica.group.commit(),
+            is_current: replica.group.serves_reads()
+                && replica.applied().index() >= replica.group.commit(),
             term: replica.group.term(),
             membership: Some(replica.group.membership()),
         }
@@ -207,7 +208,7 @@ impl Shards {
     /// Whether this node leads the control group, and has applied the commands of earlier leaders.
     pub(crate) fn has_latest_control(&self) -> bool {
         self.replicas.get(&GroupId::CONTROL).is_some_and(|replica| {
-            replica.is_leader() && replica.applied_term == replica.group.term()
+            replica.is_leader() && replica.applied().term() == replica.group.term()
         })
     }
 

@@ -150,7 +150,7 @@ impl Replica {
             if *stage == Stage::Granted && !self.clients.pending_keys().any(is_reserved) {
                 *stage = Stage::Applying(self.clients.last_proposal_of(part.transaction.keys()));
             }
-            if matches!(*stage, Stage::Applying(index) if index <= self.applied) {
+            if matches!(*stage, Stage::Applying(index) if index <= self.applied().index()) {
                 *stage = Stage::Answered;
                 let read = Arc::new(ShardRead::Part { part: part.clone(), known: None });
                 let job = StoreJob::ReadPart { to: *holder, replica: self.key, read, now };

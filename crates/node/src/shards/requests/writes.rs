@@ -3,7 +3,6 @@
 
 use super::rewrites::rewrite_limit;
 use crate::shards::Shards;
-use crate::shards::replica::Replica;
 use crate::state_machine::{GroupApplied, GroupApply};
 use crate::turn::{Context, ControlApplied, FollowUp, Turn};
 use flotilla_consensus::{ENTRY_OVERHEAD, ProposeError};
@@ -124,21 +123,20 @@ impl Shards {
         if let Some(reason) = &applied.stopped {
             return self.stop_replica(key, reason, turn);
         }
-        assert!(index >= replica.applied, "{key} was applied backwards, to {index}");
-        assert!(index <= replica.group.commit(), "{key} applied {index}, which is not committed");
         let has_new_slots = replica.set_ownership(std::mem::take(&mut applied.ownership), turn);
         self.watches.record(&mut applied, &mut self.replicas, cx);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
-        let has_new_locks = !applied.transactions.is_empty() || replica.applied_term != term;
+        let has_new_locks = !applied.transactions.is_empty() || replica.applied().term() != term;
         while let Some((_, bytes)) = replica.applying.pop_front_if(|(last, _)| *last <= index) {
             self.apply.release(bytes);
             self.checkpoints.applied_bytes += bytes;
         }
         let needs = &mut self.checkpoints;
         needs.effort_bytes += applied.effort.bytes;
-        needs.shrunk_bytes = (needs.shrunk_bytes + replica.bytes).saturating_sub(applied.bytes);
+        needs.shrunk_bytes =
+            (needs.shrunk_bytes + replica.applied().bytes()).saturating_sub(applied.bytes);
         let proposed_bytes = replica.clients.proposed_bytes();
-        let has_opened = replica.applied_term != term || replica.is_restoring();
+        let has_opened = replica.applied().term() != term || replica.is_restoring();
         replica.advance(&mut applied, cx, turn);
         if applied.has_new_marker || has_opened || has_new_slots {
             replica.report_garbage(turn);
@@ -174,35 +172,5 @@ impl Shards {
             replica.run_reads(&mut self.scans, cx, turn);
         }
         self.leave_if_removed(group, cx, turn);
-    }
-}
-
-impl Replica {
-    /// Adopts the state after applied entries, and answers their clients.
-    fn advance(&mut self, applied: &mut GroupApplied, cx: &Context, turn: &mut Turn) {
-        let current_at = self.freshness.current_at(self.applied);
-        for (id, open) in &applied.transactions {
-            self.locks.update(*id, open.as_deref(), current_at, cx.now.instant);
-        }
-        let (index, term) = applied.applied;
-        self.applied = index;
-        self.applied_term = term;
-        self.keys = applied.keys;
-        self.spaces = applied.spaces;
-        self.bytes = applied.bytes;
-        self.clock = applied.clock;
-        self.restore = applied.restore;
-        self.idempotency = applied.idempotency;
-        if let Some(leader) = &mut self.leader {
-            leader.expiry.take_applied(applied);
-        }
-        self.group.on_applied(index);
-
-        let costly_keys = std::mem::take(&mut applied.effort.costly_keys);
-        self.clients.rewrites.note_costly(costly_keys, cx.now.instant);
-        for (index, term, results) in applied.answers.drain(..) {
-            self.clients.handle_results(index, term, results, turn);
-        }
-        self.clients.settle_superseded((term, index.next()), false, turn);
     }
 }

@@ -221,7 +221,7 @@ fn interrupted_recovery_from_retired_replica_is_completed() {
     let recovered = Recovered { tombstones: [SHARD].into(), ..Recovered::default() };
     let mut test =
         TestShards::start(recovered, [(RECOVERED, Ok(state))].into(), NodeConfig::default());
-    assert_eq!((test.shard().key, test.shard().applied), (RECOVERED, LogIndex(7)));
+    assert_eq!((test.shard().key, test.shard().applied().index()), (RECOVERED, LogIndex(7)));
     let records = test.flush().log.expect("the log gets the new replica").batch.records;
     assert!(
         records
@@ -379,11 +379,12 @@ fn only_replica_that_lost_rows_does_not_report_keys_as_absent() {
     test.shards.dirty.insert(SHARD.group);
     test.turn();
     assert!(test.shard().is_leader());
-    test.shard().applied = test.shard().group.commit();
+    let commit = test.shard().group.commit();
+    test.shard().fake_applied_index(commit);
     let may_serve_reads =
         |test: &TestShards| test.shards.replicas[&SHARD.group].may_serve_reads(&test.cx);
     assert!(may_serve_reads(&test));
-    let index = test.shard().applied;
+    let index = test.shard().applied().index();
     let term = test.shard().group.term();
     test.shards.handle_scrub_mark(
         SHARD,

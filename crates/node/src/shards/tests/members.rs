@@ -56,7 +56,7 @@ fn members_have_left_when_later_entry_is_applied() {
     assert!(is_pending(&test), "restarted voters may not know the new membership");
     let mark = test.shard().group.last_index();
     assert_eq!(mark, LogIndex(3));
-    test.shard().applied = mark;
+    test.shard().fake_applied_index(mark);
     assert!(!is_pending(&test));
 }
 

@@ -116,7 +116,8 @@ impl TestShards {
         let replica = self.shards.replicas.get_mut(&group).expect("it is here");
         assert!(replica.is_leader());
         // There is no apply thread, and writes wait until a new leader knows its locks.
-        replica.applied_term = replica.group.term();
+        let term = replica.group.term();
+        replica.fake_applied(|result| result.applied.1 = term);
     }
 
     pub(super) fn at(&mut self, seconds: u64) -> &mut TestShards {

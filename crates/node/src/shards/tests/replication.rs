@@ -245,7 +245,8 @@ fn only_voters_confirm_their_leader() {
 #[test]
 fn read_requires_leadership_check() {
     let mut test = TestShards::leading(1, 1 << 20);
-    test.shard().applied = test.shard().group.commit();
+    let commit = test.shard().group.commit();
+    test.shard().fake_applied_index(commit);
     test.serve(1, SHARD.group, get(), 9);
     let effects = test.flush();
     assert!(effects.reads.is_empty(), "this leader may have been replaced");
@@ -262,7 +263,7 @@ fn only_replica_with_damaged_rows_is_read_and_not_written() {
     let is_read = |is_read_only, diverged| {
         let mut test = TestShards::leading(1, 1 << 20);
         let shard = test.shard();
-        shard.applied = shard.group.commit();
+        shard.fake_applied_index(shard.group.commit());
         shard.is_read_only = is_read_only;
         shard.diverged = diverged;
         assert_eq!(shard.accepts_writes(), !is_read_only && !diverged);
@@ -294,14 +295,14 @@ fn restarted_node_has_caught_up_once_it_applied_what_was_committed() {
     };
     test.shards.handle_commits(NodeId(2), &commits, &test.cx, &mut test.turn);
     assert!(!test.shards.has_caught_up(&test.cx));
-    test.shard().applied = commits.groups[0].commit;
+    test.shard().fake_applied_index(commits.groups[0].commit);
     assert!(test.shards.has_caught_up(&test.cx));
 }
 
 #[test]
 fn get_uses_the_time_of_the_committed_entries_that_it_passes() {
     let mut test = TestShards::leading(1, 1 << 20);
-    test.shard().applied = LogIndex(2);
+    test.shard().fake_applied_index(LogIndex(2));
     let waiter = Waiter { to: ReplyTo::Local(Ticket(0)), expires: at(9).instant };
     for index in [3, 4] {
         test.propose(1);

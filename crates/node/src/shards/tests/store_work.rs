@@ -215,18 +215,18 @@ fn small_deletes_on_a_full_disk_leave_the_last_checkpoints_to_large_ones() {
 fn checkpoints_last_until_a_terabyte_is_deleted_in_small_steps() {
     let mut leader = Leader::new();
     leader.test.shards.disk.is_low = true;
-    leader.test.shard().bytes = 1 << 40;
+    leader.test.shard().fake_applied(|result| result.bytes = 1 << 40);
     let mut remaining = 191;
     let mut stored = 1 << 40;
     for step in 1..=14_000 {
-        let deleted = leader.test.shard().bytes / 1_000;
-        leader.test.shard().bytes -= deleted;
+        let deleted = leader.test.shard().applied().bytes() / 1_000;
+        leader.test.shard().fake_applied(|result| result.bytes -= deleted);
         leader.test.shards.checkpoints.shrunk_bytes += deleted;
         leader.test.shards.checkpoints.applied_bytes += 100;
         leader.set_remaining(remaining);
         if leader.checkpoints_at(10 * step) {
             remaining -= 1;
-            stored = leader.test.shard().bytes;
+            stored = leader.test.shard().applied().bytes();
             assert!(remaining > 0, "{stored} bytes remain");
         }
     }

@@ -83,7 +83,7 @@ pub struct GroupApplied {
 
 impl GroupApplied {
     /// The result before the first entry.
-    pub(super) fn new(replica: ReplicaKey) -> GroupApplied {
+    pub(crate) fn new(replica: ReplicaKey) -> GroupApplied {
         GroupApplied {
             replica,
             applied: (LogIndex(0), Term(0)),
