@@ -13,12 +13,6 @@ use crate::turn::effect::{Notice, StoreJob};
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{Group, GroupConfig, Restored};
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaId, ReplicaKey, planted_bug};
-use std::time::Duration;
-
-/// A replica without a leader for this long asks whether it was removed: 10 election timeouts.
-const ORPHAN_AFTER: Duration = Duration::from_secs(12);
-/// By then, the other nodes know a new shard too.
-const FOUNDING_TIME: Duration = Duration::from_millis(150);
 
 impl Shards {
     /// Whether the addressed replica is here. Creates it if the control state lists it, and
@@ -89,7 +83,7 @@ impl Shards {
         replica.load(&state, cx.now.instant);
         let is_preferred = cx.control.groups[&key.group].preferred_leader == Some(cx.me);
         if replica.is_initialized() && is_preferred {
-            replica.campaign_at = Some(cx.now.instant + FOUNDING_TIME);
+            replica.election.campaign_after_founding(cx.now.instant);
         }
         self.replicas.insert(replica);
         turn.effects.store.push(StoreJob::Create { replica: key, state: Box::new(state) });
@@ -148,13 +142,10 @@ impl Shards {
     pub(super) fn ask_about_orphans(&mut self, cx: &Context, turn: &mut Turn) {
         // A replica that has applied its own removal never campaigns, so it never loses its last
         // leader.
-        let is_leaderless = |replica: &Replica| {
-            let Some(since) = replica.leaderless_since else { return false };
-            let asked = replica.asked_if_removed.unwrap_or(since);
-            cx.now.instant.saturating_since(since.max(asked)) > ORPHAN_AFTER
+        let is_orphan = |replica: &&Replica| {
+            replica.has_left() || replica.election.seems_orphaned(cx.now.instant)
         };
-        let orphans =
-            self.replicas.values().filter(|replica| replica.has_left() || is_leaderless(replica));
+        let orphans = self.replicas.values().filter(is_orphan);
         let orphans: Vec<ReplicaKey> = orphans.map(|replica| replica.key).collect();
         let asked = cx.control.planners();
         for key in orphans {
@@ -163,7 +154,7 @@ impl Shards {
                 continue;
             }
             if let Some(replica) = self.replicas.get_mut(&key.group) {
-                replica.asked_if_removed = Some(cx.now.instant);
+                replica.election.note_asked_if_removed(cx.now.instant);
             }
             for node in &asked {
                 if *node != cx.me && cx.peers.is_linked(*node) {

@@ -29,7 +29,8 @@ impl Shards {
             || replicas().map(|replica| replica.group.commit().0 - replica.applied().index().0);
         stats.replicas = self.replicas.len() as u64;
         stats.leaders = leaders().count() as u64;
-        stats.leaderless = replicas().filter_map(|replica| replica.leaderless_since).count() as u64;
+        stats.leaderless =
+            replicas().filter_map(|replica| replica.election.leaderless_since()).count() as u64;
         stats.damaged = self.damaged.keys().count() as u64;
         stats.term_max = replicas().map(|replica| replica.group.term().0).max().unwrap_or(0);
         stats.keys = replicas().map(|replica| replica.applied().database_keys()).sum();

@@ -6,12 +6,7 @@ use crate::turn::effect::Notice;
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_consensus::RaftRole;
 use flotilla_types::{GroupId, NodeId, Timestamp};
-use std::time::Duration;
 
-/// If a leader's process has ended, a follower campaigns after this time unless the link returns.
-const LOST_LEADER_GRACE: Duration = Duration::from_millis(100);
-/// It repeats its campaign for this long.
-const CAMPAIGN_TIME_MAX: Duration = Duration::from_secs(2);
 /// A node does not sleep if a key expires within this time.
 const EXPIRY_SOON_MS: u64 = 1_000;
 
@@ -19,7 +14,9 @@ impl Replica {
     /// Forgets the leader if its process has ended, and returns its node. A replica with a leader
     /// grants no votes.
     pub(crate) fn forget_dead_leader(&mut self, cx: &Context) -> Option<NodeId> {
-        self.campaign_at.take()?;
+        if !self.election.cancel_campaign() {
+            return None;
+        }
         let lost = self.leader_node().filter(|lost| !cx.peers.is_linked(*lost))?;
         self.group.forget_leader();
         Some(lost)
@@ -38,26 +35,11 @@ impl Shards {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         replica.update_role(cx);
         let leader = if replica.is_leader() { Some(me) } else { replica.leader_node() };
-        let before = std::mem::replace(&mut replica.leader_seen, leader);
-        let campaigns =
-            matches!(replica.group.role(), RaftRole::PreCandidate | RaftRole::Candidate);
-        // A lone voter wins in the turn in which it campaigns.
-        let has_won = leader == Some(me) && before != leader;
-        if (campaigns || has_won) && !replica.campaigns_seen {
-            turn.stats.elections_begun += 1;
-        }
-        replica.campaigns_seen = campaigns;
-        match leader {
-            Some(_) => replica.leaderless_since = None,
-            None => {
-                replica.leaderless_since.get_or_insert(cx.now.instant);
-            }
-        }
+        let before = replica.election.leader();
+        let has_begun = replica.election.observe(leader, replica.group.role(), cx.now.instant);
+        turn.stats.elections_begun += u64::from(has_begun);
         if leader == before {
             return;
-        }
-        if leader.is_some() {
-            replica.campaign_at = None;
         }
         turn.stats.leader_changes += u64::from(leader.is_some());
         let term = replica.group.term();
@@ -93,7 +75,7 @@ impl Shards {
     pub(in crate::shards) fn replace_dead_leaders(&mut self, cx: &Context) {
         let me = cx.me;
         for (group, replica) in self.replicas.iter_mut() {
-            if replica.campaign_at.is_none_or(|at| at > cx.now.instant) {
+            if !replica.election.is_campaign_due(cx.now.instant) {
                 continue;
             }
             let is_chosen = match replica.forget_dead_leader(cx) {
@@ -103,14 +85,12 @@ impl Shards {
                     !survivors.is_empty() && survivors[group.0 as usize % survivors.len()] == me
                 }
                 // Its last attempt had no result. Without a quorum, the election timeout follows.
-                None => replica.leaderless_since.is_some_and(|since| {
-                    cx.now.instant.saturating_since(since) < CAMPAIGN_TIME_MAX
-                }),
+                None => replica.election.may_repeat_campaign(cx.now.instant),
             };
             if is_chosen && replica.group.role() != RaftRole::Candidate {
                 replica.group.campaign();
                 replica.update_role(cx);
-                replica.campaign_at = Some(cx.now.instant + LOST_LEADER_GRACE);
+                replica.election.campaign_after_grace(cx.now.instant);
             }
             self.dirty.insert(*group);
         }
@@ -135,7 +115,7 @@ impl Shards {
         let needs_ticks = self
             .replicas
             .values()
-            .any(|replica| replica.leaderless_since.is_some() || expires(replica));
+            .any(|replica| replica.election.leaderless_since().is_some() || expires(replica));
         if needs_ticks || cx.peers.degraded(cx.me, cx.now.instant).is_some() {
             0
         } else {
@@ -167,7 +147,7 @@ impl Shards {
     pub(crate) fn handle_link_up(&mut self, peer: NodeId) {
         for replica in self.replicas.values_mut() {
             if replica.leader_node() == Some(peer) {
-                replica.campaign_at = None;
+                replica.election.cancel_campaign();
             }
         }
     }
@@ -192,7 +172,7 @@ impl Shards {
                 replica.group.abandon_transfer_to(there);
             }
             if refused && replica.leader_node() == Some(peer) {
-                replica.campaign_at = Some(cx.now.instant + LOST_LEADER_GRACE);
+                replica.election.campaign_after_grace(cx.now.instant);
             }
         }
     }

@@ -24,7 +24,7 @@ impl Shards {
             .values()
             .filter(|replica| replica.is_initialized() && cx.control.is_desired(replica.key));
         let leaderless: BTreeMap<GroupId, Instant> = desired
-            .filter_map(|replica| Some((replica.key.group, replica.leaderless_since?)))
+            .filter_map(|replica| Some((replica.key.group, replica.election.leaderless_since()?)))
             .collect();
         let had_outage = !self.reported_outages.is_empty();
         self.reported_outages.retain(|group| leaderless.contains_key(group));

@@ -3,6 +3,7 @@
 
 pub(crate) mod applied;
 pub(crate) mod clients;
+mod election;
 #[cfg(test)]
 mod fixtures;
 pub(crate) mod leader;
@@ -35,6 +36,7 @@ use crate::turn::effect::{ReadJob, Waiter};
 use crate::turn::{Context, Turn};
 use applied::Applied;
 use clients::{Clients, Waiting};
+use election::Election;
 use flotilla_consensus::{Group, RaftRole};
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{
@@ -77,15 +79,7 @@ pub(crate) struct Replica {
 
     /// Set while this replica leads.
     pub(crate) leader: Option<Leader>,
-    /// The leader at the end of the last turn.
-    pub(crate) leader_seen: Option<NodeId>,
-    /// Whether it was a candidate at the end of the last turn.
-    pub(crate) campaigns_seen: bool,
-    pub(crate) leaderless_since: Option<Instant>,
-    /// When this node last asked whether the replica was removed.
-    pub(crate) asked_if_removed: Option<Instant>,
-    /// When this replica should campaign, because its leader's process has ended.
-    pub(crate) campaign_at: Option<Instant>,
+    pub(crate) election: Election,
     pub(crate) freshness: Freshness,
     pub(crate) leader_clock: LeaderClock,
     pub(crate) catch_up: Option<CatchUp>,
@@ -119,12 +113,8 @@ impl Replica {
             incoming: None,
             install: None,
             senders: BTreeMap::new(),
-            leader_seen: None,
             leader: None,
-            campaigns_seen: false,
-            leaderless_since: Some(now),
-            asked_if_removed: None,
-            campaign_at: None,
+            election: Election::new(now),
             freshness: Freshness::default(),
             leader_clock: LeaderClock::default(),
             catch_up: None,

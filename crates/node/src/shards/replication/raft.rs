@@ -205,7 +205,7 @@ impl Shards {
             && end < replica.group.end()
             && cx.peers.degraded(cx.me, cx.now.instant).is_none()
         {
-            replica.campaign_at = Some(cx.now.instant);
+            replica.election.campaign_at_next_tick(cx.now.instant);
         }
     }
 

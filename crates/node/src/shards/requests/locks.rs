@@ -223,7 +223,7 @@ impl Shards {
         if let Some(replica) = self.replicas.get(&group)
             && replica.is_initialized()
         {
-            return replica.leaderless_since.is_some();
+            return replica.election.leaderless_since().is_some();
         }
         let Some(record) = cx.control.groups.get(&group) else { return false };
         let reachable = record.voters.iter().filter(|voter| cx.is_reachable(voter.node)).count();

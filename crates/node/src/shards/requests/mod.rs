@@ -73,7 +73,7 @@ impl Shards {
             may_serve_stale: replica.may_serve_stale(),
             may_serve_scans: replica.may_serve_scans(),
             leader: replica.leader_node(),
-            leaderless_since: replica.leaderless_since,
+            leaderless_since: replica.election.leaderless_since(),
             term: replica.group.term(),
             voter_term: replica.voter_term(),
         })

@@ -97,7 +97,7 @@ impl Watches {
         let group = applied.replica.group;
         let runs = applied.changes.take();
         let end = applied.position;
-        if !self.waiting.is_empty() && replicas[&group].leader_seen == Some(cx.me) {
+        if !self.waiting.is_empty() && replicas[&group].election.leader() == Some(cx.me) {
             match &runs {
                 Some(runs) if applied.departures.is_empty() => {
                     for change in runs.iter().flat_map(ChangeRun::changes) {
@@ -220,7 +220,7 @@ fn read_histories(
             return Watched::Behind;
         };
         planted_bug!(cx, HistoryClaimsMore, after = after.max(replica.history.start));
-        let leads = replica.leader_seen == Some(cx.me);
+        let leads = replica.election.leader() == Some(cx.me);
         replica.history.read(slots, after, &request.filter, leads, budget)
     };
     request.positions.iter().map(read).collect()
