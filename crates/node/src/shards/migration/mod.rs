@@ -4,7 +4,6 @@
 //! and the control state show the next one, so a new leader just continues, and any request may
 //! fail.
 
-pub(crate) mod ownership;
 pub(crate) mod slot_stats;
 
 use super::Shards;

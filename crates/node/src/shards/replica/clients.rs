@@ -2,7 +2,7 @@
 
 use super::touched_keys::{KeyBit, TouchedKeys};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::shards::requests::rewrites::{Cost, Rewrites};
+use crate::shards::replica::waiting::rewrites::{Cost, Rewrites};
 use crate::state_machine::MutationBatch;
 use crate::turn::Turn;
 use crate::turn::effect::Waiter;

@@ -8,18 +8,16 @@ mod election;
 mod fixtures;
 pub(crate) mod leader;
 pub(crate) mod load;
+mod ownership;
 pub(crate) mod table;
 mod time;
 mod touched_keys;
+pub(crate) mod waiting;
 
-use super::migration::ownership::Hold;
 use super::migration::slot_stats::SlotStats;
 use super::repair::scrub::OwnScrub;
 use super::replication::catch_up::CatchUp;
 use super::requests::lag::Freshness;
-use super::requests::lock_queue::LockQueue;
-use super::requests::locks::Locks;
-use super::requests::reservations::Reservations;
 use super::requests::scan::ScanParts;
 use super::snapshot::receiver::{Incoming, Install};
 use super::watch::history::History;
@@ -43,8 +41,12 @@ use flotilla_types::{
     Instant, Key, LogIndex, NodeId, ReplicaId, ReplicaKey, Role, Term, planted_bug,
 };
 use leader::Leader;
+use ownership::Hold;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
+use waiting::lock_queue::LockQueue;
+use waiting::locks::Locks;
+use waiting::reservations::Reservations;
 
 /// A replica that has sent nothing for this long does not answer its leader: more than two election
 /// timeouts.

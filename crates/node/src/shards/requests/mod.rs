@@ -3,11 +3,7 @@
 pub(crate) mod cursors;
 pub(crate) mod expiry;
 pub(crate) mod lag;
-pub(crate) mod lock_queue;
-pub(crate) mod locks;
 pub(crate) mod reads;
-pub(crate) mod reservations;
-pub(crate) mod rewrites;
 pub(crate) mod scan;
 pub(crate) mod writes;
 

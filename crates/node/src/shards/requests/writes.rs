@@ -1,8 +1,8 @@
 //! Writes: from the clients of a shard to an entry of its Raft log, and from the applied entry back
 //! to them.
 
-use super::rewrites::rewrite_limit;
 use crate::shards::Shards;
+use crate::shards::replica::waiting::rewrites::rewrite_limit;
 use crate::state_machine::{GroupApplied, GroupApply};
 use crate::turn::{Context, ControlApplied, FollowUp, Turn};
 use flotilla_consensus::{ENTRY_OVERHEAD, ProposeError};

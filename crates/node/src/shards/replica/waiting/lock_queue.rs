@@ -5,13 +5,13 @@
 //! key, so nothing starves. The commit of a reservation takes over its place.
 
 use super::locks::Holder;
-use super::scan::ScanParts;
 use crate::protocol::call::ReservationId;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use crate::protocol::watch::{ListRequest, Spaces};
 use crate::shards::replica::Replica;
 use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
+use crate::shards::requests::scan::ScanParts;
 use crate::state_machine::PageJob;
 use crate::turn::effect::{ReplyTo, StoreJob, Waiter};
 use crate::turn::{Context, Turn};

@@ -1,7 +1,6 @@
 //! Which requests a replica serves while its slots change, and the pages that it serves to the
 //! target of a migration.
 
-use super::slot_stats::SlotStats;
 use crate::protocol::keyspace::even_range;
 use crate::protocol::migration::{
     Copied, Migration, MigrationStep, Pace, Page, PageEnd, PageRequest, Phase,
@@ -12,6 +11,7 @@ use crate::protocol::transaction::{ShardRead, ShardReply};
 use crate::protocol::watch::{
     ChangeKind, Filter, KeyChange, ListRequest, Listed, Position, Spaces, Watched,
 };
+use crate::shards::migration::slot_stats::SlotStats;
 use crate::shards::replica::Replica;
 use crate::shards::replica::clients::Waiting;
 use crate::shards::watch::history::Budget;

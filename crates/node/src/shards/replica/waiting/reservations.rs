@@ -107,7 +107,7 @@ impl Reservations {
         self.end_if(|one| matches!(one.holder, ReplyTo::Peer { node, .. } if node == peer), turn);
     }
 
-    pub(super) fn expire(&mut self, now: Instant, turn: &mut Turn) {
+    pub(crate) fn expire(&mut self, now: Instant, turn: &mut Turn) {
         let count = self.end_if(|reservation| reservation.until <= now, turn);
         turn.stats.reservations_expired += count as u64;
     }
@@ -171,7 +171,7 @@ impl Replica {
 
 impl Shards {
     /// Lets the request `to` pass the reservation, and the writes that wait for it.
-    pub(super) fn expect_commit(&mut self, group: GroupId, id: ReservationId, to: ReplyTo) {
+    pub(crate) fn expect_commit(&mut self, group: GroupId, id: ReservationId, to: ReplyTo) {
         if let Some(replica) = self.replicas.get_mut(&group)
             && let Some(reservation) = replica.reservations.granted.get_mut(&id)
             && reservation.stage == Stage::Answered
@@ -181,7 +181,7 @@ impl Shards {
     }
 
     /// Ends a reservation, unless its commit waits here, and admits the next writes.
-    pub(super) fn release(
+    pub(crate) fn release(
         &mut self,
         group: GroupId,
         id: ReservationId,

@@ -7,10 +7,10 @@
 //! The leader does not know the size of a value, but the apply thread reports the costly keys that
 //! it meets. Their rewrites have a lane of their own, so they do not delay those of small values.
 
-use super::scan::ScanParts;
 use crate::protocol::request::{FailureReason, Request};
 use crate::shards::replica::Replica;
 use crate::shards::replica::clients::Waiting;
+use crate::shards::requests::scan::ScanParts;
 use crate::state_machine::COSTLY_BYTES;
 use crate::state_machine::transaction::draft::REWRITTEN_BYTES_MAX;
 use crate::turn::effect::Waiter;
@@ -214,7 +214,7 @@ impl Replica {
 }
 
 /// The bytes that one transaction may copy. `None` if only the state machine's own limit applies.
-pub(super) fn rewrite_limit(cx: &Context) -> Option<u32> {
+pub(crate) fn rewrite_limit(cx: &Context) -> Option<u32> {
     // The draft, the rows and the history for watches each have a copy.
     let bytes = (cx.config.memory.total_bytes as u64 / 32).max(COSTLY_BYTES);
     let applies = cx.control.allows(Feature::RewriteLimits) && bytes < REWRITTEN_BYTES_MAX;
