@@ -191,16 +191,10 @@ impl Shards {
         self.drop_transfers_of(key.group, turn);
         self.watches.wake_shard(key.group, &self.replicas);
         self.reads.route_all(key.group, &mut self.replicas, &mut self.scans, turn);
-        let Some(mut replica) = self.replicas.remove(&key.group) else { return };
+        let Some(replica) = self.replicas.remove(&key.group) else { return };
         self.apply.drop_replica(key);
         self.scrubs.drop_replica(key);
-        for (_, bytes) in replica.applying {
-            self.apply.release(bytes);
-        }
-        replica.reservations.end_all(turn);
-        for waiting in replica.lock_queue.take() {
-            waiting.route(key.group, turn);
-        }
-        replica.clients.dismiss(key.group, turn);
+        self.apply.release(replica.applying.iter().map(|(_, bytes)| bytes).sum());
+        replica.dismiss(turn);
     }
 }

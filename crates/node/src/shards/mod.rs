@@ -176,7 +176,7 @@ impl Shards {
     pub(crate) fn reconcile(&mut self, confirmed: Option<Instant>, cx: &Context, turn: &mut Turn) {
         self.expire_transfers(cx, turn);
         self.report_outages(cx, turn);
-        self.drive_transactions(cx, turn);
+        requests::transactions::drive_transactions(&mut self.replicas, cx, turn);
         self.hand_over_if_degraded(cx);
         self.reconcile_members(confirmed, cx);
         self.begin_and_end_scrubs(cx, turn);

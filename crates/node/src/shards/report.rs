@@ -22,8 +22,8 @@ impl Shards {
             commit: replica.group.commit(),
             row_prefix: replica.row_prefix,
             ownership: replica.ownership.clone(),
-            prepared: replica.locks.holder_count(),
-            committed: replica.locks.committed_count(),
+            prepared: replica.waiting.locks().holder_count(),
+            committed: replica.waiting.locks().committed_count(),
             membership: replica.group.membership().clone(),
         })
     }

@@ -40,16 +40,15 @@ impl Shards {
         stats.unapplied_entries = lags().sum();
         stats.unapplied_entries_max = lags().max().unwrap_or(0);
         stats.prepared_transactions =
-            leaders().map(|leader| leader.locks.holder_count() as u64).sum();
-        stats.lock_waiters = replicas().map(|replica| replica.lock_queue.len() as u64).sum();
+            leaders().map(|leader| leader.waiting.locks().holder_count() as u64).sum();
+        stats.lock_waiters = replicas().map(|replica| replica.waiting.lock_waiters() as u64).sum();
         stats.watch_requests = self.watches.len() as u64;
 
         stats.entry_bytes = replicas().map(|replica| replica.group.entries_bytes() as u64).sum();
         stats.unapplied_bytes = self.apply.unapplied_bytes() as u64;
         stats.unsynced_bytes = self.log.unsynced_bytes() as u64;
         stats.queued_bytes = self.queued_bytes() as u64;
-        let lock_bytes: usize =
-            replicas().map(|replica| replica.locks.bytes() + replica.reservations.bytes()).sum();
+        let lock_bytes: usize = replicas().map(|replica| replica.waiting.held_bytes()).sum();
         stats.waiting_bytes = stats.queued_bytes + (lock_bytes + self.cursors.bytes()) as u64;
         stats.idempotency_bytes =
             replicas().map(|replica| replica.applied().idempotency().bytes as u64).sum();

@@ -53,7 +53,7 @@ impl Shards {
         for replica in self.replicas.values() {
             usage.entry_bytes += replica.group.entries_bytes();
             usage.idempotency_bytes += replica.applied().idempotency().bytes;
-            usage.stuck_lock_bytes += replica.locks.stuck_bytes(cx.now.instant);
+            usage.stuck_lock_bytes += replica.waiting.locks().stuck_bytes(cx.now.instant);
             if replica.is_leader() {
                 usage.proposed_bytes += replica.clients.proposed_bytes();
             }
@@ -77,7 +77,8 @@ impl Shards {
         let memory = &cx.config.memory;
         if self.usage.stuck_lock_bytes > memory.waiting_bytes
             && write.prepare().is_some()
-            && replica.locks.stuck_bytes(cx.now.instant) > self.fair_part(memory.waiting_bytes)
+            && replica.waiting.locks().stuck_bytes(cx.now.instant)
+                > self.fair_part(memory.waiting_bytes)
         {
             return Some("the shard has too many open transactions: try again shortly");
         }

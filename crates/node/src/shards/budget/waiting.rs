@@ -35,8 +35,7 @@ impl Queued {
 }
 
 fn queued_in(replica: &Replica) -> impl Iterator<Item = Queued> {
-    let requests = replica.clients.refusable_writes().chain(replica.lock_queue.requests());
-    requests.filter_map(|(waiter, request)| Queued::of(waiter, request))
+    replica.refusable_requests().filter_map(|(waiter, request)| Queued::of(waiter, request))
 }
 
 impl Usage {
@@ -73,8 +72,7 @@ impl Shards {
             is_surplus
         };
         for replica in self.replicas.values_mut() {
-            replica.clients.remove_writes(&mut refuse);
-            replica.lock_queue.remove_requests(&mut refuse);
+            replica.remove_requests(&mut refuse);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
+use crate::shards::replica::waiting::Wake;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_consensus::RaftRole;
@@ -57,10 +58,7 @@ impl Shards {
             self.apply.release_all();
             turn.stats.elections_won += 1;
         } else if before == Some(me) {
-            replica.clients.route_pending(group, turn);
-            replica.locks.drop_proposed();
-            replica.reservations.end_all(turn);
-            replica.admit_waiting(&mut self.scans, cx, turn);
+            replica.wake(Wake::LeadershipLost, &mut self.scans, cx, turn);
             self.reads.route_all(group, &mut self.replicas, &mut self.scans, turn);
             self.drop_transfers_of(group, turn);
             self.watches.wake_shard(group, &self.replicas);
@@ -164,7 +162,7 @@ impl Shards {
         self.scans.drop_for(peer);
         self.send_deferred();
         for replica in self.replicas.values_mut() {
-            replica.reservations.handle_link_down(peer, turn);
+            replica.waiting.handle_link_down(peer, turn);
             if let Some(there) = replica.group.membership().replica_on(peer)
                 && replica.is_leader()
             {

@@ -321,7 +321,11 @@ impl Shards {
             bytes_per_second: self.migrators.get(&replica.key.group).and_then(speed).unwrap_or(0),
             has_transactions: match own.phase {
                 Phase::Sending(_) => replica.hold.waits_for_locks(),
-                _ => replica.locks.holder_count() + replica.locks.committed_count() > 0,
+                _ => {
+                    replica.waiting.locks().holder_count()
+                        + replica.waiting.locks().committed_count()
+                        > 0
+                }
             },
             is_disk_full: self.has_full_disk(),
             by_size: replica.slot_stats.by_size,

@@ -2,7 +2,7 @@
 
 use super::touched_keys::{KeyBit, TouchedKeys};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::shards::replica::waiting::rewrites::{Cost, Rewrites};
+use crate::shards::replica::waiting::rewrites::Cost;
 use crate::state_machine::MutationBatch;
 use crate::turn::Turn;
 use crate::turn::effect::Waiter;
@@ -97,8 +97,8 @@ pub(crate) struct Clients {
     pending: Vec<Pending>,
     proposed: VecDeque<Proposed>,
     proposed_bytes: usize,
-    /// Its work in flight is the cost of `pending` and `proposed`.
-    pub(crate) rewrites: Rewrites,
+    /// The cost of `pending` and `proposed`.
+    in_flight: Cost,
     /// Reads that wait for the next leadership check.
     reads: Vec<Waiting>,
     /// Reads that can run once an index is applied, in rising order.
@@ -106,13 +106,12 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    pub(crate) fn add_write(&mut self, waiter: Waiter, request: Request) {
-        let cost = self.rewrites.cost_of(&request);
-        // A released lock can admit many writes at once. A prepare has its locks, and cannot wait.
-        if !self.rewrites.has_room(cost) && request.prepare().is_none() {
-            return self.rewrites.delay(waiter, request, cost);
-        }
-        self.rewrites.begin(cost);
+    pub(super) fn in_flight(&self) -> Cost {
+        self.in_flight
+    }
+
+    pub(crate) fn add_write(&mut self, waiter: Waiter, request: Request, cost: Cost) {
+        self.in_flight.include(cost);
         self.pending.push(Pending { waiter, request, cost, refuse_at: None });
     }
 
@@ -140,18 +139,17 @@ impl Clients {
     }
 
     /// The writes that wait here and can still be refused as not applied.
-    pub(crate) fn refusable_writes(&self) -> impl Iterator<Item = (&Waiter, &Request)> {
+    pub(super) fn refusable_writes(&self) -> impl Iterator<Item = (&Waiter, &Request)> {
         let pending = self.pending.iter().filter(|write| write.is_refusable());
-        pending.map(|write| (&write.waiter, &write.request)).chain(self.rewrites.requests())
+        pending.map(|write| (&write.waiter, &write.request))
     }
 
     /// Removes those of the refusable writes for which `refuse` returns true.
-    pub(crate) fn remove_writes(&mut self, mut refuse: impl FnMut(&Waiter) -> bool) {
+    pub(super) fn remove_writes(&mut self, mut refuse: impl FnMut(&Waiter) -> bool) {
         let is_refused = |write: &mut Pending| write.is_refusable() && refuse(&write.waiter);
         for write in self.pending.extract_if(.., is_refused) {
-            self.rewrites.end(write.cost);
+            self.in_flight.exclude(write.cost);
         }
-        self.rewrites.remove_requests(refuse);
     }
 
     /// Adds pending writes to an entry until it is full, but at least one. Returns their number.
@@ -207,16 +205,15 @@ impl Clients {
     }
 
     /// Sends the writes that were not proposed to the shard's leader.
-    pub(crate) fn route_pending(&mut self, group: GroupId, turn: &mut Turn) {
+    pub(super) fn route_pending(&mut self, group: GroupId, turn: &mut Turn) {
         for Pending { waiter, request, cost, .. } in self.pending.drain(..) {
-            self.rewrites.end(cost);
+            self.in_flight.exclude(cost);
             turn.route(group, waiter, request);
         }
-        self.rewrites.route_all(group, turn);
     }
 
     /// The entry at `index` was applied: answers its clients.
-    pub(crate) fn handle_results(
+    pub(super) fn handle_results(
         &mut self,
         index: LogIndex,
         term: Term,
@@ -229,7 +226,7 @@ impl Clients {
         else {
             return;
         };
-        self.rewrites.end(proposed.cost);
+        self.in_flight.exclude(proposed.cost);
         self.proposed_bytes -= proposed.bytes;
         assert_eq!(
             proposed.waiters.len(),
@@ -258,7 +255,7 @@ impl Clients {
         while let Some(proposed) =
             self.proposed.pop_front_if(|proposed| (proposed.term, proposed.index) < end)
         {
-            self.rewrites.end(proposed.cost);
+            self.in_flight.exclude(proposed.cost);
             self.proposed_bytes -= proposed.bytes;
             let may_be_applied = proposed.index < end.1 && (is_snapshot || proposed.term == end.0);
             for waiter in proposed.waiters.into_iter().flatten() {
@@ -333,14 +330,17 @@ impl Clients {
         self.confirmed_reads.pop_front_if(|(index, _)| *index <= applied).map(|(_, read)| read)
     }
 
-    /// Answers clients whose time ran out.
-    pub(crate) fn expire(&mut self, now: Instant, turn: &mut Turn) {
-        let is_over = |waiter: &Waiter| waiter.expires <= now;
+    /// Refuses the reads whose time ran out.
+    pub(super) fn expire_reads(&mut self, now: Instant, turn: &mut Turn) {
         self.reads.retain(|read| !read.expire(now, FailureReason::NoQuorum, NOT_CONFIRMED, turn));
         let behind = "the store is behind with applying writes";
         self.confirmed_reads
             .retain(|(_, read)| !read.expire(now, FailureReason::Overloaded, behind, turn));
-        self.rewrites.expire(now, turn);
+    }
+
+    /// Answers the writes whose time ran out.
+    pub(super) fn expire_writes(&mut self, now: Instant, turn: &mut Turn) {
+        let is_over = |waiter: &Waiter| waiter.expires <= now;
         self.expire_pending(now, turn);
         for waiter in self.proposed.iter_mut().flat_map(|proposed| &mut proposed.waiters) {
             if let Some(late) = waiter.take_if(|waiter| is_over(waiter)) {
@@ -358,7 +358,7 @@ impl Clients {
             write.is_refusable() && now >= *write.refuse_at.get_or_insert(now + patience)
         };
         for write in self.pending.extract_if(.., is_late) {
-            self.rewrites.end(write.cost);
+            self.in_flight.exclude(write.cost);
             turn.stats.refused += 1;
             let detail = "the shard's replicas are behind with earlier writes: try again shortly";
             turn.refuse(write.waiter.to, FailureReason::Overloaded, detail);
@@ -368,10 +368,9 @@ impl Clients {
         }
     }
 
-    /// The replica leaves this node. Its leader, if there is one, gets the requests that were not
-    /// proposed.
-    pub(crate) fn dismiss(mut self, group: GroupId, turn: &mut Turn) {
-        self.route_pending(group, turn);
+    /// The replica leaves this node. Its leader, if there is one, gets the reads.
+    pub(super) fn dismiss(self, group: GroupId, turn: &mut Turn) {
+        assert!(self.pending.is_empty(), "the pending writes of {group} were routed");
         for (_, read) in self.confirmed_reads {
             read.route(group, turn);
         }

@@ -9,6 +9,8 @@ mod fixtures;
 pub(crate) mod leader;
 pub(crate) mod load;
 mod ownership;
+mod requests;
+mod serving;
 pub(crate) mod table;
 mod time;
 mod touched_keys;
@@ -18,35 +20,25 @@ use super::migration::slot_stats::SlotStats;
 use super::repair::scrub::OwnScrub;
 use super::replication::catch_up::CatchUp;
 use super::requests::lag::Freshness;
-use super::requests::scan::ScanParts;
 use super::snapshot::receiver::{Incoming, Install};
 use super::watch::history::History;
 use crate::control::HeldReplica;
-use crate::protocol::counts::Size;
-use crate::protocol::migration::Phase;
 use crate::protocol::ownership::Ownership;
-use crate::protocol::request::Request;
-use crate::protocol::restore::ShardState;
 use crate::protocol::watch::Position;
 use crate::state_machine::{GroupApplied, ReplicaState};
 use crate::time::leader_clock::LeaderClock;
-use crate::turn::effect::{ReadJob, Waiter};
 use crate::turn::{Context, Turn};
 use applied::Applied;
-use clients::{Clients, Waiting};
+use clients::Clients;
 use election::Election;
 use flotilla_consensus::{Group, RaftRole};
 use flotilla_storage::store::layout::RowPrefix;
-use flotilla_types::{
-    Instant, Key, LogIndex, NodeId, ReplicaId, ReplicaKey, Role, Term, planted_bug,
-};
+use flotilla_types::{Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Role, Term, planted_bug};
 use leader::Leader;
 use ownership::Hold;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
-use waiting::lock_queue::LockQueue;
-use waiting::locks::Locks;
-use waiting::reservations::Reservations;
+use waiting::WaitingRequests;
 
 /// A replica that has sent nothing for this long does not answer its leader: more than two election
 /// timeouts.
@@ -59,9 +51,7 @@ pub(crate) struct Replica {
     pub(crate) key: ReplicaKey,
     pub(crate) group: Group,
     pub(crate) clients: Clients,
-    pub(crate) locks: Locks,
-    pub(crate) lock_queue: LockQueue,
-    pub(crate) reservations: Reservations,
+    pub(crate) waiting: WaitingRequests,
     pub(crate) history: History,
     pub(crate) ownership: Ownership,
     pub(crate) hold: Hold,
@@ -101,9 +91,7 @@ impl Replica {
             key,
             group,
             clients: Clients::default(),
-            locks: Locks::default(),
-            lock_queue: LockQueue::default(),
-            reservations: Reservations::default(),
+            waiting: WaitingRequests::default(),
             history: History::default(),
             ownership: Ownership::default(),
             hold: Hold::default(),
@@ -132,18 +120,13 @@ impl Replica {
         self.history = History::starting_at(Position::of(state.version), state.clock);
         self.ownership = state.ownership.clone();
         self.slot_stats = SlotStats::default();
-        self.locks = Locks::default();
-        for (id, open) in state.transactions.iter() {
-            self.locks.update(id, Some(open), None, now);
-        }
+        self.waiting.load(state, now);
     }
 
     /// Adopts the state after applied entries, and answers their clients.
     pub(crate) fn advance(&mut self, applied: &mut GroupApplied, cx: &Context, turn: &mut Turn) {
         let current_at = self.freshness.current_at(self.applied.index());
-        for (id, open) in &applied.transactions {
-            self.locks.update(*id, open.as_deref(), current_at, cx.now.instant);
-        }
+        self.waiting.note_applied(applied, current_at, cx.now.instant);
         let (index, term) = applied.applied;
         self.applied.advance(applied, self.group.commit());
         if let Some(leader) = &mut self.leader {
@@ -151,8 +134,6 @@ impl Replica {
         }
         self.group.on_applied(index);
 
-        let costly_keys = std::mem::take(&mut applied.effort.costly_keys);
-        self.clients.rewrites.note_costly(costly_keys, cx.now.instant);
         for (index, term, results) in applied.answers.drain(..) {
             self.clients.handle_results(index, term, results, turn);
         }
@@ -197,25 +178,6 @@ impl Replica {
         self.applied.is_restoring()
     }
 
-    pub(crate) fn state(&self) -> Box<ShardState> {
-        Box::new(ShardState {
-            position: self.history.end,
-            oldest: self.history.start,
-            clock: self.history.clock,
-            marks: self.history.marks.clone(),
-            keys: self.own_size().key_count(),
-            has_locks: self.locks.holder_count() > 0,
-            is_migrating: self.ownership.phase != Phase::Idle,
-            is_uncounted: self.ownership.is_recovered,
-            restore: self.applied.restore(),
-        })
-    }
-
-    /// Without foreign rows.
-    pub(crate) fn own_size(&self) -> Size {
-        self.applied.size().minus(self.ownership.foreign_size())
-    }
-
     pub(crate) fn accepts_writes(&self) -> bool {
         !self.diverged && !self.is_read_only
     }
@@ -236,45 +198,6 @@ impl Replica {
 
     pub(crate) fn may_serve_scans(&self) -> bool {
         self.is_leader() && !self.diverged && !self.group.is_transferring()
-    }
-
-    pub(crate) fn read_job(&self, waiter: Waiter, key: Key) -> ReadJob {
-        ReadJob {
-            to: waiter.to,
-            replica: self.key,
-            row_prefix: self.row_prefix,
-            key,
-            clock: self.applied.clock(),
-            lag_ms: None,
-            expires: waiter.expires,
-        }
-    }
-
-    /// Runs a confirmed read as soon as all entries up to `index` that may affect it are applied.
-    pub(crate) fn read_at(
-        &mut self,
-        mut index: LogIndex,
-        read: Waiting,
-        scans: &mut ScanParts,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
-        if self.applied.index() < index
-            && let Waiting::Request(_, Request::Get { key }) = &read
-        {
-            index = self.clients.index_needed_by(key, index, self.group.term());
-        }
-        if self.applied.index() < index {
-            return self.clients.add_confirmed_read(index, read);
-        }
-        self.admit(read, scans, cx, turn);
-    }
-
-    /// Runs the confirmed reads that waited for the entries that are applied now.
-    pub(crate) fn run_reads(&mut self, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
-        while let Some(read) = self.clients.next_confirmed_read(self.applied.index()) {
-            self.admit(read, scans, cx, turn);
-        }
     }
 
     /// The index up to which all other replicas that answer this leader have its log. `None` if it

@@ -14,11 +14,12 @@ use crate::protocol::watch::{
 use crate::shards::migration::slot_stats::SlotStats;
 use crate::shards::replica::Replica;
 use crate::shards::replica::clients::Waiting;
+use crate::shards::replica::serving::Serving;
 use crate::shards::watch::history::Budget;
 use crate::state_machine::PageJob;
 use crate::turn::effect::{ReplyTo, StoreJob};
 use crate::turn::{Context, FollowUp, Turn};
-use flotilla_types::{Instant, Slots, planted_bug};
+use flotilla_types::{GroupId, Instant, Slots, planted_bug};
 use std::time::Duration;
 
 /// How long writes wait for a target that lags, and for prepared transactions in the first try of
@@ -100,12 +101,20 @@ impl Replica {
         has_changed
     }
 
-    /// Requests for new slots can arrive before the replica has begun its first migration.
     pub(crate) fn slots(&self, cx: &Context) -> Slots {
-        self.ownership
-            .slots
-            .or_else(|| Some(even_range(self.key.group.shard()?.0, cx.control.shards_min)))
-            .unwrap_or_default()
+        owned_slots(self.key.group, &self.ownership, cx)
+    }
+}
+
+/// Requests for new slots can arrive before the replica has begun its first migration.
+fn owned_slots(group: GroupId, ownership: &Ownership, cx: &Context) -> Slots {
+    let initial = || Some(even_range(group.shard()?.0, cx.control.shards_min));
+    ownership.slots.or_else(initial).unwrap_or_default()
+}
+
+impl Serving<'_> {
+    pub(crate) fn slots(&self, cx: &Context) -> Slots {
+        owned_slots(self.key.group, self.ownership, cx)
     }
 
     pub(crate) fn has_slots_of(&self, request: &Request, cx: &Context) -> bool {

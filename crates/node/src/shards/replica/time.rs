@@ -3,6 +3,8 @@
 use super::Replica;
 use crate::protocol::request::Request;
 use crate::protocol::transaction::{Prepare, ShardWrite};
+use crate::shards::replica::applied::Applied;
+use crate::shards::replica::serving::Serving;
 use crate::time::leader_clock::Clocks;
 use crate::turn::Context;
 use flotilla_types::{Operation, Timestamp};
@@ -16,16 +18,7 @@ impl Replica {
 
     /// The same for callers that have the node's time.
     pub(crate) fn time_at(&self, node_time: Timestamp, cx: &Context) -> Timestamp {
-        self.leader_clock.time(self.clocks(node_time, cx))
-    }
-
-    fn clocks(&self, node: Timestamp, cx: &Context) -> Clocks {
-        Clocks {
-            shard: self.applied.clock(),
-            node,
-            former: cx.peers.time.former(cx.now),
-            monotonic: cx.now.instant,
-        }
+        self.leader_clock.time(clocks(&self.applied, node_time, cx))
     }
 
     /// How far the time of new entries is ahead of the node's time.
@@ -35,12 +28,18 @@ impl Replica {
 
     /// Call this with each tick.
     pub(crate) fn read_clock(&mut self, node_time: Timestamp, cx: &Context) {
-        let clocks = self.clocks(node_time, cx);
+        let clocks = clocks(&self.applied, node_time, cx);
         if self.is_leader() {
             self.leader_clock.tick_as_leader(clocks);
         } else {
             self.leader_clock.tick_as_follower(clocks);
         }
+    }
+}
+
+impl Serving<'_> {
+    pub(super) fn time(&self, cx: &Context) -> Timestamp {
+        self.leader_clock.time(clocks(self.applied, cx.time(), cx))
     }
 
     /// Turns absolute deadlines into TTLs if the shard is ahead. It would delete their keys early.
@@ -49,7 +48,7 @@ impl Replica {
             return;
         }
         let time = cx.time();
-        if self.time_at(time, cx) == time {
+        if self.leader_clock.time(clocks(self.applied, time, cx)) == time {
             return;
         }
         match request {
@@ -73,4 +72,9 @@ impl Replica {
             _ => {}
         }
     }
+}
+
+fn clocks(applied: &Applied, node: Timestamp, cx: &Context) -> Clocks {
+    let former = cx.peers.time.former(cx.now);
+    Clocks { shard: applied.clock(), node, former, monotonic: cx.now.instant }
 }

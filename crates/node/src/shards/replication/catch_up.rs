@@ -8,6 +8,7 @@
 use crate::protocol::request::Request;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
+use crate::shards::replica::waiting::Wake;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::ENTRY_OVERHEAD;
@@ -154,7 +155,7 @@ impl Shards {
                 replica.catch_up = Some(catch_up);
             }
             if was_slowed {
-                replica.admit_waiting(&mut self.scans, cx, turn);
+                replica.wake(Wake::Credit, &mut self.scans, cx, turn);
                 self.dirty.insert(*group);
             } else if replica.is_slowed() {
                 let line = "writes are slowed until a new replica has caught up: `flotilla \

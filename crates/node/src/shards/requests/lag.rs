@@ -46,7 +46,7 @@ impl Freshness {
 /// process started cannot know it: its data may be from 1970.
 pub(crate) fn lag_ms(replica: &Replica, key: &Key, cx: &Context) -> u64 {
     // A prepared transaction may be acknowledged already.
-    let holder = replica.locks.holder(key).filter(|holder| holder.is_prepared);
+    let holder = replica.waiting.locks().holder(key).filter(|holder| holder.is_prepared);
     let current = match holder {
         Some(holder) => holder.current_at,
         None => current_at(replica, cx),

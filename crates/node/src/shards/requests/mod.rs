@@ -5,20 +5,20 @@ pub(crate) mod expiry;
 pub(crate) mod lag;
 pub(crate) mod reads;
 pub(crate) mod scan;
+pub(crate) mod transactions;
 pub(crate) mod writes;
 
 use super::Shards;
 use super::replica::Replica;
 use super::replica::clients::Waiting;
 use super::replica::load::Load;
-use crate::protocol::call::Privileges;
+use crate::protocol::call::{Privileges, ReservationId};
 use crate::protocol::migration::MigrationStep;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
-use crate::turn::effect::{ReadJob, Waiter};
+use crate::shards::replica::waiting::Wake;
 use crate::turn::{Context, ControlGroup, LocalReplica, LocalRequest, Turn};
 use flotilla_types::{GroupId, Key, NodeId, Term, Timestamp, planted_bug};
-use lag::lag_ms;
 
 const DISK_FULL: &str =
     "the disk of the shard's leader is full: free some space there, or delete keys";
@@ -34,20 +34,6 @@ fn ends_transaction(request: &Request) -> bool {
 }
 
 impl Replica {
-    fn serve_stale(&self, waiter: Waiter, key: Key, cx: &Context, turn: &mut Turn) {
-        if self.is_restoring() {
-            turn.answer(waiter.to, Reply::Failed(Failure::restoring()));
-        } else if !self.slots(cx).has_key(&key) {
-            turn.moved(waiter, Request::GetStale { key }, self.ownership.released);
-        } else if self.may_serve_stale() {
-            let lag_ms = Some(lag_ms(self, &key, cx));
-            turn.effects.reads.push(ReadJob { lag_ms, ..self.read_job(waiter, key) });
-        } else {
-            let detail = "the shard's replica on this node is being replaced: try another node";
-            turn.refuse(waiter.to, FailureReason::NoQuorum, detail);
-        }
-    }
-
     /// A read needs no leadership check if the forwarding node's voter was in this leader's term
     /// after the request began, and the two are a quorum.
     fn is_confirmed_by(&self, forwarder: Option<(NodeId, Term)>, cx: &Context) -> bool {
@@ -103,12 +89,23 @@ impl Shards {
         let Request::Privileged(privileges, commit) = request.request else {
             return self.serve_with(request, Privileges::default(), cx, turn);
         };
-        if let Some(id) = privileges.reservation {
-            self.expect_commit(request.group, id, request.waiter.to);
+        if let Some(id) = privileges.reservation
+            && let Some(replica) = self.replicas.get_mut(&request.group)
+        {
+            replica.waiting.expect_commit(id, request.waiter.to);
         }
         self.serve_with(LocalRequest { request: *commit, ..request }, privileges, cx, turn);
         if let Some(id) = privileges.reservation {
             self.release(request.group, id, cx, turn);
+        }
+    }
+
+    /// Ends a reservation, unless its commit waits here, and admits the next writes.
+    fn release(&mut self, group: GroupId, id: ReservationId, cx: &Context, turn: &mut Turn) {
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        if !replica.waiting.has_waiting_commit(id) {
+            replica.wake(Wake::Released(id), &mut self.scans, cx, turn);
+            self.dirty.insert(group);
         }
     }
 
@@ -136,7 +133,9 @@ impl Shards {
             replica.slot_stats.note_request(key, load);
         }
         match request {
-            Request::GetStale { key } => replica.serve_stale(waiter, key, cx, turn),
+            Request::GetStale { key } => {
+                replica.serve_stale(waiter, key, &mut self.scans, cx, turn)
+            }
             Request::ReadShard(_, ref read) if let ShardRead::SaveCursor(slots, key) = &**read => {
                 let cursor = self.cursors.save(group, (*slots, key.clone()), turn.next_number());
                 self.cursors.trim(cx.config.memory.waiting_bytes / 4);
@@ -161,7 +160,7 @@ impl Shards {
                     if let Some(ShardRead::State(slots)) = request.shard_read()
                         && replica.ownership.covers(*slots)
                     {
-                        let state = ShardReply::State(replica.state());
+                        let state = ShardReply::State(replica.unconfirmed_state(&mut self.scans));
                         return turn.answer(waiter.to, Reply::Shard(state));
                     }
                 });
@@ -181,7 +180,7 @@ impl Shards {
                     turn.refuse(waiter.to, reason, detail);
                 }
                 None => {
-                    replica.admit_write(waiter, request, &mut self.scans, cx, turn);
+                    replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn);
                     self.dirty.insert(group);
                 }
             },
@@ -254,15 +253,7 @@ impl Shards {
     /// Answers clients whose time ran out.
     pub(super) fn expire_requests(&mut self, cx: &Context, turn: &mut Turn) {
         for replica in self.replicas.values_mut() {
-            replica.clients.expire(cx.now.instant, turn);
-            if !replica.clients.has_pending() && !replica.clients.has_proposed() {
-                // Raft may have refused an entry.
-                replica.locks.drop_proposed();
-            }
-            replica.reservations.expire(cx.now.instant, turn);
-            replica.answer_reservations(cx, turn);
-            replica.admit_waiting(&mut self.scans, cx, turn);
-            replica.admit_rewrites(&mut self.scans, cx, turn);
+            replica.expire(&mut self.scans, cx, turn);
             if replica.clients.has_pending() {
                 self.dirty.insert(replica.key.group);
             }

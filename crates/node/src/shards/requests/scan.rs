@@ -7,7 +7,6 @@
 
 use super::reads::Reads;
 use crate::protocol::scan::{PageFill, ScanChunk, ScanPart, ScanRequest};
-use crate::shards::replica::Replica;
 use crate::shards::replica::clients::Waiting;
 use crate::shards::replica::table::Replicas;
 use crate::state_machine::{ScanJob, Scanned, SharedView};
@@ -89,11 +88,11 @@ impl ScanParts {
     }
 
     /// This node leads the shard and has applied all that was committed when the scan asked.
-    pub(crate) fn note_ready(&mut self, number: u64, replica: &Replica) {
+    pub(crate) fn note_ready(&mut self, number: u64, replica: ReplicaKey, row_prefix: RowPrefix) {
         if let Some(part) = self.parts.get_mut(&number)
-            && part.waiting.remove(&replica.key.group)
+            && part.waiting.remove(&replica.group)
         {
-            part.ready.push((replica.key, replica.row_prefix));
+            part.ready.push((replica, row_prefix));
             self.changed.insert(number);
         }
     }

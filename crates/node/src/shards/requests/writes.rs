@@ -2,6 +2,7 @@
 //! to them.
 
 use crate::shards::Shards;
+use crate::shards::replica::waiting::Wake;
 use crate::shards::replica::waiting::rewrites::rewrite_limit;
 use crate::state_machine::{GroupApplied, GroupApply};
 use crate::turn::{Context, ControlApplied, FollowUp, Turn};
@@ -20,7 +21,7 @@ impl Shards {
             && replica.clients.has_pending()
         {
             if !replica.is_leader() {
-                return replica.clients.route_pending(group, turn);
+                return replica.route_writes(turn);
             }
             // These writes then share a sync, and often an entry.
             if self.log.has_unsynced_proposals() || self.write_batch.is_awaited() {
@@ -55,7 +56,7 @@ impl Shards {
             // The group becomes dirty again when an entry is committed or the transfer ends.
             Err(ProposeError::Transferring | ProposeError::TooMuchUncommitted) => return false,
             Err(_) => {
-                replica.clients.route_pending(group, turn);
+                replica.route_writes(turn);
                 return false;
             }
         };
@@ -142,11 +143,8 @@ impl Shards {
             replica.report_garbage(turn);
         }
         self.usage.note_settled(proposed_bytes - replica.clients.proposed_bytes());
-        if has_new_locks || has_new_slots {
-            replica.admit_waiting(&mut self.scans, cx, turn);
-        }
-        replica.admit_rewrites(&mut self.scans, cx, turn);
-        replica.answer_reservations(cx, turn);
+        let may_free_keys = has_new_locks || has_new_slots;
+        replica.wake(Wake::Applied { may_free_keys }, &mut self.scans, cx, turn);
         if replica.has_work() {
             self.dirty.insert(group);
         }

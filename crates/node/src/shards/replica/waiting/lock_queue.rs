@@ -4,20 +4,18 @@
 //! Only prepares and reservations block keys. They never overtake an earlier request for the same
 //! key, so nothing starves. The commit of a reservation takes over its place.
 
+use super::WaitingRequests;
 use super::locks::Holder;
 use crate::protocol::call::ReservationId;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use crate::protocol::watch::{ListRequest, Spaces};
-use crate::shards::replica::Replica;
 use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
-use crate::shards::requests::scan::ScanParts;
-use crate::state_machine::PageJob;
-use crate::turn::effect::{ReplyTo, StoreJob, Waiter};
+use crate::shards::replica::serving::Serving;
+use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
 use flotilla_types::{Instant, Key, KeyRange, planted_bug};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 const WAITING_MAX: usize = 10_000;
@@ -203,57 +201,57 @@ impl Obstacle<'_> {
     }
 }
 
-impl Replica {
+impl WaitingRequests {
     /// Runs a request now, or when its keys are free.
-    pub(crate) fn admit(
+    pub(super) fn pass_locks(
         &mut self,
         waiting: Waiting,
-        scans: &mut ScanParts,
+        shard: &mut Serving,
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let number = self.lock_queue.next_number;
+        let number = self.queue.next_number;
         let now = cx.now.instant;
-        if self.find_obstacle(&waiting, number, &mut None, cx).is_none() {
-            return self.run(waiting, scans, cx, turn);
+        if self.find_obstacle(&waiting, number, &mut None, shard, cx).is_none() {
+            return self.run(waiting, shard, cx, turn);
         }
-        let until = now + self.begin_wait(&waiting, cx);
+        let until = now + Self::begin_wait(&waiting, shard, cx);
         let mut entry = Entry { number, waiting, until, blocker: None };
-        match self.judge(&mut entry, cx, turn) {
-            Verdict::Wait if self.has_space_for(&entry.waiting) => self.lock_queue.push(entry),
-            verdict => self.end_wait(entry.waiting, verdict, scans, cx, turn),
+        match self.judge(&mut entry, shard, cx, turn) {
+            Verdict::Wait if self.has_space_for(&entry.waiting, shard) => self.queue.push(entry),
+            verdict => self.end_wait(entry.waiting, verdict, shard, cx, turn),
         }
     }
 
     /// A full queue must not keep a migration from ending.
-    fn has_space_for(&self, waiting: &Waiting) -> bool {
-        let is_full = self.lock_queue.len() >= WAITING_MAX;
+    fn has_space_for(&self, waiting: &Waiting, shard: &Serving) -> bool {
+        let is_full = self.queue.len() >= WAITING_MAX;
         match waiting {
-            Waiting::Request(_, request) if self.released_by(request).is_some() => true,
+            Waiting::Request(_, request) if shard.released_by(request).is_some() => true,
             _ => !is_full,
         }
     }
 
     /// Returns how long the request may wait.
-    fn begin_wait(&mut self, waiting: &Waiting, cx: &Context) -> Duration {
+    fn begin_wait(waiting: &Waiting, shard: &mut Serving, cx: &Context) -> Duration {
         let now = cx.now.instant;
         // A refusal must reach the client's node before that reports an unknown outcome.
         let time = (waiting.expires() - now) * 9 / 10;
         let Waiting::Request(_, request) = waiting else { return time };
-        if self.released_by(request).is_some() {
-            return self.hold.begin_release(now);
+        if shard.released_by(request).is_some() {
+            return shard.hold.begin_release(now);
         }
         planted_bug!(cx, UnorderedWaits, return time);
         let lowest = request.prepare().and_then(|prepare| prepare.participants.first());
-        let has_locks = lowest.is_some_and(|group| *group != self.key.group);
+        let has_locks = lowest.is_some_and(|group| *group != shard.key.group);
         if has_locks { time.min(WAIT_WITH_LOCKS_MAX) } else { time }
     }
 
-    /// Call this when locks were released, the leader changed, or time has passed.
-    pub(crate) fn admit_waiting(&mut self, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
+    /// Runs, routes or refuses the queued requests that cannot wait any longer.
+    pub(super) fn wake_queue(&mut self, shard: &mut Serving, cx: &Context, turn: &mut Turn) {
         loop {
             let ended = self.reservations.ended();
-            self.judge_all(scans, cx, turn);
+            self.judge_all(shard, cx, turn);
             // A commit ends its reservation, for which earlier entries may wait.
             if self.reservations.ended() == ended {
                 return;
@@ -261,13 +259,13 @@ impl Replica {
         }
     }
 
-    fn judge_all(&mut self, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
-        for mut entry in std::mem::take(&mut self.lock_queue.entries) {
-            match self.judge(&mut entry, cx, turn) {
-                Verdict::Wait => self.lock_queue.entries.push(entry),
+    fn judge_all(&mut self, shard: &mut Serving, cx: &Context, turn: &mut Turn) {
+        for mut entry in std::mem::take(&mut self.queue.entries) {
+            match self.judge(&mut entry, shard, cx, turn) {
+                Verdict::Wait => self.queue.entries.push(entry),
                 verdict => {
-                    self.lock_queue.forget(&entry);
-                    self.end_wait(entry.waiting, verdict, scans, cx, turn);
+                    self.queue.forget(&entry);
+                    self.end_wait(entry.waiting, verdict, shard, cx, turn);
                 }
             }
         }
@@ -275,22 +273,28 @@ impl Replica {
 
     /// A commit keeps its reservation only while it waits for decided transactions. Any other
     /// obstacle could in turn wait for the reserved keys.
-    fn yield_reservation(&mut self, entry: &Entry, cx: &Context, turn: &mut Turn) {
+    fn yield_reservation(&mut self, entry: &Entry, shard: &Serving, cx: &Context, turn: &mut Turn) {
         let Waiting::Request(waiter, request) = &entry.waiting else { return };
         let Some(id) = self.reservations.of_commit(waiter.to, request) else { return };
-        let obstacle = self.find_obstacle(&entry.waiting, entry.number, &mut None, cx);
+        let obstacle = self.find_obstacle(&entry.waiting, entry.number, &mut None, shard, cx);
         if !matches!(obstacle, None | Some(Obstacle::Holder(Holder { is_decided: true, .. }))) {
             self.reservations.end(id, turn);
         }
     }
 
-    fn judge(&mut self, entry: &mut Entry, cx: &Context, turn: &mut Turn) -> Verdict {
-        self.yield_reservation(entry, cx, turn);
+    fn judge(
+        &mut self,
+        entry: &mut Entry,
+        shard: &Serving,
+        cx: &Context,
+        turn: &mut Turn,
+    ) -> Verdict {
+        self.yield_reservation(entry, shard, cx, turn);
         let Entry { number, waiting, until, blocker } = entry;
-        let Some(obstacle) = self.find_obstacle(waiting, *number, blocker, cx) else {
+        let Some(obstacle) = self.find_obstacle(waiting, *number, blocker, shard, cx) else {
             return Verdict::Run;
         };
-        if !self.is_leader() {
+        if !shard.is_leader() {
             return Verdict::Route;
         }
         let is_first_attempt = is_first_attempt(waiting);
@@ -316,15 +320,15 @@ impl Replica {
         &mut self,
         waiting: Waiting,
         verdict: Verdict,
-        scans: &mut ScanParts,
+        shard: &mut Serving,
         cx: &Context,
         turn: &mut Turn,
     ) {
         let failure = match verdict {
-            Verdict::Run => return self.run(waiting, scans, cx, turn),
+            Verdict::Run => return self.run(waiting, shard, cx, turn),
             Verdict::Route => {
-                scans.refuse(self.key.group);
-                return waiting.route(self.key.group, turn);
+                shard.scans.refuse(shard.key.group);
+                return waiting.route(shard.key.group, turn);
             }
             Verdict::Wait => Failure::not_applied(
                 FailureReason::Overloaded,
@@ -334,12 +338,12 @@ impl Replica {
         };
         match waiting {
             Waiting::Request(waiter, request) => {
-                if self.released_by(&request).is_some() {
-                    self.hold.fail_release();
+                if shard.released_by(&request).is_some() {
+                    shard.hold.fail_release();
                 }
                 turn.answer(waiter.to, Reply::Failed(failure));
             }
-            Waiting::Scan { part, .. } => scans.finish(part, Err((failure, None)), turn),
+            Waiting::Scan { part, .. } => shard.scans.finish(part, Err((failure, None)), turn),
         }
     }
 
@@ -348,16 +352,17 @@ impl Replica {
         waiting: &Waiting,
         number: u64,
         blocker: &mut Option<Key>,
+        shard: &Serving,
         cx: &Context,
     ) -> Option<Obstacle<'_>> {
-        if self.is_held(waiting, cx) {
+        if shard.is_held(waiting, cx) {
             return Some(Obstacle::Hold);
         }
         if let Waiting::Request(_, request) = waiting {
-            if self.catch_up.as_ref().is_some_and(|catch_up| catch_up.delays(request, cx)) {
+            if shard.catch_up.as_ref().is_some_and(|catch_up| catch_up.delays(request, cx)) {
                 return Some(Obstacle::CatchUp);
             }
-            if let Some(slots) = self.released_by(request) {
+            if let Some(slots) = shard.released_by(request) {
                 planted_bug!(cx, ReleaseIgnoresLocks, return None);
                 return self.locks.holder_in_slots(slots).map(Obstacle::Holder);
             }
@@ -374,7 +379,7 @@ impl Replica {
                 _ => {}
             }
         }
-        if !self.is_leader() || self.applied().term() != self.group.term() {
+        if !shard.is_leader() || shard.applied.term() != shard.group.term() {
             return Some(Obstacle::UnknownLocks);
         }
         if self.locks.holder_count() == 0 && self.reservations.is_empty() {
@@ -414,7 +419,7 @@ impl Replica {
         let blocks_keys = request.prepare().is_some() || request.is_reservation();
         let must_queue = || match self.reservations.holder(key) {
             Some(id) => holds != Some(id) && (blocks_keys || request.is_write()),
-            None => blocks_keys && holds.is_none() && self.lock_queue.has(key, number),
+            None => blocks_keys && holds.is_none() && self.queue.has(key, number),
         };
         match self.locks.holder(key) {
             Some(Holder { is_decided: false, stuck_on: Some(_), .. }) => {
@@ -427,67 +432,52 @@ impl Replica {
         }
     }
 
-    fn run(&mut self, waiting: Waiting, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
-        if self.is_restoring() && is_read_of_client(&waiting) {
-            return self.end_wait(waiting, Verdict::Refuse(Failure::restoring()), scans, cx, turn);
+    fn run(&mut self, waiting: Waiting, shard: &mut Serving, cx: &Context, turn: &mut Turn) {
+        if shard.applied.is_restoring() && is_read_of_client(&waiting) {
+            return self.end_wait(waiting, Verdict::Refuse(Failure::restoring()), shard, cx, turn);
         }
-        let released = self.ownership.released;
+        let released = shard.ownership.released;
         let (waiter, mut request) = match waiting {
-            Waiting::Scan { part, slots, .. } if !self.slots(cx).covers(slots) => {
-                return scans.finish(part, Err((Failure::moved(released), None)), turn);
+            Waiting::Scan { part, slots, .. } if !shard.slots(cx).covers(slots) => {
+                return shard.scans.finish(part, Err((Failure::moved(released), None)), turn);
             }
-            Waiting::Request(waiter, request) if !self.has_slots_of(&request, cx) => {
+            Waiting::Request(waiter, request) if !shard.has_slots_of(&request, cx) => {
                 return turn.moved(waiter, request, released);
             }
-            Waiting::Scan { part, .. } => return scans.note_ready(part, self),
+            Waiting::Scan { part, .. } => {
+                return shard.scans.note_ready(part, shard.key, shard.row_prefix);
+            }
             Waiting::Request(waiter, request) => (waiter, request),
         };
-        self.adapt_deadlines(&mut request, cx);
-        if let Some(catch_up) = &mut self.catch_up {
+        shard.adapt_deadlines(&mut request, cx);
+        if let Some(catch_up) = &mut shard.catch_up {
             catch_up.charge(&request);
         }
         turn.stats.reads += u64::from(!request.is_write());
         match request {
-            Request::Get { key } => {
-                let mut job = self.read_job(waiter, key);
-                if self.applied().index() < self.group.commit() {
-                    let passed =
-                        self.clients.time_passed_by(&job.key, self.applied().index(), &self.group);
-                    job.clock = job.clock.max(passed);
+            Request::Get { key } => shard.get(waiter, key, turn),
+            Request::ReadShard(_, read) => match &*read {
+                ShardRead::Reserve(id, part) => {
+                    self.grant_reservation(waiter.to, *id, part, shard, cx, turn)
                 }
-                turn.effects.reads.push(job);
-            }
-            Request::ReadShard(_, read) => self.run_shard_read(waiter.to, read, cx, turn),
-            request => self.run_write(waiter, request, cx, turn),
+                ShardRead::State(_) => {
+                    let state = ShardReply::State(shard.state(&self.locks));
+                    turn.answer(waiter.to, Reply::Shard(state))
+                }
+                _ => shard.read_shard(waiter.to, read, cx, turn),
+            },
+            request => self.run_write(waiter, request, shard, cx, turn),
         }
     }
 
-    fn run_shard_read(&mut self, to: ReplyTo, read: Arc<ShardRead>, cx: &Context, turn: &mut Turn) {
-        let replica = self.key;
-        let page = |job| StoreJob::ReadPage { to, replica, job: Box::new(job) };
-        let jobs = &mut turn.effects.store;
-        match &*read {
-            ShardRead::Part { .. } => {
-                jobs.push(StoreJob::ReadPart { to, replica, read, now: self.time(cx) })
-            }
-            ShardRead::Reserve(id, part) => self.grant_reservation(to, *id, part, cx, turn),
-            ShardRead::List(request) => jobs.push(page(PageJob::List(request.clone()))),
-            ShardRead::Deadlines(request) => jobs.push(page(PageJob::Deadlines(request.clone()))),
-            ShardRead::Sizes(after) => jobs.push(page(PageJob::Sizes(after.clone()))),
-            ShardRead::Page(request) => self.read_page(to, request, cx, turn),
-            ShardRead::State(_) => turn.answer(to, Reply::Shard(ShardReply::State(self.state()))),
-            _ if self.ownership.is_recovered => {
-                turn.answer(to, Reply::Shard(ShardReply::Uncounted))
-            }
-            ShardRead::Counts(_) => {
-                let counts = Box::new(self.own_size().by_database());
-                turn.answer(to, Reply::Shard(ShardReply::Counts(counts)))
-            }
-            _ => turn.answer(to, Reply::Shard(ShardReply::Count(self.own_size().by_database()[0]))),
-        }
-    }
-
-    fn run_write(&mut self, waiter: Waiter, request: Request, cx: &Context, turn: &mut Turn) {
+    fn run_write(
+        &mut self,
+        waiter: Waiter,
+        request: Request,
+        shard: &mut Serving,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         if let Request::WriteShard(_, step) = &request {
             if let Some(id) = self.reservations.of_commit(waiter.to, &request) {
                 self.reservations.end(id, turn);
@@ -500,13 +490,18 @@ impl Replica {
                 ShardWrite::Prepare(prepare) => {
                     self.locks.lock(prepare, cx.now.instant);
                 }
-                ShardWrite::Migrate(_) if self.released_by(&request).is_some() => {
-                    self.hold.begin_switch(cx.now.instant)
+                ShardWrite::Migrate(_) if shard.released_by(&request).is_some() => {
+                    shard.hold.begin_switch(cx.now.instant)
                 }
                 ShardWrite::Resolve(id, Some(_)) => self.locks.note_decided(*id),
                 _ => {}
             }
         }
-        self.clients.add_write(waiter, request);
+        let cost = self.rewrites.cost_of(&request);
+        // A released lock can admit many writes at once. A prepare has its locks, and cannot wait.
+        if !shard.clients.in_flight().has_room_for(cost) && request.prepare().is_none() {
+            return self.rewrites.delay(waiter, request, cost);
+        }
+        shard.clients.add_write(waiter, request, cost);
     }
 }

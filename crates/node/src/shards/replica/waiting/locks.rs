@@ -5,7 +5,6 @@
 
 use crate::protocol::message::PeerMessage;
 use crate::protocol::transaction::{Prepare, TransactionId};
-use crate::shards::Shards;
 use crate::state_machine::transaction::open::OpenTransaction;
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_types::{Feature, GroupId, Instant, Key, KeyRange, Slots};
@@ -169,7 +168,13 @@ impl Locks {
         }
     }
 
-    fn drive(&mut self, leaderless: &BTreeSet<GroupId>, cx: &Context, turn: &mut Turn) {
+    /// The participants of the transactions that should have ended by now.
+    pub(crate) fn late_participants(&self, now: Instant) -> impl Iterator<Item = GroupId> {
+        let late = self.holders.values().filter(move |holder| now - holder.since >= STUCK_AFTER);
+        late.flat_map(|holder| holder.participants.iter().copied())
+    }
+
+    pub(super) fn drive(&mut self, leaderless: &BTreeSet<GroupId>, cx: &Context, turn: &mut Turn) {
         let now = cx.now.instant;
         let mut ask = |node, id: TransactionId, participants: &[GroupId]| {
             if node == cx.me {
@@ -203,30 +208,5 @@ impl Locks {
                 ask(id.coordinator, *id, participants);
             }
         }
-    }
-}
-
-impl Shards {
-    /// Asks the coordinators to finish the open transactions of the shards led here. This node
-    /// finishes those whose coordinator is unreachable or late.
-    pub(in crate::shards) fn drive_transactions(&mut self, cx: &Context, turn: &mut Turn) {
-        let holders = self.replicas.values().flat_map(|replica| replica.locks.holders.values());
-        let old = holders.filter(|holder| cx.now.instant - holder.since >= STUCK_AFTER);
-        let participants = old.flat_map(|holder| holder.participants.iter().copied());
-        let leaderless = participants.filter(|group| self.seems_leaderless(*group, cx)).collect();
-        for replica in self.replicas.values_mut().filter(|replica| replica.is_leader()) {
-            replica.locks.drive(&leaderless, cx, turn);
-        }
-    }
-
-    fn seems_leaderless(&self, group: GroupId, cx: &Context) -> bool {
-        if let Some(replica) = self.replicas.get(&group)
-            && replica.is_initialized()
-        {
-            return replica.election.leaderless_since().is_some();
-        }
-        let Some(record) = cx.control.groups.get(&group) else { return false };
-        let reachable = record.voters.iter().filter(|voter| cx.is_reachable(voter.node)).count();
-        2 * reachable <= record.voters.len()
     }
 }

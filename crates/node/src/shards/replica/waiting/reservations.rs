@@ -5,14 +5,14 @@
 //! are applied. Later writes wait in that queue. It exists only in the leader's memory, and no
 //! result depends on it.
 
+use super::WaitingRequests;
 use crate::protocol::call::{RESERVATION_TIME, ReservationId};
 use crate::protocol::request::{FailureReason, Request};
 use crate::protocol::transaction::{Part, ShardRead};
-use crate::shards::Shards;
-use crate::shards::replica::Replica;
+use crate::shards::replica::serving::Serving;
 use crate::turn::effect::{ReplyTo, StoreJob};
 use crate::turn::{Context, Turn};
-use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId};
+use flotilla_types::{Instant, Key, LogIndex, NodeId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -98,6 +98,14 @@ impl Reservations {
         ids.len()
     }
 
+    pub(super) fn expect_commit(&mut self, id: ReservationId, to: ReplyTo) {
+        if let Some(reservation) = self.granted.get_mut(&id)
+            && reservation.stage == Stage::Answered
+        {
+            reservation.stage = Stage::Committing(to);
+        }
+    }
+
     pub(crate) fn end_all(&mut self, turn: &mut Turn) {
         self.end_if(|_| true, turn);
     }
@@ -113,13 +121,14 @@ impl Reservations {
     }
 }
 
-impl Replica {
+impl WaitingRequests {
     /// The lock queue has found all keys free.
     pub(super) fn grant_reservation(
         &mut self,
         holder: ReplyTo,
         id: ReservationId,
         part: &Part,
+        shard: &Serving,
         cx: &Context,
         turn: &mut Turn,
     ) {
@@ -135,64 +144,37 @@ impl Replica {
         let until = cx.now.instant + RESERVATION_TIME;
         let reservation = Reservation { holder, part: part.clone(), until, stage: Stage::Granted };
         all.granted.insert(id, reservation);
-        self.answer_reservations(cx, turn);
+        self.answer_reservations(shard, cx, turn);
     }
 
-    /// Call this when entries were applied, or time has passed.
-    pub(crate) fn answer_reservations(&mut self, cx: &Context, turn: &mut Turn) {
+    /// Reads the rows of the reservations whose earlier writes are applied.
+    pub(super) fn answer_reservations(&mut self, shard: &Serving, cx: &Context, turn: &mut Turn) {
         if self.reservations.is_empty() {
             return;
         }
-        let now = self.time(cx);
+        let now = shard.time(cx);
         let Reservations { keys, granted, .. } = &mut self.reservations;
         for (id, Reservation { holder, part, stage, .. }) in granted {
             let is_reserved = |key: &Key| keys.get(key) == Some(id);
-            if *stage == Stage::Granted && !self.clients.pending_keys().any(is_reserved) {
-                *stage = Stage::Applying(self.clients.last_proposal_of(part.transaction.keys()));
+            if *stage == Stage::Granted && !shard.clients.pending_keys().any(is_reserved) {
+                *stage = Stage::Applying(shard.clients.last_proposal_of(part.transaction.keys()));
             }
-            if matches!(*stage, Stage::Applying(index) if index <= self.applied().index()) {
+            if matches!(*stage, Stage::Applying(index) if index <= shard.applied.index()) {
                 *stage = Stage::Answered;
                 let read = Arc::new(ShardRead::Part { part: part.clone(), known: None });
-                let job = StoreJob::ReadPart { to: *holder, replica: self.key, read, now };
+                let job = StoreJob::ReadPart { to: *holder, replica: shard.key, read, now };
                 turn.effects.store.push(job);
             }
         }
     }
 
-    fn has_waiting_commit(&self, id: ReservationId) -> bool {
+    /// Whether the commit of the reservation waits here. It then ends the reservation itself.
+    pub(crate) fn has_waiting_commit(&self, id: ReservationId) -> bool {
         let Some(reservation) = self.reservations.granted.get(&id) else { return false };
-        let mut waiting = self.lock_queue.requests().chain(self.clients.rewrites.requests());
+        let mut waiting = self.requests();
         waiting.any(|(waiter, request)| {
             reservation.stage == Stage::Committing(waiter.to)
                 && self.reservations.of_commit(waiter.to, request).is_some()
         })
-    }
-}
-
-impl Shards {
-    /// Lets the request `to` pass the reservation, and the writes that wait for it.
-    pub(crate) fn expect_commit(&mut self, group: GroupId, id: ReservationId, to: ReplyTo) {
-        if let Some(replica) = self.replicas.get_mut(&group)
-            && let Some(reservation) = replica.reservations.granted.get_mut(&id)
-            && reservation.stage == Stage::Answered
-        {
-            reservation.stage = Stage::Committing(to);
-        }
-    }
-
-    /// Ends a reservation, unless its commit waits here, and admits the next writes.
-    pub(crate) fn release(
-        &mut self,
-        group: GroupId,
-        id: ReservationId,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
-        if !replica.has_waiting_commit(id) {
-            replica.reservations.end(id, turn);
-            replica.admit_waiting(&mut self.scans, cx, turn);
-            self.dirty.insert(group);
-        }
     }
 }

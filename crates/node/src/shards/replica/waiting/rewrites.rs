@@ -7,10 +7,10 @@
 //! The leader does not know the size of a value, but the apply thread reports the costly keys that
 //! it meets. Their rewrites have a lane of their own, so they do not delay those of small values.
 
+use super::WaitingRequests;
 use crate::protocol::request::{FailureReason, Request};
-use crate::shards::replica::Replica;
 use crate::shards::replica::clients::Waiting;
-use crate::shards::requests::scan::ScanParts;
+use crate::shards::replica::serving::Serving;
 use crate::state_machine::COSTLY_BYTES;
 use crate::state_machine::transaction::draft::REWRITTEN_BYTES_MAX;
 use crate::turn::effect::Waiter;
@@ -46,8 +46,6 @@ pub(crate) struct Rewrites {
 
 #[derive(Debug, Default)]
 struct Lane {
-    /// The cost of the requests that are pending or proposed.
-    in_flight: u64,
     waiting: VecDeque<Delayed>,
 }
 
@@ -70,13 +68,21 @@ impl Cost {
         self.usual += other.usual;
         self.costly += other.costly;
     }
+
+    pub(crate) fn exclude(&mut self, other: Cost) {
+        self.usual -= other.usual;
+        self.costly -= other.costly;
+    }
+
+    /// Whether a request may begin while this much work is in flight.
+    pub(super) fn has_room_for(self, request: Cost) -> bool {
+        let fits_usual = request.usual == 0 || self.usual < LANE_BYTES_MAX;
+        let fits_costly = request.costly == 0 || self.costly < LANE_BYTES_MAX;
+        fits_usual && fits_costly
+    }
 }
 
 impl Lane {
-    fn has_room(&self) -> bool {
-        self.in_flight < LANE_BYTES_MAX
-    }
-
     fn take_next(&mut self, cx: &Context) -> Option<Delayed> {
         // A backup needs a moment without writes and locks, and a prepare has locks elsewhere.
         let may_run = |delayed: &Delayed| !cx.is_paused() || delayed.request.prepare().is_some();
@@ -111,20 +117,6 @@ impl Rewrites {
         if is_costly { Cost { usual: 0, costly: bytes } } else { Cost { usual: bytes, costly: 0 } }
     }
 
-    pub(crate) fn has_room(&self, cost: Cost) -> bool {
-        (cost.usual == 0 || self.usual.has_room()) && (cost.costly == 0 || self.costly.has_room())
-    }
-
-    pub(crate) fn begin(&mut self, cost: Cost) {
-        self.usual.in_flight += cost.usual;
-        self.costly.in_flight += cost.costly;
-    }
-
-    pub(crate) fn end(&mut self, cost: Cost) {
-        self.usual.in_flight -= cost.usual;
-        self.costly.in_flight -= cost.costly;
-    }
-
     pub(crate) fn delay(&mut self, waiter: Waiter, request: Request, cost: Cost) {
         let lane = if cost.costly > 0 { &mut self.costly } else { &mut self.usual };
         lane.waiting.push_back(Delayed { waiter, request, refuse_at: None });
@@ -142,10 +134,10 @@ impl Rewrites {
     }
 
     /// The oldest request of a lane that has room.
-    fn take_next(&mut self, cx: &Context) -> Option<(Waiter, Request)> {
-        let mut open =
-            [&mut self.costly, &mut self.usual].into_iter().filter(|lane| lane.has_room());
-        let Delayed { waiter, request, .. } = open.find_map(|lane| lane.take_next(cx))?;
+    fn take_next(&mut self, in_flight: Cost, cx: &Context) -> Option<(Waiter, Request)> {
+        let lanes = [(&mut self.costly, in_flight.costly), (&mut self.usual, in_flight.usual)];
+        let mut open = lanes.into_iter().filter(|(_, bytes)| *bytes < LANE_BYTES_MAX);
+        let Delayed { waiter, request, .. } = open.find_map(|(lane, _)| lane.take_next(cx))?;
         Some((waiter, request))
     }
 
@@ -184,31 +176,31 @@ impl Rewrites {
     }
 }
 
-impl Replica {
+impl WaitingRequests {
     /// Passes a write to the lock table, unless it must wait here first.
-    pub(crate) fn admit_write(
+    pub(super) fn admit_write(
         &mut self,
         waiter: Waiter,
         request: Request,
-        scans: &mut ScanParts,
+        shard: &mut Serving,
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let cost = self.clients.rewrites.cost_of(&request);
-        if self.clients.rewrites.has_room(cost) {
-            self.admit(Waiting::Request(waiter, request), scans, cx, turn);
+        let cost = self.rewrites.cost_of(&request);
+        if shard.clients.in_flight().has_room_for(cost) {
+            self.pass_locks(Waiting::Request(waiter, request), shard, cx, turn);
         } else {
-            self.clients.rewrites.delay(waiter, request, cost);
+            self.rewrites.delay(waiter, request, cost);
         }
     }
 
-    /// Call this when entries were applied, or time has passed.
-    pub(crate) fn admit_rewrites(&mut self, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
-        if !self.is_leader() {
-            return self.clients.rewrites.route_all(self.key.group, turn);
+    /// Admits delayed rewrites while their lanes have room.
+    pub(super) fn wake_rewrites(&mut self, shard: &mut Serving, cx: &Context, turn: &mut Turn) {
+        if !shard.is_leader() {
+            return self.rewrites.route_all(shard.key.group, turn);
         }
-        while let Some((waiter, request)) = self.clients.rewrites.take_next(cx) {
-            self.admit_write(waiter, request, scans, cx, turn);
+        while let Some((waiter, request)) = self.rewrites.take_next(shard.clients.in_flight(), cx) {
+            self.admit_write(waiter, request, shard, cx, turn);
         }
     }
 }

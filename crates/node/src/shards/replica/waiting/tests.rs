@@ -1,0 +1,173 @@
+//! The waiting requests of a lone leader, without a node, a log or a store.
+
+use crate::fixtures::{SHARD, START, at, context, members};
+use crate::protocol::call::ReservationId;
+use crate::protocol::request::{FailureReason, Reply, Request};
+use crate::protocol::transaction::{Part, Prepare, ShardRead, TransactionId};
+use crate::shards::replica::Replica;
+use crate::shards::replica::clients::Waiting;
+use crate::shards::replica::waiting::Wake;
+use crate::shards::requests::scan::ScanParts;
+use crate::turn::effect::{ReplyTo, Waiter};
+use crate::turn::event::Ticket;
+use crate::turn::{Context, FollowUp, Turn};
+use flotilla_consensus::{Group, GroupConfig, Restored};
+use flotilla_types::{
+    Edit, HardState, Instant, Key, Membership, Mutation, NodeId, Operation, Outcome, Rng,
+    Transaction,
+};
+use std::sync::Arc;
+
+const RESERVATION: ReservationId = ReservationId(7);
+const TRANSACTION: TransactionId = TransactionId { coordinator: NodeId(1), run: 1, number: 1 };
+
+struct LoneLeader {
+    replica: Replica,
+    cx: Context,
+    turn: Turn,
+}
+
+impl LoneLeader {
+    fn new() -> LoneLeader {
+        let cx = context();
+        let restored = Restored {
+            hard_state: HardState { term: START.1, commit: START.0, vote: None },
+            membership: Membership::of_voters(members().into_iter().take(1)),
+            applied: START.0,
+            start: START,
+            entries: Vec::new(),
+        };
+        let config = GroupConfig { replica: SHARD.replica, ..cx.config.group.clone() };
+        let mut group = Group::new(config, restored, Rng::new(1)).expect("it is consistent");
+        group.campaign();
+        let term = group.term();
+        let mut replica = Replica::new(SHARD, group, cx.now.instant);
+        replica.fake_applied(|result| result.applied = (START.0, term));
+        assert!(replica.is_leader());
+        LoneLeader { replica, cx, turn: Turn::default() }
+    }
+
+    /// The request has time until second 10.
+    fn admit(&mut self, request: Request) {
+        let to = ReplyTo::Local(Ticket(self.turn.next_number()));
+        let request = Waiting::Request(Waiter { to, expires: at(10).instant }, request);
+        self.replica.admit(request, &mut ScanParts::default(), &self.cx, &mut self.turn);
+    }
+
+    fn reserve(&mut self, name: &str) {
+        let read = ShardRead::Reserve(RESERVATION, part(name));
+        self.admit(Request::ReadShard(SHARD.group, Arc::new(read)));
+    }
+
+    fn lock(&mut self, name: &str) {
+        let prepare = Prepare {
+            id: TRANSACTION,
+            participants: vec![SHARD.group],
+            part: part(name),
+            may_wait: true,
+        };
+        self.replica.waiting.locks.lock(&prepare, self.cx.now.instant).is_prepared = true;
+    }
+
+    fn wake(&mut self, cause: Wake) {
+        self.replica.wake(cause, &mut ScanParts::default(), &self.cx, &mut self.turn);
+    }
+
+    fn tick_at(&mut self, seconds: u64) {
+        self.cx.now = at(seconds);
+        self.replica.expire(&mut ScanParts::default(), &self.cx, &mut self.turn);
+    }
+
+    /// The keys of the writes that may be proposed.
+    fn admitted(&self) -> Vec<Key> {
+        self.replica.clients.pending_keys().cloned().collect()
+    }
+}
+
+fn key(name: &str) -> Key {
+    Key::new(name.to_owned()).expect("short")
+}
+
+fn part(name: &str) -> Part {
+    Part { transaction: Transaction::of(vec![Operation::Head(key(name))]), ..Part::default() }
+}
+
+fn put(name: &str) -> Request {
+    Request::Write(Mutation::put(key(name), "v"))
+}
+
+/// It fills the lane of costly rewrites.
+fn large_rewrite(name: &str) -> Request {
+    let edit =
+        Edit::Splice { offset: Some(32 << 20), bytes: "v".into(), value_bytes_max: u32::MAX };
+    Request::Write(Mutation::edit(key(name), edit))
+}
+
+#[test]
+fn locked_key_is_neither_read_nor_written_until_its_transaction_ends() {
+    let mut leader = LoneLeader::new();
+    leader.lock("a");
+    for request in [put("a"), Request::Get { key: key("a") }, put("b")] {
+        leader.admit(request);
+    }
+    leader.wake(Wake::Applied { may_free_keys: true });
+    assert_eq!(leader.admitted(), [key("b")]);
+    assert!(leader.turn.effects.reads.is_empty());
+
+    leader.replica.waiting.locks.update(TRANSACTION, None, None, Instant::ZERO);
+    leader.wake(Wake::Applied { may_free_keys: true });
+    assert_eq!(leader.admitted(), [key("b"), key("a")]);
+    assert_eq!(leader.turn.effects.reads.len(), 1);
+}
+
+#[test]
+fn waiting_write_is_refused_before_its_deadline() {
+    let mut leader = LoneLeader::new();
+    leader.lock("a");
+    leader.admit(put("a"));
+    leader.tick_at(8);
+    assert!(leader.turn.effects.replies.is_empty());
+    leader.tick_at(9);
+    let replies = &leader.turn.effects.replies[..];
+    let [(_, Reply::Failed(failure))] = replies else { panic!("{replies:?}") };
+    assert_eq!((failure.reason, failure.outcome), (FailureReason::Locked, Outcome::NotApplied));
+}
+
+#[test]
+fn reservation_delays_writes_until_it_is_released_or_expires() {
+    let release = |leader: &mut LoneLeader| leader.wake(Wake::Released(RESERVATION));
+    let expire = |leader: &mut LoneLeader| leader.tick_at(8);
+    for end in [release, expire] {
+        let mut leader = LoneLeader::new();
+        leader.reserve("a");
+        leader.admit(put("a"));
+        assert!(leader.admitted().is_empty());
+        end(&mut leader);
+        assert_eq!(leader.admitted(), [key("a")]);
+        assert_eq!(leader.replica.waiting.held_bytes(), 0);
+    }
+}
+
+#[test]
+fn rewrite_waits_for_its_lane_while_puts_pass() {
+    let mut leader = LoneLeader::new();
+    for request in [large_rewrite("a"), large_rewrite("b"), put("c")] {
+        leader.admit(request);
+    }
+    assert_eq!(leader.admitted(), [key("a"), key("c")]);
+    leader.replica.clients.remove_writes(|_| true);
+    leader.wake(Wake::Applied { may_free_keys: false });
+    assert_eq!(leader.admitted(), [key("b")]);
+}
+
+#[test]
+fn dismissed_replica_routes_pending_delayed_and_queued_writes() {
+    let mut leader = LoneLeader::new();
+    leader.lock("c");
+    for request in [large_rewrite("a"), large_rewrite("b"), put("c")] {
+        leader.admit(request);
+    }
+    leader.replica.dismiss(&mut leader.turn);
+    let routed = leader.turn.follow_ups.iter().filter(|one| matches!(one, FollowUp::Route { .. }));
+    assert_eq!(routed.count(), 3);
+}
