@@ -18,6 +18,8 @@
 //! | `report`, `stats` | the replicas as other nodes, the status and the metrics see them |
 
 mod budget;
+mod condition;
+mod events;
 mod executor;
 mod group_set;
 pub(crate) mod group_view;
@@ -39,16 +41,12 @@ mod tests;
 mod watch;
 
 use crate::control::ControlCommand;
-use crate::protocol::message::PeerMessage;
-use crate::state_machine::Scanned;
-use crate::turn::effect::{RangeJob, StoreJob};
-use crate::turn::event::StoreEvent;
+use crate::turn::effect::StoreJob;
 use crate::turn::{Context, ScanPartRequest, Turn};
 use budget::Usage;
 use bytes::Bytes;
-use flotilla_consensus::{ReadConfirm, ReadConfirmed};
 use flotilla_storage::log::LogRecord;
-use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Rng, Term};
+use flotilla_types::{GroupId, Instant, LogIndex, ReplicaKey, Rng, Term};
 use group_set::GroupSet;
 use migration::Migrator;
 use readiness::Readiness;
@@ -185,105 +183,12 @@ impl Shards {
         self.begin_migrations(cx, turn);
     }
 
-    /// Handles the result of a job of the apply thread.
-    pub(crate) fn handle_store(&mut self, event: StoreEvent, cx: &Context, turn: &mut Turn) {
-        match event {
-            StoreEvent::Applied(groups) => {
-                self.apply.finish_job();
-                for applied in groups {
-                    self.handle_applied(applied, cx, turn);
-                }
-                self.begin_checkpoint_if_full(cx, turn);
-                self.use_room(cx, turn);
-            }
-            StoreEvent::Persisted(indexes) => {
-                self.handle_persisted(&indexes, cx);
-                self.begin_checkpoint_if_full(cx, turn);
-                self.use_room(cx, turn);
-            }
-            StoreEvent::SnapshotChunk { transfer, chunk } => {
-                self.handle_snapshot_read(transfer, chunk.map(|chunk| *chunk), cx, turn)
-            }
-            StoreEvent::SnapshotRows { replica, generation, accepted } => {
-                self.handle_snapshot_rows(replica, generation, accepted, cx, turn);
-            }
-            StoreEvent::SnapshotInstalled { replica, generation, state } => {
-                self.handle_snapshot_installed(replica, generation, state, turn);
-            }
-            StoreEvent::Recovered { replica, state } => {
-                self.handle_recovered(replica, state, cx, turn)
-            }
-            StoreEvent::Scrubbed { replica, index, step } => {
-                self.handle_scrubbed(replica, index, step, cx, turn)
-            }
-            StoreEvent::ExpiredFound { replica, found } => {
-                self.handle_expired_found(replica, found, cx, turn)
-            }
-            StoreEvent::Viewed { part, shards, view } => {
-                self.scans.handle_viewed(part, shards, &view)
-            }
-            StoreEvent::SweepUnfinished => {
-                self.is_sweep_due = true;
-                self.checkpoints.note_swept();
-            }
-            StoreEvent::ViewReady(read) => turn.effects.scans.push(RangeJob::View(read)),
-            StoreEvent::PageViewed { to, read } => {
-                turn.effects.scans.push(RangeJob::Page(to, read))
-            }
-            StoreEvent::PartRead { to, reply } => turn.answer(to, reply),
-            StoreEvent::Damaged { replica, detail } => {
-                self.handle_damaged_rows(replica, &detail, cx, turn)
-            }
-            StoreEvent::Advice(advice) => self.checkpoints.advice = advice,
-            StoreEvent::TableDamaged => self.disk.has_damaged_table = true,
-            StoreEvent::Failed { detail, disk_full: true } => {
-                let advice = "free some space and start again; no acknowledged write is lost";
-                turn.effects.fatal =
-                    Some(format!("the store has no space on its disk ({detail}): {advice}"));
-            }
-            StoreEvent::Failed { detail, disk_full: false } => {
-                let advice = "start the node again: it then verifies the store, and replaces \
-                              damaged data from its log or from other nodes";
-                turn.effects.fatal = Some(format!("the store failed: {detail}; {advice}"));
-            }
-        }
-    }
-
     pub(crate) fn save_identity(&mut self, identity: Bytes) {
         self.log.push(LogRecord::Identity(identity));
     }
 
-    pub(crate) fn handle_read_confirm(
-        &self,
-        from: NodeId,
-        question: &ReadConfirm,
-        turn: &mut Turn,
-    ) {
-        let answer = question.answer(|group, term| {
-            self.replicas.get(&group).and_then(|replica| replica.voter_term()) == Some(term)
-        });
-        turn.send(from, PeerMessage::ReadConfirmed(answer));
-    }
-
-    pub(crate) fn handle_read_confirmed(&mut self, from: NodeId, answer: &ReadConfirmed) {
-        self.reads.handle_confirmed(from, answer);
-    }
-
     pub(crate) fn serve_scan(&mut self, part: ScanPartRequest, cx: &Context, turn: &mut Turn) {
         self.scans.begin(part, &mut self.replicas, &mut self.reads, cx, turn);
-    }
-
-    pub(crate) fn handle_scanned(
-        &mut self,
-        part: u64,
-        scanned: Scanned,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
-        if let Err((failure, Some(damaged))) = &scanned {
-            self.handle_damaged_rows(*damaged, &failure.detail, cx, turn);
-        }
-        self.scans.finish(part, scanned, turn);
     }
 
     /// Proposes a command to the control group, if this node leads it.
@@ -298,12 +203,5 @@ impl Shards {
         turn.stats.proposals += 1;
         self.dirty.insert(GroupId::CONTROL);
         Some((index, term))
-    }
-
-    /// The link to another node was full or down, so the append is lost.
-    pub(crate) fn handle_append_unsent(&mut self, group: GroupId, to: ReplicaId) {
-        if let Some(replica) = self.replicas.get_mut(&group) {
-            replica.group.report_unreachable(to);
-        }
     }
 }

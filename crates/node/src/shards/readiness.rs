@@ -35,10 +35,6 @@ impl Readiness {
 }
 
 impl Shards {
-    pub(crate) fn has_caught_up(&self, cx: &Context) -> bool {
-        matches!(self.current_readiness(cx), Readiness::CaughtUp)
-    }
-
     pub(super) fn current_readiness(&self, cx: &Context) -> Readiness {
         let Readiness::CatchingUp { last_led } = self.readiness else { return Readiness::CaughtUp };
         let stale = self.replicas.values().filter(|replica| current_at(replica, cx).is_none());

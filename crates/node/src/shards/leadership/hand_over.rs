@@ -51,12 +51,6 @@ impl Shards {
         }
     }
 
-    /// Whether this node leads no group that another node could lead.
-    pub(crate) fn has_handed_over(&self) -> bool {
-        let mut leaders = self.replicas.values().filter(|replica| replica.is_leader());
-        leaders.all(|replica| replica.group.membership().voters.len() <= 1)
-    }
-
     /// Hands over the groups that another node can lead, if this node is degraded.
     pub(in crate::shards) fn hand_over_if_degraded(&mut self, cx: &Context) {
         if cx.peers.degraded(cx.me, cx.now.instant).is_none() || cx.is_shutting_down {

@@ -65,9 +65,4 @@ impl Shards {
         );
         turn.notify(Notice::error(line));
     }
-
-    /// Whether the log has a line that this group has no leader.
-    pub(crate) fn has_reported_outage(&self, group: GroupId) -> bool {
-        self.reported_outages.contains(&group)
-    }
 }

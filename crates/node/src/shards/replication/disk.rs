@@ -17,15 +17,6 @@ pub(crate) struct Disk {
 }
 
 impl Shards {
-    /// Whether the disk has no space for writes.
-    pub(crate) fn has_full_disk(&self) -> bool {
-        self.disk.is_log_full || self.disk.is_low
-    }
-
-    pub(crate) fn has_damaged_table(&self) -> bool {
-        self.disk.has_damaged_table
-    }
-
     pub(crate) fn handle_log_disk_full(&mut self, turn: &mut Turn) {
         self.disk.is_log_full = true;
         turn.notify(Notice::error(
@@ -48,17 +39,5 @@ impl Shards {
 
     pub(crate) fn handle_disk_reserve(&mut self, is_spent: bool) {
         self.disk.is_reserve_spent = is_spent;
-    }
-
-    /// The number of the oldest log job that is not synced.
-    pub(crate) fn oldest_log_job(&self) -> Option<u64> {
-        self.log.oldest_job()
-    }
-
-    /// The number of the next apply job, if writes wait for the store. They also do if only the
-    /// running checkpoint can make room for them.
-    pub(crate) fn oldest_apply_job(&self) -> Option<u64> {
-        let awaits_checkpoint = self.usage.is_full && self.checkpoints.is_running;
-        (self.apply.unapplied_bytes() > 0 || awaits_checkpoint).then_some(self.apply.jobs_done())
     }
 }

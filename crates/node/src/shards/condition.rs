@@ -1,0 +1,44 @@
+//! What the rest of the node asks about the condition of its disk and its replicas.
+
+use super::Shards;
+use crate::shards::readiness::Readiness;
+use crate::turn::Context;
+use flotilla_types::GroupId;
+
+impl Shards {
+    /// Whether the disk has no space for writes.
+    pub(crate) fn has_full_disk(&self) -> bool {
+        self.disk.is_log_full || self.disk.is_low
+    }
+
+    pub(crate) fn has_damaged_table(&self) -> bool {
+        self.disk.has_damaged_table
+    }
+
+    /// The number of the oldest log job that is not synced.
+    pub(crate) fn oldest_log_job(&self) -> Option<u64> {
+        self.log.oldest_job()
+    }
+
+    /// The number of the next apply job, if writes wait for the store. They also do if only the
+    /// running checkpoint can make room for them.
+    pub(crate) fn oldest_apply_job(&self) -> Option<u64> {
+        let awaits_checkpoint = self.usage.is_full && self.checkpoints.is_running;
+        (self.apply.unapplied_bytes() > 0 || awaits_checkpoint).then_some(self.apply.jobs_done())
+    }
+
+    /// Whether this node leads no group that another node could lead.
+    pub(crate) fn has_handed_over(&self) -> bool {
+        let mut leaders = self.replicas.values().filter(|replica| replica.is_leader());
+        leaders.all(|replica| replica.group.membership().voters.len() <= 1)
+    }
+
+    pub(crate) fn has_caught_up(&self, cx: &Context) -> bool {
+        matches!(self.current_readiness(cx), Readiness::CaughtUp)
+    }
+
+    /// Whether the log has a line that this group has no leader.
+    pub(crate) fn has_reported_outage(&self, group: GroupId) -> bool {
+        self.reported_outages.contains(&group)
+    }
+}
