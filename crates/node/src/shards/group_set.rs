@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 /// Invariant: the groups are sorted and distinct.
 #[derive(Debug, Default)]
-pub(super) struct GroupSet(VecDeque<GroupId>);
+pub(crate) struct GroupSet(VecDeque<GroupId>);
 
 impl GroupSet {
     pub(super) fn insert(&mut self, group: GroupId) {

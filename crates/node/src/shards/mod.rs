@@ -47,7 +47,6 @@ use budget::Usage;
 use bytes::Bytes;
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{GroupId, Instant, LogIndex, ReplicaKey, Rng, Term};
-use group_set::GroupSet;
 use migration::Migrator;
 use readiness::Readiness;
 use repair::damage::Damaged;
@@ -75,8 +74,7 @@ pub(crate) struct Shards {
     /// Damage may have hidden replicas that were here and voted. No replica is created until the
     /// current control state shows them.
     may_hide_replicas: bool,
-    /// Groups that may have something to propose or to send.
-    dirty: GroupSet,
+
     fast_followers: FastFollowers,
     write_batch: WriteBatch,
     rng: Rng,
@@ -112,7 +110,7 @@ impl Shards {
         }
         // Groups take turns, because the first one to propose may use up the room for entries.
         let start = GroupId(self.write_batch.next_group);
-        let Some(group) = self.dirty.take_next(start) else { return false };
+        let Some(group) = self.replicas.take_dirty(start) else { return false };
         self.propose_pending(group, cx, turn);
         self.take_readies(group, cx, turn);
         self.handle_leader_change(group, cx, turn);
@@ -201,7 +199,7 @@ impl Shards {
             self.replicas.get_mut(&GroupId::CONTROL).filter(|replica| replica.is_leader())?;
         let (term, index) = replica.group.propose(command.encode()).ok()?;
         turn.stats.proposals += 1;
-        self.dirty.insert(GroupId::CONTROL);
+        self.replicas.mark_dirty(GroupId::CONTROL);
         Some((index, term))
     }
 }

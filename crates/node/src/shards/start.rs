@@ -31,7 +31,6 @@ impl Shards {
             replicas: Replicas::default(),
             tombstones: recovered.tombstones.clone(),
             may_hide_replicas: recovered.may_hide_replicas,
-            dirty: Default::default(),
             log: LogQueue::default(),
             apply: ApplyQueue::default(),
             scans: ScanParts::default(),
@@ -217,7 +216,7 @@ impl Shards {
         replica.next_generation = used_generation + 1;
         replica.row_prefix = state.row_prefix(key);
         replica.load(&state, cx.now.instant);
-        self.dirty.insert(key.group);
+        self.replicas.mark_dirty(key.group);
         self.replicas.insert(replica);
         Ok(())
     }

@@ -72,15 +72,16 @@ impl Shards {
     /// campaigns, a different one for each group. Pre-votes and votes decide as always.
     pub(in crate::shards) fn replace_dead_leaders(&mut self, cx: &Context) {
         let me = cx.me;
-        for (group, replica) in self.replicas.iter_mut() {
+        self.replicas.update_each(|replica| {
             if !replica.election.is_campaign_due(cx.now.instant) {
-                continue;
+                return false;
             }
             let is_chosen = match replica.forget_dead_leader(cx) {
                 Some(lost) => {
                     let voters = replica.group.membership().voters.values().copied();
                     let survivors: Vec<NodeId> = voters.filter(|node| *node != lost).collect();
-                    !survivors.is_empty() && survivors[group.0 as usize % survivors.len()] == me
+                    let number = replica.key.group.0 as usize;
+                    !survivors.is_empty() && survivors[number % survivors.len()] == me
                 }
                 // Its last attempt had no result. Without a quorum, the election timeout follows.
                 None => replica.election.may_repeat_campaign(cx.now.instant),
@@ -90,8 +91,8 @@ impl Shards {
                 replica.update_role(cx);
                 replica.election.campaign_after_grace(cx.now.instant);
             }
-            self.dirty.insert(*group);
-        }
+            true
+        });
     }
 
     /// Whether the groups led here send their heartbeats in this tick. Other regular messages then
@@ -125,7 +126,7 @@ impl Shards {
     pub(in crate::shards) fn tick_replicas(&mut self, missed: usize, cx: &Context) {
         let others =
             cx.peers.degraded(cx.me, cx.now.instant).map(|_| cx.peers.able_to_lead(cx.now.instant));
-        for (group, replica) in self.replicas.iter_mut() {
+        self.replicas.update_each(|replica| {
             let yields = others.as_ref().is_some_and(|able| {
                 replica.group.membership().voters.values().any(|node| able.contains(node))
             });
@@ -136,10 +137,8 @@ impl Shards {
                 _ => replica.group.tick(),
             }
             replica.update_role(cx);
-            if replica.has_work() {
-                self.dirty.insert(*group);
-            }
-        }
+            replica.has_work()
+        });
     }
 
     pub(crate) fn handle_link_up(&mut self, peer: NodeId) {

@@ -18,7 +18,7 @@ impl Shards {
     pub(super) fn transfer(&mut self, group: GroupId, to: ReplicaId) {
         if let Some(replica) = self.replicas.get_mut(&group) {
             replica.group.transfer_leadership(to);
-            self.dirty.insert(group);
+            self.replicas.mark_dirty(group);
         }
     }
 

@@ -99,7 +99,7 @@ impl Shards {
         {
             let proposed = replica.group.propose(Bytes::new());
             leader.membership_mark = proposed.ok().map(|(_, index)| index);
-            self.dirty.insert(group);
+            self.replicas.mark_dirty(group);
         }
     }
 
@@ -109,7 +109,7 @@ impl Shards {
         if let Ok((_, index)) = replica.group.propose_membership(change) {
             leader.change_at = Some(index);
             leader.membership_mark = None;
-            self.dirty.insert(group);
+            self.replicas.mark_dirty(group);
         }
     }
 

@@ -143,7 +143,8 @@ impl Shards {
             scrub.round = Some(Round::new(index, term, cx.now.instant));
             turn.stats.proposals += 1;
             turn.stats.scrubs_begun += 1;
-            self.dirty.insert(replica.key.group);
+            let group = replica.key.group;
+            self.replicas.mark_dirty(group);
         }
     }
 

@@ -1,6 +1,7 @@
 //! The replicas on this node, by their group.
 
 use super::Replica;
+use crate::shards::group_set::GroupSet;
 use flotilla_types::{GroupId, ReplicaKey};
 use std::ops::Index;
 
@@ -10,6 +11,8 @@ use std::ops::Index;
 pub(crate) struct Replicas {
     slots: Vec<Option<(GroupId, Box<Replica>)>>,
     len: usize,
+    /// Groups that may have something to propose or to send.
+    dirty: GroupSet,
 }
 
 impl Replicas {
@@ -46,6 +49,29 @@ impl Replicas {
     pub(crate) fn led(&self) -> Vec<GroupId> {
         let leaders = self.values().filter(|replica| replica.is_leader());
         leaders.map(|replica| replica.key.group).collect()
+    }
+
+    pub(crate) fn mark_dirty(&mut self, group: GroupId) {
+        self.dirty.insert(group);
+    }
+
+    /// Empties `groups`.
+    pub(crate) fn mark_all_dirty(&mut self, groups: &mut GroupSet) {
+        self.dirty.append(groups);
+    }
+
+    /// The first dirty group from `start` on, or else the first of all.
+    pub(crate) fn take_dirty(&mut self, start: GroupId) -> Option<GroupId> {
+        self.dirty.take_next(start)
+    }
+
+    /// Changes each replica. `update` returns whether its group has become dirty.
+    pub(crate) fn update_each(&mut self, mut update: impl FnMut(&mut Replica) -> bool) {
+        for (group, replica) in self.slots.iter_mut().flatten() {
+            if update(replica) {
+                self.dirty.insert(*group);
+            }
+        }
     }
 
     pub(crate) fn insert(&mut self, replica: Replica) {

@@ -137,7 +137,7 @@ impl Replica {
 impl Shards {
     /// Call this with each tick.
     pub(in crate::shards) fn pace_writes(&mut self, cx: &Context, turn: &mut Turn) {
-        for (group, replica) in self.replicas.iter_mut() {
+        self.replicas.update_each(|replica| {
             let was_slowed = replica.is_slowed();
             let known = replica.catch_up.take();
             if let Some(learner) = replica.lagging_learner(cx)
@@ -147,7 +147,7 @@ impl Shards {
                     at: cx.now.instant,
                     matched: progress.matched,
                     needs_snapshot: progress.in_snapshot || progress.needs_snapshot,
-                    snapshot_bytes: self.transfers.bytes_sent(*group, learner),
+                    snapshot_bytes: self.transfers.bytes_sent(replica.key.group, learner),
                 };
                 let known = known.filter(|known| known.learner == learner);
                 let mut catch_up = known.unwrap_or_else(|| CatchUp::new(learner, reading));
@@ -156,12 +156,12 @@ impl Shards {
             }
             if was_slowed {
                 replica.wake(Wake::Credit, &mut self.scans, cx, turn);
-                self.dirty.insert(*group);
             } else if replica.is_slowed() {
                 let line = "writes are slowed until a new replica has caught up: `flotilla \
                             cluster rebalance limit` sets the speed of its snapshot";
-                turn.notify(Notice::warning(line).of_group(*group));
+                turn.notify(Notice::warning(line).of_group(replica.key.group));
             }
-        }
+            was_slowed
+        });
     }
 }

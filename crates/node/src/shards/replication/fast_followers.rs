@@ -54,11 +54,9 @@ impl Shards {
             return;
         }
         self.fast_followers.nodes.clear();
-        for (group, replica) in self.replicas.iter_mut() {
+        self.replicas.update_each(|replica| {
             replica.group.send_deferred();
-            if replica.has_work() {
-                self.dirty.insert(*group);
-            }
-        }
+            replica.has_work()
+        });
     }
 }

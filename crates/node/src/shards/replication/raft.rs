@@ -109,12 +109,12 @@ impl Shards {
                 None => {
                     replica.group.on_persisted(number);
                     if replica.has_work() {
-                        self.dirty.insert(key.group);
+                        self.replicas.mark_dirty(key.group);
                     }
                     self.send_raft(key.group, messages, cx, turn);
                 }
                 Some(phase) => {
-                    self.dirty.insert(key.group);
+                    self.replicas.mark_dirty(key.group);
                     self.advance_install(key.group, phase, cx, turn);
                 }
             }
@@ -166,8 +166,9 @@ impl Shards {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         // The sender may be the leader that this replica could not find.
         if replica.senders.insert(message.from(), from) != Some(from) {
-            self.dirty.insert(group);
+            self.replicas.mark_dirty(group);
         }
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
         if message.is_snapshot() {
             return; // Valid only with its last chunk of rows.
         }
@@ -190,9 +191,6 @@ impl Shards {
         {
             leader.heard.insert(sender, Heard { at: cx.now.instant, sent_after });
         }
-        if replica.has_work() {
-            self.dirty.insert(group);
-        }
         if is_ack
             && replica.group.progress(sender).is_some_and(|progress| progress.matched > commit)
         {
@@ -206,6 +204,9 @@ impl Shards {
             && cx.peers.degraded(cx.me, cx.now.instant).is_none()
         {
             replica.election.campaign_at_next_tick(cx.now.instant);
+        }
+        if replica.has_work() {
+            self.replicas.mark_dirty(group);
         }
     }
 

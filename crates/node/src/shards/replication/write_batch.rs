@@ -66,6 +66,6 @@ impl Shards {
 
     pub(in crate::shards) fn release_writes(&mut self) {
         self.write_batch.awaited_entry = None;
-        self.dirty.append(&mut self.write_batch.waiting);
+        self.replicas.mark_all_dirty(&mut self.write_batch.waiting);
     }
 }

@@ -64,19 +64,19 @@ impl Shards {
         }
         let has_room = self.has_room(cx);
         let step_ms = if self.is_store_stuck(cx) { STUCK_CLOCK_STEP_MS } else { CLOCK_STEP_MS };
-        for (group, replica) in self.replicas.iter_mut() {
+        self.replicas.update_each(|replica| {
             let is_ready = replica.group.serves_reads() && replica.install.is_none();
             // A later block of a restore may extend a deadline.
-            if *group == GroupId::CONTROL || !is_ready || replica.is_restoring() {
-                continue;
+            if replica.key.group == GroupId::CONTROL || !is_ready || replica.is_restoring() {
+                return false;
             }
             let time = replica.time_at(node_time, cx);
-            let Some(Leader { expiry, .. }) = &mut replica.leader else { continue };
+            let Some(Leader { expiry, .. }) = &mut replica.leader else { return false };
             let elapsed_ms = time.0.saturating_sub(replica.applied().clock().0);
             let is_busy = expiry.is_finding || expiry.proposed.is_some();
             let may_delete = has_room && !replica.is_read_only;
             if is_busy || (!may_delete && elapsed_ms < step_ms) {
-                continue;
+                return false;
             }
             let needs_steps = time > node_time && expiry.due.is_some();
             if expiry.is_due(time.max(replica.applied().clock())) {
@@ -88,9 +88,10 @@ impl Shards {
                 });
             } else if needs_steps && elapsed_ms >= step_ms.max(AHEAD_CLOCK_STEP_MS) {
                 replica.propose_expiry(&[], cx, turn);
-                self.dirty.insert(*group);
+                return true;
             }
-        }
+            false
+        });
     }
 
     pub(in crate::shards) fn handle_expired_found(
@@ -125,7 +126,7 @@ impl Shards {
         expiry.due = Some(Timestamp(0));
         replica.propose_expiry(&keys, cx, turn);
         self.log.note_accepted(keys.iter().map(|key| key.as_bytes().len()).sum());
-        self.dirty.insert(key.group);
+        self.replicas.mark_dirty(key.group);
     }
 }
 

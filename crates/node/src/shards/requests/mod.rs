@@ -105,7 +105,7 @@ impl Shards {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         if !replica.waiting.has_waiting_commit(id) {
             replica.wake(Wake::Released(id), &mut self.scans, cx, turn);
-            self.dirty.insert(group);
+            self.replicas.mark_dirty(group);
         }
     }
 
@@ -181,7 +181,7 @@ impl Shards {
                 }
                 None => {
                     replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn);
-                    self.dirty.insert(group);
+                    self.replicas.mark_dirty(group);
                 }
             },
             // No node of this version sends these to a shard.
@@ -252,12 +252,10 @@ impl Shards {
 
     /// Answers clients whose time ran out.
     pub(super) fn expire_requests(&mut self, cx: &Context, turn: &mut Turn) {
-        for replica in self.replicas.values_mut() {
+        self.replicas.update_each(|replica| {
             replica.expire(&mut self.scans, cx, turn);
-            if replica.clients.has_pending() {
-                self.dirty.insert(replica.key.group);
-            }
-        }
+            replica.clients.has_pending()
+        });
         self.reads.expire(cx, turn);
         self.scans.expire(cx.now.instant);
     }

@@ -146,7 +146,7 @@ impl Shards {
         let may_free_keys = has_new_locks || has_new_slots;
         replica.wake(Wake::Applied { may_free_keys }, &mut self.scans, cx, turn);
         if replica.has_work() {
-            self.dirty.insert(group);
+            self.replicas.mark_dirty(group);
         }
         if self.write_batch.ends_by(group, index) {
             self.release_writes();

@@ -201,7 +201,7 @@ impl Shards {
                     Err(error) => self.handle_step_error(key, from, &error, cx, turn),
                 }
             }
-            self.dirty.insert(key.group);
+            self.replicas.mark_dirty(key.group);
             // Raft does not need it if the replica has caught up meanwhile.
             if let Some(replica) = self.replicas.get_mut(&key.group)
                 && let Some(unused) = replica.incoming.take()

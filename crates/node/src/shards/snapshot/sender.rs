@@ -243,7 +243,7 @@ impl Shards {
             if !offered {
                 return self.end_transfer(transfer, false, turn);
             }
-            self.dirty.insert(group);
+            self.replicas.mark_dirty(group);
         } else {
             outgoing.ready = Some(chunk);
         }
@@ -389,7 +389,7 @@ impl Shards {
         }
         if let Some(replica) = self.replicas.find_mut(source) {
             replica.group.report_snapshot(to, delivered);
-            self.dirty.insert(source.group);
+            self.replicas.mark_dirty(source.group);
         }
     }
 

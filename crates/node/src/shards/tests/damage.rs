@@ -376,7 +376,7 @@ fn only_replica_that_lost_rows_does_not_report_keys_as_absent() {
         ..ReplicaState::new(Membership::of_voters([only]))
     });
     test.shard().group.campaign();
-    test.shards.dirty.insert(SHARD.group);
+    test.shards.replicas.mark_dirty(SHARD.group);
     test.turn();
     assert!(test.shard().is_leader());
     let commit = test.shard().group.commit();

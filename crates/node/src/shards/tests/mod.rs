@@ -106,7 +106,7 @@ impl TestShards {
     /// Makes this node the leader of a group, with the vote of node 2.
     fn elect(&mut self, group: GroupId) {
         self.shards.replicas.get_mut(&group).expect("it is here").group.campaign();
-        self.shards.dirty.insert(group);
+        self.shards.replicas.mark_dirty(group);
         self.turn();
         for kind in [4, 6] {
             // The answers to a pre-vote and to a vote.
@@ -190,7 +190,7 @@ impl TestShards {
     /// Proposes an entry, and returns the same.
     pub(super) fn propose(&mut self, bytes: usize) -> BTreeMap<NodeId, Vec<usize>> {
         self.shard().group.propose(Bytes::from(vec![0; bytes])).expect("it leads");
-        self.shards.dirty.insert(SHARD.group);
+        self.shards.replicas.mark_dirty(SHARD.group);
         self.turn()
     }
 }
