@@ -8,11 +8,11 @@ use flotilla_types::GroupId;
 impl Shards {
     /// Whether the disk has no space for writes.
     pub(crate) fn has_full_disk(&self) -> bool {
-        self.disk.is_log_full || self.disk.is_low
+        self.disk.is_full()
     }
 
     pub(crate) fn has_damaged_table(&self) -> bool {
-        self.disk.has_damaged_table
+        self.disk.has_damaged_table()
     }
 
     /// The number of the oldest log job that is not synced.
@@ -23,7 +23,7 @@ impl Shards {
     /// The number of the next apply job, if writes wait for the store. They also do if only the
     /// running checkpoint can make room for them.
     pub(crate) fn oldest_apply_job(&self) -> Option<u64> {
-        let awaits_checkpoint = self.usage.is_full && self.checkpoints.is_running;
+        let awaits_checkpoint = self.usage.is_full && self.checkpoints.is_running();
         (self.apply.unapplied_bytes() > 0 || awaits_checkpoint).then_some(self.apply.jobs_done())
     }
 
@@ -40,5 +40,11 @@ impl Shards {
     /// Whether the log has a line that this group has no leader.
     pub(crate) fn has_reported_outage(&self, group: GroupId) -> bool {
         self.reported_outages.contains(&group)
+    }
+
+    /// Without compactions, checkpoints fail in the end. The log then keeps all entries, also in
+    /// memory.
+    pub(crate) fn is_store_stuck(&self, cx: &Context) -> bool {
+        self.disk.has_damaged_table() && self.checkpoints.is_overdue(cx.now.instant)
     }
 }

@@ -18,12 +18,12 @@ impl Shards {
                 for applied in groups {
                     self.handle_applied(applied, cx, turn);
                 }
-                self.begin_checkpoint_if_full(cx, turn);
+                self.checkpoints.begin_if_full(&self.replicas, &self.disk, cx, turn);
                 self.use_room(cx, turn);
             }
             StoreEvent::Persisted(indexes) => {
                 self.handle_persisted(&indexes, cx);
-                self.begin_checkpoint_if_full(cx, turn);
+                self.checkpoints.begin_if_full(&self.replicas, &self.disk, cx, turn);
                 self.use_room(cx, turn);
             }
             StoreEvent::SnapshotChunk { transfer, chunk } => {
@@ -59,8 +59,8 @@ impl Shards {
             StoreEvent::Damaged { replica, detail } => {
                 self.handle_damaged_rows(replica, &detail, cx, turn)
             }
-            StoreEvent::Advice(advice) => self.checkpoints.advice = advice,
-            StoreEvent::TableDamaged => self.disk.has_damaged_table = true,
+            StoreEvent::Advice(advice) => self.checkpoints.handle_advice(advice),
+            StoreEvent::TableDamaged => self.disk.note_damaged_table(),
             StoreEvent::Failed { detail, disk_full: true } => {
                 let advice = "free some space and start again; no acknowledged write is lost";
                 turn.effects.fatal =
@@ -108,5 +108,17 @@ impl Shards {
         if let Some(replica) = self.replicas.get_mut(&group) {
             replica.group.report_unreachable(to);
         }
+    }
+
+    pub(crate) fn handle_log_disk_full(&mut self, turn: &mut Turn) {
+        self.disk.handle_log_full(turn);
+    }
+
+    pub(crate) fn handle_disk_room(&mut self, is_low: bool, turn: &mut Turn) {
+        self.disk.handle_room(is_low, turn);
+    }
+
+    pub(crate) fn handle_disk_reserve(&mut self, is_spent: bool) {
+        self.disk.handle_reserve(is_spent);
     }
 }

@@ -200,8 +200,8 @@ impl Shards {
         // These entries wait for a purge. If they did not count, the log of a node that often
         // restarts would grow without limit.
         let unpurged = entries.iter().take_while(|entry| entry.index <= state.applied.0);
-        self.checkpoints.applied_bytes +=
-            unpurged.map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum::<usize>();
+        let bytes = unpurged.map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum();
+        self.checkpoints.note_applied(bytes);
         let config = GroupConfig { replica: key.replica, ..cx.config.group.clone() };
         let restored = Restored {
             hard_state,

@@ -46,7 +46,7 @@ impl Shards {
     /// room of another one.
     fn entry_bytes_max(&self, cx: &Context) -> usize {
         let memory = &cx.config.memory;
-        let reserve = if self.disk.is_low { memory.checkpoint_bytes } else { 0 };
+        let reserve = if self.disk.is_low() { memory.checkpoint_bytes } else { 0 };
         memory.entry_bytes().saturating_add(reserve)
     }
 
@@ -64,8 +64,7 @@ impl Shards {
         {
             return false;
         }
-        let expects_checkpoint = self.checkpoints.is_running
-            || self.checkpoints.applied_bytes + unapplied_bytes >= memory.checkpoint_bytes;
+        let expects_checkpoint = self.checkpoints.is_expected(unapplied_bytes, cx);
         self.usage.entry_bytes < self.entry_bytes_max(cx) || !expects_checkpoint
     }
 

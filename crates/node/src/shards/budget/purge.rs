@@ -46,7 +46,7 @@ impl Shards {
         indexes: &BTreeMap<ReplicaKey, LogIndex>,
         cx: &Context,
     ) {
-        self.checkpoints.is_running = false;
+        self.checkpoints.finish();
         for (key, through) in self.choose_purges(indexes, cx) {
             assert!(through <= indexes[&key], "{key} would purge entries that the store may lose");
             if let Some(replica) = self.replicas.find_mut(key)

@@ -18,9 +18,6 @@ use crate::turn::{Context, FollowUp, Turn};
 use flotilla_storage::log::{LogRecord, RecoveredReplica};
 use flotilla_types::{Entry, ReplicaKey, Term};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-
-const CHECKPOINT_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The damaged and the retired replicas of a node.
 #[derive(Debug, Default)]
@@ -145,14 +142,6 @@ impl Shards {
         !self.damaged.replicas.is_empty()
             || !self.damaged.retired.is_empty()
             || !desired.all(|(key, _)| runs(key))
-    }
-
-    /// Without compactions, checkpoints fail in the end. The log then keeps all entries, also in
-    /// memory.
-    pub(crate) fn is_store_stuck(&self, cx: &Context) -> bool {
-        self.disk.has_damaged_table
-            && self.checkpoints.is_running
-            && cx.now.instant.saturating_since(self.checkpoints.began_at) > CHECKPOINT_TIME_MAX
     }
 
     /// Stops a replica that cannot run, and reports it.

@@ -122,7 +122,7 @@ impl Shards {
             self.end_scrub_if_complete(group, cx, turn);
         }
         let is_busy = self.apply.unapplied_bytes() > cx.config.memory.unapplied_bytes / 4
-            || self.disk.is_log_full
+            || self.disk.is_log_full()
             || cx.is_shutting_down;
         if cx.config.scrub_bytes_per_second == 0 || is_busy || self.scrubs.queue.len() > 1 {
             return;

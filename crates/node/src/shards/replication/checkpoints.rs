@@ -5,14 +5,17 @@
 //! compactions, and compactions fail on a full disk. The last ones are therefore kept for deletes
 //! that can free it.
 
-use crate::shards::Shards;
-use crate::state_machine::SWEEP_BYTES;
+use crate::shards::replica::table::Replicas;
+use crate::shards::replication::disk::Disk;
+use crate::state_machine::{GroupApplied, SWEEP_BYTES};
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
 use flotilla_storage::store::CheckpointAdvice;
 use flotilla_types::Instant;
 use std::time::Duration;
 
+/// With a damaged table, a checkpoint that takes longer will never end.
+const CHECKPOINT_TIME_MAX: Duration = Duration::from_secs(10);
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(5);
 /// The shortest time between checkpoints that only remove deleted rows.
 const GARBAGE_INTERVAL: Duration = Duration::from_secs(15);
@@ -29,15 +32,15 @@ const SHARE: u64 = 4;
 /// The last checkpoint, and the reasons for the next one.
 #[derive(Debug)]
 pub(crate) struct Checkpoints {
-    pub(crate) began_at: Instant,
-    pub(crate) is_running: bool,
+    began_at: Instant,
+    is_running: bool,
     /// Entries and rows that the store got since the last checkpoint began.
-    pub(crate) applied_bytes: usize,
-    pub(crate) advice: CheckpointAdvice,
+    applied_bytes: usize,
+    advice: CheckpointAdvice,
     /// The work of the apply thread since the last checkpoint.
-    pub(crate) effort_bytes: u64,
+    effort_bytes: u64,
     /// How far the data is below its peak since the last checkpoint.
-    pub(crate) shrunk_bytes: u64,
+    shrunk_bytes: u64,
 }
 
 impl Checkpoints {
@@ -52,8 +55,40 @@ impl Checkpoints {
         }
     }
 
-    fn begin(&mut self, now: Instant) {
+    pub(crate) fn begin(&mut self, now: Instant) {
         *self = Checkpoints { is_running: true, advice: self.advice, ..Checkpoints::new(now) };
+    }
+
+    pub(crate) fn finish(&mut self) {
+        self.is_running = false;
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.is_running
+    }
+
+    pub(crate) fn is_overdue(&self, now: Instant) -> bool {
+        self.is_running && now - self.began_at > CHECKPOINT_TIME_MAX
+    }
+
+    /// Whether one runs, or will begin once these entries are applied.
+    pub(crate) fn is_expected(&self, unapplied_bytes: usize, cx: &Context) -> bool {
+        self.is_running || self.applied_bytes + unapplied_bytes >= cx.config.memory.checkpoint_bytes
+    }
+
+    pub(crate) fn handle_advice(&mut self, advice: CheckpointAdvice) {
+        self.advice = advice;
+    }
+
+    /// The store got entries or rows.
+    pub(crate) fn note_applied(&mut self, bytes: usize) {
+        self.applied_bytes += bytes;
+    }
+
+    /// Counts the work of applied entries, and the data that they have deleted.
+    pub(crate) fn note_result(&mut self, result: &GroupApplied, bytes_before: u64) {
+        self.effort_bytes += result.effort.bytes;
+        self.shrunk_bytes = (self.shrunk_bytes + bytes_before).saturating_sub(result.bytes);
     }
 
     /// A sweep has deleted rows. They free their space after a checkpoint.
@@ -61,47 +96,56 @@ impl Checkpoints {
         self.applied_bytes += SWEEP_BYTES;
         self.shrunk_bytes += SWEEP_BYTES as u64;
     }
-}
 
-impl Shards {
-    pub(in crate::shards) fn begin_checkpoint_if_due(&mut self, cx: &Context, turn: &mut Turn) {
-        if self.checkpoints.is_running || !self.is_checkpoint_due(cx) {
+    pub(crate) fn begin_if_due(
+        &mut self,
+        replicas: &Replicas,
+        disk: &Disk,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        if self.is_running || !self.is_due(replicas, disk, cx) {
             return;
         }
-        self.checkpoints.begin(cx.now.instant);
+        self.begin(cx.now.instant);
         turn.effects.store.push(StoreJob::Persist);
     }
 
     /// A small budget can fill within a tick, so this reason does not wait for the next one.
-    pub(in crate::shards) fn begin_checkpoint_if_full(&mut self, cx: &Context, turn: &mut Turn) {
-        if self.checkpoints.applied_bytes >= cx.config.memory.checkpoint_bytes {
-            self.begin_checkpoint_if_due(cx, turn);
+    pub(crate) fn begin_if_full(
+        &mut self,
+        replicas: &Replicas,
+        disk: &Disk,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        if self.applied_bytes >= cx.config.memory.checkpoint_bytes {
+            self.begin_if_due(replicas, disk, cx, turn);
         }
     }
 
-    fn is_checkpoint_due(&self, cx: &Context) -> bool {
+    fn is_due(&self, replicas: &Replicas, disk: &Disk, cx: &Context) -> bool {
         // Never rationed: a log that fills the disk would refuse deletes too.
-        if self.checkpoints.applied_bytes >= cx.config.memory.checkpoint_bytes {
+        if self.applied_bytes >= cx.config.memory.checkpoint_bytes {
             return true;
         }
-        let Checkpoints { advice, effort_bytes, shrunk_bytes, .. } = self.checkpoints;
-        let elapsed = cx.now.instant.saturating_since(self.checkpoints.began_at);
+        let Checkpoints { advice, effort_bytes, shrunk_bytes, .. } = *self;
+        let elapsed = cx.now.instant.saturating_since(self.began_at);
         if let Some(remaining) = advice.remaining {
             return elapsed >= FULL_DISK_INTERVAL
-                && shrunk_bytes > self.shrunk_bytes_min(remaining);
+                && shrunk_bytes > shrunk_bytes_min(remaining, replicas);
         }
-        let interval =
-            if self.disk.is_low { FULL_DISK_INTERVAL } else { cx.config.persist_interval };
+        let interval = if disk.is_low() { FULL_DISK_INTERVAL } else { cx.config.persist_interval };
         let has_garbage = shrunk_bytes >= GARBAGE_BYTES || advice.speeds_up_scans;
         effort_bytes / EFFORT_FACTOR >= cx.config.memory.checkpoint_bytes as u64
             || (has_garbage && elapsed >= GARBAGE_INTERVAL)
-            || (self.checkpoints.applied_bytes > 0 && elapsed >= interval)
+            || (self.applied_bytes > 0 && elapsed >= interval)
     }
+}
 
-    /// By how much the data must shrink to deserve one of the `remaining` checkpoints.
-    fn shrunk_bytes_min(&self, remaining: u64) -> u64 {
-        let data_bytes: u64 = self.replicas.values().map(|replica| replica.applied().bytes()).sum();
-        let share = data_bytes * SHARE / remaining.max(1);
-        if remaining > RESERVED { share.min(GARBAGE_BYTES) } else { share }
-    }
+/// By how much the data must shrink to deserve one of the `remaining` checkpoints.
+fn shrunk_bytes_min(remaining: u64, replicas: &Replicas) -> u64 {
+    let data_bytes: u64 = replicas.values().map(|replica| replica.applied().bytes()).sum();
+    let share = data_bytes * SHARE / remaining.max(1);
+    if remaining > RESERVED { share.min(GARBAGE_BYTES) } else { share }
 }

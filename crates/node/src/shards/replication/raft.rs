@@ -97,7 +97,7 @@ impl Shards {
     }
 
     pub(crate) fn handle_log_synced(&mut self, job: u64, cx: &Context, turn: &mut Turn) {
-        self.disk.is_log_full = false;
+        self.disk.note_log_synced();
         if !self.write_batch.is_awaited() {
             self.release_writes();
         }

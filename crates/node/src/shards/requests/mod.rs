@@ -242,8 +242,8 @@ impl Shards {
             return Some((FailureReason::Damaged, detail));
         }
         let lacks_room =
-            if privileges.is_removal { self.disk.is_reserve_spent } else { self.disk.is_low };
-        if self.disk.is_log_full || (lacks_room && request.needs_room()) {
+            if privileges.is_removal { self.disk.is_reserve_spent() } else { self.disk.is_low() };
+        if self.disk.is_log_full() || (lacks_room && request.needs_room()) {
             return Some((FailureReason::DiskFull, DISK_FULL));
         }
         let detail = self.lack_of_memory(replica, request, cx)?;

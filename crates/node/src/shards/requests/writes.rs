@@ -130,12 +130,9 @@ impl Shards {
         let has_new_locks = !applied.transactions.is_empty() || replica.applied().term() != term;
         while let Some((_, bytes)) = replica.applying.pop_front_if(|(last, _)| *last <= index) {
             self.apply.release(bytes);
-            self.checkpoints.applied_bytes += bytes;
+            self.checkpoints.note_applied(bytes);
         }
-        let needs = &mut self.checkpoints;
-        needs.effort_bytes += applied.effort.bytes;
-        needs.shrunk_bytes =
-            (needs.shrunk_bytes + replica.applied().bytes()).saturating_sub(applied.bytes);
+        self.checkpoints.note_result(&applied, replica.applied().bytes());
         let proposed_bytes = replica.clients.proposed_bytes();
         let has_opened = replica.applied().term() != term || replica.is_restoring();
         replica.advance(&mut applied, cx, turn);

@@ -110,7 +110,7 @@ impl Shards {
         }
         // The rest of the disk is for the log and for deletes. A replica that lags may need a
         // snapshot to learn of them.
-        let is_disk_reserved = self.disk.is_low && !replica.is_initialized();
+        let is_disk_reserved = self.disk.is_low() && !replica.is_initialized();
         let lacks_space = group != GroupId::CONTROL && (is_stuck || is_disk_reserved);
         let first = number == 0;
         if (first || lacks_space)
@@ -142,7 +142,7 @@ impl Shards {
         incoming.chunk_bytes = bytes.len();
         incoming.finish = finish;
         let generation = incoming.generation;
-        self.checkpoints.applied_bytes += bytes.len();
+        self.checkpoints.note_applied(bytes.len());
         turn.effects.store.push(StoreJob::InstallRows {
             replica: key,
             generation,

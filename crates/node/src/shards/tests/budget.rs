@@ -25,7 +25,7 @@ fn full_leader() -> TestShards {
     test.shard().group.on_applied(LogIndex(3));
     test.shards.apply.release(test.shards.apply.unapplied_bytes());
     test.cx.config.memory = MemoryBudget::of(4 << 20);
-    test.shards.checkpoints.is_running = true;
+    test.shards.checkpoints.begin(Instant::ZERO);
     test.shards.count_usage(&test.cx);
     test
 }
@@ -90,7 +90,7 @@ fn idempotency_keys_are_refused_until_a_write_would_free_some() {
 #[test]
 fn delete_passes_on_a_full_disk_although_the_checkpoint_does_not_end() {
     let mut test = full_leader();
-    test.shards.disk.is_low = true;
+    test.shards.handle_disk_room(true, &mut test.turn);
     let delete = Mutation::new(Key::new("k").expect("short"), Change::Delete);
     test.serve(0, SHARD.group, Request::Write(delete), 8);
     test.turn();
@@ -104,7 +104,7 @@ fn removals_leave_the_end_of_the_reserve_to_deletes() {
         let delete = Request::Write(Mutation::new(Key::new("k").expect("short"), Change::Delete));
         let refusals = [put(1), removal, delete].map(|request| {
             let mut test = TestShards::leading(1, 1 << 20);
-            test.shards.disk.is_low = true;
+            test.shards.handle_disk_room(true, &mut test.turn);
             test.shards.handle_disk_reserve(is_spent);
             test.serve(0, SHARD.group, request, 8);
             test.turn.stats.refused

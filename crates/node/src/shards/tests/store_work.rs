@@ -3,7 +3,7 @@
 use super::{TestShards, accepted};
 use crate::fixtures::{SHARD, START, at, members};
 use crate::protocol::request::{FailureReason, Reply, Request};
-use crate::state_machine::{GroupApply, MutationBatch, ReplicaState};
+use crate::state_machine::{GroupApplied, GroupApply, MutationBatch, ReplicaState};
 use crate::store_worker::StoreWorker;
 use crate::turn::LocalRequest;
 use crate::turn::effect::{ReplyTo, StoreJob, Waiter};
@@ -61,7 +61,12 @@ impl Leader {
     /// Whether a checkpoint begins at this time. It ends at once.
     fn checkpoints_at(&mut self, seconds: u64) -> bool {
         let test = self.test.at(seconds);
-        test.shards.begin_checkpoint_if_due(&test.cx, &mut test.turn);
+        test.shards.checkpoints.begin_if_due(
+            &test.shards.replicas,
+            &test.shards.disk,
+            &test.cx,
+            &mut test.turn,
+        );
         let has_begun = test.flush().store.iter().any(|job| matches!(job, StoreJob::Persist));
         self.handle(StoreEvent::Persisted(BTreeMap::new()));
         has_begun
@@ -205,7 +210,7 @@ fn small_deletes_on_a_full_disk_leave_the_last_checkpoints_to_large_ones() {
     leader.write(&put("small", 100));
     leader.write(&put("small", 0));
     leader.set_remaining(190);
-    leader.test.shards.disk.is_low = true;
+    leader.test.shards.handle_disk_room(true, &mut leader.test.turn);
     assert!(!leader.checkpoints_at(86_400));
     leader.write(&Mutation { change: flotilla_types::Change::Delete, ..put("big", 0) });
     assert!(leader.checkpoints_at(86_400));
@@ -214,15 +219,15 @@ fn small_deletes_on_a_full_disk_leave_the_last_checkpoints_to_large_ones() {
 #[test]
 fn checkpoints_last_until_a_terabyte_is_deleted_in_small_steps() {
     let mut leader = Leader::new();
-    leader.test.shards.disk.is_low = true;
+    leader.test.shards.handle_disk_room(true, &mut leader.test.turn);
     leader.test.shard().fake_applied(|result| result.bytes = 1 << 40);
     let mut remaining = 191;
     let mut stored = 1 << 40;
     for step in 1..=14_000 {
         let deleted = leader.test.shard().applied().bytes() / 1_000;
         leader.test.shard().fake_applied(|result| result.bytes -= deleted);
-        leader.test.shards.checkpoints.shrunk_bytes += deleted;
-        leader.test.shards.checkpoints.applied_bytes += 100;
+        leader.test.shards.checkpoints.note_result(&GroupApplied::new(SHARD), deleted);
+        leader.test.shards.checkpoints.note_applied(100);
         leader.set_remaining(remaining);
         if leader.checkpoints_at(10 * step) {
             remaining -= 1;
