@@ -215,8 +215,7 @@ impl Node {
     /// Ends the turn, and returns its effects.
     pub fn flush(&mut self, now: Now) -> Effects {
         self.set_time(now);
-        self.shards.resume_transfers(&self.cx, &mut self.turn);
-        self.shards.advance_migrations(&self.cx, &mut self.turn);
+        self.shards.advance_copies(&self.cx, &mut self.turn);
         self.deliver();
         while self.shards.advance_group(&self.cx, &mut self.turn) {
             self.deliver();

@@ -2,12 +2,15 @@
 
 use super::Shards;
 use crate::protocol::message::PeerMessage;
+use crate::shards::snapshot::receiver;
+use crate::shards::snapshot::receiver::Chunk;
+use crate::shards::snapshot::sender::ChunkAck;
 use crate::state_machine::Scanned;
 use crate::turn::effect::RangeJob;
 use crate::turn::event::StoreEvent;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{ReadConfirm, ReadConfirmed};
-use flotilla_types::{GroupId, NodeId, ReplicaId};
+use flotilla_types::{GroupId, NodeId, ReplicaId, ReplicaKey};
 
 impl Shards {
     /// Handles the result of a job of the apply thread.
@@ -26,14 +29,25 @@ impl Shards {
                 self.checkpoints.begin_if_full(&self.replicas, &self.disk, cx, turn);
                 self.use_room(cx, turn);
             }
-            StoreEvent::SnapshotChunk { transfer, chunk } => {
-                self.handle_snapshot_read(transfer, chunk.map(|chunk| *chunk), cx, turn)
-            }
+            StoreEvent::SnapshotChunk { transfer, chunk } => self.transfers.handle_read(
+                transfer,
+                chunk.map(|chunk| *chunk),
+                &mut self.replicas,
+                cx,
+                turn,
+            ),
             StoreEvent::SnapshotRows { replica, generation, accepted } => {
                 self.handle_snapshot_rows(replica, generation, accepted, cx, turn);
             }
             StoreEvent::SnapshotInstalled { replica, generation, state } => {
-                self.handle_snapshot_installed(replica, generation, state, turn);
+                receiver::handle_switched(
+                    replica,
+                    generation,
+                    state,
+                    &mut self.replicas,
+                    &mut self.log,
+                    turn,
+                );
             }
             StoreEvent::Recovered { replica, state } => {
                 self.handle_recovered(replica, state, cx, turn)
@@ -120,5 +134,55 @@ impl Shards {
 
     pub(crate) fn handle_disk_reserve(&mut self, is_spent: bool) {
         self.disk.handle_reserve(is_spent);
+    }
+
+    pub(crate) fn handle_snapshot_taken(
+        &mut self,
+        from: NodeId,
+        transfer: u64,
+        number: u32,
+        accepted: bool,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let ack = ChunkAck { from, transfer, number, accepted };
+        self.transfers.handle_taken(ack, &mut self.replicas, cx, turn);
+    }
+
+    pub(crate) fn handle_snapshot_chunk(
+        &mut self,
+        node: NodeId,
+        message: PeerMessage,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let PeerMessage::SnapshotChunk { group, from, to, transfer, number, bytes, finish } =
+            message
+        else {
+            return;
+        };
+        let refusal = PeerMessage::SnapshotTaken { group, transfer, number, accepted: false };
+        if !self.ensure_replica(ReplicaKey { group, replica: to }, node, cx, turn) {
+            return turn.send(node, refusal);
+        }
+        if number == 0 && !receiver::has_room_for_snapshot(group, &self.replicas, cx) {
+            return turn.send(node, refusal);
+        }
+        let is_stuck = self.is_store_stuck(cx);
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        replica.senders.insert(from, node);
+        // The rest of the disk is for the log and for deletes. A replica that lags may need a
+        // snapshot to learn of them.
+        let is_disk_reserved = self.disk.is_low() && !replica.is_initialized();
+        if group != GroupId::CONTROL && (is_stuck || is_disk_reserved) {
+            replica.receiver.abort(turn);
+            return turn.send(node, refusal);
+        }
+        let chunk_bytes = bytes.len();
+        let chunk = Chunk { from: node, transfer, number, bytes, finish };
+        if !replica.receiver.accept(chunk, cx.now.instant, turn) {
+            return turn.send(node, refusal);
+        }
+        self.checkpoints.note_applied(chunk_bytes);
     }
 }

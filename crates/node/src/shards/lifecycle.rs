@@ -188,7 +188,7 @@ impl Shards {
         if !self.replicas.has(key) {
             return;
         }
-        self.drop_transfers_of(key.group, turn);
+        self.transfers.drop_of(key.group, &mut self.replicas, turn);
         self.watches.wake_shard(key.group, &self.replicas);
         self.reads.route_all(key.group, &mut self.replicas, &mut self.scans, turn);
         let Some(replica) = self.replicas.remove(&key.group) else { return };

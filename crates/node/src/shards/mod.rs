@@ -159,7 +159,7 @@ impl Shards {
         self.watches.tick(&self.replicas, cx);
         self.find_expired(cx, turn);
         self.step_scrubs(cx, turn);
-        self.pace_transfers(cx, turn);
+        self.transfers.pace(cx, turn);
         self.pace_writes(cx, turn);
         if std::mem::take(&mut self.is_sweep_due) {
             turn.effects.store.push(StoreJob::Sweep);
@@ -170,7 +170,7 @@ impl Shards {
     /// Moves the groups towards their desired state. `confirmed` is when the control group's leader
     /// last confirmed that the control state here is the latest, if that is recent enough.
     pub(crate) fn reconcile(&mut self, confirmed: Option<Instant>, cx: &Context, turn: &mut Turn) {
-        self.expire_transfers(cx, turn);
+        self.transfers.expire(&mut self.replicas, cx, turn);
         self.report_outages(cx, turn);
         requests::transactions::drive_transactions(&mut self.replicas, cx, turn);
         self.hand_over_if_degraded(cx);
@@ -201,5 +201,20 @@ impl Shards {
         turn.stats.proposals += 1;
         self.replicas.mark_dirty(GroupId::CONTROL);
         Some((index, term))
+    }
+
+    /// Continues the snapshots and migrations whose pause is over.
+    pub(crate) fn advance_copies(&mut self, cx: &Context, turn: &mut Turn) {
+        self.transfers.resume(cx, turn);
+        self.advance_migrations(cx, turn);
+    }
+
+    /// When [`Shards::advance_copies`] is due.
+    pub(crate) fn next_copy_step(&self) -> Option<Instant> {
+        self.migrators
+            .values()
+            .map(|migrator| migrator.next_at)
+            .chain(self.transfers.next_step())
+            .min()
     }
 }

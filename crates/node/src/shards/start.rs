@@ -213,9 +213,7 @@ impl Shards {
         let group = Group::new(config, restored, self.rng.fork())
             .map_err(|error| StartError::Replica { replica: key, reason: error.to_string() })?;
         let mut replica = Replica::new(key, group, cx.now.instant);
-        replica.next_generation = used_generation + 1;
-        replica.row_prefix = state.row_prefix(key);
-        replica.load(&state, cx.now.instant);
+        replica.resume(&state, used_generation, cx.now.instant);
         self.replicas.mark_dirty(key.group);
         self.replicas.insert(replica);
         Ok(())

@@ -68,7 +68,7 @@ impl Shards {
         let mut plans = Vec::new();
         for (key, persisted) in indexes {
             if let Some(replica) = self.replicas.find(*key)
-                && replica.install.is_none()
+                && !replica.receiver.is_installing()
             {
                 plans.push(Plan { replica, persisted: *persisted, through: LogIndex(0) });
             }

@@ -60,7 +60,7 @@ impl Shards {
         } else if before == Some(me) {
             replica.wake(Wake::LeadershipLost, &mut self.scans, cx, turn);
             self.reads.route_all(group, &mut self.replicas, &mut self.scans, turn);
-            self.drop_transfers_of(group, turn);
+            self.transfers.drop_of(group, &mut self.replicas, turn);
             self.watches.wake_shard(group, &self.replicas);
         }
         if leader.is_some() {
@@ -157,7 +157,7 @@ impl Shards {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        self.drop_transfers_to(peer, turn);
+        self.transfers.drop_to(peer, &mut self.replicas, turn);
         self.scans.drop_for(peer);
         self.send_deferred();
         for replica in self.replicas.values_mut() {

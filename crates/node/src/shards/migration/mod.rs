@@ -40,7 +40,7 @@ pub(crate) struct Migrator {
     /// The request in flight, or the last one.
     task: u64,
     /// Also the deadline of the request in flight.
-    next_at: Instant,
+    pub(super) next_at: Instant,
     /// When the last page was requested.
     asked_at: Instant,
     /// Of the last page, with the serial that the shard has after it.
@@ -228,15 +228,6 @@ impl Shards {
                 self.migrators.entry(*group).or_insert(migrator);
             }
         }
-    }
-
-    /// When [`Shards::advance_migrations`] or [`Shards::resume_transfers`] is due.
-    pub(crate) fn next_copy_step(&self) -> Option<Instant> {
-        self.migrators
-            .values()
-            .map(|migrator| migrator.next_at)
-            .chain(self.transfers.resting.iter().map(|(until, ..)| *until))
-            .min()
     }
 
     pub(crate) fn advance_migrations(&mut self, cx: &Context, turn: &mut Turn) {

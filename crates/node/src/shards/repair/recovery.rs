@@ -134,7 +134,7 @@ impl Shards {
             entries = remains.entries.clone();
             term = remains.term;
         } else if let Some(replica) = here {
-            if replica.install.is_some() {
+            if replica.receiver.is_installing() {
                 return;
             }
             let Some(tail) = replica.group.entries_after(replica.applied().index()) else { return };

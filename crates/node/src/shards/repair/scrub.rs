@@ -110,7 +110,7 @@ impl Replica {
     fn next_scrub(&self) -> Option<Instant> {
         let leader = self.leader.as_ref()?;
         let is_changing = self.group.is_transferring() || self.change_pending();
-        let may_begin = self.group.serves_reads() && self.install.is_none() && !is_changing;
+        let may_begin = self.group.serves_reads() && !self.receiver.is_installing() && !is_changing;
         may_begin.then_some(leader.scrub.due)
     }
 }

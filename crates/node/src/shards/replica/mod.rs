@@ -20,7 +20,7 @@ use super::migration::slot_stats::SlotStats;
 use super::repair::scrub::OwnScrub;
 use super::replication::catch_up::CatchUp;
 use super::requests::lag::Freshness;
-use super::snapshot::receiver::{Incoming, Install};
+use super::snapshot::receiver::{Install, Receiver};
 use super::watch::history::History;
 use crate::control::HeldReplica;
 use crate::protocol::ownership::Ownership;
@@ -58,14 +58,11 @@ pub(crate) struct Replica {
     pub(crate) slot_stats: SlotStats,
     /// Where its current rows are.
     pub(crate) row_prefix: RowPrefix,
-    /// The next generation of rows that a snapshot may fill.
-    pub(crate) next_generation: u32,
     applied: Applied,
     /// Entries that the apply thread has not finished: the last index and the bytes of each run.
     pub(crate) applying: VecDeque<(LogIndex, usize)>,
     pub(crate) synced_wait: u64,
-    pub(crate) incoming: Option<Incoming>,
-    pub(crate) install: Option<Install>,
+    pub(crate) receiver: Receiver,
     /// The nodes of replicas that are not in our configuration yet, or not any more.
     pub(crate) senders: BTreeMap<ReplicaId, NodeId>,
 
@@ -97,11 +94,9 @@ impl Replica {
             hold: Hold::default(),
             slot_stats: SlotStats::default(),
             row_prefix: RowPrefix { under: key, generation: 1 },
-            next_generation: 2,
             applying: VecDeque::new(),
             synced_wait: 0,
-            incoming: None,
-            install: None,
+            receiver: Receiver::new(key, 1),
             senders: BTreeMap::new(),
             leader: None,
             election: Election::new(now),
@@ -121,6 +116,23 @@ impl Replica {
         self.ownership = state.ownership.clone();
         self.slot_stats = SlotStats::default();
         self.waiting.load(state, now);
+    }
+
+    /// Continues with the state that the store had at the start.
+    pub(crate) fn resume(&mut self, state: &ReplicaState, used_generation: u32, now: Instant) {
+        self.receiver = Receiver::new(self.key, used_generation);
+        self.row_prefix = state.row_prefix(self.key);
+        self.load(state, now);
+    }
+
+    /// Continues with the snapshot that the log and the store have switched to.
+    pub(crate) fn finish_install(&mut self, now: Instant) -> Option<Install> {
+        let install = self.receiver.finish_install()?;
+        self.row_prefix = RowPrefix { under: self.key, generation: install.record.generation };
+        self.load(&install.state, now);
+        self.group.on_persisted(install.ready.number);
+        self.group.on_applied(self.applied.index());
+        Some(install)
     }
 
     /// Adopts the state after applied entries, and answers their clients.
@@ -193,7 +205,7 @@ impl Replica {
     }
 
     pub(crate) fn may_serve_stale(&self) -> bool {
-        self.is_initialized() && !self.diverged && self.install.is_none()
+        self.is_initialized() && !self.diverged && !self.receiver.is_installing()
     }
 
     pub(crate) fn may_serve_scans(&self) -> bool {

@@ -9,9 +9,9 @@ use super::log_queue::Held;
 use crate::protocol::message::PeerMessage;
 use crate::shards::Shards;
 use crate::shards::replica::leader::Heard;
-use crate::shards::snapshot::receiver::Install;
+use crate::shards::snapshot::receiver::{Install, Received};
 use crate::turn::effect::Notice;
-use crate::turn::{Context, Turn};
+use crate::turn::{Context, ControlApplied, FollowUp, Turn};
 use flotilla_consensus::{Message, MessageKind, Ready, StepError};
 use flotilla_storage::log::{InstallPhase, LogRecord};
 use flotilla_types::{GroupId, NodeId, ReplicaKey, planted_bug};
@@ -25,14 +25,14 @@ impl Shards {
         turn: &mut Turn,
     ) {
         while let Some(replica) = self.replicas.get_mut(&group)
-            && replica.install.is_none()
+            && !replica.receiver.is_installing()
             && let Some(ready) = replica.group.take_ready()
         {
             self.take_ready(group, ready, cx, turn);
         }
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         for follower in replica.group.snapshots_needed() {
-            self.begin_transfer(group, follower, cx, turn);
+            self.transfers.begin(group, follower, &self.replicas, cx, turn);
         }
     }
 
@@ -46,27 +46,28 @@ impl Shards {
         self.queue_apply(group, committed, cx, turn);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let key = replica.key;
-        assert!(replica.install.is_none(), "{key} took a `Ready` while it installs a snapshot");
+        assert!(
+            !replica.receiver.is_installing(),
+            "{key} took a `Ready` while it installs a snapshot"
+        );
         if let Some(snapshot) = &ready.snapshot {
             // The store must apply earlier entries before it switches to the snapshot.
             self.apply.release_all();
-            let incoming = replica.incoming.take();
-            let state = incoming.as_ref().and_then(|incoming| incoming.complete_at(snapshot.index));
-            let Some((incoming, state)) = incoming.zip(state) else {
+            let index = snapshot.index;
+            let number = ready.number;
+            let Some(record) = replica.receiver.begin_install(ready) else {
                 turn.effects.fatal =
-                    Some(format!("{key} got a snapshot at {} without its rows", snapshot.index));
+                    Some(format!("{key} got a snapshot at {index} without its rows"));
                 return;
             };
-            let record = incoming.install_record(snapshot);
             self.log.push(LogRecord::Installing { replica: key, snapshot: record });
             let held = Held {
                 replica: key,
-                number: ready.number,
+                number,
                 messages: Vec::new(),
                 install: Some(InstallPhase::Installing),
             };
             self.log.hold(replica, true, held);
-            replica.install = Some(Install { state, record, ready });
             return;
         }
         self.persist_ready(group, ready, cx, turn);
@@ -113,9 +114,13 @@ impl Shards {
                     }
                     self.send_raft(key.group, messages, cx, turn);
                 }
-                Some(phase) => {
+                Some(InstallPhase::Installing) => {
+                    replica.receiver.switch_store(turn);
                     self.replicas.mark_dirty(key.group);
-                    self.advance_install(key.group, phase, cx, turn);
+                }
+                Some(InstallPhase::Installed) => {
+                    self.replicas.mark_dirty(key.group);
+                    self.finish_install(key.group, cx, turn);
                 }
             }
         }
@@ -132,7 +137,7 @@ impl Shards {
     ) {
         for message in messages {
             if message.is_snapshot() {
-                self.attach_snapshot(group, message, cx, turn);
+                self.transfers.attach(group, message, &mut self.replicas, cx, turn);
                 continue;
             }
             let Some(replica) = self.replicas.get(&group) else { return };
@@ -207,6 +212,55 @@ impl Shards {
         }
         if replica.has_work() {
             self.replicas.mark_dirty(group);
+        }
+    }
+
+    /// The store has handled a chunk of a snapshot. After the last one, Raft gets the snapshot.
+    pub(in crate::shards) fn handle_snapshot_rows(
+        &mut self,
+        key: ReplicaKey,
+        generation: u32,
+        accepted: bool,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some(replica) = self.replicas.find_mut(key) else { return };
+        let now = cx.now.instant;
+        let received =
+            replica.receiver.handle_stored(generation, accepted, &mut self.transfers, now, turn);
+        let Some(Received { from, message, taken }) = received else { return };
+        if let Some(message) = message {
+            let stepped = replica.group.step(*message);
+            replica.update_role(cx);
+            match stepped {
+                Ok(()) => self.take_readies(key.group, cx, turn),
+                Err(error) => self.handle_step_error(key, from, &error, cx, turn),
+            }
+        }
+        self.replicas.mark_dirty(key.group);
+        // Raft does not need it if the replica has caught up meanwhile.
+        if let Some(replica) = self.replicas.get_mut(&key.group) {
+            replica.receiver.abort(turn);
+        }
+        turn.send(from, taken);
+    }
+
+    /// The log has recorded that the store has the snapshot, so the replica can acknowledge it.
+    fn finish_install(&mut self, group: GroupId, cx: &Context, turn: &mut Turn) {
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        let Some(Install { state, ready, .. }) = replica.finish_install(cx.now.instant) else {
+            return;
+        };
+        turn.stats.snapshots_installed += 1;
+        self.send_raft(group, ready.send_when_persisted, cx, turn);
+        if group == GroupId::CONTROL && state.control.is_some() {
+            let applied = ControlApplied { state: state.control, ..ControlApplied::default() };
+            turn.follow_ups.push(FollowUp::ControlApplied(applied));
+        }
+        if let Some(replica) = self.replicas.get_mut(&group) {
+            let (index, term) = state.applied;
+            replica.clients.settle_superseded((term, index.next()), true, turn);
+            replica.run_reads(&mut self.scans, cx, turn);
         }
     }
 

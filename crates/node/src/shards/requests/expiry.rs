@@ -65,7 +65,7 @@ impl Shards {
         let has_room = self.has_room(cx);
         let step_ms = if self.is_store_stuck(cx) { STUCK_CLOCK_STEP_MS } else { CLOCK_STEP_MS };
         self.replicas.update_each(|replica| {
-            let is_ready = replica.group.serves_reads() && replica.install.is_none();
+            let is_ready = replica.group.serves_reads() && !replica.receiver.is_installing();
             // A later block of a restore may extend a deadline.
             if replica.key.group == GroupId::CONTROL || !is_ready || replica.is_restoring() {
                 return false;

@@ -8,36 +8,47 @@
 //! twice the time that the last one took to be stored. So moves get at most a third of the store's
 //! time.
 
-use super::sender::TRANSFER_TIMEOUT;
+use super::sender::{TRANSFER_TIMEOUT, Transfers};
 use crate::protocol::message::PeerMessage;
-use crate::shards::Shards;
-use crate::shards::replication::log_queue::Held;
+use crate::shards::replica::table::Replicas;
+use crate::shards::replication::log_queue::{Held, LogQueue};
 use crate::state_machine::ReplicaState;
 use crate::turn::effect::StoreJob;
-use crate::turn::{Context, ControlApplied, FollowUp, Turn};
+use crate::turn::{Context, Turn};
 use bytes::Bytes;
 use flotilla_consensus::{Message, Ready, SnapshotMeta};
 use flotilla_storage::log::{InstallPhase, InstallRecord, LogRecord};
-use flotilla_storage::store::layout::RowPrefix;
-use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaKey};
-use std::sync::Arc;
+use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey};
 use std::time::Duration;
 
 /// While the node serves clients, it rests after each chunk for this many times the time that the
 /// chunk took.
 const RESTS_PER_CHUNK: u32 = 2;
 const REST_MAX: Duration = Duration::from_secs(1);
+/// The rows of an incomplete snapshot are deleted if no chunk arrives for this long. Throttled
+/// senders are faster.
+const INCOMING_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A snapshot being received by one replica.
+/// The snapshots that one replica receives.
 #[derive(Debug)]
-pub(crate) struct Incoming {
+pub(crate) struct Receiver {
+    replica: ReplicaKey,
+    /// The next generation of rows that a snapshot may fill.
+    next_generation: u32,
+    incoming: Option<Incoming>,
+    install: Option<Install>,
+}
+
+/// A snapshot whose rows are arriving.
+#[derive(Debug)]
+struct Incoming {
     from: NodeId,
     transfer: u64,
     next_number: u32,
-    pub(crate) chunk_at: Instant,
+    chunk_at: Instant,
     /// The size of the last chunk.
     chunk_bytes: usize,
-    pub(crate) generation: u32,
+    generation: u32,
     finish: Option<(Box<Message>, Bytes)>,
     /// The state of the snapshot, once all rows are here.
     complete: Option<ReplicaState>,
@@ -54,252 +65,242 @@ pub(crate) struct Install {
     pub(crate) ready: Ready,
 }
 
-impl Incoming {
-    /// The state of the snapshot at `index`, if all its rows are here.
-    pub(crate) fn complete_at(&self, index: LogIndex) -> Option<ReplicaState> {
-        self.complete.clone().filter(|state| state.applied.0 == index)
-    }
-
-    /// The job that deletes the rows received so far.
-    pub(crate) fn abort(self, replica: ReplicaKey) -> StoreJob {
-        StoreJob::AbortInstall { replica, generation: self.generation }
-    }
-
-    pub(crate) fn install_record(&self, snapshot: &SnapshotMeta) -> InstallRecord {
-        InstallRecord { index: snapshot.index, term: snapshot.term, generation: self.generation }
-    }
+/// Some rows of a snapshot.
+pub(crate) struct Chunk {
+    pub(crate) from: NodeId,
+    pub(crate) transfer: u64,
+    pub(crate) number: u32,
+    pub(crate) bytes: Bytes,
+    /// In the last chunk: Raft's message, and the encoded state.
+    pub(crate) finish: Option<(Box<Message>, Bytes)>,
 }
 
-impl Shards {
-    /// Each incoming snapshot has one chunk in memory, and any number of nodes may send one.
-    fn has_room_for_snapshot(&self, group: GroupId, cx: &Context) -> bool {
-        let others = self.replicas.values().filter(|replica| replica.key.group != group);
-        let incoming = others.filter_map(|replica| replica.incoming.as_ref());
-        let active = incoming.filter(|one| cx.now.instant - one.chunk_at < TRANSFER_TIMEOUT);
-        // The first chunks are small, and later ones may contain large values.
-        let reserved_bytes = 4 * cx.config.snapshot_chunk_bytes;
-        let bytes: usize = active.map(|one| one.chunk_bytes.max(reserved_bytes)).sum();
-        group == GroupId::CONTROL || bytes < cx.config.memory.link_bytes
+/// The store has all rows of a snapshot.
+pub(crate) struct Received {
+    pub(crate) from: NodeId,
+    /// For Raft. `None` if it does not match the rows.
+    pub(crate) message: Option<Box<Message>>,
+    /// The acknowledgement of the last chunk.
+    pub(crate) taken: PeerMessage,
+}
+
+/// Each incoming snapshot has one chunk in memory, and any number of nodes may send one.
+pub(crate) fn has_room_for_snapshot(group: GroupId, replicas: &Replicas, cx: &Context) -> bool {
+    let others = replicas.values().filter(|replica| replica.key.group != group);
+    let incoming = others.filter_map(|replica| replica.receiver.incoming.as_ref());
+    let active = incoming.filter(|one| cx.now.instant - one.chunk_at < TRANSFER_TIMEOUT);
+    // The first chunks are small, and later ones may contain large values.
+    let reserved_bytes = 4 * cx.config.snapshot_chunk_bytes;
+    let bytes: usize = active.map(|one| one.chunk_bytes.max(reserved_bytes)).sum();
+    group == GroupId::CONTROL || bytes < cx.config.memory.link_bytes
+}
+
+impl Receiver {
+    /// No generation up to `used_generation` is filled again.
+    pub(crate) fn new(replica: ReplicaKey, used_generation: u32) -> Receiver {
+        Receiver { replica, next_generation: used_generation + 1, incoming: None, install: None }
     }
 
-    pub(crate) fn handle_snapshot_chunk(
-        &mut self,
-        node: NodeId,
-        message: PeerMessage,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
-        let PeerMessage::SnapshotChunk { group, from, to, transfer, number, bytes, finish } =
-            message
-        else {
-            return;
-        };
-        let key = ReplicaKey { group, replica: to };
-        let refusal = PeerMessage::SnapshotTaken { group, transfer, number, accepted: false };
-        if !self.ensure_replica(key, node, cx, turn) {
-            return turn.send(node, refusal);
+    #[cfg(test)]
+    pub(crate) fn is_receiving(&self) -> bool {
+        self.incoming.is_some()
+    }
+
+    pub(crate) fn is_installing(&self) -> bool {
+        self.install.is_some()
+    }
+
+    /// Passes a chunk to the store, and returns whether it did. A first chunk replaces an
+    /// incomplete snapshot.
+    pub(crate) fn accept(&mut self, chunk: Chunk, now: Instant, turn: &mut Turn) -> bool {
+        let Chunk { from, transfer, number, bytes, finish } = chunk;
+        if self.is_installing() {
+            return false;
         }
-        if number == 0 && !self.has_room_for_snapshot(group, cx) {
-            return turn.send(node, refusal);
-        }
-        let is_stuck = self.is_store_stuck(cx);
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
-        replica.senders.insert(from, node);
-        if replica.install.is_some() {
-            return turn.send(node, refusal);
-        }
-        // The rest of the disk is for the log and for deletes. A replica that lags may need a
-        // snapshot to learn of them.
-        let is_disk_reserved = self.disk.is_low() && !replica.is_initialized();
-        let lacks_space = group != GroupId::CONTROL && (is_stuck || is_disk_reserved);
         let first = number == 0;
-        if (first || lacks_space)
-            && let Some(abandoned) = replica.incoming.take()
-        {
-            turn.effects.store.push(abandoned.abort(key));
-        }
-        if first && !lacks_space {
-            let generation = replica.next_generation;
-            replica.next_generation += 1;
-            replica.incoming = Some(Incoming {
-                from: node,
+        if first {
+            self.abort(turn);
+            self.incoming = Some(Incoming {
+                from,
                 transfer,
                 next_number: 0,
-                chunk_at: cx.now.instant,
+                chunk_at: now,
                 chunk_bytes: 0,
-                generation,
+                generation: self.next_generation,
                 finish: None,
                 complete: None,
             });
+            self.next_generation += 1;
         }
-        let Some(incoming) = &mut replica.incoming else { return turn.send(node, refusal) };
-        if incoming.from != node || incoming.transfer != transfer || incoming.next_number != number
+        let Some(incoming) = &mut self.incoming else { return false };
+        if incoming.from != from || incoming.transfer != transfer || incoming.next_number != number
         {
-            return turn.send(node, refusal);
+            return false;
         }
         incoming.next_number += 1;
-        incoming.chunk_at = cx.now.instant;
+        incoming.chunk_at = now;
         incoming.chunk_bytes = bytes.len();
         incoming.finish = finish;
-        let generation = incoming.generation;
-        self.checkpoints.note_applied(bytes.len());
         turn.effects.store.push(StoreJob::InstallRows {
-            replica: key,
-            generation,
+            replica: self.replica,
+            generation: incoming.generation,
             first,
             chunk: bytes,
         });
+        true
     }
 
-    pub(in crate::shards) fn handle_snapshot_rows(
+    /// Deletes the rows received so far, unless their installation has begun.
+    pub(crate) fn abort(&mut self, turn: &mut Turn) {
+        if let Some(Incoming { generation, .. }) = self.incoming.take() {
+            turn.effects.store.push(StoreJob::AbortInstall { replica: self.replica, generation });
+        }
+    }
+
+    pub(super) fn expire(&mut self, now: Instant, turn: &mut Turn) {
+        if self.incoming.as_ref().is_some_and(|one| now - one.chunk_at > INCOMING_TIMEOUT) {
+            self.abort(turn);
+        }
+    }
+
+    /// The store has handled a chunk. Acknowledges it, unless it completes the snapshot.
+    pub(crate) fn handle_stored(
         &mut self,
-        key: ReplicaKey,
         generation: u32,
         accepted: bool,
-        cx: &Context,
+        transfers: &mut Transfers,
+        now: Instant,
         turn: &mut Turn,
-    ) {
-        let Some(replica) = self.replicas.find_mut(key) else {
-            return;
-        };
-        let Some(incoming) =
-            replica.incoming.as_mut().filter(|incoming| incoming.generation == generation)
-        else {
-            return;
-        };
+    ) -> Option<Received> {
+        let incoming = self.incoming.as_mut().filter(|one| one.generation == generation)?;
         let taken = PeerMessage::SnapshotTaken {
-            group: key.group,
+            group: self.replica.group,
             transfer: incoming.transfer,
             number: incoming.next_number - 1,
             accepted,
         };
         let from = incoming.from;
-        let took = cx.now.instant.saturating_since(incoming.chunk_at);
-        let finish = incoming.finish.take();
         if !accepted {
-            replica.incoming = None;
-            turn.effects.store.push(StoreJob::AbortInstall { replica: key, generation });
-            return turn.send(from, taken);
+            self.abort(turn);
+            turn.send(from, taken);
+            return None;
         }
-        if finish.is_none() && self.transfers.has_clients(cx.now.instant) {
-            let rest = (took * RESTS_PER_CHUNK).min(REST_MAX);
-            return self.transfers.resting.push((cx.now.instant + rest, from, taken));
-        }
-        if let Some((message, state)) = finish {
-            // Raft must get only the snapshot whose rows are here, because it cannot go back.
-            let offered =
-                message.snapshot_meta().map(|meta| (meta.index, meta.term, meta.membership));
-            let fits = |state: &ReplicaState| {
-                offered == Some((state.applied.0, state.applied.1, state.membership.clone()))
-            };
-            incoming.complete = ReplicaState::decode(state).ok().filter(fits);
-            if incoming.complete.is_some() {
-                let stepped = replica.group.step(*message);
-                replica.update_role(cx);
-                match stepped {
-                    Ok(()) => self.take_readies(key.group, cx, turn),
-                    Err(error) => self.handle_step_error(key, from, &error, cx, turn),
-                }
+        let Some((message, state)) = incoming.finish.take() else {
+            if transfers.has_clients(now) {
+                let rest = ((now - incoming.chunk_at) * RESTS_PER_CHUNK).min(REST_MAX);
+                transfers.rest(now + rest, from, taken);
+            } else {
+                turn.send(from, taken);
             }
-            self.replicas.mark_dirty(key.group);
-            // Raft does not need it if the replica has caught up meanwhile.
-            if let Some(replica) = self.replicas.get_mut(&key.group)
-                && let Some(unused) = replica.incoming.take()
-            {
-                turn.effects.store.push(unused.abort(key));
-            }
-        }
-        turn.send(from, taken);
+            return None;
+        };
+        // Raft must get only the snapshot whose rows are here, because it cannot go back.
+        let offered = message.snapshot_meta().map(|meta| (meta.index, meta.term, meta.membership));
+        let fits = |state: &ReplicaState| {
+            offered == Some((state.applied.0, state.applied.1, state.membership.clone()))
+        };
+        incoming.complete = ReplicaState::decode(state).ok().filter(fits);
+        let message = incoming.complete.is_some().then_some(message);
+        Some(Received { from, message, taken })
     }
 
-    /// The log has synced the record of a phase: begins the next step.
-    pub(in crate::shards) fn advance_install(
-        &mut self,
-        group: GroupId,
-        synced: InstallPhase,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
-        let key = replica.key;
-        let Some(install) = replica.install.as_mut() else { return };
-        match synced {
-            InstallPhase::Installing => {
-                let generation = install.record.generation;
-                let job = StoreJob::FinishInstall {
-                    replica: key,
-                    generation,
-                    state: Box::new(install.state.clone()),
-                };
-                turn.effects.store.push(job);
-            }
-            InstallPhase::Installed => {
-                let Some(Install { record, state, ready }) = replica.install.take() else { return };
-                let index = state.applied.0;
-                replica.row_prefix = RowPrefix { under: key, generation: record.generation };
-                replica.load(&state, cx.now.instant);
-                replica.group.on_persisted(ready.number);
-                replica.group.on_applied(index);
-                turn.stats.snapshots_installed += 1;
-                self.send_raft(group, ready.send_when_persisted, cx, turn);
-                if group == GroupId::CONTROL
-                    && let Some(control) = &state.control
-                {
-                    let applied = ControlApplied {
-                        state: Some(Arc::clone(control)),
-                        ..ControlApplied::default()
-                    };
-                    turn.follow_ups.push(FollowUp::ControlApplied(applied));
-                }
-                if let Some(replica) = self.replicas.get_mut(&group) {
-                    replica.clients.settle_superseded((state.applied.1, index.next()), true, turn);
-                    replica.run_reads(&mut self.scans, cx, turn);
-                }
-            }
-        }
+    /// Raft has accepted the snapshot in `ready`. Returns the record for the log, or `None` if its
+    /// rows are not here.
+    pub(crate) fn begin_install(&mut self, ready: Ready) -> Option<InstallRecord> {
+        let Incoming { generation, complete, .. } = self.incoming.take()?;
+        let SnapshotMeta { index, term, .. } = *ready.snapshot.as_ref()?;
+        let state = complete.filter(|state| state.applied.0 == index)?;
+        let record = InstallRecord { index, term, generation };
+        self.install = Some(Install { state, record, ready });
+        Some(record)
     }
 
-    /// The store has switched to the snapshot's generation. The log must record that before the
-    /// snapshot is acknowledged.
-    pub(in crate::shards) fn handle_snapshot_installed(
-        &mut self,
-        key: ReplicaKey,
-        generation: u32,
-        state: Option<Box<ReplicaState>>,
-        turn: &mut Turn,
-    ) {
-        let Some(replica) = self.replicas.find_mut(key) else {
-            return;
-        };
-        let Some(install) =
-            replica.install.as_mut().filter(|install| install.record.generation == generation)
-        else {
-            return;
-        };
-        let Some(state) = state else {
-            // Raft has already accepted the snapshot, and only a restart can undo that.
-            turn.effects.fatal = Some(format!(
-                "{key}: generation {generation} of a snapshot could not be installed"
-            ));
-            return;
-        };
-        install.state = *state;
-        let number = install.ready.number;
-        let snapshot = install.record;
-        self.log.push(LogRecord::Installed { replica: key, snapshot });
-        if let Some(hard_state) = install.ready.hard_state {
-            self.log.push(LogRecord::HardState { replica: key, hard_state });
-        }
-        let entries = std::mem::take(&mut install.ready.entries);
-        if !entries.is_empty() {
-            self.log.push(LogRecord::Entries { replica: key, entries });
-        }
-        let held = Held {
-            replica: key,
-            number,
-            messages: Vec::new(),
-            install: Some(InstallPhase::Installed),
-        };
-        self.log.hold(replica, true, held);
+    /// The log has synced `Installing`.
+    pub(crate) fn switch_store(&self, turn: &mut Turn) {
+        let Some(install) = &self.install else { return };
+        turn.effects.store.push(StoreJob::FinishInstall {
+            replica: self.replica,
+            generation: install.record.generation,
+            state: Box::new(install.state.clone()),
+        });
+    }
+
+    /// The log has synced `Installed`.
+    pub(crate) fn finish_install(&mut self) -> Option<Install> {
+        self.install.take()
+    }
+}
+
+/// The store has switched to the snapshot's generation. The log must record that before the
+/// snapshot is acknowledged.
+pub(crate) fn handle_switched(
+    key: ReplicaKey,
+    generation: u32,
+    state: Option<Box<ReplicaState>>,
+    replicas: &mut Replicas,
+    log: &mut LogQueue,
+    turn: &mut Turn,
+) {
+    let Some(replica) = replicas.find_mut(key) else {
+        return;
+    };
+    let Some(install) =
+        replica.receiver.install.as_mut().filter(|install| install.record.generation == generation)
+    else {
+        return;
+    };
+    let Some(state) = state else {
+        // Raft has already accepted the snapshot, and only a restart can undo that.
+        turn.effects.fatal =
+            Some(format!("{key}: generation {generation} of a snapshot could not be installed"));
+        return;
+    };
+    install.state = *state;
+    let number = install.ready.number;
+    let snapshot = install.record;
+    log.push(LogRecord::Installed { replica: key, snapshot });
+    if let Some(hard_state) = install.ready.hard_state {
+        log.push(LogRecord::HardState { replica: key, hard_state });
+    }
+    let entries = std::mem::take(&mut install.ready.entries);
+    if !entries.is_empty() {
+        log.push(LogRecord::Entries { replica: key, entries });
+    }
+    let held =
+        Held { replica: key, number, messages: Vec::new(), install: Some(InstallPhase::Installed) };
+    log.hold(replica, true, held);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::SHARD;
+
+    fn chunk(transfer: u64, number: u32) -> Chunk {
+        Chunk { from: NodeId(2), transfer, number, bytes: Bytes::new(), finish: None }
+    }
+
+    #[test]
+    fn only_the_next_chunk_of_the_same_transfer_is_accepted() {
+        let mut receiver = Receiver::new(SHARD, 1);
+        let chunks = [chunk(7, 1), chunk(7, 0), chunk(7, 2), chunk(8, 1), chunk(7, 1), chunk(7, 1)];
+        let accepted = chunks.map(|one| receiver.accept(one, Instant::ZERO, &mut Turn::default()));
+        assert_eq!(accepted, [false, true, false, false, true, false]);
+    }
+
+    #[test]
+    fn new_transfer_deletes_incomplete_rows_and_fills_an_unused_generation() {
+        let mut receiver = Receiver::new(SHARD, 4);
+        let mut turn = Turn::default();
+        receiver.accept(chunk(7, 0), Instant::ZERO, &mut turn);
+        receiver.accept(chunk(8, 0), Instant::ZERO, &mut turn);
+        assert!(matches!(
+            turn.effects.store[..],
+            [
+                StoreJob::InstallRows { generation: 5, .. },
+                StoreJob::AbortInstall { generation: 5, .. },
+                StoreJob::InstallRows { generation: 6, .. }
+            ]
+        ));
     }
 }

@@ -8,8 +8,8 @@
 
 use crate::protocol::message::PeerMessage;
 use crate::protocol::report::Sending;
-use crate::shards::Shards;
 use crate::shards::rate_limit::RateLimit;
+use crate::shards::replica::table::Replicas;
 use crate::state_machine::SnapshotRead;
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
@@ -25,9 +25,7 @@ pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(5);
 /// A full or stuck receiver refuses each try, and tries use up the rate limit.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// The rows of an incomplete snapshot are deleted if no chunk arrives for this long. Throttled
-/// senders are faster.
-const INCOMING_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// A node serves clients if it did something for one within this time.
 const SERVING_FOR: Duration = Duration::from_millis(200);
 
@@ -42,9 +40,18 @@ pub(crate) struct Transfers {
     /// The snapshots that arrived recently. Their receivers do not answer while they install them.
     delivered: Vec<Delivered>,
     /// Acknowledgements of received chunks, and when to send them.
-    pub(crate) resting: Vec<(Instant, NodeId, PeerMessage)>,
+    resting: Vec<(Instant, NodeId, PeerMessage)>,
     /// When this node last served a client.
     served_at: Instant,
+}
+
+/// The receiver's answer to a chunk.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChunkAck {
+    pub(crate) from: NodeId,
+    pub(crate) transfer: u64,
+    pub(crate) number: u32,
+    pub(crate) accepted: bool,
 }
 
 #[derive(Debug)]
@@ -169,25 +176,23 @@ impl Transfers {
         let delivered = self.delivered.iter().map(|delivered| (delivered.group, delivered.index));
         sent.chain(delivered).filter(|(of, _)| *of == group).map(|(_, index)| index).min()
     }
-}
 
-impl Shards {
-    pub(in crate::shards) fn begin_transfer(
+    pub(crate) fn begin(
         &mut self,
         group: GroupId,
         to: ReplicaId,
+        replicas: &Replicas,
         cx: &Context,
         turn: &mut Turn,
     ) {
-        self.transfers.paused.retain(|_, until| cx.now.instant < *until);
-        if self.transfers.outgoing.len() >= cx.config.transfers_max
-            || self.transfers.paused.contains_key(&(group, to))
-            || self.transfers.outgoing.values().any(|o| o.source.group == group && o.to == to)
+        self.paused.retain(|_, until| cx.now.instant < *until);
+        if self.outgoing.len() >= cx.config.transfers_max
+            || self.paused.contains_key(&(group, to))
+            || self.outgoing.values().any(|o| o.source.group == group && o.to == to)
         {
             return;
         }
-        let Some(replica) = self.replicas.get(&group).filter(|replica| replica.is_initialized())
-        else {
+        let Some(replica) = replicas.get(&group).filter(|replica| replica.is_initialized()) else {
             return;
         };
         let Some(node) = replica.node_of(to).filter(|node| cx.peers.is_linked(*node)) else {
@@ -212,22 +217,23 @@ impl Shards {
             began: cx.now.instant,
             bytes_done: 0,
         };
-        self.transfers.outgoing.insert(transfer, outgoing);
+        self.outgoing.insert(transfer, outgoing);
     }
 
-    pub(in crate::shards) fn handle_snapshot_read(
+    pub(crate) fn handle_read(
         &mut self,
         transfer: u64,
         chunk: Option<SnapshotRead>,
+        replicas: &mut Replicas,
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let Some(outgoing) = self.transfers.outgoing.get_mut(&transfer) else { return };
+        let Some(outgoing) = self.outgoing.get_mut(&transfer) else { return };
         outgoing.is_reading = false;
         let Some(chunk) = chunk else {
             let until = cx.now.instant + UNREADABLE_PAUSE;
-            self.transfers.paused.insert((outgoing.source.group, outgoing.to), until);
-            return self.end_transfer(transfer, false, turn);
+            self.paused.insert((outgoing.source.group, outgoing.to), until);
+            return self.end(transfer, false, replicas, turn);
         };
         outgoing.progress_at = cx.now.instant;
         if outgoing.position.is_none() {
@@ -238,12 +244,12 @@ impl Shards {
             let to = outgoing.to;
             let group = source.group;
             outgoing.ready = Some(chunk);
-            let here = self.replicas.find_mut(source);
+            let here = replicas.find_mut(source);
             let offered = here.is_some_and(|replica| replica.group.offer_snapshot(to, &meta));
             if !offered {
-                return self.end_transfer(transfer, false, turn);
+                return self.end(transfer, false, replicas, turn);
             }
-            self.replicas.mark_dirty(group);
+            replicas.mark_dirty(group);
         } else {
             outgoing.ready = Some(chunk);
         }
@@ -251,15 +257,16 @@ impl Shards {
     }
 
     /// Raft's message for an offered snapshot. It goes out with the last chunk.
-    pub(in crate::shards) fn attach_snapshot(
+    pub(crate) fn attach(
         &mut self,
         group: GroupId,
         message: Message,
+        replicas: &mut Replicas,
         cx: &Context,
         turn: &mut Turn,
     ) {
         let index = message.snapshot_meta().map(|meta| meta.index);
-        let found = self.transfers.outgoing.iter_mut().find(|(_, o)| {
+        let found = self.outgoing.iter_mut().find(|(_, o)| {
             o.source.group == group
                 && o.to == message.to()
                 && o.position.as_ref().map(|(at, _)| *at) == index
@@ -271,7 +278,7 @@ impl Shards {
                 self.send_chunk(transfer, cx, turn);
             }
             None => {
-                if let Some(replica) = self.replicas.get_mut(&group) {
+                if let Some(replica) = replicas.get_mut(&group) {
                     replica.group.report_snapshot(message.to(), false);
                 }
             }
@@ -280,7 +287,7 @@ impl Shards {
 
     /// Sends the next chunk if the receiver is ready for it, and reads another one.
     fn send_chunk(&mut self, transfer: u64, cx: &Context, turn: &mut Turn) {
-        let Some(outgoing) = self.transfers.outgoing.get_mut(&transfer) else { return };
+        let Some(outgoing) = self.outgoing.get_mut(&transfer) else { return };
         let last = match &outgoing.ready {
             Some(chunk) if !outgoing.in_flight && (!chunk.last || outgoing.message.is_some()) => {
                 chunk.last
@@ -290,13 +297,13 @@ impl Shards {
         // The control group is small, and everything depends on its replicas.
         let is_limited =
             cx.control.move_bytes_per_second > 0 && outgoing.source.group != GroupId::CONTROL;
-        if is_limited && self.transfers.rate_limit.allowance() == 0 {
+        if is_limited && self.rate_limit.allowance() == 0 {
             return;
         }
         let Some(chunk) = outgoing.ready.take() else { return };
         outgoing.in_flight_bytes = chunk.bytes.len();
         outgoing.bytes_done += chunk.bytes.len() as u64;
-        self.transfers.rate_limit.spend(chunk.bytes.len() as u64);
+        self.rate_limit.spend(chunk.bytes.len() as u64);
         let state = outgoing.position.as_ref().map(|(_, state)| state.clone()).unwrap_or_default();
         let finish = if last {
             outgoing.message.take().map(|message| (Box::new(message), state))
@@ -321,25 +328,35 @@ impl Shards {
         turn.send(outgoing.node, message);
     }
 
+    /// Delays the acknowledgement of a received chunk.
+    pub(super) fn rest(&mut self, until: Instant, to: NodeId, taken: PeerMessage) {
+        self.resting.push((until, to, taken));
+    }
+
+    /// When [`Transfers::resume`] is due.
+    pub(crate) fn next_step(&self) -> Option<Instant> {
+        self.resting.iter().map(|(until, ..)| *until).min()
+    }
+
     /// Sends the acknowledgements whose rest is over. Waiting for a tick would limit a transfer to
     /// one chunk per tick.
-    pub(crate) fn resume_transfers(&mut self, cx: &Context, turn: &mut Turn) {
-        let resting = &mut self.transfers.resting;
+    pub(crate) fn resume(&mut self, cx: &Context, turn: &mut Turn) {
+        let resting = &mut self.resting;
         for (_, to, taken) in resting.extract_if(.., |(until, ..)| *until <= cx.now.instant) {
             turn.send(to, taken);
         }
     }
 
     /// Sends the chunks that had to wait.
-    pub(in crate::shards) fn pace_transfers(&mut self, cx: &Context, turn: &mut Turn) {
-        self.transfers.rate_limit.refill(cx.control.move_bytes_per_second, cx.now.instant);
+    pub(crate) fn pace(&mut self, cx: &Context, turn: &mut Turn) {
+        self.rate_limit.refill(cx.control.move_bytes_per_second, cx.now.instant);
         let waits =
             |(_, outgoing): &(&u64, &Outgoing)| outgoing.ready.is_some() && !outgoing.in_flight;
         let waiting: Vec<u64> =
-            self.transfers.outgoing.iter().filter(waits).map(|(transfer, _)| *transfer).collect();
+            self.outgoing.iter().filter(waits).map(|(transfer, _)| *transfer).collect();
         for transfer in waiting {
-            if self.transfers.rate_limit.allowance() == 0
-                && let Some(held) = self.transfers.outgoing.get_mut(&transfer)
+            if self.rate_limit.allowance() == 0
+                && let Some(held) = self.outgoing.get_mut(&transfer)
             {
                 // The rate limit holds it back, not the receiver.
                 held.progress_at = cx.now.instant;
@@ -348,16 +365,15 @@ impl Shards {
         }
     }
 
-    pub(crate) fn handle_snapshot_taken(
+    pub(crate) fn handle_taken(
         &mut self,
-        from: NodeId,
-        transfer: u64,
-        number: u32,
-        accepted: bool,
+        ack: ChunkAck,
+        replicas: &mut Replicas,
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let Some(outgoing) = self.transfers.outgoing.get_mut(&transfer) else { return };
+        let ChunkAck { from, transfer, number, accepted } = ack;
+        let Some(outgoing) = self.outgoing.get_mut(&transfer) else { return };
         if outgoing.node != from
             || !outgoing.in_flight
             || number.checked_add(1) != Some(outgoing.number)
@@ -369,72 +385,73 @@ impl Shards {
         outgoing.progress_at = cx.now.instant;
         if !accepted {
             let until = cx.now.instant + REFUSED_PAUSE;
-            self.transfers.paused.insert((outgoing.source.group, outgoing.to), until);
-            self.end_transfer(transfer, false, turn);
+            self.paused.insert((outgoing.source.group, outgoing.to), until);
+            self.end(transfer, false, replicas, turn);
         } else if outgoing.last_sent {
             turn.stats.snapshots_sent += 1;
-            self.end_transfer(transfer, true, turn);
+            self.end(transfer, true, replicas, turn);
         } else {
             self.send_chunk(transfer, cx, turn);
         }
     }
 
     /// Ends a transfer and reports it to Raft.
-    fn end_transfer(&mut self, transfer: u64, delivered: bool, turn: &mut Turn) {
-        let Some(outgoing) = self.transfers.outgoing.remove(&transfer) else { return };
+    fn end(&mut self, transfer: u64, delivered: bool, replicas: &mut Replicas, turn: &mut Turn) {
+        let Some(outgoing) = self.outgoing.remove(&transfer) else { return };
         turn.effects.store.push(StoreJob::CloseSnapshot { transfer });
         let Outgoing { source, to, position, progress_at: at, .. } = outgoing;
         if delivered && let Some((index, _)) = position {
-            self.transfers.delivered.push(Delivered { group: source.group, to, index, at });
+            self.delivered.push(Delivered { group: source.group, to, index, at });
         }
-        if let Some(replica) = self.replicas.find_mut(source) {
+        if let Some(replica) = replicas.find_mut(source) {
             replica.group.report_snapshot(to, delivered);
-            self.replicas.mark_dirty(source.group);
+            replicas.mark_dirty(source.group);
         }
     }
 
-    fn end_transfers_where(&mut self, ends: impl Fn(&Outgoing) -> bool, turn: &mut Turn) {
-        let outgoing = self.transfers.outgoing.iter();
+    fn end_where(
+        &mut self,
+        ends: impl Fn(&Outgoing) -> bool,
+        replicas: &mut Replicas,
+        turn: &mut Turn,
+    ) {
+        let outgoing = self.outgoing.iter();
         let ending: Vec<u64> = outgoing
             .filter(|(_, outgoing)| ends(outgoing))
             .map(|(transfer, _)| *transfer)
             .collect();
         for transfer in ending {
-            self.end_transfer(transfer, false, turn);
+            self.end(transfer, false, replicas, turn);
         }
     }
 
-    pub(in crate::shards) fn drop_transfers_of(&mut self, group: GroupId, turn: &mut Turn) {
-        self.end_transfers_where(|outgoing| outgoing.source.group == group, turn);
+    pub(crate) fn drop_of(&mut self, group: GroupId, replicas: &mut Replicas, turn: &mut Turn) {
+        self.end_where(|outgoing| outgoing.source.group == group, replicas, turn);
     }
 
-    pub(in crate::shards) fn drop_transfers_to(&mut self, node: NodeId, turn: &mut Turn) {
-        self.end_transfers_where(|outgoing| outgoing.node == node, turn);
+    pub(crate) fn drop_to(&mut self, node: NodeId, replicas: &mut Replicas, turn: &mut Turn) {
+        self.end_where(|outgoing| outgoing.node == node, replicas, turn);
     }
 
     /// Ends transfers without progress, in both directions.
-    pub(in crate::shards) fn expire_transfers(&mut self, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn expire(&mut self, replicas: &mut Replicas, cx: &Context, turn: &mut Turn) {
         let age = |at: Instant| cx.now.instant.saturating_since(at);
         let is_stalled = |outgoing: &Outgoing| {
             let waits_for_turn = outgoing.read_due_at.is_some() && !outgoing.in_flight;
             !waits_for_turn && age(outgoing.progress_at) > TRANSFER_TIMEOUT
         };
-        self.end_transfers_where(is_stalled, turn);
-        if self.transfers.bytes() >= cx.config.memory.link_bytes {
+        self.end_where(is_stalled, replicas, turn);
+        if self.bytes() >= cx.config.memory.link_bytes {
             // The chunks for a frozen node must not keep the other transfers waiting.
-            self.end_transfers_where(|outgoing| !cx.is_reachable(outgoing.node), turn);
+            self.end_where(|outgoing| !cx.is_reachable(outgoing.node), replicas, turn);
         }
-        self.transfers.delivered.retain(|Delivered { group, to, index, at }| {
-            let progress = self.replicas.get(group).and_then(|replica| replica.group.progress(*to));
+        self.delivered.retain(|Delivered { group, to, index, at }| {
+            let progress = replicas.get(group).and_then(|replica| replica.group.progress(*to));
             progress.is_none_or(|progress| progress.matched < *index)
                 && age(*at) <= TRANSFER_TIMEOUT
         });
-        for replica in self.replicas.values_mut() {
-            let stale =
-                replica.incoming.take_if(|incoming| age(incoming.chunk_at) > INCOMING_TIMEOUT);
-            if let Some(stale) = stale {
-                turn.effects.store.push(stale.abort(replica.key));
-            }
+        for replica in replicas.values_mut() {
+            replica.receiver.expire(cx.now.instant, turn);
         }
     }
 }
@@ -445,8 +462,8 @@ mod tests {
     use crate::fixtures::{SHARD, at, context};
     use crate::shards::tests::{TestShards, accepted};
     use crate::state_machine::ReplicaState;
-    use flotilla_storage::log::Recovered;
-    use flotilla_types::{Membership, Rng};
+
+    use flotilla_types::Membership;
 
     fn outgoing(group: GroupId) -> Outgoing {
         let state = ReplicaState::new(Membership::default());
@@ -498,7 +515,7 @@ mod tests {
             let mut test = awaiting_answer();
             test.shards.handle_snapshot_taken(NodeId(2), 1, 0, true, &test.cx, &mut test.turn);
             test.at(seconds).handle_raft(SHARD.group, accepted(2, matched));
-            test.shards.expire_transfers(&test.cx, &mut test.turn);
+            test.shards.transfers.expire(&mut test.shards.replicas, &test.cx, &mut test.turn);
             test.shards.transfers.oldest_index(SHARD.group)
         };
         assert_eq!([oldest(9, 2), oldest(9, 3), oldest(11, 2)], [Some(LogIndex(3)), None, None]);
@@ -511,7 +528,7 @@ mod tests {
             test.cx.config.memory.link_bytes = link_bytes;
             // This node has no link.
             test.shards.transfers.outgoing.get_mut(&1).expect("it runs").node = NodeId(9);
-            test.shards.expire_transfers(&test.cx, &mut test.turn);
+            test.shards.transfers.expire(&mut test.shards.replicas, &test.cx, &mut test.turn);
             test.shards.transfers.outgoing.is_empty()
         };
         assert_eq!([ends(1), ends(1 << 20)], [true, false]);
@@ -523,7 +540,13 @@ mod tests {
             let mut test = awaiting_answer();
             test.shards.handle_snapshot_taken(NodeId(2), 1, 0, false, &test.cx, &mut test.turn);
             test.at(seconds);
-            test.shards.begin_transfer(SHARD.group, ReplicaId(to), &test.cx, &mut test.turn);
+            test.shards.transfers.begin(
+                SHARD.group,
+                ReplicaId(to),
+                &test.shards.replicas,
+                &test.cx,
+                &mut test.turn,
+            );
             !test.shards.transfers.outgoing.is_empty()
         };
         assert_eq!([begins(0, 2), begins(0, 3), begins(1, 2)], [false, true, true]);
@@ -534,12 +557,10 @@ mod tests {
         let mut cx = context();
         let mut turn = Turn::default();
         cx.control.move_bytes_per_second = 1;
-        let mut shards =
-            Shards::start(Recovered::default(), [].into(), Rng::new(1), &cx, &mut turn)
-                .expect("it starts");
+        let mut transfers = Transfers::new(cx.now.instant);
         for (transfer, group) in [(1, GroupId::CONTROL), (2, SHARD.group)] {
-            shards.transfers.outgoing.insert(transfer, outgoing(group));
-            shards.send_chunk(transfer, &cx, &mut turn);
+            transfers.outgoing.insert(transfer, outgoing(group));
+            transfers.send_chunk(transfer, &cx, &mut turn);
         }
         let sent = |message: &PeerMessage| {
             if let PeerMessage::SnapshotChunk { group, .. } = message { Some(*group) } else { None }

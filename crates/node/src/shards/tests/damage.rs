@@ -493,7 +493,7 @@ fn new_replica_does_not_take_the_reserve_of_the_disk() {
             finish: None,
         };
         test.shards.handle_snapshot_chunk(NodeId(2), chunk, &test.cx, &mut test.turn);
-        assert_eq!(test.shard().incoming.is_none(), is_low);
+        assert_eq!(test.shard().receiver.is_receiving(), !is_low);
     }
 }
 
@@ -517,6 +517,6 @@ fn stuck_store_takes_no_snapshot() {
         };
         test.at(seconds);
         test.shards.handle_snapshot_chunk(NodeId(2), chunk, &test.cx, &mut test.turn);
-        assert_eq!(test.shard().incoming.is_none(), is_refused);
+        assert_eq!(test.shard().receiver.is_receiving(), !is_refused);
     }
 }

@@ -33,7 +33,13 @@ fn sender_of_a_snapshot_hands_over_only_if_its_disk_hangs() {
     let ticks_until_transfer = |sends: bool| {
         let mut test = TestShards::leading(1, 1 << 20);
         if sends {
-            test.shards.begin_transfer(SHARD.group, ReplicaId(3), &test.cx, &mut test.turn);
+            test.shards.transfers.begin(
+                SHARD.group,
+                ReplicaId(3),
+                &test.shards.replicas,
+                &test.cx,
+                &mut test.turn,
+            );
         }
         let signs = crate::peers::Signs { oldest_log_job: Some(1), ..Default::default() };
         (0..200).find(|_| {

@@ -172,7 +172,7 @@ fn incomplete_snapshot_is_deleted_after_its_sender_stopped() {
     test.shards.handle_snapshot_chunk(NodeId(2), chunk, &test.cx, &mut test.turn);
     let mut is_deleted = |seconds: u64| {
         test.at(seconds);
-        test.shards.expire_transfers(&test.cx, &mut test.turn);
+        test.shards.transfers.expire(&mut test.shards.replicas, &test.cx, &mut test.turn);
         test.turn.effects.store.iter().any(
             |job| matches!(job, StoreJob::AbortInstall { replica, .. } if replica.replica == to),
         )
