@@ -2,6 +2,7 @@
 
 use super::Shards;
 use crate::protocol::message::PeerMessage;
+use crate::protocol::request::Reply;
 use crate::shards::snapshot::receiver;
 use crate::shards::snapshot::receiver::Chunk;
 use crate::shards::snapshot::sender::ChunkAck;
@@ -184,5 +185,20 @@ impl Shards {
             return turn.send(node, refusal);
         }
         self.checkpoints.note_applied(chunk_bytes);
+    }
+
+    pub(crate) fn has_migration_task(&self, task: u64) -> bool {
+        self.migrations.has_task(task)
+    }
+
+    pub(crate) fn handle_migration_reply(
+        &mut self,
+        task: u64,
+        reply: Reply,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Shards { migrations, replicas, transfers, .. } = self;
+        migrations.handle_reply(task, reply, replicas, transfers, cx, turn);
     }
 }

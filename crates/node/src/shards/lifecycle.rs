@@ -197,4 +197,19 @@ impl Shards {
         self.apply.release(replica.applying.iter().map(|(_, bytes)| bytes).sum());
         replica.dismiss(turn);
     }
+
+    /// Creates this node's replicas of new shards.
+    pub(super) fn create_founders(&mut self, cx: &Context, turn: &mut Turn) {
+        for record in &cx.control.layout.migrations {
+            let group = record.migration.target.group();
+            if self.replicas.contains_key(&group) {
+                continue;
+            }
+            let Some(replica) = record.founders.replica_on(cx.me) else { continue };
+            let key = ReplicaKey { group, replica };
+            if cx.control.is_desired(key) && !self.tombstones.contains(&key) {
+                self.ensure_replica(key, cx.me, cx, turn);
+            }
+        }
+    }
 }

@@ -47,7 +47,7 @@ use budget::Usage;
 use bytes::Bytes;
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{GroupId, Instant, LogIndex, ReplicaKey, Rng, Term};
-use migration::Migrator;
+use migration::Migrations;
 use readiness::Readiness;
 use repair::damage::Damaged;
 use repair::recovery::Recoveries;
@@ -84,7 +84,7 @@ pub(crate) struct Shards {
     scans: ScanParts,
     cursors: Cursors,
     watches: Watches,
-    migrators: BTreeMap<GroupId, Migrator>,
+    migrations: Migrations,
     transfers: Transfers,
     scrubs: Scrubs,
     recoveries: Recoveries,
@@ -178,7 +178,8 @@ impl Shards {
         self.begin_and_end_scrubs(cx, turn);
         self.ask_about_orphans(cx, turn);
         self.begin_recoveries(cx, turn);
-        self.begin_migrations(cx, turn);
+        self.create_founders(cx, turn);
+        self.migrations.begin(&self.replicas, cx);
     }
 
     pub(crate) fn save_identity(&mut self, identity: Bytes) {
@@ -206,15 +207,11 @@ impl Shards {
     /// Continues the snapshots and migrations whose pause is over.
     pub(crate) fn advance_copies(&mut self, cx: &Context, turn: &mut Turn) {
         self.transfers.resume(cx, turn);
-        self.advance_migrations(cx, turn);
+        self.migrations.advance(&mut self.replicas, &self.transfers, cx, turn);
     }
 
     /// When [`Shards::advance_copies`] is due.
     pub(crate) fn next_copy_step(&self) -> Option<Instant> {
-        self.migrators
-            .values()
-            .map(|migrator| migrator.next_at)
-            .chain(self.transfers.next_step())
-            .min()
+        self.migrations.next_step().into_iter().chain(self.transfers.next_step()).min()
     }
 }

@@ -85,7 +85,7 @@ impl Shards {
             lagging: lagging_replicas(replica, cx),
             sending: self.transfers.sending(replica.key.group, cx.now.instant),
             is_restoring: replica.is_restoring(),
-            slots: self.slot_report(replica, cx),
+            slots: self.migrations.slot_report(replica, &self.disk, cx),
         }
     }
 
@@ -108,7 +108,7 @@ impl Shards {
                     ScrubReport::default()
                 },
                 lagging: Vec::new(),
-                slots: self.slot_report(replica, cx),
+                slots: self.migrations.slot_report(replica, &self.disk, cx),
                 is_restoring: replica.is_restoring(),
                 sending: self.transfers.sending(replica.key.group, cx.now.instant),
             };

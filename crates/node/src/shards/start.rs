@@ -13,6 +13,7 @@ use super::requests::reads::Reads;
 use super::requests::scan::ScanParts;
 use super::snapshot::sender::Transfers;
 use crate::boot::check::{self, StartError, successor};
+use crate::shards::migration::Migrations;
 use crate::shards::replica::table::Replicas;
 use crate::state_machine::{GENESIS_START, ReplicaState};
 use crate::store_worker::StoredStates;
@@ -36,7 +37,7 @@ impl Shards {
             scans: ScanParts::default(),
             cursors: Default::default(),
             watches: Default::default(),
-            migrators: BTreeMap::new(),
+            migrations: Migrations::default(),
             scrubs: Scrubs::new(cx.now.instant),
             recoveries: Recoveries::default(),
             damaged: Damaged::default(),

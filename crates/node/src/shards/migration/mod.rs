@@ -6,7 +6,6 @@
 
 pub(crate) mod slot_stats;
 
-use super::Shards;
 use super::replica::Replica;
 use super::snapshot::sender::Transfers;
 use crate::control::Stage;
@@ -16,10 +15,13 @@ use crate::protocol::migration::{
 use crate::protocol::report::SlotReport;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
+use crate::shards::replica::table::Replicas;
+use crate::shards::replication::disk::Disk;
 use crate::state_machine::unused_version;
 use crate::turn::effect::{Notice, ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
-use flotilla_types::{Feature, GroupId, Instant, ReplicaId, ReplicaKey, planted_bug};
+use flotilla_types::{Feature, GroupId, Instant, ReplicaId, planted_bug};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,13 +36,19 @@ const RELEASE_PAUSE: Duration = Duration::from_secs(2);
 /// than this.
 const REST_MAX: Duration = Duration::from_millis(50);
 
+/// The migrations of the shards led here.
+#[derive(Debug, Default)]
+pub(crate) struct Migrations {
+    migrators: BTreeMap<GroupId, Migrator>,
+}
+
 /// What a leader remembers between two requests.
 #[derive(Debug, Default)]
-pub(crate) struct Migrator {
+struct Migrator {
     /// The request in flight, or the last one.
     task: u64,
     /// Also the deadline of the request in flight.
-    pub(super) next_at: Instant,
+    next_at: Instant,
     /// When the last page was requested.
     asked_at: Instant,
     /// Of the last page, with the serial that the shard has after it.
@@ -208,21 +216,10 @@ fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Requ
     }
 }
 
-impl Shards {
-    /// Creates this node's replicas of new shards, and looks for shards with a step to take.
-    pub(super) fn begin_migrations(&mut self, cx: &Context, turn: &mut Turn) {
-        for record in &cx.control.layout.migrations {
-            let group = record.migration.target.group();
-            if self.replicas.contains_key(&group) {
-                continue;
-            }
-            let Some(replica) = record.founders.replica_on(cx.me) else { continue };
-            let key = ReplicaKey { group, replica };
-            if cx.control.is_desired(key) && !self.tombstones.contains(&key) {
-                self.ensure_replica(key, cx.me, cx, turn);
-            }
-        }
-        for (group, replica) in self.replicas.iter() {
+impl Migrations {
+    /// Looks for shards with a step to take.
+    pub(super) fn begin(&mut self, replicas: &Replicas, cx: &Context) {
+        for (group, replica) in replicas.iter() {
             if next_request(replica, 0, cx).is_some() {
                 let migrator = Migrator { since: cx.now.instant, ..Migrator::default() };
                 self.migrators.entry(*group).or_insert(migrator);
@@ -230,9 +227,15 @@ impl Shards {
         }
     }
 
-    pub(crate) fn advance_migrations(&mut self, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn advance(
+        &mut self,
+        replicas: &mut Replicas,
+        transfers: &Transfers,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         self.migrators.retain(|group, migrator| {
-            let Some(replica) = self.replicas.get_mut(group).filter(|replica| replica.is_leader())
+            let Some(replica) = replicas.get_mut(group).filter(|replica| replica.is_leader())
             else {
                 return false;
             };
@@ -241,7 +244,7 @@ impl Shards {
             }
             migrator.pace = None;
             migrator.asked_at = cx.now.instant;
-            let Some(request) = next_request(replica, self.transfers.allowance(cx), cx) else {
+            let Some(request) = next_request(replica, transfers.allowance(cx), cx) else {
                 return false;
             };
             migrator.send(request, cx, turn);
@@ -249,14 +252,16 @@ impl Shards {
         });
     }
 
-    pub(crate) fn has_migration_task(&self, task: u64) -> bool {
+    pub(crate) fn has_task(&self, task: u64) -> bool {
         self.migrators.values().any(|migrator| migrator.task == task)
     }
 
-    pub(crate) fn handle_migration_reply(
+    pub(crate) fn handle_reply(
         &mut self,
         task: u64,
         reply: Reply,
+        replicas: &mut Replicas,
+        transfers: &mut Transfers,
         cx: &Context,
         turn: &mut Turn,
     ) {
@@ -265,12 +270,12 @@ impl Shards {
         else {
             return;
         };
-        let Some(replica) = self.replicas.get_mut(group) else { return };
+        let Some(replica) = replicas.get_mut(group) else { return };
         let now = cx.now.instant;
         if task == migrator.release_task {
             migrator.next_release_at = now + RELEASE_PAUSE;
         }
-        migrator.next_at = now + migrator.rest(&self.transfers, cx);
+        migrator.next_at = now + migrator.rest(transfers, cx);
         match reply {
             Reply::Failed(Failure {
                 reason: FailureReason::DiskFull | FailureReason::Damaged,
@@ -281,7 +286,7 @@ impl Shards {
                 replica.slot_stats.add_sizes(rows, cursor, replica.applied().bytes())
             }
             Reply::Shard(ShardReply::Page(page)) => {
-                migrator.load(page, replica, &mut self.transfers, cx, turn)
+                migrator.load(page, replica, transfers, cx, turn)
             }
             _ => {
                 if let Some(release) = migrator.release(replica, cx) {
@@ -296,7 +301,7 @@ impl Shards {
         }
     }
 
-    pub(super) fn slot_report(&self, replica: &Replica, cx: &Context) -> SlotReport {
+    pub(super) fn slot_report(&self, replica: &Replica, disk: &Disk, cx: &Context) -> SlotReport {
         let own = &replica.ownership;
         let speed = |migrator: &Migrator| {
             (1_000 * migrator.copied_bytes)
@@ -318,9 +323,18 @@ impl Shards {
                         > 0
                 }
             },
-            is_disk_full: self.has_full_disk(),
+            is_disk_full: disk.is_full(),
             by_size: replica.slot_stats.by_size,
             by_load: if has_load { replica.slot_stats.by_load() } else { None },
         }
+    }
+
+    pub(super) fn is_active(&self, group: GroupId) -> bool {
+        self.migrators.contains_key(&group)
+    }
+
+    /// When [`Migrations::advance`] is due.
+    pub(super) fn next_step(&self) -> Option<Instant> {
+        self.migrators.values().map(|migrator| migrator.next_at).min()
     }
 }

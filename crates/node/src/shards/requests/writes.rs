@@ -81,7 +81,7 @@ impl Shards {
     ) {
         let Some(last_index) = entries.last().map(|last| last.index) else { return };
         // The leader of a migration notes its clients when they arrive. Its own pages do not count.
-        if group != GroupId::CONTROL && !self.migrators.contains_key(&group) {
+        if group != GroupId::CONTROL && !self.migrations.is_active(group) {
             self.transfers.note_served(cx.now.instant);
         }
         let Some(replica) = self.replicas.get_mut(&group) else { return };
