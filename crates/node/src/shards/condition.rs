@@ -39,7 +39,7 @@ impl Shards {
 
     /// Whether the log has a line that this group has no leader.
     pub(crate) fn has_reported_outage(&self, group: GroupId) -> bool {
-        self.reported_outages.contains(&group)
+        self.outages.is_reported(group)
     }
 
     /// Without compactions, checkpoints fail in the end. The log then keeps all entries, also in

@@ -47,6 +47,9 @@ use budget::Usage;
 use bytes::Bytes;
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{GroupId, Instant, LogIndex, ReplicaKey, Rng, Term};
+use leadership::hand_over;
+use leadership::hand_over::HandOvers;
+use leadership::outages::Outages;
 use migration::Migrations;
 use readiness::Readiness;
 use repair::damage::Damaged;
@@ -63,7 +66,7 @@ use requests::cursors::Cursors;
 use requests::reads::Reads;
 use requests::scan::ScanParts;
 use snapshot::sender::Transfers;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use watch::Watches;
 
 /// The replicas on this node, and their work for the log and apply threads.
@@ -89,10 +92,8 @@ pub(crate) struct Shards {
     scrubs: Scrubs,
     recoveries: Recoveries,
     damaged: Damaged,
-    /// When this node last handed over the leadership of a group on purpose.
-    transferred: BTreeMap<GroupId, Instant>,
-    /// Groups whose loss of a leader was logged.
-    reported_outages: BTreeSet<GroupId>,
+    hand_overs: HandOvers,
+    outages: Outages,
     ticks: usize,
     disk: Disk,
     usage: Usage,
@@ -171,9 +172,9 @@ impl Shards {
     /// last confirmed that the control state here is the latest, if that is recent enough.
     pub(crate) fn reconcile(&mut self, confirmed: Option<Instant>, cx: &Context, turn: &mut Turn) {
         self.transfers.expire(&mut self.replicas, cx, turn);
-        self.report_outages(cx, turn);
+        self.outages.report(&self.replicas, cx, turn);
         requests::transactions::drive_transactions(&mut self.replicas, cx, turn);
-        self.hand_over_if_degraded(cx);
+        self.hand_overs.begin_if_degraded(&mut self.replicas, &self.transfers, cx);
         self.reconcile_members(confirmed, cx);
         self.begin_and_end_scrubs(cx, turn);
         self.ask_about_orphans(cx, turn);
@@ -213,5 +214,12 @@ impl Shards {
     /// When [`Shards::advance_copies`] is due.
     pub(crate) fn next_copy_step(&self) -> Option<Instant> {
         self.migrations.next_step().into_iter().chain(self.transfers.next_step()).min()
+    }
+
+    /// Hands over all leaderships before the process ends.
+    pub(crate) fn hand_over_all(&mut self, cx: &Context) {
+        for group in self.replicas.led() {
+            hand_over::to_best_successor(group, &mut self.replicas, cx);
+        }
     }
 }

@@ -13,6 +13,8 @@ use super::requests::reads::Reads;
 use super::requests::scan::ScanParts;
 use super::snapshot::sender::Transfers;
 use crate::boot::check::{self, StartError, successor};
+use crate::shards::leadership::hand_over::HandOvers;
+use crate::shards::leadership::outages::Outages;
 use crate::shards::migration::Migrations;
 use crate::shards::replica::table::Replicas;
 use crate::state_machine::{GENESIS_START, ReplicaState};
@@ -22,7 +24,7 @@ use crate::turn::{Context, Turn};
 use flotilla_consensus::{ENTRY_OVERHEAD, Group, GroupConfig, Restored};
 use flotilla_storage::log::{InstallPhase, LogRecord, Recovered, RecoveredReplica};
 use flotilla_types::{ReplicaKey, Rng};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 impl Shards {
     fn new(recovered: &Recovered, rng: Rng, cx: &Context, turn: &mut Turn) -> Shards {
@@ -41,8 +43,8 @@ impl Shards {
             scrubs: Scrubs::new(cx.now.instant),
             recoveries: Recoveries::default(),
             damaged: Damaged::default(),
-            transferred: BTreeMap::new(),
-            reported_outages: BTreeSet::new(),
+            hand_overs: HandOvers::default(),
+            outages: Outages::default(),
             ticks: 0,
             disk: Default::default(),
             usage: Default::default(),

@@ -5,6 +5,7 @@
 
 use crate::control::{GroupRecord, Step, next_step};
 use crate::shards::Shards;
+use crate::shards::leadership::hand_over;
 use crate::shards::replica::Replica;
 use crate::turn::Context;
 use bytes::Bytes;
@@ -50,11 +51,11 @@ impl Shards {
             }
             // Its damaged rows are replaced when another replica leads.
             if self.damaged.contains(replica.key)
-                && self.is_transfer_due(group, cx)
-                && self.best_successor(group, cx).is_some()
+                && self.hand_overs.is_due(group, cx)
+                && hand_over::best_successor(group, &self.replicas, cx).is_some()
             {
-                self.transferred.insert(group, cx.now.instant);
-                self.hand_over_group(group, cx);
+                self.hand_overs.note_begun(group, cx.now.instant);
+                hand_over::to_best_successor(group, &mut self.replicas, cx);
                 continue;
             }
             // With a control state that is older than its election, this leader could add a replica
@@ -72,11 +73,11 @@ impl Shards {
                 Some(Step::TransferLeadership(to)) => {
                     if transfers < TRANSFERS_MAX
                         && replica.node_of(to).is_some_and(can_lead)
-                        && self.is_transfer_due(group, cx)
+                        && self.hand_overs.is_due(group, cx)
                     {
                         transfers += 1;
-                        self.transferred.insert(group, cx.now.instant);
-                        self.transfer(group, to);
+                        self.hand_overs.note_begun(group, cx.now.instant);
+                        hand_over::transfer(group, to, &mut self.replicas);
                     } else {
                         self.mark_membership(group, cx);
                     }

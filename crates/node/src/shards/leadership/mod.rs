@@ -1,6 +1,6 @@
 //! The leaders and the members of the groups with a replica on this node.
 
 mod election;
-mod hand_over;
-mod membership;
-mod outages;
+pub(super) mod hand_over;
+pub(super) mod membership;
+pub(super) mod outages;

@@ -1,47 +1,51 @@
 //! Logs that groups have lost their leader, and that they have one again.
 
 use crate::cluster_health::{JOIN_TIME, names};
-use crate::shards::Shards;
+use crate::shards::replica::table::Replicas;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
 use flotilla_types::{GroupId, Instant};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Groups without a leader for this long are logged. By then, leaders have noticed too that they
 /// lost their quorum, so one line has all groups.
 const OUTAGE_TIME: Duration = Duration::from_secs(4);
 
-impl Shards {
+#[derive(Debug, Default)]
+pub(crate) struct Outages {
+    /// Groups whose loss of a leader was logged.
+    reported: BTreeSet<GroupId>,
+}
+
+impl Outages {
     /// Logs one line, however many groups lose their leader at once, and another one when all have
     /// a leader again.
     ///
     /// Every node logs what it sees itself, so the log of any running node has it, also without a
     /// quorum.
-    pub(in crate::shards) fn report_outages(&mut self, cx: &Context, turn: &mut Turn) {
-        let desired = self
-            .replicas
+    pub(crate) fn report(&mut self, replicas: &Replicas, cx: &Context, turn: &mut Turn) {
+        let desired = replicas
             .values()
             .filter(|replica| replica.is_initialized() && cx.control.is_desired(replica.key));
         let leaderless: BTreeMap<GroupId, Instant> = desired
             .filter_map(|replica| Some((replica.key.group, replica.election.leaderless_since()?)))
             .collect();
-        let had_outage = !self.reported_outages.is_empty();
-        self.reported_outages.retain(|group| leaderless.contains_key(group));
-        if had_outage && self.reported_outages.is_empty() {
+        let had_outage = !self.reported.is_empty();
+        self.reported.retain(|group| leaderless.contains_key(group));
+        if had_outage && self.reported.is_empty() {
             turn.notify(Notice::warning("all replicas on this node have a leader again"));
         }
         // A node that starts first waits for the others.
         let is_starting = cx.now.instant.saturating_since(cx.started) < JOIN_TIME;
         let grace = if is_starting { JOIN_TIME } else { OUTAGE_TIME };
         let is_new = |(group, since): (&GroupId, &Instant)| {
-            !self.reported_outages.contains(group)
-                && cx.now.instant.saturating_since(*since) >= grace
+            !self.reported.contains(group) && cx.now.instant.saturating_since(*since) >= grace
         };
         if cx.is_shutting_down || !leaderless.iter().any(is_new) {
             return;
         }
-        self.reported_outages.extend(leaderless.keys());
+        self.reported.extend(leaderless.keys());
         let groups: Vec<GroupId> = leaderless.into_keys().collect();
         let (replicas, have) = if groups.len() == 1 {
             ("1 replica".to_owned(), "has")
@@ -64,5 +68,9 @@ impl Shards {
             names(&groups)
         );
         turn.notify(Notice::error(line));
+    }
+
+    pub(crate) fn is_reported(&self, group: GroupId) -> bool {
+        self.reported.contains(&group)
     }
 }

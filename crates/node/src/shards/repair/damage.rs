@@ -11,6 +11,7 @@
 
 use crate::control::{HeldReplica, PlacementStatus};
 use crate::shards::Shards;
+use crate::shards::leadership::hand_over;
 use crate::shards::replica::Replica;
 use crate::state_machine::{ReplicaState, StopReason};
 use crate::turn::effect::{Notice, StoreJob};
@@ -205,7 +206,7 @@ impl Shards {
             turn.follow_ups.push(FollowUp::ReportSoon);
         }
         if leads {
-            self.hand_over_group(key.group, cx);
+            hand_over::to_best_successor(key.group, &mut self.replicas, cx);
         }
     }
 
