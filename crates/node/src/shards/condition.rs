@@ -1,6 +1,7 @@
 //! What the rest of the node asks about the condition of its disk and its replicas.
 
 use super::Shards;
+use crate::control::Inventory;
 use crate::shards::readiness::Readiness;
 use crate::turn::Context;
 use flotilla_types::GroupId;
@@ -46,5 +47,15 @@ impl Shards {
     /// memory.
     pub(crate) fn is_store_stuck(&self, cx: &Context) -> bool {
         self.disk.has_damaged_table() && self.checkpoints.is_overdue(cx.now.instant)
+    }
+
+    /// Whether a damaged replica, or the rows of one, waits for its replacement.
+    pub(crate) fn has_damage(&self, cx: &Context) -> bool {
+        self.repairs.has_damage(&self.replicas, cx)
+    }
+
+    /// The replicas on this node, for the plan of a recovery.
+    pub(crate) fn inventory(&self, cx: &Context) -> Inventory {
+        self.recoveries.inventory(&self.replicas, &self.repairs, cx)
     }
 }

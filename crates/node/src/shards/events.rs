@@ -72,7 +72,7 @@ impl Shards {
             }
             StoreEvent::PartRead { to, reply } => turn.answer(to, reply),
             StoreEvent::Damaged { replica, detail } => {
-                self.handle_damaged_rows(replica, &detail, cx, turn)
+                self.repairs.handle_damaged_rows(replica, &detail, &mut self.replicas, cx, turn)
             }
             StoreEvent::Advice(advice) => self.checkpoints.handle_advice(advice),
             StoreEvent::TableDamaged => self.disk.note_damaged_table(),
@@ -113,7 +113,13 @@ impl Shards {
         turn: &mut Turn,
     ) {
         if let Err((failure, Some(damaged))) = &scanned {
-            self.handle_damaged_rows(*damaged, &failure.detail, cx, turn);
+            self.repairs.handle_damaged_rows(
+                *damaged,
+                &failure.detail,
+                &mut self.replicas,
+                cx,
+                turn,
+            );
         }
         self.scans.finish(part, scanned, turn);
     }

@@ -27,7 +27,7 @@ impl Shards {
         if self.replicas.has(key) {
             return true;
         }
-        let is_stopped = self.damaged.contains(key) && !self.tombstones.contains(&key);
+        let is_stopped = self.repairs.is_damaged(key) && !self.repairs.has_tombstone(key);
         if is_stopped || self.recoveries.is_source(key) {
             return false;
         }
@@ -41,7 +41,7 @@ impl Shards {
             PlacementStatus::Desired(_)
                 if !self.replicas.contains_key(&key.group) && self.is_desired_here(key, cx) =>
             {
-                if self.may_hide_replicas {
+                if self.repairs.may_hide_replicas() {
                     // The sender repeats its message until this node has the latest control state.
                     return false;
                 }
@@ -91,7 +91,7 @@ impl Shards {
 
     /// Whether a replica with this id may exist on this node.
     fn placement_status(&self, key: ReplicaKey, cx: &Context) -> PlacementStatus {
-        if self.tombstones.contains(&key) {
+        if self.repairs.has_tombstone(key) {
             PlacementStatus::Removed
         } else {
             cx.control.placement_status(key)
@@ -106,7 +106,7 @@ impl Shards {
     /// The control state has changed.
     pub(crate) fn handle_control(&mut self, cx: &Context, turn: &mut Turn) {
         self.retire_replaced(cx, turn);
-        self.delete_retired_rows(cx, turn);
+        self.repairs.delete_retired_rows(&self.log, cx, turn);
         // A removed learner does not notice that messages stop. It would stay, and send requests to
         // the last leader.
         let removed: Vec<ReplicaKey> = self
@@ -207,7 +207,7 @@ impl Shards {
             }
             let Some(replica) = record.founders.replica_on(cx.me) else { continue };
             let key = ReplicaKey { group, replica };
-            if cx.control.is_desired(key) && !self.tombstones.contains(&key) {
+            if cx.control.is_desired(key) && !self.repairs.has_tombstone(key) {
                 self.ensure_replica(key, cx.me, cx, turn);
             }
         }

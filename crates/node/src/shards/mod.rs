@@ -29,6 +29,7 @@ mod migration;
 mod rate_limit;
 mod readiness;
 mod repair;
+mod replacement;
 mod replica;
 mod replication;
 mod report;
@@ -46,13 +47,13 @@ use crate::turn::{Context, ScanPartRequest, Turn};
 use budget::Usage;
 use bytes::Bytes;
 use flotilla_storage::log::LogRecord;
-use flotilla_types::{GroupId, Instant, LogIndex, ReplicaKey, Rng, Term};
+use flotilla_types::{GroupId, Instant, LogIndex, Rng, Term};
 use leadership::hand_over;
 use leadership::hand_over::HandOvers;
 use leadership::outages::Outages;
 use migration::Migrations;
 use readiness::Readiness;
-use repair::damage::Damaged;
+use repair::damage::Repairs;
 use repair::recovery::Recoveries;
 use repair::scrub::Scrubs;
 use replica::table::Replicas;
@@ -66,18 +67,11 @@ use requests::cursors::Cursors;
 use requests::reads::Reads;
 use requests::scan::ScanParts;
 use snapshot::sender::Transfers;
-use std::collections::BTreeSet;
 use watch::Watches;
 
 /// The replicas on this node, and their work for the log and apply threads.
 pub(crate) struct Shards {
     replicas: Replicas,
-    /// Replicas that were removed from this node and never run here again.
-    tombstones: BTreeSet<ReplicaKey>,
-    /// Damage may have hidden replicas that were here and voted. No replica is created until the
-    /// current control state shows them.
-    may_hide_replicas: bool,
-
     fast_followers: FastFollowers,
     write_batch: WriteBatch,
     rng: Rng,
@@ -91,7 +85,7 @@ pub(crate) struct Shards {
     transfers: Transfers,
     scrubs: Scrubs,
     recoveries: Recoveries,
-    damaged: Damaged,
+    repairs: Repairs,
     hand_overs: HandOvers,
     outages: Outages,
     ticks: usize,

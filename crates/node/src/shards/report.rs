@@ -56,7 +56,7 @@ impl Shards {
             bytes: self.bytes(),
             keys: self.replicas.values().map(|replica| replica.applied().database_keys()).sum(),
             shutting_down: cx.is_shutting_down,
-            damaged: self.reported_damage(cx),
+            damaged: self.repairs.reported_damage(cx),
             links: cx.peers.known_links(&cx.control, cx.now.instant),
             groups: led.map(|(group, replica)| (*group, self.report_group(replica, cx))).collect(),
             figures: Figures::default(),

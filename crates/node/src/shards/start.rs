@@ -2,8 +2,8 @@
 
 use super::Shards;
 use super::readiness::Readiness;
-use super::repair::damage::{Damaged, Remains};
-use super::repair::recovery::Recoveries;
+use super::repair::damage::{Remains, Repairs};
+use super::repair::recovery::{Recoveries, Succession};
 use super::repair::scrub::Scrubs;
 use super::replica::Replica;
 use super::replication::apply_queue::ApplyQueue;
@@ -32,8 +32,6 @@ impl Shards {
             reads: Reads::new(cx.me, turn.next_number()),
             transfers: Transfers::new(cx.now.instant),
             replicas: Replicas::default(),
-            tombstones: recovered.tombstones.clone(),
-            may_hide_replicas: recovered.may_hide_replicas,
             log: LogQueue::default(),
             apply: ApplyQueue::default(),
             scans: ScanParts::default(),
@@ -42,7 +40,7 @@ impl Shards {
             migrations: Migrations::default(),
             scrubs: Scrubs::new(cx.now.instant),
             recoveries: Recoveries::default(),
-            damaged: Damaged::default(),
+            repairs: Repairs::new(recovered),
             hand_overs: HandOvers::default(),
             outages: Outages::default(),
             ticks: 0,
@@ -80,13 +78,13 @@ impl Shards {
         for (key, replica) in recovered.replicas {
             if recovered.may_hide_replicas && successors.contains_key(&key) {
                 // Its successor may have voted, and damage may hide that. So neither of them runs.
-                shards.tombstones.insert(key);
-                shards.log.push(LogRecord::Tombstone { replica: key });
+                shards.repairs.add_tombstone(key, &mut shards.log);
                 continue;
             }
             match successors.get(&key).and_then(|to| stored.remove_entry(to)) {
                 Some((to, Ok(state))) => {
-                    shards.take_over(to, Some(key), replica.hard_state.term, state, cx, turn)
+                    let term = replica.hard_state.term;
+                    shards.take_over(Succession { to, from: Some(key), term }, state, cx, turn)
                 }
                 _ => shards.start_replica(key, replica, stored.remove(&key), cx, turn)?,
             }
@@ -95,7 +93,7 @@ impl Shards {
             shards.start_without_log(key, state, recovered.may_hide_replicas, cx, turn);
         }
         shards.retire_replaced(cx, turn);
-        shards.delete_retired_rows(cx, turn);
+        shards.repairs.delete_retired_rows(&shards.log, cx, turn);
         shards.count_usage(cx);
         Ok(shards)
     }
@@ -112,7 +110,7 @@ impl Shards {
         if let Some(reason) = check::damage(&log, stored.as_ref()) {
             let remains =
                 stored.and_then(Result::ok).map(|state| Remains::recovered(key, log, &state));
-            self.stop_damaged(key, &reason, remains, turn);
+            self.repairs.note_stopped(key, &reason, remains, turn);
             return Ok(());
         }
         let state = match stored {
@@ -147,21 +145,22 @@ impl Shards {
     ) {
         if let Ok(state) = &state
             && !may_hide_replicas
-            && !self.tombstones.contains(&key)
+            && !self.repairs.has_tombstone(key)
         {
             let source = state.filed_under.map(|replica| ReplicaKey { replica, ..key });
             let is_recovered = match source {
-                Some(source) => self.tombstones.contains(&source),
+                Some(source) => self.repairs.has_tombstone(source),
                 None => cx.control.is_to_be_recovered(key),
             };
             if is_recovered {
                 // A recovery was interrupted before the log had the new replica.
-                return self.take_over(key, source, state.applied.1, state.clone(), cx, turn);
+                let succession = Succession { to: key, from: source, term: state.applied.1 };
+                return self.take_over(succession, state.clone(), cx, turn);
             }
         }
         let remains = state.as_ref().ok().map(|state| Remains::stored(key, state));
-        if self.tombstones.contains(&key) {
-            self.damaged.keep_rows(key, 0, remains);
+        if self.repairs.has_tombstone(key) {
+            self.repairs.keep_rows(key, 0, remains);
         } else if !may_hide_replicas && state.is_ok_and(|state| state.applied <= GENESIS_START) {
             // The store was faster than the log when the process died. The replica never sent a
             // message.
@@ -169,7 +168,7 @@ impl Shards {
         } else {
             let line = format!("the log lost all records of {key}: it is replaced");
             turn.notify(Notice::error(line).of_replica(key));
-            self.damaged.insert(key, remains);
+            self.repairs.note_damaged(key, remains);
             self.retire_damaged(key, turn);
         }
     }

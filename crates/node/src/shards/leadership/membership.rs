@@ -50,7 +50,7 @@ impl Shards {
                 continue;
             }
             // Its damaged rows are replaced when another replica leads.
-            if self.damaged.contains(replica.key)
+            if self.repairs.is_damaged(replica.key)
                 && self.hand_overs.is_due(group, cx)
                 && hand_over::best_successor(group, &self.replicas, cx).is_some()
             {

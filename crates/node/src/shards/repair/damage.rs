@@ -10,23 +10,30 @@
 //!    are deleted.
 
 use crate::control::{HeldReplica, PlacementStatus};
-use crate::shards::Shards;
 use crate::shards::leadership::hand_over;
+use crate::shards::repair::recovery::Recoveries;
 use crate::shards::replica::Replica;
-use crate::state_machine::{ReplicaState, StopReason};
+use crate::shards::replica::table::Replicas;
+use crate::shards::replication::log_queue::LogQueue;
+use crate::state_machine::ReplicaState;
 use crate::turn::effect::{Notice, StoreJob};
 use crate::turn::{Context, FollowUp, Turn};
-use flotilla_storage::log::{LogRecord, RecoveredReplica};
+use flotilla_storage::log::{LogRecord, Recovered, RecoveredReplica};
 use flotilla_types::{Entry, ReplicaKey, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The damaged and the retired replicas of a node.
 #[derive(Debug, Default)]
-pub(crate) struct Damaged {
+pub(crate) struct Repairs {
     /// Damaged replicas that the control group has not replaced yet.
-    replicas: BTreeMap<ReplicaKey, Option<Remains>>,
+    damaged: BTreeMap<ReplicaKey, Option<Remains>>,
     /// Retired replicas that have rows in the store.
     retired: BTreeMap<ReplicaKey, Retired>,
+    /// Replicas that were removed from this node and never run here again.
+    tombstones: BTreeSet<ReplicaKey>,
+    /// Damage may have hidden replicas that were here and voted. No replica is created until the
+    /// current control state shows them.
+    may_hide_replicas: bool,
 }
 
 #[derive(Debug)]
@@ -81,7 +88,7 @@ impl Remains {
     }
 
     /// Of a replica that was running. Its state machine cannot go beyond the applied index.
-    fn running(replica: &Replica) -> Remains {
+    pub(crate) fn running(replica: &Replica) -> Remains {
         let last = (
             replica.group.term_at(replica.applied().index()).unwrap_or_default(),
             replica.applied().index(),
@@ -96,9 +103,41 @@ impl Remains {
     }
 }
 
-impl Damaged {
-    pub(crate) fn contains(&self, key: ReplicaKey) -> bool {
-        self.replicas.contains_key(&key)
+impl Repairs {
+    pub(crate) fn new(log: &Recovered) -> Repairs {
+        Repairs {
+            tombstones: log.tombstones.clone(),
+            may_hide_replicas: log.may_hide_replicas,
+            ..Repairs::default()
+        }
+    }
+
+    pub(crate) fn may_hide_replicas(&self) -> bool {
+        self.may_hide_replicas
+    }
+
+    #[cfg(test)]
+    pub(crate) fn tombstones(&self) -> &BTreeSet<ReplicaKey> {
+        &self.tombstones
+    }
+
+    pub(crate) fn has_tombstone(&self, key: ReplicaKey) -> bool {
+        self.tombstones.contains(&key)
+    }
+
+    /// The replica never runs again, also after a restart.
+    pub(crate) fn add_tombstone(&mut self, key: ReplicaKey, log: &mut LogQueue) {
+        self.tombstones.insert(key);
+        log.push(LogRecord::Tombstone { replica: key });
+    }
+
+    /// Whether the replica runs on this node, or has done so.
+    pub(super) fn is_known(&self, key: ReplicaKey, replicas: &Replicas) -> bool {
+        replicas.has(key) || self.is_damaged(key) || self.has_tombstone(key)
+    }
+
+    pub(crate) fn is_damaged(&self, key: ReplicaKey) -> bool {
+        self.damaged.contains_key(&key)
     }
 
     pub(crate) fn remains(&self, key: ReplicaKey) -> Option<&Remains> {
@@ -106,24 +145,24 @@ impl Damaged {
     }
 
     pub(crate) fn all_remains(&self) -> impl Iterator<Item = &Remains> {
-        self.replicas
+        self.damaged
             .values()
             .flatten()
             .chain(self.retired.values().filter_map(|retired| retired.remains.as_ref()))
     }
 
-    pub(crate) fn insert(&mut self, key: ReplicaKey, remains: Option<Remains>) {
-        self.replicas.insert(key, remains);
+    pub(crate) fn note_damaged(&mut self, key: ReplicaKey, remains: Option<Remains>) {
+        self.damaged.insert(key, remains);
     }
 
     /// Another replica has taken over the rows of this one.
     pub(crate) fn forget(&mut self, key: ReplicaKey) {
-        self.replicas.remove(&key);
+        self.damaged.remove(&key);
         self.retired.remove(&key);
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = ReplicaKey> {
-        self.replicas.keys().copied()
+    pub(crate) fn damaged_keys(&self) -> impl Iterator<Item = ReplicaKey> {
+        self.damaged.keys().copied()
     }
 
     /// The rows of a retired replica are deleted once the log job `job` is on disk and the control
@@ -131,22 +170,18 @@ impl Damaged {
     pub(crate) fn keep_rows(&mut self, key: ReplicaKey, job: u64, remains: Option<Remains>) {
         self.retired.insert(key, Retired { job, remains });
     }
-}
 
-impl Shards {
     /// Whether a damaged replica, or the rows of one, waits for its replacement.
-    pub(crate) fn has_damage(&self, cx: &Context) -> bool {
-        let runs = |key| self.replicas.find(key).is_some_and(Replica::is_initialized);
+    pub(crate) fn has_damage(&self, replicas: &Replicas, cx: &Context) -> bool {
+        let runs = |key| replicas.find(key).is_some_and(Replica::is_initialized);
         let mut desired = cx.control.replicas_on(cx.me).filter(|(_, placement_status)| {
             matches!(placement_status, PlacementStatus::Desired(_))
         });
-        !self.damaged.replicas.is_empty()
-            || !self.damaged.retired.is_empty()
-            || !desired.all(|(key, _)| runs(key))
+        !self.damaged.is_empty() || !self.retired.is_empty() || !desired.all(|(key, _)| runs(key))
     }
 
-    /// Stops a replica that cannot run, and reports it.
-    pub(in crate::shards) fn stop_damaged(
+    /// Records and reports a replica that cannot run.
+    pub(crate) fn note_stopped(
         &mut self,
         key: ReplicaKey,
         reason: &str,
@@ -158,27 +193,7 @@ impl Shards {
              replicas have its data"
         );
         turn.notify(Notice::error(line).of_replica(key));
-        self.dismiss(key, turn);
-        self.damaged.replicas.insert(key, remains);
-    }
-
-    /// The state machine of a replica cannot continue.
-    pub(in crate::shards) fn stop_replica(
-        &mut self,
-        key: ReplicaKey,
-        reason: &StopReason,
-        turn: &mut Turn,
-    ) {
-        match reason {
-            StopReason::Damaged(detail) => {
-                let remains = self.replicas.find(key).map(Remains::running);
-                let remains =
-                    remains.map(|remains| Remains { damage: Some(detail.clone()), ..remains });
-                self.stop_damaged(key, detail, remains, turn);
-            }
-            // Every replica of this version stops at such an entry: another replica would not help.
-            reason => turn.effects.fatal = Some(format!("{key} cannot continue: {reason}")),
-        }
+        self.note_damaged(key, remains);
     }
 
     /// A read found a damaged row. The replica continues with the rows that it can read, and lets
@@ -187,96 +202,78 @@ impl Shards {
         &mut self,
         key: ReplicaKey,
         detail: &str,
+        replicas: &mut Replicas,
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let Some(replica) = self.replicas.find_mut(key) else {
+        let Some(replica) = replicas.find_mut(key) else {
             return;
         };
         // A write of that row would stop the replica, and no majority can replace it.
         replica.is_read_only |= replica.group.membership().voters.len() < 3;
         let leads = replica.is_leader();
-        if !self.damaged.contains(key) {
+        if !self.is_damaged(key) {
             let line = format!(
                 "{key} has damaged rows: {detail}; it is replaced as soon as enough other \
                  replicas have its data"
             );
             turn.notify(Notice::error(line).of_replica(key));
-            self.damaged.replicas.insert(key, None);
+            self.note_damaged(key, None);
             turn.follow_ups.push(FollowUp::ReportSoon);
         }
         if leads {
-            hand_over::to_best_successor(key.group, &mut self.replicas, cx);
+            hand_over::to_best_successor(key.group, replicas, cx);
         }
     }
 
-    /// Retires a replica that may have lost votes or entries, or differs from the majority, and
-    /// reports it.
-    pub(in crate::shards) fn retire_damaged(&mut self, key: ReplicaKey, turn: &mut Turn) {
-        self.retire(key, turn);
-        self.damaged.replicas.insert(key, None);
-    }
-
-    /// Removes a replica permanently: it never votes again. [`Shards::delete_retired_rows`] deletes
-    /// its rows later.
-    pub(in crate::shards) fn retire(&mut self, key: ReplicaKey, turn: &mut Turn) {
-        let running = self.replicas.find(key).filter(|replica| replica.is_initialized());
-        let stopped = self.damaged.replicas.remove(&key).flatten();
+    /// Records that a replica never votes again. [`Repairs::delete_retired_rows`] deletes its rows
+    /// later.
+    pub(crate) fn note_retired(
+        &mut self,
+        key: ReplicaKey,
+        replicas: &Replicas,
+        log: &mut LogQueue,
+    ) {
+        let running = replicas.find(key).filter(|replica| replica.is_initialized());
+        let stopped = self.damaged.remove(&key).flatten();
         let remains = stopped.or_else(|| running.map(Remains::running));
-        self.tombstones.insert(key);
-        self.log.push(LogRecord::Tombstone { replica: key });
-        self.damaged.keep_rows(key, self.log.next_job(), remains);
-        self.dismiss(key, turn);
+        self.add_tombstone(key, log);
+        self.keep_rows(key, log.next_job(), remains);
     }
 
-    /// The control state is current. Replicas that should be here and are not in the log may have
-    /// been hidden by damage, and may have voted: they never run again.
-    pub(crate) fn replace_hidden_replicas(&mut self, cx: &Context, turn: &mut Turn) {
-        if !std::mem::take(&mut self.may_hide_replicas) {
-            return;
-        }
-        let here: Vec<ReplicaKey> = cx.control.replicas_on(cx.me).map(|(key, _)| key).collect();
-        let is_known = |key: &ReplicaKey| {
-            self.replicas.has(*key)
-                || self.damaged.contains(*key)
-                || self.tombstones.contains(key)
-                || self.recoveries.is_source(*key)
-        };
-        let hidden: Vec<ReplicaKey> = here
-            .into_iter()
-            .filter(|key| !is_known(key) && !cx.control.is_to_be_recovered(*key))
-            .collect();
-        for key in hidden {
-            let line = format!(
-                "the log is damaged, and may have lost all records of {key}: it is replaced"
-            );
-            turn.notify(Notice::error(line).of_replica(key));
-            self.retire_damaged(key, turn);
-        }
-        self.log.push(LogRecord::HiddenReplicas(false));
+    /// The replicas that should be here and are not in the log. Needs the current control state.
+    pub(crate) fn take_hidden(
+        &mut self,
+        replicas: &Replicas,
+        recoveries: &Recoveries,
+        cx: &Context,
+    ) -> Vec<ReplicaKey> {
+        self.may_hide_replicas = false;
+        let desired = cx.control.replicas_on(cx.me).map(|(key, _)| key);
+        let is_in_recovery = |key| recoveries.is_source(key) || cx.control.is_to_be_recovered(key);
+        desired.filter(|key| !self.is_known(*key, replicas) && !is_in_recovery(*key)).collect()
     }
 
-    /// Retires the damaged replicas that the control group has replaced, including those that look
-    /// intact after a restart.
-    pub(in crate::shards) fn retire_replaced(&mut self, cx: &Context, turn: &mut Turn) {
-        let running = self.replicas.values().map(|replica| replica.key);
+    /// The damaged replicas that the control group has replaced, including those that look
+    /// intact after a restart. The caller must retire them.
+    pub(crate) fn take_replaced(&mut self, replicas: &Replicas, cx: &Context) -> Vec<ReplicaKey> {
+        let running = replicas.values().map(|replica| replica.key);
         let running =
             running.filter(|key| cx.control.placement_status(*key) != PlacementStatus::Removed);
         let replaced: BTreeSet<ReplicaKey> =
-            self.damaged.keys().chain(running).filter(|key| cx.control.is_replaced(*key)).collect();
-        for key in replaced {
-            if self.tombstones.contains(&key) {
-                self.damaged.replicas.remove(&key);
-            } else {
-                self.retire(key, turn);
-            }
+            self.damaged_keys().chain(running).filter(|key| cx.control.is_replaced(*key)).collect();
+        let (retired, others): (Vec<_>, _) =
+            replaced.into_iter().partition(|key| self.has_tombstone(*key));
+        for key in retired {
+            self.damaged.remove(&key);
         }
+        others
     }
 
     /// Deletes rows of retired replicas whose tombstone is on disk and whose group runs without
     /// them.
-    pub(in crate::shards) fn delete_retired_rows(&mut self, cx: &Context, turn: &mut Turn) {
-        let synced = self.log.synced_job();
+    pub(crate) fn delete_retired_rows(&mut self, log: &LogQueue, cx: &Context, turn: &mut Turn) {
+        let synced = log.synced_job();
         let is_source = |key: &ReplicaKey| {
             cx.control
                 .recovery_of(key.group)
@@ -287,14 +284,44 @@ impl Shards {
                 && cx.control.placement_status(*key) == PlacementStatus::Removed
                 && !is_source(key)
         };
-        for (replica, _) in self.damaged.retired.extract_if(.., is_due) {
+        for (replica, _) in self.retired.extract_if(.., is_due) {
             turn.effects.store.push(StoreJob::Destroy { replica });
         }
     }
 
     /// The damaged replicas, also those of which only the tombstone is left since a restart.
-    pub(in crate::shards) fn reported_damage(&self, cx: &Context) -> Vec<ReplicaKey> {
+    pub(crate) fn reported_damage(&self, cx: &Context) -> Vec<ReplicaKey> {
         let retired = self.tombstones.iter().copied().filter(|key| cx.control.is_desired(*key));
-        self.damaged.keys().chain(retired).collect::<BTreeSet<_>>().into_iter().collect()
+        self.damaged_keys().chain(retired).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::context;
+
+    #[test]
+    fn rows_are_deleted_only_after_the_tombstone_is_synced_and_the_group_has_removed_them() {
+        let deletes = |is_synced, is_removed| {
+            let mut cx = context();
+            let (key, _) = cx.control.replicas_on(cx.me).last().expect("genesis creates replicas");
+            let mut log = LogQueue::default();
+            let mut repairs = Repairs::default();
+            repairs.note_retired(key, &Replicas::default(), &mut log);
+            let job = log.take_job().expect("it has the tombstone");
+            if is_synced {
+                log.handle_synced(job.number);
+            }
+            if is_removed {
+                cx.control.groups.get_mut(&key.group).expect("it exists").voters.clear();
+            }
+            let mut turn = Turn::default();
+            repairs.delete_retired_rows(&log, &cx, &mut turn);
+            !turn.effects.store.is_empty()
+        };
+        assert!(deletes(true, true));
+        assert!(!deletes(true, false));
+        assert!(!deletes(false, true));
     }
 }

@@ -8,7 +8,7 @@ use crate::protocol::message::PeerMessage;
 use crate::shards::Shards;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
-use flotilla_types::{GroupId, LogIndex, Membership, ReplicaId, ReplicaKey};
+use flotilla_types::{GroupId, LogIndex, Membership, ReplicaId};
 use std::collections::BTreeMap;
 
 const DIGESTS_KEPT: usize = 8;
@@ -120,22 +120,6 @@ impl Shards {
             } else if let Some(node) = membership.node_of(*id) {
                 turn.send(node, PeerMessage::Diverged { group, replica: *id, index });
             }
-        }
-    }
-
-    pub(crate) fn handle_diverged(
-        &mut self,
-        group: GroupId,
-        replica: ReplicaId,
-        index: LogIndex,
-        turn: &mut Turn,
-    ) {
-        let key = ReplicaKey { group, replica };
-        if self.replicas.has(key) {
-            let line =
-                format!("{key} differs from a majority of its group at {index} and is replaced");
-            turn.notify(Notice::error(line).of_replica(key));
-            self.retire_damaged(key, turn);
         }
     }
 }

@@ -247,7 +247,7 @@ impl Shards {
             return;
         };
         if replica.group.membership().voters.len() >= 3 {
-            self.handle_damaged_rows(key, detail, cx, turn);
+            self.repairs.handle_damaged_rows(key, detail, &mut self.replicas, cx, turn);
             return self.answer_scrub(key, index, None, cx, turn);
         }
         replica.is_read_only = true;

@@ -124,7 +124,7 @@ impl Shards {
                 }
             }
         }
-        self.delete_retired_rows(cx, turn);
+        self.repairs.delete_retired_rows(&self.log, cx, turn);
         self.use_room(cx, turn);
     }
 

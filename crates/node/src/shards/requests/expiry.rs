@@ -102,7 +102,7 @@ impl Shards {
         turn: &mut Turn,
     ) {
         if let Err(detail) = &found {
-            self.handle_damaged_rows(key, detail, cx, turn);
+            self.repairs.handle_damaged_rows(key, detail, &mut self.replicas, cx, turn);
         }
         let has_room = self.has_room(cx);
         let Some(replica) = self.replicas.find_mut(key) else { return };

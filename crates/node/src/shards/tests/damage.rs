@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::control::{ControlCommand, GroupRecovery};
+use crate::shards::repair::damage::Repairs;
 use crate::state_machine::{
     GroupApply, MutationBatch, RecoveryJob, ScrubMark, ScrubStep, StopReason,
 };
@@ -82,15 +83,18 @@ fn replica_that_damage_may_hide_is_not_created_again() {
 
     let mut damaged = of_control_state(true);
     assert!(!damaged.ensure_replica(key));
-    assert!(damaged.shards.tombstones.is_empty(), "the present members are not known yet");
+    assert!(
+        damaged.shards.repairs.tombstones().is_empty(),
+        "the present members are not known yet"
+    );
     damaged.confirm_control();
     assert!(!damaged.ensure_replica(key));
     assert!(
-        damaged.shards.tombstones.contains(&key) && damaged.shards.damaged.contains(key),
+        damaged.shards.repairs.has_tombstone(key) && damaged.shards.repairs.is_damaged(key),
         "its replacement is requested"
     );
     // A replica that is created after the confirmation was never here.
-    (damaged.shards.tombstones, damaged.shards.damaged) = Default::default();
+    damaged.shards.repairs = Default::default();
     assert!(damaged.ensure_replica(key));
 }
 
@@ -102,7 +106,10 @@ fn damaged_replica_keeps_its_rows_until_its_group_runs_without_it() {
         &StopReason::Damaged("a flipped bit".to_owned()),
         &mut test.turn,
     );
-    assert!(!test.shards.replicas.contains_key(&SHARD.group) && test.shards.tombstones.is_empty());
+    assert!(
+        !test.shards.replicas.contains_key(&SHARD.group)
+            && test.shards.repairs.tombstones().is_empty()
+    );
     assert_eq!(test.store_jobs().0, []);
 
     let replaced = test.control_after(&ControlCommand::ReseedReplica {
@@ -110,7 +117,7 @@ fn damaged_replica_keeps_its_rows_until_its_group_runs_without_it() {
         replica: SHARD.replica,
     });
     test.adopt(replaced);
-    assert!(test.shards.tombstones.contains(&SHARD), "it never votes again");
+    assert!(test.shards.repairs.has_tombstone(SHARD), "it never votes again");
     let (deleted, _, job) = test.store_jobs();
     test.sync_log(job.expect("a tombstone"));
     assert_eq!((deleted, test.store_jobs().0), (vec![], vec![]), "the new replica has no data yet");
@@ -156,8 +163,8 @@ fn rows_of_replica_without_log_records_are_kept() {
         let deleted = test.store_jobs().0;
         (
             deleted,
-            test.shards.tombstones.contains(&SHARD),
-            test.shards.damaged.remains(SHARD).is_some(),
+            test.shards.repairs.has_tombstone(SHARD),
+            test.shards.repairs.remains(SHARD).is_some(),
         )
     };
     assert_eq!(
@@ -197,10 +204,11 @@ fn unreadable_state_is_rebuilt_only_from_a_complete_log() {
 #[test]
 fn source_of_recovery_is_not_retired_as_hidden() {
     let mut test = TestShards::leading(1, 1 << 20);
-    test.shards.may_hide_replicas = true;
+    test.shards.repairs =
+        Repairs::new(&Recovered { may_hide_replicas: true, ..Recovered::default() });
     assert!(test.recover(Some(SHARD.replica)));
     test.confirm_control();
-    assert!(!test.shards.tombstones.contains(&SHARD), "after a crash, its log must be there");
+    assert!(!test.shards.repairs.has_tombstone(SHARD), "after a crash, its log must be there");
 }
 
 #[test]
@@ -404,7 +412,13 @@ fn only_replica_refuses_writes_after_a_read_found_damage() {
         applied: START,
         ..ReplicaState::new(Membership::of_voters([members()[0]]))
     });
-    test.shards.handle_damaged_rows(SHARD, "a flipped bit", &test.cx, &mut test.turn);
+    test.shards.repairs.handle_damaged_rows(
+        SHARD,
+        "a flipped bit",
+        &mut test.shards.replicas,
+        &test.cx,
+        &mut test.turn,
+    );
     assert!(!test.shard().accepts_writes());
 }
 
@@ -420,7 +434,7 @@ fn only_replica_continues_with_a_damaged_deadline() {
         &test.cx,
         &mut test.turn,
     );
-    assert!(!test.shard().accepts_writes() && test.shards.damaged.contains(SHARD));
+    assert!(!test.shard().accepts_writes() && test.shards.repairs.is_damaged(SHARD));
 }
 
 #[test]

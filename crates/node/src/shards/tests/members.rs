@@ -106,7 +106,7 @@ fn replica_without_leader_asks_rarely_whether_it_was_removed() {
 fn replica_with_damaged_rows_hands_over() {
     let mut test = TestShards::leading(1, 1 << 20);
     // The damage was found before it became the leader.
-    test.shards.damaged.insert(SHARD, None);
+    test.shards.repairs.note_damaged(SHARD, None);
     test.at(5);
     hear_voters(&mut test);
     test.reconcile(5);
