@@ -3,6 +3,8 @@
 use super::Shards;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::Reply;
+use crate::shards::repair::scrub::{ScrubAnswer, StepResult};
+use crate::shards::repair::{divergence, scrub};
 use crate::shards::snapshot::receiver;
 use crate::shards::snapshot::receiver::Chunk;
 use crate::shards::snapshot::sender::ChunkAck;
@@ -11,7 +13,7 @@ use crate::turn::effect::RangeJob;
 use crate::turn::event::StoreEvent;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{ReadConfirm, ReadConfirmed};
-use flotilla_types::{GroupId, NodeId, ReplicaId, ReplicaKey};
+use flotilla_types::{GroupId, LogIndex, NodeId, ReplicaId, ReplicaKey, Term};
 
 impl Shards {
     /// Handles the result of a job of the apply thread.
@@ -54,7 +56,17 @@ impl Shards {
                 self.handle_recovered(replica, state, cx, turn)
             }
             StoreEvent::Scrubbed { replica, index, step } => {
-                self.handle_scrubbed(replica, index, step, cx, turn)
+                let result = StepResult { replica, index, step };
+                let diverged = self.scrubs.handle_step(
+                    result,
+                    &mut self.replicas,
+                    &mut self.repairs,
+                    cx,
+                    turn,
+                );
+                if let Some(diverged) = diverged {
+                    self.replace_diverged(diverged, turn);
+                }
             }
             StoreEvent::ExpiredFound { replica, found } => {
                 self.handle_expired_found(replica, found, cx, turn)
@@ -206,5 +218,35 @@ impl Shards {
     ) {
         let Shards { migrations, replicas, transfers, .. } = self;
         migrations.handle_reply(task, reply, replicas, transfers, cx, turn);
+    }
+
+    pub(crate) fn handle_digest(
+        &mut self,
+        group: GroupId,
+        from: ReplicaId,
+        index: LogIndex,
+        hash: u64,
+        turn: &mut Turn,
+    ) {
+        let diverged =
+            divergence::handle_digest(group, from, index, hash, &mut self.replicas, turn);
+        if let Some(diverged) = diverged {
+            self.replace_diverged(diverged, turn);
+        }
+    }
+
+    pub(crate) fn handle_scrub_answer(
+        &mut self,
+        group: GroupId,
+        from: ReplicaId,
+        mark: (LogIndex, Term),
+        hash: Option<u64>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let answer = ScrubAnswer { from: ReplicaKey { group, replica: from }, mark, hash };
+        if let Some(diverged) = scrub::handle_answer(answer, &mut self.replicas, cx, turn) {
+            self.replace_diverged(diverged, turn);
+        }
     }
 }

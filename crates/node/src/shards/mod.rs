@@ -153,7 +153,7 @@ impl Shards {
         self.expire_requests(cx, turn);
         self.watches.tick(&self.replicas, cx);
         self.find_expired(cx, turn);
-        self.step_scrubs(cx, turn);
+        self.scrubs.step(&self.apply, cx, turn);
         self.transfers.pace(cx, turn);
         self.pace_writes(cx, turn);
         if std::mem::take(&mut self.is_sweep_due) {
@@ -170,7 +170,7 @@ impl Shards {
         requests::transactions::drive_transactions(&mut self.replicas, cx, turn);
         self.hand_overs.begin_if_degraded(&mut self.replicas, &self.transfers, cx);
         self.reconcile_members(confirmed, cx);
-        self.begin_and_end_scrubs(cx, turn);
+        self.scrubs.begin_and_end(&mut self.replicas, &self.apply, &self.disk, cx, turn);
         self.ask_about_orphans(cx, turn);
         self.begin_recoveries(cx, turn);
         self.create_founders(cx, turn);

@@ -4,7 +4,9 @@
 //! [`Shards`].
 
 use super::Shards;
+use crate::protocol::message::PeerMessage;
 use crate::shards::repair::damage::Remains;
+use crate::shards::repair::divergence::Diverged;
 use crate::shards::repair::recovery::Succession;
 use crate::state_machine::{NextControlState, ReplicaState, StopReason};
 use crate::turn::effect::{Notice, StoreJob};
@@ -62,6 +64,18 @@ impl Shards {
             self.retire_damaged(key, turn);
         }
         self.log.push(LogRecord::HiddenReplicas(false));
+    }
+
+    pub(super) fn replace_diverged(&mut self, diverged: Diverged, turn: &mut Turn) {
+        let Diverged { leader, index, members } = diverged;
+        let group = leader.group;
+        for (replica, node) in members {
+            if replica == leader.replica {
+                self.handle_diverged(group, replica, index, turn);
+            } else if let Some(node) = node {
+                turn.send(node, PeerMessage::Diverged { group, replica, index });
+            }
+        }
     }
 
     pub(crate) fn handle_diverged(

@@ -81,7 +81,7 @@ impl Shards {
                 .map_or(0, |record| record.epoch),
             bytes: replica.applied().bytes(),
             load: replica.measured_load(cx.now.instant),
-            scrub: self.scrub_report(replica),
+            scrub: self.scrubs.report(replica),
             lagging: lagging_replicas(replica, cx),
             sending: self.transfers.sending(replica.key.group, cx.now.instant),
             is_restoring: replica.is_restoring(),
@@ -103,7 +103,7 @@ impl Shards {
                 bytes: replica.applied().bytes(),
                 load: None,
                 scrub: if replica.is_leader() {
-                    self.scrub_report(replica)
+                    self.scrubs.report(replica)
                 } else {
                     ScrubReport::default()
                 },

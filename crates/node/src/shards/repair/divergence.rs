@@ -5,10 +5,10 @@
 //! replaced. Without a majority, the group refuses writes.
 
 use crate::protocol::message::PeerMessage;
-use crate::shards::Shards;
+use crate::shards::replica::table::Replicas;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
-use flotilla_types::{GroupId, LogIndex, Membership, ReplicaId};
+use flotilla_types::{GroupId, LogIndex, Membership, NodeId, ReplicaId, ReplicaKey};
 use std::collections::BTreeMap;
 
 const DIGESTS_KEPT: usize = 8;
@@ -23,6 +23,22 @@ pub(crate) enum Comparison {
     Minority(Vec<ReplicaId>),
     /// All voters have answered, and no majority agrees.
     Undecided,
+}
+
+/// Replicas that differ from a majority. The caller must have them replaced.
+#[derive(Debug)]
+pub(crate) struct Diverged {
+    /// It has compared the hashes, and may be one of them.
+    pub(crate) leader: ReplicaKey,
+    pub(crate) index: LogIndex,
+    /// Each with its node, unless it has left the group.
+    pub(crate) members: Vec<(ReplicaId, Option<NodeId>)>,
+}
+
+impl Diverged {
+    pub(super) fn includes_leader(&self) -> bool {
+        self.members.iter().any(|(id, _)| *id == self.leader.replica)
+    }
 }
 
 /// Compares hashes of one index.
@@ -48,80 +64,77 @@ pub(crate) fn compare(hashes: &BTreeMap<ReplicaId, u64>, membership: &Membership
     }
 }
 
-impl Shards {
-    pub(in crate::shards) fn report_digest(
-        &mut self,
-        group: GroupId,
-        index: LogIndex,
-        hash: u64,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
-        let Some(replica) = self.replicas.get(&group) else { return };
-        let own = replica.key.replica;
-        if replica.is_leader() {
-            self.handle_digest(group, own, index, hash, turn);
-        } else if let Some(node) = replica.leader_node().filter(|node| cx.peers.is_linked(*node)) {
-            turn.send(node, PeerMessage::Digest { group, replica: own, index, hash });
-        }
+#[must_use]
+pub(crate) fn report_digest(
+    group: GroupId,
+    index: LogIndex,
+    hash: u64,
+    replicas: &mut Replicas,
+    cx: &Context,
+    turn: &mut Turn,
+) -> Option<Diverged> {
+    let replica = replicas.get(&group)?;
+    let own = replica.key.replica;
+    if replica.is_leader() {
+        return handle_digest(group, own, index, hash, replicas, turn);
     }
-
-    /// Compares the digests of a group led here.
-    pub(crate) fn handle_digest(
-        &mut self,
-        group: GroupId,
-        from: ReplicaId,
-        index: LogIndex,
-        hash: u64,
-        turn: &mut Turn,
-    ) {
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
-        let Some(leader) = &mut replica.leader else { return };
-        if replica.group.membership().role_of(from).is_none() {
-            return;
-        }
-        let at = leader.digests.entry(index).or_default();
-        at.insert(from, hash);
-        let comparison = compare(at, replica.group.membership());
-        while leader.digests.len() > DIGESTS_KEPT {
-            leader.digests.pop_first();
-        }
-        self.handle_comparison(group, index, &comparison, turn);
+    if let Some(node) = replica.leader_node().filter(|node| cx.peers.is_linked(*node)) {
+        turn.send(node, PeerMessage::Digest { group, replica: own, index, hash });
     }
+    None
+}
 
-    pub(in crate::shards) fn handle_comparison(
-        &mut self,
-        group: GroupId,
-        index: LogIndex,
-        comparison: &Comparison,
-        turn: &mut Turn,
-    ) {
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
-        let minority = match comparison {
-            Comparison::Agreed | Comparison::Open => return,
-            Comparison::Undecided => {
-                if !std::mem::replace(&mut replica.diverged, true) {
-                    let line = format!(
-                        "{group}: its replicas differ at {index} and no majority agrees; its \
+/// Compares the digests of a group led here.
+#[must_use]
+pub(crate) fn handle_digest(
+    group: GroupId,
+    from: ReplicaId,
+    index: LogIndex,
+    hash: u64,
+    replicas: &mut Replicas,
+    turn: &mut Turn,
+) -> Option<Diverged> {
+    let replica = replicas.get_mut(&group)?;
+    let leader = replica.leader.as_mut()?;
+    if replica.group.membership().role_of(from).is_none() {
+        return None;
+    }
+    let at = leader.digests.entry(index).or_default();
+    at.insert(from, hash);
+    let comparison = compare(at, replica.group.membership());
+    while leader.digests.len() > DIGESTS_KEPT {
+        leader.digests.pop_first();
+    }
+    handle_comparison(group, index, &comparison, replicas, turn)
+}
+
+#[must_use]
+pub(crate) fn handle_comparison(
+    group: GroupId,
+    index: LogIndex,
+    comparison: &Comparison,
+    replicas: &mut Replicas,
+    turn: &mut Turn,
+) -> Option<Diverged> {
+    let replica = replicas.get_mut(&group)?;
+    let minority = match comparison {
+        Comparison::Agreed | Comparison::Open => return None,
+        Comparison::Undecided => {
+            if !std::mem::replace(&mut replica.diverged, true) {
+                let line = format!(
+                    "{group}: its replicas differ at {index} and no majority agrees; its \
                          writes are refused"
-                    );
-                    turn.notify(Notice::error(line).of_group(group));
-                }
-                return;
+                );
+                turn.notify(Notice::error(line).of_group(group));
             }
-            Comparison::Minority(minority) => minority,
-        };
-        replica.diverged = false;
-        let own = replica.key.replica;
-        let membership = replica.group.membership().clone();
-        for id in minority {
-            if *id == own {
-                self.handle_diverged(group, own, index, turn);
-            } else if let Some(node) = membership.node_of(*id) {
-                turn.send(node, PeerMessage::Diverged { group, replica: *id, index });
-            }
+            return None;
         }
-    }
+        Comparison::Minority(minority) => minority,
+    };
+    replica.diverged = false;
+    let membership = replica.group.membership();
+    let members = minority.iter().map(|id| (*id, membership.node_of(*id))).collect();
+    Some(Diverged { leader: replica.key, index, members })
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! to them.
 
 use crate::shards::Shards;
+use crate::shards::repair::divergence;
 use crate::shards::replica::waiting::Wake;
 use crate::shards::replica::waiting::rewrites::rewrite_limit;
 use crate::state_machine::{GroupApplied, GroupApply};
@@ -157,11 +158,16 @@ impl Shards {
             };
             turn.follow_ups.push(FollowUp::ControlApplied(applied));
         }
-        if let Some((index, hash)) = applied.marked_digest {
-            self.report_digest(group, index, hash, cx, turn);
+        if let Some((index, hash)) = applied.marked_digest
+            && let Some(diverged) =
+                divergence::report_digest(group, index, hash, &mut self.replicas, cx, turn)
+        {
+            self.replace_diverged(diverged, turn);
         }
-        if let Some(mark) = applied.scrub {
-            self.handle_scrub_mark(key, mark, cx, turn);
+        if let Some(mark) = applied.scrub
+            && let Some(diverged) = self.scrubs.handle_mark(key, mark, &mut self.replicas, cx, turn)
+        {
+            self.replace_diverged(diverged, turn);
         }
         if let Some(replica) = self.replicas.get_mut(&group) {
             replica.run_reads(&mut self.scans, cx, turn);

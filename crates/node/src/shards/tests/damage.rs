@@ -394,14 +394,17 @@ fn only_replica_that_lost_rows_does_not_report_keys_as_absent() {
     assert!(may_serve_reads(&test));
     let index = test.shard().applied().index();
     let term = test.shard().group.term();
-    test.shards.handle_scrub_mark(
+    let diverged = test.shards.scrubs.handle_mark(
         SHARD,
         ScrubMark { index, term, is_open: true },
+        &mut test.shards.replicas,
         &test.cx,
         &mut test.turn,
     );
     let step = ScrubStep::Incomplete("one key is missing".to_owned());
-    test.shards.handle_scrubbed(SHARD, index, step, &test.cx, &mut test.turn);
+    assert!(diverged.is_none());
+    let scrubbed = crate::StoreEvent::Scrubbed { replica: SHARD, index, step };
+    test.shards.handle_store(scrubbed, &test.cx, &mut test.turn);
     assert!(!test.shard().accepts_writes());
     assert!(!may_serve_reads(&test), "a lost key would be answered with 404");
 }
