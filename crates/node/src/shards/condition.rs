@@ -1,10 +1,11 @@
 //! What the rest of the node asks about the condition of its disk and its replicas.
 
 use super::Shards;
+use super::requests::lag::confirmed_at;
 use crate::control::Inventory;
 use crate::shards::readiness::Readiness;
 use crate::turn::Context;
-use flotilla_types::GroupId;
+use flotilla_types::{GroupId, Instant};
 
 impl Shards {
     /// Whether the disk has no space for writes.
@@ -24,7 +25,7 @@ impl Shards {
     /// The number of the next apply job, if writes wait for the store. They also do if only the
     /// running checkpoint can make room for them.
     pub(crate) fn oldest_apply_job(&self) -> Option<u64> {
-        let awaits_checkpoint = self.usage.is_full && self.checkpoints.is_running();
+        let awaits_checkpoint = self.usage.is_full() && self.checkpoints.is_running();
         (self.apply.unapplied_bytes() > 0 || awaits_checkpoint).then_some(self.apply.jobs_done())
     }
 
@@ -35,7 +36,7 @@ impl Shards {
     }
 
     pub(crate) fn has_caught_up(&self, cx: &Context) -> bool {
-        matches!(self.current_readiness(cx), Readiness::CaughtUp)
+        matches!(self.readiness.current(&self.replicas, cx), Readiness::CaughtUp)
     }
 
     /// Whether the log has a line that this group has no leader.
@@ -57,5 +58,10 @@ impl Shards {
     /// The replicas on this node, for the plan of a recovery.
     pub(crate) fn inventory(&self, cx: &Context) -> Inventory {
         self.recoveries.inventory(&self.replicas, &self.repairs, cx)
+    }
+
+    /// When a quorum last confirmed this node as the leader of the control group.
+    pub(crate) fn control_confirmed_at(&self, cx: &Context) -> Option<Instant> {
+        confirmed_at(self.replicas.get(&GroupId::CONTROL)?, cx.now.instant, None)
     }
 }

@@ -1,10 +1,12 @@
 //! Passes messages of other nodes, and results of the threads, to the part that handles them.
 
 use super::Shards;
-use crate::protocol::message::PeerMessage;
+use crate::protocol::message::{LeaderCommits, PeerMessage};
 use crate::protocol::request::Reply;
+use crate::shards::budget::purge;
 use crate::shards::repair::scrub::{ScrubAnswer, StepResult};
 use crate::shards::repair::{divergence, scrub};
+use crate::shards::requests::lag;
 use crate::shards::snapshot::receiver;
 use crate::shards::snapshot::receiver::Chunk;
 use crate::shards::snapshot::sender::ChunkAck;
@@ -14,6 +16,7 @@ use crate::turn::event::StoreEvent;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{ReadConfirm, ReadConfirmed};
 use flotilla_types::{GroupId, LogIndex, NodeId, ReplicaId, ReplicaKey, Term};
+use std::collections::BTreeMap;
 
 impl Shards {
     /// Handles the result of a job of the apply thread.
@@ -248,5 +251,25 @@ impl Shards {
         if let Some(diverged) = scrub::handle_answer(answer, &mut self.replicas, cx, turn) {
             self.replace_diverged(diverged, turn);
         }
+    }
+
+    pub(crate) fn handle_commits(
+        &mut self,
+        from: NodeId,
+        commits: &LeaderCommits,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        lag::handle_commits(from, commits, &mut self.replicas, cx, turn);
+    }
+
+    pub(super) fn handle_persisted(
+        &mut self,
+        indexes: &BTreeMap<ReplicaKey, LogIndex>,
+        cx: &Context,
+    ) {
+        self.checkpoints.finish();
+        purge::purge_entries(indexes, &mut self.replicas, &mut self.log, &self.transfers, cx);
+        self.usage.count(&self.replicas, cx);
     }
 }

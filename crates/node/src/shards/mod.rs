@@ -48,9 +48,9 @@ use budget::Usage;
 use bytes::Bytes;
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{GroupId, Instant, LogIndex, Rng, Term};
-use leadership::hand_over;
 use leadership::hand_over::HandOvers;
 use leadership::outages::Outages;
+use leadership::{hand_over, membership};
 use migration::Migrations;
 use readiness::Readiness;
 use repair::damage::Repairs;
@@ -58,12 +58,14 @@ use repair::recovery::Recoveries;
 use repair::scrub::Scrubs;
 use replica::table::Replicas;
 use replication::apply_queue::ApplyQueue;
+use replication::catch_up;
 use replication::checkpoints::Checkpoints;
 use replication::disk::Disk;
 use replication::fast_followers::FastFollowers;
 use replication::log_queue::LogQueue;
 use replication::write_batch::WriteBatch;
 use requests::cursors::Cursors;
+use requests::lag;
 use requests::reads::Reads;
 use requests::scan::ScanParts;
 use snapshot::sender::Transfers;
@@ -124,8 +126,8 @@ impl Shards {
 
     /// Collects the jobs of this turn for the log and apply threads.
     pub(crate) fn send_jobs(&mut self, cx: &Context, turn: &mut Turn) {
-        self.end_write_batch(cx);
-        self.refuse_surplus(cx, turn);
+        self.write_batch.end(&self.fast_followers, cx);
+        self.usage.refuse_surplus(&mut self.replicas, cx, turn);
         self.transfers.read_next_chunk(cx, turn);
         if let Some(job) = self.log.take_job() {
             turn.stats.log_jobs += 1;
@@ -140,14 +142,19 @@ impl Shards {
     /// `missed`: ticks before this one that the idle node slept through.
     pub(crate) fn tick(&mut self, missed: usize, cx: &Context, turn: &mut Turn) {
         self.ticks += missed + 1;
-        self.release_writes();
-        self.count_usage(cx);
-        self.wait_for_slow_voters(cx);
+        self.write_batch.release(&mut self.replicas);
+        self.usage.count(&self.replicas, cx);
+        self.usage.wait_for_slow_voters(&self.replicas, cx);
         self.use_room(cx, turn);
-        self.tick_fast_followers(cx);
+        self.fast_followers.tick(&mut self.replicas, cx);
+        if self.is_heartbeat_tick(cx) {
+            self.fast_followers.send_deferred(&mut self.replicas);
+        }
         self.tick_replicas(missed, cx);
-        self.send_commits(cx, turn);
-        self.readiness = self.current_readiness(cx);
+        if self.is_heartbeat_tick(cx) {
+            lag::send_commits(&mut self.replicas, cx, turn);
+        }
+        self.readiness = self.readiness.current(&self.replicas, cx);
         self.apply.release_all();
         self.replace_dead_leaders(cx);
         self.expire_requests(cx, turn);
@@ -155,7 +162,7 @@ impl Shards {
         self.find_expired(cx, turn);
         self.scrubs.step(&self.apply, cx, turn);
         self.transfers.pace(cx, turn);
-        self.pace_writes(cx, turn);
+        catch_up::pace_writes(&mut self.replicas, &self.transfers, &mut self.scans, cx, turn);
         if std::mem::take(&mut self.is_sweep_due) {
             turn.effects.store.push(StoreJob::Sweep);
         }
@@ -169,7 +176,13 @@ impl Shards {
         self.outages.report(&self.replicas, cx, turn);
         requests::transactions::drive_transactions(&mut self.replicas, cx, turn);
         self.hand_overs.begin_if_degraded(&mut self.replicas, &self.transfers, cx);
-        self.reconcile_members(confirmed, cx);
+        membership::reconcile_members(
+            confirmed,
+            &mut self.replicas,
+            &mut self.hand_overs,
+            &self.repairs,
+            cx,
+        );
         self.scrubs.begin_and_end(&mut self.replicas, &self.apply, &self.disk, cx, turn);
         self.ask_about_orphans(cx, turn);
         self.begin_recoveries(cx, turn);

@@ -4,11 +4,11 @@
 //! must also vote in their groups, including those for which it has no replica yet. Groups without
 //! a leader count only for a while: a partial outage must not spread.
 
-use super::Shards;
 use super::replica::Replica;
 use super::requests::lag::current_at;
 use crate::cluster_health::JOIN_TIME;
 use crate::control::{GroupRecord, NodeState};
+use crate::shards::replica::table::Replicas;
 use crate::turn::Context;
 use flotilla_types::{GroupId, Instant, Member, Role};
 
@@ -32,23 +32,21 @@ impl Readiness {
             Readiness::CaughtUp
         }
     }
-}
 
-impl Shards {
-    pub(super) fn current_readiness(&self, cx: &Context) -> Readiness {
-        let Readiness::CatchingUp { last_led } = self.readiness else { return Readiness::CaughtUp };
-        let stale = self.replicas.values().filter(|replica| current_at(replica, cx).is_none());
+    pub(super) fn current(&self, replicas: &Replicas, cx: &Context) -> Readiness {
+        let Readiness::CatchingUp { last_led } = *self else { return Readiness::CaughtUp };
+        let stale = replicas.values().filter(|replica| current_at(replica, cx).is_none());
         let without_vote =
-            groups_that_need_vote(cx).filter(|group| !self.replicas.get(group).is_some_and(votes));
+            groups_that_need_vote(cx).filter(|group| !replicas.get(group).is_some_and(votes));
         let behind: Vec<GroupId> =
             stale.map(|replica| replica.key.group).chain(without_vote).collect();
-        let mut replicas = behind.iter().filter_map(|group| self.replicas.get(group));
+        let mut replicas = behind.iter().filter_map(|group| replicas.get(group));
         if replicas.any(|replica| replica.group.leader().is_some()) {
             Readiness::CatchingUp { last_led: cx.now.instant }
         } else if behind.is_empty() || cx.now.instant.saturating_since(last_led) >= JOIN_TIME {
             Readiness::CaughtUp
         } else {
-            self.readiness
+            *self
         }
     }
 }

@@ -5,6 +5,7 @@ use super::replica::Replica;
 use crate::peers::SILENCE_MAX;
 use crate::protocol::report::{Figures, GroupReport, Report, ScrubReport};
 use crate::shards::group_view::GroupView;
+use crate::shards::leadership::membership;
 use crate::turn::Context;
 use flotilla_types::{GroupId, NodeId, ReplicaId, ReplicaKey, Term};
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,7 +74,8 @@ impl Shards {
             leader: cx.me,
             term: replica.group.term(),
             membership: replica.group.membership().clone(),
-            change_pending: replica.change_pending() || !self.has_durable_membership(replica, cx),
+            change_pending: replica.change_pending()
+                || !membership::has_durable_membership(replica, cx),
             record_epoch: cx
                 .control
                 .groups

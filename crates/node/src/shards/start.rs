@@ -94,7 +94,7 @@ impl Shards {
         }
         shards.retire_replaced(cx, turn);
         shards.repairs.delete_retired_rows(&shards.log, cx, turn);
-        shards.count_usage(cx);
+        shards.usage.count(&shards.replicas, cx);
         Ok(shards)
     }
 

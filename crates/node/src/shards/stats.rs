@@ -2,6 +2,7 @@
 
 use super::Shards;
 use crate::protocol::stats::NodeStats;
+use crate::shards::budget::waiting;
 use crate::turn::Context;
 use flotilla_types::Timestamp;
 
@@ -47,7 +48,7 @@ impl Shards {
         stats.entry_bytes = replicas().map(|replica| replica.group.entries_bytes() as u64).sum();
         stats.unapplied_bytes = self.apply.unapplied_bytes() as u64;
         stats.unsynced_bytes = self.log.unsynced_bytes() as u64;
-        stats.queued_bytes = self.queued_bytes() as u64;
+        stats.queued_bytes = waiting::queued_bytes(&self.replicas) as u64;
         let lock_bytes: usize = replicas().map(|replica| replica.waiting.held_bytes()).sum();
         stats.waiting_bytes = stats.queued_bytes + (lock_bytes + self.cursors.bytes()) as u64;
         stats.idempotency_bytes =

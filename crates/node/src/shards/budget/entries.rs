@@ -88,7 +88,7 @@ impl Shards {
             // Several entries fit, so the followers and the store can work at the same time.
             return Some(memory.unsynced_bytes / 4);
         }
-        let reserve = self.fair_part(memory.unapplied_bytes).checked_sub(own_bytes)?;
+        let reserve = self.replicas.fair_part(memory.unapplied_bytes).checked_sub(own_bytes)?;
         leader.clients.next_write_fits(reserve, cx.now.instant).then_some(reserve)
     }
 
@@ -113,7 +113,7 @@ impl Shards {
     fn fits_reserve(&self, group: GroupId, bytes: usize, cx: &Context) -> bool {
         let Some(Replica { group: raft, .. }) = self.replicas.get(&group) else { return true };
         let uncommitted_bytes = raft.bytes_between(raft.commit(), raft.last_index());
-        uncommitted_bytes + bytes <= self.fair_part(cx.config.memory.unapplied_bytes)
+        uncommitted_bytes + bytes <= self.replicas.fair_part(cx.config.memory.unapplied_bytes)
     }
 
     /// Counts the entries of an append. Returns `None` if it is dropped for lack of room.
@@ -151,7 +151,7 @@ impl Shards {
         self.usage.entry_bytes += bytes;
         self.log.note_accepted(bytes);
         if !self.log.has_unsynced_proposals() {
-            self.release_writes();
+            self.write_batch.release(&mut self.replicas);
         }
         Some(append)
     }
@@ -161,7 +161,7 @@ impl Shards {
     pub(in crate::shards) fn use_room(&mut self, cx: &Context, turn: &mut Turn) {
         if self.usage.has_held_writes && self.has_room(cx) {
             self.usage.has_held_writes = false;
-            self.release_writes();
+            self.write_batch.release(&mut self.replicas);
         }
         // More would only be dropped again.
         let mut requested_bytes = self.log.pending_bytes();

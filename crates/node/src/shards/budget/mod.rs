@@ -6,14 +6,14 @@
 //! gives followers the time to fetch them first.
 
 mod entries;
-mod purge;
+pub(super) mod purge;
 mod slow_voters;
-mod waiting;
+pub(super) mod waiting;
 
-use super::Shards;
 use super::replica::Replica;
 use super::requests::has_request_id;
 use crate::protocol::request::Request;
+use crate::shards::replica::table::Replicas;
 use crate::turn::Context;
 use entries::DroppedAppend;
 use flotilla_types::Instant;
@@ -33,7 +33,7 @@ pub(super) struct Usage {
     /// Requests that other nodes have forwarded since the waiting ones were last counted.
     arrived_bytes: usize,
     /// Whether the entries had filled their share at the last count.
-    pub(super) is_full: bool,
+    is_full: bool,
     /// The last time that an append passed without using the reserve for small entries.
     advanced_at: Instant,
     /// Whether writes wait for room.
@@ -43,27 +43,21 @@ pub(super) struct Usage {
     slow_voters: SlowVoters,
 }
 
-impl Shards {
-    pub(super) fn count_usage(&mut self, cx: &Context) {
-        let usage = &mut self.usage;
-        usage.entry_bytes = 0;
-        usage.proposed_bytes = 0;
-        usage.idempotency_bytes = 0;
-        usage.stuck_lock_bytes = 0;
-        for replica in self.replicas.values() {
-            usage.entry_bytes += replica.group.entries_bytes();
-            usage.idempotency_bytes += replica.applied().idempotency().bytes;
-            usage.stuck_lock_bytes += replica.waiting.locks().stuck_bytes(cx.now.instant);
+impl Usage {
+    pub(super) fn count(&mut self, replicas: &Replicas, cx: &Context) {
+        self.entry_bytes = 0;
+        self.proposed_bytes = 0;
+        self.idempotency_bytes = 0;
+        self.stuck_lock_bytes = 0;
+        for replica in replicas.values() {
+            self.entry_bytes += replica.group.entries_bytes();
+            self.idempotency_bytes += replica.applied().idempotency().bytes;
+            self.stuck_lock_bytes += replica.waiting.locks().stuck_bytes(cx.now.instant);
             if replica.is_leader() {
-                usage.proposed_bytes += replica.clients.proposed_bytes();
+                self.proposed_bytes += replica.clients.proposed_bytes();
             }
         }
-        usage.is_full = usage.entry_bytes >= cx.config.memory.entry_bytes();
-    }
-
-    /// The part of a share that each replica may use however much the others do.
-    fn fair_part(&self, share: usize) -> usize {
-        share / self.replicas.len().max(1)
+        self.is_full = self.entry_bytes >= cx.config.memory.entry_bytes();
     }
 
     /// Why there is no memory for the state that a write would leave behind. Waiting would not
@@ -72,20 +66,21 @@ impl Shards {
         &self,
         replica: &Replica,
         write: &Request,
+        replicas: &Replicas,
         cx: &Context,
     ) -> Option<&'static str> {
         let memory = &cx.config.memory;
-        if self.usage.stuck_lock_bytes > memory.waiting_bytes
+        if self.stuck_lock_bytes > memory.waiting_bytes
             && write.prepare().is_some()
             && replica.waiting.locks().stuck_bytes(cx.now.instant)
-                > self.fair_part(memory.waiting_bytes)
+                > replicas.fair_part(memory.waiting_bytes)
         {
             return Some("the shard has too many open transactions: try again shortly");
         }
         // Only entries remove old records, so a write must pass once it would do that.
-        if self.usage.idempotency_bytes > memory.idempotency_bytes
+        if self.idempotency_bytes > memory.idempotency_bytes
             && has_request_id(write)
-            && replica.applied().idempotency().bytes > self.fair_part(memory.idempotency_bytes)
+            && replica.applied().idempotency().bytes > replicas.fair_part(memory.idempotency_bytes)
             && replica.time(cx) < replica.applied().idempotency().frees_at
         {
             return Some(
@@ -94,5 +89,9 @@ impl Shards {
             );
         }
         None
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.is_full
     }
 }

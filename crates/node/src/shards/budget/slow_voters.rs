@@ -3,8 +3,9 @@
 //! With a small budget, one slow checkpoint of a follower would otherwise cost it snapshots of
 //! whole shards. Writes never wait for a voter that is silent, degraded or in need of a snapshot.
 
-use crate::shards::Shards;
+use crate::shards::budget::Usage;
 use crate::shards::replica::Replica;
+use crate::shards::replica::table::Replicas;
 use crate::turn::Context;
 use flotilla_types::{GroupId, Instant, NodeId, ReplicaId};
 use std::collections::BTreeSet;
@@ -43,15 +44,15 @@ fn lag_bytes(leader: &Replica, cx: &Context) -> usize {
     slowest.map_or(0, |matched| leader.group.bytes_between(matched, leader.group.commit()))
 }
 
-impl Shards {
+impl Usage {
     /// Call this with each tick.
-    pub(in crate::shards) fn wait_for_slow_voters(&mut self, cx: &Context) {
+    pub(crate) fn wait_for_slow_voters(&mut self, replicas: &Replicas, cx: &Context) {
         let now = cx.now.instant;
         let share = cx.config.memory.retained_bytes;
-        let harmless_bytes = self.fair_part(share / 4);
-        let leaders = || self.replicas.values().filter(|replica| replica.is_leader());
+        let harmless_bytes = replicas.fair_part(share / 4);
+        let leaders = || replicas.values().filter(|replica| replica.is_leader());
         let total_bytes: usize = leaders().map(|leader| lag_bytes(leader, cx)).sum();
-        let SlowVoters { lagging_since, held } = &mut self.usage.slow_voters;
+        let SlowVoters { lagging_since, held } = &mut self.slow_voters;
         if total_bytes > share / 2 {
             lagging_since.get_or_insert(now);
         } else if total_bytes <= share / 4 {

@@ -6,8 +6,8 @@
 
 use super::Usage;
 use crate::protocol::request::{FailureReason, Request};
-use crate::shards::Shards;
 use crate::shards::replica::Replica;
+use crate::shards::replica::table::Replicas;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, Turn};
 use std::collections::BTreeSet;
@@ -44,22 +44,21 @@ impl Usage {
             self.arrived_bytes += request.bytes() + REQUEST_OVERHEAD;
         }
     }
-}
-
-impl Shards {
-    pub(in crate::shards) fn queued_bytes(&self) -> usize {
-        self.replicas.values().flat_map(queued_in).map(|queued| queued.bytes).sum()
-    }
 
     /// Call this after the proposals of a turn.
-    pub(in crate::shards) fn refuse_surplus(&mut self, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn refuse_surplus(
+        &mut self,
+        replicas: &mut Replicas,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let share = cx.config.memory.waiting_bytes;
         let margin = share / COUNTS_PER_SHARE;
-        if self.usage.arrived_bytes < margin {
+        if self.arrived_bytes < margin {
             return;
         }
-        self.usage.arrived_bytes = 0;
-        let surplus = self.choose_surplus(share - margin);
+        self.arrived_bytes = 0;
+        let surplus = choose_surplus(share - margin, replicas);
         if surplus.is_empty() {
             return;
         }
@@ -71,33 +70,37 @@ impl Shards {
             }
             is_surplus
         };
-        for replica in self.replicas.values_mut() {
+        for replica in replicas.values_mut() {
             replica.remove_requests(&mut refuse);
         }
     }
+}
 
-    /// The requests that stay exceed `bytes_max` by at most the last of them.
-    fn choose_surplus(&self, bytes_max: usize) -> BTreeSet<ReplyTo> {
-        let mut by_depth = Vec::new();
-        for replica in self.replicas.values() {
-            let mut queue: Vec<Queued> = queued_in(replica).collect();
-            queue.sort_by_key(|queued| queued.is_large);
-            let mut depth = 0;
-            for queued in queue {
-                depth += queued.bytes;
-                by_depth.push((depth, queued));
-            }
+pub(crate) fn queued_bytes(replicas: &Replicas) -> usize {
+    replicas.values().flat_map(queued_in).map(|queued| queued.bytes).sum()
+}
+
+/// The requests that stay exceed `bytes_max` by at most the last of them.
+fn choose_surplus(bytes_max: usize, replicas: &Replicas) -> BTreeSet<ReplyTo> {
+    let mut by_depth = Vec::new();
+    for replica in replicas.values() {
+        let mut queue: Vec<Queued> = queued_in(replica).collect();
+        queue.sort_by_key(|queued| queued.is_large);
+        let mut depth = 0;
+        for queued in queue {
+            depth += queued.bytes;
+            by_depth.push((depth, queued));
         }
-        by_depth.sort_by_key(|(depth, _)| *depth);
-        let mut kept_bytes = 0;
-        let mut surplus = BTreeSet::new();
-        for (_, queued) in by_depth {
-            if kept_bytes < bytes_max {
-                kept_bytes += queued.bytes;
-            } else {
-                surplus.insert(queued.to);
-            }
-        }
-        surplus
     }
+    by_depth.sort_by_key(|(depth, _)| *depth);
+    let mut kept_bytes = 0;
+    let mut surplus = BTreeSet::new();
+    for (_, queued) in by_depth {
+        if kept_bytes < bytes_max {
+            kept_bytes += queued.bytes;
+        } else {
+            surplus.insert(queued.to);
+        }
+    }
+    surplus
 }

@@ -159,7 +159,7 @@ impl Shards {
     ) {
         self.transfers.drop_to(peer, &mut self.replicas, turn);
         self.scans.drop_for(peer);
-        self.send_deferred();
+        self.fast_followers.send_deferred(&mut self.replicas);
         for replica in self.replicas.values_mut() {
             replica.waiting.handle_link_down(peer, turn);
             if let Some(there) = replica.group.membership().replica_on(peer)

@@ -4,9 +4,11 @@
 //! progress is stored: a new leader continues where the last one stopped.
 
 use crate::control::{GroupRecord, Step, next_step};
-use crate::shards::Shards;
 use crate::shards::leadership::hand_over;
+use crate::shards::leadership::hand_over::HandOvers;
+use crate::shards::repair::damage::Repairs;
 use crate::shards::replica::Replica;
+use crate::shards::replica::table::Replicas;
 use crate::turn::Context;
 use bytes::Bytes;
 use flotilla_types::{GroupId, Instant, MembershipChange, NodeId, ReplicaId};
@@ -31,99 +33,94 @@ fn choose_step(leader: &Replica, record: &GroupRecord, cx: &Context) -> Option<S
     next_step(record, membership, leader.key.replica, caught_up, can_lead, leader.change_pending())
 }
 
-impl Shards {
-    /// Takes the next step of each group towards its desired members and leader.
-    pub(in crate::shards) fn reconcile_members(
-        &mut self,
-        confirmed: Option<Instant>,
-        cx: &Context,
-    ) {
-        let is_current = self.control_group().is_current;
-        if confirmed.is_none() && !is_current {
-            return;
-        }
-        let mut transfers = 0;
-        for group in self.replicas.led() {
-            let replica = &self.replicas[&group];
-            let Some(record) = cx.control.groups.get(&group) else { continue };
-            if replica.group.is_transferring() || cx.is_shutting_down {
-                continue;
-            }
-            // Its damaged rows are replaced when another replica leads.
-            if self.repairs.is_damaged(replica.key)
-                && self.hand_overs.is_due(group, cx)
-                && hand_over::best_successor(group, &self.replicas, cx).is_some()
-            {
-                self.hand_overs.note_begun(group, cx.now.instant);
-                hand_over::to_best_successor(group, &mut self.replicas, cx);
-                continue;
-            }
-            // With a control state that is older than its election, this leader could add a replica
-            // that an earlier leader has removed, and that its node is deleting.
-            let Some(leader) = &replica.leader else { continue };
-            if !is_current && confirmed.is_none_or(|at| at <= leader.since) {
-                continue;
-            }
-            let can_lead = |node: NodeId| cx.peers.can_lead(node, cx.now.instant);
-            match choose_step(replica, record, cx) {
-                Some(Step::Propose(change)) => self.propose_membership(group, &change),
-                Some(Step::LeaveJoint) => {
-                    self.propose_membership(group, &MembershipChange::leave_joint())
-                }
-                Some(Step::TransferLeadership(to)) => {
-                    if transfers < TRANSFERS_MAX
-                        && replica.node_of(to).is_some_and(can_lead)
-                        && self.hand_overs.is_due(group, cx)
-                    {
-                        transfers += 1;
-                        self.hand_overs.note_begun(group, cx.now.instant);
-                        hand_over::transfer(group, to, &mut self.replicas);
-                    } else {
-                        self.mark_membership(group, cx);
-                    }
-                }
-                None => self.mark_membership(group, cx),
-            }
-        }
+/// Takes the next step of each group towards its desired members and leader.
+pub(crate) fn reconcile_members(
+    confirmed: Option<Instant>,
+    replicas: &mut Replicas,
+    hand_overs: &mut HandOvers,
+    repairs: &Repairs,
+    cx: &Context,
+) {
+    let is_current = replicas.get(&GroupId::CONTROL).is_some_and(Replica::leads_up_to_date);
+    if confirmed.is_none() && !is_current {
+        return;
     }
-
-    /// Members that have left are deleted only when a quorum of the others has the new membership
-    /// as committed on its disk. Otherwise, restarted voters would wait for votes of deleted
-    /// replicas. A later entry shows it, since it is synced with the commit index.
-    fn mark_membership(&mut self, group: GroupId, cx: &Context) {
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
-        if !has_former_members(replica, cx) || replica.change_pending() {
-            return;
+    let mut transfers = 0;
+    for group in replicas.led() {
+        let replica = &replicas[&group];
+        let Some(record) = cx.control.groups.get(&group) else { continue };
+        if replica.group.is_transferring() || cx.is_shutting_down {
+            continue;
         }
-        if let Some(leader) = &mut replica.leader
-            && leader.membership_mark.is_none()
+        // Its damaged rows are replaced when another replica leads.
+        if repairs.is_damaged(replica.key)
+            && hand_overs.is_due(group, cx)
+            && hand_over::best_successor(group, replicas, cx).is_some()
         {
-            let proposed = replica.group.propose(Bytes::new());
-            leader.membership_mark = proposed.ok().map(|(_, index)| index);
-            self.replicas.mark_dirty(group);
+            hand_overs.note_begun(group, cx.now.instant);
+            hand_over::to_best_successor(group, replicas, cx);
+            continue;
+        }
+        // With a control state that is older than its election, this leader could add a replica
+        // that an earlier leader has removed, and that its node is deleting.
+        let Some(leader) = &replica.leader else { continue };
+        if !is_current && confirmed.is_none_or(|at| at <= leader.since) {
+            continue;
+        }
+        let can_lead = |node: NodeId| cx.peers.can_lead(node, cx.now.instant);
+        match choose_step(replica, record, cx) {
+            Some(Step::Propose(change)) => propose_membership(group, &change, replicas),
+            Some(Step::LeaveJoint) => {
+                propose_membership(group, &MembershipChange::leave_joint(), replicas)
+            }
+            Some(Step::TransferLeadership(to)) => {
+                if transfers < TRANSFERS_MAX
+                    && replica.node_of(to).is_some_and(can_lead)
+                    && hand_overs.is_due(group, cx)
+                {
+                    transfers += 1;
+                    hand_overs.note_begun(group, cx.now.instant);
+                    hand_over::transfer(group, to, replicas);
+                } else {
+                    mark_membership(group, replicas, cx);
+                }
+            }
+            None => mark_membership(group, replicas, cx),
         }
     }
+}
 
-    fn propose_membership(&mut self, group: GroupId, change: &MembershipChange) {
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
-        let Some(leader) = &mut replica.leader else { return };
-        if let Ok((_, index)) = replica.group.propose_membership(change) {
-            leader.change_at = Some(index);
-            leader.membership_mark = None;
-            self.replicas.mark_dirty(group);
-        }
+/// Members that have left are deleted only when a quorum of the others has the new membership
+/// as committed on its disk. Otherwise, restarted voters would wait for votes of deleted
+/// replicas. A later entry shows it, since it is synced with the commit index.
+fn mark_membership(group: GroupId, replicas: &mut Replicas, cx: &Context) {
+    let Some(replica) = replicas.get_mut(&group) else { return };
+    if !has_former_members(replica, cx) || replica.change_pending() {
+        return;
     }
+    if let Some(leader) = &mut replica.leader
+        && leader.membership_mark.is_none()
+    {
+        let proposed = replica.group.propose(Bytes::new());
+        leader.membership_mark = proposed.ok().map(|(_, index)| index);
+        replicas.mark_dirty(group);
+    }
+}
 
-    /// Whether members that have left the group can be deleted (see [`Shards::mark_membership`]).
-    pub(in crate::shards) fn has_durable_membership(
-        &self,
-        replica: &Replica,
-        cx: &Context,
-    ) -> bool {
-        let mark = replica.leader.as_ref().and_then(|leader| leader.membership_mark);
-        mark.is_some_and(|index| replica.applied().index() >= index)
-            || !has_former_members(replica, cx)
+fn propose_membership(group: GroupId, change: &MembershipChange, replicas: &mut Replicas) {
+    let Some(replica) = replicas.get_mut(&group) else { return };
+    let Some(leader) = &mut replica.leader else { return };
+    if let Ok((_, index)) = replica.group.propose_membership(change) {
+        leader.change_at = Some(index);
+        leader.membership_mark = None;
+        replicas.mark_dirty(group);
     }
+}
+
+/// Whether members that have left the group can be deleted (see [`mark_membership`]).
+pub(crate) fn has_durable_membership(replica: &Replica, cx: &Context) -> bool {
+    let mark = replica.leader.as_ref().and_then(|leader| leader.membership_mark);
+    mark.is_some_and(|index| replica.applied().index() >= index) || !has_former_members(replica, cx)
 }
 
 /// Whether the control state still lists members that have left the replica's group.

@@ -282,4 +282,9 @@ impl Replica {
     pub(crate) fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
         self.group.membership().node_of(replica).or_else(|| self.senders.get(&replica).copied())
     }
+
+    /// Whether it leads, and has applied all that it knows to be committed.
+    pub(crate) fn leads_up_to_date(&self) -> bool {
+        self.group.serves_reads() && self.applied.index() >= self.group.commit()
+    }
 }

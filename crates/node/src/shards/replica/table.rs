@@ -104,6 +104,11 @@ impl Replicas {
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut Replica> {
         self.iter_mut().map(|(_, replica)| replica)
     }
+
+    /// The part of a share that each replica may use however much the others do.
+    pub(crate) fn fair_part(&self, share: usize) -> usize {
+        share / self.len.max(1)
+    }
 }
 
 impl Index<&GroupId> for Replicas {

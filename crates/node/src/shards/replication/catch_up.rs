@@ -6,9 +6,11 @@
 //! Voters never slow writes in this way, and neither does a replica that makes no progress.
 
 use crate::protocol::request::Request;
-use crate::shards::Shards;
 use crate::shards::replica::Replica;
+use crate::shards::replica::table::Replicas;
 use crate::shards::replica::waiting::Wake;
+use crate::shards::requests::scan::ScanParts;
+use crate::shards::snapshot::sender::Transfers;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::ENTRY_OVERHEAD;
@@ -134,34 +136,38 @@ impl Replica {
     }
 }
 
-impl Shards {
-    /// Call this with each tick.
-    pub(in crate::shards) fn pace_writes(&mut self, cx: &Context, turn: &mut Turn) {
-        self.replicas.update_each(|replica| {
-            let was_slowed = replica.is_slowed();
-            let known = replica.catch_up.take();
-            if let Some(learner) = replica.lagging_learner(cx)
-                && let Some(progress) = replica.group.progress(learner)
-            {
-                let reading = Reading {
-                    at: cx.now.instant,
-                    matched: progress.matched,
-                    needs_snapshot: progress.in_snapshot || progress.needs_snapshot,
-                    snapshot_bytes: self.transfers.bytes_sent(replica.key.group, learner),
-                };
-                let known = known.filter(|known| known.learner == learner);
-                let mut catch_up = known.unwrap_or_else(|| CatchUp::new(learner, reading));
-                catch_up.update(reading, replica, cx);
-                replica.catch_up = Some(catch_up);
-            }
-            if was_slowed {
-                replica.wake(Wake::Credit, &mut self.scans, cx, turn);
-            } else if replica.is_slowed() {
-                let line = "writes are slowed until a new replica has caught up: `flotilla \
+/// Call this with each tick.
+pub(crate) fn pace_writes(
+    replicas: &mut Replicas,
+    transfers: &Transfers,
+    scans: &mut ScanParts,
+    cx: &Context,
+    turn: &mut Turn,
+) {
+    replicas.update_each(|replica| {
+        let was_slowed = replica.is_slowed();
+        let known = replica.catch_up.take();
+        if let Some(learner) = replica.lagging_learner(cx)
+            && let Some(progress) = replica.group.progress(learner)
+        {
+            let reading = Reading {
+                at: cx.now.instant,
+                matched: progress.matched,
+                needs_snapshot: progress.in_snapshot || progress.needs_snapshot,
+                snapshot_bytes: transfers.bytes_sent(replica.key.group, learner),
+            };
+            let known = known.filter(|known| known.learner == learner);
+            let mut catch_up = known.unwrap_or_else(|| CatchUp::new(learner, reading));
+            catch_up.update(reading, replica, cx);
+            replica.catch_up = Some(catch_up);
+        }
+        if was_slowed {
+            replica.wake(Wake::Credit, scans, cx, turn);
+        } else if replica.is_slowed() {
+            let line = "writes are slowed until a new replica has caught up: `flotilla \
                             cluster rebalance limit` sets the speed of its snapshot";
-                turn.notify(Notice::warning(line).of_group(replica.key.group));
-            }
-            was_slowed
-        });
-    }
+            turn.notify(Notice::warning(line).of_group(replica.key.group));
+        }
+        was_slowed
+    });
 }

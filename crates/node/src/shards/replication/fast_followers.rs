@@ -2,7 +2,7 @@
 //! others get them in one batch with the next heartbeat, or as soon as a commit is late. Raft sees
 //! nothing but a delayed message.
 
-use crate::shards::Shards;
+use crate::shards::replica::table::Replicas;
 use crate::turn::Context;
 use flotilla_types::NodeId;
 
@@ -32,29 +32,23 @@ impl FastFollowers {
             self.nodes.push(node);
         }
     }
-}
 
-impl Shards {
-    pub(in crate::shards) fn tick_fast_followers(&mut self, cx: &Context) {
-        let is_busy =
-            std::mem::take(&mut self.fast_followers.writes) >= cx.config.busy_writes_per_tick;
-        self.fast_followers.is_busy = is_busy;
-        if !is_busy
-            || self.is_heartbeat_tick(cx)
-            || self.replicas.values().any(|replica| replica.group.needs_deferred())
-        {
-            self.send_deferred();
+    pub(crate) fn tick(&mut self, replicas: &mut Replicas, cx: &Context) {
+        let is_busy = std::mem::take(&mut self.writes) >= cx.config.busy_writes_per_tick;
+        self.is_busy = is_busy;
+        if !is_busy || replicas.values().any(|replica| replica.group.needs_deferred()) {
+            self.send_deferred(replicas);
         }
     }
 
     /// Brings all followers up to date. They all get the next entries too, and their answers show
     /// which ones are fast.
-    pub(in crate::shards) fn send_deferred(&mut self) {
-        if self.fast_followers.nodes.is_empty() {
+    pub(crate) fn send_deferred(&mut self, replicas: &mut Replicas) {
+        if self.nodes.is_empty() {
             return;
         }
-        self.fast_followers.nodes.clear();
-        self.replicas.update_each(|replica| {
+        self.nodes.clear();
+        replicas.update_each(|replica| {
             replica.group.send_deferred();
             replica.has_work()
         });

@@ -100,7 +100,7 @@ impl Shards {
     pub(crate) fn handle_log_synced(&mut self, job: u64, cx: &Context, turn: &mut Turn) {
         self.disk.note_log_synced();
         if !self.write_batch.is_awaited() {
-            self.release_writes();
+            self.write_batch.release(&mut self.replicas);
         }
         for Held { replica: key, number, messages, install } in self.log.handle_synced(job) {
             let Some(replica) = self.replicas.find_mut(key) else {

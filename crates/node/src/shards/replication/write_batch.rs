@@ -4,8 +4,9 @@
 //! They wait until that batch is applied, the log must sync another leader's entries anyway, or the
 //! next tick comes.
 
-use crate::shards::Shards;
 use crate::shards::group_set::GroupSet;
+use crate::shards::replica::table::Replicas;
+use crate::shards::replication::fast_followers::FastFollowers;
 use crate::state_machine::MutationBatch;
 use crate::turn::Context;
 use flotilla_types::{GroupId, LogIndex};
@@ -46,26 +47,23 @@ impl WriteBatch {
         self.awaited_entry.is_some_and(|(awaited, index)| awaited == group && index <= applied)
     }
 
-    /// The writes of the group wait for [`Shards::release_writes`].
+    /// The writes of the group wait for [`WriteBatch::release`].
     pub(crate) fn defer(&mut self, group: GroupId) {
         self.waiting.insert(group);
     }
-}
 
-impl Shards {
-    pub(in crate::shards) fn end_write_batch(&mut self, cx: &Context) {
-        let batch = &mut self.write_batch;
-        let writes = std::mem::take(&mut batch.writes);
-        let bytes = std::mem::take(&mut batch.bytes);
-        let last = batch.last.take();
-        let is_busy = !self.fast_followers.preferred().is_empty();
+    pub(crate) fn end(&mut self, fast_followers: &FastFollowers, cx: &Context) {
+        let writes = std::mem::take(&mut self.writes);
+        let bytes = std::mem::take(&mut self.bytes);
+        let last = self.last.take();
+        let is_busy = !fast_followers.preferred().is_empty();
         if is_busy && writes >= cx.config.busy_writes_per_batch && bytes <= BYTES_MAX {
-            batch.awaited_entry = last;
+            self.awaited_entry = last;
         }
     }
 
-    pub(in crate::shards) fn release_writes(&mut self) {
-        self.write_batch.awaited_entry = None;
-        self.replicas.mark_all_dirty(&mut self.write_batch.waiting);
+    pub(crate) fn release(&mut self, replicas: &mut Replicas) {
+        self.awaited_entry = None;
+        replicas.mark_all_dirty(&mut self.waiting);
     }
 }

@@ -11,10 +11,10 @@
 //! no later leader.
 
 use crate::protocol::message::{LeaderCommit, LeaderCommits, PeerMessage};
-use crate::shards::Shards;
 use crate::shards::replica::Replica;
+use crate::shards::replica::table::Replicas;
 use crate::turn::{Context, Turn};
-use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId, ReplicaId};
+use flotilla_types::{Instant, Key, LogIndex, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -56,15 +56,17 @@ pub(crate) fn lag_ms(replica: &Replica, key: &Key, cx: &Context) -> u64 {
 
 /// The last moment at which a replica is known to have had all committed data.
 pub(crate) fn current_at(replica: &Replica, cx: &Context) -> Option<Instant> {
-    let leads_up_to_date =
-        replica.group.serves_reads() && replica.applied().index() >= replica.group.commit();
     let confirmed =
-        if leads_up_to_date { confirmed_at(replica, cx.now.instant, None) } else { None };
+        if replica.leads_up_to_date() { confirmed_at(replica, cx.now.instant, None) } else { None };
     confirmed.max(replica.freshness.current_at(replica.applied().index()))
 }
 
 /// The last moment at which a quorum that includes `confirming` knew no later leader than this one.
-fn confirmed_at(replica: &Replica, now: Instant, confirming: Option<ReplicaId>) -> Option<Instant> {
+pub(crate) fn confirmed_at(
+    replica: &Replica,
+    now: Instant,
+    confirming: Option<ReplicaId>,
+) -> Option<Instant> {
     let heard = &replica.leader.as_ref()?.heard;
     let sent_after = |id: ReplicaId| {
         let confirms_now = id == replica.key.replica || Some(id) == confirming;
@@ -80,75 +82,65 @@ fn confirmed_at(replica: &Replica, now: Instant, confirming: Option<ReplicaId>) 
     heard.keys().filter_map(|id| sent_after(*id)).filter(|moment| is_quorum(*moment)).max()
 }
 
-impl Shards {
-    /// When a quorum last confirmed this node as the leader of the control group.
-    pub(crate) fn control_confirmed_at(&self, cx: &Context) -> Option<Instant> {
-        confirmed_at(self.replicas.get(&GroupId::CONTROL)?, cx.now.instant, None)
-    }
-
-    /// Sends the commit indexes of the groups led here, in the tick of their heartbeats.
-    pub(in crate::shards) fn send_commits(&mut self, cx: &Context, turn: &mut Turn) {
-        if !self.is_heartbeat_tick(cx) {
-            return;
+/// Sends the commit indexes of the groups led here, in the tick of their heartbeats.
+pub(crate) fn send_commits(replicas: &mut Replicas, cx: &Context, turn: &mut Turn) {
+    let mut commits: BTreeMap<NodeId, Vec<LeaderCommit>> = BTreeMap::new();
+    for (group, replica) in replicas.iter_mut() {
+        if !replica.group.serves_reads() {
+            continue;
         }
-        let mut commits: BTreeMap<NodeId, Vec<LeaderCommit>> = BTreeMap::new();
-        for (group, replica) in self.replicas.iter_mut() {
-            if !replica.group.serves_reads() {
+        let term = replica.group.term();
+        let commit = replica.group.commit();
+        if let Some(confirmed) = confirmed_at(replica, cx.now.instant, None) {
+            replica.freshness.note_commit(commit, confirmed, replica.applied().index());
+        }
+        for (follower, node) in replica.group.membership().members() {
+            if node == cx.me {
                 continue;
             }
-            let term = replica.group.term();
-            let commit = replica.group.commit();
-            if let Some(confirmed) = confirmed_at(replica, cx.now.instant, None) {
-                replica.freshness.note_commit(commit, confirmed, replica.applied().index());
-            }
-            for (follower, node) in replica.group.membership().members() {
-                if node == cx.me {
-                    continue;
-                }
-                // Even an empty message is sent. With five voters, nothing is confirmed until
-                // another follower has answered one.
-                let groups = commits.entry(node).or_default();
-                let Some(confirmed) = confirmed_at(replica, cx.now.instant, Some(follower)) else {
-                    continue;
-                };
-                let unconfirmed_ms = millis_up(cx.now.instant.saturating_since(confirmed));
-                let unconfirmed_ms = u32::try_from(unconfirmed_ms).unwrap_or(u32::MAX);
-                groups.push(LeaderCommit { group: *group, term, commit, unconfirmed_ms });
-            }
-        }
-        for (node, groups) in commits {
-            if let Some(receiver_clock) = cx.peers.monotonic_clock_of(node, cx.now.instant) {
-                let commits = LeaderCommits { sent_at: cx.now.instant, receiver_clock, groups };
-                turn.send(node, PeerMessage::LeaderCommits(commits));
-            }
+            // Even an empty message is sent. With five voters, nothing is confirmed until
+            // another follower has answered one.
+            let groups = commits.entry(node).or_default();
+            let Some(confirmed) = confirmed_at(replica, cx.now.instant, Some(follower)) else {
+                continue;
+            };
+            let unconfirmed_ms = millis_up(cx.now.instant.saturating_since(confirmed));
+            let unconfirmed_ms = u32::try_from(unconfirmed_ms).unwrap_or(u32::MAX);
+            groups.push(LeaderCommit { group: *group, term, commit, unconfirmed_ms });
         }
     }
-
-    pub(crate) fn handle_commits(
-        &mut self,
-        from: NodeId,
-        commits: &LeaderCommits,
-        cx: &Context,
-        turn: &mut Turn,
-    ) {
-        let seen = PeerMessage::LeaderCommitsSeen { asked: commits.sent_at, clock: cx.now.instant };
-        turn.send(from, seen);
-        if commits.receiver_clock == Instant::ZERO {
-            return;
+    for (node, groups) in commits {
+        if let Some(receiver_clock) = cx.peers.monotonic_clock_of(node, cx.now.instant) {
+            let commits = LeaderCommits { sent_at: cx.now.instant, receiver_clock, groups };
+            turn.send(node, PeerMessage::LeaderCommits(commits));
         }
-        let sent_after = commits.receiver_clock.min(cx.now.instant);
-        for LeaderCommit { group, term, commit, unconfirmed_ms } in &commits.groups {
-            let unconfirmed_nanos = u64::from(*unconfirmed_ms) * 1_000_000;
-            if let Some(replica) = self.replicas.get_mut(group)
-                && replica.group.term() == *term
-                && let Some(at) = sent_after.as_nanos().checked_sub(unconfirmed_nanos)
-            {
-                replica.freshness.note_commit(
-                    *commit,
-                    Instant::from_nanos(at),
-                    replica.applied().index(),
-                );
-            }
+    }
+}
+
+pub(crate) fn handle_commits(
+    from: NodeId,
+    commits: &LeaderCommits,
+    replicas: &mut Replicas,
+    cx: &Context,
+    turn: &mut Turn,
+) {
+    let seen = PeerMessage::LeaderCommitsSeen { asked: commits.sent_at, clock: cx.now.instant };
+    turn.send(from, seen);
+    if commits.receiver_clock == Instant::ZERO {
+        return;
+    }
+    let sent_after = commits.receiver_clock.min(cx.now.instant);
+    for LeaderCommit { group, term, commit, unconfirmed_ms } in &commits.groups {
+        let unconfirmed_nanos = u64::from(*unconfirmed_ms) * 1_000_000;
+        if let Some(replica) = replicas.get_mut(group)
+            && replica.group.term() == *term
+            && let Some(at) = sent_after.as_nanos().checked_sub(unconfirmed_nanos)
+        {
+            replica.freshness.note_commit(
+                *commit,
+                Instant::from_nanos(at),
+                replica.applied().index(),
+            );
         }
     }
 }

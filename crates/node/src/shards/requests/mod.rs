@@ -69,8 +69,7 @@ impl Shards {
         ControlGroup {
             leader: replica.leader_node(),
             leads: replica.is_leader(),
-            is_current: replica.group.serves_reads()
-                && replica.applied().index() >= replica.group.commit(),
+            is_current: replica.leads_up_to_date(),
             term: replica.group.term(),
             membership: Some(replica.group.membership()),
         }
@@ -246,7 +245,7 @@ impl Shards {
         if self.disk.is_log_full() || (lacks_room && request.needs_room()) {
             return Some((FailureReason::DiskFull, DISK_FULL));
         }
-        let detail = self.lack_of_memory(replica, request, cx)?;
+        let detail = self.usage.lack_of_memory(replica, request, &self.replicas, cx)?;
         Some((FailureReason::Overloaded, detail))
     }
 

@@ -147,7 +147,7 @@ impl Shards {
             self.replicas.mark_dirty(group);
         }
         if self.write_batch.ends_by(group, index) {
-            self.release_writes();
+            self.write_batch.release(&mut self.replicas);
         }
         if applied.control.is_some() || !applied.control_answers.is_empty() {
             let applied = ControlApplied {

@@ -26,7 +26,7 @@ fn full_leader() -> TestShards {
     test.shards.apply.release(test.shards.apply.unapplied_bytes());
     test.cx.config.memory = MemoryBudget::of(4 << 20);
     test.shards.checkpoints.begin(Instant::ZERO);
-    test.shards.count_usage(&test.cx);
+    test.shards.usage.count(&test.shards.replicas, &test.cx);
     test
 }
 
@@ -77,10 +77,13 @@ fn idempotency_keys_are_refused_until_a_write_would_free_some() {
         let bytes = test.cx.config.memory.idempotency_bytes + 1;
         test.shard()
             .fake_applied(|result| result.idempotency = IdempotencyUsage { bytes, frees_at });
-        test.shards.count_usage(&test.cx);
+        test.shards.usage.count(&test.shards.replicas, &test.cx);
         let put = Mutation { request_id, ..Mutation::put(Key::new("k").expect("short"), "v") };
         let replica = &test.shards.replicas[&SHARD.group];
-        test.shards.lack_of_memory(replica, &Request::Write(put), &test.cx).is_some()
+        test.shards
+            .usage
+            .lack_of_memory(replica, &Request::Write(put), &test.shards.replicas, &test.cx)
+            .is_some()
     };
     assert!(is_refused(Some(RequestId(1)), Timestamp(u64::MAX)));
     assert!(!is_refused(Some(RequestId(1)), Timestamp(0)));

@@ -16,6 +16,7 @@ use crate::fixtures::{SHARD, START, at, context, members};
 use crate::memory::MemoryBudget;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::Request;
+use crate::shards::leadership::membership;
 use crate::state_machine::ReplicaState;
 use crate::store_worker::StoredStates;
 use crate::turn::effect::{Effects, ReplyTo, Waiter};
@@ -144,7 +145,13 @@ impl TestShards {
     }
 
     fn reconcile(&mut self, confirmed_at: u64) {
-        self.shards.reconcile_members(Some(at(confirmed_at).instant), &self.cx);
+        membership::reconcile_members(
+            Some(at(confirmed_at).instant),
+            &mut self.shards.replicas,
+            &mut self.shards.hand_overs,
+            &self.shards.repairs,
+            &self.cx,
+        );
     }
 
     /// A client's request.

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::protocol::message::{LeaderCommit, LeaderCommits};
+use crate::shards::requests::lag;
 use crate::turn::effect::StoreJob;
 use flotilla_consensus::ENTRY_OVERHEAD;
 use flotilla_types::{Mutation, Timestamp};
@@ -293,7 +294,7 @@ fn restarted_node_has_caught_up_once_it_applied_what_was_committed() {
         receiver_clock: at(5).instant,
         groups: vec![commit],
     };
-    test.shards.handle_commits(NodeId(2), &commits, &test.cx, &mut test.turn);
+    lag::handle_commits(NodeId(2), &commits, &mut test.shards.replicas, &test.cx, &mut test.turn);
     assert!(!test.shards.has_caught_up(&test.cx));
     test.shard().fake_applied_index(commits.groups[0].commit);
     assert!(test.shards.has_caught_up(&test.cx));
