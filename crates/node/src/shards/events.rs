@@ -192,7 +192,7 @@ impl Shards {
         }
         let is_stuck = self.is_store_stuck(cx);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
-        replica.senders.insert(from, node);
+        replica.note_sender(from, node);
         // The rest of the disk is for the log and for deletes. A replica that lags may need a
         // snapshot to learn of them.
         let is_disk_reserved = self.disk.is_low() && !replica.is_initialized();

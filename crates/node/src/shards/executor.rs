@@ -10,7 +10,7 @@ impl Replica {
     /// Wakes the sweeper. Call this when the leader may have got garbage markers.
     pub(super) fn report_garbage(&self, turn: &mut Turn) {
         if self.applied().has_internal_keys() && self.is_leader() && !self.is_restoring() {
-            turn.effects.garbage.extend(self.key.group.shard());
+            turn.effects.garbage.extend(self.key().group.shard());
         }
     }
 }
@@ -26,9 +26,9 @@ impl Shards {
             }
             shards.push(LocalShard {
                 clock: replica.applied().clock(),
-                version: replica.history.end.version(),
+                version: replica.history.end().version(),
                 slots,
-                row_prefix: replica.row_prefix,
+                row_prefix: replica.row_prefix(),
             });
         }
         shards
@@ -37,7 +37,7 @@ impl Shards {
     /// The shards that this node leads, with their slots.
     pub(crate) fn led(&self, cx: &Context) -> Vec<(ShardId, Slots)> {
         let leaders = self.replicas.values().filter(|replica| replica.is_leader());
-        let shards = leaders.filter_map(|one| Some((one.key.group.shard()?, one.slots(cx))));
+        let shards = leaders.filter_map(|one| Some((one.key().group.shard()?, one.slots(cx))));
         shards.filter(|(_, slots)| !slots.is_empty()).collect()
     }
 }

@@ -79,7 +79,7 @@ impl Shards {
         let group =
             Group::new(config, restored, self.rng.fork()).expect("an empty replica is consistent");
         let mut replica = Replica::new(key, group, cx.now.instant);
-        replica.synced_wait = self.log.next_job();
+        replica.note_log_job(self.log.next_job());
         replica.load(&state, cx.now.instant);
         let is_preferred = cx.control.groups[&key.group].preferred_leader == Some(cx.me);
         if replica.is_initialized() && is_preferred {
@@ -112,7 +112,7 @@ impl Shards {
         let removed: Vec<ReplicaKey> = self
             .replicas
             .values()
-            .map(|replica| replica.key)
+            .map(|replica| replica.key())
             .filter(|key| cx.control.placement_status(*key) == PlacementStatus::Removed)
             .collect();
         for key in removed {
@@ -131,7 +131,7 @@ impl Shards {
     ) {
         let Some(here) = self.replicas.get_mut(&group) else { return };
         here.group.report_unreachable(replica);
-        let key = here.key;
+        let key = here.key();
         if key.replica == replica && cx.control.placement_status(key) == PlacementStatus::Removed {
             self.remove_replica(key, cx, turn);
         }
@@ -146,7 +146,7 @@ impl Shards {
             replica.has_left() || replica.election.seems_orphaned(cx.now.instant)
         };
         let orphans = self.replicas.values().filter(is_orphan);
-        let orphans: Vec<ReplicaKey> = orphans.map(|replica| replica.key).collect();
+        let orphans: Vec<ReplicaKey> = orphans.map(|replica| replica.key()).collect();
         let asked = cx.control.planners();
         for key in orphans {
             if cx.control.placement_status(key) == PlacementStatus::Removed {
@@ -170,9 +170,9 @@ impl Shards {
     pub(super) fn leave_if_removed(&mut self, group: GroupId, cx: &Context, turn: &mut Turn) {
         let Some(replica) = self.replicas.get(&group) else { return };
         if replica.has_left()
-            && cx.control.placement_status(replica.key) == PlacementStatus::Removed
+            && cx.control.placement_status(replica.key()) == PlacementStatus::Removed
         {
-            self.remove_replica(replica.key, cx, turn);
+            self.remove_replica(replica.key(), cx, turn);
         }
     }
 
@@ -194,7 +194,7 @@ impl Shards {
         let Some(replica) = self.replicas.remove(&key.group) else { return };
         self.apply.drop_replica(key);
         self.scrubs.drop_replica(key);
-        self.apply.release(replica.applying.iter().map(|(_, bytes)| bytes).sum());
+        self.apply.release(replica.applying_bytes());
         replica.dismiss(turn);
     }
 

@@ -1,19 +1,22 @@
 //! The replicas on this node.
 //!
-//! [`Shards`] has a module for each of its jobs:
+//! [`Shards`] owns the replicas and a part for each job. A part has private state, and gets the
+//! replicas and the other parts that it needs as arguments. Only the paths through many parts are
+//! methods of `Shards`: requests, Raft, elections, and adding or removing a replica.
 //!
 //! | Module | Content |
 //! |---|---|
 //! | `replica` | one member of a Raft group, and the clients that wait for it |
 //! | `start`, `lifecycle` | create the replicas from log and store; add and remove them later |
-//! | `requests` | reads, writes, locks and expiry |
+//! | `events`, `condition` | pass events to the parts, and answer the questions of the node |
+//! | `requests` | reads, writes, scans and expiry |
 //! | `replication` | the path of an entry: to the log, to the followers and to the store |
 //! | `budget` | keeps entries and waiting requests within their shares of the memory |
 //! | `leadership` | elections, and the desired members and leader of each group |
 //! | `snapshot` | snapshots for replicas that lack purged entries |
 //! | `migration` | splits and merges |
 //! | `watch` | recent changes, and the requests that read them |
-//! | `repair` | finds and replaces damaged replicas |
+//! | `repair`, `replacement` | find damaged replicas; stop, retire and recover them |
 //! | `readiness` | whether the replicas have caught up after a start |
 //! | `report`, `stats` | the replicas as other nodes, the status and the metrics see them |
 

@@ -39,7 +39,7 @@ impl Readiness {
         let without_vote =
             groups_that_need_vote(cx).filter(|group| !replicas.get(group).is_some_and(votes));
         let behind: Vec<GroupId> =
-            stale.map(|replica| replica.key.group).chain(without_vote).collect();
+            stale.map(|replica| replica.key().group).chain(without_vote).collect();
         let mut replicas = behind.iter().filter_map(|group| replicas.get(group));
         if replicas.any(|replica| replica.group.leader().is_some()) {
             Readiness::CatchingUp { last_led: cx.now.instant }

@@ -113,7 +113,7 @@ impl Shards {
             && let Some(replica) = self.replicas.get(&to.group)
             && !replica.is_initialized()
         {
-            self.remove_replica(replica.key, cx, turn);
+            self.remove_replica(replica.key(), cx, turn);
         }
         let control = NextControlState { copy: Some(Arc::new(copy)), command };
         self.begin_recovery(to, from, Some(control), cx, turn);
@@ -181,7 +181,7 @@ impl Shards {
             return;
         }
         if let Some(replica) = self.replicas.get_mut(&to.group) {
-            replica.synced_wait = self.log.next_job();
+            replica.note_log_job(self.log.next_job());
             replica.group.campaign();
             replica.update_role(cx);
         }

@@ -15,14 +15,14 @@ impl Shards {
     pub(crate) fn views(&self) -> impl Iterator<Item = GroupView> + '_ {
         self.replicas.iter().map(|(group, replica)| GroupView {
             group: *group,
-            replica: replica.key.replica,
+            replica: replica.key().replica,
             role: replica.group.role(),
             term: replica.group.term(),
             leader: replica.group.leader(),
             applied: replica.applied().index(),
             commit: replica.group.commit(),
-            row_prefix: replica.row_prefix,
-            ownership: replica.ownership.clone(),
+            row_prefix: replica.row_prefix(),
+            ownership: replica.ownership().clone(),
             prepared: replica.waiting.locks().holder_count(),
             committed: replica.waiting.locks().committed_count(),
             membership: replica.group.membership().clone(),
@@ -33,7 +33,7 @@ impl Shards {
         self.replicas
             .values()
             .filter(|replica| replica.is_leader())
-            .map(|replica| (replica.key, replica.group.term()))
+            .map(|replica| (replica.key(), replica.group.term()))
     }
 
     /// The nodes that have a replica in one of this node's groups.
@@ -79,13 +79,13 @@ impl Shards {
             record_epoch: cx
                 .control
                 .groups
-                .get(&replica.key.group)
+                .get(&replica.key().group)
                 .map_or(0, |record| record.epoch),
             bytes: replica.applied().bytes(),
             load: replica.measured_load(cx.now.instant),
             scrub: self.scrubs.report(replica),
             lagging: lagging_replicas(replica, cx),
-            sending: self.transfers.sending(replica.key.group, cx.now.instant),
+            sending: self.transfers.sending(replica.key().group, cx.now.instant),
             is_restoring: replica.is_restoring(),
             slots: self.migrations.slot_report(replica, &self.disk, cx),
         }
@@ -112,9 +112,9 @@ impl Shards {
                 lagging: Vec::new(),
                 slots: self.migrations.slot_report(replica, &self.disk, cx),
                 is_restoring: replica.is_restoring(),
-                sending: self.transfers.sending(replica.key.group, cx.now.instant),
+                sending: self.transfers.sending(replica.key().group, cx.now.instant),
             };
-            Some((replica.key.group, report))
+            Some((replica.key().group, report))
         };
         self.replicas
             .values()
@@ -127,7 +127,7 @@ impl Shards {
 /// Replicas that do not answer the leader or lack data.
 fn lagging_replicas(leader: &Replica, cx: &Context) -> Vec<ReplicaId> {
     let others =
-        leader.group.membership().members().into_keys().filter(|id| *id != leader.key.replica);
+        leader.group.membership().members().into_keys().filter(|id| *id != leader.key().replica);
     let answers = |id: ReplicaId| {
         leader.last_heard(id).is_some_and(|at| cx.now.instant.saturating_since(at) < SILENCE_MAX)
     };

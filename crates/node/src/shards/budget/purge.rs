@@ -97,7 +97,7 @@ fn choose_purges(
             retained_bytes += plan.retained_bytes();
         }
     }
-    plans.iter().map(|plan| (plan.replica.key, plan.through)).collect()
+    plans.iter().map(|plan| (plan.replica.key(), plan.through)).collect()
 }
 
 fn purge_point(
@@ -116,7 +116,7 @@ fn purge_point(
         Step::UnneededInLargeGroups | Step::Unneeded => {
             let matched = replica.matched_by_others(cx.now.instant).unwrap_or(before_tail);
             // The receiver of a snapshot needs all later entries.
-            let sent = transfers.oldest_index(replica.key.group);
+            let sent = transfers.oldest_index(replica.key().group);
             sent.map_or(matched, |sent| sent.min(matched))
         }
         Step::All => plan.persisted,

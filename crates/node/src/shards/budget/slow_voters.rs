@@ -61,7 +61,7 @@ impl Usage {
         held.clear();
         if lagging_since.is_some_and(|since| now - since < HOLD_TIME_MAX) {
             let lagging = leaders().filter(|leader| lag_bytes(leader, cx) > harmless_bytes);
-            held.extend(lagging.map(|leader| leader.key.group));
+            held.extend(lagging.map(|leader| leader.key().group));
         }
     }
 }

@@ -48,7 +48,7 @@ impl Shards {
             Some(node) => format!("{} leads {group} in {term}", cx.control.name_of(node)),
             None => format!("{group} has no leader in {term}"),
         };
-        turn.notify(Notice::debug(line).of_replica(replica.key));
+        turn.notify(Notice::debug(line).of_replica(replica.key()));
         if let Some(elected) = &mut replica.leader {
             // The heartbeats of all groups go out in the same tick, which saves frames and
             // wake-ups.
@@ -80,7 +80,7 @@ impl Shards {
                 Some(lost) => {
                     let voters = replica.group.membership().voters.values().copied();
                     let survivors: Vec<NodeId> = voters.filter(|node| *node != lost).collect();
-                    let number = replica.key.group.0 as usize;
+                    let number = replica.key().group.0 as usize;
                     !survivors.is_empty() && survivors[number % survivors.len()] == me
                 }
                 // Its last attempt had no result. Without a quorum, the election timeout follows.
@@ -108,7 +108,7 @@ impl Shards {
         let soon = Timestamp(cx.time().0.saturating_add(EXPIRY_SOON_MS));
         let expires = |replica: &Replica| {
             let Some(leader) = &replica.leader else { return false };
-            replica.key.group != GroupId::CONTROL
+            replica.key().group != GroupId::CONTROL
                 && leader.expiry.is_due(soon.max(replica.applied().clock()))
         };
         let needs_ticks = self

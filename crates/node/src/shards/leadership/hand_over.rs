@@ -76,7 +76,7 @@ pub(super) fn best_successor(
     let progress =
         |id: ReplicaId| replica.group.progress(id).filter(|p| p.recently_active && !p.in_snapshot);
     let others =
-        replica.group.membership().voters.iter().filter(|(id, _)| **id != replica.key.replica);
+        replica.group.membership().voters.iter().filter(|(id, _)| **id != replica.key().replica);
     let candidates = others.filter_map(|(id, node)| {
         Some((cx.peers.can_lead(*node, cx.now.instant), progress(*id)?.matched, *id, *node))
     });

@@ -30,7 +30,14 @@ fn choose_step(leader: &Replica, record: &GroupRecord, cx: &Context) -> Option<S
     };
     let can_lead = |node: NodeId| cx.peers.can_lead(node, now);
     let membership = leader.group.membership();
-    next_step(record, membership, leader.key.replica, caught_up, can_lead, leader.change_pending())
+    next_step(
+        record,
+        membership,
+        leader.key().replica,
+        caught_up,
+        can_lead,
+        leader.change_pending(),
+    )
 }
 
 /// Takes the next step of each group towards its desired members and leader.
@@ -53,7 +60,7 @@ pub(crate) fn reconcile_members(
             continue;
         }
         // Its damaged rows are replaced when another replica leads.
-        if repairs.is_damaged(replica.key)
+        if repairs.is_damaged(replica.key())
             && hand_overs.is_due(group, cx)
             && hand_over::best_successor(group, replicas, cx).is_some()
         {
@@ -125,6 +132,6 @@ pub(crate) fn has_durable_membership(replica: &Replica, cx: &Context) -> bool {
 
 /// Whether the control state still lists members that have left the replica's group.
 fn has_former_members(replica: &Replica, cx: &Context) -> bool {
-    let Some(record) = cx.control.groups.get(&replica.key.group) else { return false };
+    let Some(record) = cx.control.groups.get(&replica.key().group) else { return false };
     record.going().any(|member| !replica.group.membership().contains(member.replica))
 }

@@ -27,9 +27,9 @@ impl Outages {
     pub(crate) fn report(&mut self, replicas: &Replicas, cx: &Context, turn: &mut Turn) {
         let desired = replicas
             .values()
-            .filter(|replica| replica.is_initialized() && cx.control.is_desired(replica.key));
+            .filter(|replica| replica.is_initialized() && cx.control.is_desired(replica.key()));
         let leaderless: BTreeMap<GroupId, Instant> = desired
-            .filter_map(|replica| Some((replica.key.group, replica.election.leaderless_since()?)))
+            .filter_map(|replica| Some((replica.key().group, replica.election.leaderless_since()?)))
             .collect();
         let had_outage = !self.reported.is_empty();
         self.reported.retain(|group| leaderless.contains_key(group));

@@ -105,7 +105,7 @@ impl Migrator {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let group = replica.key.group;
+        let group = replica.key().group;
         match page.end {
             PageEnd::Abort(position) => {
                 let Some(migration) = incoming(replica, cx) else {
@@ -136,7 +136,7 @@ impl Migrator {
 
     /// The release, if the last page has left the target up to date.
     fn release(&mut self, replica: &mut Replica, cx: &Context) -> Option<Request> {
-        let own = &replica.ownership;
+        let own = replica.ownership();
         let now = cx.now.instant;
         let Phase::Receiving(migration, _) = &own.phase else { return None };
         let (serial, Pace::CaughtUp { growth, voters }) = self.pace? else { return None };
@@ -145,28 +145,29 @@ impl Migrator {
         }
         self.pace = Some((serial, Pace::Urgent));
         self.release_asked_at = Some(now);
-        replica.hold.begin_switch(now);
         let release = MigrationStep::Release {
             number: migration.number,
             size: own.foreign.minus(growth),
-            position: replica.history.end,
+            position: replica.history.end(),
         };
-        Some(step(migration.source.group(), release))
+        let request = step(migration.source.group(), release);
+        replica.begin_switch(now);
+        Some(request)
     }
 }
 
 /// The migration of which the replica's shard is the target, until it opens or aborts.
 fn incoming(replica: &Replica, cx: &Context) -> Option<Migration> {
-    let record = cx.control.layout.migration_of(replica.key.group.shard()?)?;
+    let record = cx.control.layout.migration_of(replica.key().group.shard()?)?;
     let is_incoming =
-        record.stage == Stage::Copying && record.migration.target.group() == replica.key.group;
-    (is_incoming && replica.ownership.may_abort(record.migration)).then_some(record.migration)
+        record.stage == Stage::Copying && record.migration.target.group() == replica.key().group;
+    (is_incoming && replica.ownership().may_abort(record.migration)).then_some(record.migration)
 }
 
 /// `copy_bytes` is what the rate limit allows.
 fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Request> {
-    let group = replica.key.group;
-    let own = &replica.ownership;
+    let group = replica.key().group;
+    let own = replica.ownership();
     let layout = &cx.control.layout;
     let shard = group.shard()?;
     if !replica.is_leader() || replica.is_restoring() || cx.is_shutting_down {
@@ -205,7 +206,7 @@ fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Requ
                 .shard_rules
                 .is_some_and(|rules| replica.applied().bytes() > rules.bytes_max)
                 && replica.slot_stats.is_outdated(replica.applied().bytes());
-            is_large.then(|| read(group, ShardRead::Sizes(replica.slot_stats.cursor.clone())))
+            is_large.then(|| read(group, ShardRead::Sizes(replica.slot_stats.cursor())))
         }
         (Phase::Released(migration), Some(record))
             if (record.migration, record.stage) == (*migration, Stage::Cleaning) =>
@@ -292,7 +293,7 @@ impl Migrations {
                 if let Some(release) = migrator.release(replica, cx) {
                     migrator.send(release, cx, turn);
                     migrator.release_task = migrator.task;
-                } else if replica.ownership.phase == Phase::Idle
+                } else if replica.ownership().phase == Phase::Idle
                     && let Some(asked) = migrator.release_asked_at.take()
                 {
                     turn.stats.migration_wait_us = (now - asked).as_micros() as u64;
@@ -302,7 +303,7 @@ impl Migrations {
     }
 
     pub(super) fn slot_report(&self, replica: &Replica, disk: &Disk, cx: &Context) -> SlotReport {
-        let own = &replica.ownership;
+        let own = replica.ownership();
         let speed = |migrator: &Migrator| {
             (1_000 * migrator.copied_bytes)
                 .checked_div((cx.now.instant - migrator.since).as_millis() as u64)
@@ -314,9 +315,9 @@ impl Migrations {
             finished: if own.has_finished() { own.number } else { 0 },
             released: own.released,
             foreign_bytes: own.foreign.bytes.max(0).unsigned_abs(),
-            bytes_per_second: self.migrators.get(&replica.key.group).and_then(speed).unwrap_or(0),
+            bytes_per_second: self.migrators.get(&replica.key().group).and_then(speed).unwrap_or(0),
             has_transactions: match own.phase {
-                Phase::Sending(_) => replica.hold.waits_for_locks(),
+                Phase::Sending(_) => replica.release_waits_for_locks(),
                 _ => {
                     replica.waiting.locks().holder_count()
                         + replica.waiting.locks().committed_count()
@@ -324,7 +325,7 @@ impl Migrations {
                 }
             },
             is_disk_full: disk.is_full(),
-            by_size: replica.slot_stats.by_size,
+            by_size: replica.slot_stats.by_size(),
             by_load: if has_load { replica.slot_stats.by_load() } else { None },
         }
     }

@@ -14,12 +14,12 @@ pub(crate) struct SlotStats {
     /// The slots of some recent requests.
     samples: VecDeque<u16>,
     unsampled: u64,
-    pub(crate) by_size: Option<Median>,
+    by_size: Option<Median>,
     /// The size of the shard when `by_size` was measured.
     measured_bytes: u64,
     /// The bytes of each slot in the rows up to `cursor`.
     sizes: BTreeMap<u16, u64>,
-    pub(crate) cursor: Option<Key>,
+    cursor: Option<Key>,
 }
 
 impl SlotStats {
@@ -30,6 +30,15 @@ impl SlotStats {
             self.samples.truncate(SAMPLES - 1);
             self.samples.push_front(key.slot().0);
         }
+    }
+
+    pub(crate) fn by_size(&self) -> Option<Median> {
+        self.by_size
+    }
+
+    /// The last key that the measurement in progress has counted.
+    pub(crate) fn cursor(&self) -> Option<Key> {
+        self.cursor.clone()
     }
 
     pub(crate) fn by_load(&self) -> Option<Median> {

@@ -210,7 +210,9 @@ impl Repairs {
             return;
         };
         // A write of that row would stop the replica, and no majority can replace it.
-        replica.is_read_only |= replica.group.membership().voters.len() < 3;
+        if replica.group.membership().voters.len() < 3 {
+            replica.make_read_only();
+        }
         let leads = replica.is_leader();
         if !self.is_damaged(key) {
             let line = format!(
@@ -257,7 +259,7 @@ impl Repairs {
     /// The damaged replicas that the control group has replaced, including those that look
     /// intact after a restart. The caller must retire them.
     pub(crate) fn take_replaced(&mut self, replicas: &Replicas, cx: &Context) -> Vec<ReplicaKey> {
-        let running = replicas.values().map(|replica| replica.key);
+        let running = replicas.values().map(|replica| replica.key());
         let running =
             running.filter(|key| cx.control.placement_status(*key) != PlacementStatus::Removed);
         let replaced: BTreeSet<ReplicaKey> =

@@ -74,7 +74,7 @@ pub(crate) fn report_digest(
     turn: &mut Turn,
 ) -> Option<Diverged> {
     let replica = replicas.get(&group)?;
-    let own = replica.key.replica;
+    let own = replica.key().replica;
     if replica.is_leader() {
         return handle_digest(group, own, index, hash, replicas, turn);
     }
@@ -120,7 +120,8 @@ pub(crate) fn handle_comparison(
     let minority = match comparison {
         Comparison::Agreed | Comparison::Open => return None,
         Comparison::Undecided => {
-            if !std::mem::replace(&mut replica.diverged, true) {
+            if !replica.is_diverged() {
+                replica.note_diverged();
                 let line = format!(
                     "{group}: its replicas differ at {index} and no majority agrees; its \
                          writes are refused"
@@ -131,10 +132,10 @@ pub(crate) fn handle_comparison(
         }
         Comparison::Minority(minority) => minority,
     };
-    replica.diverged = false;
+    replica.note_majority_found();
     let membership = replica.group.membership();
     let members = minority.iter().map(|id| (*id, membership.node_of(*id))).collect();
-    Some(Diverged { leader: replica.key, index, members })
+    Some(Diverged { leader: replica.key(), index, members })
 }
 
 #[cfg(test)]

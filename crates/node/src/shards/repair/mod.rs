@@ -1,4 +1,4 @@
-//! Finds damaged and diverged replicas, and replaces them.
+//! Finds damaged and diverged replicas, and decides how they are replaced.
 
 pub(crate) mod damage;
 pub(crate) mod divergence;

@@ -149,7 +149,7 @@ impl Recoveries {
         let here = replicas.get(&to.group);
         let remains = from.and_then(|from| repairs.remains(from));
         if self.running.contains_key(&to.group)
-            || (remains.is_none() && here.map(|replica| replica.key) != from)
+            || (remains.is_none() && here.map(|replica| replica.key()) != from)
         {
             return None;
         }

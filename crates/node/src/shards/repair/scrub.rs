@@ -147,7 +147,7 @@ impl Scrubs {
             scrub.round = Some(Round::new(index, term, cx.now.instant));
             turn.stats.proposals += 1;
             turn.stats.scrubs_begun += 1;
-            let group = replica.key.group;
+            let group = replica.key().group;
             replicas.mark_dirty(group);
         }
     }
@@ -229,7 +229,7 @@ impl Scrubs {
             ScrubStep::Incomplete(detail) => {
                 self.queue.pop_front();
                 if let Some(replica) = replicas.find_mut(key) {
-                    replica.diverged = true;
+                    replica.note_diverged();
                 }
                 return handle_damage(key, index, &detail, replicas, repairs, cx, turn);
             }
@@ -241,7 +241,7 @@ impl Scrubs {
     /// The scrubs of a group led here, for reports.
     pub(crate) fn report(&self, replica: &Replica) -> ScrubReport {
         let Some(Leader { scrub, .. }) = &replica.leader else { return ScrubReport::default() };
-        let reading = self.queue.iter().find(|reading| reading.replica == replica.key);
+        let reading = self.queue.iter().find(|reading| reading.replica == replica.key());
         let has_ended = |round: &Round| {
             replica.scrub.is_some_and(|own| own.index == round.index && own.ended.is_some())
         };
@@ -292,7 +292,7 @@ fn handle_damage(
         repairs.handle_damaged_rows(key, detail, replicas, cx, turn);
         return send_answer(key, index, None, replicas, cx, turn);
     }
-    replica.is_read_only = true;
+    replica.make_read_only();
     if let Some(leader) = &mut replica.leader
         && let Some(round) = &mut leader.scrub.round
     {
@@ -405,8 +405,7 @@ fn end_if_complete(group: GroupId, replicas: &mut Replicas, cx: &Context, turn: 
     scrub.due = cx.now.instant + pause;
     if result == ScrubResult::Agreed {
         // The chained hash was compared as well.
-        replica.diverged = false;
-        replica.is_read_only = false;
+        replica.note_verified();
     }
     turn.stats.scrubs_ended += 1;
     turn.stats.scrubs_whole += u64::from(result == ScrubResult::Agreed);

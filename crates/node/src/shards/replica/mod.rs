@@ -44,41 +44,46 @@ use waiting::WaitingRequests;
 /// timeouts.
 const HEARD_WITHIN: Duration = Duration::from_secs(3);
 
-/// One member of a Raft group. Invariants:
-/// - While `install` is set, no `Ready` is taken from the Raft group.
-/// - `synced_wait` is the number of the last log job with records of this replica, or 0.
+/// One member of a Raft group.
+///
+/// Its values are private. The other modules of `shards` can borrow the parts at the end: each is a
+/// type with its own operations.
+///
+/// Invariants:
+/// - While a snapshot is installed, no `Ready` is taken. `Shards::take_ready` asserts that.
+/// - `last_log_job` never goes back. [`Replica::note_log_job`] asserts that.
 pub(crate) struct Replica {
-    pub(crate) key: ReplicaKey,
-    pub(crate) group: Group,
-    pub(crate) clients: Clients,
-    pub(crate) waiting: WaitingRequests,
-    pub(crate) history: History,
-    pub(crate) ownership: Ownership,
-    pub(crate) hold: Hold,
-    pub(crate) slot_stats: SlotStats,
-    /// Where its current rows are.
-    pub(crate) row_prefix: RowPrefix,
+    key: ReplicaKey,
     applied: Applied,
     /// Entries that the apply thread has not finished: the last index and the bytes of each run.
-    pub(crate) applying: VecDeque<(LogIndex, usize)>,
-    pub(crate) synced_wait: u64,
-    pub(crate) receiver: Receiver,
+    applying: VecDeque<(LogIndex, usize)>,
+    ownership: Ownership,
+    hold: Hold,
+    /// Where its current rows are.
+    row_prefix: RowPrefix,
+    /// The number of the last log job with its records, or 0.
+    last_log_job: u64,
     /// The nodes of replicas that are not in our configuration yet, or not any more.
-    pub(crate) senders: BTreeMap<ReplicaId, NodeId>,
-
-    /// Set while this replica leads.
-    pub(crate) leader: Option<Leader>,
-    pub(crate) election: Election,
-    pub(crate) freshness: Freshness,
-    pub(crate) leader_clock: LeaderClock,
-    pub(crate) catch_up: Option<CatchUp>,
-
-    pub(crate) scrub: Option<OwnScrub>,
+    senders: BTreeMap<ReplicaId, NodeId>,
+    leader_clock: LeaderClock,
     /// It differs from other replicas, and they may be right: it serves nothing.
-    pub(crate) diverged: bool,
+    diverged: bool,
     /// Some rows are damaged, and no other replica has them. The others can be read, but a write
     /// could stop the replica.
-    pub(crate) is_read_only: bool,
+    is_read_only: bool,
+
+    pub(super) group: Group,
+    pub(super) election: Election,
+    /// Set while this replica leads.
+    pub(super) leader: Option<Leader>,
+    pub(super) waiting: WaitingRequests,
+    pub(super) clients: Clients,
+    pub(super) history: History,
+    pub(super) freshness: Freshness,
+    pub(super) receiver: Receiver,
+    pub(super) catch_up: Option<CatchUp>,
+    pub(super) slot_stats: SlotStats,
+    pub(super) scrub: Option<OwnScrub>,
 }
 
 impl Replica {
@@ -95,7 +100,7 @@ impl Replica {
             slot_stats: SlotStats::default(),
             row_prefix: RowPrefix { under: key, generation: 1 },
             applying: VecDeque::new(),
-            synced_wait: 0,
+            last_log_job: 0,
             receiver: Receiver::new(key, 1),
             senders: BTreeMap::new(),
             leader: None,
@@ -150,6 +155,71 @@ impl Replica {
             self.clients.handle_results(index, term, results, turn);
         }
         self.clients.settle_superseded((term, index.next()), false, turn);
+    }
+
+    /// The entries up to `last` go to the apply thread.
+    pub(crate) fn begin_apply(&mut self, last: LogIndex, bytes: usize) {
+        self.applying.push_back((last, bytes));
+    }
+
+    /// Returns the bytes of the runs that end by `applied`.
+    pub(crate) fn end_apply(&mut self, applied: LogIndex) -> usize {
+        let count = self.applying.partition_point(|(last, _)| *last <= applied);
+        self.applying.drain(..count).map(|(_, bytes)| bytes).sum()
+    }
+
+    pub(crate) fn applying_bytes(&self) -> usize {
+        self.applying.iter().map(|(_, bytes)| bytes).sum()
+    }
+
+    /// This job has records of the replica, so its next acknowledgements wait for it.
+    pub(crate) fn note_log_job(&mut self, job: u64) {
+        assert!(job >= self.last_log_job, "{} would wait for too early a sync", self.key);
+        self.last_log_job = job;
+    }
+
+    pub(crate) fn last_log_job(&self) -> u64 {
+        self.last_log_job
+    }
+
+    /// Returns whether the node of the sender was not known yet.
+    pub(crate) fn note_sender(&mut self, sender: ReplicaId, node: NodeId) -> bool {
+        self.senders.insert(sender, node) != Some(node)
+    }
+
+    pub(crate) fn note_diverged(&mut self) {
+        self.diverged = true;
+    }
+
+    /// A majority agrees, and the replicas that differ from it are replaced.
+    pub(crate) fn note_majority_found(&mut self) {
+        self.diverged = false;
+    }
+
+    pub(crate) fn make_read_only(&mut self) {
+        self.is_read_only = true;
+    }
+
+    /// A scrub has found the same rows on all replicas.
+    pub(crate) fn note_verified(&mut self) {
+        self.diverged = false;
+        self.is_read_only = false;
+    }
+
+    pub(crate) fn is_diverged(&self) -> bool {
+        self.diverged
+    }
+
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.is_read_only
+    }
+
+    pub(crate) fn key(&self) -> ReplicaKey {
+        self.key
+    }
+
+    pub(crate) fn row_prefix(&self) -> RowPrefix {
+        self.row_prefix
     }
 
     pub(crate) fn applied(&self) -> &Applied {

@@ -87,6 +87,19 @@ impl Hold {
 }
 
 impl Replica {
+    pub(crate) fn ownership(&self) -> &Ownership {
+        &self.ownership
+    }
+
+    /// Requests for the moving slots wait until the shard opens them.
+    pub(crate) fn begin_switch(&mut self, now: Instant) {
+        self.hold.begin_switch(now);
+    }
+
+    pub(crate) fn release_waits_for_locks(&self) -> bool {
+        self.hold.waits_for_locks()
+    }
+
     /// Returns whether the slots have changed.
     pub(crate) fn set_ownership(&mut self, ownership: Ownership, turn: &mut Turn) -> bool {
         let before = std::mem::replace(&mut self.ownership, ownership);
@@ -183,7 +196,7 @@ impl Serving<'_> {
             Phase::Receiving(migration, _) | Phase::Aborted(migration)
                 if own.released == migration.number && wants_slots_back =>
             {
-                return turn.answer(to, empty_page(PageEnd::Abort(self.history.end)));
+                return turn.answer(to, empty_page(PageEnd::Abort(self.history.end())));
             }
             Phase::Aborted(_) => {
                 let detail = "the target of the migration is damaged";
@@ -212,7 +225,7 @@ impl Serving<'_> {
         let is_released = self.ownership.released == migration.number;
         let needs_history = copied.listed != Listed::None
             && self.ownership.has_changes_after(copied.position, migration);
-        let after = if needs_history { copied.position } else { self.history.end };
+        let after = if needs_history { copied.position } else { self.history.end() };
         let mut budget = Budget { bytes: CHANGES_FACTOR * page_bytes, changes: CHANGES_MAX };
         let filter = Filter::all(Spaces::All);
         let read = self.history.read(migration.slots, after, &filter, true, &mut budget);

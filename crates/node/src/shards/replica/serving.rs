@@ -120,10 +120,10 @@ impl Serving<'_> {
 
     pub(super) fn state(&self, locks: &Locks) -> Box<ShardState> {
         Box::new(ShardState {
-            position: self.history.end,
-            oldest: self.history.start,
-            clock: self.history.clock,
-            marks: self.history.marks.clone(),
+            position: self.history.end(),
+            oldest: self.history.start(),
+            clock: self.history.clock(),
+            marks: self.history.marks().to_vec(),
             keys: self.own_size().key_count(),
             has_locks: locks.holder_count() > 0,
             is_migrating: self.ownership.phase != Phase::Idle,

@@ -124,7 +124,7 @@ impl Replica {
             return None;
         }
         let is_desired = |id: ReplicaId| {
-            let record = cx.control.groups.get(&self.key.group);
+            let record = cx.control.groups.get(&self.key().group);
             record.is_some_and(|record| record.voters.iter().any(|voter| voter.replica == id))
         };
         let mut learners = self.group.membership().learners.keys().copied();
@@ -154,7 +154,7 @@ pub(crate) fn pace_writes(
                 at: cx.now.instant,
                 matched: progress.matched,
                 needs_snapshot: progress.in_snapshot || progress.needs_snapshot,
-                snapshot_bytes: transfers.bytes_sent(replica.key.group, learner),
+                snapshot_bytes: transfers.bytes_sent(replica.key().group, learner),
             };
             let known = known.filter(|known| known.learner == learner);
             let mut catch_up = known.unwrap_or_else(|| CatchUp::new(learner, reading));
@@ -166,7 +166,7 @@ pub(crate) fn pace_writes(
         } else if replica.is_slowed() {
             let line = "writes are slowed until a new replica has caught up: `flotilla \
                             cluster rebalance limit` sets the speed of its snapshot";
-            turn.notify(Notice::warning(line).of_group(replica.key.group));
+            turn.notify(Notice::warning(line).of_group(replica.key().group));
         }
         was_slowed
     });

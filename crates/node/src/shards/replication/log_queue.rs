@@ -117,16 +117,16 @@ impl LogQueue {
 
     /// Whether all records of a replica are on disk.
     pub(crate) fn is_synced(&self, replica: &Replica) -> bool {
-        replica.synced_wait <= self.synced
+        replica.last_log_job() <= self.synced
     }
 
     /// Holds something back until this turn's job is on disk, or the last one with records of the
     /// replica.
     pub(crate) fn hold(&mut self, replica: &mut Replica, with_records: bool, held: Held) {
         if with_records {
-            replica.synced_wait = self.next_job();
+            replica.note_log_job(self.next_job());
         }
-        match self.jobs.iter_mut().find(|job| job.number == replica.synced_wait) {
+        match self.jobs.iter_mut().find(|job| job.number == replica.last_log_job()) {
             Some(job) => job.held.push(held),
             None => self.held.push(held),
         }

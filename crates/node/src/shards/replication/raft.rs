@@ -45,7 +45,7 @@ impl Shards {
         let committed = std::mem::take(&mut ready.committed);
         self.queue_apply(group, committed, cx, turn);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
-        let key = replica.key;
+        let key = replica.key();
         assert!(
             !replica.receiver.is_installing(),
             "{key} took a `Ready` while it installs a snapshot"
@@ -77,7 +77,7 @@ impl Shards {
     /// are on disk.
     fn persist_ready(&mut self, group: GroupId, ready: Ready, cx: &Context, turn: &mut Turn) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
-        let key = replica.key;
+        let key = replica.key();
         let number = ready.number;
         let messages = ready.send_when_persisted;
         if !ready.needs_log && self.log.is_synced(replica) {
@@ -170,7 +170,7 @@ impl Shards {
         };
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         // The sender may be the leader that this replica could not find.
-        if replica.senders.insert(message.from(), from) != Some(from) {
+        if replica.note_sender(message.from(), from) {
             self.replicas.mark_dirty(group);
         }
         let Some(replica) = self.replicas.get_mut(&group) else { return };

@@ -67,24 +67,27 @@ impl Shards {
         self.replicas.update_each(|replica| {
             let is_ready = replica.group.serves_reads() && !replica.receiver.is_installing();
             // A later block of a restore may extend a deadline.
-            if replica.key.group == GroupId::CONTROL || !is_ready || replica.is_restoring() {
+            if replica.key().group == GroupId::CONTROL || !is_ready || replica.is_restoring() {
                 return false;
             }
             let time = replica.time_at(node_time, cx);
+            let key = replica.key();
+            let clock = replica.applied().clock();
+            let is_read_only = replica.is_read_only();
             let Some(Leader { expiry, .. }) = &mut replica.leader else { return false };
-            let elapsed_ms = time.0.saturating_sub(replica.applied().clock().0);
+            let elapsed_ms = time.0.saturating_sub(clock.0);
             let is_busy = expiry.is_finding || expiry.proposed.is_some();
-            let may_delete = has_room && !replica.is_read_only;
+            let may_delete = has_room && !is_read_only;
             if is_busy || (!may_delete && elapsed_ms < step_ms) {
                 return false;
             }
             let needs_steps = time > node_time && expiry.due.is_some();
-            if expiry.is_due(time.max(replica.applied().clock())) {
+            if expiry.is_due(time.max(clock)) {
                 expiry.is_finding = true;
                 turn.effects.store.push(StoreJob::FindExpired {
-                    replica: replica.key,
+                    replica: key,
                     clock: time,
-                    is_read_only: replica.is_read_only,
+                    is_read_only,
                 });
             } else if needs_steps && elapsed_ms >= step_ms.max(AHEAD_CLOCK_STEP_MS) {
                 replica.propose_expiry(&[], cx, turn);
@@ -106,6 +109,7 @@ impl Shards {
         }
         let has_room = self.has_room(cx);
         let Some(replica) = self.replicas.find_mut(key) else { return };
+        let is_read_only = replica.is_read_only();
         let Some(Leader { expiry, .. }) = &mut replica.leader else { return };
         expiry.is_finding = false;
         let keys = match found {
@@ -113,7 +117,7 @@ impl Shards {
                 expiry.due = found.next;
                 return;
             }
-            _ if replica.is_read_only => Vec::new(),
+            _ if is_read_only => Vec::new(),
             Ok(_) if !has_room => Vec::new(),
             Ok(found) => found.keys,
             // Another replica takes over.
@@ -133,7 +137,7 @@ impl Shards {
 impl Replica {
     /// Advances the shard's clock, and deletes those of the keys that have expired by then.
     fn propose_expiry(&mut self, keys: &[Key], cx: &Context, turn: &mut Turn) {
-        if self.diverged {
+        if self.is_diverged() {
             return;
         }
         let time = self.time(cx);

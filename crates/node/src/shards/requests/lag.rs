@@ -69,7 +69,7 @@ pub(crate) fn confirmed_at(
 ) -> Option<Instant> {
     let heard = &replica.leader.as_ref()?.heard;
     let sent_after = |id: ReplicaId| {
-        let confirms_now = id == replica.key.replica || Some(id) == confirming;
+        let confirms_now = id == replica.key().replica || Some(id) == confirming;
         if confirms_now { Some(now) } else { heard.get(&id)?.sent_after }
     };
     let membership = replica.group.membership();

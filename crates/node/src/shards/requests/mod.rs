@@ -157,7 +157,7 @@ impl Shards {
             Request::Get { .. } | Request::ReadShard(..) => {
                 planted_bug!(cx, StartNotConfirmed, {
                     if let Some(ShardRead::State(slots)) = request.shard_read()
-                        && replica.ownership.covers(*slots)
+                        && replica.ownership().covers(*slots)
                     {
                         let state = ShardReply::State(replica.unconfirmed_state(&mut self.scans));
                         return turn.answer(waiter.to, Reply::Shard(state));
@@ -220,7 +220,7 @@ impl Shards {
         let replica = self.replicas.get(&group)?;
         // Otherwise the moving slots of a damaged shard would have no owner.
         let aborts = request.migration_step().is_some_and(MigrationStep::aborts);
-        let releases_locks = ends_transaction(request) && !replica.diverged;
+        let releases_locks = ends_transaction(request) && !replica.is_diverged();
         if !(replica.accepts_writes() || aborts || releases_locks) {
             let detail = "the shard's replicas differ or are damaged and no majority agrees, so \
                           writes are refused: see `flotilla cluster status`";

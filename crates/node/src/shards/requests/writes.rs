@@ -103,12 +103,12 @@ impl Shards {
                 replica.update_role(cx);
             }
         }
-        replica.applying.push_back((last_index, bytes));
+        replica.begin_apply(last_index, bytes);
         let is_awaited = needs_answers || !memberships.is_empty() || replica.is_leader();
         if !memberships.is_empty() {
             turn.follow_ups.push(FollowUp::ReportSoon);
         }
-        let run = GroupApply { replica: replica.key, entries, memberships, needs_answers };
+        let run = GroupApply { replica: replica.key(), entries, memberships, needs_answers };
         self.apply.push(run, bytes, is_awaited);
     }
 
@@ -129,10 +129,9 @@ impl Shards {
         self.watches.record(&mut applied, &mut self.replicas, cx);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let has_new_locks = !applied.transactions.is_empty() || replica.applied().term() != term;
-        while let Some((_, bytes)) = replica.applying.pop_front_if(|(last, _)| *last <= index) {
-            self.apply.release(bytes);
-            self.checkpoints.note_applied(bytes);
-        }
+        let bytes = replica.end_apply(index);
+        self.apply.release(bytes);
+        self.checkpoints.note_applied(bytes);
         self.checkpoints.note_result(&applied, replica.applied().bytes());
         let proposed_bytes = replica.clients.proposed_bytes();
         let has_opened = replica.applied().term() != term || replica.is_restoring();

@@ -86,7 +86,7 @@ pub(crate) struct Received {
 
 /// Each incoming snapshot has one chunk in memory, and any number of nodes may send one.
 pub(crate) fn has_room_for_snapshot(group: GroupId, replicas: &Replicas, cx: &Context) -> bool {
-    let others = replicas.values().filter(|replica| replica.key.group != group);
+    let others = replicas.values().filter(|replica| replica.key().group != group);
     let incoming = others.filter_map(|replica| replica.receiver.incoming.as_ref());
     let active = incoming.filter(|one| cx.now.instant - one.chunk_at < TRANSFER_TIMEOUT);
     // The first chunks are small, and later ones may contain large values.

@@ -198,7 +198,7 @@ impl Transfers {
         let Some(node) = replica.node_of(to).filter(|node| cx.peers.is_linked(*node)) else {
             return;
         };
-        let source = replica.key;
+        let source = replica.key();
         let transfer = turn.next_number();
         let outgoing = Outgoing {
             source,

@@ -229,7 +229,7 @@ fn interrupted_recovery_from_retired_replica_is_completed() {
     let recovered = Recovered { tombstones: [SHARD].into(), ..Recovered::default() };
     let mut test =
         TestShards::start(recovered, [(RECOVERED, Ok(state))].into(), NodeConfig::default());
-    assert_eq!((test.shard().key, test.shard().applied().index()), (RECOVERED, LogIndex(7)));
+    assert_eq!((test.shard().key(), test.shard().applied().index()), (RECOVERED, LogIndex(7)));
     let records = test.flush().log.expect("the log gets the new replica").batch.records;
     assert!(
         records
@@ -459,13 +459,13 @@ fn replica_that_a_write_has_stopped_refuses_writes_after_its_recovery() {
         &test.cx,
         &mut test.turn,
     );
-    assert_eq!((test.shard().key, test.shard().accepts_writes()), (RECOVERED, false));
+    assert_eq!((test.shard().key(), test.shard().accepts_writes()), (RECOVERED, false));
 }
 
 #[test]
 fn transactions_end_in_a_shard_that_refuses_writes() {
     let mut test = TestShards::leading(1, 1 << 20);
-    test.shard().is_read_only = true;
+    test.shard().make_read_only();
     let step = crate::protocol::transaction::ShardWrite::Forget(Vec::new());
     test.serve(0, SHARD.group, Request::WriteShard(SHARD.group, step.into()), 60);
     assert_eq!(test.flush().replies, []);

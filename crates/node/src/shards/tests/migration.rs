@@ -23,12 +23,13 @@ fn key() -> Key {
 /// A source that has restarted after the release. Its slots last changed at position 10.
 fn released() -> TestShards {
     let mut test = TestShards::leading(1, 1 << 20);
-    test.shard().ownership = Ownership {
+    let ownership = Ownership {
         released: MIGRATION.number,
         phase: Phase::Released(MIGRATION),
         last_change: Position(10),
         ..Ownership::of_new_shard()
     };
+    test.shard().fake_applied(|result| result.ownership = ownership);
     test.shard().history = History::starting_at(Position(20), Default::default());
     test
 }
@@ -64,8 +65,10 @@ fn target_with_the_last_change_needs_no_history() {
 #[test]
 fn changes_of_other_slots_do_not_restart_the_copy() {
     let mut test = released();
-    (test.shard().ownership.released, test.shard().ownership.phase) =
-        (0, Phase::Sending(MIGRATION));
+    test.shard().fake_applied(|result| {
+        result.ownership.released = 0;
+        result.ownership.phase = Phase::Sending(MIGRATION);
+    });
     assert_eq!([8, 10].map(|position| next_page(&mut test, position).is_some()), [false, true]);
 }
 
@@ -73,8 +76,10 @@ fn changes_of_other_slots_do_not_restart_the_copy() {
 fn recovered_source_sends_rows_only_if_it_restarted_empty() {
     let sends_rows = |last_change| {
         let mut test = released();
-        (test.shard().ownership.is_recovered, test.shard().ownership.last_change) =
-            (true, Position(last_change));
+        test.shard().fake_applied(|result| {
+            result.ownership.is_recovered = true;
+            result.ownership.last_change = Position(last_change);
+        });
         next_page(&mut test, 10).is_some()
     };
     assert_eq!([0, 10].map(sends_rows), [true, false]);
@@ -84,8 +89,8 @@ fn recovered_source_sends_rows_only_if_it_restarted_empty() {
 fn recovered_shard_does_not_count_rows_that_may_be_foreign() {
     let replies = [false, true].map(|is_recovered| {
         let mut test = TestShards::leading(1, 1 << 20);
-        test.shard().ownership =
-            Ownership { slots: Some(Slots::ALL), is_recovered, ..Ownership::default() };
+        let ownership = Ownership { slots: Some(Slots::ALL), is_recovered, ..Ownership::default() };
+        test.shard().fake_applied(|result| result.ownership = ownership);
         let waiter = Waiter { to: ReplyTo::Local(Ticket(1)), expires: at(9).instant };
         let count = Waiting::Request(
             waiter,

@@ -265,8 +265,12 @@ fn only_replica_with_damaged_rows_is_read_and_not_written() {
         let mut test = TestShards::leading(1, 1 << 20);
         let shard = test.shard();
         shard.fake_applied_index(shard.group.commit());
-        shard.is_read_only = is_read_only;
-        shard.diverged = diverged;
+        if is_read_only {
+            shard.make_read_only();
+        }
+        if diverged {
+            shard.note_diverged();
+        }
         assert_eq!(shard.accepts_writes(), !is_read_only && !diverged);
         let shard = &test.shards.replicas[&SHARD.group];
         shard.may_serve_reads(&test.cx)

@@ -11,11 +11,11 @@ const MARKS_MAX: usize = 32;
 /// Invariant: `runs` has all changes after `start`, up to `end`.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    pub(crate) start: Position,
-    pub(crate) end: Position,
+    start: Position,
+    end: Position,
     /// The shard's clock at the end.
-    pub(crate) clock: Timestamp,
-    pub(crate) marks: Vec<Mark>,
+    clock: Timestamp,
+    marks: Vec<Mark>,
     runs: VecDeque<ChangeRun>,
     departures: VecDeque<Departure>,
 }
@@ -37,6 +37,22 @@ impl History {
             marks: vec![Mark { since: Timestamp(0), clock, position: start }],
             ..History::default()
         }
+    }
+
+    pub(crate) fn start(&self) -> Position {
+        self.start
+    }
+
+    pub(crate) fn end(&self) -> Position {
+        self.end
+    }
+
+    pub(crate) fn clock(&self) -> Timestamp {
+        self.clock
+    }
+
+    pub(crate) fn marks(&self) -> &[Mark] {
+        &self.marks
     }
 
     pub(crate) fn advance_clock(&mut self, clock: Timestamp, marks: &[Mark]) {

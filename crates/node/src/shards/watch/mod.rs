@@ -216,10 +216,10 @@ fn read_histories(
     cx: &Context,
 ) -> Vec<Watched> {
     let read = |&(group, slots, mut after): &(GroupId, Slots, Position)| {
-        let Some(replica) = replicas.get(&group).filter(|replica| !replica.diverged) else {
+        let Some(replica) = replicas.get(&group).filter(|replica| !replica.is_diverged()) else {
             return Watched::Behind;
         };
-        planted_bug!(cx, HistoryClaimsMore, after = after.max(replica.history.start));
+        planted_bug!(cx, HistoryClaimsMore, after = after.max(replica.history.start()));
         let leads = replica.election.leader() == Some(cx.me);
         replica.history.read(slots, after, &request.filter, leads, budget)
     };
@@ -244,13 +244,13 @@ impl Waiting {
     /// The end of a history does not expire, however much other shards change.
     fn may_expire(&self, replicas: &Replicas) -> bool {
         self.request.positions.iter().any(|(group, _, position)| {
-            replicas.get(group).is_none_or(|replica| replica.history.end != *position)
+            replicas.get(group).is_none_or(|replica| replica.history.end() != *position)
         })
     }
 
     fn wake(mut self, replicas: &Replicas) -> (ReplyTo, WatchRequest) {
         for (group, _, position) in &mut self.request.positions {
-            *position = replicas.get(group).map_or(*position, |replica| replica.history.end);
+            *position = replicas.get(group).map_or(*position, |replica| replica.history.end());
         }
         (self.to, WatchRequest { wait_ms: 0, ..self.request })
     }
