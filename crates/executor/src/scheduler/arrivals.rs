@@ -1,5 +1,6 @@
 //! Admits calls within the limits of an executor, and answers them.
 
+use super::call::RunEffect;
 use super::{Event, PendingCall, Scheduler};
 use crate::stats;
 use flotilla_commands::{CallReply, CallRequest};
@@ -78,6 +79,10 @@ impl Scheduler {
     }
 
     pub(super) fn answer(&mut self, mut call: Box<PendingCall>, reply: Result<CallReply, Failure>) {
+        let is_result_of_run = !matches!(reply, Ok(CallReply::NeedsScript(_)) | Err(_));
+        if is_result_of_run {
+            assert_eq!(call.effect, RunEffect::Confirmed, "a reply left before its checks held");
+        }
         self.queue.leave_key_queues(&mut call);
         self.arrivals.calls -= 1;
         self.arrivals.bytes -= call.bytes;

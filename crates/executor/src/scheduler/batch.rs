@@ -1,6 +1,7 @@
 //! Calls that share a commit, and its request to the node.
 
 use super::PendingCall;
+use super::call::RunEffect;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallReply, Commit};
 use flotilla_gateway::{Gateway, Pending, requests};
@@ -60,6 +61,12 @@ impl CommitBatch {
         self.members.push(member);
     }
 
+    pub(super) fn note_effect(&mut self, effect: RunEffect) {
+        for member in &mut self.members {
+            member.call.effect = effect;
+        }
+    }
+
     pub(super) fn checks(&self) -> &[Check] {
         &self.commit.transaction.checks
     }
@@ -77,6 +84,9 @@ impl CommitBatch {
         &mut self,
         node: &dyn Gateway,
     ) -> Pending<Result<TransactionResult, Failure>> {
+        for writer in self.members.iter_mut().filter(|member| member.has_written()) {
+            writer.call.effect = RunEffect::MayHaveWritten;
+        }
         let timeout = self.deadline - node.now();
         let mut then = std::mem::take(&mut self.commit.transaction.then);
         planted_bug!(node, MessageBeforeCommit, {

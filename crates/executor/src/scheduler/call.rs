@@ -15,6 +15,17 @@ const KEY_QUEUE_BYTES: usize = 256;
 /// Further declared keys are found by a run, like undeclared ones. Each would need a queue.
 const DECLARED_KEYS_MAX: usize = 32_768;
 
+/// What is known about the effect of a call's last run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RunEffect {
+    /// It has written nothing, so the call may run again.
+    Nothing,
+    /// Its writes were sent, and the node has not reported that they failed.
+    MayHaveWritten,
+    /// Its checks have held, so its reply is valid.
+    Confirmed,
+}
+
 pub(super) struct PendingCall {
     /// The id of its [`CallJob`].
     pub(super) id: u64,
@@ -38,6 +49,7 @@ pub(super) struct PendingCall {
     keys: Vec<Key>,
     declared: usize,
     pub(super) has_run: bool,
+    pub(super) effect: RunEffect,
     pub(super) conflicts: u32,
     /// How often its time was up. Such a call runs on the second thread.
     pub(super) overruns: u32,
@@ -88,6 +100,7 @@ impl PendingCall {
             declared: keys.len(),
             keys,
             has_run: false,
+            effect: RunEffect::Nothing,
             conflicts: 0,
             overruns: 0,
             is_alone: false,
@@ -109,6 +122,7 @@ impl PendingCall {
 
     pub(super) fn note_run(&mut self, used: &[Key]) {
         assert!(!self.is_queued, "the queue finds a call by its keys");
+        assert_eq!(self.effect, RunEffect::Nothing, "a call that may have written ran again");
         self.has_run = true;
         self.keys.truncate(self.declared);
         for key in used {

@@ -9,6 +9,7 @@
 //! | unknown | tells that to the calls that wrote, and runs only the others again |
 
 use super::batch::{CommitBatch, Member};
+use super::call::RunEffect;
 use super::{Event, Scheduler};
 use crate::fetch::{self, Fetched};
 use crate::stats;
@@ -38,10 +39,12 @@ impl Scheduler {
     fn start_batch(&mut self, mut batch: Box<CommitBatch>) {
         planted_bug!(self.host, ErrorWithoutChecks, {
             if batch.commit.transaction.is_read_only() && batch.has_error() {
+                batch.note_effect(RunEffect::Confirmed);
                 return self.handle_success(batch, &[]);
             }
         });
         if batch.commit.transaction.keys().next().is_none() {
+            batch.note_effect(RunEffect::Confirmed);
             return self.handle_success(batch, &[]);
         }
         let slots = self.host.slots();
@@ -116,19 +119,26 @@ impl Scheduler {
 
     pub(super) fn handle_committed(
         &mut self,
-        batch: Box<CommitBatch>,
+        mut batch: Box<CommitBatch>,
         reply: Result<TransactionResult, Failure>,
     ) {
         match reply {
             Ok(result) if result.succeeded => {
+                batch.note_effect(RunEffect::Confirmed);
                 self.handle_success(batch, &result.results);
             }
             Ok(_) => {
+                batch.note_effect(RunEffect::Nothing);
                 stats::add(&self.stats.conflicts, 1);
                 let keys = batch.checks().iter().map(|check| check.key.clone()).collect();
                 self.fetch_for(batch, keys, Event::ConflictFetched);
             }
-            Err(failure) => self.handle_failure(batch, &failure),
+            Err(failure) => {
+                if failure.outcome == Outcome::NotApplied {
+                    batch.note_effect(RunEffect::Nothing);
+                }
+                self.handle_failure(batch, &failure);
+            }
         }
     }
 
@@ -191,6 +201,7 @@ impl Scheduler {
             let mut call = member.call;
             planted_bug!(self.host, UnknownCommitRunAgain, {
                 if failure.outcome == Outcome::Unknown {
+                    call.effect = RunEffect::Nothing;
                     self.run_again(call);
                     continue;
                 }

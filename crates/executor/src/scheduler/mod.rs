@@ -9,9 +9,10 @@
 //! ```
 //!
 //! Invariants:
-//! 1. Only checks decide. Leadership, the cache and reservations affect speed, never results.
-//! 2. No reply leaves a run before its checks have held.
-//! 3. A call that may have written never runs again.
+//! 1. Only checks decide. Leadership, the cache and reservations affect speed, never results. The
+//!    simulation checks that as `serializability`, in the family `calls`.
+//! 2. No reply leaves a run before its checks have held. [`Scheduler::answer`] asserts that.
+//! 3. A call that may have written never runs again. [`PendingCall::note_run`] asserts that.
 #![allow(clippy::boxed_local, reason = "calls and batches move often, so they stay in boxes")]
 
 mod arrivals;
