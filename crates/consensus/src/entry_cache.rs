@@ -3,10 +3,10 @@
 //! The cache has all entries since the last purge, synced or not. The log on disk is read only at
 //! start. A follower that needs a purged entry gets a snapshot.
 //!
-//! Invariants:
-//! - The entries are consecutive and follow `start`. The term of `start` stays known after its
-//!   entry is purged.
-//! - The log and the connections share the bytes of the entries, without copying.
+//! Invariant: the entries are consecutive and follow `start`. The term of `start` stays known after
+//! its entry is purged. [`EntryCache::append`] asserts the order.
+//!
+//! The log and the connections share the bytes of the entries, without copying.
 
 use flotilla_types::ReplicaId;
 use raft::eraftpb::{Entry, Snapshot};
@@ -90,6 +90,8 @@ impl EntryCache {
             offset += entry_bytes(&entry);
             (offset, entry)
         }));
+        let last_index = self.entries.back().map(|(_, entry)| entry.index);
+        assert_eq!(last_index, Some(self.last()), "entries are consecutive");
     }
 
     /// Drops all entries. The next one follows a snapshot.

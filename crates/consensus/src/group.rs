@@ -1,10 +1,12 @@
 //! One replica of a Raft group: a thin layer over the library's `RawNode`.
 //!
 //! Invariants:
-//! - start ≤ applied ≤ commit ≤ last index; purged ≤ applied.
-//! - No message leaves before the term and the vote that it depends on are synced.
-//! - A replica does not campaign before its entries and snapshots are synced. The library asserts
-//!   that for a new leader.
+//! - start ≤ applied ≤ commit ≤ last index; purged ≤ applied. [`Group::on_applied`] and
+//!   [`Group::purge`] assert that.
+//! - No message leaves before the term and the vote that it depends on are synced. The simulation
+//!   checks that with `one_leader` and `replica_agreement`.
+//! - A replica does not campaign before its entries and snapshots are synced. `Group::hup` asserts
+//!   that, and so does the library for a new leader.
 
 use crate::config::GroupConfig;
 use crate::election_timer::ElectionTimer;
@@ -184,6 +186,7 @@ impl Group {
     }
 
     fn hup(&mut self) {
+        assert!(self.log_number <= self.number_persisted, "a candidate has synced its log");
         let before = self.term_and_role();
         // The library may ignore this, for example because of an unapplied membership change.
         let _ = self.raw.campaign();

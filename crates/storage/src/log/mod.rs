@@ -107,9 +107,11 @@ impl Default for LogOptions {
 /// The log of one node.
 ///
 /// Invariants:
-/// - `stated <= synced <= position`.
-/// - All segments except the newest are completely synced.
-/// - If all writes survive, recovery returns the same `state`.
+/// - `stated <= synced <= position`. `note_mark_written` asserts the second part.
+/// - All segments except the newest are completely synced. `drop_unneeded` asserts that before a
+///   roll.
+/// - If all writes survive, recovery returns the same `state`. `tests/log_faults.rs` compares it
+///   with a model.
 pub struct RaftLog<D: Disk> {
     disk: D,
     _lock: D::Lock,
@@ -215,7 +217,7 @@ impl<D: Disk> RaftLog<D> {
                 return Err(error);
             }
             self.apply(batch);
-            self.stated = self.synced;
+            self.note_mark_written();
             self.append_count += 1;
             self.bytes_appended += self.buffer.len() as u64;
             self.position += self.buffer.len() as u32;
@@ -257,7 +259,7 @@ impl<D: Disk> RaftLog<D> {
             Err(LogError::Full(_)) => return Ok(()),
             result => result?,
         }
-        self.stated = self.synced;
+        self.note_mark_written();
         self.position += self.buffer.len() as u32;
         Ok(())
     }
@@ -359,6 +361,12 @@ impl<D: Disk> RaftLog<D> {
         let mut bytes = vec![0; self.buffer.len()];
         self.disk.read_at(&self.newest().file, offset, &mut bytes)?;
         Ok(bytes == self.buffer)
+    }
+
+    /// The batch at `position` has `synced` as its sync mark. Recovery trusts all bytes below it.
+    fn note_mark_written(&mut self) {
+        assert!(self.synced <= self.position, "a sync mark covers only earlier batches");
+        self.stated = self.synced;
     }
 
     fn sync_newest(&mut self) -> Result<(), LogError> {

@@ -218,10 +218,7 @@ impl<D: Disk> RaftLog<D> {
     /// Removes the oldest segments that are no longer needed. Must follow a sync, which makes the
     /// purges durable.
     pub(super) fn drop_unneeded(&mut self) -> Result<(), LogError> {
-        debug_assert!(
-            self.synced == self.position,
-            "purges must be synced before segments are removed"
-        );
+        assert!(self.synced == self.position, "purges must be synced before segments are removed");
         let newest = self.number();
         let needed = self.state.live.oldest().unwrap_or(newest).min(newest);
         let mut changed = false;
@@ -347,7 +344,7 @@ impl<D: Disk> RaftLog<D> {
         let replica = self.state.replicas.get_mut(&key).expect("it was found above");
         replica.relocate(&mut self.state.live, extent);
         replica.sequence += 1;
-        self.stated = self.synced;
+        self.note_mark_written();
         self.position += self.buffer.len() as u32;
         self.records_end = self.position;
         Ok(())

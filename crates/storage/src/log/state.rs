@@ -23,7 +23,8 @@ pub(super) struct State {
 pub(super) struct LiveBytes(BTreeMap<u64, (u64, u64)>);
 
 /// Invariant: the extents are sorted by index and do not overlap. Together they are the entries
-/// after `start` up to `last`.
+/// after `start` up to `last`. The log asserts that new entries leave no gap, and
+/// `tests/log_faults.rs` compares all entries with a model.
 #[derive(Debug, Default)]
 pub(super) struct Replica {
     /// Sequence number of the next record.
