@@ -17,7 +17,7 @@ pub(crate) const HISTORY_MAX: usize = 4 * PLAN_COMMANDS_MAX;
 
 #[derive(Debug, Default)]
 pub(crate) struct ControlSender {
-    /// The last changes. Invariant: their epochs are consecutive.
+    /// The last changes. Invariant: their epochs are consecutive. `changes_since` asserts that.
     history: VecDeque<ControlChange>,
     /// The last full copy that was encoded, and its epoch.
     encoded: Option<(u64, Bytes)>,
@@ -93,7 +93,9 @@ impl ControlSender {
         if !control.allows(Feature::ControlChanges) || self.history_end() != control.epoch {
             return None;
         }
-        let known = epoch.checked_sub(self.history.front()?.epoch_before)?;
+        let first = self.history.front()?.epoch_before;
+        assert_eq!(first + self.history.len() as u64, control.epoch, "epochs are consecutive");
+        let known = epoch.checked_sub(first)?;
         let changes = self.history.iter().skip(known as usize).cloned().collect();
         Some(changes_message(control, changes))
     }

@@ -11,7 +11,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaKey, ShardId, Slots};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Invariant: a shard is in at most one migration.
+/// Invariant: a shard is in at most one migration. The simulation checks its consequence as
+/// `slots`: no slot has two owners.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Layout {
     /// It follows the shards: a target serves its slots before they are assigned to it here.

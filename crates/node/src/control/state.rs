@@ -26,7 +26,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The default limit for snapshots that one node sends.
 pub const MOVE_BYTES_PER_SECOND: u64 = 64 << 20;
 
-/// The replicated state. Invariants, kept by [`ControlState::apply`]:
+/// The replicated state. Invariants, kept by [`ControlState::apply`] and checked by the test
+/// `commands_keep_invariants`:
 /// - each group has a voter, and each slot a shard;
 /// - the desired members of a group have different nodes and different ids;
 /// - all assigned replica ids are below `next_replica`, and none is assigned twice;

@@ -551,7 +551,16 @@ proptest! {
                 store.insert(row, state.encode_row(row).expect("a changed row exists"));
             }
             prop_assert_eq!(&ControlState::from_rows(store.clone()).expect("valid rows"), &state);
+            let names: BTreeSet<_> = state.members().map(|(_, node)| &node.profile.name).collect();
+            prop_assert_eq!(names.len(), state.members().count());
+            let shards = state.groups.keys().filter_map(|group| group.shard());
+            let ranges = shards.filter_map(|shard| state.layout.slots.slots_of(shard));
+            let slots: usize = ranges.map(|slots| (slots.start..slots.end).len()).sum();
+            prop_assert_eq!(slots, flotilla_types::SLOT_COUNT as usize);
             for (group, record) in &state.groups {
+                prop_assert!(!record.voters.is_empty());
+                prop_assert!(record.epoch <= state.epoch);
+                prop_assert!(record.all().all(|member| member.replica.0 < state.next_replica));
                 let desired: BTreeSet<NodeId> = record.desired().map(|m| m.node).collect();
                 prop_assert_eq!(desired.len(), record.desired().count());
                 for member in record.all() {

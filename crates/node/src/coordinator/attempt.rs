@@ -24,7 +24,8 @@ pub(super) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 const FINISH_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Invariants: each participant gets at most one prepare, and has at most one request in flight.
-/// `decision` never changes.
+/// `decision` never changes. `Contact` and `decide` keep them. The model in `model.rs` and the
+/// simulation's `serializability` check the outcome.
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) id: TransactionId,

@@ -3,7 +3,8 @@
 use flotilla_types::GroupId;
 use std::collections::VecDeque;
 
-/// Invariant: the groups are sorted and distinct.
+/// Invariant: the groups are sorted and distinct. The test
+/// `each_group_is_taken_once_beginning_at_the_start` checks that.
 #[derive(Debug, Default)]
 pub(crate) struct GroupSet(VecDeque<GroupId>);
 

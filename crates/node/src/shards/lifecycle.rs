@@ -59,6 +59,7 @@ impl Shards {
     /// Creates an empty replica. It waits for its first snapshot, unless it is one of the first of
     /// a new shard.
     fn create_replica(&mut self, key: ReplicaKey, cx: &Context, turn: &mut Turn) {
+        assert!(!self.repairs.has_tombstone(key), "{key} was retired, and could vote twice");
         let state = match cx.control.layout.founders_with(key) {
             Some(founders) => ReplicaState {
                 applied: GENESIS_START,

@@ -16,7 +16,7 @@ const NANOS_PER_MS: i128 = 1_000_000;
 /// A peer's wall clock minus this node's monotonic clock, in nanoseconds.
 type Offset = i128;
 
-/// Invariant: `sorted` contains exactly the offsets of `peers`.
+/// Invariant: `sorted` contains exactly the offsets of `peers`. `note` and `remove` assert that.
 #[derive(Debug, Default)]
 pub(super) struct WallClocks {
     /// Each with the time of its arrival.
@@ -32,6 +32,7 @@ impl WallClocks {
         }
         let place = self.sorted.partition_point(|other| *other < offset);
         self.sorted.insert(place, offset);
+        assert_eq!(self.sorted.len(), self.peers.len(), "each peer has one offset");
     }
 
     /// Drops the clocks that are too old, and those of other nodes than members.

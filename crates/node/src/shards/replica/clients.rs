@@ -90,7 +90,8 @@ struct Proposed {
 }
 
 /// Invariant: `proposed` rises in term, and in index within a term. A later term can begin at an
-/// earlier index, where another leader replaced this one's entries.
+/// earlier index, where another leader replaced this one's entries. [`Clients::note_proposed`]
+/// asserts the order.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
     /// Writes to propose at the end of this turn.

@@ -128,7 +128,10 @@ impl LogQueue {
         }
         match self.jobs.iter_mut().find(|job| job.number == replica.last_log_job()) {
             Some(job) => job.held.push(held),
-            None => self.held.push(held),
+            None => {
+                assert_eq!(replica.last_log_job(), self.next_job(), "its job is already synced");
+                self.held.push(held);
+            }
         }
     }
 
@@ -152,6 +155,7 @@ impl LogQueue {
 
     /// This job and all earlier ones are on disk. Returns what waited for them.
     pub(crate) fn handle_synced(&mut self, job: u64) -> Vec<Held> {
+        assert!(job <= self.sent, "log job {job} was synced before it was sent");
         self.synced = self.synced.max(job);
         let mut released = Vec::new();
         while let Some(synced) = self.jobs.pop_front_if(|unsynced| unsynced.number <= job) {

@@ -8,7 +8,8 @@ use std::collections::VecDeque;
 
 const MARKS_MAX: usize = 32;
 
-/// Invariant: `runs` has all changes after `start`, up to `end`.
+/// Invariant: `runs` has all changes after `start`, up to `end`. The simulation checks that as
+/// `watch`.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     start: Position,

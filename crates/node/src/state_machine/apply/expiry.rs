@@ -32,7 +32,7 @@ const INDEXES: [RowKind; 2] = [RowKind::Expiry, RowKind::SpaceExpiry];
 pub(crate) type DeadlineEntry = (Timestamp, Key);
 
 /// The progress of the search. Invariant: `found` contains all deadlines before `from`, unless they
-/// were passed over.
+/// were passed over. The test `expired_keys_are_found_until_they_are_deleted` checks that.
 #[derive(Debug, Default)]
 pub(crate) struct ExpirySweep {
     /// For each of the [`INDEXES`].

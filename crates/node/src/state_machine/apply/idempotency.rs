@@ -47,7 +47,7 @@ const WHOLE_TRANSACTION: u8 = 0;
 /// The most results deleted before an entry is applied. One entry can add as many.
 const SWEPT_PER_ENTRY: usize = crate::state_machine::format::entry::ENTRY_KEYS_MAX;
 
-/// Invariant: `order` has one item for each record.
+/// Invariant: `order` has one item for each record. Each insertion asserts that.
 #[derive(Debug, Default)]
 pub(crate) struct IdempotencyTable {
     records: BTreeMap<RequestId, Record>,

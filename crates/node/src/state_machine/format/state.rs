@@ -27,6 +27,7 @@ const FORMAT_WITH_SPACES: u8 = 5;
 
 /// Invariants: `generation` <= `generation_highest`. All replicas with the same applied index have
 /// the same state, except for `generation`, `generation_highest` and `filed_under`.
+/// `Applier::create` asserts the first, and the simulation's `replica_agreement` checks the second.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaState {
     /// The generation of the current rows on this node.

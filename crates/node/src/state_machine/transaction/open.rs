@@ -16,7 +16,7 @@ use std::sync::Arc;
 const FENCE_ROW: u64 = 0;
 
 /// Invariant: `locked` and `request_ids` are those of the prepared transactions, and each belongs
-/// to only one.
+/// to only one. The applier asserts that for each prepare.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OpenTransactions {
     /// Each transaction, with the number of its rows.

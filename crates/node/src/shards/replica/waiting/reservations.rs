@@ -19,7 +19,8 @@ use std::sync::Arc;
 /// In one shard.
 const RESERVATIONS_MAX: usize = 1_000;
 
-/// Invariant: `keys` has exactly the keys of `granted`.
+/// Invariant: `keys` has exactly the keys of `granted`. [`Reservations::end`] asserts that none is
+/// left over.
 #[derive(Debug, Default)]
 pub(crate) struct Reservations {
     keys: BTreeMap<Key, ReservationId>,
@@ -82,6 +83,7 @@ impl Reservations {
         for key in ended.part.transaction.keys() {
             self.keys.remove(key);
         }
+        assert!(!self.granted.is_empty() || self.keys.is_empty(), "a key outlives its reservation");
         if matches!(ended.stage, Stage::Granted | Stage::Applying(_)) {
             let detail = "the reservation ended before earlier writes were applied";
             turn.refuse(ended.holder, FailureReason::Timeout, detail);
