@@ -92,3 +92,19 @@ pub(crate) fn to_best_successor(group: GroupId, replicas: &mut Replicas, cx: &Co
         transfer(group, to, replicas);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{at, context};
+
+    #[test]
+    fn each_group_has_its_own_cooldown() {
+        let mut hand_overs = HandOvers::default();
+        hand_overs.note_begun(GroupId(1), at(0).instant);
+        let after = |seconds| Context { now: at(seconds), ..context() };
+        assert!(!hand_overs.is_due(GroupId(1), &after(4)));
+        assert!(hand_overs.is_due(GroupId(2), &after(4)));
+        assert!(hand_overs.is_due(GroupId(1), &after(5)));
+    }
+}

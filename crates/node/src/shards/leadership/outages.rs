@@ -74,3 +74,32 @@ impl Outages {
         self.reported.contains(&group)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{SHARD, at, context, members};
+    use crate::shards::replica::Replica;
+    use flotilla_consensus::RaftRole;
+
+    #[test]
+    fn start_and_end_of_an_outage_are_logged_once() {
+        let mut cx = context();
+        cx.control.groups.get_mut(&SHARD.group).expect("genesis creates it").voters = members();
+        let mut replicas = Replicas::default();
+        replicas.insert(Replica::lone_leader(&cx));
+        let mut outages = Outages::default();
+        let leader = Some(cx.me);
+        let seen =
+            [(99, leader), (100, None), (104, None), (105, None), (106, leader), (107, leader)];
+        let lines = seen.map(|(second, leader)| {
+            cx.now = at(second);
+            let replica = replicas.find_mut(SHARD).expect("it is here");
+            replica.election.observe(leader, RaftRole::Follower, cx.now.instant);
+            let mut turn = Turn::default();
+            outages.report(&replicas, &cx, &mut turn);
+            turn.effects.notices.len()
+        });
+        assert_eq!(lines, [0, 0, 1, 0, 1, 0]);
+    }
+}

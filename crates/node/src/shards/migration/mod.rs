@@ -339,3 +339,32 @@ impl Migrations {
         self.migrators.values().map(|migrator| migrator.next_at).min()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{SHARD, at, context};
+
+    #[test]
+    fn leader_has_one_request_in_flight_and_stops_when_its_replica_leaves() {
+        let mut cx = context();
+        let mut replica = Replica::lone_leader(&cx);
+        replica.fake_applied(|result| result.ownership.phase = Phase::Cleaning(None));
+        let mut replicas = Replicas::default();
+        replicas.insert(replica);
+        let transfers = Transfers::new(cx.now.instant);
+        let mut migrations = Migrations::default();
+        migrations.begin(&replicas, &cx);
+        let requests = [0, 9, 10].map(|second| {
+            cx.now = at(second);
+            let mut turn = Turn::default();
+            migrations.advance(&mut replicas, &transfers, &cx, &mut turn);
+            turn.follow_ups.len()
+        });
+        assert_eq!(requests, [1, 0, 1]);
+
+        replicas.remove(&SHARD.group);
+        migrations.advance(&mut replicas, &transfers, &cx, &mut Turn::default());
+        assert_eq!(migrations.next_step(), None);
+    }
+}

@@ -1,14 +1,35 @@
 //! Shortcuts for tests that have no apply thread.
 
 use super::Replica;
+use crate::fixtures::{SHARD, START, members};
 use crate::protocol::migration::PageRequest;
 use crate::shards::requests::scan::ScanParts;
 use crate::state_machine::GroupApplied;
 use crate::turn::effect::ReplyTo;
 use crate::turn::{Context, Turn};
-use flotilla_types::LogIndex;
+use flotilla_consensus::{Group, GroupConfig, Restored};
+use flotilla_types::{HardState, LogIndex, Membership, Rng};
 
 impl Replica {
+    /// The only voter of the shard, just after its election.
+    pub(crate) fn lone_leader(cx: &Context) -> Replica {
+        let restored = Restored {
+            hard_state: HardState { term: START.1, commit: START.0, vote: None },
+            membership: Membership::of_voters(members().into_iter().take(1)),
+            applied: START.0,
+            start: START,
+            entries: Vec::new(),
+        };
+        let config = GroupConfig { replica: SHARD.replica, ..cx.config.group.clone() };
+        let mut group = Group::new(config, restored, Rng::new(1)).expect("it is consistent");
+        group.campaign();
+        let term = group.term();
+        let mut replica = Replica::new(SHARD, group, cx.now.instant);
+        replica.fake_applied(|result| result.applied = (START.0, term));
+        assert!(replica.is_leader());
+        replica
+    }
+
     /// Changes the applied state without entries. No request wakes up.
     pub(crate) fn fake_applied(&mut self, change: impl FnOnce(&mut GroupApplied)) {
         let mut result = GroupApplied {

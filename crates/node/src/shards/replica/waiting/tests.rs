@@ -1,6 +1,6 @@
 //! The waiting requests of a lone leader, without a node, a log or a store.
 
-use crate::fixtures::{SHARD, START, at, context, members};
+use crate::fixtures::{SHARD, at, context};
 use crate::protocol::call::ReservationId;
 use crate::protocol::request::{FailureReason, Reply, Request};
 use crate::protocol::transaction::{Part, Prepare, ShardRead, TransactionId};
@@ -11,11 +11,7 @@ use crate::shards::requests::scan::ScanParts;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::event::Ticket;
 use crate::turn::{Context, FollowUp, Turn};
-use flotilla_consensus::{Group, GroupConfig, Restored};
-use flotilla_types::{
-    Edit, HardState, Instant, Key, Membership, Mutation, NodeId, Operation, Outcome, Rng,
-    Transaction,
-};
+use flotilla_types::{Edit, Instant, Key, Mutation, NodeId, Operation, Outcome, Transaction};
 use std::sync::Arc;
 
 const RESERVATION: ReservationId = ReservationId(7);
@@ -30,20 +26,7 @@ struct LoneLeader {
 impl LoneLeader {
     fn new() -> LoneLeader {
         let cx = context();
-        let restored = Restored {
-            hard_state: HardState { term: START.1, commit: START.0, vote: None },
-            membership: Membership::of_voters(members().into_iter().take(1)),
-            applied: START.0,
-            start: START,
-            entries: Vec::new(),
-        };
-        let config = GroupConfig { replica: SHARD.replica, ..cx.config.group.clone() };
-        let mut group = Group::new(config, restored, Rng::new(1)).expect("it is consistent");
-        group.campaign();
-        let term = group.term();
-        let mut replica = Replica::new(SHARD, group, cx.now.instant);
-        replica.fake_applied(|result| result.applied = (START.0, term));
-        assert!(replica.is_leader());
+        let replica = Replica::lone_leader(&cx);
         LoneLeader { replica, cx, turn: Turn::default() }
     }
 
