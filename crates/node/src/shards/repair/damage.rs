@@ -89,16 +89,9 @@ impl Remains {
 
     /// Of a replica that was running. Its state machine cannot go beyond the applied index.
     pub(crate) fn running(replica: &Replica) -> Remains {
-        let last = (
-            replica.group.term_at(replica.applied().index()).unwrap_or_default(),
-            replica.applied().index(),
-        );
-        let held = HeldReplica {
-            last,
-            commit: replica.applied().index(),
-            is_damaged: true,
-            ..replica.inventory()
-        };
+        let applied = replica.applied().index();
+        let last = (replica.group.term_at(applied).unwrap_or_default(), applied);
+        let held = HeldReplica { last, commit: applied, is_damaged: true, ..replica.inventory() };
         Remains { held, term: replica.group.term(), entries: Vec::new(), damage: None }
     }
 }

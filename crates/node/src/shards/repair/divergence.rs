@@ -96,7 +96,8 @@ pub(crate) fn handle_digest(
 ) -> Option<Diverged> {
     let replica = replicas.get_mut(&group)?;
     let leader = replica.leader.as_mut()?;
-    if replica.group.membership().role_of(from).is_none() {
+    let is_member = replica.group.membership().role_of(from).is_some();
+    if !is_member {
         return None;
     }
     let at = leader.digests.entry(index).or_default();
@@ -124,7 +125,7 @@ pub(crate) fn handle_comparison(
                 replica.note_diverged();
                 let line = format!(
                     "{group}: its replicas differ at {index} and no majority agrees; its \
-                         writes are refused"
+                     writes are refused"
                 );
                 turn.notify(Notice::error(line).of_group(group));
             }

@@ -300,7 +300,7 @@ fn handle_damage(
     }
     let line = format!(
         "{key} is damaged, and there is no majority to replace it from; while it leads, \
-             writes are refused: {detail}"
+         writes are refused: {detail}"
     );
     turn.notify(Notice::error(line).of_replica(key));
     send_answer(key, index, None, replicas, cx, turn)
@@ -321,12 +321,8 @@ fn send_answer(
     own.ended = Some(cx.now.instant);
     let term = own.term;
     if replica.is_leader() {
-        return handle_answer(
-            ScrubAnswer { from: key, mark: (index, term), hash },
-            replicas,
-            cx,
-            turn,
-        );
+        let answer = ScrubAnswer { from: key, mark: (index, term), hash };
+        return handle_answer(answer, replicas, cx, turn);
     }
     if let Some(node) = replica.leader_node().filter(|node| cx.peers.is_linked(*node)) {
         let ReplicaKey { group, replica } = key;

@@ -165,7 +165,7 @@ pub(crate) fn pace_writes(
             replica.wake(Wake::Credit, scans, cx, turn);
         } else if replica.is_slowed() {
             let line = "writes are slowed until a new replica has caught up: `flotilla \
-                            cluster rebalance limit` sets the speed of its snapshot";
+                        cluster rebalance limit` sets the speed of its snapshot";
             turn.notify(Notice::warning(line).of_group(replica.key().group));
         }
         was_slowed
