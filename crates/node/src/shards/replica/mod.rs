@@ -5,7 +5,7 @@ pub(crate) mod applied;
 pub(crate) mod clients;
 mod election;
 #[cfg(test)]
-mod fixtures;
+mod for_tests;
 pub(crate) mod leader;
 pub(crate) mod load;
 mod ownership;
