@@ -65,7 +65,8 @@ impl Start {
                     return Err(Failure::not_applied(FailureReason::NoQuorum, other.to_string()));
                 }
             };
-        let positions = watch.places().iter().map(|place| (place.slots, place.position)).collect();
+        let positions =
+            watch.cursors().iter().map(|cursor| (cursor.slots, cursor.position)).collect();
         Ok(Start { feed, positions, watch_id: watch.id() })
     }
 
@@ -141,8 +142,8 @@ fn deliver(
     subscribers: &Subscribers,
 ) -> Result<usize, Closed> {
     let slot = change.key.slot();
-    let place = watch.places().iter().find(|place| place.slots.contains(slot));
-    let origin = Origin { feed, slot, position: place.ok_or(Closed::Expired)?.position };
+    let cursor = watch.cursors().iter().find(|cursor| cursor.slots.contains(slot));
+    let origin = Origin { feed, slot, position: cursor.ok_or(Closed::Expired)?.position };
     Ok(match feed {
         Feed::Messages if change.kind.removes() => 0,
         Feed::Messages => {
