@@ -74,8 +74,8 @@ pub(crate) fn encode(cursors: &[ShardCursor], seed: u64) -> Vec<u8> {
     id
 }
 
-/// The cursors must add up to `open`. Clients can forge ids, and each cursor costs requests, so there
-/// must not be many more than `shards`.
+/// The cursors must add up to `open`. Clients can forge ids, and each cursor costs requests, so
+/// there must not be many more than `shards`.
 pub(crate) fn decode(
     id: &[u8],
     mut open: Slots,

@@ -45,8 +45,8 @@ pub enum ShardWrite {
     Forget(Vec<TransactionId>),
     Restore(RestoreStep),
     Migrate(MigrationStep),
-    /// Like [`ShardWrite::Forget`], for transactions of removed nodes, which may still run. The shard
-    /// then answers them with [`ShardReply::Fenced`]. Needs `Feature::Fences`.
+    /// Like [`ShardWrite::Forget`], for transactions of removed nodes, which may still run. The
+    /// shard then answers them with [`ShardReply::Fenced`]. Needs `Feature::Fences`.
     Fence(Vec<TransactionId>),
 }
 
