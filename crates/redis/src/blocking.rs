@@ -6,7 +6,7 @@ use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Blocking, Invocation};
 use flotilla_protocol::request::{Failure, FailureReason};
-use flotilla_types::Counter;
+use flotilla_types::{Counter, planted_bug};
 use std::pin::pin;
 
 /// The memory of a key's queue and watch.
@@ -82,7 +82,16 @@ async fn wait(
         match turn {
             Some(Ok(())) => {}
             Some(Err(interruption)) => return Ok(Some(interruption.reply())),
-            None => return Ok(None),
+            None => {
+                planted_bug!(
+                    service.node,
+                    DisconnectIgnored,
+                    if waiter.turn().await.is_ok() {
+                        continue;
+                    }
+                );
+                return Ok(None);
+            }
         }
     }
 }

@@ -39,7 +39,7 @@ mod session;
 mod stats;
 mod subscribers;
 
-pub use blocked::{Blocked, Interruption, Waiter};
+pub use blocked::{Blocked, Interruption};
 pub use connection::Connection;
 pub use host::{DEFAULT_USER, Node, Status, Tools, Transport, TransportError, Turn, User};
 pub use replies::Replies;

@@ -10,7 +10,7 @@ use flotilla_commands::{Command, ConnectionCall, Flags, Invocation, Parsed, PubS
 use flotilla_feed::Histories;
 use flotilla_gateway::Gateway;
 use flotilla_types::{
-    Check, Expected, Feature, Key, Operation, OperationResult, Space, Transaction,
+    Check, Expected, Feature, Key, Operation, OperationResult, Space, Transaction, planted_bug,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -248,6 +248,7 @@ async fn has_appeared(
     let found = read_versions(absent.keys(), service).await?;
     let differs = found.iter().any(|(key, version)| watched[key] != *version);
     let node: Rc<dyn Gateway> = service.node.clone();
+    planted_bug!(service.node, HistoryNotSearched, return Ok(differs));
     Ok(differs || absent.show_creation(&node, HISTORY_TIME_MAX).await)
 }
 
@@ -279,6 +280,7 @@ async fn exec_as_call(
         let version = if let Expected::Version(version) = expected { Some(version) } else { None };
         request.watched.push((key, version));
     }
+    planted_bug!(session.service.node, WatchedKeysNotSent, request.watched.clear());
     let mut values = match calls::run(&mut request, Origin::Multi, session).await {
         Ok(values) => values.into_iter(),
         Err(BatchError::WatchFailed) => return Ok(None),

@@ -78,6 +78,12 @@ flotilla_types::listed_enum! {
         Call,
         /// A subscriber got a message.
         Message,
+        /// All replies of a pipeline were checked.
+        Pipeline,
+        /// `EXEC` noticed the change of a watched key.
+        WatchedKey,
+        /// A blocked client disconnected.
+        Disconnect,
     }
 }
 

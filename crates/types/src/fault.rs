@@ -138,6 +138,16 @@ crate::listed_enum! {
         MessageBeforeCommit,
         /// A group reserves its shards in any order.
         ReservationsOutOfOrder,
+        /// A pipelined read runs beside an earlier write of its key.
+        ReadOvertakesWrite,
+        /// Pipelined calls with keys of several shards run beside each other.
+        DependentCallsDivided,
+        /// A `MULTI` that runs as a call does not check its watched keys.
+        WatchedKeysNotSent,
+        /// `EXEC` does not search the history for absent watched keys.
+        HistoryNotSearched,
+        /// A blocked client is served after it has disconnected.
+        DisconnectIgnored,
         /// The store of one replica loses a row. Not a bug of the node, which must repair it.
         RowLost,
         /// A row of one replica and its checksum change. The node must repair this too.

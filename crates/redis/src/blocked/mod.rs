@@ -7,7 +7,7 @@
 mod queues;
 mod waiter;
 
-pub use waiter::Waiter;
+use waiter::Waiter;
 
 use flotilla_api::redis::Value;
 use flotilla_commands::{Blocking, CallRequest};
@@ -54,7 +54,7 @@ impl Interruption {
 
 impl Blocked {
     /// `request` has only the blocking command.
-    pub fn join<'a>(
+    pub(crate) fn join<'a>(
         &'a self,
         node: &'a dyn Gateway,
         command: Blocking,

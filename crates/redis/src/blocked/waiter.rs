@@ -21,7 +21,7 @@ const FAILING_TIME_MAX: Duration = Duration::from_secs(10);
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 
 /// Call [`Waiter::attempt`] and [`Waiter::turn`] alternately. Dropping it leaves the queues.
-pub struct Waiter<'a> {
+pub(crate) struct Waiter<'a> {
     blocked: &'a Blocked,
     node: &'a dyn Gateway,
     ticket: Ticket,
@@ -59,7 +59,7 @@ impl<'a> Waiter<'a> {
 
     /// Tries the command once. Returns `None` if the client must wait. Dropping the future can lose
     /// an element. `receipt_id` is a random number.
-    pub async fn attempt(
+    pub(crate) async fn attempt(
         &mut self,
         caller: Arc<Caller>,
         receipt_id: u128,
@@ -84,7 +84,7 @@ impl<'a> Waiter<'a> {
     }
 
     /// Waits until the client may try again. It is safe to drop the future.
-    pub async fn turn(&mut self) -> Result<(), Interruption> {
+    pub(crate) async fn turn(&mut self) -> Result<(), Interruption> {
         if self.failing_since.is_some() {
             self.node.sleep_until(self.node.now() + FAILURE_PAUSE).await;
         }

@@ -10,7 +10,7 @@ use crate::{Service, Session};
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallRequest, Command, Flags, Invocation, reply_bytes};
 use flotilla_protocol::keyspace::SlotMap;
-use flotilla_types::Slot;
+use flotilla_types::{Slot, planted_bug};
 use futures_util::{StreamExt, stream};
 use std::cell::Cell;
 
@@ -22,12 +22,13 @@ impl Batch for CallRequest {
     type Part = usize;
     type Results = Vec<Value>;
 
-    fn lanes(commands: &[Queued], slots: &SlotMap, _: &Service) -> Vec<Lane> {
+    fn lanes(commands: &[Queued], slots: &SlotMap, service: &Service) -> Vec<Lane> {
         let first = commands[0].invocation.command;
         let lane_of = |queued: &Queued| {
             let Invocation { command, words } = &queued.invocation;
             let mut shards = command.keys(words).map(|key| slots.find(Slot::of(key)).0);
             let shard = shards.next()?;
+            planted_bug!(service.node, DependentCallsDivided, return Some(Lane::Shard(shard)));
             let has_one_shard = shards.all(|other| other == shard);
             (has_one_shard && is_independent(command, first)).then_some(Lane::Shard(shard))
         };

@@ -10,7 +10,9 @@ use crate::{Service, Session};
 use flotilla_commands::{Invocation, Parsed, Plan, Shape};
 use flotilla_gateway::requests;
 use flotilla_protocol::keyspace::SlotMap;
-use flotilla_types::{Change, Key, Operation, OperationResult, SMALL_BYTES_MAX, ShardId};
+use flotilla_types::{
+    Change, Key, Operation, OperationResult, SMALL_BYTES_MAX, ShardId, planted_bug,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -42,6 +44,7 @@ impl Batch for TransactionBatch {
         }
         let repeated = repeated_keys(operations);
         let needs_order = |operation: &Operation| {
+            planted_bug!(service.node, ReadOvertakesWrite, return operation.mutation().is_some());
             operation.mutation().is_some() || repeated.contains(operation.key())
         };
         let mut returned = ReturnedBytes::new(service);

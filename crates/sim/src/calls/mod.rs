@@ -1,9 +1,10 @@
 //! The family `calls`: each process also runs the real executor, with its Lua interpreter, and
-//! clients that use scripts, collections, blocking commands and pub/sub.
+//! clients that send their commands through the real code of a Redis connection.
 //!
 //! | Module | Content |
 //! |---|---|
 //! | `process`, `port` | the futures of one process, and the node as they see it |
+//! | `socket` | what a server provides for a Redis connection |
 //! | `clients` | the workloads, each with its checks |
 //! | `ending` | the steps after the faults |
 
@@ -11,12 +12,17 @@ mod clients;
 mod ending;
 mod port;
 mod process;
+mod socket;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use port::Promise;
 pub(crate) use process::Services;
 
 use crate::checkers::Violation;
+use crate::checkers::known_failures::KnownFailure;
 use crate::clients::history::Moment;
+use crate::coverage::Capability;
 use crate::feeds::{BACKUP, WATCH};
 use clients::jobs::Jobs;
 use clients::ledger::Ledger;
@@ -31,9 +37,23 @@ pub(crate) const JOBS: &str = "jobs";
 pub(crate) const BLOCKING: &str = "blocking";
 pub(crate) const MESSAGES: &str = "messages";
 pub(crate) const PROGRESS: &str = "progress";
+pub(crate) const PIPELINES: &str = "pipelines";
+pub(crate) const WATCHED_KEYS: &str = "watched keys";
+pub(crate) const DISCONNECTS: &str = "disconnects";
 /// A run of this family can continue after a violation of these properties.
-pub(crate) const PROPERTIES: [&str; 8] =
-    [SCRIPTS, PAGES, JOBS, BLOCKING, MESSAGES, PROGRESS, WATCH, BACKUP];
+pub(crate) const PROPERTIES: [&str; 11] = [
+    SCRIPTS,
+    PAGES,
+    JOBS,
+    BLOCKING,
+    MESSAGES,
+    PROGRESS,
+    PIPELINES,
+    WATCHED_KEYS,
+    DISCONNECTS,
+    WATCH,
+    BACKUP,
+];
 
 /// The observations of all clients. They outlast the processes.
 #[derive(Default)]
@@ -45,8 +65,11 @@ pub(crate) struct Calls {
     ledger: RefCell<Ledger>,
     jobs: RefCell<Jobs>,
     subscriptions: RefCell<Vec<Subscription>>,
-    /// Whether a subscriber has got a message in this poll.
-    has_delivered: Cell<bool>,
+    /// The capabilities that clients have used in this poll.
+    used: RefCell<Vec<Capability>>,
+    /// The values that transactions with `WATCH` have given their shared counter.
+    watched_counts: RefCell<BTreeSet<i64>>,
+    pub(crate) known_failures: RefCell<Vec<KnownFailure>>,
     /// The results of the increments of the rush.
     counts: RefCell<BTreeSet<i64>>,
     violations: RefCell<Vec<Violation>>,
@@ -57,6 +80,14 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
+    fn note_use(&self, capability: Capability) {
+        self.used.borrow_mut().push(capability);
+    }
+
+    fn note_known(&self, failure: KnownFailure) {
+        self.known_failures.borrow_mut().push(failure);
+    }
+
     fn fail(&self, property: &'static str, detail: String) {
         self.violations.borrow_mut().push(Violation::new(property, detail));
     }

@@ -4,8 +4,9 @@
 //! in the ways that a broken link or a full queue would.
 
 use super::Calls;
+use super::clients::pipelines;
 use bytes::Bytes;
-use flotilla_commands::{LocalRow, LocalStore, Scripts};
+use flotilla_commands::{LocalRow, LocalStore, NoReplicas, Scripts};
 use flotilla_executor::{Host, Options, SlowResult, SlowRun};
 use flotilla_gateway::{Gateway, Pending};
 use flotilla_node::protocol::keyspace::SlotMap;
@@ -25,6 +26,9 @@ use std::time::Duration;
 /// One write in this many is refused, and one has an unknown outcome.
 const WRITES_PER_FAILURE: u64 = 30;
 
+/// One batch of a pipeline in this many is too large, so its commands must run one by one.
+const BATCHES_PER_REFUSAL: u64 = 8;
+
 /// A result that the world provides later.
 #[derive(Debug)]
 pub(crate) struct Promise<T> {
@@ -43,6 +47,8 @@ pub(super) struct Port {
     garbage: RefCell<BTreeSet<ShardId>>,
     sweeper: Cell<Option<Rc<Promise<ShardList>>>>,
     slow_scripts: Scripts,
+    /// The number of calls that were sent for some keys.
+    pub(super) counted_calls: RefCell<BTreeMap<Key, usize>>,
 }
 
 type ShardList = Vec<(ShardId, Slots)>;
@@ -119,6 +125,7 @@ impl Port {
             timers: RefCell::default(),
             garbage: RefCell::default(),
             sweeper: Cell::default(),
+            counted_calls: RefCell::default(),
             slow_scripts: Scripts::new(options.scripts_bytes_max),
         }
     }
@@ -181,10 +188,42 @@ fn is_sweep(transaction: &Transaction) -> bool {
     !transaction.is_read_only() && transaction.keys().all(is_garbage)
 }
 
+fn is_batch_of_pipeline(request: &Request) -> bool {
+    let first_key = match request {
+        Request::Call(call) => call.key.as_ref(),
+        // Unlike the commit of an executor, it has no checks.
+        Request::Transaction(batch) if batch.checks.is_empty() && request.is_write() => {
+            batch.keys().next()
+        }
+        _ => None,
+    };
+    first_key.is_some_and(|key| key.as_bytes().starts_with(pipelines::PREFIX.as_bytes()))
+}
+
+impl flotilla_redis::Node for Port {
+    fn cached_store(&self) -> Box<dyn LocalStore + '_> {
+        if self.below(2) == 0 { self.local_store() } else { Box::new(NoReplicas) }
+    }
+
+    fn yield_now(&self) -> Pending<()> {
+        self.sleep_up_to(1)
+    }
+}
+
 impl Gateway for Port {
     fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
         if let Some(sweep) = request.transaction().filter(|transaction| is_sweep(transaction)) {
             self.calls.sweeps.borrow_mut().push(sweep.clone());
+        }
+        if let Request::Call(call) = &request
+            && let Some(key) = &call.key
+            && let Some(count) = self.counted_calls.borrow_mut().get_mut(key)
+        {
+            *count += 1;
+        }
+        if is_batch_of_pipeline(&request) && self.below(BATCHES_PER_REFUSAL) == 0 {
+            let failure = Failure::not_applied(FailureReason::TooLarge, "injected");
+            return Box::pin(ready(Reply::Failed(failure)));
         }
         if self.should_fail(&request) {
             let failure = Failure::not_applied(FailureReason::Overloaded, "injected");

@@ -185,8 +185,8 @@ impl World {
         for output in port.take_outputs() {
             self.carry_out(host, output);
         }
-        if port.calls.has_delivered.take() {
-            self.coverage.capability(Capability::Message, self.now);
+        for capability in port.calls.used.take() {
+            self.coverage.capability(capability, self.now);
         }
         for violation in port.calls.violations.take() {
             self.note_violation(violation);

@@ -7,6 +7,7 @@ pub mod durability;
 pub mod exactly_once;
 pub mod expiry;
 pub mod honest_outcomes;
+pub mod known_failures;
 pub mod linearizability;
 pub mod memory;
 pub mod one_leader;
@@ -90,6 +91,9 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         }
         SweepWithoutCheck => (Family::Calls, crate::feeds::BACKUP),
         WatchWithoutList | KeyNotReadyAfterFailedTry => (Family::Calls, calls::BLOCKING),
+        ReadOvertakesWrite | DependentCallsDivided => (Family::Calls, calls::PIPELINES),
+        WatchedKeysNotSent | HistoryNotSearched => (Family::Calls, calls::WATCHED_KEYS),
+        DisconnectIgnored => (Family::Calls, calls::DISCONNECTS),
         ReceiptNotChecked => (Family::Calls, calls::JOBS),
         MessageBeforeCommit => (Family::Calls, calls::MESSAGES),
         ReservationsOutOfOrder => (Family::Calls, calls::PROGRESS),

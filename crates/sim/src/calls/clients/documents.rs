@@ -4,12 +4,9 @@
 use super::{Client, Words, eval, words};
 use flotilla_api::redis::Value;
 use flotilla_commands::ErrorKind;
-use flotilla_gateway::Gateway;
-use flotilla_node::Request;
 use flotilla_node::protocol::watch::KeyChange;
-use flotilla_types::{Change, Key, Mutation, Pages, Purpose};
+use flotilla_types::{Key, Pages, Purpose};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 const NAMES: u64 = 4;
 const DATABASES: u64 = 2;
@@ -62,19 +59,15 @@ pub(super) async fn step(client: &Client) {
         3 => words(&format!("MOVE {key} {}", (database + 1) % DATABASES)),
         4 | 5 => words(&format!("PEXPIRE {key} {}", 1 + port.below(400))),
         6 => words(&format!("DEL {key}")),
-        7 => return write_plainly(client, super::key(&key)).await,
+        7 => words(&format!("SET {key} text")),
         _ => eval(SCRIPT, &format!("1 {key} {} {}", port.below(8), port.below(120))),
     };
-    let _ = client.run(in_database(database, command)).await;
-}
-
-/// Replaces or deletes a key without an executor.
-async fn write_plainly(client: &Client, key: Key) {
-    let write = match client.port.below(2) {
-        0 => Mutation::put(key, "text"),
-        _ => Mutation::new(key, Change::Delete),
-    };
-    client.port.send(Request::Write(write), Duration::from_secs(2)).await;
+    let mut commands = in_database(database, command);
+    if port.below(2) == 0 {
+        // Beside a command on a collection, even `DEL` runs in an executor.
+        commands.push(words("SCARD nothing"));
+    }
+    let _ = client.run(commands).await;
 }
 
 pub(in crate::calls) async fn read_all(client: Client) {

@@ -6,12 +6,13 @@
 
 use super::{Client, has_happened, key, strings, words};
 use crate::calls::JOBS;
+use crate::calls::socket::SocketState;
 use crate::checkers::Violation;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Awaited, Blocking};
+use flotilla_commands::Awaited;
 use flotilla_gateway::Gateway;
-use flotilla_types::Outcome;
-use std::sync::Arc;
+use flotilla_types::{Key, Outcome};
+use std::rc::Rc;
 use std::time::Duration;
 
 const QUEUES: [&str; 2] = ["queue/high", "queue/low"];
@@ -21,8 +22,9 @@ const RECOVERY_TIME: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub(in crate::calls) struct Jobs {
     all: Vec<Job>,
-    /// Pops that never ended, or ended with an unknown outcome. Each may have taken a job.
-    failed_pops: usize,
+    /// The sockets of pops that never ended, or ended with an unknown outcome. Each may have taken
+    /// a job, unless it was blocked when its node died.
+    unfinished_pops: Vec<Rc<SocketState>>,
     /// The time of a call that ended with an unknown outcome before [`RECOVERY_TIME`].
     early_unknown: Option<Duration>,
 }
@@ -63,9 +65,9 @@ impl Jobs {
                 lost.push(number);
             }
         }
-        if lost.len() > self.failed_pops && has_correct_clocks {
-            let detail =
-                format!("the jobs {lost:?} are lost, but {} pops failed", self.failed_pops);
+        let failed_pops = self.unfinished_pops.iter().filter(|pop| !pop.is_blocked()).count();
+        if lost.len() > failed_pops && has_correct_clocks {
+            let detail = format!("the jobs {lost:?} are lost, but {failed_pops} pops failed");
             return Err(Violation::new(JOBS, detail));
         }
         Ok(())
@@ -86,7 +88,7 @@ pub(super) async fn produce(client: &Client) {
     let began = port.now();
     let result = if port.below(2) == 0 {
         // With another first key, two executors share the queue.
-        let result = client.run_with_receipt(vec![words("SADD queues default"), push]).await;
+        let result = client.run_multi(vec![words("SADD queues default"), push]).await;
         jobs.borrow_mut().note_end(&result, port.now().saturating_since(began));
         result
     } else {
@@ -99,51 +101,29 @@ pub(super) async fn produce(client: &Client) {
 }
 
 pub(super) async fn work(client: &Client) {
-    let port = &*client.port;
-    if port.below(4) == 0 {
-        let queue = QUEUES[port.below(2) as usize];
-        let commands = vec![words(&format!("RPOP {queue}"))];
-        let pop = async { Ok(client.run_with_receipt(commands).await?.pop()) };
-        record_pop(client, pop).await;
-        return;
-    }
-    let request = client.request(vec![words(&format!("BLPOP {} 1", QUEUES.join(" ")))]);
-    let timeout = Some(Duration::from_secs(1));
-    let command = Blocking { keys: QUEUES.map(key).into(), awaited: Awaited::List, timeout };
-    let mut waiter = client.listener.blocked.join(port, command, request);
-    loop {
-        let pop = async {
-            let reply = waiter.attempt(Arc::clone(&client.caller), client.receipt_id()).await;
-            reply.map_err(|failure| client.outcome_of(&failure))
-        };
-        if !record_pop(client, pop).await || waiter.turn().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Returns whether the client must wait.
-async fn record_pop(
-    client: &Client,
-    pop: impl Future<Output = Result<Option<Value>, Outcome>>,
-) -> bool {
-    client.calls.jobs.borrow_mut().failed_pops += 1;
-    let began = client.port.now();
-    let result = pop.await;
+    let port = &client.port;
+    let line = match port.below(4) {
+        0 => format!("RPOP {}", QUEUES[port.below(2) as usize]),
+        _ => format!("BLPOP {} 1", QUEUES.join(" ")),
+    };
+    let mut connection = client.open();
+    let socket = connection.state();
+    client.calls.jobs.borrow_mut().unfinished_pops.push(Rc::clone(&socket));
+    let began = port.now();
+    let result = connection.ask(&line).await;
     let mut jobs = client.calls.jobs.borrow_mut();
-    jobs.note_end(&result, client.port.now().saturating_since(began));
+    jobs.note_end(&result, port.now().saturating_since(began));
     if has_happened(&result).is_some() {
-        jobs.failed_pops -= 1;
+        jobs.unfinished_pops.retain(|other| !Rc::ptr_eq(other, &socket));
     }
-    if let Ok(Some(reply)) = &result {
+    if let Ok(reply) = &result {
         jobs.note_found(reply);
     }
-    result == Ok(None)
 }
 
 async fn fill_mailbox(client: &Client) {
     let port = &client.port;
-    let name = format!("mailbox/{}", port.below(u64::MAX));
+    let name = client.new_name("mailbox");
     let (awaited, take, fill) = match port.below(4) {
         0 => (Awaited::List, "BRPOP % 0", "LPUSH % mail"),
         1 => (Awaited::SortedSet, "BZPOPMIN % 0", "ZADD % 1 mail"),
@@ -156,27 +136,18 @@ async fn fill_mailbox(client: &Client) {
             return;
         }
     }
-    let command = Blocking { keys: vec![key(&name)], awaited, timeout: None };
-    port.spawn(await_mail(client.listener.connect(), command, take.replace('%', &name)));
+    port.spawn(await_mail(client.listener.connect(), key(&name), take.replace('%', &name)));
     port.sleep_up_to(1 << port.below(6)).await;
     client.insist(vec![words(&fill.replace('%', &name))]).await;
 }
 
-async fn await_mail(client: Client, command: Blocking, line: String) {
-    let mailbox = command.keys[0].clone();
-    let listener = &client.listener;
-    let request = client.request(vec![words(&line)]);
-    let mut waiter = listener.blocked.join(&*client.port, command, request);
-    while let Ok(reply) = waiter.attempt(Arc::clone(&client.caller), client.receipt_id()).await {
-        if let Some(reply) = reply {
-            if !strings(&reply).iter().any(|text| *text == "mail") {
-                client.calls.fail(JOBS, format!("{line} returned {reply:?}"));
-            }
-            return;
-        }
-        listener.awaited.borrow_mut().insert(mailbox.clone());
-        waiter.turn().await.expect("nothing interrupts it");
-        listener.awaited.borrow_mut().remove(&mailbox);
+async fn await_mail(client: Client, mailbox: Key, line: String) {
+    let mut connection = client.open();
+    client.listener.awaited.borrow_mut().insert(mailbox, connection.state());
+    if let Ok(reply) = connection.ask(&line).await
+        && !strings(&reply).iter().any(|text| *text == "mail")
+    {
+        client.calls.fail(JOBS, format!("{line} returned {reply:?}"));
     }
 }
 

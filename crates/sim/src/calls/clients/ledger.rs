@@ -78,7 +78,7 @@ fn list_of(reply: &Value) -> Bytes {
 struct Order {
     reads: Vec<Account>,
     appends: Vec<Account>,
-    /// The first argument of the script. `None`: the commands are sent as in `MULTI`.
+    /// The first argument of the script. `None`: the commands are sent in a `MULTI`.
     mode: Option<&'static str>,
 }
 
@@ -112,14 +112,13 @@ pub(super) async fn step(client: &Client) {
         lines.push(format!("PUBLISH {CHANNEL} {}", payload(number)));
         calls.ledger.borrow_mut().publishers.insert(payload(number), number);
     }
-    let is_multi = mode.is_none() && !appends.is_empty();
     let appends = appends.into_iter().map(Account::key).collect();
     let record = Record { invoked: calls.now.get(), appends, ..Record::default() };
     calls.ledger.borrow_mut().records.push(record);
 
     let commands = commands_of(client, lines, mode);
     let result =
-        if is_multi { client.run_with_receipt(commands).await } else { client.run(commands).await };
+        if mode.is_none() { client.run_multi(commands).await } else { client.run(commands).await };
     let record = &mut calls.ledger.borrow_mut().records[number];
     record.has_appended = has_happened(&result);
     let Ok(values) = &result else { return };

@@ -5,6 +5,7 @@ use super::Client;
 use crate::calls::{Calls, MESSAGES};
 use crate::checkers::Violation;
 use crate::clients::history::Moment;
+use crate::coverage::Capability;
 use crate::feeds::Truth;
 use flotilla_commands::{Message, SubscriptionKind};
 use flotilla_node::protocol::watch::Position;
@@ -12,7 +13,6 @@ use flotilla_redis::{Subscriber, Subscribers};
 use flotilla_types::{Purpose, Slots};
 use std::future::poll_fn;
 use std::rc::{Rc, Weak};
-use std::sync::Arc;
 
 pub(super) const CHANNEL: &str = "ledger";
 
@@ -28,7 +28,7 @@ pub(super) fn payload(number: usize) -> String {
 }
 
 pub(super) fn start(client: &Client) {
-    let all = Subscribers::new(1 << 20, Arc::default());
+    let all = client.listener.shared.subscribers().clone();
     client.port.spawn(all.clone().run(client.port.clone()));
     for kind in [SubscriptionKind::Channel, SubscriptionKind::Pattern] {
         client.port.spawn(listen(client.listener.connect(), all.clone(), kind));
@@ -52,7 +52,7 @@ async fn listen(client: Client, all: Subscribers, kind: SubscriptionKind) {
         while let Ok(delivery) = poll_fn(|cx| subscriber.poll_next(cx)).await {
             let message = delivery.message().payload.escape_ascii().to_string();
             calls.subscriptions.borrow_mut()[number].received.push(message);
-            calls.has_delivered.set(true);
+            calls.note_use(Capability::Message);
             if port.below(30) == 0 {
                 break;
             }

@@ -1,23 +1,26 @@
-//! The clients of a process. They use the executor's crate as the Redis listener does.
+//! The clients of a process. Each module but `connection` is a workload with its checks.
 
+mod connection;
+mod disconnects;
 pub(super) mod documents;
 pub(super) mod jobs;
 pub(super) mod ledger;
 pub(super) mod messages;
+pub(super) mod pipelines;
 pub(super) mod rush;
+pub(super) mod watched_keys;
 
+use super::Calls;
 use super::port::Port;
-use super::{Calls, PAGES, SCRIPTS};
+use super::socket::SocketState;
 use bytes::Bytes;
-use flotilla_api::redis::{Protocol, Value};
-use flotilla_commands::{CallReply, CallRequest, Caller, ErrorKind, NoReplicas};
-use flotilla_executor::{Host, call, call_with_receipt, read};
-use flotilla_gateway::Pending;
-use flotilla_node::Failure;
-use flotilla_redis::Blocked;
-use flotilla_types::{Key, Outcome, Rights, Space};
+use flotilla_api::redis::Value;
+use flotilla_commands::Caller;
+use flotilla_gateway::{Admission, AdmissionLimits, Pending, UnreadReplies};
+use flotilla_redis::{Service, Settings, Shared, Subscribers};
+use flotilla_types::{Key, Outcome, Rights, Rng, VALUE_BYTES_DEFAULT_MAX};
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -26,16 +29,17 @@ const THINK_MS_MAX: u64 = 650;
 /// The state that the clients of a process share.
 pub(super) struct Listener {
     port: Rc<Port>,
-    blocked: Blocked,
-    /// The keys on which a client is blocked without a timeout.
-    pub(super) awaited: RefCell<BTreeSet<Key>>,
+    shared: Arc<Shared>,
+    /// The keys on which a client blocks without a timeout, with its socket.
+    pub(super) awaited: RefCell<BTreeMap<Key, Rc<SocketState>>>,
 }
 
 pub(super) struct Client {
-    port: Rc<Port>,
+    pub(super) port: Rc<Port>,
     calls: Rc<Calls>,
     listener: Rc<Listener>,
     caller: Arc<Caller>,
+    service: Service,
 }
 
 type Words = Vec<Bytes>;
@@ -73,10 +77,18 @@ fn has_happened<T>(result: &Result<T, Outcome>) -> Option<bool> {
 
 impl Listener {
     pub(super) fn start(port: &Rc<Port>) -> Rc<Listener> {
-        let blocked = Blocked::default();
-        port.spawn(blocked.clone().watch_keys(port.clone()));
+        let shared = Shared::new(Settings {
+            value_bytes_max: VALUE_BYTES_DEFAULT_MAX,
+            call_limits: port.options.limits,
+            script_cache_bytes: 1 << 20,
+            returned_bytes_max: 1 << (23 + port.below(5)),
+            admission: Admission::new(AdmissionLimits { requests_max: 1_000, bytes_max: 1 << 20 }),
+            unread: UnreadReplies::new(1 << 20),
+            subscribers: Subscribers::new(1 << 20, Arc::default()),
+        });
+        port.spawn(shared.blocked().clone().watch_keys(port.clone()));
         let listener =
-            Rc::new(Listener { port: Rc::clone(port), blocked, awaited: RefCell::default() });
+            Rc::new(Listener { port: Rc::clone(port), shared, awaited: RefCell::default() });
         messages::start(&listener.connect());
         listener
     }
@@ -87,16 +99,25 @@ impl Listener {
             port: Rc::clone(&self.port),
             calls: Rc::clone(&self.port.calls),
             listener: Rc::clone(self),
+            service: Service::new(
+                self.port.clone(),
+                Arc::clone(&self.shared),
+                Arc::default(),
+                Rng::new(client),
+            ),
             caller: Arc::new(Caller { user: Bytes::new(), rights: Rights::ADMIN, client }),
         }
     }
 
-    pub(super) fn usual_clients(self: &Rc<Self>) -> [Pending<()>; 4] {
+    pub(super) fn usual_clients(self: &Rc<Self>) -> [Pending<()>; 7] {
         [
             Box::pin(self.connect().repeat(ledger::step)),
             Box::pin(self.connect().repeat(documents::step)),
             Box::pin(self.connect().repeat(jobs::produce)),
             Box::pin(self.connect().repeat(jobs::work)),
+            Box::pin(self.connect().repeat(pipelines::step)),
+            Box::pin(self.connect().repeat(watched_keys::step)),
+            Box::pin(self.connect().repeat(disconnects::step)),
         ]
     }
 }
@@ -110,36 +131,17 @@ impl Client {
         }
     }
 
-    fn request(&self, commands: Vec<Words>) -> CallRequest {
-        self.calls.sent.update(|count| count + 1);
-        CallRequest::from_words(Arc::clone(&self.caller), Space::DEFAULT, Protocol::Resp2, commands)
-    }
-
-    /// Runs the commands as one call.
+    /// Sends a pipeline on a new connection. Returns its first error, if it has one.
     async fn run(&self, commands: Vec<Words>) -> Result<Vec<Value>, Outcome> {
-        let request = self.request(commands);
-        let port = &*self.port;
-        let reply = if request.is_read_only() {
-            let local_store =
-                if port.below(2) == 0 { port.local_store() } else { Box::new(NoReplicas) };
-            read(port, &*local_store, &port.options.limits, &request, 0).await
-        } else {
-            call(port, &request).await
-        };
-        self.values_of(reply)
+        self.open().pipeline(commands).await.into_iter().collect()
     }
 
-    /// Runs a pop, or the commands of a `MULTI` that writes.
-    async fn run_with_receipt(&self, commands: Vec<Words>) -> Result<Vec<Value>, Outcome> {
-        let mut request = self.request(commands);
-        self.values_of(call_with_receipt(&*self.port, &mut request, self.receipt_id()).await)
+    /// Sends a transaction on a new connection.
+    async fn run_multi(&self, commands: Vec<Words>) -> Result<Vec<Value>, Outcome> {
+        Ok(self.open().multi(commands).await?.expect("no key is watched"))
     }
 
-    fn receipt_id(&self) -> u128 {
-        self.port.below(u64::MAX).into()
-    }
-
-    /// Repeats the call until it is acknowledged.
+    /// Repeats the commands until all are acknowledged.
     async fn insist(&self, commands: Vec<Words>) -> Vec<Value> {
         loop {
             if let Ok(values) = self.run(commands.clone()).await {
@@ -149,36 +151,8 @@ impl Client {
         }
     }
 
-    fn values_of(&self, reply: Result<CallReply, Failure>) -> Result<Vec<Value>, Outcome> {
-        let values = match reply.map_err(|failure| self.outcome_of(&failure))? {
-            CallReply::Done(answer) => answer.values,
-            refusal => {
-                self.calls.fail(SCRIPTS, format!("a call ended with {refusal:?}"));
-                return Err(Outcome::NotApplied);
-            }
-        };
-        self.calls.acknowledged.update(|count| count + 1);
-        for value in &values {
-            if let Value::Error(text) = value
-                && !documents::is_expected(value)
-            {
-                let property = if is_damage(value) { PAGES } else { SCRIPTS };
-                self.calls.fail(property, format!("a command failed: {text}"));
-                return Err(Outcome::Unknown);
-            }
-        }
-        Ok(values)
+    /// A key that no other step uses.
+    fn new_name(&self, prefix: &str) -> String {
+        format!("{prefix}/{}", self.port.below(u64::MAX))
     }
-
-    fn outcome_of(&self, failure: &Failure) -> Outcome {
-        if is_damage(&Value::error(&failure.detail)) {
-            self.calls.fail(PAGES, failure.detail.clone());
-        }
-        failure.outcome
-    }
-}
-
-/// Whether an error reports a page that does not match its head.
-fn is_damage(error: &Value) -> bool {
-    ErrorKind::of(error) == Some(ErrorKind::Damaged)
 }

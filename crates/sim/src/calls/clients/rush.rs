@@ -2,11 +2,13 @@
 
 use super::{Client, words};
 use crate::calls::PROGRESS;
-use flotilla_api::redis::Value;
+use flotilla_api::redis::{Protocol, Value};
+use flotilla_commands::{CallReply, CallRequest, Invocation};
 use flotilla_executor::{reply_of, timeout_of};
 use flotilla_gateway::requests;
 use flotilla_node::FailureReason;
 use flotilla_node::protocol::call::RoutedCall;
+use flotilla_types::Space;
 
 pub(in crate::calls) const CLIENTS: usize = 64;
 const CALLS_PER_CLIENT: usize = 3;
@@ -18,7 +20,12 @@ pub(in crate::calls) async fn run(client: Client) {
     let mut remaining = CALLS_PER_CLIENT;
     while remaining > 0 {
         client.port.sleep_up_to(100).await;
-        let request = client.request(COUNTERS.map(|key| words(&format!("INCR {key}"))).into());
+        let increment =
+            |key| Invocation::resolve(words(&format!("INCR {key}"))).expect("a command");
+        let commands = COUNTERS.map(increment).into();
+        let request =
+            CallRequest::new(client.caller.clone(), Space::DEFAULT, Protocol::Resp2, commands);
+        // A connection would send all these calls to one executor.
         let call =
             requests::call(RoutedCall { key: None, may_write: true, body: request.encode() });
         let reply = call.send(&*client.port, timeout_of(&request)).await.and_then(reply_of);
@@ -27,7 +34,13 @@ pub(in crate::calls) async fn run(client: Client) {
         {
             return client.calls.fail(PROGRESS, format!("a call has starved: {}", failure.detail));
         }
-        let Ok(counts) = client.values_of(reply) else { continue };
+        let counts = match reply {
+            Ok(CallReply::Done(answer)) => answer.values,
+            Ok(other) => {
+                return client.calls.fail(PROGRESS, format!("a call ended with {other:?}"));
+            }
+            Err(_) => continue,
+        };
         if counts.iter().any(|count| *count != counts[0]) {
             return client.calls.fail(PROGRESS, format!("the counters differ: {counts:?}"));
         }

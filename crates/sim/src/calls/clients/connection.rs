@@ -1,0 +1,113 @@
+//! The client's side of a Redis connection. It learns an outcome only from the reply, by the rules
+//! of docs/redis.md.
+
+use super::{Client, Words, documents, words};
+use crate::calls::socket::{Admin, NoTools, Socket, SocketState};
+use crate::calls::{PAGES, SCRIPTS};
+use flotilla_api::redis::{Protocol, Value};
+use flotilla_commands::ErrorKind;
+use flotilla_gateway::Gateway;
+use flotilla_types::Outcome;
+use std::rc::Rc;
+use std::sync::Arc;
+
+pub(super) struct Connection<'a> {
+    client: &'a Client,
+    served: flotilla_redis::Connection<'a>,
+    socket: Socket,
+}
+
+impl Client {
+    /// Only one connection of a client may have commands in flight.
+    pub(super) fn open(&self) -> Connection<'_> {
+        let user = Box::new(Admin(Arc::clone(&self.caller)));
+        let served = flotilla_redis::Connection::new(&self.service, user, Box::new(NoTools));
+        Connection { client: self, served, socket: Socket::new(self.service.unread().clone()) }
+    }
+}
+
+impl Connection<'_> {
+    pub(super) fn state(&self) -> Rc<SocketState> {
+        Rc::clone(&self.socket.state)
+    }
+
+    pub(super) async fn ask(&mut self, line: &str) -> Result<Value, Outcome> {
+        self.pipeline(vec![words(line)]).await.remove(0)
+    }
+
+    /// Sends the commands between `MULTI` and `EXEC`. `None`: a watched key has changed.
+    pub(super) async fn multi(
+        &mut self,
+        commands: Vec<Words>,
+    ) -> Result<Option<Vec<Value>>, Outcome> {
+        let commands = [vec![words("MULTI")], commands, vec![words("EXEC")]].concat();
+        match self.pipeline(commands).await.pop().expect("EXEC has a reply")? {
+            Value::Array(replies) => {
+                let checked = replies.into_iter().map(|reply| self.client.check_reply(reply));
+                checked.collect::<Result<_, _>>().map(Some)
+            }
+            Value::NullArray => Ok(None),
+            other => panic!("EXEC returned {other:?}"),
+        }
+    }
+
+    /// Sends all commands before it reads. Replies are missing only after a disconnection.
+    pub(super) async fn pipeline(&mut self, commands: Vec<Words>) -> Vec<Result<Value, Outcome>> {
+        let Client { calls, service, .. } = self.client;
+        let count = commands.len();
+        let failures_before = service.stats().failures.get();
+        calls.sent.update(|sent| sent + 1);
+        self.send(commands).await;
+        let replies = self.socket.read_replies();
+        assert!(
+            replies.len() == count || self.served.has_ended(),
+            "{count} commands got {replies:?}"
+        );
+        // `ERR` begins both the errors of commands and some failures of the cluster.
+        let has_failed = service.stats().failures.get() > failures_before;
+        calls.acknowledged.update(|acknowledged| acknowledged + u64::from(!has_failed));
+        let result_of = |reply| match reply {
+            Value::Error(ref text) if has_failed && !is_damage(&reply) => Err(outcome_of(text)),
+            reply => self.client.check_reply(reply),
+        };
+        replies.into_iter().map(result_of).collect()
+    }
+
+    /// The bytes sometimes arrive in two pieces.
+    async fn send(&mut self, commands: Vec<Words>) {
+        let port = &self.client.port;
+        let mut bytes = Vec::new();
+        for words in commands {
+            let command = Value::Array(words.into_iter().map(Value::Bulk).collect());
+            command.write(Protocol::Resp2, &mut bytes);
+        }
+        let cut = bytes.len().min(port.below(4 * bytes.len() as u64) as usize);
+        for piece in [&bytes[..cut], &bytes[cut..]] {
+            let received = self.served.receive(piece, port.time(), &mut self.socket).await;
+            received.expect("the socket never fills");
+        }
+    }
+}
+
+impl Client {
+    /// The commands of all workloads are valid, so an error shows that one has seen wrong data.
+    pub(super) fn check_reply(&self, reply: Value) -> Result<Value, Outcome> {
+        match &reply {
+            Value::Error(text) if !documents::is_expected(&reply) => {
+                let property = if is_damage(&reply) { PAGES } else { SCRIPTS };
+                self.calls.fail(property, format!("a command failed: {text}"));
+                Err(Outcome::Unknown)
+            }
+            _ => Ok(reply),
+        }
+    }
+}
+
+fn outcome_of(error: &str) -> Outcome {
+    if error.starts_with("ERR outcome unknown") { Outcome::Unknown } else { Outcome::NotApplied }
+}
+
+/// Whether an error reports a page that does not match its head.
+fn is_damage(error: &Value) -> bool {
+    ErrorKind::of(error) == Some(ErrorKind::Damaged)
+}

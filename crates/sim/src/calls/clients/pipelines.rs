@@ -1,0 +1,126 @@
+//! Sends pipelines on keys that no other client uses. Each reply must be what it would be if the
+//! commands ran one after the other, without those that were refused.
+
+use super::{Client, words};
+use crate::calls::PIPELINES;
+use crate::coverage::Capability;
+use flotilla_api::redis::Value;
+use flotilla_types::Outcome;
+use std::collections::VecDeque;
+
+pub(in crate::calls) const PREFIX: &str = "pipeline";
+/// Of each type.
+const KEYS: usize = 3;
+const PIPELINES_PER_STEP: usize = 2;
+const COMMANDS_MAX: u64 = 10;
+
+#[derive(Clone, Copy)]
+enum Kind {
+    Append,
+    Get,
+    GetTwo,
+    Delete,
+    Push,
+    Move,
+    Range,
+}
+
+/// Each mix is divided into batches in its own way.
+const MIXES: [&[Kind]; 5] = {
+    use Kind::*;
+    [
+        &[Append, Append, Get, Get, GetTwo, Delete],
+        &[Push],
+        &[Get, Range],
+        &[Push, Move],
+        &[Append, Get, GetTwo, Delete, Push, Push, Move, Range],
+    ]
+};
+
+struct Command {
+    kind: Kind,
+    key: usize,
+    other: usize,
+    item: String,
+}
+
+#[derive(Default)]
+struct Model {
+    strings: [Option<String>; KEYS],
+    lists: [VecDeque<String>; KEYS],
+}
+
+impl Command {
+    fn draw(mix: &[Kind], client: &Client) -> Command {
+        let below = |end: usize| client.port.below(end as u64) as usize;
+        let kind = mix[below(mix.len())];
+        Command { kind, key: below(KEYS), other: below(KEYS), item: below(1_000).to_string() }
+    }
+
+    fn line(&self, name: &str) -> String {
+        let Command { kind, key, other, item } = self;
+        match kind {
+            Kind::Append => format!("APPEND {name}/{key}/string {item}"),
+            Kind::Get => format!("GET {name}/{key}/string"),
+            Kind::GetTwo => format!("MGET {name}/{key}/string {name}/{other}/string"),
+            Kind::Delete => format!("DEL {name}/{key}/string"),
+            Kind::Push => format!("RPUSH {name}/{key}/list {item}"),
+            Kind::Move => format!("LMOVE {name}/{key}/list {name}/{other}/list LEFT RIGHT"),
+            Kind::Range => format!("LRANGE {name}/{key}/list 0 -1"),
+        }
+    }
+}
+
+impl Model {
+    fn run(&mut self, Command { kind, key, other, item }: Command) -> Value {
+        let get = |key: usize| self.strings[key].as_ref().map_or(Value::Null, Value::bulk);
+        match kind {
+            Kind::Get => get(key),
+            Kind::GetTwo => Value::Array(vec![get(key), get(other)]),
+            Kind::Append => {
+                let string = self.strings[key].get_or_insert_default();
+                string.push_str(&item);
+                Value::Integer(string.len() as i64)
+            }
+            Kind::Delete => Value::Integer(self.strings[key].take().is_some().into()),
+            Kind::Push => {
+                self.lists[key].push_back(item);
+                Value::Integer(self.lists[key].len() as i64)
+            }
+            Kind::Move => {
+                let Some(moved) = self.lists[key].pop_front() else { return Value::Null };
+                self.lists[other].push_back(moved.clone());
+                Value::bulk(moved)
+            }
+            Kind::Range => Value::Array(self.lists[key].iter().map(Value::bulk).collect()),
+        }
+    }
+}
+
+pub(super) async fn step(client: &Client) {
+    let port = &client.port;
+    let name = client.new_name(PREFIX);
+    let mut model = Model::default();
+    let mut connection = client.open();
+    for _ in 0..PIPELINES_PER_STEP {
+        let mix = MIXES[port.below(MIXES.len() as u64) as usize];
+        let count = 2 + port.below(COMMANDS_MAX - 1);
+        let commands: Vec<_> = (0..count).map(|_| Command::draw(mix, client)).collect();
+        let lines: Vec<_> = commands.iter().map(|command| command.line(&name)).collect();
+        let replies = connection.pipeline(lines.iter().map(|line| words(line)).collect()).await;
+        for (at, (command, reply)) in commands.into_iter().zip(replies).enumerate() {
+            let reply = match reply {
+                Ok(reply) => reply,
+                Err(Outcome::NotApplied) => continue,
+                // It may be applied at any later time.
+                Err(Outcome::Unknown) => return,
+            };
+            let expected = model.run(command);
+            if reply != expected {
+                let detail = format!("command {at} of {lines:?} got {reply:?}, not {expected:?}");
+                return client.calls.fail(PIPELINES, detail);
+            }
+        }
+        client.calls.note_use(Capability::Pipeline);
+    }
+}
