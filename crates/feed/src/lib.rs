@@ -47,6 +47,8 @@ pub enum FeedError {
     Expired,
     #[error("{0}")]
     NotEmpty(&'static str),
+    #[error("this backup was already restored here: to restore it again, use a new cluster")]
+    AlreadyRestored,
     /// Trying again will not help.
     #[error("{0}")]
     Invalid(String),

@@ -24,8 +24,6 @@ const RETRY_TIME_MAX: Duration = Duration::from_secs(45);
 /// The clocks of two clusters may differ by this much.
 const CLOCK_ERROR_MS: u64 = 5_000;
 const HAS_KEYS: &str = "the cluster has keys: restore into a new cluster";
-const HAS_BACKUP: &str =
-    "this backup was already restored here: to restore it again, use a new cluster";
 const IS_STUCK: &str = "`cluster recover` has interrupted this restore: restore into a new cluster";
 const WAS_CHANGED: &str =
     "another restore or a recovery has changed a shard: run the restore again";
@@ -178,7 +176,7 @@ impl Restore {
         let mut restores = states.iter().filter_map(|state| state.restore);
         match restores.find(|state| self.own(Some(*state)).is_none()) {
             Some(other) if other.is_closed() => FeedError::NotEmpty(HAS_OTHER),
-            Some(other) if other.backup == self.start.backup => FeedError::NotEmpty(HAS_BACKUP),
+            Some(other) if other.backup == self.start.backup => FeedError::AlreadyRestored,
             _ if is_empty => FeedError::Failed(Failure::migrating()),
             _ => FeedError::NotEmpty(HAS_KEYS),
         }

@@ -40,3 +40,6 @@ pub use scan::{
     write_item_with,
 };
 pub use transaction::{parse_transaction, transaction_response};
+
+/// On the refusal of a restore: the keys of the cluster come from the same backup.
+pub const RESTORED_HEADER: &str = "flotilla-already-restored";

@@ -10,9 +10,11 @@ use crate::{CommandError, Target};
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use clap::Args;
-use flotilla_api::http::parse_duration;
+use flotilla_api::ErrorCode;
+use flotilla_api::http::{RESTORED_HEADER, parse_duration};
 use flotilla_client::{Client, ClientError, Method, Request};
 use flotilla_feed::{BlockReader, End};
+use flotilla_types::Space;
 use indicatif::ProgressBar;
 use std::cell::Cell;
 use std::fs::File;
@@ -100,12 +102,17 @@ impl RestoreArgs {
         has_sent: &Cell<bool>,
     ) -> anyhow::Result<(End, u64)> {
         let mut furthest = 0;
+        let mut was_unrestored = false;
         loop {
             // A pipe must not be spent on a dead node.
             if let Err(error) = nodes.client().with_timeout(self.target.timeout).get("/livez").await
             {
                 nodes.handle(error.into()).await?;
                 continue;
+            }
+            if can_repeat && !has_sent.get() {
+                was_unrestored =
+                    serves_no_keys(&nodes.client().with_timeout(self.target.timeout)).await;
             }
             let mut source = self.open("restoring")?;
             let result = source.send(nodes.client(), has_sent).await;
@@ -115,6 +122,10 @@ impl RestoreArgs {
             }
             drop(source);
             match result {
+                // An earlier attempt has succeeded, and only its response was lost.
+                Err(error) if was_unrestored && is_already_restored(&error) => {
+                    return self.open("verifying")?.verify();
+                }
                 Err(error) if can_repeat => nodes.handle(error).await?,
                 result => return result,
             }
@@ -137,6 +148,33 @@ impl RestoreArgs {
         let bytes = decompress(Box::new(bar.wrap_read(file))).context("cannot read the backup")?;
         Ok(Source { bytes, reader: BlockReader::default(), bar })
     }
+}
+
+/// Whether the cluster is certainly empty, or closed by an unfinished restore.
+async fn serves_no_keys(client: &Client) -> bool {
+    for database in Space::databases().map(Space::number) {
+        let path = format!("/v1/kv?limit=1&keys_only=true&db={database}");
+        let Ok(response) = client.send(&Request::new(Method::GET, &path)).await else {
+            return false;
+        };
+        if !response.is_success() {
+            // Before the upgrade is finished, there are no further databases.
+            let codes = [ErrorCode::Restoring, ErrorCode::UpgradeUnfinished].map(ErrorCode::as_str);
+            return response
+                .problem()
+                .is_some_and(|problem| codes.contains(&problem.code.as_str()));
+        }
+        let page: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        if !page["items"].as_array().is_some_and(Vec::is_empty) || !page["cursor"].is_null() {
+            return false;
+        }
+    }
+    true
+}
+
+fn is_already_restored(error: &anyhow::Error) -> bool {
+    let Some(ClientError::Refused(response)) = error.downcast_ref() else { return false };
+    response.header(RESTORED_HEADER).is_some()
 }
 
 impl Source {

@@ -154,7 +154,7 @@ async fn restore(
         };
         match port.interrupt(20 << port.below(10), attempt).await {
             Some(Ok(())) => break,
-            Some(Err(FeedError::NotEmpty(_))) if may_be_open => break,
+            Some(Err(FeedError::NotEmpty(_) | FeedError::AlreadyRestored)) if may_be_open => break,
             Some(Err(FeedError::Failed(_))) | None => {}
             Some(Err(error)) => return Err(error.to_string()),
         }

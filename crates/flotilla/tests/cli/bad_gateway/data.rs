@@ -107,27 +107,19 @@ fn backup_is_recorded() {
     }
 }
 
-/// Requires that all keys arrive, and returns the result of the command.
-fn restore(loss: Loss) -> (i32, String, String) {
+#[test]
+fn restore_succeeds_unless_an_earlier_command_has_restored_the_backup() {
     let source = filled_cluster();
-    let target = TestCluster::small();
-    source.succeed(&["backup", target.path("file").to_str().expect("text")]);
-    let result = target.run_with_502(loss, &[STATUS, "POST /v1/restore"], "restore file");
-    assert_same_keys(&source, &target);
-    result
-}
-
-#[test]
-fn restore_is_complete() {
-    let (code, out, error) = restore(Loss::Request);
-    assert!(code == 0 && out.starts_with("restored 3 keys"), "{out}{error}");
-}
-
-/// The lost response may also have been a refusal, because of a restore long ago.
-#[test]
-fn restore_without_its_last_response_reports_that_the_backup_is_already_restored() {
-    let (code, _, error) = restore(Loss::Response);
-    assert!(code == 1 && error.contains("this backup was already restored here"), "{error}");
+    for loss in Loss::ALL {
+        let target = TestCluster::small();
+        source.succeed(&["backup", target.path("file").to_str().expect("text")]);
+        let restore = || target.run_with_502(loss, &[STATUS, "POST /v1/restore"], "restore file");
+        let (code, out, error) = restore();
+        assert!(code == 0 && out.starts_with("restored 3 keys"), "{out}{error}");
+        assert_same_keys(&source, &target);
+        let (code, _, error) = restore();
+        assert!(code == 1 && error.contains("this backup was already restored here"), "{error}");
+    }
 }
 
 #[test]

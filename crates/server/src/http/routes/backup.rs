@@ -10,10 +10,10 @@ use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
 use crate::http::response_body::{Next, Step, StepFuture};
 use bytes::Bytes;
-use flotilla_api::http::TIMEOUT_DEFAULT;
+use flotilla_api::http::{RESTORED_HEADER, TIMEOUT_DEFAULT};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::{
-    Backup, BackupFormat, BlockError, BlockReader, End, Restore, Sequel, error_block,
+    Backup, BackupFormat, BlockError, BlockReader, End, FeedError, Restore, Sequel, error_block,
 };
 use flotilla_gateway::requests;
 use flotilla_protocol::admin::{AdminAction, AdminRequest};
@@ -158,7 +158,11 @@ pub(super) async fn restore(
     let loading = load(request, body, &mut outcome);
     let loaded = request.server.until(request.deadline(), loading).await.flatten();
     Ok(match loaded {
-        Ok(End { keys, point, .. }) => Response::json(
+        Ok(None) => Response {
+            headers: &[(RESTORED_HEADER, "true")],
+            ..Response::problem(&feed_problem(FeedError::AlreadyRestored))
+        },
+        Ok(Some(End { keys, point, .. })) => Response::json(
             StatusCode::OK,
             format!("{{\"keys\":{},\"restore_point_ms\":{}}}\n", keys.databases, point.0),
         ),
@@ -167,11 +171,12 @@ pub(super) async fn restore(
     })
 }
 
+/// `None` if the cluster has restored this backup before.
 async fn load(
     request: &HttpRequest<'_>,
     body: &mut RequestBody,
     outcome: &mut Outcome,
-) -> Result<End, Problem> {
+) -> Result<Option<End>, Problem> {
     let server = request.server;
     let mut reader = BlockReader::default();
     let mut restore = None;
@@ -197,16 +202,15 @@ async fn load(
             *outcome = Outcome::Unknown;
             let restore = match &mut restore {
                 Some(restore) => restore,
-                None => restore.insert(
-                    Restore::begin(request.gateway(), block.backup, block.format)
-                        .await
-                        .map_err(feed_problem)?,
-                ),
+                None => match Restore::begin(request.gateway(), block.backup, block.format).await {
+                    Err(FeedError::AlreadyRestored) => return Ok(None),
+                    begun => restore.insert(begun.map_err(feed_problem)?),
+                },
             };
             restore.load(block).await.map_err(feed_problem)?;
         }
     }
     let end = reader.finish().map_err(invalid)?;
     restore.expect("the end is in a block").finish(&end).await.map_err(feed_problem)?;
-    Ok(end)
+    Ok(Some(end))
 }

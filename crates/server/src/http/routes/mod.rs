@@ -102,7 +102,7 @@ fn feed_problem(error: FeedError) -> Problem {
     let code = match error {
         FeedError::Failed(failure) => return problem_of(failure),
         FeedError::Expired => ErrorCode::Compacted,
-        FeedError::NotEmpty(_) => ErrorCode::NotEmpty,
+        FeedError::NotEmpty(_) | FeedError::AlreadyRestored => ErrorCode::NotEmpty,
         FeedError::Invalid(_) => ErrorCode::BadBackup,
     };
     Problem::new(code, error.to_string())
