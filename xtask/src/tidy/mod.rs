@@ -16,6 +16,8 @@ const FOREIGN_DIRECTORIES: &[&str] = &["target", "node_modules", ".venv"];
 /// Crates whose code must be deterministic.
 const DETERMINISTIC: &[&str] =
     &["types", "consensus", "protocol", "node", "api", "lua", "commands", "storage"];
+/// These must be deterministic too, but they have futures.
+const CLIENTS_OF_A_NODE: &[&str] = &["gateway", "feed", "executor", "redis"];
 /// Files of these crates that may use files and threads. `memtable.rs` has a hash map, whose order
 /// nothing depends on.
 const EXCEPTIONS: &[&str] = &[
@@ -47,9 +49,12 @@ const FORBIDDEN: &[&str] = &[
     "HashSet",
     "thread_rng",
     "rand::",
-    "tokio",
-    "async fn",
+    "tokio::net",
+    "tokio::spawn",
+    "tokio::task",
+    "tokio::time",
 ];
+const ASYNC: &[&str] = &["tokio", "async fn"];
 
 pub(crate) fn run() -> Result<()> {
     let root =
@@ -132,13 +137,18 @@ fn check_file(relative: &str, text: &str, errors: &mut Vec<String>) {
             errors.push(format!("{relative}: {library} is allowed only in {place}"));
         }
     }
-    let is_deterministic =
-        DETERMINISTIC.iter().any(|name| relative.starts_with(&format!("crates/{name}/src/")));
-    if !is_deterministic || EXCEPTIONS.contains(&relative) {
+    let is_in = |crates: &[&str]| {
+        crates.iter().any(|name| relative.starts_with(&format!("crates/{name}/src/")))
+    };
+    let forbidden = if is_in(CLIENTS_OF_A_NODE) {
+        FORBIDDEN.to_vec()
+    } else if is_in(DETERMINISTIC) && !EXCEPTIONS.contains(&relative) {
+        [FORBIDDEN, ASYNC].concat()
+    } else {
         return;
-    }
+    };
     for (number, line) in code_lines(text) {
-        for word in FORBIDDEN {
+        for word in &forbidden {
             if contains_word(line, word) {
                 errors.push(format!("{relative}:{number}: `{word}` in deterministic code"));
             }
