@@ -1,16 +1,18 @@
 //! Lists, counts and deletes the keys of many shards. Each shard is seen at its own moment.
 //!
-//! The requests have no permits, so a listener holds one for the whole operation.
+//! Reads have no permits, so a listener holds one for the whole operation. Each write has its own,
+//! because it continues if the operation is dropped.
 
-use crate::{Gateway, follow_slots, requests};
+use crate::{Admission, Gateway, follow_slots, requests};
 use flotilla_protocol::counts::DatabaseCounts;
-use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
 use flotilla_protocol::scan::{PageFill, ScanItem, ScanRequest};
 use flotilla_types::{
     Change, Instant, KeyRange, Mutation, MutationResult, Operation, OperationResult, Outcome,
     ShardId, Slots, Space,
 };
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub const PAGE_KEYS_MAX: u64 = 1_000;
@@ -43,8 +45,15 @@ pub struct ShardCount {
 #[derive(Debug, PartialEq, Eq)]
 pub struct PartialDelete {
     pub deleted: u64,
-    /// Its outcome is that of the whole range.
+    /// Of the request that failed.
     pub failure: Failure,
+}
+
+impl PartialDelete {
+    /// That of the whole range.
+    pub fn outcome(&self) -> Outcome {
+        if self.deleted > 0 { Outcome::Unknown } else { self.failure.outcome }
+    }
 }
 
 impl TimeLimit {
@@ -122,7 +131,7 @@ pub async fn count(node: &dyn Gateway, timeout: Duration) -> Result<Vec<ShardCou
 
 impl ShardCount {
     /// Lists the keys if the shard does not know their number.
-    pub async fn of(
+    pub async fn keys_in(
         &self,
         database: Space,
         node: &dyn Gateway,
@@ -138,21 +147,23 @@ impl ShardCount {
 /// Returns the number of deleted keys. It is not atomic.
 pub async fn delete_range(
     node: &dyn Gateway,
+    admission: &Arc<Admission>,
     range: KeyRange,
     limit: TimeLimit,
 ) -> Result<u64, PartialDelete> {
     let mut deleted = 0;
-    let Err(mut failure) = delete_pages(KeyPages::new(node, range, limit), &mut deleted).await
-    else {
+    let pages = KeyPages::new(node, range, limit);
+    let Err(failure) = delete_pages(pages, admission, &mut deleted).await else {
         return Ok(deleted);
     };
-    if deleted > 0 {
-        failure.outcome = Outcome::Unknown;
-    }
     Err(PartialDelete { deleted, failure })
 }
 
-async fn delete_pages(mut pages: KeyPages<'_>, deleted: &mut u64) -> Result<(), Failure> {
+async fn delete_pages(
+    mut pages: KeyPages<'_>,
+    admission: &Arc<Admission>,
+    deleted: &mut u64,
+) -> Result<(), Failure> {
     let node = pages.node;
     while let Some(items) = pages.next(PAGE_KEYS_MAX).await? {
         let timeout = pages.limit.next_timeout(node)?;
@@ -162,10 +173,16 @@ async fn delete_pages(mut pages: KeyPages<'_>, deleted: &mut u64) -> Result<(), 
             let deletes = by_shard.entry(slots.shard_of(&key)).or_default();
             deletes.push(Operation::Write(Mutation::new(key, Change::Delete)));
         }
-        let send = |deletes| requests::run(deletes).send(node, timeout);
-        let sent: Vec<_> = by_shard.into_values().map(send).collect();
-        // After a failure, the other deletes in flight must still be counted.
+        let mut sent = Vec::new();
         let mut failures = Vec::new();
+        for deletes in by_shard.into_values().map(requests::run) {
+            // As a large request, it would fail while clients upload large values.
+            match admission.admit_bytes(deletes.request().bytes().min(LARGE_REQUEST_BYTES)) {
+                Ok(permit) => sent.push(deletes.send_admitted(node, permit, timeout)),
+                Err(failure) => failures.push(failure),
+            }
+        }
+        // After a failure, the other deletes in flight must still be counted.
         for result in sent {
             match result.await {
                 Ok(result) => *deleted += count_deleted(&result.results),

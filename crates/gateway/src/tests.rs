@@ -1,8 +1,8 @@
 use crate::ranges::{self, PartialDelete, TimeLimit};
-use crate::{Gateway, Pending, requests};
+use crate::{Admission, AdmissionLimits, Gateway, Pending, requests};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
-use flotilla_protocol::scan::{ScanItem, ScanPage};
+use flotilla_protocol::scan::{PageFill, ScanItem, ScanPage};
 use flotilla_protocol::transaction::ShardReply;
 use flotilla_types::{
     ClusterId, GroupId, Instant, Key, KeyRange, Mutation, MutationResult, NodeId, Outcome, ShardId,
@@ -18,14 +18,17 @@ use std::time::Duration;
 const SECOND: Duration = Duration::from_secs(1);
 const LIMIT: TimeLimit = TimeLimit::PerRequest(SECOND);
 
-/// Gives these replies in order. It has three shards, and four once time has passed.
+/// Gives these replies in order. It has one more shard once time has passed.
 struct ScriptedNode {
     replies: RefCell<VecDeque<Reply>>,
     now: Cell<Instant>,
+    shards: u32,
+    seen: RefCell<Vec<(Request, Duration)>>,
 }
 
 impl Gateway for ScriptedNode {
-    fn send(&self, _: Request, _: Duration) -> Pending<Reply> {
+    fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
+        self.seen.borrow_mut().push((request, timeout));
         Box::pin(ready(self.replies.borrow_mut().pop_front().expect("no further request")))
     }
     fn sleep_until(&self, instant: Instant) -> Pending<()> {
@@ -45,7 +48,7 @@ impl Gateway for ScriptedNode {
         ClusterId(1)
     }
     fn slots(&self) -> Arc<SlotMap> {
-        SlotMap::even(if self.now() == Instant::ZERO { 3 } else { 4 }).into()
+        SlotMap::even(self.shards + u32::from(self.now() > Instant::ZERO)).into()
     }
     fn is_dropped(&self, _: ShardId) -> bool {
         false
@@ -53,7 +56,12 @@ impl Gateway for ScriptedNode {
 }
 
 fn node(replies: impl IntoIterator<Item = Reply>) -> ScriptedNode {
-    ScriptedNode { replies: RefCell::new(replies.into_iter().collect()), now: Cell::default() }
+    ScriptedNode {
+        replies: RefCell::new(replies.into_iter().collect()),
+        now: Cell::default(),
+        shards: 3,
+        seen: RefCell::default(),
+    }
 }
 
 fn finish<T>(work: impl Future<Output = T>) -> T {
@@ -76,6 +84,19 @@ fn page() -> Reply {
     Reply::Page(ScanPage { items: ["a", "b", "c"].map(item).into(), rest: None })
 }
 
+fn done(deleted: bool) -> Reply {
+    Reply::Written(MutationResult::Deleted { deleted })
+}
+
+fn delete_all(
+    node: &ScriptedNode,
+    requests_max: usize,
+    limit: TimeLimit,
+) -> Result<u64, PartialDelete> {
+    let admission = Admission::new(AdmissionLimits { requests_max, bytes_max: 1 << 20 });
+    finish(ranges::delete_range(node, &admission, KeyRange::default(), limit))
+}
+
 #[test]
 fn wrong_reply_leaves_only_a_write_in_doubt() {
     let node = node([page(), page()]);
@@ -92,8 +113,11 @@ fn count_starts_again_after_a_split_and_lists_an_uncounted_shard() {
     let after = [count(5), count(6), count(7), Reply::Shard(ShardReply::Uncounted), page()];
     let node = node(before.into_iter().chain(after));
     let shards = finish(ranges::count(&node, SECOND)).unwrap();
-    let counts = shards.iter().map(|shard| finish(shard.of(Space::DEFAULT, &node, LIMIT)).unwrap());
+    let counts =
+        shards.iter().map(|shard| finish(shard.keys_in(Space::DEFAULT, &node, LIMIT)).unwrap());
     assert_eq!(Vec::from_iter(counts), [5, 6, 7, 3]);
+    let Some((Request::Scan(scan), _)) = node.seen.take().pop() else { panic!("no scan") };
+    assert_eq!(scan.fill, PageFill::Slots(shards[3].slots));
 }
 
 #[test]
@@ -102,6 +126,8 @@ fn moved_slots_are_followed_until_the_deadline_and_other_failures_are_final() {
         let node = node(vec![Reply::Failed(failure.clone()); 100]);
         assert_eq!(finish(ranges::count(&node, SECOND)).err(), Some(failure));
         assert_eq!((node.now() - Instant::ZERO).as_millis(), waited_ms);
+        let (_, last_timeout) = node.seen.take().pop().unwrap();
+        assert_eq!(last_timeout.as_millis(), 1_000 - waited_ms);
     }
 }
 
@@ -109,15 +135,36 @@ fn moved_slots_are_followed_until_the_deadline_and_other_failures_are_final() {
 fn range_delete_is_not_applied_only_if_no_shard_may_have_deleted() {
     let refused = || Reply::Failed(Failure::restoring());
     let unknown = Reply::Failed(Failure::unknown(FailureReason::Timeout, "no reply"));
-    let done = |deleted| Reply::Written(MutationResult::Deleted { deleted });
     for (second, expected) in [
         (done(false), (0, Outcome::NotApplied)),
         (done(true), (1, Outcome::Unknown)),
         (unknown, (0, Outcome::Unknown)),
     ] {
         let node = node([page(), refused(), second, refused()]);
-        let result = finish(ranges::delete_range(&node, KeyRange::default(), LIMIT));
-        let PartialDelete { deleted, failure } = result.unwrap_err();
-        assert_eq!((deleted, failure.outcome), expected);
+        let partial = delete_all(&node, 3, LIMIT).unwrap_err();
+        assert_eq!((partial.deleted, partial.outcome()), expected);
     }
+}
+
+#[test]
+fn range_delete_continues_behind_each_page() {
+    let rest = KeyRange::default().behind(b"0");
+    let first = Reply::Page(ScanPage { items: Vec::new(), rest: Some(rest.clone()) });
+    let node = node([first, page(), done(true), done(false), done(true)]);
+    assert_eq!(delete_all(&node, 3, LIMIT), Ok(2));
+    assert!(matches!(&node.seen.borrow()[1].0, Request::Scan(scan) if scan.range == rest));
+}
+
+#[test]
+fn range_delete_obeys_its_deadline_and_the_limit_of_requests() {
+    let late = delete_all(&node([]), 3, TimeLimit::Until(Instant::ZERO)).unwrap_err();
+    assert_eq!((late.deleted, late.failure.reason), (0, FailureReason::Timeout));
+    let limited = delete_all(&node([page(), done(true), done(true)]), 2, LIMIT).unwrap_err();
+    assert_eq!((limited.deleted, limited.failure.reason), (2, FailureReason::Overloaded));
+}
+
+#[test]
+fn count_covers_more_shards_than_it_asks_at_once() {
+    let node = ScriptedNode { shards: 600, ..node(vec![Reply::Shard(ShardReply::Count(1)); 600]) };
+    assert_eq!(finish(ranges::count(&node, SECOND)).unwrap().len(), 600);
 }

@@ -117,6 +117,8 @@ impl<'a> Connection<'a> {
                 self.session.tools.end(1);
                 self.session.publish_blocked();
                 Box::pin(blocking::run(*command, invocation, &mut self.session, transport)).await?;
+                self.session.publish_status();
+                return Ok(());
             }
             parsed => Box::pin(self.session.answer(parsed, transport.replies())).await,
         }

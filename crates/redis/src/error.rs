@@ -36,6 +36,10 @@ impl BatchError {
         matches!(self, BatchError::Failed(failure) if failure.lacks_space())
     }
 
+    pub(crate) fn is_disk_full(&self) -> bool {
+        matches!(self, BatchError::Failed(Failure { reason: FailureReason::DiskFull, .. }))
+    }
+
     /// Whether nothing was applied, and the `count` commands may succeed one by one.
     pub(crate) fn may_succeed_alone(&self, count: usize) -> bool {
         match self {
@@ -48,6 +52,28 @@ impl BatchError {
                 *outcome == Outcome::NotApplied
                     && matches!(reason, FailureReason::DiskFull | FailureReason::TooLarge)
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_commands_that_had_no_effect_run_again() {
+        use FailureReason::{DiskFull, Locked, TooLarge};
+        let refused = |text: &str| BatchError::Refused(Value::Error(text.to_owned()));
+        for (error, of_one, of_two) in [
+            (BatchError::Postponed, true, true),
+            (refused("ERR too large"), false, true),
+            (refused("TRYAGAIN no time"), false, false),
+            (Failure::not_applied(TooLarge, "").into(), false, true),
+            (Failure::not_applied(DiskFull, "").into(), false, true),
+            (Failure::not_applied(Locked, "").into(), false, false),
+            (Failure::unknown(DiskFull, "").into(), false, false),
+        ] {
+            assert_eq!([1, 2].map(|count| error.may_succeed_alone(count)), [of_one, of_two]);
         }
     }
 }

@@ -8,12 +8,12 @@ use crate::Service;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::{Pattern, Value};
 use flotilla_commands::KeyspaceCall;
-use flotilla_gateway::ranges::{self, KeyPages, PAGE_KEYS_MAX, PartialDelete, TimeLimit};
-use flotilla_gateway::requests;
+use flotilla_gateway::ranges::{self, KeyPages, PAGE_KEYS_MAX, TimeLimit};
+use flotilla_gateway::{Gateway, requests};
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::scan::{ITEM_BYTES, ScanItem};
 use flotilla_protocol::transaction::CURSOR_BITS;
-use flotilla_types::{KeyRange, SLOT_COUNT, Slot, Slots, Space, ValueType};
+use flotilla_types::{Key, KeyRange, SLOT_COUNT, ShardId, Slot, Slots, Space, ValueType};
 
 const TIME_LIMIT: TimeLimit = TimeLimit::PerRequest(TIMEOUT_DEFAULT);
 /// A higher `COUNT` of `SCAN` has no effect.
@@ -138,9 +138,7 @@ async fn scan(
         let (shard, owned) = service.node.slots().find(Slot(open.start));
         let mut slots = Slots { end: owned.end.min(open.end), ..open };
         let mut unread = range.clone();
-        if let saved @ 1.. = std::mem::take(&mut number)
-            && let Some((saved, last)) =
-                requests::load_cursor(shard, saved).send(node, TIMEOUT_DEFAULT).await?
+        if let Some((saved, last)) = load_cursor(shard, std::mem::take(&mut number), node).await?
             && saved.start == open.start
         {
             // The cursor may be from another pattern, even from another user.
@@ -166,6 +164,18 @@ async fn scan(
         open.start = slots.end;
     }
     Ok(0)
+}
+
+/// The slots and the last key of a cursor, if the shard's leader still knows them.
+async fn load_cursor(
+    shard: ShardId,
+    number: u64,
+    node: &dyn Gateway,
+) -> Result<Option<(Slots, Key)>, Failure> {
+    if number == 0 {
+        return Ok(None);
+    }
+    requests::load_cursor(shard, number).send(node, TIMEOUT_DEFAULT).await
 }
 
 /// One of the first keys of a shard. Shards with more keys are chosen more often.
@@ -203,7 +213,7 @@ async fn count(database: Space, service: &Service) -> Result<Value, Failure> {
 async fn counts_of(database: Space, service: &Service) -> Result<Vec<(Slots, u64)>, Failure> {
     let mut counts = Vec::new();
     for shard in ranges::count(&*service.node, TIMEOUT_DEFAULT).await? {
-        counts.push((shard.slots, shard.of(database, &*service.node, TIME_LIMIT).await?));
+        counts.push((shard.slots, shard.keys_in(database, &*service.node, TIME_LIMIT).await?));
     }
     Ok(counts)
 }
@@ -221,12 +231,15 @@ pub(crate) async fn flush(
 ) -> Result<Value, Value> {
     let _permit = service.admit(0).map_err(|failure| service.failure_reply(failure))?;
     for range in ranges {
-        if let Err(PartialDelete { failure, .. }) =
-            ranges::delete_range(&*service.node, range, TIME_LIMIT).await
-        {
-            let detail = format!("some keys may be deleted ({})", failure.detail);
-            return Err(service.failure_reply(Failure::unknown(failure.reason, detail)));
-        }
+        let admission = &service.settings().admission;
+        let deleted = ranges::delete_range(&*service.node, admission, range, TIME_LIMIT).await;
+        deleted.map_err(|partial| match service.failure_reply(partial.failure) {
+            // Earlier ranges may be deleted, whatever the outcome of this one.
+            Value::Error(cause) => {
+                Value::error(format_args!("outcome unknown: some keys may be deleted ({cause})"))
+            }
+            other => other,
+        })?;
     }
     Ok(Value::OK)
 }

@@ -173,7 +173,28 @@ impl Service {
     }
 }
 
-/// The length of the values.
+/// The size that the limits for large replies apply to. A single get has only its value.
 pub(crate) fn result_bytes(results: &[OperationResult]) -> usize {
-    results.iter().map(OperationResult::bytes).sum()
+    match results {
+        [OperationResult::Value { value, .. }] => value.len(),
+        _ => results.iter().map(OperationResult::bytes).sum(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_types::{Tag, Version};
+
+    #[test]
+    fn value_at_the_limit_is_not_a_large_reply() {
+        let value = vec![0; CROWDED_REPLY_BYTES_MAX].into();
+        let get = OperationResult::Value {
+            version: Version(1),
+            tag: Tag::STRING,
+            value,
+            expires_at: None,
+        };
+        assert_eq!(result_bytes(&[get]), CROWDED_REPLY_BYTES_MAX);
+    }
 }

@@ -84,8 +84,14 @@ impl Batch for CallRequest {
         Answer { bytes: reply_bytes(&reply), reply }
     }
 
-    fn take_command(&mut self, at: usize, _: &Session<'_>) -> Queued {
-        Queued { invocation: std::mem::take(&mut self.commands[at]), plan: None }
+    async fn run_again(
+        &mut self,
+        at: usize,
+        _: &BatchError,
+        session: &mut Session<'_>,
+    ) -> Result<Answer, BatchError> {
+        let invocation = std::mem::take(&mut self.commands[at]);
+        CallRequest::run_alone(Queued { invocation, plan: None }, session).await
     }
 
     async fn run_alone(command: Queued, session: &mut Session<'_>) -> Result<Answer, BatchError> {

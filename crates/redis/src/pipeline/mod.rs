@@ -74,8 +74,13 @@ trait Batch: Sized {
         session: &Session<'_>,
     ) -> Vec<Result<Self::Results, BatchError>>;
     fn take_answer(results: &mut Self::Results, part: Self::Part, service: &Service) -> Answer;
-    /// Takes a command out of a batch that has had no effect.
-    fn take_command(&mut self, part: Self::Part, session: &Session<'_>) -> Queued;
+    /// Like [`Batch::run_alone`], for a command whose batch has failed without an effect.
+    async fn run_again(
+        &mut self,
+        part: Self::Part,
+        error: &BatchError,
+        session: &mut Session<'_>,
+    ) -> Result<Answer, BatchError>;
     /// Nothing else of the connection is in flight, so a read may wait for memory.
     async fn run_alone(command: Queued, session: &mut Session<'_>) -> Result<Answer, BatchError>;
 }
@@ -190,8 +195,8 @@ impl<'a> Pipeline<'a> {
             }
             let answer = match &mut results[at] {
                 Ok(results) => Ok(B::take_answer(results, part, self.service)),
-                Err(_) if runs_again && room.is_ok() => {
-                    B::run_alone(batch.take_command(part, session), session).await
+                Err(error) if runs_again && room.is_ok() => {
+                    batch.run_again(part, error, session).await
                 }
                 Err(error) => Err(error.clone()),
             };

@@ -27,7 +27,6 @@ pub(super) struct TransactionBatch {
 pub(super) struct Part {
     operations: Range<usize>,
     shape: Shape,
-    shard: ShardId,
     /// The node consumes the operations. In the rare case of a refusal, this is parsed again.
     invocation: Invocation,
 }
@@ -68,7 +67,7 @@ impl Batch for TransactionBatch {
     }
 
     fn add(&mut self, Queued { invocation, plan }: Queued) -> Part {
-        let (shard, Plan { operations, shape }) = plan.expect(HAS_PLAN);
+        let (_, Plan { operations, shape }) = plan.expect(HAS_PLAN);
         let start = self.operations.len();
         if start == 0 {
             self.operations = operations;
@@ -76,7 +75,7 @@ impl Batch for TransactionBatch {
             self.operations.extend(operations);
         }
         self.command_count += 1;
-        Part { operations: start..self.operations.len(), shape, shard, invocation }
+        Part { operations: start..self.operations.len(), shape, invocation }
     }
 
     fn command_count(&self) -> usize {
@@ -130,16 +129,21 @@ impl Batch for TransactionBatch {
         answer
     }
 
-    fn take_command(
+    async fn run_again(
         &mut self,
-        Part { shard, invocation, .. }: Part,
-        session: &Session<'_>,
-    ) -> Queued {
-        let parsed = invocation.command.parse(&invocation.words, session.limits, session.database);
-        let Parsed::Keys(plan) = parsed else {
+        part: Part,
+        error: &BatchError,
+        session: &mut Session<'_>,
+    ) -> Result<Answer, BatchError> {
+        let Invocation { command, words } = part.invocation;
+        let Parsed::Keys(plan) = command.parse(&words, session.limits, session.database) else {
             unreachable!("the limits and the database change only between pipelines")
         };
-        Queued { invocation, plan: Some((shard, plan)) }
+        if error.is_disk_full() && plan.operations.iter().any(needs_space) {
+            return Err(error.clone());
+        }
+        let done = session.service.run_alone(plan.operations).await?;
+        Ok(answer_of(plan.shape, &done.results, session.service))
     }
 
     async fn run_alone(command: Queued, session: &mut Session<'_>) -> Result<Answer, BatchError> {
@@ -149,8 +153,13 @@ impl Batch for TransactionBatch {
     }
 }
 
+fn needs_space(operation: &Operation) -> bool {
+    operation.mutation().is_some_and(|mutation| mutation.change != Change::Delete)
+}
+
 fn answer_of(shape: Shape, results: &[OperationResult], service: &Service) -> Answer {
-    Answer { reply: service.reply(shape, results), bytes: result_bytes(results) }
+    let bytes = results.iter().map(OperationResult::bytes).sum();
+    Answer { reply: service.reply(shape, results), bytes }
 }
 
 /// Copies large values, so that they count as buffers of the connection and no longer as reads.

@@ -8,7 +8,7 @@ use crate::verdict::desired;
 use crate::world::{Load, World};
 use flotilla_feed::Histories;
 use flotilla_gateway::ranges::{self, KeyPages, TimeLimit};
-use flotilla_gateway::{Gateway, requests};
+use flotilla_gateway::{Admission, AdmissionLimits, Gateway, requests};
 use flotilla_node::protocol::admin::AdminAction;
 use flotilla_types::{
     Change, Key, KeyRange, Mutation, MutationResult, Operation, Space, Transaction,
@@ -61,14 +61,15 @@ async fn scan(round: &Round) {
 async fn count(round: &Round) {
     let mut total = 0;
     for shard in ranges::count(&*round.node, TIMEOUT).await.unwrap() {
-        total += shard.of(round.database, &*round.node, LIMIT).await.unwrap();
+        total += shard.keys_in(round.database, &*round.node, LIMIT).await.unwrap();
     }
     assert_eq!(total, KEYS);
 }
 
 async fn delete_range(round: &Round) {
     let range = KeyRange::all(round.database);
-    assert_eq!(ranges::delete_range(&*round.node, range, LIMIT).await, Ok(KEYS));
+    let admission = Admission::new(AdmissionLimits { requests_max: 9, bytes_max: 1 << 20 });
+    assert_eq!(ranges::delete_range(&*round.node, &admission, range, LIMIT).await, Ok(KEYS));
     round.put_all().await;
 }
 

@@ -30,13 +30,16 @@ pub(super) async fn delete_range(request: &HttpRequest<'_>) -> Result<Response, 
     };
     let node = request.gateway();
     let limit = TimeLimit::Until(node.now() + request.timeout);
-    Ok(match ranges::delete_range(&*node, range, limit).await {
+    Ok(match ranges::delete_range(&*node, &request.server.admission, range, limit).await {
         Ok(deleted) => Response::json(StatusCode::OK, format!("{{\"deleted\":{deleted}}}\n")),
         Err(partial) => failure_response(partial),
     })
 }
 
-fn failure_response(PartialDelete { deleted, mut failure }: PartialDelete) -> Response {
+fn failure_response(partial: PartialDelete) -> Response {
+    let outcome = partial.outcome();
+    let PartialDelete { deleted, mut failure } = partial;
+    failure.outcome = outcome;
     failure.detail = format!("{deleted} keys were deleted, then: {}", failure.detail);
     let mut response = Response::failure(failure);
     let mut json = response.body.trim_ascii_end().to_vec();

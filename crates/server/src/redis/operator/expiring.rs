@@ -7,7 +7,7 @@ use crate::redis::RedisServer;
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_gateway::ranges::{KeyPages, PAGE_KEYS_MAX, TimeLimit};
-use flotilla_gateway::{Gateway, follow_slots, requests};
+use flotilla_gateway::{Gateway, Retry, requests};
 use flotilla_protocol::deadlines::{DeadlineCounts, DeadlineRequest};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{Feature, KeyRange, ShardId, Slot, Slots, Space, Timestamp};
@@ -19,6 +19,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 /// After a count, the task rests this many times as long as it took, and at least so long per key.
 const REST_FACTOR: u32 = 20;
 const REST_MICROS_PER_KEY: u64 = 20;
+/// A shard is counted again if it splits or fails meanwhile.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(15);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub(in crate::redis) struct ExpiringKeys(watch::Sender<State>);
@@ -87,12 +90,14 @@ impl ExpiringKeys {
         let mut total = DeadlineCounts::default();
         let mut start = 0;
         while start < Slots::ALL.end {
-            let count_next = async |_| {
+            let count_next = async || {
+                let _permit = server.node.admission().admit()?;
                 let (shard, owned) = server.node.slots().find(Slot(start));
                 Ok((count_shard(shard, Slots { start, ..owned }, server).await?, owned.end))
             };
-            let (counts, end) =
-                follow_slots(&server.node, TIMEOUT_DEFAULT, count_next).await.ok()?;
+            let until = server.node.now() + RETRY_TIME_MAX;
+            let retry = Retry { is_transient: |_: &Failure| true, pause: RETRY_PAUSE, until };
+            let (counts, end) = retry.run(&server.node, count_next).await.ok()?;
             total.merge(&counts);
             start = end;
             if self.latest().began.is_none() {

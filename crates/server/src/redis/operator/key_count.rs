@@ -47,11 +47,12 @@ impl KeyCount {
 }
 
 async fn total_counts(server: &RedisServer) -> Result<DatabaseCounts, Failure> {
+    let _permit = server.node.admission().admit()?;
     let limit = TimeLimit::PerRequest(INFO_TIME_MAX);
     let mut totals = DatabaseCounts::default();
     for shard in ranges::count(&server.node, INFO_TIME_MAX).await? {
         for (total, database) in totals.iter_mut().zip(server.service.databases()) {
-            *total += shard.of(database, &server.node, limit).await?;
+            *total += shard.keys_in(database, &server.node, limit).await?;
         }
     }
     Ok(totals)
