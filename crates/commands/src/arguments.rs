@@ -1,6 +1,6 @@
 //! The arguments of a command, and the errors that all parsers share.
 
-use crate::error_kind::LIMIT;
+use crate::error_kind::THE_LIMIT_IS;
 use crate::plan::refusal_reply;
 use crate::{Parsed, Plan, Shape};
 use bytes::Bytes;
@@ -46,7 +46,7 @@ impl Arguments<'_> {
     pub(crate) fn value(&self, word: &Bytes) -> Result<Bytes, Value> {
         match self.limits.value_bytes_max {
             limit if word.len() > limit => Err(Value::error(format_args!(
-                "the value has {} bytes: the {LIMIT} is {limit}",
+                "the value has {} bytes: {THE_LIMIT_IS} {limit}",
                 word.len()
             ))),
             _ => Ok(word.clone()),
@@ -62,7 +62,7 @@ impl Arguments<'_> {
         match self.words.len() / width {
             count if count * width != self.words.len() => Err(wrong_arity(self.name)),
             count if count > Transaction::OPERATIONS_MAX => Err(Value::error(format_args!(
-                "the command has {count} keys: the {LIMIT} is {}",
+                "the command has {count} keys: {THE_LIMIT_IS} {}",
                 Transaction::OPERATIONS_MAX
             ))),
             _ => self

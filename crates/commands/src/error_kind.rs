@@ -1,7 +1,8 @@
 //! Classifies error replies, which cross the wire only as text.
 //!
 //! The code that writes such an error uses the constants of this module. Nodes of other versions
-//! decode them too, so they must not change. The rest of a message may.
+//! decode them too, so they must not change. The rest of a message may, but other errors must not
+//! contain these phrases.
 
 use flotilla_api::redis::Value;
 use flotilla_lua::COMPILE_ERROR;
@@ -10,7 +11,10 @@ pub(crate) const TRY_AGAIN: &str = "TRYAGAIN";
 pub(crate) const WRONG_TYPE: &str = "WRONGTYPE";
 pub(crate) const NO_SUCH_KEY: &str = "no such key";
 pub(crate) const DAMAGED: &str = "is damaged: delete it, or restore it from a backup";
-pub(crate) const LIMIT: &str = "limit";
+pub(crate) const THE_LIMIT_IS: &str = "the limit is";
+pub(crate) const LIMIT_OF: &str = "limit of";
+pub(crate) const WHICH_IS_THE_LIMIT: &str = "which is the limit";
+const LIMIT_PHRASES: [&str; 3] = [THE_LIMIT_IS, LIMIT_OF, WHICH_IS_THE_LIMIT];
 
 /// The errors that a caller handles differently from others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +43,9 @@ impl ErrorKind {
             "ERR" if message.starts_with(COMPILE_ERROR) => Some(ErrorKind::Compilation),
             _ if message.contains(DAMAGED) => Some(ErrorKind::Damaged),
             // This comes last, because the errors above may quote a key or a script.
-            _ if message.contains(LIMIT) => Some(ErrorKind::Limit),
+            _ if LIMIT_PHRASES.iter().any(|phrase| message.contains(phrase)) => {
+                Some(ErrorKind::Limit)
+            }
             _ => None,
         }
     }

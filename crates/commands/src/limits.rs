@@ -1,7 +1,7 @@
 //! The limits of one call.
 
 use crate::Stop;
-use crate::error_kind::LIMIT;
+use crate::error_kind::WHICH_IS_THE_LIMIT;
 use flotilla_types::{Transaction, VALUE_BYTES_DEFAULT_MAX};
 use std::time::Duration;
 
@@ -61,7 +61,7 @@ pub(crate) fn check_bytes(verb: &str, bytes: usize, limit: usize) -> Result<(), 
 /// The error message for a limit on bytes. `verb` says how the call uses them.
 pub fn limit_text(verb: &str, limit: usize) -> String {
     format!(
-        "the call {verb} more than {limit} bytes, which is the {LIMIT} with this --memory-bytes: \
+        "the call {verb} more than {limit} bytes, {WHICH_IS_THE_LIMIT} with this --memory-bytes: \
          split it into smaller ones"
     )
 }

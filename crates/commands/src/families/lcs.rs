@@ -4,7 +4,7 @@
 //! an addition computes 64 cells at once.
 
 use crate::arguments::{Arguments, integer, is, syntax_error};
-use crate::error_kind::LIMIT;
+use crate::error_kind::THE_LIMIT_IS;
 use crate::table::{TWO, commands};
 use crate::{Context, Stop};
 use bytes::Bytes;
@@ -124,7 +124,7 @@ fn fill_table(cx: &mut Context, first: &[u8], second: &[u8]) -> Result<Vec<u64>,
     let limit = TABLE_BYTES_MAX.min(cx.limits().script_bytes_max);
     if size > limit {
         return Err(Stop::error(format_args!(
-            "LCS of these strings needs {size} bytes of memory: the {LIMIT} is {limit}"
+            "LCS of these strings needs {size} bytes of memory: {THE_LIMIT_IS} {limit}"
         )));
     }
     let mut positions = vec![0u64; 256 * width];

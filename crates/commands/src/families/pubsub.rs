@@ -2,7 +2,7 @@
 //! nodes with subscribers watch these keys (decision 44).
 
 use crate::arguments::{Arguments, ParseResult};
-use crate::error_kind::LIMIT;
+use crate::error_kind::THE_LIMIT_IS;
 use crate::table::describe::help;
 use crate::table::{ALL, NONE, ONE, commands};
 use crate::{Context, Parsed, Stop};
@@ -160,7 +160,7 @@ fn check_name(name: &[u8], kind: SubscriptionKind) -> Result<(), Value> {
         _ if kind == ByPattern => Pattern::parse(name).map(drop),
         0..=CHANNEL_BYTES_MAX => Ok(()),
         bytes => Err(Value::error(format_args!(
-            "the channel has {bytes} bytes: the {LIMIT} is {CHANNEL_BYTES_MAX}"
+            "the channel has {bytes} bytes: {THE_LIMIT_IS} {CHANNEL_BYTES_MAX}"
         ))),
     }
 }

@@ -14,7 +14,7 @@ pub use commit::{Commit, Written};
 pub use wanted::{Wanted, WantedHead, WantedPage};
 
 use crate::context::Timer;
-use crate::error_kind::LIMIT;
+use crate::error_kind::LIMIT_OF;
 use crate::{CallLimits, CallReply, CallRequest, Context, LocalStore, Scripts, Source, Stop};
 use commit::Heads;
 use flotilla_api::redis::Value;
@@ -140,7 +140,7 @@ impl<'a> Pass<'a> {
             Stop::Error(error) => Ok(error),
             Stop::Limit(text) => Ok(Value::error(text)),
             Stop::TimeUp if attempt.time_max >= time_max => Ok(Value::error(format_args!(
-                "the call has exceeded the time {LIMIT} of {time_max:?}: nothing was applied"
+                "the call has exceeded the time {LIMIT_OF} {time_max:?}: nothing was applied"
             ))),
             Stop::TimeUp => Err(Delay::TimeUp),
             Stop::Busy => Err(Delay::Busy),

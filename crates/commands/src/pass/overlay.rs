@@ -3,7 +3,7 @@
 //! The writes of the current command can be undone, and those of the current call. Each needs only
 //! one earlier state of a row, so a long script does not pile up copies.
 
-use crate::error_kind::LIMIT;
+use crate::error_kind::LIMIT_OF;
 use crate::limits::check_bytes;
 use crate::{CallLimits, Row, Stop};
 use bytes::Bytes;
@@ -120,7 +120,7 @@ impl Usage {
     pub(crate) fn check(&self, limits: &CallLimits) -> Result<(), Stop> {
         if self.rows > limits.rows_max {
             return Err(Stop::Limit(format!(
-                "the call needs more than the {LIMIT} of {} rows: split it into smaller ones",
+                "the call needs more than the {LIMIT_OF} {} rows: split it into smaller ones",
                 limits.rows_max
             )));
         }

@@ -3,7 +3,7 @@
 mod field;
 
 use crate::arguments::{Arguments, integer, is, syntax_error};
-use crate::error_kind::LIMIT;
+use crate::error_kind::THE_LIMIT_IS;
 use crate::table::{Keys, ONE, commands};
 use crate::{Context, Lifetime, Stop};
 use bytes::Bytes;
@@ -68,7 +68,7 @@ fn edit<T>(
     let limit = cx.limits().value_bytes_max;
     if length > limit {
         return Err(Stop::error(format_args!(
-            "bit offset is out of range: the value would have {length} bytes, and the {LIMIT} is \
+            "bit offset is out of range: the value would have {length} bytes, and {THE_LIMIT_IS} \
              {limit} (--value-bytes-max)"
         )));
     }

@@ -1,6 +1,6 @@
 //! Gives a script the commands, the time and the seed of its call.
 
-use crate::error_kind::LIMIT;
+use crate::error_kind::WHICH_IS_THE_LIMIT;
 use crate::{Command, Context, Flags, Limits, LookupError, Note, Parsed, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
@@ -26,7 +26,7 @@ impl<'c, 'a> CallHost<'c, 'a> {
             Failure::Invalid(error) => Stop::Error(error),
             Failure::Stopped => self.stop.take().expect("only this host stops its script"),
             Failure::OutOfMemory => Stop::Limit(format!(
-                "the script needs more than {} bytes of memory, which is the {LIMIT} with this \
+                "the script needs more than {} bytes of memory, {WHICH_IS_THE_LIMIT} with this \
                  --memory-bytes: give it less data",
                 self.cx.limits().script_bytes_max
             )),

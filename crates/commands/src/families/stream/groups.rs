@@ -5,7 +5,7 @@
 
 use super::{ALL_IDS, Stream, StreamId, encode, now_ms, size};
 use crate::arguments::shown;
-use crate::error_kind::LIMIT;
+use crate::error_kind::THE_LIMIT_IS;
 use crate::tree::{Direction, Item, Tree, gather};
 use crate::{Context, Stop};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -331,7 +331,7 @@ impl Stream {
     fn number_for(&mut self, name: &[u8]) -> Result<u64, Stop> {
         if name.len() > NAME_BYTES_MAX {
             return Err(Stop::error(format_args!(
-                "the name has {} bytes: the {LIMIT} is {NAME_BYTES_MAX}",
+                "the name has {} bytes: {THE_LIMIT_IS} {NAME_BYTES_MAX}",
                 name.len()
             )));
         }

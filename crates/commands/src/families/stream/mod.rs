@@ -22,7 +22,7 @@ pub use read::StreamRead;
 pub use restore::{StreamItem, restore_command};
 pub(crate) use table::COMMANDS;
 
-use crate::error_kind::LIMIT;
+use crate::error_kind::THE_LIMIT_IS;
 use crate::tree::{Collection, Direction, Head, Item, Tree, gather};
 use crate::{Context, Stop};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -185,7 +185,7 @@ impl Stream {
         let limit = cx.limits().value_bytes_max;
         if size > limit {
             return Err(Stop::error(format_args!(
-                "the entry has {size} bytes: the {LIMIT} is {limit}"
+                "the entry has {size} bytes: {THE_LIMIT_IS} {limit}"
             )));
         }
         self.trees.push(cx, ENTRIES, &id.to_key(), &Entry::encode(words))?;
