@@ -24,19 +24,19 @@ pub struct Retry {
     start: Instant,
     time_max: Duration,
     pause: Duration,
-    needs_response: bool,
+    retries_without_response: bool,
 }
 
 impl Retry {
     /// Allows attempts for `time_max` from now.
     pub fn new(time_max: Duration) -> Retry {
-        Retry { start: Instant::now(), time_max, pause: PAUSE_MIN, needs_response: false }
+        Retry { start: Instant::now(), time_max, pause: PAUSE_MIN, retries_without_response: true }
     }
 
     /// For the first request of a command. It is not repeated if no endpoint responds, because the
     /// address is then probably wrong.
     pub fn first_request(time_max: Duration) -> Retry {
-        Retry { needs_response: true, ..Retry::new(time_max) }
+        Retry { retries_without_response: false, ..Retry::new(time_max) }
     }
 
     pub fn elapsed(&self) -> Duration {
@@ -59,7 +59,8 @@ impl Retry {
     }
 
     /// Repeats [`Client::send`] after temporary failures, each time from the next endpoint on.
-    /// Returns the last response, whatever its status.
+    /// It stops when less time is left than the last attempt took, and returns the last response,
+    /// whatever its status.
     ///
     /// # Errors
     /// If the last attempt has no response.
@@ -74,7 +75,7 @@ impl Retry {
             let result = client.send(request).await;
             let may_succeed_later = match &result {
                 Ok(response) => is_temporary(response.status),
-                Err(error) => error.is_temporary() && !self.needs_response,
+                Err(error) => error.is_temporary() && self.retries_without_response,
             };
             // The next attempt may take as long as this one.
             let has_time = sent_at.elapsed() < self.time_left();

@@ -42,8 +42,10 @@ pub use arguments::Limits;
 pub use blocking::{Awaited, Blocking};
 pub use context::{Context, Receipt, ReceiptId, Row, Stop, damage_text};
 pub use error_kind::ErrorKind;
-pub use families::operator::{ClientAction, ClientFilter, ClientQuery, ClientType, OperatorCall};
-pub use families::pubsub::{Message, PubSubCall, SubscriptionKind};
+pub use families::operator::{
+    ClientAction, ClientFilter, ClientQuery, ClientType, OperatorCommand,
+};
+pub use families::pubsub::{Message, PubSubCommand, SubscriptionKind};
 pub use families::script::Scripts;
 pub use families::script_cache::{ScriptId, ScriptUse};
 pub use families::stream;
@@ -54,7 +56,8 @@ pub use limits::{CallLimits, limit_text};
 pub use local_store::{Found, KeyList, KeyQuery, LocalStore, NoReplicas, Source};
 pub use memory_store::MemoryStore;
 pub use parsed::{
-    ClientCall, ConnectionCall, Credentials, KeyspaceCall, Parsed, ScriptCacheCall, ServerCall,
+    ClientCommand, ConnectionCommand, Credentials, KeyspaceCommand, Parsed, ScriptCacheCommand,
+    ServerCommand,
 };
 pub use pass::{
     Attempt, Commit, Commits, Delay, Environment, Pass, Wanted, WantedHead, WantedPage, Written,

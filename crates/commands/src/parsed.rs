@@ -1,6 +1,6 @@
 //! A parsed command.
 
-use crate::{Blocking, OperatorCall, Plan, PubSubCall, ScriptId};
+use crate::{Blocking, OperatorCommand, Plan, PubSubCommand, ScriptId};
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Protocol, Value};
 use flotilla_types::{Operation, Slot, Space, ValueType};
@@ -19,17 +19,17 @@ pub enum Parsed {
     NeedsExecutor,
     /// Like [`Parsed::NeedsExecutor`], but it is repeated until it finds something.
     Block(Box<Blocking>),
-    Keyspace(KeyspaceCall),
-    PubSub(PubSubCall),
-    Connection(ConnectionCall),
-    Server(ServerCall),
-    Operator(OperatorCall),
-    ScriptCache(ScriptCacheCall),
+    Keyspace(KeyspaceCommand),
+    PubSub(PubSubCommand),
+    Connection(ConnectionCommand),
+    Server(ServerCommand),
+    Operator(OperatorCommand),
+    ScriptCache(ScriptCacheCommand),
 }
 
 /// It concerns many shards, and is not atomic.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeyspaceCall {
+pub enum KeyspaceCommand {
     Keys(Pattern),
     Scan { cursor: u64, pattern: Pattern, count: u64, value_type: Option<ValueType> },
     RandomKey,
@@ -40,14 +40,14 @@ pub enum KeyspaceCall {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ScriptCacheCall {
+pub enum ScriptCacheCommand {
     /// `None` stands for a word that is not a SHA-1.
     Exists(Vec<Option<ScriptId>>),
     Flush,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ConnectionCall {
+pub enum ConnectionCommand {
     Hello { protocol: Option<Protocol>, credentials: Option<Credentials>, name: Option<String> },
     Auth(Credentials),
     Select(Space),
@@ -56,12 +56,12 @@ pub enum ConnectionCall {
     Multi,
     Discard,
     Unwatch,
-    Client(ClientCall),
+    Client(ClientCommand),
 }
 
 /// It reads or changes the entry of the connection in `CLIENT LIST`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ClientCall {
+pub enum ClientCommand {
     Id,
     Info,
     GetName,
@@ -78,7 +78,7 @@ pub struct Credentials {
 
 /// It describes the node or the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ServerCall {
+pub enum ServerCommand {
     /// With the names of sections.
     Info(Vec<Bytes>),
     Config(Vec<Pattern>),

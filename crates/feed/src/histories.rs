@@ -34,7 +34,7 @@ impl Histories {
             keys = histories.add(std::mem::take(&mut keys), node, deadline).await;
             if keys.is_empty() { Ok(()) } else { Err(()) }
         };
-        let retry = Retry { is_transient: |()| true, pause: PAUSE, until: deadline };
+        let retry = Retry { is_temporary: |()| true, pause: PAUSE, until: deadline };
         let _ = retry.run(node, attempt).await;
         histories
     }
@@ -82,15 +82,15 @@ impl Histories {
 
     /// Whether one of the keys was created. A removal proves nothing: the key may have expired
     /// before the start.
-    pub async fn show_creation(&self, node: &Rc<dyn Gateway>, timeout: Duration) -> bool {
+    pub async fn any_created(&self, node: &Rc<dyn Gateway>, timeout: Duration) -> bool {
         let deadline = node.now() + timeout;
-        let searches = stream::iter(&self.0).map(|history| history.shows_creation(node, deadline));
+        let searches = stream::iter(&self.0).map(|history| history.any_created(node, deadline));
         searches.buffer_unordered(PARALLEL_SHARDS_MAX).any(ready).await
     }
 }
 
 impl History {
-    async fn shows_creation(&self, node: &Rc<dyn Gateway>, deadline: Instant) -> bool {
+    async fn any_created(&self, node: &Rc<dyn Gateway>, deadline: Instant) -> bool {
         let mut reader = Reader::new(Rc::clone(node), self.filter(), PAGE_BYTES);
         reader.set_cursors(self.readable(std::slice::from_ref(&self.start), None, &**node));
         loop {

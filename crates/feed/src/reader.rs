@@ -98,7 +98,7 @@ enum RequestKind {
     Wait,
 }
 
-/// Places with the same value share a request for changes.
+/// Cursors with the same value share a request for changes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Batch {
     route: NodeId,

@@ -63,7 +63,7 @@ impl Restore {
             return Err(FeedError::Invalid(Feature::Spaces.refusal("this backup")));
         }
         let until = node.now() + RETRY_TIME_MAX;
-        let retry = Retry { is_transient: FeedError::is_moved, pause: 5 * RETRY_PAUSE, until };
+        let retry = Retry { is_temporary: FeedError::is_moved, pause: 5 * RETRY_PAUSE, until };
         match retry.run(&*node, async || Restore::try_begin(Rc::clone(&node), backup).await).await {
             Err(error) if error.is_moved() && Restore::is_stuck(&*node).await => {
                 Err(FeedError::NotEmpty(IS_STUCK))
@@ -319,7 +319,7 @@ impl Restore {
         requests: impl IntoIterator<Item = TypedRequest<T>>,
     ) -> Result<Vec<T>, FeedError> {
         let node = &*self.node;
-        let retry = Retry { is_transient, pause: RETRY_PAUSE, until: node.now() + RETRY_TIME_MAX };
+        let retry = Retry { is_temporary, pause: RETRY_PAUSE, until: node.now() + RETRY_TIME_MAX };
         let send = |request: &TypedRequest<T>| request.clone().send(node, TIMEOUT);
         let sent: Vec<_> = requests.into_iter().map(|request| (send(&request), request)).collect();
         let mut results = Vec::new();
@@ -332,7 +332,7 @@ impl Restore {
     }
 }
 
-fn is_transient(failure: &Failure) -> bool {
+fn is_temporary(failure: &Failure) -> bool {
     use FailureReason::{DiskFull, Moved, ShuttingDown};
     !matches!(failure.reason, DiskFull | Moved(_) | ShuttingDown)
 }

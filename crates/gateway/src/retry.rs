@@ -12,7 +12,7 @@ const MOVED_PAUSE: Duration = Duration::from_millis(50);
 
 /// When an operation is repeated. It must be safe to run twice.
 pub struct Retry<E> {
-    pub is_transient: fn(&E) -> bool,
+    pub is_temporary: fn(&E) -> bool,
     pub pause: Duration,
     /// An error after this time is final.
     pub until: Instant,
@@ -26,7 +26,7 @@ impl<E> Retry<E> {
     ) -> Result<T, E> {
         loop {
             match attempt().await {
-                Err(error) if (self.is_transient)(&error) && node.now() < self.until => {}
+                Err(error) if (self.is_temporary)(&error) && node.now() < self.until => {}
                 result => return result,
             }
             node.sleep(self.pause).await;
@@ -44,7 +44,7 @@ pub async fn follow_slots<T>(
     let began = node.now();
     let deadline = began + timeout;
     let until = began + timeout.saturating_sub(MOVED_PAUSE);
-    let retry = Retry { is_transient: Failure::is_moved, pause: MOVED_PAUSE, until };
+    let retry = Retry { is_temporary: Failure::is_moved, pause: MOVED_PAUSE, until };
     retry.run(node, async || attempt(deadline.saturating_since(node.now())).await).await
 }
 

@@ -5,7 +5,8 @@ use crate::{Replies, Session, keyspace, pubsub, script_cache};
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Protocol, Value};
 use flotilla_commands::{
-    Blocking, Command, ConnectionCall, Flags, Invocation, KeyspaceCall, Parsed, Plan, PubSubCall,
+    Blocking, Command, ConnectionCommand, Flags, Invocation, KeyspaceCommand, Parsed, Plan,
+    PubSubCommand,
 };
 use flotilla_types::{Feature, Transaction};
 
@@ -86,7 +87,7 @@ impl Session<'_> {
     fn check_format_level(&self, parsed: &Parsed) -> Result<(), Value> {
         let feature = match parsed {
             Parsed::NeedsExecutor | Parsed::ScriptCache(_) | Parsed::PubSub(_) => Feature::Calls,
-            Parsed::Connection(ConnectionCall::Select(database)) if !database.is_default() => {
+            Parsed::Connection(ConnectionCommand::Select(database)) if !database.is_default() => {
                 Feature::Spaces
             }
             _ => return Ok(()),
@@ -118,7 +119,7 @@ impl Session<'_> {
                 Ok(None) => vec![Parsed::Reply(Value::NullArray)],
                 Err(error) => vec![Parsed::Reply(error)],
             },
-            Parsed::PubSub(PubSubCall::Unsubscribe(..)) => {
+            Parsed::PubSub(PubSubCommand::Unsubscribe(..)) => {
                 self.push_arrived(replies);
                 vec![parsed]
             }
@@ -151,7 +152,8 @@ impl Session<'_> {
                 .await
                 .inspect_err(|_| self.multi.note_failed_watch()),
             Parsed::Keyspace(call) => {
-                let is_flush = matches!(call, KeyspaceCall::FlushAll | KeyspaceCall::FlushDatabase);
+                let is_flush =
+                    matches!(call, KeyspaceCommand::FlushAll | KeyspaceCommand::FlushDatabase);
                 let reply = keyspace::run(call, self.database, service).await;
                 if is_flush {
                     // Alerts on the audit log know both commands by this name.

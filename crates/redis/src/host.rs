@@ -4,7 +4,7 @@ use crate::{Interruption, Replies, Session, UnreadProbe};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{
-    Caller, ClientCall, Command, Credentials, LocalStore, OperatorCall, ServerCall,
+    Caller, ClientCommand, Command, Credentials, LocalStore, OperatorCommand, ServerCommand,
 };
 use flotilla_gateway::{Gateway, Pending};
 use flotilla_types::{Rights, Space};
@@ -105,16 +105,16 @@ pub trait User {
 
 /// The tools of operators: they answer the commands about the server, and observe all others.
 pub trait Tools {
-    fn run_client(&mut self, call: ClientCall) -> Value;
+    fn run_client(&mut self, call: ClientCommand) -> Value;
     fn run_server<'a>(
         &'a mut self,
-        call: ServerCall,
+        call: ServerCommand,
         user: &'a mut dyn User,
     ) -> LocalBoxFuture<'a, Value>;
     /// The user has the rights for the call.
     fn run_operator<'a>(
         &'a mut self,
-        call: OperatorCall,
+        call: OperatorCommand,
         user: &'a mut dyn User,
     ) -> LocalBoxFuture<'a, Result<Value, Value>>;
 

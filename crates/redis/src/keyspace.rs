@@ -7,7 +7,7 @@
 use crate::Service;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::{Pattern, Value};
-use flotilla_commands::KeyspaceCall;
+use flotilla_commands::KeyspaceCommand;
 use flotilla_gateway::ranges::{self, KeyPages, PAGE_KEYS_MAX, TimeLimit};
 use flotilla_gateway::{Gateway, requests};
 use flotilla_protocol::request::Failure;
@@ -42,26 +42,26 @@ impl Selection {
 }
 
 pub(crate) async fn run(
-    call: KeyspaceCall,
+    call: KeyspaceCommand,
     database: Space,
     service: &Service,
 ) -> Result<Value, Value> {
     let reply = match call {
-        KeyspaceCall::Keys(pattern) => {
+        KeyspaceCommand::Keys(pattern) => {
             keys(&Selection { database, pattern, value_type: None }, service).await
         }
-        KeyspaceCall::Scan { cursor, pattern, count, value_type } => {
+        KeyspaceCommand::Scan { cursor, pattern, count, value_type } => {
             let selection = Selection { database, pattern, value_type };
             let mut found = Vec::new();
             let next =
                 scan(cursor, &selection, count.min(SCAN_KEYS_MAX), &mut found, service).await;
             next.map(|next| Value::Array(vec![Value::bulk(next), Value::Array(found)]))
         }
-        KeyspaceCall::RandomKey => random_key(database, service).await,
-        KeyspaceCall::Count => count(database, service).await,
-        KeyspaceCall::CountInSlot(slot) => count_in_slot(database, slot, service).await,
-        KeyspaceCall::FlushDatabase => return flush([KeyRange::all(database)], service).await,
-        KeyspaceCall::FlushAll => {
+        KeyspaceCommand::RandomKey => random_key(database, service).await,
+        KeyspaceCommand::Count => count(database, service).await,
+        KeyspaceCommand::CountInSlot(slot) => count_in_slot(database, slot, service).await,
+        KeyspaceCommand::FlushDatabase => return flush([KeyRange::all(database)], service).await,
+        KeyspaceCommand::FlushAll => {
             return flush(service.databases().map(KeyRange::all), service).await;
         }
     };

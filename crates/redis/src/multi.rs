@@ -6,7 +6,7 @@ use crate::error::BatchError;
 use crate::{Service, Session};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Command, ConnectionCall, Flags, Invocation, Parsed, PubSubCall};
+use flotilla_commands::{Command, ConnectionCommand, Flags, Invocation, Parsed, PubSubCommand};
 use flotilla_feed::Histories;
 use flotilla_gateway::Gateway;
 use flotilla_types::{
@@ -123,7 +123,7 @@ impl Multi {
         }
         if self.error.is_none() {
             let bytes = words.iter().map(Bytes::len).sum::<usize>();
-            let has_pattern = matches!(parsed, Parsed::PubSub(PubSubCall::ListChannels(..)));
+            let has_pattern = matches!(parsed, Parsed::PubSub(PubSubCommand::ListChannels(..)));
             let bytes = if command.has(Flags::VERBOSE) || has_pattern {
                 VERBOSE_BYTES + 32 * bytes
             } else {
@@ -133,7 +133,7 @@ impl Multi {
             for mutation in parsed.operations().iter().filter_map(Operation::mutation) {
                 self.written.insert(mutation.key.clone());
             }
-            if let Parsed::Connection(ConnectionCall::Select(database)) = parsed {
+            if let Parsed::Connection(ConnectionCommand::Select(database)) = parsed {
                 self.database = Some(database);
             }
             self.needs_executor |= checks_own_write || matches!(parsed, Parsed::NeedsExecutor);
@@ -249,7 +249,7 @@ async fn has_appeared(
     let differs = found.iter().any(|(key, version)| watched[key] != *version);
     let node: Rc<dyn Gateway> = service.node.clone();
     planted_bug!(service.node, HistoryNotSearched, return Ok(differs));
-    Ok(differs || absent.show_creation(&node, HISTORY_TIME_MAX).await)
+    Ok(differs || absent.any_created(&node, HISTORY_TIME_MAX).await)
 }
 
 async fn exec_as_call(
@@ -265,8 +265,8 @@ async fn exec_as_call(
                 sent.push(Some(parsed))
             }
             // These two affect the later commands, and also run on the connection.
-            Parsed::Connection(ConnectionCall::Select(_)) => sent.push(None),
-            Parsed::Connection(ConnectionCall::Hello { .. }) => {
+            Parsed::Connection(ConnectionCommand::Select(_)) => sent.push(None),
+            Parsed::Connection(ConnectionCommand::Hello { .. }) => {
                 // The executor needs no credentials.
                 words.truncate(2);
                 sent.push(None);

@@ -5,7 +5,7 @@ use crate::{Census, Delivery, Service, Session, Subscriber, User, gets_notificat
 use SubscriptionKind::{Channel, Pattern as ByPattern, ShardChannel};
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Value};
-use flotilla_commands::{Command, Flags, Parsed, PubSubCall, SubscriptionKind};
+use flotilla_commands::{Command, Flags, Parsed, PubSubCommand, SubscriptionKind};
 use flotilla_gateway::requests;
 use flotilla_types::{KeyAccess, Pool, Rights};
 use std::collections::BTreeMap;
@@ -24,19 +24,19 @@ pub(crate) struct Subscriptions {
 }
 
 /// Channels have the rights of keys. Notifications and lists are filtered instead.
-pub(crate) fn is_allowed(call: &PubSubCall, rights: &Rights) -> bool {
+pub(crate) fn is_allowed(call: &PubSubCommand, rights: &Rights) -> bool {
     let may_read = |channel: &Bytes| rights.allows_key(KeyAccess::Read, channel);
     let may_match = |pattern: Pattern| rights.allows_range(KeyAccess::Read, &pattern.range());
     match call {
-        PubSubCall::Subscribe(kind, names) => names.iter().all(|name| match kind {
+        PubSubCommand::Subscribe(kind, names) => names.iter().all(|name| match kind {
             _ if gets_notifications(*kind, name) => true,
             ByPattern => Pattern::parse(name).is_ok_and(may_match),
             Channel | ShardChannel => may_read(name),
         }),
-        PubSubCall::CountSubscribers(_, channels) => channels.iter().all(may_read),
-        PubSubCall::Unsubscribe(..) | PubSubCall::ListChannels(..) | PubSubCall::CountPatterns => {
-            true
-        }
+        PubSubCommand::CountSubscribers(_, channels) => channels.iter().all(may_read),
+        PubSubCommand::Unsubscribe(..)
+        | PubSubCommand::ListChannels(..)
+        | PubSubCommand::CountPatterns => true,
     }
 }
 
@@ -107,18 +107,18 @@ impl Session<'_> {
     /// Appends the replies. A change of subscriptions has one for each name.
     pub(crate) async fn run_pubsub(
         &mut self,
-        call: PubSubCall,
+        call: PubSubCommand,
         replies: &mut Replies,
     ) -> Result<(), Value> {
         let reply = match call {
-            PubSubCall::Subscribe(kind, names) => {
+            PubSubCommand::Subscribe(kind, names) => {
                 return self.subscribe(kind, names, replies).await;
             }
-            PubSubCall::Unsubscribe(kind, names) => {
+            PubSubCommand::Unsubscribe(kind, names) => {
                 self.unsubscribe(kind, names, replies);
                 return Ok(());
             }
-            PubSubCall::ListChannels(kind, pattern) => {
+            PubSubCommand::ListChannels(kind, pattern) => {
                 let found =
                     ask(Census::WithPrefix(kind, pattern.range().start), self.service).await?;
                 let rights = self.user.rights().cloned().unwrap_or_default();
@@ -127,7 +127,7 @@ impl Session<'_> {
                 };
                 Value::Array(found.into_keys().filter(is_listed).map(Value::Bulk).collect())
             }
-            PubSubCall::CountSubscribers(kind, names) => {
+            PubSubCommand::CountSubscribers(kind, names) => {
                 let found = ask(Census::Named(kind, names.clone()), self.service).await?;
                 let with_count = |name| {
                     let count = found.get(&name).copied().unwrap_or(0);
@@ -135,7 +135,7 @@ impl Session<'_> {
                 };
                 Value::Array(names.into_iter().flat_map(with_count).collect())
             }
-            PubSubCall::CountPatterns => {
+            PubSubCommand::CountPatterns => {
                 let found = ask(Census::WithPrefix(ByPattern, Bytes::new()), self.service).await?;
                 Value::Integer(found.len() as i64)
             }

@@ -3,7 +3,7 @@
 use crate::{User, pubsub};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{Command, Flags, KeyspaceCall, Parsed, ScriptCacheCall};
+use flotilla_commands::{Command, Flags, KeyspaceCommand, Parsed, ScriptCacheCommand};
 use flotilla_types::{KeyAccess, KeyRange, Rights};
 
 impl dyn User + '_ {
@@ -17,14 +17,16 @@ impl dyn User + '_ {
     ) -> Result<(), Value> {
         // Each new kind of command needs a decision, so there is no default.
         let is_allowed = match parsed {
-            Parsed::ScriptCache(ScriptCacheCall::Flush) => {
+            Parsed::ScriptCache(ScriptCacheCommand::Flush) => {
                 return self.check_admin(audited, command);
             }
             Parsed::Operator(call) if call.needs_admin() => {
                 return self.check_admin(audited, command);
             }
             Parsed::Operator(_) => true,
-            Parsed::ScriptCache(ScriptCacheCall::Exists(_)) => return self.check_scripts(audited),
+            Parsed::ScriptCache(ScriptCacheCommand::Exists(_)) => {
+                return self.check_scripts(audited);
+            }
             Parsed::NeedsExecutor | Parsed::Block(_) => {
                 if command.has(Flags::SCRIPTING) {
                     self.check_scripts(audited)?;
@@ -42,13 +44,13 @@ impl dyn User + '_ {
             }
             Parsed::Keyspace(call) => {
                 let (access, range) = match call {
-                    KeyspaceCall::Keys(pattern) | KeyspaceCall::Scan { pattern, .. } => {
+                    KeyspaceCommand::Keys(pattern) | KeyspaceCommand::Scan { pattern, .. } => {
                         (KeyAccess::Read, pattern.range())
                     }
-                    KeyspaceCall::RandomKey
-                    | KeyspaceCall::Count
-                    | KeyspaceCall::CountInSlot(_) => (KeyAccess::Read, KeyRange::default()),
-                    KeyspaceCall::FlushDatabase | KeyspaceCall::FlushAll => {
+                    KeyspaceCommand::RandomKey
+                    | KeyspaceCommand::Count
+                    | KeyspaceCommand::CountInSlot(_) => (KeyAccess::Read, KeyRange::default()),
+                    KeyspaceCommand::FlushDatabase | KeyspaceCommand::FlushAll => {
                         (KeyAccess::Write, KeyRange::default())
                     }
                 };

@@ -6,7 +6,7 @@
 use crate::{Service, User, keyspace};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{ErrorKind, Invocation, ScriptCacheCall, ScriptId, ScriptUse};
+use flotilla_commands::{ErrorKind, Invocation, ScriptCacheCommand, ScriptId, ScriptUse};
 use flotilla_gateway::requests;
 use flotilla_protocol::call::{Question, Topic};
 use flotilla_protocol::request::{Failure, FailureReason};
@@ -178,11 +178,11 @@ impl CallScripts {
 }
 
 pub(crate) async fn run(
-    call: ScriptCacheCall,
+    call: ScriptCacheCommand,
     user: &dyn User,
     service: &Service,
 ) -> Result<Value, Value> {
-    let ScriptCacheCall::Exists(ids) = call else {
+    let ScriptCacheCommand::Exists(ids) = call else {
         let reply = flush(service).await;
         user.audit("script|flush", if reply.is_ok() { 200 } else { 503 });
         return reply;

@@ -5,7 +5,7 @@ use crate::pubsub::Subscriptions;
 use crate::{Replies, Service, Status, Tools, User};
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{
-    CallRequest, ClientCall, ConnectionCall, Invocation, Limits, SubscriptionKind,
+    CallRequest, ClientCommand, ConnectionCommand, Invocation, Limits, SubscriptionKind,
 };
 use flotilla_types::{Space, Timestamp};
 use std::task::{Context, Poll};
@@ -82,30 +82,30 @@ impl<'a> Session<'a> {
         self.subscriptions.poll_push(cx, &mut *self.user, self.service.unread())
     }
 
-    pub(crate) fn change(&mut self, call: ConnectionCall) -> Result<Value, Value> {
+    pub(crate) fn change(&mut self, call: ConnectionCommand) -> Result<Value, Value> {
         match call {
-            ConnectionCall::Hello { protocol, credentials, name } => {
+            ConnectionCommand::Hello { protocol, credentials, name } => {
                 if let Some(credentials) = &credentials {
                     self.user.log_in(credentials)?;
                 }
                 self.user.check_login("hello")?;
                 self.protocol = protocol.unwrap_or(self.protocol);
                 if let Some(name) = name {
-                    self.tools.run_client(ClientCall::SetName(name));
+                    self.tools.run_client(ClientCommand::SetName(name));
                 }
-                return Ok(hello(self.protocol, self.tools.run_client(ClientCall::Id)));
+                return Ok(hello(self.protocol, self.tools.run_client(ClientCommand::Id)));
             }
-            ConnectionCall::Auth(credentials) => self.user.log_in(&credentials)?,
-            ConnectionCall::Select(database) => self.database = database,
-            ConnectionCall::Quit => self.has_ended = true,
-            ConnectionCall::Reset => {
+            ConnectionCommand::Auth(credentials) => self.user.log_in(&credentials)?,
+            ConnectionCommand::Select(database) => self.database = database,
+            ConnectionCommand::Quit => self.has_ended = true,
+            ConnectionCommand::Reset => {
                 self.reset();
                 return Ok(Value::Status("RESET"));
             }
-            ConnectionCall::Multi => self.multi.begin()?,
-            ConnectionCall::Discard => drop(self.multi.end("DISCARD")?),
-            ConnectionCall::Unwatch => self.multi = Multi::default(),
-            ConnectionCall::Client(call) => {
+            ConnectionCommand::Multi => self.multi.begin()?,
+            ConnectionCommand::Discard => drop(self.multi.end("DISCARD")?),
+            ConnectionCommand::Unwatch => self.multi = Multi::default(),
+            ConnectionCommand::Client(call) => {
                 self.publish_status();
                 return Ok(self.tools.run_client(call));
             }

@@ -5,8 +5,8 @@ use crate::arguments::Arguments;
 use crate::request::{reply_bytes, unshare};
 use crate::table::Action;
 use crate::{
-    Answer, CallReply, Command, ConnectionCall, Invocation, KeyspaceCall, Limits, Parsed,
-    ServerCall,
+    Answer, CallReply, Command, ConnectionCommand, Invocation, KeyspaceCommand, Limits, Parsed,
+    ServerCommand,
 };
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -66,18 +66,18 @@ impl Context<'_> {
             Parsed::Reply(reply) => Ok(reply),
             Parsed::Keys(plan) => self.run_plan(plan),
             Parsed::SetIfAbsent(puts) => self.set_if_absent(&puts),
-            Parsed::Keyspace(KeyspaceCall::Keys(pattern)) => self.keys(pattern),
-            Parsed::Keyspace(KeyspaceCall::Scan { cursor, pattern, count, value_type }) => {
+            Parsed::Keyspace(KeyspaceCommand::Keys(pattern)) => self.keys(pattern),
+            Parsed::Keyspace(KeyspaceCommand::Scan { cursor, pattern, count, value_type }) => {
                 self.scan(cursor, pattern, count, |found| value_type.is_none_or(|own| own == found))
             }
-            Parsed::Server(ServerCall::Time) => {
+            Parsed::Server(ServerCommand::Time) => {
                 let parts = [self.now_micros / 1_000_000, self.now_micros % 1_000_000];
                 Ok(Value::Array(parts.map(Value::bulk).into()))
             }
             // No replica has the writes of a running script.
-            Parsed::Server(ServerCall::Wait) if self.is_nested() => Ok(Value::Integer(0)),
+            Parsed::Server(ServerCommand::Wait) if self.is_nested() => Ok(Value::Integer(0)),
             // The connection runs it too, and has the real reply.
-            Parsed::Connection(ConnectionCall::Hello { protocol, .. }) if !self.is_nested() => {
+            Parsed::Connection(ConnectionCommand::Hello { protocol, .. }) if !self.is_nested() => {
                 self.protocol = protocol.unwrap_or(self.protocol);
                 Ok(Value::OK)
             }

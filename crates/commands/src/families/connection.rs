@@ -4,7 +4,7 @@ use crate::Parsed::{self, Connection};
 use crate::arguments::{Arguments, ParseResult, database, is, shown, syntax_error, wrong_arity};
 use crate::table::describe::help;
 use crate::table::{NONE, commands};
-use crate::{ClientCall, ConnectionCall, Context, Credentials, Stop};
+use crate::{ClientCommand, ConnectionCommand, Context, Credentials, Stop};
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_types::parse_integer;
 
@@ -25,21 +25,21 @@ commands! {
         "select", 2, NONE, [FAST, SELECT], "database",
             "Selects one of the databases 0 to 15", Both(select, select_in_call);
         "quit", -1, NONE, [FAST, NO_AUTH, SKIPS_QUEUE, WHILE_SUBSCRIBED], "",
-            "Closes the connection", Parse(|_| Ok(Connection(ConnectionCall::Quit)));
+            "Closes the connection", Parse(|_| Ok(Connection(ConnectionCommand::Quit)));
         "reset", 1, NONE, [FAST, NO_AUTH, SKIPS_QUEUE, WHILE_SUBSCRIBED], "",
-            "Resets the connection", Parse(|_| Ok(Connection(ConnectionCall::Reset)));
+            "Resets the connection", Parse(|_| Ok(Connection(ConnectionCommand::Reset)));
         "client", -2, NONE, [CONTAINER], "",
             "Commands for connections", Parse(help);
         "client|id", 2, NONE, [], "",
-            "Returns the number of the connection", Parse(|_| Ok(client(ClientCall::Id)));
+            "Returns the number of the connection", Parse(|_| Ok(client(ClientCommand::Id)));
         "client|info", 2, NONE, [VERBOSE], "",
-            "Describes the connection", Parse(|_| Ok(client(ClientCall::Info)));
+            "Describes the connection", Parse(|_| Ok(client(ClientCommand::Info)));
         "client|getname", 2, NONE, [VERBOSE], "",
             "Returns the name of the connection",
-            Parse(|_| Ok(client(ClientCall::GetName)));
+            Parse(|_| Ok(client(ClientCommand::GetName)));
         "client|setname", 3, NONE, [], "name",
             "Names the connection",
-            Parse(|a| Ok(client(ClientCall::SetName(name(&a.words[0], "Client names")?))));
+            Parse(|a| Ok(client(ClientCommand::SetName(name(&a.words[0], "Client names")?))));
         "client|setinfo", 4, NONE, [], "LIB-NAME|LIB-VER value",
             "Names the client library", Parse(set_info);
         "client|no-evict", 3, NONE, [], "ON|OFF",
@@ -88,7 +88,7 @@ fn hello(arguments: &Arguments) -> ParseResult {
     loop {
         match options {
             [] => {
-                return Ok(Parsed::Connection(ConnectionCall::Hello {
+                return Ok(Parsed::Connection(ConnectionCommand::Hello {
                     protocol,
                     credentials,
                     name: client,
@@ -114,7 +114,7 @@ fn hello(arguments: &Arguments) -> ParseResult {
 fn auth(arguments: &Arguments) -> ParseResult {
     match arguments.words {
         [user @ .., token] if user.len() < 2 => {
-            Ok(Parsed::Connection(ConnectionCall::Auth(Credentials {
+            Ok(Parsed::Connection(ConnectionCommand::Auth(Credentials {
                 user: user.first().cloned(),
                 token: token.clone(),
             })))
@@ -124,7 +124,7 @@ fn auth(arguments: &Arguments) -> ParseResult {
 }
 
 fn select(arguments: &Arguments) -> ParseResult {
-    Ok(Connection(ConnectionCall::Select(database(&arguments.words[0])?)))
+    Ok(Connection(ConnectionCommand::Select(database(&arguments.words[0])?)))
 }
 
 fn select_in_call(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
@@ -140,12 +140,12 @@ fn ignore_switch(Arguments { words, .. }: &Arguments) -> ParseResult {
 fn set_info(Arguments { words, .. }: &Arguments) -> ParseResult {
     let value = name(&words[1], &shown(&words[0]));
     match &words[0] {
-        option if is(option, "lib-name") => Ok(client(ClientCall::SetLibrary(value?))),
-        option if is(option, "lib-ver") => Ok(client(ClientCall::SetLibraryVersion(value?))),
+        option if is(option, "lib-name") => Ok(client(ClientCommand::SetLibrary(value?))),
+        option if is(option, "lib-ver") => Ok(client(ClientCommand::SetLibraryVersion(value?))),
         option => Err(Value::error(format_args!("Unrecognized option '{}'", shown(option)))),
     }
 }
 
-fn client(call: ClientCall) -> Parsed {
-    Connection(ConnectionCall::Client(call))
+fn client(call: ClientCommand) -> Parsed {
+    Connection(ConnectionCommand::Client(call))
 }

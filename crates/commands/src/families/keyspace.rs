@@ -1,6 +1,6 @@
 //! The commands that list, count or delete all keys.
 
-use crate::KeyspaceCall;
+use crate::KeyspaceCommand;
 use crate::Parsed::{self, Keyspace};
 use crate::arguments::{Arguments, ParseResult, integer, is, shown, syntax_error};
 use crate::table::{NONE, commands};
@@ -11,23 +11,23 @@ commands! {
     "generic" {
         "keys", 2, NONE, [READ_ONLY, NO_MULTI], "pattern",
             "Returns all matching keys",
-            Parse(|a| Ok(Keyspace(KeyspaceCall::Keys(Pattern::parse(&a.words[0])?))));
+            Parse(|a| Ok(Keyspace(KeyspaceCommand::Keys(Pattern::parse(&a.words[0])?))));
         "scan", -2, NONE, [READ_ONLY, NO_MULTI], "cursor [MATCH pattern] [COUNT count] [TYPE type]",
             "Returns the next keys", Parse(scan);
         "randomkey", 1, NONE, [READ_ONLY, NO_MULTI], "",
-            "Returns a random key", Parse(|_| Ok(Keyspace(KeyspaceCall::RandomKey)));
+            "Returns a random key", Parse(|_| Ok(Keyspace(KeyspaceCommand::RandomKey)));
     }
     "server" {
         "dbsize", 1, NONE, [READ_ONLY, NO_MULTI, VERBOSE], "",
-            "Counts the keys of the database", Parse(|_| Ok(Keyspace(KeyspaceCall::Count)));
+            "Counts the keys of the database", Parse(|_| Ok(Keyspace(KeyspaceCommand::Count)));
         "flushall", -1, NONE, [WRITE, NO_MULTI, FLUSH, VERBOSE], "[ASYNC|SYNC]",
-            "Deletes the keys of all databases", Parse(|a| flush(a, KeyspaceCall::FlushAll));
+            "Deletes the keys of all databases", Parse(|a| flush(a, KeyspaceCommand::FlushAll));
         "flushdb", -1, NONE, [WRITE, NO_MULTI, FLUSH, VERBOSE], "[ASYNC|SYNC]",
-            "Deletes the keys of the database", Parse(|a| flush(a, KeyspaceCall::FlushDatabase));
+            "Deletes the keys of the database", Parse(|a| flush(a, KeyspaceCommand::FlushDatabase));
     }
 }
 
-fn flush(Arguments { words, .. }: &Arguments, call: KeyspaceCall) -> ParseResult {
+fn flush(Arguments { words, .. }: &Arguments, call: KeyspaceCommand) -> ParseResult {
     let is_valid =
         words.len() < 2 && words.iter().all(|mode| is(mode, "sync") || is(mode, "async"));
     if is_valid { Ok(Parsed::Keyspace(call)) } else { Err(syntax_error()) }
@@ -56,5 +56,5 @@ fn scan(Arguments { words, .. }: &Arguments) -> ParseResult {
         return Ok(Parsed::Reply(Value::Array(vec![Value::bulk(0), Value::Array(Vec::new())])));
     }
     let pattern = Pattern::parse(pattern)?;
-    Ok(Keyspace(KeyspaceCall::Scan { cursor, pattern, count, value_type }))
+    Ok(Keyspace(KeyspaceCommand::Scan { cursor, pattern, count, value_type }))
 }

@@ -46,7 +46,7 @@ commands! {
             "Counts the subscribers of channels", Parse(|a| count(a, Channel));
         "pubsub|numpat", 2, NONE, [PUBSUB, NO_SCRIPT], "",
             "Counts the patterns with subscribers",
-            Parse(|_| Ok(Parsed::PubSub(PubSubCall::CountPatterns)));
+            Parse(|_| Ok(Parsed::PubSub(PubSubCommand::CountPatterns)));
         "pubsub|shardchannels", -2, NONE, [PUBSUB, NO_SCRIPT], "[pattern]",
             "Lists the shard channels with subscribers", Parse(|a| list(a, ShardChannel));
         "pubsub|shardnumsub", -2, NONE, [PUBSUB, NO_SCRIPT], "[channel...]",
@@ -65,7 +65,7 @@ pub enum SubscriptionKind {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PubSubCall {
+pub enum PubSubCommand {
     Subscribe(SubscriptionKind, Vec<Bytes>),
     /// Without names, it ends all subscriptions of the kind.
     Unsubscribe(SubscriptionKind, Vec<Bytes>),
@@ -130,11 +130,11 @@ fn subscribe(arguments: &Arguments, kind: SubscriptionKind) -> ParseResult {
     for name in arguments.words {
         check_name(name, kind)?;
     }
-    Ok(Parsed::PubSub(PubSubCall::Subscribe(kind, arguments.words.to_vec())))
+    Ok(Parsed::PubSub(PubSubCommand::Subscribe(kind, arguments.words.to_vec())))
 }
 
 fn unsubscribe(arguments: &Arguments, kind: SubscriptionKind) -> ParseResult {
-    Ok(Parsed::PubSub(PubSubCall::Unsubscribe(kind, arguments.words.to_vec())))
+    Ok(Parsed::PubSub(PubSubCommand::Unsubscribe(kind, arguments.words.to_vec())))
 }
 
 fn list(arguments: &Arguments, kind: SubscriptionKind) -> ParseResult {
@@ -148,11 +148,11 @@ fn list(arguments: &Arguments, kind: SubscriptionKind) -> ParseResult {
             )));
         }
     };
-    Ok(Parsed::PubSub(PubSubCall::ListChannels(kind, pattern)))
+    Ok(Parsed::PubSub(PubSubCommand::ListChannels(kind, pattern)))
 }
 
 fn count(arguments: &Arguments, kind: SubscriptionKind) -> ParseResult {
-    Ok(Parsed::PubSub(PubSubCall::CountSubscribers(kind, arguments.words.to_vec())))
+    Ok(Parsed::PubSub(PubSubCommand::CountSubscribers(kind, arguments.words.to_vec())))
 }
 
 fn check_name(name: &[u8], kind: SubscriptionKind) -> Result<(), Value> {

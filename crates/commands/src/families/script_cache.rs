@@ -5,7 +5,7 @@ use crate::arguments::{Arguments, ParseResult, is};
 use crate::table::describe::help;
 use crate::table::{NONE, commands};
 use crate::{
-    Context, Flags, Invocation, Parsed, ScriptCacheCall, Stop, parse_sha1, sha1, sha1_hex,
+    Context, Flags, Invocation, Parsed, ScriptCacheCommand, Stop, parse_sha1, sha1, sha1_hex,
 };
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -72,14 +72,14 @@ fn exists(Arguments { words, .. }: &Arguments) -> ParseResult {
         return Err(Value::error(format_args!("the command names more than {limit} scripts")));
     }
     let ids = words.iter().map(|word| parse_sha1(word)).collect();
-    Ok(Parsed::ScriptCache(ScriptCacheCall::Exists(ids)))
+    Ok(Parsed::ScriptCache(ScriptCacheCommand::Exists(ids)))
 }
 
 fn flush(Arguments { words, .. }: &Arguments) -> ParseResult {
     if words.len() > 1 || !words.iter().all(|mode| is(mode, "sync") || is(mode, "async")) {
         return Err(Value::error("SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
-    Ok(Parsed::ScriptCache(ScriptCacheCall::Flush))
+    Ok(Parsed::ScriptCache(ScriptCacheCommand::Flush))
 }
 
 fn kill(_: &Arguments) -> ParseResult {

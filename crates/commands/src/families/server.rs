@@ -1,7 +1,7 @@
 //! The commands that describe the node.
 
 use crate::Parsed::{self, Server};
-use crate::ServerCall;
+use crate::ServerCommand;
 use crate::arguments::{Arguments, NAMES_MAX, ParseResult, integer};
 use crate::table::describe::help;
 use crate::table::{NONE, commands};
@@ -12,7 +12,7 @@ commands! {
     "generic" {
         "wait", 3, NONE, [], "replicas timeout",
             "Returns at once: acknowledged writes are on a majority",
-            Parse(|a| wait(a, ServerCall::Wait));
+            Parse(|a| wait(a, ServerCommand::Wait));
         "waitaof", 4, NONE, [NO_SCRIPT], "local replicas timeout",
             "Returns at once: acknowledged writes are synced on a majority",
             Parse(wait_for_sync);
@@ -21,7 +21,7 @@ commands! {
         "info", -1, NONE, [VERBOSE], "[section...]",
             "Describes the node", Parse(info);
         "time", 1, NONE, [FAST, VERBOSE], "",
-            "Returns the time of the node", Parse(|_| Ok(Server(ServerCall::Time)));
+            "Returns the time of the node", Parse(|_| Ok(Server(ServerCommand::Time)));
         "config", -2, NONE, [CONTAINER, VERBOSE], "",
             "Commands for settings", Parse(help);
         "config|get", -3, NONE, [VERBOSE], "pattern...",
@@ -32,7 +32,7 @@ commands! {
 }
 
 fn info(arguments: &Arguments) -> ParseResult {
-    Ok(Server(ServerCall::Info(arguments.words.iter().take(NAMES_MAX).cloned().collect())))
+    Ok(Server(ServerCommand::Info(arguments.words.iter().take(NAMES_MAX).cloned().collect())))
 }
 
 fn config(arguments: &Arguments) -> ParseResult {
@@ -41,7 +41,7 @@ fn config(arguments: &Arguments) -> ParseResult {
         .iter()
         .take(NAMES_MAX)
         .map(|word| Pattern::parse(&word.to_ascii_lowercase()));
-    Ok(Parsed::Server(ServerCall::Config(patterns.collect::<Result<_, _>>()?)))
+    Ok(Parsed::Server(ServerCommand::Config(patterns.collect::<Result<_, _>>()?)))
 }
 
 fn wait_for_sync(arguments: &Arguments) -> ParseResult {
@@ -51,10 +51,10 @@ fn wait_for_sync(arguments: &Arguments) -> ParseResult {
     if integer(&arguments.words[1])? < 0 {
         return Err(Value::error("value is out of range, must be positive"));
     }
-    wait(arguments, ServerCall::WaitForSync)
+    wait(arguments, ServerCommand::WaitForSync)
 }
 
-fn wait(arguments: &Arguments, call: ServerCall) -> ParseResult {
+fn wait(arguments: &Arguments, call: ServerCommand) -> ParseResult {
     let (timeout, counts) = arguments.words.split_last().expect("the arity is checked");
     for count in counts {
         integer(count)?;

@@ -108,7 +108,7 @@ async fn settle(node: &dyn Gateway, key: Key, deadline: Instant) -> Option<Settl
         }
         requests::transact(transaction.clone()).send(node, timeout).await.map_err(drop)
     };
-    let retry = Retry { is_transient: |()| true, pause: PAUSE, until: deadline };
+    let retry = Retry { is_temporary: |()| true, pause: PAUSE, until: deadline };
     let row = Row::of(retry.run(node, attempt).await.ok()?.results.pop()?)?;
     Some(Settled { receipt: Receipt::decode(row.value), expires_at: row.expires_at? })
 }

@@ -112,7 +112,7 @@ impl CommitBatch {
             && !is_removal
             && let Some(write) = take_single_write(self.checks(), &mut then)
         {
-            return Box::pin(requests::transact_one(write).send(node, timeout));
+            return Box::pin(requests::write_as_transaction(write).send(node, timeout));
         }
         let transaction = Transaction { checks: self.checks().to_vec(), ..Transaction::of(then) };
         match reservation {

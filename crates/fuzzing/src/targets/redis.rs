@@ -2,7 +2,7 @@
 
 use flotilla_api::redis::{Frame, Protocol, Reader, Value};
 use flotilla_commands::{
-    ClientAction, ClientFilter, ClientQuery, Command, KeyspaceCall, Limits, Parsed,
+    ClientAction, ClientFilter, ClientQuery, Command, KeyspaceCommand, Limits, Parsed,
 };
 use flotilla_types::{Space, Timestamp};
 
@@ -17,7 +17,7 @@ pub(super) fn commands(input: &[u8]) {
         }) {
             Ok(Parsed::Keys(plan)) => assert!(!plan.operations.is_empty()),
             Ok(Parsed::Keyspace(
-                KeyspaceCall::Keys(pattern) | KeyspaceCall::Scan { pattern, .. },
+                KeyspaceCommand::Keys(pattern) | KeyspaceCommand::Scan { pattern, .. },
             )) => {
                 assert!(
                     words

@@ -83,7 +83,7 @@ pub fn transact(transaction: Transaction) -> TypedRequest<TransactionResult> {
 }
 
 /// Like [`transact`], but the transaction may have a request id, which a shard may refuse.
-pub fn transact_once(
+pub fn transact_idempotent(
     transaction: Transaction,
 ) -> TypedRequest<Result<TransactionResult, WriteRefusal>> {
     TypedRequest::new(Request::Transaction(Box::new(transaction)), |reply| match reply {
@@ -94,7 +94,7 @@ pub fn transact_once(
 }
 
 /// Like [`transact`] with one put or delete, whose condition stands for the checks. It is cheaper.
-pub fn transact_one(mutation: Mutation) -> TypedRequest<TransactionResult> {
+pub fn write_as_transaction(mutation: Mutation) -> TypedRequest<TransactionResult> {
     TypedRequest::new(Request::Write(mutation), |reply| match reply {
         Reply::Written(result @ (MutationResult::Put { .. } | MutationResult::Deleted { .. })) => {
             Some(only(OperationResult::Written(result)))

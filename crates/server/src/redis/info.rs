@@ -7,7 +7,7 @@
 use super::RedisServer;
 use super::operator::{settings, statistics};
 use flotilla_api::redis::Value;
-use flotilla_commands::ServerCall;
+use flotilla_commands::ServerCommand;
 use flotilla_types::{NodeId, SLOT_COUNT};
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
@@ -21,40 +21,40 @@ struct Primary {
     ranges: Vec<[i64; 2]>,
 }
 
-pub(super) async fn run(call: ServerCall, may_count_keys: bool, server: &RedisServer) -> Value {
+pub(super) async fn run(call: ServerCommand, may_count_keys: bool, server: &RedisServer) -> Value {
     match call {
-        ServerCall::Info(sections) => {
+        ServerCommand::Info(sections) => {
             let keys =
                 if may_count_keys { statistics::count_keys(&sections, server).await } else { None };
             statistics::info(&sections, keys, server)
         }
-        ServerCall::Config(patterns) => settings::get(&patterns, server),
-        ServerCall::Time => {
+        ServerCommand::Config(patterns) => settings::get(&patterns, server),
+        ServerCommand::Time => {
             let time = UNIX_EPOCH.elapsed().unwrap_or_default();
             Value::Array(vec![Value::bulk(time.as_secs()), Value::bulk(time.subsec_micros())])
         }
-        ServerCall::Wait => Value::Integer(server.node.voters_min() as i64 / 2),
+        ServerCommand::Wait => Value::Integer(server.node.voters_min() as i64 / 2),
         // One replica of the majority stands for the local one.
-        ServerCall::WaitForSync => {
+        ServerCommand::WaitForSync => {
             Value::Array([1, server.node.voters_min() as i64 / 2].map(Value::Integer).into())
         }
-        ServerCall::Slots => {
+        ServerCommand::Slots => {
             let sorted: BTreeMap<i64, Value> =
                 primaries(server).iter().flat_map(Primary::slots).collect();
             Value::Array(sorted.into_values().collect())
         }
-        ServerCall::Shards => {
+        ServerCommand::Shards => {
             Value::Array(primaries(server).iter().map(|primary| primary.shard(server)).collect())
         }
-        ServerCall::Nodes => Value::Text(
+        ServerCommand::Nodes => Value::Text(
             primaries(server)
                 .iter()
                 .map(Primary::line)
                 .chain(lines_of_unreachable(server))
                 .collect(),
         ),
-        ServerCall::ClusterInfo => cluster_info(server),
-        ServerCall::MyId => Value::bulk(long_id(server.node.id())),
+        ServerCommand::ClusterInfo => cluster_info(server),
+        ServerCommand::MyId => Value::bulk(long_id(server.node.id())),
     }
 }
 

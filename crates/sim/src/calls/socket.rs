@@ -2,7 +2,7 @@
 //! rights, and no tools for operators.
 
 use flotilla_api::redis::{ReplyReader, Value};
-use flotilla_commands::{Caller, ClientCall, Credentials, OperatorCall, ServerCall};
+use flotilla_commands::{Caller, ClientCommand, Credentials, OperatorCommand, ServerCommand};
 use flotilla_redis::{
     Interruption, Replies, Session, Tools, Transport, TransportError, Turn, User,
 };
@@ -135,13 +135,13 @@ impl User for Admin {
 }
 
 impl Tools for NoTools {
-    fn run_client(&mut self, call: ClientCall) -> Value {
+    fn run_client(&mut self, call: ClientCommand) -> Value {
         unreachable!("no client sends {call:?}")
     }
 
     fn run_server<'a>(
         &'a mut self,
-        call: ServerCall,
+        call: ServerCommand,
         _: &'a mut dyn User,
     ) -> LocalBoxFuture<'a, Value> {
         unreachable!("no client sends {call:?}")
@@ -149,7 +149,7 @@ impl Tools for NoTools {
 
     fn run_operator<'a>(
         &'a mut self,
-        call: OperatorCall,
+        call: OperatorCommand,
         _: &'a mut dyn User,
     ) -> LocalBoxFuture<'a, Result<Value, Value>> {
         unreachable!("no client sends {call:?}")

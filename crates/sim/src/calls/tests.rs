@@ -81,8 +81,8 @@ async fn search_history(round: &Round) {
     let of_created = Histories::from_now(vec![created.clone()], &**node, TIMEOUT).await;
     let of_untouched = Histories::from_now(vec![untouched], &**node, TIMEOUT).await;
     requests::write(Mutation::put(created, "")).send(&**node, TIMEOUT).await.unwrap();
-    assert!(of_created.show_creation(node, TIMEOUT).await);
-    assert!(!of_untouched.show_creation(node, TIMEOUT).await);
+    assert!(of_created.any_created(node, TIMEOUT).await);
+    assert!(!of_untouched.any_created(node, TIMEOUT).await);
 }
 
 /// Returns the number of finished rounds.

@@ -1,6 +1,6 @@
 //! `CLIENT LIST`, `KILL` and `UNBLOCK`, as a question to all nodes (docs/formats.md).
 
-use super::{OperatorCall, call};
+use super::{OperatorCommand, call};
 use crate::arguments::{Arguments, ParseResult, integer, is, shown, syntax_error};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -62,7 +62,7 @@ impl ClientQuery {
 }
 
 fn query(action: ClientAction, filter: ClientFilter) -> ParseResult {
-    call(OperatorCall::Clients(Box::new(ClientQuery { action, filter, asker: 0, owner: None })))
+    call(OperatorCommand::Clients(Box::new(ClientQuery { action, filter, asker: 0, owner: None })))
 }
 
 pub(super) fn list(arguments: &Arguments) -> ParseResult {

@@ -13,7 +13,7 @@ use flotilla_api::redis::Value;
 use flotilla_types::parse_integer;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum OperatorCall {
+pub enum OperatorCommand {
     Clients(Box<ClientQuery>),
     Monitor,
     /// With the number of entries.
@@ -40,17 +40,17 @@ commands! {
             "Changes the settings of the slow log", Parse(configure),
             secrets_from: 3;
         "config|resetstat", 2, NONE, [ADMIN, NO_SCRIPT, VERBOSE], "",
-            "Resets the counters of INFO", Parse(|_| call(OperatorCall::ResetStatistics));
+            "Resets the counters of INFO", Parse(|_| call(OperatorCommand::ResetStatistics));
         "monitor", 1, NONE, [ADMIN, NO_SCRIPT, NO_MULTI, VERBOSE], "",
-            "Streams the commands that this node receives", Parse(|_| call(OperatorCall::Monitor));
+            "Streams the commands that this node receives", Parse(|_| call(OperatorCommand::Monitor));
         "slowlog", -2, NONE, [CONTAINER, VERBOSE], "",
             "Commands for the slow log", Parse(help);
         "slowlog|get", -2, NONE, [ADMIN, VERBOSE], "[count]",
             "Returns the latest slow commands of this node", Parse(read_slow_log);
         "slowlog|len", 2, NONE, [ADMIN, VERBOSE], "",
-            "Counts the entries of the slow log", Parse(|_| call(OperatorCall::CountSlowLog));
+            "Counts the entries of the slow log", Parse(|_| call(OperatorCommand::CountSlowLog));
         "slowlog|reset", 2, NONE, [ADMIN, VERBOSE], "",
-            "Clears the slow log", Parse(|_| call(OperatorCall::ClearSlowLog));
+            "Clears the slow log", Parse(|_| call(OperatorCommand::ClearSlowLog));
         "slowlog|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);
         "latency", -2, NONE, [CONTAINER, VERBOSE], "",
@@ -67,7 +67,7 @@ commands! {
         "acl", -2, NONE, [CONTAINER, VERBOSE], "",
             "Commands for users", Parse(help);
         "acl|whoami", 2, NONE, [NO_SCRIPT, VERBOSE], "",
-            "Returns the user of the connection", Parse(|_| call(OperatorCall::WhoAmI));
+            "Returns the user of the connection", Parse(|_| call(OperatorCommand::WhoAmI));
         "acl|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);
         "module", -2, NONE, [CONTAINER, VERBOSE], "",
@@ -79,13 +79,13 @@ commands! {
     }
 }
 
-impl OperatorCall {
+impl OperatorCommand {
     pub fn needs_admin(&self) -> bool {
         match self {
-            OperatorCall::WhoAmI => false,
-            OperatorCall::Clients(query) => matches!(query.action, ClientAction::Unblock { .. }),
+            OperatorCommand::WhoAmI => false,
+            OperatorCommand::Clients(query) => matches!(query.action, ClientAction::Unblock { .. }),
             // Applications set this when they start. It changes nothing.
-            OperatorCall::Configure(settings) => {
+            OperatorCommand::Configure(settings) => {
                 settings.iter().any(|(name, _)| name != "notify-keyspace-events")
             }
             _ => true,
@@ -93,7 +93,7 @@ impl OperatorCall {
     }
 }
 
-fn call(call: OperatorCall) -> ParseResult {
+fn call(call: OperatorCommand) -> ParseResult {
     Ok(Parsed::Operator(call))
 }
 
@@ -112,11 +112,11 @@ fn configure(arguments: &Arguments) -> ParseResult {
         return Err(syntax_error());
     }
     let settings = pairs.iter().map(|[name, value]| (shown(name).to_lowercase(), value.clone()));
-    call(OperatorCall::Configure(settings.collect()))
+    call(OperatorCommand::Configure(settings.collect()))
 }
 
 fn read_slow_log(arguments: &Arguments) -> ParseResult {
-    call(OperatorCall::ReadSlowLog(match arguments.words {
+    call(OperatorCommand::ReadSlowLog(match arguments.words {
         [] => 10,
         [count] => match parse_integer(count) {
             Some(-1) => usize::MAX,

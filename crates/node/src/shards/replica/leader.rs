@@ -13,27 +13,27 @@ use std::collections::BTreeMap;
 pub(crate) struct Leader {
     term: Term,
     /// The time of the election.
-    pub(crate) since: Instant,
+    pub(in crate::shards) since: Instant,
     /// Skipped after the election, so that heartbeats go out with those of the other groups.
-    pub(crate) ticks_to_skip: usize,
-    pub(crate) heard: BTreeMap<ReplicaId, Heard>,
+    pub(in crate::shards) ticks_to_skip: usize,
+    pub(in crate::shards) heard: BTreeMap<ReplicaId, Heard>,
     /// The configuration change that is proposed and not committed yet.
-    pub(crate) change_at: Option<LogIndex>,
+    pub(in crate::shards) change_at: Option<LogIndex>,
     /// The entry whose commit shows that a quorum has the last membership on disk.
-    pub(crate) membership_mark: Option<LogIndex>,
+    pub(in crate::shards) membership_mark: Option<LogIndex>,
     /// Digests of the replicas' state machines at the same index.
-    pub(crate) digests: BTreeMap<LogIndex, BTreeMap<ReplicaId, u64>>,
-    pub(crate) load: Load,
-    pub(crate) expiry: Expiry,
-    pub(crate) scrub: Scrub,
+    pub(in crate::shards) digests: BTreeMap<LogIndex, BTreeMap<ReplicaId, u64>>,
+    pub(in crate::shards) load: Load,
+    pub(in crate::shards) expiry: Expiry,
+    pub(in crate::shards) scrub: Scrub,
 }
 
 /// The last message of another replica in the leader's term.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Heard {
-    pub(crate) at: Instant,
+    pub(in crate::shards) at: Instant,
     /// The earliest time at which the other replica sent it, if known.
-    pub(crate) sent_after: Option<Instant>,
+    pub(in crate::shards) sent_after: Option<Instant>,
 }
 
 impl Leader {

@@ -57,7 +57,7 @@ pub(super) async fn transaction(
     let deletes = [false, true]
         .map(|succeeded| transaction.branch(succeeded).iter().map(is_delete).collect::<Vec<_>>());
 
-    let transaction = requests::transact_once(transaction);
+    let transaction = requests::transact_idempotent(transaction);
     let reply = transaction.send_admitted(&*request.gateway(), permit, request.time_left()?).await;
     let TransactionResult { succeeded, results } = match reply {
         Ok(result) => result.map_err(refusal_problem)?,

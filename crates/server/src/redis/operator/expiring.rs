@@ -96,7 +96,7 @@ impl ExpiringKeys {
                 Ok((count_shard(shard, Slots { start, ..owned }, server).await?, owned.end))
             };
             let until = server.node.now() + RETRY_TIME_MAX;
-            let retry = Retry { is_transient: |_: &Failure| true, pause: RETRY_PAUSE, until };
+            let retry = Retry { is_temporary: |_: &Failure| true, pause: RETRY_PAUSE, until };
             let (counts, end) = retry.run(&server.node, count_next).await.ok()?;
             total.merge(&counts);
             start = end;

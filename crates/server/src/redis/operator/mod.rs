@@ -28,7 +28,7 @@ use crate::listener::redis_metrics::RedisMetrics;
 use clients::Clients;
 use expiring::ExpiringKeys;
 use flotilla_api::redis::Value;
-use flotilla_commands::OperatorCall;
+use flotilla_commands::OperatorCommand;
 use flotilla_redis::User;
 use key_count::KeyCount;
 use monitor::Monitors;
@@ -63,36 +63,36 @@ impl SharedTools {
 
 /// The user has the rights for the call.
 async fn run(
-    call: OperatorCall,
+    call: OperatorCommand,
     observer: &mut Observer<'_>,
     user: &mut dyn User,
 ) -> Result<Value, Value> {
     let server = observer.server;
     let tools = &server.shared.tools;
     let audited = match call {
-        OperatorCall::Clients(query) => {
+        OperatorCommand::Clients(query) => {
             return server
                 .service
                 .admit_reply(clients::ask_all_nodes(*query, observer, user).await?);
         }
-        OperatorCall::WhoAmI => return Ok(Value::bulk(user.name())),
-        OperatorCall::ReadSlowLog(count) => {
+        OperatorCommand::WhoAmI => return Ok(Value::bulk(user.name())),
+        OperatorCommand::ReadSlowLog(count) => {
             return server.service.admit_reply(tools.slow_log.latest(count));
         }
-        OperatorCall::CountSlowLog => return Ok(Value::Integer(tools.slow_log.count() as i64)),
-        OperatorCall::ClearSlowLog => {
+        OperatorCommand::CountSlowLog => return Ok(Value::Integer(tools.slow_log.count() as i64)),
+        OperatorCommand::ClearSlowLog => {
             tools.slow_log.clear();
             "slowlog|reset"
         }
-        OperatorCall::Monitor => {
+        OperatorCommand::Monitor => {
             observer.start_monitor();
             "monitor"
         }
-        OperatorCall::Configure(ref changes) => {
+        OperatorCommand::Configure(ref changes) => {
             settings::set(changes, server)?;
             "config|set"
         }
-        OperatorCall::ResetStatistics => {
+        OperatorCommand::ResetStatistics => {
             *lock(&tools.baseline) = server.options.redis_metrics.sum();
             "config|resetstat"
         }

@@ -9,7 +9,7 @@ use super::slow_log::{Run, Sample};
 use crate::redis::{RedisServer, info};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{ClientCall, Command, Flags, OperatorCall, ServerCall};
+use flotilla_commands::{ClientCommand, Command, Flags, OperatorCommand, ServerCommand};
 use flotilla_redis::{Status, Tools, UnreadProbe, User};
 use flotilla_types::{KeyAccess, KeyRange, Rights, Space};
 use futures_util::future::LocalBoxFuture;
@@ -55,17 +55,17 @@ impl<'a> Observer<'a> {
 }
 
 impl Tools for Observer<'_> {
-    fn run_client(&mut self, call: ClientCall) -> Value {
+    fn run_client(&mut self, call: ClientCommand) -> Value {
         match call {
-            ClientCall::Id => return Value::Integer(self.listed.id() as i64),
-            ClientCall::Info => return Value::Text(self.listed.line()),
-            ClientCall::GetName => {
+            ClientCommand::Id => return Value::Integer(self.listed.id() as i64),
+            ClientCommand::Info => return Value::Text(self.listed.line()),
+            ClientCommand::GetName => {
                 let name = &self.listed.details().name;
                 return if name.is_empty() { Value::Null } else { Value::bulk(name) };
             }
-            ClientCall::SetName(name) => self.listed.details().name = name,
-            ClientCall::SetLibrary(name) => self.listed.details().library = name,
-            ClientCall::SetLibraryVersion(version) => {
+            ClientCommand::SetName(name) => self.listed.details().name = name,
+            ClientCommand::SetLibrary(name) => self.listed.details().library = name,
+            ClientCommand::SetLibraryVersion(version) => {
                 self.listed.details().library_version = version
             }
         }
@@ -74,7 +74,7 @@ impl Tools for Observer<'_> {
 
     fn run_server<'a>(
         &'a mut self,
-        call: ServerCall,
+        call: ServerCommand,
         user: &'a mut dyn User,
     ) -> LocalBoxFuture<'a, Value> {
         let may_read_all =
@@ -84,7 +84,7 @@ impl Tools for Observer<'_> {
 
     fn run_operator<'a>(
         &'a mut self,
-        call: OperatorCall,
+        call: OperatorCommand,
         user: &'a mut dyn User,
     ) -> LocalBoxFuture<'a, Result<Value, Value>> {
         Box::pin(super::run(call, self, user))
