@@ -12,7 +12,7 @@ use bytes::Bytes;
 use clap::Args;
 use flotilla_api::ErrorCode;
 use flotilla_api::http::{RESTORED_HEADER, parse_duration};
-use flotilla_client::{Client, ClientError, Method, Request};
+use flotilla_client::{Client, ClientError, Method, Request, Response, Retry};
 use flotilla_feed::{BlockReader, End};
 use flotilla_types::Space;
 use indicatif::ProgressBar;
@@ -154,22 +154,31 @@ impl RestoreArgs {
 async fn serves_no_keys(client: &Client) -> bool {
     for database in Space::databases().map(Space::number) {
         let path = format!("/v1/kv?limit=1&keys_only=true&db={database}");
-        let Ok(response) = client.send(&Request::new(Method::GET, &path)).await else {
-            return false;
+        let mut retry = Retry::new(client.timeout());
+        let response = loop {
+            match client
+                .send(&Request::new(Method::GET, &path))
+                .await
+                .and_then(Response::into_success)
+            {
+                Ok(response) => break response,
+                Err(ClientError::Refused(response)) if has_no_more_keys(&response) => return true,
+                Err(error) if error.is_temporary() && retry.pause().await => {}
+                Err(_) => return false,
+            }
         };
-        if !response.is_success() {
-            // Before the upgrade is finished, there are no further databases.
-            let codes = [ErrorCode::Restoring, ErrorCode::UpgradeUnfinished].map(ErrorCode::as_str);
-            return response
-                .problem()
-                .is_some_and(|problem| codes.contains(&problem.code.as_str()));
-        }
         let page: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
         if !page["items"].as_array().is_some_and(Vec::is_empty) || !page["cursor"].is_null() {
             return false;
         }
     }
     true
+}
+
+/// Before an upgrade is finished, there are no further databases.
+fn has_no_more_keys(refusal: &Response) -> bool {
+    let codes = [ErrorCode::Restoring, ErrorCode::UpgradeUnfinished].map(ErrorCode::as_str);
+    refusal.problem().is_some_and(|problem| codes.contains(&problem.code.as_str()))
 }
 
 fn is_already_restored(error: &anyhow::Error) -> bool {

@@ -5,7 +5,9 @@ use crate::cluster::TestCluster;
 use crate::redis::Redis;
 use crate::wait_for;
 use flotilla_bulk::load::LoadReport;
+use flotilla_local_cluster::spawn_bound;
 use serde_json::Value;
+use std::process::Stdio;
 
 /// Such a list has two parts in an export.
 const LIST_ITEMS: usize = 2_100;
@@ -113,7 +115,8 @@ fn restore_succeeds_unless_an_earlier_command_has_restored_the_backup() {
     for loss in Loss::ALL {
         let target = TestCluster::small();
         source.succeed(&["backup", target.path("file").to_str().expect("text")]);
-        let restore = || target.run_with_502(loss, &[STATUS, "POST /v1/restore"], "restore file");
+        let routes = [STATUS, "GET /v1/kv?", "POST /v1/restore"];
+        let restore = || target.run_with_502(loss, &routes, "restore file");
         let (code, out, error) = restore();
         assert!(code == 0 && out.starts_with("restored 3 keys"), "{out}{error}");
         assert_same_keys(&source, &target);
@@ -143,6 +146,21 @@ fn lock_runs_its_command_once_and_is_released() {
     for loss in Loss::ALL {
         let line = "lock l --wait 0 --ttl 5m -- echo ran";
         assert_eq!(cluster.survive(loss, &[STATUS, "POST /v1/txn"], line), "ran\n");
+        assert_eq!(cluster.run(&["get", "l"]).0, 3);
+    }
+}
+
+#[test]
+fn lock_is_renewed() {
+    let cluster = TestCluster::small();
+    for loss in Loss::ALL {
+        let proxy = Proxy::start(&cluster, loss, &["POST /v1/txn"]);
+        let mut command = cluster.prepare_behind(&proxy, "lock l --ttl 9s -- cat");
+        command.stdin(Stdio::piped()).stderr(Stdio::null());
+        let mut lock = spawn_bound(&mut command).expect("the binary runs");
+        wait_for("a 502 for a renewal", || (proxy.failure_count() >= 2).then_some(()));
+        drop(lock.stdin.take());
+        assert!(lock.wait().expect("our child").success(), "{loss:?}");
         assert_eq!(cluster.run(&["get", "l"]).0, 3);
     }
 }

@@ -1,5 +1,6 @@
 //! A proxy that answers some requests with 502 and a page of HTML, like nginx.
 
+use super::STATUS;
 use crate::cluster::TestCluster;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};
@@ -65,6 +66,10 @@ impl Proxy {
         self.routes.iter().all(|route| failed.iter().any(|head| head.starts_with(route)))
     }
 
+    pub(crate) fn failure_count(&self) -> usize {
+        self.failed.lock().expect("no panic").len()
+    }
+
     /// The first arrival of a request fails. So does the third, which hits a command that polls.
     fn should_fail(&self, head: &str) -> bool {
         if !self.routes.iter().any(|route| head.starts_with(route)) {
@@ -94,6 +99,9 @@ impl Proxy {
             io::copy(&mut request, &mut node)?;
             node.shutdown(Shutdown::Both)
         });
+        if !should_fail && head.starts_with(STATUS) {
+            return self.pass_status(response, &client);
+        }
         if !should_fail {
             io::copy(&mut response, &mut client)?;
             return client.shutdown(Shutdown::Write);
@@ -102,6 +110,19 @@ impl Proxy {
             client.write_all(b"HTTP/1.1 100 Continue\r\n\r\n")?;
         }
         self.fail(&client, head)
+    }
+
+    /// Replaces the address of the node. Otherwise, a command would go around the proxy.
+    fn pass_status(&self, mut response: impl BufRead, mut client: &TcpStream) -> io::Result<()> {
+        let head = read_head(&mut response)?;
+        let status_line = head.lines().next().unwrap_or_default();
+        let body = io::read_to_string(response)?;
+        let body = body.replace(&self.node.to_string(), &self.address.to_string());
+        let length = body.len();
+        write!(
+            client,
+            "{status_line}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
+        )
     }
 
     fn fail(&self, mut client: &TcpStream, head: String) -> io::Result<()> {
