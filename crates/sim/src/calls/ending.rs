@@ -1,7 +1,7 @@
 //! After the faults, the clients must finish, blocked ones must be woken, a rush must make progress
 //! and all garbage must be swept. Then the observations are checked.
 
-use super::clients::{documents, jobs, ledger, messages, rush, watched_keys};
+use super::clients::{documents, jobs, ledger, messages, rush};
 use super::{BLOCKING, MESSAGES, PAGES, PROGRESS};
 use crate::checkers::Violation;
 use crate::world::World;
@@ -34,8 +34,6 @@ impl World {
         self.wait_for(PAGES, SWEEP_TIME_MAX, |world| {
             documents::find_garbage(&world.feeds.truth.borrow().keys())
         });
-        self.add_client(0, watched_keys::without_faults);
-        self.wait_for_clients();
         self.rush();
         self.add_client(0, ledger::read_all);
         self.add_client(0, jobs::read_all);

@@ -24,6 +24,7 @@ use crate::checkers::known_failures::KnownFailure;
 use crate::clients::history::Moment;
 use crate::coverage::Capability;
 use crate::feeds::{BACKUP, WATCH};
+use bytes::Bytes;
 use clients::jobs::Jobs;
 use clients::ledger::Ledger;
 use clients::messages::Subscription;
@@ -69,6 +70,8 @@ pub(crate) struct Calls {
     used: RefCell<Vec<Capability>>,
     /// The values that transactions with `WATCH` have given their shared counter.
     watched_counts: RefCell<BTreeSet<i64>>,
+    /// The keys for which a leader has answered that its history is too short.
+    expired_histories: RefCell<BTreeSet<Bytes>>,
     pub(crate) known_failures: RefCell<Vec<KnownFailure>>,
     /// The results of the increments of the rush.
     counts: RefCell<BTreeSet<i64>>,

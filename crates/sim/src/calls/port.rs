@@ -6,10 +6,12 @@
 use super::Calls;
 use super::clients::pipelines;
 use bytes::Bytes;
-use flotilla_commands::{LocalRow, LocalStore, NoReplicas, Scripts};
+use flotilla_commands::{CallRequest, LocalRow, LocalStore, NoReplicas, Scripts};
 use flotilla_executor::{Host, Options, SlowResult, SlowRun};
 use flotilla_gateway::{Gateway, Pending};
 use flotilla_node::protocol::keyspace::SlotMap;
+use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
+use flotilla_node::protocol::watch::Watched;
 use flotilla_node::{Failure, FailureReason, LocalRows, Node, Reply, Request, RowSource};
 use flotilla_types::{
     ClusterId, GroupId, Instant, Key, NodeId, PlantedFault, Purpose, Rng, ShardId, Slots,
@@ -190,14 +192,34 @@ fn is_sweep(transaction: &Transaction) -> bool {
 
 fn is_batch_of_pipeline(request: &Request) -> bool {
     let first_key = match request {
-        Request::Call(call) => call.key.as_ref(),
+        Request::Call(call) if has_several_commands(&call.body) => call.key.as_ref(),
         // Unlike the commit of an executor, it has no checks.
-        Request::Transaction(batch) if batch.checks.is_empty() && request.is_write() => {
+        Request::Transaction(batch) if batch.checks.is_empty() && batch.mutations().count() > 1 => {
             batch.keys().next()
         }
         _ => None,
     };
     first_key.is_some_and(|key| key.as_bytes().starts_with(pipelines::PREFIX.as_bytes()))
+}
+
+fn has_several_commands(call: &Bytes) -> bool {
+    CallRequest::decode(call.clone()).is_ok_and(|call| call.commands.len() > 1)
+}
+
+/// The key whose changes a request asks for, if it has only one.
+fn watched_key(request: &Request) -> Option<Bytes> {
+    let ShardRead::Watch(watch) = request.shard_read()? else { return None };
+    watch.filter.is_exact.then(|| watch.filter.prefix.clone())
+}
+
+async fn note_expired_history(reply: Pending<Reply>, key: Bytes, calls: Rc<Calls>) -> Reply {
+    let reply = reply.await;
+    if let Reply::Shard(ShardReply::Watched(shards)) = &reply
+        && shards.contains(&Watched::Expired)
+    {
+        calls.expired_histories.borrow_mut().insert(key);
+    }
+    reply
 }
 
 impl flotilla_redis::Node for Port {
@@ -222,7 +244,7 @@ impl Gateway for Port {
             *count += 1;
         }
         if is_batch_of_pipeline(&request) && self.below(BATCHES_PER_REFUSAL) == 0 {
-            let failure = Failure::not_applied(FailureReason::TooLarge, "injected");
+            let failure = Failure::not_applied(FailureReason::TooLarge, pipelines::BATCH_REFUSAL);
             return Box::pin(ready(Reply::Failed(failure)));
         }
         if self.should_fail(&request) {
@@ -230,7 +252,10 @@ impl Gateway for Port {
             return Box::pin(ready(Reply::Failed(failure)));
         }
         let loses_reply = self.should_fail(&request);
-        let (promise, reply) = Promise::pair();
+        let (promise, mut reply) = Promise::pair();
+        if let Some(key) = watched_key(&request) {
+            reply = Box::pin(note_expired_history(reply, key, Rc::clone(&self.calls)));
+        }
         self.outbox.borrow_mut().push(Output::Request(request, timeout, promise));
         if !loses_reply {
             return reply;

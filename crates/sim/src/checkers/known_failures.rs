@@ -7,7 +7,7 @@ flotilla_types::listed_enum! {
     pub enum KnownFailure {
         /// `EXEC` commits although an absent watched key came and went in one commit.
         WatchMissesKeyWithinCommit,
-        /// The same with two commits, after a fault or other writes have cut the history.
+        /// The same with two commits, if the history has expired or was not read in time.
         WatchMissesKeyBeyondHistory,
         /// A pop whose try was in flight when its client disconnected is sent again.
         PopRepeatedAfterDisconnect,

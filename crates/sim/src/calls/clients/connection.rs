@@ -1,9 +1,10 @@
 //! The client's side of a Redis connection. It learns an outcome only from the reply, by the rules
 //! of docs/redis.md.
 
+use super::pipelines::BATCH_REFUSAL;
 use super::{Client, Words, documents, words};
 use crate::calls::socket::{Admin, NoTools, Socket, SocketState};
-use crate::calls::{PAGES, SCRIPTS};
+use crate::calls::{PAGES, PIPELINES, SCRIPTS};
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::ErrorKind;
 use flotilla_gateway::Gateway;
@@ -64,10 +65,19 @@ impl Connection<'_> {
             "{count} commands got {replies:?}"
         );
         // `ERR` begins both the errors of commands and some failures of the cluster.
-        let has_failed = service.stats().failures.get() > failures_before;
-        calls.acknowledged.update(|acknowledged| acknowledged + u64::from(!has_failed));
+        let mut failures = service.stats().failures.get() - failures_before;
+        calls.acknowledged.update(|acknowledged| acknowledged + u64::from(failures == 0));
         let result_of = |reply| match reply {
-            Value::Error(ref text) if has_failed && !is_damage(&reply) => Err(outcome_of(text)),
+            Value::Error(ref text) if text.ends_with(BATCH_REFUSAL) => {
+                calls.fail(PIPELINES, "a refused batch did not run command by command".to_owned());
+                Err(Outcome::NotApplied)
+            }
+            Value::Error(ref text)
+                if failures > 0 && !is_damage(&reply) && !documents::is_expected(&reply) =>
+            {
+                failures -= 1;
+                Err(outcome_of(text))
+            }
             reply => self.client.check_reply(reply),
         };
         replies.into_iter().map(result_of).collect()

@@ -1,5 +1,5 @@
-//! Clients that disconnect in a blocking pop or in a `MULTI`. Afterwards, no command of theirs may
-//! start.
+//! Clients that disconnect in a blocking pop or in a `MULTI`. A command that waits takes nothing
+//! afterwards, and the commands behind it do not run.
 
 use super::{Client, key, words};
 use crate::calls::DISCONNECTS;
@@ -35,12 +35,13 @@ async fn leave_pop(queue: &str, client: &Client) {
         let push = vec![words("SCARD nothing"), words(&format!("RPUSH {queue} job"))];
         (was_blocked, producer.run_multi(push).await.is_ok())
     };
-    let (_, (was_blocked, is_pushed)) = join(pop, leave).await;
+    let (replies, (was_blocked, is_pushed)) = join(pop, leave).await;
     let is_tried_again = port.counted_calls.borrow_mut().remove(&key(queue)) != Some(0);
-    if !was_blocked {
-        if is_tried_again {
-            client.calls.note_known(KnownFailure::PopRepeatedAfterDisconnect);
-        }
+    if !was_blocked && is_tried_again {
+        client.calls.note_known(KnownFailure::PopRepeatedAfterDisconnect);
+    }
+    if !was_blocked && !replies.is_empty() {
+        // The try in flight has ended the command, so the pipeline continues.
         return;
     }
     client.calls.note_use(Capability::Disconnect);

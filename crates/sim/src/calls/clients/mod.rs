@@ -8,7 +8,7 @@ pub(super) mod ledger;
 pub(super) mod messages;
 pub(super) mod pipelines;
 pub(super) mod rush;
-pub(super) mod watched_keys;
+mod watched_keys;
 
 use super::Calls;
 use super::port::Port;

@@ -9,6 +9,8 @@ use flotilla_types::Outcome;
 use std::collections::VecDeque;
 
 pub(in crate::calls) const PREFIX: &str = "pipeline";
+/// The detail of an injected refusal. No client may see it, because its commands succeed alone.
+pub(in crate::calls) const BATCH_REFUSAL: &str = "the batch is too large";
 /// Of each type.
 const KEYS: usize = 3;
 const PIPELINES_PER_STEP: usize = 2;

@@ -6,9 +6,14 @@ use crate::calls::WATCHED_KEYS;
 use crate::checkers::known_failures::KnownFailure;
 use crate::coverage::Capability;
 use flotilla_api::redis::Value;
+use flotilla_gateway::Gateway;
 use flotilla_types::{Outcome, parse_integer};
+use std::time::Duration;
 
 const COUNTER: &str = "watched/counter";
+
+/// After this time, `WATCH` and `EXEC` continue without the history (docs/redis.md).
+const HISTORY_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// What happens to a key, which `%` stands for.
 #[derive(Debug)]
@@ -16,12 +21,9 @@ struct Case {
     is_present: bool,
     /// The pipelines of another connection between `WATCH` and `EXEC`.
     rival: &'static [&'static [&'static str]],
-    /// Excuses a commit despite the rival.
+    /// May excuse a commit despite the rival.
     known_failure: Option<KnownFailure>,
 }
-
-const COMES_AND_GOES: Case =
-    Case { is_present: false, rival: &[&["SET % new"], &["DEL %"]], known_failure: None };
 
 const CASES: [Case; 7] = [
     Case { is_present: true, rival: &[], known_failure: None },
@@ -29,7 +31,11 @@ const CASES: [Case; 7] = [
     Case { is_present: true, rival: &[&["SET % old"]], known_failure: None },
     Case { is_present: true, rival: &[&["DEL %"]], known_failure: None },
     Case { is_present: false, rival: &[&["RPUSH % new"]], known_failure: None },
-    Case { known_failure: Some(KnownFailure::WatchMissesKeyBeyondHistory), ..COMES_AND_GOES },
+    Case {
+        is_present: false,
+        rival: &[&["SET % new"], &["DEL %"]],
+        known_failure: Some(KnownFailure::WatchMissesKeyBeyondHistory),
+    },
     Case {
         is_present: false,
         rival: &[&["MULTI", "RPUSH % new", "LPOP %", "EXEC"]],
@@ -43,13 +49,6 @@ pub(super) async fn step(client: &Client) {
         0 => increment(client).await,
         _ => run(&CASES[client.port.below(CASES.len() as u64) as usize], client).await,
     };
-}
-
-/// In a quiet cluster, the history reaches back to `WATCH`.
-pub(in crate::calls) async fn without_faults(client: Client) {
-    while run(&COMES_AND_GOES, &client).await.is_err() {
-        client.port.sleep_up_to(100).await;
-    }
 }
 
 /// Clients of all nodes race for one counter. No two may commit the same value.
@@ -72,16 +71,23 @@ async fn run(case: &Case, client: &Client) -> Result<(), Outcome> {
     if case.is_present {
         connection.ask(&format!("SET {name} old")).await?;
     }
+    let port = &client.port;
+    let watch_began = port.now();
     connection.ask(&format!("WATCH {name}")).await?;
+    let watch_time = port.now() - watch_began;
     for lines in case.rival {
         client.run(lines.iter().map(|line| words(&line.replace('%', &name))).collect()).await?;
     }
-    if !client.calls.is_ending.get() {
-        client.port.sleep_up_to(1 << client.port.below(12)).await;
-    }
+    port.sleep_up_to(1 << port.below(12)).await;
+    let exec_began = port.now();
     let has_committed = exec(&format!("SET {name}/done 1"), &mut connection, client).await?;
     if has_committed != case.rival.is_empty() {
-        match case.known_failure {
+        let is_late = watch_time.max(port.now() - exec_began) >= HISTORY_TIME_MAX;
+        let has_expired = client.calls.expired_histories.borrow().contains(name.as_bytes());
+        let applies = |known: &KnownFailure| {
+            *known != KnownFailure::WatchMissesKeyBeyondHistory || is_late || has_expired
+        };
+        match case.known_failure.filter(applies) {
             Some(known) => client.calls.note_known(known),
             None => client.calls.fail(WATCHED_KEYS, format!("EXEC is wrong for {name}: {case:?}")),
         }
