@@ -35,7 +35,7 @@ pub(crate) const SUSPECT_TIME: Duration = Duration::from_secs(3);
 pub(crate) const JOIN_TIME: Duration = Duration::from_secs(10);
 /// Counts of shards.
 #[derive(Default)]
-struct ShardSet {
+struct ShardHealth {
     /// Shards that do not serve.
     down: Vec<GroupId>,
     /// Shards whose replicas differ.
@@ -61,7 +61,7 @@ struct GroupHealth {
 /// Judges the cluster.
 pub fn assess(evidence: &Evidence) -> Health {
     let mut can_lose_nodes = evidence.nodes.len();
-    let mut shards = ShardSet::default();
+    let mut shards = ShardHealth::default();
     let mut control_is_down = !evidence.control_has_leader;
     for (group, state) in &evidence.groups {
         let health = assess_group(evidence, state, can_lose_nodes);
@@ -132,7 +132,7 @@ fn assess_group(evidence: &Evidence, state: &GroupEvidence, losses_max: usize) -
     GroupHealth { serves, is_full, can_lose_nodes }
 }
 
-impl ShardSet {
+impl ShardHealth {
     fn add(
         &mut self,
         group: GroupId,

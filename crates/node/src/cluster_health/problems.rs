@@ -2,12 +2,12 @@
 
 use super::words::{NAMES_MAX, names, shards_in_words, time_in_words};
 use super::{
-    Evidence, HealthLevel, JOIN_TIME, NodeEvidence, SUSPECT_TIME, ShardSet, TRANSITION_TIME,
+    Evidence, HealthLevel, JOIN_TIME, NodeEvidence, SUSPECT_TIME, ShardHealth, TRANSITION_TIME,
 };
 use crate::protocol::message::DegradedReason;
 use flotilla_types::{GroupId, NodeId};
 
-impl ShardSet {
+impl ShardHealth {
     pub(super) fn problems(&self, evidence: &Evidence) -> Vec<String> {
         let mut problems = Vec::new();
         if !self.down.is_empty() {
@@ -189,7 +189,7 @@ pub(super) fn link_problem(pairs: &[[String; 2]]) -> Option<String> {
 
 pub(super) fn summary(
     evidence: &Evidence,
-    shards: &ShardSet,
+    shards: &ShardHealth,
     level: HealthLevel,
     can_lose_nodes: usize,
 ) -> String {

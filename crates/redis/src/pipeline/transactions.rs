@@ -10,9 +10,7 @@ use crate::{Service, Session};
 use flotilla_commands::{Invocation, Parsed, Plan, Shape};
 use flotilla_gateway::requests;
 use flotilla_protocol::keyspace::SlotMap;
-use flotilla_types::{
-    Change, Key, Operation, OperationResult, SMALL_BYTES_MAX, ShardId, planted_bug,
-};
+use flotilla_types::{Change, Key, Operation, OperationResult, SMALL_BYTES_MAX, planted_bug};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 

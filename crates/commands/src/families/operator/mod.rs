@@ -42,7 +42,8 @@ commands! {
         "config|resetstat", 2, NONE, [ADMIN, NO_SCRIPT, VERBOSE], "",
             "Resets the counters of INFO", Parse(|_| call(OperatorCommand::ResetStatistics));
         "monitor", 1, NONE, [ADMIN, NO_SCRIPT, NO_MULTI, VERBOSE], "",
-            "Streams the commands that this node receives", Parse(|_| call(OperatorCommand::Monitor));
+            "Streams the commands that this node receives",
+            Parse(|_| call(OperatorCommand::Monitor));
         "slowlog", -2, NONE, [CONTAINER, VERBOSE], "",
             "Commands for the slow log", Parse(help);
         "slowlog|get", -2, NONE, [ADMIN, VERBOSE], "[count]",
