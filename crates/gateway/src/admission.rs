@@ -102,6 +102,7 @@ impl Admission {
     ///
     /// # Errors
     /// If there are too many requests.
+    #[inline]
     pub fn admit(self: &Arc<Self>) -> Result<RequestPermit, Failure> {
         let other_requests = self.requests.fetch_add(1, Relaxed);
         let permit = RequestPermit {
@@ -307,6 +308,7 @@ impl RequestPermit {
 }
 
 impl Drop for RequestPermit {
+    #[inline]
     fn drop(&mut self) {
         self.admission.requests.fetch_sub(1, Relaxed);
         if self.bytes > 0 {

@@ -34,10 +34,12 @@ impl SlotMap {
     }
 
     /// The owner of a slot, with all its slots.
+    #[inline]
     pub fn find(&self, slot: Slot) -> (ShardId, Slots) {
         self.0[self.0.partition_point(|(_, slots)| slots.end <= slot.0)]
     }
 
+    #[inline]
     pub fn shard_of(&self, key: &Key) -> ShardId {
         self.find(key.slot()).0
     }

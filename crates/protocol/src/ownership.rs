@@ -41,6 +41,7 @@ impl Ownership {
         Ownership { slots: Some(Slots::NONE), ..Ownership::default() }
     }
 
+    #[inline]
     pub fn owns(&self, key: &Key) -> bool {
         self.slots.is_none_or(|slots| slots.has_key(key))
     }

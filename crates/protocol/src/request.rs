@@ -105,10 +105,12 @@ impl Request {
     }
 
     /// Large requests may use only half of each byte limit, so that they do not block small ones.
+    #[inline]
     pub fn is_large(&self) -> bool {
         self.bytes() > LARGE_REQUEST_BYTES
     }
 
+    #[inline]
     pub fn is_write(&self) -> bool {
         match self {
             Request::Transaction(transaction) => !transaction.is_read_only(),
@@ -119,11 +121,13 @@ impl Request {
     }
 
     /// Whether the outcome is unknown if no reply arrives.
+    #[inline]
     pub fn may_change_something(&self) -> bool {
         self.is_write() || matches!(self, Request::Join(_) | Request::Admin(_))
     }
 
     /// The key of a read or a write.
+    #[inline]
     pub fn key(&self) -> Option<&Key> {
         match self {
             Request::Get { key }
@@ -134,6 +138,7 @@ impl Request {
     }
 
     /// The transaction, or the part of it that the request contains.
+    #[inline]
     pub fn transaction(&self) -> Option<&Transaction> {
         match self {
             Request::Transaction(transaction) => Some(transaction),
@@ -149,6 +154,7 @@ impl Request {
         }
     }
 
+    #[inline]
     pub fn prepare(&self) -> Option<&Prepare> {
         match self {
             Request::WriteShard(_, step) if let ShardWrite::Prepare(prepare) = &**step => {
@@ -159,10 +165,12 @@ impl Request {
         }
     }
 
+    #[inline]
     pub fn shard_read(&self) -> Option<&ShardRead> {
         if let Request::ReadShard(_, read) = self { Some(read) } else { None }
     }
 
+    #[inline]
     pub fn is_reservation(&self) -> bool {
         matches!(self.shard_read(), Some(ShardRead::Reserve(..)))
     }
@@ -173,10 +181,12 @@ impl Request {
             || matches!(self.shard_read(), Some(ShardRead::Reserve(..) | ShardRead::Release(_)))
     }
 
+    #[inline]
     pub fn is_watch(&self) -> bool {
         matches!(self.shard_read(), Some(ShardRead::Watch(_)))
     }
 
+    #[inline]
     pub fn migration_step(&self) -> Option<&MigrationStep> {
         match self {
             Request::WriteShard(_, step) if let ShardWrite::Migrate(step) = &**step => Some(step),
@@ -319,6 +329,7 @@ impl Request {
 
 impl Reply {
     /// The length of the values in the reply.
+    #[inline]
     pub fn value_bytes(&self) -> usize {
         match self {
             Reply::Value { value, .. } => value.len(),

@@ -253,30 +253,56 @@ pub(crate) fn crc16_slot(hashed: &[u8]) -> Slot {
 
 /// CRC-16/XMODEM (Redis Cluster specification, appendix A).
 fn crc16(bytes: &[u8]) -> u16 {
-    bytes
-        .iter()
-        .fold(0u16, |crc, &byte| (crc << 8) ^ CRC16_TABLE[usize::from((crc >> 8) as u8 ^ byte)])
+    let (words, rest) = bytes.as_chunks();
+    let mut crc = 0u16;
+    // Unlike those for single bytes, these four lookups do not wait for each other.
+    for &[first, second, third, fourth] in words {
+        let [high, low] = crc.to_be_bytes();
+        crc = CRC16_TABLES[3][usize::from(first ^ high)]
+            ^ CRC16_TABLES[2][usize::from(second ^ low)]
+            ^ CRC16_TABLES[1][usize::from(third)]
+            ^ CRC16_TABLES[0][usize::from(fourth)];
+    }
+    rest.iter()
+        .fold(crc, |crc, &byte| (crc << 8) ^ CRC16_TABLES[0][usize::from((crc >> 8) as u8 ^ byte)])
 }
 
-const CRC16_TABLE: [u16; 256] = {
-    let mut table = [0u16; 256];
+/// Table `n` has the checksum of each byte with `n` zero bytes behind it.
+static CRC16_TABLES: [[u16; 256]; 4] = {
+    let mut tables = [[0u16; 256]; 4];
     let mut byte = 0;
     while byte < 256 {
         let mut crc = (byte as u16) << 8;
         let mut bit = 0;
-        while bit < 8 {
+        while bit < 32 {
             crc = if crc & 0x8000 == 0 { crc << 1 } else { (crc << 1) ^ 0x1021 };
+            tables[bit / 8][byte] = crc;
             bit += 1;
         }
-        table[byte] = crc;
         byte += 1;
     }
-    table
+    tables
 };
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn crc16_equals_the_division_bit_by_bit() {
+        let mut rng = crate::Rng::new(1);
+        let mut bytes = Vec::new();
+        let mut expected = 0u16;
+        for _ in 0..2_000 {
+            assert_eq!(crc16(&bytes), expected, "{} bytes", bytes.len());
+            let byte = rng.next_u64() as u8;
+            bytes.push(byte);
+            expected ^= u16::from(byte) << 8;
+            for _ in 0..8 {
+                expected = (expected << 1) ^ (0x1021 * (expected >> 15));
+            }
+        }
+    }
 
     fn slot(key: &str) -> u16 {
         Key::new(key.to_owned()).expect("a valid key").slot().0
