@@ -60,6 +60,8 @@ fn long_tests() -> Result<()> {
         "--no-fail-fast",
         "--",
         "--ignored",
+        // Unlike the short tests, most of these keep the cores busy.
+        "--test-threads=4",
         "--skip",
         "earlier_binaries::",
     ])
