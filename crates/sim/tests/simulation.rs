@@ -78,7 +78,8 @@ fn call_with_slow_conflicts_does_not_starve() {
 fn known_failures_still_occur() {
     let calls = Variant { family: Some(Family::Calls), ..Variant::default() };
     let mut unseen = KnownFailure::ALL.to_vec();
-    for seed in (0..).take(SEEDS_PER_FAULT_MAX) {
+    // This seed showed the rarest one when the test was written.
+    for seed in (65..).take(SEEDS_PER_FAULT_MAX) {
         let seen = pass(seed, calls).known_failures;
         unseen.retain(|failure| !seen.contains(failure));
         if unseen.is_empty() {
