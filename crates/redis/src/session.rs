@@ -154,7 +154,7 @@ impl<'a> Session<'a> {
 
 fn hello(protocol: Protocol, id: Value) -> Value {
     Value::Map(vec![
-        ("service", Value::bulk("redis")),
+        ("server", Value::bulk("redis")),
         ("version", Value::bulk(REDIS_VERSION)),
         ("proto", Value::Integer(protocol as i64)),
         ("id", id),
@@ -162,4 +162,18 @@ fn hello(protocol: Protocol, id: Value) -> Value {
         ("role", Value::bulk("master")),
         ("modules", Value::Array(Vec::new())),
     ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hello_has_the_fields_of_redis() {
+        let Value::Map(fields) = hello(Protocol::Resp3, Value::Integer(1)) else {
+            panic!("HELLO returns a map")
+        };
+        let names: Vec<&str> = fields.iter().map(|(name, _)| *name).collect();
+        assert_eq!(names, ["server", "version", "proto", "id", "mode", "role", "modules"]);
+    }
 }
