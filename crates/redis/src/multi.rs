@@ -68,7 +68,7 @@ impl Multi {
 
     pub(crate) fn begin(&mut self) -> Result<(), Value> {
         if self.is_open() {
-            return Err(Value::error("MULTI commands can not be nested"));
+            return Err(Value::error("MULTI calls can not be nested"));
         }
         self.queue = Some(Vec::new());
         Ok(())
@@ -350,4 +350,16 @@ pub(crate) async fn set_if_absent(puts: Vec<Operation>, service: &Service) -> Re
         .collect();
     let result = service.transact(Transaction { checks, ..Transaction::of(puts) }).await?;
     Ok(Value::Integer(result.succeeded.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nested_multi_gets_the_error_of_redis() {
+        let mut multi = Multi::default();
+        assert_eq!(multi.begin(), Ok(()));
+        assert_eq!(multi.begin(), Err(Value::error("MULTI calls can not be nested")));
+    }
 }
