@@ -238,7 +238,7 @@ pub(super) fn messages() -> Vec<PeerMessage> {
         })
     };
     let body = Bytes::from_static(b"body");
-    let call = RoutedCall { key: Some(key("k")), may_write: true, body: body.clone() };
+    let call = RoutedCall::new(Some(key("k")), true, body.clone());
     let reply = |reply| PeerMessage::Reply { id: 5, reply, leader: Some(NodeId(7)) };
     let ask = ScanRequest {
         range: KeyRange::of_prefix(b"user/"),

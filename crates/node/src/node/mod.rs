@@ -110,7 +110,7 @@ impl Node {
         let run = rng.next_u64();
         let mut turn = Turn::starting_at(run >> 16);
         let mut node = Node {
-            router: Router::default(),
+            router: Router::new(run as u32),
             coordinator: Coordinator::new(run),
             shards: Shards::start(recovered, stored, rng, &cx, &mut turn)?,
             cluster: Cluster::new(now.instant),
@@ -165,7 +165,7 @@ impl Node {
         let Node { cx, turn, shards, cluster, .. } = self;
         match event {
             Event::Request { ticket, request, expires } => {
-                let waiter = Waiter { to: ReplyTo::Local(ticket), expires };
+                let waiter = Waiter::new(ReplyTo::Local(ticket), expires);
                 if cx.is_paused() && request.is_write() {
                     let latest_start = now.instant + (expires - now.instant) / 2;
                     self.held.push(HeldRequest { latest_start, waiter, request });

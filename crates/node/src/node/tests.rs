@@ -246,7 +246,7 @@ fn operator_request_is_proposed_once() {
     let mut alone = Alone::start();
     let before = alone.node.stats().proposals;
     for ticket in [1, 2] {
-        let waiter = Waiter { to: ReplyTo::Local(Ticket(ticket)), expires: at(60).instant };
+        let waiter = Waiter::new(ReplyTo::Local(Ticket(ticket)), at(60).instant);
         let action = AdminAction::SetRebalancing { paused: Some(true), bytes_per_second: None };
         let request = Request::Admin(AdminRequest { action, dry_run: false, token: None });
         let served = LocalRequest { group: GroupId::CONTROL, waiter, request, confirmed_by: None };

@@ -69,7 +69,7 @@ impl TestRouter {
 
     /// A client's request. Returns the forwarded requests.
     fn route(&mut self, ticket: u64, request: Request, seconds: u64) -> Vec<(NodeId, Forward)> {
-        let waiter = Waiter { to: ReplyTo::Local(Ticket(ticket)), expires: at(60).instant };
+        let waiter = Waiter::new(ReplyTo::Local(Ticket(ticket)), at(60).instant);
         forwards(self.call(seconds, |router, local, cx, turn| {
             router.route(waiter, request, local, cx, turn)
         }))
@@ -265,7 +265,7 @@ fn scan(
         bytes_max: 1000,
         fill: PageFill::Whole,
     };
-    let waiter = Waiter { to: ReplyTo::Local(Ticket(ticket)), expires: at(60).instant };
+    let waiter = Waiter::new(ReplyTo::Local(Ticket(ticket)), at(60).instant);
     let mut replies = test
         .call(seconds, |router, local, cx, turn| router.scan(waiter, request, local, cx, turn))
         .replies;

@@ -11,7 +11,7 @@ use crate::shards::replica::leader::Leader;
 use crate::state_machine::{ExpiredKeys, GroupApplied, MutationBatch};
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
-use flotilla_types::{Change, GroupId, Key, LogIndex, Mutation, ReplicaKey, Timestamp};
+use flotilla_types::{Change, Feature, GroupId, Key, LogIndex, Mutation, ReplicaKey, Timestamp};
 
 /// A shard that is read-only or has no room for entries deletes no keys. It only advances its
 /// clock, in steps, so that they still expire.
@@ -143,6 +143,7 @@ impl Replica {
         let time = self.time(cx);
         let Some(leader) = &mut self.leader else { return };
         let mut batch = MutationBatch::default();
+        batch.set_notes_removals(cx.control.allows(Feature::RecentRemovals));
         for key in keys {
             batch.push(&Mutation::new(key.clone(), Change::Expire));
         }
