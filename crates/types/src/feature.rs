@@ -18,6 +18,14 @@ pub enum Feature {
     ControlChanges,
     /// The store compresses its tables.
     Compression,
+    /// Writes carry tickets, and shards keep their results.
+    Sessions,
+    /// Shards remember their last removals, for `WATCH` of an absent key.
+    RecentRemovals,
+    /// Each sector of the Raft log has its own checksum.
+    SectorChecksums,
+    /// A replica that may have forgotten votes or entries asks the other voters first.
+    UnsureReplicas,
 }
 
 impl Feature {
@@ -32,6 +40,10 @@ impl Feature {
             | Feature::Partners
             | Feature::ControlChanges
             | Feature::Compression => 2,
+            Feature::Sessions
+            | Feature::RecentRemovals
+            | Feature::SectorChecksums
+            | Feature::UnsureReplicas => 3,
         }
     }
 
