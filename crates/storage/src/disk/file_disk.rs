@@ -8,13 +8,14 @@
     reason = "the Raft log accesses files only through this type"
 )]
 
-use super::{Disk, DiskError, LOCK_NAME};
+use super::{DirectoryId, Disk, DiskError, LOCK_NAME};
 use std::ffi::CString;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 static ZEROS: [u8; 128 << 10] = [0; 128 << 10];
 
@@ -144,6 +145,15 @@ impl Disk for FileDisk {
                 lock.on(Err(source), "lock", 0).map(|()| unreachable!("an error stays one"))
             }
         }
+    }
+
+    fn directory_id(&self) -> Result<DirectoryId, DiskError> {
+        let metadata = fs::metadata(&self.dir).map_err(|source| {
+            DiskError::of(source, "inspect directory", self.dir.display().to_string(), 0)
+        })?;
+        let birth = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        let birth_nanos = birth.and_then(|birth| u64::try_from(birth.as_nanos()).ok());
+        Ok(DirectoryId { inode: metadata.ino(), birth_nanos })
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {

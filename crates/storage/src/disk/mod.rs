@@ -6,6 +6,7 @@
 //! - A created, renamed or removed name is durable when `sync_dir` has returned.
 //! - Before that, each sector of 512 bytes may have its old or any later content, independently of
 //!   other sectors.
+//! - If a write of whole sectors fails, each of them is written completely or not at all.
 //!
 //! Files cannot be appended to, truncated or mapped. The log writes into files that already have
 //! their full size, so a sync has no metadata to write.
@@ -17,12 +18,32 @@ mod simulated_content;
 
 pub use file_disk::FileDisk;
 pub use known_files::{KnownFiles, LostFile};
-pub use simulated::SimulatedDisk;
+pub use simulated::{SectorFault, SimulatedDisk};
 
 use std::io;
 
 /// The file that [`Disk::lock`] may create.
 pub(crate) const LOCK_NAME: &str = "LOCK";
+
+/// The unit that a disk writes atomically.
+pub(crate) const SECTOR_BYTES: usize = 512;
+
+/// Distinguishes a directory from its copies. Renaming the directory does not change it, and
+/// neither does restoring an image of its whole file system.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DirectoryId {
+    pub inode: u64,
+    /// Since 1970. `None` if the system does not report it.
+    pub birth_nanos: Option<u64>,
+}
+
+impl DirectoryId {
+    /// Whether both may be of the same directory. Birth times count only if both are known.
+    pub fn matches(self, other: DirectoryId) -> bool {
+        let births = self.birth_nanos.zip(other.birth_nanos);
+        self.inode == other.inode && births.is_none_or(|(ours, theirs)| ours == theirs)
+    }
+}
 
 /// A directory of files. Handles stay valid when their file is renamed.
 pub trait Disk {
@@ -32,6 +53,7 @@ pub trait Disk {
 
     /// Locks the directory. Fails with [`DiskError::Locked`] if another process has locked it.
     fn lock(&self) -> Result<Self::Lock, DiskError>;
+    fn directory_id(&self) -> Result<DirectoryId, DiskError>;
     /// The names in the directory, sorted.
     fn list(&self) -> Result<Vec<String>, DiskError>;
     fn open(&self, name: &str) -> Result<Self::File, DiskError>;

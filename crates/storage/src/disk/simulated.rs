@@ -8,11 +8,12 @@
 //!
 //! The result depends only on the calls and the seed.
 
-use super::simulated_content::{Content, Written};
-use super::{Disk, DiskError};
+use super::simulated_content::{Content, SECTOR_BYTES, Written};
+use super::{DirectoryId, Disk, DiskError};
 use flotilla_types::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A simulated directory. Clones are the same disk.
@@ -32,8 +33,23 @@ pub struct SimulatedLock {
     epoch: u64,
 }
 
-#[derive(Debug, Default)]
+/// How a disk damages stored bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SectorFault {
+    /// One bit changes.
+    Flip,
+    Zero,
+    /// Random bytes replace the content.
+    Garble,
+}
+
+impl SectorFault {
+    pub const ALL: [SectorFault; 3] = [SectorFault::Flip, SectorFault::Zero, SectorFault::Garble];
+}
+
+#[derive(Clone, Debug, Default)]
 struct Inner {
+    directory: DirectoryId,
     files: BTreeMap<u64, Content>,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
@@ -130,6 +146,38 @@ impl SimulatedDisk {
         let mut disk = self.inner();
         let Some(id) = disk.names.get(name).copied() else { return false };
         disk.flip(id, offset, bit)
+    }
+
+    /// Damages a range of a file, durably. Panics if the file does not have that range.
+    pub fn damage(&self, name: &str, range: Range<u64>, fault: SectorFault, rng: &mut Rng) {
+        let mut disk = self.inner();
+        let id = disk.names[name];
+        let content = disk.files.get_mut(&id).expect("each name has a file");
+        let bytes = &mut content.current[range.start as usize..range.end as usize];
+        match fault {
+            SectorFault::Flip => bytes[rng.below(bytes.len() as u64) as usize] ^= 1 << rng.below(8),
+            SectorFault::Zero => bytes.fill(0),
+            SectorFault::Garble => bytes.fill_with(|| rng.below(256) as u8),
+        }
+        for (durable, byte) in content.durable.iter_mut().skip(range.start as usize).zip(bytes) {
+            *durable = *byte;
+        }
+    }
+
+    /// An image of the disk: independent of this one, but with the same [`DirectoryId`]. Unsynced
+    /// writes are unsynced there too.
+    pub fn snapshot(&self) -> SimulatedDisk {
+        let mut image = self.inner().clone();
+        image.end_process();
+        image.capacity = None;
+        SimulatedDisk(Arc::new(Mutex::new(image)))
+    }
+
+    /// Like [`SimulatedDisk::snapshot`], but the files are in another directory.
+    pub fn copy(&self) -> SimulatedDisk {
+        let copy = self.snapshot();
+        copy.inner().directory.inode += 1;
+        copy
     }
 
     /// Limits the total size of all files.
@@ -251,7 +299,11 @@ impl Inner {
         self.file(file, attempted)?;
         let length = written.len();
         let failed = self.call(attempted, &path);
-        let room = if failed.is_err() { length / 2 } else { self.room(file.id, offset, length) };
+        let mut room =
+            if failed.is_err() { length / 2 } else { self.room(file.id, offset, length) };
+        if offset.is_multiple_of(SECTOR_BYTES) && length.is_multiple_of(SECTOR_BYTES) {
+            room -= room % SECTOR_BYTES;
+        }
         self.file(file, attempted)?.write(offset, written.cut(room));
         failed?;
         if room < length { Err(DiskError::Full { attempted, path }) } else { Ok(()) }
@@ -331,6 +383,10 @@ impl Disk for SimulatedDisk {
             return Err(DiskError::Locked { path: "LOCK".to_owned() });
         }
         Ok(SimulatedLock { disk: self.clone(), epoch: disk.epoch })
+    }
+
+    fn directory_id(&self) -> Result<DirectoryId, DiskError> {
+        Ok(self.inner().directory)
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {

@@ -3,7 +3,7 @@
 use flotilla_types::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 
-const SECTOR_BYTES: u64 = 512;
+pub(super) const SECTOR_BYTES: u64 = super::SECTOR_BYTES as u64;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {

@@ -122,6 +122,11 @@ impl SimulatedStore {
         SimulatedStore(Arc::new(Mutex::new(survivor)))
     }
 
+    /// An independent store with the persisted rows, as in an image of the disk.
+    pub fn snapshot(&self) -> SimulatedStore {
+        self.survivor(0)
+    }
+
     /// Number of batches since the last persist.
     pub fn unpersisted(&self) -> usize {
         self.inner().pending.len()
