@@ -1,7 +1,8 @@
 //! Compares the Raft log with plain writes to a zero-filled file, with an fdatasync after each.
 //! Both alternate, so that changes in the speed of the disk affect them equally.
 //!
-//! `cargo bench -p flotilla-storage --bench log [-- DIR]`. DIR selects the disk.
+//! `cargo bench -p flotilla-storage --bench log [-- DIR]`. DIR selects the disk. `--format-1`
+//! measures the log without sector checksums.
 
 #![expect(clippy::disallowed_methods, reason = "a benchmark needs the clock")]
 
@@ -43,6 +44,9 @@ impl Writer {
     fn open(dir: &Path, name: &str) -> Writer {
         let disk = FileDisk::open(dir.join(name)).expect("a writable directory");
         let (mut log, _) = RaftLog::open(disk, LogOptions::default()).expect("a new log");
+        if !std::env::args().any(|argument| argument == "--format-1") {
+            log.enable_sector_checksums().expect("the disk works");
+        }
         let created = |group| LogRecord::Created {
             replica: key(group),
             start: (LogIndex(0), Term(0)),
@@ -123,10 +127,11 @@ fn synced(dir: &Path, batch_entries: usize) {
     let rate = |time: Duration| (ROUNDS * 50 * batch_entries) as f64 / time.as_secs_f64();
     println!(
         "batches of {batch_entries:2}: log {:8.0} entries/s, plain {:8.0} entries/s, time ratio \
-         {:.2} (median of {ROUNDS} rounds)",
+         {:.2} (median of {ROUNDS} rounds), {} bytes per batch",
         rate(log_time),
         rate(plain_time),
-        ratios[ROUNDS / 2]
+        ratios[ROUNDS / 2],
+        writer.log.stats().bytes_appended / writer.log.stats().append_count
     );
 }
 

@@ -205,13 +205,13 @@ fn newer_formats_and_foreign_files_are_rejected() {
     drop(open(&disk));
     let name = "0000000000000001.log";
     let mut newer = disk.content(name).expect("an existing file");
-    newer[8..12].copy_from_slice(&2u32.to_le_bytes());
+    newer[8..12].copy_from_slice(&3u32.to_le_bytes());
     let crc = crc32c::crc32c_append(crc32c::crc32c(&newer[..12]), &newer[16..64]);
     newer[12..16].copy_from_slice(&crc.to_le_bytes());
     disk.put(name, &newer);
     assert!(matches!(
         RaftLog::open(disk.clone(), options()),
-        Err(LogError::NewerFormat { found: 2, known: 1, .. })
+        Err(LogError::NewerFormat { found: 3, known: 2, .. })
     ));
     disk.put(name, b"something else");
     assert!(matches!(RaftLog::open(disk, options()), Err(LogError::Foreign { .. })));

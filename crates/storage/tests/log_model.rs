@@ -66,6 +66,7 @@ pub fn apply(model: &mut Recovered, record: &LogRecord) {
     match record {
         LogRecord::Identity(identity) => model.identity = Some(identity.clone()),
         LogRecord::HiddenReplicas(possible) => model.may_hide_replicas = *possible,
+        LogRecord::Unsure(is_unsure) => model.is_unsure = *is_unsure,
         LogRecord::Entries { replica, entries } => {
             let r = model.replicas.get_mut(replica).expect("the replica exists");
             r.entries.retain(|e| e.index < entries[0].index);

@@ -129,3 +129,29 @@ fn flipped_bits_are_found_only_in_used_parts() {
         }
     }
 }
+
+#[test]
+fn with_sector_checksums_all_flipped_bits_in_used_parts_are_damage() {
+    let disk = crate::log_sectors::small_log();
+    let Results { files, findings } = results(&disk);
+    assert_eq!(findings, []);
+    assert!(files.iter().any(|file| file.bytes_used > 0));
+    for FileUse { file, bytes_used, .. } in files {
+        for offset in (0..bytes_used).step_by(7) {
+            assert!(disk.flip_bit_at(&file, offset, 0));
+            let findings = results(&disk).findings;
+            assert!(findings.iter().any(|f| f.weight == Weight::Damage), "{offset}: {findings:?}");
+            assert!(disk.flip_bit_at(&file, offset, 0));
+        }
+    }
+}
+
+#[test]
+fn torn_batch_of_valid_sectors_is_only_a_note() {
+    let disk = crate::log_sectors::small_log();
+    let (mut log, _) = RaftLog::open(disk.clone(), options()).expect("the disk works");
+    disk.fail_call(Some(disk.calls()));
+    log.append(&LogBatch { records: vec![LogRecord::Identity(vec![1; 3000].into())] }).unwrap_err();
+    let weights: Vec<Weight> = results(&disk).findings.iter().map(|found| found.weight).collect();
+    assert_eq!(weights, [Weight::Note]);
+}

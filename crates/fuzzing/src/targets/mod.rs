@@ -33,6 +33,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "import_file", run: lines::import_file, seeds: lines::import_file_seeds },
     Target { name: "log_record", run: storage::log_record, seeds: storage::log_record_seeds },
     Target { name: "log_recovery", run: storage::log_recovery, seeds: storage::log_recovery_seeds },
+    Target { name: "log_sectors", run: storage::log_sectors, seeds: storage::log_sectors_seeds },
     Target { name: "table_block", run: storage::table_block, seeds: storage::table_block_seeds },
     Target { name: "mutations", run: node::mutations, seeds: node::mutations_seeds },
     Target { name: "rows", run: node::rows, seeds: node::rows_seeds },

@@ -29,10 +29,23 @@ pub(super) fn log_record_seeds() -> Vec<Vec<u8>> {
         LogRecord::Installing { replica, snapshot },
         LogRecord::Installed { replica, snapshot },
         LogRecord::Tombstone { replica },
+        LogRecord::Unsure(true),
     ]
     .iter()
     .map(fuzzing::encoded)
     .collect()
+}
+
+pub(super) fn log_sectors(input: &[u8]) {
+    fuzzing::recover_sectors(input);
+}
+
+/// Real batches, with damage in one of the first sectors or in none.
+pub(super) fn log_sectors_seeds() -> Vec<Vec<u8>> {
+    let mut batches = log_recovery_seeds().pop().expect("there are seeds");
+    // The last batch lacks the zeros at its end.
+    batches.extend([0; 16]);
+    [0, 2, 4, u8::MAX].map(|sector| [&[sector], &batches[..]].concat()).into()
 }
 
 pub(super) fn log_recovery(input: &[u8]) {

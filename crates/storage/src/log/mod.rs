@@ -6,10 +6,13 @@
 //! finds all of it or nothing.
 //!
 //! **Damage or torn write.** Each batch states up to where the log was synced when it was written:
-//! a sync mark. [`RaftLog::seal`] states it for the last batch. An invalid batch below the highest
-//! sync mark is damage: it is reported and never truncated. Above the mark, nothing was
-//! acknowledged. There the log ends at the first invalid batch. Each opening of the log starts a
-//! new run, whose number is synced first, so truncated batches never reappear.
+//! a sync mark. An invalid batch below the highest sync mark is damage: it is reported and never
+//! truncated. Above the mark, the log ends at the first invalid batch. Each opening of the log
+//! starts a new run, whose number is synced first, so truncated batches never reappear.
+//!
+//! **The last batches** may be synced although no mark says so. With sector checksums (format 2),
+//! recovery tells a torn batch from a damaged one: see [`Tail`]. After a sync, the log continues on
+//! a new page, so no append touches acknowledged bytes. Format 1 only has [`RaftLog::seal`].
 //!
 //! **Rolling.** Before a new segment starts, the current one is synced. The new file gets a header
 //! and an opening: the state of every replica, all tombstones and the node's identity. It is synced
@@ -21,7 +24,8 @@
 //! entries from the oldest segments to the new one, up to half a segment. These `moved` records
 //! state where entries are, not which entries exist. If L bytes are needed, the log stays below 1.5
 //! times the larger of `segment_count_max` segments and 4 L, plus two segments. The few entries of
-//! idle replicas are moved earlier, because a start reads all segments.
+//! idle replicas are moved earlier, because a start reads all segments. With sector checksums,
+//! moving starts one segment earlier, in small steps between appends.
 //!
 //! **Memory.** Synced parts of segments are dropped from the page cache. A start reads segments
 //! through a small window.
@@ -39,31 +43,37 @@
 //! the state store reveals that. It does not compress or encrypt.
 
 mod error;
+mod format;
 pub mod fuzzing;
+mod injection;
+mod moving;
 mod presence;
 mod read;
 mod record;
 mod recovery;
 mod replay;
 mod roll;
+mod sector;
 mod segment;
 mod segment_reader;
+mod spares;
 mod state;
 mod verify;
 
 pub use error::LogError;
+pub use injection::{batch_ranges, damage_tail, stated_bytes};
 pub use presence::KnownSegments;
 pub use record::{InstallPhase, InstallRecord, LogBatch, LogRecord, RecordLayout};
 pub use recovery::{
-    AppliedIndexes, ClosedLog, Damage, Recovered, RecoveredReplica, read_release_01,
+    AppliedIndexes, ClosedLog, Damage, Recovered, RecoveredReplica, Tail, read_release_01,
 };
-pub use segment_reader::stated_bytes;
 pub use verify::{LogReport, verify, verify_as};
 
-use crate::disk::{Disk, DiskError, FileDisk};
+use crate::disk::{DirectoryId, Disk, DiskError, FileDisk};
 use flotilla_types::ReplicaKey;
-use roll::Spares;
+use format::{Format, PAGE_BYTES};
 use segment::BATCH_HEADER_BYTES;
+use spares::Spares;
 use state::{Plan, RecordLocation, State};
 use std::collections::BTreeMap;
 
@@ -72,9 +82,6 @@ pub const BATCH_BYTES_MAX: usize = 1 << 30;
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
 /// Synced bytes leave the page cache in steps of this size.
 const EVICTION_BYTES: u32 = 2 << 20;
-const PAGE_BYTES: usize = 4 << 10;
-/// Reserved at the end of each segment for a seal and the start of a run.
-const SEAL_ROOM_BYTES: u32 = 2 * BATCH_HEADER_BYTES;
 
 #[derive(Clone, Debug)]
 pub struct LogOptions {
@@ -104,6 +111,14 @@ impl Default for LogOptions {
     }
 }
 
+/// A position in the log of one node. Unless its disk is damaged or rolled back, a start finds an
+/// end that is at least every earlier [`RaftLog::synced_end`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LogEnd {
+    pub segment: u64,
+    pub offset: u32,
+}
+
 /// The log of one node.
 ///
 /// Invariants:
@@ -120,9 +135,12 @@ pub struct RaftLog<D: Disk> {
     /// By number. Batches are appended to the last one.
     segments: BTreeMap<u64, Segment<D::File>>,
     spares: Spares<D::File>,
+    /// The format of new segments and of the spare files.
+    format: Format,
+    end_at_start: LogEnd,
     /// Increases each time the log is opened.
     run: u32,
-    /// Offset of the next batch in the newest segment.
+    /// End of the last batch in the newest segment.
     position: u32,
     /// The newest segment is synced up to here.
     synced: u32,
@@ -139,11 +157,16 @@ pub struct RaftLog<D: Disk> {
     append_count: u64,
     bytes_appended: u64,
     bytes_moved: u64,
+    /// Value of `bytes_appended` at the last step of `move_ahead`.
+    bytes_at_last_move: u64,
 }
 
 struct Segment<F> {
     file: F,
     size: u32,
+    format: Format,
+    /// Such a file is not reused: after a power failure, the log could end in that sector.
+    has_bad_sector: bool,
 }
 
 /// Numbers for status and metrics. Counters start when the log is opened.
@@ -159,6 +182,7 @@ pub struct LogStats {
     pub segment: u64,
     /// Batches.
     pub append_count: u64,
+    /// With the padding of sectors and pages.
     pub bytes_appended: u64,
     /// Bytes of entries that were moved out of old segments.
     pub bytes_moved: u64,
@@ -186,41 +210,30 @@ impl<D: Disk> RaftLog<D> {
     /// errors poison it. Panics if a record violates the rules of [`LogRecord`].
     pub fn append(&mut self, batch: &LogBatch) -> Result<(), LogError> {
         self.check_poison()?;
-        let length = BATCH_HEADER_BYTES as usize
+        let length = self.empty_batch_len()
             + batch.records.iter().map(LogRecord::encoded_len).sum::<usize>();
         assert!(length <= BATCH_BYTES_MAX, "a batch of {length} bytes exceeds {BATCH_BYTES_MAX}");
         let length = segment::padded(length);
         let has_entries =
             batch.records.iter().any(|record| matches!(record, LogRecord::Entries { .. }));
-        if !self.has_room(length + self.reserve()) {
+        if self.stored_len(length) > self.room_for_entries() {
             match self.roll(length) {
                 Err(LogError::Full(_)) if !has_entries && self.has_room(length) => {}
                 result => result?,
             }
+        } else {
+            self.move_ahead(length)?;
         }
         // One allocation: a growing buffer would be copied and end up half empty.
         self.buffer.clear();
-        self.buffer.reserve(length as usize + PAGE_BYTES);
+        self.buffer.reserve((self.stored_len(length) + PAGE_BYTES) as usize);
         self.encode(batch);
-        let number = self.number();
-        if self.buffer.len() > BATCH_HEADER_BYTES as usize {
-            segment::finish_batch(
-                &mut self.buffer,
-                0,
-                number,
-                self.position,
-                self.run,
-                self.synced,
-            );
-            if let Err(error) = self.write_buffer() {
-                self.discard_plans(batch);
-                return Err(error);
-            }
-            self.apply(batch);
-            self.note_mark_written();
+        if self.buffer.len() > self.empty_batch_len() {
+            let previous_end = self.position;
+            let place = self.write_batch().inspect_err(|_| self.discard_plans(batch))?;
+            self.apply(batch, place);
             self.append_count += 1;
-            self.bytes_appended += self.buffer.len() as u64;
-            self.position += self.buffer.len() as u32;
+            self.bytes_appended += u64::from(self.position - previous_end);
             self.records_end = self.position;
         }
         if self.buffer.capacity() > BUFFER_BYTES_KEPT {
@@ -235,6 +248,7 @@ impl<D: Disk> RaftLog<D> {
         self.check_poison()?;
         if self.synced < self.records_end {
             self.sync_newest()?;
+            self.cover_purges()?;
             self.drop_unneeded()?;
             self.prepare_spare();
         }
@@ -243,25 +257,58 @@ impl<D: Disk> RaftLog<D> {
 
     /// Writes a sync mark for the last batch, if that batch is synced and has none yet. Call this
     /// when there is nothing to write. The seal itself needs no sync. If it is lost, recovery only
-    /// does not know that the last batch was synced.
+    /// does not know that the last batch was synced. Sector checksums make seals unnecessary.
     pub fn seal(&mut self) -> Result<(), LogError> {
         self.check_poison()?;
         let is_stated = self.stated >= self.records_end;
         let is_synced = self.synced >= self.records_end;
-        if is_stated || !is_synced || !self.has_room(0) {
+        if self.has_sector_checksums() || is_stated || !is_synced || !self.has_room(0) {
             return Ok(());
         }
+        self.write_mark()
+    }
+
+    /// Writes a batch that has only a sync mark, unless the disk is full.
+    fn write_mark(&mut self) -> Result<(), LogError> {
         segment::begin_batch(&mut self.buffer);
-        let number = self.number();
-        segment::finish_batch(&mut self.buffer, 0, number, self.position, self.run, self.synced);
-        match self.write_buffer() {
-            // The seal is optional.
-            Err(LogError::Full(_)) => return Ok(()),
-            result => result?,
+        match self.write_batch() {
+            Ok(_) | Err(LogError::Full(_)) => Ok(()),
+            Err(error) => Err(error),
         }
-        self.note_mark_written();
-        self.position += self.buffer.len() as u32;
-        Ok(())
+    }
+
+    /// Continues in segment format 2, which needs format level 3. If the disk is too full for a new
+    /// segment, the current one is finished in its format.
+    pub fn enable_sector_checksums(&mut self) -> Result<(), LogError> {
+        self.check_poison()?;
+        if self.format == Format::Sectors {
+            return Ok(());
+        }
+        self.format = Format::Sectors;
+        self.discard_spares();
+        match self.roll(0) {
+            Err(LogError::Full(_)) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Whether the newest segment has format 2.
+    pub fn has_sector_checksums(&self) -> bool {
+        self.newest().format == Format::Sectors
+    }
+
+    /// All batches before this position are durable.
+    pub fn synced_end(&self) -> LogEnd {
+        LogEnd { segment: self.number(), offset: self.synced }
+    }
+
+    /// See [`ClosedLog::end`].
+    pub fn end_at_start(&self) -> LogEnd {
+        self.end_at_start
+    }
+
+    pub fn directory_id(&self) -> Result<DirectoryId, LogError> {
+        self.disk.directory_id().map_err(LogError::Disk)
     }
 
     /// Purges the entries that [`ClosedLog::read_unapplied`] has left out. The node does not know
@@ -314,28 +361,56 @@ impl<D: Disk> RaftLog<D> {
         self.segments.last_key_value().expect("an open log has a segment").1
     }
 
-    /// Whether `length` more bytes fit into the newest segment.
+    /// Where the next batch starts in the newest segment.
+    fn next_offset(&self) -> u32 {
+        if self.synced == self.position {
+            self.newest().format.start_after_sync(self.position)
+        } else {
+            self.position
+        }
+    }
+
+    /// The bytes that a batch of `length` bytes takes in the newest segment.
+    fn stored_len(&self, length: u32) -> u32 {
+        self.newest().format.stored_len(0, length)
+    }
+
+    /// Whether a batch of `length` bytes fits into the newest segment, if it may use the reserve.
     fn has_room(&self, length: u32) -> bool {
-        u64::from(self.position) + u64::from(length) + u64::from(SEAL_ROOM_BYTES)
-            <= u64::from(self.newest().size)
+        let needed = self.stored_len(length) + self.newest().format.closing_bytes();
+        needed <= self.newest().size.saturating_sub(self.next_offset())
     }
 
-    /// Bytes at the end of each segment for batches without entries, in case the disk is full.
-    fn reserve(&self) -> u32 {
-        (self.options.segment_bytes / 32).min(1 << 20) as u32
+    /// The free bytes of the newest segment before its reserve.
+    fn room_for_entries(&self) -> u32 {
+        let Segment { size, format, .. } = self.newest();
+        let reserved = format.reserve_bytes(self.options.segment_bytes) + format.closing_bytes();
+        size.saturating_sub(self.next_offset() + reserved)
     }
 
-    /// Writes the buffer at `position`.
-    fn write_buffer(&mut self) -> Result<(), LogError> {
-        let offset = u64::from(self.position);
-        let start = self.position as usize;
+    /// Completes the batch in the buffer, and writes it at the end of the log.
+    fn write_batch(&mut self) -> Result<RecordLocation, LogError> {
+        let segment = self.number();
+        let offset = self.next_offset();
+        segment::finish_batch(&mut self.buffer, 0, segment, offset, self.run, self.synced);
+        self.newest().format.encode(&mut self.buffer, offset);
+        self.write_buffer(offset)?;
+        self.note_mark_written();
+        let batch_bytes = self.buffer.len() as u32;
+        self.position = offset + batch_bytes;
+        Ok(RecordLocation { segment, batch: offset, batch_bytes, record: 0 })
+    }
+
+    fn write_buffer(&mut self, start: u32) -> Result<(), LogError> {
+        let offset = u64::from(start);
+        let format = self.newest().format;
         let length = self.buffer.len();
+        let end = start + length as u32;
         // A page that is not cached must be read before a part of it is written. So the first write
         // to a page fills it.
-        if start + length > start.next_multiple_of(PAGE_BYTES) {
-            let end = (start + length).next_multiple_of(PAGE_BYTES);
-            let end = end.min(self.newest().size as usize);
-            self.buffer.resize(end - start, 0);
+        if end > start.next_multiple_of(PAGE_BYTES) {
+            let page_end = end.next_multiple_of(PAGE_BYTES).min(self.newest().size);
+            format.pad(&mut self.buffer, start, (page_end - start) as usize);
         }
         let written = self.disk.write_at(&self.newest().file, offset, &self.buffer);
         self.buffer.truncate(length);
@@ -343,8 +418,9 @@ impl<D: Disk> RaftLog<D> {
             // Part of the batch may be written, so its header is erased. If that fails too, the
             // content decides. An incomplete batch is invalid, and the next one overwrites it. But
             // the batch may be complete, if only zeros were missing and the file had zeros there.
-            let erased =
-                self.disk.write_at(&self.newest().file, offset, &[0; BATCH_HEADER_BYTES as usize]);
+            let mut blank = vec![0; BATCH_HEADER_BYTES as usize];
+            format.encode(&mut blank, start);
+            let erased = self.disk.write_at(&self.newest().file, offset, &blank);
             if erased.is_err() {
                 let read = self.is_written(offset);
                 if self.guard(read)? {
@@ -363,7 +439,7 @@ impl<D: Disk> RaftLog<D> {
         Ok(bytes == self.buffer)
     }
 
-    /// The batch at `position` has `synced` as its sync mark. Recovery trusts all bytes below it.
+    /// The batch after `position` has `synced` as its sync mark. Recovery trusts all bytes below it.
     fn note_mark_written(&mut self) {
         assert!(self.synced <= self.position, "a sync mark covers only earlier batches");
         self.stated = self.synced;
@@ -383,9 +459,24 @@ impl<D: Disk> RaftLog<D> {
         Ok(())
     }
 
+    /// Starts a batch in the buffer. An unsure log repeats that fact in each batch, because no
+    /// sequence number would reveal that damage has destroyed a single record of it.
+    fn begin_batch(&mut self) {
+        segment::begin_batch(&mut self.buffer);
+        if self.state.is_unsure {
+            LogRecord::Unsure(true).encode(0, &mut self.buffer);
+        }
+    }
+
+    /// The length of the buffer after `begin_batch`.
+    fn empty_batch_len(&self) -> usize {
+        let flag = if self.state.is_unsure { LogRecord::Unsure(true).encoded_len() } else { 0 };
+        BATCH_HEADER_BYTES as usize + flag
+    }
+
     /// Encodes the batch into the buffer.
     fn encode(&mut self, batch: &LogBatch) {
-        segment::begin_batch(&mut self.buffer);
+        self.begin_batch();
         self.record_offsets.clear();
         for record in &batch.records {
             let sequence = match record.replica() {
@@ -456,6 +547,7 @@ impl<D: Disk> RaftLog<D> {
             LogRecord::Tombstone { .. } => plan.is_removed = true,
             LogRecord::Identity(_)
             | LogRecord::HiddenReplicas(_)
+            | LogRecord::Unsure(_)
             | LogRecord::HardState { .. }
             | LogRecord::Installing { .. } => {}
         }
@@ -476,19 +568,15 @@ impl<D: Disk> RaftLog<D> {
     }
 
     /// Applies a written batch to the state.
-    fn apply(&mut self, batch: &LogBatch) {
-        let place = RecordLocation {
-            segment: self.number(),
-            batch: self.position,
-            batch_bytes: self.buffer.len() as u32,
-            record: 0,
-        };
-        let State { identity, replicas, tombstones, may_hide_replicas, live } = &mut self.state;
+    fn apply(&mut self, batch: &LogBatch, place: RecordLocation) {
+        let State { identity, replicas, tombstones, may_hide_replicas, is_unsure, live } =
+            &mut self.state;
         for (record, offset) in batch.records.iter().zip(&self.record_offsets) {
             let Some(offset) = *offset else { continue };
             match record {
                 LogRecord::Identity(bytes) => *identity = Some(bytes.clone()),
                 LogRecord::HiddenReplicas(possible) => *may_hide_replicas = *possible,
+                LogRecord::Unsure(unsure) => *is_unsure = *unsure,
                 LogRecord::Tombstone { replica } => {
                     if let Some(mut removed) = replicas.remove(replica) {
                         removed.clear(live);

@@ -3,10 +3,10 @@
 //! Only complete batches can be verified, so they are read as a whole. The entries are copied from
 //! them record by record. So an entry keeps only its record in memory, not its batch.
 
-use super::record;
-use super::segment;
+use super::format::Format;
 use super::state::{Extent, RecordLocation};
 use super::{LogError, RaftLog, Segment};
+use super::{record, sector, segment};
 use crate::disk::Disk;
 use bytes::Bytes;
 use flotilla_types::wire::Reader;
@@ -26,6 +26,8 @@ pub(super) struct Window {
     bytes: Vec<u8>,
     /// Segment and offset of the last verified batch.
     checked: Option<(u64, u32)>,
+    /// That batch without the checksums of its sectors, if it has any.
+    content: Option<Vec<u8>>,
     window_bytes: u32,
 }
 
@@ -60,8 +62,15 @@ impl Window {
             disk.read_at(&segment.file, u64::from(place.batch), &mut self.bytes)
                 .map_err(LogError::Disk)?;
         }
+        let stored =
+            &self.bytes[(place.batch - self.base) as usize..][..place.batch_bytes as usize];
         if self.checked != Some((place.segment, place.batch)) {
-            let checked = segment::check_batch(&self.bytes, self.base, place.batch, place.segment);
+            self.content = match segments[&place.segment].format {
+                Format::Plain => None,
+                Format::Sectors => Some(sector::content(stored, place.batch)),
+            };
+            let batch = self.content.as_deref().unwrap_or(stored);
+            let checked = segment::check_batch(batch, place.batch, place.segment);
             checked.map_err(|reason| LogError::Damaged {
                 file: path(),
                 offset: u64::from(place.batch),
@@ -69,8 +78,7 @@ impl Window {
             })?;
             self.checked = Some((place.segment, place.batch));
         }
-        let from = (place.batch - self.base) as usize;
-        let batch = &self.bytes[from..from + place.batch_bytes as usize];
+        let batch = self.content.as_deref().unwrap_or(stored);
         let record = &batch[place.record as usize..];
         let length = record::entries_record_len(record)
             .ok_or_else(|| damaged(path(), place, "a record is longer than its batch"))?;

@@ -17,6 +17,9 @@ pub enum LogRecord {
     /// range. Recovery sets it. The node clears it when it knows all its replicas from another
     /// source.
     HiddenReplicas(bool),
+    /// Whether the replicas may have forgotten votes or entries. Recovery sets it if the log ends
+    /// in a bad sector. It needs format level 3.
+    Unsure(bool),
     /// Consecutive entries of a replica. They replace all its entries from the first index on. That
     /// index must be after the purged entries, and at most one after the last entry.
     Entries { replica: ReplicaKey, entries: Vec<Entry> },
@@ -68,7 +71,7 @@ impl LogRecord {
     /// `None` for records of the node itself.
     pub fn replica(&self) -> Option<ReplicaKey> {
         match self {
-            LogRecord::Identity(_) | LogRecord::HiddenReplicas(_) => None,
+            LogRecord::Identity(_) | LogRecord::HiddenReplicas(_) | LogRecord::Unsure(_) => None,
             LogRecord::Entries { replica, .. }
             | LogRecord::HardState { replica, .. }
             | LogRecord::Purge { replica, .. }
@@ -82,7 +85,7 @@ impl LogRecord {
     pub(super) fn encoded_len(&self) -> usize {
         match self {
             LogRecord::Identity(identity) => 1 + 4 + identity.len(),
-            LogRecord::HiddenReplicas(_) => 1 + 1,
+            LogRecord::HiddenReplicas(_) | LogRecord::Unsure(_) => 1 + 1,
             LogRecord::Entries { entries, .. } => entries_len(entries),
             LogRecord::HardState { .. } => PREFIX_BYTES + HARD_STATE_BYTES,
             LogRecord::Purge { .. } => PREFIX_BYTES + 16,
@@ -101,6 +104,10 @@ impl LogRecord {
             LogRecord::HiddenReplicas(possible) => {
                 out.put_u8(kind::HIDDEN_REPLICAS);
                 out.write_bool(*possible);
+            }
+            LogRecord::Unsure(is_unsure) => {
+                out.put_u8(kind::UNSURE);
+                out.write_bool(*is_unsure);
             }
             LogRecord::Entries { replica, entries } => {
                 encode_entries(kind::ENTRIES, *replica, sequence, entries, out)
@@ -138,6 +145,7 @@ impl LogRecord {
 pub(super) enum StoredRecord {
     Identity(Bytes),
     HiddenReplicas(bool),
+    Unsure(bool),
     Entries { first: u64, count: u32, moved: bool },
     HardState(HardState),
     Purge(LogIndex, Term),
@@ -202,6 +210,7 @@ mod kind {
     pub(super) const STATE: u8 = 11;
     pub(super) const BURIED: u8 = 12;
     pub(super) const HIDDEN_REPLICAS: u8 = 13;
+    pub(super) const UNSURE: u8 = 14;
 }
 
 /// Kind, group, replica, sequence number.
@@ -329,6 +338,9 @@ pub(super) fn decode(
         }
         kind::HIDDEN_REPLICAS if layout == RecordLayout::Current => {
             return without_replica(StoredRecord::HiddenReplicas(reader.bool("hidden replicas")?));
+        }
+        kind::UNSURE if layout == RecordLayout::Current => {
+            return without_replica(StoredRecord::Unsure(reader.bool("unsure")?));
         }
         kind::OPENING => {
             let previous_end = reader.u32("end of the previous segment")?;

@@ -1,14 +1,15 @@
 //! Opens a log in two steps. The first reads the segments and finds the end of the log. Only the
 //! second writes: it starts a new run there.
 
+use super::format::Format;
 use super::read::Window;
 use super::record::{InstallPhase, InstallRecord, RecordLayout};
 use super::replay::{Replay, SegmentEnd};
-use super::roll::Spares;
 use super::segment::{self, BATCH_HEADER_BYTES};
 use super::segment_reader::SegmentReader;
+use super::spares::Spares;
 use super::state::{Extent, RecordLocation, Replica, State};
-use super::{LogError, LogOptions, LogRecord, RaftLog, Segment};
+use super::{LogEnd, LogError, LogOptions, LogRecord, RaftLog, Segment};
 use crate::disk::{Disk, LOCK_NAME};
 use bytes::Bytes;
 use flotilla_types::{Entry, HardState, LogIndex, ReplicaKey, Term};
@@ -26,6 +27,20 @@ pub struct Recovered {
     pub may_hide_replicas: bool,
     /// If there is any, an operator should check the disk.
     pub damage: Vec<Damage>,
+    /// See [`super::LogRecord::Unsure`].
+    pub is_unsure: bool,
+    pub tail: Tail,
+}
+
+/// What follows the last valid batch. Without sector checksums, it always counts as clean.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Tail {
+    #[default]
+    Clean,
+    /// A part of a batch, in valid sectors. It was never synced.
+    Torn,
+    /// Acknowledged batches may be lost, so the log is unsure and may hide replicas.
+    BadSector { file: String, offset: u64 },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -64,6 +79,8 @@ pub struct ClosedLog<D: Disk> {
     lock: Option<D::Lock>,
     options: LogOptions,
     names: Vec<String>,
+    /// The format of new segments.
+    format: Format,
     segments: BTreeMap<u64, Segment<D::File>>,
     replay: Replay,
     /// The end of the newest segment; `None` for a new log.
@@ -116,15 +133,32 @@ impl<D: Disk> ClosedLog<D> {
                 left_out.push(LogRecord::Purge { replica: *key, through, term });
             }
         }
+        let format = segments.values().map(|segment| segment.format).max().unwrap_or(Format::Plain);
         Ok((
-            ClosedLog { disk, lock, options, names, segments, replay, newest, left_out },
+            ClosedLog { disk, lock, options, names, format, segments, replay, newest, left_out },
             recovered,
         ))
     }
 
+    /// The end of the log as it was found. The lowest value for a new log.
+    pub fn end(&self) -> LogEnd {
+        let newest = self.segments.keys().next_back().zip(self.newest.as_ref());
+        newest.map_or_else(LogEnd::default, |(&segment, end)| LogEnd {
+            segment,
+            offset: end.position,
+        })
+    }
+
+    /// Like [`RaftLog::enable_sector_checksums`], as a part of [`ClosedLog::open`].
+    pub fn enable_sector_checksums(&mut self) {
+        self.format = Format::Sectors;
+    }
+
     /// Makes all that was read durable, records the damage, and starts a new run.
     pub fn open(self) -> Result<RaftLog<D>, LogError> {
-        let ClosedLog { disk, lock, options, names, segments, replay, newest, left_out } = self;
+        let end_at_start = self.end();
+        let ClosedLog { disk, lock, options, names, format, segments, replay, newest, left_out } =
+            self;
         assert!(
             (4096..1 << 31).contains(&options.segment_bytes),
             "segment_bytes must be from 4 KiB to 2 GiB, not {}",
@@ -139,7 +173,9 @@ impl<D: Disk> ClosedLog<D> {
             options,
             state: State::default(),
             segments,
-            spares: Spares { ready: Vec::new(), filling: None, next: 0, bytes_at_last_fill: 0 },
+            spares: Spares::default(),
+            format,
+            end_at_start,
             run: 1,
             position: 0,
             synced: 0,
@@ -152,8 +188,9 @@ impl<D: Disk> ClosedLog<D> {
             append_count: 0,
             bytes_appended: 0,
             bytes_moved: 0,
+            bytes_at_last_move: 0,
         };
-        adopt_spares(&mut log, &names)?;
+        log.adopt_spares(&names)?;
         let Some(end) = newest else {
             log.begin_segment(log.options.first_segment, 0, 0)?;
             return Ok(log);
@@ -166,9 +203,20 @@ impl<D: Disk> ClosedLog<D> {
             .any(|(key, replica)| replica.lost && !replay.known_lost.contains(key));
         log.state = replay.state;
         log.run = replay.run.checked_add(1).expect("`check_batch` rejects the highest run");
-        start_run(&mut log, &end)?;
-        let shows_loss = newly_lost || end.is_damaged;
-        if shows_loss || !log.has_room(0) {
+        log.position = end.position.next_multiple_of(log.newest().format.alignment());
+        log.synced = end.synced;
+        log.stated = end.synced;
+        log.records_end = end.position;
+        let ends_in_bad_sector = matches!(replay.tail, Tail::BadSector { .. });
+        if ends_in_bad_sector {
+            // The sector stays as it is, so each start finds it until the next opening is durable.
+            log.sync_newest()?;
+        } else {
+            start_run(&mut log)?;
+        }
+        let shows_loss = newly_lost || end.is_damaged || ends_in_bad_sector;
+        let can_continue = log.has_room(0) && !end.has_bad_sector && log.newest().format == format;
+        if shows_loss || !can_continue {
             // A new opening records the lost replicas before the segments that show the loss can be
             // removed.
             match log.begin_segment(log.number() + 1, log.position, 0) {
@@ -215,27 +263,6 @@ pub(super) fn segment_numbers<D: Disk>(
     Ok(numbers)
 }
 
-/// Keeps spare files of the right size and removes the others.
-fn adopt_spares<D: Disk>(log: &mut RaftLog<D>, names: &[String]) -> Result<(), LogError> {
-    if names.iter().any(|name| name == segment::FILLING_NAME) {
-        log.disk.remove(segment::FILLING_NAME).map_err(LogError::of)?;
-    }
-    for name in names {
-        let Some(number) = segment::spare_number(name) else { continue };
-        log.spares.next = log.spares.next.max(number + 1);
-        let length =
-            log.disk.open(name).and_then(|file| log.disk.len(&file)).map_err(LogError::of)?;
-        if length == log.options.segment_bytes
-            && log.spares.ready.len() < log.options.spare_count_max
-        {
-            log.spares.ready.push(name.clone());
-        } else {
-            log.disk.remove(name).map_err(LogError::of)?;
-        }
-    }
-    Ok(())
-}
-
 /// Reads all segments and calls `visit` with each one and its end. Returns the end of the log.
 pub(super) fn replay_all<D: Disk>(
     disk: &D,
@@ -261,7 +288,9 @@ pub(super) fn replay_all<D: Disk>(
         };
         let end = replay.read_segment(&mut reader, next_opening.map(|head| head.previous_end))?;
         visit(&reader, &end);
-        segments.insert(*number, Segment { file: reader.file, size: reader.size });
+        let SegmentReader { file, size, format, .. } = reader;
+        segments
+            .insert(*number, Segment { file, size, format, has_bad_sector: end.has_bad_sector });
         newest = Some(end);
     }
     Ok(newest.expect("the caller has checked that there are segments"))
@@ -272,7 +301,7 @@ pub(super) fn replay_all<D: Disk>(
 /// write it.
 fn rewrite_unsynced<D: Disk>(log: &mut RaftLog<D>, end: &SegmentEnd) -> Result<(), LogError> {
     for batch in &end.unsynced {
-        let written = log.disk.write_at(&log.newest().file, batch.offset.into(), &batch.bytes);
+        let written = log.disk.write_at(&log.newest().file, batch.offset.into(), &batch.stored);
         log.guard(written)?;
     }
     Ok(())
@@ -280,20 +309,16 @@ fn rewrite_unsynced<D: Disk>(log: &mut RaftLog<D>, end: &SegmentEnd) -> Result<(
 
 /// Starts a new run at the end of the log and syncs it. From then on, older batches after this
 /// position are leftovers.
-fn start_run<D: Disk>(log: &mut RaftLog<D>, end: &SegmentEnd) -> Result<(), LogError> {
-    log.position = end.position.next_multiple_of(segment::ALIGNMENT);
-    log.synced = end.synced;
-    log.stated = end.synced;
-    if end.position + BATCH_HEADER_BYTES <= log.newest().size {
-        segment::begin_batch(&mut log.buffer);
-        let number = log.number();
-        segment::finish_batch(&mut log.buffer, 0, number, log.position, log.run, log.synced);
-        log.write_buffer()?;
-        log.position += log.buffer.len() as u32;
+fn start_run<D: Disk>(log: &mut RaftLog<D>) -> Result<(), LogError> {
+    if log.has_sector_checksums() {
+        // The last page may have acknowledged batches, and only a sync ends a page.
+        log.sync_newest()?;
     }
-    log.sync_newest()?;
-    log.records_end = end.position;
-    Ok(())
+    if log.stored_len(BATCH_HEADER_BYTES) <= log.newest().size.saturating_sub(log.next_offset()) {
+        segment::begin_batch(&mut log.buffer);
+        log.write_batch()?;
+    }
+    log.sync_newest()
 }
 
 /// Reads the needed entries, segment by segment. Of lost replicas, only the entries before the
@@ -304,7 +329,8 @@ pub(super) fn read_recovered<D: Disk>(
     replay: &mut Replay,
     applied: &AppliedIndexes,
 ) -> Result<Recovered, LogError> {
-    let State { identity, replicas, tombstones, may_hide_replicas, live } = &mut replay.state;
+    let State { identity, replicas, tombstones, may_hide_replicas, is_unsure, live } =
+        &mut replay.state;
     let mut recovered: Vec<RecoveredReplica> = Vec::with_capacity(replicas.len());
     let mut needed: Vec<(RecordLocation, usize, Extent)> = Vec::new();
     let mut window = Window::wide();
@@ -357,6 +383,8 @@ pub(super) fn read_recovered<D: Disk>(
         tombstones: tombstones.clone(),
         may_hide_replicas: *may_hide_replicas,
         damage: replay.damage.clone(),
+        is_unsure: *is_unsure,
+        tail: replay.tail.clone(),
     })
 }
 

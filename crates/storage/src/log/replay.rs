@@ -2,8 +2,8 @@
 //!
 //! In an older segment, all batches up to the end that the next opening states must be valid. In
 //! the newest segment, all batches below the highest sync mark must be valid. An invalid batch
-//! there is damage: it is reported, and reading continues after it. Above the mark, nothing was
-//! acknowledged, so the log ends at the first invalid batch.
+//! there is damage: it is reported, and reading continues after it. Above the mark, the log ends
+//! at the first invalid batch. If that batch has a bad sector, it may have been acknowledged.
 //!
 //! Sequence numbers show which replicas lost records (see [`super::record`]). If the next record
 //! after the damage has the next number, the replica lost nothing. If there is a gap, it is lost,
@@ -16,7 +16,7 @@ use super::record::{
 use super::segment::{BATCH_HEADER_BYTES, SEGMENT_HEADER_BYTES};
 use super::segment_reader::{Batch, SegmentReader};
 use super::state::{Extent, LiveBytes, RecordLocation, Replica, State};
-use super::{Damage, LogError};
+use super::{Damage, LogError, Tail};
 use crate::disk::Disk;
 use bytes::Bytes;
 use flotilla_types::wire::Reader;
@@ -32,6 +32,8 @@ pub(super) struct SegmentEnd {
     pub(super) synced: u32,
     /// Whether the segment is damaged.
     pub(super) is_damaged: bool,
+    /// Whether any sector of the file is invalid, even an unused one.
+    pub(super) has_bad_sector: bool,
     /// The batches after the sync mark, as they were verified. A second read could find other
     /// bytes.
     pub(super) unsynced: VecDeque<Batch>,
@@ -45,6 +47,8 @@ pub(super) struct Replay {
     pub(super) layout: RecordLayout,
     pub(super) state: State,
     pub(super) damage: Vec<Damage>,
+    /// What follows the log in the last segment that was read.
+    pub(super) tail: Tail,
     /// For each element of `damage`: whether it may have destroyed records.
     lossy: Vec<bool>,
     /// The highest run so far.
@@ -93,26 +97,25 @@ impl Replay {
         let mut is_damaged = false;
         let mut is_mark_final = false;
         while known_end.is_none_or(|end| at < end) && at < size {
-            let reason = match segment.batch(at)? {
-                Ok(batch @ Batch { frame, .. }) if frame.run >= self.run => {
+            let reason = match segment.next_batch(at, self.run)? {
+                Ok(batch @ Batch { frame, .. }) => {
                     self.run = frame.run;
                     mark = mark.max(frame.synced);
                     let place = RecordLocation {
                         segment: segment.number,
-                        batch: at,
-                        batch_bytes: frame.bytes,
+                        batch: batch.offset,
+                        batch_bytes: batch.stored.len() as u32,
                         record: 0,
                     };
                     self.read_batch(&segment.path, place, batch.records())?;
+                    at = batch.end();
                     unsynced.push_back(batch);
                     let synced = known_end.unwrap_or(mark);
                     while unsynced.front().is_some_and(|batch| batch.end() <= synced) {
                         unsynced.pop_front();
                     }
-                    at += frame.bytes;
                     continue;
                 }
-                Ok(_) => "the batch is from an earlier run",
                 Err(reason) => reason,
             };
             if !is_mark_final {
@@ -128,6 +131,7 @@ impl Replay {
             }
             let next = segment.find_batch(at + 1..must_verify, self.run)?;
             let next = next.map_or(must_verify, |batch| batch.offset);
+            let next = next.next_multiple_of(segment.format.alignment()).min(size);
             self.add_damage(
                 &segment.path,
                 u64::from(at),
@@ -147,7 +151,20 @@ impl Replay {
             is_damaged = true;
         }
         unsynced.retain(|batch| batch.end() > mark);
-        Ok(SegmentEnd { position: at, synced: mark.min(at), is_damaged, unsynced })
+        self.tail = if known_end.is_none() { segment.tail(at)? } else { Tail::Clean };
+        planted_bug!(self, CutBelowSyncMark, self.tail = Tail::Clean);
+        if matches!(self.tail, Tail::BadSector { .. }) {
+            self.state.is_unsure = true;
+            self.state.may_hide_replicas = true;
+        }
+        let bad_sector = segment.first_bad_sector()?;
+        let is_reported = self.damage.last().is_some_and(|damage| damage.file == segment.path);
+        if let Some(offset) = bad_sector.filter(|offset| *offset < at && !is_reported) {
+            let reason = "the checksum of a sector does not match, but all batches are intact";
+            self.add_damage(&segment.path, offset.into(), reason, false);
+        }
+        let has_bad_sector = bad_sector.is_some();
+        Ok(SegmentEnd { position: at, synced: mark.min(at), is_damaged, has_bad_sector, unsynced })
     }
 
     /// Reads the records of a batch. Its checksum matches, so an invalid record is not damage:
@@ -173,7 +190,11 @@ impl Replay {
             let place = RecordLocation { record: BATCH_HEADER_BYTES + begin as u32, ..place };
             match (decoded.replica, decoded.record) {
                 (None, StoredRecord::Identity(identity)) => self.state.identity = Some(identity),
-                (None, StoredRecord::Opening(head)) => opening.head = Some(head),
+                (None, StoredRecord::Opening(head)) => {
+                    opening.head = Some(head);
+                    self.state.is_unsure = false;
+                }
+                (None, StoredRecord::Unsure(is_unsure)) => self.state.is_unsure = is_unsure,
                 (None, StoredRecord::HiddenReplicas(possible)) if opening.head.is_some() => {
                     opening.may_hide_replicas = possible
                 }
@@ -434,7 +455,10 @@ impl Replica {
         place: RecordLocation,
     ) {
         match record {
-            LogRecord::Identity(_) | LogRecord::HiddenReplicas(_) | LogRecord::Tombstone { .. } => {
+            LogRecord::Identity(_)
+            | LogRecord::HiddenReplicas(_)
+            | LogRecord::Unsure(_)
+            | LogRecord::Tombstone { .. } => {
                 unreachable!("the caller handles these records")
             }
             LogRecord::Entries { entries, .. } => {

@@ -4,8 +4,8 @@
 //! from earlier use of the file, and batches that were truncated when the log was opened, are never
 //! mistaken for current ones.
 
-/// The only format so far.
-pub(super) const FORMAT: u32 = 1;
+use super::format::Format;
+
 pub(super) const SEGMENT_HEADER_BYTES: u32 = 64;
 pub(super) const BATCH_HEADER_BYTES: u32 = 32;
 /// Batches start at multiples of this. That makes them easier to find after damage.
@@ -30,19 +30,30 @@ pub(super) fn segment_number(name: &str) -> Option<u64> {
 /// The next spare file, until it is completely allocated.
 pub(super) const FILLING_NAME: &str = "filling";
 
-pub(super) fn spare_name(number: u64) -> String {
-    format!("{number:016x}.spare")
+/// The name of a spare file for segments of `format`.
+pub(super) fn spare_name(number: u64, format: Format) -> String {
+    format!("{number:016x}{}", spare_suffix(format))
 }
 
 /// `None` if `name` is not the name of a spare file.
-pub(super) fn spare_number(name: &str) -> Option<u64> {
-    u64::from_str_radix(name.strip_suffix(".spare")?, 16).ok()
+pub(super) fn parse_spare_name(name: &str) -> Option<(u64, Format)> {
+    Format::ALL.into_iter().find_map(|format| {
+        let digits = name.strip_suffix(spare_suffix(format))?;
+        Some((u64::from_str_radix(digits, 16).ok()?, format))
+    })
 }
 
-pub(super) fn encode_segment_header(number: u64, size: u32, out: &mut Vec<u8>) {
+fn spare_suffix(format: Format) -> &'static str {
+    match format {
+        Format::Plain => ".spare",
+        Format::Sectors => ".2.spare",
+    }
+}
+
+pub(super) fn encode_segment_header(format: Format, number: u64, size: u32, out: &mut Vec<u8>) {
     let begin = out.len();
     out.extend_from_slice(&SEGMENT_MAGIC);
-    out.extend_from_slice(&FORMAT.to_le_bytes());
+    out.extend_from_slice(&(format as u32).to_le_bytes());
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&number.to_le_bytes());
     out.extend_from_slice(&size.to_le_bytes());
@@ -80,7 +91,7 @@ pub(super) fn check_segment_header(bytes: &[u8], number: u64, file_len: u64) -> 
         (false, false) => HeaderCheck::Foreign,
         (false, true) => HeaderCheck::Damaged("the magic number of the segment header is wrong"),
         (true, false) => HeaderCheck::Damaged("the checksum of the segment header does not match"),
-        (true, true) if u32_at(header, 8) != FORMAT => HeaderCheck::Format(u32_at(header, 8)),
+        (true, true) if stated_format(header).is_none() => HeaderCheck::Format(u32_at(header, 8)),
         (true, true) if u64_at(header, 16) != number => {
             HeaderCheck::Damaged("the segment header has the number of another segment")
         }
@@ -89,6 +100,15 @@ pub(super) fn check_segment_header(bytes: &[u8], number: u64, file_len: u64) -> 
         }
         (true, true) => HeaderCheck::Valid,
     }
+}
+
+/// `None` if the header is damaged, or has an unknown format.
+pub(super) fn stated_format(bytes: &[u8]) -> Option<Format> {
+    let header = bytes.get(..SEGMENT_HEADER_BYTES as usize)?;
+    if segment_header_crc(header) != u32_at(header, 12) {
+        return None;
+    }
+    Format::from_number(u32_at(header, 8))
 }
 
 /// Calculated with the correct magic number, even if `header` has another one. So a damaged magic
@@ -141,15 +161,8 @@ pub(super) fn padded(length: usize) -> u32 {
     u32::try_from(length).expect("a batch is shorter than 4 GiB").next_multiple_of(ALIGNMENT)
 }
 
-/// Checks the batch at `offset` of a segment. `bytes` are the content of the segment from offset
-/// `base` on.
-pub(super) fn check_batch(
-    bytes: &[u8],
-    base: u32,
-    offset: u32,
-    segment: u64,
-) -> Result<Frame, &'static str> {
-    let batch = &bytes[(offset - base) as usize..];
+/// Checks the batch at the start of `batch`, which was read from `offset` of a segment.
+pub(super) fn check_batch(batch: &[u8], offset: u32, segment: u64) -> Result<Frame, &'static str> {
     let Some(header) = batch.get(..BATCH_HEADER_BYTES as usize) else {
         return Err("the file is too short for a batch");
     };

@@ -1,12 +1,11 @@
 //! Finds and verifies the batches of a segment. Only a window of the file is in memory, so a start
 //! needs little memory with segments of any size.
 
-use super::LogError;
+use super::format::Format;
 use super::record::{self, OpeningHead, RecordLayout, StoredRecord};
-use super::segment::{
-    self, ALIGNMENT, BATCH_HEADER_BYTES, FORMAT, Frame, HeaderCheck, SEGMENT_HEADER_BYTES,
-};
-use crate::disk::{Disk, SimulatedDisk};
+use super::segment::{self, BATCH_HEADER_BYTES, Frame, HeaderCheck, SEGMENT_HEADER_BYTES};
+use super::{LogError, Tail, sector};
+use crate::disk::{Disk, SECTOR_BYTES};
 use bytes::Bytes;
 use flotilla_types::wire::Reader;
 
@@ -19,6 +18,11 @@ pub(super) struct SegmentReader<'a, D: Disk> {
     pub(super) number: u64,
     pub(super) path: String,
     pub(super) size: u32,
+    pub(super) format: Format,
+    /// The sectors before this offset were compared with their checksums.
+    checked_end: u32,
+    /// The first invalid one among them.
+    bad_sector: Option<u32>,
     /// Offset of `window` in the file.
     base: u32,
     window: Bytes,
@@ -29,27 +33,20 @@ pub(super) struct SegmentReader<'a, D: Disk> {
 pub(super) struct Batch {
     pub(super) offset: u32,
     pub(super) frame: Frame,
+    /// As in the file.
+    pub(super) stored: Bytes,
     /// With the header.
-    pub(super) bytes: Bytes,
+    bytes: Bytes,
 }
 
 impl Batch {
     pub(super) fn end(&self) -> u32 {
-        self.offset + self.frame.bytes
+        self.offset + self.stored.len() as u32
     }
 
     pub(super) fn records(&self) -> Bytes {
         self.bytes.slice(BATCH_HEADER_BYTES as usize..)
     }
-}
-
-/// The highest sync mark in a segment file: invalid data before it is damage. 0 for other files.
-pub fn stated_bytes(name: &str, content: &[u8]) -> u64 {
-    let Some(number) = segment::segment_number(name) else { return 0 };
-    let disk = SimulatedDisk::new();
-    disk.put(name, content);
-    let reader = SegmentReader::open(&disk, number);
-    reader.and_then(|mut reader| reader.mark_from(SEGMENT_HEADER_BYTES)).map_or(0, u64::from)
 }
 
 impl<'a, D: Disk> SegmentReader<'a, D> {
@@ -59,7 +56,20 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
         let file = disk.open(&name).map_err(LogError::of)?;
         let length = disk.len(&file).map_err(LogError::of)?;
         let size = u32::try_from(length).map_err(|_| LogError::Foreign { file: path.clone() })?;
-        Ok(SegmentReader { disk, file, number, path, size, base: 0, window: Bytes::new() })
+        let format = detect_format(disk, &file, size)?;
+        let window = Bytes::new();
+        Ok(SegmentReader {
+            disk,
+            file,
+            number,
+            path,
+            size,
+            format,
+            checked_end: 0,
+            bad_sector: None,
+            base: 0,
+            window,
+        })
     }
 
     /// Returns the damage of the header, if any. Fails if the file is not a segment of our format.
@@ -69,21 +79,80 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
         match segment::check_segment_header(&header, self.number, self.size.into()) {
             HeaderCheck::Valid => Ok(None),
             HeaderCheck::Damaged(reason) => Ok(Some(reason)),
-            HeaderCheck::Format(found) => Err(LogError::NewerFormat { file, found, known: FORMAT }),
+            HeaderCheck::Format(found) => {
+                Err(LogError::NewerFormat { file, found, known: Format::NEWEST as u32 })
+            }
+            HeaderCheck::Foreign if self.format == Format::Sectors => {
+                Ok(Some("the segment header is unreadable"))
+            }
             HeaderCheck::Foreign => Err(LogError::Foreign { file }),
         }
     }
 
     /// The batch at `offset`, or the reason why it is invalid.
     pub(super) fn batch(&mut self, offset: u32) -> Result<Result<Batch, &'static str>, LogError> {
-        let mut bytes = self.read(offset, BATCH_HEADER_BYTES)?;
-        if let Some(length) = segment::stated_length(&bytes, offset, self.number)
-            && length <= self.size - offset
+        let stored = self.read_stated(offset)?;
+        let bytes = match self.format {
+            Format::Plain => stored.clone(),
+            Format::Sectors => sector::content(&stored, offset).into(),
+        };
+        let frame = segment::check_batch(&bytes, offset, self.number);
+        Ok(frame.map(|frame| Batch {
+            offset,
+            frame,
+            stored,
+            bytes: bytes.slice(..frame.bytes as usize),
+        }))
+    }
+
+    /// The batch that continues a log that ends at `end` in run `run`, or why there is none.
+    pub(super) fn next_batch(
+        &mut self,
+        end: u32,
+        run: u32,
+    ) -> Result<Result<Batch, &'static str>, LogError> {
+        let reason = match self.batch(end)? {
+            Ok(batch) if batch.frame.run >= run => return Ok(Ok(batch)),
+            Ok(_) => "the batch is from an earlier run",
+            Err(reason) => reason,
+        };
+        let page = self.format.start_after_sync(end);
+        // The sync mark proves that the rest of the previous page had no batch.
+        if page > end
+            && end > SEGMENT_HEADER_BYTES
+            && let Ok(batch) = self.batch(page)?
+            && batch.frame.run >= run
+            && batch.frame.synced == end
         {
-            bytes = self.read(offset, length)?;
+            return Ok(Ok(batch));
         }
-        let frame = segment::check_batch(&bytes, offset, offset, self.number);
-        Ok(frame.map(|frame| Batch { offset, frame, bytes: bytes.slice(..frame.bytes as usize) }))
+        Ok(Err(reason))
+    }
+
+    /// Examines the places where a batch could continue a log that ends at `end`.
+    pub(super) fn tail(&mut self, end: u32) -> Result<Tail, LogError> {
+        let mut tail = Tail::Clean;
+        if self.format == Format::Plain {
+            return Ok(tail);
+        }
+        for offset in [end, self.format.start_after_sync(end)] {
+            let stored = self.read_stated(offset)?;
+            if let Some(bad) = sector::invalid(&stored, offset).next() {
+                return Ok(Tail::BadSector { file: self.path.clone(), offset: bad.into() });
+            }
+            if segment::stated_length(&stored, offset, self.number).is_some() {
+                tail = Tail::Torn;
+            }
+        }
+        Ok(tail)
+    }
+
+    /// The first invalid sector of the file. Reads the sectors that are not checked yet.
+    pub(super) fn first_bad_sector(&mut self) -> Result<Option<u32>, LogError> {
+        while self.format == Format::Sectors && self.checked_end < self.size {
+            self.load(self.checked_end, WINDOW_BYTES)?;
+        }
+        Ok(self.bad_sector)
     }
 
     /// Why the batch at `offset` is invalid. `None` if it is valid, or if none was written there.
@@ -125,7 +194,8 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
         range: std::ops::Range<u32>,
         run_min: u32,
     ) -> Result<Option<Batch>, LogError> {
-        let mut offset = range.start.next_multiple_of(ALIGNMENT);
+        let alignment = self.format.alignment();
+        let mut offset = range.start.next_multiple_of(alignment);
         while offset < range.end.min(self.size) {
             let skipped = segment::bytes_before_magic(&self.read(offset, BATCH_HEADER_BYTES)?);
             if skipped == 0
@@ -134,7 +204,7 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
             {
                 return Ok(Some(batch));
             }
-            offset = offset.saturating_add(skipped.max(ALIGNMENT));
+            offset = offset.saturating_add(skipped.max(1).next_multiple_of(alignment));
         }
         Ok(None)
     }
@@ -149,17 +219,62 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
         }))
     }
 
+    /// The stored bytes of the batch at `offset`, according to its header. If that is invalid, only
+    /// those of a header.
+    fn read_stated(&mut self, offset: u32) -> Result<Bytes, LogError> {
+        let header = self.read(offset, BATCH_HEADER_BYTES)?;
+        let rest = self.size.saturating_sub(offset);
+        let shortest = self.format.stored_len(offset, BATCH_HEADER_BYTES);
+        let length = segment::stated_length(&header, offset, self.number)
+            .map(|length| self.format.stored_len(offset, length))
+            .filter(|length| (shortest..=rest).contains(length))
+            .unwrap_or(shortest.min(rest));
+        Ok(self.read(offset, length)?.slice(..length as usize))
+    }
+
     /// At least `length` bytes from `offset` on, unless the file ends before.
     fn read(&mut self, offset: u32, length: u32) -> Result<Bytes, LogError> {
         let offset = offset.min(self.size);
         let rest = self.size - offset;
         let window_end = self.base + self.window.len() as u32;
         if offset < self.base || offset + length.min(rest) > window_end {
-            let mut bytes = vec![0; length.max(WINDOW_BYTES).min(rest) as usize];
-            self.disk.read_at(&self.file, offset.into(), &mut bytes).map_err(LogError::of)?;
-            self.base = offset;
-            self.window = bytes.into();
+            self.load(offset, length.max(WINDOW_BYTES))?;
         }
         Ok(self.window.slice((offset - self.base) as usize..))
     }
+
+    /// Moves the window to the sectors of a range, and checks those that are read for the first
+    /// time.
+    fn load(&mut self, offset: u32, length: u32) -> Result<(), LogError> {
+        let mut base = offset - offset % SECTOR_BYTES as u32;
+        if self.format == Format::Sectors && self.checked_end < base {
+            // The padding of a page was skipped.
+            base = self.checked_end;
+        }
+        let end = (offset as usize + length as usize).next_multiple_of(SECTOR_BYTES);
+        let end = end.min(self.size as usize) as u32;
+        let mut bytes = vec![0; (end - base) as usize];
+        self.disk.read_at(&self.file, base.into(), &mut bytes).map_err(LogError::of)?;
+        if self.format == Format::Sectors && self.checked_end < end {
+            let unchecked = &bytes[(self.checked_end - base) as usize..];
+            self.bad_sector =
+                self.bad_sector.or_else(|| sector::invalid(unchecked, self.checked_end).next());
+            self.checked_end = end;
+        }
+        self.base = base;
+        self.window = bytes.into();
+        Ok(())
+    }
+}
+
+/// The format that the header states. If it is damaged, the last sector of the file decides.
+fn detect_format<D: Disk>(disk: &D, file: &D::File, size: u32) -> Result<Format, LogError> {
+    let mut bytes = vec![0; SECTOR_BYTES.min(size as usize)];
+    disk.read_at(file, 0, &mut bytes).map_err(LogError::of)?;
+    if let Some(format) = segment::stated_format(&bytes) {
+        return Ok(format);
+    }
+    let last = (size as usize / SECTOR_BYTES).saturating_sub(1) * SECTOR_BYTES;
+    disk.read_at(file, last as u64, &mut bytes).map_err(LogError::of)?;
+    Ok(if sector::is_valid(&bytes, last) { Format::Sectors } else { Format::Plain })
 }

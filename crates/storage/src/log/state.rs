@@ -14,6 +14,8 @@ pub(super) struct State {
     pub(super) tombstones: BTreeSet<ReplicaKey>,
     /// See [`super::LogRecord::HiddenReplicas`].
     pub(super) may_hide_replicas: bool,
+    /// See [`super::LogRecord::Unsure`].
+    pub(super) is_unsure: bool,
     pub(super) live: LiveBytes,
 }
 
@@ -72,6 +74,7 @@ pub(super) struct RecordLocation {
     pub(super) segment: u64,
     /// Offset of the batch in the segment.
     pub(super) batch: u32,
+    /// The bytes that the batch takes in the file.
     pub(super) batch_bytes: u32,
     /// Offset of the record in the batch.
     pub(super) record: u32,

@@ -1,22 +1,25 @@
 //! Checks the log of a stopped node. It reads the log as recovery would, but changes nothing.
 //!
 //! The log ends at the position that the next segment states, or, in the newest segment, after the
-//! last valid batch. The rest of the file has zeros or leftovers from earlier use, as spare files
-//! do. An incomplete batch at the end of the log was being written when the node crashed. It is
-//! reported as a note.
+//! last valid batch. The rest of the file is empty or has leftovers from earlier use, like a spare
+//! file. An incomplete batch at the end of the log was being written when the node crashed. It is
+//! reported as a note. A bad sector there is damage.
 
+use super::format::Format;
 use super::recovery::{self, Recovered};
 use super::replay::Replay;
 use super::segment;
 use super::segment_reader::SegmentReader;
-use super::{Damage, LogError, RecordLayout};
-use crate::disk::Disk;
+use super::{Damage, LogError, RecordLayout, Tail};
+use crate::disk::{Disk, SECTOR_BYTES};
 use crate::verify::{Audience, FileUse, Finding};
 use std::collections::BTreeMap;
 
 const RESEED: &str = "start the node: it re-seeds the affected replicas from other nodes";
 const REJOIN: &str = "the node cannot start with this log: put the file back, or start an empty \
                       data directory under the node's name with --join and --replace";
+const CATCH_UP: &str = "check the disk, then start the node: its replicas vote again when they \
+                        have caught up with the other nodes";
 const TRUNCATED: &str = "nothing to do: recovery removes it, and it has no acknowledged data";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,7 +86,18 @@ fn segments<D: Disk>(
         });
     })?;
     let mut newest = SegmentReader::open(disk, numbers[numbers.len() - 1])?;
-    if let Some(reason) = newest.torn_batch(end.position)? {
+    let torn = match &replay.tail {
+        Tail::Clean if newest.format == Format::Plain => newest.torn_batch(end.position)?,
+        Tail::Clean => None,
+        Tail::Torn => Some("some of its sectors were not written"),
+        Tail::BadSector { file, offset } => {
+            let what = "the log ends in a bad sector, so its last writes may be lost";
+            let sector = *offset..offset + SECTOR_BYTES as u64;
+            audience.finding(Finding::damage(file, sector, what, CATCH_UP));
+            None
+        }
+    };
+    if let Some(reason) = torn {
         let at = u64::from(end.position);
         audience.finding(Finding::note(
             &newest.path,
