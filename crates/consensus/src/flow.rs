@@ -124,8 +124,11 @@ impl Group {
 
     /// The library follows each answer with all entries that the window allows, so the window is
     /// set first.
-    pub(crate) fn step_append_answer(&mut self, answer: Message) -> raft::Result<()> {
+    pub(crate) fn step_append_answer(&mut self, mut answer: Message) -> raft::Result<()> {
         let follower = answer.from().0;
+        if !self.correct_late_rejection(&mut answer) {
+            return Ok(());
+        }
         if self.deferred.contains(&follower) {
             self.raw.raft.adjust_max_inflight_msgs(follower, 0);
             let result = self.raw.step(answer.0);
@@ -144,6 +147,23 @@ impl Group {
             self.announce_large_commit(follower, before);
         }
         result
+    }
+
+    /// A rejection may arrive after later acknowledgements. The library would then resend entries
+    /// that the follower has, or a snapshot (decision 66). Returns whether the answer is still news.
+    fn correct_late_rejection(&self, answer: &mut Message) -> bool {
+        let answer = &mut answer.0;
+        if !answer.reject || answer.term != self.term().0 {
+            return true;
+        }
+        let Some(progress) = self.tracked(answer.from) else { return true };
+        let matched = progress.matched;
+        let matched_term = self.term_at(LogIndex(matched)).unwrap_or_default();
+        if answer.reject_hint < matched || answer.log_term < matched_term.0 {
+            answer.reject_hint = matched;
+            answer.log_term = matched_term.0;
+        }
+        answer.index > matched
     }
 
     /// The follower has confirmed its position without taking the entries of the probe. The library
@@ -186,7 +206,6 @@ impl Group {
             }
             let unsent = self.bytes_after(next - 1);
             let unanswered = self.bytes_after(progress.matched);
-            // If a follower lost acknowledged entries, `next` is below `matched`.
             let in_flight = unanswered.saturating_sub(unsent);
             let first = unsent - self.bytes_after(next);
             let message = first.max(self.config.message_bytes_max as usize).min(unsent);

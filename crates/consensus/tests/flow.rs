@@ -216,3 +216,27 @@ fn learner_has_caught_up_when_it_lacks_few_entries_after_its_snapshot() {
     assert!(!lacks(10, 1_000), "1,000 entries");
     assert!(!lacks(MIB, 4), "4 MiB");
 }
+
+/// The rejection arrives after n2 has acknowledged the rejected index, while n1 probes there.
+#[test]
+fn late_rejection_does_not_resend_acknowledged_entries() {
+    let mut cluster = three_voters();
+    propose(&mut cluster, 10, 1);
+    let first = std::mem::take(&mut cluster.network);
+    propose(&mut cluster, 200, 1);
+    cluster.deliver();
+    cluster.work();
+    let rejections = std::mem::replace(&mut cluster.network, first);
+    cluster.deliver();
+    cluster.work();
+    cluster.deliver();
+    cluster.work();
+    cluster.group(1).report_unreachable(ReplicaId(2));
+
+    cluster.network = rejections;
+    cluster.deliver();
+    propose(&mut cluster, 3_000, 1);
+    assert_eq!(appends(&cluster), [3_200], "n2 has acknowledged the entry of 10 bytes");
+    cluster.settle();
+    assert_eq!(cluster.replicas[&2].group.end(), cluster.replicas[&1].group.end());
+}
