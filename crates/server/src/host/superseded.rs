@@ -8,12 +8,16 @@ use std::path::Path;
 
 const NOTE: &str = "superseded";
 
-/// Writes the note. Returns the message with which the process exits.
-pub(crate) fn record(data_dir: &Path, reason: &str) -> String {
+pub(crate) fn write(data_dir: &Path, reason: &str) {
     let note = data_dir.join(NOTE);
     if let Err(error) = write_durably(data_dir, &note, format!("{reason}\n").as_bytes()) {
         tracing::error!("cannot write {}: {error}", note.display());
     }
+}
+
+/// Writes the note. Returns the message with which a running process exits.
+pub(crate) fn record(data_dir: &Path, reason: &str) -> String {
+    write(data_dir, reason);
     format!(
         "{reason}: one data directory is a copy of the other, and the cluster uses that process; \
          do not start {} again, and use an empty data directory to join as another node",

@@ -3,6 +3,7 @@
 use crate::config::ServerConfig;
 use crate::host::data_dir::DataDir;
 use crate::host::route::leads_to;
+use crate::host::superseded;
 use crate::peer;
 use crate::startup::ServerError;
 use crate::startup::join::{ClusterInfo, Seeds};
@@ -93,6 +94,8 @@ pub(super) async fn check_cluster(
     let current = seen.and_then(|seen| seen.own_peer);
     for address in last.into_iter().chain(current) {
         if address != own.peer && peer::runs_at(&address, cluster, identity.node).await {
+            // The only refusal that changes a file: the copy must not take over later.
+            superseded::write(data_dir.path(), &format!("its node ran at {address}"));
             return Err(ServerError::Mismatch(format!(
                 "data directory {path} is a copy: its node runs at {address}, and two nodes with \
                  one id would lose data; use an empty data directory to join as another node"
