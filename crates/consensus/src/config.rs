@@ -1,7 +1,7 @@
 //! Settings of a Raft group in one process.
 
 use crate::ConsensusError;
-use flotilla_types::ReplicaId;
+use flotilla_types::{PlantedFault, ReplicaId};
 
 /// Settings of one replica. Times are in ticks; the defaults assume ticks of 30 ms. All limits are
 /// finite, unlike the library's defaults.
@@ -27,6 +27,8 @@ pub struct GroupConfig {
     /// Whether followers get each new commit index in a message of its own, or with the next append
     /// or heartbeat. Commits of membership changes are always sent immediately.
     pub commit_broadcast: bool,
+    /// A bug that the simulation plants to test its checks.
+    pub fault: Option<PlantedFault>,
 }
 
 impl Default for GroupConfig {
@@ -42,11 +44,16 @@ impl Default for GroupConfig {
             inflight_messages_max: 256,
             inflight_bytes_max: 4 << 20,
             commit_broadcast: false,
+            fault: None,
         }
     }
 }
 
 impl GroupConfig {
+    pub(crate) fn has_fault(&self, fault: PlantedFault) -> bool {
+        self.fault == Some(fault)
+    }
+
     pub(crate) fn to_raft(&self, applied: u64) -> Result<raft::Config, ConsensusError> {
         if self.election_ticks_min > self.election_ticks_max {
             return Err(ConsensusError::Config(

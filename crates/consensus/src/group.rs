@@ -17,6 +17,7 @@ use crate::message::{Message, MessageKind, entry_from_raft, entry_of_raft, entry
 use crate::ready::Ready;
 use crate::snapshot::SnapshotMeta;
 use crate::status::RaftRole;
+use crate::unsure::Unsure;
 use crate::{membership, validate};
 use bytes::Bytes;
 use flotilla_types::{
@@ -67,6 +68,7 @@ pub struct Group {
     pub(crate) deferred: Vec<u64>,
     /// The end of the leader's log at the last tick.
     pub(crate) last_index_at_tick: u64,
+    pub(crate) unsure: Option<Unsure>,
 }
 
 impl Group {
@@ -136,6 +138,7 @@ impl Group {
             stalled: BTreeMap::new(),
             deferred: Vec::new(),
             last_index_at_tick: 0,
+            unsure: None,
         })
     }
 
@@ -176,8 +179,8 @@ impl Group {
         }
     }
 
-    /// Starts a pre-vote now. Does nothing if this replica is the leader, is not a voter, or has
-    /// unsynced entries.
+    /// Starts a pre-vote now. Does nothing if this replica is the leader, is not a voter, is
+    /// unsure, or has unsynced entries.
     pub fn campaign(&mut self) {
         if self.may_campaign() {
             self.raw.raft.election_elapsed = 0;
@@ -196,6 +199,7 @@ impl Group {
     fn may_campaign(&self) -> bool {
         let raft = &self.raw.raft;
         raft.promotable()
+            && !self.is_unsure()
             && self.log_number <= self.number_persisted
             && raft.raft_log.persisted == raft.raft_log.last_index()
             && raft.snap().is_none()
@@ -212,6 +216,9 @@ impl Group {
 
     /// Handles a message from another replica.
     pub fn step(&mut self, message: Message) -> Result<(), StepError> {
+        if self.must_ignore(&message) {
+            return Ok(());
+        }
         validate::check(&self.raw.raft, &message)?;
         if message.kind() == MessageKind::CampaignNow {
             self.pending_campaign = Some((message, self.ticks));
@@ -540,6 +547,10 @@ impl Group {
         raft.mut_store().offer(to, snapshot.to_raft());
         raft.send_append(to.0);
         raft.mut_store().withdraw_offer()
+    }
+
+    pub(crate) fn is_term_synced(&self) -> bool {
+        self.logged.term == self.term() && self.vote_number <= self.number_persisted
     }
 
     fn hard_state(&self) -> HardState {

@@ -12,6 +12,8 @@
 //!   Its protobuf parser never gets bytes from a peer (`message.rs`).
 //! - A refused membership change is an error. The library would propose an empty entry instead
 //!   (`membership.rs`).
+//! - A late rejection does not move a follower's progress back (`flow.rs`).
+//! - A replica that may have forgotten votes or entries asks the other voters first (`unsure.rs`).
 //!
 //! Reads use neither the library's leases nor its `ReadIndex`: one check confirms the leadership of
 //! all groups of a node (`read.rs`, docs/decisions/0003-linearizable-reads.md). Snapshots contain
@@ -29,6 +31,7 @@ mod read;
 mod ready;
 mod snapshot;
 mod status;
+mod unsure;
 mod validate;
 
 pub use config::GroupConfig;
@@ -40,3 +43,4 @@ pub use read::{LeadershipChecks, ReadConfirm, ReadConfirmed, ReadToConfirm, Reso
 pub use ready::Ready;
 pub use snapshot::SnapshotMeta;
 pub use status::{Progress, RaftRole};
+pub use unsure::{ListedMembers, Standing};

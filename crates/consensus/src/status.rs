@@ -75,10 +75,17 @@ impl Group {
     /// The entries after `index`, including unsynced and uncommitted ones. `None` if they are not
     /// all in memory.
     pub fn entries_after(&self, index: LogIndex) -> Option<Vec<Entry>> {
+        if self.raw.raft.raft_log.unstable_snapshot().is_some() {
+            return None;
+        }
+        self.entries_from(index.next())
+    }
+
+    pub(crate) fn entries_from(&self, first: LogIndex) -> Option<Vec<Entry>> {
         let log = &self.raw.raft.raft_log;
-        let low = index.0 + 1;
+        let low = first.0;
         let high = log.last_index() + 1;
-        if low < log.first_index() || log.unstable_snapshot().is_some() {
+        if low < log.first_index() {
             return None;
         }
         if low >= high {

@@ -15,7 +15,7 @@ use raft::eraftpb::{self, EntryType};
 use raft::{Raft, StateRole};
 
 /// No real term or index is that high, and sums of lower ones do not overflow.
-const NUMBER_MAX: u64 = 1 << 62;
+pub(crate) const NUMBER_MAX: u64 = 1 << 62;
 
 pub(crate) fn check(raft: &Raft<EntryCache>, message: &Message) -> Result<(), StepError> {
     let m = &message.0;

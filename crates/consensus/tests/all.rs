@@ -6,3 +6,4 @@ mod faults;
 mod flow;
 mod golden;
 mod leadership_checks;
+mod unsure;

@@ -3,6 +3,8 @@
 use crate::control::ShardRules;
 use crate::memory::MemoryBudget;
 use flotilla_consensus::GroupConfig;
+use flotilla_storage::disk::{DirectoryId, Disk};
+use flotilla_storage::log::{LogEnd, LogError, RaftLog};
 use flotilla_types::PlantedFault;
 use std::time::Duration;
 
@@ -29,8 +31,25 @@ pub struct NodeConfig {
     /// When shards split and merge. `None`: only for an operator.
     pub shard_rules: Option<ShardRules>,
     pub group: GroupConfig,
+    /// Without it, the node does not detect copied files or a restored disk.
+    pub log_at_start: Option<LogAtStart>,
     /// A bug that the simulation plants to test its checks.
     pub fault: Option<PlantedFault>,
+}
+
+/// The Raft log as the process found it.
+#[derive(Clone, Copy, Debug)]
+pub struct LogAtStart {
+    pub directory: DirectoryId,
+    pub end: LogEnd,
+}
+
+impl LogAtStart {
+    /// # Errors
+    /// If the metadata of the directory cannot be read.
+    pub fn of(log: &RaftLog<impl Disk>) -> Result<LogAtStart, LogError> {
+        Ok(LogAtStart { directory: log.directory_id()?, end: log.end_at_start() })
+    }
 }
 
 impl NodeConfig {
@@ -53,6 +72,7 @@ impl Default for NodeConfig {
             replace_after: Some(Duration::from_secs(300)),
             shard_rules: Some(ShardRules::default()),
             group: GroupConfig::default(),
+            log_at_start: None,
             fault: None,
         }
     }

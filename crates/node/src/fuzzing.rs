@@ -39,6 +39,7 @@ pub fn report_seed() -> Bytes {
         links: BTreeMap::new(),
         groups: BTreeMap::new(),
         figures: Figures::default(),
+        unsure: Vec::new(),
     }
     .encode()
 }

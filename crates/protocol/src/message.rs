@@ -8,7 +8,7 @@ use super::scan::{ScanItem, ScanPart, ScanRequest};
 use super::transaction::TransactionId;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
-use flotilla_consensus::{Message, MessageKind, ReadConfirm, ReadConfirmed};
+use flotilla_consensus::{Message, MessageKind, ReadConfirm, ReadConfirmed, Standing};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, Slots, Term, Timestamp};
 
@@ -163,6 +163,41 @@ pub enum PeerMessage {
         number: u64,
         body: Bytes,
     },
+    /// From format level 3, like the next two.
+    LogEnds(LogEnds),
+    /// An unsure replica asks another one for its term and the end of its log.
+    StandingAsk(StandingQuestion),
+    Standing(StandingQuestion, Box<Standing>),
+}
+
+/// The first message on a link. Partners also get it with a heartbeat if the log has grown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct LogEnds {
+    /// The synced end of the sender's log. `None`: the receiver must keep the one that it has.
+    pub own: Option<LogPosition>,
+    /// The last end that any process of the receiver has sent, or zero.
+    pub remembered: LogPosition,
+    /// Asks for such a message in return.
+    pub is_question: bool,
+}
+
+/// A position in the files of a node's Raft log.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize,
+)]
+pub struct LogPosition {
+    pub segment: u64,
+    pub offset: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct StandingQuestion {
+    /// Differs between the processes of the asking node.
+    pub number: u64,
+    pub group: GroupId,
+    /// The unsure replica.
+    pub from: ReplicaId,
+    pub to: ReplicaId,
 }
 
 /// The wall clocks of at least a majority of all nodes, at one moment.
@@ -294,8 +329,21 @@ impl PeerMessage {
             | PeerMessage::Probe { .. }
             | PeerMessage::ClusterTime { .. }
             | PeerMessage::Unreachable(_)
+            | PeerMessage::LogEnds(_)
             | PeerMessage::Report(_)
             | PeerMessage::ControlEpoch { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// Whether the sender relies on the receiver's replicas to remember their votes and entries.
+    pub fn relies_on_log(&self) -> bool {
+        match self {
+            PeerMessage::Raft { .. }
+            | PeerMessage::ReadConfirm(_)
+            | PeerMessage::SnapshotChunk { .. }
+            | PeerMessage::StandingAsk(_) => true,
+            PeerMessage::LeaderCommits(commits) => !commits.groups.is_empty(),
             _ => false,
         }
     }
@@ -437,6 +485,11 @@ impl PeerMessage {
             PeerMessage::Unreachable(nodes) => out.write_value(&(34u8, nodes)),
             PeerMessage::Ask { number, question } => out.write_value(&(35u8, number, question)),
             PeerMessage::Answer { number, body } => out.write_value(&(36u8, number, body)),
+            PeerMessage::LogEnds(ends) => out.write_value(&(37u8, ends)),
+            PeerMessage::StandingAsk(question) => out.write_value(&(38u8, question)),
+            PeerMessage::Standing(question, standing) => {
+                out.write_value(&(39u8, question, standing))
+            }
         }
     }
 
@@ -544,6 +597,9 @@ impl PeerMessage {
             34 => PeerMessage::Unreachable(r.value("nodes")?),
             35 => PeerMessage::Ask { number: r.u64("number")?, question: r.value("question")? },
             36 => PeerMessage::Answer { number: r.u64("number")?, body: r.bytes("answer")? },
+            37 => PeerMessage::LogEnds(r.value("log ends")?),
+            38 => PeerMessage::StandingAsk(r.value("question")?),
+            39 => PeerMessage::Standing(r.value("question")?, r.value("standing")?),
             other => return Err(DecodeError::Invalid("message kind", u64::from(other))),
         })
     }
@@ -552,6 +608,46 @@ impl PeerMessage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn assert_encoding(message: &PeerMessage, bytes: &[u8]) {
+        let mut out = BytesMut::new();
+        message.encode(&mut out);
+        assert_eq!(out, bytes);
+        let decoded = PeerMessage::decode(&mut Reader::new(out.freeze())).expect("valid");
+        assert_eq!(format!("{decoded:?}"), format!("{message:?}"));
+    }
+
+    #[test]
+    fn messages_about_lost_writes_keep_their_encoding() {
+        let ends = LogEnds {
+            own: Some(LogPosition { segment: 2, offset: 3 }),
+            remembered: LogPosition { segment: 4, offset: 5 },
+            is_question: false,
+        };
+        let bytes = b"\x25\x01\x02\0\0\0\0\0\0\0\x03\0\0\0\x04\0\0\0\0\0\0\0\x05\0\0\0\0";
+        assert_encoding(&PeerMessage::LogEnds(ends), bytes);
+
+        let question =
+            StandingQuestion { number: 1, group: GroupId(2), from: ReplicaId(3), to: ReplicaId(4) };
+        let asked = &b"\x01\0\0\0\0\0\0\0\x02\0\0\0\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0"[..];
+        assert_encoding(&PeerMessage::StandingAsk(question), &[b"\x26", asked].concat());
+
+        let added = flotilla_types::Member { replica: ReplicaId(8), node: NodeId(9) };
+        let standing = Box::new(Standing {
+            term: Term(1),
+            end: (Term(2), LogIndex(3)),
+            applied: LogIndex(4),
+            voters: [(ReplicaId(5), NodeId(6))].into(),
+            pending: vec![(LogIndex(7), added)],
+        });
+        let answer = b"\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\
+                       \x01\0\0\0\x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0\
+                       \x01\0\0\0\x07\0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0";
+        assert_encoding(
+            &PeerMessage::Standing(question, standing),
+            &[b"\x27", asked, answer].concat(),
+        );
+    }
 
     #[test]
     fn messages_about_partners_keep_their_encoding() {
@@ -569,11 +665,7 @@ mod tests {
             (PeerMessage::ClusterTime { report_at: Instant::from_nanos(1), clocks }, time),
             (PeerMessage::Unreachable(vec![NodeId(9)]), b"\x22\x01\0\0\0\x09\0\0\0\0\0\0\0"),
         ] {
-            let mut out = BytesMut::new();
-            message.encode(&mut out);
-            assert_eq!(out, bytes);
-            let decoded = PeerMessage::decode(&mut Reader::new(out.freeze())).expect("valid");
-            assert_eq!(format!("{decoded:?}"), format!("{message:?}"));
+            assert_encoding(&message, bytes);
         }
     }
 }

@@ -15,6 +15,8 @@ use std::time::Duration;
 const FORMAT: u8 = 9;
 /// The same, followed by each [`SlotReport::clock_ahead_ms`] that is not 0.
 const FORMAT_WITH_CLOCKS: u8 = 10;
+/// The same, followed by [`Report::unsure`]. From format level 3.
+const FORMAT_WITH_UNSURE: u8 = 11;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Report {
@@ -35,6 +37,19 @@ pub struct Report {
     /// The groups that the node leads.
     pub groups: BTreeMap<GroupId, GroupReport>,
     pub figures: Figures,
+    #[borsh(skip)]
+    pub unsure: Vec<UnsureReplica>,
+}
+
+/// A replica that may have forgotten votes or entries. It is not a healthy voter.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct UnsureReplica {
+    pub key: ReplicaKey,
+    /// The nodes whose replicas must still answer. If there are none, it waits for entries or for
+    /// the current control state.
+    pub waits_for: Vec<NodeId>,
+    /// It has waited so long for them that it should be replaced.
+    pub is_overdue: bool,
 }
 
 /// What the process of a node measures.
@@ -210,6 +225,9 @@ impl Report {
     pub fn encode(&self) -> Bytes {
         let clocks = self.groups.iter().map(|(group, one)| (*group, one.slots.clock_ahead_ms));
         let ahead: BTreeMap<GroupId, u64> = clocks.filter(|(_, ms)| *ms > 0).collect();
+        if !self.unsure.is_empty() {
+            return encode_with_format(FORMAT_WITH_UNSURE, &(self, ahead, &self.unsure));
+        }
         if ahead.is_empty() {
             return encode_with_format(FORMAT, self);
         }
@@ -217,11 +235,15 @@ impl Report {
     }
 
     pub fn decode(bytes: Bytes) -> Result<Report, DecodeError> {
-        if bytes.first() != Some(&FORMAT_WITH_CLOCKS) {
-            return decode_with_format(FORMAT, "report", bytes);
-        }
-        let (mut report, ahead): (Report, BTreeMap<GroupId, u64>) =
-            decode_with_format(FORMAT_WITH_CLOCKS, "report", bytes)?;
+        let (mut report, ahead): (Report, BTreeMap<GroupId, u64>) = match bytes.first() {
+            Some(&FORMAT_WITH_UNSURE) => {
+                let (report, ahead, unsure) =
+                    decode_with_format(FORMAT_WITH_UNSURE, "report", bytes)?;
+                (Report { unsure, ..report }, ahead)
+            }
+            Some(&FORMAT_WITH_CLOCKS) => decode_with_format(FORMAT_WITH_CLOCKS, "report", bytes)?,
+            _ => return decode_with_format(FORMAT, "report", bytes),
+        };
         for (group, one) in &mut report.groups {
             one.slots.clock_ahead_ms = ahead.get(group).copied().unwrap_or(0);
         }
@@ -294,7 +316,19 @@ mod tests {
             links: BTreeMap::new(),
             groups: [(GroupId(3), group)].into(),
             figures: Figures::default(),
+            unsure: Vec::new(),
         }
+    }
+
+    #[test]
+    fn unsure_replicas_follow_the_clocks() {
+        let key = ReplicaKey { group: GroupId(3), replica: ReplicaId(4) };
+        let unsure = vec![UnsureReplica { key, waits_for: vec![NodeId(5)], is_overdue: true }];
+        let report = Report { unsure, ..report_with(7) };
+        let list = b"\x01\0\0\0\x03\0\0\0\x04\0\0\0\0\0\0\0\x01\0\0\0\x05\0\0\0\0\0\0\0\x01";
+        let expected = Bytes::from([&[11][..], &report_with(7).encode()[1..], list].concat());
+        assert_eq!(report.encode(), expected);
+        assert_eq!(Report::decode(expected), Ok(report));
     }
 
     #[test]

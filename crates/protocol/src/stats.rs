@@ -95,6 +95,8 @@ pub struct NodeStats {
     pub replicas: u64,
     /// Damaged replicas that are not replaced yet.
     pub damaged: u64,
+    /// Replicas that may have forgotten votes or entries.
+    pub unsure: u64,
     pub leaders: u64,
     pub shards: u64,
     /// Migrations of the whole cluster that have ended, in the order of

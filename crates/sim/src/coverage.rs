@@ -34,6 +34,10 @@ flotilla_types::listed_enum! {
         Wipe,
         /// A bit flips in a log or in a stored row.
         BitFlip,
+        /// A sector in the last writes of a log is flipped, zeroed or garbled.
+        BadSector,
+        /// A machine returns to an earlier state of its disks.
+        Rollback,
         /// Nodes join under load.
         Growth,
         /// An operator drains or removes a node, moves a leader or pauses rebalancing.

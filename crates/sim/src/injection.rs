@@ -3,6 +3,7 @@
 
 use crate::clients::history::Moment;
 use crate::coverage::Fault;
+use crate::lost_writes::Image;
 use crate::machine::host::FlippedRow;
 use crate::machine::network::{HostNumber, Pipe};
 use crate::scenario::Family;
@@ -11,7 +12,8 @@ use crate::world::{SimEvent, Waiter, World};
 use bytes::Bytes;
 use flotilla_node::protocol::admin::{AdminAction, AdminRequest, RemovalMode};
 use flotilla_node::{Event, Request, Ticket};
-use flotilla_storage::log::stated_bytes;
+use flotilla_storage::disk::Disk;
+use flotilla_storage::log::{batch_ranges, stated_bytes};
 use flotilla_storage::store::{RecentStore, SimulatedStore, StateStore, layout};
 use flotilla_types::PlantedFault;
 use std::ops::Range;
@@ -28,6 +30,7 @@ pub(crate) enum Ending {
     ResumeRebalancing,
     /// This machine loses power, soon after its process died.
     PowerLoss(HostNumber),
+    Rollback(HostNumber, Image),
 }
 
 fn ms(ms: u64) -> Duration {
@@ -146,6 +149,8 @@ impl World {
                 clock.set_wall_offset(offset);
             }
             Fault::Wipe | Fault::BitFlip => return self.lose_disk(fault, host, short),
+            Fault::BadSector => return self.inject_bad_sector(host, short),
+            Fault::Rollback => return self.begin_rollback(host, short * 3),
             Fault::Growth => return,
             Fault::Operator => self.operate(host, short * 10),
         }
@@ -161,7 +166,10 @@ impl World {
                 self.schedule(duration, SimEvent::EndFault(Ending::Undrain(host)));
             }
             4..7 => self.request_as_operator(AdminAction::Remove { node, mode: RemovalMode::Safe }),
-            7 => self.request_as_operator(AdminAction::Remove { node, mode: RemovalMode::Force }),
+            7 if !self.has_unreported_loss() => {
+                self.removal_forced = Some(self.now);
+                self.request_as_operator(AdminAction::Remove { node, mode: RemovalMode::Force });
+            }
             8 => {
                 let shard = self.rng.faults.below(u64::from(self.scenario.shards)) as u32;
                 self.request_as_operator(AdminAction::MoveLeader { shard, to: None });
@@ -229,6 +237,7 @@ impl World {
         }
         let is_complete = self.hosts.len() >= 3
             && (0..self.hosts.len()).all(|h| self.is_member(h))
+            && !self.has_unsure_replicas()
             && verdict::is_placed(self);
         // With a planted bug, no other damage may be found.
         if fault == Fault::BitFlip
@@ -252,9 +261,7 @@ impl World {
         if fault == Fault::Wipe {
             self.coverage.fault(fault, self.now + down);
             self.empty_data_dir(host);
-        } else if let Some((file, offset)) =
-            self.hosts[host].disk.flip_bit_within(&mut self.rng.faults, stated_bytes)
-        {
+        } else if let Some((file, offset)) = self.flip_synced_bit(host) {
             self.trace.note(self.now, "bit flip", &[host as u64, offset], || {
                 format!("n{}: {file} at {offset}", host + 1)
             });
@@ -262,6 +269,27 @@ impl World {
             self.hosts[host].flipped_file = Some(file);
         }
         self.schedule(down, SimEvent::Start(host, self.hosts[host].incarnation));
+    }
+
+    /// Flips a bit below the sync mark of a log. Most bytes are padding, so it usually aims at a
+    /// batch. Returns the file and the offset.
+    fn flip_synced_bit(&mut self, host: HostNumber) -> Option<(String, u64)> {
+        let disk = &self.hosts[host].disk;
+        let rng = &mut self.rng.faults;
+        if rng.chance(1, 4) {
+            return disk.flip_bit_within(rng, stated_bytes);
+        }
+        let mut batches = Vec::new();
+        for file in disk.list().ok()? {
+            let content = disk.content(&file)?;
+            let mark = stated_bytes(&file, &content);
+            let synced =
+                batch_ranges(&file, &content).into_iter().filter(|batch| batch.end <= mark);
+            batches.extend(synced.map(|batch| (file.clone(), batch)));
+        }
+        let (file, batch) = rng.pick(&batches)?.clone();
+        let offset = rng.between(batch.start, batch.end - 1);
+        disk.flip_bit_at(&file, offset, rng.below(8) as u8).then_some((file, offset))
     }
 
     /// Flips a bit of a stored row while the process is down. The row may be in the only replica
@@ -404,6 +432,7 @@ impl World {
                 self.kill(host, true);
                 self.schedule(ms(100), SimEvent::Start(host, self.hosts[host].incarnation));
             }
+            Ending::Rollback(host, image) => self.finish_rollback(host, image),
             Ending::PowerLoss(_) => {}
             Ending::ResumeRebalancing => self.request_as_operator(AdminAction::SetRebalancing {
                 paused: Some(false),

@@ -20,6 +20,7 @@ pub mod families;
 mod feeds;
 pub mod fleet;
 mod injection;
+mod lost_writes;
 pub mod machine;
 pub mod queue;
 pub mod scenario;

@@ -51,6 +51,8 @@ flotilla_types::listed_enum! {
         Partners,
         /// Scripts, collections, blocked clients and subscribers, with splits and backups.
         Calls,
+        /// Voters lose writes that only a bare majority has, and power cuts leave a node down.
+        Unsure,
     }
 }
 
@@ -125,6 +127,7 @@ impl Scenario {
             .unwrap_or(drawn);
         let hosts = match family {
             Family::Mixed => rng.between(1, 5).max(rng.between(1, 5)) as usize,
+            Family::Unsure => *rng.pick(&[3, 3, 4, 5]).expect("not empty"),
             Family::Partners => rng.between(8, 11) as usize,
             Family::LoneVoter => rng.between(2, 3) as usize,
             Family::Members | Family::Keys => rng.between(4, 5) as usize,
@@ -146,7 +149,7 @@ impl Scenario {
             formats: Formats::SUPPORTED,
             node: draw_node_config(&mut rng, plant),
             log: LogOptions {
-                segment_bytes: 1 << rng.between(16, 19),
+                segment_bytes: 1 << rng.between(17, 20),
                 segment_count_max: rng.between(2, 8),
                 spare_count_max: rng.below(3) as usize,
                 first_segment: 1 + (seed << 32),
@@ -168,6 +171,9 @@ impl Scenario {
         // These depend on the seed's number, so that each short range of seeds has them.
         if seed % 6 == 5 && family != Family::Calls {
             scenario.formats.max = 1;
+        }
+        if seed % 6 == 2 {
+            scenario.formats.max = 2;
         }
         if seed % 5 == 4 {
             scenario.node.memory = draw_budget(scenario.workload.value_bytes_max, &mut rng);
@@ -229,6 +235,14 @@ impl Scenario {
         let ms = Duration::from_millis;
         match self.family {
             Family::Mixed => {}
+            Family::Unsure => {
+                self.formats = Formats::SUPPORTED;
+                self.replicas = if self.hosts == 5 { 5 } else { 3 };
+                self.grows = false;
+                self.shards = self.shards.min(2);
+                // Only batches of several sectors can be torn.
+                self.workload.value_bytes_max = self.workload.value_bytes_max.max(2 << 10);
+            }
             Family::Partners => {
                 self.tellers = rng.between(1, 2) as u32;
                 self.shards = rng.between(2, 4) as u32;
@@ -336,6 +350,7 @@ fn draw_node_config(rng: &mut Rng, fault: Option<PlantedFault>) -> NodeConfig {
         config.memory.unsynced_bytes = 1 << rng.between(10, 16);
     }
     let group = &mut config.group;
+    group.fault = fault;
     group.inflight_bytes_max = 1 << rng.between(10, 22);
     group.message_bytes_max = 1 << rng.between(10, 18);
     group.inflight_messages_max = rng.between(2, 64) as usize;
@@ -376,6 +391,8 @@ fn draw_faults(scenario: &Scenario, rng: &mut Rng) -> Vec<Fault> {
     // The faults of the family come first, then random ones.
     let mut faults = match scenario.family {
         Family::Mixed => Vec::new(),
+        // Its incidents decide which processes end.
+        Family::Unsure => return vec![Reconnect, Loss, SlowStore],
         Family::Partners => vec![Pause, Pause, OneWayCut, Partition, Crash, Delay],
         Family::PowerCuts => vec![PowerCut, PowerCut, PowerCut, Crash, SlowDisk],
         Family::Elections => vec![Crash, Crash, PowerCut, Pause, Isolation, SlowDisk, Clock],
@@ -383,7 +400,7 @@ fn draw_faults(scenario: &Scenario, rng: &mut Rng) -> Vec<Fault> {
         Family::Reads => {
             vec![Pause, Pause, Pause, Isolation, Partition, OneWayCut, Delay, SlowStore, Crash]
         }
-        Family::Damage => vec![BitFlip, BitFlip, BitFlip, Crash, Partition],
+        Family::Damage => vec![BitFlip, BitFlip, BitFlip, BadSector, Crash, Partition],
         Family::Wipes => vec![Wipe, Wipe, Wipe, Isolation, Crash],
         Family::Snapshots => vec![Crash, PowerCut, Isolation, Isolation, Pause, SlowStore],
         Family::Forwarding => vec![Reconnect, Reconnect, Reconnect, Crash, Delay, Loss],
@@ -392,7 +409,7 @@ fn draw_faults(scenario: &Scenario, rng: &mut Rng) -> Vec<Fault> {
         }
         Family::Retries => vec![Isolation, Isolation, Pause, SlowStore, Crash],
         Family::Members | Family::Keys => {
-            vec![Operator, Operator, Operator, Operator, Crash, Isolation, Pause]
+            vec![Operator, Operator, Operator, Operator, Crash, Isolation, Pause, Rollback]
         }
     };
     let kinds = faults.len() + rng.between(if faults.is_empty() { 3 } else { 0 }, 5) as usize;

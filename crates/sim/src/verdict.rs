@@ -60,6 +60,9 @@ impl World {
         if self.scenario.family.has_feeds() {
             self.start_feeds();
         }
+        if self.scenario.family == Family::Unsure {
+            self.run_incidents(Moment(0) + self.scenario.fault_time);
+        }
         self.run_until(Moment(0) + self.scenario.fault_time);
         let (writes, reads) = match &self.calls {
             // A call both reads and writes.
@@ -129,6 +132,9 @@ impl World {
                 }
                 None => vec!["the control group has no leader".to_owned()],
             };
+            if self.has_unsure_replicas() {
+                problems.push("replicas are unsure".to_owned());
+            }
             if self.requests_in_flight > 0 {
                 problems.push(format!("{} requests have no answer", self.requests_in_flight));
             }

@@ -171,6 +171,10 @@ pub struct World {
     pub(crate) operator_reply: Option<Reply>,
     /// Time of the last fault that lost data of a disk.
     pub(crate) disk_lost: Option<Moment>,
+    /// Time of the last bad sector or rollback.
+    pub(crate) writes_lost: Option<Moment>,
+    /// Time of the last random request to remove a node by force.
+    pub(crate) removal_forced: Option<Moment>,
     /// Whether a long isolation began while a group had no voter to spare.
     pub(crate) isolated_quorum: bool,
     /// Since when wrong clocks may have set the time of a node.
@@ -222,6 +226,8 @@ impl World {
             isolated: None,
             operator_reply: None,
             disk_lost: None,
+            writes_lost: None,
+            removal_forced: None,
             isolated_quorum: false,
             time_lost: None,
             move_kill: None,

@@ -25,6 +25,18 @@ crate::listed_enum! {
         CutBelowSyncMark,
         /// A wiped or damaged replica returns under its old replica id.
         ReseedUnderOldReplicaId,
+        /// A replica that may have lost votes or entries starts like any other.
+        UnsureStartsAsSure,
+        /// An unsure replica continues after its first answer.
+        UnsureAsksOneVoter,
+        /// An unsure replica does not move past the terms in its answers.
+        UnsureKeepsItsTerm,
+        /// An unsure replica compares a candidate's log only with its own.
+        UnsureVotesByOwnLog,
+        /// An unsure replica does not vote even when it has all answers.
+        UnsureNeverVotes,
+        /// A write that a power loss has torn makes the replicas unsure.
+        TornIsUnsure,
         /// A replica acknowledges a snapshot before its rows are durable.
         SnapshotSwitchedBeforeDurable,
         /// A node resends a forwarded write whose reply was lost.

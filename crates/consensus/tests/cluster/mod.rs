@@ -20,7 +20,7 @@ pub const ELECTION_TICKS_MIN: usize = 30;
 pub const START: (LogIndex, Term) = (LogIndex(1), Term(1));
 
 /// State that survives a restart.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Disk {
     pub hard_state: HardState,
     pub start: (LogIndex, Term),

@@ -46,6 +46,13 @@ fn contradiction(recovered: &RecoveredReplica, state: &ReplicaState) -> Option<S
         .then(|| format!("the store has applied up to {applied}, and the log ends at {ends}"))
 }
 
+/// Whether the store has applied entries that the log lacks. An unsure replica then continues from
+/// its rows, as after a snapshot.
+pub(crate) fn is_store_ahead(log: &RecoveredReplica, state: &ReplicaState) -> bool {
+    state.applied.0 > log.start.0
+        && !log.entries.iter().any(|entry| (entry.index, entry.term) == state.applied)
+}
+
 /// Why a replica cannot run on its log and its stored state, if it cannot. Without a readable state
 /// it can be built from the log, as long as no entries were purged.
 pub fn damage(
@@ -68,7 +75,14 @@ pub fn compare(recovered: &Recovered, stored: &StoredStates) -> Vec<(ReplicaKey,
         .replicas
         .iter()
         .filter(|(key, log)| !log.is_lost && successor(**key, recovered, stored).is_none());
-    whole.filter_map(|(key, log)| Some((*key, damage(log, stored.get(key))?))).collect()
+    let follows_store = |key, log| {
+        recovered.is_unsure
+            && matches!(stored.get(key), Some(Ok(state)) if is_store_ahead(log, state))
+    };
+    whole
+        .filter(|(key, log)| !follows_store(*key, *log))
+        .filter_map(|(key, log)| Some((*key, damage(log, stored.get(key))?)))
+        .collect()
 }
 
 /// The replica that a recovery has made of this one. The store has it, but the log does not yet.

@@ -115,6 +115,14 @@ impl Reports {
                 observed.groups.insert(*group, led.clone());
             }
         }
+        for (node, (_, report)) in &self.latest {
+            for unsure in &report.unsure {
+                observed.unsure.insert((unsure.key.group, *node));
+                if unsure.is_overdue {
+                    observed.damaged.insert(unsure.key);
+                }
+            }
+        }
         observed
     }
 

@@ -86,6 +86,7 @@ impl TestCluster {
     /// A node reports that it leads these groups.
     fn hear(&mut self, node: u64, led: BTreeMap<GroupId, GroupReport>) {
         let report = Report {
+            unsure: Vec::new(),
             at: self.cx.now.instant,
             epoch: self.cx.control.epoch,
             replicas: 0,

@@ -8,6 +8,8 @@ use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
 use flotilla_types::{GroupId, LogIndex, Membership, NodeId, ReplicaKey, Term};
 
 const FORMAT: u8 = 2;
+/// The same, followed by the keys of the unsure replicas. From format level 3.
+const FORMAT_WITH_UNSURE: u8 = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Inventory {
@@ -36,15 +38,75 @@ pub struct HeldReplica {
     pub bytes: u64,
     /// It is damaged and does not vote. Entries behind `last` may be lost.
     pub is_damaged: bool,
+    /// It is unsure, and neither answers nor a leader have helped. Its log is valid up to `last`.
+    #[borsh(skip)]
+    pub is_unsure: bool,
+}
+
+impl HeldReplica {
+    /// Whether it counts towards a quorum, if it is a voter.
+    pub fn can_vote(&self) -> bool {
+        !self.is_damaged && !self.is_unsure
+    }
 }
 
 impl Inventory {
     pub fn encode(&self) -> Bytes {
-        encode_with_format(FORMAT, self)
+        let unsure = self.replicas.iter().filter(|replica| replica.is_unsure);
+        let unsure: Vec<ReplicaKey> = unsure.map(|replica| replica.key).collect();
+        if unsure.is_empty() {
+            return encode_with_format(FORMAT, self);
+        }
+        encode_with_format(FORMAT_WITH_UNSURE, &(self, unsure))
     }
 
     pub fn decode(bytes: Bytes) -> Result<Inventory, DecodeError> {
-        let inventory: Inventory = decode_with_format(FORMAT, "inventory", bytes)?;
+        let (mut inventory, unsure): (Inventory, Vec<ReplicaKey>) = match bytes.first() {
+            Some(&FORMAT_WITH_UNSURE) => {
+                decode_with_format(FORMAT_WITH_UNSURE, "inventory", bytes)?
+            }
+            _ => (decode_with_format(FORMAT, "inventory", bytes)?, Vec::new()),
+        };
+        for replica in &mut inventory.replicas {
+            replica.is_unsure = unsure.contains(&replica.key);
+        }
         Ok(Inventory { control: inventory.control.check_complete()?, ..inventory })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::control;
+    use flotilla_types::ReplicaId;
+
+    fn inventory(is_unsure: bool) -> Inventory {
+        let replica = HeldReplica {
+            key: ReplicaKey { group: GroupId(3), replica: ReplicaId(4) },
+            last: (Term(1), LogIndex(1)),
+            commit: LogIndex(1),
+            applied: LogIndex(1),
+            membership: Membership::default(),
+            keys: 0,
+            bytes: 0,
+            is_damaged: false,
+            is_unsure,
+        };
+        Inventory {
+            reaches: vec![],
+            control: control(),
+            under_way: vec![],
+            replicas: vec![replica],
+        }
+    }
+
+    #[test]
+    fn unsure_replicas_follow_the_earlier_format() {
+        let usual = inventory(false).encode();
+        assert_eq!(usual[0], 2);
+        let keys = b"\x01\0\0\0\x03\0\0\0\x04\0\0\0\0\0\0\0";
+        let expected = Bytes::from([&[3][..], &usual[1..], keys].concat());
+        assert_eq!(inventory(true).encode(), expected);
+        assert_eq!(Inventory::decode(expected), Ok(inventory(true)));
     }
 }

@@ -14,6 +14,8 @@ pub struct Observed {
     /// without a leader does not block others.
     pub groups: BTreeMap<GroupId, GroupReport>,
     pub damaged: BTreeSet<ReplicaKey>,
+    /// The groups and nodes of the unsure replicas.
+    pub unsure: BTreeSet<(GroupId, NodeId)>,
     /// Free disk space, if the node knows it.
     pub free_bytes: BTreeMap<NodeId, u64>,
     /// Nodes that refuse the snapshots of new shard replicas.
@@ -25,6 +27,11 @@ pub struct Observed {
 impl Observed {
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         self.nodes.get(&node) == Some(&NodeHealth::Up)
+    }
+
+    /// Whether a voter of the group on this node counts towards a quorum.
+    pub(crate) fn can_vote(&self, group: GroupId, node: NodeId) -> bool {
+        self.is_up(node) && !self.unsure.contains(&(group, node))
     }
 
     pub(super) fn can_join(&self, group: GroupId, node: NodeId) -> bool {

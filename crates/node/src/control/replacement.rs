@@ -16,7 +16,7 @@ pub fn replace_damaged(control: &ControlState, observed: &Observed) -> Vec<Contr
 }
 
 /// Whether a damaged replica can be replaced: its group continues with voters that have the data.
-/// These are applied voters on nodes that are up, neither lagging nor damaged nor replaced
+/// These are applied voters on nodes that are up, not unsure, lagging, damaged or replaced
 /// themselves. They must be a quorum of the applied configuration. If the damaged replica is a
 /// voter or can become one soon, they must also be a quorum of the desired voters.
 fn is_replaceable(key: ReplicaKey, control: &ControlState, observed: &Observed) -> bool {
@@ -25,7 +25,7 @@ fn is_replaceable(key: ReplicaKey, control: &ControlState, observed: &Observed) 
     let has_data = |replica, node| {
         let other = ReplicaKey { replica, ..key };
         replica != key.replica
-            && observed.is_up(node)
+            && observed.can_vote(key.group, node)
             && report.membership.role_of(replica) == Some(Role::Voter)
             && !report.lagging.contains(&replica)
             && !observed.damaged.contains(&other)

@@ -113,6 +113,7 @@ impl Node {
         if has_new_peers || has_new_access || has_new_layout || has_only_voter != had_only_voter {
             self.save_control();
         }
+        self.record_log_directory();
         if self.cx.is_removed(self.cx.me) {
             self.turn.effects.fatal = Some(REMOVED.to_owned());
         }
@@ -150,7 +151,7 @@ impl Node {
 
     /// A node that restarts without a control replica must know its peers, its users, the slots,
     /// and whether others have its data.
-    fn save_control(&mut self) {
+    pub(super) fn save_control(&mut self) {
         self.identity.control = self.cx.control.encode();
         self.shards.save_identity(self.identity.encode());
     }

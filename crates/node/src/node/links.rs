@@ -3,14 +3,17 @@
 use super::Node;
 use crate::protocol::message::PeerMessage;
 use crate::turn::effect::Notice;
-use flotilla_types::NodeId;
+use flotilla_types::{Feature, NodeId};
 
 impl Node {
     pub(super) fn handle_link_up(&mut self, peer: NodeId) {
-        let Node { cx, turn, router, shards, .. } = self;
-        if cx.is_removed(peer) {
+        if self.cx.is_removed(peer) {
             return; // It was removed while this event waited.
         }
+        if self.cx.control.allows(Feature::UnsureReplicas) {
+            self.send_log_ends(peer);
+        }
+        let Node { cx, turn, router, shards, .. } = self;
         cx.peers.handle_link_up(peer, cx.now.instant);
         router.handle_link_up();
         shards.handle_link_up(peer);

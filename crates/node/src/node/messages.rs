@@ -27,7 +27,7 @@ impl Node {
             PeerMessage::SnapshotTaken { transfer, number, accepted, .. } => {
                 shards.handle_snapshot_taken(from, transfer, number, accepted, cx, turn);
             }
-            PeerMessage::LeaderCommits(commits) => shards.handle_commits(from, &commits, cx, turn),
+            PeerMessage::LeaderCommits(commits) => shards.handle_commits(from, commits, cx, turn),
             PeerMessage::Digest { group, replica, index, hash } => {
                 shards.handle_digest(group, replica, index, hash, turn)
             }
@@ -36,6 +36,10 @@ impl Node {
             }
             PeerMessage::Diverged { group, replica, index } => {
                 shards.handle_diverged(group, replica, index, turn)
+            }
+            PeerMessage::StandingAsk(question) => shards.handle_standing_ask(from, question, turn),
+            PeerMessage::Standing(question, standing) => {
+                shards.handle_standing(question, *standing)
             }
             PeerMessage::InventoryRequest { number } => {
                 let inventory = shards.inventory(cx).encode();
@@ -92,6 +96,7 @@ impl Node {
             }
             PeerMessage::RecoveryOrder(order) => recovery::handle_order(order, cx, turn),
             // The other nodes.
+            PeerMessage::LogEnds(ends) => self.handle_log_ends(from, ends),
             PeerMessage::Addresses(addresses) => {
                 cx.peers.handle_addresses(addresses, &cx.control, &mut turn.effects)
             }

@@ -12,6 +12,7 @@
 mod control;
 mod follow_ups;
 mod links;
+mod lost_writes;
 mod messages;
 mod requests;
 mod timer;
@@ -37,6 +38,7 @@ use crate::turn::event::{Event, Now};
 use crate::turn::{Context, Turn};
 use flotilla_storage::log::Recovered;
 use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey, Rng, ShardId, Slots, Term, Timestamp};
+use lost_writes::KnownEnds;
 use requests::HeldRequest;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,6 +63,7 @@ pub struct Node {
     cx: Context,
     turn: Turn,
     identity: Identity,
+    known_ends: KnownEnds,
     router: Router,
     coordinator: Coordinator,
     shards: Shards,
@@ -87,7 +90,7 @@ impl Node {
     pub fn start(
         config: NodeConfig,
         identity: Identity,
-        recovered: Recovered,
+        mut recovered: Recovered,
         stored: StoredStates,
         mut rng: Rng,
         now: Now,
@@ -109,7 +112,10 @@ impl Node {
         };
         let run = rng.next_u64();
         let mut turn = Turn::starting_at(run >> 16);
+        let loss = lost_writes::find_in_files(&recovered, &identity, &cx);
+        recovered.is_unsure = loss.is_some();
         let mut node = Node {
+            known_ends: KnownEnds::new(&cx),
             router: Router::default(),
             coordinator: Coordinator::new(run),
             shards: Shards::start(recovered, stored, rng, &cx, &mut turn)?,
@@ -126,6 +132,11 @@ impl Node {
             cx,
             turn,
         };
+        if let Some(reason) = loss {
+            node.shards.become_unsure(&reason, &node.cx, &mut node.turn);
+        }
+        // In the same batch as the mark, because it erases the evidence of a copy.
+        node.record_log_directory();
         node.deliver();
         node.turn.effects.peers = Some(node.cx.peers.list(&node.cx.control));
         Ok(node)
@@ -176,6 +187,9 @@ impl Node {
             Event::Messages { from, messages } => {
                 cx.peers.note_heard(from, now.instant);
                 for message in messages {
+                    if message.relies_on_log() && self.known_ends.awaits(from) {
+                        continue;
+                    }
                     self.handle_message(from, message);
                     self.deliver();
                 }
@@ -192,7 +206,10 @@ impl Node {
                         Some(format!("{REMOVED} (reported by {})", cx.control.name_of(by)));
                 }
             }
-            Event::LogSynced { job } => shards.handle_log_synced(job, cx, turn),
+            Event::LogSynced { job, end } => {
+                self.known_ends.note_synced(end);
+                shards.handle_log_synced(job, cx, turn);
+            }
             Event::LogDiskFull => shards.handle_log_disk_full(turn),
             Event::DiskRoom { is_low } => shards.handle_disk_room(is_low, turn),
             Event::DiskReserve { is_spent } => shards.handle_disk_reserve(is_spent),
@@ -223,6 +240,7 @@ impl Node {
         self.shards.begin_reads(&self.cx, &mut self.turn);
         self.deliver();
         self.shards.send_jobs(&self.cx, &mut self.turn);
+        self.withhold_unchecked_terms();
         // The next turn usually has as many.
         let Effects { messages, replies, .. } = &self.turn.effects;
         let next = Effects {

@@ -123,7 +123,10 @@ impl Alone {
             }
             done.into_iter().for_each(|event| self.node.handle(Event::Store(event), self.now));
             if let Some(job) = effects.log {
-                self.node.handle(Event::LogSynced { job: job.number }, self.now);
+                self.node.handle(
+                    Event::LogSynced { job: job.number, end: Default::default() },
+                    self.now,
+                );
             }
         }
     }

@@ -53,6 +53,9 @@ impl Node {
         self.coordinator.tick(&|group| router.route_of(group, shards, cx).is_some(), cx, turn);
         cx.peers.time.advance(&cx.control, cx.now);
         self.monitor_peers();
+        if self.shards.is_heartbeat_tick(&self.cx) {
+            self.announce_log_end();
+        }
         self.deliver();
     }
 

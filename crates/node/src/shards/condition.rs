@@ -55,6 +55,11 @@ impl Shards {
         self.repairs.has_damage(&self.replicas, cx)
     }
 
+    /// Whether the replicas are unsure, and a restart would not know that yet.
+    pub(crate) fn is_unsure_mark_unsynced(&self) -> bool {
+        self.unsure.is_mark_unsynced(&self.log)
+    }
+
     /// The replicas on this node, for the plan of a recovery.
     pub(crate) fn inventory(&self, cx: &Context) -> Inventory {
         self.recoveries.inventory(&self.replicas, &self.repairs, cx)

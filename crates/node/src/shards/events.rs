@@ -1,11 +1,11 @@
 //! Passes messages of other nodes, and results of the threads, to the part that handles them.
 
 use super::Shards;
-use crate::protocol::message::{LeaderCommits, PeerMessage};
+use crate::protocol::message::{LeaderCommits, PeerMessage, StandingQuestion};
 use crate::protocol::request::Reply;
 use crate::shards::budget::purge;
 use crate::shards::repair::scrub::{ScrubAnswer, StepResult};
-use crate::shards::repair::{divergence, scrub};
+use crate::shards::repair::{divergence, scrub, unsure};
 use crate::shards::requests::lag;
 use crate::shards::snapshot::receiver;
 use crate::shards::snapshot::receiver::Chunk;
@@ -14,7 +14,7 @@ use crate::state_machine::Scanned;
 use crate::turn::effect::RangeJob;
 use crate::turn::event::StoreEvent;
 use crate::turn::{Context, Turn};
-use flotilla_consensus::{ReadConfirm, ReadConfirmed};
+use flotilla_consensus::{ReadConfirm, ReadConfirmed, Standing};
 use flotilla_types::{GroupId, LogIndex, NodeId, ReplicaId, ReplicaKey, Term};
 use std::collections::BTreeMap;
 
@@ -120,6 +120,24 @@ impl Shards {
         self.reads.handle_confirmed(from, answer);
     }
 
+    pub(crate) fn handle_standing_ask(
+        &self,
+        from: NodeId,
+        question: StandingQuestion,
+        turn: &mut Turn,
+    ) {
+        let key = ReplicaKey { group: question.group, replica: question.to };
+        if !self.recoveries.is_source(key)
+            && let Some(standing) = unsure::standing_of(key, &self.replicas, &self.repairs)
+        {
+            turn.send(from, PeerMessage::Standing(question, Box::new(standing)));
+        }
+    }
+
+    pub(crate) fn handle_standing(&mut self, question: StandingQuestion, standing: Standing) {
+        self.unsure.handle_answer(question, standing, &mut self.replicas);
+    }
+
     pub(crate) fn handle_scanned(
         &mut self,
         part: u64,
@@ -192,6 +210,9 @@ impl Shards {
         }
         let is_stuck = self.is_store_stuck(cx);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
+        if replica.group.is_asking() {
+            return turn.send(node, refusal);
+        }
         replica.note_sender(from, node);
         // The rest of the disk is for the log and for deletes. A replica that lags may need a
         // snapshot to learn of them.
@@ -256,11 +277,15 @@ impl Shards {
     pub(crate) fn handle_commits(
         &mut self,
         from: NodeId,
-        commits: &LeaderCommits,
+        mut commits: LeaderCommits,
         cx: &Context,
         turn: &mut Turn,
     ) {
-        lag::handle_commits(from, commits, &mut self.replicas, cx, turn);
+        // The leader assumes that the receiver knows of no later term.
+        commits.groups.retain(|commit| {
+            self.replicas.get(&commit.group).is_some_and(|replica| !replica.group.is_asking())
+        });
+        lag::handle_commits(from, &commits, &mut self.replicas, cx, turn);
     }
 
     pub(super) fn handle_persisted(

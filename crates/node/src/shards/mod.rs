@@ -50,7 +50,7 @@ use crate::turn::{Context, ScanPartRequest, Turn};
 use budget::Usage;
 use bytes::Bytes;
 use flotilla_storage::log::LogRecord;
-use flotilla_types::{GroupId, Instant, LogIndex, Rng, Term};
+use flotilla_types::{Feature, GroupId, Instant, LogIndex, Rng, Term};
 use leadership::hand_over::HandOvers;
 use leadership::outages::Outages;
 use leadership::{hand_over, membership};
@@ -59,6 +59,7 @@ use readiness::Readiness;
 use repair::damage::Repairs;
 use repair::recovery::Recoveries;
 use repair::scrub::Scrubs;
+use repair::unsure::UnsureReplicas;
 use replica::table::Replicas;
 use replication::apply_queue::ApplyQueue;
 use replication::catch_up;
@@ -91,6 +92,7 @@ pub(crate) struct Shards {
     scrubs: Scrubs,
     recoveries: Recoveries,
     repairs: Repairs,
+    unsure: UnsureReplicas,
     hand_overs: HandOvers,
     outages: Outages,
     ticks: usize,
@@ -132,7 +134,8 @@ impl Shards {
         self.write_batch.end(&self.fast_followers, cx);
         self.usage.refuse_surplus(&mut self.replicas, cx, turn);
         self.transfers.read_next_chunk(cx, turn);
-        if let Some(job) = self.log.take_job() {
+        if let Some(mut job) = self.log.take_job() {
+            job.has_sector_checksums = cx.control.allows(Feature::SectorChecksums);
             turn.stats.log_jobs += 1;
             turn.effects.log = Some(job);
         }
@@ -153,6 +156,7 @@ impl Shards {
         if self.is_heartbeat_tick(cx) {
             self.fast_followers.send_deferred(&mut self.replicas);
         }
+        self.unsure.tick(&mut self.replicas, &self.repairs, &mut self.log, cx, turn);
         self.tick_replicas(missed, cx);
         if self.is_heartbeat_tick(cx) {
             lag::send_commits(&mut self.replicas, cx, turn);
@@ -191,6 +195,11 @@ impl Shards {
         self.begin_recoveries(cx, turn);
         self.create_founders(cx, turn);
         self.migrations.begin(&self.replicas, cx);
+    }
+
+    /// The node may have lost writes before its start. `reason` follows "because" in the log.
+    pub(crate) fn become_unsure(&mut self, reason: &str, cx: &Context, turn: &mut Turn) {
+        self.unsure.begin(reason, &mut self.replicas, &mut self.repairs, &mut self.log, cx, turn);
     }
 
     pub(crate) fn save_identity(&mut self, identity: Bytes) {

@@ -35,7 +35,9 @@ impl Readiness {
 
     pub(super) fn current(&self, replicas: &Replicas, cx: &Context) -> Readiness {
         let Readiness::CatchingUp { last_led } = *self else { return Readiness::CaughtUp };
-        let stale = replicas.values().filter(|replica| current_at(replica, cx).is_none());
+        let stale = replicas
+            .values()
+            .filter(|replica| replica.group.is_unsure() || current_at(replica, cx).is_none());
         let without_vote =
             groups_that_need_vote(cx).filter(|group| !replicas.get(group).is_some_and(votes));
         let behind: Vec<GroupId> =

@@ -61,6 +61,7 @@ impl Shards {
             links: cx.peers.known_links(&cx.control, cx.now.instant),
             groups: led.map(|(group, replica)| (*group, self.report_group(replica, cx))).collect(),
             figures: Figures::default(),
+            unsure: self.unsure.report(&self.replicas, &self.repairs, cx),
         }
     }
 

@@ -22,7 +22,7 @@ use crate::store_worker::StoredStates;
 use crate::turn::effect::{Notice, StoreJob};
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{ENTRY_OVERHEAD, Group, GroupConfig, Restored};
-use flotilla_storage::log::{InstallPhase, LogRecord, Recovered, RecoveredReplica};
+use flotilla_storage::log::{InstallPhase, InstallRecord, LogRecord, Recovered, RecoveredReplica};
 use flotilla_types::{ReplicaKey, Rng};
 use std::collections::BTreeMap;
 
@@ -41,6 +41,7 @@ impl Shards {
             scrubs: Scrubs::new(cx.now.instant),
             recoveries: Recoveries::default(),
             repairs: Repairs::new(recovered),
+            unsure: Default::default(),
             hand_overs: HandOvers::default(),
             outages: Outages::default(),
             ticks: 0,
@@ -75,7 +76,15 @@ impl Shards {
             .keys()
             .filter_map(|key| Some((*key, successor(*key, &recovered, &stored)?)))
             .collect();
-        for (key, replica) in recovered.replicas {
+        for (key, mut replica) in recovered.replicas {
+            if recovered.is_unsure
+                && let Some(Ok(state)) = stored.get(&key)
+                && check::is_store_ahead(&replica, state)
+            {
+                let (index, term) = state.applied;
+                let rows = InstallRecord { index, term, generation: state.generation };
+                replica.install = Some((InstallPhase::Installing, rows));
+            }
             if recovered.may_hide_replicas && successors.contains_key(&key) {
                 // Its successor may have voted, and damage may hide that. So neither of them runs.
                 shards.repairs.add_tombstone(key, &mut shards.log);

@@ -33,6 +33,7 @@ impl Shards {
         stats.leaderless =
             replicas().filter_map(|replica| replica.election.leaderless_since()).count() as u64;
         stats.damaged = self.repairs.damaged_keys().count() as u64;
+        stats.unsure = replicas().filter(|replica| replica.group.is_unsure()).count() as u64;
         stats.term_max = replicas().map(|replica| replica.group.term().0).max().unwrap_or(0);
         stats.keys = replicas().map(|replica| replica.applied().database_keys()).sum();
         stats.key_bytes = self.bytes();

@@ -9,7 +9,8 @@ use crate::state_machine::{
     GroupApply, PageJob, PageRead, RecoveryJob, ReplicaState, ScanJob, ViewRead,
 };
 use bytes::Bytes;
-use flotilla_storage::log::LogBatch;
+use flotilla_storage::disk::Disk;
+use flotilla_storage::log::{LogBatch, LogError, RaftLog};
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId, ReplicaKey, ShardId, Timestamp};
 use std::collections::BTreeSet;
@@ -82,6 +83,21 @@ pub struct LogJob {
     pub batch: LogBatch,
     /// Whether the batch must be synced.
     pub must_sync: bool,
+    /// Whether the format level allows checksums of sectors, which replace seals.
+    pub has_sector_checksums: bool,
+}
+
+impl LogJob {
+    /// Appends the batch in the newest format that is allowed.
+    ///
+    /// # Errors
+    /// As [`RaftLog::append`].
+    pub fn append_to(&self, log: &mut RaftLog<impl Disk>) -> Result<(), LogError> {
+        if self.has_sector_checksums {
+            log.enable_sector_checksums()?;
+        }
+        log.append(&self.batch)
+    }
 }
 
 /// One job for the apply thread.

@@ -6,6 +6,7 @@ use crate::state_machine::{GroupApplied, SharedView, SnapshotRead, ViewRead};
 use crate::turn::effect::ReplyTo;
 pub use crate::turn::effect::Ticket;
 use bytes::Bytes;
+use flotilla_storage::log::LogEnd;
 use flotilla_storage::store::CheckpointAdvice;
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Timestamp};
@@ -48,6 +49,8 @@ pub enum Event {
     LogSynced {
         /// The number of the [`crate::turn::effect::LogJob`].
         job: u64,
+        /// Up to where the files are synced.
+        end: LogEnd,
     },
     /// An append was dropped, because the connection was full or broken.
     AppendUnsent { group: GroupId, to: ReplicaId },

@@ -41,6 +41,7 @@ use first_access::FirstAccess;
 use flotilla_gateway::UnreadReplies;
 use flotilla_gateway::{Admission, AdmissionLimits};
 use flotilla_node::boot::{NodeData, StartKind};
+use flotilla_node::config::LogAtStart;
 use flotilla_node::control::ControlState;
 use flotilla_node::{Node, NodeConfig};
 use flotilla_protocol::access::TokenHash;
@@ -307,9 +308,16 @@ impl Start {
         let config = &self.config;
         let now = self.clock.now();
         let path = data_dir.path().display().to_string();
-        let node =
-            Node::start(node_config(config), identity, recovered, stored, self.rng.fork(), now)
-                .map_err(|reason| ServerError::Start { path, reason })?;
+        let log_at_start = LogAtStart::of(&log).map_err(ServerError::Log)?;
+        let node = Node::start(
+            node_config(config, log_at_start),
+            identity,
+            recovered,
+            stored,
+            self.rng.fork(),
+            now,
+        )
+        .map_err(|reason| ServerError::Start { path, reason })?;
         warn_of_ignored_flags(config, node.control());
         let link_options = LinkOptions {
             buffer_bytes_max: ByteSize(config.limits.memory.link_bytes as u64),
@@ -414,12 +422,13 @@ fn choose_api_01(config: &ServerConfig, data_dir: &DataDir) -> Option<Arc<Api01>
     is_chosen.then(|| Arc::new(Api01::new(config)))
 }
 
-fn node_config(config: &ServerConfig) -> NodeConfig {
+fn node_config(config: &ServerConfig, log_at_start: LogAtStart) -> NodeConfig {
     let limits = &config.limits;
     NodeConfig {
         replace_after: config.replace_after,
         memory: limits.memory,
         scrub_bytes_per_second: limits.scrub_bytes_per_second.0,
+        log_at_start: Some(log_at_start),
         ..NodeConfig::default()
     }
 }

@@ -56,6 +56,11 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         CutBelowSyncMark => (Family::Damage, "recovery"),
         RowLost | RowChanged => (Family::Damage, "scrub"),
         ReseedUnderOldReplicaId => (Family::Wipes, "log"),
+        UnsureStartsAsSure | UnsureAsksOneVoter | UnsureVotesByOwnLog => {
+            (Family::Unsure, replica_agreement::PROPERTY)
+        }
+        UnsureKeepsItsTerm => (Family::Unsure, "log"),
+        UnsureNeverVotes | TornIsUnsure => (Family::Unsure, crate::families::unsure::SERVICE),
         SnapshotSwitchedBeforeDurable => (Family::Snapshots, "recovery"),
         ForwardedWriteSentAgain => (Family::Forwarding, honest_outcomes::PROPERTY),
         TableNotInSnapshot => (Family::Retries, exactly_once::PROPERTY),

@@ -4,3 +4,4 @@ pub(crate) mod keys;
 pub mod move_kill;
 pub mod moves;
 pub(crate) mod splits;
+pub(crate) mod unsure;

@@ -13,7 +13,7 @@ use flotilla_node::protocol::message::Channel;
 use flotilla_node::{Event, PeerMessage, QuestionJob, Reply};
 use flotilla_storage::disk::DiskError;
 use flotilla_storage::log::LogError;
-use flotilla_types::{GroupId, NodeId, PlantedFault};
+use flotilla_types::{Feature, GroupId, NodeId, PlantedFault};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -281,6 +281,11 @@ impl World {
         let mut larges: Vec<(Pipe, Option<GroupId>, Bytes)> = Vec::new();
         for (node, message) in messages {
             self.watch_message(&message);
+            if matches!(message, PeerMessage::LogEnds(_) | PeerMessage::StandingAsk(_))
+                && !Feature::UnsureReplicas.is_allowed_at(self.scenario.formats.max)
+            {
+                self.fail("messages", format!("the format level does not allow {message:?}"));
+            }
             let Some(to) = (0..self.hosts.len())
                 .find(|to| *to != number && self.network.peer_of(number, *to) == Some(node))
             else {

@@ -8,6 +8,7 @@ use crate::machine::network::HostNumber;
 use crate::world::{SimEvent, Waiter, World};
 use flotilla_node::boot::check;
 use flotilla_node::boot::{Boot, BootError, BootOptions, BootStep, NewNode, NodeData};
+use flotilla_node::config::{LogAtStart, NodeConfig};
 use flotilla_node::control::ControlState;
 use flotilla_node::protocol::request::{JoinRequest, NodeProfile};
 use flotilla_node::state_machine::ApplyError;
@@ -190,11 +191,12 @@ impl World {
             return self.cannot_start(number, &format!("{key}: {why}"));
         }
         let rng = self.rng.machines.fork();
-        let node =
-            match Node::start(self.scenario.node.clone(), identity, recovered, stored, rng, now) {
-                Ok(node) => node,
-                Err(error) => return self.cannot_start(number, &error.to_string()),
-            };
+        let log_at_start = Some(LogAtStart::of(&log).expect("a simulated directory has an id"));
+        let config = NodeConfig { log_at_start, ..self.scenario.node.clone() };
+        let node = match Node::start(config, identity, recovered, stored, rng, now) {
+            Ok(node) => node,
+            Err(error) => return self.cannot_start(number, &error.to_string()),
+        };
         let running = Running {
             node,
             id,

@@ -103,7 +103,7 @@ impl World {
                     _ => {}
                 }
             }
-            if let Err(error) = running.log.append(&job.batch) {
+            if let Err(error) = job.append_to(&mut running.log) {
                 failed = Some(error);
                 break;
             }
@@ -149,7 +149,8 @@ impl World {
         if let Err(error) = result {
             return self.log_failed(number, &error);
         }
-        self.deliver(number, Event::LogSynced { job });
+        let end = running.log.synced_end();
+        self.deliver(number, Event::LogSynced { job, end });
         self.begin_log_job(number);
     }
 

@@ -20,6 +20,7 @@ mod rewrites;
 mod routed_calls;
 mod slow_hosts;
 mod transactions;
+mod unsure;
 mod wiped_voter;
 mod wrong_clock;
 

@@ -173,7 +173,7 @@ impl Review<'_> {
                 |replica| self.observed.damaged.contains(&ReplicaKey { group, replica });
             let votes = |other| {
                 other != node
-                    && self.observed.is_up(other)
+                    && self.observed.can_vote(group, other)
                     && !report.membership.replica_on(other).is_some_and(is_damaged)
             };
             continues_with(&self.cx.control.groups[&group], report, votes)

@@ -98,7 +98,7 @@ pub fn plan_recovery(survey: &Survey) -> RecoveryPlan {
         let latest = left.iter().max_by_key(|(node, replica)| (replica.applied, Reverse(*node)));
         let membership = latest.map(|(_, replica)| &replica.membership);
         let can_vote = |id: ReplicaId| {
-            left.iter().any(|(_, replica)| replica.key.replica == id && !replica.is_damaged)
+            left.iter().any(|(_, replica)| replica.key.replica == id && replica.can_vote())
         };
         if membership.is_some_and(|membership| membership.is_quorum(|replica, _| can_vote(replica)))
         {

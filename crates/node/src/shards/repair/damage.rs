@@ -78,6 +78,7 @@ impl Remains {
             keys: state.key_count().databases,
             bytes: state.bytes,
             is_damaged: true,
+            is_unsure: false,
         };
         Remains { held, term: log.hard_state.term, entries, damage: None }
     }
@@ -107,6 +108,12 @@ impl Repairs {
 
     pub(crate) fn may_hide_replicas(&self) -> bool {
         self.may_hide_replicas
+    }
+
+    /// The log has lost records, which may have created replicas.
+    pub(super) fn suspect_hidden_replicas(&mut self, log: &mut LogQueue) {
+        self.may_hide_replicas = true;
+        log.push(LogRecord::HiddenReplicas(true));
     }
 
     #[cfg(test)]

@@ -10,7 +10,7 @@
 //!    process ends before that, the next start finds the new state and the old log, and repeats
 //!    this step.
 
-use crate::control::Inventory;
+use crate::control::{HeldReplica, Inventory};
 use crate::shards::repair::damage::Repairs;
 use crate::shards::replica::table::Replicas;
 use crate::shards::replication::log_queue::LogQueue;
@@ -94,10 +94,9 @@ impl Recoveries {
         repairs: &Repairs,
         cx: &Context,
     ) -> Inventory {
-        let running = replicas
-            .values()
-            .filter(|replica| replica.is_initialized())
-            .map(|replica| replica.inventory());
+        let running = replicas.values().filter(|replica| replica.is_initialized()).map(|replica| {
+            HeldReplica { is_unsure: replica.stays_unsure(cx.now.instant), ..replica.inventory() }
+        });
         let stopped = repairs.all_remains().map(|remains| remains.held.clone());
         Inventory {
             reaches: cx.peers.linked(),

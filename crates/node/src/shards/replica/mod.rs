@@ -43,6 +43,8 @@ use waiting::WaitingRequests;
 /// A replica that has sent nothing for this long does not answer its leader: more than two election
 /// timeouts.
 const HEARD_WITHIN: Duration = Duration::from_secs(3);
+/// If all voters run, an unsure replica has a leader within this time.
+const UNSURE_TIME_USUAL: Duration = Duration::from_secs(5);
 
 /// One member of a Raft group.
 ///
@@ -248,7 +250,14 @@ impl Replica {
             keys: self.applied.database_keys(),
             bytes: self.applied.bytes(),
             is_damaged: false,
+            is_unsure: false,
         }
+    }
+
+    /// Whether it is unsure, and its group has had enough time to answer and to elect a leader.
+    pub(crate) fn stays_unsure(&self, now: Instant) -> bool {
+        let since = self.election.leaderless_since();
+        self.group.is_unsure() && since.is_some_and(|since| now >= since + UNSURE_TIME_USUAL)
     }
 
     /// Whether it has something to propose, to write, to send or to apply.
@@ -321,10 +330,11 @@ impl Replica {
     }
 
     /// The term, if this replica is a voter and so confirms the leader of that term. A learner does
-    /// not: it may have replaced a voter that took part in a later election.
+    /// not: it may have replaced a voter that took part in a later election. Neither does an unsure
+    /// replica that may have forgotten one.
     pub(crate) fn voter_term(&self) -> Option<Term> {
         let is_voter = self.group.membership().role_of(self.key.replica) == Some(Role::Voter);
-        is_voter.then(|| self.group.term())
+        (is_voter && !self.group.is_asking()).then(|| self.group.term())
     }
 
     /// In reads per second. `None` until this replica has led for long enough.

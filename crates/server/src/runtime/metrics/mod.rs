@@ -231,6 +231,11 @@ fn write_raft(exposition: &mut Exposition, node: &NodeStats, unapplied_bytes_max
             node.damaged,
         ),
         Sample::gauge(
+            "flotilla_unsure_replicas",
+            "Replicas on this node that may have forgotten votes or entries.",
+            node.unsure,
+        ),
+        Sample::gauge(
             "flotilla_leaderless_replicas",
             "Replicas on this node without a known leader.",
             node.leaderless,

@@ -1,7 +1,8 @@
 //! The log thread appends all waiting jobs and syncs them with one sync.
 //!
 //! - It reports only the number of the last job, which covers all earlier ones.
-//! - When it is idle, it seals the log, so that the last batch counts as synced.
+//! - Below format level 3, it seals the log when it is idle, so that the last batch counts as
+//!   synced.
 //! - If the disk is full, the append has no effect, and is retried until there is space.
 //! - Any other error ends the process: after a failed sync, the content of the disk is unknown.
 
@@ -51,7 +52,7 @@ impl LogThread {
             let mut writer = LogWriter {
                 log,
                 jobs: VecDeque::new(),
-                is_sealed: true,
+                needs_seal: false,
                 disk_full: None,
                 watch,
                 clock,
@@ -89,7 +90,7 @@ impl LogNumbers {
 struct LogWriter<'a> {
     log: RaftLog<FileDisk>,
     jobs: VecDeque<LogJob>,
-    is_sealed: bool,
+    needs_seal: bool,
     /// The error of the first job, if the disk is full.
     disk_full: Option<LogError>,
     watch: &'a Watch,
@@ -127,10 +128,10 @@ impl LogWriter<'_> {
     fn timeout(&self) -> Duration {
         if self.disk_full.is_some() {
             FULL_PAUSE
-        } else if self.is_sealed {
-            CHECK_INTERVAL
-        } else {
+        } else if self.needs_seal {
             IDLE_TIME
+        } else {
+            CHECK_INTERVAL
         }
     }
 
@@ -141,7 +142,7 @@ impl LogWriter<'_> {
         let mut must_sync = false;
         // Jobs must be written in order. So the first one that does not fit stops all later ones.
         while let Some(job) = self.jobs.front() {
-            match self.log.append(&job.batch) {
+            match job.append_to(&mut self.log) {
                 Ok(()) => {}
                 Err(error) if error.is_disk_full() => {
                     self.disk_full = Some(error);
@@ -157,10 +158,10 @@ impl LogWriter<'_> {
             let began = self.clock.instant();
             self.log.sync()?;
             self.numbers.record_sync(self.clock.instant().saturating_since(began));
-            self.is_sealed = false;
+            self.needs_seal = !self.log.has_sector_checksums();
         }
         if let Some(job) = last {
-            self.mailbox.post(Report::Event(Event::LogSynced { job }));
+            self.mailbox.post(Report::Event(Event::LogSynced { job, end: self.log.synced_end() }));
         }
         self.watch.end();
         // After `LogSynced`, the node assumes that the disk has space again.
@@ -171,14 +172,14 @@ impl LogWriter<'_> {
     }
 
     fn seal(&mut self) -> Result<(), LogError> {
-        if self.is_sealed {
+        if !self.needs_seal {
             return Ok(());
         }
         self.watch.begin(&self.clock);
         // On a full disk, the seal is omitted. It only limits what a crash may cut off.
         match self.log.seal() {
             Err(error) if !error.is_disk_full() => return Err(error),
-            _ => self.is_sealed = true,
+            _ => self.needs_seal = false,
         }
         self.numbers.publish(&self.log);
         self.watch.end();

@@ -45,6 +45,7 @@ fn held(group: u32, node: u64, term: u64, last: u64) -> HeldReplica {
         keys: last,
         bytes: 10 * last,
         is_damaged: false,
+        is_unsure: false,
     }
 }
 

@@ -1,0 +1,150 @@
+//! Detects that this node has lost writes before its start (decision 65).
+//!
+//! A bad sector and copied files show at the start. A restored disk shows only to the peers: each
+//! node tells its partners where its log ends, and they repeat that to its next process. Until a
+//! peer has done so, the replicas here do not work with it.
+
+use super::Node;
+use crate::boot::Identity;
+use crate::protocol::message::{LogEnds, LogPosition, PeerMessage};
+use crate::turn::Context;
+use flotilla_storage::log::{LogEnd, Recovered, Tail};
+use flotilla_types::{Feature, NodeId, planted_bug};
+use std::collections::BTreeMap;
+
+/// Why the files may lack writes of an earlier process, if they may.
+pub(super) fn find_in_files(
+    recovered: &Recovered,
+    identity: &Identity,
+    cx: &Context,
+) -> Option<String> {
+    if let Tail::BadSector { file, offset } = &recovered.tail {
+        return Some(format!("the Raft log ends in a damaged sector ({file} at byte {offset})"));
+    }
+    planted_bug!(
+        cx,
+        TornIsUnsure,
+        if recovered.tail == Tail::Torn {
+            return Some("the last write is torn".to_owned());
+        }
+    );
+    if let Some(recorded) = identity.log_directory
+        && let Some(found) = cx.config.log_at_start
+        && !recorded.matches(found.directory)
+    {
+        return Some(
+            "its files are a copy (the log directory has another inode or birth time)".to_owned(),
+        );
+    }
+    recovered.is_unsure.then(|| "an earlier start found that".to_owned())
+}
+
+/// The ends of the logs, as this node and its peers have told each other.
+#[derive(Debug)]
+pub(super) struct KnownEnds {
+    synced: LogPosition,
+    /// Whether the process started at a format level at which all peers answer.
+    awaits_peers: bool,
+    /// The peers that have said what they remember of earlier processes.
+    heard: BTreeMap<NodeId, Exchange>,
+}
+
+#[derive(Debug, Default)]
+struct Exchange {
+    received: LogPosition,
+    sent: Option<LogPosition>,
+}
+
+fn position(end: LogEnd) -> LogPosition {
+    LogPosition { segment: end.segment, offset: end.offset }
+}
+
+impl KnownEnds {
+    pub(super) fn new(cx: &Context) -> KnownEnds {
+        let log = cx.config.log_at_start;
+        KnownEnds {
+            synced: log.map(|log| position(log.end)).unwrap_or_default(),
+            awaits_peers: log.is_some() && cx.control.allows(Feature::UnsureReplicas),
+            heard: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn note_synced(&mut self, end: LogEnd) {
+        self.synced = position(end);
+    }
+
+    /// Whether the peer may still reveal that this node has lost writes.
+    pub(super) fn awaits(&self, peer: NodeId) -> bool {
+        self.awaits_peers && !self.heard.contains_key(&peer)
+    }
+}
+
+impl Node {
+    /// Adds the log directory to the identity, as soon as the format level allows it.
+    pub(super) fn record_log_directory(&mut self) {
+        if let Some(log) = self.cx.config.log_at_start
+            && self.cx.control.allows(Feature::UnsureReplicas)
+            && self.identity.log_directory != Some(log.directory)
+        {
+            self.identity.log_directory = Some(log.directory);
+            self.save_control();
+        }
+    }
+
+    pub(super) fn send_log_ends(&mut self, peer: NodeId) {
+        let mut ends = LogEnds { own: None, remembered: LogPosition::default(), is_question: true };
+        if let Some(exchange) = self.known_ends.heard.get_mut(&peer) {
+            // The peer must keep its evidence until the log here has the mark.
+            if !self.shards.is_unsure_mark_unsynced() {
+                exchange.sent = Some(self.known_ends.synced);
+            }
+            ends =
+                LogEnds { own: exchange.sent, remembered: exchange.received, is_question: false };
+        }
+        self.turn.send(peer, PeerMessage::LogEnds(ends));
+    }
+
+    /// Repeats open questions, and updates the nodes that share a group with this one.
+    pub(super) fn announce_log_end(&mut self) {
+        if !self.cx.control.allows(Feature::UnsureReplicas) {
+            return;
+        }
+        let partners = self.shards.member_nodes();
+        for peer in self.cx.peers.linked() {
+            let sent = self.known_ends.heard.get(&peer).and_then(|exchange| exchange.sent);
+            if sent.is_none_or(|sent| sent != self.known_ends.synced && partners.contains(&peer)) {
+                self.send_log_ends(peer);
+            }
+        }
+    }
+
+    pub(super) fn handle_log_ends(&mut self, from: NodeId, ends: LogEnds) {
+        let Node { cx, turn, shards, known_ends, .. } = self;
+        // Later messages repeat what this process has sent.
+        if !known_ends.heard.contains_key(&from)
+            && cx.config.log_at_start.is_some_and(|log| ends.remembered > position(log.end))
+        {
+            let reason =
+                format!("{} remembers a later end of its Raft log", cx.control.name_of(from));
+            shards.become_unsure(&reason, cx, turn);
+        }
+        let exchange = known_ends.heard.entry(from).or_default();
+        if let Some(end) = ends.own {
+            exchange.received = end;
+        }
+        if ends.is_question {
+            self.send_log_ends(from);
+        }
+    }
+
+    /// The term in a forwarded read confirms the leader, like a message of a replica.
+    pub(super) fn withhold_unchecked_terms(&mut self) {
+        for (peer, message) in &mut self.turn.effects.messages {
+            if let PeerMessage::Forward(forward) = message
+                && self.known_ends.awaits(*peer)
+            {
+                forward.term = None;
+            }
+        }
+    }
+}

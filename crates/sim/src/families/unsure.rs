@@ -1,0 +1,163 @@
+//! The family `unsure`: voters lose writes at the worst moment, and power cuts leave a node down.
+//!
+//! Random faults rarely line up like that, so a run is a series of incidents under the usual load.
+
+use crate::clients::history::Moment;
+use crate::coverage::Fault;
+use crate::injection::Ending;
+use crate::machine::network::HostNumber;
+use crate::verdict;
+use crate::world::World;
+use flotilla_node::GroupView;
+use flotilla_types::GroupId;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Groups elect leaders without an operator whenever enough of their voters run.
+pub(crate) const SERVICE: &str = "service";
+
+const SHARD: GroupId = GroupId(1);
+const SERVICE_TIME_MAX: Duration = Duration::from_secs(25);
+/// Enough for heartbeats to reach all peers, or for an election.
+const NOTICE_TIME: Duration = Duration::from_secs(3);
+
+/// What happens to the voters that still have the forgotten entries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Witnesses {
+    Stay,
+    StartLast,
+    AnswerAndDie,
+    /// All nodes restart on copies of their files.
+    BecomeUnsure,
+}
+
+impl World {
+    pub(crate) fn run_incidents(&mut self, until: Moment) {
+        use Witnesses::*;
+        while self.now < until && self.violation.is_none() {
+            if verdict::is_placed(self) && !self.has_unsure_replicas() {
+                match self.rng.faults.below(6) {
+                    0 => self.forget_entries(Stay),
+                    1 => self.forget_entries(StartLast),
+                    2 => self.forget_entries(AnswerAndDie),
+                    3 => self.forget_entries(BecomeUnsure),
+                    _ => self.cut_power_and_keep_one_down(),
+                }
+            }
+            self.run_until(self.now + Duration::from_secs(1));
+        }
+    }
+
+    /// A bare majority commits entries, and then one of its voters loses them.
+    fn forget_entries(&mut self, fate: Witnesses) {
+        let mut images: Vec<_> = (0..self.hosts.len()).map(|host| self.take_image(host)).collect();
+        self.run_until(self.now + NOTICE_TIME);
+        let Some(voters) = self.voters_from_leader() else { return };
+        let (majority, lagging) = voters.split_at(voters.len() / 2 + 1);
+        let cuts: Vec<_> = lagging.iter().map(|host| (voters[0], *host)).collect();
+        for (leader, host) in cuts.iter().copied() {
+            self.network.cut(leader, host);
+            self.close_end(leader, host, false);
+            self.close_end(host, leader, false);
+        }
+        self.run_until(self.now + Duration::from_millis(500));
+
+        let victim = *self.rng.faults.pick(majority).expect("not empty");
+        let witnesses = majority.iter().copied().filter(|host| *host != victim);
+        if self.rng.faults.chance(1, 3) {
+            self.kill(victim, true);
+            self.damage_last_batch(victim);
+        } else {
+            self.restore_image(victim, images.swap_remove(victim));
+        }
+        if fate == Witnesses::BecomeUnsure {
+            for host in 0..self.hosts.len() {
+                self.kill(host, true);
+                self.copy_files(host);
+            }
+        }
+        self.start(victim);
+        if fate == Witnesses::AnswerAndDie {
+            let term = self.view_of_shard(lagging[0]).map(|view| view.term);
+            self.run_until_true(NOTICE_TIME, |world| {
+                world.view_of_shard(victim).map(|view| view.term) > term
+            });
+        }
+        if matches!(fate, Witnesses::StartLast | Witnesses::AnswerAndDie) {
+            for host in witnesses {
+                self.kill(host, true);
+            }
+        }
+        self.end_fault(Ending::Mend(cuts));
+        self.run_until(self.now + NOTICE_TIME);
+        for host in 0..self.hosts.len() {
+            self.start(host);
+        }
+        self.require_service("all nodes run");
+    }
+
+    fn cut_power_and_keep_one_down(&mut self) {
+        // Only a write in progress can be torn.
+        self.run_until_true(NOTICE_TIME, |world| {
+            let running = world.hosts.iter_mut().filter_map(|host| host.running());
+            running.filter(|running| running.log_busy.is_some()).count() >= 2
+        });
+        let down = self.rng.faults.below(self.hosts.len() as u64) as usize;
+        for host in 0..self.hosts.len() {
+            self.kill(host, true);
+        }
+        self.coverage.fault(Fault::PowerCut, self.now);
+        for host in (0..self.hosts.len()).filter(|host| *host != down) {
+            self.start(host);
+        }
+        self.require_service("only one node is down after a power cut");
+        self.start(down);
+    }
+
+    /// Each group must have a leader, and then a client must write.
+    fn require_service(&mut self, circumstances: &str) {
+        let serves = self.run_until_true(SERVICE_TIME_MAX, |world| {
+            let views = verdict::views(world);
+            let leaders = views.iter().filter(|(_, view)| view.leader == Some(view.replica));
+            let led: BTreeSet<GroupId> = leaders.map(|(_, view)| view.group).collect();
+            led.len() > world.scenario.shards as usize
+        });
+        let (writes, _) = self.history.served();
+        if !serves
+            || !self.run_until_true(SERVICE_TIME_MAX, |world| world.history.served().0 > writes)
+        {
+            self.fail(SERVICE, format!("the cluster does not serve, although {circumstances}"));
+        }
+    }
+
+    /// Returns whether the condition came true in time.
+    pub(crate) fn run_until_true(
+        &mut self,
+        time_max: Duration,
+        holds: impl Fn(&mut World) -> bool,
+    ) -> bool {
+        let deadline = self.now + time_max;
+        while self.now < deadline && self.violation.is_none() {
+            if holds(self) {
+                return true;
+            }
+            self.run_until(self.now + Duration::from_millis(1));
+        }
+        false
+    }
+
+    fn view_of_shard(&mut self, host: HostNumber) -> Option<GroupView> {
+        self.hosts[host].running()?.node.inspect().find(|view| view.group == SHARD)
+    }
+
+    /// The machines with the voters of the shard, beginning with that of its leader.
+    fn voters_from_leader(&self) -> Option<Vec<HostNumber>> {
+        let mut views = verdict::views(self);
+        views.retain(|(_, view)| {
+            view.group == SHARD && view.membership.voters.contains_key(&view.replica)
+        });
+        let leader = views.iter().position(|(_, view)| view.leader == Some(view.replica))?;
+        views.rotate_left(leader);
+        Some(views.into_iter().map(|(host, _)| host).collect())
+    }
+}

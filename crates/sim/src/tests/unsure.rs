@@ -1,0 +1,186 @@
+//! Unsure replicas whose voters are silent, few, or upgraded while they run.
+
+use super::driver::{quiet, run_for, start};
+use super::{GROUP, leader, request, seconds};
+use crate::machine::network::HostNumber;
+use crate::scenario::Scenario;
+use crate::verdict;
+use crate::world::World;
+use flotilla_node::protocol::admin::{
+    AdminAction, AdminReply, AdminRequest, AdminStatus, RemovalMode,
+};
+use flotilla_node::{JoinRequest, Reply, Request};
+use flotilla_types::{Key, Mutation, ReplicaId};
+
+fn key() -> Key {
+    Key::new("k").expect("a key")
+}
+
+fn put(world: &mut World, host: HostNumber) {
+    let reply = request(world, host, Request::Write(Mutation::put(key(), "v")), seconds(10));
+    assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
+}
+
+#[track_caller]
+fn assert_has_value(world: &mut World, host: HostNumber) {
+    let reply = request(world, host, Request::Get { key: key() }, seconds(20));
+    assert!(matches!(reply, Some(Reply::Value { .. })), "{reply:?}, {:?}", world.violation);
+}
+
+fn operate(world: &mut World, host: HostNumber, action: AdminAction) -> AdminReply {
+    let dry_run = matches!(action, AdminAction::Recover { plan: None });
+    let admin = Request::Admin(AdminRequest { action, dry_run, token: None });
+    match request(world, host, admin, seconds(10)) {
+        Some(Reply::Admin(reply)) => reply,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn restart_as_copy(world: &mut World, host: HostNumber) {
+    world.kill(host, true);
+    world.copy_files(host);
+    world.start(host);
+}
+
+fn replica_on(world: &mut World, host: HostNumber) -> Option<ReplicaId> {
+    Some(world.hosts[host].running()?.node.inspect().find(|view| view.group == GROUP)?.replica)
+}
+
+#[test]
+fn copies_of_all_nodes_serve_without_an_operator() {
+    for (hosts, replicas) in [(1, 3), (2, 3), (3, 1), (5, 5)] {
+        let mut world = start(Scenario { replicas, ..quiet(hosts, 2) });
+        put(&mut world, 0);
+        for host in 0..hosts {
+            restart_as_copy(&mut world, host);
+        }
+        assert!(world.has_unsure_replicas());
+        assert_has_value(&mut world, 0);
+        world.wait_until_converged();
+        world.kill(0, true);
+        world.start(0);
+        assert!(!world.has_unsure_replicas(), "{hosts} nodes: {:?}", world.violation);
+    }
+}
+
+#[test]
+fn store_keeps_a_write_that_the_only_log_has_lost() {
+    let mut world = start(quiet(1, 1));
+    put(&mut world, 0);
+    world.persist_store(0);
+    world.kill(0, true);
+    world.damage_last_batch(0);
+    world.start(0);
+    assert!(world.has_unsure_replicas());
+    assert_has_value(&mut world, 0);
+    put(&mut world, 0);
+    world.kill(0, true);
+    world.start(0);
+    assert_has_value(&mut world, 0);
+}
+
+#[test]
+fn only_replica_does_not_return_after_its_shard_has_moved() {
+    let mut world = start(Scenario { replicas: 1, ..quiet(4, 1) });
+    let former = leader(&world, GROUP).expect("a leader");
+    let image = world.take_image(former);
+    let node = world.hosts[former].name.clone();
+    operate(&mut world, former, AdminAction::Drain { node });
+    run_for(&mut world, seconds(15));
+    assert_eq!(replica_on(&mut world, former), None);
+    put(&mut world, former);
+    world.restore_image(former, image);
+    restart_as_copy(&mut world, former);
+    let cuts: Vec<_> = (0..4).filter(|host| *host != former).map(|host| (host, former)).collect();
+    world.end_fault(crate::injection::Ending::Cut(cuts, seconds(5)));
+    assert_has_value(&mut world, former);
+}
+
+#[test]
+fn unsure_replica_is_replaced_if_a_voter_stays_silent() {
+    let mut world = start(Scenario { replicas: 5, ..quiet(5, 1) });
+    put(&mut world, 0);
+    let before = replica_on(&mut world, 1);
+    world.kill(0, true);
+    restart_as_copy(&mut world, 1);
+    run_for(&mut world, seconds(10));
+    assert!(world.has_unsure_replicas());
+    assert_has_value(&mut world, 1);
+    let removal = AdminAction::Remove { node: "n3".to_owned(), mode: RemovalMode::Force };
+    assert_eq!(operate(&mut world, 3, removal).status, AdminStatus::Unsafe);
+
+    run_for(&mut world, seconds(50));
+    assert!(!world.has_unsure_replicas());
+    assert!(replica_on(&mut world, 1) > before);
+    world.kill(2, true);
+    assert_has_value(&mut world, 1);
+}
+
+#[test]
+fn recovery_continues_with_the_longer_log_of_an_unsure_replica() {
+    let mut world = start(quiet(3, 1));
+    world.kill(2, true);
+    run_for(&mut world, seconds(5));
+    put(&mut world, 0);
+    world.kill(0, true);
+    restart_as_copy(&mut world, 1);
+    world.start(2);
+    run_for(&mut world, seconds(1));
+    // The mark outlasts the evidence.
+    world.kill(1, true);
+    world.start(1);
+    run_for(&mut world, seconds(40));
+    assert_eq!(leader(&world, GROUP), None);
+
+    let plan = operate(&mut world, 2, AdminAction::Recover { plan: None });
+    let plan: serde_json::Value = serde_json::from_slice(&plan.body).expect("JSON");
+    let plan = plan["plan"].as_str().expect("an id").to_owned();
+    operate(&mut world, 2, AdminAction::Recover { plan: Some(plan) });
+    run_for(&mut world, seconds(30));
+    assert_has_value(&mut world, 2);
+    assert!(!world.has_unsure_replicas());
+}
+
+#[test]
+fn all_detections_begin_when_the_level_rises() {
+    let mut scenario = quiet(3, 1);
+    scenario.formats.max = 2;
+    let mut world = start(scenario);
+    restart_as_copy(&mut world, 0);
+    assert!(!world.has_unsure_replicas());
+    run_for(&mut world, seconds(10));
+    assert!(!world.hosts[0].running().expect("it runs").log.has_sector_checksums());
+
+    world.scenario.formats.max = 3;
+    let (control, _) = verdict::desired(&world).expect("a control leader");
+    for (id, record) in control.members() {
+        let mut profile = record.profile.clone();
+        profile.formats.max = 3;
+        profile.data_format = 3;
+        let join = JoinRequest { id, profile, replace: false, token: None };
+        request(&mut world, 0, Request::Join(join), seconds(5));
+    }
+    run_for(&mut world, seconds(2));
+    operate(&mut world, 0, AdminAction::FinishUpgrade { is_held: false });
+    run_for(&mut world, seconds(5));
+    let image = world.take_image(0);
+    put(&mut world, 0);
+    run_for(&mut world, seconds(1));
+
+    world.restore_image(0, image);
+    world.start(0);
+    assert_is_unsure_for_a_while(&mut world);
+    restart_as_copy(&mut world, 1);
+    assert_is_unsure_for_a_while(&mut world);
+    world.kill(2, true);
+    world.damage_last_batch(2);
+    world.start(2);
+    assert_is_unsure_for_a_while(&mut world);
+}
+
+#[track_caller]
+fn assert_is_unsure_for_a_while(world: &mut World) {
+    assert!(world.run_until_true(seconds(5), World::has_unsure_replicas));
+    world.wait_until_converged();
+    assert_has_value(world, 0);
+}
