@@ -19,7 +19,7 @@ fn start_three(dir: &Path) -> ([NodeSpec; 3], [NodeProcess; 3]) {
     (specs, processes)
 }
 
-fn wait_healthy(spec: &NodeSpec) {
+pub(super) fn wait_healthy(spec: &NodeSpec) {
     block_on(wait_settled(&client(spec), 3, WAIT_MAX)).expect("settled");
 }
 
@@ -29,7 +29,7 @@ fn put(spec: &NodeSpec) {
 }
 
 /// The same node at other addresses, on a copy of its data directory.
-fn copy_of(original: &NodeSpec, dir: &Path) -> NodeSpec {
+pub(super) fn copy_of(original: &NodeSpec, dir: &Path) -> NodeSpec {
     let copy = NodeSpec { name: original.name.clone(), ..spec("copy", dir, None) };
     let copied = Command::new("cp").arg("-a").arg(&original.data_dir).arg(&copy.data_dir).status();
     assert!(copied.expect("cp runs").success());

@@ -1,5 +1,6 @@
 //! `flotilla serve` in difficult surroundings: broken output, wrong settings, copied data.
 
+mod lost_writes;
 mod members;
 mod memory;
 mod output;
