@@ -6,11 +6,11 @@
 //!
 //! Without a majority, or if the time falls back, it continues with the monotonic clock. It never
 //! stops: otherwise it would leap later, and keys written meanwhile would expire early. A node that
-//! never heard from a majority uses the earliest clock, if it knows as many as a quorum of the
-//! control group has voters. With fewer, or if they disagree, it accepts no write that needs the
-//! time.
+//! has just started has no time to continue. It waits for clocks that show the time whichever
+//! minority of them is wrong, and accepts no write that needs the time until then (decision 67).
 //!
-//! If the clocks of a majority stay behind the time for five seconds, it returns to them.
+//! A heartbeat that was delayed looks like a clock that is behind. So the time follows a small step
+//! back only after two seconds, and a large one if a majority shows it for five seconds.
 
 use super::wall_clocks::WallClocks;
 use crate::protocol::message::ClockSummary;
@@ -25,6 +25,8 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(500);
 /// A time that falls back by more is ignored, until a majority has shown it for [`RETURN_AFTER`].
 pub(super) const FALL_BACK_MS_MAX: u64 = 1_000;
 const RETURN_AFTER: Duration = Duration::from_secs(5);
+/// A smaller step back is followed after this time, in which prompt heartbeats would refute it.
+const FOLLOW_AFTER: Duration = Duration::from_secs(2);
 /// Two clocks that differ do not show which one is wrong.
 const JUDGES_MIN: usize = 3;
 
@@ -36,6 +38,15 @@ pub(super) struct Clock {
     last: Option<(Timestamp, Instant)>,
     /// Since when the time is ahead of the clocks of a majority.
     ahead_since: Option<Instant>,
+    lag: Option<Lag>,
+}
+
+/// The clocks are slightly behind the time.
+#[derive(Clone, Copy, Debug)]
+struct Lag {
+    since: Instant,
+    /// The reading with the shortest delay is the most exact one.
+    least_ms: u64,
 }
 
 /// The control leader's answer to a report.
@@ -50,10 +61,16 @@ pub(crate) struct Relayed {
 /// Numbers of clocks.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Needed {
-    /// Of all nodes.
+    pub(super) all: usize,
     pub(super) majority: usize,
-    /// Of the control group.
-    pub(super) quorum: usize,
+    /// These include a correct clock, unless half of all are wrong.
+    pub(super) half: usize,
+}
+
+impl Needed {
+    pub(super) fn of(nodes: usize) -> Needed {
+        Needed { all: nodes, majority: nodes / 2 + 1, half: nodes.div_ceil(2).max(1) }
+    }
 }
 
 impl Clock {
@@ -100,20 +117,21 @@ impl Clock {
         (clocks.count as usize >= JUDGES_MIN).then_some(offset_ms)
     }
 
-    /// What this many clocks have reached, unless it falls back. At a start, only the median can
-    /// show that a clock is slow.
-    fn reached(&self, now: Now, count: usize) -> Option<u64> {
-        let ClockSummary { reached, median, .. } = self.summary(now, count)?;
-        let expected = self.last.map_or(median.0, |last| continued(last, now));
-        (reached.0 >= expected.saturating_sub(FALL_BACK_MS_MAX)).then_some(reached.0)
+    /// What a majority of the clocks has reached, unless a slow clock may have set it.
+    fn reached(&self, now: Now, needed: Needed) -> Option<u64> {
+        let clocks = self.summary(now, needed.majority)?;
+        let is_credible = match self.last {
+            Some(last) => continued(last, now).saturating_sub(clocks.reached.0) <= FALL_BACK_MS_MAX,
+            // If all clocks leave a doubt, half of them are wrong, and waiting does not help.
+            None => is_conclusive(&clocks) || clocks.count as usize >= needed.all,
+        };
+        is_credible.then_some(clocks.reached.0)
     }
 
     pub(super) fn time(&self, now: Now, needed: Needed) -> Option<Timestamp> {
-        let time = match self.last {
-            Some(last) => self.reached(now, needed.majority).or(Some(continued(last, now))),
-            None => self.reached(now, self.peers.count().min(needed.majority).max(needed.quorum)),
-        };
-        time.map(Timestamp)
+        let known = self.reached(now, needed).map(Timestamp).max(self.recorded(now));
+        // Half of an even number of nodes can have a quorum. Their time is not recorded.
+        known.or_else(|| Some(self.peers.summary(needed.half, now).filter(is_conclusive)?.reached))
     }
 
     /// The time as of [`Clock::advance`]. `None` until a majority was heard.
@@ -123,9 +141,9 @@ impl Clock {
 
     /// Records the time, for when fewer clocks are known. Call this regularly.
     pub(super) fn advance(&mut self, now: Now, needed: Needed) {
-        // Recording a continued time would lose a fraction of a millisecond at each call.
-        if let Some(time) = self.reached(now, needed.majority) {
-            self.last = Some((Timestamp(time), now.instant));
+        match self.reached(now, needed) {
+            Some(reached) => self.follow(reached, now),
+            None => self.lag = None,
         }
         let Some(time) = self.majority_behind(now, needed) else {
             self.ahead_since = None;
@@ -138,6 +156,23 @@ impl Clock {
         }
     }
 
+    fn follow(&mut self, reached: u64, now: Now) {
+        let mut time = reached;
+        if let Some(Timestamp(expected)) = self.recorded(now)
+            && reached < expected
+        {
+            let lag = self.lag.get_or_insert(Lag { since: now.instant, least_ms: u64::MAX });
+            lag.least_ms = lag.least_ms.min(expected - reached);
+            if now.instant - lag.since < FOLLOW_AFTER {
+                // Recording a continued time would lose a fraction of a millisecond at each call.
+                return;
+            }
+            time = expected - lag.least_ms;
+        }
+        self.last = Some((Timestamp(time), now.instant));
+        self.lag = None;
+    }
+
     /// The latest clock of a majority that is behind the time. A slow minority cannot set it, even
     /// while other nodes are silent.
     fn majority_behind(&self, now: Now, needed: Needed) -> Option<Timestamp> {
@@ -145,6 +180,11 @@ impl Clock {
         let behind_ms = continued(self.last?, now).saturating_sub(latest);
         (behind_ms > FALL_BACK_MS_MAX).then_some(Timestamp(latest))
     }
+}
+
+/// A correct clock has reached the one bound, and a correct clock has not passed the other.
+fn is_conclusive(clocks: &ClockSummary) -> bool {
+    !clocks.not_passed.is_ahead_of(clocks.reached)
 }
 
 pub(super) fn continued((time, at): (Timestamp, Instant), now: Now) -> u64 {
@@ -173,9 +213,7 @@ mod tests {
     fn median_ignores_one_wrong_clock_and_prefers_the_earlier_of_two() {
         // One second after the messages of the peers.
         let time = |reported: &[u64], wall| {
-            clocks(reported)
-                .time(at(10, wall), both(reported.len().div_ceil(2) + 1))
-                .map(|time| time.0)
+            clocks(reported).time(at(10, wall), Needed::of(reported.len() + 1)).map(|time| time.0)
         };
         assert_eq!(time(&[], 5_000), Some(5_000));
         assert_eq!(time(&[4_000, 4_100], 5_050), Some(5_050));
@@ -198,14 +236,14 @@ mod tests {
         assert_eq!(old.offset_ms(at(20, 9_000_000)), None, "the others are silent");
     }
 
-    fn both(count: usize) -> Needed {
-        Needed { majority: count, quorum: count }
+    fn majority_of(count: usize) -> Needed {
+        Needed::of(2 * count - 1)
     }
 
     fn advance(clocks: &mut Clock, now: Now, needed: usize) -> Option<Timestamp> {
         clocks.peers.expire(|_| true, now.instant);
-        clocks.advance(now, both(needed));
-        clocks.time(now, both(needed))
+        clocks.advance(now, majority_of(needed));
+        clocks.time(now, majority_of(needed))
     }
 
     #[test]
@@ -233,10 +271,10 @@ mod tests {
     #[test]
     fn summary_of_the_leader_outweighs_fast_partners_until_it_expires() {
         let mut clock = clocks(&[9_000_000, 9_000_000]);
-        clock.note_relayed(relayed(), both(5));
-        assert_eq!(clock.time(at(11, 6_000), both(5)), Some(Timestamp(6_000)));
+        clock.note_relayed(relayed(), majority_of(5));
+        assert_eq!(clock.time(at(11, 6_000), majority_of(5)), Some(Timestamp(6_000)));
         assert_eq!(clock.offset_ms(at(11, 6_000)), Some(0));
-        assert_eq!(clock.time(at(12, 7_000), both(5)), None);
+        assert_eq!(clock.time(at(12, 7_000), majority_of(5)), None);
     }
 
     #[test]
@@ -244,14 +282,18 @@ mod tests {
         for (asked, majority) in [(9, 5), (11, 5), (10, 6)] {
             let mut clock = Clock::default();
             let relayed = Relayed { asked: at(asked, 0).instant, ..relayed() };
-            clock.note_relayed(relayed, both(majority));
-            assert_eq!(clock.time(at(10, 5_000), both(majority)), None, "{asked}, {majority}");
+            clock.note_relayed(relayed, majority_of(majority));
+            assert_eq!(
+                clock.time(at(10, 5_000), majority_of(majority)),
+                None,
+                "{asked}, {majority}"
+            );
         }
     }
 
     #[test]
     fn time_without_a_majority_is_not_kept() {
-        let (mut clocks, needed) = (clocks(&[]), Needed { majority: 2, quorum: 1 });
+        let (mut clocks, needed) = (clocks(&[]), Needed::of(2));
         clocks.advance(at(10, 9_000_000), needed);
         clocks.peers.note(NodeId(1), Timestamp(6_000), at(11, 0).instant);
         assert_eq!(clocks.time(at(11, 9_001_000), needed), Some(Timestamp(6_000)));
@@ -274,25 +316,25 @@ mod tests {
     #[test]
     fn time_continues_at_the_speed_of_the_monotonic_clock() {
         let mut clocks = clocks(&[]);
-        clocks.advance(at(10, 5_000), both(1));
+        clocks.advance(at(10, 5_000), majority_of(1));
         for tick in 1..1_000 {
             let instant = at(10, 0).instant + tick * Duration::from_micros(1_900);
-            clocks.advance(Now { instant, wall: Timestamp(0) }, both(2));
+            clocks.advance(Now { instant, wall: Timestamp(0) }, majority_of(2));
         }
-        assert_eq!(clocks.time(at(12, 0), both(2)), Some(Timestamp(7_000)));
+        assert_eq!(clocks.time(at(12, 0), majority_of(2)), Some(Timestamp(7_000)));
     }
 
     #[test]
     fn time_returns_only_to_a_majority() {
-        for (peer_wall, expected) in [(9_000_000, 9_006_000), (100, 6_000)] {
+        for (peer_wall, expected) in [(9_000_000, 9_008_000), (100, 8_000)] {
             let last = Some((Timestamp(9_000_000), Instant::ZERO));
             let mut clock = Clock { last, ..Clock::default() };
-            for second in 0..=6 {
+            for second in 0..=8 {
                 let now = at(second, 1_000 * second);
                 clock.peers.note(NodeId(1), Timestamp(peer_wall + now.wall.0), now.instant);
-                clock.advance(now, both(2));
+                clock.advance(now, majority_of(2));
             }
-            assert_eq!(clock.time(at(6, 6_000), both(2)), Some(Timestamp(expected)));
+            assert_eq!(clock.time(at(8, 8_000), majority_of(2)), Some(Timestamp(expected)));
         }
     }
 
@@ -301,11 +343,33 @@ mod tests {
         let mut clocks = clocks(&[]);
         assert_eq!(advance(&mut clocks, at(10, 9_000_000), 1), Some(Timestamp(9_000_000)));
         assert_eq!(advance(&mut clocks, at(12, 5_000), 1), Some(Timestamp(9_002_000)));
-        assert_eq!(
-            advance(&mut clocks, at(13, 9_002_100), 1),
-            Some(Timestamp(9_002_100)),
-            "clocks are adjusted and run unevenly"
-        );
         assert_eq!(advance(&mut clocks, at(14, 9_500_000), 1), Some(Timestamp(9_500_000)));
+    }
+
+    #[test]
+    fn small_step_back_is_followed_if_it_lasts() {
+        let mut clock = clocks(&[]);
+        let times = [(10, 10_000), (11, 10_700), (12, 11_700), (13, 12_200)]
+            .map(|(second, wall)| advance(&mut clock, at(second, wall), 1).expect("known").0);
+        assert_eq!(times, [10_000, 11_000, 12_000, 12_700]);
+    }
+
+    #[test]
+    fn no_minority_of_wrong_clocks_sets_the_time_at_a_start() {
+        const CORRECT: u64 = 50_000;
+        for nodes in 1..=7 {
+            for heard in 1..=nodes {
+                for choice in 0..3_usize.pow(heard) {
+                    let wall = |node| [9, CORRECT, 900_000][choice / 3_usize.pow(node) % 3];
+                    let walls: Vec<u64> = (0..heard).map(wall).collect();
+                    let correct = walls.iter().filter(|wall| **wall == CORRECT).count() as u32;
+                    let needed = Needed::of(nodes as usize);
+                    let time = clocks(&walls[1..]).time(at(9, walls[0]), needed);
+                    if 2 * (heard - correct) < nodes && (time.is_some() || 2 * correct >= nodes) {
+                        assert_eq!(time, Some(Timestamp(CORRECT)), "{walls:?} of {nodes}");
+                    }
+                }
+            }
+        }
     }
 }

@@ -20,7 +20,7 @@ use crate::protocol::access::TokenHash;
 use crate::protocol::message::ClockSummary;
 use crate::turn::event::Now;
 use clock::{Clock, FALL_BACK_MS_MAX, Needed, Relayed};
-use flotilla_types::{GroupId, Instant, NodeId, Timestamp, planted_bug};
+use flotilla_types::{Instant, NodeId, Timestamp, planted_bug};
 use former_time::{SteadyTime, TokenTimes};
 
 /// The time that a majority of the nodes has reached, as far as this node knows.
@@ -38,10 +38,6 @@ impl NodeTime {
     /// is not known.
     pub(crate) fn current(&self, control: &ControlState, now: Now) -> Timestamp {
         self.clock.time(now, self.clocks_needed(control)).unwrap_or(Timestamp(0))
-    }
-
-    pub(crate) fn has_majority(&self, now: Now) -> bool {
-        self.clock.recorded(now).is_some()
     }
 
     /// Advances the time. Call this with each tick.
@@ -118,8 +114,7 @@ impl NodeTime {
         {
             return needed;
         }
-        let voters = control.groups.get(&GroupId::CONTROL).map_or(1, |record| record.voters.len());
-        Needed { majority: control.members().count() / 2 + 1, quorum: voters / 2 + 1 }
+        Needed::of(control.members().count())
     }
 }
 
@@ -127,6 +122,7 @@ impl NodeTime {
 mod tests {
     use super::*;
     use crate::fixtures::{add_nodes, at, control};
+    use std::time::Duration;
 
     #[test]
     fn one_fast_clock_of_three_does_not_advance_the_time() {
@@ -135,11 +131,32 @@ mod tests {
         let now = Now { wall: Timestamp(900_000), ..at(0) };
         let mut time = NodeTime::default();
         time.advance(&control, now);
-        assert!(!time.has_majority(now));
+        assert_eq!(time.current(&control, now), Timestamp(0));
         time.handle_clock(NodeId(2), Timestamp(5_000), now);
         time.handle_clock(NodeId(3), Timestamp(5_100), now);
         time.advance(&control, now);
-        assert!(time.has_majority(now));
         assert_eq!(time.current(&control, now), Timestamp(5_100));
+    }
+
+    #[test]
+    fn late_heartbeats_do_not_set_the_time_back() {
+        let at_ms = |ms| Now {
+            instant: Instant::ZERO + Duration::from_millis(ms),
+            wall: Timestamp(5_000 + ms),
+        };
+        for (nodes, pause_ms) in [(3, 250), (5, 900), (3, 10_000)] {
+            let mut control = control();
+            add_nodes(&mut control, 2..=nodes);
+            let mut time = NodeTime::default();
+            for sent_ms in (0..pause_ms).step_by(90) {
+                // All but the first have waited in their sockets.
+                let now = at_ms(if sent_ms == 0 { 0 } else { pause_ms });
+                for peer in 2..=nodes {
+                    time.handle_clock(NodeId(peer), at_ms(sent_ms).wall, now);
+                }
+                time.advance(&control, now);
+                assert_eq!(time.current(&control, now), now.wall, "{sent_ms} of {pause_ms} ms");
+            }
+        }
     }
 }

@@ -182,8 +182,8 @@ impl World {
         }
     }
 
-    /// Wrong clocks may set a node's time only if they are half of all, or if the node has not
-    /// heard a majority since its start. Both are limits in docs/reliability.md.
+    /// Wrong clocks may set a node's time only if they are half of all. That is a limit in
+    /// docs/reliability.md.
     fn note_wrong_clocks(&mut self, number: HostNumber) {
         let wrong = self.hosts.iter().filter(|host| host.clock.is_wrong()).count();
         if wrong == 0 || self.time_lost.is_some() {
@@ -191,7 +191,7 @@ impl World {
         }
         let Some(running) = self.hosts[number].running() else { return };
         let members = running.node.control().members().count();
-        if 2 * wrong >= members || !running.node.view().has_majority_time() {
+        if 2 * wrong >= members {
             self.time_lost = Some(self.now);
         }
     }
@@ -202,7 +202,7 @@ impl World {
             return;
         }
         let host = &mut self.hosts[number];
-        let Some(used) = host.running().map(|running| running.node.time()) else { return };
+        let Some(used) = host.running().map(|running| running.node.view().time()) else { return };
         if let Err(violation) = time::check(&host.name, used, true_time(self.now)) {
             self.note_violation(violation);
         }

@@ -1,5 +1,5 @@
 //! A node with a wrong clock transfers its leaderships, and leads again after the clock is
-//! corrected. It has no effect on expiry and idempotency keys, unless a node starts meanwhile.
+//! corrected. It has no effect on expiry and idempotency keys.
 
 use super::driver::{key_in, quiet, run_for, start};
 use super::{request, seconds};
@@ -97,25 +97,36 @@ fn one_wrong_clock_ends_no_key_and_no_idempotency_key_early() {
     }
 }
 
-/// A limit in docs/reliability.md: two clocks do not show which one is wrong.
+/// The clocks of a bare majority do not show which one is wrong.
 #[test]
-fn nodes_that_start_with_a_slow_clock_and_no_third_one_expire_keys_early() {
-    let mut world = start(quiet(3, 1));
-    for host in 0..3 {
-        world.kill(host, false);
+fn nodes_that_start_with_a_wrong_clock_refuse_ttls_until_they_know_the_time() {
+    for (hosts, offset_ms) in [(3, -HOUR_MS), (3, HOUR_MS), (5, -HOUR_MS), (5, HOUR_MS)] {
+        let mut world = start(Scenario { replicas: hosts as u32, ..quiet(hosts, 1) });
+        for host in 0..hosts {
+            world.kill(host, false);
+        }
+        run_for(&mut world, seconds(600));
+        world.hosts[1].clock.set_wall_offset(offset_ms);
+        let majority = hosts / 2 + 1;
+        for host in 0..majority {
+            world.start(host);
+        }
+        run_for(&mut world, seconds(5));
+        let key = key_in(Slots::ALL);
+        let write = |world: &mut World, put| request(world, 0, Request::Write(put), seconds(5));
+        let expiring = Mutation::put_with_ttl(key.clone(), "v", Ttl::For(seconds(300)));
+        let reply = write(&mut world, expiring.clone());
+        assert!(matches!(reply, Some(Reply::Failed(_))), "{hosts}, {offset_ms}: {reply:?}");
+        let reply = write(&mut world, Mutation::put(key.clone(), "v"));
+        assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
+
+        world.start(majority);
+        run_for(&mut world, seconds(5));
+        let reply = write(&mut world, expiring);
+        assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
+        run_for(&mut world, seconds(5));
+        let reply = request(&mut world, 0, Request::Get { key }, seconds(5));
+        assert!(matches!(reply, Some(Reply::Value { .. })), "{reply:?}");
+        assert_eq!(world.time_lost, None);
     }
-    run_for(&mut world, seconds(600));
-    world.hosts[1].clock.set_wall_offset(-HOUR_MS);
-    world.start(0);
-    world.start(1);
-    run_for(&mut world, seconds(5));
-    let key = key_in(Slots::ALL);
-    let put = Mutation::put_with_ttl(key.clone(), "v", Ttl::For(seconds(300)));
-    let reply = request(&mut world, 0, Request::Write(put), seconds(5));
-    assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
-    world.start(2);
-    run_for(&mut world, seconds(10));
-    let reply = request(&mut world, 0, Request::Get { key }, seconds(5));
-    assert!(matches!(reply, Some(Reply::Absent)), "{reply:?}");
-    assert!(world.time_lost.is_some());
 }

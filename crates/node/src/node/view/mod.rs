@@ -69,11 +69,6 @@ impl View<'_> {
         self.cx.time()
     }
 
-    /// Whether the clocks of a majority have set the time since this node started.
-    pub fn has_majority_time(&self) -> bool {
-        self.cx.peers.time.has_majority(self.cx.now)
-    }
-
     /// The format level that this node's data directory must be marked with.
     pub fn data_format(&self) -> u32 {
         self.cx.control.data_format(self.cx.time())
