@@ -9,7 +9,7 @@ use std::fmt;
 pub enum HealthLevel {
     /// All shards serve, and nothing has failed.
     Ok,
-    /// All shards serve, but something has failed.
+    /// Something has failed or is not known, but no shard is known to be down.
     Degraded,
     /// Some shards do not serve.
     Down,

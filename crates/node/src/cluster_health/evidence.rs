@@ -52,6 +52,8 @@ pub struct GroupEvidence {
     /// Whether its replicas differ and no majority agrees.
     pub is_undecided: bool,
     pub is_restoring: bool,
+    /// The nodes whose replica is damaged and not replaced yet.
+    pub damaged_on: BTreeSet<NodeId>,
 }
 
 impl Evidence {

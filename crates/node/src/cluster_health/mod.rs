@@ -4,8 +4,9 @@
 //! [`assess`] is a pure function of the [`Evidence`]. The HTTP API, the command line, the dashboard
 //! and the metrics all show its result.
 //!
-//! What is not known counts as failed, so [`Health::can_lose_nodes`] is never too large. Elections
-//! and configuration changes take less than [`TRANSITION_TIME`] and are not reported as problems.
+//! What is not known counts as failed, so [`Health::can_lose_nodes`] is never too large, and the
+//! level is not `ok`. Elections and configuration changes take less than [`TRANSITION_TIME`] and
+//! are not reported as problems.
 
 mod evidence;
 mod problems;
@@ -21,7 +22,10 @@ pub(crate) use words::{names, time_in_words};
 
 use crate::protocol::message::DegradedReason;
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaId};
-use problems::{broken_links, link_problem, node_problems, size_problem, summary};
+use problems::{
+    advice_without_leader, broken_links, damage_problems, link_problem, node_problems,
+    size_problem, summary,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tolerance::tolerated_losses;
@@ -47,7 +51,7 @@ struct ShardHealth {
     reduced: BTreeMap<(usize, usize), usize>,
     incomplete: usize,
     /// Shards whose leaders have not reported.
-    unknown: usize,
+    unknown: Vec<GroupId>,
 }
 
 /// The state of one group.
@@ -63,11 +67,13 @@ pub fn assess(evidence: &Evidence) -> Health {
     let mut can_lose_nodes = evidence.nodes.len();
     let mut shards = ShardHealth::default();
     let mut control_is_down = !evidence.control_has_leader;
+    let mut control_is_unknown = false;
     for (group, state) in &evidence.groups {
         let health = assess_group(evidence, state, can_lose_nodes);
         can_lose_nodes = health.can_lose_nodes;
         if *group == GroupId::CONTROL {
             control_is_down |= !health.serves;
+            control_is_unknown = state.membership.is_none();
         } else {
             shards.add(*group, state, &health, evidence);
         }
@@ -76,13 +82,17 @@ pub fn assess(evidence: &Evidence) -> Health {
     let mut problems = node_problems(evidence, shards.down.is_empty());
     problems.extend(link_problem(&unreachable));
     problems.extend(shards.problems(evidence));
+    problems.extend(damage_problems(evidence, &shards.down));
     problems.extend(size_problem(evidence));
     if control_is_down {
         let name = evidence.name(evidence.seen_by);
         problems.push(format!(
             "the control group has no leader that {name} reaches: nodes cannot join and replicas \
-             do not move; start the nodes that are down"
+             do not move; {}",
+            advice_without_leader(evidence, &[GroupId::CONTROL])
         ));
+    } else if control_is_unknown {
+        problems.push(problems::unknown_problem(evidence, "the control group"));
     }
     let all_serve = shards.down.is_empty() && shards.undecided.is_empty() && shards.restoring == 0;
     let level = if !all_serve {
@@ -99,7 +109,7 @@ pub fn assess(evidence: &Evidence) -> Health {
         summary,
         problems,
         unreachable,
-        shards_incomplete: shards.incomplete + shards.unknown,
+        shards_incomplete: shards.incomplete + shards.unknown.len(),
     }
 }
 
@@ -122,7 +132,8 @@ fn assess_group(evidence: &Evidence, state: &GroupEvidence, losses_max: usize) -
     // A slow disk may be one that hangs, and a full one may have no space for the log.
     let degraded = |node| evidence.nodes.get(&node)?.degraded;
     let has_space = |node| degraded(node) != Some(DegradedReason::DiskFull);
-    let is_reliable = |node| has_space(node) && degraded(node) != Some(DegradedReason::SlowDisk);
+    let is_slow = |node| degraded(node) == Some(DegradedReason::SlowDisk);
+    let is_reliable = |node| has_space(node) && !is_slow(node) && !state.damaged_on.contains(&node);
     let mut is_full = false;
     if !membership.members().into_values().all(is_reliable) {
         is_full = losses.is_some() && tolerated(&|_, node| has_space(node)).is_none();
@@ -149,7 +160,7 @@ impl ShardHealth {
         }
         self.restoring += usize::from(state.is_restoring);
         let Some(membership) = &state.membership else {
-            self.unknown += 1;
+            self.unknown.push(group);
             return;
         };
         let left = self.count_replicas(evidence, state, membership);

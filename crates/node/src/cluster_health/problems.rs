@@ -6,6 +6,7 @@ use super::{
 };
 use crate::protocol::message::DegradedReason;
 use flotilla_types::{GroupId, NodeId};
+use std::collections::BTreeMap;
 
 impl ShardHealth {
     pub(super) fn problems(&self, evidence: &Evidence) -> Vec<String> {
@@ -13,11 +14,17 @@ impl ShardHealth {
         if !self.down.is_empty() {
             let verb = if self.down.len() == 1 { "does" } else { "do" };
             problems.push(format!(
-                "{} ({}) {verb} not serve requests without a leader: start the nodes that are \
-                 down; if they are lost, see `flotilla cluster recover`",
+                "{} ({}) {verb} not serve requests without a leader: {}",
                 shards_in_words(self.down.len()),
-                names(&self.down)
+                names(&self.down),
+                advice_without_leader(evidence, &self.down)
             ));
+        }
+        let mut unknown = self.unknown.clone();
+        unknown.retain(|group| !self.down.contains(group));
+        if !unknown.is_empty() {
+            let shards = format!("{} ({})", shards_in_words(unknown.len()), names(&unknown));
+            problems.push(unknown_problem(evidence, &shards));
         }
         if !self.full.is_empty() {
             problems.push(format!(
@@ -70,6 +77,50 @@ impl ShardHealth {
         };
         Some(format!("{}: {next}", reduced.join(", ")))
     }
+}
+
+pub(super) fn unknown_problem(evidence: &Evidence, groups: &str) -> String {
+    let name = evidence.name(evidence.seen_by);
+    format!("{name} does not know the state of {groups}: if this lasts, run `flotilla doctor`")
+}
+
+/// The step that gives these groups a leader. The harmless ones come first.
+pub(super) fn advice_without_leader(evidence: &Evidence, groups: &[GroupId]) -> &'static str {
+    let mut states = groups.iter().filter_map(|group| evidence.groups.get(group));
+    if evidence.nodes.values().any(|node| !node.is_available()) {
+        "start the nodes that are down; if they are lost, see `flotilla cluster recover`"
+    } else if !broken_links(evidence).is_empty() {
+        "repair the links between the nodes"
+    } else if states.any(|state| !state.damaged_on.is_empty()) {
+        "all nodes run, but replicas are damaged; `flotilla cluster recover` shows what is left"
+    } else {
+        "all nodes run; if this lasts, `flotilla cluster recover` shows whether a quorum is lost"
+    }
+}
+
+/// One problem for each node with damaged replicas.
+pub(super) fn damage_problems(evidence: &Evidence, down: &[GroupId]) -> Vec<String> {
+    let mut damaged: BTreeMap<&str, Vec<GroupId>> = BTreeMap::new();
+    for (group, state) in &evidence.groups {
+        for node in &state.damaged_on {
+            damaged.entry(evidence.name(*node)).or_default().push(*group);
+        }
+    }
+    let members = |group: &GroupId| evidence.groups[group].membership.as_ref();
+    let lacks_leader = |group: &GroupId| down.contains(group) || members(group).is_none();
+    let is_last = |group: &GroupId| members(group).is_some_and(|members| members.voters.len() == 1);
+    let problem = |(name, groups): (&str, Vec<GroupId>)| {
+        let next = if !evidence.control_has_leader || groups.iter().any(lacks_leader) {
+            "they are not replaced without a leader"
+        } else if groups.iter().any(is_last) {
+            "if this lasts, no other voter has their data; save the rest with `flotilla export \
+             --skip-damaged`, or restore a backup"
+        } else {
+            "they are replaced automatically while a majority of the replicas is intact"
+        };
+        format!("{name} has damaged replicas ({}): {next}", names(&groups))
+    };
+    damaged.into_iter().map(problem).collect()
 }
 
 /// Nodes that are unreachable or degraded. A lost node can only be removed if all shards continue
@@ -206,7 +257,7 @@ pub(super) fn summary(
         }
         _ if down > 0 => format!("{down} of {total} shards do not serve"),
         _ if shards.restoring > 0 => "a restore is incomplete".to_owned(),
-        0 if shards.unknown > 0 => "the state of some shards is not known yet".to_owned(),
+        0 if !shards.unknown.is_empty() => "the state of some shards is not known yet".to_owned(),
         0 if nodes == 1 && level != HealthLevel::Ok => "this is the only node".to_owned(),
         0 if level != HealthLevel::Ok => "cannot lose another node".to_owned(),
         0 if nodes == 1 => "cannot lose it; start two more with --join for failover".to_owned(),

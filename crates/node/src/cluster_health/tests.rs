@@ -238,7 +238,10 @@ fn shard_without_leader_is_down_after_an_election() {
 fn unknown_counts_as_failed() {
     let mut evidence = cluster(3, THREE);
     group(&mut evidence, 1).membership = None;
-    expect(&evidence, HealthLevel::Ok, 0, &["the state of some shards is not known yet"]);
+    expect(&evidence, HealthLevel::Degraded, 0, &["n1 does not know the state of 1 shard (s0)"]);
+    let mut evidence = cluster(3, THREE);
+    group(&mut evidence, 0).membership = None;
+    expect(&evidence, HealthLevel::Degraded, 0, &["not know the state of the control group"]);
     evidence.control_has_leader = false;
     expect(
         &evidence,
@@ -246,6 +249,19 @@ fn unknown_counts_as_failed() {
         0,
         &["the control group has no leader that n1 reaches"],
     );
+}
+
+#[test]
+fn damage_is_named_with_the_step_that_helps() {
+    for (mut evidence, next) in [
+        (cluster(3, THREE), "replaced automatically"),
+        (cluster(1, &[&[1], &[1]]), "export --skip-damaged"),
+    ] {
+        group(&mut evidence, 1).damaged_on.insert(NodeId(1));
+        expect(&evidence, HealthLevel::Degraded, 0, &["n1 has damaged replicas (s0)", next]);
+        group(&mut evidence, 1).leaderless_for = Some(LONG);
+        expect(&evidence, HealthLevel::Down, 0, &["are damaged; `flotilla cluster recover`"]);
+    }
 }
 
 #[test]

@@ -44,10 +44,12 @@ impl View<'_> {
         // The reports of a node that only others reach do not arrive here, but it continues to
         // lead.
         let is_reached = |node: NodeId| {
-            nodes.values().any(|other| {
-                other.unreachable_for.is_none() && other.links.get(&node) == Some(&None)
-            })
+            report_of(node).is_none()
+                && nodes.values().any(|other| {
+                    other.unreachable_for.is_none() && other.links.get(&node) == Some(&None)
+                })
         };
+        let have_all_reported = nodes.keys().all(|node| report_of(*node).is_some());
         let in_use = self.serving_groups();
         let groups = in_use.iter().map(|group| {
             let led = led.get(group);
@@ -55,17 +57,32 @@ impl View<'_> {
             if led.is_some_and(|led| is_reached(led.report.leader)) {
                 evidence.leaderless_for = None;
             }
+            if led.is_none() && have_all_reported {
+                evidence.leaderless_for = Some(now.saturating_since(cx.started));
+            }
             (*group, evidence)
         });
+        let mut groups: BTreeMap<GroupId, GroupEvidence> = groups.collect();
+        for node in nodes.keys() {
+            for key in report_of(*node).iter().flat_map(|report| &report.damaged) {
+                if let Some(group) = groups.get_mut(&key.group) {
+                    group.damaged_on.insert(*node);
+                }
+            }
+        }
+        // Without a replica, this node only guesses the leader. An answer proves that there is one.
+        let has_answered =
+            shards.control_group().leads || cluster.control_copy.confirmed(now).is_some();
         let control_leader = self.leader_of(GroupId::CONTROL);
         Evidence {
             seen_by: cx.me,
-            control_has_leader: control_leader.is_some_and(|node| {
-                nodes.get(&node).is_some_and(|node| node.unreachable_for.is_none())
-            }),
+            control_has_leader: has_answered
+                && control_leader.is_some_and(|node| {
+                    nodes.get(&node).is_some_and(|node| node.unreachable_for.is_none())
+                }),
             replicas_desired: cx.control.replicas_desired as usize,
             has_shrunk: cx.control.nodes.values().any(|record| record.state == NodeState::Removed),
-            groups: groups.collect(),
+            groups,
             nodes,
         }
     }
@@ -86,9 +103,15 @@ impl View<'_> {
         let here: Vec<GroupView> = self.shards.views().collect();
         let reported = led.iter().map(|(group, led)| (*group, &led.report.membership));
         let known = reported.chain(here.iter().map(|view| (view.group, &view.membership)));
+        // Otherwise all nodes would seem to be joining while no leader reports.
+        let mut unreported = self.serving_groups();
+        unreported.retain(|group| *group != GroupId::CONTROL && !led.contains_key(group));
+        let records = unreported.iter().filter_map(|group| self.cx.control.groups.get(group));
+        let assigned = records.flat_map(|record| record.all()).map(|member| member.node);
         known
             .filter(|(group, _)| *group != GroupId::CONTROL)
             .flat_map(|(_, membership)| membership.members().into_values())
+            .chain(assigned)
             .collect()
     }
 
@@ -107,8 +130,9 @@ impl View<'_> {
             return GroupEvidence { leaderless_for, ..GroupEvidence::default() };
         };
         // The report of a new leader has not arrived yet.
-        let has_new_leader =
-            replica.is_some_and(|replica| replica.term > report.term && replica.leader.is_some());
+        let has_new_leader = replica
+            .is_some_and(|replica| replica.term > report.term && replica.leader.is_some())
+            && !self.shards.has_silent_leader(group, self.cx);
         let lost = if has_new_leader { None } else { *lost };
         let last_scrub = report.scrub.last.map(|last| last.result);
         GroupEvidence {
@@ -118,6 +142,7 @@ impl View<'_> {
             leaderless_for: lost.map(|at| now.saturating_since(at)),
             is_restoring: report.is_restoring,
             is_undecided: last_scrub == Some(ScrubResult::Undecided),
+            ..GroupEvidence::default()
         }
     }
 }

@@ -73,7 +73,8 @@ impl View<'_> {
     fn observed(&self) -> Observed {
         let mut observed = self.cluster.reports().observed(self.cx);
         for (group, known) in self.shards.known_groups(self.cx) {
-            if observed.groups.get(&group).is_none_or(|reported| reported.term < known.term) {
+            let is_newer = observed.groups.get(&group).is_none_or(|other| other.term < known.term);
+            if is_newer && !self.shards.has_silent_leader(group, self.cx) {
                 observed.groups.insert(group, known);
             }
         }
@@ -185,9 +186,14 @@ impl View<'_> {
             }
         };
         for key in observed.damaged.iter().filter(|key| key.group == group) {
-            let node = report
-                .and_then(|report| report.membership.node_of(key.replica))
-                .map(|node| control.name_of(node));
+            let node = match report {
+                Some(report) => report.membership.node_of(key.replica),
+                None => {
+                    let mut members = control.groups.get(&group)?.all();
+                    members.find(|member| member.replica == key.replica).map(|member| member.node)
+                }
+            };
+            let node = node.map(|node| control.name_of(node));
             for replica in &mut replicas {
                 replica.damaged |= node.as_ref() == Some(&replica.node);
             }

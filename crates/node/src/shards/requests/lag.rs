@@ -10,17 +10,21 @@
 //! of that clock to its next message. The answers also show a leader until when its followers knew
 //! no later leader.
 
+use crate::cluster_health::TRANSITION_TIME;
 use crate::protocol::message::{LeaderCommit, LeaderCommits, PeerMessage};
+use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::turn::{Context, Turn};
-use flotilla_types::{Instant, Key, LogIndex, NodeId, ReplicaId};
+use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How current a replica's data is.
 #[derive(Debug, Default)]
 pub(crate) struct Freshness {
+    /// When a leader last sent its commit index.
+    leader_heard: Instant,
     /// The last moment at which this replica had applied all that was committed.
     current: Option<Instant>,
     /// An index, and the last such moment once it is applied.
@@ -39,6 +43,17 @@ impl Freshness {
     pub(crate) fn current_at(&self, applied: LogIndex) -> Option<Instant> {
         let reached = self.next.filter(|(index, _)| *index <= applied).map(|(_, at)| at);
         self.current.max(reached)
+    }
+}
+
+impl Shards {
+    /// Whether the replica here is a learner whose leader has gone silent. Unlike a voter, it has
+    /// no election timeout, so Raft still names that leader.
+    pub(crate) fn has_silent_leader(&self, group: GroupId, cx: &Context) -> bool {
+        let Some(replica) = self.replicas.get(&group) else { return false };
+        let is_learner = replica.group.membership().learners.contains_key(&replica.key().replica);
+        let heard = replica.freshness.leader_heard.max(cx.awake_since);
+        is_learner && cx.now.instant.saturating_since(heard) >= TRANSITION_TIME
     }
 }
 
@@ -136,6 +151,7 @@ pub(crate) fn handle_commits(
             && replica.group.term() == *term
             && let Some(at) = sent_after.as_nanos().checked_sub(unconfirmed_nanos)
         {
+            replica.freshness.leader_heard = cx.now.instant;
             replica.freshness.note_commit(
                 *commit,
                 Instant::from_nanos(at),
