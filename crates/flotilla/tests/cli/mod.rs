@@ -7,6 +7,7 @@ mod check;
 mod collections;
 mod commands;
 mod doctor;
+mod expiry;
 mod health;
 mod input;
 mod key_files;

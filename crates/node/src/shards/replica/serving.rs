@@ -13,6 +13,7 @@ use crate::shards::replica::ownership::Hold;
 use crate::shards::replica::waiting::WaitingRequests;
 use crate::shards::replica::waiting::locks::Locks;
 use crate::shards::replication::catch_up::CatchUp;
+use crate::shards::requests::expiry::Expiry;
 use crate::shards::requests::scan::ScanParts;
 use crate::shards::watch::history::History;
 use crate::state_machine::PageJob;
@@ -33,6 +34,8 @@ pub(super) struct Serving<'a> {
     pub(super) ownership: &'a Ownership,
     pub(super) history: &'a History,
     pub(super) leader_clock: &'a LeaderClock,
+    /// Set while the replica leads.
+    pub(super) expiry: Option<&'a Expiry>,
     pub(super) hold: &'a mut Hold,
     pub(super) catch_up: Option<&'a mut CatchUp>,
     pub(super) clients: &'a mut Clients,
@@ -52,6 +55,7 @@ impl Replica {
             ownership: &self.ownership,
             history: &self.history,
             leader_clock: &self.leader_clock,
+            expiry: self.leader.as_ref().map(|leader| &leader.expiry),
             hold: &mut self.hold,
             catch_up: self.catch_up.as_mut(),
             clients: &mut self.clients,

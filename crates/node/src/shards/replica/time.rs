@@ -1,9 +1,10 @@
-//! The time of the entries that a replica proposes.
+//! The time of the entries that a replica proposes, and the requests that wait for it.
 
 use super::Replica;
 use crate::protocol::request::Request;
-use crate::protocol::transaction::{Prepare, ShardWrite};
+use crate::protocol::transaction::{Prepare, ShardRead, ShardWrite};
 use crate::shards::replica::applied::Applied;
+use crate::shards::replica::clients::Waiting;
 use crate::shards::replica::serving::Serving;
 use crate::time::leader_clock::Clocks;
 use crate::turn::Context;
@@ -40,6 +41,36 @@ impl Replica {
 impl Serving<'_> {
     pub(super) fn time(&self, cx: &Context) -> Timestamp {
         self.leader_clock.time(clocks(self.applied, cx.time(), cx))
+    }
+
+    /// Whether the request could see an expired key, or get a wrong deadline, if it ran now.
+    pub(super) fn waits_for_clock(&self, waiting: &Waiting, cx: &Context) -> bool {
+        if let Waiting::Request(_, request) = waiting {
+            if request.is_write() {
+                return self.write_waits_for_time(request, cx);
+            }
+            // These replies include the clock that they belong to.
+            if matches!(request.shard_read(), Some(ShardRead::State(_) | ShardRead::Page(_))) {
+                return false;
+            }
+        }
+        // A former leader cannot advance the clock, so its successor gets the read.
+        let Some(expiry) = self.expiry else { return !self.is_leader() };
+        if expiry.resumed_for(cx).is_none() || self.applied.is_restoring() || cx.is_shutting_down {
+            return false;
+        }
+        match self.time(cx) {
+            Timestamp(0) => expiry.expects_time(cx) && expiry.has_deadlines(),
+            time => expiry.is_overdue(self.applied.clock(), time, cx),
+        }
+    }
+
+    /// The entry of a write advances the clock itself, if the time is known.
+    fn write_waits_for_time(&self, write: &Request, cx: &Context) -> bool {
+        let Some(expiry) = self.expiry else { return false };
+        let may_see_expired_key =
+            expiry.expects_time(cx) && expiry.has_deadlines() && write.keys().next().is_some();
+        (may_see_expired_key || write.needs_time()) && cx.time() == Timestamp(0)
     }
 
     /// Turns absolute deadlines into TTLs if the shard is ahead. It would delete their keys early.

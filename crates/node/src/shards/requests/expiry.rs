@@ -4,14 +4,19 @@
 //!
 //! The apply thread finds the keys. The leader asks it at the next deadline that it knows, and
 //! after its election.
+//!
+//! The shard's clock stands still without a leader. So after an election or a pause, reads wait
+//! until it has passed the deadlines of that time (decision 67).
 
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::shards::replica::leader::Leader;
+use crate::shards::replica::waiting::Wake;
 use crate::state_machine::{ExpiredKeys, GroupApplied, MutationBatch};
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
-use flotilla_types::{Change, GroupId, Key, LogIndex, Mutation, ReplicaKey, Timestamp};
+use flotilla_types::{Change, GroupId, Instant, Key, LogIndex, Mutation, ReplicaKey, Timestamp};
+use std::time::Duration;
 
 /// A shard that is read-only or has no room for entries deletes no keys. It only advances its
 /// clock, in steps, so that they still expire.
@@ -21,6 +26,10 @@ const CLOCK_STEP_MS: u64 = 1_000;
 const AHEAD_CLOCK_STEP_MS: u64 = 5_000;
 /// While the store is stuck, all entries stay in memory.
 const STUCK_CLOCK_STEP_MS: u64 = 60_000;
+/// How long requests wait for a new leader to learn the time. It then serves with the old clock.
+const LEARN_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long reads wait for the shard's clock. With full disks, its entry may never commit.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(4);
 
 /// A leader's search for expired keys.
 #[derive(Debug)]
@@ -31,17 +40,47 @@ pub(crate) struct Expiry {
     is_finding: bool,
     /// The entry that deletes the last keys found.
     proposed: Option<LogIndex>,
+    /// When the leader applied the first entry of its term. No request runs earlier.
+    opened_at: Option<Instant>,
 }
 
 impl Expiry {
     /// The next deadline is not known after an election.
     pub(crate) fn new() -> Expiry {
-        Expiry { due: Some(Timestamp(0)), is_finding: false, proposed: None }
+        Expiry { due: Some(Timestamp(0)), is_finding: false, proposed: None, opened_at: None }
     }
 
     /// Whether a key may have expired at this time.
     pub(crate) fn is_due(&self, time: Timestamp) -> bool {
         self.due.is_some_and(|due| due <= time)
+    }
+
+    /// Also true until the first search has ended.
+    pub(crate) fn has_deadlines(&self) -> bool {
+        self.due.is_some()
+    }
+
+    fn is_busy(&self) -> bool {
+        self.is_finding || self.proposed.is_some()
+    }
+
+    /// Whether requests should wait if the node does not know the time.
+    pub(crate) fn expects_time(&self, cx: &Context) -> bool {
+        self.opened_at.is_none_or(|at| cx.now.instant < at + LEARN_TIME_MAX)
+    }
+
+    /// For how long the leader has been serving, if its election or its last pause is recent.
+    pub(crate) fn resumed_for(&self, cx: &Context) -> Option<Duration> {
+        let elapsed = cx.now.instant.saturating_since(self.opened_at?.max(cx.awake_since));
+        (elapsed < CATCH_UP_TIME_MAX).then_some(elapsed)
+    }
+
+    /// Whether the shard's `clock` may still show a key that expired before the leader resumed.
+    pub(crate) fn is_overdue(&self, clock: Timestamp, time: Timestamp, cx: &Context) -> bool {
+        let Some(elapsed) = self.resumed_for(cx) else { return false };
+        // Rounded up, so that an entry of that very moment is late enough.
+        let resumed = Timestamp(time.0.saturating_sub(elapsed.as_millis() as u64 + 1));
+        clock < resumed && self.is_due(resumed)
     }
 
     pub(crate) fn take_applied(&mut self, applied: &GroupApplied) {
@@ -59,36 +98,26 @@ impl Shards {
         for replica in self.replicas.values_mut() {
             replica.read_clock(node_time, cx);
         }
-        if cx.is_shutting_down || cx.is_paused() {
-            return;
-        }
         let has_room = self.has_room(cx);
         let step_ms = if self.is_store_stuck(cx) { STUCK_CLOCK_STEP_MS } else { CLOCK_STEP_MS };
         self.replicas.update_each(|replica| {
-            let is_ready = replica.group.serves_reads() && !replica.receiver.is_installing();
-            // A later block of a restore may extend a deadline.
-            if replica.key().group == GroupId::CONTROL || !is_ready || replica.is_restoring() {
+            if !replica.may_expire_keys(cx) {
                 return false;
             }
             let time = replica.time_at(node_time, cx);
-            let key = replica.key();
             let clock = replica.applied().clock();
             let is_read_only = replica.is_read_only();
             let Some(Leader { expiry, .. }) = &mut replica.leader else { return false };
             let elapsed_ms = time.0.saturating_sub(clock.0);
-            let is_busy = expiry.is_finding || expiry.proposed.is_some();
             let may_delete = has_room && !is_read_only;
-            if is_busy || (!may_delete && elapsed_ms < step_ms) {
+            let is_step_due = elapsed_ms >= step_ms || expiry.is_overdue(clock, time, cx);
+            if expiry.is_busy() || !(may_delete || is_step_due) {
                 return false;
             }
             let needs_steps = time > node_time && expiry.due.is_some();
             if expiry.is_due(time.max(clock)) {
                 expiry.is_finding = true;
-                turn.effects.store.push(StoreJob::FindExpired {
-                    replica: key,
-                    clock: time,
-                    is_read_only,
-                });
+                turn.effects.store.push(replica.search_job(time));
             } else if needs_steps && elapsed_ms >= step_ms.max(AHEAD_CLOCK_STEP_MS) {
                 replica.propose_expiry(&[], cx, turn);
                 return true;
@@ -110,12 +139,23 @@ impl Shards {
         let has_room = self.has_room(cx);
         let Some(replica) = self.replicas.find_mut(key) else { return };
         let is_read_only = replica.is_read_only();
+        let clock = replica.applied().clock();
+        let time = replica.time(cx);
         let Some(Leader { expiry, .. }) = &mut replica.leader else { return };
         expiry.is_finding = false;
         let keys = match found {
             Ok(found) if found.keys.is_empty() => {
                 expiry.due = found.next;
-                return;
+                if !expiry.is_overdue(clock, time, cx) {
+                    if expiry.resumed_for(cx).is_some() {
+                        let cause = Wake::Applied { may_free_keys: true };
+                        replica.wake(cause, &mut self.scans, cx, turn);
+                        self.replicas.mark_dirty(key.group);
+                    }
+                    return;
+                }
+                // Reads need not wait for the rest of the search, or for locked keys.
+                Vec::new()
             }
             _ if is_read_only => Vec::new(),
             Ok(_) if !has_room => Vec::new(),
@@ -135,6 +175,41 @@ impl Shards {
 }
 
 impl Replica {
+    /// Call this when entries were applied. Reads wait for the first search of a term, so it does
+    /// not wait for a tick.
+    pub(super) fn open_expiry(&mut self, cx: &Context, turn: &mut Turn) {
+        let is_new = self.leader.as_ref().is_some_and(|leader| leader.expiry.opened_at.is_none());
+        if !is_new || self.applied().term() != self.group.term() {
+            return;
+        }
+        let may_search = self.may_expire_keys(cx);
+        let search = self.search_job(self.time(cx));
+        let Some(Leader { expiry, .. }) = &mut self.leader else { return };
+        expiry.opened_at = Some(cx.now.instant);
+        if may_search && !expiry.is_busy() {
+            expiry.is_finding = true;
+            turn.effects.store.push(search);
+        }
+    }
+
+    /// Whether reads may be waiting for the shard's clock.
+    pub(super) fn is_clock_overdue(&self, cx: &Context) -> bool {
+        let Some(Leader { expiry, .. }) = &self.leader else { return false };
+        expiry.resumed_for(cx).is_some()
+            && expiry.is_overdue(self.applied().clock(), self.time(cx), cx)
+    }
+
+    fn may_expire_keys(&self, cx: &Context) -> bool {
+        let is_ready = self.group.serves_reads() && !self.receiver.is_installing();
+        // A later block of a restore may extend a deadline.
+        let is_suspended = cx.is_shutting_down || cx.is_paused() || self.is_restoring();
+        self.key().group != GroupId::CONTROL && is_ready && !is_suspended
+    }
+
+    fn search_job(&self, clock: Timestamp) -> StoreJob {
+        StoreJob::FindExpired { replica: self.key(), clock, is_read_only: self.is_read_only() }
+    }
+
     /// Advances the shard's clock, and deletes those of the keys that have expired by then.
     fn propose_expiry(&mut self, keys: &[Key], cx: &Context, turn: &mut Turn) {
         if self.is_diverged() {

@@ -230,9 +230,10 @@ impl Shards {
         if request.keys().next().is_none() && !request.copies_rows() {
             return None;
         }
-        if request.needs_time() && cx.time() == Timestamp(0) {
-            let detail = "this node has just started and does not know the time of a majority \
-                          yet: try again shortly";
+        let may_wait = replica.leader.as_ref().is_none_or(|leader| leader.expiry.expects_time(cx));
+        if !may_wait && request.needs_time() && cx.time() == Timestamp(0) {
+            let detail = "the shard's leader has not learned the time since its start: start the \
+                          nodes that are down, or correct the clocks";
             return Some((FailureReason::NoQuorum, detail));
         }
         if self.is_store_stuck(cx) {

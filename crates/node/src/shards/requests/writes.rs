@@ -135,12 +135,14 @@ impl Shards {
         self.checkpoints.note_result(&applied, replica.applied().bytes());
         let proposed_bytes = replica.clients.proposed_bytes();
         let has_opened = replica.applied().term() != term || replica.is_restoring();
+        let was_overdue = replica.is_clock_overdue(cx);
         replica.advance(&mut applied, cx, turn);
+        replica.open_expiry(cx, turn);
         if applied.has_new_marker || has_opened || has_new_slots {
             replica.report_garbage(turn);
         }
         self.usage.note_settled(proposed_bytes - replica.clients.proposed_bytes());
-        let may_free_keys = has_new_locks || has_new_slots;
+        let may_free_keys = has_new_locks || has_new_slots || was_overdue;
         replica.wake(Wake::Applied { may_free_keys }, &mut self.scans, cx, turn);
         if replica.has_work() {
             self.replicas.mark_dirty(group);

@@ -148,6 +148,8 @@ fn is_first_attempt(waiting: &Waiting) -> bool {
 enum Obstacle<'a> {
     /// A new leader has not applied the entries of earlier terms, which may lock keys.
     UnknownLocks,
+    /// The leader has yet to learn the time, or to advance the shard's clock to it.
+    OldClock,
     Holder(&'a Holder),
     Queue,
     /// A slot is about to change its owner.
@@ -193,6 +195,10 @@ impl Obstacle<'_> {
             Obstacle::CatchUp => {
                 let detail = "writes are slowed until a new replica has caught up: try again";
                 return Failure::not_applied(FailureReason::Overloaded, detail);
+            }
+            Obstacle::OldClock => {
+                let detail = "the shard's leader has not caught up with the time: try again";
+                return Failure::not_applied(FailureReason::NoQuorum, detail);
             }
             Obstacle::Hold => return Failure::migrating(),
             Obstacle::Queue => "other requests wait for the same keys: try again".to_owned(),
@@ -304,6 +310,7 @@ impl WaitingRequests {
                 return Verdict::Refuse(Obstacle::Queue.failure());
             }
             Obstacle::UnknownLocks | Obstacle::Hold | Obstacle::CatchUp => true,
+            Obstacle::OldClock => true,
             Obstacle::Holder(holder) => {
                 holder.stuck_on.is_none() && (holder.is_decided || !is_first_attempt)
             }
@@ -357,6 +364,9 @@ impl WaitingRequests {
     ) -> Option<Obstacle<'_>> {
         if shard.is_held(waiting, cx) {
             return Some(Obstacle::Hold);
+        }
+        if shard.waits_for_clock(waiting, cx) {
+            return Some(Obstacle::OldClock);
         }
         if let Waiting::Request(_, request) = waiting {
             if shard.catch_up.as_ref().is_some_and(|catch_up| catch_up.delays(request, cx)) {
