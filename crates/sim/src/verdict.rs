@@ -155,13 +155,27 @@ impl World {
         }
     }
 
+    fn have_majorities_caught_up(&self) -> bool {
+        let views: Vec<GroupView> = views(self).into_iter().map(|(_, view)| view).collect();
+        let mut leaders = views.iter().filter(|view| view.leader == Some(view.replica));
+        leaders.all(|leader| {
+            leader.membership.is_quorum(|replica, _| {
+                let mut of_group = views.iter().filter(|view| view.group == leader.group);
+                // A follower learns of the last commit only with the next message.
+                of_group.any(|view| view.replica == replica && view.commit.next() >= leader.applied)
+            })
+        })
+    }
+
     /// Ends drains, and the pause and the limit of rebalancing.
     pub(crate) fn undo_operator_requests(&mut self) {
         let Some((control, _)) = desired(self) else { return };
-        if control.rebalancing == Rebalancing::Paused
-            || (self.scenario.family.reshards() && control.move_bytes_per_second > 0)
-        {
-            let bytes_per_second = self.scenario.family.reshards().then_some(0);
+        // Moves may wait for the limit, but a majority must catch up in spite of it.
+        let lifts_limit = self.scenario.family.reshards()
+            && control.move_bytes_per_second > 0
+            && self.have_majorities_caught_up();
+        if control.rebalancing == Rebalancing::Paused || lifts_limit {
+            let bytes_per_second = lifts_limit.then_some(0);
             self.request_as_operator(AdminAction::SetRebalancing {
                 paused: Some(false),
                 bytes_per_second,

@@ -1,8 +1,9 @@
-//! A replica moves while clients write more than the Raft log keeps during one snapshot.
+//! A replica moves while clients write more than the Raft log keeps during one snapshot, and the
+//! rate limit of moves delays no majority.
 
-use super::driver::{Repeaters, keys_in, quiet, send, start};
+use super::driver::{Repeaters, keys_in, quiet, run_for, send, start};
 use super::{GROUP, leader, request, seconds};
-use crate::scenario::Latency;
+use crate::scenario::{Latency, Scenario};
 use crate::verdict::views;
 use crate::world::World;
 use flotilla_node::protocol::admin::AdminAction;
@@ -73,4 +74,38 @@ fn slowed_writes_wait_during_the_pause_of_a_backup() {
     clients.run_for(&mut world, Duration::from_millis(200));
     assert_eq!(clients.run_for(&mut world, Duration::from_millis(700)).len(), 0);
     assert!(!clients.run_for(&mut world, seconds(1)).is_empty());
+}
+
+#[test]
+fn only_a_snapshot_that_a_majority_needs_ignores_the_rate_limit() {
+    for hosts in [3, 5] {
+        let mut scenario = Scenario { replicas: hosts as u32, ..quiet(hosts, 1) };
+        scenario.node.memory.retained_bytes = 128 << 10;
+        scenario.node.memory.checkpoint_bytes = 64 << 10;
+        scenario.node.snapshot_chunk_bytes = 16 << 10;
+        let mut world = start(scenario);
+        let bytes_per_second = Some(1 << 10);
+        world.request_as_operator(AdminAction::SetRebalancing { paused: None, bytes_per_second });
+        run_for(&mut world, seconds(1));
+        let first = leader(&world, GROUP).expect("a leader");
+        let behind = (first + 1) % hosts;
+        world.kill(behind, false);
+        run_for(&mut world, seconds(4));
+        let write = |world: &mut World, key| {
+            let reply = request(world, first, put(key), seconds(5));
+            assert!(matches!(reply, Some(Reply::Written(_))), "{hosts} nodes: {reply:?}");
+        };
+        for key in keys_in(Slots::ALL).take(128) {
+            write(&mut world, key);
+        }
+        world.start(behind);
+        run_for(&mut world, seconds(5));
+        let mut replicas = views(&world).into_iter().filter(|(_, view)| view.group == GROUP);
+        assert!(replicas.any(|(host, view)| host == behind && view.applied.0 < 128));
+
+        for other in 1..=hosts / 2 {
+            world.kill((behind + other) % hosts, false);
+        }
+        write(&mut world, Key::new("k").expect("a key"));
+    }
 }

@@ -10,6 +10,7 @@
 
 use super::sender::{TRANSFER_TIMEOUT, Transfers};
 use crate::protocol::message::PeerMessage;
+use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::shards::replication::log_queue::{Held, LogQueue};
 use crate::state_machine::ReplicaState;
@@ -87,12 +88,21 @@ pub(crate) struct Received {
 /// Each incoming snapshot has one chunk in memory, and any number of nodes may send one.
 pub(crate) fn has_room_for_snapshot(group: GroupId, replicas: &Replicas, cx: &Context) -> bool {
     let others = replicas.values().filter(|replica| replica.key().group != group);
-    let incoming = others.filter_map(|replica| replica.receiver.incoming.as_ref());
+    // A snapshot that a majority needs does not wait for those that obey the rate limit.
+    let is_urgent = replicas.get(&group).is_some_and(|replica| is_needed(replica, cx));
+    let rivals = others.filter(|replica| !is_urgent || is_needed(replica, cx));
+    let incoming = rivals.filter_map(|replica| replica.receiver.incoming.as_ref());
     let active = incoming.filter(|one| cx.now.instant - one.chunk_at < TRANSFER_TIMEOUT);
     // The first chunks are small, and later ones may contain large values.
     let reserved_bytes = 4 * cx.config.snapshot_chunk_bytes;
     let bytes: usize = active.map(|one| one.chunk_bytes.max(reserved_bytes)).sum();
     group == GroupId::CONTROL || bytes < cx.config.memory.link_bytes
+}
+
+/// Whether the other voters that this node reaches are too few for a majority.
+fn is_needed(replica: &Replica, cx: &Context) -> bool {
+    let is_other = |_, node| node != cx.me && cx.is_reachable(node);
+    replica.voter_term().is_some() && !replica.group.membership().is_quorum(is_other)
 }
 
 impl Receiver {

@@ -5,10 +5,14 @@
 //! transfers fit into the share of the links. Raft's own snapshot message travels with the last
 //! chunk: the receiver's Raft must not get it before all rows are there. Each transfer is reported
 //! to Raft exactly once.
+//!
+//! A snapshot is *urgent* if its group has no majority without the receiver. It ignores the rate
+//! limit, and does not wait for transfers that obey it.
 
 use crate::protocol::message::PeerMessage;
 use crate::protocol::report::Sending;
 use crate::shards::rate_limit::RateLimit;
+use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::state_machine::SnapshotRead;
 use crate::turn::effect::StoreJob;
@@ -67,6 +71,7 @@ struct Outgoing {
     source: ReplicaKey,
     to: ReplicaId,
     node: NodeId,
+    is_urgent: bool,
     /// The view's index and state, once it is open.
     position: Option<(LogIndex, Bytes)>,
     /// Raft's message for the last chunk.
@@ -86,6 +91,18 @@ struct Outgoing {
     progress_at: Instant,
     began: Instant,
     bytes_done: u64,
+}
+
+/// Whether the leader can commit nothing until this voter, or another one, has caught up.
+fn is_urgent(leader: &Replica, to: ReplicaId, cx: &Context) -> bool {
+    let takes_entries = |id: ReplicaId, node: NodeId| {
+        let progress = leader.group.progress(id);
+        let has_log = progress.is_some_and(|one| !one.in_snapshot && !one.needs_snapshot);
+        id != to && has_log && leader.is_heard(id, cx.now.instant) && cx.is_reachable(node)
+    };
+    let members = leader.group.membership();
+    let is_voter = members.voters.contains_key(&to) || members.outgoing.contains_key(&to);
+    is_voter && !members.is_quorum(|id, node| id == leader.key().replica || takes_entries(id, node))
 }
 
 impl Transfers {
@@ -134,7 +151,10 @@ impl Transfers {
             o.read_due_at.is_some() && (has_room || o.source.group == GroupId::CONTROL)
         };
         let due = self.outgoing.iter_mut().filter(|(_, o)| may_read(o));
-        let Some((transfer, outgoing)) = due.min_by_key(|(_, o)| o.read_due_at) else { return };
+        let Some((transfer, outgoing)) = due.min_by_key(|(_, o)| (!o.is_urgent, o.read_due_at))
+        else {
+            return;
+        };
         outgoing.read_due_at = None;
         outgoing.is_reading = true;
         outgoing.progress_at = cx.now.instant;
@@ -186,8 +206,7 @@ impl Transfers {
         turn: &mut Turn,
     ) {
         self.paused.retain(|_, until| cx.now.instant < *until);
-        if self.outgoing.len() >= cx.config.transfers_max
-            || self.paused.contains_key(&(group, to))
+        if self.paused.contains_key(&(group, to))
             || self.outgoing.values().any(|o| o.source.group == group && o.to == to)
         {
             return;
@@ -198,12 +217,18 @@ impl Transfers {
         let Some(node) = replica.node_of(to).filter(|node| cx.peers.is_linked(*node)) else {
             return;
         };
+        let is_urgent = is_urgent(replica, to, cx);
+        let rivals = self.outgoing.values().filter(|o| o.is_urgent || !is_urgent);
+        if rivals.count() >= cx.config.transfers_max {
+            return;
+        }
         let source = replica.key();
         let transfer = turn.next_number();
         let outgoing = Outgoing {
             source,
             to,
             node,
+            is_urgent,
             position: None,
             message: None,
             ready: None,
@@ -297,13 +322,16 @@ impl Transfers {
         // The control group is small, and everything depends on its replicas.
         let is_limited =
             cx.control.move_bytes_per_second > 0 && outgoing.source.group != GroupId::CONTROL;
-        if is_limited && self.rate_limit.allowance() == 0 {
+        if is_limited && !outgoing.is_urgent && self.rate_limit.allowance() == 0 {
             return;
         }
         let Some(chunk) = outgoing.ready.take() else { return };
         outgoing.in_flight_bytes = chunk.bytes.len();
         outgoing.bytes_done += chunk.bytes.len() as u64;
-        self.rate_limit.spend(chunk.bytes.len() as u64);
+        // Such a debt could stop all moves for hours.
+        if !outgoing.is_urgent {
+            self.rate_limit.spend(chunk.bytes.len() as u64);
+        }
         let state = outgoing.position.as_ref().map(|(_, state)| state.clone()).unwrap_or_default();
         let finish = if last {
             outgoing.message.take().map(|message| (Box::new(message), state))
@@ -433,7 +461,28 @@ impl Transfers {
         self.end_where(|outgoing| outgoing.node == node, replicas, turn);
     }
 
-    /// Ends transfers without progress, in both directions.
+    /// Ends a transfer if urgent ones wait for the memory of chunks that the rate limit holds back.
+    fn make_room_for_urgent(&mut self, replicas: &mut Replicas, cx: &Context, turn: &mut Turn) {
+        for outgoing in self.outgoing.values_mut() {
+            let leader = replicas.find(outgoing.source);
+            outgoing.is_urgent = leader.is_some_and(|leader| is_urgent(leader, outgoing.to, cx));
+        }
+        if self.allowance(cx) > 0 || !self.outgoing.values().any(|o| o.is_urgent) {
+            return;
+        }
+        let held = self.outgoing.iter().filter(|(_, o)| !o.is_urgent && o.ready.is_some());
+        let chunks = held.clone().filter_map(|(_, o)| o.ready.as_ref());
+        let held_bytes: usize = chunks.map(|chunk| chunk.bytes.len()).sum();
+        if held_bytes >= cx.config.memory.link_bytes
+            && let Some((&transfer, outgoing)) = held.min_by_key(|(_, o)| o.bytes_done)
+        {
+            let until = cx.now.instant + REFUSED_PAUSE;
+            self.paused.insert((outgoing.source.group, outgoing.to), until);
+            self.end(transfer, false, replicas, turn);
+        }
+    }
+
+    /// Ends transfers without progress, in both directions, and finds those that are urgent now.
     pub(crate) fn expire(&mut self, replicas: &mut Replicas, cx: &Context, turn: &mut Turn) {
         let age = |at: Instant| cx.now.instant.saturating_since(at);
         let is_stalled = |outgoing: &Outgoing| {
@@ -445,6 +494,7 @@ impl Transfers {
             // The chunks for a frozen node must not keep the other transfers waiting.
             self.end_where(|outgoing| !cx.is_reachable(outgoing.node), replicas, turn);
         }
+        self.make_room_for_urgent(replicas, cx, turn);
         self.delivered.retain(|Delivered { group, to, index, at }| {
             let progress = replicas.get(group).and_then(|replica| replica.group.progress(*to));
             progress.is_none_or(|progress| progress.matched < *index)
@@ -471,6 +521,7 @@ mod tests {
             source: ReplicaKey { group, ..SHARD },
             to: ReplicaId(2),
             node: NodeId(2),
+            is_urgent: false,
             position: Some((LogIndex(7), Bytes::new())),
             message: None,
             ready: Some(SnapshotRead {
@@ -573,5 +624,22 @@ mod tests {
                 .collect::<Vec<_>>(),
             [GroupId::CONTROL]
         );
+    }
+
+    #[test]
+    fn urgent_snapshot_does_not_wait_for_the_place_or_the_memory_of_a_move() {
+        let mut test = TestShards::leading(1, 1 << 20);
+        test.cx.config.transfers_max = 1;
+        test.cx.config.memory.link_bytes = 1;
+        test.shards.transfers.outgoing.insert(u64::MAX, outgoing(GroupId(7)));
+        // By the second try, the third voter is silent.
+        for (second, expected) in [(0, GroupId(7)), (4, SHARD.group)] {
+            let TestShards { cx, turn, shards } = test.at(second);
+            cx.peers.note_heard(NodeId(2), cx.now.instant);
+            shards.transfers.begin(SHARD.group, ReplicaId(2), &shards.replicas, cx, turn);
+            shards.transfers.expire(&mut shards.replicas, cx, turn);
+            let groups = shards.transfers.outgoing.values().map(|o| o.source.group);
+            assert_eq!(groups.collect::<Vec<_>>(), [expected]);
+        }
     }
 }
