@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-fn flip_bit(file: &Path, offset: usize) {
+pub(super) fn flip_bit(file: &Path, offset: usize) {
     let mut bytes = std::fs::read(file).expect("readable");
     bytes[offset] ^= 0x10;
     std::fs::write(file, bytes).expect("writable");

@@ -1,6 +1,8 @@
 //! `flotilla doctor` on a healthy cluster, and while nodes fail.
 
+use super::check::flip_bit;
 use super::{TestCluster, flotilla, wait_for};
+use crate::redis::Redis;
 
 impl TestCluster {
     /// Repeats the diagnosis until it has this many problems and contains `texts`.
@@ -52,4 +54,54 @@ fn doctor_finds_killed_and_frozen_nodes() {
             "fail  shards: 8 of 8 have no leader",
         ],
     );
+}
+
+#[test]
+fn damage_in_the_only_voter_is_never_ok_and_leads_to_a_recovery() {
+    damage_only_voter(3);
+}
+
+/// With two nodes, the control group has only one voter too.
+#[test]
+fn damage_is_reported_without_a_control_leader() {
+    damage_only_voter(2);
+}
+
+fn damage_only_voter(nodes: usize) {
+    let mut cluster = TestCluster::start_with(1, &["--shards", "1"]);
+    cluster.command(&["rebalance", "limit", "16KiB"]);
+    let mut redis = Redis::at(cluster.redis_address());
+    for number in 0..20 {
+        redis.run(&format!("SET k{number} {}", "x".repeat(100_000)));
+    }
+    for number in 2..=nodes {
+        cluster.add(&format!("n{number}"));
+    }
+    cluster.wait_for("a learner", || (cluster.status().shards[0].replicas.len() > 1).then_some(()));
+    cluster.kill(0);
+    let log = std::fs::read_dir(cluster.spec(0).data_dir.join("log")).expect("readable");
+    let mut files = log.map(|entry| entry.expect("readable").path());
+    let segment = files.find(|path| path.to_string_lossy().ends_with("0001.log"));
+    let segment = segment.expect("a segment");
+    // The batch that creates the replicas is the first one with the node's address.
+    let address = cluster.spec(0).http.to_string();
+    let bytes = std::fs::read(&segment).expect("readable");
+    let offset = bytes.windows(address.len()).position(|part| part == address.as_bytes());
+    flip_bit(&segment, offset.expect("the first control state"));
+    cluster.restart(0);
+
+    cluster.wait_for("the advice to recover", || {
+        for node in cluster.nodes.specs() {
+            let endpoint = node.endpoint().to_string();
+            let (_, status, _) = flotilla(&["cluster", "status", "--endpoint", &endpoint]);
+            assert!(!status.contains("\nok:"), "{status}");
+        }
+        let (code, out, _) = cluster.run(&["doctor"]);
+        assert_eq!(code, 1, "{out}");
+        out.contains("fix: run `flotilla cluster recover`").then_some(())
+    });
+    assert_eq!(cluster.status().nodes[0].state, "up");
+    let plan = cluster.command(&["recover", "--yes"]);
+    assert!(plan.contains("removes no node") && !plan.contains("removed nodes"), "{plan}");
+    cluster.wait_for("a write", || (cluster.run(&["put", "k", "v"]).0 == 0).then_some(()));
 }

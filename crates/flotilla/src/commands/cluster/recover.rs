@@ -121,10 +121,8 @@ fn plan_text(task: &RecoveryTask) -> String {
     if !task.lost.is_empty() {
         lines.push(format!("plan {}", task.plan));
         lines.push(format!(
-            "removes {} permanently. Check these machines first: they may be running but \
-             unreachable from here. If one runs or can be started, fix that instead. A shard that \
-             loses writes may also lose its part of a transaction",
-            task.removed.join(", ")
+            "{}. A shard that loses writes may also lose its part of a transaction",
+            removal_text(&task.removed)
         ));
         if !task.unreachable.is_empty() {
             lines.push(format!(
@@ -141,6 +139,17 @@ fn plan_text(task: &RecoveryTask) -> String {
     lines.join("\n") + "\n"
 }
 
+fn removal_text(removed: &[String]) -> String {
+    if removed.is_empty() {
+        return "removes no node: the missing replicas are damaged, or were removed earlier".into();
+    }
+    format!(
+        "removes {} permanently. Check these machines first: they may be running but unreachable \
+         from here. If one runs or can be started, fix that instead",
+        removed.join(", ")
+    )
+}
+
 fn results(task: &RecoveryTask) -> Vec<String> {
     let mut groups: BTreeMap<(&str, String, Source), Vec<&LostGroupStatus>> = BTreeMap::new();
     for lost in &task.lost {
@@ -150,7 +159,7 @@ fn results(task: &RecoveryTask) -> Vec<String> {
             None => Source::Nothing,
         };
         let nodes = if lost.lost_nodes.is_empty() {
-            "removed nodes".to_owned()
+            "damaged or removed disks".to_owned()
         } else {
             lost.lost_nodes.join(", ")
         };
@@ -186,16 +195,19 @@ fn results(task: &RecoveryTask) -> Vec<String> {
 }
 
 fn next_steps(task: &RecoveryTask) -> String {
+    let reminder = "if you deleted users or revoked tokens recently, do it again: the recovery may \
+                    have undone it";
+    if task.removed.is_empty() {
+        return format!(
+            "every group has a quorum again; `flotilla cluster status` shows the missing \
+             replicas\n{reminder}"
+        );
+    }
     format!(
         "every group has a quorum again; start new nodes with --join to restore the missing \
-         replicas\nif you deleted users or revoked tokens recently, do it again: the recovery may \
-         have undone it\ndo not start {} again: delete their data directories, then run `flotilla \
-         cluster status`",
-        if task.removed.is_empty() {
-            "the removed nodes".to_owned()
-        } else {
-            task.removed.join(", ")
-        }
+         replicas\n{reminder}\ndo not start {} again: delete their data directories, then run \
+         `flotilla cluster status`",
+        task.removed.join(", ")
     )
 }
 

@@ -44,10 +44,11 @@ type Judgement = (Vec<(String, String)>, Option<String>);
 type Check = (&'static str, fn(&Facts) -> Judgement);
 
 /// Problems that can also be the reason for missing replicas.
-const CAUSES: [Check; 6] = [
+const CAUSES: [Check; 7] = [
     ("nodes", nodes),
     ("links", links),
     ("shards", shards),
+    ("control group", control_group),
     ("clocks", clocks),
     ("disk latency", disk_latency),
     ("disk space", disk_space),
@@ -118,6 +119,26 @@ impl Facts {
     fn is_linked(&self, from: &str, to: &str) -> Option<bool> {
         let node = self.nodes.get(from)?.as_ref().ok()?;
         node.metrics.get(&format!("flotilla_link_up{{peer=\"{to}\"}}")).map(|up| *up == 1.0)
+    }
+
+    /// A node that only this machine does not reach is not down.
+    fn has_down_nodes(&self) -> bool {
+        let is_down = |name: &str| self.status.node(name).is_none_or(|node| node.state != "up");
+        let is_linked =
+            |name| self.nodes.keys().any(|from| self.is_linked(from, name) == Some(true));
+        let mut silent = self.nodes.iter().filter(|(_, response)| response.is_err());
+        silent.any(|(name, _)| is_down(name) || !is_linked(name))
+    }
+
+    /// By node. The metric omits replicas of which the log has no record.
+    fn damaged_replicas(&self) -> Vec<(&str, usize)> {
+        let mut counts = Vec::new();
+        for (name, [count]) in self.metrics(["flotilla_damaged_replicas"]) {
+            let replicas = self.status.shards.iter().flat_map(|shard| &shard.replicas);
+            let listed = replicas.filter(|replica| replica.damaged && replica.node == name);
+            counts.push((name, listed.count().max(count as usize)));
+        }
+        counts
     }
 
     fn has_all_leaders(&self) -> bool {
@@ -237,13 +258,7 @@ fn shards(facts: &Facts) -> Judgement {
     let problem = || {
         let more = if down.len() > NAMES_MAX { ", ..." } else { "" };
         let names = down[..down.len().min(NAMES_MAX)].join(", ");
-        let fix = match facts.nodes.values().all(Result::is_ok) {
-            true => "run `flotilla doctor` again in a few seconds: an election may be in progress",
-            false => {
-                "start the nodes that are down; if their data is lost, run `flotilla cluster \
-                 recover`"
-            }
-        };
+        let fix = fix_without_leader(facts);
         (
             format!(
                 "{} of {} have no leader and do not serve requests: {names}{more}",
@@ -257,6 +272,33 @@ fn shards(facts: &Facts) -> Judgement {
         (!down.is_empty()).then(problem).into_iter().collect(),
         Some(format!("all {} have a leader", shards.len())),
     )
+}
+
+fn control_group(facts: &Facts) -> Judgement {
+    // Shards without a leader have the same fix.
+    if facts.status.authoritative || !facts.has_all_leaders() {
+        return (Vec::new(), None);
+    }
+    let text = "no node reaches its leader, so nodes cannot join and replicas do not move";
+    (vec![(text.to_owned(), fix_without_leader(facts).to_owned())], None)
+}
+
+/// The step that gives groups a leader. The harmless ones come first.
+fn fix_without_leader(facts: &Facts) -> &'static str {
+    let (broken_links, _) = links(facts);
+    if facts.has_down_nodes() {
+        "start the nodes that are down; if their data is lost, run `flotilla cluster recover`"
+    } else if facts.responses().any(|(_, node)| node.version().is_none()) {
+        "wait until all nodes have started"
+    } else if !broken_links.is_empty() {
+        "repair the links between the nodes"
+    } else if facts.damaged_replicas().iter().any(|(_, count)| *count > 0) {
+        "run `flotilla cluster recover`: damaged replicas may have cost the quorum; it shows a \
+         plan and changes nothing"
+    } else {
+        "an election takes a few seconds; after that, `flotilla cluster recover` shows whether a \
+         quorum is lost, and changes nothing"
+    }
 }
 
 /// What the cluster itself reports, such as missing replicas.
@@ -507,22 +549,30 @@ fn security(facts: &Facts) -> Judgement {
 }
 
 fn stored_data(facts: &Facts) -> Judgement {
-    let nodes = facts.metrics(["flotilla_damaged_replicas"]);
-    let problem = |(name, [count]): &(&str, [f64; 1])| {
+    let nodes = facts.damaged_replicas();
+    let next = if facts.has_down_nodes() {
+        "start the nodes that are down"
+    } else if !facts.has_all_leaders() || !facts.status.authoritative {
+        "first give all groups a leader, as described above"
+    } else {
+        "if no other node has it, run `flotilla export --skip-damaged`, or restore a backup"
+    };
+    let problem = |(name, count): &(&str, usize)| {
         let text = format!(
             "{name} has {count} damaged replicas, which are replaced when the other nodes have \
              their data"
         );
         let fix = format!(
-            "start the nodes that are down; to find the damaged files, stop {name} and run \
-             `flotilla check --data-dir DIR`"
+            "{next}; to find the damaged files, stop {name} and run `flotilla check --data-dir DIR`"
         );
-        (*count > 0.0).then_some((text, fix))
+        (*count > 0).then_some((text, fix))
     };
-    (
-        nodes.iter().filter_map(problem).collect(),
-        least(&nodes).map(|_| "no damaged replicas".to_owned()),
-    )
+    let healthy = match nodes.len() {
+        0 => None,
+        count if count == facts.nodes.len() => Some("no damaged replicas".to_owned()),
+        _ => Some("no damaged replicas on the nodes that respond".to_owned()),
+    };
+    (nodes.iter().filter_map(problem).collect(), healthy)
 }
 
 /// The lowest first value.

@@ -248,7 +248,8 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
             &[(
                 "n1 has 2 damaged replicas, which are replaced when the other nodes have their \
                  data",
-                "start the nodes that are down; to find the damaged files, stop n1 and run \
+                "if no other node has it, run `flotilla export --skip-damaged`, or restore a \
+                 backup; to find the damaged files, stop n1 and run \
                  `flotilla check --data-dir DIR`",
             )],
         ),
@@ -292,6 +293,30 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
             .collect();
         assert_eq!(problems, expected);
     }
+}
+
+#[test]
+fn fix_for_a_missing_leader_depends_on_the_cause() {
+    let check = |plant: fn(&mut Facts), expected: &str| {
+        for check in ["shards", "control group"] {
+            let mut facts = healthy();
+            facts.status.authoritative = false;
+            if check == "shards" {
+                facts.status.shards[0].leader = None;
+            }
+            plant(&mut facts);
+            let finding = findings(&facts).into_iter().find(|finding| finding.check == check);
+            let fix = finding.and_then(|finding| finding.fix).expect("a problem");
+            assert!(fix.starts_with(expected), "{check}: {fix}");
+        }
+    };
+    let recover = "run `flotilla cluster recover`";
+    check(|_| {}, "an election takes a few seconds; after that");
+    check(|facts| facts.lose("n3", refused), "start the nodes");
+    check(|facts| *facts.node("n3") = NodeFacts::default(), "wait until all nodes");
+    check(|facts| facts.set("n2", "flotilla_link_up{peer=\"n3\"}", 0.0), "repair the links");
+    check(|facts| facts.set("n1", "flotilla_damaged_replicas", 1.0), recover);
+    check(|facts| facts.status.shards[0].replicas[0].damaged = true, recover);
 }
 
 #[test]
