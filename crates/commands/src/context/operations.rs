@@ -96,7 +96,8 @@ impl Context<'_> {
     /// A clock that is ahead would delete the key early. So a deadline becomes a TTL, as it does at
     /// the leader for a write outside of a call.
     fn with_relative_deadline(&self, mutation: &Mutation) -> Option<Mutation> {
-        if !self.now().is_ahead_of(self.node_time) || mutation.deadline().is_none() {
+        let is_ahead = self.node_time != Timestamp(0) && self.now().is_ahead_of(self.node_time);
+        if !is_ahead || mutation.deadline().is_none() {
             return None;
         }
         let mut relative = mutation.clone();

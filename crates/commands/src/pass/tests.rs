@@ -241,3 +241,25 @@ fn scan_in_calls_returns_each_key_once() {
     assert_eq!(cursor, "\"0\"");
     assert_eq!((found.len(), BTreeSet::from_iter(found).len()), (250, 250));
 }
+
+#[test]
+fn deadline_stays_absolute_while_the_time_of_the_node_is_unknown() {
+    let store = tiny_store();
+    let scripts = &Scripts::new(0);
+    let mut pass =
+        Pass::new(Environment { local_store: &NoReplicas, scripts, limits: &store.limits });
+    let deadline = Timestamp(store.now().0 + 5_000);
+    let attempt = Attempt {
+        request: &request(&store, &format!("SET k v PXAT {}", deadline.0)),
+        source: &store,
+        now_micros: store.now().0 * 1000,
+        node_time: Timestamp(0),
+        seed: 0,
+        time_max: store.limits.time_max,
+        is_repeated: false,
+    };
+    assert!(pass.run(&attempt).is_ok());
+    let commits = pass.finish().commits;
+    let deadlines = commits[0].transaction.mutations().map(|mutation| mutation.deadline());
+    assert_eq!(deadlines.collect::<Vec<_>>(), [Some(deadline)]);
+}
