@@ -215,9 +215,7 @@ fn replaced_token_stays_expired_when_the_time_returns() {
 #[test]
 fn shards_merge_only_if_their_clocks_agree() {
     for (offset_ms, shards) in [(0, 1), (YEAR_MS, 2)] {
-        let mut scenario = quiet(3, 1);
-        scenario.formats.max = 2;
-        let mut world = start(scenario);
+        let mut world = start(quiet(3, 1));
         let border = key().slot().0;
         operate(&mut world, AdminAction::Split { shard: 0, slot: Some(border) });
         set_clocks(&mut world, offset_ms);

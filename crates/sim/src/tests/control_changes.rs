@@ -120,7 +120,7 @@ fn copies_follow_the_leader_before_during_and_after_an_upgrade() {
 
 #[test]
 fn copies_follow_a_recovered_control_group() {
-    for level in [1, 2] {
+    for level in [1, 2, 3] {
         let mut world = cluster(level);
         let (voters, others) = roles(&mut world);
         for host in &voters[..3] {

@@ -59,7 +59,7 @@ fn resume_after_removal(format_level: u32) -> usize {
 
 #[test]
 fn removed_coordinator_does_not_repeat_a_forgotten_transaction() {
-    assert_eq!(resume_after_removal(2), 0);
+    assert_eq!([2, 3].map(resume_after_removal), [0, 0]);
 }
 
 #[test]

@@ -58,7 +58,7 @@ fn a_transaction_that_copies_too_much_is_refused_from_level_2() {
     let put = |name| Mutation::put(key(name), vec![0; 600 << 10]);
     let edit = Edit::SetDeadline { ttl: None, rules: Vec::new() };
     let rewrites = |name, count| vec![Mutation::edit(key(name), edit.clone()); count];
-    for level in [1, 2] {
+    for level in [1, 2, 3] {
         let mut scenario = quiet(3, 2);
         scenario.formats.max = level;
         // The limit is 1 MiB.
@@ -83,6 +83,6 @@ fn a_transaction_that_copies_too_much_is_refused_from_level_2() {
         assert_eq!(is_applied([vec![put("b")], rewrites("a", 3)].concat()), level == 1);
         assert!(is_applied(rewrites("a", 2)));
         let other = request(&mut world, 0, Request::Get { key: key("b") }, seconds(10));
-        assert_eq!(other == Some(Reply::Absent), level == 2);
+        assert_eq!(other == Some(Reply::Absent), level >= 2);
     }
 }
