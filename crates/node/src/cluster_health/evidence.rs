@@ -54,6 +54,8 @@ pub struct GroupEvidence {
     pub is_restoring: bool,
     /// The nodes whose replica is damaged and not replaced yet.
     pub damaged_on: BTreeSet<NodeId>,
+    /// The nodes whose replica may have forgotten writes, each with the nodes that must answer it.
+    pub unsure_on: BTreeMap<NodeId, Vec<NodeId>>,
 }
 
 impl Evidence {

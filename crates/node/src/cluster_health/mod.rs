@@ -24,7 +24,7 @@ use crate::protocol::message::DegradedReason;
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaId};
 use problems::{
     advice_without_leader, broken_links, damage_problems, link_problem, node_problems,
-    size_problem, summary,
+    size_problem, summary, unknown_problem, unsure_problems,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -83,6 +83,7 @@ pub fn assess(evidence: &Evidence) -> Health {
     problems.extend(link_problem(&unreachable));
     problems.extend(shards.problems(evidence));
     problems.extend(damage_problems(evidence, &shards.down));
+    problems.extend(unsure_problems(evidence));
     problems.extend(size_problem(evidence));
     if control_is_down {
         let name = evidence.name(evidence.seen_by);
@@ -92,7 +93,7 @@ pub fn assess(evidence: &Evidence) -> Health {
             advice_without_leader(evidence, &[GroupId::CONTROL])
         ));
     } else if control_is_unknown {
-        problems.push(problems::unknown_problem(evidence, "the control group"));
+        problems.push(unknown_problem(evidence, "the control group"));
     }
     let all_serve = shards.down.is_empty() && shards.undecided.is_empty() && shards.restoring == 0;
     let level = if !all_serve {
@@ -133,7 +134,9 @@ fn assess_group(evidence: &Evidence, state: &GroupEvidence, losses_max: usize) -
     let degraded = |node| evidence.nodes.get(&node)?.degraded;
     let has_space = |node| degraded(node) != Some(DegradedReason::DiskFull);
     let is_slow = |node| degraded(node) == Some(DegradedReason::SlowDisk);
-    let is_reliable = |node| has_space(node) && !is_slow(node) && !state.damaged_on.contains(&node);
+    let is_intact =
+        |node| !state.damaged_on.contains(&node) && !state.unsure_on.contains_key(&node);
+    let is_reliable = |node| has_space(node) && !is_slow(node) && is_intact(node);
     let mut is_full = false;
     if !membership.members().into_values().all(is_reliable) {
         is_full = losses.is_some() && tolerated(&|_, node| has_space(node)).is_none();
@@ -198,6 +201,7 @@ impl ShardHealth {
         let has_lost_voter = voters.any(|(replica, node)| !is_there(*replica, *node));
         let is_even = !membership.is_joint() && membership.voters.len().is_multiple_of(2);
         if has_lost_voter
+            || !state.unsure_on.is_empty()
             || membership.is_joint()
             || there < desired
             || membership.voters.len() < voters_desired

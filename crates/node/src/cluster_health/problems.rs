@@ -6,7 +6,7 @@ use super::{
 };
 use crate::protocol::message::DegradedReason;
 use flotilla_types::{GroupId, NodeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl ShardHealth {
     pub(super) fn problems(&self, evidence: &Evidence) -> Vec<String> {
@@ -121,6 +121,35 @@ pub(super) fn damage_problems(evidence: &Evidence, down: &[GroupId]) -> Vec<Stri
         format!("{name} has damaged replicas ({}): {next}", names(&groups))
     };
     damaged.into_iter().map(problem).collect()
+}
+
+/// One problem for each node with unsure replicas.
+pub(super) fn unsure_problems(evidence: &Evidence) -> Vec<String> {
+    let mut unsure: BTreeMap<&str, (Vec<GroupId>, BTreeSet<&str>)> = BTreeMap::new();
+    for (group, state) in &evidence.groups {
+        for (node, waits_for) in &state.unsure_on {
+            let (groups, awaited) = unsure.entry(evidence.name(*node)).or_default();
+            groups.push(*group);
+            for other in waits_for {
+                awaited.insert(evidence.nodes.get(other).map_or("a removed node", |one| &one.name));
+            }
+        }
+    }
+    let mut problems = Vec::new();
+    for (name, (groups, awaited)) in unsure {
+        let next = if awaited.is_empty() {
+            "they catch up automatically".to_owned()
+        } else {
+            format!(
+                "they do not vote without an answer from {}; start the nodes that are down; if \
+                 they are lost and shards have no leader, see `flotilla cluster recover`",
+                Vec::from_iter(awaited).join(", ")
+            )
+        };
+        let groups = names(&groups);
+        problems.push(format!("replicas on {name} ({groups}) may have lost writes: {next}"));
+    }
+    problems
 }
 
 /// Nodes that are unreachable or degraded. A lost node can only be removed if all shards continue

@@ -265,6 +265,16 @@ fn damage_is_named_with_the_step_that_helps() {
 }
 
 #[test]
+fn unsure_replica_is_not_a_healthy_voter() {
+    for (waits_for, next) in [(vec![], "catch up"), (vec![NodeId(3)], "an answer from n3")] {
+        let mut evidence = cluster(3, THREE);
+        group(&mut evidence, 1).unsure_on.insert(NodeId(2), waits_for);
+        expect(&evidence, HealthLevel::Degraded, 0, &["on n2 (s0) may have lost writes", next]);
+        assert_eq!(assess(&evidence).shards_incomplete, 1);
+    }
+}
+
+#[test]
 fn shards_on_full_disks_still_serve() {
     for mut evidence in [cluster(1, &[&[1], &[1]]), cluster(3, THREE)] {
         for node in evidence.nodes.values_mut() {

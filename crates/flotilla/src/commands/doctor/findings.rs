@@ -44,11 +44,12 @@ type Judgement = (Vec<(String, String)>, Option<String>);
 type Check = (&'static str, fn(&Facts) -> Judgement);
 
 /// Problems that can also be the reason for missing replicas.
-const CAUSES: [Check; 7] = [
+const CAUSES: [Check; 8] = [
     ("nodes", nodes),
     ("links", links),
     ("shards", shards),
     ("control group", control_group),
+    ("unsure replicas", unsure_replicas),
     ("clocks", clocks),
     ("disk latency", disk_latency),
     ("disk space", disk_space),
@@ -281,6 +282,21 @@ fn control_group(facts: &Facts) -> Judgement {
     }
     let text = "no node reaches its leader, so nodes cannot join and replicas do not move";
     (vec![(text.to_owned(), fix_without_leader(facts).to_owned())], None)
+}
+
+fn unsure_replicas(facts: &Facts) -> Judgement {
+    let fix = if facts.has_down_nodes() {
+        "start the nodes that are down; if they are lost and shards have no leader, run `flotilla \
+         cluster recover`"
+    } else {
+        "they catch up when all other voters have answered; `flotilla cluster status` names those \
+         that have not"
+    };
+    let problem = |(name, [count]): (&str, [f64; 1])| {
+        let text = format!("{count} replicas on {name} may have lost their last writes");
+        (count > 0.0).then(|| (text, fix.to_owned()))
+    };
+    (facts.metrics(["flotilla_unsure_replicas"]).into_iter().filter_map(problem).collect(), None)
 }
 
 /// The step that gives groups a leader. The harmless ones come first.

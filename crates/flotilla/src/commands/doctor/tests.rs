@@ -320,6 +320,20 @@ fn fix_for_a_missing_leader_depends_on_the_cause() {
 }
 
 #[test]
+fn unsure_replicas_need_the_nodes_that_are_down() {
+    let fix = |facts: &Facts| {
+        findings(facts).into_iter().find(|finding| finding.check == "unsure replicas")?.fix
+    };
+    let mut facts = healthy();
+    facts.node("n2").metrics.insert("flotilla_unsure_replicas".to_owned(), 0.0);
+    assert_eq!(fix(&facts), None);
+    facts.set("n2", "flotilla_unsure_replicas", 3.0);
+    assert!(fix(&facts).is_some_and(|fix| fix.starts_with("they catch up")));
+    facts.lose("n1", refused);
+    assert!(fix(&facts).is_some_and(|fix| fix.starts_with("start the nodes")));
+}
+
+#[test]
 fn slow_response_is_not_a_wrong_clock() {
     let mut facts = healthy();
     facts.node("n3").clock = Some((1.5, 1.4));
