@@ -58,9 +58,12 @@ fn check_finds_damage_and_changes_nothing() {
     let segment = before
         .iter()
         .map(|file| file.0.clone())
-        .find(|path| path.to_string_lossy().ends_with("0001.log"))
+        .find(|path| path.to_string_lossy().ends_with(".log"))
         .expect("a segment");
-    assert!(!segment.ends_with("0000000000000001.log"), "clients must not guess its number");
+    assert!(
+        !segment.to_string_lossy().contains("/000000000000"),
+        "clients must not guess its number"
+    );
     let current = data_dir.join("store/current");
     flip_bit(&segment, 200);
     flip_bit(&current, 9);
@@ -68,7 +71,7 @@ fn check_finds_damage_and_changes_nothing() {
         .expect("writable");
     let (code, out, _) = flotilla(&["check", "--data-dir", dir]);
     assert_eq!(code, 1, "{out}");
-    assert!(out.contains(&format!("damage: {} at byte 192", segment.display())), "{out}");
+    assert!(out.contains(&format!("damage: {} at byte 64", segment.display())), "{out}");
     assert!(out.contains("invalid marker file"), "{out}");
     assert!(out.contains("store/current: the list of tables"), "{out}");
 }
