@@ -80,14 +80,15 @@ fn damage_only_voter(nodes: usize) {
     cluster.wait_for("a learner", || (cluster.status().shards[0].replicas.len() > 1).then_some(()));
     cluster.kill(0);
     let log = std::fs::read_dir(cluster.spec(0).data_dir.join("log")).expect("readable");
-    let mut files = log.map(|entry| entry.expect("readable").path());
-    let segment = files.find(|path| path.to_string_lossy().ends_with("0001.log"));
-    let segment = segment.expect("a segment");
-    // The batch that creates the replicas is the first one with the node's address.
-    let address = cluster.spec(0).http.to_string();
+    let files = log.map(|entry| entry.expect("readable").path());
+    let segments = files.filter(|path| path.extension().is_some_and(|end| end == "log"));
+    let segment = segments.max().expect("a segment");
     let bytes = std::fs::read(&segment).expect("readable");
-    let offset = bytes.windows(address.len()).position(|part| part == address.as_bytes());
-    flip_bit(&segment, offset.expect("the first control state"));
+    // An entry of the shard, and one of the control group.
+    for text in ["x".repeat(20), cluster.spec(1).http.to_string()] {
+        let offset = bytes.windows(text.len()).position(|part| part == text.as_bytes());
+        flip_bit(&segment, offset.expect("the entry"));
+    }
     cluster.restart(0);
 
     cluster.wait_for("the advice to recover", || {
@@ -104,4 +105,29 @@ fn damage_only_voter(nodes: usize) {
     let plan = cluster.command(&["recover", "--yes"]);
     assert!(plan.contains("removes no node") && !plan.contains("removed nodes"), "{plan}");
     cluster.wait_for("a write", || (cluster.run(&["put", "k", "v"]).0 == 0).then_some(()));
+}
+
+#[test]
+fn unsure_replicas_are_shown_with_the_node_that_they_wait_for() {
+    let mut cluster = TestCluster::start_with(3, &["--shards", "1"]);
+    cluster.diagnose(0, &["can lose any 1 node"]);
+    cluster.kill(2);
+    cluster.kill(0);
+    // In a new directory, the files count as a copy.
+    let log = cluster.spec(0).data_dir.join("log");
+    let copy = cluster.path("copy");
+    std::fs::create_dir(&copy).expect("created");
+    for entry in std::fs::read_dir(&log).expect("readable") {
+        let name = entry.expect("readable").file_name();
+        std::fs::rename(log.join(&name), copy.join(&name)).expect("moved");
+    }
+    std::fs::rename(copy, log).expect("moved");
+    cluster.restart(0);
+
+    cluster.diagnose(3, &["fail  unsure replicas: 2 replicas on n1", "fail  nodes: n3"]);
+    cluster.wait_for("the name of the awaited node", || {
+        cluster.command(&["status"]).contains("without an answer from n3;").then_some(())
+    });
+    cluster.restart(2);
+    cluster.diagnose(0, &["can lose any 1 node"]);
 }

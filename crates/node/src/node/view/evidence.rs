@@ -6,7 +6,7 @@ use crate::cluster_health::{
     Evidence, GroupEvidence, Health, JOIN_TIME, NodeEvidence, TRANSITION_TIME, assess,
 };
 use crate::control::{NodeState, Stage};
-use crate::protocol::report::ScrubResult;
+use crate::protocol::report::{Report, ScrubResult};
 use crate::shards::group_view::GroupView;
 use flotilla_types::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,10 +64,8 @@ impl View<'_> {
         });
         let mut groups: BTreeMap<GroupId, GroupEvidence> = groups.collect();
         for node in nodes.keys() {
-            for key in report_of(*node).iter().flat_map(|report| &report.damaged) {
-                if let Some(group) = groups.get_mut(&key.group) {
-                    group.damaged_on.insert(*node);
-                }
+            if let Some(report) = report_of(*node) {
+                add_faulty_replicas(*node, report, &mut groups);
             }
         }
         // Without a replica, this node only guesses the leader. An answer proves that there is one.
@@ -143,6 +141,23 @@ impl View<'_> {
             is_restoring: report.is_restoring,
             is_undecided: last_scrub == Some(ScrubResult::Undecided),
             ..GroupEvidence::default()
+        }
+    }
+}
+
+fn add_faulty_replicas(
+    node: NodeId,
+    report: &Report,
+    groups: &mut BTreeMap<GroupId, GroupEvidence>,
+) {
+    for key in &report.damaged {
+        if let Some(group) = groups.get_mut(&key.group) {
+            group.damaged_on.insert(node);
+        }
+    }
+    for replica in &report.unsure {
+        if let Some(group) = groups.get_mut(&replica.key.group) {
+            group.unsure_on.insert(node, replica.waits_for.clone());
         }
     }
 }
