@@ -2,15 +2,19 @@
 
 use super::driver::{quiet, run_for, start};
 use super::{GROUP, leader, request, seconds};
+use crate::machine::host::FlippedRow;
 use crate::machine::network::HostNumber;
 use crate::scenario::Scenario;
 use crate::verdict;
 use crate::world::World;
+use bytes::Bytes;
 use flotilla_node::protocol::admin::{
     AdminAction, AdminReply, AdminRequest, AdminStatus, RemovalMode,
 };
 use flotilla_node::{JoinRequest, Reply, Request};
-use flotilla_types::{Key, Mutation, ReplicaId};
+use flotilla_storage::store::{StateStore, layout};
+use flotilla_types::{Key, Mutation, ReplicaId, ReplicaKey};
+use std::time::Duration;
 
 fn key() -> Key {
     Key::new("k").expect("a key")
@@ -77,6 +81,30 @@ fn store_keeps_a_write_that_the_only_log_has_lost() {
     world.kill(0, true);
     world.start(0);
     assert_has_value(&mut world, 0);
+}
+
+#[test]
+fn mark_stays_for_a_stopped_replica() {
+    let mut world = start(quiet(3, 1));
+    // This node got a snapshot, so its log cannot rebuild the rows.
+    let replica = replica_on(&mut world, 1).expect("a replica");
+    let row = layout::state_key(ReplicaKey { group: GROUP, replica });
+    let key = Bytes::copy_from_slice(&row);
+    world.kill(1, true);
+    let store = world.hosts[1].store.engine();
+    let good = store.get(&key).expect("readable").expect("a state row");
+    let bad = Bytes::from_static(b"damaged");
+    store.tamper(&key, Some(bad.clone()));
+    world.hosts[1].flipped_rows.push(FlippedRow { key: key.clone(), good: good.clone(), bad });
+    restart_as_copy(&mut world, 1);
+    assert!(world.run_until_true(seconds(5), |world| !world.has_unsure_replicas()));
+    run_for(&mut world, Duration::from_millis(50));
+
+    world.kill(1, true);
+    world.hosts[1].store.engine().tamper(&key, Some(good));
+    world.start(1);
+    assert_eq!(replica_on(&mut world, 1), Some(replica));
+    assert!(world.has_unsure_replicas());
 }
 
 #[test]

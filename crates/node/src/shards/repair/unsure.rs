@@ -105,7 +105,10 @@ impl UnsureReplicas {
             }
             replica.has_work()
         });
-        if !replicas.values().any(|replica| replica.group.is_unsure()) {
+        // A stopped replica runs again if an operator restores its rows.
+        let is_stopped = |key| !replicas.has(key) && !repairs.has_tombstone(key);
+        let has_stopped = repairs.damaged_keys().any(is_stopped);
+        if !has_stopped && !replicas.values().any(|replica| replica.group.is_unsure()) {
             self.round = None;
             log.push(LogRecord::Unsure(false));
             turn.notify(Notice::warning("no replica on this node is unsure any more"));
