@@ -150,7 +150,7 @@ impl Group {
     }
 
     /// A rejection may arrive after later acknowledgements. The library would then resend entries
-    /// that the follower has, or a snapshot (decision 66). Returns whether the answer is still news.
+    /// that the follower has, or a snapshot (decision 66). Returns false if it must be dropped.
     fn correct_late_rejection(&self, answer: &mut Message) -> bool {
         let answer = &mut answer.0;
         if !answer.reject || answer.term != self.term().0 {

@@ -1,4 +1,4 @@
-//! Faults in which a machine loses writes that it has synced: bad sectors, and rollbacks of its disk.
+//! Faults in which a machine loses writes that it has synced: bad sectors and rollbacks.
 
 use crate::coverage::Fault;
 use crate::injection::Ending;

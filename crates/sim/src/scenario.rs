@@ -241,7 +241,7 @@ impl Scenario {
                 self.grows = false;
                 self.shards = self.shards.min(2);
                 // Only batches of several sectors can be torn.
-                self.workload.value_bytes_max = self.workload.value_bytes_max.max(2 << 10);
+                self.workload.value_bytes_max = self.workload.value_bytes_max.max(4 << 10);
             }
             Family::Partners => {
                 self.tellers = rng.between(1, 2) as u32;

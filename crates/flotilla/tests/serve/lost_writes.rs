@@ -96,7 +96,7 @@ impl Nodes {
         copy
     }
 
-    /// `damage` gets the page of the victim's log with the last value, and the value's offset in it.
+    /// `damage` gets the page of the victim's log with the last value, and its offset there.
     fn damage_last_value(&self, damage: impl Fn(&mut [u8], usize)) {
         let files = fs::read_dir(self.specs[VICTIM].data_dir.join("log")).expect("a log");
         let paths = files.map(|entry| entry.expect("an entry").path());

@@ -9,6 +9,7 @@ use crate::machine::network::HostNumber;
 use crate::verdict;
 use crate::world::World;
 use flotilla_node::GroupView;
+use flotilla_node::protocol::admin::AdminAction;
 use flotilla_types::GroupId;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -36,11 +37,14 @@ impl World {
         use Witnesses::*;
         while self.now < until && self.violation.is_none() {
             if verdict::is_placed(self) && !self.has_unsure_replicas() {
-                match self.rng.faults.below(6) {
+                match self.rng.faults.below(10) {
                     0 => self.forget_entries(Stay),
                     1 => self.forget_entries(StartLast),
-                    2 => self.forget_entries(AnswerAndDie),
-                    3 => self.forget_entries(BecomeUnsure),
+                    2 | 3 => self.forget_entries(AnswerAndDie),
+                    4 => self.forget_entries(BecomeUnsure),
+                    5..8 if self.hosts.len() > self.scenario.replicas as usize => {
+                        self.forget_move()
+                    }
                     _ => self.cut_power_and_keep_one_down(),
                 }
             }
@@ -53,6 +57,9 @@ impl World {
         let mut images: Vec<_> = (0..self.hosts.len()).map(|host| self.take_image(host)).collect();
         self.run_until(self.now + NOTICE_TIME);
         let Some(voters) = self.voters_from_leader() else { return };
+        if !verdict::is_placed(self) {
+            return;
+        }
         let (majority, lagging) = voters.split_at(voters.len() / 2 + 1);
         let cuts: Vec<_> = lagging.iter().map(|host| (voters[0], *host)).collect();
         for (leader, host) in cuts.iter().copied() {
@@ -96,13 +103,37 @@ impl World {
         self.require_service("all nodes run");
     }
 
-    fn cut_power_and_keep_one_down(&mut self) {
-        // Only a write in progress can be torn.
+    /// A voter moves to another machine. During that move or soon after it, any machine returns to
+    /// the time before it.
+    fn forget_move(&mut self) {
+        let victim = self.rng.faults.below(self.hosts.len() as u64) as usize;
+        let image = self.take_image(victim);
+        let Some(voters) = self.voters_from_leader() else { return };
+        let drained = *self.rng.faults.pick(&voters).expect("not empty");
+        self.request_as_operator(AdminAction::Drain { node: self.hosts[drained].name.clone() });
         self.run_until_true(NOTICE_TIME, |world| {
-            let running = world.hosts.iter_mut().filter_map(|host| host.running());
-            running.filter(|running| running.log_busy.is_some()).count() >= 2
+            world.view_of_shard(voters[0]).is_some_and(|view| view.membership.is_joint())
         });
+        let delay = Duration::from_millis(1 << self.rng.faults.below(11));
+        self.run_until(self.now + delay);
+        self.restore_image(victim, image);
+        self.copy_files(victim);
+        self.start(victim);
+        self.run_until(self.now + NOTICE_TIME);
+        self.require_service("all nodes run");
+        self.end_fault(Ending::Undrain(drained));
+        // The next incident needs groups that have moved back.
+        self.run_until(self.now + NOTICE_TIME);
+    }
+
+    fn cut_power_and_keep_one_down(&mut self) {
         let down = self.rng.faults.below(self.hosts.len() as u64) as usize;
+        // Only a write of several sectors can be torn.
+        self.run_until_true(2 * NOTICE_TIME, |world| {
+            (0..world.hosts.len()).filter(|host| *host != down).any(|host| {
+                world.hosts[host].running().is_some_and(|running| running.log_busy_bytes > 1 << 10)
+            })
+        });
         for host in 0..self.hosts.len() {
             self.kill(host, true);
         }

@@ -78,6 +78,8 @@ pub struct Running {
     pub log_queue: VecDeque<LogJob>,
     /// The last job that is written but not synced, and whether it needs a sync.
     pub log_busy: Option<(u64, bool)>,
+    /// The bytes of entries in the largest batch of that write.
+    pub log_busy_bytes: usize,
     pub worker: StoreWorker<RecentStore<SimulatedStore>>,
     pub store_queue: VecDeque<StoreJob>,
     /// The job of the apply thread.

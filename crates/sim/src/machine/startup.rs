@@ -207,6 +207,7 @@ impl World {
             log,
             log_queue: Default::default(),
             log_busy: None,
+            log_busy_bytes: 0,
             worker,
             store_queue: Default::default(),
             store_busy: None,

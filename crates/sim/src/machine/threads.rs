@@ -42,6 +42,13 @@ impl<S: StateStore> Prefetcher for RandomPrefetcher<S> {
     }
 }
 
+fn entry_bytes(record: &LogRecord) -> usize {
+    match record {
+        LogRecord::Entries { entries, .. } => entries.iter().map(|entry| entry.data.len()).sum(),
+        _ => 0,
+    }
+}
+
 impl World {
     /// A slow disk must not make the log queue grow without limit. Three large appends or a
     /// leader's entry may exceed it.
@@ -55,12 +62,6 @@ impl World {
         let item_bytes = entry_bytes_max.max(node.group.message_bytes_max as usize);
         let limit = node.memory.unsynced_bytes + 3 * item_bytes;
         let Some(running) = self.hosts[number].running() else { return };
-        let entry_bytes = |record: &LogRecord| match record {
-            LogRecord::Entries { entries, .. } => {
-                entries.iter().map(|entry| entry.data.len()).sum()
-            }
-            _ => 0,
-        };
         let queued: usize =
             running.log_queue.iter().flat_map(|job| &job.batch.records).map(entry_bytes).sum();
         if queued > limit {
@@ -107,6 +108,8 @@ impl World {
                 failed = Some(error);
                 break;
             }
+            let bytes = job.batch.records.iter().map(entry_bytes).sum();
+            running.log_busy_bytes = running.log_busy_bytes.max(bytes);
             busy = (job.number, busy.1 | job.must_sync);
         }
         running.log_busy = Some(busy);
@@ -138,6 +141,7 @@ impl World {
         }
         let Some(running) = host.running() else { return };
         let Some((job, must_sync)) = running.log_busy.take() else { return };
+        running.log_busy_bytes = 0;
         // With the planted bug, a node acknowledges most writes before a later sync makes them
         // durable.
         let skips_sync = self.scenario.plant == Some(PlantedFault::AcknowledgeBeforeSync)
