@@ -18,7 +18,8 @@ fn main() -> anyhow::Result<ExitCode> {
     let directory = options.dir.clone().unwrap_or_else(|| temporary.path().to_owned());
     std::fs::create_dir_all(&directory)
         .with_context(|| format!("creating {}", directory.display()))?;
-    let context = RunContext { binary: flotilla_binary()?, directory, options };
+    let binary = options.binary.clone().map_or_else(flotilla_binary, Ok)?;
+    let context = RunContext { binary, directory, options };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // After an interrupt, destructors must still remove nodes, networks and disks.
     let report = tokio::task::LocalSet::new().block_on(&runtime, async {

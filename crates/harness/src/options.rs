@@ -22,6 +22,21 @@ pub struct Options {
     /// Keep data and output of the nodes here. Without it, they are deleted.
     #[arg(long)]
     pub dir: Option<PathBuf>,
+    /// The binary to test. The default is $FLOTILLA_BINARY, or a build in the harness's profile.
+    #[arg(long, value_name = "FILE")]
+    pub binary: Option<PathBuf>,
+    /// Leaders that get SIGKILL (`failover`).
+    #[arg(long, default_value_t = 20)]
+    pub kills: usize,
+    /// Leaders that get SIGSTOP (`failover`).
+    #[arg(long, default_value_t = 20)]
+    pub freezes: usize,
+    /// Length of each freeze (`failover`).
+    #[arg(long, value_parser = parse_duration, default_value = "15s")]
+    pub freeze_time: Duration,
+    /// Also run a Celery worker with its default settings (`failover`).
+    #[arg(long)]
+    pub celery: bool,
     /// Number of faults.
     #[arg(long, default_value_t = 1)]
     pub rounds: usize,
@@ -107,23 +122,27 @@ pub struct Options {
     /// Make syncs do nothing (`power`): the run must then fail.
     #[arg(long)]
     pub no_sync: bool,
+    /// Cut all nodes each time, and require service before the last one returns (`power`).
+    #[arg(long)]
+    pub one_stays_down: bool,
     /// Include starts that take a minute (`starts`).
     #[arg(long)]
     pub slow: bool,
     /// Run only these, such as split+damage,growth+restart (`pairs`).
     #[arg(long, value_parser = pairs::parse, value_delimiter = ',')]
     pub pairs: Vec<[Event; 2]>,
-    /// The binary of the previous release, to upgrade (`pairs`) or to measure (`compare-types`).
+    /// The binary of the previous release, to upgrade (`pairs`) or to measure (`compare-types`,
+    /// `compare-builds`).
     #[arg(long, value_name = "FILE")]
     pub previous: Option<PathBuf>,
     /// Also measure this build of Flotilla, under its file name (`compare-etcd`, `compare-types`).
     /// Can be repeated.
     #[arg(long, value_name = "FILE")]
     pub other: Vec<PathBuf>,
-    /// Run only these libraries or loads (`apps`, `job-queues`, `compare-types`).
+    /// Run only these libraries or loads (`apps`, `job-queues`, `compare-types`, `compare-builds`).
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub only: Vec<String>,
-    /// Run on Valkey instead of Flotilla (`apps`, `pops`).
+    /// Run on Valkey instead of Flotilla (`apps`).
     #[arg(long)]
     pub valkey: bool,
     /// The programs that use Redis libraries. The default is crates/harness/apps.

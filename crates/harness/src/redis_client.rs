@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Longer than a node tries to find the outcome of a pop.
-const REPLY_TIME_MAX: Duration = Duration::from_secs(60);
+pub const REPLY_TIME_MAX: Duration = Duration::from_secs(60);
 
 pub struct RedisClient {
     address: SocketAddr,

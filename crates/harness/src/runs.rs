@@ -7,7 +7,7 @@ use crate::fault::{
 use crate::fault_run::{self, Nodes};
 use crate::options::{Options, RunContext};
 use crate::report::Report;
-use crate::scenario::failover::{expiry_events, job_queues, locks, pops};
+use crate::scenario::failover::{clock_jump, expiry_events, job_queues, locks, survivors};
 use crate::scenario::{
     apps, bulk, cold, compare_etcd, compare_redis, compare_types, dashboard, idle, large_set,
     many_keys, mass_expiry, pairs, pressure, redis_pressure, scan, starts, watchers,
@@ -227,6 +227,12 @@ pub const RUNS: &[Run] = &[
         kind: Custom(|context, report| Box::pin(compare_types::run(context, report))),
     },
     Run {
+        name: "compare-builds",
+        about: "rate and CPU time of this build and of --previous, in turns",
+        options: "--rounds 7 --duration 4s --keys 10000 --value-bytes 256",
+        kind: Custom(|context, report| Box::pin(compare_types::run_builds(context, report))),
+    },
+    Run {
         name: "large-set",
         about: "ZRANK and DEL of a sorted set that is larger than memory",
         options: "--members 10000000 --memory-mib 160 --rounds 9 --duration 5m \
@@ -246,10 +252,16 @@ pub const RUNS: &[Run] = &[
         kind: Custom(|context, report| Box::pin(locks::run(context, report))),
     },
     Run {
-        name: "pops",
-        about: "each push is popped exactly once while the leader is killed",
-        options: "--rounds 20 --clients 16 --think-time 0ms --pause 1s",
-        kind: Custom(|context, report| Box::pin(pops::run(context, report))),
+        name: "failover",
+        about: "no error and no lost job on the other nodes while leaders are killed and frozen",
+        options: "--think-time 0ms",
+        kind: Custom(|context, report| Box::pin(survivors::run(context, report))),
+    },
+    Run {
+        name: "clock-jump",
+        about: "all clocks jump, and the leader dies during a pop (root, cc)",
+        options: "",
+        kind: Custom(|context, report| Box::pin(clock_jump::run(context, report))),
     },
     Run {
         name: "expiry-events",

@@ -10,6 +10,7 @@ use std::sync::RwLock;
 
 /// `pressure` overloads the machine and counts timeouts, and `cold` counts overlapping reads. So no
 /// other run may share it with them. `job-queues` must be the only one that changes cgroups.
+/// The workers of `failover` lose a job if a slow machine exceeds their socket timeout.
 static MACHINE: RwLock<()> = RwLock::new(());
 
 /// Runs a command line of the harness. The bars are for a release build on an idle machine, so they
@@ -17,7 +18,8 @@ static MACHINE: RwLock<()> = RwLock::new(());
 fn run(command: &str) -> Report {
     let (run, options) =
         parse(command.split_whitespace().map(str::to_owned).collect()).expect("a run");
-    let is_alone = run.name.ends_with("pressure") || matches!(run.name, "cold" | "job-queues");
+    let is_alone =
+        run.name.ends_with("pressure") || matches!(run.name, "cold" | "job-queues" | "failover");
     let _alone = is_alone.then(|| MACHINE.write());
     let _shared = (!is_alone).then(|| MACHINE.read());
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -95,6 +97,12 @@ fn pairs() {
 #[ignore = "needs root and e2fsprogs"]
 fn power() {
     expect_no_faults("power --threads 4 --rounds 2 --pause 1s");
+}
+
+#[test]
+#[ignore = "needs root and e2fsprogs"]
+fn power_with_one_node_down() {
+    expect_no_faults("power --one-stays-down --rounds 2 --pause 200ms --clients 12");
 }
 
 /// Proves that a power cut discards unsynced data, and that lost writes are found.
@@ -228,9 +236,17 @@ fn locks() {
 }
 
 #[test]
-#[ignore = "long"]
-fn pops() {
-    expect_no_faults("pops --rounds 2 --think-time 20ms");
+#[ignore = "needs crates/harness/apps/install"]
+fn failover() {
+    expect_no_faults(
+        "failover --kills 1 --freezes 1 --freeze-time 4s --clients 24 --think-time 20ms --celery",
+    );
+}
+
+#[test]
+#[ignore = "needs root, iproute2 and iptables"]
+fn clock_jump() {
+    expect_no_faults("clock-jump");
 }
 
 #[test]
@@ -258,4 +274,10 @@ fn compare_types() {
         "compare-types --only multi-queue,lock,xreadgroup,bullmq --rounds 1 --duration 200ms \
          --clients 12",
     );
+}
+
+#[test]
+#[ignore = "long"]
+fn compare_builds() {
+    expect_no_faults("compare-builds --only put --nodes 1 --rounds 1 --duration 2s --clients 4");
 }

@@ -27,6 +27,7 @@ def produce(add, errors):
             add(number)
             record(f"acknowledged {number}")
         except errors as error:
+            record(f"failed {number}")
             print("producer:", error, file=sys.stderr)
         if select.select([sys.stdin], [], [], int(sys.argv[1]) / 1000)[0]:
             break

@@ -53,9 +53,9 @@ fn offset_file(directory: &Path, node: usize) -> PathBuf {
     directory.join(format!("clock-{node}"))
 }
 
-fn set_offset(run: &FaultRun, node: usize, seconds: i64) -> anyhow::Result<()> {
+pub fn set_offset(directory: &Path, node: usize, seconds: i64) -> anyhow::Result<()> {
     // In place, because the node has mapped the file.
-    let file = fs::File::options().write(true).open(offset_file(run.cluster.directory(), node))?;
+    let file = fs::File::options().write(true).open(offset_file(directory, node))?;
     Ok(file.write_all_at(&seconds.to_le_bytes(), 0)?)
 }
 
@@ -65,7 +65,7 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
         tokio::time::sleep(run.options.pause).await;
         let (wrong, victim) = (run.rng.below(nodes) as usize, run.rng.below(nodes) as usize);
         let offset_s = if run.rng.chance(1, 2) { HOUR_S } else { -HOUR_S };
-        set_offset(run, wrong, offset_s)?;
+        set_offset(run.cluster.directory(), wrong, offset_s)?;
         if round == 0 {
             wait_for_wrong_clock(run, wrong).await?;
         }
@@ -75,7 +75,7 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
         run.cluster.launch(victim)?;
         run.cluster.wait_ready(victim).await?;
         // Two wrong clocks would be the majority.
-        set_offset(run, wrong, 0)?;
+        set_offset(run.cluster.directory(), wrong, 0)?;
         tokio::time::sleep(FORGET_TIME).await;
     }
     run.report.figure("clocks changed by an hour, and kills", run.options.rounds);

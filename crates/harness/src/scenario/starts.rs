@@ -308,7 +308,7 @@ impl Trial<'_> {
         );
         cluster.kill(&[0]);
         let spares: Vec<_> = (1_000..1_004)
-            .map(|number| spec.data_dir.join(format!("log/{number:016x}.spare")))
+            .map(|number| spec.data_dir.join(format!("log/{number:016x}.2.spare")))
             .collect();
         spares.iter().try_for_each(|spare| fs::File::create(spare)?.set_len(64 << 20))?;
         cluster.launch(0)?;

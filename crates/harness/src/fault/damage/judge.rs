@@ -3,12 +3,9 @@
 use super::inflict::{Damage, Kind, Target};
 use anyhow::{Context, ensure};
 use flotilla_local_cluster::flotilla_command;
+use flotilla_node::protocol::request::Formats;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
-
-/// The batch at the end of the Raft log of a stopped node. It states that everything before it is
-/// synced.
-const SEAL_BYTES: u64 = 32;
 
 /// How `flotilla check` handled a damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -83,15 +80,14 @@ pub(super) fn judge(damage: &Damage, before: &Checked, after: &Checked) -> Optio
         return Some(Detection::Found);
     }
     if has("note") {
-        // The seal states that the log is synced up to there. A truncation removes the seal.
-        let is_synced = is_log && !is_truncation && damage.offset + SEAL_BYTES < *bytes_used;
-        return (!is_synced).then_some(Detection::Noted);
+        // The checksums of its sectors tell damage of the log from an unfinished write.
+        return (!is_log).then_some(Detection::Noted);
     }
     (damage.offset >= *bytes_used).then_some(Detection::Unused)
 }
 
 /// Writes the marker file again, as `flotilla check` advises. No other node has its content.
 pub(super) fn repair_marker(directory: &Path) -> anyhow::Result<()> {
-    std::fs::write(directory.join("flotilla-data"), "flotilla data-dir, format 2\n")
-        .context("writing the marker file")
+    let marker = format!("flotilla data-dir, format {}\n", Formats::SUPPORTED.max);
+    std::fs::write(directory.join("flotilla-data"), marker).context("writing the marker file")
 }

@@ -147,7 +147,7 @@ impl Store {
         }
     }
 
-    async fn preload(&self, options: &Options) -> Result<(), LoadError> {
+    pub async fn preload(&self, options: &Options) -> Result<(), LoadError> {
         let plan = self.plan(options, 0, 256);
         match self.api {
             Api::Grpc => load::preload_over::<EtcdGrpc>(&plan, |_| ()).await,

@@ -26,6 +26,8 @@ pub(super) struct Load {
 pub(super) enum Work {
     /// The requests of one cycle.
     Commands(Data, &'static [&'static str]),
+    /// Puts and gets of the HTTP API.
+    Http { read_percent: u8 },
     /// BullMQ adds and completes jobs under this prefix.
     Jobs(&'static str),
 }
@@ -47,9 +49,11 @@ const HALF: &[(&str, f64)] = &[(KVROCKS, 0.4), (VALKEY, 0.1)];
 const STRINGS: Data = Data::Each("SET string:######## $value");
 const HASHES: Data = Data::Each("HSET hash:######## id ######## visits 0 state new text $value");
 
-use Work::{Commands, Jobs};
+use Work::{Commands, Http, Jobs};
 
 pub(super) const LOADS: &[Load] = &[
+    Load { name: "put", work: Http { read_percent: 0 }, targets: &[(PREVIOUS, 0.97)] },
+    Load { name: "http-get", work: Http { read_percent: 100 }, targets: &[(PREVIOUS, 0.97)] },
     Load {
         name: "set",
         work: Commands(STRINGS, &["SET string:######## $value"]),
@@ -60,6 +64,7 @@ pub(super) const LOADS: &[Load] = &[
         work: Commands(STRINGS, &["GET string:########"]),
         targets: &[(PREVIOUS, 0.97)],
     },
+    Load { name: "lpush", work: Commands(Data::None, &["LPUSH pushed $value"]), targets: &[] },
     Load { name: "publish", work: Commands(Data::None, &["PUBLISH news $value"]), targets: &[] },
     Load {
         name: "queue",

@@ -1,5 +1,6 @@
 //! Scripts, collections and streams on a cluster, one Kvrocks and one Valkey. All sync each write.
-//! The stores take turns, because the speed of the machine varies.
+//! The stores take turns, because the speed of the machine varies. `compare-builds` runs the same
+//! loads on builds of Flotilla alone.
 
 mod generator;
 mod loads;
@@ -14,29 +15,45 @@ use flotilla_local_cluster::cluster::Cluster;
 use loads::{KVROCKS, LOADS, Load, PREVIOUS, VALKEY, Work};
 use std::collections::BTreeMap;
 use std::path::Path;
-use store::{Figures, NULLS, PER_COMMIT, RATE, RUNS_PER_CALL, SLOWEST_SHARE, Store};
+use store::{CPU, Figures, NULLS, PER_COMMIT, RATE, RUNS_PER_CALL, SLOWEST_SHARE, Store};
 
 const FLOTILLA: &str = "Flotilla";
 const PUBLISH_TIMES_SET_MIN: f64 = 0.7;
+const MULTI_CPU_TIMES_PLAIN_MAX: f64 = 1.1;
 
 /// The medians of each store under one load.
 type Results = BTreeMap<String, Figures>;
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
     let options = &context.options;
-    ensure!(options.rounds > 0, "--rounds must be at least 1");
-    ensure!(options.keys > 0 && options.members > 0, "--keys and --members must be at least 1");
-    let loads = options.select(LOADS, |load| load.name)?;
     for program in ["kvrocks", "valkey-server"] {
         report.figure(program, servers::version(program)?);
     }
     let kvrocks = Servers::kvrocks(&context.directory).await?;
     let valkey = Servers::redis("valkey-server", &context.directory).await?;
-    let mut stores = vec![
-        start_cluster(FLOTILLA, &context.binary, context).await?,
+    let others = vec![
         Store::new(KVROCKS, kvrocks.addresses.clone(), options),
         Store::new(VALKEY, valkey.addresses.clone(), options),
     ];
+    measure(others, context, report).await
+}
+
+pub async fn run_builds(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
+    measure(Vec::new(), context, report).await
+}
+
+/// Compares this build with `others`, and with the builds that the options name.
+async fn measure(
+    others: Vec<Store>,
+    context: &RunContext,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let options = &context.options;
+    ensure!(options.rounds > 0, "--rounds must be at least 1");
+    ensure!(options.keys > 0 && options.members > 0, "--keys and --members must be at least 1");
+    let loads = options.select(LOADS, |load| load.name)?;
+    let mut stores = vec![start_cluster(FLOTILLA, &context.binary, context).await?];
+    stores.extend(others);
     if let Some(binary) = &options.previous {
         stores.push(start_cluster(PREVIOUS, binary, context).await?);
     }
@@ -45,20 +62,18 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         stores.push(start_cluster(&name, binary, context).await?);
     }
 
-    let mut rates = BTreeMap::new();
+    let mut by_load = BTreeMap::new();
     for load in loads {
         match take_turns(&mut stores, load, context).await {
             Ok(results) => {
                 compare(load, &results, report);
                 check_counts(load, &results[FLOTILLA], options, report);
-                rates.insert(load.name, results[FLOTILLA][RATE]);
+                by_load.insert(load.name, results);
             }
             Err(error) => report.faults.push(format!("{}: {error:#}", load.name)),
         }
     }
-    if let (Some(publish), Some(set)) = (rates.get("publish"), rates.get("set")) {
-        report_ratio("publish: times set", publish / set, PUBLISH_TIMES_SET_MIN, report);
-    }
+    compare_loads(&by_load, report);
     for mut cluster in stores.into_iter().filter_map(|store| store.cluster) {
         report.add_faults(cluster.stop());
     }
@@ -101,10 +116,10 @@ async fn take_turns(
 }
 
 fn takes_part(store: &Store, load: &Load) -> bool {
-    match store.name.as_str() {
-        PREVIOUS => target(load, PREVIOUS).is_some(),
-        KVROCKS => matches!(load.work, Work::Commands(..)),
-        _ => true,
+    match load.work {
+        Work::Commands(..) => true,
+        Work::Http { .. } => store.cluster.is_some(),
+        Work::Jobs(_) => store.name != KVROCKS,
     }
 }
 
@@ -124,8 +139,31 @@ fn compare(load: &Load, results: &Results, report: &mut Report) {
             let name = format!("{}: times {store}", load.name);
             let ratio = results[FLOTILLA][RATE] / figures[RATE];
             report_ratio(&name, ratio, target(load, store).unwrap_or(0.0), report);
+            if let Some(ratio) = cpu_ratio(&results[FLOTILLA], figures) {
+                report.figure(format!("{}: CPU, times {store}", load.name), ratio);
+            }
         }
     }
+}
+
+fn compare_loads(by_load: &BTreeMap<&str, Results>, report: &mut Report) {
+    if let (Some(publish), Some(set)) = (by_load.get("publish"), by_load.get("set")) {
+        let ratio = publish[FLOTILLA][RATE] / set[FLOTILLA][RATE];
+        report_ratio("publish: times set", ratio, PUBLISH_TIMES_SET_MIN, report);
+    }
+    if let (Some(multi), Some(plain)) = (by_load.get("multi-hset"), by_load.get("hset")) {
+        for (store, figures) in multi {
+            let Some(ratio) = cpu_ratio(figures, &plain[store]) else { continue };
+            let name = format!("multi-hset: CPU of {store}, times hset");
+            let holds = store != FLOTILLA || ratio <= MULTI_CPU_TIMES_PLAIN_MAX;
+            report.bar(holds, format!("{name}: {ratio}, expected {MULTI_CPU_TIMES_PLAIN_MAX}"));
+            report.figure(name, ratio);
+        }
+    }
+}
+
+fn cpu_ratio(figures: &Figures, base: &Figures) -> Option<f64> {
+    Some((100.0 * figures.get(CPU)? / base.get(CPU)?).round() / 100.0)
 }
 
 fn report_ratio(name: &str, ratio: f64, target: f64, report: &mut Report) {

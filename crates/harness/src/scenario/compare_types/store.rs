@@ -6,17 +6,20 @@ use crate::node_client::metric;
 use crate::options::{Options, RunContext};
 use crate::redis_client::{RedisClient, last_text};
 use crate::report::Summary;
+use crate::scenario::compare_etcd::{self, Api};
 use crate::workload::app::App;
 use crate::workload::ranking::add_members;
 use anyhow::{Context, ensure};
+use flotilla_bulk::load::{self, LoadPlan};
 use flotilla_bulk::process_cpu::{listening_processes, thread_times};
 use flotilla_local_cluster::cluster::Cluster;
 use flotilla_types::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 pub(super) const RATE: &str = "op/s";
+pub(super) const CPU: &str = "CPU µs/op";
 pub(super) const RUNS_PER_CALL: &str = "runs per call";
 pub(super) const PER_COMMIT: &str = "op per commit";
 pub(super) const SLOWEST_SHARE: &str = "slowest node, %";
@@ -58,6 +61,9 @@ impl Store {
 
     /// Writes the data of a load, unless an earlier load has.
     pub(super) async fn prepare(&mut self, work: &Work, options: &Options) -> anyhow::Result<()> {
+        if let Work::Http { .. } = work {
+            return Ok(self.http()?.preload(options).await?);
+        }
         let Work::Commands(data, _) = *work else { return Ok(()) };
         self.choose_far_key().await?;
         if self.loaded.contains(&data) {
@@ -123,13 +129,14 @@ impl Store {
         let threads = thread_times(&self.processes);
         let (operations, mut figures) = match *work {
             Work::Commands(data, requests) => self.send(data, requests, &context.options).await?,
+            Work::Http { read_percent } => self.send_http(read_percent, &context.options).await?,
             Work::Jobs(prefix) => self.run_jobs(prefix, context).await?,
         };
         ensure!(operations > 0.0, "no operation finished");
         for (thread, time) in thread_times(&self.processes) {
             let time = time.saturating_sub(threads.get(&thread).copied().unwrap_or_default());
             let micros = time.as_secs_f64() * 1e6 / operations;
-            *figures.entry("CPU µs/op".to_owned()).or_default() += micros;
+            *figures.entry(CPU.to_owned()).or_default() += micros;
             if self.cluster.is_some() && micros >= 1.0 {
                 figures.insert(format!("µs in {thread}"), micros);
             }
@@ -174,6 +181,28 @@ impl Store {
             figures.insert(SLOWEST_SHARE.to_owned(), 100.0 * fewest as f64 / operations);
         }
         Ok((operations, figures))
+    }
+
+    fn http(&self) -> anyhow::Result<compare_etcd::Store> {
+        let cluster = self.cluster.as_ref().context("the store has no HTTP API")?;
+        Ok(compare_etcd::Store::new(&self.name, Api::Http, &cluster.addresses()))
+    }
+
+    async fn send_http(
+        &self,
+        read_percent: u8,
+        options: &Options,
+    ) -> anyhow::Result<(f64, Figures)> {
+        let plan = self.http()?.plan(options, read_percent, options.clients);
+        // The CPU time would include the requests of a warm-up.
+        let run = load::run(LoadPlan { warmup: Duration::ZERO, ..plan }, |_, _| ()).await?;
+        ensure!(run.failure_count() + run.misses == 0, "requests failed, or found no value");
+        let figures = Figures::from([
+            (RATE.to_owned(), run.operations_per_s),
+            ("median ms".to_owned(), run.latency.p50),
+            ("p99 ms".to_owned(), run.latency.p99),
+        ]);
+        Ok((run.operations as f64, figures))
     }
 
     async fn run_jobs(&self, prefix: &str, context: &RunContext) -> anyhow::Result<(f64, Figures)> {

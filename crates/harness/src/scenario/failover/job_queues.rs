@@ -20,6 +20,7 @@ use flotilla_local_cluster::cluster::Cluster;
 use flotilla_local_cluster::operator::{POLL_INTERVAL, shard_of, split_path};
 use flotilla_types::Rng;
 use std::fs;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -32,11 +33,11 @@ const BACKLOG_JOBS: usize = 20;
 /// A kill follows the release of the workers by up to this time, so it interrupts their commands.
 const KILL_DELAY_MS_MAX: u64 = 80;
 
-struct Kind {
+pub(super) struct Kind {
     name: &'static str,
     file: &'static str,
     /// Faults hit the leader of this key.
-    key: &'static str,
+    pub(super) key: &'static str,
     /// A job from `BRPOP` is lost if the worker's connection breaks before the reply.
     may_lose: bool,
 }
@@ -47,9 +48,13 @@ const KINDS: &[Kind] = &[
     Kind { name: "group", file: "queues/consumer_group.py", key: "orders", may_lose: false },
 ];
 
-struct Queue {
+/// For a worker whose own node does not fail.
+pub(super) const PLAIN_CELERY: Kind =
+    Kind { name: "celery", file: "queues/plain_celery.py", key: "celery", may_lose: false };
+
+pub(super) struct Queue {
     kind: &'static Kind,
-    app: App,
+    pub(super) app: App,
 }
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
@@ -66,8 +71,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let balancer = Balancer::start(cluster.redis_addresses()).await?;
     let mut queues = Vec::new();
     for kind in options.select(KINDS, |kind| kind.name)? {
-        let line = format!("{} {}", kind.file, options.think_time.as_millis());
-        queues.push(Queue { kind, app: App::start(context, &line, &[balancer.address()])? });
+        queues.push(Queue::start(kind, context, balancer.address(), options.think_time)?);
     }
 
     report.case("faults", inject(&mut cluster, &mut queues, context).await);
@@ -168,11 +172,22 @@ async fn recover(queues: &mut [Queue], options: &Options) -> anyhow::Result<()> 
 }
 
 impl Queue {
-    fn counts(&self) -> anyhow::Result<JobCounts> {
+    /// The producer waits for `pause` after each job.
+    pub(super) fn start(
+        kind: &'static Kind,
+        context: &RunContext,
+        server: SocketAddr,
+        pause: Duration,
+    ) -> anyhow::Result<Queue> {
+        let line = format!("{} {}", kind.file, pause.as_millis());
+        Ok(Queue { kind, app: App::start(context, &line, &[server])? })
+    }
+
+    pub(super) fn counts(&self) -> anyhow::Result<JobCounts> {
         Ok(Jobs::parse(&self.app.output()?)?.counts())
     }
 
-    async fn drain(&mut self, options: &Options) -> anyhow::Result<()> {
+    pub(super) async fn drain(&mut self, options: &Options) -> anyhow::Result<()> {
         let has_stopped = |queue: &Queue| Ok(queue.app.output()?.contains("stopped"));
         self.wait_for("the end of the producer", options, has_stopped).await?;
         let mut completed = 0;
@@ -188,7 +203,7 @@ impl Queue {
         .await
     }
 
-    async fn wait_for(
+    pub(super) async fn wait_for(
         &mut self,
         goal: &str,
         options: &Options,

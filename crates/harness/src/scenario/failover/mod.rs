@@ -1,9 +1,10 @@
 //! Locks, queues and subscribers of the Redis protocol, while nodes fail.
 
+pub mod clock_jump;
 pub mod expiry_events;
 pub mod job_queues;
 pub mod locks;
-pub mod pops;
+pub mod survivors;
 
 use crate::options::Options;
 use crate::progress::log;
