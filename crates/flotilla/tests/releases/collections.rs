@@ -26,7 +26,7 @@ pub(crate) fn start_with(cluster: &mut TestCluster, binary: &Path) -> Redis {
 #[test]
 #[ignore = "long"]
 fn directory_backup_and_export_with_all_types_open_whole() {
-    for release in ["level-2", RELEASE_03] {
+    for release in ["level-2", RELEASE_03, "level-3"] {
         assert_opens_whole(TestCluster::unpack(release, "one-types"));
     }
 }

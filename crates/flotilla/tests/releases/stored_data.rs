@@ -73,6 +73,12 @@ fn converted_nodes_of_level_2_open_whole() {
 }
 
 #[test]
+#[ignore = "long"]
+fn three_nodes_of_level_3_open_whole() {
+    assert_fixtures_open("level-3", &["three-killed"]);
+}
+
+#[test]
 fn log_of_01_rebuilds_a_missing_store() {
     let mut cluster = TestCluster::unpack(RELEASE_01, "one-killed");
     std::fs::remove_dir_all(cluster.path("n1/store")).expect("a store");
@@ -97,15 +103,31 @@ fn interrupted_conversion_begins_again_and_keeps_the_old_files() {
 }
 
 #[test]
-fn directory_of_02_keeps_its_marker_until_the_upgrade_ends() {
-    let mut cluster = TestCluster::unpack(RELEASE_02, "one-killed");
-    cluster.start_all(current_binary());
-    let marker = || std::fs::read_to_string(cluster.path("n1/flotilla-data")).expect("a marker");
-    let end = || cluster.json("/v1/cluster")["upgrade"]["earlier_release_until_ms"].as_u64();
-    cluster.wait_for("a scheduled upgrade", end);
-    assert_eq!(marker(), "flotilla data-dir, format 1\n");
-    cluster.finish_upgrade();
-    assert_eq!(marker(), "flotilla data-dir, format 2\n");
+fn directory_keeps_its_marker_and_its_log_format_until_the_upgrade_ends() {
+    for (release, level) in [(RELEASE_02, 1), (RELEASE_03, 2)] {
+        let mut cluster = TestCluster::unpack(release, "one-killed");
+        cluster.start_all(current_binary());
+        let marker =
+            || std::fs::read_to_string(cluster.path("n1/flotilla-data")).expect("a marker");
+        let end = || cluster.json("/v1/cluster")["upgrade"]["earlier_release_until_ms"].as_u64();
+        cluster.wait_for("a scheduled upgrade", end);
+        assert_eq!(marker(), format!("flotilla data-dir, format {level}\n"));
+        assert_eq!(newest_segment_format(&cluster), Some(1));
+        cluster.finish_upgrade();
+        assert_eq!(marker(), "flotilla data-dir, format 3\n");
+        cluster.wait_for("sector checksums", || {
+            cluster.ask("PUT /v1/kv/key", "", b"");
+            newest_segment_format(&cluster).filter(|format| *format == 2)
+        });
+    }
+}
+
+/// `None` if the node has just removed the file.
+fn newest_segment_format(cluster: &TestCluster) -> Option<u8> {
+    let mut files = archive::walk(&cluster.path("n1/log")).into_iter();
+    let newest =
+        files.rfind(|file| file.extension().is_some_and(|extension| extension == "log"))?;
+    Some(std::fs::read(newest).ok()?[8])
 }
 
 #[test]

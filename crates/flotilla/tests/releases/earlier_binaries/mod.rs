@@ -1,6 +1,7 @@
 //! Long proofs with the binaries of earlier releases. `cargo xtask releases` builds and runs them.
 
 mod all_types;
+mod queue_client;
 mod recording;
 mod rolling_upgrade;
 mod way_back;
@@ -16,6 +17,8 @@ use std::process::Command;
 use std::time::Duration;
 
 const THIS_RELEASE: &str = env!("CARGO_PKG_VERSION");
+/// Release 0.3.0.
+const COMMIT_03: &str = "36f85de";
 const KILLS: u32 = 20;
 const CLUSTERS: [&str; 4] = ["one-stopped", "one-killed", "three-stopped", "three-killed"];
 
@@ -69,7 +72,7 @@ fn write_cluster(release: &str, name: &str, ballast_mib: u8) -> TestCluster {
 #[test]
 #[ignore = "needs the binaries of earlier releases"]
 fn clusters_open_whole() {
-    for release in [RELEASE_01, RELEASE_02] {
+    for release in [RELEASE_01, RELEASE_02, COMMIT_03] {
         for name in CLUSTERS {
             let mut cluster = write_cluster(release, name, 160);
             cluster.start_all(current_binary());

@@ -33,6 +33,13 @@ fn record_this_release() {
     record_api_examples();
 }
 
+#[test]
+#[ignore = "writes to the source tree"]
+fn record_level_3() {
+    record("level-3", "one-types", || all_types::write(current_binary()));
+    record("level-3", "three-killed", || write_cluster(THIS_RELEASE, "three-killed", 0));
+}
+
 fn record_release(release: &str) {
     for name in CLUSTERS {
         let ballast_mib = if name == "one-stopped" { 70 } else { 0 };

@@ -1,36 +1,67 @@
-//! Upgrades a cluster of 0.2.0 node by node under load, returns to 0.2.0, and upgrades it again.
+//! Upgrades a cluster node by node under load, returns to its release, and upgrades it again.
 
-use super::{binary_of, write_cluster};
+use super::queue_client::QueueClient;
+use super::{COMMIT_03, binary_of, write_cluster};
 use crate::cluster::TestCluster;
 use crate::releases::cluster::send;
 use crate::releases::content::{Content, Preserved};
 use crate::releases::{RELEASE_02, current_binary, replicas};
+use flotilla_local_cluster::free_addresses;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// In each round, a client increments one shared key, and this many of its own in a transaction.
 const OWN_KEYS: usize = 4;
 /// More than the entries between two comparisons of digests.
 const ROUNDS_PER_STEP: u64 = 300;
+/// Each client uses all its queues twice.
+const QUEUE_ROUNDS_PER_STEP: u64 = 16;
 const ATTEMPTS_MAX: usize = 3_000;
 
 #[derive(Default)]
 struct Load {
     rounds: AtomicU64,
     is_over: AtomicBool,
+    /// One for each node, if the release has queues. It is locked while its node restarts.
+    queues: Vec<Mutex<QueueClient>>,
 }
 
 #[test]
 #[ignore = "needs the binaries of earlier releases"]
-fn upgrade_and_return_lose_nothing() {
-    let old = &binary_of(RELEASE_02);
-    let mut cluster = write_cluster(RELEASE_02, "three-stopped", 0);
+fn upgrade_from_02_and_return_lose_nothing() {
+    let cluster = write_cluster(RELEASE_02, "three-stopped", 0);
+    upgrade_return_and_upgrade(cluster, &binary_of(RELEASE_02), Load::default());
+}
+
+#[test]
+#[ignore = "needs the binaries of earlier releases"]
+fn upgrade_from_03_and_return_lose_nothing() {
+    let old = &binary_of(COMMIT_03);
+    let mut cluster = write_cluster(COMMIT_03, "three-stopped", 0);
+    // The ports of stopped nodes would count as free.
     cluster.start_all(old);
-    let load = Arc::new(Load::default());
+    let addresses = free_addresses(cluster.size(), None).expect("free ports");
+    cluster.stop_all();
+    let mut load = Load::default();
+    for (node, address) in addresses.into_iter().enumerate() {
+        cluster.nodes.spec_mut(node).resp = Some(address);
+        load.queues.push(Mutex::new(QueueClient::new(address)));
+    }
+    upgrade_return_and_upgrade(cluster, old, load);
+}
+
+fn upgrade_return_and_upgrade(mut cluster: TestCluster, old: &Path, load: Load) {
+    cluster.start_all(old);
+    let load = Arc::new(load);
+    let start_worker = |node| {
+        let load = Arc::clone(&load);
+        std::thread::spawn(move || load.run_queues(node))
+    };
+    let workers: Vec<_> = (0..load.queues.len()).map(start_worker).collect();
     let clients = [0, 1, 2].map(|client| {
         let mut nodes: Vec<SocketAddr> = cluster.nodes.specs().map(|spec| spec.http).collect();
         nodes.rotate_left(client);
@@ -38,13 +69,16 @@ fn upgrade_and_return_lose_nothing() {
         std::thread::spawn(move || load.run(client, &nodes))
     });
 
+    load.wait_for_rounds(&cluster);
     for binary in [current_binary(), old, current_binary()] {
         replace_nodes(&mut cluster, binary, &load);
     }
     cluster.finish_upgrade();
     load.wait_for_rounds(&cluster);
+    // Each log now has both formats.
+    replace_nodes(&mut cluster, current_binary(), &load);
     load.is_over.store(true, Relaxed);
-    for client in clients {
+    for client in clients.into_iter().chain(workers) {
         client.join().expect("all requests succeed in the end");
     }
 
@@ -53,12 +87,17 @@ fn upgrade_and_return_lose_nothing() {
     cluster.ask("DELETE /v1/kv?prefix=load/", "", b"");
     Content::load(&cluster).verify(&cluster, Preserved::Versions);
     replicas::verify(&mut cluster);
-    assert!(cluster.refusal(0, old).contains("format 2"));
+    assert!(cluster.refusal(0, old).contains("format 3"));
     println!("{rounds} writes and {rounds} transactions, each applied once");
+    println!("rounds of the queues: {:?}", load.queue_rounds());
 }
 
 fn replace_nodes(cluster: &mut TestCluster, binary: &Path, load: &Load) {
     for node in 0..cluster.size() {
+        let mut paused = load.queues.get(node).map(lock);
+        if let Some(client) = &mut paused {
+            client.disconnect();
+        }
         // After a kill, the other release has to apply the log.
         if node == 1 {
             cluster.kill(node)
@@ -66,6 +105,7 @@ fn replace_nodes(cluster: &mut TestCluster, binary: &Path, load: &Load) {
             cluster.stop(node)
         }
         cluster.start_all(binary);
+        drop(paused);
         load.wait_for_rounds(cluster);
     }
 }
@@ -88,10 +128,31 @@ impl Load {
         }
     }
 
+    fn run_queues(&self, node: usize) {
+        for _ in (0..1_000_000).take_while(|_| !self.is_over.load(Relaxed)) {
+            lock(&self.queues[node]).run_round();
+            // The mutex is not fair.
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    fn queue_rounds(&self) -> Vec<u64> {
+        self.queues.iter().map(|client| lock(client).rounds).collect()
+    }
+
     fn wait_for_rounds(&self, cluster: &TestCluster) {
+        let queue_rounds = self.queue_rounds();
         let goal = self.rounds.load(Relaxed) + ROUNDS_PER_STEP;
         cluster.wait_for("more writes", || (self.rounds.load(Relaxed) >= goal).then_some(()));
+        for (client, before) in self.queues.iter().zip(queue_rounds) {
+            let goal = before + QUEUE_ROUNDS_PER_STEP;
+            cluster.wait_for("more jobs", || (lock(client).rounds >= goal).then_some(()));
+        }
     }
+}
+
+fn lock(client: &Mutex<QueueClient>) -> MutexGuard<'_, QueueClient> {
+    client.lock().expect("all commands on queues have the right reply")
 }
 
 fn apply_once(nodes: &[SocketAddr], line: &str, id: &str, body: &str) -> Value {
