@@ -37,8 +37,13 @@ fn write(log: &mut Log, records: Vec<LogRecord>) {
 }
 
 fn newest(disk: &SimulatedDisk) -> (String, Vec<u8>) {
-    let name = disk.list().unwrap().into_iter().rfind(|name| name.ends_with(".log")).unwrap();
-    let content = disk.content(&name).unwrap();
+    let name = disk
+        .list()
+        .expect("the disk works")
+        .into_iter()
+        .rfind(|name| name.ends_with(".log"))
+        .expect("a segment");
+    let content = disk.content(&name).expect("an existing file");
     (name, content)
 }
 
