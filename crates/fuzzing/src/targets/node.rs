@@ -14,6 +14,7 @@ use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
 use flotilla_node::protocol::transaction::{Part, ShardWrite};
 use flotilla_node::state_machine::{Item, MutationBatch, Mutations, ReplicaState};
+use flotilla_storage::disk::DirectoryId;
 use flotilla_types::wire::Reader;
 use flotilla_types::{
     Change, ClusterId, Condition, Edit, GroupId, Instant, Key, KeyRange, Lifetime, LogIndex, Match,
@@ -188,7 +189,9 @@ pub(super) fn node_state(input: &[u8]) {
 }
 
 pub(super) fn node_state_seeds() -> Vec<Vec<u8>> {
+    let log_directory = Some(DirectoryId { inode: 5, birth_nanos: Some(6) });
     let created = Identity { cluster: Some(ClusterId(3)), ..Identity::new(NodeId(7), "n1".into()) };
+    let located = Identity { log_directory, ..created.clone() };
     let mut membership = Membership::default();
     membership.voters.insert(ReplicaId(1), NodeId(7));
     membership.learners.insert(ReplicaId(2), NodeId(8));
@@ -200,6 +203,7 @@ pub(super) fn node_state_seeds() -> Vec<Vec<u8>> {
     membership.encode(&mut out);
     vec![
         created.encode().to_vec(),
+        located.encode().to_vec(),
         with_spaces.encode().to_vec(),
         state.encode().to_vec(),
         out.to_vec(),
@@ -346,6 +350,14 @@ pub(super) fn peer_message_seeds() -> Vec<Vec<u8>> {
     seeds.extend(
         rests.map(|(kind, rest)| [&[RAFT, 2, 0, 0, 0, kind][..], &numbers(3), &rest].concat()),
     );
+    // The ends of two logs; the question of an unsure replica, and its answer.
+    let one = [1, 0, 0, 0];
+    let log_end = [&numbers(1)[..], &one].concat();
+    let question = [&numbers(1)[..], &one, &numbers(2)].concat();
+    seeds.push([&[0x25, 1][..], &log_end, &log_end, &[0]].concat());
+    seeds.push([&[0x26][..], &question].concat());
+    seeds
+        .push([&[0x27][..], &question, &numbers(4), &one, &numbers(2), &one, &numbers(3)].concat());
     seeds
 }
 
