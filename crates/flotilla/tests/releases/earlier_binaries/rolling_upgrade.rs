@@ -85,11 +85,21 @@ fn upgrade_return_and_upgrade(mut cluster: TestCluster, old: &Path, load: Load) 
     let rounds = load.rounds.load(Relaxed);
     assert_eq!(cluster.json("/v1/kv/load/shared"), rounds);
     cluster.ask("DELETE /v1/kv?prefix=load/", "", b"");
+    if !load.queues.is_empty() {
+        wait_for_receipts_to_expire(&cluster);
+    }
     Content::load(&cluster).verify(&cluster, Preserved::Versions);
     replicas::verify(&mut cluster);
     assert!(cluster.refusal(0, old).contains("format 3"));
     println!("{rounds} writes and {rounds} transactions, each applied once");
     println!("rounds of the queues: {:?}", load.queue_rounds());
+}
+
+/// The receipts of level 2 last a minute. While they expire, replicas stop at different versions.
+fn wait_for_receipts_to_expire(cluster: &TestCluster) {
+    cluster.ask("PUT /v1/kv/timer?ttl=65s", "", b"");
+    let has_expired = || cluster.request("GET /v1/kv/timer", "", b"").status == 404;
+    cluster.wait_for("the expiry of receipts", || has_expired().then_some(()));
 }
 
 fn replace_nodes(cluster: &mut TestCluster, binary: &Path, load: &Load) {
