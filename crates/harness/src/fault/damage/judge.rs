@@ -16,6 +16,8 @@ pub(super) enum Detection {
     Noted,
     /// In space that is not used.
     Unused,
+    /// The marker has no checksum, and is now a valid one of an earlier format level.
+    EarlierLevel,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -79,6 +81,12 @@ pub(super) fn judge(damage: &Damage, before: &Checked, after: &Checked) -> Optio
     if has("damage") || (has("unreadable") && file.ends_with("flotilla-data")) {
         return Some(Detection::Found);
     }
+    if file.ends_with("flotilla-data")
+        && let Ok(text) = std::fs::read_to_string(file)
+        && (1..Formats::SUPPORTED.max).any(|level| text == marker(level))
+    {
+        return Some(Detection::EarlierLevel);
+    }
     if has("note") {
         // The checksums of its sectors tell damage of the log from an unfinished write.
         return (!is_log).then_some(Detection::Noted);
@@ -88,6 +96,10 @@ pub(super) fn judge(damage: &Damage, before: &Checked, after: &Checked) -> Optio
 
 /// Writes the marker file again, as `flotilla check` advises. No other node has its content.
 pub(super) fn repair_marker(directory: &Path) -> anyhow::Result<()> {
-    let marker = format!("flotilla data-dir, format {}\n", Formats::SUPPORTED.max);
-    std::fs::write(directory.join("flotilla-data"), marker).context("writing the marker file")
+    std::fs::write(directory.join("flotilla-data"), marker(Formats::SUPPORTED.max))
+        .context("writing the marker file")
+}
+
+fn marker(level: u32) -> String {
+    format!("flotilla data-dir, format {level}\n")
 }
