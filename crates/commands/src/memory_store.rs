@@ -69,6 +69,7 @@ impl MemoryStore {
             CallReply::Done(mut answer) => answer.values.remove(0),
             CallReply::WatchFailed => Value::NullArray,
             CallReply::Refused(error) => error,
+            CallReply::NeedsSpace(_) => unreachable!("the call does not limit its reply"),
             CallReply::NeedsScript(_) => Value::Error("NOSCRIPT No matching script.".to_owned()),
         }
     }
@@ -82,6 +83,7 @@ impl MemoryStore {
         loop {
             match self.in_pass(request, |pass, attempt| pass.run(attempt)) {
                 Ok(reply) => return reply,
+                Err(Delay::NeedsSpace(bytes)) => return CallReply::NeedsSpace(bytes),
                 Err(Delay::NeedsScript(sha)) => return CallReply::NeedsScript(sha),
                 Err(Delay::Missing(ref wanted)) if let Some(query) = &wanted.query => {
                     self.fetch(query)

@@ -57,7 +57,9 @@ impl Shape {
                 OperationResult::Written(MutationResult::Deleted { deleted }) => {
                     count += i64::from(*deleted)
                 }
-                OperationResult::Written(MutationResult::Put { .. }) | OperationResult::Absent => {}
+                OperationResult::Written(MutationResult::Put { .. })
+                | OperationResult::Absent
+                | OperationResult::AbsentAt(_) => {}
                 OperationResult::Value { value: found, .. } => value = Some(found.clone()),
                 OperationResult::Head(found) => (head, count) = (Some(*found), count + 1),
             }

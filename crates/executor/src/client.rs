@@ -4,7 +4,7 @@ use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_commands::{CallReply, CallRequest};
 use flotilla_gateway::{Gateway, TypedRequest, requests};
-use flotilla_protocol::call::RoutedCall;
+use flotilla_protocol::call::{Recipient, RoutedCall};
 use flotilla_protocol::request::{Failure, FailureReason};
 use std::time::Duration;
 
@@ -16,16 +16,27 @@ pub fn call(
     node: &dyn Gateway,
     request: &CallRequest,
 ) -> impl Future<Output = Result<CallReply, Failure>> + use<> {
-    let body = request_of(request).send(node, timeout_of(request));
+    call_for(None, node, request)
+}
+
+/// Like [`call`], but the call does not start after its recipient has left.
+pub fn call_for(
+    recipient: Option<Recipient>,
+    node: &dyn Gateway,
+    request: &CallRequest,
+) -> impl Future<Output = Result<CallReply, Failure>> + use<> {
+    let call = RoutedCall { recipient, ..routed(request) };
+    let body = requests::call(call).send(node, timeout_of(request));
     async move { reply_of(body.await?) }
 }
 
 pub fn request_of(request: &CallRequest) -> TypedRequest<Bytes> {
-    requests::call(RoutedCall {
-        key: request.routing_key(),
-        may_write: !request.is_read_only(),
-        body: request.encode(),
-    })
+    requests::call(routed(request))
+}
+
+fn routed(request: &CallRequest) -> RoutedCall {
+    let call = RoutedCall::new(request.routing_key(), !request.is_read_only(), request.encode());
+    RoutedCall { has_receipt: request.receipt.is_some(), ..call }
 }
 
 pub fn timeout_of(request: &CallRequest) -> Duration {

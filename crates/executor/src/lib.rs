@@ -7,7 +7,7 @@
 //! | Module | Content |
 //! |---|---|
 //! | `client`, `read` | on the client's node: sends a call; runs one that only reads |
-//! | `receipt` | also there: recovers the reply of a call |
+//! | `receipt` | also there: recovers the reply of a call at format level 2 |
 //! | `host`, `stats` | the interface between an executor and its node |
 //! | `scheduler` | queues calls, runs them in passes, and commits their batches |
 //! | `fetch`, `reservation` | gets rows from their leaders; keeps other writers away from them |
@@ -25,7 +25,7 @@ mod scheduler;
 mod stats;
 mod sweeper;
 
-pub use client::{call, reply_of, request_of, timeout_of};
+pub use client::{call, call_for, reply_of, request_of, timeout_of};
 pub use flotilla_commands::NoReplicas;
 pub use host::{Host, Options};
 pub use read::{read, read_with};

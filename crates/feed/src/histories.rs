@@ -1,5 +1,5 @@
-//! Searches the recent changes of shards for the creation of some keys, for `WATCH` (decision 55).
-//! A history that is missing, or that cannot be read in time, counts as no change.
+//! Searches the recent changes of shards for the creation of some keys, for `WATCH` before format
+//! level 3. A history that is missing, or that cannot be read in time, counts as no change.
 
 use crate::bookmark::ShardCursor;
 use crate::reader::{Item, PAUSE, Reader};

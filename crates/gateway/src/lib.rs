@@ -25,7 +25,7 @@ mod unread_replies;
 pub use admission::{Admission, AdmissionLimits, ConnectionPermit, RequestPermit};
 pub use retry::{Retry, follow_slots, timeout_at};
 pub use typed::{PendingReply, PendingResult, ReplySlots, TypedRequest};
-pub use unread_replies::UnreadReplies;
+pub use unread_replies::{LARGE_CALL_BYTES, UnreadReplies};
 
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Formats, Reply, Request};

@@ -5,17 +5,19 @@
 
 use crate::{Gateway, timeout_at};
 use bytes::Bytes;
+use flotilla_protocol::call::has_written;
 use flotilla_protocol::request::{Failure, Reply};
 use flotilla_protocol::transaction::ShardReply;
 use flotilla_protocol::watch::{KeyChange, Watched};
-use flotilla_types::{Outcome, Pool, SMALL_BYTES_MAX};
+use flotilla_types::{Outcome, Permit, Pool, SMALL_BYTES_MAX};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Replies of calls may exceed their share by this much. Then large ones are dropped.
+/// Replies of calls may exceed their share by this much. Then large ones are refused.
 const CALL_EXCESS_BYTES_MAX: usize = 32 << 20;
-const LARGE_CALL_BYTES: usize = 64 << 10;
+/// A call needs no reservation for a reply of this size.
+pub const LARGE_CALL_BYTES: usize = 64 << 10;
 /// Reads that are repeated at the same time.
 const RETRIES_MAX: usize = 2;
 const PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -43,6 +45,8 @@ pub struct UnreadReplies {
     pub redis_backlogs: Pool,
     /// The buffers of connections beyond their minimum.
     pub buffers: Pool,
+    /// The space for the large replies of calls that are about to write.
+    promised: Pool,
     retries: Arc<Semaphore>,
 }
 
@@ -59,6 +63,7 @@ impl UnreadReplies {
             redis_replies: Pool::new(bytes_max),
             redis_backlogs: Pool::new(bytes_max),
             buffers: Pool::new(bytes_max),
+            promised: Pool::new(CALL_EXCESS_BYTES_MAX),
             retries: Arc::new(Semaphore::new(RETRIES_MAX)),
         }
     }
@@ -105,6 +110,25 @@ impl UnreadReplies {
         Err(Failure::too_many_unread())
     }
 
+    /// Reserves space for the reply to a call that writes, until that reply has arrived.
+    pub fn promise(&self, bytes: usize) -> Result<Permit, Failure> {
+        let unread_excess = self.reads.used().saturating_sub(self.reads.bytes_max());
+        let has_space = unread_excess + self.promised.used() <= CALL_EXCESS_BYTES_MAX;
+        let permit = if has_space { self.promised.reserve(bytes) } else { None };
+        permit.ok_or_else(Failure::too_many_unread)
+    }
+
+    /// Like [`UnreadReplies::add_reply`], in a cluster whose calls write only with a
+    /// [promise](UnreadReplies::promise).
+    pub fn add_promised_reply(&self, reply: Reply) -> Reply {
+        match reply {
+            Reply::Called(body) if body.len() > LARGE_CALL_BYTES && has_written(&body) => {
+                Reply::Called(self.reads.charge(body.len()).attach(body))
+            }
+            reply => self.add_reply(reply),
+        }
+    }
+
     /// Counts the values of a read, or replaces the reply with a failure.
     pub fn add_reply(&self, reply: Reply) -> Reply {
         match reply {
@@ -122,7 +146,9 @@ impl UnreadReplies {
             },
             // The call may have written, so dropping its reply is the last resort.
             Reply::Called(body) if body.len() > LARGE_CALL_BYTES && self.is_far_beyond_share() => {
-                Reply::Failed(Failure { outcome: Outcome::Unknown, ..Failure::too_many_unread() })
+                let outcome =
+                    if has_written(&body) { Outcome::Unknown } else { Outcome::NotApplied };
+                Reply::Failed(Failure { outcome, ..Failure::too_many_unread() })
             }
             Reply::Called(body) if body.len() > SMALL_BYTES_MAX => {
                 Reply::Called(self.reads.charge(body.len()).attach(body))

@@ -30,6 +30,11 @@ pub struct NodeConfig {
     pub replace_after: Option<Duration>,
     /// When shards split and merge. `None`: only for an operator.
     pub shard_rules: Option<ShardRules>,
+    /// How often a leader looks for the sessions of silent nodes.
+    pub session_sweep_interval: Duration,
+    /// The number of the first ticket in each shard. `None`: the time in microseconds, which is
+    /// usually above the numbers of earlier runs.
+    pub first_ticket: Option<u64>,
     pub group: GroupConfig,
     /// Without it, the node does not detect copied files or a restored disk.
     pub log_at_start: Option<LogAtStart>,
@@ -71,6 +76,8 @@ impl Default for NodeConfig {
             scrub_interval: Duration::from_secs(3600),
             replace_after: Some(Duration::from_secs(300)),
             shard_rules: Some(ShardRules::default()),
+            session_sweep_interval: Duration::from_secs(15),
+            first_ticket: None,
             group: GroupConfig::default(),
             log_at_start: None,
             fault: None,

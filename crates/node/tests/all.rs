@@ -8,5 +8,6 @@ mod placement;
 mod recovery;
 mod scan;
 mod scrub;
+mod sessions;
 mod spaces;
 mod state_machine;

@@ -3,7 +3,9 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{Instant, Key, NodeId};
+use flotilla_types::{Instant, Key, NodeId, WriteTicket};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// A leader ends a reservation this long after it has granted it.
@@ -14,9 +16,53 @@ pub const RESERVATION_TIME: Duration = Duration::from_secs(1);
 pub struct RoutedCall {
     /// The leader of this key runs the call. Without one, the client's node does.
     pub key: Option<Key>,
-    /// Such a call is sent again only if no executor has got it.
+    /// Such a call is sent again only if it is known to have had no effect.
     pub may_write: bool,
     pub body: Bytes,
+    /// Whether its sender finds out an unknown outcome. Only the sender's node knows this.
+    #[borsh(skip)]
+    pub has_receipt: bool,
+    /// Set if its reply may contain removed items. Only the client's node knows this.
+    #[borsh(skip)]
+    pub recipient: Option<Recipient>,
+}
+
+/// The client that waits for a call.
+#[derive(Clone, Debug)]
+pub struct Recipient {
+    /// Set by the connection when the client closes its side.
+    pub has_closed: Arc<AtomicBool>,
+    /// Some clients close their side and then read the replies. So until this time, a closed
+    /// connection does not stop the call.
+    pub trusted_until: Instant,
+    /// Whether the call also stops after it was sent. A script may simply be slow.
+    pub cancels: bool,
+}
+
+impl RoutedCall {
+    pub fn new(key: Option<Key>, may_write: bool, body: Bytes) -> RoutedCall {
+        RoutedCall { key, may_write, body, has_receipt: false, recipient: None }
+    }
+}
+
+impl Recipient {
+    pub fn has_closed(&self) -> bool {
+        self.has_closed.load(Ordering::Relaxed)
+    }
+}
+
+impl PartialEq for Recipient {
+    fn eq(&self, other: &Recipient) -> bool {
+        Arc::ptr_eq(&self.has_closed, &other.has_closed)
+    }
+}
+
+impl Eq for Recipient {}
+
+/// Whether the encoded reply of an executor is that of a call that has written (docs/formats.md,
+/// "Calls").
+pub fn has_written(reply: &[u8]) -> bool {
+    matches!(reply, [_format, 0, 1, ..])
 }
 
 /// A call for this node's executor. The result is the event `CallEnded`.
@@ -26,6 +72,8 @@ pub struct CallJob {
     pub body: Bytes,
     /// At this time, the node answers that the outcome is unknown.
     pub expires: Instant,
+    /// The commit must contain it, with the reply.
+    pub ticket: Option<WriteTicket>,
 }
 
 /// A question that each node answers from its own memory.
@@ -87,7 +135,7 @@ mod tests {
 
     #[test]
     fn requests_keep_their_encoding() {
-        let call = RoutedCall { key: Key::new("k").ok(), may_write: true, body: BODY };
+        let call = RoutedCall::new(Key::new("k").ok(), true, BODY);
         let step = Request::WriteShard(GroupId(2), Arc::new(ShardWrite::Forget(Vec::new())));
         let removal = Privileges { reservation: None, is_removal: true };
         let release = Request::ReadShard(GroupId(2), Arc::new(ShardRead::Release(ID)));

@@ -1,7 +1,7 @@
 //! Why a request failed, and whether it may have had an effect.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use flotilla_types::{GroupId, Outcome};
+use flotilla_types::{GroupId, NodeId, Outcome};
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Failure {
@@ -38,6 +38,12 @@ pub enum FailureReason {
     Moved(u64),
     /// After a restore, requests with an `Idempotency-Key` must wait for this many seconds.
     Restored(u32),
+    /// The shard refuses a ticket of this node, and all with numbers below `done`. Never sent to
+    /// clients.
+    TicketRefused {
+        node: NodeId,
+        done: u64,
+    },
 }
 
 /// Tells apart failures that have the same reason.
@@ -47,10 +53,23 @@ pub enum Cause {
     FullLink,
     /// The reply does not belong to the request.
     WrongReply,
+    /// The request has not left its node.
+    Unsent,
+    ReplyNotKept,
+    ResultForgotten,
+    ClientLeft,
 }
 
 impl Cause {
-    const ALL: [Cause; 3] = [Cause::UnreadReplies, Cause::FullLink, Cause::WrongReply];
+    const ALL: [Cause; 7] = [
+        Cause::UnreadReplies,
+        Cause::FullLink,
+        Cause::WrongReply,
+        Cause::Unsent,
+        Cause::ReplyNotKept,
+        Cause::ResultForgotten,
+        Cause::ClientLeft,
+    ];
 
     /// Between nodes, only this text carries the cause. So it is part of the link format.
     fn detail(self) -> &'static str {
@@ -62,6 +81,10 @@ impl Cause {
                 "a link between two nodes has too many unread bytes of replies: try again shortly"
             }
             Cause::WrongReply => "the node answered a different request: this is a bug",
+            Cause::Unsent => "the link to the shard's leader is down or full: try again",
+            Cause::ReplyNotKept => "the write was applied, but its large reply was lost",
+            Cause::ResultForgotten => "the reply was lost, and the shard no longer has the result",
+            Cause::ClientLeft => "the client closed its connection while the command was waiting",
         }
     }
 }
@@ -86,6 +109,33 @@ impl Failure {
 
     pub fn link_is_full() -> Failure {
         Failure::not_applied(FailureReason::Overloaded, Cause::FullLink.detail())
+    }
+
+    pub fn unsent() -> Failure {
+        Failure::not_applied(FailureReason::Overloaded, Cause::Unsent.detail())
+    }
+
+    pub fn reply_not_kept() -> Failure {
+        Failure::unknown(FailureReason::Timeout, Cause::ReplyNotKept.detail())
+    }
+
+    pub fn result_forgotten() -> Failure {
+        Failure::unknown(FailureReason::Timeout, Cause::ResultForgotten.detail())
+    }
+
+    pub fn client_left() -> Failure {
+        Failure::not_applied(FailureReason::Forbidden, Cause::ClientLeft.detail())
+    }
+
+    /// A change of the leader has left the outcome of a write open.
+    pub fn leader_changed() -> Failure {
+        let detail = "the shard's leader changed while the write was in progress";
+        Failure::unknown(FailureReason::Timeout, detail)
+    }
+
+    pub fn interrupted() -> Failure {
+        let detail = "the command was interrupted, and has changed nothing";
+        Failure::not_applied(FailureReason::Timeout, detail)
     }
 
     /// It borrows a reason that all releases know, and that neither invites a retry nor reports

@@ -27,6 +27,7 @@ pub mod report;
 pub mod request;
 pub mod restore;
 pub mod scan;
+pub mod session;
 pub mod stats;
 pub mod status;
 pub mod transaction;

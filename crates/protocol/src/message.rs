@@ -10,7 +10,12 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_consensus::{Message, MessageKind, ReadConfirm, ReadConfirmed, Standing};
 use flotilla_types::wire::{DecodeError, Reader, Write};
-use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, Slots, Term, Timestamp};
+use flotilla_types::{
+    GroupId, Instant, LogIndex, NodeId, ReplicaId, Slots, Term, Timestamp, WriteTicket,
+};
+
+/// Precedes the ticket of a forwarded request. No request has this kind.
+const TICKET: u8 = 15;
 
 #[derive(Clone, Debug)]
 pub enum PeerMessage {
@@ -229,6 +234,8 @@ pub struct Forward {
     pub term: Option<Term>,
     /// The sender cannot reach the leader, so the receiver may relay the request.
     pub may_relay: bool,
+    /// Needs `Feature::Sessions`.
+    pub ticket: Option<WriteTicket>,
     pub request: Request,
 }
 
@@ -407,6 +414,9 @@ impl PeerMessage {
                 out.put_u32_le(forward.group.0);
                 out.put_u64_le(forward.term.map_or(0, |term| term.0));
                 out.write_bool(forward.may_relay);
+                if let Some(ticket) = &forward.ticket {
+                    out.write_value(&(TICKET, ticket));
+                }
                 forward.request.encode(out);
             }
             PeerMessage::Reply { id, reply, leader } => {
@@ -502,6 +512,7 @@ impl PeerMessage {
                 group: GroupId(r.u32("forward group")?),
                 term: Some(Term(r.u64("forward term")?)).filter(|term| term.0 != 0),
                 may_relay: r.bool("relay")?,
+                ticket: if r.skip_if(TICKET) { Some(r.value("ticket")?) } else { None },
                 request: Request::decode(r)?,
             }),
             3 => PeerMessage::Reply {

@@ -194,6 +194,15 @@ impl Request {
         }
     }
 
+    #[inline]
+    pub fn call(&self) -> Option<&RoutedCall> {
+        if let Request::Call(call) = self { Some(call) } else { None }
+    }
+
+    pub fn is_session_step(&self) -> bool {
+        matches!(self, Request::WriteShard(_, step) if matches!(**step, ShardWrite::Session(_)))
+    }
+
     /// Whether it belongs to a restore or a copy, which can wait for space.
     pub fn copies_rows(&self) -> bool {
         let Request::WriteShard(_, step) = self else { return false };
@@ -219,7 +228,9 @@ impl Request {
 
     /// Whether it may need more disk space than it frees.
     pub fn needs_room(&self) -> bool {
-        let may_grow = |write: &Mutation| !matches!(write.change, Change::Delete | Change::Expire);
+        let may_grow = |write: &Mutation| {
+            !matches!(write.change, Change::Delete | Change::Expire) && !write.is_touch()
+        };
         self.copies_rows() || self.has_mutation(may_grow)
     }
 
@@ -340,6 +351,7 @@ impl Reply {
                 ShardReply::Prepared(vote) | ShardReply::Read { vote: Some(vote), .. },
             ) => vote.then.iter().chain(&vote.otherwise).map(OperationResult::bytes).sum(),
             Reply::Shard(ShardReply::Page(page)) => page.bytes(),
+            Reply::Shard(ShardReply::Settled(settled)) => settled.result_bytes(),
             Reply::Shard(ShardReply::Listed(page)) => page.keys.iter().map(KeyChange::bytes).sum(),
             Reply::Shard(ShardReply::Watched(shards)) => shards.iter().map(Watched::bytes).sum(),
             _ => 0,

@@ -23,6 +23,10 @@ pub struct NodeStats {
     pub transactions: u64,
     /// Attempts that were aborted and repeated.
     pub transaction_retries: u64,
+    /// Writes whose lost reply was fetched from their shard.
+    pub replies_recovered: u64,
+    /// Writes that were sent again because an attempt had no effect.
+    pub writes_resent: u64,
     /// Transactions that lock keys of the shards led here.
     pub prepared_transactions: u64,
     /// Requests that wait for them.
@@ -85,6 +89,8 @@ pub struct NodeStats {
     pub waiting_bytes: u64,
     /// Memory of the results of requests with an idempotency key.
     pub idempotency_bytes: u64,
+    /// Memory of the results in the sessions of the replicas here.
+    pub session_bytes: u64,
     /// Bytes of outgoing snapshots in memory.
     pub snapshot_bytes: u64,
     /// Bytes of scans in memory.

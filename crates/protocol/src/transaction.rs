@@ -6,6 +6,7 @@ use super::counts::DatabaseCounts;
 use super::deadlines::{DeadlinePage, DeadlineRequest};
 use super::migration::{MigrationStep, Page, PageRequest};
 use super::restore::{RestoreState, RestoreStep, ShardState};
+use super::session::{SessionStep, Settled};
 use super::watch::{KeyChange, ListPage, ListRequest, WatchRequest, Watched};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -48,6 +49,8 @@ pub enum ShardWrite {
     /// Like [`ShardWrite::Forget`], for transactions of removed nodes, which may still run. The
     /// shard then answers them with [`ShardReply::Fenced`]. Needs `Feature::Fences`.
     Fence(Vec<TransactionId>),
+    /// Needs `Feature::Sessions`.
+    Session(SessionStep),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -134,6 +137,7 @@ pub enum ShardReply {
     Fenced,
     Counts(Box<DatabaseCounts>),
     Deadlines(Box<DeadlinePage>),
+    Settled(Settled),
 }
 
 /// Whether the checks of a part hold, and the results of each branch that may still run.
@@ -154,6 +158,7 @@ impl ShardWrite {
             | ShardWrite::Forget(_)
             | ShardWrite::Fence(_)
             | ShardWrite::Restore(_)
+            | ShardWrite::Session(_)
             | ShardWrite::Migrate(_) => None,
         }
     }
@@ -166,6 +171,7 @@ impl ShardWrite {
             }
             ShardWrite::Migrate(MigrationStep::Load(page)) => page.bytes(),
             ShardWrite::Forget(ids) | ShardWrite::Fence(ids) => ids.len() * ID_BYTES,
+            ShardWrite::Session(step) => step.bytes(),
             _ => ID_BYTES + self.transaction().map_or(0, Transaction::memory_bytes),
         }
     }

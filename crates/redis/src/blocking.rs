@@ -5,9 +5,10 @@ use crate::{Session, Transport, TransportError};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Blocking, Invocation};
-use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_protocol::request::{Cause, Failure, FailureReason};
 use flotilla_types::{Counter, planted_bug};
 use std::pin::pin;
+use std::rc::Rc;
 
 /// The memory of a key's queue and watch.
 const KEY_BYTES: usize = 1 << 10;
@@ -65,16 +66,23 @@ async fn wait(
     let mut waiter =
         service.shared.blocked().join(&*service.node, command, session.call_of(vec![invocation]));
     let mut counted = None;
+    let presence = Rc::clone(&session.presence);
     loop {
-        // Each try has the user's present rights.
-        match waiter.attempt(session.user.caller(), service.random_id()).await {
+        let began = service.node.now();
+        let result = presence.watch(pin!(waiter.attempt(session)), transport).await;
+        presence.note_run(service.node.now() - began, transport).await;
+        match result {
             Ok(None) => {}
             Ok(Some(reply)) => {
-                if is_pop && !matches!(reply, Value::Error(_)) && transport.is_closed().await {
+                if is_pop
+                    && !matches!(reply, Value::Error(_))
+                    && presence.has_closed(transport).await
+                {
                     service.stats.undelivered_pops.increment();
                 }
                 return Ok(Some(reply));
             }
+            Err(failure) if failure.cause() == Some(Cause::ClientLeft) => return Ok(None),
             Err(failure) => return Ok(Some(service.failure_reply(failure))),
         }
         counted.get_or_insert_with(|| Counted::new(&service.stats.blocked));

@@ -1,4 +1,4 @@
-//! Passes commands to an executor as one call, with the scripts and the receipt that it needs.
+//! Passes commands to an executor as one call, with the scripts and the space that it needs.
 
 use crate::error::BatchError;
 use crate::requests::CROWDED_REPLY_BYTES_MAX;
@@ -7,9 +7,14 @@ use crate::{Service, Session};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallReply, CallRequest, Note, reply_bytes};
-use flotilla_executor::{call, call_with_receipt, read};
+use flotilla_executor::{call_for, call_with_receipt, read};
+use flotilla_gateway::LARGE_CALL_BYTES;
+use flotilla_protocol::call::Recipient;
 use flotilla_protocol::request::Failure;
-use flotilla_types::Outcome;
+use flotilla_types::{Feature, Outcome};
+
+/// Each command adds this to the space for a reply that needs no reservation.
+const SHORT_REPLY_BYTES: usize = 128;
 
 /// How a client has sent the commands of a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,10 +47,10 @@ async fn send_with_scripts(
     if request.commands.is_empty() && request.watched.is_empty() {
         return Ok(Vec::new());
     }
-    let mut reply = send(request, origin, session.service).await?;
+    let mut reply = send(request, origin, session).await?;
     if let CallReply::NeedsScript(_) = reply {
         request.scripts = scripts.texts();
-        reply = send(request, origin, session.service).await?;
+        reply = send(request, origin, session).await?;
     }
     match reply {
         CallReply::Done(answer) if answer.values.len() == request.commands.len() => {
@@ -54,7 +59,7 @@ async fn send_with_scripts(
         }
         CallReply::WatchFailed => Err(BatchError::WatchFailed),
         CallReply::Refused(error) => Err(BatchError::Refused(error)),
-        CallReply::Done(_) | CallReply::NeedsScript(_) => {
+        CallReply::Done(_) | CallReply::NeedsScript(_) | CallReply::NeedsSpace(_) => {
             Err(Failure::wrong_reply(Outcome::Unknown).into())
         }
     }
@@ -63,16 +68,13 @@ async fn send_with_scripts(
 async fn send(
     request: &mut CallRequest,
     origin: Origin,
-    service: &Service,
+    session: &Session<'_>,
 ) -> Result<CallReply, Failure> {
-    let node = &*service.node;
     if !request.is_read_only() {
-        // A receipt costs a second row, which is too much for every push or script.
-        if origin == Origin::Multi || request.takes_items() {
-            return call_with_receipt(node, request, service.random_id()).await;
-        }
-        return call(node, request).await;
+        return send_write(request, origin, session).await;
     }
+    let service = session.service;
+    let node = &*service.node;
     let limits = &service.settings().call_limits;
     let seed = service.rng.borrow_mut().next_u64();
     let reply = read(node, &*node.cached_store(), limits, request, seed).await?;
@@ -83,6 +85,49 @@ async fn send(
         return Err(Failure::too_many_unread());
     }
     Ok(reply)
+}
+
+/// Sends a call that may write.
+pub(crate) async fn send_write(
+    request: &mut CallRequest,
+    origin: Origin,
+    session: &Session<'_>,
+) -> Result<CallReply, Failure> {
+    let service = session.service;
+    let node = &*service.node;
+    let recipient = session.presence.recipient_of(request, node.now());
+    if node.allows(Feature::Sessions) {
+        return send_with_space(request, recipient, service).await;
+    }
+    // A receipt costs a second row, which is too much for every push or script.
+    if origin == Origin::Multi || request.takes_items() {
+        let sent = call_with_receipt(recipient.as_ref(), node, request, service.random_id());
+        return Box::pin(sent).await;
+    }
+    call_for(recipient, node, request).await
+}
+
+/// A reply cannot be refused once its call has written. So the executor refuses the call instead,
+/// until this node has reserved space for the reply.
+async fn send_with_space(
+    request: &mut CallRequest,
+    recipient: Option<Recipient>,
+    service: &Service,
+) -> Result<CallReply, Failure> {
+    // A blocked command may have begun at format level 2.
+    request.receipt = None;
+    let mut space = LARGE_CALL_BYTES + request.commands.len() * SHORT_REPLY_BYTES;
+    let mut promise = None;
+    // The space grows by a quarter each time, up to the executor's limit for replies.
+    loop {
+        request.reply_space = Some(u32::try_from(space).unwrap_or(u32::MAX));
+        let reply = call_for(recipient.clone(), &*service.node, request).await?;
+        drop(promise);
+        let CallReply::NeedsSpace(bytes) = reply else { return Ok(reply) };
+        space = bytes as usize / 4 * 5;
+        let reserve = async || service.settings().unread.promise(space);
+        promise = Some(Box::pin(service.retry_for_space(reserve)).await?);
+    }
 }
 
 /// The text of a script is escaped, so that it cannot forge a line of the log.

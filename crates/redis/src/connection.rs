@@ -120,9 +120,10 @@ impl<'a> Connection<'a> {
                 self.session.publish_status();
                 return Ok(());
             }
-            parsed => Box::pin(self.session.answer(parsed, transport.replies())).await,
+            parsed => Box::pin(self.session.answer(parsed, transport)).await,
         }
-        self.session.tools.end(1);
+        let time = self.session.tools.end(1);
+        self.session.presence.note_run(time, transport).await;
         self.session.publish_status();
         Ok(())
     }

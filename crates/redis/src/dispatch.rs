@@ -1,7 +1,7 @@
 //! Checks each command of a connection, and passes it to the module that runs it.
 
 use crate::multi::{Multi, set_if_absent};
-use crate::{Replies, Session, keyspace, pubsub, script_cache};
+use crate::{Session, Transport, keyspace, pubsub, script_cache};
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Protocol, Value};
 use flotilla_commands::{
@@ -9,6 +9,8 @@ use flotilla_commands::{
     PubSubCommand,
 };
 use flotilla_types::{Feature, Transaction};
+use std::pin::pin;
+use std::rc::Rc;
 
 /// A checked command.
 pub(crate) struct Accepted {
@@ -109,22 +111,23 @@ impl Session<'_> {
     }
 
     /// Runs a command that is not part of a pipeline, and appends its reply.
-    pub(crate) async fn answer(&mut self, parsed: Parsed, replies: &mut Replies) {
+    pub(crate) async fn answer(&mut self, parsed: Parsed, transport: &mut dyn Transport) {
         let commands = match parsed {
-            Parsed::Exec => match self.exec().await {
+            Parsed::Exec => match self.exec(transport).await {
                 Ok(Some(commands)) => {
-                    replies.begin_array(commands.len());
+                    transport.replies().begin_array(commands.len());
                     commands
                 }
                 Ok(None) => vec![Parsed::Reply(Value::NullArray)],
                 Err(error) => vec![Parsed::Reply(error)],
             },
             Parsed::PubSub(PubSubCommand::Unsubscribe(..)) => {
-                self.push_arrived(replies);
+                self.push_arrived(transport.replies());
                 vec![parsed]
             }
             parsed => vec![parsed],
         };
+        let replies = transport.replies();
         for parsed in commands {
             let reply = match parsed {
                 Parsed::PubSub(call) => match self.run_pubsub(call, replies).await {
@@ -187,7 +190,7 @@ impl Session<'_> {
     }
 
     /// See [`Multi::exec`].
-    async fn exec(&mut self) -> Result<Option<Vec<Parsed>>, Value> {
+    async fn exec(&mut self, transport: &mut dyn Transport) -> Result<Option<Vec<Parsed>>, Value> {
         let began = self.service.node.now();
         let multi = self.multi.end("EXEC")?;
         // The rights may have changed since the commands were queued.
@@ -196,7 +199,8 @@ impl Session<'_> {
                 .check_rights("exec", queued.command, &queued.words, &queued.parsed)
                 .map_err(exec_abort)?;
         }
-        let commands = multi.exec(self).await;
+        let presence = Rc::clone(&self.presence);
+        let commands = presence.watch(pin!(multi.exec(self)), transport).await;
         self.service.stats.durations.record(self.service.node.now() - began);
         commands
     }

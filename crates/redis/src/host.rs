@@ -42,8 +42,8 @@ pub trait Transport {
         turn: Turn<'a>,
         session: &'a mut Session<'_>,
     ) -> LocalBoxFuture<'a, Result<Option<Result<(), Interruption>>, TransportError>>;
-    /// Whether the client has disconnected, as far as the socket shows now.
-    fn is_closed(&mut self) -> LocalBoxFuture<'_, bool>;
+    /// Ready once the client has closed its side.
+    fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 
     /// Pending if the connection has run for so long that others must go first.
     fn poll_proceed(&mut self, _cx: &mut Context<'_>) -> Poll<()> {

@@ -7,6 +7,7 @@
 //! | Module | Content |
 //! |---|---|
 //! | `host` | the traits that the server implements |
+//! | `presence` | stops the pops of a client that has left |
 //! | `service`, `stats` | what connections share; what they count |
 //! | `connection`, `replies` | reads commands and runs them; the unsent replies |
 //! | `session`, `rights` | the state of a connection; what its user may do |
@@ -29,6 +30,7 @@ mod host;
 mod keyspace;
 mod multi;
 mod pipeline;
+mod presence;
 mod pubsub;
 mod replies;
 mod requests;
@@ -42,6 +44,7 @@ mod subscribers;
 pub use blocked::{Blocked, Interruption};
 pub use connection::Connection;
 pub use host::{DEFAULT_USER, Node, Status, Tools, Transport, TransportError, Turn, User};
+pub use presence::TRUSTED_TIME;
 pub use replies::Replies;
 pub use script_cache::ScriptCache;
 pub use service::{Service, Settings, Shared};

@@ -162,9 +162,10 @@ impl Service {
             | FailureReason::NotLeader
             | FailureReason::Moved(_)
             | FailureReason::ShuttingDown => "CLUSTERDOWN",
-            FailureReason::Overloaded | FailureReason::Locked | FailureReason::Timeout => {
-                "TRYAGAIN"
-            }
+            FailureReason::Overloaded
+            | FailureReason::Locked
+            | FailureReason::TicketRefused { .. }
+            | FailureReason::Timeout => "TRYAGAIN",
             FailureReason::Restoring | FailureReason::Restored(_) => "LOADING",
             FailureReason::DiskFull => "MISCONF",
             FailureReason::Damaged | FailureReason::TooLarge | FailureReason::Forbidden => "ERR",

@@ -1,6 +1,7 @@
 //! The state of a connection, and the commands that change it.
 
 use crate::multi::Multi;
+use crate::presence::Presence;
 use crate::pubsub::Subscriptions;
 use crate::{Replies, Service, Status, Tools, User};
 use flotilla_api::redis::{Protocol, Value};
@@ -8,6 +9,7 @@ use flotilla_commands::{
     CallRequest, ClientCommand, ConnectionCommand, Invocation, Limits, SubscriptionKind,
 };
 use flotilla_types::{Space, Timestamp};
+use std::rc::Rc;
 use std::task::{Context, Poll};
 
 /// Clients choose their features by it.
@@ -16,6 +18,7 @@ pub const REDIS_VERSION: &str = "7.2.0";
 pub struct Session<'a> {
     pub(crate) user: Box<dyn User + 'a>,
     pub(crate) multi: Multi,
+    pub(crate) presence: Rc<Presence>,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) protocol: Protocol,
     pub(crate) database: Space,
@@ -36,6 +39,7 @@ impl<'a> Session<'a> {
         Session {
             user,
             multi: Multi::default(),
+            presence: Rc::default(),
             subscriptions: Subscriptions::default(),
             protocol: Protocol::default(),
             database: Space::DEFAULT,

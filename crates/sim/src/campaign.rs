@@ -1,7 +1,6 @@
 //! Runs one seed or many seeds, and returns the results.
 
 use crate::checkers::Violation;
-use crate::checkers::known_failures::KnownFailure;
 use crate::clients::history::Moment;
 use crate::coverage::Coverage;
 use crate::scenario::{Family, Scenario};
@@ -20,7 +19,6 @@ pub struct Outcome {
     pub seed: u64,
     pub family: Family,
     pub violation: Option<Violation>,
-    pub known_failures: Vec<KnownFailure>,
     /// Number of successful operations.
     pub acknowledged: u64,
     /// Number of all operations.
@@ -104,7 +102,6 @@ pub fn run_seed(seed: u64, variant: Variant, lines: Lines) -> Outcome {
         seed,
         family,
         violation,
-        known_failures: calls.known_failures.take(),
         acknowledged: world.history.acknowledged() + calls.acknowledged.get(),
         operations: world.history.operations().len() as u64 + calls.sent.get(),
         simulated: world.now,

@@ -6,7 +6,6 @@
 
 use clap::{Parser, Subcommand};
 use flotilla_sim::campaign::{Outcome, Variant, catch_panics, run_seed, run_seeds};
-use flotilla_sim::checkers::known_failures::KnownFailure;
 use flotilla_sim::checkers::{is_found, planted};
 use flotilla_sim::coverage::{Coverage, SEEDS_MIN};
 use flotilla_sim::families::moves::{self, Case};
@@ -423,12 +422,7 @@ fn summarize(outcomes: &[Outcome], seconds: f64) {
     if !missing.is_empty() {
         println!("never occurred together: {}", missing.join(", "));
     }
-    for known in KnownFailure::ALL {
-        let seen = outcomes.iter().filter(|outcome| outcome.known_failures.contains(&known));
-        if let seeds @ [first, ..] = &Vec::from_iter(seen)[..] {
-            println!("known failure {known:?}: {} seeds, the first is {}", seeds.len(), first.seed);
-        }
-    }
+
     println!(
         "{} seeds, {failed} failed; {} operations acknowledged of {}, {} simulated seconds in \
          {seconds:.1} s",

@@ -178,6 +178,11 @@ impl Scenario {
         if seed % 5 == 4 {
             scenario.node.memory = draw_budget(scenario.workload.value_bytes_max, &mut rng);
         }
+        if seed % 7 == 3 {
+            // No timer and no reused number may repeat a write.
+            scenario.node.session_sweep_interval = Duration::from_millis(100);
+            scenario.node.first_ticket = Some(1);
+        }
         scenario.adapt_to_family(&mut rng);
         // Idempotency keys work for 15 minutes if the clocks of a majority are correct. Clocks that
         // jump by an hour break this.
@@ -220,6 +225,11 @@ impl Scenario {
         };
         scenario.workload.clients = 0;
         scenario
+    }
+
+    /// Whether shards drop results within a second, and nodes reuse the numbers of tickets.
+    pub(crate) fn has_hasty_sessions(&self) -> bool {
+        self.node.first_ticket.is_some()
     }
 
     /// The largest request, append or chunk of a snapshot.

@@ -8,6 +8,7 @@
 use crate::calls::{Calls, Promise};
 use crate::checkers::Violation;
 use crate::checkers::control_copies::ControlCopies;
+use crate::checkers::known_outcomes::AwaitedWrite;
 use crate::checkers::one_leader::Leaders;
 use crate::checkers::replica_agreement::Hashes;
 use crate::clients::bank::{Bank, Order};
@@ -144,6 +145,7 @@ pub struct World {
     pub(crate) requests_in_flight: u32,
     pub(crate) tickets: BTreeMap<u64, (Waiter, HostNumber)>,
     pub(crate) next_ticket: u64,
+    pub(crate) awaited_writes: BTreeMap<u64, AwaitedWrite>,
     pub(crate) leaders: Leaders,
     pub(crate) control_copies: ControlCopies,
     pub(crate) hashes: Hashes,
@@ -210,6 +212,7 @@ impl World {
             requests_in_flight: 0,
             tickets: BTreeMap::new(),
             next_ticket: 1,
+            awaited_writes: BTreeMap::new(),
             leaders: Leaders::default(),
             control_copies: ControlCopies::default(),
             hashes: Hashes::default(),
@@ -369,6 +372,8 @@ impl World {
 
     /// Puts an event into a node's inbox and schedules the turn that handles it.
     pub(crate) fn deliver(&mut self, host: HostNumber, event: Event) {
+        self.note_write(host, &event);
+        self.note_slot_changes(&event);
         let incarnation = self.hosts[host].incarnation;
         let Some(running) = self.hosts[host].running() else { return };
         running.inbox.push(event);

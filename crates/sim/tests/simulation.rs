@@ -3,7 +3,6 @@
 //! separately (docs/simulation.md).
 
 use flotilla_sim::campaign::{Outcome, Variant, catch_panics, run_seed};
-use flotilla_sim::checkers::known_failures::KnownFailure;
 use flotilla_sim::checkers::{self, is_found};
 use flotilla_sim::coverage::Coverage;
 use flotilla_sim::scenario::Family;
@@ -70,23 +69,6 @@ fn merged_shard_may_stay_for_a_removed_coordinator() {
 #[ignore = "long"]
 fn call_with_slow_conflicts_does_not_starve() {
     pass(1475, Variant { family: Some(Family::Calls), ..Variant::default() });
-}
-
-/// After the fix of a known failure, remove it, so that its case fails a run.
-#[test]
-#[ignore = "long"]
-fn known_failures_still_occur() {
-    let calls = Variant { family: Some(Family::Calls), ..Variant::default() };
-    let mut unseen = KnownFailure::ALL.to_vec();
-    // This seed showed the rarest one when the test was written.
-    for seed in (65..).take(SEEDS_PER_FAULT_MAX) {
-        let seen = pass(seed, calls).known_failures;
-        unseen.retain(|failure| !seen.contains(failure));
-        if unseen.is_empty() {
-            return;
-        }
-    }
-    panic!("no seed shows {unseen:?}");
 }
 
 fn pass(seed: u64, variant: Variant) -> Outcome {

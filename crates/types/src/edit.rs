@@ -34,6 +34,9 @@ pub enum Edit {
     /// Deletes a head without a garbage marker, because another key takes over its pages. Needs
     /// format level 2.
     Detach,
+    /// Changes no row, but counts as a write for `Expected::AbsentSince`. It stands for a key that
+    /// one commit has created and removed. Needs `Feature::RecentRemovals`.
+    Touch,
 }
 
 /// The effect of [`Edit::Store`] on the deadline.
@@ -71,7 +74,7 @@ impl Edit {
             Edit::Store { prefix, middle, suffix, .. } => {
                 *prefix as usize + middle.len() + *suffix as usize
             }
-            Edit::SetDeadline { .. } | Edit::Detach => 0,
+            Edit::SetDeadline { .. } | Edit::Detach | Edit::Touch => 0,
         }
     }
 }

@@ -141,6 +141,7 @@ impl KeyState<'_> {
                 self.put(*tag, value, deadline)
             }
             Edit::Detach => self.delete(),
+            Edit::Touch => (MutationResult::Deleted { deleted: false }, KeyUpdate::Keep),
             Edit::SetDeadline { ttl, rules } => {
                 let deadline = ttl.map(|ttl| ttl.deadline(self.clock));
                 let is_allowed = rules.iter().all(|rule| rule.allows(old_deadline, deadline));

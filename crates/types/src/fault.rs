@@ -156,10 +156,30 @@ crate::listed_enum! {
         DependentCallsDivided,
         /// A `MULTI` that runs as a call does not check its watched keys.
         WatchedKeysNotSent,
-        /// `EXEC` does not search the history for absent watched keys.
-        HistoryNotSearched,
+        /// A key that one commit creates and removes does not count as written.
+TransientKeyIgnored,
         /// A blocked client is served after it has disconnected.
         DisconnectIgnored,
+        /// A pop is sent after its client has left.
+        AbandonedPopSent,
+        /// A shard accepts a ticket after it has answered that it never will.
+        CancelledTicketAccepted,
+        /// A shard answers that a call had no effect although its commit is prepared.
+        PreparedTicketIgnored,
+        /// A shard answers that a write had no effect although it may have dropped the result.
+        ResultsForgottenSilently,
+        /// A node gets the result of a write from before its restart.
+        RunIgnored,
+        /// A ticket declares attempts as done for which its node still waits.
+        DoneTooHigh,
+        /// The rows of a shard lack the results of its sessions.
+        SessionNotInCheckpoint,
+        /// An absent watched key may have been written if it has expired since.
+        ExpiredRowIgnored,
+        /// An absent watched key may have been written if the shard has forgotten its removal.
+        ForgottenRemovalsIgnored,
+        /// The removal of a row that had expired before `WATCH` counts as a write.
+        VersionOfRemovalNoted,
         /// The store of one replica loses a row. Not a bug of the node, which must repair it.
         RowLost,
         /// A row of one replica and its checksum change. The node must repair this too.

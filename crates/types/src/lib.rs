@@ -26,6 +26,7 @@ mod size;
 mod slots;
 mod space;
 mod tag;
+mod ticket;
 mod time;
 mod transaction;
 pub mod wire;
@@ -55,6 +56,7 @@ pub use size::ByteSize;
 pub use slots::Slots;
 pub use space::{Purpose, Space};
 pub use tag::{Tag, ValueType};
+pub use ticket::{KeptReply, WriteTicket};
 pub use time::{Instant, Timestamp, Ttl};
 pub use transaction::{
     Check, Expected, Head, Operation, OperationResult, Transaction, TransactionResult,

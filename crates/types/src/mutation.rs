@@ -128,6 +128,10 @@ impl Mutation {
         Mutation::new(key, Change::Edit(Box::new(edit)))
     }
 
+    pub fn is_touch(&self) -> bool {
+        matches!(self.as_edit(), Some(Edit::Touch))
+    }
+
     /// Whether it copies the old value, however large that is.
     pub fn rewrites_value(&self) -> bool {
         let Change::Edit(edit) = &self.change else { return false };

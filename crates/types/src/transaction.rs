@@ -1,6 +1,6 @@
 //! A transaction and its result, as clients see them.
 
-use crate::{Key, Mutation, MutationResult, RequestId, Tag, Timestamp, Version};
+use crate::{KeptReply, Key, Mutation, MutationResult, RequestId, Tag, Timestamp, Version};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 
@@ -26,6 +26,9 @@ pub enum Expected {
     Version(Version),
     /// False for a collection.
     Value(Bytes),
+    /// The key is absent, and was not written after this version of its shard. Needs
+    /// `Feature::RecentRemovals`.
+    AbsentSince(Version),
 }
 
 /// An operation sees the effects of earlier ones. If it fails, the others still take effect.
@@ -35,6 +38,12 @@ pub enum Operation {
     /// Reads everything but the value.
     Head(Key),
     Write(Mutation),
+    /// Adds a reply to a session. If the shard refuses its ticket, it refuses the whole
+    /// transaction. Needs `Feature::Sessions`.
+    Keep(Box<KeptReply>),
+    /// Like `Head`, but an absent key yields [`OperationResult::AbsentAt`]. Needs
+    /// `Feature::RecentRemovals`.
+    Watch(Key),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -57,6 +66,8 @@ pub enum OperationResult {
     },
     Head(Head),
     Written(MutationResult),
+    /// The key is absent at this version of its shard.
+    AbsentAt(Version),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -100,6 +111,14 @@ impl Transaction {
         self.operations().filter_map(Operation::mutation)
     }
 
+    /// The replies of the calls that it commits.
+    pub fn kept_replies(&self) -> impl Iterator<Item = &KeptReply> {
+        self.then.iter().filter_map(|operation| match operation {
+            Operation::Keep(kept) => Some(&**kept),
+            _ => None,
+        })
+    }
+
     /// The key of each check and operation.
     pub fn keys(&self) -> impl Iterator<Item = &Key> + Clone {
         self.checks.iter().map(|check| &check.key).chain(self.operations().map(Operation::key))
@@ -131,9 +150,9 @@ impl Transaction {
 impl Operation {
     pub fn key(&self) -> &Key {
         match self {
-            Operation::Get(key) | Operation::Head(key) | Operation::Write(Mutation { key, .. }) => {
-                key
-            }
+            Operation::Get(key) | Operation::Head(key) | Operation::Watch(key) => key,
+            Operation::Write(mutation) => &mutation.key,
+            Operation::Keep(kept) => &kept.key,
         }
     }
 
@@ -146,7 +165,12 @@ impl Operation {
     }
 
     pub fn data_bytes(&self) -> usize {
-        self.mutation().map_or(self.key().as_bytes().len(), Mutation::data_bytes)
+        let key_bytes = self.key().as_bytes().len();
+        match self {
+            Operation::Write(mutation) => mutation.data_bytes(),
+            Operation::Keep(kept) => key_bytes + kept.body.as_ref().map_or(0, Bytes::len),
+            Operation::Get(_) | Operation::Head(_) | Operation::Watch(_) => key_bytes,
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Context, LOG_BYTES_MAX, Stop};
 use crate::arguments::Arguments;
+use crate::limits::check_bytes;
 use crate::request::{reply_bytes, unshare};
 use crate::table::Action;
 use crate::{
@@ -115,9 +116,23 @@ impl Context<'_> {
         let has_written = self.overlay.has_written();
         let notes = std::mem::take(&mut self.notes);
         let reply = CallReply::Done(Answer { values, has_written, version: None, notes });
+        if has_written {
+            self.check_reply_of_write(&reply, bytes)?;
+        }
         if has_written && let Some(key) = &request.receipt {
             self.write_receipt(key, &reply, bytes)?;
         }
         Ok(reply)
+    }
+
+    /// After the commit, a reply that cannot be delivered would lose the items in it. `bytes` is
+    /// the memory of its values.
+    fn check_reply_of_write(&self, reply: &CallReply, bytes: usize) -> Result<(), Stop> {
+        let Some(space) = self.request.reply_space else { return Ok(()) };
+        let logged_bytes_max = self.limits().new_bytes_max;
+        if bytes > logged_bytes_max && self.request.has_pop() {
+            check_bytes("writes", reply.encode().len(), logged_bytes_max)?;
+        }
+        if bytes > space as usize { Err(Stop::NeedsSpace(bytes as u32)) } else { Ok(()) }
     }
 }

@@ -1,5 +1,5 @@
 //! Stores the reply of a call with its writes. The client's node reads this receipt after an
-//! unknown outcome (decision 50).
+//! unknown outcome. Only for format level 2: sessions replace it (decision 62).
 
 use super::{Context, Row, Stop};
 use crate::CallReply;

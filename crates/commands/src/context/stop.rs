@@ -20,6 +20,8 @@ pub enum Stop {
     TimeUp,
     /// The call lacks the text of the script with this SHA-1.
     NeedsScript([u8; 20]),
+    /// The client's node has not reserved space for a reply of this size.
+    NeedsSpace(u32),
 }
 
 impl Stop {

@@ -29,6 +29,10 @@ pub struct Commit {
     pub bytes: usize,
     /// Whether they do more than delete keys, and remove or move items.
     pub adds_data: bool,
+    /// Whether they delete keys, or remove or move items.
+    pub removes_data: bool,
+    /// The keys that they may have created and removed again. The transaction does not show that.
+    pub transient: Vec<Key>,
 }
 
 /// A row after a commit.
@@ -116,6 +120,9 @@ impl Commit {
         let start = self.transaction.then.len();
         let mut old = entry.base.row();
         let mut may_exist = old.is_some() || matches!(entry.base, Base::Unread);
+        if old.is_none() && entry.row.is_none() && !entry.key.space().is_internal() {
+            self.transient.push(entry.key.clone());
+        }
         for new in entry.earlier.iter().chain([&entry.row]) {
             match new {
                 Some(new) if entry.earlier.is_empty() => {

@@ -54,6 +54,7 @@ pub enum Delay {
     Busy,
     TimeUp,
     NeedsScript([u8; 20]),
+    NeedsSpace(u32),
 }
 
 pub struct Pass<'a> {
@@ -145,6 +146,7 @@ impl<'a> Pass<'a> {
             Stop::TimeUp => Err(Delay::TimeUp),
             Stop::Busy => Err(Delay::Busy),
             Stop::NeedsScript(sha) => Err(Delay::NeedsScript(sha)),
+            Stop::NeedsSpace(bytes) => Err(Delay::NeedsSpace(bytes)),
             Stop::Missing => {
                 wanted.add_keys(&self.overlay);
                 Err(Delay::Missing(Box::new(wanted)))
@@ -158,7 +160,9 @@ impl<'a> Pass<'a> {
             calls: 1,
             bytes: self.overlay.added_bytes(),
             adds_data: self.overlay.usage().adds_data,
-            has_guessed: touched.clone().any(|entry| matches!(entry.base, Base::Guessed)),
+            removes_data: self.overlay.usage().removes_data,
+            has_guessed: !attempt.request.absent_since.is_empty()
+                || touched.clone().any(|entry| matches!(entry.base, Base::Guessed)),
             is_repeated: attempt.is_repeated,
         };
         self.bytes += load.bytes + self.overlay.usage().read_bytes;
@@ -172,6 +176,7 @@ impl<'a> Pass<'a> {
         let empty = |load: &Load| Commit {
             bytes: load.bytes,
             adds_data: load.adds_data,
+            removes_data: load.removes_data,
             ..Commit::default()
         };
         let mut commits: Vec<Commit> = loads.iter().map(empty).collect();

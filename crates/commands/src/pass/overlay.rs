@@ -50,6 +50,7 @@ pub(crate) struct Usage {
     pub(crate) read_bytes: usize,
     /// See [`super::Commit::adds_data`].
     pub(crate) adds_data: bool,
+    pub(crate) removes_data: bool,
     rewritten_bytes: usize,
     reply_bytes: usize,
 }
@@ -213,6 +214,10 @@ impl Overlay {
 
     pub(crate) fn note_added_data(&mut self) {
         self.usage.adds_data = true;
+    }
+
+    pub(crate) fn note_removed_data(&mut self) {
+        self.usage.removes_data = true;
     }
 
     pub(crate) fn emit(&mut self, id: EntryId, value: Bytes) {

@@ -10,6 +10,8 @@ use flotilla_types::wire::{DecodeError, Reader, Write};
 use std::sync::Arc;
 
 const FORMAT: u8 = 1;
+/// Begins a call with the fields of format level 3. These follow, and then a call of [`FORMAT`].
+const FORMAT_WITH_SPACE: u8 = 2;
 /// Enough for a usual call without its words, and for a short reply.
 const FIXED_BYTES: usize = 96;
 
@@ -17,6 +19,9 @@ impl CallRequest {
     pub fn encode(&self) -> Bytes {
         let word_bytes: usize = self.words().map(|word| 8 + word.len()).sum();
         let mut out = BytesMut::with_capacity(FIXED_BYTES + word_bytes);
+        if self.reply_space.is_some() || !self.absent_since.is_empty() {
+            out.write_value(&(FORMAT_WITH_SPACE, self.reply_space, &self.absent_since));
+        }
         out.put_u8(FORMAT);
         out.write_bytes(&self.caller.user);
         out.write_value(&self.caller.rights);
@@ -36,8 +41,16 @@ impl CallRequest {
     }
 
     pub fn decode(bytes: Bytes) -> Result<CallRequest, DecodeError> {
-        let mut r = open(bytes)?;
+        let mut r = Reader::new(bytes);
+        let (reply_space, absent_since) = if r.skip_if(FORMAT_WITH_SPACE) {
+            r.value("space and absent keys")?
+        } else {
+            (None, Vec::new())
+        };
+        let mut r = open(r.rest())?;
         let request = CallRequest {
+            absent_since,
+            reply_space,
             caller: Arc::new(Caller {
                 user: r.bytes("user")?,
                 rights: r.value("rights")?,
@@ -58,6 +71,9 @@ impl CallRequest {
 }
 
 impl CallReply {
+    /// The position of [`Answer::version`] in an encoded reply that has one.
+    pub const VERSION_AT: u8 = 4;
+
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(FIXED_BYTES);
         out.put_u8(FORMAT);
@@ -72,6 +88,7 @@ impl CallReply {
                 encode_value(error, 0, &mut out);
             }
             CallReply::NeedsScript(sha) => out.write_value(&(3u8, sha)),
+            CallReply::NeedsSpace(bytes) => out.write_value(&(4u8, bytes)),
         }
         out.freeze()
     }
@@ -88,6 +105,7 @@ impl CallReply {
             1 => CallReply::WatchFailed,
             2 => CallReply::Refused(decode_value(&mut r, 0)?),
             3 => CallReply::NeedsScript(r.value("script")?),
+            4 => CallReply::NeedsSpace(r.u32("space")?),
             other => return Err(DecodeError::Invalid("reply kind", other.into())),
         };
         r.finish()?;

@@ -27,6 +27,11 @@ pub struct CallRequest {
     pub commands: Vec<Invocation>,
     /// The commands run only if these keys have these versions. `None` stands for an absent key.
     pub watched: Vec<(Key, Option<Version>)>,
+    /// These absent watched keys must also not have been written after these versions of their
+    /// shards. Needs `Feature::RecentRemovals`.
+    pub absent_since: Vec<(Key, Version)>,
+    /// A call with a larger reply must not write. Needs `Feature::Sessions`.
+    pub reply_space: Option<u32>,
     /// Texts of scripts, by their SHA-1.
     pub scripts: Vec<([u8; 20], Bytes)>,
     /// If the call writes, it also stores its reply under this key. The key must be absent.
@@ -54,6 +59,8 @@ pub enum CallReply {
     Refused(Value),
     /// The call must be sent again with the texts of all its scripts.
     NeedsScript([u8; 20]),
+    /// The call must be sent again with space for a reply of this size.
+    NeedsSpace(u32),
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -95,6 +102,8 @@ impl CallRequest {
             protocol,
             commands,
             watched: Vec::new(),
+            absent_since: Vec::new(),
+            reply_space: None,
             scripts: Vec::new(),
             receipt: None,
             waited_ms: None,

@@ -74,7 +74,7 @@ bitflags::bitflags! {
 }
 
 impl Flags {
-    /// A command with one of these needs a receipt (decision 50).
+    /// A command with one of these must not run for a client that has left.
     pub const TAKES_ITEMS: Flags = Flags::POP.union(Flags::MOVE);
 
     /// A command with one of these works while a disk is full (decision 53). Moves and claims may

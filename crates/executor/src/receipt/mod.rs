@@ -7,15 +7,17 @@
 //!
 //! An absent receipt may also have expired, after a jump of the clocks. The shard's own clock shows
 //! whether that can have happened (decision 56).
+//!
+//! Only a cluster at format level 2 uses this module. Sessions replace it (decision 62).
 
-use crate::call;
+use crate::call_for;
 use flotilla_commands::{CallReply, CallRequest, Receipt, ReceiptId};
-use flotilla_gateway::requests::Row;
 use flotilla_gateway::{Gateway, Retry, requests};
+use flotilla_protocol::call::Recipient;
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{
-    Change, Check, Expected, Instant, Key, Mutation, Operation, Outcome, Timestamp, Transaction,
-    Ttl,
+    Change, Check, Expected, Instant, Key, Mutation, Operation, OperationResult, Outcome,
+    Timestamp, Transaction, Ttl,
 };
 use std::time::Duration;
 
@@ -45,16 +47,17 @@ fn only_moves(request: &CallRequest) -> bool {
     request.takes_items() && !request.has_pop() && !has_noack && !request.has_script()
 }
 
-/// Like [`call`], but the outcome is unknown only if the shard stays unavailable, or the reply is
+/// Like [`call_for`], but the outcome is unknown only if the shard stays unavailable, or the reply is
 /// not stored. `random` makes the name of the receipt unique.
 pub async fn call_with_receipt(
+    recipient: Option<&Recipient>,
     node: &dyn Gateway,
     request: &mut CallRequest,
     random: u128,
 ) -> Result<CallReply, Failure> {
     // Without a declared key, a receipt would make the call depend on an unrelated shard.
     let Some(slot) = request.routing_key().map(|key| key.slot()) else {
-        return call(node, request).await;
+        return call_for(recipient.cloned(), node, request).await;
     };
     let repeat_until = node.now() + RECOVERY_TIME_MAX;
     for attempt in 1..=ATTEMPTS_MAX {
@@ -62,7 +65,7 @@ pub async fn call_with_receipt(
         let key = id.key(slot);
         request.receipt = Some(key.clone());
         let deadline = node.now() + RECOVERY_TIME_MAX;
-        let failure = match call(node, request).await {
+        let failure = match call_for(recipient.cloned(), node, request).await {
             Err(failure) if failure.outcome == Outcome::Unknown => failure,
             // A move writes its element twice. One that fits only once must not block its queue.
             Ok(CallReply::Refused(_)) if only_moves(request) => break,
@@ -82,22 +85,23 @@ pub async fn call_with_receipt(
         }
         // A blocked client may have disconnected or timed out meanwhile, so its caller decides.
         if request.waited_ms.is_some() || node.now() >= repeat_until || attempt == ATTEMPTS_MAX {
-            let detail = "the command was interrupted, and has changed nothing";
-            return Err(Failure::not_applied(FailureReason::Timeout, detail));
+            return Err(Failure::interrupted());
         }
     }
     request.receipt = None;
-    call(node, request).await
+    call_for(recipient.cloned(), node, request).await
 }
 
 /// Reads the receipt, or cancels the call if there is none.
 async fn settle(node: &dyn Gateway, key: Key, deadline: Instant) -> Option<Settled> {
     let cancel =
         Change::Put { value: Receipt::Cancelled.encode(), ttl: Some(Ttl::For(CANCELLATION_TIME)) };
+    // With a second get, the limit for results could be lower than the one for receipts.
+    let head = Operation::Head(key.clone());
     let get = Operation::Get(key.clone());
     let transaction = Transaction {
         checks: vec![Check { key: key.clone(), expected: Expected::Exists(false) }],
-        then: vec![Operation::Write(Mutation::new(key, cancel)), get.clone()],
+        then: vec![Operation::Write(Mutation::new(key, cancel)), head],
         otherwise: vec![get],
         request_id: None,
     };
@@ -109,8 +113,15 @@ async fn settle(node: &dyn Gateway, key: Key, deadline: Instant) -> Option<Settl
         requests::transact(transaction.clone()).send(node, timeout).await.map_err(drop)
     };
     let retry = Retry { is_temporary: |()| true, pause: PAUSE, until: deadline };
-    let row = Row::of(retry.run(node, attempt).await.ok()?.results.pop()?)?;
-    Some(Settled { receipt: Receipt::decode(row.value), expires_at: row.expires_at? })
+    match retry.run(node, attempt).await.ok()?.results.pop()? {
+        OperationResult::Head(head) => {
+            Some(Settled { receipt: Receipt::Cancelled, expires_at: head.expires_at? })
+        }
+        OperationResult::Value { value, expires_at, .. } => {
+            Some(Settled { receipt: Receipt::decode(value), expires_at: expires_at? })
+        }
+        _ => None,
+    }
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ impl FakeNode {
             Protocol::Resp2,
             commands.collect(),
         );
-        let result = call_with_receipt(self, &mut request, 7).now_or_never();
+        let result = call_with_receipt(None, self, &mut request, 7).now_or_never();
         result.expect("nothing waits").map_err(|failure| failure.outcome)
     }
 }
@@ -135,6 +135,8 @@ fn call_leaves_few_cancellations_and_they_outlast_a_long_suspension() {
     assert_eq!(requests.len(), 2 * ATTEMPTS_MAX);
     let Request::Transaction(cancellation) = &requests[1] else { panic!("{requests:?}") };
     let Operation::Write(mutation) = &cancellation.then[0] else { panic!("{cancellation:?}") };
+    let gets = cancellation.operations().filter(|operation| operation.is_get());
+    assert_eq!(gets.count(), 1, "only a single get can return a receipt of any size");
     let year = Ttl::For(Duration::from_secs(365 * 86_400));
     assert_eq!(mutation.change, Change::Put { value: Bytes::new(), ttl: Some(year) });
 }
@@ -195,7 +197,7 @@ fn only_a_move_gives_up_its_receipt_to_fit() {
     let commands = vec![vec!["RPOPLPUSH".into(), "jobs".into(), "active".into()]];
     let mut request =
         CallRequest::from_words(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands);
-    let result = call_with_receipt(&node, &mut request, 7).now_or_never();
+    let result = call_with_receipt(None, &node, &mut request, 7).now_or_never();
     assert_eq!((result, request.receipt), (Some(Ok(job())), None));
 }
 

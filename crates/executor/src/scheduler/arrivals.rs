@@ -6,6 +6,7 @@ use crate::stats;
 use flotilla_commands::{CallReply, CallRequest};
 use flotilla_protocol::call::CallJob;
 use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_types::Key;
 use std::cmp::Reverse;
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ impl Arrivals {
 
 impl Scheduler {
     pub(super) fn admit(&mut self, job: CallJob) {
-        let request = match self.check_room().and_then(|()| decode(&job)) {
+        let request = match self.accept(&job) {
             Ok(request) => request,
             Err(failure) => {
                 stats::add(&self.stats.refusals, 1);
@@ -58,10 +59,18 @@ impl Scheduler {
         self.arrivals.gathered.push(call);
     }
 
+    fn accept(&self, job: &CallJob) -> Result<CallRequest, Failure> {
+        self.check_room()?;
+        let request = decode(job)?;
+        self.check_shards(request.keys())?;
+        Ok(request)
+    }
+
     /// The last call may exceed the limit on bytes, so that a large one is never starved.
     fn check_room(&self) -> Result<(), Failure> {
         let bytes_max = self.options.waiting_bytes_max;
-        if self.arrivals.calls < CALLS_MAX && self.arrivals.bytes < bytes_max {
+        let bytes = self.arrivals.bytes - self.flights.stalled().call_bytes;
+        if self.arrivals.calls < CALLS_MAX && bytes < bytes_max {
             return Ok(());
         }
         let detail = format!(
@@ -69,6 +78,21 @@ impl Scheduler {
              {bytes_max} bytes with this --memory-bytes"
         );
         Err(Failure::not_applied(FailureReason::Overloaded, detail))
+    }
+
+    /// Calls that would wait for an unavailable shard get only half of each limit. Their nodes send
+    /// them again.
+    pub(super) fn check_shards(&self, mut keys: impl Iterator<Item = Key>) -> Result<(), Failure> {
+        let bytes = self.arrivals.bytes.max(self.flights.total().commit_bytes);
+        if bytes <= self.options.waiting_bytes_max / 2 && self.arrivals.calls <= CALLS_MAX / 2 {
+            return Ok(());
+        }
+        let slots = self.host.slots();
+        let mut has_leader = self.leader_test();
+        match keys.find(|key| !has_leader(key) || self.flights.is_stalled(slots.shard_of(key))) {
+            Some(key) => Err(Failure::no_leader(slots.shard_of(&key).group())),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn handle_gathered(&mut self) {
@@ -79,7 +103,8 @@ impl Scheduler {
     }
 
     pub(super) fn answer(&mut self, mut call: Box<PendingCall>, reply: Result<CallReply, Failure>) {
-        let is_result_of_run = !matches!(reply, Ok(CallReply::NeedsScript(_)) | Err(_));
+        let is_result_of_run =
+            !matches!(reply, Ok(CallReply::NeedsScript(_) | CallReply::NeedsSpace(_)) | Err(_));
         if is_result_of_run {
             assert_eq!(call.effect, RunEffect::Confirmed, "a reply left before its checks held");
         }

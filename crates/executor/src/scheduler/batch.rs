@@ -3,23 +3,28 @@
 use super::PendingCall;
 use super::call::RunEffect;
 use flotilla_api::redis::Value;
-use flotilla_commands::{CallReply, Commit};
+use flotilla_commands::{CallLimits, CallReply, Commit, Written};
 use flotilla_gateway::{Gateway, Pending, requests};
 use flotilla_protocol::call::Privileges;
 use flotilla_protocol::request::Failure;
+use flotilla_protocol::session::KEPT_BYTES_MAX;
 use flotilla_types::{
-    Check, Condition, Expected, Instant, Match, Mutation, Operation, OperationResult, Purpose,
-    Transaction, TransactionResult, planted_bug,
+    Check, Condition, Edit, Expected, Feature, Instant, KeptReply, Match, Mutation, Operation,
+    OperationResult, Purpose, Transaction, TransactionResult, Version, planted_bug,
 };
 
 /// The memory of a key's queue, check and operation, which a commit does not count.
 const KEY_BYTES: usize = 512;
+/// A commit with its replies must fit into one message between nodes.
+const COMMIT_BYTES_MAX: usize = 72 << 20;
 
 pub(super) struct CommitBatch {
     pub(super) members: Vec<Member>,
     pub(super) commit: Commit,
     /// Its memory, with the replies.
     pub(super) bytes: usize,
+    /// Its number in `Flights`.
+    pub(super) flight: u64,
     /// The latest one of its calls. The node answers for a call whose own has passed.
     pub(super) deadline: Instant,
     /// Whether it has one shard, which this node leads. The local replica then has the rows before
@@ -40,6 +45,35 @@ impl Member {
     pub(super) fn has_written(&self) -> bool {
         matches!(&self.reply, CallReply::Done(answer) if answer.has_written)
     }
+
+    /// The row whose version its reply must have.
+    fn versioned_row<'a>(&self, commit: &'a Commit) -> Option<&'a Written> {
+        if !self.call.request.is_all_or_nothing {
+            return None;
+        }
+        let key = self.call.request.keys().next()?;
+        let written = commit.written.iter().rfind(|one| one.key == key)?;
+        (written.writer == self.position && written.row.is_some()).then_some(written)
+    }
+
+    fn set_version(&mut self, version: Option<Version>) {
+        if let CallReply::Done(answer) = &mut self.reply {
+            answer.version = version;
+        }
+    }
+
+    /// `None` if the call has no ticket, or is safe to repeat.
+    fn kept_reply(&mut self, commit: &Commit, bytes_max: usize) -> Option<KeptReply> {
+        let ticket = self.call.ticket.filter(|_| self.has_written())?;
+        let key = self.call.request.routing_key().expect("only a routed call has a ticket");
+        let version_at = self.versioned_row(commit).map(|_| CallReply::VERSION_AT);
+        self.set_version(version_at.map(|_| Version(0)));
+        let body = self.reply.encode();
+        // Many commands with short replies are not a large read.
+        let short_bytes = self.call.request.commands.len() * size_of::<Value>();
+        let fits = body.len() <= bytes_max + short_bytes;
+        Some(KeptReply { key, ticket, body: fits.then_some(body), version_at })
+    }
 }
 
 impl CommitBatch {
@@ -49,6 +83,7 @@ impl CommitBatch {
         CommitBatch {
             members,
             commit,
+            flight: 0,
             bytes,
             deadline: Instant::ZERO,
             is_local: false,
@@ -83,6 +118,7 @@ impl CommitBatch {
     pub(super) fn send(
         &mut self,
         node: &dyn Gateway,
+        limits: &CallLimits,
     ) -> Pending<Result<TransactionResult, Failure>> {
         for writer in self.members.iter_mut().filter(|member| member.has_written()) {
             writer.call.effect = RunEffect::MayHaveWritten;
@@ -105,16 +141,26 @@ impl CommitBatch {
                 written.filter(|one| one.row.as_ref().is_some_and(|row| row.ttl.is_some()));
             then.extend(expiring.map(|written| Operation::Head(written.key.clone())));
         }
+        planted_bug!(node, TransientKeyIgnored, self.commit.transient.clear());
+        // A ticket proves the format level before this node has learned it.
+        let has_ticket = self.members.iter().any(|member| member.call.ticket.is_some());
+        if has_ticket || node.allows(Feature::RecentRemovals) {
+            let touch = |key| Operation::Write(Mutation::edit(key, Edit::Touch));
+            then.extend(self.commit.transient.drain(..).map(touch));
+        }
+        self.add_replies(&mut then, limits);
+        let mut checks = self.checks().to_vec();
+        checks.extend(self.members.iter().flat_map(Member::watch_checks));
         // Only a call that was refused asks for this privilege, which rules out the fastest path.
         let is_removal = !self.commit.adds_data && self.members[0].call.is_alone;
         let privileges = Privileges { reservation: None, is_removal };
         if !self.was_reserved
             && !is_removal
-            && let Some(write) = take_single_write(self.checks(), &mut then)
+            && let Some(write) = take_single_write(&checks, &mut then)
         {
             return Box::pin(requests::write_as_transaction(write).send(node, timeout));
         }
-        let transaction = Transaction { checks: self.checks().to_vec(), ..Transaction::of(then) };
+        let transaction = Transaction { checks, ..Transaction::of(then) };
         match reservation {
             Some(reservation) => reservation.commit(transaction, privileges, timeout),
             None => Box::pin(
@@ -123,17 +169,29 @@ impl CommitBatch {
         }
     }
 
+    /// Adds the tickets and replies of the calls to their writes.
+    fn add_replies(&mut self, then: &mut Vec<Operation>, limits: &CallLimits) {
+        let bytes_max = if self.commit.removes_data {
+            let written_bytes: usize = then.iter().map(Operation::data_bytes).sum();
+            COMMIT_BYTES_MAX
+                .saturating_sub(written_bytes)
+                .min(limits.new_bytes_max)
+                .max(KEPT_BYTES_MAX)
+        } else {
+            KEPT_BYTES_MAX
+        };
+        for member in &mut self.members {
+            if let Some(kept) = member.kept_reply(&self.commit, bytes_max) {
+                then.push(Operation::Keep(Box::new(kept)));
+            }
+        }
+    }
+
     /// Fills in [`flotilla_commands::Answer::version`].
     pub(super) fn set_versions(&mut self, results: &[OperationResult]) {
-        for Member { call, reply, position } in &mut self.members {
-            if call.request.is_all_or_nothing
-                && let CallReply::Done(answer) = reply
-                && let Some(key) = call.request.keys().next()
-                && let Some(written) = self.commit.written.iter().rfind(|one| one.key == key)
-                && written.writer == *position
-            {
-                answer.version = written.version(results);
-            }
+        for member in &mut self.members {
+            let row = member.versioned_row(&self.commit);
+            member.set_version(row.and_then(|row| row.version(results)));
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::reservation::Reservation;
 use flotilla_commands::{CallRequest, KeyList};
 use flotilla_protocol::call::CallJob;
 use flotilla_protocol::request::Failure;
-use flotilla_types::{Instant, Key};
+use flotilla_types::{Instant, Key, WriteTicket};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -29,6 +29,7 @@ pub(super) enum RunEffect {
 pub(super) struct PendingCall {
     /// The id of its [`CallJob`].
     pub(super) id: u64,
+    pub(super) ticket: Option<WriteTicket>,
     pub(super) request: Arc<CallRequest>,
     pub(super) seed: u64,
     /// The memory that it was admitted with.
@@ -53,7 +54,8 @@ pub(super) struct PendingCall {
     pub(super) conflicts: u32,
     /// How often its time was up. Such a call runs on the second thread.
     pub(super) overruns: u32,
-    /// Whether it shares no commit, because one was refused.
+    /// Whether it shares no commit, because one was refused, or other watchers kept it from
+    /// committing.
     pub(super) is_alone: bool,
     pub(super) has_awaited_leader: bool,
     /// Whether it cannot run without the result of its last fetch.
@@ -86,6 +88,7 @@ impl PendingCall {
         let time = job.expires - now;
         PendingCall {
             id: job.id,
+            ticket: job.ticket,
             request: Arc::new(request),
             seed,
             bytes: 2 * size_of::<PendingCall>()

@@ -6,17 +6,20 @@
 //! | a guess or a check was wrong | fetches the keys, and runs the calls again |
 //! | not applied | runs each call alone, so that each gets its own result |
 //! | a disk is full | likewise, and a call that adds no data may then use the reserve |
+//! | a ticket was refused | returns the calls of that node to it, and runs the others again |
 //! | unknown | tells that to the calls that wrote, and runs only the others again |
 
 use super::batch::{CommitBatch, Member};
 use super::call::RunEffect;
+use super::flights::Load;
 use super::{Event, Scheduler};
 use crate::fetch::{self, Fetched};
 use crate::stats;
-use flotilla_commands::{Commits, Written};
+use flotilla_commands::{CallReply, Commits, Written};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{
-    Check, Expected, Key, KeyHead, OperationResult, Outcome, Stored, TransactionResult, planted_bug,
+    Check, Expected, Key, KeyHead, NodeId, OperationResult, Outcome, Stored, TransactionResult,
+    planted_bug,
 };
 use std::collections::BTreeSet;
 
@@ -29,10 +32,23 @@ impl Scheduler {
         for (member, position) in members.into_iter().zip(result.positions) {
             batches[position].add(member);
         }
-        for batch in batches {
+        let slots = self.host.slots();
+        for mut batch in batches {
             self.queue.begin_commit(&batch.commit.keys);
-            self.batch_bytes += batch.bytes;
-            self.start_batch(Box::new(batch));
+            let mut shards = Vec::with_capacity(1);
+            for shard in batch.commit.keys.iter().map(|key| slots.shard_of(key)) {
+                if !shards.contains(&shard) {
+                    shards.push(shard);
+                }
+            }
+            let call_bytes = batch.members.iter().map(|member| member.call.bytes).sum();
+            let load = Load { commit_bytes: batch.bytes, call_bytes };
+            let room = self.check_shards(batch.commit.keys.iter().cloned());
+            batch.flight = self.flights.begin(load, shards, self.host.now());
+            match room {
+                Ok(()) => self.start_batch(Box::new(batch)),
+                Err(failure) => self.handle_failure(Box::new(batch), &failure),
+            }
         }
     }
 
@@ -49,8 +65,10 @@ impl Scheduler {
         }
         let slots = self.host.slots();
         let shard = slots.shard_of(&batch.commit.keys[0]);
+        let mut tickets = batch.members.iter().filter_map(|member| member.call.ticket);
         batch.is_local = self.host.leads(shard)
-            && batch.commit.transaction.keys().all(|key| slots.shard_of(key) == shard);
+            && batch.commit.transaction.keys().all(|key| slots.shard_of(key) == shard)
+            && tickets.all(|ticket| ticket.group == shard.group());
         if !batch.is_local
             && let Some(key) = self.key_without_leader(&batch)
         {
@@ -113,7 +131,7 @@ impl Scheduler {
 
     fn send(&mut self, mut batch: Box<CommitBatch>) {
         stats::add(&self.stats.commits, 1);
-        let reply = batch.send(&*self.host);
+        let reply = batch.send(&*self.host, &self.options.limits);
         self.spawn(async move { Event::Committed(batch, reply.await) });
     }
 
@@ -130,8 +148,11 @@ impl Scheduler {
             Ok(_) => {
                 batch.note_effect(RunEffect::Nothing);
                 stats::add(&self.stats.conflicts, 1);
-                let keys = batch.checks().iter().map(|check| check.key.clone()).collect();
-                self.fetch_for(batch, keys, Event::ConflictFetched);
+                self.check_watches(batch);
+            }
+            Err(failure @ Failure { reason: FailureReason::TicketRefused { node, .. }, .. }) => {
+                batch.note_effect(RunEffect::Nothing);
+                self.return_calls_of(node, batch, &failure);
             }
             Err(failure) => {
                 if failure.outcome == Outcome::NotApplied {
@@ -140,6 +161,24 @@ impl Scheduler {
                 self.handle_failure(batch, &failure);
             }
         }
+    }
+
+    /// That node sends those again that it still wants. Finding the refused one would need a commit
+    /// for each.
+    fn return_calls_of(&mut self, node: NodeId, batch: Box<CommitBatch>, failure: &Failure) {
+        assert_eq!(failure.outcome, Outcome::NotApplied, "a refused ticket has no effect");
+        for Member { call, .. } in self.end_batch(batch) {
+            if call.ticket.is_some_and(|ticket| ticket.node == node) {
+                self.answer(call, Err(failure.clone()));
+            } else {
+                self.run_again(call);
+            }
+        }
+    }
+
+    pub(super) fn fetch_conflict(&mut self, batch: Box<CommitBatch>) {
+        let keys = batch.checks().iter().map(|check| check.key.clone()).collect();
+        self.fetch_for(batch, keys, Event::ConflictFetched);
     }
 
     fn handle_success(&mut self, mut batch: Box<CommitBatch>, results: &[OperationResult]) {
@@ -245,7 +284,16 @@ impl Scheduler {
 
     fn end_batch(&mut self, batch: Box<CommitBatch>) -> Vec<Member> {
         self.queue.end_commit(&batch.commit.keys);
-        self.batch_bytes -= batch.bytes;
-        batch.members
+        self.flights.end(batch.flight);
+        let mut members = batch.members;
+        // Such a reply is valid even if the commit has failed.
+        let is_final = |member: &mut Member| {
+            member.call.effect == RunEffect::Confirmed
+                && matches!(member.reply, CallReply::WatchFailed)
+        };
+        for Member { call, reply, .. } in members.extract_if(.., is_final) {
+            self.answer(call, Ok(reply));
+        }
+        members
     }
 }

@@ -22,12 +22,14 @@ mod call;
 mod commits;
 mod contention;
 mod fetches;
+mod flights;
 mod passes;
 mod queue;
 mod reserving;
 mod slow;
 #[cfg(test)]
 mod tests;
+mod watched;
 
 pub use slow::{SlowResult, SlowRun};
 
@@ -42,6 +44,7 @@ use cache::Cache;
 use call::PendingCall;
 use contention::Contention;
 use fetches::Supply;
+use flights::Flights;
 use flotilla_commands::Scripts;
 use flotilla_gateway::Pending;
 use flotilla_protocol::call::CallJob;
@@ -88,8 +91,7 @@ struct Scheduler {
     slow: SlowLane,
     cache: Cache,
     contention: Contention,
-    /// The memory of the batches in flight.
-    batch_bytes: usize,
+    flights: Flights,
     /// The earliest time of the next run, in microseconds.
     next_micros: u64,
     has_timer: bool,
@@ -105,6 +107,7 @@ enum Event {
     RanSlowly(Box<SlowResult>),
     GuessesFetched(Box<CommitBatch>, Result<Fetched, Failure>),
     Committed(Box<CommitBatch>, Result<TransactionResult, Failure>),
+    WatchesChecked(Box<CommitBatch>),
     ConflictFetched(Box<CommitBatch>, Result<Fetched, Failure>),
 }
 
@@ -147,7 +150,7 @@ impl Scheduler {
             slow: SlowLane::default(),
             cache: Cache::new(options.cache_bytes_max),
             contention: Contention::default(),
-            batch_bytes: 0,
+            flights: Flights::default(),
             next_micros: 0,
             has_timer: false,
         }
@@ -179,7 +182,8 @@ impl Scheduler {
     }
 
     fn has_room_for_batches(&self) -> bool {
-        self.batch_bytes <= self.options.waiting_bytes_max
+        let bytes = self.flights.total().commit_bytes - self.flights.stalled().commit_bytes;
+        bytes <= self.options.waiting_bytes_max
     }
 
     fn handle_events(&mut self, cx: &mut Context) {
@@ -195,6 +199,7 @@ impl Scheduler {
                 Event::RanSlowly(result) => self.handle_slow_result(*result),
                 Event::GuessesFetched(batch, rows) => self.handle_guesses(batch, rows),
                 Event::Committed(batch, reply) => self.handle_committed(batch, reply),
+                Event::WatchesChecked(batch) => self.fetch_conflict(batch),
                 Event::ConflictFetched(batch, rows) => self.handle_conflict(batch, rows),
             }
         }
@@ -229,6 +234,9 @@ impl Scheduler {
         for call in late {
             self.answer_late(call);
         }
+        // A pass may exceed the limit for commits by one call.
+        let stalled_max = 2 * self.options.waiting_bytes_max + self.options.limits.new_bytes_max;
+        self.flights.find_stalled(|shard| self.host.leads(shard), stalled_max, now);
         self.cache.age(now);
         self.contention.expire(now);
     }

@@ -125,6 +125,7 @@ impl Scheduler {
             Delay::Busy => self.run_again(call),
             Delay::Missing(wanted) => self.fetch_wanted(call, *wanted),
             Delay::NeedsScript(sha) => self.answer(call, Ok(CallReply::NeedsScript(sha))),
+            Delay::NeedsSpace(bytes) => self.answer(call, Ok(CallReply::NeedsSpace(bytes))),
             // It may be looping on rows that never existed together.
             Delay::TimeUp => {
                 call.overruns += 1;

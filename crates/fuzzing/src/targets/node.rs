@@ -233,6 +233,7 @@ pub(super) fn messages() -> Vec<PeerMessage> {
     let group = GroupId(2);
     let forward = |request| {
         PeerMessage::Forward(Forward {
+            ticket: None,
             group: flotilla_types::GroupId(1),
             id: 5,
             expires_in_ms: 1000,
@@ -242,7 +243,7 @@ pub(super) fn messages() -> Vec<PeerMessage> {
         })
     };
     let body = Bytes::from_static(b"body");
-    let call = RoutedCall { key: Some(key("k")), may_write: true, body: body.clone() };
+    let call = RoutedCall::new(Some(key("k")), true, body.clone());
     let reply = |reply| PeerMessage::Reply { id: 5, reply, leader: Some(NodeId(7)) };
     let ask = ScanRequest {
         range: KeyRange::of_prefix(b"user/"),

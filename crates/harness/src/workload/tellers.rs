@@ -135,6 +135,7 @@ impl Shared {
 
 fn body_of(transaction: &Transaction) -> Value {
     let condition = |Check { key, expected }: &Check| match expected {
+        Expected::AbsentSince(_) => unreachable!("the HTTP API has no such check"),
         Expected::Exists(exists) => json!({"key": key.to_string(), "exists": exists}),
         Expected::Version(version) => json!({"key": key.to_string(), "version": version.0}),
         Expected::Value(value) => {

@@ -263,7 +263,7 @@ fn removals_are_decided_one_at_a_time() {
     };
     hear_all(test.at(1));
     let mut remove = |name: &str, ticket, expires| {
-        let waiter = Waiter { to: ReplyTo::Local(Ticket(ticket)), expires: at(expires).instant };
+        let waiter = Waiter::new(ReplyTo::Local(Ticket(ticket)), at(expires).instant);
         let action = AdminAction::Remove { node: name.to_owned(), mode: RemovalMode::Safe };
         let request = Request::Admin(AdminRequest { action, dry_run: false, token: None });
         test.cluster.handle_request(waiter, request, &LEADER, &test.cx, &mut test.turn);
@@ -294,7 +294,7 @@ fn status_requests_share_a_round_but_use_no_earlier_report() {
     let mut rounds = Vec::new();
     for ms in (0..=600).step_by(100) {
         test.cx.now.instant = at(1).instant + Duration::from_millis(ms);
-        let waiter = Waiter { to: ReplyTo::Local(Ticket(ms)), expires: at(9).instant };
+        let waiter = Waiter::new(ReplyTo::Local(Ticket(ms)), at(9).instant);
         let TestCluster { cluster, cx, turn } = &mut test;
         if ms < 500 {
             cluster.handle_request(waiter, Request::ClusterStatus, &LEADER, cx, turn);

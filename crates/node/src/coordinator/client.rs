@@ -68,6 +68,12 @@ fn too_large(limit: usize) -> Failure {
     Failure::not_applied(FailureReason::TooLarge, detail)
 }
 
+/// Only a transaction with a request id needs one.
+pub(super) fn fingerprint_of(transaction: &Transaction) -> u128 {
+    let hash = |_| xxh3_128(&borsh::to_vec(transaction).expect("lengths are below 4 GiB"));
+    transaction.request_id.map_or(0, hash)
+}
+
 fn space_of(parts: &[Part]) -> usize {
     parts.iter().map(|part| readers(part) * part.value_bytes_max as usize).sum()
 }
@@ -78,9 +84,7 @@ impl Client {
         groups.sort_unstable();
         groups.dedup();
         let is_read_only = transaction.is_read_only();
-        let fingerprint = transaction.request_id.map_or(0, |_| {
-            xxh3_128(&borsh::to_vec(&transaction).expect("lengths are below 4 GiB"))
-        });
+        let fingerprint = fingerprint_of(&transaction);
         let Transaction { checks, then, otherwise, request_id } = transaction;
 
         let mut parts = vec![Transaction { request_id, ..Transaction::default() }; groups.len()];

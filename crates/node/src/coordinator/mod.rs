@@ -18,7 +18,7 @@ mod tests;
 
 use crate::protocol::call::Privileges;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::{ShardReply, ShardWrite, TransactionId};
+use crate::protocol::transaction::{Part, ShardReply, ShardWrite, TransactionId};
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
 use attempt::{Attempt, RESOLVE_TIMEOUT};
@@ -78,13 +78,23 @@ struct Queued {
     until: Instant,
 }
 
+/// A transaction that writes in one shard and returns no values needs no coordination.
+fn only_shard_of_write(transaction: &Transaction, cx: &Context) -> Option<GroupId> {
+    if transaction.is_read_only() || transaction.has_gets() {
+        return None;
+    }
+    let mut groups = transaction.keys().map(|key| cx.group_of(key));
+    let first = groups.next()?;
+    groups.all(|group| group == first).then_some(first)
+}
+
 fn needs_space(client: &Client) -> bool {
     client.space > 0 && client.permit.is_none()
 }
 
 fn send(task: u64, participant: usize, request: Request, expires: Instant, turn: &mut Turn) {
     turn.follow_ups.push(FollowUp::Send {
-        waiter: Waiter { to: ReplyTo::Task { task, participant }, expires },
+        waiter: Waiter::new(ReplyTo::Task { task, participant }, expires),
         request,
     });
 }
@@ -105,17 +115,18 @@ impl Coordinator {
         turn: &mut Turn,
     ) {
         turn.stats.transactions += 1;
+        if let Some(group) = only_shard_of_write(&transaction, cx) {
+            let fingerprint = client::fingerprint_of(&transaction);
+            let step = ShardWrite::Run(Part { transaction, fingerprint, value_bytes_max: 0 });
+            let request = Request::WriteShard(group, Arc::new(step)).with_privileges(holds);
+            return turn.follow_ups.push(FollowUp::Send { waiter, request });
+        }
         let mut client = Client::new(waiter, transaction, cx);
         client.holds = holds;
-        match client.groups[..] {
-            [] => client.succeed(true, std::iter::empty(), turn),
-            [group] if !client.is_read_only && client.space == 0 => {
-                let request =
-                    Request::WriteShard(group, Arc::new(ShardWrite::Run(client.parts.remove(0))));
-                turn.follow_ups
-                    .push(FollowUp::Send { waiter, request: request.with_privileges(holds) });
-            }
-            _ => self.start_or_park(client, has_route, cx, turn),
+        if client.groups.is_empty() {
+            client.succeed(true, std::iter::empty(), turn);
+        } else {
+            self.start_or_park(client, has_route, cx, turn);
         }
     }
 

@@ -175,7 +175,7 @@ mod tests {
     use flotilla_types::{Key, Operation, Tag, Version};
 
     fn reader_of(gets: usize, bytes: usize, memory: &MemoryBudget) -> Result<Client, Failure> {
-        let waiter = Waiter { to: ReplyTo::Local(Ticket(0)), expires: at(10).instant };
+        let waiter = Waiter::new(ReplyTo::Local(Ticket(0)), at(10).instant);
         let get = Operation::Get(Key::new("k").expect("short"));
         let mut client = Client::new(waiter, Transaction::of(vec![get; gets]), &context());
         client.grow(bytes, memory)?;

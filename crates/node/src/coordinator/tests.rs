@@ -17,7 +17,7 @@ fn after_lost_vote(level: u32, first: ShardReply, second: ShardReply) -> (u64, O
     let mut turn = Turn::default();
     let mut coordinator = Coordinator::new(1);
     let put = |key| Operation::Write(Mutation::put(Key::new(key).expect("a key"), ""));
-    let waiter = Waiter { to: ReplyTo::Local(Ticket(1)), expires: at(10).instant };
+    let waiter = Waiter::new(ReplyTo::Local(Ticket(1)), at(10).instant);
     coordinator.begin(
         waiter,
         Transaction::of(vec![put("a"), put("b")]),

@@ -33,13 +33,21 @@ impl Node {
                     let control = shards.control_group();
                     cluster.handle_request(served.waiter, request, &control, cx, turn);
                 }
-                Request::Call(call) => router.calls.begin(served.waiter, *call, turn),
+                Request::Call(call) => {
+                    let waiter = served.waiter;
+                    if let Some(call) = shards.admit_call(served.group, waiter, call, cx, turn) {
+                        router.calls.begin(waiter, *call, turn);
+                    }
+                }
                 _ => shards.serve(served, cx, turn),
             },
             FollowUp::Route { group, waiter, request } => {
                 router.route_again(group, waiter, request, shards, cx, turn);
             }
-            FollowUp::Send { waiter, request } => router.route(waiter, request, shards, cx, turn),
+            FollowUp::Send { waiter, request } => router.send(waiter, request, shards, cx, turn),
+            FollowUp::SessionAnswered { group, number, reply } => {
+                router.sessions.handle_reply(group, number, reply, cx, turn)
+            }
             FollowUp::Answered { task, reply, .. } if shards.has_migration_task(task) => {
                 shards.handle_migration_reply(task, reply, cx, turn)
             }

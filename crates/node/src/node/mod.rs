@@ -116,7 +116,7 @@ impl Node {
         recovered.is_unsure = loss.is_some();
         let mut node = Node {
             known_ends: KnownEnds::new(&cx),
-            router: Router::default(),
+            router: Router::new(run as u32),
             coordinator: Coordinator::new(run),
             shards: Shards::start(recovered, stored, rng, &cx, &mut turn)?,
             cluster: Cluster::new(now.instant),
@@ -176,7 +176,7 @@ impl Node {
         let Node { cx, turn, shards, cluster, .. } = self;
         match event {
             Event::Request { ticket, request, expires } => {
-                let waiter = Waiter { to: ReplyTo::Local(ticket), expires };
+                let waiter = Waiter::new(ReplyTo::Local(ticket), expires);
                 if cx.is_paused() && request.is_write() {
                     let latest_start = now.instant + (expires - now.instant) / 2;
                     self.held.push(HeldRequest { latest_start, waiter, request });

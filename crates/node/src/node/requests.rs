@@ -65,7 +65,7 @@ impl Node {
                 Request::Transaction(transaction) => {
                     self.coordinate(waiter, *transaction, privileges)
                 }
-                step => router.route(waiter, step.with_privileges(privileges), shards, cx, turn),
+                step => router.send(waiter, step.with_privileges(privileges), shards, cx, turn),
             },
             Request::Call(call) if call.key.is_none() => router.calls.begin(waiter, *call, turn),
             Request::Ask(question) => router.questions.ask(waiter, question, cx, turn),
@@ -84,7 +84,7 @@ impl Node {
                 let own = shards.inventory(cx);
                 cluster.handle_recover(waiter, request, own, &shards.control_group(), cx, turn);
             }
-            request => router.route(waiter, request, shards, cx, turn),
+            request => router.send(waiter, request, shards, cx, turn),
         }
     }
 

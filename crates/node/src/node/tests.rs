@@ -225,6 +225,7 @@ fn each_forwarded_request_is_answered() {
     ] {
         let mut alone = Alone::start();
         let forward = Forward {
+            ticket: None,
             group: flotilla_types::GroupId(1),
             id: 7,
             expires_in_ms: 1_000,
@@ -249,7 +250,7 @@ fn operator_request_is_proposed_once() {
     let mut alone = Alone::start();
     let before = alone.node.stats().proposals;
     for ticket in [1, 2] {
-        let waiter = Waiter { to: ReplyTo::Local(Ticket(ticket)), expires: at(60).instant };
+        let waiter = Waiter::new(ReplyTo::Local(Ticket(ticket)), at(60).instant);
         let action = AdminAction::SetRebalancing { paused: Some(true), bytes_per_second: None };
         let request = Request::Admin(AdminRequest { action, dry_run: false, token: None });
         let served = LocalRequest { group: GroupId::CONTROL, waiter, request, confirmed_by: None };

@@ -50,6 +50,9 @@ impl Node {
         let is_idle = cx.now.instant > self.busy_until;
         self.idle_ticks = if is_idle { shards.idle_ticks(cx) as u32 } else { 0 };
         router.tick(shards, cx, turn);
+        self.deliver();
+        let Node { cx, turn, router, shards, .. } = self;
+        router.sessions.tick(cx, turn);
         self.coordinator.tick(&|group| router.route_of(group, shards, cx).is_some(), cx, turn);
         cx.peers.time.advance(&cx.control, cx.now);
         self.monitor_peers();

@@ -1,6 +1,7 @@
 //! The calls that this node's executor has. Each is answered once: by the executor, or at its
 //! deadline.
 
+use super::{FORMER_LEADER_TIME, Local};
 use crate::protocol::call::{CallJob, RoutedCall};
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::turn::Turn;
@@ -18,6 +19,8 @@ pub(crate) struct Calls {
 struct Running {
     waiter: Waiter,
     may_write: bool,
+    /// Since when this node no longer leads the shard of its ticket.
+    deposed_at: Option<Instant>,
 }
 
 impl Calls {
@@ -28,13 +31,26 @@ impl Calls {
     /// The executor limits the number and the bytes of its calls.
     pub(crate) fn begin(&mut self, waiter: Waiter, call: RoutedCall, turn: &mut Turn) {
         let id = turn.next_number();
-        self.running.insert(id, Running { waiter, may_write: call.may_write });
-        turn.effects.calls.push(CallJob { id, body: call.body, expires: waiter.expires });
+        self.running.insert(id, Running { waiter, may_write: call.may_write, deposed_at: None });
+        let Waiter { expires, ticket, .. } = waiter;
+        turn.effects.calls.push(CallJob { id, body: call.body, expires, ticket });
     }
 
     pub(crate) fn handle_ended(&mut self, id: u64, reply: Result<Bytes, Failure>, turn: &mut Turn) {
         if let Some(call) = self.running.remove(&id) {
             turn.answer(call.waiter.to, reply.map_or_else(Reply::Failed, Reply::Called));
+        }
+    }
+
+    /// A former leader may be cut off from the new one. The sessions of its calls can go there.
+    pub(super) fn give_up_deposed(&mut self, local: Local, now: Instant, turn: &mut Turn) {
+        let is_over = |call: &mut Running| {
+            let Some(ticket) = call.waiter.ticket else { return false };
+            let leads = local.replica_of(ticket.group).is_some_and(|replica| replica.is_leader);
+            !leads && now >= *call.deposed_at.get_or_insert(now) + FORMER_LEADER_TIME
+        };
+        for (_, call) in self.running.extract_if(.., |_, call| is_over(call)) {
+            turn.answer(call.waiter.to, Reply::Failed(Failure::leader_changed()));
         }
     }
 

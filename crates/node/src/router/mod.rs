@@ -2,32 +2,41 @@
 //!
 //! A request is in exactly one place: parked until a leader is known, forwarded to another node, or
 //! accepted by a replica on this node. It is answered once. A write is sent again only if the other
-//! node answered that it did not propose it.
+//! node answered that it did not propose it, or if `sessions` has cancelled the attempt.
 
 mod calls;
 mod leaders;
 mod merge;
 mod questions;
+mod recipients;
 mod scan;
+mod sessions;
 #[cfg(test)]
 mod tests;
 mod unanswered;
 
 use crate::protocol::message::{Forward, PeerMessage};
-use crate::protocol::request::{Failure, FailureReason, Reply, Request};
+use crate::protocol::request::{Cause, Failure, FailureReason, Reply, Request};
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, LocalReplica, LocalRequest, Turn};
 use calls::Calls;
-use flotilla_types::{GroupId, Instant, NodeId, Outcome};
+use flotilla_types::{GroupId, Instant, NodeId, Outcome, Term};
 pub use merge::merge;
 use questions::Questions;
 use scan::Scans;
+use sessions::Sessions;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 /// The time between two relays that did not reach the leader either.
 const RELAY_PAUSE: Duration = Duration::from_millis(250);
+/// A request that did not fit into its link tries again after this time, until the margin before
+/// its deadline.
+const UNSENT_PAUSE: Duration = Duration::from_millis(40);
+const UNSENT_MARGIN: Duration = Duration::from_secs(1);
+/// A former leader that still runs has answered after this time.
+const FORMER_LEADER_TIME: Duration = Duration::from_millis(150);
 const NOT_LEADER: &str = "another node leads the shard";
 
 /// The replicas on this node.
@@ -53,12 +62,15 @@ pub(crate) struct Router {
     forwarded: BTreeMap<u64, Box<Forwarded>>,
     /// None of them expires earlier.
     next_expiry: Instant,
+    /// Whether some of them may wait for a former leader.
+    has_new_leaders: bool,
     /// The leaders of groups without a replica here, as far as other nodes have reported them.
     hints: BTreeMap<GroupId, NodeId>,
     /// Groups whose leader this node does not reach, while other nodes may.
     cut_off: BTreeMap<GroupId, CutOff>,
     scans: Scans,
     pub(crate) calls: Calls,
+    pub(crate) sessions: Sessions,
     pub(crate) questions: Questions,
 }
 
@@ -83,12 +95,34 @@ struct Forwarded {
     node: NodeId,
     group: GroupId,
     request: Request,
+    /// The term of the replica on this node when the request left.
+    term: Term,
+    /// Since when another node is known to lead the group.
+    superseded_at: Option<Instant>,
 }
 
 impl Router {
+    /// `run` is random.
+    pub(crate) fn new(run: u32) -> Router {
+        Router { sessions: Sessions::new(run), ..Router::default() }
+    }
+
+    /// Routes a request of this node. A write gets a ticket first.
+    pub(crate) fn send(
+        &mut self,
+        waiter: Waiter,
+        request: Request,
+        local: Local,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let waiter = self.sessions.begin(waiter, &request, cx);
+        self.route(waiter, request, local, cx, turn);
+    }
+
     /// Passes a request to its shard's leader, on this node or another one, or parks it until a
     /// leader is known.
-    pub(crate) fn route(
+    fn route(
         &mut self,
         waiter: Waiter,
         request: Request,
@@ -97,6 +131,12 @@ impl Router {
         turn: &mut Turn,
     ) {
         let group = group_of(&request, cx);
+        if waiter.ticket.is_some_and(|ticket| ticket.group != group) {
+            return turn.moved(waiter, request, 0);
+        }
+        if recipients::is_abandoned(&request, cx) {
+            return turn.answer(waiter.to, Reply::Failed(Failure::client_left()));
+        }
         // One lookup for all the steps below.
         let found = local.replica_of(group);
         let local: Local = &|_| found;
@@ -146,14 +186,21 @@ impl Router {
     ) {
         turn.stats.forwarded += 1;
         let id = turn.next_number();
-        let term = local.replica_of(group).and_then(|replica| replica.voter_term);
+        let LocalReplica { term, voter_term, .. } = local.replica_of(group).unwrap_or_default();
         let expires_in_ms = waiter.expires.saturating_since(cx.now.instant).as_millis() as u32;
         let may_relay =
             !matches!(waiter.to, ReplyTo::Peer { .. }) && self.cut_off.contains_key(&group);
-        let forward =
-            Forward { id, expires_in_ms, group, term, may_relay, request: request.clone() };
+        let forward = Forward {
+            id,
+            expires_in_ms,
+            group,
+            term: voter_term,
+            may_relay,
+            ticket: waiter.ticket,
+            request: request.clone(),
+        };
         self.next_expiry = self.next_expiry.min(waiter.expires);
-        let sent = Box::new(Forwarded { waiter, node, group, request });
+        let sent = Box::new(Forwarded { waiter, node, group, request, term, superseded_at: None });
         let replaced = self.forwarded.insert(id, sent);
         assert!(replaced.is_none(), "each forwarded request has its own id");
         turn.send(node, PeerMessage::Forward(forward));
@@ -169,9 +216,9 @@ impl Router {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let Forward { id, expires_in_ms, group, term, may_relay, request } = forward;
+        let Forward { id, expires_in_ms, group, term, may_relay, ticket, request } = forward;
         let expires = cx.now.instant + Duration::from_millis(u64::from(expires_in_ms));
-        let waiter = Waiter { to: ReplyTo::Peer { node: from, id }, expires };
+        let waiter = Waiter { to: ReplyTo::Peer { node: from, id }, expires, ticket };
         let replica = local.replica_of(group).unwrap_or_default();
         let may_serve = replica.is_leader && !replica.is_transferring && !cx.is_shutting_down;
         if may_serve || (replica.may_serve_stale && matches!(request, Request::GetStale { .. })) {
@@ -224,7 +271,9 @@ impl Router {
                     node != from && (node == cx.me || cx.peers.is_linked(node))
                 });
                 match waiter.to {
-                    ReplyTo::Local(_) | ReplyTo::Task { .. } if is_found => {
+                    ReplyTo::Local(_) | ReplyTo::Task { .. } | ReplyTo::Session { .. }
+                        if is_found =>
+                    {
                         self.route(waiter, request, local, cx, turn)
                     }
                     _ => self.park_or_refuse(group, waiter, request, not_before, turn),
@@ -239,6 +288,13 @@ impl Router {
                 ..
             }) if !matches!(waiter.to, ReplyTo::Peer { .. }) => {
                 self.park(group, waiter, request, Instant::ZERO);
+            }
+            // The leader may have just died or frozen.
+            Reply::Failed(failure)
+                if failure.cause() == Some(Cause::Unsent)
+                    && waiter.expires > cx.now.instant + UNSENT_MARGIN =>
+            {
+                self.park_or_refuse(group, waiter, request, cx.now.instant + UNSENT_PAUSE, turn);
             }
             reply => {
                 if let Some(found) = self.cut_off.get_mut(&group) {
@@ -263,7 +319,7 @@ impl Router {
         turn: &mut Turn,
     ) {
         match waiter.to {
-            ReplyTo::Local(_) | ReplyTo::Task { .. } => {
+            ReplyTo::Local(_) | ReplyTo::Task { .. } | ReplyTo::Session { .. } => {
                 self.park(group, waiter, request, not_before)
             }
             to => turn.refuse(to, FailureReason::NotLeader, NOT_LEADER),
@@ -283,7 +339,7 @@ impl Router {
     ) {
         match waiter.to {
             // The new leader is known by the end of the turn.
-            ReplyTo::Local(_) | ReplyTo::Task { .. } => {
+            ReplyTo::Local(_) | ReplyTo::Task { .. } | ReplyTo::Session { .. } => {
                 self.park(group, waiter, request, Instant::ZERO)
             }
             ReplyTo::Peer { node, id } => {
@@ -319,6 +375,7 @@ impl Router {
         cx: &Context,
         turn: &mut Turn,
     ) {
+        self.has_new_leaders = true;
         for Parked { waiter, request, .. } in self.parked.remove(&group).unwrap_or_default() {
             self.route(waiter, request, local, cx, turn);
         }

@@ -69,7 +69,7 @@ impl TestRouter {
 
     /// A client's request. Returns the forwarded requests.
     fn route(&mut self, ticket: u64, request: Request, seconds: u64) -> Vec<(NodeId, Forward)> {
-        let waiter = Waiter { to: ReplyTo::Local(Ticket(ticket)), expires: at(60).instant };
+        let waiter = Waiter::new(ReplyTo::Local(Ticket(ticket)), at(60).instant);
         forwards(self.call(seconds, |router, local, cx, turn| {
             router.route(waiter, request, local, cx, turn)
         }))
@@ -159,6 +159,7 @@ fn old_hint_is_not_passed_on() {
     let mut test = TestRouter::new(None);
     test.router.hints.insert(SHARD.group, NodeId(4));
     let forward = Forward {
+        ticket: None,
         id: 1,
         expires_in_ms: 1000,
         group: SHARD.group,
@@ -265,7 +266,7 @@ fn scan(
         bytes_max: 1000,
         fill: PageFill::Whole,
     };
-    let waiter = Waiter { to: ReplyTo::Local(Ticket(ticket)), expires: at(60).instant };
+    let waiter = Waiter::new(ReplyTo::Local(Ticket(ticket)), at(60).instant);
     let mut replies = test
         .call(seconds, |router, local, cx, turn| router.scan(waiter, request, local, cx, turn))
         .replies;

@@ -1,10 +1,15 @@
-//! Requests that get no reply, because a link breaks or their time runs out.
+//! Requests that get no reply, because a link breaks, their leader is replaced or their time runs
+//! out.
 
-use super::{Forwarded, Local, Parked, Router};
+use super::{FORMER_LEADER_TIME, Forwarded, Local, Parked, Router};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::turn::effect::ReplyTo;
 use crate::turn::{Context, Turn};
 use flotilla_types::{Instant, NodeId, planted_bug};
+use std::time::Duration;
+
+/// A group has replaced a leader that was silent for this long.
+const ELECTION_TIME_MAX: Duration = Duration::from_secs(2);
 
 impl Router {
     /// The node of each request that waits for a reply.
@@ -21,24 +26,74 @@ impl Router {
     pub(crate) fn handle_link_down(&mut self, node: NodeId, cx: &Context, turn: &mut Turn) {
         let lost: Vec<_> = self.forwarded.extract_if(.., |_, sent| sent.node == node).collect();
         for (_, sent) in lost {
-            let Forwarded { waiter, group, request, .. } = *sent;
-            if may_send_again(&request, cx) {
-                self.park_or_refuse(group, waiter, request, Instant::ZERO, turn);
-                continue;
-            }
             let name = cx.control.name_of(node);
             let detail = format!(
                 "the connection to the shard's leader, {name}, was lost before it answered"
             );
-            turn.answer(waiter.to, Reply::Failed(Failure::unknown(FailureReason::Timeout, detail)));
+            self.stop_waiting(*sent, Failure::unknown(FailureReason::Timeout, detail), cx, turn);
         }
         self.hints.retain(|_, hint| *hint != node);
         self.scans.handle_link_down(node);
         self.questions.expire(cx, turn);
     }
 
+    /// Routes the request again if that is safe, and answers with the failure otherwise.
+    fn stop_waiting(&mut self, sent: Forwarded, failure: Failure, cx: &Context, turn: &mut Turn) {
+        let Forwarded { waiter, group, request, .. } = sent;
+        if may_send_again(&request, cx) {
+            self.park_or_refuse(group, waiter, request, Instant::ZERO, turn);
+        } else {
+            turn.answer(waiter.to, Reply::Failed(failure));
+        }
+    }
+
+    /// A frozen or isolated leader keeps its links, so its requests would wait for their deadlines.
+    fn leave_former_leaders(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
+        if !std::mem::take(&mut self.has_new_leaders) && all_answer(cx) {
+            return;
+        }
+        for sent in self.forwarded.values_mut().filter(|sent| !sent.request.is_watch()) {
+            let replica = local.replica_of(sent.group).unwrap_or_default();
+            if replica.term > sent.term && replica.leader.is_some_and(|node| node != sent.node) {
+                sent.superseded_at.get_or_insert(cx.now.instant);
+                self.has_new_leaders = true;
+            }
+        }
+        let left = self.forwarded.iter().filter(|(_, sent)| self.should_leave(sent, local, cx));
+        for id in left.map(|(id, _)| *id).collect::<Vec<u64>>() {
+            let sent = self.forwarded.remove(&id).expect("it was just found");
+            self.stop_waiting(*sent, Failure::leader_changed(), cx, turn);
+        }
+    }
+
+    fn should_leave(&self, sent: &Forwarded, local: Local, cx: &Context) -> bool {
+        let now = cx.now.instant;
+        let Forwarded { waiter, node, group, request, .. } = sent;
+        let is_superseded = sent.superseded_at.is_some_and(|at| now >= at + FORMER_LEADER_TIME);
+        let silence = cx.peers.unreachable_for(*node, now);
+        let has_other_route = || self.leader_of(*group, local, cx) != Some(*node);
+        let can_recover = !request.may_change_something()
+            || request.is_session_step()
+            || waiter.ticket.is_some()
+            || request.call().is_some_and(|call| call.has_receipt);
+        if can_recover {
+            return is_superseded || (silence.is_some() && has_other_route());
+        }
+        // Nothing would stop the executor from committing a call after its client has got an error.
+        if !request.is_write() || request.call().is_some() {
+            return false;
+        }
+        // This costs the client its outcome, so the old leader must be both silent and replaced.
+        match local.replica_of(*group) {
+            Some(_) => is_superseded && silence.is_some(),
+            None => silence >= Some(ELECTION_TIME_MAX) && has_other_route(),
+        }
+    }
+
     pub(crate) fn tick(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
         self.expire(cx, turn);
+        self.leave_former_leaders(local, cx, turn);
+        self.calls.give_up_deposed(local, cx.now.instant, turn);
         self.expire_scans(local, cx, turn);
         self.retry_parked(local, cx, turn);
         self.retry_scans(local, cx, turn);
@@ -70,8 +125,7 @@ impl Router {
     fn expire_forwarded(&mut self, cx: &Context, turn: &mut Turn) {
         let now = cx.now.instant;
         // Looking at thousands of watches in each tick would delay other clients.
-        let all_answer = || cx.peers.linked().into_iter().all(|node| cx.is_reachable(node));
-        if now < self.next_expiry && all_answer() {
+        if now < self.next_expiry && all_answer(cx) {
             return;
         }
         let is_over = |sent: &Forwarded| {
@@ -98,5 +152,9 @@ impl Router {
 /// Whether a request that may have arrived is safe to repeat.
 fn may_send_again(request: &Request, cx: &Context) -> bool {
     planted_bug!(cx, ForwardedWriteSentAgain, return true);
-    !request.is_write()
+    !request.is_write() || request.is_session_step()
+}
+
+fn all_answer(cx: &Context) -> bool {
+    cx.peers.linked().into_iter().all(|node| cx.is_reachable(node))
 }

@@ -2,9 +2,13 @@
 
 use super::Shards;
 use super::replica::Replica;
+use super::requests::lag;
+use crate::protocol::call::RoutedCall;
+use crate::protocol::request::Request;
 use crate::store_worker::LocalShard;
+use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
-use flotilla_types::{ShardId, Slots};
+use flotilla_types::{GroupId, ShardId, Slots};
 
 impl Replica {
     /// Wakes the sweeper. Call this when the leader may have got garbage markers.
@@ -16,6 +20,32 @@ impl Replica {
 }
 
 impl Shards {
+    /// Returns the call if the executor may run it. Otherwise the call is routed again.
+    pub(crate) fn admit_call(
+        &self,
+        group: GroupId,
+        waiter: Waiter,
+        call: Box<RoutedCall>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) -> Option<Box<RoutedCall>> {
+        let Some(replica) = self.replicas.get(&group) else { return Some(call) };
+        // The call may have waited in a socket until its node gave it up. Unlike a plain write, it
+        // would not fail here: the executor would commit it through the next leader.
+        let is_unconfirmed =
+            |woke_at| lag::confirmed_at(replica, cx.now.instant, None) < Some(woke_at);
+        if call.may_write && cx.woke_at().is_some_and(is_unconfirmed) {
+            turn.route(group, waiter, Request::Call(call));
+            return None;
+        }
+        let has_moved = |key| !replica.slots(cx).has_key(key);
+        if waiter.ticket.is_some() && call.key.as_ref().is_some_and(has_moved) {
+            turn.moved(waiter, Request::Call(call), replica.ownership().released);
+            return None;
+        }
+        Some(call)
+    }
+
     /// The replicas whose rows an executor may read.
     pub(crate) fn readable(&self, cx: &Context) -> Vec<LocalShard> {
         let mut shards = Vec::with_capacity(self.replicas.len());

@@ -182,6 +182,7 @@ impl Shards {
         self.transfers.expire(&mut self.replicas, cx, turn);
         self.outages.report(&self.replicas, cx, turn);
         requests::transactions::drive_transactions(&mut self.replicas, cx, turn);
+        requests::sessions::sweep_sessions(&mut self.replicas, cx, turn);
         self.hand_overs.begin_if_degraded(&mut self.replicas, &self.transfers, cx);
         membership::reconcile_members(
             confirmed,

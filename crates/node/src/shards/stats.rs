@@ -54,6 +54,8 @@ impl Shards {
         stats.waiting_bytes = stats.queued_bytes + (lock_bytes + self.cursors.bytes()) as u64;
         stats.idempotency_bytes =
             replicas().map(|replica| replica.applied().idempotency().bytes as u64).sum();
+        stats.session_bytes =
+            replicas().map(|replica| replica.applied().session_bytes() as u64).sum();
         stats.snapshot_bytes = self.transfers.bytes() as u64;
         stats.history_bytes = self.watches.history_bytes as u64;
     }

@@ -7,6 +7,7 @@
 //! - `format`: the bytes of entries, rows and snapshots.
 //! - [`apply`]: the effect of an entry on the rows.
 //! - `transaction`: the steps of transactions in one shard.
+//! - `sessions`: the results of writes, for nodes that have lost a reply.
 //! - [`read`]: gets, scans and pages.
 //! - [`maintenance`]: work on all rows of a replica.
 
@@ -15,6 +16,7 @@ pub(crate) mod format;
 pub(crate) mod fuzzing;
 pub mod maintenance;
 pub mod read;
+mod sessions;
 pub(crate) mod transaction;
 
 pub(crate) use apply::effort::COSTLY_BYTES;
@@ -22,6 +24,7 @@ pub use apply::effort::Effort;
 pub use apply::expiry::ExpiredKeys;
 pub use apply::idempotency::{IdempotencyUsage, RECORDS_MAX, RETENTION_MS};
 pub use apply::lookahead::Lookahead;
+pub use apply::removals::REMOVALS_MAX;
 pub use apply::row_reader::Prefetcher;
 pub use apply::{Applier, ApplyError, GroupApplied, GroupApply, StateMachineFaults, StopReason};
 pub use format::entry::{ENTRY_BYTES_MAX, ENTRY_KEYS_MAX, Item, MutationBatch, Mutations};

@@ -50,6 +50,11 @@ impl Context {
         self.time().max(former.unwrap_or(Timestamp(0)))
     }
 
+    /// The end of the last pause of this process, if it has had one.
+    pub(crate) fn woke_at(&self) -> Option<Instant> {
+        (self.awake_since > self.started).then_some(self.awake_since)
+    }
+
     pub(crate) fn is_paused(&self) -> bool {
         self.now.instant < self.paused_until
     }

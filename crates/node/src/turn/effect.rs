@@ -12,7 +12,9 @@ use bytes::Bytes;
 use flotilla_storage::disk::Disk;
 use flotilla_storage::log::{LogBatch, LogError, RaftLog};
 use flotilla_storage::store::layout::RowPrefix;
-use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId, ReplicaKey, ShardId, Timestamp};
+use flotilla_types::{
+    GroupId, Instant, Key, LogIndex, NodeId, ReplicaKey, ShardId, Timestamp, WriteTicket,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -175,6 +177,14 @@ impl StoreJob {
 pub(crate) struct Waiter {
     pub(crate) to: ReplyTo,
     pub(crate) expires: Instant,
+    /// Set if a session waits for a write, on this node or another.
+    pub(crate) ticket: Option<WriteTicket>,
+}
+
+impl Waiter {
+    pub(crate) fn new(to: ReplyTo, expires: Instant) -> Waiter {
+        Waiter { to, expires, ticket: None }
+    }
 }
 
 /// The number of a client's request. The reply has the same one.
@@ -188,6 +198,8 @@ pub enum ReplyTo {
     Local(Ticket),
     /// To a transaction or a migration that this node drives. They send no [`ReadJob`]s.
     Task { task: u64, participant: usize },
+    /// To this node's session in a shard, for the attempt with this number.
+    Session { group: GroupId, number: u64 },
     /// To the node that forwarded the request.
     Peer {
         node: NodeId,

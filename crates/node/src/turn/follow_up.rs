@@ -21,6 +21,8 @@ pub(crate) enum FollowUp {
     Send { waiter: Waiter, request: Request },
     /// The reply to such a request.
     Answered { task: u64, participant: usize, reply: Reply },
+    /// The reply to a write or a step of a session.
+    SessionAnswered { group: GroupId, number: u64, reply: Reply },
     /// A shard led here has an open transaction that this node should finish.
     Finish(TransactionId, Vec<GroupId>),
     /// The group has a leader, so requests that wait for one can continue.

@@ -2,16 +2,17 @@
 
 use super::queues::Ticket;
 use super::{Blocked, Interruption};
+use crate::Session;
+use crate::calls::{self, Origin};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::stream::{StreamRead, last_id};
-use flotilla_commands::{Awaited, Blocking, CallReply, CallRequest, Caller, Invocation};
-use flotilla_executor::{call, call_with_receipt};
+use flotilla_commands::{Awaited, Blocking, CallReply, CallRequest, Invocation};
+use flotilla_executor::call;
 use flotilla_gateway::{Gateway, requests};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{Instant, Outcome, planted_bug};
 use std::future::poll_fn;
-use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -58,16 +59,16 @@ impl<'a> Waiter<'a> {
     }
 
     /// Tries the command once. Returns `None` if the client must wait. Dropping the future can lose
-    /// an element. `receipt_id` is a random number.
+    /// an element.
     pub(crate) async fn attempt(
         &mut self,
-        caller: Arc<Caller>,
-        receipt_id: u128,
+        session: &mut Session<'_>,
     ) -> Result<Option<Value>, Failure> {
         let began = self.node.now();
-        self.request.caller = caller;
+        // Each try has the user's present rights.
+        self.request.caller = session.user.caller();
         self.blocked.lock().begin_try(self.ticket);
-        let failure = match self.send(receipt_id).await {
+        let failure = match self.send(session).await {
             Ok(reply) => {
                 self.failing_since = None;
                 return Ok(self.handle_reply(reply));
@@ -105,7 +106,7 @@ impl<'a> Waiter<'a> {
         .await
     }
 
-    async fn send(&mut self, receipt_id: u128) -> Result<CallReply, Failure> {
+    async fn send(&mut self, session: &Session<'_>) -> Result<CallReply, Failure> {
         if self.command.awaited == Awaited::Stream {
             self.resolve_last_ids().await?;
             return call(self.node, &self.request).await;
@@ -119,7 +120,7 @@ impl<'a> Waiter<'a> {
                 self.request.commands.push(Invocation::resolve_or_defer(words));
             }
         }
-        call_with_receipt(self.node, &mut self.request, receipt_id).await
+        calls::send_write(&mut self.request, Origin::Pipeline, session).await
     }
 
     /// In `XREAD`, `$` stands for the last id at the start of the command, not of each try.

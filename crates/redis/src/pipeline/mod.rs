@@ -18,6 +18,8 @@ use flotilla_commands::{CallRequest, Invocation, Parsed, Plan};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_types::{Operation, ShardId};
 use std::collections::BTreeMap;
+use std::pin::pin;
+use std::rc::Rc;
 use std::sync::Arc;
 use transactions::TransactionBatch;
 use window::Window;
@@ -150,7 +152,9 @@ impl<'a> Pipeline<'a> {
         }
         self.commands.shrink_to(KEPT_COMMANDS_MAX);
         self.window.end_run(std::mem::take(&mut self.result_bytes));
-        self.service.stats.durations.record(session.tools.end(count));
+        let time = session.tools.end(count);
+        self.service.stats.durations.record(time);
+        session.presence.note_run(time, transport).await;
         session.publish_activity();
         Ok(())
     }
@@ -168,7 +172,8 @@ impl<'a> Pipeline<'a> {
             }
         }
         if let Some(last) = self.commands.pop() {
-            let answer = B::run_alone(last, session).await;
+            let presence = Rc::clone(&session.presence);
+            let answer = presence.watch(pin!(B::run_alone(last, session)), transport).await;
             transport.replies().push(self.reply_of(answer), session.protocol);
         }
         Ok(())
@@ -181,7 +186,8 @@ impl<'a> Pipeline<'a> {
         transport: &mut dyn Transport,
     ) -> Result<(), TransportError> {
         let (mut batches, parts) = self.divide::<B>(session);
-        let mut results = B::run_all(&mut batches, session).await;
+        let presence = Rc::clone(&session.presence);
+        let mut results = presence.watch(pin!(B::run_all(&mut batches, session)), transport).await;
         // Later commands have already run, so they get their replies even if the transport fails.
         let mut room = Ok(());
         for (at, part) in parts {
@@ -196,7 +202,7 @@ impl<'a> Pipeline<'a> {
             let answer = match &mut results[at] {
                 Ok(results) => Ok(B::take_answer(results, part, self.service)),
                 Err(error) if runs_again && room.is_ok() => {
-                    batch.run_again(part, error, session).await
+                    presence.watch(pin!(batch.run_again(part, error, session)), transport).await
                 }
                 Err(error) => Err(error.clone()),
             };

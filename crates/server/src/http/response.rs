@@ -222,7 +222,7 @@ pub(super) fn problem_of(failure: Failure) -> Problem {
         FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::Moved(_) => {
             ErrorCode::NoQuorum
         }
-        FailureReason::Timeout => ErrorCode::Timeout,
+        FailureReason::Timeout | FailureReason::TicketRefused { .. } => ErrorCode::Timeout,
         FailureReason::Overloaded => ErrorCode::Overloaded,
         FailureReason::DiskFull => ErrorCode::DiskFull,
         FailureReason::Damaged => ErrorCode::Damaged,

@@ -13,9 +13,7 @@ use flotilla_types::NodeId;
 pub(super) fn event(to: NodeId, message: &PeerMessage) -> Option<Event> {
     let answer = match *message {
         PeerMessage::Forward(ref forward) => {
-            let detail =
-                format!("the link to node {to}, which leads the shard, is down or full: try again");
-            let failure = Failure::not_applied(FailureReason::Overloaded, detail);
+            let failure = Failure::unsent();
             PeerMessage::Reply { id: forward.id, reply: Reply::Failed(failure), leader: None }
         }
         // The node asks again, or asks another node.

@@ -31,6 +31,9 @@ const FULL_TIME_MAX: Duration = Duration::from_secs(1);
 /// Input that a closing connection discards, so that its client gets to read the last replies.
 const DISCARDED_BYTES_MAX: usize = 256 << 20;
 
+/// While a command runs, the listener reads this far ahead to find the end of the input.
+const LOOKAHEAD_BYTES_MAX: usize = 64 << 10;
+
 pub(super) struct SocketTransport<'a> {
     pub(super) socket: Socket,
     replies: Replies,
@@ -78,7 +81,7 @@ impl<'a> SocketTransport<'a> {
         .await
     }
 
-    fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TransportError>> {
+    fn poll_end_of_input(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TransportError>> {
         while !self.backlog.has_ended() {
             // A blocked client keeps its backlog for long, so it gets only a part of that memory.
             if self.backlog.is_full() || self.backlog.bytes() > self.server.backlogs.bytes_max() / 4
@@ -227,7 +230,7 @@ impl Transport for SocketTransport<'_> {
     ) -> LocalBoxFuture<'a, Result<Option<Result<(), Interruption>>, TransportError>> {
         Box::pin(poll_fn(move |cx| {
             let is_flushed = self.poll_pushes(cx, session)?.is_ready();
-            let is_closed = self.poll_closed(cx)?.is_ready();
+            let is_closed = self.poll_end_of_input(cx)?.is_ready();
             let ended = if is_closed || self.server.is_draining.get() || session.has_ended() {
                 Poll::Ready(Ok(None))
             } else {
@@ -237,11 +240,16 @@ impl Transport for SocketTransport<'_> {
         }))
     }
 
-    fn is_closed(&mut self) -> LocalBoxFuture<'_, bool> {
-        Box::pin(poll_fn(|cx| {
-            let closed = self.poll_closed(cx);
-            Poll::Ready(matches!(closed, Poll::Ready(Ok(()) | Err(TransportError::Socket(_)))))
-        }))
+    fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while !self.backlog.has_ended() {
+            if self.backlog.received_bytes() >= LOOKAHEAD_BYTES_MAX {
+                return Poll::Pending;
+            }
+            if ready!(self.backlog.poll_receive(&mut self.socket, cx)).is_err() {
+                break;
+            }
+        }
+        Poll::Ready(())
     }
 
     fn poll_proceed(&mut self, cx: &mut Context<'_>) -> Poll<()> {

@@ -20,7 +20,7 @@ use flotilla_node::turn::event::{Event, StoreEvent, Ticket};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::Reply;
 use flotilla_storage::store::{CheckpointAdvice, StateStore};
-use flotilla_types::Instant;
+use flotilla_types::{Feature, Instant};
 use std::collections::VecDeque;
 use std::io;
 use std::pin::pin;
@@ -292,10 +292,17 @@ impl<S: StateStore> Driver<S> {
         for (to, message) in messages {
             self.runtime.links.send(to, message);
         }
+        let has_promises = Feature::Sessions.is_allowed_at(self.published.format_level);
         for (ticket, reply) in replies {
             // Values that another node has read count here, because the client is connected to
             // this node.
-            self.reply(ticket, self.shared.unread.add_reply(reply));
+            let unread = &self.shared.unread;
+            let reply = if has_promises {
+                unread.add_promised_reply(reply)
+            } else {
+                unread.add_reply(reply)
+            };
+            self.reply(ticket, reply);
         }
         for job in reads {
             self.read(job);
@@ -338,7 +345,9 @@ impl<S: StateStore> Driver<S> {
     fn deliver(&mut self, to: ReplyTo, reply: Reply) {
         match to {
             ReplyTo::Local(ticket) => self.reply(ticket, reply),
-            ReplyTo::Task { .. } => unreachable!("the tasks of the node send no gets"),
+            ReplyTo::Task { .. } | ReplyTo::Session { .. } => {
+                unreachable!("the tasks of the node send no gets")
+            }
             ReplyTo::Peer { node, id } => {
                 self.runtime.links.send(node, PeerMessage::Reply { id, reply, leader: None })
             }

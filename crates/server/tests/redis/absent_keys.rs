@@ -18,7 +18,7 @@ async fn connect(server: &Server) -> Client {
 
 #[test]
 fn string_that_came_and_went_through_another_node_stops_exec_at_each_format_level() {
-    for level in [1, 2] {
+    for level in [1, 2, 3] {
         on_one_thread(async |directory| {
             let (first, _) =
                 start_with(&directory.path().join("n1"), |config| config.formats.max = level).await;
@@ -53,6 +53,7 @@ fn collections_and_expired_keys_stop_exec_in_their_database() {
             "RPUSH k a -> :1\nLPOP k -> $1 a",
             "HSET k f v -> :1\nRENAME k other -> +OK",
             "SET k 1 PX 1 -> +OK",
+            "EVAL redis.call('SADD','k',1)redis.call('DEL','k') 0 -> $-1",
         ] {
             watcher.expect("WATCH k -> +OK").await;
             writer.expect(script).await;
@@ -69,8 +70,19 @@ fn collections_and_expired_keys_stop_exec_in_their_database() {
 
 #[test]
 fn keys_are_followed_through_many_changes_a_split_and_a_merge() {
+    // At level 3, a shard that takes over slots does not know their removals.
+    for (level, reply_if_untouched) in [(2, RAN), (3, REFUSED)] {
+        follow_keys(level, reply_if_untouched);
+    }
+}
+
+fn follow_keys(level: u32, reply_if_untouched: &str) {
     on_one_thread(async |directory| {
-        let (server, _) = start_with(directory.path(), |config| config.shards = Some(1)).await;
+        let (server, _) = start_with(directory.path(), |config| {
+            config.shards = Some(1);
+            config.formats.max = level;
+        })
+        .await;
         let (mut touched, mut untouched) = (connect(&server).await, connect(&server).await);
         let pairs = Vec::from_iter((0..500).map(|number| format!("k{number} v"))).join(" ");
         for step in ["split?slot=8192", "merge?with=1"] {
@@ -80,14 +92,14 @@ fn keys_are_followed_through_many_changes_a_split_and_a_merge() {
             server.ask_until(200, "POST", &format!("/v1/shards/0/{step}"), "").await;
             untouched.expect("SET a 1 -> +OK\nDEL a -> :1").await;
             assert_eq!(exec(&mut touched).await, REFUSED, "{step}");
-            assert_eq!(exec(&mut untouched).await, RAN, "{step}");
+            assert_eq!(exec(&mut untouched).await, reply_if_untouched, "{step}");
         }
         server.stop().await;
     });
 }
 
 #[test]
-fn exec_runs_after_the_history_has_overflowed() {
+fn exec_is_exact_after_the_history_has_overflowed() {
     on_one_thread(async |directory| {
         let config = config(directory.path(), |settings| {
             settings.resp_addr = Some("127.0.0.1:0".to_owned());
@@ -96,9 +108,31 @@ fn exec_runs_after_the_history_has_overflowed() {
         });
         let server = start(config).await.expect("a start");
         let mut client = connect(&server).await;
-        client.expect("WATCH k -> +OK").await;
-        client.expect(&format!("SET {{k}}busy {} -> +OK\n", "v".repeat(200_000)).repeat(10)).await;
-        assert_eq!(exec(&mut client).await, RAN);
+        for (name, reply) in [("{k}other", RAN), ("k", REFUSED)] {
+            client.expect(&format!("WATCH k -> +OK\nSET {name} 1 -> +OK\nDEL {name} -> :1")).await;
+            client
+                .expect(&format!("SET {{k}}busy {} -> +OK\n", "v".repeat(200_000)).repeat(10))
+                .await;
+            assert_eq!(exec(&mut client).await, reply);
+        }
+        server.stop().await;
+    });
+}
+
+/// A rival creates and removes the key in one step, and counts these steps.
+#[test]
+fn exec_that_races_with_a_short_lived_key_commits_only_before_it() {
+    on_one_thread(async |directory| {
+        let (server, _) = start_with(directory.path(), |_| ()).await;
+        let (mut watcher, mut rival) = (connect(&server).await, connect(&server).await);
+        for round in 0..100 {
+            watcher.expect(&format!("WATCH k -> +OK\nSET {{k}}steps {round}0 -> +OK")).await;
+            let write = if round % 2 == 0 { "SET {k}result 1" } else { "SADD {k}set 1" };
+            let commands = format!("MULTI; {write}; GET {{k}}steps; EXEC");
+            let step = rival.pipeline("MULTI; SET k 1; DEL k; APPEND {k}steps 1; EXEC");
+            let (reply, _) = futures_util::future::join(watcher.pipeline(&commands), step).await;
+            assert!(reply.ends_with("*-1") || reply.ends_with(&format!(" {round}0")), "{reply}");
+        }
         server.stop().await;
     });
 }

@@ -5,6 +5,7 @@ use super::clients::{documents, jobs, ledger, messages, rush};
 use super::{BLOCKING, MESSAGES, PAGES, PROGRESS};
 use crate::checkers::Violation;
 use crate::world::World;
+use flotilla_types::Feature;
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(200);
@@ -43,9 +44,10 @@ impl World {
 
     pub(crate) fn check_calls(&self) -> Vec<Result<(), Violation>> {
         let Some(calls) = &self.calls else { return Vec::new() };
+        let has_sessions = Feature::Sessions.is_allowed_at(self.scenario.formats.max);
         vec![
             calls.ledger.borrow().check(),
-            calls.jobs.borrow().check(self.time_lost.is_none()),
+            calls.jobs.borrow().check(has_sessions, self.time_lost.is_none()),
             messages::check(calls, &self.feeds.truth.borrow()),
         ]
     }

@@ -20,21 +20,20 @@ pub(crate) use port::Promise;
 pub(crate) use process::Services;
 
 use crate::checkers::Violation;
-use crate::checkers::known_failures::KnownFailure;
 use crate::clients::history::Moment;
 use crate::coverage::Capability;
 use crate::feeds::{BACKUP, WATCH};
-use bytes::Bytes;
 use clients::jobs::Jobs;
 use clients::ledger::Ledger;
 use clients::messages::Subscription;
-use flotilla_types::Transaction;
+use flotilla_types::{GroupId, Transaction};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
 pub(crate) const SCRIPTS: &str = "scripts";
 pub(crate) const PAGES: &str = "pages";
 pub(crate) const JOBS: &str = "jobs";
+pub(crate) const COUNTERS: &str = "counters";
 pub(crate) const BLOCKING: &str = "blocking";
 pub(crate) const MESSAGES: &str = "messages";
 pub(crate) const PROGRESS: &str = "progress";
@@ -42,7 +41,8 @@ pub(crate) const PIPELINES: &str = "pipelines";
 pub(crate) const WATCHED_KEYS: &str = "watched keys";
 pub(crate) const DISCONNECTS: &str = "disconnects";
 /// A run of this family can continue after a violation of these properties.
-pub(crate) const PROPERTIES: [&str; 11] = [
+pub(crate) const PROPERTIES: [&str; 12] = [
+    COUNTERS,
     SCRIPTS,
     PAGES,
     JOBS,
@@ -70,9 +70,9 @@ pub(crate) struct Calls {
     used: RefCell<Vec<Capability>>,
     /// The values that transactions with `WATCH` have given their shared counter.
     watched_counts: RefCell<BTreeSet<i64>>,
-    /// The keys for which a leader has answered that its history is too short.
-    expired_histories: RefCell<BTreeSet<Bytes>>,
-    pub(crate) known_failures: RefCell<Vec<KnownFailure>>,
+
+    /// The shards that have released or opened slots, with the number of the migration.
+    pub(crate) slot_changes: RefCell<BTreeSet<(GroupId, u64)>>,
     /// The results of the increments of the rush.
     counts: RefCell<BTreeSet<i64>>,
     violations: RefCell<Vec<Violation>>,
@@ -85,10 +85,6 @@ pub(crate) struct Calls {
 impl Calls {
     fn note_use(&self, capability: Capability) {
         self.used.borrow_mut().push(capability);
-    }
-
-    fn note_known(&self, failure: KnownFailure) {
-        self.known_failures.borrow_mut().push(failure);
     }
 
     fn fail(&self, property: &'static str, detail: String) {

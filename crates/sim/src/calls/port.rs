@@ -10,11 +10,9 @@ use flotilla_commands::{CallRequest, LocalRow, LocalStore, NoReplicas, Scripts};
 use flotilla_executor::{Host, Options, SlowResult, SlowRun};
 use flotilla_gateway::{Gateway, Pending};
 use flotilla_node::protocol::keyspace::SlotMap;
-use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
-use flotilla_node::protocol::watch::Watched;
 use flotilla_node::{Failure, FailureReason, LocalRows, Node, Reply, Request, RowSource};
 use flotilla_types::{
-    ClusterId, GroupId, Instant, Key, NodeId, PlantedFault, Purpose, Rng, ShardId, Slots,
+    ClusterId, Feature, GroupId, Instant, Key, NodeId, PlantedFault, Purpose, Rng, ShardId, Slots,
     Timestamp, Transaction,
 };
 use std::cell::{Cell, RefCell};
@@ -49,8 +47,8 @@ pub(super) struct Port {
     garbage: RefCell<BTreeSet<ShardId>>,
     sweeper: Cell<Option<Rc<Promise<ShardList>>>>,
     slow_scripts: Scripts,
-    /// The number of calls that were sent for some keys.
-    pub(super) counted_calls: RefCell<BTreeMap<Key, usize>>,
+    /// The keys whose only worker has left this node.
+    pub(super) abandoned_queues: RefCell<BTreeSet<Key>>,
 }
 
 type ShardList = Vec<(ShardId, Slots)>;
@@ -58,6 +56,7 @@ type ShardList = Vec<(ShardId, Slots)>;
 /// The node at the start of a poll.
 pub(super) struct View {
     now: Instant,
+    format_level: u32,
     time: Timestamp,
     slots: Arc<SlotMap>,
     routes: Vec<Option<NodeId>>,
@@ -100,6 +99,7 @@ impl View {
         View {
             now,
             time: node.time(),
+            format_level: node.control().format_level,
             slots: Arc::clone(node.slots()),
             routes: shards.clone().map(|shard| node.route_of(shard.group())).collect(),
             dropped: shards.filter(|shard| node.control().is_dropped(shard.group())).collect(),
@@ -127,7 +127,8 @@ impl Port {
             timers: RefCell::default(),
             garbage: RefCell::default(),
             sweeper: Cell::default(),
-            counted_calls: RefCell::default(),
+            abandoned_queues: RefCell::default(),
+
             slow_scripts: Scripts::new(options.scripts_bytes_max),
         }
     }
@@ -206,22 +207,6 @@ fn has_several_commands(call: &Bytes) -> bool {
     CallRequest::decode(call.clone()).is_ok_and(|call| call.commands.len() > 1)
 }
 
-/// The key whose changes a request asks for, if it has only one.
-fn watched_key(request: &Request) -> Option<Bytes> {
-    let ShardRead::Watch(watch) = request.shard_read()? else { return None };
-    watch.filter.is_exact.then(|| watch.filter.prefix.clone())
-}
-
-async fn note_expired_history(reply: Pending<Reply>, key: Bytes, calls: Rc<Calls>) -> Reply {
-    let reply = reply.await;
-    if let Reply::Shard(ShardReply::Watched(shards)) = &reply
-        && shards.contains(&Watched::Expired)
-    {
-        calls.expired_histories.borrow_mut().insert(key);
-    }
-    reply
-}
-
 impl flotilla_redis::Node for Port {
     fn cached_store(&self) -> Box<dyn LocalStore + '_> {
         if self.below(2) == 0 { self.local_store() } else { Box::new(NoReplicas) }
@@ -237,12 +222,7 @@ impl Gateway for Port {
         if let Some(sweep) = request.transaction().filter(|transaction| is_sweep(transaction)) {
             self.calls.sweeps.borrow_mut().push(sweep.clone());
         }
-        if let Request::Call(call) = &request
-            && let Some(key) = &call.key
-            && let Some(count) = self.counted_calls.borrow_mut().get_mut(key)
-        {
-            *count += 1;
-        }
+
         if is_batch_of_pipeline(&request) && self.below(BATCHES_PER_REFUSAL) == 0 {
             let failure = Failure::not_applied(FailureReason::TooLarge, pipelines::BATCH_REFUSAL);
             return Box::pin(ready(Reply::Failed(failure)));
@@ -251,11 +231,10 @@ impl Gateway for Port {
             let failure = Failure::not_applied(FailureReason::Overloaded, "injected");
             return Box::pin(ready(Reply::Failed(failure)));
         }
-        let loses_reply = self.should_fail(&request);
-        let (promise, mut reply) = Promise::pair();
-        if let Some(key) = watched_key(&request) {
-            reply = Box::pin(note_expired_history(reply, key, Rc::clone(&self.calls)));
-        }
+        // With sessions, the node recovers lost replies. `Services::submit` loses them behind it.
+        let loses_reply = !self.allows(Feature::Sessions) && self.should_fail(&request);
+        let (promise, reply) = Promise::pair();
+
         self.outbox.borrow_mut().push(Output::Request(request, timeout, promise));
         if !loses_reply {
             return reply;
@@ -283,6 +262,10 @@ impl Gateway for Port {
 
     fn route_of(&self, group: GroupId) -> Option<NodeId> {
         *self.view.borrow().routes.get(group.shard()?.0 as usize)?
+    }
+
+    fn format_level(&self) -> u32 {
+        self.view.borrow().format_level
     }
 
     fn cluster(&self) -> ClusterId {

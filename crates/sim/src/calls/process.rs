@@ -1,5 +1,6 @@
 //! Runs the executor and the clients of a process. They pause and die with it, and use its clock.
 
+use super::DISCONNECTS;
 use super::clients::{Client, Listener};
 use super::port::{Output, Port, View};
 use crate::clients::history::Moment;
@@ -7,9 +8,9 @@ use crate::coverage::Capability;
 use crate::machine::network::HostNumber;
 use crate::world::{SimEvent, Waiter, World};
 use flotilla_commands::CallLimits;
-use flotilla_executor::{Executor, Options};
+use flotilla_executor::{Executor, Host, Options};
 use flotilla_gateway::Pending;
-use flotilla_node::{CallJob, Event, RowSource, Ticket};
+use flotilla_node::{CallJob, Effects, Event, Failure, PeerMessage, RowSource, StoreEvent, Ticket};
 use flotilla_types::{Rng, ShardId};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -21,6 +22,9 @@ use std::time::Duration;
 
 /// During the faults, one call in this many reaches its executor late.
 const CALLS_PER_DELAY: u64 = 10;
+
+/// The same for calls with a ticket whose reply is lost, at any moment of their life.
+const CALLS_PER_LOSS: u64 = 8;
 
 pub(crate) struct Services {
     pub(super) listener: Rc<Listener>,
@@ -56,7 +60,19 @@ impl Services {
         self.woken.0.load(Relaxed)
     }
 
+    fn lose_reply(&self, id: u64) {
+        let port = Rc::clone(&self.port);
+        self.background.push(Box::pin(async move {
+            port.sleep_up_to(1 << port.below(6)).await;
+            port.answer(id, Err(Failure::leader_changed()));
+        }));
+    }
+
     fn submit(&self, job: CallJob) {
+        let may_be_lost = job.ticket.is_some() && !self.port.calls.is_healed.get();
+        if may_be_lost && self.port.below(CALLS_PER_LOSS) == 0 {
+            self.lose_reply(job.id);
+        }
         if self.port.calls.is_healed.get() || self.port.below(CALLS_PER_DELAY) > 0 {
             return self.executor.submit(job);
         }
@@ -127,6 +143,35 @@ impl World {
         let client = services.listener.connect();
         services.clients.push(Box::pin(async move { work(client).await }));
         self.wake_services(host);
+    }
+
+    pub(crate) fn note_slot_changes(&self, event: &Event) {
+        if let Some(calls) = &self.calls
+            && let Event::Store(StoreEvent::Applied(groups)) = event
+        {
+            let changed = groups.iter().filter(|applied| applied.ownership.released > 0);
+            calls
+                .slot_changes
+                .borrow_mut()
+                .extend(changed.map(|applied| (applied.replica.group, applied.ownership.released)));
+        }
+    }
+
+    /// A node must not send the pop of a client that has left.
+    pub(crate) fn check_sent_calls(&mut self, host: HostNumber, effects: &Effects) {
+        let Some(services) = self.services(host) else { return };
+        for (_, message) in &effects.messages {
+            if let PeerMessage::Forward(forward) = message
+                && let Some(call) = forward.request.call()
+                && let Some(key) = &call.key
+                && services.port.abandoned_queues.borrow().contains(key)
+            {
+                services
+                    .port
+                    .calls
+                    .fail(DISCONNECTS, format!("a pop of {key} left after its client"));
+            }
+        }
     }
 
     pub(crate) fn pass_to_executor(

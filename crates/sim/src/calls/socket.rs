@@ -12,7 +12,7 @@ use std::cell::Cell;
 use std::future::{poll_fn, ready};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker};
 
 pub(super) struct Socket {
     pub(super) state: Rc<SocketState>,
@@ -95,8 +95,9 @@ impl Transport for Socket {
         }))
     }
 
-    fn is_closed(&mut self) -> LocalBoxFuture<'_, bool> {
-        Box::pin(ready(self.state.is_closed.get()))
+    fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.state.waker.set(Some(cx.waker().clone()));
+        if self.state.is_closed.get() { Poll::Ready(()) } else { Poll::Pending }
     }
 }
 

@@ -7,7 +7,7 @@ pub mod durability;
 pub mod exactly_once;
 pub mod expiry;
 pub mod honest_outcomes;
-pub mod known_failures;
+pub mod known_outcomes;
 pub mod linearizability;
 pub mod memory;
 pub mod one_leader;
@@ -97,9 +97,18 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         SweepWithoutCheck => (Family::Calls, crate::feeds::BACKUP),
         WatchWithoutList | KeyNotReadyAfterFailedTry => (Family::Calls, calls::BLOCKING),
         ReadOvertakesWrite | DependentCallsDivided => (Family::Calls, calls::PIPELINES),
-        WatchedKeysNotSent | HistoryNotSearched => (Family::Calls, calls::WATCHED_KEYS),
-        DisconnectIgnored => (Family::Calls, calls::DISCONNECTS),
+        WatchedKeysNotSent
+        | TransientKeyIgnored
+        | ExpiredRowIgnored
+        | ForgottenRemovalsIgnored
+        | VersionOfRemovalNoted => (Family::Calls, calls::WATCHED_KEYS),
+        DisconnectIgnored | AbandonedPopSent => (Family::Calls, calls::DISCONNECTS),
         ReceiptNotChecked => (Family::Calls, calls::JOBS),
+        CancelledTicketAccepted | PreparedTicketIgnored | ResultsForgottenSilently | RunIgnored => {
+            (Family::Calls, calls::COUNTERS)
+        }
+        DoneTooHigh => (Family::Calls, known_outcomes::PROPERTY),
+        SessionNotInCheckpoint => (Family::Calls, replica_agreement::PROPERTY),
         MessageBeforeCommit => (Family::Calls, calls::MESSAGES),
         ReservationsOutOfOrder => (Family::Calls, calls::PROGRESS),
         RemovedKeyAccepted => (Family::Keys, "keys"),

@@ -142,6 +142,7 @@ impl World {
             *answer = Some(reply.clone());
         }
         let Some((waiter, host)) = self.tickets.remove(&ticket) else { return };
+        self.check_outcome(host, ticket, reply);
         match waiter {
             Waiter::Client { operation, client } => {
                 let Operation { key, call, .. } = self.history.operations()[operation];

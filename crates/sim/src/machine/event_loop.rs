@@ -87,6 +87,7 @@ impl World {
             format!("n{}: {count} events", number + 1)
         });
         self.trace_groups(number);
+        self.check_sent_calls(number, &effects);
         self.check_control_copy(number);
         self.watch_turn(number);
         self.check_time(number);

@@ -10,7 +10,7 @@ use flotilla_types::{Outcome, Slots};
 
 fn call(may_write: bool) -> Request {
     let key = Some(key_in(Slots::ALL));
-    Request::Call(Box::new(RoutedCall { key, may_write, body: Bytes::new() }))
+    Request::Call(Box::new(RoutedCall::new(key, may_write, Bytes::new())))
 }
 
 /// The numbers of nodes that answer, and of those that do not.
@@ -36,8 +36,10 @@ fn unanswered_call_has_an_unknown_outcome_only_if_it_may_write() {
 }
 
 #[test]
-fn only_a_call_without_writes_is_sent_to_the_next_leader() {
-    let mut world = start(quiet(3, 1));
+fn without_sessions_only_a_call_without_writes_is_sent_to_the_next_leader() {
+    let mut scenario = quiet(3, 1);
+    scenario.formats.max = 2;
+    let mut world = start(scenario);
     let leader = leader(&world, GROUP).expect("a leader");
     let client = (leader + 1) % 3;
     let [write, read] = [true, false].map(|may| send(&mut world, client, call(may), seconds(9)));

@@ -53,6 +53,10 @@ pub enum RowKind {
     SpaceChunk = 9,
     /// `[deadline u64 BE][space][key]`: like `Expiry`.
     SpaceExpiry = 10,
+    /// `[node u64 BE]`: the head of a session. `[node][number u64 BE]`: a piece of its results.
+    Session = 11,
+    /// Like `Session`, with the node 0: the last removals of keys.
+    Removals = 12,
 }
 
 impl RowKind {
@@ -86,6 +90,8 @@ impl RowKind {
             8 => Some(RowKind::SpaceKey),
             9 => Some(RowKind::SpaceChunk),
             10 => Some(RowKind::SpaceExpiry),
+            11 => Some(RowKind::Session),
+            12 => Some(RowKind::Removals),
             _ => None,
         }
     }

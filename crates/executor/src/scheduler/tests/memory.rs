@@ -106,3 +106,19 @@ fn read_of_several_large_items_becomes_a_call() {
         assert_eq!(count(&rig.stats.calls), calls);
     }
 }
+
+#[test]
+fn commits_that_wait_for_a_quorum_do_not_stop_other_shards() {
+    let mut rig = small_rig();
+    rig.state().leaderless = Some(key("b"));
+    rig.state().has_stale_route = true;
+    let waiting = rig.submit(&format!("SET a 1; SET b {}", "x".repeat(2 * READ_BYTES_MAX)));
+    rig.advance(600);
+    assert_eq!(rig.run("INCR {a}other"), Integer(1));
+    for text in ["INCR {b}other", "EVAL \"redis.call('incr', '{b}other')\" 0"] {
+        assert_eq!(rig.failure(rig.submit(text)).reason, FailureReason::NoQuorum);
+    }
+    rig.state().leaderless = None;
+    assert_eq!(rig.value(waiting), Value::OK);
+    assert_eq!(rig.run("INCR {b}other"), Integer(1));
+}

@@ -5,6 +5,7 @@ mod full_disk;
 mod memory;
 mod node;
 mod receipts;
+mod tickets;
 
 use flotilla_api::redis::Value::{self, Integer};
 use flotilla_commands::{CallReply, CallRequest};

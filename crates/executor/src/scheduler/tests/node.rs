@@ -40,6 +40,8 @@ pub(super) struct State {
     pub(super) replica: Replica,
     /// Requests for the shard of this key get no reply.
     pub(super) leaderless: Option<Key>,
+    /// The node does not know that this shard has no leader.
+    pub(super) has_stale_route: bool,
     /// The reply to writes of this key. With an unknown outcome, they are applied.
     pub(super) failure: Option<(Key, Failure)>,
     /// Writes are refused, unless they are removals.
@@ -115,8 +117,12 @@ impl Rig {
     }
 
     pub(super) fn submit_body(&self, body: Bytes) -> u64 {
+        self.submit_with(body, None)
+    }
+
+    pub(super) fn submit_with(&self, body: Bytes, ticket: Option<WriteTicket>) -> u64 {
         let id = self.state().next_id();
-        self.executor.submit(CallJob { id, body, expires: self.state().now + TIMEOUT });
+        self.executor.submit(CallJob { id, body, ticket, expires: self.state().now + TIMEOUT });
         id
     }
 
@@ -138,7 +144,12 @@ impl Rig {
         let count = open.len();
         for (id, request) in open {
             if let Request::Call(call) = request {
-                self.executor.submit(CallJob { id, body: call.body, expires: state.now + TIMEOUT });
+                self.executor.submit(CallJob {
+                    id,
+                    body: call.body,
+                    ticket: None,
+                    expires: state.now + TIMEOUT,
+                });
             } else if state.is_stuck(&request) {
                 state.requests.insert(id, request);
             } else {
@@ -365,7 +376,8 @@ impl Gateway for Node {
     }
 
     fn route_of(&self, group: GroupId) -> Option<NodeId> {
-        (!self.0.borrow().is_down(group)).then_some(NodeId(1))
+        let state = self.0.borrow();
+        (state.has_stale_route || !state.is_down(group)).then_some(NodeId(1))
     }
 
     fn cluster(&self) -> ClusterId {

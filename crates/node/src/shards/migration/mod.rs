@@ -79,8 +79,7 @@ impl Migrator {
     fn send(&mut self, request: Request, cx: &Context, turn: &mut Turn) {
         self.task = turn.next_number();
         self.next_at = cx.now.instant + TIMEOUT;
-        let waiter =
-            Waiter { to: ReplyTo::Task { task: self.task, participant: 0 }, expires: self.next_at };
+        let waiter = Waiter::new(ReplyTo::Task { task: self.task, participant: 0 }, self.next_at);
         turn.follow_ups.push(FollowUp::Send { waiter, request });
     }
 
@@ -319,9 +318,8 @@ impl Migrations {
             has_transactions: match own.phase {
                 Phase::Sending(_) => replica.release_waits_for_locks(),
                 _ => {
-                    replica.waiting.locks().holder_count()
-                        + replica.waiting.locks().committed_count()
-                        > 0
+                    let locks = replica.waiting.locks();
+                    locks.holder_count() + locks.committed_count() > 0 || replica.may_have_results()
                 }
             },
             is_disk_full: disk.is_full(),

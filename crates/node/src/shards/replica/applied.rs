@@ -18,12 +18,13 @@ pub(crate) struct Applied {
     spaces: SpaceCounts,
     bytes: u64,
     idempotency: IdempotencyUsage,
+    session_bytes: usize,
     restore: Option<RestoreState>,
 }
 
 impl Applied {
     /// Continues with a state from the store or from a snapshot. Such a state does not count its
-    /// idempotency keys, so the last count stays until the next entry.
+    /// idempotency keys and sessions, so the last counts stay until the next entry.
     pub(super) fn load(&mut self, state: &ReplicaState) {
         let (index, term) = state.applied;
         *self = Applied {
@@ -34,6 +35,7 @@ impl Applied {
             spaces: state.spaces,
             bytes: state.bytes,
             idempotency: self.idempotency,
+            session_bytes: self.session_bytes,
             restore: state.restore,
         };
     }
@@ -53,6 +55,7 @@ impl Applied {
             spaces: result.spaces,
             bytes: result.bytes,
             idempotency: result.idempotency,
+            session_bytes: result.session_bytes,
             restore: result.restore,
         };
     }
@@ -95,6 +98,10 @@ impl Applied {
 
     pub(crate) fn idempotency(&self) -> IdempotencyUsage {
         self.idempotency
+    }
+
+    pub(crate) fn session_bytes(&self) -> usize {
+        self.session_bytes
     }
 
     pub(crate) fn restore(&self) -> Option<RestoreState> {

@@ -156,11 +156,12 @@ impl Clients {
     /// Adds pending writes to an entry until it is full, but at least one. Returns their number.
     pub(crate) fn fill(&self, entry: &mut MutationBatch, bytes_max: usize) -> usize {
         let mut bytes = 0;
-        for (count, Pending { request, .. }) in self.pending.iter().enumerate() {
+        for (count, Pending { waiter, request, .. }) in self.pending.iter().enumerate() {
             bytes += request.bytes();
             if count > 0 && bytes > bytes_max {
                 return count;
             }
+            entry.set_ticket(waiter.ticket);
             let is_added = match request {
                 Request::Write(mutation) => entry.push(mutation),
                 Request::WriteShard(_, step) => entry.push_step(step),
@@ -261,16 +262,24 @@ impl Clients {
             let may_be_applied = proposed.index < end.1 && (is_snapshot || proposed.term == end.0);
             for waiter in proposed.waiters.into_iter().flatten() {
                 let failure = if may_be_applied {
-                    Failure::unknown(
-                        FailureReason::Timeout,
-                        "the shard's leader changed while the write was in progress",
-                    )
+                    Failure::leader_changed()
                 } else {
                     let detail =
                         "the shard's leader changed before the write was committed: try again";
                     Failure::not_applied(FailureReason::NoQuorum, detail)
                 };
                 turn.answer(waiter.to, Reply::Failed(failure));
+            }
+        }
+    }
+
+    /// A former leader may not hear for long what became of its uncommitted entries. Sessions can
+    /// ask the new leader instead.
+    pub(super) fn give_up_uncommitted(&mut self, commit: LogIndex, turn: &mut Turn) {
+        let uncommitted = self.proposed.iter_mut().filter(|proposed| proposed.index > commit);
+        for waiter in uncommitted.flat_map(|proposed| &mut proposed.waiters) {
+            if let Some(session) = waiter.take_if(|waiter| waiter.ticket.is_some()) {
+                turn.answer(session.to, Reply::Failed(Failure::leader_changed()));
             }
         }
     }

@@ -26,6 +26,7 @@ pub(crate) struct Leader {
     pub(in crate::shards) load: Load,
     pub(in crate::shards) expiry: Expiry,
     pub(in crate::shards) scrub: Scrub,
+    pub(in crate::shards) sessions_swept_at: Instant,
 }
 
 /// The last message of another replica in the leader's term.
@@ -49,6 +50,7 @@ impl Leader {
             load: Load::default(),
             expiry: Expiry::new(),
             scrub: Scrub::new(cx),
+            sessions_swept_at: cx.now.instant,
         }
     }
 }

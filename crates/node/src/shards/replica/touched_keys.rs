@@ -54,7 +54,8 @@ fn affects_all_keys(write: &Request) -> bool {
         ShardWrite::Run(_)
         | ShardWrite::Prepare(_)
         | ShardWrite::Forget(_)
-        | ShardWrite::Fence(_) => false,
+        | ShardWrite::Fence(_)
+        | ShardWrite::Session(_) => false,
     }
 }
 
@@ -74,7 +75,7 @@ mod tests {
         let put = |name| Request::Write(Mutation::put(key(name), "value"));
         let migrate = ShardWrite::Migrate(MigrationStep::Clean { number: 1 });
         let migrate = Request::WriteShard(SHARD.group, migrate.into());
-        let waiter = Waiter { to: ReplyTo::Local(Ticket(1)), expires: Instant::ZERO };
+        let waiter = Waiter::new(ReplyTo::Local(Ticket(1)), Instant::ZERO);
         let mut clients = Clients::default();
         for (index, write) in
             [(5, put("a")), (6, put("b")), (7, migrate), (8, put("b")), (10, put("b"))]

@@ -15,7 +15,9 @@ use crate::shards::replica::waiting::Wake;
 use crate::state_machine::{ExpiredKeys, GroupApplied, MutationBatch};
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
-use flotilla_types::{Change, GroupId, Instant, Key, LogIndex, Mutation, ReplicaKey, Timestamp};
+use flotilla_types::{
+    Change, Feature, GroupId, Instant, Key, LogIndex, Mutation, ReplicaKey, Timestamp,
+};
 use std::time::Duration;
 
 /// A shard that is read-only or has no room for entries deletes no keys. It only advances its
@@ -218,6 +220,7 @@ impl Replica {
         let time = self.time(cx);
         let Some(leader) = &mut self.leader else { return };
         let mut batch = MutationBatch::default();
+        batch.set_notes_removals(cx.control.allows(Feature::RecentRemovals));
         for key in keys {
             batch.push(&Mutation::new(key.clone(), Change::Expire));
         }

@@ -5,6 +5,7 @@ pub(crate) mod expiry;
 pub(crate) mod lag;
 pub(crate) mod reads;
 pub(crate) mod scan;
+pub(crate) mod sessions;
 pub(crate) mod transactions;
 pub(crate) mod writes;
 
@@ -220,7 +221,8 @@ impl Shards {
         let replica = self.replicas.get(&group)?;
         // Otherwise the moving slots of a damaged shard would have no owner.
         let aborts = request.migration_step().is_some_and(MigrationStep::aborts);
-        let releases_locks = ends_transaction(request) && !replica.is_diverged();
+        let ends_write = ends_transaction(request) || request.is_session_step();
+        let releases_locks = ends_write && !replica.is_diverged();
         if !(replica.accepts_writes() || aborts || releases_locks) {
             let detail = "the shard's replicas differ or are damaged and no majority agrees, so \
                           writes are refused: see `flotilla cluster status`";

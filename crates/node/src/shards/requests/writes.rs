@@ -8,7 +8,7 @@ use crate::shards::replica::waiting::rewrites::rewrite_limit;
 use crate::state_machine::{GroupApplied, GroupApply};
 use crate::turn::{Context, ControlApplied, FollowUp, Turn};
 use flotilla_consensus::{ENTRY_OVERHEAD, ProposeError};
-use flotilla_types::{Entry, EntryKind, GroupId, MembershipChange};
+use flotilla_types::{Entry, EntryKind, Feature, GroupId, MembershipChange};
 
 impl Shards {
     /// Proposes the writes that wait in a shard, as one entry if the limits allow.
@@ -48,6 +48,7 @@ impl Shards {
     ) -> bool {
         let Some(replica) = self.replicas.get_mut(&group) else { return false };
         self.write_batch.mutations.set_rewrite_limit(rewrite_limit(cx));
+        self.write_batch.mutations.set_notes_removals(cx.control.allows(Feature::RecentRemovals));
         let count = replica.clients.fill(&mut self.write_batch.mutations, bytes_max);
         let time = replica.time(cx);
         let entry = self.write_batch.mutations.finish(time);

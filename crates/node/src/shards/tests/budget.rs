@@ -58,7 +58,7 @@ fn held_write_is_refused_before_its_deadline() {
 fn surplus_of_forwarded_writes_is_refused_and_small_ones_stay() {
     let mut test = full_leader();
     for (id, bytes) in (0..).zip([1 << 20, 1 << 20, 1, 1 << 20, 1]) {
-        let waiter = Waiter { to: ReplyTo::Peer { node: NodeId(2), id }, expires: at(8).instant };
+        let waiter = Waiter::new(ReplyTo::Peer { node: NodeId(2), id }, at(8).instant);
         let request =
             LocalRequest { group: SHARD.group, waiter, request: put(bytes), confirmed_by: None };
         test.shards.serve(request, &test.cx, &mut test.turn);

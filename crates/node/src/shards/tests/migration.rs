@@ -91,7 +91,7 @@ fn recovered_shard_does_not_count_rows_that_may_be_foreign() {
         let mut test = TestShards::leading(1, 1 << 20);
         let ownership = Ownership { slots: Some(Slots::ALL), is_recovered, ..Ownership::default() };
         test.shard().fake_applied(|result| result.ownership = ownership);
-        let waiter = Waiter { to: ReplyTo::Local(Ticket(1)), expires: at(9).instant };
+        let waiter = Waiter::new(ReplyTo::Local(Ticket(1)), at(9).instant);
         let count = Waiting::Request(
             waiter,
             Request::ReadShard(SHARD.group, ShardRead::Count(Slots::ALL).into()),

@@ -156,7 +156,7 @@ impl TestShards {
 
     /// A client's request.
     fn serve(&mut self, ticket: u64, group: GroupId, request: Request, expires: u64) {
-        let waiter = Waiter { to: ReplyTo::Local(Ticket(ticket)), expires: at(expires).instant };
+        let waiter = Waiter::new(ReplyTo::Local(Ticket(ticket)), at(expires).instant);
         self.shards.serve(
             LocalRequest { group, waiter, request, confirmed_by: None },
             &self.cx,

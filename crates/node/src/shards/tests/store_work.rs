@@ -246,7 +246,7 @@ fn waiting_rewrites_are_limited_in_size() {
     let test = &mut leader.test;
     test.cx.config.memory.waiting_bytes = 8;
     for id in 0..2 {
-        let waiter = Waiter { to: ReplyTo::Peer { node: NodeId(2), id }, expires: at(8).instant };
+        let waiter = Waiter::new(ReplyTo::Peer { node: NodeId(2), id }, at(8).instant);
         let request = Request::Write(large.clone());
         let local = LocalRequest { group: SHARD.group, waiter, request, confirmed_by: None };
         test.shards.serve(local, &test.cx, &mut test.turn);

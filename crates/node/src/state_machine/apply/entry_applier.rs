@@ -90,19 +90,33 @@ impl<S: StateStore> EntryApplier<'_, S> {
         let mut mutations = Mutations::decode(data).map_err(stop)?;
         self.loaded.advance_clock(mutations.clock());
         self.sweep_records();
+        if mutations.notes_removals() {
+            self.loaded.removals.enable(self.loaded.state.version);
+        }
         let mut answers = Vec::new();
         while let Some(item) = mutations.next_item().map_err(stop)? {
-            let answer = match item {
-                Item::Mutation(mutation) => self.apply_mutation(mutation)?,
-                Item::ShardWrite(step) => {
-                    self.apply_step(*step, mutations.rewrite_limit(), needs_answers)?
-                }
+            let limit = mutations.rewrite_limit();
+            let answer = match mutations.ticket() {
+                Some(ticket) => self.apply_with_ticket(item, ticket, limit)?,
+                None => self.apply_item(item, limit, needs_answers)?,
             };
             if needs_answers {
                 answers.push(answer);
             }
         }
         Ok((mutations.clock(), answers))
+    }
+
+    pub(crate) fn apply_item(
+        &mut self,
+        item: Item,
+        rewrite_limit: Option<u32>,
+        needs_answers: bool,
+    ) -> Result<Reply, EntryError> {
+        match item {
+            Item::Mutation(mutation) => self.apply_mutation(mutation),
+            Item::ShardWrite(step) => self.apply_step(*step, rewrite_limit, needs_answers),
+        }
     }
 
     /// Applies a mutation with a request id only once.

@@ -76,7 +76,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         let keeps_digest_paused = converted::keeps_digest_paused(self.loaded.state.hash, &entry);
         self.loaded.state.hash = chain_entry(self.loaded.state.hash, index, term);
         match self.apply_content(entry, group, result) {
-            Ok(()) => {}
+            Ok(()) => self.loaded.end_entry(),
             Err(EntryError::Stop(reason)) => {
                 self.writer.batch.truncate(rows_before);
                 self.loaded.roll_back(counters_before);
@@ -149,7 +149,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
 
     /// Writes the rows of all entries so far to the store.
     fn write_batch(&mut self, replica: ReplicaKey) -> Result<(), StoreError> {
-        self.writer.put_state(replica, &self.loaded.state);
+        self.loaded.write_state(replica, self.writer, self.faults);
         self.store.write(std::mem::take(&mut self.writer.batch))?;
         self.overlay.clear();
         *self.written_bytes = 0;
@@ -170,6 +170,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         result.clock = state.clock;
         result.deadline = self.loaded.expiry.soonest_written.take();
         result.idempotency = self.loaded.idempotency.usage();
+        result.session_bytes = self.loaded.sessions.bytes();
         result.stopped = self.loaded.stopped.clone();
         result.changes = self.writer.changes.take();
         result.effort = self.effort;

@@ -77,6 +77,7 @@ pub struct GroupApplied {
     pub deadline: Option<Timestamp>,
     pub effort: Effort,
     pub idempotency: IdempotencyUsage,
+    pub session_bytes: usize,
     /// The replica applies no further entries.
     pub stopped: Option<StopReason>,
 }
@@ -108,6 +109,7 @@ impl GroupApplied {
             deadline: None,
             effort: Effort::default(),
             idempotency: IdempotencyUsage::default(),
+            session_bytes: 0,
             stopped: None,
         }
     }

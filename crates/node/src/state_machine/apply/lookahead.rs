@@ -93,6 +93,7 @@ fn keys_of_step(step: ShardWrite) -> Vec<Key> {
         ShardWrite::Resolve(..) => Vec::new(),
         ShardWrite::Forget(_)
         | ShardWrite::Fence(_)
+        | ShardWrite::Session(_)
         | ShardWrite::Restore(_)
         | ShardWrite::Migrate(_) => Vec::new(),
     }

@@ -61,6 +61,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 own.foreign = Size::default();
                 self.loaded.state.version.0 += VERSION_MARGIN;
                 self.loaded.raise_version(version);
+                self.loaded.forget_removals();
                 self.loaded.expiry.restart();
                 // Watches must not follow the release.
                 self.writer.changes.has_gap = true;
@@ -143,6 +144,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         planted_bug!(self.faults, VersionNotCopied, after = Position(0));
         let slots = self.loaded.state.ownership.slots.unwrap_or_default().with(migration.slots);
         self.loaded.set_slots(slots, migration, after);
+        self.loaded.forget_removals();
         self.note_copied_markers();
     }
 

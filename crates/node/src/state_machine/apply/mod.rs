@@ -24,13 +24,14 @@ mod loaded_replica;
 pub(super) mod lookahead;
 mod migration;
 pub(super) mod overlay;
+pub(super) mod removals;
 mod restore;
 pub(super) mod row_reader;
 pub(super) mod write;
 
 pub(crate) use group::Limits;
 pub use job::{GroupApplied, GroupApply, StopReason};
-pub(crate) use loaded_replica::LoadedReplica;
+pub(crate) use loaded_replica::{LoadedReplica, Tables};
 
 use super::format::rows::RowWriter;
 use super::format::snapshot::Incoming;
@@ -114,7 +115,7 @@ impl<S: StateStore> Applier<S> {
         store: S,
         faults: StateMachineFaults,
     ) -> Result<(Applier<S>, BTreeMap<ReplicaKey, ReplicaState>), ApplyError> {
-        let Found { mut replicas, mut idempotency, dead, damaged } = read_states(&store)?;
+        let Found { mut replicas, mut tables, dead, damaged } = read_states(&store)?;
         planted_bug!(faults, ApplyTwiceAfterRestart, {
             for state in replicas.values_mut() {
                 state.applied.0 = LogIndex(state.applied.0.0.saturating_sub(1));
@@ -122,8 +123,8 @@ impl<S: StateStore> Applier<S> {
         });
         let mut loaded = BTreeMap::new();
         for (replica, state) in &replicas {
-            let table = idempotency.remove(replica).unwrap_or_default();
-            loaded.insert(*replica, LoadedReplica::new(*replica, state.clone(), table));
+            let own = tables.remove(replica).unwrap_or_default();
+            loaded.insert(*replica, LoadedReplica::new(*replica, state.clone(), own));
         }
         let applier = Applier {
             store,
@@ -225,8 +226,8 @@ impl<S: StateStore> Applier<S> {
 
     /// Written directly after the rows of its group, because a scrub mark may end the batch.
     fn put_state(&mut self, replica: ReplicaKey) {
-        if let Some(loaded) = self.replicas.get(&replica) {
-            self.writer.put_state(replica, &loaded.state);
+        if let Some(loaded) = self.replicas.get_mut(&replica) {
+            loaded.write_state(replica, &mut self.writer, self.faults);
         }
     }
 

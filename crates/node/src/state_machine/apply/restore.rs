@@ -45,6 +45,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         // Earlier positions expire.
         self.writer.changes.has_gap = true;
         self.loaded.reserve_versions(1);
+        self.loaded.forget_removals();
         Ok(())
     }
 

@@ -65,6 +65,9 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 head.deadline = kept.or(head.deadline);
             }
         });
+        if mutation.is_touch() {
+            self.touch(&mutation.key);
+        }
         if let KeyUpdate::Set(after) = update {
             let garbage = self.garbage_of(&mutation, old.as_ref(), after.as_ref());
             let keeps_value = mutation.keeps_value();
@@ -81,7 +84,21 @@ impl<S: StateStore> EntryApplier<'_, S> {
         // Each change has its own position, even if a transaction has reserved its version earlier.
         self.loaded.reserve_versions(1);
         self.writer.changes.note_write(&write, Position::of(self.loaded.state.version));
+        if write.after.is_none()
+            && let Some(KeyHead { mut version, .. }) = write.before
+        {
+            planted_bug!(self.faults, VersionOfRemovalNoted, version = write.version);
+            self.loaded.removals.note(&write.key, version);
+        }
         self.write_rows(write.key, write.before, write.after)
+    }
+
+    /// Notes a key that one commit has created and removed.
+    pub(crate) fn touch(&mut self, key: &Key) {
+        self.loaded.reserve_versions(1);
+        let LoadedReplica { state, removals, creations, .. } = self.loaded;
+        removals.note(key, state.version);
+        creations.note(key, state.applied.0.next());
     }
 
     /// Writes a key with its own version. Watches do not see it.

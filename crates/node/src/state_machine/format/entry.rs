@@ -7,7 +7,7 @@
 use crate::protocol::transaction::ShardWrite;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
-use flotilla_types::{Mutation, Timestamp};
+use flotilla_types::{Mutation, Timestamp, WriteTicket};
 
 /// The most mutations in one entry.
 pub const ENTRY_KEYS_MAX: usize = 1000;
@@ -17,11 +17,15 @@ pub const ENTRY_BYTES_MAX: usize = 16 << 20;
 /// The buffer of a longer entry is not kept for the next one.
 const REUSED_BYTES_MAX: usize = 256 << 10;
 const FORMAT: u8 = 1;
+/// From the first such entry on, the shard notes its removals.
+const FORMAT_WITH_REMOVALS: u8 = 2;
 const HEADER_BYTES: usize = 9;
 /// Begins a step. No mutation begins with it.
 const STEP: u8 = 7;
 /// Begins a step with a limit for its rewrites.
 const LIMITED_STEP: u8 = 20;
+/// Begins the ticket of the next item.
+const TICKET: u8 = 21;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
@@ -36,6 +40,8 @@ pub struct MutationBatch {
     count: usize,
     rewrites: bool,
     rewrite_limit: Option<u32>,
+    notes_removals: bool,
+    next_ticket: Option<WriteTicket>,
 }
 
 /// Decodes the mutations of one entry.
@@ -44,6 +50,8 @@ pub struct Mutations {
     clock: Timestamp,
     reader: Reader,
     rewrite_limit: Option<u32>,
+    notes_removals: bool,
+    ticket: Option<WriteTicket>,
 }
 
 impl MutationBatch {
@@ -72,15 +80,30 @@ impl MutationBatch {
         self.rewrite_limit = limit;
     }
 
+    /// Needs `Feature::RecentRemovals`.
+    pub fn set_notes_removals(&mut self, notes_removals: bool) {
+        self.notes_removals = notes_removals;
+    }
+
+    /// Applies to the next push only. Needs `Feature::Sessions`.
+    pub fn set_ticket(&mut self, ticket: Option<WriteTicket>) {
+        self.next_ticket = ticket;
+    }
+
     /// The rows of an entry must fit into memory together, so it has at most one item that may
     /// rewrite large values.
     fn add(&mut self, bytes: usize, rewrites: bool, encode: impl FnOnce(&mut BytesMut)) -> bool {
+        let ticket = self.next_ticket.take();
+        let bytes = bytes + ticket.map_or(0, |ticket| 1 + size_of_val(&ticket));
         let is_full = self.count >= ENTRY_KEYS_MAX || self.bytes.len() + bytes > ENTRY_BYTES_MAX;
         let rewrites_twice = rewrites && self.rewrites;
         if self.count > 0 && (is_full || rewrites_twice) {
             return false;
         }
         self.begin(bytes);
+        if let Some(ticket) = ticket {
+            self.bytes.write_value(&(TICKET, ticket));
+        }
         encode(&mut self.bytes);
         self.count += 1;
         self.rewrites |= rewrites;
@@ -105,7 +128,7 @@ impl MutationBatch {
     fn begin(&mut self, bytes: usize) {
         if self.bytes.is_empty() {
             self.bytes.reserve(HEADER_BYTES + bytes);
-            self.bytes.put_u8(FORMAT);
+            self.bytes.put_u8(if self.notes_removals { FORMAT_WITH_REMOVALS } else { FORMAT });
             self.bytes.put_u64_le(0);
         }
         self.bytes.reserve(bytes);
@@ -117,9 +140,10 @@ impl Mutations {
     pub fn decode(data: Bytes) -> Result<Mutations, DecodeError> {
         let mut reader = Reader::new(data);
         match reader.u8("entry format")? {
-            FORMAT => {
+            format @ (FORMAT | FORMAT_WITH_REMOVALS) => {
+                let notes_removals = format == FORMAT_WITH_REMOVALS;
                 let clock = Timestamp(reader.u64("entry clock")?);
-                Ok(Mutations { clock, reader, rewrite_limit: None })
+                Ok(Mutations { clock, reader, rewrite_limit: None, notes_removals, ticket: None })
             }
             other => Err(DecodeError::Invalid("entry format", u64::from(other))),
         }
@@ -135,12 +159,25 @@ impl Mutations {
         self.rewrite_limit
     }
 
+    /// The ticket of the item that was returned last.
+    pub fn ticket(&self) -> Option<WriteTicket> {
+        self.ticket
+    }
+
+    pub fn notes_removals(&self) -> bool {
+        self.notes_removals
+    }
+
     /// Returns `None` after the last item. Fails if a newer version wrote the item.
     pub fn next_item(&mut self) -> Result<Option<Item>, DecodeError> {
         if self.reader.remaining() == 0 {
             return Ok(None);
         }
         self.rewrite_limit = None;
+        self.ticket = None;
+        if self.reader.skip_if(TICKET) {
+            self.ticket = Some(self.reader.value("ticket")?);
+        }
         Ok(Some(if self.reader.skip_if(STEP) {
             Item::ShardWrite(self.reader.value("step")?)
         } else if self.reader.skip_if(LIMITED_STEP) {

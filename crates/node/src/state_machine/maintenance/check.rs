@@ -280,7 +280,7 @@ impl Generation {
             Some(RowKind::Idempotency) => {
                 idempotency::read_row(relative_key, value).map_err(text)?;
             }
-            Some(RowKind::Transaction) => {
+            Some(RowKind::Transaction | RowKind::Session | RowKind::Removals) => {
                 layout::verify(relative_key, value).map_err(text)?;
             }
             Some(RowKind::History) | None => return Err(wrong("has an unknown kind")),

@@ -5,8 +5,7 @@
 //! dead. No other state has to be restored.
 
 use super::load::read_tables;
-use crate::state_machine::apply::idempotency::IdempotencyTable;
-use crate::state_machine::apply::{Applier, ApplyError, LoadedReplica};
+use crate::state_machine::apply::{Applier, ApplyError, LoadedReplica, Tables};
 use crate::state_machine::format::rows::RowWriter;
 use crate::state_machine::format::snapshot::{ChunkError, Incoming};
 use crate::state_machine::format::state::ReplicaState;
@@ -57,7 +56,7 @@ impl<S: StateStore> Applier<S> {
             "{replica}: generation above the highest"
         );
         let mut writer = RowWriter::default();
-        let loaded = LoadedReplica::new(replica, state, IdempotencyTable::default());
+        let loaded = LoadedReplica::new(replica, state, Tables::default());
         let generation = (replica, loaded.state.generation);
         if self.dead.contains(&generation) {
             // Before a crash, the store created the replica but the log did not, so it was
@@ -223,7 +222,7 @@ impl<S: StateStore> Applier<S> {
         }
         let generation_highest = loaded.state.generation_highest;
         let mut state = ReplicaState { generation, generation_highest, filed_under: None, ..state };
-        let idempotency = read_tables(&self.store.view()?, replica, &mut state)?;
+        let tables = read_tables(&self.store.view()?, replica, &mut state)?;
         let mut writer = RowWriter::default();
         writer.put_state(replica, &state);
         writer.batch.delete(Bytes::copy_from_slice(&layout::dead_key(replica, generation)));
@@ -234,7 +233,7 @@ impl<S: StateStore> Applier<S> {
         self.dead.insert((old.under, old.generation));
         // The scrub reads rows of the old generation.
         self.scrubs.remove(&replica);
-        self.replicas.insert(replica, LoadedReplica::new(replica, state.clone(), idempotency));
+        self.replicas.insert(replica, LoadedReplica::new(replica, state.clone(), tables));
         Ok(state)
     }
 

@@ -1,9 +1,11 @@
 //! Loads replicas from their rows: the state, and the tables that stay in memory.
 
 use crate::control::{ControlState, RowKey};
-use crate::state_machine::apply::LoadedReplica;
 use crate::state_machine::apply::idempotency::IdempotencyTable;
+use crate::state_machine::apply::removals::Removals;
+use crate::state_machine::apply::{LoadedReplica, Tables};
 use crate::state_machine::format::state::ReplicaState;
+use crate::state_machine::sessions::SessionTable;
 use crate::state_machine::transaction::open::OpenTransactions;
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
@@ -18,7 +20,7 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(crate) struct Found {
     pub(crate) replicas: BTreeMap<ReplicaKey, ReplicaState>,
-    pub(crate) idempotency: BTreeMap<ReplicaKey, IdempotencyTable>,
+    pub(crate) tables: BTreeMap<ReplicaKey, Tables>,
     pub(crate) dead: BTreeSet<(ReplicaKey, u32)>,
     pub(crate) damaged: Vec<(ReplicaKey, String)>,
 }
@@ -96,8 +98,8 @@ pub(crate) fn read_states<S: StateStore>(store: &S) -> Result<Found, StoreError>
     let mut found = read_state_rows(&view)?;
     for (replica, mut state) in std::mem::take(&mut found.replicas) {
         match read_tables(&view, replica, &mut state) {
-            Ok(idempotency) => {
-                found.idempotency.insert(replica, idempotency);
+            Ok(tables) => {
+                found.tables.insert(replica, tables);
                 found.replicas.insert(replica, state);
             }
             Err(StoreError::Damaged(detail)) => found.damaged.push((replica, detail)),
@@ -118,8 +120,8 @@ pub(crate) fn read_replica<S: StateStore>(
         .get(&key)?
         .ok_or_else(|| StoreError::Damaged(format!("{replica} has no state row")))?;
     let mut state = decode_state(&key, &value).map_err(StoreError::Damaged)?;
-    let idempotency = read_tables(&view, replica, &mut state)?;
-    Ok(LoadedReplica::new(replica, state, idempotency))
+    let tables = read_tables(&view, replica, &mut state)?;
+    Ok(LoadedReplica::new(replica, state, tables))
 }
 
 /// Reads the rows that a replica keeps in memory.
@@ -127,13 +129,18 @@ pub(super) fn read_tables<V: StoreView>(
     view: &V,
     replica: ReplicaKey,
     state: &mut ReplicaState,
-) -> Result<IdempotencyTable, StoreError> {
+) -> Result<Tables, StoreError> {
     let RowPrefix { under, generation } = state.row_prefix(replica);
     match replica.group {
         GroupId::CONTROL => state.control = read_control(view, under, generation)?,
         _ => state.transactions = OpenTransactions::read(view, under, generation)?,
     }
-    IdempotencyTable::read(view, under, generation)
+    let rows = RowPrefix { under, generation };
+    Ok(Tables {
+        idempotency: IdempotencyTable::read(view, under, generation)?,
+        sessions: SessionTable::read(view, rows)?,
+        removals: Removals::read(view, rows)?,
+    })
 }
 
 pub(crate) fn decode_state(key: &[u8], value: &[u8]) -> Result<ReplicaState, String> {

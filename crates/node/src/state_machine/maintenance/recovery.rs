@@ -10,7 +10,7 @@ use crate::control::{ControlAnswer, ControlCommand, ControlState};
 use crate::protocol::ownership::Assignment;
 use crate::protocol::watch::Position;
 use crate::state_machine::apply::{
-    Applier, ApplyError, GroupApply, Limits, LoadedReplica, StopReason, converted,
+    Applier, ApplyError, GroupApply, Limits, LoadedReplica, StopReason, Tables, converted,
 };
 use crate::state_machine::format::state::{GENESIS_START, ReplicaState};
 use bytes::Bytes;
@@ -83,13 +83,17 @@ impl<S: StateStore> Applier<S> {
             Ok(control) => control,
             Err(why) => return Ok(Err(why)),
         };
-        let LoadedReplica { state, prefix, idempotency, .. } =
+        let LoadedReplica { state, prefix, idempotency, mut sessions, mut removals, .. } =
             self.replicas.remove(&from).expect("its entries were just applied");
         let mut state = ReplicaState {
             filed_under: Some(state.row_prefix(from).under.replica),
             ..first_state(state, to, node)
         };
         assign(&mut state, to, assignment, now);
+        removals.forget_up_to(state.version);
+        removals.end_entry();
+        removals.write(&mut self.writer, &prefix);
+        sessions.write(&mut self.writer, &prefix);
         // A later control state may lack some groups.
         for key in state.control.iter().flat_map(|control| control.row_keys()) {
             state.hash =
@@ -109,7 +113,8 @@ impl<S: StateStore> Applier<S> {
         self.scrubs.remove(&from);
         // Generations being installed are already in the list of dead ones.
         self.installing.retain(|(replica, _), _| *replica != from);
-        self.replicas.insert(to, LoadedReplica::new(to, state.clone(), idempotency));
+        let tables = Tables { idempotency, sessions, removals };
+        self.replicas.insert(to, LoadedReplica::new(to, state.clone(), tables));
         Ok(Ok(state))
     }
 

@@ -11,7 +11,7 @@ use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{
     Change, Check, Edit, Expected, Head, Key, KeyHead, KeyUpdate, LogIndex, Mutation,
     MutationResult, Operation, OperationResult, Stored, Timestamp, Version, WriteRefusal, evaluate,
-    float,
+    float, planted_bug,
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
@@ -42,6 +42,7 @@ pub(crate) struct Draft {
     returned: u64,
     /// Includes replaced writes, because watches must see each one.
     writes: Vec<Write>,
+    touched: Vec<Key>,
 }
 
 impl Draft {
@@ -54,6 +55,7 @@ impl Draft {
             results: Vec::new(),
             returned: 0,
             writes: Vec::new(),
+            touched: Vec::new(),
         }
     }
 
@@ -112,11 +114,23 @@ impl<S: StateStore> EntryApplier<'_, S> {
         Ok(self.find(key)?.filter(|stored| !stored.head.is_expired(self.loaded.state.clock)))
     }
 
+    /// Whether a key that is absent now may have been written after this version of the shard.
+    fn may_have_existed(&mut self, key: &Key, after: Version) -> Result<bool, StoreError> {
+        if self.loaded.state.version == after {
+            return Ok(false);
+        }
+        let mut expired = self.find(key)?;
+        planted_bug!(self.faults, ExpiredRowIgnored, expired = None);
+        Ok(expired.is_some_and(|stored| stored.head.version > after)
+            || self.loaded.removals.may_have(key, after, self.faults))
+    }
+
     pub(crate) fn checks_hold(&mut self, part: &Part) -> Result<bool, StoreError> {
         for Check { key, expected } in &part.transaction.checks {
             let holds = match (expected, self.find_unexpired(key)?) {
                 (Expected::Exists(exists), present) => present.is_some() == *exists,
                 (Expected::Version(version), Some(stored)) => stored.head.version == *version,
+                (Expected::AbsentSince(version), None) => !self.may_have_existed(key, *version)?,
                 (Expected::Value(value), Some(mut stored))
                     if stored.head.tag.is_string()
                         && value.len() == stored.head.value_bytes as usize =>
@@ -144,19 +158,24 @@ impl<S: StateStore> EntryApplier<'_, S> {
         for operation in operations {
             let key = operation.key();
             let mut current = match draft.overlay.get(key) {
+                _ if matches!(operation, Operation::Keep(_)) => None,
                 Some(written) => written.clone(),
                 None => self.find(key)?,
             };
             let present = current.as_mut().filter(|stored| !stored.head.is_expired(start.clock));
             let result = match (operation, present) {
                 (Operation::Get(_) | Operation::Head(_), None) => OperationResult::Absent,
-                (Operation::Head(_), Some(Stored { head, .. })) => OperationResult::Head(Head {
-                    version: head.version,
-                    tag: head.tag,
-                    value_bytes: head.value_bytes,
-                    expires_at: head.deadline,
-                    read_at: start.clock,
-                }),
+                (Operation::Keep(_), _) => OperationResult::Absent,
+                (Operation::Watch(_), None) => OperationResult::AbsentAt(start.version),
+                (Operation::Head(_) | Operation::Watch(_), Some(Stored { head, .. })) => {
+                    OperationResult::Head(Head {
+                        version: head.version,
+                        tag: head.tag,
+                        value_bytes: head.value_bytes,
+                        expires_at: head.deadline,
+                        read_at: start.clock,
+                    })
+                }
                 (Operation::Get(_), Some(stored)) => {
                     let KeyHead { version, tag, value_bytes, deadline, .. } = stored.head;
                     draft.returned += u64::from(value_bytes);
@@ -194,6 +213,9 @@ impl<S: StateStore> EntryApplier<'_, S> {
         self.load_for(mutation, current.as_mut(), draft.clock)?;
         draft.version.0 += 1;
         let (result, update) = evaluate(mutation, current.as_ref(), draft.clock, draft.version);
+        if mutation.is_touch() {
+            draft.touched.push(key.clone());
+        }
         if let KeyUpdate::Set(after) = update {
             draft.overlay.set(key.clone(), after.clone());
             draft.writes.push(Write {
@@ -216,6 +238,9 @@ impl<S: StateStore> EntryApplier<'_, S> {
             if self.loaded.state.ownership.keeps(&write.key) {
                 self.write(write)?;
             }
+        }
+        for key in &draft.touched {
+            self.touch(key);
         }
         Ok(draft.results)
     }

@@ -42,8 +42,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 let id = prepare.id;
                 let reply = self.prepare(prepare, rewrite_limit, needs_answers)?;
                 if !matches!(reply, Reply::Shard(ShardReply::Prepared(_))) {
-                    // The leader has locked its keys in advance.
-                    self.transactions.push((id, self.loaded.state.transactions.get(id)));
+                    self.note_unprepared(id);
                 }
                 Ok(reply)
             }
@@ -53,6 +52,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 Ok(Reply::Shard(ShardReply::Restored(self.loaded.state.restore)))
             }
             ShardWrite::Migrate(step) => self.apply_migration(step).map(|()| Reply::Absent),
+            ShardWrite::Session(step) => Ok(self.apply_session_step(step)),
             ShardWrite::Forget(ids) => {
                 for id in ids {
                     self.forget(id);
@@ -69,6 +69,11 @@ impl<S: StateStore> EntryApplier<'_, S> {
         }
     }
 
+    /// Reports a refused prepare, whose keys the leader has locked in advance.
+    pub(crate) fn note_unprepared(&mut self, id: TransactionId) {
+        self.transactions.push((id, self.loaded.state.transactions.get(id)));
+    }
+
     fn forget(&mut self, id: TransactionId) {
         if let Some(OpenTransaction::Committed { .. }) =
             self.loaded.state.transactions.get(id).as_deref()
@@ -81,6 +86,10 @@ impl<S: StateStore> EntryApplier<'_, S> {
     fn early_reply(&self, part: &Part) -> Option<Reply> {
         let transaction = &part.transaction;
         if let Some(refusal) = self.refusal_of_write(transaction.keys(), transaction.request_id) {
+            return Some(refusal);
+        }
+        let mut replies = transaction.kept_replies();
+        if let Some(refusal) = replies.find_map(|kept| self.refusal_of_ticket(kept.ticket)) {
             return Some(refusal);
         }
         planted_bug!(self.faults, RetryIgnoresRecord, return None);
@@ -222,6 +231,11 @@ impl<S: StateStore> EntryApplier<'_, S> {
         draft: Draft,
     ) -> Result<TransactionResult, EntryError> {
         let result = TransactionResult { succeeded, results: self.write_draft(draft)? };
+        if succeeded {
+            for kept in part.transaction.kept_replies() {
+                self.keep_reply(kept)?;
+            }
+        }
         if let Some(id) = part.transaction.request_id {
             self.record(id, part.fingerprint, Recorded::of_transaction(&part.transaction, &result));
         }

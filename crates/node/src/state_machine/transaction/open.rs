@@ -7,7 +7,9 @@ use crate::state_machine::apply::entry_applier::EntryApplier;
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_storage::store::layout::{self, CHUNK_BYTES, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
-use flotilla_types::{GroupId, Key, NodeId, ReplicaKey, RequestId, Slots, Transaction};
+use flotilla_types::{
+    GroupId, Key, NodeId, ReplicaKey, RequestId, Slots, Transaction, WriteTicket,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -92,6 +94,12 @@ impl OpenTransactions {
 
     pub(crate) fn get(&self, id: TransactionId) -> Option<Arc<OpenTransaction>> {
         self.open.get(&id).map(|(open, _)| Arc::clone(open))
+    }
+
+    /// The tickets of the calls whose commits are prepared.
+    pub(crate) fn prepared_tickets(&self) -> impl Iterator<Item = WriteTicket> {
+        let prepared = self.open.values().filter_map(|(open, _)| open.prepared());
+        prepared.flat_map(Transaction::kept_replies).map(|kept| kept.ticket)
     }
 
     pub(crate) fn floor(&self, coordinator: NodeId) -> u64 {

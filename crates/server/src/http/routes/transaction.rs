@@ -74,7 +74,7 @@ pub(super) async fn transaction(
 
 fn result_of(result: OperationResult, is_delete: bool) -> BatchResult {
     match result {
-        OperationResult::Absent => absent(),
+        OperationResult::Absent | OperationResult::AbsentAt(_) => absent(),
         OperationResult::Value { version, tag, value, expires_at } => {
             BatchResult::Value { version, tag, value, expires_at }
         }

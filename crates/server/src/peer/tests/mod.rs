@@ -135,6 +135,7 @@ fn value(id: u64, length: usize) -> PeerMessage {
 fn forward(id: u64) -> PeerMessage {
     let request = Request::Get { key: Key::new("k").expect("a key") };
     PeerMessage::Forward(Forward {
+        ticket: None,
         group: flotilla_types::GroupId(1),
         id,
         expires_in_ms: 1000,

@@ -71,5 +71,6 @@ fn parts(node: &NodeStats, runtime: &Runtime) -> Vec<Part> {
         part("apply_queue", node.unapplied_bytes, None),
         part("snapshots", node.snapshot_bytes, None),
         part("scans", node.scan_bytes, None),
+        part("sessions", node.session_bytes, None),
     ]
 }

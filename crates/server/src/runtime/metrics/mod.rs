@@ -152,6 +152,16 @@ fn write_requests(
             "Attempts of transactions that were aborted and repeated.",
             node.transaction_retries,
         ),
+        Sample::counter(
+            "flotilla_replies_recovered_total",
+            "Writes whose lost reply was fetched from their shard.",
+            node.replies_recovered,
+        ),
+        Sample::counter(
+            "flotilla_writes_resent_total",
+            "Writes that were sent again because an attempt had no effect.",
+            node.writes_resent,
+        ),
         Sample::gauge(
             "flotilla_transactions_prepared",
             "Transactions with locks in the shards that this node leads.",

@@ -3,10 +3,14 @@
 
 use super::{Client, key, words};
 use crate::calls::DISCONNECTS;
-use crate::checkers::known_failures::KnownFailure;
+use crate::calls::port::Port;
 use crate::coverage::Capability;
 use flotilla_api::redis::Value;
+use flotilla_gateway::Gateway;
+use flotilla_redis::TRUSTED_TIME;
+use flotilla_types::Key;
 use futures_util::future::join;
+use std::rc::Rc;
 
 pub(super) async fn step(client: &Client) {
     let name = client.new_name("abandoned");
@@ -30,16 +34,12 @@ async fn leave_pop(queue: &str, client: &Client) {
         port.sleep_up_to(1 << port.below(11)).await;
         let was_blocked = socket.is_blocked();
         socket.close();
-        port.counted_calls.borrow_mut().insert(key(queue), 0);
-        // With another first key, this call is not counted.
+        port.spawn(forbid_calls(key(queue), Rc::clone(port)));
+        // With another first key, this call is allowed.
         let push = vec![words("SCARD nothing"), words(&format!("RPUSH {queue} job"))];
         (was_blocked, producer.run_multi(push).await.is_ok())
     };
     let (replies, (was_blocked, is_pushed)) = join(pop, leave).await;
-    let is_tried_again = port.counted_calls.borrow_mut().remove(&key(queue)) != Some(0);
-    if !was_blocked && is_tried_again {
-        client.calls.note_known(KnownFailure::PopRepeatedAfterDisconnect);
-    }
     if !was_blocked && !replies.is_empty() {
         // The try in flight has ended the command, so the pipeline continues.
         return;
@@ -49,6 +49,11 @@ async fn leave_pop(queue: &str, client: &Client) {
         expect(&format!("DEL {queue}"), 1, client).await;
     }
     expect(&format!("EXISTS {queue}/later"), 0, client).await;
+}
+
+async fn forbid_calls(queue: Key, port: Rc<Port>) {
+    port.sleep(TRUSTED_TIME).await;
+    port.abandoned_queues.borrow_mut().insert(queue);
 }
 
 async fn expect(line: &str, count: i64, client: &Client) {

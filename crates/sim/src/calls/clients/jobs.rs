@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const QUEUES: [&str; 2] = ["queue/high", "queue/low"];
-/// The outcome of a pop or a `MULTI` may be unknown only after this time (docs/redis.md).
+/// With receipts, the outcome of a pop or a `MULTI` may be unknown only after this time.
 const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -50,9 +50,13 @@ impl Jobs {
         }
     }
 
-    /// Call this after [`read_all`]. Receipts need a majority of correct clocks.
-    pub(in crate::calls) fn check(&self, has_correct_clocks: bool) -> Result<(), Violation> {
-        if let Some(waited) = self.early_unknown.filter(|_| has_correct_clocks) {
+    /// Call this after [`read_all`]. Receipts need a majority of correct clocks, and sessions none.
+    pub(in crate::calls) fn check(
+        &self,
+        has_sessions: bool,
+        has_correct_clocks: bool,
+    ) -> Result<(), Violation> {
+        if let Some(waited) = self.early_unknown.filter(|_| has_correct_clocks && !has_sessions) {
             let detail = format!("a call with a receipt has an unknown outcome after {waited:?}");
             return Err(Violation::new(JOBS, detail));
         }
@@ -66,7 +70,7 @@ impl Jobs {
             }
         }
         let failed_pops = self.unfinished_pops.iter().filter(|pop| !pop.is_blocked()).count();
-        if lost.len() > failed_pops && has_correct_clocks {
+        if lost.len() > failed_pops && (has_sessions || has_correct_clocks) {
             let detail = format!("the jobs {lost:?} are lost, but {failed_pops} pops failed");
             return Err(Violation::new(JOBS, detail));
         }

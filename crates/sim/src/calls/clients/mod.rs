@@ -1,8 +1,11 @@
 //! The clients of a process. Each module but `connection` is a workload with its checks.
 
 mod connection;
+mod counters;
 mod disconnects;
 pub(super) mod documents;
+#[cfg(test)]
+mod failover_tests;
 pub(super) mod jobs;
 pub(super) mod ledger;
 pub(super) mod messages;
@@ -109,7 +112,7 @@ impl Listener {
         }
     }
 
-    pub(super) fn usual_clients(self: &Rc<Self>) -> [Pending<()>; 7] {
+    pub(super) fn usual_clients(self: &Rc<Self>) -> [Pending<()>; 8] {
         [
             Box::pin(self.connect().repeat(ledger::step)),
             Box::pin(self.connect().repeat(documents::step)),
@@ -118,6 +121,7 @@ impl Listener {
             Box::pin(self.connect().repeat(pipelines::step)),
             Box::pin(self.connect().repeat(watched_keys::step)),
             Box::pin(self.connect().repeat(disconnects::step)),
+            Box::pin(self.connect().repeat(counters::step)),
         ]
     }
 }

@@ -26,8 +26,7 @@ pub(in crate::calls) async fn run(client: Client) {
         let request =
             CallRequest::new(client.caller.clone(), Space::DEFAULT, Protocol::Resp2, commands);
         // A connection would send all these calls to one executor.
-        let call =
-            requests::call(RoutedCall { key: None, may_write: true, body: request.encode() });
+        let call = requests::call(RoutedCall::new(None, true, request.encode()));
         let reply = call.send(&*client.port, timeout_of(&request)).await.and_then(reply_of);
         if let Err(failure) = &reply
             && failure.reason == FailureReason::Timeout

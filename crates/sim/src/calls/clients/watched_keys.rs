@@ -3,51 +3,50 @@
 use super::connection::Connection;
 use super::{Client, strings, words};
 use crate::calls::WATCHED_KEYS;
-use crate::checkers::known_failures::KnownFailure;
 use crate::coverage::Capability;
 use flotilla_api::redis::Value;
 use flotilla_gateway::Gateway;
-use flotilla_types::{Outcome, parse_integer};
-use std::time::Duration;
+use flotilla_types::{Feature, Outcome, parse_integer};
 
 const COUNTER: &str = "watched/counter";
-
-/// After this time, `WATCH` and `EXEC` continue without the history (docs/redis.md).
-const HISTORY_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// What happens to a key, which `%` stands for.
 #[derive(Debug)]
 struct Case {
-    is_present: bool,
+    /// The command before `WATCH`. If it sets a TTL, the key must expire first.
+    setup: Option<&'static str>,
     /// The pipelines of another connection between `WATCH` and `EXEC`.
     rival: &'static [&'static [&'static str]],
-    /// May excuse a commit despite the rival.
-    known_failure: Option<KnownFailure>,
 }
 
-const CASES: [Case; 7] = [
-    Case { is_present: true, rival: &[], known_failure: None },
-    Case { is_present: false, rival: &[], known_failure: None },
-    Case { is_present: true, rival: &[&["SET % old"]], known_failure: None },
-    Case { is_present: true, rival: &[&["DEL %"]], known_failure: None },
-    Case { is_present: false, rival: &[&["RPUSH % new"]], known_failure: None },
-    Case {
-        is_present: false,
-        rival: &[&["SET % new"], &["DEL %"]],
-        known_failure: Some(KnownFailure::WatchMissesKeyBeyondHistory),
-    },
-    Case {
-        is_present: false,
-        rival: &[&["MULTI", "RPUSH % new", "LPOP %", "EXEC"]],
-        known_failure: Some(KnownFailure::WatchMissesKeyWithinCommit),
-    },
+/// These hold at each format level.
+const CASES: [Case; 5] = [
+    Case { setup: Some("SET % old"), rival: &[] },
+    Case { setup: None, rival: &[] },
+    Case { setup: Some("SET % old"), rival: &[&["SET % old"]] },
+    Case { setup: Some("SET % old"), rival: &[&["DEL %"]] },
+    Case { setup: None, rival: &[&["RPUSH % new"]] },
+];
+
+/// The key is absent at both `WATCH` and `EXEC`. A write of `{%}` advances the shard's clock.
+const CASES_WITH_REMOVALS: [Case; 5] = [
+    Case { setup: None, rival: &[&["SET % new"], &["DEL %"]] },
+    Case { setup: None, rival: &[&["MULTI", "RPUSH % new", "LPOP %", "EXEC"]] },
+    Case { setup: None, rival: &[&["MULTI", "SET % new", "DEL %", "SCARD nothing", "EXEC"]] },
+    Case { setup: None, rival: &[&["SET % new PX 1"], &["DEL {%}"]] },
+    Case { setup: Some("SET % old PX 1"), rival: &[] },
 ];
 
 /// A step in which a command fails proves nothing.
 pub(super) async fn step(client: &Client) {
-    let _ = match client.port.below(3) {
+    let port = &client.port;
+    let at = port.below(CASES.len() as u64) as usize;
+    let _ = match port.below(4) {
         0 => increment(client).await,
-        _ => run(&CASES[client.port.below(CASES.len() as u64) as usize], client).await,
+        1 | 2 if port.allows(Feature::RecentRemovals) => {
+            run(&CASES_WITH_REMOVALS[at], client).await
+        }
+        _ => run(&CASES[at], client).await,
     };
 }
 
@@ -68,29 +67,32 @@ async fn increment(client: &Client) -> Result<(), Outcome> {
 async fn run(case: &Case, client: &Client) -> Result<(), Outcome> {
     let name = client.new_name("watched");
     let mut connection = client.open();
-    if case.is_present {
-        connection.ask(&format!("SET {name} old")).await?;
-    }
     let port = &client.port;
-    let watch_began = port.now();
+    if let Some(setup) = case.setup {
+        connection.ask(&setup.replace('%', &name)).await?;
+        // Its row may remain until after `WATCH`.
+        if setup.contains("PX")
+            && connection.ask(&format!("PERSIST {name}")).await? != Value::Integer(0)
+        {
+            return Ok(());
+        }
+    }
+    let changes_before = client.calls.slot_changes.borrow().len();
     connection.ask(&format!("WATCH {name}")).await?;
-    let watch_time = port.now() - watch_began;
     for lines in case.rival {
         client.run(lines.iter().map(|line| words(&line.replace('%', &name))).collect()).await?;
     }
     port.sleep_up_to(1 << port.below(12)).await;
-    let exec_began = port.now();
+
     let has_committed = exec(&format!("SET {name}/done 1"), &mut connection, client).await?;
-    if has_committed != case.rival.is_empty() {
-        let is_late = watch_time.max(port.now() - exec_began) >= HISTORY_TIME_MAX;
-        let has_expired = client.calls.expired_histories.borrow().contains(name.as_bytes());
-        let applies = |known: &KnownFailure| {
-            *known != KnownFailure::WatchMissesKeyBeyondHistory || is_late || has_expired
-        };
-        match case.known_failure.filter(applies) {
-            Some(known) => client.calls.note_known(known),
-            None => client.calls.fail(WATCHED_KEYS, format!("EXEC is wrong for {name}: {case:?}")),
-        }
+    // A shard does not know the removals in the slots that it has just taken over.
+    let may_have_forgotten = port.allows(Feature::RecentRemovals)
+        && case.setup != Some("SET % old")
+        && client.calls.slot_changes.borrow().len() != changes_before;
+    let is_right =
+        if case.rival.is_empty() { has_committed || may_have_forgotten } else { !has_committed };
+    if !is_right {
+        client.calls.fail(WATCHED_KEYS, format!("EXEC is wrong for {name}: {case:?}"));
     }
     let deleted = connection.ask(&format!("DEL {name}/done")).await?;
     if deleted != Value::Integer(has_committed.into()) {

@@ -98,6 +98,9 @@ impl WaitingRequests {
         shard.clients.expire_reads(now, turn);
         self.rewrites.expire(now, turn);
         shard.clients.expire_writes(now, turn);
+        if !shard.is_leader() {
+            shard.clients.give_up_uncommitted(shard.group.commit(), turn);
+        }
         if !shard.clients.has_pending() && !shard.clients.has_proposed() {
             // Raft may have refused an entry.
             self.locks.drop_proposed();

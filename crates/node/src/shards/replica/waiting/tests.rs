@@ -33,7 +33,7 @@ impl LoneLeader {
     /// The request has time until second 10.
     fn admit(&mut self, request: Request) {
         let to = ReplyTo::Local(Ticket(self.turn.next_number()));
-        let request = Waiting::Request(Waiter { to, expires: at(10).instant }, request);
+        let request = Waiting::Request(Waiter::new(to, at(10).instant), request);
         self.replica.admit(request, &mut ScanParts::default(), &self.cx, &mut self.turn);
     }
 

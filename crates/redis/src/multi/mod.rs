@@ -1,6 +1,8 @@
 //! `MULTI`, `EXEC` and `WATCH`. The queued commands become one transaction, and the versions of the
 //! watched keys its checks. If one of the commands needs an executor, they become one call.
 
+mod histories;
+
 use crate::calls::{self, Origin};
 use crate::error::BatchError;
 use crate::{Service, Session};
@@ -8,26 +10,21 @@ use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Command, ConnectionCommand, Flags, Invocation, Parsed, PubSubCommand};
 use flotilla_feed::Histories;
-use flotilla_gateway::Gateway;
 use flotilla_types::{
     Check, Expected, Feature, Key, Operation, OperationResult, Space, Transaction, planted_bug,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
-use std::time::Duration;
 
 /// How often `EXEC` starts again because a key of an `MSETNX` was created or deleted meanwhile.
 const TRIES_MAX: usize = 16;
-/// How long `WATCH` tries to read the positions of shards, and `EXEC` their histories.
-const HISTORY_TIME_MAX: Duration = Duration::from_secs(5);
 /// A command with a large reply counts as this many bytes.
 const VERBOSE_BYTES: usize = 128 << 10;
 
 #[derive(Default)]
 pub(crate) struct Multi {
     watched: BTreeMap<Key, Expected>,
-    /// The watched keys that had no version.
-    absent: Histories,
+    /// Before `Feature::RecentRemovals`, the watched keys that had no version.
+    histories: Histories,
     /// `None` before `MULTI`.
     queue: Option<Vec<Queued>>,
     /// That of the last queued `SELECT`.
@@ -170,16 +167,15 @@ impl Multi {
             return Err(Value::error("WATCH inside MULTI is not allowed"));
         }
         heads.retain(|head| !self.watched.contains_key(head.key()));
-        let found = read_versions(heads.iter().map(Operation::key), service).await?;
+        let is_exact = service.node.allows(Feature::RecentRemovals);
+        let read = if is_exact { Operation::Watch } else { Operation::Head };
+        let found = read_with(read, heads.iter().map(Operation::key), service).await?;
         self.grow(found.len(), found.keys().map(|key| key.as_bytes().len()).sum(), service)?;
         let absent = found.iter().filter(|(_, expected)| **expected == Expected::Exists(false));
         let absent: Vec<Key> = absent.map(|(key, _)| key.clone()).collect();
         self.watched.extend(found);
         if !absent.is_empty() {
-            let histories = Histories::from_now(absent.clone(), &*service.node, HISTORY_TIME_MAX);
-            self.absent.append(Box::pin(histories).await);
-            // A key may have been created before the position was read.
-            self.watched.extend(read_versions(absent.iter(), service).await?);
+            Box::pin(self.watch_histories(absent, service)).await?;
         }
         Ok(Value::OK)
     }
@@ -190,13 +186,13 @@ impl Multi {
         self,
         session: &mut Session<'_>,
     ) -> Result<Option<Vec<Parsed>>, Value> {
-        let Multi { watched, absent, queue, error, needs_executor, .. } = self;
-        if let Some(error) = error {
+        if let Some(error) = self.error {
             return Err(error);
         }
-        if !absent.is_empty() && Box::pin(has_appeared(absent, &watched, session.service)).await? {
+        if !self.histories.is_empty() && Box::pin(self.has_appeared(session.service)).await? {
             return Ok(None);
         }
+        let Multi { watched, queue, needs_executor, .. } = self;
         let queue = queue.unwrap_or_default();
         if needs_executor {
             return exec_as_call(queue, watched, session).await;
@@ -204,24 +200,17 @@ impl Multi {
         let service = session.service;
         let commands: Vec<Parsed> = queue.into_iter().map(|queued| queued.parsed).collect();
         let conditional: Vec<Key> = commands.iter().flat_map(conditional_keys).cloned().collect();
+        let watches: Vec<Check> =
+            watched.into_iter().map(|(key, expected)| Check { key, expected }).collect();
         for _ in 0..TRIES_MAX {
             // A transaction has one set of checks. So each `MSETNX` is decided here, and the checks
             // confirm that.
-            let found = if conditional.is_empty() {
-                watched.clone()
-            } else {
-                read_versions(watched.keys().chain(&conditional), service).await?
-            };
-            if watched.iter().any(|(key, expected)| found[key] != *expected) {
-                return Ok(None);
-            }
+            let found = read_versions(conditional.iter(), service).await?;
             let exists = |key: &Key| found[key] != Expected::Exists(false);
             let runs = |parsed: &Parsed| !conditional_keys(parsed).any(exists);
-            let check = |key: &Key| Check {
-                key: key.clone(),
-                expected: watched.get(key).cloned().unwrap_or(Expected::Exists(exists(key))),
-            };
-            let checks = found.keys().map(check).collect();
+            let check =
+                |key: &Key| Check { key: key.clone(), expected: Expected::Exists(exists(key)) };
+            let checks = watches.iter().cloned().chain(found.keys().map(check)).collect();
             let running = commands.iter().filter(|parsed| runs(parsed));
             let then = running.flat_map(Parsed::operations).cloned().collect();
             let result = service.transact(Transaction { checks, ..Transaction::of(then) }).await?;
@@ -231,25 +220,15 @@ impl Multi {
             if conditional.is_empty() {
                 return Ok(None);
             }
+            let only_watches = Transaction { checks: watches.clone(), ..Transaction::default() };
+            if !service.transact(only_watches).await?.succeeded {
+                return Ok(None);
+            }
         }
         Err(Value::Error(
             "TRYAGAIN other clients keep creating and deleting the keys of MSETNX".to_owned(),
         ))
     }
-}
-
-/// Whether one of the absent keys has existed since `WATCH`.
-async fn has_appeared(
-    absent: Histories,
-    watched: &BTreeMap<Key, Expected>,
-    service: &Service,
-) -> Result<bool, Value> {
-    // Unlike a read of the history, this one waits until all acknowledged writes are applied.
-    let found = read_versions(absent.keys(), service).await?;
-    let differs = found.iter().any(|(key, version)| watched[key] != *version);
-    let node: Rc<dyn Gateway> = service.node.clone();
-    planted_bug!(service.node, HistoryNotSearched, return Ok(differs));
-    Ok(differs || absent.any_created(&node, HISTORY_TIME_MAX).await)
 }
 
 async fn exec_as_call(
@@ -278,6 +257,9 @@ async fn exec_as_call(
     let mut request = session.call_of(commands);
     for (key, expected) in watched {
         let version = if let Expected::Version(version) = expected { Some(version) } else { None };
+        if let Expected::AbsentSince(version) = expected {
+            request.absent_since.push((key.clone(), version));
+        }
         request.watched.push((key, version));
     }
     planted_bug!(session.service.node, WatchedKeysNotSent, request.watched.clear());
@@ -329,15 +311,23 @@ async fn read_versions(
     keys: impl Iterator<Item = &Key> + Clone,
     service: &Service,
 ) -> Result<BTreeMap<Key, Expected>, Value> {
-    let result = service
-        .transact(Transaction::of(keys.clone().cloned().map(Operation::Head).collect()))
-        .await?;
-    let expected = |result| {
-        if let OperationResult::Head(head) = result {
-            Expected::Version(head.version)
-        } else {
-            Expected::Exists(false)
-        }
+    read_with(Operation::Head, keys, service).await
+}
+
+async fn read_with(
+    read: fn(Key) -> Operation,
+    keys: impl Iterator<Item = &Key> + Clone,
+    service: &Service,
+) -> Result<BTreeMap<Key, Expected>, Value> {
+    let reads: Vec<Operation> = keys.clone().cloned().map(read).collect();
+    if reads.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let result = service.transact(Transaction::of(reads)).await?;
+    let expected = |result| match result {
+        OperationResult::Head(head) => Expected::Version(head.version),
+        OperationResult::AbsentAt(version) => Expected::AbsentSince(version),
+        _ => Expected::Exists(false),
     };
     Ok(keys.cloned().zip(result.results.into_iter().map(expected)).collect())
 }

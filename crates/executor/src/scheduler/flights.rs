@@ -1,0 +1,108 @@
+//! Counts the memory of the commits in flight.
+//!
+//! A commit that waits for a shard without a quorum keeps its memory for seconds. Such commits are
+//! counted apart, so that they do not stop the calls of other shards. In return, no further call
+//! for their shards is accepted while memory is short.
+
+use flotilla_types::{Instant, ShardId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A commit that takes longer is stalled, unless this node leads all its shards.
+const STALL_TIME: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub(super) struct Flights {
+    by_number: BTreeMap<u64, Flight>,
+    last_number: u64,
+    total: Load,
+    stalled: Load,
+    /// The number of stalled commits that may wait for each shard.
+    stalled_shards: BTreeMap<ShardId, usize>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Load {
+    pub(super) commit_bytes: usize,
+    pub(super) call_bytes: usize,
+}
+
+struct Flight {
+    since: Instant,
+    load: Load,
+    /// Once it is stalled, only those that other nodes must commit.
+    shards: Vec<ShardId>,
+    is_stalled: bool,
+}
+
+impl Load {
+    fn include(&mut self, other: Load) {
+        self.commit_bytes += other.commit_bytes;
+        self.call_bytes += other.call_bytes;
+    }
+
+    fn exclude(&mut self, other: Load) {
+        self.commit_bytes -= other.commit_bytes;
+        self.call_bytes -= other.call_bytes;
+    }
+}
+
+impl Flights {
+    pub(super) fn total(&self) -> Load {
+        self.total
+    }
+
+    pub(super) fn stalled(&self) -> Load {
+        self.stalled
+    }
+
+    pub(super) fn is_stalled(&self, shard: ShardId) -> bool {
+        self.stalled_shards.contains_key(&shard)
+    }
+
+    /// Returns the number for [`Flights::end`].
+    pub(super) fn begin(&mut self, load: Load, shards: Vec<ShardId>, now: Instant) -> u64 {
+        self.last_number += 1;
+        self.total.include(load);
+        let flight = Flight { since: now, load, shards, is_stalled: false };
+        self.by_number.insert(self.last_number, flight);
+        self.last_number
+    }
+
+    pub(super) fn end(&mut self, number: u64) {
+        let flight = self.by_number.remove(&number).expect("each commit ends once");
+        self.total.exclude(flight.load);
+        if !flight.is_stalled {
+            return;
+        }
+        self.stalled.exclude(flight.load);
+        for shard in flight.shards {
+            self.stalled_shards.entry(shard).and_modify(|count| *count -= 1);
+        }
+        self.stalled_shards.retain(|_, count| *count > 0);
+    }
+
+    /// Once the stalled commits have `bytes_max`, further ones count as usual.
+    pub(super) fn find_stalled(
+        &mut self,
+        leads: impl Fn(ShardId) -> bool,
+        bytes_max: usize,
+        now: Instant,
+    ) {
+        let old = self.by_number.values_mut().take_while(|flight| now >= flight.since + STALL_TIME);
+        for flight in old.filter(|flight| !flight.is_stalled) {
+            if self.stalled.commit_bytes.max(self.stalled.call_bytes) >= bytes_max {
+                return;
+            }
+            if flight.shards.iter().all(|shard| leads(*shard)) {
+                continue;
+            }
+            flight.shards.retain(|shard| !leads(*shard));
+            flight.is_stalled = true;
+            self.stalled.include(flight.load);
+            for shard in &flight.shards {
+                *self.stalled_shards.entry(*shard).or_default() += 1;
+            }
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Lets each write of this node take effect once and get its own reply (decision 62).
+//!
+//! Each attempt has a ticket, and its shard keeps the result (`state_machine::sessions`). If the
+//! reply is lost, this node *settles* the attempt through the shard's log:
+//!
+//! | The shard has | Reaction |
+//! |---|---|
+//! | the result | answers the client |
+//! | a prepared commit with the ticket | asks again |
+//! | nothing, and now refuses the ticket | sends the write again, with a new ticket |
+//! | forgotten the results of that time | answers that the outcome is unknown |
+//!
+//! Invariant: a write has at most one attempt that can take effect. The attempt owns the [`Write`].
+
+mod session;
+
+use super::group_of;
+use super::recipients::is_cancelled;
+use crate::protocol::request::{Failure, FailureReason, Reply, Request};
+use crate::protocol::session::{Settled, Settlement};
+use crate::protocol::transaction::{ShardReply, ShardWrite};
+use crate::state_machine::REPLICA_MARGIN_BITS;
+use crate::turn::effect::{ReplyTo, Waiter};
+use crate::turn::{Context, FollowUp, Turn};
+use flotilla_types::wire::Reader;
+use flotilla_types::{Feature, GroupId, Instant, Outcome};
+use session::{STEP_TIMEOUT, Session};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The number in the reply to a step. No attempt has it.
+const STEP: u64 = 0;
+/// The pause before a refused write is sent again. It doubles up to four times.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+/// With less time left, another attempt would only turn a certain outcome into an unknown one.
+const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Default)]
+pub(crate) struct Sessions {
+    run: u32,
+    by_group: BTreeMap<GroupId, Session>,
+    /// Writes without an attempt, and the time of the next one.
+    paused: Vec<(Instant, Box<Write>)>,
+}
+
+#[derive(Debug)]
+struct Write {
+    client: Waiter,
+    request: Request,
+    began: Instant,
+    refusals: u32,
+    /// The number of the cluster's recoveries that this node knew of at the start.
+    recoveries: u64,
+}
+
+impl Sessions {
+    pub(super) fn new(run: u32) -> Sessions {
+        Sessions { run, ..Sessions::default() }
+    }
+
+    /// Returns the waiter with which the request must be routed.
+    pub(super) fn begin(&mut self, client: Waiter, request: &Request, cx: &Context) -> Waiter {
+        let needs_ticket = client.ticket.is_none() && changes_keys(request);
+        if !needs_ticket || !cx.control.allows(Feature::Sessions) {
+            return client;
+        }
+        let write = Write {
+            client,
+            request: request.clone(),
+            began: cx.now.instant,
+            refusals: 0,
+            recoveries: cx.control.next_replica >> REPLICA_MARGIN_BITS,
+        };
+        self.open(Box::new(write), cx)
+    }
+
+    fn open(&mut self, write: Box<Write>, cx: &Context) -> Waiter {
+        let group = group_of(&write.request, cx);
+        let session = self.by_group.entry(group).or_insert_with(|| {
+            let first = cx.config.first_ticket.unwrap_or(cx.now.wall.0.saturating_mul(1_000));
+            Session::new(group, self.run, first.clamp(STEP + 1, u64::MAX / 2))
+        });
+        let expires = write.client.expires;
+        let ticket = session.open(write, cx);
+        let to = ReplyTo::Session { group, number: ticket.number };
+        Waiter { to, expires, ticket: Some(ticket) }
+    }
+
+    pub(crate) fn handle_reply(
+        &mut self,
+        group: GroupId,
+        number: u64,
+        reply: Reply,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let now = cx.now.instant;
+        let Some(session) = self.by_group.get_mut(&group) else { return };
+        match reply {
+            reply if number == STEP => {
+                session.end_step(matches!(reply, Reply::Failed(_)), now);
+                if let Reply::Shard(ShardReply::Settled(settled)) = reply {
+                    self.handle_settled(group, settled, cx, turn);
+                }
+            }
+            Reply::Failed(failure) if failure.outcome == Outcome::Unknown => {
+                session.note_doubt(number, failure);
+            }
+            Reply::Failed(mut failure) => {
+                if let FailureReason::TicketRefused { node, done } = failure.reason
+                    && node == cx.me
+                {
+                    session.skip_to(done);
+                }
+                let Some(write) = session.close(number, 0, now) else { return };
+                if is_own_ticket_refused(&write.request, &failure) {
+                    failure = Failure::interrupted();
+                }
+                self.handle_refusal(write, failure, now, turn);
+            }
+            reply => {
+                if let Some(write) = session.close(number, reply.value_bytes(), now) {
+                    turn.answer(write.client.to, reply);
+                }
+            }
+        }
+    }
+
+    fn handle_refusal(
+        &mut self,
+        mut write: Box<Write>,
+        failure: Failure,
+        now: Instant,
+        turn: &mut Turn,
+    ) {
+        use FailureReason::{Moved, NoQuorum, NotLeader, Timeout};
+        let next_try = now + RETRY_PAUSE * (1 << write.refusals.min(4));
+        // A later refusal usually means that the write has used up its time.
+        let last_try = write.began + (write.client.expires - write.began) * 3 / 4;
+        // A prepare must not wait, because its transaction blocks keys of other shards.
+        let may_wait = next_try < last_try && write.request.prepare().is_none();
+        match failure.reason {
+            Moved(released) => turn.moved(write.client, write.request, released),
+            NoQuorum | NotLeader | Timeout if may_wait => {
+                write.refusals += 1;
+                self.paused.push((next_try, write));
+            }
+            _ => turn.answer(write.client.to, Reply::Failed(failure)),
+        }
+    }
+
+    fn handle_settled(&mut self, group: GroupId, settled: Settled, cx: &Context, turn: &mut Turn) {
+        for (number, settlement) in settled.attempts {
+            let session = self.by_group.get_mut(&group).expect("it has sent the step");
+            let Some(write) = session.close(number, 0, cx.now.instant) else { continue };
+            let forgotten = || Reply::Failed(Failure::result_forgotten());
+            let reply = match settlement {
+                Settlement::Applied(reply) => {
+                    turn.stats.replies_recovered += 1;
+                    Reply::decode(&mut Reader::new(reply)).unwrap_or_else(|_| forgotten())
+                }
+                Settlement::Forgotten => forgotten(),
+                // The shard may have lost its part of a commit that other shards have applied.
+                Settlement::Cancelled if settled.recoveries > write.recoveries => forgotten(),
+                // A prepare is sent only once. Its coordinator now asks for the outcome.
+                Settlement::Cancelled if write.request.prepare().is_some() => {
+                    Reply::Failed(Failure::leader_changed())
+                }
+                Settlement::Cancelled => {
+                    self.send_again(write, cx, turn);
+                    continue;
+                }
+            };
+            turn.answer(write.client.to, reply);
+        }
+    }
+
+    fn send_again(&mut self, write: Box<Write>, cx: &Context, turn: &mut Turn) {
+        if write.client.expires <= cx.now.instant + ATTEMPT_TIME_MIN {
+            return turn.answer(write.client.to, Reply::Failed(Failure::interrupted()));
+        }
+        turn.stats.writes_resent += 1;
+        let request = write.request.clone();
+        let waiter = self.open(write, cx);
+        turn.follow_ups.push(FollowUp::Send { waiter, request });
+    }
+
+    /// Call this after the replies of a tick are delivered, so that no client waits another tick.
+    pub(crate) fn tick(&mut self, cx: &Context, turn: &mut Turn) {
+        let now = cx.now.instant;
+        let due: Vec<_> = self.paused.extract_if(.., |(at, _)| *at <= now).collect();
+        for (_, write) in due {
+            self.send_again(write, cx, turn);
+        }
+        self.by_group.retain(|&group, session| {
+            if cx.control.is_dropped(group) {
+                for (write, _) in session.give_up(|_| true) {
+                    turn.answer(write.client.to, Reply::Failed(Failure::result_forgotten()));
+                }
+                return session.has_clients();
+            }
+            session.cancel_if(|write| is_cancelled(&write.request, cx));
+            for (write, failure) in session.give_up(|write| write.client.expires <= now) {
+                turn.answer(write.client.to, Reply::Failed(failure));
+            }
+            if let Some(step) = session.begin_step(cx) {
+                let to = ReplyTo::Session { group, number: STEP };
+                let waiter = Waiter::new(to, now + STEP_TIMEOUT);
+                let request = Request::WriteShard(group, Arc::new(ShardWrite::Session(step)));
+                turn.follow_ups.push(FollowUp::Send { waiter, request });
+            }
+            true
+        });
+    }
+}
+
+/// All other steps of shards are safe to repeat.
+fn changes_keys(request: &Request) -> bool {
+    match request {
+        Request::Write(_) => true,
+        Request::Call(call) => call.may_write,
+        _ => request.is_write() && request.transaction().is_some(),
+    }
+}
+
+/// The commit of an executor also has the tickets of its calls. Repeating it would not help them.
+fn is_own_ticket_refused(request: &Request, failure: &Failure) -> bool {
+    let FailureReason::TicketRefused { node, .. } = failure.reason else { return false };
+    let Some(commit) = request.transaction() else { return true };
+    commit.kept_replies().all(|kept| kept.ticket.node != node)
+}

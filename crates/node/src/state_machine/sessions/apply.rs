@@ -1,0 +1,162 @@
+//! Checks tickets, keeps results, and applies the steps of sessions.
+
+use super::session::{Record, Session};
+use crate::protocol::request::{Failure, FailureReason, Reply};
+use crate::protocol::session::{KEPT_BYTES_MAX, SessionStep, Settled, Settlement};
+use crate::protocol::transaction::{ShardReply, ShardWrite};
+use crate::state_machine::REPLICA_MARGIN_BITS;
+use crate::state_machine::apply::EntryError;
+use crate::state_machine::apply::entry_applier::EntryApplier;
+use crate::state_machine::format::entry::Item;
+use bytes::Bytes;
+use flotilla_storage::store::{StateStore, StoreError};
+use flotilla_types::{KeptReply, OperationResult, Transaction, WriteTicket, planted_bug};
+use std::collections::BTreeSet;
+
+/// One reply takes no further results beyond this size. The node asks again for the others.
+const SETTLED_BYTES_MAX: usize = 1 << 20;
+
+impl<S: StateStore> EntryApplier<'_, S> {
+    /// Applies a write unless its ticket is refused, and keeps its result.
+    pub(crate) fn apply_with_ticket(
+        &mut self,
+        item: Item,
+        ticket: WriteTicket,
+        rewrite_limit: Option<u32>,
+    ) -> Result<Reply, EntryError> {
+        let step = if let Item::ShardWrite(step) = &item { Some(&**step) } else { None };
+        if let Some(refusal) = self.refusal_of_ticket(ticket) {
+            if let Some(ShardWrite::Prepare(prepare)) = step {
+                self.note_unprepared(prepare.id);
+            }
+            return Ok(refusal);
+        }
+        let bytes_max = step.and_then(ShardWrite::transaction).map_or(usize::MAX, kept_bytes_max);
+        let reply = self.apply_item(item, rewrite_limit, true)?;
+        let has_effect = matches!(
+            reply,
+            Reply::Written(_) | Reply::Transaction(_) | Reply::Shard(ShardReply::Prepared(_))
+        );
+        if has_effect {
+            let session = self.loaded.sessions.change(ticket.node);
+            if reply.value_bytes() <= bytes_max {
+                session.add_result(ticket, &reply);
+            } else {
+                session.add_result(ticket, &Reply::Failed(Failure::reply_not_kept()));
+            }
+        }
+        Ok(reply)
+    }
+
+    pub(crate) fn refusal_of_ticket(&self, ticket: WriteTicket) -> Option<Reply> {
+        let done = if ticket.group == self.loaded.group {
+            planted_bug!(self.faults, CancelledTicketAccepted, return None);
+            let session = self.loaded.sessions.sessions.get(&ticket.node)?;
+            if session.accepts(ticket.number) {
+                return None;
+            }
+            session.done()
+        } else {
+            // The key of a call has moved here from the ticket's shard.
+            0
+        };
+        let reason = FailureReason::TicketRefused { node: ticket.node, done };
+        Some(Reply::Failed(Failure { reason, ..Failure::interrupted() }))
+    }
+
+    /// Call this after the writes of the call's commit.
+    pub(crate) fn keep_reply(&mut self, kept: &KeptReply) -> Result<(), StoreError> {
+        let reply = match (&kept.body, kept.version_at) {
+            (None, _) => Reply::Failed(Failure::reply_not_kept()),
+            (Some(body), None) => Reply::Called(body.clone()),
+            (Some(body), Some(at)) => {
+                let version = self.find(&kept.key)?.map_or(0, |stored| stored.head.version.0);
+                let mut body = body.to_vec();
+                if let Some(field) = body.get_mut(at.into()..).and_then(<[u8]>::first_chunk_mut) {
+                    *field = version.to_le_bytes();
+                }
+                Reply::Called(body.into())
+            }
+        };
+        self.loaded.sessions.change(kept.ticket.node).add_result(kept.ticket, &reply);
+        Ok(())
+    }
+
+    pub(crate) fn apply_session_step(&mut self, step: SessionStep) -> Reply {
+        match step {
+            SessionStep::Settle { next, numbers } => {
+                return Reply::Shard(ShardReply::Settled(self.settle(next, &numbers)));
+            }
+            SessionStep::Release { next, open } => {
+                self.loaded.sessions.change(next.node).release(next, open);
+            }
+            SessionStep::Sweep => self.loaded.sessions.sweep(),
+        }
+        Reply::Absent
+    }
+
+    fn settle(&mut self, next: WriteTicket, numbers: &[u64]) -> Settled {
+        let session = self.loaded.sessions.change(next.node);
+        session.note_ticket(next);
+        let mut open = BTreeSet::new();
+        for &number in numbers {
+            session.cancel(WriteTicket { number, ..next });
+            open.insert(number);
+        }
+        let session = &self.loaded.sessions.sessions[&next.node];
+        let mut attempts = self.take_results(session, next.run, &mut open);
+        for prepared in self.loaded.state.transactions.prepared_tickets() {
+            planted_bug!(self.faults, PreparedTicketIgnored, continue);
+            if prepared.node == next.node {
+                open.remove(&prepared.number);
+            }
+        }
+        for number in open {
+            let mut is_known = number >= session.done();
+            planted_bug!(self.faults, ResultsForgottenSilently, is_known = true);
+            let settlement = if is_known { Settlement::Cancelled } else { Settlement::Forgotten };
+            attempts.push((number, settlement));
+        }
+        let newest = self.loaded.state.membership.voters.keys().next_back();
+        Settled { recoveries: newest.map_or(0, |id| id.0 >> REPLICA_MARGIN_BITS), attempts }
+    }
+
+    /// Removes the attempts that have results from `open`, and returns as many as fit.
+    fn take_results(
+        &self,
+        session: &Session,
+        run: u32,
+        open: &mut BTreeSet<u64>,
+    ) -> Vec<(u64, Settlement)> {
+        let is_of_run = |record: &Record| {
+            planted_bug!(self.faults, RunIgnored, return true);
+            record.run == run
+        };
+        let mut results = Vec::new();
+        let mut bytes = 0;
+        for record in session.records().filter(is_of_run) {
+            let Some(reply) = record.reply() else { continue };
+            let is_wanted = open.remove(&record.number);
+            if is_wanted && bytes < SETTLED_BYTES_MAX {
+                bytes += reply.len();
+                results.push((record.number, Settlement::Applied(Bytes::copy_from_slice(reply))));
+            }
+        }
+        results
+    }
+}
+
+/// Large values are kept only if the transaction replaces a value that it has read.
+fn kept_bytes_max(transaction: &Transaction) -> usize {
+    let mut read = BTreeSet::new();
+    let mut count = 0;
+    for operation in transaction.operations() {
+        if operation.is_get() {
+            read.insert(operation.key());
+        } else if operation.mutation().is_some() && read.contains(operation.key()) {
+            return usize::MAX;
+        }
+        count += 1;
+    }
+    KEPT_BYTES_MAX + count * OperationResult::Absent.bytes()
+}

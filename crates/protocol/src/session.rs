@@ -1,0 +1,59 @@
+//! The steps that maintain the sessions of a shard (decision 62). Each is safe to repeat.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use flotilla_types::WriteTicket;
+
+/// A session keeps a reply with more bytes of values only if its write has removed data.
+pub const KEPT_BYTES_MAX: usize = 64 << 10;
+
+/// `next` is the ticket that the node would issue next. Lists of numbers are sorted.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum SessionStep {
+    /// Asks for the outcomes of attempts. The shard refuses their tickets afterwards.
+    Settle { next: WriteTicket, numbers: Vec<u64> },
+    /// Drops the results of all attempts before `next`, except for the open ones.
+    Release { next: WriteTicket, open: Vec<u64> },
+    /// Drops the results of the nodes that were silent during the last few sweeps.
+    Sweep,
+}
+
+/// The reply to [`SessionStep::Settle`].
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Settled {
+    /// The number of the cluster's recoveries when the shard got its newest replica.
+    pub recoveries: u64,
+    /// An attempt is missing if its commit is prepared, or if its result did not fit.
+    pub attempts: Vec<(u64, Settlement)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Settlement {
+    /// It has taken effect, with this encoded `Reply`.
+    Applied(Bytes),
+    /// It has had no effect, and never will.
+    Cancelled,
+    /// The shard may have dropped its result.
+    Forgotten,
+}
+
+impl SessionStep {
+    pub fn bytes(&self) -> usize {
+        match self {
+            SessionStep::Settle { numbers, .. } | SessionStep::Release { open: numbers, .. } => {
+                size_of::<WriteTicket>() + size_of_val(&numbers[..])
+            }
+            SessionStep::Sweep => 1,
+        }
+    }
+}
+
+impl Settled {
+    pub fn result_bytes(&self) -> usize {
+        let bytes = |(_, settlement): &(u64, Settlement)| match settlement {
+            Settlement::Applied(reply) => reply.len(),
+            Settlement::Cancelled | Settlement::Forgotten => 0,
+        };
+        self.attempts.iter().map(bytes).sum()
+    }
+}

@@ -1,0 +1,171 @@
+//! What Redis clients see when the leader of their keys dies or freezes.
+
+use super::{Client, eval, words};
+use crate::calls::Calls;
+use crate::machine::network::HostNumber;
+use crate::scenario::Scenario;
+use crate::tests::{GROUP, leader, seconds};
+use crate::trace::Lines;
+use crate::world::{Load, World};
+use flotilla_api::redis::Value;
+use flotilla_gateway::Gateway;
+use flotilla_types::Outcome;
+use futures_util::future::join;
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+const LEVELS: [u32; 2] = [2, 3];
+const POP: &str = "return redis.call('LPOP', KEYS[1])";
+
+struct Cluster {
+    world: World,
+    leader: HostNumber,
+    others: Vec<HostNumber>,
+}
+
+impl Cluster {
+    fn start(hosts: usize, level: u32) -> Cluster {
+        let mut scenario = Scenario::quiet(hosts, 1);
+        scenario.formats.max = level;
+        let mut world = World::new(1, scenario, Lines::Dropped);
+        world.healed = true;
+        world.load = Load::Nothing;
+        world.calls = Some(Rc::new(Calls::default()));
+        world.stop_calls();
+        world.run_until(world.now + seconds(15));
+        let leader = leader(&world, GROUP).expect("a leader");
+        Cluster { world, leader, others: (0..hosts).filter(|host| *host != leader).collect() }
+    }
+
+    fn freeze_leader(&mut self, time: Duration) {
+        self.world.hosts[self.leader].paused_until = self.world.now + time;
+    }
+
+    fn run_for(&mut self, time: Duration) {
+        self.world.run_until(self.world.now + time);
+        assert_eq!(self.world.violation, None);
+    }
+
+    /// Runs a client of a surviving node to its end.
+    fn run<T: 'static>(
+        &mut self,
+        other: usize,
+        work: impl AsyncFnOnce(Client) -> T + 'static,
+    ) -> T {
+        let result = Rc::new(Cell::new(None));
+        let shared = Rc::clone(&result);
+        self.world.add_client(self.others[other], async move |client| {
+            shared.set(Some(work(client).await))
+        });
+        let mut steps = (0..3_000).map(|_| {
+            self.run_for(Duration::from_millis(10));
+            result.take()
+        });
+        steps.find_map(|result| result).expect("the client ends within 30 s")
+    }
+
+    fn ask(&mut self, other: usize, line: &'static str) -> Result<Value, Outcome> {
+        self.run(other, async move |client| client.open().ask(line).await)
+    }
+}
+
+/// Counts upwards without a pause, and checks each reply and its time.
+async fn count(client: Client, line: String, rounds: Rc<Cell<i64>>) {
+    let line = line.replace('%', &client.new_name("count"));
+    loop {
+        let began = client.port.now();
+        assert_eq!(client.open().ask(&line).await, Ok(Value::Integer(rounds.get() + 1)), "{line}");
+        assert!(client.port.now() - began < seconds(2), "{line} has waited");
+        rounds.set(rounds.get() + 1);
+    }
+}
+
+#[test]
+fn failing_leader_causes_no_error_and_no_repeat() {
+    for (hosts, is_killed) in [(3, true), (3, false), (5, true), (5, false)] {
+        let mut cluster = Cluster::start(hosts, 3);
+        let mut counters = Vec::new();
+        for &host in &cluster.others {
+            for line in ["INCR %", "HINCRBY % f 1", "EVAL return(redis.call('INCR',ARGV[1])) 0 %"] {
+                let rounds = Rc::new(Cell::new(0));
+                counters.push(Rc::clone(&rounds));
+                cluster.world.add_client(host, async move |client| {
+                    count(client, line.to_owned(), rounds).await
+                });
+            }
+        }
+        cluster.run_for(Duration::from_millis(100));
+        if is_killed {
+            cluster.world.kill(cluster.leader, false);
+        } else {
+            cluster.freeze_leader(seconds(15));
+        }
+        let before: Vec<i64> = counters.iter().map(|rounds| rounds.get()).collect();
+        cluster.run_for(seconds(2));
+        assert!(counters.iter().zip(before).all(|(rounds, before)| rounds.get() > before + 2));
+    }
+}
+
+#[test]
+fn reads_and_pops_leave_a_frozen_leader_at_each_level() {
+    for level in LEVELS {
+        for line in ["LINDEX q 0", "LPOP q"] {
+            let mut cluster = Cluster::start(3, level);
+            cluster.ask(0, "RPUSH q job").unwrap();
+            cluster.freeze_leader(seconds(15));
+            let began = cluster.world.now;
+            assert_eq!(cluster.ask(0, line), Ok(Value::bulk("job")));
+            assert!(cluster.world.now.since(began) < seconds(2), "{line} at level {level}");
+        }
+    }
+}
+
+#[test]
+fn pop_of_a_client_that_has_left_takes_nothing() {
+    let multi = ["MULTI", "RPOP q", "EXEC"].map(words).to_vec();
+    let pops = [vec![words("BRPOP q 1")], vec![words("LPOP q")], multi, vec![eval(POP, "1 q")]];
+    for level in LEVELS {
+        for pop in pops.clone() {
+            let mut cluster = Cluster::start(3, level);
+            let case = format!("{pop:?} at level {level}");
+            cluster.ask(0, "RPUSH q job").unwrap();
+            cluster.freeze_leader(seconds(3));
+            cluster.run(0, async move |client| {
+                let mut connection = client.open();
+                let socket = connection.state();
+                let leave = async {
+                    client.port.sleep(Duration::from_millis(300)).await;
+                    socket.close();
+                };
+                join(connection.pipeline(pop), leave).await;
+            });
+            cluster.run_for(seconds(5));
+            assert_eq!(cluster.ask(1, "LLEN q"), Ok(Value::Integer(1)), "{case}");
+        }
+    }
+}
+
+#[test]
+fn client_that_only_closes_its_side_gets_its_pop() {
+    let mut cluster = Cluster::start(3, 3);
+    cluster.ask(0, "RPUSH q job").unwrap();
+    let reply = cluster.run(0, async |client| {
+        let mut connection = client.open();
+        connection.state().close();
+        connection.ask("LPOP q").await
+    });
+    assert_eq!(reply, Ok(Value::bulk("job")));
+}
+
+#[test]
+fn former_leader_does_not_run_an_old_call_when_it_wakes() {
+    for level in LEVELS {
+        let mut cluster = Cluster::start(3, level);
+        cluster.freeze_leader(seconds(13));
+        assert_eq!(cluster.ask(0, "HSET h f old").is_ok(), level == 3);
+        cluster.ask(1, "HSET h f new").unwrap();
+        cluster.run_for(seconds(15));
+        assert_eq!(cluster.ask(1, "HGET h f"), Ok(Value::bulk("new")), "level {level}");
+    }
+}

@@ -1,0 +1,64 @@
+//! With sessions, a node answers that the outcome of a write is unknown only at the deadline, or if
+//! the shard has not kept the reply.
+
+use crate::coverage::Fault;
+use crate::machine::network::HostNumber;
+use crate::world::World;
+use flotilla_node::protocol::request::Cause;
+use flotilla_node::{Event, Reply, Request};
+use flotilla_types::{Feature, GroupId, Instant, Outcome};
+
+pub(crate) const PROPERTY: &str = "known outcomes";
+
+/// A write that has no reply yet.
+pub(crate) struct AwaitedWrite {
+    expires: Instant,
+    /// The shards that existed when it began.
+    groups: Vec<GroupId>,
+}
+
+impl World {
+    pub(crate) fn note_write(&mut self, host: HostNumber, event: &Event) {
+        let Event::Request { ticket, request, expires } = event else { return };
+        let Some(running) = self.hosts[host].running() else { return };
+        let control = running.node.control();
+        if is_covered(request) && control.allows(Feature::Sessions) {
+            let groups = control.groups.keys().copied().collect();
+            self.awaited_writes.insert(ticket.0, AwaitedWrite { expires: *expires, groups });
+        }
+    }
+
+    pub(crate) fn check_outcome(&mut self, host: HostNumber, ticket: u64, reply: &Reply) {
+        let Some(write) = self.awaited_writes.remove(&ticket) else { return };
+        let Reply::Failed(failure) = reply else { return };
+        let machine = &mut self.hosts[host];
+        let is_late = machine.clock.now(self.now).instant >= write.expires;
+        if failure.outcome != Outcome::Unknown || is_late || machine.removal_requested.is_some() {
+            return;
+        }
+        let Some(running) = machine.running() else { return };
+        let control = running.node.control();
+        // After a restart with an earlier time, the first tickets are below those of the last run.
+        let may_forget = self.scenario.has_hasty_sessions()
+            || self.scenario.faults.contains(&Fault::Clock)
+            || write.groups.iter().any(|group| control.is_dropped(*group));
+        let is_excused = match failure.cause() {
+            Some(Cause::ReplyNotKept) => true,
+            Some(Cause::ResultForgotten) => may_forget,
+            _ => false,
+        };
+        if !is_excused {
+            let detail = format!("n{} answered #{ticket} early with {failure:?}", host + 1);
+            self.fail(PROPERTY, detail);
+        }
+    }
+}
+
+/// The outcome of a transaction with a request id also depends on earlier requests.
+fn is_covered(request: &Request) -> bool {
+    match request {
+        Request::Write(_) => true,
+        Request::Call(call) => call.may_write && call.key.is_some(),
+        _ => request.transaction().is_some_and(|transaction| transaction.request_id.is_none()),
+    }
+}
