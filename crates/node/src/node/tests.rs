@@ -110,7 +110,7 @@ impl Alone {
                 let (reply, _) = run_read(self.worker.store(), &read);
                 match read.to {
                     ReplyTo::Local(ticket) => replies.push((ticket, reply)),
-                    ReplyTo::Task { .. } => unreachable!("it sends no gets"),
+                    _ => unreachable!("it sends no gets"),
                     ReplyTo::Peer { id, .. } => {
                         messages.push(PeerMessage::Reply { id, reply, leader: None })
                     }
