@@ -251,10 +251,29 @@ mod tests {
         assert_eq!(replies, [page(2), Reply::Failed(Failure::too_many_unread()), value(100_000)]);
     }
 
+    fn reply_of_write(length: usize) -> Reply {
+        let mut body = vec![1, 0, 1];
+        body.resize(length, 0);
+        Reply::Called(body.into())
+    }
+
+    #[test]
+    fn promised_reply_is_never_dropped_but_stops_further_promises() {
+        let unread = UnreadReplies::new(100_000);
+        let held = [CALL_EXCESS_BYTES_MAX, 200_000, 200_000]
+            .map(|length| unread.add_promised_reply(reply_of_write(length)));
+        assert!(held.iter().all(|reply| matches!(reply, Reply::Called(_))));
+        assert!(unread.promise(200_000).is_err());
+        let read = Reply::Called(vec![0; 200_000].into());
+        assert_eq!(unread.add_promised_reply(read), Reply::Failed(Failure::too_many_unread()));
+        drop(held);
+        assert!(unread.promise(200_000).is_ok());
+    }
+
     #[test]
     fn only_large_replies_of_calls_are_dropped_far_beyond_the_share() {
         let unread = UnreadReplies::new(100_000);
-        let add = |length: usize| unread.add_reply(Reply::Called(vec![0u8; length].into()));
+        let add = |length: usize| unread.add_reply(reply_of_write(length));
         let held = [add(CALL_EXCESS_BYTES_MAX), add(200_000), add(LARGE_CALL_BYTES)];
         assert!(held.iter().all(|reply| matches!(reply, Reply::Called(_))));
         let unknown = Failure { outcome: Outcome::Unknown, ..Failure::too_many_unread() };

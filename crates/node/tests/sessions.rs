@@ -191,8 +191,8 @@ fn prepared_call_is_settled_by_the_end_of_its_transaction() {
         let kept = KeptReply {
             key: key("a"),
             ticket,
-            body: Some("<........>".into()),
-            version_at: Some(1),
+            body: Some("\x01\0\x01\0rest".into()),
+            needs_version: true,
         };
         let part = part(vec![put("a", 1), Operation::Keep(Box::new(kept))]);
         let id = TransactionId { coordinator: NodeId(2), run: 1, number: 1 };
@@ -204,7 +204,10 @@ fn prepared_call_is_settled_by_the_end_of_its_transaction() {
         if decision == Decision::Abort {
             assert_eq!(shard.settle(ticket), Some(Settlement::Cancelled));
         } else {
-            assert_eq!(shard.result_of(ticket), Reply::Called("<\x01\0\0\0\0\0\0\0>".into()));
+            assert_eq!(
+                shard.result_of(ticket),
+                Reply::Called("\x01\0\x01\x01\x01\0\0\0\0\0\0\0rest".into())
+            );
         }
     }
 }
@@ -214,7 +217,7 @@ fn large_value_is_kept_only_if_the_write_has_removed_it() {
     let mut shard = Shard::new();
     let get = Operation::Get(key("a"));
     shard.apply(Some(ticket(1, 1)), &run(vec![put("a", KEPT_BYTES_MAX + 1), get.clone()]));
-    assert_eq!(shard.result_of(ticket(1, 1)), Reply::Failed(Failure::reply_not_kept()));
+    assert_eq!(shard.settle(ticket(1, 1)), Some(Settlement::AppliedWithoutReply));
     let taken = shard.apply(Some(ticket(2, 2)), &run(vec![get, change("a", Change::Delete)]));
     assert!(taken.value_bytes() > KEPT_BYTES_MAX && shard.result_of(ticket(2, 2)) == taken);
 }

@@ -3,7 +3,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{Instant, Key, NodeId, WriteTicket};
+use flotilla_types::{Instant, Key, NodeId, Version, WriteTicket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub struct Recipient {
     /// connection does not stop the call.
     pub trusted_until: Instant,
     /// Whether the call also stops after it was sent. A script may simply be slow.
-    pub cancels: bool,
+    pub may_cancel: bool,
 }
 
 impl RoutedCall {
@@ -59,10 +59,18 @@ impl PartialEq for Recipient {
 
 impl Eq for Recipient {}
 
-/// Whether the encoded reply of an executor is that of a call that has written (docs/formats.md,
-/// "Calls").
+/// The encoded reply to a call that has written begins with its format, the kind "done" and this
+/// flag. An optional version follows (docs/formats.md, "Calls").
+const WRITTEN: [u8; 3] = [1, 0, 1];
+
 pub fn has_written(reply: &[u8]) -> bool {
-    matches!(reply, [_format, 0, 1, ..])
+    reply.starts_with(&WRITTEN)
+}
+
+/// Adds the version to the encoded reply of a call that has written. `None` for any other reply.
+pub fn with_version(reply: &[u8], version: Version) -> Option<Bytes> {
+    let rest = reply.strip_prefix(&WRITTEN)?.strip_prefix(&[u8::from(false)])?;
+    Some([&WRITTEN[..], &[u8::from(true)], &version.0.to_le_bytes(), rest].concat().into())
 }
 
 /// A call for this node's executor. The result is the event `CallEnded`.

@@ -35,6 +35,8 @@ pub enum Settlement {
     Cancelled,
     /// The shard may have dropped its result.
     Forgotten,
+    /// It has taken effect, but its reply was too large to keep.
+    AppliedWithoutReply,
 }
 
 impl SessionStep {
@@ -52,7 +54,7 @@ impl Settled {
     pub fn result_bytes(&self) -> usize {
         let bytes = |(_, settlement): &(u64, Settlement)| match settlement {
             Settlement::Applied(reply) => reply.len(),
-            Settlement::Cancelled | Settlement::Forgotten => 0,
+            _ => 0,
         };
         self.attempts.iter().map(bytes).sum()
     }

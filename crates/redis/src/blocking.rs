@@ -69,7 +69,7 @@ async fn wait(
     let presence = Rc::clone(&session.presence);
     loop {
         let began = service.node.now();
-        let result = presence.watch(pin!(waiter.attempt(session)), transport).await;
+        let result = presence.poll_during(pin!(waiter.attempt(session)), transport).await;
         presence.note_run(service.node.now() - began, transport).await;
         match result {
             Ok(None) => {}

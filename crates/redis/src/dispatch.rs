@@ -200,7 +200,7 @@ impl Session<'_> {
                 .map_err(exec_abort)?;
         }
         let presence = Rc::clone(&self.presence);
-        let commands = presence.watch(pin!(multi.exec(self)), transport).await;
+        let commands = presence.poll_during(pin!(multi.exec(self)), transport).await;
         self.service.stats.durations.record(self.service.node.now() - began);
         commands
     }

@@ -41,12 +41,12 @@ impl Presence {
         Some(Recipient {
             has_closed: Arc::clone(&self.has_closed),
             trusted_until: if has_waited { Instant::ZERO } else { now + TRUSTED_TIME },
-            cancels: !call.has_script(),
+            may_cancel: !call.has_script(),
         })
     }
 
     /// Runs commands, and watches the socket if their calls have a recipient.
-    pub(crate) fn watch<T>(
+    pub(crate) fn poll_during<T>(
         &self,
         mut commands: Pin<&mut impl Future<Output = T>>,
         transport: &mut dyn Transport,

@@ -157,7 +157,7 @@ crate::listed_enum! {
         /// A `MULTI` that runs as a call does not check its watched keys.
         WatchedKeysNotSent,
         /// A key that one commit creates and removes does not count as written.
-TransientKeyIgnored,
+        TransientKeyIgnored,
         /// A blocked client is served after it has disconnected.
         DisconnectIgnored,
         /// A pop is sent after its client has left.

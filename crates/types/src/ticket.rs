@@ -26,6 +26,6 @@ pub struct KeptReply {
     pub ticket: WriteTicket,
     /// `None` if it is too large to keep.
     pub body: Option<Bytes>,
-    /// The position in `body` for the new version of the key, which only the shard knows.
-    pub version_at: Option<u8>,
+    /// Whether the shard must fill in the new version of the key, which only it knows.
+    pub needs_version: bool,
 }

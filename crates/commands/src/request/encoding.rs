@@ -71,9 +71,6 @@ impl CallRequest {
 }
 
 impl CallReply {
-    /// The position of [`Answer::version`] in an encoded reply that has one.
-    pub const VERSION_AT: u8 = 4;
-
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(FIXED_BYTES);
         out.put_u8(FORMAT);

@@ -63,16 +63,15 @@ impl Member {
     }
 
     /// `None` if the call has no ticket, or is safe to repeat.
-    fn kept_reply(&mut self, commit: &Commit, bytes_max: usize) -> Option<KeptReply> {
+    fn kept_reply(&self, commit: &Commit, bytes_max: usize) -> Option<KeptReply> {
         let ticket = self.call.ticket.filter(|_| self.has_written())?;
         let key = self.call.request.routing_key().expect("only a routed call has a ticket");
-        let version_at = self.versioned_row(commit).map(|_| CallReply::VERSION_AT);
-        self.set_version(version_at.map(|_| Version(0)));
+        let needs_version = self.versioned_row(commit).is_some();
         let body = self.reply.encode();
         // Many commands with short replies are not a large read.
         let short_bytes = self.call.request.commands.len() * size_of::<Value>();
         let fits = body.len() <= bytes_max + short_bytes;
-        Some(KeptReply { key, ticket, body: fits.then_some(body), version_at })
+        Some(KeptReply { key, ticket, body: fits.then_some(body), needs_version })
     }
 }
 
@@ -170,7 +169,7 @@ impl CommitBatch {
     }
 
     /// Adds the tickets and replies of the calls to their writes.
-    fn add_replies(&mut self, then: &mut Vec<Operation>, limits: &CallLimits) {
+    fn add_replies(&self, then: &mut Vec<Operation>, limits: &CallLimits) {
         let bytes_max = if self.commit.removes_data {
             let written_bytes: usize = then.iter().map(Operation::data_bytes).sum();
             COMMIT_BYTES_MAX
@@ -180,7 +179,7 @@ impl CommitBatch {
         } else {
             KEPT_BYTES_MAX
         };
-        for member in &mut self.members {
+        for member in &self.members {
             if let Some(kept) = member.kept_reply(&self.commit, bytes_max) {
                 then.push(Operation::Keep(Box::new(kept)));
             }

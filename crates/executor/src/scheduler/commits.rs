@@ -163,8 +163,8 @@ impl Scheduler {
         }
     }
 
-    /// That node sends those again that it still wants. Finding the refused one would need a commit
-    /// for each.
+    /// That node resends the calls that still have a client. Finding the refused one here would
+    /// need a commit for each.
     fn return_calls_of(&mut self, node: NodeId, batch: Box<CommitBatch>, failure: &Failure) {
         assert_eq!(failure.outcome, Outcome::NotApplied, "a refused ticket has no effect");
         for Member { call, .. } in self.end_batch(batch) {

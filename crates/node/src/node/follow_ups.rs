@@ -45,6 +45,9 @@ impl Node {
                 router.route_again(group, waiter, request, shards, cx, turn);
             }
             FollowUp::Send { waiter, request } => router.send(waiter, request, shards, cx, turn),
+            FollowUp::SessionStepAnswered(group, reply) => {
+                router.sessions.handle_step_reply(group, reply, cx, turn)
+            }
             FollowUp::SessionAnswered { group, number, reply } => {
                 router.sessions.handle_reply(group, number, reply, cx, turn)
             }

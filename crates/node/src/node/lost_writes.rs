@@ -36,7 +36,7 @@ pub(super) fn find_in_files(
             "its files are a copy (the log directory has another inode or birth time)".to_owned(),
         );
     }
-    recovered.is_unsure.then(|| "an earlier start found that".to_owned())
+    recovered.is_unsure.then(|| "it was still unsure when it last stopped".to_owned())
 }
 
 /// The ends of the logs, as this node and its peers have told each other.

@@ -46,8 +46,12 @@ impl Calls {
     pub(super) fn give_up_deposed(&mut self, local: Local, now: Instant, turn: &mut Turn) {
         let is_over = |call: &mut Running| {
             let Some(ticket) = call.waiter.ticket else { return false };
-            let leads = local.replica_of(ticket.group).is_some_and(|replica| replica.is_leader);
-            !leads && now >= *call.deposed_at.get_or_insert(now) + FORMER_LEADER_TIME
+            if local.replica_of(ticket.group).is_some_and(|replica| replica.is_leader) {
+                call.deposed_at = None;
+                return false;
+            }
+            let deposed_at = *call.deposed_at.get_or_insert(now);
+            now >= deposed_at + FORMER_LEADER_TIME
         };
         for (_, call) in self.running.extract_if(.., |_, call| is_over(call)) {
             turn.answer(call.waiter.to, Reply::Failed(Failure::leader_changed()));

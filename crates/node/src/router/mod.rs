@@ -188,8 +188,7 @@ impl Router {
         let id = turn.next_number();
         let LocalReplica { term, voter_term, .. } = local.replica_of(group).unwrap_or_default();
         let expires_in_ms = waiter.expires.saturating_since(cx.now.instant).as_millis() as u32;
-        let may_relay =
-            !matches!(waiter.to, ReplyTo::Peer { .. }) && self.cut_off.contains_key(&group);
+        let may_relay = !waiter.is_of_peer() && self.cut_off.contains_key(&group);
         let forward = Forward {
             id,
             expires_in_ms,
@@ -270,13 +269,10 @@ impl Router {
                 let is_found = successor.is_some_and(|node| {
                     node != from && (node == cx.me || cx.peers.is_linked(node))
                 });
-                match waiter.to {
-                    ReplyTo::Local(_) | ReplyTo::Task { .. } | ReplyTo::Session { .. }
-                        if is_found =>
-                    {
-                        self.route(waiter, request, local, cx, turn)
-                    }
-                    _ => self.park_or_refuse(group, waiter, request, not_before, turn),
+                if is_found && !waiter.is_of_peer() {
+                    self.route(waiter, request, local, cx, turn)
+                } else {
+                    self.park_or_refuse(group, waiter, request, not_before, turn)
                 }
             }
             Reply::Failed(Failure { reason: FailureReason::Moved(released), .. }) => {
@@ -286,7 +282,7 @@ impl Router {
                 reason: FailureReason::ShuttingDown,
                 outcome: Outcome::NotApplied,
                 ..
-            }) if !matches!(waiter.to, ReplyTo::Peer { .. }) => {
+            }) if !waiter.is_of_peer() => {
                 self.park(group, waiter, request, Instant::ZERO);
             }
             // The leader may have just died or frozen.
@@ -318,11 +314,10 @@ impl Router {
         not_before: Instant,
         turn: &mut Turn,
     ) {
-        match waiter.to {
-            ReplyTo::Local(_) | ReplyTo::Task { .. } | ReplyTo::Session { .. } => {
-                self.park(group, waiter, request, not_before)
-            }
-            to => turn.refuse(to, FailureReason::NotLeader, NOT_LEADER),
+        if waiter.is_of_peer() {
+            turn.refuse(waiter.to, FailureReason::NotLeader, NOT_LEADER);
+        } else {
+            self.park(group, waiter, request, not_before);
         }
     }
 
@@ -338,13 +333,11 @@ impl Router {
         turn: &mut Turn,
     ) {
         match waiter.to {
-            // The new leader is known by the end of the turn.
-            ReplyTo::Local(_) | ReplyTo::Task { .. } | ReplyTo::Session { .. } => {
-                self.park(group, waiter, request, Instant::ZERO)
-            }
             ReplyTo::Peer { node, id } => {
                 Router::refuse_as_not_leader(node, id, group, local, cx, turn)
             }
+            // The new leader is known by the end of the turn.
+            _ => self.park(group, waiter, request, Instant::ZERO),
         }
     }
 

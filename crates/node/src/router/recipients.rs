@@ -17,7 +17,7 @@ pub(super) fn is_abandoned(request: &Request, cx: &Context) -> bool {
 
 /// Whether it must also be stopped if it waits at its leader.
 pub(super) fn is_cancelled(request: &Request, cx: &Context) -> bool {
-    departed_recipient(request, cx).is_some_and(|recipient| recipient.cancels)
+    departed_recipient(request, cx).is_some_and(|recipient| recipient.may_cancel)
 }
 
 fn departed_recipient<'a>(request: &'a Request, cx: &Context) -> Option<&'a Recipient> {

@@ -185,6 +185,10 @@ impl Waiter {
     pub(crate) fn new(to: ReplyTo, expires: Instant) -> Waiter {
         Waiter { to, expires, ticket: None }
     }
+
+    pub(crate) fn is_of_peer(&self) -> bool {
+        matches!(self.to, ReplyTo::Peer { .. })
+    }
 }
 
 /// The number of a client's request. The reply has the same one.
@@ -200,6 +204,8 @@ pub enum ReplyTo {
     Task { task: u64, participant: usize },
     /// To this node's session in a shard, for the attempt with this number.
     Session { group: GroupId, number: u64 },
+    /// To the same session, for its step.
+    SessionStep(GroupId),
     /// To the node that forwarded the request.
     Peer {
         node: NodeId,

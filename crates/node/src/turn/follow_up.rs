@@ -14,15 +14,35 @@ pub(crate) enum FollowUp {
     /// A replica on this node can serve the request.
     Serve(LocalRequest),
     /// This node stopped leading before it proposed or served the request.
-    Route { group: GroupId, waiter: Waiter, request: Request },
+    Route {
+        group: GroupId,
+        waiter: Waiter,
+        request: Request,
+    },
     /// The shard lacks slots of the request, which had no effect.
-    Moved { waiter: Waiter, request: Request, released: u64 },
+    Moved {
+        waiter: Waiter,
+        request: Request,
+        released: u64,
+    },
     /// A task has a request for the leader of a shard.
-    Send { waiter: Waiter, request: Request },
+    Send {
+        waiter: Waiter,
+        request: Request,
+    },
     /// The reply to such a request.
-    Answered { task: u64, participant: usize, reply: Reply },
-    /// The reply to a write or a step of a session.
-    SessionAnswered { group: GroupId, number: u64, reply: Reply },
+    Answered {
+        task: u64,
+        participant: usize,
+        reply: Reply,
+    },
+    /// The reply to a write of a session.
+    SessionAnswered {
+        group: GroupId,
+        number: u64,
+        reply: Reply,
+    },
+    SessionStepAnswered(GroupId, Reply),
     /// A shard led here has an open transaction that this node should finish.
     Finish(TransactionId, Vec<GroupId>),
     /// The group has a leader, so requests that wait for one can continue.
@@ -30,7 +50,10 @@ pub(crate) enum FollowUp {
     /// Another node, or this one, asks for some shards of a scan.
     ServeScan(ScanPartRequest),
     /// This node has read its shards of a scan.
-    ScanServed { part: PartId, answer: Result<ScanPart, Failure> },
+    ScanServed {
+        part: PartId,
+        answer: Result<ScanPart, Failure>,
+    },
     /// The control group applied commands.
     ControlApplied(ControlApplied),
     /// The control group's leader has confirmed for some seconds that this node's control state is
@@ -39,7 +62,10 @@ pub(crate) enum FollowUp {
     /// Members have changed, so the planner can continue.
     ReportSoon,
     /// Propose a command to the control group.
-    Propose { command: ControlCommand, proposer: Proposer },
+    Propose {
+        command: ControlCommand,
+        proposer: Proposer,
+    },
     /// The control group lost its quorum, and continues with its last replica, on this node.
     RecoverControl(Box<ControlRecovery>),
 }

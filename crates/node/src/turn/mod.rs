@@ -56,6 +56,9 @@ impl Turn {
             ReplyTo::Task { task, participant } => {
                 self.follow_ups.push(FollowUp::Answered { task, participant, reply })
             }
+            ReplyTo::SessionStep(group) => {
+                self.follow_ups.push(FollowUp::SessionStepAnswered(group, reply))
+            }
             ReplyTo::Session { group, number } => {
                 self.follow_ups.push(FollowUp::SessionAnswered { group, number, reply })
             }

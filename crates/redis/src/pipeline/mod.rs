@@ -173,7 +173,7 @@ impl<'a> Pipeline<'a> {
         }
         if let Some(last) = self.commands.pop() {
             let presence = Rc::clone(&session.presence);
-            let answer = presence.watch(pin!(B::run_alone(last, session)), transport).await;
+            let answer = presence.poll_during(pin!(B::run_alone(last, session)), transport).await;
             transport.replies().push(self.reply_of(answer), session.protocol);
         }
         Ok(())
@@ -187,7 +187,8 @@ impl<'a> Pipeline<'a> {
     ) -> Result<(), TransportError> {
         let (mut batches, parts) = self.divide::<B>(session);
         let presence = Rc::clone(&session.presence);
-        let mut results = presence.watch(pin!(B::run_all(&mut batches, session)), transport).await;
+        let mut results =
+            presence.poll_during(pin!(B::run_all(&mut batches, session)), transport).await;
         // Later commands have already run, so they get their replies even if the transport fails.
         let mut room = Ok(());
         for (at, part) in parts {
@@ -202,7 +203,9 @@ impl<'a> Pipeline<'a> {
             let answer = match &mut results[at] {
                 Ok(results) => Ok(B::take_answer(results, part, self.service)),
                 Err(error) if runs_again && room.is_ok() => {
-                    presence.watch(pin!(batch.run_again(part, error, session)), transport).await
+                    presence
+                        .poll_during(pin!(batch.run_again(part, error, session)), transport)
+                        .await
                 }
                 Err(error) => Err(error.clone()),
             };

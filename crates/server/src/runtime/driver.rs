@@ -345,7 +345,7 @@ impl<S: StateStore> Driver<S> {
     fn deliver(&mut self, to: ReplyTo, reply: Reply) {
         match to {
             ReplyTo::Local(ticket) => self.reply(ticket, reply),
-            ReplyTo::Task { .. } | ReplyTo::Session { .. } => {
+            ReplyTo::Task { .. } | ReplyTo::Session { .. } | ReplyTo::SessionStep(_) => {
                 unreachable!("the tasks of the node send no gets")
             }
             ReplyTo::Peer { node, id } => {

@@ -366,7 +366,9 @@ impl World {
                 let after = Duration::from_micros(self.rng.clients.between(20, 400));
                 self.schedule(after, SimEvent::Replied(ticket.0, Box::new(reply)));
             }
-            ReplyTo::Task { .. } | ReplyTo::Session { .. } => unreachable!("it sends no gets"),
+            ReplyTo::Task { .. } | ReplyTo::Session { .. } | ReplyTo::SessionStep(_) => {
+                unreachable!("it sends no gets")
+            }
             ReplyTo::Peer { node, id } => {
                 self.send_all(number, vec![(node, PeerMessage::Reply { id, reply, leader: None })])
             }

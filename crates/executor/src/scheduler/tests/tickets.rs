@@ -3,7 +3,7 @@
 use super::node::{Rig, key, last_value, request};
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallReply, CallRequest};
-use flotilla_protocol::call::has_written;
+use flotilla_protocol::call::{has_written, with_version};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::session::KEPT_BYTES_MAX;
 use flotilla_types::{GroupId, KeptReply, NodeId, Version, WriteTicket};
@@ -38,9 +38,9 @@ fn large_reply_is_kept_only_if_its_call_removes_data() {
 fn kept_reply_has_a_place_for_the_version() {
     let call = CallRequest { is_all_or_nothing: true, ..request("RPUSH a x") };
     let kept = kept_by(&mut Rig::new(), &call).unwrap();
-    let mut body = kept.body.unwrap().to_vec();
-    body[usize::from(kept.version_at.unwrap())] = 7;
-    let Ok(CallReply::Done(answer)) = CallReply::decode(body.into()) else { panic!("no answer") };
+    assert!(kept.needs_version);
+    let body = with_version(&kept.body.unwrap(), Version(7)).unwrap();
+    let Ok(CallReply::Done(answer)) = CallReply::decode(body) else { panic!("no answer") };
     assert_eq!(answer.version, Some(Version(7)));
 }
 

@@ -10,7 +10,7 @@ use crate::protocol::request::Failure;
 use crate::protocol::status::Location;
 use crate::router::{LocalReplicas, Router};
 use crate::shards::Shards;
-use crate::state_machine::REPLICA_MARGIN_BITS;
+use crate::state_machine::recoveries_before;
 use crate::turn::{Context, LocalReplica};
 use flotilla_types::{GroupId, Key, NodeId, Timestamp};
 
@@ -93,7 +93,7 @@ impl View<'_> {
     /// Whether `flotilla cluster recover` was ever used. Shards may have begun empty then, so
     /// damaged files may have their last data.
     pub fn was_recovered(&self) -> bool {
-        self.cx.control.next_replica >> REPLICA_MARGIN_BITS > 0
+        recoveries_before(self.cx.control.next_replica) > 0
     }
 
     /// The fewest voters that a group has here, or should have.

@@ -19,7 +19,7 @@ use super::recipients::is_cancelled;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::session::{Settled, Settlement};
 use crate::protocol::transaction::{ShardReply, ShardWrite};
-use crate::state_machine::REPLICA_MARGIN_BITS;
+use crate::state_machine::recoveries_before;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_types::wire::Reader;
@@ -29,8 +29,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The number in the reply to a step. No attempt has it.
-const STEP: u64 = 0;
 /// The pause before a refused write is sent again. It doubles up to four times.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// With less time left, another attempt would only turn a certain outcome into an unknown one.
@@ -70,7 +68,7 @@ impl Sessions {
             request: request.clone(),
             began: cx.now.instant,
             refusals: 0,
-            recoveries: cx.control.next_replica >> REPLICA_MARGIN_BITS,
+            recoveries: recoveries_before(cx.control.next_replica),
         };
         self.open(Box::new(write), cx)
     }
@@ -79,7 +77,7 @@ impl Sessions {
         let group = group_of(&write.request, cx);
         let session = self.by_group.entry(group).or_insert_with(|| {
             let first = cx.config.first_ticket.unwrap_or(cx.now.wall.0.saturating_mul(1_000));
-            Session::new(group, self.run, first.clamp(STEP + 1, u64::MAX / 2))
+            Session::new(group, self.run, first.min(u64::MAX / 2))
         });
         let expires = write.client.expires;
         let ticket = session.open(write, cx);
@@ -98,12 +96,6 @@ impl Sessions {
         let now = cx.now.instant;
         let Some(session) = self.by_group.get_mut(&group) else { return };
         match reply {
-            reply if number == STEP => {
-                session.end_step(matches!(reply, Reply::Failed(_)), now);
-                if let Reply::Shard(ShardReply::Settled(settled)) = reply {
-                    self.handle_settled(group, settled, cx, turn);
-                }
-            }
             Reply::Failed(failure) if failure.outcome == Outcome::Unknown => {
                 session.note_doubt(number, failure);
             }
@@ -124,6 +116,20 @@ impl Sessions {
                     turn.answer(write.client.to, reply);
                 }
             }
+        }
+    }
+
+    pub(crate) fn handle_step_reply(
+        &mut self,
+        group: GroupId,
+        reply: Reply,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some(session) = self.by_group.get_mut(&group) else { return };
+        session.end_step(matches!(reply, Reply::Failed(_)), cx.now.instant);
+        if let Reply::Shard(ShardReply::Settled(settled)) = reply {
+            self.handle_settled(group, settled, cx, turn);
         }
     }
 
@@ -160,6 +166,7 @@ impl Sessions {
                     turn.stats.replies_recovered += 1;
                     Reply::decode(&mut Reader::new(reply)).unwrap_or_else(|_| forgotten())
                 }
+                Settlement::AppliedWithoutReply => Reply::Failed(Failure::reply_not_kept()),
                 Settlement::Forgotten => forgotten(),
                 // The shard may have lost its part of a commit that other shards have applied.
                 Settlement::Cancelled if settled.recoveries > write.recoveries => forgotten(),
@@ -205,7 +212,7 @@ impl Sessions {
                 turn.answer(write.client.to, Reply::Failed(failure));
             }
             if let Some(step) = session.begin_step(cx) {
-                let to = ReplyTo::Session { group, number: STEP };
+                let to = ReplyTo::SessionStep(group);
                 let waiter = Waiter::new(to, now + STEP_TIMEOUT);
                 let request = Request::WriteShard(group, Arc::new(ShardWrite::Session(step)));
                 turn.follow_ups.push(FollowUp::Send { waiter, request });

@@ -71,7 +71,7 @@ impl Removals {
         if let Some(version) = self.iter().take(surplus).map(|(_, version)| version).max() {
             self.forget_up_to(version);
         }
-        self.queue.keep(surplus * REMOVAL_BYTES);
+        self.queue.commit_and_drop_front(surplus * REMOVAL_BYTES);
     }
 
     pub(crate) fn roll_back(&mut self) {

@@ -18,8 +18,8 @@ const PIECE_BYTES: usize = 2 << 10;
 /// For the position and the header in a head row.
 const FIXED_BYTES_MAX: usize = 48;
 
-/// An entry may append bytes and change the header. It ends with [`RowQueue::keep`] or
-/// [`RowQueue::roll_back`].
+/// An entry may append bytes and change the header. It ends with
+/// [`RowQueue::commit_and_drop_front`] or [`RowQueue::roll_back`].
 #[derive(Debug, Default)]
 pub(crate) struct RowQueue<Header> {
     pub(crate) header: Header,
@@ -29,8 +29,8 @@ pub(crate) struct RowQueue<Header> {
     /// The bytes of the first piece that have left the queue.
     skipped: usize,
     /// The header and the length of `bytes` after the last entry.
-    kept_header: Header,
-    kept_length: usize,
+    committed_header: Header,
+    committed_length: usize,
     stored_pieces: Range<u64>,
 }
 
@@ -45,7 +45,7 @@ impl<Header: Copy + BorshSerialize + BorshDeserialize> RowQueue<Header> {
     }
 
     /// Ends an entry, and removes so many bytes from the front.
-    pub(crate) fn keep(&mut self, removed: usize) {
+    pub(crate) fn commit_and_drop_front(&mut self, removed: usize) {
         self.skipped += removed;
         let pieces = self.skipped / PIECE_BYTES;
         self.first_piece += pieces as u64;
@@ -58,13 +58,13 @@ impl<Header: Copy + BorshSerialize + BorshDeserialize> RowQueue<Header> {
         if self.bytes.len() < PIECE_BYTES {
             self.bytes.advance(std::mem::take(&mut self.skipped));
         }
-        self.kept_header = self.header;
-        self.kept_length = self.bytes.len();
+        self.committed_header = self.header;
+        self.committed_length = self.bytes.len();
     }
 
     pub(crate) fn roll_back(&mut self) {
-        self.header = self.kept_header;
-        self.bytes.truncate(self.kept_length);
+        self.header = self.committed_header;
+        self.bytes.truncate(self.committed_length);
     }
 
     /// Brings the rows up to date. Call this between two entries.
@@ -75,7 +75,7 @@ impl<Header: Copy + BorshSerialize + BorshDeserialize> RowQueue<Header> {
         kind: RowKind,
         owner: u64,
     ) {
-        assert_eq!(self.bytes.len(), self.kept_length, "the last entry has ended");
+        assert_eq!(self.bytes.len(), self.committed_length, "the last entry has ended");
         let (pieces, rest) = self.bytes.as_chunks::<PIECE_BYTES>();
         let numbers = self.first_piece..self.first_piece + pieces.len() as u64;
         let stored = std::mem::replace(&mut self.stored_pieces, numbers.clone());
@@ -134,8 +134,8 @@ impl<Header: Copy + BorshSerialize + BorshDeserialize> RowQueue<Header> {
             header,
             first_piece: start,
             skipped: skipped.into(),
-            kept_header: header,
-            kept_length: bytes.len(),
+            committed_header: header,
+            committed_length: bytes.len(),
             stored_pieces: start..end,
             bytes,
         })

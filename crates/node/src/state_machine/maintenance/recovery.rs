@@ -197,7 +197,7 @@ fn may_block_recovery(entry: &Entry) -> bool {
 /// An empty replica does not know the highest version of its shard, but its id counts the
 /// recoveries.
 fn version_floor(replica: ReplicaId) -> u64 {
-    (replica.0 >> REPLICA_MARGIN_BITS).saturating_mul(VERSION_MARGIN).min(VERSION_FLOOR_MAX)
+    recoveries_before(replica.0).saturating_mul(VERSION_MARGIN).min(VERSION_FLOOR_MAX)
 }
 
 /// The versions of a restored shard begin at the time in microseconds.
@@ -250,4 +250,9 @@ fn after_recovery(
         }
         _ => Ok(Arc::new(control)),
     }
+}
+
+/// The number of the cluster's recoveries before this replica id was issued.
+pub(crate) fn recoveries_before(replica: u64) -> u64 {
+    replica >> REPLICA_MARGIN_BITS
 }

@@ -1,16 +1,16 @@
 //! Checks tickets, keeps results, and applies the steps of sessions.
 
 use super::session::{Record, Session};
+use crate::protocol::call::with_version;
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::protocol::session::{KEPT_BYTES_MAX, SessionStep, Settled, Settlement};
 use crate::protocol::transaction::{ShardReply, ShardWrite};
-use crate::state_machine::REPLICA_MARGIN_BITS;
 use crate::state_machine::apply::EntryError;
 use crate::state_machine::apply::entry_applier::EntryApplier;
 use crate::state_machine::format::entry::Item;
-use bytes::Bytes;
+use crate::state_machine::recoveries_before;
 use flotilla_storage::store::{StateStore, StoreError};
-use flotilla_types::{KeptReply, OperationResult, Transaction, WriteTicket, planted_bug};
+use flotilla_types::{KeptReply, OperationResult, Transaction, Version, WriteTicket, planted_bug};
 use std::collections::BTreeSet;
 
 /// One reply takes no further results beyond this size. The node asks again for the others.
@@ -38,12 +38,8 @@ impl<S: StateStore> EntryApplier<'_, S> {
             Reply::Written(_) | Reply::Transaction(_) | Reply::Shard(ShardReply::Prepared(_))
         );
         if has_effect {
-            let session = self.loaded.sessions.change(ticket.node);
-            if reply.value_bytes() <= bytes_max {
-                session.add_result(ticket, &reply);
-            } else {
-                session.add_result(ticket, &Reply::Failed(Failure::reply_not_kept()));
-            }
+            let kept = Some(&reply).filter(|reply| reply.value_bytes() <= bytes_max);
+            self.loaded.sessions.change(ticket.node).add_result(ticket, kept);
         }
         Ok(reply)
     }
@@ -66,19 +62,13 @@ impl<S: StateStore> EntryApplier<'_, S> {
 
     /// Call this after the writes of the call's commit.
     pub(crate) fn keep_reply(&mut self, kept: &KeptReply) -> Result<(), StoreError> {
-        let reply = match (&kept.body, kept.version_at) {
-            (None, _) => Reply::Failed(Failure::reply_not_kept()),
-            (Some(body), None) => Reply::Called(body.clone()),
-            (Some(body), Some(at)) => {
-                let version = self.find(&kept.key)?.map_or(0, |stored| stored.head.version.0);
-                let mut body = body.to_vec();
-                if let Some(field) = body.get_mut(at.into()..).and_then(<[u8]>::first_chunk_mut) {
-                    *field = version.to_le_bytes();
-                }
-                Reply::Called(body.into())
-            }
-        };
-        self.loaded.sessions.change(kept.ticket.node).add_result(kept.ticket, &reply);
+        let mut body = kept.body.clone();
+        if kept.needs_version {
+            let version = self.find(&kept.key)?.map_or(Version(0), |stored| stored.head.version);
+            body = body.and_then(|body| with_version(&body, version));
+        }
+        let reply = body.map(Reply::Called);
+        self.loaded.sessions.change(kept.ticket.node).add_result(kept.ticket, reply.as_ref());
         Ok(())
     }
 
@@ -118,7 +108,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
             attempts.push((number, settlement));
         }
         let newest = self.loaded.state.membership.voters.keys().next_back();
-        Settled { recoveries: newest.map_or(0, |id| id.0 >> REPLICA_MARGIN_BITS), attempts }
+        Settled { recoveries: newest.map_or(0, |id| recoveries_before(id.0)), attempts }
     }
 
     /// Removes the attempts that have results from `open`, and returns as many as fit.
@@ -135,11 +125,10 @@ impl<S: StateStore> EntryApplier<'_, S> {
         let mut results = Vec::new();
         let mut bytes = 0;
         for record in session.records().filter(is_of_run) {
-            let Some(reply) = record.reply() else { continue };
-            let is_wanted = open.remove(&record.number);
+            let is_wanted = !record.is_cancellation() && open.remove(&record.number);
             if is_wanted && bytes < SETTLED_BYTES_MAX {
-                bytes += reply.len();
-                results.push((record.number, Settlement::Applied(Bytes::copy_from_slice(reply))));
+                bytes += record.encoded.len();
+                results.push((record.number, record.settlement()));
             }
         }
         results

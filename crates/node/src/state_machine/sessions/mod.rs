@@ -44,7 +44,7 @@ impl SessionTable {
         for (node, bytes_before) in self.changed.drain(..) {
             let session = self.sessions.get_mut(&node).expect("sessions are never removed");
             session.end_entry();
-            self.bytes = self.bytes + session.queue.content().len() - bytes_before;
+            self.bytes = self.bytes + session.bytes() - bytes_before;
             if !self.unwritten.contains(&node) {
                 self.unwritten.push(node);
             }
@@ -55,21 +55,21 @@ impl SessionTable {
     pub(crate) fn roll_back(&mut self) {
         self.changed.clear();
         for session in self.sessions.values_mut() {
-            session.queue.roll_back();
+            session.roll_back();
         }
     }
 
     pub(crate) fn write(&mut self, writer: &mut RowWriter, prefix: &[u8; GENERATION_PREFIX_BYTES]) {
         for node in self.unwritten.drain(..) {
             let session = self.sessions.get_mut(&node).expect("sessions are never removed");
-            session.queue.write(writer, prefix, RowKind::Session, node.0);
+            session.write(writer, prefix, node);
         }
     }
 
     fn change(&mut self, node: NodeId) -> &mut Session {
         let session = self.sessions.entry(node).or_default();
         if self.changed.iter().all(|(other, _)| *other != node) {
-            self.changed.push((node, session.queue.content().len()));
+            self.changed.push((node, session.bytes()));
         }
         session
     }

@@ -1,21 +1,27 @@
 //! The attempts of one node to write in one shard.
 
 use crate::protocol::request::Reply;
+use crate::protocol::session::Settlement;
 use crate::state_machine::format::row_queue::RowQueue;
+use crate::state_machine::format::rows::RowWriter;
 use borsh::{BorshDeserialize, BorshSerialize};
-use bytes::{Buf, BufMut};
-use flotilla_types::WriteTicket;
+use bytes::{Buf, BufMut, Bytes};
+use flotilla_storage::store::layout::{GENERATION_PREFIX_BYTES, RowKind};
+use flotilla_types::{NodeId, WriteTicket};
 use std::collections::BTreeSet;
 
 /// A session loses its results after this many sweeps without a ticket of its node.
 const IDLE_SWEEPS_MAX: u8 = 4;
 /// The number, the run and the length of the reply.
 const RECORD_HEADER_BYTES: usize = 16;
+/// These stand in for the reply in a record. No reply has the kind 0.
+const CANCELLED: &[u8] = &[];
+const REPLY_NOT_KEPT: &[u8] = &[0];
 
 #[derive(Debug, Default)]
 pub(super) struct Session {
     /// Records in the order of the log. Those below `done` stay until they reach the front.
-    pub(super) queue: RowQueue<Header>,
+    queue: RowQueue<Header>,
     /// The numbers of the cancellations in the queue.
     cancelled: BTreeSet<u64>,
     /// The ticket and the open numbers of a release in the current entry.
@@ -33,23 +39,34 @@ pub(super) struct Header {
 pub(super) struct Record<'a> {
     pub(super) number: u64,
     pub(super) run: u32,
-    encoded: &'a [u8],
+    pub(super) encoded: &'a [u8],
 }
 
-impl<'a> Record<'a> {
-    /// `None` for a cancellation.
-    pub(super) fn reply(&self) -> Option<&'a [u8]> {
-        Some(&self.encoded[RECORD_HEADER_BYTES..]).filter(|reply| !reply.is_empty())
+impl Record<'_> {
+    pub(super) fn is_cancellation(&self) -> bool {
+        self.encoded[RECORD_HEADER_BYTES..] == *CANCELLED
+    }
+
+    pub(super) fn settlement(&self) -> Settlement {
+        match &self.encoded[RECORD_HEADER_BYTES..] {
+            CANCELLED => Settlement::Cancelled,
+            REPLY_NOT_KEPT => Settlement::AppliedWithoutReply,
+            reply => Settlement::Applied(Bytes::copy_from_slice(reply)),
+        }
     }
 }
 
 impl Session {
     pub(super) fn of(queue: RowQueue<Header>) -> Session {
         let mut cancelled = BTreeSet::new();
-        for record in records(queue.content()).filter(|record| record.reply().is_none()) {
+        for record in records(queue.content()).filter(Record::is_cancellation) {
             cancelled.insert(record.number);
         }
         Session { queue, cancelled, release: None }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.queue.content().len()
     }
 
     pub(super) fn done(&self) -> u64 {
@@ -68,12 +85,16 @@ impl Session {
         self.queue.header = Header { done: self.done().max(ticket.done), idle_sweeps: 0 };
     }
 
-    pub(super) fn add_result(&mut self, ticket: WriteTicket, reply: &Reply) {
+    /// Without a reply, the record only shows that the attempt has taken effect.
+    pub(super) fn add_result(&mut self, ticket: WriteTicket, reply: Option<&Reply>) {
         self.note_ticket(ticket);
         self.push_header(ticket);
         let out = self.queue.back();
         let start = out.len();
-        reply.encode(out);
+        match reply {
+            Some(reply) => reply.encode(out),
+            None => out.put_slice(REPLY_NOT_KEPT),
+        }
         let length = (out.len() - start) as u32;
         out[start - size_of::<u32>()..start].copy_from_slice(&length.to_le_bytes());
     }
@@ -106,26 +127,46 @@ impl Session {
         while self.cancelled.first().is_some_and(|number| *number < done) {
             self.cancelled.pop_first();
         }
-        let Some((next, open)) = self.release.take() else {
-            let ended = self.records().take_while(|record| record.number < done);
-            let bytes = ended.map(|record| record.encoded.len()).sum();
-            return self.queue.keep(bytes);
+        let dropped = match self.release.take() {
+            Some((next, open)) => self.copy_unreleased(next, &open),
+            None => {
+                let ended = self.records().take_while(|record| record.number < done);
+                ended.map(|record| record.encoded.len()).sum()
+            }
         };
+        self.queue.commit_and_drop_front(dropped);
+    }
+
+    pub(super) fn roll_back(&mut self) {
+        self.queue.roll_back();
+    }
+
+    pub(super) fn write(
+        &mut self,
+        writer: &mut RowWriter,
+        prefix: &[u8; GENERATION_PREFIX_BYTES],
+        node: NodeId,
+    ) {
+        self.queue.write(writer, prefix, RowKind::Session, node.0);
+    }
+
+    /// Appends the records that a release leaves, and returns the bytes to drop before them.
+    fn copy_unreleased(&mut self, next: WriteTicket, open: &[u64]) -> usize {
         let mut remaining = Vec::new();
-        for record in self.records().filter(|record| record.number >= done) {
+        for record in self.records().filter(|record| record.number >= self.done()) {
             let is_closed = record.run == next.run
                 && record.number < next.number
                 && open.binary_search(&record.number).is_err();
-            if !is_closed || record.reply().is_none() {
+            if !is_closed || record.is_cancellation() {
                 remaining.extend_from_slice(record.encoded);
             }
         }
-        let bytes_before = self.queue.content().len();
+        let bytes_before = self.bytes();
         if remaining.len() == bytes_before {
-            return self.queue.keep(0);
+            return 0;
         }
         self.queue.back().put_slice(&remaining);
-        self.queue.keep(bytes_before);
+        bytes_before
     }
 
     fn push_header(&mut self, ticket: WriteTicket) {
