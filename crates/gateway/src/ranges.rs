@@ -1,17 +1,17 @@
 //! Lists, counts and deletes the keys of many shards. Each shard is seen at its own moment.
 //!
-//! Reads have no permits, so a listener holds one for the whole operation. Each write has its own,
-//! because it continues if the operation is dropped.
+//! A listener holds one permit while it lists or counts. A delete takes its own for each request,
+//! because its writes continue if the operation is dropped.
 
-use crate::{Admission, Gateway, follow_slots, requests};
+use crate::{Admission, Gateway, PendingResult, TypedRequest, follow_slots, requests};
 use flotilla_protocol::counts::DatabaseCounts;
 use flotilla_protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
 use flotilla_protocol::scan::{PageFill, ScanItem, ScanRequest};
 use flotilla_types::{
     Change, Instant, KeyRange, Mutation, MutationResult, Operation, OperationResult, Outcome,
-    ShardId, Slots, Space,
+    ShardId, Slots, Space, TransactionResult,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -165,36 +165,59 @@ async fn delete_pages(
     deleted: &mut u64,
 ) -> Result<(), Failure> {
     let node = pages.node;
-    while let Some(items) = pages.next(PAGE_KEYS_MAX).await? {
-        let timeout = pages.limit.next_timeout(node)?;
-        let slots = node.slots();
-        let mut by_shard = BTreeMap::<ShardId, Vec<Operation>>::new();
-        for ScanItem { key, .. } in items {
-            let deletes = by_shard.entry(slots.shard_of(&key)).or_default();
-            deletes.push(Operation::Write(Mutation::new(key, Change::Delete)));
-        }
-        let mut sent = Vec::new();
-        let mut failures = Vec::new();
-        for deletes in by_shard.into_values().map(requests::run) {
-            // As a large request, it would fail while clients upload large values.
-            match admission.admit_bytes(deletes.request().bytes().min(LARGE_REQUEST_BYTES)) {
-                Ok(permit) => sent.push(deletes.send_admitted(node, permit, timeout)),
-                Err(failure) => failures.push(failure),
+    while pages.has_more() {
+        let permit = admission.admit()?;
+        let items = pages.next(PAGE_KEYS_MAX).await?.unwrap_or_default();
+        drop(permit);
+        let mut unsent = deletes_by_shard(items, node);
+        while !unsent.is_empty() {
+            let timeout = pages.limit.next_timeout(node)?;
+            let mut sent = Vec::new();
+            while let Some(deletes) = unsent.pop_front() {
+                // As a large request, it would fail while clients upload large values.
+                match admission.admit_bytes(deletes.request().bytes().min(LARGE_REQUEST_BYTES)) {
+                    Ok(permit) => sent.push(deletes.send_admitted(node, permit, timeout)),
+                    Err(failure) if sent.is_empty() => return Err(failure),
+                    // The deletes in flight will return their permits.
+                    Err(_) => {
+                        unsent.push_front(deletes);
+                        break;
+                    }
+                }
             }
-        }
-        // After a failure, the other deletes in flight must still be counted.
-        for result in sent {
-            match result.await {
-                Ok(result) => *deleted += count_deleted(&result.results),
-                Err(failure) => failures.push(failure),
-            }
-        }
-        let is_unknown = |failure: &Failure| failure.outcome == Outcome::Unknown;
-        if let Some(worst) = failures.into_iter().max_by_key(is_unknown) {
-            return Err(worst);
+            await_deletes(sent, deleted).await?;
         }
     }
     Ok(())
+}
+
+fn deletes_by_shard(
+    items: Vec<ScanItem>,
+    node: &dyn Gateway,
+) -> VecDeque<TypedRequest<TransactionResult>> {
+    let slots = node.slots();
+    let mut by_shard = BTreeMap::<ShardId, Vec<Operation>>::new();
+    for ScanItem { key, .. } in items {
+        let deletes = by_shard.entry(slots.shard_of(&key)).or_default();
+        deletes.push(Operation::Write(Mutation::new(key, Change::Delete)));
+    }
+    by_shard.into_values().map(requests::run).collect()
+}
+
+/// After a failure, the other deletes must still be counted.
+async fn await_deletes(
+    sent: Vec<PendingResult<TransactionResult>>,
+    deleted: &mut u64,
+) -> Result<(), Failure> {
+    let mut failures = Vec::new();
+    for result in sent {
+        match result.await {
+            Ok(result) => *deleted += count_deleted(&result.results),
+            Err(failure) => failures.push(failure),
+        }
+    }
+    let worst = failures.into_iter().max_by_key(|failure| failure.outcome == Outcome::Unknown);
+    worst.map_or(Ok(()), Err)
 }
 
 fn count_deleted(results: &[OperationResult]) -> u64 {

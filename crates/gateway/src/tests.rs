@@ -159,8 +159,10 @@ fn range_delete_continues_behind_each_page() {
 fn range_delete_obeys_its_deadline_and_the_limit_of_requests() {
     let late = delete_all(&node([]), 3, TimeLimit::Until(Instant::ZERO)).unwrap_err();
     assert_eq!((late.deleted, late.failure.reason), (0, FailureReason::Timeout));
-    let limited = delete_all(&node([page(), done(true), done(true)]), 2, LIMIT).unwrap_err();
-    assert_eq!((limited.deleted, limited.failure.reason), (2, FailureReason::Overloaded));
+    let one_by_one = node([page(), done(true), done(true), done(true)]);
+    assert_eq!(delete_all(&one_by_one, 1, LIMIT), Ok(3));
+    let full = delete_all(&node([]), 0, LIMIT).unwrap_err();
+    assert_eq!((full.deleted, full.failure.reason), (0, FailureReason::Overloaded));
 }
 
 #[test]

@@ -229,7 +229,6 @@ pub(crate) async fn flush(
     ranges: impl IntoIterator<Item = KeyRange>,
     service: &Service,
 ) -> Result<Value, Value> {
-    let _permit = service.admit(0).map_err(|failure| service.failure_reply(failure))?;
     for range in ranges {
         let admission = &service.settings().admission;
         let deleted = ranges::delete_range(&*service.node, admission, range, TIME_LIMIT).await;

@@ -24,10 +24,7 @@ pub(super) async fn delete_range(request: &HttpRequest<'_>) -> Result<Response, 
             "a range cannot be deleted on a condition",
         ));
     }
-    let _permit = match request.server.admission.admit() {
-        Ok(permit) => permit,
-        Err(failure) => return Ok(failure_response(PartialDelete { deleted: 0, failure })),
-    };
+
     let node = request.gateway();
     let limit = TimeLimit::Until(node.now() + request.timeout);
     Ok(match ranges::delete_range(&*node, &request.server.admission, range, limit).await {
