@@ -77,6 +77,7 @@ mod tests {
         ] {
             assert_eq!(ErrorKind::of(&store.run(line)), kind, "{line}");
         }
+        assert_eq!(ErrorKind::of(&Value::error("reached lua stack limit")), None);
         store.limits.reply_bytes_max = 1;
         assert_eq!(ErrorKind::of(&store.run("LRANGE list 0 -1")), Some(ErrorKind::Limit));
     }

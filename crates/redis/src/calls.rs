@@ -13,6 +13,8 @@ use flotilla_protocol::call::Recipient;
 use flotilla_protocol::request::Failure;
 use flotilla_types::{Feature, Outcome};
 
+/// Operators filter the lines of scripts by this name.
+const LOG_TARGET: &str = "flotilla_server::redis::calls";
 /// Each command adds this to the space for a reply that needs no reservation.
 const SHORT_REPLY_BYTES: usize = 128;
 
@@ -136,9 +138,15 @@ fn log_notes(notes: Vec<Note>, session: &Session<'_>) {
     for note in notes {
         match note {
             Note::Denied(command) => session.user.audit(&command, 403),
-            Note::Log { level: 0 | 1, text } => tracing::debug!(user, ?text, "a script logs"),
-            Note::Log { level: 2, text } => tracing::info!(user, ?text, "a script logs"),
-            Note::Log { text, .. } => tracing::warn!(user, ?text, "a script logs"),
+            Note::Log { level: 0 | 1, text } => {
+                tracing::debug!(target: LOG_TARGET, user, ?text, "a script logs")
+            }
+            Note::Log { level: 2, text } => {
+                tracing::info!(target: LOG_TARGET, user, ?text, "a script logs")
+            }
+            Note::Log { text, .. } => {
+                tracing::warn!(target: LOG_TARGET, user, ?text, "a script logs")
+            }
         }
     }
 }

@@ -110,7 +110,9 @@ impl Alone {
                 let (reply, _) = run_read(self.worker.store(), &read);
                 match read.to {
                     ReplyTo::Local(ticket) => replies.push((ticket, reply)),
-                    _ => unreachable!("it sends no gets"),
+                    ReplyTo::Task { .. } | ReplyTo::Session { .. } | ReplyTo::SessionStep(_) => {
+                        unreachable!("it sends no gets")
+                    }
                     ReplyTo::Peer { id, .. } => {
                         messages.push(PeerMessage::Reply { id, reply, leader: None })
                     }

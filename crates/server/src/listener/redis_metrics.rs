@@ -59,7 +59,7 @@ impl RedisMetrics {
             ),
             Sample::counter(
                 "flotilla_redis_failures_total",
-                "Requests of Redis clients that the cluster could not serve.",
+                "Commands of Redis clients that the cluster could not serve.",
                 self.stats.failures.get(),
             ),
             Sample::gauge(

@@ -159,6 +159,8 @@ fn lock_is_renewed() {
         command.stdin(Stdio::piped()).stderr(Stdio::null());
         let mut lock = spawn_bound(&mut command).expect("the binary runs");
         wait_for("a 502 for a renewal", || (proxy.failure_count() >= 2).then_some(()));
+        let before = proxy.arrival_count();
+        wait_for("two more renewals", || (proxy.arrival_count() >= before + 2).then_some(()));
         drop(lock.stdin.take());
         assert!(lock.wait().expect("our child").success(), "{loss:?}");
         assert_eq!(cluster.run(&["get", "l"]).0, 3);

@@ -66,6 +66,11 @@ impl Proxy {
         self.routes.iter().all(|route| failed.iter().any(|head| head.starts_with(route)))
     }
 
+    /// The requests of the failing routes, with or without a 502.
+    pub(crate) fn arrival_count(&self) -> usize {
+        self.arrivals.lock().expect("no panic").values().sum::<u32>() as usize
+    }
+
     pub(crate) fn failure_count(&self) -> usize {
         self.failed.lock().expect("no panic").len()
     }

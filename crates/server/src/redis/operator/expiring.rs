@@ -19,9 +19,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 /// After a count, the task rests this many times as long as it took, and at least so long per key.
 const REST_FACTOR: u32 = 20;
 const REST_MICROS_PER_KEY: u64 = 20;
-/// A shard is counted again if it splits or fails meanwhile.
-const RETRY_TIME_MAX: Duration = Duration::from_secs(15);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// A shard is counted again if it splits or fails meanwhile. These pauses lengthen the rest too.
+const RETRY_TIME_MAX: Duration = Duration::from_millis(150);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(in crate::redis) struct ExpiringKeys(watch::Sender<State>);
@@ -95,9 +95,13 @@ impl ExpiringKeys {
                 let (shard, owned) = server.node.slots().find(Slot(start));
                 Ok((count_shard(shard, Slots { start, ..owned }, server).await?, owned.end))
             };
-            let until = server.node.now() + RETRY_TIME_MAX;
-            let retry = Retry { is_temporary: |_: &Failure| true, pause: RETRY_PAUSE, until };
-            let (counts, end) = retry.run(&server.node, count_next).await.ok()?;
+            let mut result = count_next().await;
+            if result.is_err() {
+                let until = server.node.now() + RETRY_TIME_MAX;
+                let retry = Retry { is_temporary: |_: &Failure| true, pause: RETRY_PAUSE, until };
+                result = retry.run(&server.node, count_next).await;
+            }
+            let (counts, end) = result.ok()?;
             total.merge(&counts);
             start = end;
             if self.latest().began.is_none() {
