@@ -57,7 +57,8 @@ pub async fn read(
     let mut keys: Vec<Key> = request.keys().collect();
     keys.sort_unstable();
     keys.dedup();
-    if keys.len() > limits.rows_max {
+    // Only a commit can check that an absent key was not written.
+    if keys.len() > limits.rows_max || !request.absent_since.is_empty() {
         return call(node, request).await;
     }
     let heads = fetch::rows_at_once(node, &keys, deadline).await?;

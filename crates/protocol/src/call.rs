@@ -4,8 +4,8 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::{Instant, Key, NodeId, Version, WriteTicket};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
 use std::time::Duration;
 
 /// A leader ends a reservation this long after it has granted it.
@@ -31,12 +31,19 @@ pub struct RoutedCall {
 #[derive(Clone, Debug)]
 pub struct Recipient {
     /// Set by the connection when the client closes its side.
-    pub has_closed: Arc<AtomicBool>,
+    pub departure: Arc<OnceLock<Departure>>,
     /// Some clients close their side and then read the replies. So until this time, a closed
     /// connection does not stop the call.
     pub trusted_until: Instant,
-    /// Whether the call also stops after it was sent. A script may simply be slow.
-    pub may_cancel: bool,
+    pub awaits_script: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Departure {
+    /// The client may still read its replies.
+    Closed,
+    /// It has closed the connection after waiting for a reply.
+    GaveUp,
 }
 
 impl RoutedCall {
@@ -46,14 +53,14 @@ impl RoutedCall {
 }
 
 impl Recipient {
-    pub fn has_closed(&self) -> bool {
-        self.has_closed.load(Ordering::Relaxed)
+    pub fn has_given_up(&self) -> bool {
+        self.departure.get() == Some(&Departure::GaveUp)
     }
 }
 
 impl PartialEq for Recipient {
     fn eq(&self, other: &Recipient) -> bool {
-        Arc::ptr_eq(&self.has_closed, &other.has_closed)
+        Arc::ptr_eq(&self.departure, &other.departure)
     }
 }
 
@@ -82,6 +89,8 @@ pub struct CallJob {
     pub expires: Instant,
     /// The commit must contain it, with the reply.
     pub ticket: Option<WriteTicket>,
+    /// Only for a call without a key. It has no ticket that its node could cancel.
+    pub recipient: Option<Recipient>,
 }
 
 /// A question that each node answers from its own memory.

@@ -5,7 +5,7 @@ pub use super::failure::{Cause, Failure, FailureReason};
 pub use super::profile::{Formats, JoinRequest, LinkSecurity, NodeProfile};
 
 use super::admin::{AdminReply, AdminRequest};
-use super::call::{Answers, Privileges, Question, RoutedCall};
+use super::call::{Answers, Privileges, Question, Recipient, RoutedCall};
 use super::migration::{MigrationStep, PageEnd};
 use super::restore::RestoreStep;
 use super::scan::{ScanPage, ScanRequest};
@@ -197,6 +197,11 @@ impl Request {
     #[inline]
     pub fn call(&self) -> Option<&RoutedCall> {
         if let Request::Call(call) = self { Some(call) } else { None }
+    }
+
+    #[inline]
+    pub fn recipient(&self) -> Option<&Recipient> {
+        self.call()?.recipient.as_ref()
     }
 
     pub fn is_session_step(&self) -> bool {

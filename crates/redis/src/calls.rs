@@ -10,7 +10,7 @@ use flotilla_commands::{CallReply, CallRequest, Note, reply_bytes};
 use flotilla_executor::{call_for, call_with_receipt, read};
 use flotilla_gateway::LARGE_CALL_BYTES;
 use flotilla_protocol::call::Recipient;
-use flotilla_protocol::request::Failure;
+use flotilla_protocol::request::{Cause, Failure};
 use flotilla_types::{Feature, Outcome};
 
 /// Operators filter the lines of scripts by this name.
@@ -95,18 +95,49 @@ pub(crate) async fn send_write(
     origin: Origin,
     session: &Session<'_>,
 ) -> Result<CallReply, Failure> {
-    let service = session.service;
+    let Session { service, presence, .. } = session;
+    if presence.is_cut_short() {
+        return Err(Failure::client_left());
+    }
     let node = &*service.node;
-    let recipient = session.presence.recipient_of(request, node.now());
-    if node.allows(Feature::Sessions) {
-        return send_with_space(request, recipient, service).await;
+    let recipient = presence.recipient_of(request);
+    let result = if node.allows(Feature::Sessions) {
+        send_in_session(request, recipient, session).await
+    } else if origin == Origin::Multi || request.takes_items() {
+        // A receipt costs a second row, which is too much for every push or script.
+        Box::pin(call_with_receipt(recipient.as_ref(), node, request, service.random_id())).await
+    } else {
+        call_for(recipient, node, request).await
+    };
+    if is_abandoned(&result) {
+        presence.cut_short();
     }
-    // A receipt costs a second row, which is too much for every push or script.
-    if origin == Origin::Multi || request.takes_items() {
-        let sent = call_with_receipt(recipient.as_ref(), node, request, service.random_id());
-        return Box::pin(sent).await;
+    result
+}
+
+fn is_abandoned(result: &Result<CallReply, Failure>) -> bool {
+    result.as_ref().is_err_and(|failure| failure.cause() == Some(Cause::ClientLeft))
+}
+
+/// Only its run shows whether a script takes items. So the script of a client that has left still
+/// runs, unless it would remove data.
+async fn send_in_session(
+    request: &mut CallRequest,
+    recipient: Option<Recipient>,
+    session: &Session<'_>,
+) -> Result<CallReply, Failure> {
+    let may_be_harmless = recipient.is_some() && !request.takes_items();
+    if !may_be_harmless || !session.presence.has_left() {
+        let result = send_with_space(request, recipient, session.service).await;
+        if !may_be_harmless || !is_abandoned(&result) {
+            return result;
+        }
     }
-    call_for(recipient, node, request).await
+    request.reply_space = Some(CallRequest::NO_READER);
+    match call_for(None, &*session.service.node, request).await? {
+        CallReply::NeedsSpace(_) => Err(Failure::client_left()),
+        reply => Ok(reply),
+    }
 }
 
 /// A reply cannot be refused once its call has written. So the executor refuses the call instead,

@@ -48,7 +48,7 @@ impl<'a> Connection<'a> {
 
     /// Whether it closes after the replies so far.
     pub fn has_ended(&self) -> bool {
-        self.session.has_ended
+        self.session.has_ended || self.session.presence.is_cut_short()
     }
 
     /// Whether it has neither a part of a command nor a large transaction.
@@ -74,7 +74,7 @@ impl<'a> Connection<'a> {
         transport: &mut dyn Transport,
     ) -> Result<(), TransportError> {
         self.session.limits.now = now;
-        while !self.session.has_ended && !input.is_empty() {
+        while !self.has_ended() && !input.is_empty() {
             let is_unauthenticated = self.session.user.rights().is_none();
             self.reader.is_stranger = is_unauthenticated;
             let Some(frame) = self.reader.next(&mut input) else { break };
@@ -84,7 +84,9 @@ impl<'a> Connection<'a> {
             }
             transport.note_parsed(input, 0);
             self.pipeline.run(&mut self.session, transport).await?;
-            if let Some(command) = alone {
+            if let Some(command) = alone
+                && !self.session.presence.is_cut_short()
+            {
                 self.run_alone(command, transport).await?;
             }
             if is_unauthenticated {

@@ -3,15 +3,16 @@
 //! A socket does not show whether a client has left or has only closed its side, as `nc` does
 //! before it reads the replies. So a closed connection stops only the commands that have waited.
 
-use crate::Transport;
+use crate::{Node, Transport};
 use flotilla_commands::CallRequest;
-use flotilla_protocol::call::Recipient;
+use flotilla_protocol::call::{Departure, Recipient};
 use flotilla_types::Instant;
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::rc::Rc;
+use std::sync::{Arc, OnceLock};
+
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -20,28 +21,53 @@ pub const TRUSTED_TIME: Duration = Duration::from_millis(100);
 /// After a command that took this long, the pops behind it have waited too.
 const STALL_TIME: Duration = Duration::from_millis(500);
 
-#[derive(Default)]
 pub(crate) struct Presence {
-    has_closed: Arc<AtomicBool>,
+    node: Rc<dyn Node>,
+    departure: Arc<OnceLock<Departure>>,
     /// The client had closed its side by the end of a wait.
     has_left: Cell<bool>,
-    /// Whether the running commands have a recipient.
-    is_awaited: Cell<bool>,
+    /// Since when the running commands have a recipient.
+    awaited_since: Cell<Option<Instant>>,
+    is_cut_short: Cell<bool>,
 }
 
 impl Presence {
+    pub(crate) fn new(node: Rc<dyn Node>) -> Presence {
+        Presence {
+            node,
+            departure: Arc::default(),
+            has_left: Cell::default(),
+            awaited_since: Cell::default(),
+            is_cut_short: Cell::default(),
+        }
+    }
+
+    pub(crate) fn has_left(&self) -> bool {
+        self.has_left.get()
+    }
+
+    /// A command has not run because its client has left, so no later one may run.
+    pub(crate) fn cut_short(&self) {
+        self.is_cut_short.set(true);
+    }
+
+    pub(crate) fn is_cut_short(&self) -> bool {
+        self.is_cut_short.get()
+    }
+
     /// `None` if the reply cannot contain removed items.
-    pub(crate) fn recipient_of(&self, call: &CallRequest, now: Instant) -> Option<Recipient> {
+    pub(crate) fn recipient_of(&self, call: &CallRequest) -> Option<Recipient> {
         let is_pop = call.takes_items();
         if !is_pop && !call.has_script() {
             return None;
         }
-        self.is_awaited.set(true);
+        let now = self.node.now();
+        self.awaited_since.set(Some(now));
         let has_waited = call.waited_ms.is_some() || (is_pop && self.has_left.get());
         Some(Recipient {
-            has_closed: Arc::clone(&self.has_closed),
+            departure: Arc::clone(&self.departure),
             trusted_until: if has_waited { Instant::ZERO } else { now + TRUSTED_TIME },
-            may_cancel: !call.has_script(),
+            awaits_script: call.has_script(),
         })
     }
 
@@ -72,16 +98,19 @@ impl Presence {
 
     fn note_poll(&self, has_ended: bool, transport: &mut dyn Transport, cx: &mut Context<'_>) {
         if has_ended {
-            self.is_awaited.set(false);
-        } else if self.is_awaited.get() {
+            self.awaited_since.set(None);
+        } else if self.awaited_since.get().is_some() {
             self.check(transport, cx);
         }
     }
 
     fn check(&self, transport: &mut dyn Transport, cx: &mut Context<'_>) -> bool {
         if transport.poll_closed(cx).is_ready() {
-            self.has_closed.store(true, Relaxed);
+            let waited = self.awaited_since.get().map(|since| self.node.now() - since);
+            let departure =
+                if waited >= Some(TRUSTED_TIME) { Departure::GaveUp } else { Departure::Closed };
+            self.departure.get_or_init(|| departure);
         }
-        self.has_closed.load(Relaxed)
+        self.departure.get().is_some()
     }
 }

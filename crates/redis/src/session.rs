@@ -39,7 +39,7 @@ impl<'a> Session<'a> {
         Session {
             user,
             multi: Multi::default(),
-            presence: Rc::default(),
+            presence: Rc::new(Presence::new(Rc::clone(&service.node))),
             subscriptions: Subscriptions::default(),
             protocol: Protocol::default(),
             database: Space::DEFAULT,

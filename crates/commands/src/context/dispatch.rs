@@ -6,8 +6,8 @@ use crate::limits::check_bytes;
 use crate::request::{reply_bytes, unshare};
 use crate::table::Action;
 use crate::{
-    Answer, CallReply, Command, ConnectionCommand, Invocation, KeyspaceCommand, Limits, Parsed,
-    ServerCommand,
+    Answer, CallReply, CallRequest, Command, ConnectionCommand, Invocation, KeyspaceCommand,
+    Limits, Parsed, ServerCommand,
 };
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -129,10 +129,13 @@ impl Context<'_> {
     /// the memory of its values.
     fn check_reply_of_write(&self, reply: &CallReply, bytes: usize) -> Result<(), Stop> {
         let Some(space) = self.request.reply_space else { return Ok(()) };
+        if space == CallRequest::NO_READER && !self.overlay.usage().removes_data {
+            return Ok(());
+        }
         let logged_bytes_max = self.limits().new_bytes_max;
         if bytes > logged_bytes_max && self.request.has_pop() {
             check_bytes("writes", reply.encode().len(), logged_bytes_max)?;
         }
-        if bytes > space as usize { Err(Stop::NeedsSpace(bytes as u32)) } else { Ok(()) }
+        if bytes.max(1) > space as usize { Err(Stop::NeedsSpace(bytes as u32)) } else { Ok(()) }
     }
 }

@@ -90,6 +90,9 @@ impl Caller {
 }
 
 impl CallRequest {
+    /// The `reply_space` of a call whose client has left. It may write, but not remove data.
+    pub const NO_READER: u32 = 0;
+
     pub fn new(
         caller: Arc<Caller>,
         space: Space,

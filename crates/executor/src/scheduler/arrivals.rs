@@ -62,7 +62,9 @@ impl Scheduler {
     fn accept(&self, job: &CallJob) -> Result<CallRequest, Failure> {
         self.check_room()?;
         let request = decode(job)?;
-        self.check_shards(request.keys())?;
+        if job.ticket.is_some() {
+            self.check_shards(request.keys())?;
+        }
         Ok(request)
     }
 
@@ -80,8 +82,8 @@ impl Scheduler {
         Err(Failure::not_applied(FailureReason::Overloaded, detail))
     }
 
-    /// Calls that would wait for an unavailable shard get only half of each limit. Their nodes send
-    /// them again.
+    /// Calls that would wait for an unavailable shard get only half of each limit. Only for calls
+    /// with tickets, because their nodes send them again.
     pub(super) fn check_shards(&self, mut keys: impl Iterator<Item = Key>) -> Result<(), Failure> {
         let bytes = self.arrivals.bytes.max(self.flights.total().commit_bytes);
         if bytes <= self.options.waiting_bytes_max / 2 && self.arrivals.calls <= CALLS_MAX / 2 {

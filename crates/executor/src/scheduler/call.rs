@@ -4,7 +4,7 @@ use super::cache::CachePin;
 use crate::allowance::Permit;
 use crate::reservation::Reservation;
 use flotilla_commands::{CallRequest, KeyList};
-use flotilla_protocol::call::CallJob;
+use flotilla_protocol::call::{CallJob, Recipient};
 use flotilla_protocol::request::Failure;
 use flotilla_types::{Instant, Key, WriteTicket};
 use std::collections::BTreeSet;
@@ -30,6 +30,7 @@ pub(super) struct PendingCall {
     /// The id of its [`CallJob`].
     pub(super) id: u64,
     pub(super) ticket: Option<WriteTicket>,
+    pub(super) recipient: Option<Recipient>,
     pub(super) request: Arc<CallRequest>,
     pub(super) seed: u64,
     /// The memory that it was admitted with.
@@ -89,6 +90,7 @@ impl PendingCall {
         PendingCall {
             id: job.id,
             ticket: job.ticket,
+            recipient: job.recipient.clone(),
             request: Arc::new(request),
             seed,
             bytes: 2 * size_of::<PendingCall>()

@@ -43,7 +43,12 @@ impl Scheduler {
             }
             let call_bytes = batch.members.iter().map(|member| member.call.bytes).sum();
             let load = Load { commit_bytes: batch.bytes, call_bytes };
-            let room = self.check_shards(batch.commit.keys.iter().cloned());
+            let has_tickets = batch.members.iter().all(|member| member.call.ticket.is_some());
+            let room = if has_tickets {
+                self.check_shards(batch.commit.keys.iter().cloned())
+            } else {
+                Ok(())
+            };
             batch.flight = self.flights.begin(load, shards, self.host.now());
             match room {
                 Ok(()) => self.start_batch(Box::new(batch)),
@@ -73,7 +78,7 @@ impl Scheduler {
             && let Some(key) = self.key_without_leader(&batch)
         {
             self.wait_for_leader(batch, &key);
-        } else if batch.commit.guessed.is_empty() {
+        } else if batch.commit.guessed.is_empty() && !batch.must_probe_leaders() {
             self.send(batch);
         } else {
             self.fetch_guesses(batch);
@@ -112,6 +117,9 @@ impl Scheduler {
             keys.remove(key);
         }
         keys.extend(batch.commit.guessed.iter().cloned());
+        if batch.must_probe_leaders() {
+            keys.extend(self.one_key_per_shard(&batch));
+        }
         self.fetch_for(batch, keys, Event::GuessesFetched);
     }
 
@@ -130,6 +138,9 @@ impl Scheduler {
     }
 
     fn send(&mut self, mut batch: Box<CommitBatch>) {
+        if batch.would_lose_items() {
+            return self.refuse_abandoned(batch);
+        }
         stats::add(&self.stats.commits, 1);
         let reply = batch.send(&*self.host, &self.options.limits);
         self.spawn(async move { Event::Committed(batch, reply.await) });
@@ -282,7 +293,7 @@ impl Scheduler {
         }
     }
 
-    fn end_batch(&mut self, batch: Box<CommitBatch>) -> Vec<Member> {
+    pub(super) fn end_batch(&mut self, batch: Box<CommitBatch>) -> Vec<Member> {
         self.queue.end_commit(&batch.commit.keys);
         self.flights.end(batch.flight);
         let mut members = batch.members;

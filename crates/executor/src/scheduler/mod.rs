@@ -25,6 +25,7 @@ mod fetches;
 mod flights;
 mod passes;
 mod queue;
+mod recipients;
 mod reserving;
 mod slow;
 #[cfg(test)]

@@ -1,11 +1,12 @@
 //! The calls that this node's executor has. Each is answered once: by the executor, or at its
 //! deadline.
 
+use super::recipients::is_cancelled;
 use super::{FORMER_LEADER_TIME, Local};
-use crate::protocol::call::{CallJob, RoutedCall};
+use crate::protocol::call::{CallJob, Recipient, RoutedCall};
 use crate::protocol::request::{Failure, FailureReason, Reply};
-use crate::turn::Turn;
 use crate::turn::effect::Waiter;
+use crate::turn::{Context, Turn};
 use bytes::Bytes;
 use flotilla_types::{Instant, Outcome};
 use std::collections::BTreeMap;
@@ -19,6 +20,8 @@ pub(crate) struct Calls {
 struct Running {
     waiter: Waiter,
     may_write: bool,
+    /// Only if the call has a receipt.
+    recipient: Option<Recipient>,
     /// Since when this node no longer leads the shard of its ticket.
     deposed_at: Option<Instant>,
 }
@@ -31,9 +34,12 @@ impl Calls {
     /// The executor limits the number and the bytes of its calls.
     pub(crate) fn begin(&mut self, waiter: Waiter, call: RoutedCall, turn: &mut Turn) {
         let id = turn.next_number();
-        self.running.insert(id, Running { waiter, may_write: call.may_write, deposed_at: None });
+        let recipient = call.recipient.as_ref().filter(|_| call.has_receipt).cloned();
+        self.running
+            .insert(id, Running { waiter, recipient, may_write: call.may_write, deposed_at: None });
         let Waiter { expires, ticket, .. } = waiter;
-        turn.effects.calls.push(CallJob { id, body: call.body, expires, ticket });
+        let recipient = call.recipient.filter(|_| call.key.is_none());
+        turn.effects.calls.push(CallJob { id, body: call.body, expires, ticket, recipient });
     }
 
     pub(crate) fn handle_ended(&mut self, id: u64, reply: Result<Bytes, Failure>, turn: &mut Turn) {
@@ -53,6 +59,14 @@ impl Calls {
             let deposed_at = *call.deposed_at.get_or_insert(now);
             now >= deposed_at + FORMER_LEADER_TIME
         };
+        for (_, call) in self.running.extract_if(.., |_, call| is_over(call)) {
+            turn.answer(call.waiter.to, Reply::Failed(Failure::leader_changed()));
+        }
+    }
+
+    /// See `Router::give_up_abandoned`.
+    pub(super) fn give_up_abandoned(&mut self, cx: &Context, turn: &mut Turn) {
+        let is_over = |call: &Running| is_cancelled(call.recipient.as_ref(), cx);
         for (_, call) in self.running.extract_if(.., |_, call| is_over(call)) {
             turn.answer(call.waiter.to, Reply::Failed(Failure::leader_changed()));
         }

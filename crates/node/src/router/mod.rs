@@ -134,7 +134,7 @@ impl Router {
         if waiter.ticket.is_some_and(|ticket| ticket.group != group) {
             return turn.moved(waiter, request, 0);
         }
-        if recipients::is_abandoned(&request, cx) {
+        if recipients::is_abandoned(request.recipient(), cx) {
             return turn.answer(waiter.to, Reply::Failed(Failure::client_left()));
         }
         // One lookup for all the steps below.

@@ -1,11 +1,12 @@
 //! Requests that get no reply, because a link breaks, their leader is replaced or their time runs
 //! out.
 
+use super::recipients::is_cancelled;
 use super::{FORMER_LEADER_TIME, Forwarded, Local, Parked, Router};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::turn::effect::ReplyTo;
 use crate::turn::{Context, Turn};
-use flotilla_types::{Instant, NodeId, planted_bug};
+use flotilla_types::{Feature, Instant, NodeId, planted_bug};
 use std::time::Duration;
 
 /// A group has replaced a leader that was silent for this long.
@@ -90,10 +91,25 @@ impl Router {
         }
     }
 
+    /// At format level 2, an unknown outcome makes a connection cancel its call by the receipt.
+    fn give_up_abandoned(&mut self, cx: &Context, turn: &mut Turn) {
+        let is_over = |request: &Request| {
+            request.call().is_some_and(|call| call.has_receipt)
+                && is_cancelled(request.recipient(), cx)
+        };
+        for (_, sent) in self.forwarded.extract_if(.., |_, sent| is_over(&sent.request)) {
+            turn.answer(sent.waiter.to, Reply::Failed(Failure::leader_changed()));
+        }
+        self.calls.give_up_abandoned(cx, turn);
+    }
+
     pub(crate) fn tick(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
         self.expire(cx, turn);
         self.leave_former_leaders(local, cx, turn);
         self.calls.give_up_deposed(local, cx.now.instant, turn);
+        if !cx.control.allows(Feature::Sessions) {
+            self.give_up_abandoned(cx, turn);
+        }
         self.expire_scans(local, cx, turn);
         self.retry_parked(local, cx, turn);
         self.retry_scans(local, cx, turn);

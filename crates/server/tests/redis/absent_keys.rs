@@ -62,6 +62,10 @@ fn collections_and_expired_keys_stop_exec_in_their_database() {
             watcher.expect("EXISTS s -> :0\nWATCH k -> +OK").await;
             assert_eq!(exec(&mut watcher).await, RAN, "{script}");
         }
+        for (name, reply) in [("k", REFUSED), ("{k}other", "+OK; +QUEUED; *1 :0")] {
+            watcher.expect(&format!("WATCH k -> +OK\nSET {name} 1 -> +OK\nDEL {name} -> :1")).await;
+            assert_eq!(watcher.pipeline("MULTI; LLEN k; EXEC").await, reply, "it only reads");
+        }
         watcher.expect("WATCH k -> +OK\nSET k 1 -> +OK\nDEL k -> :1\nUNWATCH -> +OK").await;
         assert_eq!(exec(&mut watcher).await, RAN);
         server.stop().await;

@@ -2,6 +2,7 @@
 
 use super::count;
 use super::node::{Replica, Rig, key, last_value, request};
+use super::tickets::ticket;
 use crate::{NoReplicas, read};
 use flotilla_api::redis::Value::{self, Integer};
 use flotilla_protocol::request::{FailureReason, Request};
@@ -112,11 +113,12 @@ fn commits_that_wait_for_a_quorum_do_not_stop_other_shards() {
     let mut rig = small_rig();
     rig.state().leaderless = Some(key("b"));
     rig.state().has_stale_route = true;
-    let waiting = rig.submit(&format!("SET a 1; SET b {}", "x".repeat(2 * READ_BYTES_MAX)));
+    let waiting = rig.submit(&format!("SET a 1; SETRANGE b {} x", 2 * READ_BYTES_MAX));
     rig.advance(600);
     assert_eq!(rig.run("INCR {a}other"), Integer(1));
-    for text in ["INCR {b}other", "EVAL \"redis.call('incr', '{b}other')\" 0"] {
-        assert_eq!(rig.failure(rig.submit(text)).reason, FailureReason::NoQuorum);
+    for text in ["INCR {b}other", "EVAL \"redis.call('incr', '{b}other')\" 1 {a}other"] {
+        let id = rig.submit_with(request(text).encode(), ticket(1));
+        assert_eq!(rig.failure(id).reason, FailureReason::NoQuorum);
     }
     rig.state().leaderless = None;
     assert_eq!(rig.value(waiting), Value::OK);

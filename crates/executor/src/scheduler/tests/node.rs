@@ -122,7 +122,13 @@ impl Rig {
 
     pub(super) fn submit_with(&self, body: Bytes, ticket: Option<WriteTicket>) -> u64 {
         let id = self.state().next_id();
-        self.executor.submit(CallJob { id, body, ticket, expires: self.state().now + TIMEOUT });
+        self.executor.submit(CallJob {
+            id,
+            recipient: None,
+            body,
+            ticket,
+            expires: self.state().now + TIMEOUT,
+        });
         id
     }
 
@@ -146,6 +152,7 @@ impl Rig {
             if let Request::Call(call) = request {
                 self.executor.submit(CallJob {
                     id,
+                    recipient: None,
                     body: call.body,
                     ticket: None,
                     expires: state.now + TIMEOUT,

@@ -8,7 +8,7 @@ use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::session::KEPT_BYTES_MAX;
 use flotilla_types::{GroupId, KeptReply, NodeId, Version, WriteTicket};
 
-fn ticket(node: u64) -> Option<WriteTicket> {
+pub(super) fn ticket(node: u64) -> Option<WriteTicket> {
     Some(WriteTicket { node: NodeId(node), run: 0, group: GroupId(1), number: 1, done: 1 })
 }
 
@@ -24,8 +24,9 @@ fn kept_by(rig: &mut Rig, request: &CallRequest) -> Option<KeptReply> {
 fn large_reply_is_kept_only_if_its_call_removes_data() {
     let mut rig = Rig::new();
     let item = "x".repeat(2 * KEPT_BYTES_MAX);
+    let push = format!("EVAL redis.call([[rpush]],KEYS[1],string.rep([[x]],{})) 1 a", item.len());
     for take in ["LPOP a", "EVAL \"return redis.call('lpop', KEYS[1])\" 1 a"] {
-        let read = kept_by(&mut rig, &request(&format!("RPUSH a {item}; LINDEX a 0")));
+        let read = kept_by(&mut rig, &request(&format!("{push}; LINDEX a 0")));
         assert_eq!(read.unwrap().body, None);
         let body = kept_by(&mut rig, &request(take)).unwrap().body.unwrap();
         assert!(has_written(&body));

@@ -13,6 +13,8 @@
 //! Invariant: a write has at most one attempt that can take effect. The attempt owns the [`Write`].
 
 mod session;
+#[cfg(test)]
+mod tests;
 
 use super::group_of;
 use super::recipients::is_cancelled;
@@ -33,6 +35,8 @@ use std::time::Duration;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// With less time left, another attempt would only turn a certain outcome into an unknown one.
 const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(100);
+/// The reply to a pop may be the only copy of a job, so its client waits longer for the outcome.
+const POP_SETTLE_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
@@ -50,6 +54,15 @@ struct Write {
     refusals: u32,
     /// The number of the cluster's recoveries that this node knew of at the start.
     recoveries: u64,
+}
+
+impl Write {
+    fn settle_until(&self) -> Instant {
+        match self.request.recipient() {
+            Some(_) => self.client.expires.max(self.began + POP_SETTLE_TIME),
+            None => self.client.expires,
+        }
+    }
 }
 
 impl Sessions {
@@ -207,8 +220,8 @@ impl Sessions {
                 }
                 return session.has_clients();
             }
-            session.cancel_if(|write| is_cancelled(&write.request, cx));
-            for (write, failure) in session.give_up(|write| write.client.expires <= now) {
+            session.cancel_if(|write| is_cancelled(write.request.recipient(), cx));
+            for (write, failure) in session.give_up(|write| write.settle_until() <= now) {
                 turn.answer(write.client.to, Reply::Failed(failure));
             }
             if let Some(step) = session.begin_step(cx) {

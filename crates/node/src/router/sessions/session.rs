@@ -31,6 +31,8 @@ pub(super) struct Session {
     next_step_at: Instant,
     release_at: Option<Instant>,
     held_bytes: usize,
+    /// The two kinds of steps take turns while both are needed.
+    was_settling: bool,
 }
 
 impl Session {
@@ -44,6 +46,7 @@ impl Session {
             next_step_at: Instant::ZERO,
             release_at: None,
             held_bytes: 0,
+            was_settling: false,
         }
     }
 
@@ -112,7 +115,9 @@ impl Session {
         let next = self.next_ticket(cx);
         // Either step cancels all attempts below `done`.
         self.doubtful.retain(|number, _| *number >= next.done);
-        if self.held_bytes <= HELD_BYTES_MAX && !self.doubtful.is_empty() {
+        let must_release = self.was_settling && self.held_bytes > HELD_BYTES_MAX;
+        self.was_settling = !must_release && !self.doubtful.is_empty();
+        if self.was_settling {
             let numbers = self.doubtful.keys().copied().collect();
             return Some(SessionStep::Settle { next, numbers });
         }
@@ -124,7 +129,7 @@ impl Session {
     pub(super) fn end_step(&mut self, has_failed: bool, now: Instant) {
         self.next_step_at = now;
         if has_failed {
-            self.release_at = Some(now);
+            self.release_at = Some(now + RELEASE_DELAY);
         }
     }
 

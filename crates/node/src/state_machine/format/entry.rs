@@ -238,8 +238,8 @@ mod tests {
         assert_eq!(batch.finish(Timestamp(42)), &data[..]);
         assert_eq!(read(Bytes::from_static(data)), Ok((Timestamp(42), expected)));
         assert_eq!(
-            read(Bytes::from_static(b"\x02\0\0\0\0\0\0\0\0")),
-            Err(DecodeError::Invalid("entry format", 2))
+            read(Bytes::from_static(b"\x03\0\0\0\0\0\0\0\0")),
+            Err(DecodeError::Invalid("entry format", 3))
         );
     }
 

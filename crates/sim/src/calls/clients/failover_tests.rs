@@ -7,9 +7,10 @@ use crate::scenario::Scenario;
 use crate::tests::{GROUP, leader, seconds};
 use crate::trace::Lines;
 use crate::world::{Load, World};
+use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_gateway::Gateway;
-use flotilla_types::Outcome;
+use flotilla_types::{GroupId, Outcome};
 use futures_util::future::join;
 use std::cell::Cell;
 use std::rc::Rc;
@@ -26,7 +27,11 @@ struct Cluster {
 
 impl Cluster {
     fn start(hosts: usize, level: u32) -> Cluster {
-        let mut scenario = Scenario::quiet(hosts, 1);
+        Cluster::with_shards(1, hosts, level)
+    }
+
+    fn with_shards(shards: u32, hosts: usize, level: u32) -> Cluster {
+        let mut scenario = Scenario::quiet(hosts, shards);
         scenario.formats.max = level;
         let mut world = World::new(1, scenario, Lines::Dropped);
         world.healed = true;
@@ -63,6 +68,20 @@ impl Cluster {
             result.take()
         });
         steps.find_map(|result| result).expect("the client ends within 30 s")
+    }
+
+    fn leave_during_freeze(&mut self, other: usize, commands: Vec<Vec<Bytes>>) {
+        self.freeze_leader(seconds(3));
+        self.run(other, async move |client| {
+            let mut connection = client.open();
+            let socket = connection.state();
+            let leave = async {
+                client.port.sleep(Duration::from_millis(300)).await;
+                socket.close();
+            };
+            join(connection.pipeline(commands), leave).await;
+        });
+        self.run_for(seconds(5));
     }
 
     fn ask(&mut self, other: usize, line: &'static str) -> Result<Value, Outcome> {
@@ -130,17 +149,7 @@ fn pop_of_a_client_that_has_left_takes_nothing() {
             let mut cluster = Cluster::start(3, level);
             let case = format!("{pop:?} at level {level}");
             cluster.ask(0, "RPUSH q job").unwrap();
-            cluster.freeze_leader(seconds(3));
-            cluster.run(0, async move |client| {
-                let mut connection = client.open();
-                let socket = connection.state();
-                let leave = async {
-                    client.port.sleep(Duration::from_millis(300)).await;
-                    socket.close();
-                };
-                join(connection.pipeline(pop), leave).await;
-            });
-            cluster.run_for(seconds(5));
+            cluster.leave_during_freeze(0, pop);
             assert_eq!(cluster.ask(1, "LLEN q"), Ok(Value::Integer(1)), "{case}");
         }
     }
@@ -168,4 +177,37 @@ fn former_leader_does_not_run_an_old_call_when_it_wakes() {
         cluster.run_for(seconds(15));
         assert_eq!(cluster.ask(1, "HGET h f"), Ok(Value::bulk("new")), "level {level}");
     }
+}
+
+/// Only the leader of `b` freezes, so the executor of these calls keeps running.
+#[test]
+fn pop_from_another_shard_stops_when_its_client_leaves() {
+    let pop = "return redis.call('LPOP', 'b')";
+    let cases = [
+        (2, words("BRPOP a b 1")),
+        (3, words("BRPOP a b 1")),
+        (3, eval(pop, "2 a b")),
+        (2, eval(pop, "0")),
+        (3, eval(pop, "0")),
+    ];
+    for (level, pop) in cases {
+        for other in [0, 1] {
+            let mut cluster = Cluster::with_shards(2, 3, level);
+            assert_ne!(leader(&cluster.world, GroupId(2)), Some(cluster.leader));
+            cluster.ask(0, "RPUSH b job").unwrap();
+            cluster.leave_during_freeze(other, vec![pop.clone()]);
+            assert_eq!(cluster.ask(0, "LLEN b"), Ok(Value::Integer(1)), "{pop:?} at level {level}");
+        }
+    }
+}
+
+#[test]
+fn pipeline_of_a_client_that_has_left_runs_up_to_its_first_pop() {
+    let mut cluster = Cluster::start(3, 3);
+    let multi = ["MULTI", "RPUSH q job", "EXEC"].map(words);
+    let push = [eval("return redis.call('RPUSH', KEYS[1], 'first')", "1 q")];
+    let set = ["MULTI", "SET later 1", "EXEC"].map(words);
+    cluster.leave_during_freeze(0, [&push[..], &multi, &[eval(POP, "1 q")], &set].concat());
+    assert_eq!(cluster.ask(0, "LLEN q"), Ok(Value::Integer(2)));
+    assert_eq!(cluster.ask(0, "EXISTS later"), Ok(Value::Integer(0)));
 }

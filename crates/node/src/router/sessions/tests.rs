@@ -1,0 +1,101 @@
+//! The sessions of a node alone. The tests play the shard.
+
+use super::*;
+use crate::fixtures::{SHARD, at, context};
+use crate::protocol::call::{Recipient, RoutedCall};
+use crate::protocol::session::SessionStep;
+use crate::turn::event::Ticket;
+use bytes::{Bytes, BytesMut};
+use flotilla_types::Key;
+
+struct TestSessions {
+    sessions: Sessions,
+    cx: Context,
+    turn: Turn,
+}
+
+impl TestSessions {
+    /// With a call whose reply was lost, and the number of its ticket.
+    fn in_doubt(recipient: Option<Recipient>) -> (TestSessions, u64) {
+        let mut test =
+            TestSessions { sessions: Sessions::new(1), cx: context(), turn: Turn::default() };
+        let number = test.call(recipient, Reply::Failed(Failure::leader_changed()));
+        (test, number)
+    }
+
+    fn call(&mut self, recipient: Option<Recipient>, reply: Reply) -> u64 {
+        let call =
+            RoutedCall { recipient, ..RoutedCall::new(Key::new("k").ok(), true, Bytes::new()) };
+        let client = Waiter::new(ReplyTo::Local(Ticket(1)), at(10).instant);
+        let waiter = self.sessions.begin(client, &Request::Call(call.into()), &self.cx);
+        let number = waiter.ticket.expect("it may write").number;
+        self.sessions.handle_reply(SHARD.group, number, reply, &self.cx, &mut self.turn);
+        number
+    }
+
+    fn tick(&mut self, seconds: u64) -> Option<SessionStep> {
+        self.cx.now = at(seconds);
+        self.sessions.tick(&self.cx, &mut self.turn);
+        match self.turn.follow_ups.pop()? {
+            FollowUp::Send { request: Request::WriteShard(_, step), .. }
+                if let ShardWrite::Session(step) = &*step =>
+            {
+                Some(step.clone())
+            }
+            _ => panic!("a tick sends only steps here"),
+        }
+    }
+
+    fn answer_step(&mut self, recoveries: u64, attempts: Vec<(u64, Settlement)>) {
+        let reply = Reply::Shard(ShardReply::Settled(Settled { recoveries, attempts }));
+        self.sessions.handle_step_reply(SHARD.group, reply, &self.cx, &mut self.turn);
+    }
+
+    fn reply(&mut self) -> Option<Reply> {
+        self.turn.effects.replies.pop().map(|(_, reply)| reply)
+    }
+}
+
+#[test]
+fn write_is_sent_again_only_if_it_cannot_have_taken_effect() {
+    let mut kept = BytesMut::new();
+    Reply::Absent.encode(&mut kept);
+    let forgotten = Some(Reply::Failed(Failure::result_forgotten()));
+    for (recoveries, settlement, expected) in [
+        (0, Settlement::Applied(kept.freeze()), Some(Reply::Absent)),
+        (0, Settlement::AppliedWithoutReply, Some(Reply::Failed(Failure::reply_not_kept()))),
+        (0, Settlement::Forgotten, forgotten.clone()),
+        (1, Settlement::Cancelled, forgotten),
+        (0, Settlement::Cancelled, None),
+    ] {
+        let (mut test, number) = TestSessions::in_doubt(None);
+        assert!(matches!(test.tick(1), Some(SessionStep::Settle { .. })));
+        test.answer_step(recoveries, vec![(number, settlement)]);
+        assert_eq!(test.reply(), expected);
+        assert_eq!(test.turn.stats.writes_resent, u64::from(expected.is_none()));
+    }
+}
+
+#[test]
+fn large_replies_do_not_keep_an_attempt_from_being_settled() {
+    let (mut test, _) = TestSessions::in_doubt(None);
+    for is_settle in [true, false, true, false] {
+        test.call(None, Reply::Called(vec![0; 300_000].into()));
+        let step = test.tick(1).expect("both kinds are needed");
+        assert_eq!(matches!(step, SessionStep::Settle { .. }), is_settle);
+        test.answer_step(0, Vec::new());
+    }
+}
+
+#[test]
+fn only_a_pop_waits_for_its_outcome_beyond_its_deadline() {
+    let worker =
+        Recipient { departure: Arc::default(), trusted_until: Instant::ZERO, awaits_script: false };
+    for (recipient, seconds) in [(None, 10), (Some(worker), 30)] {
+        let (mut test, _) = TestSessions::in_doubt(recipient);
+        test.tick(seconds - 1);
+        assert_eq!(test.reply(), None);
+        test.tick(seconds);
+        assert_eq!(test.reply(), Some(Reply::Failed(Failure::leader_changed())));
+    }
+}
