@@ -392,7 +392,7 @@ impl Group {
             .then(|| SnapshotMeta::from_raft(raft_ready.snapshot()));
         let raft_entries = raft_ready.take_entries();
         let entries: Vec<Entry> = raft_entries.iter().map(entry_from_raft).collect();
-        let committed =
+        let committed: Vec<Entry> =
             raft_ready.take_committed_entries().into_iter().map(entry_of_raft).collect();
         let mut messages = raft_ready.take_messages();
         if messages.is_empty() {
@@ -417,7 +417,11 @@ impl Group {
         if has_log {
             self.log_number = number;
         }
-        let needs_log = has_vote || has_log;
+        // Otherwise a restart returns to the earlier voters, and may need one that is down.
+        let commits_voters = committed
+            .iter()
+            .any(|entry| entry.kind == EntryKind::Membership && entry.index > self.logged.commit);
+        let needs_log = has_vote || has_log || commits_voters;
         let hard_state = (needs_log && now != self.logged).then_some(now);
         self.logged = hard_state.unwrap_or(self.logged);
 

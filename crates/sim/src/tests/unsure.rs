@@ -13,7 +13,7 @@ use flotilla_node::protocol::admin::{
 };
 use flotilla_node::{JoinRequest, Reply, Request};
 use flotilla_storage::store::{StateStore, layout};
-use flotilla_types::{Key, Mutation, ReplicaId, ReplicaKey};
+use flotilla_types::{GroupId, Key, Mutation, ReplicaId, ReplicaKey};
 use std::time::Duration;
 
 fn key() -> Key {
@@ -211,4 +211,16 @@ fn assert_is_unsure_for_a_while(world: &mut World) {
     assert!(world.run_until_true(seconds(5), World::has_unsure_replicas));
     world.wait_until_converged();
     assert_has_value(world, 0);
+}
+
+#[test]
+fn cluster_that_has_just_grown_restarts_without_its_founder() {
+    let mut world = start(quiet(3, 1));
+    for host in 0..3 {
+        world.kill(host, true);
+    }
+    world.start(1);
+    world.start(2);
+    put(&mut world, 1);
+    assert!(world.run_until_true(seconds(5), |world| leader(world, GroupId::CONTROL).is_some()));
 }
