@@ -29,7 +29,7 @@ pub(crate) fn check(raft: &Raft<EntryCache>, message: &Message) -> Result<(), St
         [m.term, m.index, m.log_term, m.commit, m.commit_term, m.reject_hint, m.request_snapshot];
     require(numbers.into_iter().all(|n| n < NUMBER_MAX), "a term or an index is out of range")?;
     match message.kind() {
-        MessageKind::Append => check_append(m),
+        MessageKind::Append => check_append(m).and_then(|()| check_committed(raft, m)),
         MessageKind::AppendAnswer => check_append_answer(raft, m),
         MessageKind::PreVote | MessageKind::Vote => {
             // With a negative priority, a replica in term 0 would reject it, which is fatal.
@@ -76,6 +76,23 @@ fn check_append(m: &eraftpb::Message) -> Result<(), StepError> {
         }
     }
     require(m.log_term <= m.term, "the term of the previous entry exceeds the term of the message")
+}
+
+/// The library would acknowledge such an append without taking it, and never catch up.
+fn check_committed(raft: &Raft<EntryCache>, m: &eraftpb::Message) -> Result<(), StepError> {
+    let log = &raft.raft_log;
+    if m.index > log.committed || !would_follow(raft, m) {
+        return Ok(());
+    }
+    let Ok(committed_term) = log.term(log.committed) else { return Ok(()) };
+    let entries = m.entries.iter().map(|entry| (entry.index, entry.term));
+    let positions = [(m.index, m.log_term)].into_iter().chain(entries);
+    for (index, term) in positions.take_while(|(index, _)| *index <= log.committed) {
+        if term > committed_term || (index == log.committed && term < committed_term) {
+            return Err(StepError::Diverged(LogIndex(index)));
+        }
+    }
+    Ok(())
 }
 
 fn check_append_answer(raft: &Raft<EntryCache>, m: &eraftpb::Message) -> Result<(), StepError> {

@@ -83,7 +83,7 @@ pub fn assess(evidence: &Evidence) -> Health {
     problems.extend(link_problem(&unreachable));
     problems.extend(shards.problems(evidence));
     problems.extend(damage_problems(evidence, &shards.down));
-    problems.extend(unsure_problems(evidence));
+    problems.extend(unsure_problems(evidence, &shards.down));
     problems.extend(size_problem(evidence));
     if control_is_down {
         let name = evidence.name(evidence.seen_by);

@@ -124,7 +124,7 @@ pub(super) fn damage_problems(evidence: &Evidence, down: &[GroupId]) -> Vec<Stri
 }
 
 /// One problem for each node with unsure replicas.
-pub(super) fn unsure_problems(evidence: &Evidence) -> Vec<String> {
+pub(super) fn unsure_problems(evidence: &Evidence, down: &[GroupId]) -> Vec<String> {
     let mut unsure: BTreeMap<&str, (Vec<GroupId>, BTreeSet<&str>)> = BTreeMap::new();
     for (group, state) in &evidence.groups {
         for (node, waits_for) in &state.unsure_on {
@@ -137,14 +137,16 @@ pub(super) fn unsure_problems(evidence: &Evidence) -> Vec<String> {
     }
     let mut problems = Vec::new();
     for (name, (groups, awaited)) in unsure {
-        let next = if awaited.is_empty() {
-            "they catch up automatically".to_owned()
+        let advice = advice_without_leader(evidence, &groups);
+        let lacks_leader =
+            !evidence.control_has_leader || groups.iter().any(|group| down.contains(group));
+        let next = if !awaited.is_empty() {
+            let awaited = Vec::from_iter(awaited).join(", ");
+            format!("they do not vote without an answer from {awaited}; {advice}")
+        } else if lacks_leader {
+            format!("they need a leader to catch up; {advice}")
         } else {
-            format!(
-                "they do not vote without an answer from {}; start the nodes that are down; if \
-                 they are lost and shards have no leader, see `flotilla cluster recover`",
-                Vec::from_iter(awaited).join(", ")
-            )
+            "they catch up automatically".to_owned()
         };
         let groups = names(&groups);
         problems.push(format!("replicas on {name} ({groups}) may have lost writes: {next}"));

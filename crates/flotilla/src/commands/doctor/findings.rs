@@ -290,7 +290,7 @@ fn unsure_replicas(facts: &Facts) -> Judgement {
          cluster recover`"
     } else {
         "they catch up when all other voters have answered; `flotilla cluster status` names those \
-         that have not"
+         that have not; if shards stay without a leader, see `flotilla cluster recover`"
     };
     let problem = |(name, [count]): (&str, [f64; 1])| {
         let text = format!("{count} replicas on {name} may have lost their last writes");

@@ -164,9 +164,11 @@ fn choose_replica(
             |membership: &Membership| membership.role_of(replica.key.replica) == Some(Role::Voter);
         membership.is_some_and(has_vote) || has_vote(&replica.membership)
     };
+    // Without one, a learner may have writes that the voters have forgotten.
+    let has_sure_voter = left.iter().any(|(_, replica)| is_voter(replica) && replica.can_vote());
     let rank = |(node, replica): &&(NodeId, &HeldReplica)| {
         (
-            is_voter(replica) && !replica.is_damaged,
+            has_sure_voter && is_voter(replica) && !replica.is_damaged,
             replica.last,
             !replica.is_damaged,
             Reverse(*node),

@@ -273,7 +273,14 @@ impl Shards {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        if matches!(error, StepError::CommitPastEnd { .. } | StepError::Diverged { .. }) {
+        if let StepError::Diverged(index) = error {
+            let line = format!(
+                "{key} has committed another entry at {index} than its leader, and is replaced: \
+                 acknowledged writes may be lost, for example because a disk was restored"
+            );
+            turn.notify(Notice::error(line).of_replica(key));
+            self.retire_damaged(key, turn);
+        } else if let StepError::CommitPastEnd { .. } = error {
             // It must not vote with an incomplete log.
             let line =
                 format!("{key} has lost entries that it acknowledged, and is replaced: {error}");

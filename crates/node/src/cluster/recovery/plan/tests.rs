@@ -94,6 +94,9 @@ fn longest_log_of_undamaged_voter_is_kept() {
     };
     let kept = lost(&survey).kept.unwrap();
     assert_eq!((kept.replica, kept.is_voter, kept.keys), (ReplicaId(11), true, 90));
+    survey.get_mut(&NodeId(1)).unwrap().replicas[0].is_unsure = true;
+    assert_eq!(lost(&survey).kept.unwrap().replica, ReplicaId(77), "it has forgotten writes");
+    survey.get_mut(&NodeId(1)).unwrap().replicas[0].is_unsure = false;
     survey.get_mut(&NodeId(1)).unwrap().replicas[0].is_damaged = true;
     assert_eq!(
         lost(&survey).kept.unwrap().replica,
