@@ -3,8 +3,7 @@
 use crate::control::ShardRules;
 use crate::memory::MemoryBudget;
 use flotilla_consensus::GroupConfig;
-use flotilla_storage::disk::{DirectoryId, Disk};
-use flotilla_storage::log::{LogEnd, LogError, RaftLog};
+use flotilla_storage::log::LogEnd;
 use flotilla_types::PlantedFault;
 use std::time::Duration;
 
@@ -36,7 +35,7 @@ pub struct NodeConfig {
     /// usually above the numbers of earlier runs.
     pub first_ticket: Option<u64>,
     pub group: GroupConfig,
-    /// Without it, the node does not detect copied files or a restored disk.
+    /// Without it, the node does not detect a restored disk.
     pub log_at_start: Option<LogAtStart>,
     /// A bug that the simulation plants to test its checks.
     pub fault: Option<PlantedFault>,
@@ -45,16 +44,9 @@ pub struct NodeConfig {
 /// The Raft log as the process found it.
 #[derive(Clone, Copy, Debug)]
 pub struct LogAtStart {
-    pub directory: DirectoryId,
+    /// The format level with which its data directory was marked.
+    pub data_format: u32,
     pub end: LogEnd,
-}
-
-impl LogAtStart {
-    /// # Errors
-    /// If the metadata of the directory cannot be read.
-    pub fn of(log: &RaftLog<impl Disk>) -> Result<LogAtStart, LogError> {
-        Ok(LogAtStart { directory: log.directory_id()?, end: log.end_at_start() })
-    }
 }
 
 impl NodeConfig {

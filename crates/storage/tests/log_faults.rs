@@ -235,7 +235,7 @@ fn spare_files_are_deleted_as_the_disk_fills() {
     append(&mut log, vec![purge(1, 200)]);
     log.sync().expect("the disk works");
     let spares_with = |free_segments| {
-        log.trim_spares(free_segments * options().segment_bytes);
+        log.adapt_to_space(free_segments * options().segment_bytes);
         disk.list().expect("the disk works").iter().filter(|name| name.ends_with(".spare")).count()
     };
     assert_eq!([1_000, 64, 0].map(spares_with), [8, 4, 2]);

@@ -325,22 +325,58 @@ fn small_batches_are_moved_in_small_steps() {
 }
 
 #[test]
-fn rollback_shows_in_the_end_and_a_copy_in_the_directory_id() {
+fn rollback_shows_in_the_end_and_a_copy_in_the_header() {
     let disk = small_log();
     let (mut log, _) = open(&disk);
     let image = disk.snapshot();
     write(&mut log, vec![purge(1, 1)]);
     assert!(open(&image).0.end_at_start() < log.synced_end());
-    let id = log.directory_id().unwrap();
-    assert!(id.matches(image.directory_id().unwrap()));
-    assert!(!id.matches(disk.copy().directory_id().unwrap()));
+    assert!(!read(&image).is_unsure);
 
     let parent = tempfile::tempdir().unwrap();
-    let id_of = |name| FileDisk::open(parent.path().join(name)).unwrap().directory_id().unwrap();
-    let original = id_of("log");
-    std::fs::rename(parent.path().join("log"), parent.path().join("renamed")).unwrap();
-    assert!(original.matches(id_of("renamed")));
-    assert!(!original.matches(id_of("log")));
+    let reopen =
+        |directory: &Path| RaftLog::open(FileDisk::open(directory).unwrap(), options()).unwrap();
+    let [original, renamed, copy] = ["log", "renamed", "copy"].map(|name| parent.path().join(name));
+    reopen(&original).0.enable_sector_checksums().unwrap();
+    std::fs::rename(original, &renamed).unwrap();
+    assert!(!reopen(&renamed).1.is_unsure);
+    // As rsync and tar restore a file.
+    let segment = renamed.join("0000000000000002.log");
+    std::fs::copy(&segment, &copy).unwrap();
+    std::fs::rename(copy, segment).unwrap();
+    assert!(reopen(&renamed).1.is_copy);
+    let (_, found) = reopen(&renamed);
+    assert!(found.is_unsure && found.may_hide_replicas && !found.is_copy);
+}
+
+#[test]
+fn damaged_opening_of_the_only_segment_loses_nothing() {
+    for page in [0..4096, 4096..8192] {
+        let disk = SimulatedDisk::new();
+        let (mut log, _) = RaftLog::open(disk.clone(), options()).unwrap();
+        write(&mut log, vec![LogRecord::Identity("node".into()), created(1)]);
+        log.enable_sector_checksums().unwrap();
+        write(&mut log, vec![entries(1, vec![entry(1, 1, 10)])]);
+        assert_eq!(log.stats().segment_count, 1);
+        let intact = read(&disk);
+        disk.damage(&newest(&disk).0, page, SectorFault::Zero, &mut Rng::new(1));
+        let found = read(&disk);
+        assert_eq!((found.identity, found.replicas), (intact.identity, intact.replicas));
+    }
+}
+
+#[test]
+fn small_batches_do_not_fill_a_small_disk() {
+    let disk = SimulatedDisk::new();
+    disk.set_capacity(Some(4 << 20));
+    let (mut log, _) =
+        open_with(&disk, LogOptions { segment_bytes: 1 << 20, ..LogOptions::default() });
+    log.adapt_to_space(4 << 20);
+    write(&mut log, vec![created(1)]);
+    for index in 1..=2000 {
+        write(&mut log, vec![entries(1, vec![entry(index, 1, 50)])]);
+    }
+    assert_eq!(read(&disk).replicas[&key(1)].entries.len(), 2000);
 }
 
 fn fixture_path() -> PathBuf {

@@ -6,7 +6,6 @@ use flotilla_client::{Client, Method, Request};
 use flotilla_local_cluster::{NodeProcess, NodeSpec};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -40,13 +39,6 @@ fn has_key(client: &Client, key: &str) -> Option<bool> {
         Some(false)
     } else {
         Some(response.into_success().ok()?.body == VALUE)
-    }
-}
-
-fn move_files(from: &Path, to: &Path) {
-    for entry in fs::read_dir(from).expect("a directory") {
-        let name = entry.expect("an entry").file_name();
-        fs::rename(from.join(&name), to.join(&name)).expect("moved");
     }
 }
 
@@ -221,11 +213,13 @@ fn write_survives_a_restored_disk() {
     nodes.processes[INTACT].kill();
     nodes.processes[VICTIM].kill();
 
-    // As on a restored disk, the old files are in the original log directory.
-    let original_log = nodes.specs[VICTIM].data_dir.join("log");
-    move_files(&original_log, &nodes.specs[VICTIM].data_dir);
-    move_files(&copy.data_dir.join("log"), &original_log);
-    fs::rename(&original_log, copy.data_dir.join("log")).expect("it replaces an empty directory");
+    // As on a restored disk, the old content is in the original files.
+    for entry in fs::read_dir(copy.data_dir.join("log")).expect("a log") {
+        let entry = entry.expect("an entry");
+        let original = nodes.specs[VICTIM].data_dir.join("log").join(entry.file_name());
+        fs::copy(entry.path(), &original).expect("overwritten");
+        fs::rename(original, entry.path()).expect("moved");
+    }
     nodes.specs[VICTIM].data_dir = copy.data_dir;
 
     nodes.processes[LAGGING].signal(libc::SIGCONT);

@@ -14,7 +14,6 @@ use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
 use flotilla_node::protocol::transaction::{Part, ShardWrite};
 use flotilla_node::state_machine::{Item, MutationBatch, Mutations, ReplicaState};
-use flotilla_storage::disk::DirectoryId;
 use flotilla_types::wire::Reader;
 use flotilla_types::{
     Change, ClusterId, Condition, Edit, GroupId, Instant, Key, KeyRange, Lifetime, LogIndex, Match,
@@ -189,9 +188,8 @@ pub(super) fn node_state(input: &[u8]) {
 }
 
 pub(super) fn node_state_seeds() -> Vec<Vec<u8>> {
-    let log_directory = Some(DirectoryId { inode: 5, birth_nanos: Some(6) });
     let created = Identity { cluster: Some(ClusterId(3)), ..Identity::new(NodeId(7), "n1".into()) };
-    let located = Identity { log_directory, ..created.clone() };
+
     let mut membership = Membership::default();
     membership.voters.insert(ReplicaId(1), NodeId(7));
     membership.learners.insert(ReplicaId(2), NodeId(8));

@@ -5,15 +5,12 @@ use crate::control::ControlState;
 use crate::protocol::request::NodeProfile;
 use crate::state_machine::{GENESIS_START, ReplicaState};
 use bytes::{BufMut, Bytes, BytesMut};
-use flotilla_storage::disk::DirectoryId;
 use flotilla_storage::log::{LogBatch, LogRecord};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{ClusterId, GroupId, Membership, NodeId, ReplicaKey};
 use std::sync::Arc;
 
 const FORMAT: u32 = 1;
-/// The same, followed by the log directory. From format level 3.
-const FORMAT_WITH_DIRECTORY: u32 = 2;
 
 /// The identity of a node. The latest record in the log is valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,28 +23,23 @@ pub struct Identity {
     /// The encoded control state; empty without a cluster. It is updated when the addresses of
     /// other nodes change, so that a restarted node finds them.
     pub control: Bytes,
-    /// The directory in which the log was written. In any other one, the files are a copy.
-    pub log_directory: Option<DirectoryId>,
 }
 
 impl Identity {
     /// The identity of a node without a cluster.
     pub fn new(node: NodeId, name: String) -> Identity {
-        Identity { node, name, cluster: None, control: Bytes::new(), log_directory: None }
+        Identity { node, name, cluster: None, control: Bytes::new() }
     }
 
     /// Encodes the identity (docs/formats.md, "Identity").
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        out.put_u32_le(if self.log_directory.is_some() { FORMAT_WITH_DIRECTORY } else { FORMAT });
+        out.put_u32_le(FORMAT);
         out.put_u64_le(self.node.0);
         out.write_bytes(self.name.as_bytes());
         out.write_bool(self.cluster.is_some());
         out.put_u128_le(self.cluster.map_or(0, |cluster| cluster.0));
         out.write_bytes(&self.control);
-        if let Some(directory) = self.log_directory {
-            out.write_value(&(directory.inode, directory.birth_nanos));
-        }
         out.freeze()
     }
 
@@ -56,7 +48,7 @@ impl Identity {
     pub fn decode(bytes: Bytes) -> Result<Identity, DecodeError> {
         let mut reader = Reader::new(bytes);
         let format = reader.u32("identity format")?;
-        if format != FORMAT && format != FORMAT_WITH_DIRECTORY {
+        if format != FORMAT {
             return Err(DecodeError::Invalid("identity format", u64::from(format)));
         }
         let node = NodeId(reader.u64("node id")?);
@@ -66,16 +58,8 @@ impl Identity {
         let cluster = ClusterId(reader.u128("cluster id")?);
         let cluster = has_cluster.then_some(cluster);
         let control = reader.bytes("control copy")?;
-        let log_directory = if format == FORMAT_WITH_DIRECTORY {
-            Some(DirectoryId {
-                inode: reader.u64("inode")?,
-                birth_nanos: reader.value("birth time")?,
-            })
-        } else {
-            None
-        };
         reader.finish()?;
-        Ok(Identity { node, name, cluster, control, log_directory })
+        Ok(Identity { node, name, cluster, control })
     }
 
     /// The last recorded control state; `None` without a cluster.

@@ -279,15 +279,3 @@ fn hidden_cluster_is_read_from_store() {
         (StartKind::Restarted, Some(CLUSTER), 1)
     );
 }
-
-#[test]
-fn log_directory_follows_the_earlier_format_of_the_identity() {
-    let earlier = Identity::new(NodeId(7), "n1".to_owned());
-    let directory = flotilla_storage::disk::DirectoryId { inode: 5, birth_nanos: Some(6) };
-    let identity = Identity { log_directory: Some(directory), ..earlier.clone() };
-    let added = b"\x05\0\0\0\0\0\0\0\x01\x06\0\0\0\0\0\0\0";
-    let expected = [&[2][..], &earlier.encode()[1..], added].concat();
-    assert_eq!(earlier.encode()[0], 1);
-    assert_eq!(identity.encode(), expected);
-    assert_eq!(Identity::decode(expected.into()), Ok(identity));
-}

@@ -102,6 +102,8 @@ impl Node {
         let has_new_access = control.users != cx.control.users
             || control.authorities != cx.control.authorities
             || control.join_tokens != cx.control.join_tokens;
+        // A start must know the level before it works with any peer.
+        let has_new_level = control.format_level != cx.control.format_level;
         let has_new_layout = control.layout != cx.control.layout;
         if has_new_layout {
             cx.slots = Arc::new(control.layout.slots.clone());
@@ -110,10 +112,15 @@ impl Node {
         cx.control = control;
         let has_new_peers = self.update_peers(&peers_before);
         let has_only_voter = self.has_only_voter(self.cx.control.groups.keys());
-        if has_new_peers || has_new_access || has_new_layout || has_only_voter != had_only_voter {
+        if has_new_peers
+            || has_new_level
+            || has_new_access
+            || has_new_layout
+            || has_only_voter != had_only_voter
+        {
             self.save_control();
         }
-        self.record_log_directory();
+
         if self.cx.is_removed(self.cx.me) {
             self.turn.effects.fatal = Some(REMOVED.to_owned());
         }

@@ -5,7 +5,6 @@
 //! peer has done so, the replicas here do not work with it.
 
 use super::Node;
-use crate::boot::Identity;
 use crate::protocol::message::{LogEnds, LogPosition, PeerMessage};
 use crate::turn::Context;
 use flotilla_storage::log::{LogEnd, Recovered, Tail};
@@ -13,11 +12,7 @@ use flotilla_types::{Feature, NodeId, planted_bug};
 use std::collections::BTreeMap;
 
 /// Why the files may lack writes of an earlier process, if they may.
-pub(super) fn find_in_files(
-    recovered: &Recovered,
-    identity: &Identity,
-    cx: &Context,
-) -> Option<String> {
+pub(super) fn find_in_files(recovered: &Recovered, cx: &Context) -> Option<String> {
     if let Tail::BadSector { file, offset } = &recovered.tail {
         return Some(format!("the Raft log ends in a damaged sector ({file} at byte {offset})"));
     }
@@ -28,15 +23,22 @@ pub(super) fn find_in_files(
             return Some("the last write is torn".to_owned());
         }
     );
-    if let Some(recorded) = identity.log_directory
-        && let Some(found) = cx.config.log_at_start
-        && !recorded.matches(found.directory)
-    {
-        return Some(
-            "its files are a copy (the log directory has another inode or birth time)".to_owned(),
-        );
+    if recovered.is_copy {
+        return Some("its files are a copy (the log has another inode or birth time)".to_owned());
     }
     recovered.is_unsure.then(|| "it was still unsure when it last stopped".to_owned())
+}
+
+/// The same, according to the first message of a peer.
+fn find_in_message(peer: NodeId, ends: &LogEnds, cx: &Context) -> Option<String> {
+    let log = cx.config.log_at_start?;
+    if ends.remembered > position(log.end) {
+        return Some(format!("{} remembers a later end of its Raft log", cx.control.name_of(peer)));
+    }
+    // Peers send this message only after all members have marked their data directories.
+    let marked = log.data_format.max(cx.control.data_format(cx.time()));
+    let is_outdated = !Feature::UnsureReplicas.is_allowed_at(marked);
+    is_outdated.then(|| "its files are from before the end of the upgrade".to_owned())
 }
 
 /// The ends of the logs, as this node and its peers have told each other.
@@ -80,17 +82,6 @@ impl KnownEnds {
 }
 
 impl Node {
-    /// Adds the log directory to the identity, as soon as the format level allows it.
-    pub(super) fn record_log_directory(&mut self) {
-        if let Some(log) = self.cx.config.log_at_start
-            && self.cx.control.allows(Feature::UnsureReplicas)
-            && self.identity.log_directory != Some(log.directory)
-        {
-            self.identity.log_directory = Some(log.directory);
-            self.save_control();
-        }
-    }
-
     pub(super) fn send_log_ends(&mut self, peer: NodeId) {
         let mut ends = LogEnds { own: None, remembered: LogPosition::default(), is_question: true };
         if let Some(exchange) = self.known_ends.heard.get_mut(&peer) {
@@ -122,10 +113,8 @@ impl Node {
         let Node { cx, turn, shards, known_ends, .. } = self;
         // Later messages repeat what this process has sent.
         if !known_ends.heard.contains_key(&from)
-            && cx.config.log_at_start.is_some_and(|log| ends.remembered > position(log.end))
+            && let Some(reason) = find_in_message(from, &ends, cx)
         {
-            let reason =
-                format!("{} remembers a later end of its Raft log", cx.control.name_of(from));
             shards.become_unsure(&reason, cx, turn);
         }
         let exchange = known_ends.heard.entry(from).or_default();

@@ -90,7 +90,7 @@ impl Node {
     pub fn start(
         config: NodeConfig,
         identity: Identity,
-        mut recovered: Recovered,
+        recovered: Recovered,
         stored: StoredStates,
         mut rng: Rng,
         now: Now,
@@ -112,8 +112,7 @@ impl Node {
         };
         let run = rng.next_u64();
         let mut turn = Turn::starting_at(run >> 16);
-        let loss = lost_writes::find_in_files(&recovered, &identity, &cx);
-        recovered.is_unsure = loss.is_some();
+        let loss = lost_writes::find_in_files(&recovered, &cx);
         let mut node = Node {
             known_ends: KnownEnds::new(&cx),
             router: Router::new(run as u32),
@@ -135,8 +134,7 @@ impl Node {
         if let Some(reason) = loss {
             node.shards.become_unsure(&reason, &node.cx, &mut node.turn);
         }
-        // In the same batch as the mark, because it erases the evidence of a copy.
-        node.record_log_directory();
+
         node.deliver();
         node.turn.effects.peers = Some(node.cx.peers.list(&node.cx.control));
         Ok(node)

@@ -179,6 +179,7 @@ fn all_detections_begin_when_the_level_rises() {
     run_for(&mut world, seconds(10));
     assert!(!world.hosts[0].running().expect("it runs").log.has_sector_checksums());
 
+    let before_upgrade = world.take_image(0);
     world.scenario.formats.max = 3;
     let (control, _) = verdict::desired(&world).expect("a control leader");
     for (id, record) in control.members() {
@@ -204,6 +205,17 @@ fn all_detections_begin_when_the_level_rises() {
     world.damage_last_batch(2);
     world.start(2);
     assert_is_unsure_for_a_while(&mut world);
+
+    // No peer remembers the end of its log.
+    for host in 0..3 {
+        world.kill(host, true);
+    }
+    world.start(1);
+    world.start(2);
+    world.restore_image(0, before_upgrade);
+    world.scenario.formats.max = 2;
+    world.start(0);
+    assert!(world.run_until_true(seconds(5), World::has_unsure_replicas));
 }
 
 #[track_caller]

@@ -8,7 +8,7 @@
     reason = "the Raft log accesses files only through this type"
 )]
 
-use super::{DirectoryId, Disk, DiskError, LOCK_NAME};
+use super::{Disk, DiskError, FileId, LOCK_NAME};
 use std::ffi::CString;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::os::fd::AsRawFd;
@@ -147,13 +147,11 @@ impl Disk for FileDisk {
         }
     }
 
-    fn directory_id(&self) -> Result<DirectoryId, DiskError> {
-        let metadata = fs::metadata(&self.dir).map_err(|source| {
-            DiskError::of(source, "inspect directory", self.dir.display().to_string(), 0)
-        })?;
+    fn file_id(&self, file: &DiskFile) -> Result<FileId, DiskError> {
+        let metadata = file.on(file.file.metadata(), "inspect", 0)?;
         let birth = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         let birth_nanos = birth.and_then(|birth| u64::try_from(birth.as_nanos()).ok());
-        Ok(DirectoryId { inode: metadata.ino(), birth_nanos })
+        Ok(FileId { inode: metadata.ino(), birth_nanos })
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {

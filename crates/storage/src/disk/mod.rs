@@ -28,18 +28,18 @@ pub(crate) const LOCK_NAME: &str = "LOCK";
 /// The unit that a disk writes atomically.
 pub(crate) const SECTOR_BYTES: usize = 512;
 
-/// Distinguishes a directory from its copies. Renaming the directory does not change it, and
+/// Distinguishes a file from its copies. Renaming or overwriting the file does not change it, and
 /// neither does restoring an image of its whole file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DirectoryId {
+pub struct FileId {
     pub inode: u64,
     /// Since 1970. `None` if the system does not report it.
     pub birth_nanos: Option<u64>,
 }
 
-impl DirectoryId {
-    /// Whether both may be of the same directory. Birth times count only if both are known.
-    pub fn matches(self, other: DirectoryId) -> bool {
+impl FileId {
+    /// Whether both may be of the same file. Birth times count only if both are known.
+    pub fn matches(self, other: FileId) -> bool {
         let births = self.birth_nanos.zip(other.birth_nanos);
         self.inode == other.inode && births.is_none_or(|(ours, theirs)| ours == theirs)
     }
@@ -53,7 +53,7 @@ pub trait Disk {
 
     /// Locks the directory. Fails with [`DiskError::Locked`] if another process has locked it.
     fn lock(&self) -> Result<Self::Lock, DiskError>;
-    fn directory_id(&self) -> Result<DirectoryId, DiskError>;
+    fn file_id(&self, file: &Self::File) -> Result<FileId, DiskError>;
     /// The names in the directory, sorted.
     fn list(&self) -> Result<Vec<String>, DiskError>;
     fn open(&self, name: &str) -> Result<Self::File, DiskError>;

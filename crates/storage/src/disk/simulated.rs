@@ -9,7 +9,7 @@
 //! The result depends only on the calls and the seed.
 
 use super::simulated_content::{Content, SECTOR_BYTES, Written};
-use super::{DirectoryId, Disk, DiskError};
+use super::{Disk, DiskError, FileId};
 use flotilla_types::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -49,7 +49,8 @@ impl SectorFault {
 
 #[derive(Clone, Debug, Default)]
 struct Inner {
-    directory: DirectoryId,
+    /// That of all files.
+    file_id: FileId,
     files: BTreeMap<u64, Content>,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
@@ -164,7 +165,7 @@ impl SimulatedDisk {
         }
     }
 
-    /// An image of the disk: independent of this one, but with the same [`DirectoryId`]. Unsynced
+    /// An image of the disk: independent of this one, but with the same [`FileId`]. Unsynced
     /// writes are unsynced there too.
     pub fn snapshot(&self) -> SimulatedDisk {
         let mut image = self.inner().clone();
@@ -173,10 +174,10 @@ impl SimulatedDisk {
         SimulatedDisk(Arc::new(Mutex::new(image)))
     }
 
-    /// Like [`SimulatedDisk::snapshot`], but the files are in another directory.
+    /// Like [`SimulatedDisk::snapshot`], but the files are copies.
     pub fn copy(&self) -> SimulatedDisk {
         let copy = self.snapshot();
-        copy.inner().directory.inode += 1;
+        copy.inner().file_id.inode += 1;
         copy
     }
 
@@ -385,8 +386,8 @@ impl Disk for SimulatedDisk {
         Ok(SimulatedLock { disk: self.clone(), epoch: disk.epoch })
     }
 
-    fn directory_id(&self) -> Result<DirectoryId, DiskError> {
-        Ok(self.inner().directory)
+    fn file_id(&self, _: &SimulatedFile) -> Result<FileId, DiskError> {
+        Ok(self.inner().file_id)
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {

@@ -5,7 +5,7 @@ use super::segment::{
     BATCH_HEADER_BYTES, SEGMENT_HEADER_BYTES, encode_segment_header, finish_batch, segment_name,
 };
 use super::{LogOptions, LogRecord, RaftLog, Tail, record, sector};
-use crate::disk::{SECTOR_BYTES, SimulatedDisk};
+use crate::disk::{FileId, SECTOR_BYTES, SimulatedDisk};
 use bytes::Bytes;
 use flotilla_types::wire::Reader;
 
@@ -37,7 +37,7 @@ pub fn encoded(record: &LogRecord) -> Vec<u8> {
 /// to read what the first opening wrote.
 pub fn recover(content: &[u8]) {
     let mut bytes = Vec::new();
-    encode_segment_header(Format::Plain, 1, SEGMENT_BYTES, &mut bytes);
+    encode_segment_header(Format::Plain, 1, SEGMENT_BYTES, FileId::default(), &mut bytes);
     bytes.extend_from_slice(
         &content[..content.len().min((SEGMENT_BYTES - SEGMENT_HEADER_BYTES) as usize)],
     );
@@ -59,7 +59,7 @@ pub fn recover_sectors(input: &[u8]) {
     let Some((&damaged, mut rest)) = input.split_first() else { return };
     let mut bytes = Vec::new();
     let mut part = Vec::new();
-    encode_segment_header(Format::Sectors, 1, SIZE, &mut part);
+    encode_segment_header(Format::Sectors, 1, SIZE, FileId::default(), &mut part);
     while let Some((length, mut synced, run)) = stated_frame(rest) {
         if synced % 2 == 1 {
             synced = bytes.len() as u32;

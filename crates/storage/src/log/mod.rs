@@ -69,7 +69,7 @@ pub use recovery::{
 };
 pub use verify::{LogReport, verify, verify_as};
 
-use crate::disk::{DirectoryId, Disk, DiskError, FileDisk};
+use crate::disk::{Disk, DiskError, FileDisk};
 use flotilla_types::ReplicaKey;
 use format::{Format, PAGE_BYTES};
 use segment::BATCH_HEADER_BYTES;
@@ -159,6 +159,8 @@ pub struct RaftLog<D: Disk> {
     bytes_moved: u64,
     /// Value of `bytes_appended` at the last step of `move_ahead`.
     bytes_at_last_move: u64,
+    /// Whether the disk may be too small for `segment_count_max` segments.
+    is_short_of_space: bool,
 }
 
 struct Segment<F> {
@@ -305,10 +307,6 @@ impl<D: Disk> RaftLog<D> {
     /// See [`ClosedLog::end`].
     pub fn end_at_start(&self) -> LogEnd {
         self.end_at_start
-    }
-
-    pub fn directory_id(&self) -> Result<DirectoryId, LogError> {
-        self.disk.directory_id().map_err(LogError::Disk)
     }
 
     /// Purges the entries that [`ClosedLog::read_unapplied`] has left out. The node does not know

@@ -49,7 +49,8 @@ impl<D: Disk> RaftLog<D> {
         }
         self.bytes_at_last_move = self.bytes_appended;
         let Some(oldest) = self.oldest_needed() else { return Ok(()) };
-        let is_at_limit = self.number() - oldest + 1 >= self.options.segment_count_max;
+        let is_at_limit =
+            self.is_short_of_space || self.number() - oldest + 1 >= self.options.segment_count_max;
         if !self.has_sector_checksums() || !is_at_limit || !self.is_sparse() {
             return Ok(());
         }

@@ -30,6 +30,8 @@ pub struct Recovered {
     /// See [`super::LogRecord::Unsure`].
     pub is_unsure: bool,
     pub tail: Tail,
+    /// The newest segment is not in its original file, so the log is unsure and may hide replicas.
+    pub is_copy: bool,
 }
 
 /// What follows the last valid batch. Without sector checksums, it always counts as clean.
@@ -124,6 +126,8 @@ impl<D: Disk> ClosedLog<D> {
             newest = Some(replay_all(&disk, &mut segments, &mut replay, &numbers, &mut |_, _| ())?);
             replay.finish(&disk.path(&segment::segment_name(*oldest)))?;
         }
+        replay.state.is_unsure |= replay.is_copy;
+        replay.state.may_hide_replicas |= replay.is_copy;
         let applied = applied(replay.state.live.total());
         let recovered = read_recovered(&disk, &segments, &mut replay, &applied)?;
         let mut left_out = Vec::new();
@@ -189,6 +193,7 @@ impl<D: Disk> ClosedLog<D> {
             bytes_appended: 0,
             bytes_moved: 0,
             bytes_at_last_move: 0,
+            is_short_of_space: false,
         };
         log.adopt_spares(&names)?;
         let Some(end) = newest else {
@@ -216,7 +221,7 @@ impl<D: Disk> ClosedLog<D> {
         }
         let shows_loss = newly_lost || end.is_damaged || ends_in_bad_sector;
         let can_continue = log.has_room(0) && !end.has_bad_sector && log.newest().format == format;
-        if shows_loss || !can_continue {
+        if shows_loss || replay.is_copy || !can_continue {
             // A new opening records the lost replicas before the segments that show the loss can be
             // removed.
             match log.begin_segment(log.number() + 1, log.position, 0) {
@@ -286,6 +291,7 @@ pub(super) fn replay_all<D: Disk>(
             Some(next) if *next == number + 1 => SegmentReader::open(disk, *next)?.opening()?,
             _ => None,
         };
+        replay.is_copy = reader.is_copy()?;
         let end = replay.read_segment(&mut reader, next_opening.map(|head| head.previous_end))?;
         visit(&reader, &end);
         let SegmentReader { file, size, format, .. } = reader;
@@ -385,6 +391,7 @@ pub(super) fn read_recovered<D: Disk>(
         damage: replay.damage.clone(),
         is_unsure: *is_unsure,
         tail: replay.tail.clone(),
+        is_copy: replay.is_copy,
     })
 }
 

@@ -49,6 +49,8 @@ pub(super) struct Replay {
     pub(super) damage: Vec<Damage>,
     /// What follows the log in the last segment that was read.
     pub(super) tail: Tail,
+    /// Whether that segment is a copy.
+    pub(super) is_copy: bool,
     /// For each element of `damage`: whether it may have destroyed records.
     lossy: Vec<bool>,
     /// The highest run so far.

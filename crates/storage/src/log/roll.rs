@@ -1,6 +1,6 @@
 //! Creates, reuses and removes segment files.
 
-use super::format::PAGE_BYTES;
+use super::format::{Format, PAGE_BYTES};
 use super::record::{self, OpeningHead};
 use super::segment::{self, SEGMENT_HEADER_BYTES};
 use super::{LogError, RaftLog, Segment};
@@ -26,12 +26,11 @@ impl<D: Disk> RaftLog<D> {
         previous_end: u32,
         length: u32,
     ) -> Result<(), LogError> {
-        let mut head = Vec::with_capacity(4096);
-        let batch_at = SEGMENT_HEADER_BYTES as usize;
-        head.resize(batch_at + segment::BATCH_HEADER_BYTES as usize, 0);
-        self.encode_opening(previous_end, &mut head);
         let format = self.format;
-        let head_bytes = format.stored_len(0, segment::padded(head.len()));
+        let (mut head, repeated) = self.encode_openings(number, previous_end);
+        let first_end = format.stored_len(0, head.len() as u32);
+        let repeated_at = format.start_after_sync(first_end);
+        let head_bytes = repeated_at + repeated.len() as u32;
         let needed = u64::from(format.start_after_sync(head_bytes))
             + u64::from(format.stored_len(0, length))
             + u64::from(format.reserve_bytes(self.options.segment_bytes) + format.closing_bytes());
@@ -40,20 +39,15 @@ impl<D: Disk> RaftLog<D> {
         let usual = self.options.segment_bytes / if is_first { 4 } else { 1 };
         let size = u32::try_from(usual.max(needed).next_multiple_of(PAGE_BYTES.into()))
             .expect("segments are smaller than 4 GiB");
-        segment::finish_batch(
-            &mut head,
-            batch_at,
-            number,
-            SEGMENT_HEADER_BYTES,
-            self.run,
-            SEGMENT_HEADER_BYTES,
-        );
-        let mut header = Vec::with_capacity(batch_at);
-        segment::encode_segment_header(format, number, size, &mut header);
-        head[..batch_at].copy_from_slice(&header);
-        format.encode(&mut head, 0);
-
         let (spare, file) = self.take_spare(u64::from(size))?;
+        let id = self.disk.file_id(&file);
+        let mut header = Vec::new();
+        segment::encode_segment_header(format, number, size, self.guard(id)?, &mut header);
+        head[..header.len()].copy_from_slice(&header);
+        format.encode(&mut head, 0);
+        format.pad(&mut head, 0, repeated_at as usize);
+        head.extend(repeated);
+
         let written = self.disk.write_at(&file, 0, &head);
         self.guard(written)?;
         // The file is renamed after the sync, so that each segment has a valid opening.
@@ -74,6 +68,24 @@ impl<D: Disk> RaftLog<D> {
         self.stated = head_bytes;
         self.records_end = head_bytes;
         Ok(())
+    }
+
+    /// The opening after the space for the header, and its repetition as it is stored. Format 2 has
+    /// that on a page of its own, so that one bad page cannot hide the node's identity.
+    fn encode_openings(&self, number: u64, previous_end: u32) -> (Vec<u8>, Vec<u8>) {
+        let at = SEGMENT_HEADER_BYTES;
+        let mut first = vec![0; (at + segment::BATCH_HEADER_BYTES) as usize];
+        self.encode_opening(previous_end, &mut first);
+        segment::finish_batch(&mut first, at as usize, number, at, self.run, at);
+        if self.format == Format::Plain {
+            return (first, Vec::new());
+        }
+        let end = self.format.stored_len(0, first.len() as u32);
+        let offset = self.format.start_after_sync(end);
+        let mut second = first[at as usize..].to_vec();
+        segment::finish_batch(&mut second, 0, number, offset, self.run, end);
+        self.format.encode(&mut second, offset);
+        (first, second)
     }
 
     fn encode_opening(&self, previous_end: u32, out: &mut Vec<u8>) {

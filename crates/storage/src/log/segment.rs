@@ -5,6 +5,7 @@
 //! mistaken for current ones.
 
 use super::format::Format;
+use crate::disk::FileId;
 
 pub(super) const SEGMENT_HEADER_BYTES: u32 = 64;
 pub(super) const BATCH_HEADER_BYTES: u32 = 32;
@@ -50,13 +51,23 @@ fn spare_suffix(format: Format) -> &'static str {
     }
 }
 
-pub(super) fn encode_segment_header(format: Format, number: u64, size: u32, out: &mut Vec<u8>) {
+pub(super) fn encode_segment_header(
+    format: Format,
+    number: u64,
+    size: u32,
+    file: FileId,
+    out: &mut Vec<u8>,
+) {
     let begin = out.len();
     out.extend_from_slice(&SEGMENT_MAGIC);
     out.extend_from_slice(&(format as u32).to_le_bytes());
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&number.to_le_bytes());
     out.extend_from_slice(&size.to_le_bytes());
+    if format == Format::Sectors {
+        out.extend_from_slice(&file.inode.to_le_bytes());
+        out.extend_from_slice(&file.birth_nanos.unwrap_or(0).to_le_bytes());
+    }
     out.resize(begin + SEGMENT_HEADER_BYTES as usize, 0);
     let crc = segment_header_crc(&out[begin..]);
     out[begin + 12..begin + 16].copy_from_slice(&crc.to_le_bytes());
@@ -109,6 +120,14 @@ pub(super) fn stated_format(bytes: &[u8]) -> Option<Format> {
         return None;
     }
     Format::from_number(u32_at(header, 8))
+}
+
+/// The file into which the header was written. `None` if it is damaged, or has format 1.
+pub(super) fn stated_file(header: &[u8]) -> Option<FileId> {
+    (stated_format(header)? == Format::Sectors).then(|| FileId {
+        inode: u64_at(header, 28),
+        birth_nanos: Some(u64_at(header, 36)).filter(|nanos| *nanos > 0),
+    })
 }
 
 /// Calculated with the correct magic number, even if `header` has another one. So a damaged magic

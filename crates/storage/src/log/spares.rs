@@ -150,8 +150,11 @@ impl<D: Disk> RaftLog<D> {
         }
     }
 
-    /// Deletes the spare files that exceed their part of the free space.
-    pub fn trim_spares(&mut self, free_bytes: u64) {
+    /// Deletes the spare files that exceed their part of the free space. With little space, the log
+    /// also frees old segments earlier.
+    pub fn adapt_to_space(&mut self, free_bytes: u64) {
+        self.is_short_of_space =
+            free_bytes / 2 < self.options.segment_count_max * self.options.segment_bytes;
         let count_max = usize::try_from(free_bytes / SPARE_FREE_PART / self.options.segment_bytes)
             .unwrap_or(usize::MAX);
         let excess = self.spares.ready.len().saturating_sub(count_max.max(SPARES_KEPT));

@@ -111,7 +111,7 @@ impl LogWriter<'_> {
                     return Ok(());
                 }
                 self.numbers.publish(&self.log);
-                self.log.trim_spares(self.log.free_bytes());
+                self.log.adapt_to_space(self.log.free_bytes());
                 self.watch.end();
             }
             let timeout = self.timeout();

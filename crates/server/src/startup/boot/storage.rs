@@ -36,7 +36,7 @@ pub(super) async fn open_log(
             None => read_log(&directory, options, &limits)?,
         };
         let mut log = closed.open()?;
-        log.trim_spares(log.free_bytes());
+        log.adapt_to_space(log.free_bytes());
         Ok((log, recovered))
     });
     opened.await.map_err(|error| log_error(data_dir, error))
