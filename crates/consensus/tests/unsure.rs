@@ -213,3 +213,14 @@ fn rollbacks_during_changes_of_the_voters_lose_no_committed_entry() {
     }
     assert!(rollbacks > 200, "only {rollbacks} rollbacks");
 }
+
+#[test]
+fn intact_replica_reports_a_loss_that_the_others_have_not_noticed() {
+    let mut cluster = with_forgotten_value();
+    cluster.restart(2);
+    cluster.cut = [1].into();
+    run(&mut cluster, 200);
+    cluster.cut.clear();
+    run(&mut cluster, 20);
+    assert!(cluster.trace.contains("n1 refused: the message contradicts the committed entry"));
+}

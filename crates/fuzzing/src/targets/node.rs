@@ -201,7 +201,6 @@ pub(super) fn node_state_seeds() -> Vec<Vec<u8>> {
     membership.encode(&mut out);
     vec![
         created.encode().to_vec(),
-        located.encode().to_vec(),
         with_spaces.encode().to_vec(),
         state.encode().to_vec(),
         out.to_vec(),

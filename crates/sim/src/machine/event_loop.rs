@@ -1,7 +1,7 @@
 //! The event loop of a simulated node, and the messages that it sends. `server::driver` does the
 //! same for a real node.
 
-use crate::checkers::{memory, time};
+use crate::checkers::{memory, replica_agreement, time};
 use crate::clients::history::Moment;
 use crate::coverage::Capability;
 use crate::machine::clock::true_time;
@@ -21,6 +21,8 @@ use std::time::Duration;
 const REPEATS_MAX: usize = 8;
 /// Part of a node's log line about a replica that lost entries of its log.
 const LOST_ENTRIES: &str = "has lost entries that it acknowledged";
+/// The same for a replica whose leader contradicts its committed entries.
+const OTHER_ENTRY: &str = "has committed another entry";
 /// A request to remove a node can take effect for this time after it was sent.
 const REMOVAL_LATE_MAX: Duration = Duration::from_secs(10);
 
@@ -133,6 +135,9 @@ impl World {
         }
         for notice in effects.notices {
             // The node replaces such a replica. That must not hide the loss.
+            if notice.line.contains(OTHER_ENTRY) {
+                self.fail(replica_agreement::PROPERTY, format!("n{}: {}", number + 1, notice.line));
+            }
             if notice.line.contains(LOST_ENTRIES) {
                 self.fail("log", format!("n{}: {}", number + 1, notice.line));
             }
