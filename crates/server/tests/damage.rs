@@ -121,7 +121,12 @@ async fn recover(server: &Server) {
 #[test]
 fn node_finds_its_cluster_in_the_store_after_damage_to_the_log() {
     on_one_thread(async |directory| {
-        let config = || config(directory.path(), |_| ());
+        // At level 3, the log has a second copy of the identity.
+        let config = || {
+            let mut config = config(directory.path(), |_| ());
+            config.formats.max = 2;
+            config
+        };
         let first = start(config()).await.expect("a start");
         first.ask_until(200, "GET", "/readyz", "").await;
         for number in 0..20 {

@@ -412,11 +412,10 @@ fn damaged_target_lets_a_recovered_source_take_its_slots_back() {
     );
 
     test.damage(0, &moving[0]);
-    assert!(matches!(
-        ask(&mut test, Request::Write(Mutation::put(moving[0].clone(), "w"))),
-        Some(Reply::Failed(_))
-    ));
+    let write = Request::Write(Mutation::put(moving[0].clone(), "w"));
+    let reply = super::driver::send(&mut test.world, 0, write, seconds(2));
     test.run(seconds(10));
+    assert!(matches!(reply.take(), Some(Reply::Failed(_))));
     let (_, plan) = test.recover(0, None).expect("a plan");
     test.world.hashes = Default::default();
     test.recover(0, plan["plan"].as_str());

@@ -49,11 +49,14 @@ fn resume_after_removal(format_level: u32) -> usize {
         let read = request(&mut world, control_leader, Request::Get { key }, seconds(5));
         assert!(matches!(&read, Some(Reply::Value { value, .. }) if value == "1"), "{read:?}");
     }
-    let reply = reply.take();
-    assert!(
-        matches!(&reply, Some(Reply::Failed(failure)) if failure.outcome == Outcome::Unknown),
-        "{reply:?}"
-    );
+    match reply.take() {
+        // The sessions still have the votes.
+        Some(Reply::Transaction(result)) if format_level == 3 => assert!(result.succeeded),
+        Some(Reply::Failed(failure)) if format_level < 3 => {
+            assert_eq!(failure.outcome, Outcome::Unknown)
+        }
+        other => panic!("{other:?}"),
+    }
     stored
 }
 

@@ -36,9 +36,9 @@ impl TestSessions {
     fn tick(&mut self, seconds: u64) -> Option<SessionStep> {
         self.cx.now = at(seconds);
         self.sessions.tick(&self.cx, &mut self.turn);
-        match self.turn.follow_ups.pop()? {
+        match &self.turn.follow_ups.pop()? {
             FollowUp::Send { request: Request::WriteShard(_, step), .. }
-                if let ShardWrite::Session(step) = &*step =>
+                if let ShardWrite::Session(step) = &**step =>
             {
                 Some(step.clone())
             }

@@ -19,6 +19,7 @@ const IDLE_CAPACITY: usize = 64;
 
 /// A request that waits for a leadership check, for the apply thread or for locks.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "requests are the usual case")]
 pub(crate) enum Waiting {
     Request(Waiter, Request),
     /// The shard's share of a part of a scan. If it cannot be read, the part itself notices.
