@@ -193,6 +193,7 @@ fn prepared_call_is_settled_by_the_end_of_its_transaction() {
             ticket,
             body: Some("\x01\0\x01\0rest".into()),
             needs_version: true,
+            covers_commit: false,
         };
         let part = part(vec![put("a", 1), Operation::Keep(Box::new(kept))]);
         let id = TransactionId { coordinator: NodeId(2), run: 1, number: 1 };

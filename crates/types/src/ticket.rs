@@ -28,4 +28,7 @@ pub struct KeptReply {
     pub body: Option<Bytes>,
     /// Whether the shard must fill in the new version of the key, which only it knows.
     pub needs_version: bool,
+    /// Whether all calls that write in its commit have tickets. The commit then needs none.
+    #[borsh(skip)]
+    pub covers_commit: bool,
 }

@@ -71,7 +71,13 @@ impl Member {
         // Many commands with short replies are not a large read.
         let short_bytes = self.call.request.commands.len() * size_of::<Value>();
         let fits = body.len() <= bytes_max + short_bytes;
-        Some(KeptReply { key, ticket, body: fits.then_some(body), needs_version })
+        Some(KeptReply {
+            key,
+            ticket,
+            body: fits.then_some(body),
+            needs_version,
+            covers_commit: false,
+        })
     }
 }
 
@@ -179,9 +185,11 @@ impl CommitBatch {
         } else {
             KEPT_BYTES_MAX
         };
+        let mut writers = self.members.iter().filter(|member| member.has_written());
+        let covers_commit = self.is_local && writers.all(|member| member.call.ticket.is_some());
         for member in &self.members {
             if let Some(kept) = member.kept_reply(&self.commit, bytes_max) {
-                then.push(Operation::Keep(Box::new(kept)));
+                then.push(Operation::Keep(Box::new(KeptReply { covers_commit, ..kept })));
             }
         }
     }

@@ -70,8 +70,9 @@ fn read(data_dir: &Path) -> BTreeMap<GroupId, Replica> {
         for row in store.rows(&prefix, &layout::prefix_end(&prefix)) {
             let (row_key, value) = row.expect("an intact row");
             let relative_key = &row_key[prefix.len()..];
-            // Shards forget finished transactions in the background.
-            if relative_key[0] != layout::RowKind::Transaction as u8 {
+            // Shards forget finished transactions and delivered results in the background.
+            let transient = [layout::RowKind::Transaction as u8, layout::RowKind::Session as u8];
+            if !transient.contains(&relative_key[0]) {
                 rows_checksum =
                     crc32c::crc32c_append(rows_checksum, &[relative_key, &value].concat());
             }

@@ -19,6 +19,7 @@ use flotilla_types::{
     Change, ClusterId, Condition, Edit, GroupId, Instant, Key, KeyRange, Lifetime, LogIndex, Match,
     Membership, MembershipChange, Mutation, MutationResult, NodeId, Operation, Pages, ReplicaId,
     RequestId, Slot, Slots, Space, Tag, Term, Timestamp, Transaction, Ttl, ValueType, Version,
+    WriteTicket,
 };
 use std::time::Duration;
 
@@ -228,9 +229,10 @@ pub(super) fn encoded(message: &PeerMessage) -> Bytes {
 
 pub(super) fn messages() -> Vec<PeerMessage> {
     let group = GroupId(2);
-    let forward = |request| {
+    let ticket = WriteTicket { node: NodeId(7), run: 1, group, number: 3, done: 2 };
+    let forward = |request: Request| {
         PeerMessage::Forward(Forward {
-            ticket: None,
+            ticket: request.is_write().then_some(ticket),
             group: flotilla_types::GroupId(1),
             id: 5,
             expires_in_ms: 1000,

@@ -54,11 +54,15 @@ impl World {
     }
 }
 
-/// The outcome of a transaction with a request id also depends on earlier requests.
+/// The outcome of a transaction with a request id also depends on earlier requests. That of a
+/// commit of calls may be left to those calls.
 fn is_covered(request: &Request) -> bool {
     match request {
         Request::Write(_) => true,
         Request::Call(call) => call.may_write && call.key.is_some(),
-        _ => request.transaction().is_some_and(|transaction| transaction.request_id.is_none()),
+        _ => request.transaction().is_some_and(|transaction| {
+            transaction.request_id.is_none()
+                && transaction.kept_replies().all(|kept| !kept.covers_commit)
+        }),
     }
 }

@@ -72,7 +72,8 @@ impl Sessions {
 
     /// Returns the waiter with which the request must be routed.
     pub(super) fn begin(&mut self, client: Waiter, request: &Request, cx: &Context) -> Waiter {
-        let needs_ticket = client.ticket.is_none() && changes_keys(request);
+        let needs_ticket =
+            client.ticket.is_none() && changes_keys(request) && !is_covered_by_calls(request);
         if !needs_ticket || !cx.control.allows(Feature::Sessions) {
             return client;
         }
@@ -242,6 +243,12 @@ fn changes_keys(request: &Request) -> bool {
         Request::Call(call) => call.may_write,
         _ => request.is_write() && request.transaction().is_some(),
     }
+}
+
+/// The nodes of its calls settle such a commit themselves.
+fn is_covered_by_calls(request: &Request) -> bool {
+    let first = request.transaction().and_then(|commit| commit.kept_replies().next());
+    first.is_some_and(|kept| kept.covers_commit)
 }
 
 /// The commit of an executor also has the tickets of its calls. Repeating it would not help them.
