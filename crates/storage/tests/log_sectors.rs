@@ -391,7 +391,6 @@ fn fixture() -> SimulatedDisk {
 
 #[test]
 fn format_2_is_read_and_written_as_recorded() {
-    std::fs::write(fixture_path(), newest(&fixture()).1).unwrap();
     let recorded = std::fs::read(fixture_path()).expect("the fixture exists");
     let (name, written) = newest(&fixture());
     assert!(written == recorded);

@@ -16,13 +16,13 @@ impl Node {
         if self.turn.follow_ups.is_empty() {
             return;
         }
-        let mut follow_ups = std::mem::take(&mut self.turn.follow_ups);
+        let spare = self.spare_follow_ups.pop().unwrap_or_default();
+        let mut follow_ups = std::mem::replace(&mut self.turn.follow_ups, spare);
         for follow_up in follow_ups.drain(..) {
             self.handle_follow_up(follow_up);
             self.deliver();
         }
-        // Most requests have a follow-up, so the memory is reused.
-        self.turn.follow_ups = follow_ups;
+        self.spare_follow_ups.push(follow_ups);
     }
 
     fn handle_follow_up(&mut self, follow_up: FollowUp) {

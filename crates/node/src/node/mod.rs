@@ -35,7 +35,7 @@ use crate::shards::group_view::GroupView;
 use crate::store_worker::{LocalRows, RowSource, StoredStates};
 use crate::turn::effect::{Effects, ReplyTo, Waiter};
 use crate::turn::event::{Event, Now};
-use crate::turn::{Context, Turn};
+use crate::turn::{Context, FollowUp, Turn};
 use flotilla_storage::log::Recovered;
 use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey, Rng, ShardId, Slots, Term, Timestamp};
 use lost_writes::KnownEnds;
@@ -69,6 +69,8 @@ pub struct Node {
     shards: Shards,
     cluster: Cluster,
     held: Vec<HeldRequest>,
+    /// Empty lists. Most requests have follow-ups at several depths, so their memory is reused.
+    spare_follow_ups: Vec<Vec<FollowUp>>,
     next_tick: Instant,
     /// The node is idle after this time, unless something happens.
     busy_until: Instant,
@@ -120,6 +122,7 @@ impl Node {
             shards: Shards::start(recovered, stored, rng, &cx, &mut turn)?,
             cluster: Cluster::new(now.instant),
             held: Vec::new(),
+            spare_follow_ups: Vec::new(),
             next_tick: now.instant + TICK,
             busy_until: now.instant + IDLE_AFTER,
             idle_ticks: 0,
