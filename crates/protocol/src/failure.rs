@@ -58,10 +58,11 @@ pub enum Cause {
     ReplyNotKept,
     ResultForgotten,
     ClientLeft,
+    VotesLost,
 }
 
 impl Cause {
-    const ALL: [Cause; 7] = [
+    const ALL: [Cause; 8] = [
         Cause::UnreadReplies,
         Cause::FullLink,
         Cause::WrongReply,
@@ -69,6 +70,7 @@ impl Cause {
         Cause::ReplyNotKept,
         Cause::ResultForgotten,
         Cause::ClientLeft,
+        Cause::VotesLost,
     ];
 
     /// Between nodes, only this text carries the cause. So it is part of the link format.
@@ -84,6 +86,7 @@ impl Cause {
             Cause::Unsent => "the link to the shard's leader is down or full: try again",
             Cause::ReplyNotKept => "the write was applied, but its large reply was lost",
             Cause::ResultForgotten => "the reply was lost, and the shard no longer has the result",
+            Cause::VotesLost => "the transaction has ended, but its results were lost",
             Cause::ClientLeft => "the client closed its connection while the command was waiting",
         }
     }
@@ -121,6 +124,10 @@ impl Failure {
 
     pub fn result_forgotten() -> Failure {
         Failure::unknown(FailureReason::Timeout, Cause::ResultForgotten.detail())
+    }
+
+    pub fn votes_lost() -> Failure {
+        Failure::unknown(FailureReason::Timeout, Cause::VotesLost.detail())
     }
 
     pub fn client_left() -> Failure {

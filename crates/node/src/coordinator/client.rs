@@ -245,8 +245,7 @@ impl Client {
         let mut results: Vec<_> = results.map(Vec::into_iter).collect();
         let order = &self.order[usize::from(succeeded)];
         let Some(results) = order.iter().map(|at| results[*at].next()).collect() else {
-            let detail = "the transaction has ended, but its results were lost";
-            return self.fail(Failure::unknown(FailureReason::Timeout, detail), turn);
+            return self.fail(Failure::votes_lost(), turn);
         };
         self.answer(Reply::Transaction(TransactionResult { succeeded, results }), turn);
     }

@@ -44,7 +44,7 @@ impl World {
             || write.groups.iter().any(|group| control.is_dropped(*group));
         let is_excused = match failure.cause() {
             Some(Cause::ReplyNotKept) => true,
-            Some(Cause::ResultForgotten) => may_forget,
+            Some(Cause::ResultForgotten | Cause::VotesLost) => may_forget,
             _ => false,
         };
         if !is_excused {
