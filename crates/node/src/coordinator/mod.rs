@@ -422,7 +422,7 @@ impl Coordinator {
             attempt.tick(cx, turn);
             self.advance(task, attempt, cx, turn);
         }
-        debug_assert_eq!(self.ids.len(), self.attempts.len(), "each attempt has its own id");
+        assert_eq!(self.ids.len(), self.attempts.len(), "each attempt has its own id");
         self.expire_runs(now, turn);
         self.expire_waiting(now, turn);
         self.start_waiting(cx, turn);

@@ -138,7 +138,7 @@ impl Extent {
 
     /// The entries in `from..to`, which must be part of the extent.
     fn part(&self, from: u64, to: u64) -> Extent {
-        debug_assert!(self.first <= from && from < to && to <= self.end());
+        assert!(self.first <= from && from < to && to <= self.end());
         let count = (to - from) as u32;
         let bytes = (u64::from(self.bytes) * u64::from(count) / u64::from(self.count)) as u32;
         Extent { first: from, count, bytes, place: self.place }

@@ -124,7 +124,7 @@ impl RowWriter {
     ) -> u64 {
         let value_bytes: usize = value.iter().map(|part| part.len()).sum();
         let buffer = &mut self.buffer;
-        debug_assert!(buffer.is_empty());
+        assert!(buffer.is_empty());
         let key_bytes = GENERATION_PREFIX_BYTES + 1 + rest.len();
         make_room(buffer, key_bytes + CHECKSUM_BYTES + value_bytes);
         buffer.put_slice(prefix);
