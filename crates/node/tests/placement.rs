@@ -153,7 +153,6 @@ fn placement_scales_to_1000_nodes_and_16384_shards() {
     }
     assert_eq!(assign_leaders(&weights, &electorates), leaders, "balanced leaders do not change");
     check(&nodes(&many), &first, 3);
-    
 }
 
 proptest! {

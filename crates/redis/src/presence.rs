@@ -43,7 +43,7 @@ impl Presence {
     }
 
     pub(crate) fn has_left(&self) -> bool {
-        self.has_left.get()
+        self.has_left.get() || self.departure.get() == Some(&Departure::GaveUp)
     }
 
     /// A command has not run because its client has left, so no later one may run.
@@ -63,7 +63,7 @@ impl Presence {
         }
         let now = self.node.now();
         self.awaited_since.set(Some(now));
-        let has_waited = call.waited_ms.is_some() || (is_pop && self.has_left.get());
+        let has_waited = call.waited_ms.is_some() || (is_pop && self.has_left());
         Some(Recipient {
             departure: Arc::clone(&self.departure),
             trusted_until: if has_waited { Instant::ZERO } else { now + TRUSTED_TIME },

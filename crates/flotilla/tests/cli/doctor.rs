@@ -113,15 +113,14 @@ fn unsure_replicas_are_shown_with_the_node_that_they_wait_for() {
     cluster.diagnose(0, &["can lose any 1 node"]);
     cluster.kill(2);
     cluster.kill(0);
-    // In a new directory, the files count as a copy.
+
     let log = cluster.spec(0).data_dir.join("log");
     let copy = cluster.path("copy");
-    std::fs::create_dir(&copy).expect("created");
     for entry in std::fs::read_dir(&log).expect("readable") {
-        let name = entry.expect("readable").file_name();
-        std::fs::rename(log.join(&name), copy.join(&name)).expect("moved");
+        let file = entry.expect("readable").path();
+        std::fs::copy(&file, &copy).expect("copied");
+        std::fs::rename(&copy, file).expect("replaced");
     }
-    std::fs::rename(copy, log).expect("moved");
     cluster.restart(0);
 
     cluster.diagnose(3, &["fail  unsure replicas: 2 replicas on n1", "fail  nodes: n3"]);

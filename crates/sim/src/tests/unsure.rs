@@ -215,7 +215,7 @@ fn all_detections_begin_when_the_level_rises() {
     world.restore_image(0, before_upgrade);
     world.scenario.formats.max = 2;
     world.start(0);
-    assert!(world.run_until_true(seconds(5), World::has_unsure_replicas));
+    assert!(world.run_until_true(seconds(5), World::has_unsure_replicas), "{:?}", world.violation);
 }
 
 #[track_caller]

@@ -121,6 +121,6 @@ fn commits_that_wait_for_a_quorum_do_not_stop_other_shards() {
         assert_eq!(rig.failure(id).reason, FailureReason::NoQuorum);
     }
     rig.state().leaderless = None;
-    assert_eq!(rig.value(waiting), Value::OK);
+    assert_eq!(rig.value(waiting), Integer(2 * READ_BYTES_MAX as i64 + 1));
     assert_eq!(rig.run("INCR {b}other"), Integer(1));
 }
