@@ -16,6 +16,7 @@ mod removed_coordinator;
 mod replacement;
 mod reservations;
 mod restart;
+mod reused_tickets;
 mod rewrites;
 mod routed_calls;
 mod slow_hosts;

@@ -1,0 +1,32 @@
+//! A node restarts, and reuses the number of a ticket whose result its shard still has.
+
+use super::driver::{key_in, quiet, run_for, start};
+use super::{GROUP, leader, request, seconds};
+use flotilla_node::{Reply, Request};
+use flotilla_types::{Change, Mutation, MutationResult, PlantedFault, Slots};
+
+/// The result of the second of two increments, which its node must settle.
+fn second_count(plant: Option<PlantedFault>) -> i64 {
+    let mut scenario = quiet(3, 1);
+    scenario.plant = plant;
+    scenario.node.first_ticket = Some(1);
+    let mut world = start(scenario);
+    let leader = leader(&world, GROUP).expect("a leader");
+    let client = (leader + 1) % 3;
+    let increment = Request::Write(Mutation::new(key_in(Slots::ALL), Change::Increment { by: 1 }));
+    request(&mut world, client, increment.clone(), seconds(1)).expect("a reply");
+    world.kill(client, false);
+    world.start(client);
+    run_for(&mut world, seconds(3));
+    world.hosts[leader].paused_until = world.now + seconds(15);
+    match request(&mut world, client, increment, seconds(10)) {
+        Some(Reply::Written(MutationResult::Incremented { value, .. })) => value,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn write_does_not_get_the_result_of_an_earlier_run() {
+    assert_eq!(second_count(None), 2);
+    assert_eq!(second_count(Some(PlantedFault::RunIgnored)), 1);
+}
