@@ -14,15 +14,18 @@ use super::watch::{KeyChange, Watched};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{
-    Change, Edit, GroupId, Key, Lifetime, Mutation, MutationResult, NodeId, OperationResult, Tag,
-    Timestamp, Transaction, TransactionResult, Version,
+    Change, Edit, GroupId, Instant, Key, Lifetime, Mutation, MutationResult, NodeId,
+    OperationResult, Tag, Timestamp, Transaction, TransactionResult, Version,
 };
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Requests with more bytes than this are large.
 pub const LARGE_REQUEST_BYTES: usize = 64 << 10;
 /// The estimated size of a request without keys and values.
 const FIXED_BYTES: usize = 256;
+/// The reply to a pop may be the only copy of a job, so its client waits longer for the outcome.
+const POP_SETTLE_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
@@ -202,6 +205,12 @@ impl Request {
     #[inline]
     pub fn recipient(&self) -> Option<&Recipient> {
         self.call()?.recipient.as_ref()
+    }
+
+    /// The latest time of its reply.
+    #[inline]
+    pub fn answered_by(&self, began: Instant, expires: Instant) -> Instant {
+        if self.recipient().is_some() { expires.max(began + POP_SETTLE_TIME) } else { expires }
     }
 
     pub fn is_session_step(&self) -> bool {

@@ -120,7 +120,7 @@ fn is_abandoned(result: &Result<CallReply, Failure>) -> bool {
 }
 
 /// Only its run shows whether a script takes items. So the script of a client that has left still
-/// runs, unless it would remove data.
+/// runs, unless it would pop, or both remove and return data.
 async fn send_in_session(
     request: &mut CallRequest,
     recipient: Option<Recipient>,

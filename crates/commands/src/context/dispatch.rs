@@ -113,6 +113,9 @@ impl Context<'_> {
             self.now_micros += 1;
         }
         self.overlay.add_reply(bytes + self.notes.len() * LOG_BYTES_MAX);
+        if values.iter().any(may_have_data) {
+            self.overlay.note_returned_data();
+        }
         let has_written = self.overlay.has_written();
         let notes = std::mem::take(&mut self.notes);
         let reply = CallReply::Done(Answer { values, has_written, version: None, notes });
@@ -129,7 +132,7 @@ impl Context<'_> {
     /// the memory of its values.
     fn check_reply_of_write(&self, reply: &CallReply, bytes: usize) -> Result<(), Stop> {
         let Some(space) = self.request.reply_space else { return Ok(()) };
-        if space == CallRequest::NO_READER && !self.overlay.usage().removes_data {
+        if space == CallRequest::NO_READER && !self.overlay.usage().takes_data {
             return Ok(());
         }
         let logged_bytes_max = self.limits().new_bytes_max;
@@ -138,4 +141,16 @@ impl Context<'_> {
         }
         if bytes.max(1) > space as usize { Err(Stop::NeedsSpace(bytes as u32)) } else { Ok(()) }
     }
+}
+
+fn may_have_data(reply: &Value) -> bool {
+    !matches!(
+        reply,
+        Value::Status(_)
+            | Value::Line(_)
+            | Value::Integer(_)
+            | Value::Boolean(_)
+            | Value::Null
+            | Value::NullArray
+    )
 }

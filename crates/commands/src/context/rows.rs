@@ -196,7 +196,7 @@ impl Context<'_> {
             self.overlay.note_added_data();
         }
         if row.is_none() || self.command.has(Flags::REMOVES_ITEMS) {
-            self.overlay.note_removed_data();
+            self.overlay.note_removed_data(self.command.has(Flags::TAKES_ITEMS));
         }
         self.overlay.write(id, row);
         self.overlay.usage().check(self.limits())

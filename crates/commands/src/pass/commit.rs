@@ -29,8 +29,8 @@ pub struct Commit {
     pub bytes: usize,
     /// Whether they do more than delete keys, and remove or move items.
     pub adds_data: bool,
-    /// Whether they delete keys, or remove or move items.
-    pub removes_data: bool,
+    /// Whether their replies may have the only copy of data that they remove.
+    pub takes_data: bool,
     /// The keys that they may have created and removed again. The transaction does not show that.
     pub transient: Vec<Key>,
 }

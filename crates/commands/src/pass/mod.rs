@@ -160,7 +160,7 @@ impl<'a> Pass<'a> {
             calls: 1,
             bytes: self.overlay.added_bytes(),
             adds_data: self.overlay.usage().adds_data,
-            removes_data: self.overlay.usage().removes_data,
+            takes_data: self.overlay.usage().takes_data,
             has_guessed: !attempt.request.absent_since.is_empty()
                 || touched.clone().any(|entry| matches!(entry.base, Base::Guessed)),
             is_repeated: attempt.is_repeated,
@@ -176,7 +176,7 @@ impl<'a> Pass<'a> {
         let empty = |load: &Load| Commit {
             bytes: load.bytes,
             adds_data: load.adds_data,
-            removes_data: load.removes_data,
+            takes_data: load.takes_data,
             ..Commit::default()
         };
         let mut commits: Vec<Commit> = loads.iter().map(empty).collect();

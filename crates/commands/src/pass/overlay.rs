@@ -50,7 +50,9 @@ pub(crate) struct Usage {
     pub(crate) read_bytes: usize,
     /// See [`super::Commit::adds_data`].
     pub(crate) adds_data: bool,
-    pub(crate) removes_data: bool,
+    /// See [`super::Commit::takes_data`].
+    pub(crate) takes_data: bool,
+    removes_data: bool,
     rewritten_bytes: usize,
     reply_bytes: usize,
 }
@@ -216,8 +218,14 @@ impl Overlay {
         self.usage.adds_data = true;
     }
 
-    pub(crate) fn note_removed_data(&mut self) {
+    pub(crate) fn note_removed_data(&mut self, is_pop: bool) {
         self.usage.removes_data = true;
+        self.usage.takes_data |= is_pop;
+    }
+
+    /// The reply has strings, which may be the removed ones.
+    pub(crate) fn note_returned_data(&mut self) {
+        self.usage.takes_data |= self.usage.removes_data;
     }
 
     pub(crate) fn emit(&mut self, id: EntryId, value: Bytes) {

@@ -90,7 +90,7 @@ impl Caller {
 }
 
 impl CallRequest {
-    /// The `reply_space` of a call whose client has left. It may write, but not remove data.
+    /// The `reply_space` of a call whose client has left. It may write, but not take data.
     pub const NO_READER: u32 = 0;
 
     pub fn new(

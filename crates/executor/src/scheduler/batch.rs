@@ -176,7 +176,7 @@ impl CommitBatch {
 
     /// Adds the tickets and replies of the calls to their writes.
     fn add_replies(&self, then: &mut Vec<Operation>, limits: &CallLimits) {
-        let bytes_max = if self.commit.removes_data {
+        let bytes_max = if self.commit.takes_data {
             let written_bytes: usize = then.iter().map(Operation::data_bytes).sum();
             COMMIT_BYTES_MAX
                 .saturating_sub(written_bytes)

@@ -15,13 +15,13 @@ fn is_abandoned(call: &PendingCall) -> bool {
 impl CommitBatch {
     /// Nothing can stop its commit once that waits for a leader. So a read must wait instead.
     pub(super) fn must_probe_leaders(&self) -> bool {
-        self.commit.removes_data
+        self.commit.takes_data
             && !self.is_local
             && self.members.iter().any(|member| member.call.recipient.is_some())
     }
 
     pub(super) fn would_lose_items(&self) -> bool {
-        self.commit.removes_data && self.members.iter().any(|member| is_abandoned(&member.call))
+        self.commit.takes_data && self.members.iter().any(|member| is_abandoned(&member.call))
     }
 }
 

@@ -1,5 +1,6 @@
 //! `flotilla serve` in difficult surroundings: broken output, wrong settings, copied data.
 
+mod frozen_nodes;
 mod lost_writes;
 mod members;
 mod memory;

@@ -67,7 +67,9 @@ impl Node {
                 }
                 step => router.send(waiter, step.with_privileges(privileges), shards, cx, turn),
             },
-            Request::Call(call) if call.key.is_none() => router.calls.begin(waiter, *call, turn),
+            Request::Call(call) if call.key.is_none() => {
+                router.calls.begin_without_key(waiter, *call, cx, turn)
+            }
             Request::Ask(question) => router.questions.ask(waiter, question, cx, turn),
             Request::Pause(ms) => {
                 for node in cx.peers.linked() {

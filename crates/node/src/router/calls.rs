@@ -1,7 +1,7 @@
 //! The calls that this node's executor has. Each is answered once: by the executor, or at its
 //! deadline.
 
-use super::recipients::is_cancelled;
+use super::recipients::{is_abandoned, is_cancelled};
 use super::{FORMER_LEADER_TIME, Local};
 use crate::protocol::call::{CallJob, Recipient, RoutedCall};
 use crate::protocol::request::{Failure, FailureReason, Reply};
@@ -40,6 +40,20 @@ impl Calls {
         let Waiter { expires, ticket, .. } = waiter;
         let recipient = call.recipient.filter(|_| call.key.is_none());
         turn.effects.calls.push(CallJob { id, body: call.body, expires, ticket, recipient });
+    }
+
+    /// Such a call runs on its client's node, without being routed.
+    pub(crate) fn begin_without_key(
+        &mut self,
+        waiter: Waiter,
+        call: RoutedCall,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        if is_abandoned(call.recipient.as_ref(), cx) {
+            return turn.answer(waiter.to, Reply::Failed(Failure::client_left()));
+        }
+        self.begin(waiter, call, turn);
     }
 
     pub(crate) fn handle_ended(&mut self, id: u64, reply: Result<Bytes, Failure>, turn: &mut Turn) {

@@ -7,7 +7,6 @@ use super::socket_options::set_socket_options;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::thread::{self, ThreadId};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -54,8 +53,6 @@ pub(super) enum Command {
 pub(super) struct Accepted {
     socket: TcpStream,
     from: IpAddr,
-    /// The thread whose runtime polls the socket.
-    polled_by: ThreadId,
 }
 
 /// The new connections of one thread.
@@ -74,15 +71,14 @@ pub(crate) struct Tasks {
 
 impl Accepted {
     pub(super) fn new(socket: TcpStream, from: IpAddr) -> Accepted {
-        Accepted { socket, from, polled_by: thread::current().id() }
+        Accepted { socket, from }
     }
 
-    /// Moves the socket to the calling thread's runtime.
+    /// Moves the socket to the calling thread's runtime. That is needed on the accepting thread
+    /// too: tokio would read a new socket before it knows whether the client has closed it.
     fn adopt(self) -> Option<(TcpStream, IpAddr)> {
         set_socket_options(&self.socket);
-        if self.polled_by == thread::current().id() {
-            return Some((self.socket, self.from));
-        }
+
         match self.socket.into_std().and_then(TcpStream::from_std) {
             Ok(socket) => Some((socket, self.from)),
             Err(error) => {

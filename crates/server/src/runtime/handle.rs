@@ -51,8 +51,10 @@ impl NodeHandle {
         permit: Option<RequestPermit>,
         timeout: Duration,
     ) -> PendingReply {
-        let expires = self.clock().instant() + timeout;
-        let ticket = self.tickets().open(permit, expires, request.may_change_something());
+        let now = self.clock().instant();
+        let expires = now + timeout;
+        let answered_by = request.answered_by(now, expires);
+        let ticket = self.tickets().open(permit, answered_by, request.may_change_something());
         self.0.inbox.push(Event::Request { ticket, request, expires });
         PendingReply::in_slot(self.0.clone(), ticket.0)
     }

@@ -70,3 +70,19 @@ fn call_takes_nothing_until_its_reply_has_space() {
     assert!(!has_written(&CallReply::NeedsSpace(bytes).encode()));
     assert_eq!(rig.value(rig.submit_body(pop(bytes))), Value::bulk(item));
 }
+
+#[test]
+fn call_without_a_reader_may_remove_data_but_not_take_it() {
+    for (script, runs) in [
+        ("return redis.call('del', 'a')", true),
+        ("return tonumber(redis.call('lpop', 'a'))", false),
+        ("return {redis.call('lindex', 'a', 0), redis.call('del', 'a')}", false),
+    ] {
+        let mut rig = Rig::new();
+        rig.run("RPUSH a 7");
+        let call = request(&format!("EVAL \"{script}\" 1 a"));
+        rig.submit_body(CallRequest { reply_space: Some(CallRequest::NO_READER), ..call }.encode());
+        rig.settle();
+        assert_eq!(rig.run("LLEN a"), Value::Integer((!runs).into()), "{script}");
+    }
+}

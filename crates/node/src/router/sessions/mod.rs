@@ -35,8 +35,6 @@ use std::time::Duration;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// With less time left, another attempt would only turn a certain outcome into an unknown one.
 const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(100);
-/// The reply to a pop may be the only copy of a job, so its client waits longer for the outcome.
-const POP_SETTLE_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
@@ -58,10 +56,7 @@ struct Write {
 
 impl Write {
     fn settle_until(&self) -> Instant {
-        match self.request.recipient() {
-            Some(_) => self.client.expires.max(self.began + POP_SETTLE_TIME),
-            None => self.client.expires,
-        }
+        self.request.answered_by(self.began, self.client.expires)
     }
 }
 
