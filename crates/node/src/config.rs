@@ -3,7 +3,8 @@
 use crate::control::ShardRules;
 use crate::memory::MemoryBudget;
 use flotilla_consensus::GroupConfig;
-use flotilla_storage::log::LogEnd;
+use flotilla_storage::disk::Disk;
+use flotilla_storage::log::{LogEnd, RaftLog};
 use flotilla_types::PlantedFault;
 use std::time::Duration;
 
@@ -44,9 +45,14 @@ pub struct NodeConfig {
 /// The Raft log as the process found it.
 #[derive(Clone, Copy, Debug)]
 pub struct LogAtStart {
-    /// The format level with which its data directory was marked.
-    pub data_format: u32,
+    pub has_sector_checksums: bool,
     pub end: LogEnd,
+}
+
+impl LogAtStart {
+    pub fn of(log: &RaftLog<impl Disk>) -> LogAtStart {
+        LogAtStart { has_sector_checksums: log.has_sector_checksums(), end: log.end_at_start() }
+    }
 }
 
 impl NodeConfig {

@@ -362,6 +362,7 @@ fn damaged_opening_of_the_only_segment_loses_nothing() {
         disk.damage(&newest(&disk).0, page, SectorFault::Zero, &mut Rng::new(1));
         let found = read(&disk);
         assert_eq!((found.identity, found.replicas), (intact.identity, intact.replicas));
+        assert!(read(&disk.copy()).is_unsure);
     }
 }
 

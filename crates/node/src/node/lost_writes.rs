@@ -9,7 +9,7 @@ use crate::protocol::message::{LogEnds, LogPosition, PeerMessage};
 use crate::turn::Context;
 use flotilla_storage::log::{LogEnd, Recovered, Tail};
 use flotilla_types::{Feature, NodeId, planted_bug};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Why the files may lack writes of an earlier process, if they may.
 pub(super) fn find_in_files(recovered: &Recovered, cx: &Context) -> Option<String> {
@@ -29,18 +29,6 @@ pub(super) fn find_in_files(recovered: &Recovered, cx: &Context) -> Option<Strin
     recovered.is_unsure.then(|| "it was still unsure when it last stopped".to_owned())
 }
 
-/// The same, according to the first message of a peer.
-fn find_in_message(peer: NodeId, ends: &LogEnds, cx: &Context) -> Option<String> {
-    let log = cx.config.log_at_start?;
-    if ends.remembered > position(log.end) {
-        return Some(format!("{} remembers a later end of its Raft log", cx.control.name_of(peer)));
-    }
-    // Peers send this message only after all members have marked their data directories.
-    let marked = log.data_format.max(cx.control.data_format(cx.time()));
-    let is_outdated = !Feature::UnsureReplicas.is_allowed_at(marked);
-    is_outdated.then(|| "its files are from before the end of the upgrade".to_owned())
-}
-
 /// The ends of the logs, as this node and its peers have told each other.
 #[derive(Debug)]
 pub(super) struct KnownEnds {
@@ -49,6 +37,8 @@ pub(super) struct KnownEnds {
     awaits_peers: bool,
     /// The peers that have said what they remember of earlier processes.
     heard: BTreeMap<NodeId, Exchange>,
+    /// The peers that this process has heard below format level 3.
+    heard_before_upgrade: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -68,11 +58,34 @@ impl KnownEnds {
             synced: log.map(|log| position(log.end)).unwrap_or_default(),
             awaits_peers: log.is_some() && cx.control.allows(Feature::UnsureReplicas),
             heard: BTreeMap::new(),
+            heard_before_upgrade: BTreeSet::new(),
         }
     }
 
     pub(super) fn note_synced(&mut self, end: LogEnd) {
         self.synced = position(end);
+    }
+
+    /// Call this after handling messages of the peer.
+    pub(super) fn note_heard(&mut self, peer: NodeId, cx: &Context) {
+        if !cx.control.allows(Feature::UnsureReplicas) {
+            self.heard_before_upgrade.insert(peer);
+        }
+    }
+
+    /// Why this node may have lost writes, according to a peer's first [`LogEnds`].
+    fn find_loss(&self, peer: NodeId, ends: &LogEnds, cx: &Context) -> Option<String> {
+        if ends.remembered > position(cx.config.log_at_start?.end) {
+            return Some(format!(
+                "{} remembers a later end of its Raft log",
+                cx.control.name_of(peer)
+            ));
+        }
+        // An upgrade ends only with the consent of all members, so a node rarely misses that. Its
+        // earlier files do not show whether they are a copy.
+        let has_missed_upgrade = !cx.control.allows(Feature::UnsureReplicas)
+            && !self.heard_before_upgrade.contains(&peer);
+        has_missed_upgrade.then(|| "its files are from before the end of the upgrade".to_owned())
     }
 
     /// Whether the peer may still reveal that this node has lost writes.
@@ -82,6 +95,15 @@ impl KnownEnds {
 }
 
 impl Node {
+    /// The first write starts a segment that shows whether it is a copy. A node without replicas
+    /// would write nothing.
+    pub(super) fn begin_log_format(&mut self) {
+        let is_plain = self.cx.config.log_at_start.is_some_and(|log| !log.has_sector_checksums);
+        if is_plain && self.cx.control.allows(Feature::SectorChecksums) {
+            self.save_control();
+        }
+    }
+
     pub(super) fn send_log_ends(&mut self, peer: NodeId) {
         let mut ends = LogEnds { own: None, remembered: LogPosition::default(), is_question: true };
         if let Some(exchange) = self.known_ends.heard.get_mut(&peer) {
@@ -113,7 +135,7 @@ impl Node {
         let Node { cx, turn, shards, known_ends, .. } = self;
         // Later messages repeat what this process has sent.
         if !known_ends.heard.contains_key(&from)
-            && let Some(reason) = find_in_message(from, &ends, cx)
+            && let Some(reason) = known_ends.find_loss(from, &ends, cx)
         {
             shards.become_unsure(&reason, cx, turn);
         }

@@ -138,6 +138,7 @@ impl Node {
             node.shards.become_unsure(&reason, &node.cx, &mut node.turn);
         }
 
+        node.begin_log_format();
         node.deliver();
         node.turn.effects.peers = Some(node.cx.peers.list(&node.cx.control));
         Ok(node)
@@ -194,6 +195,7 @@ impl Node {
                     self.handle_message(from, message);
                     self.deliver();
                 }
+                self.known_ends.note_heard(from, &self.cx);
             }
             Event::LinkUp { peer } => self.handle_link_up(peer),
             Event::LinkDown { peer, refused } => self.handle_link_down(peer, refused),

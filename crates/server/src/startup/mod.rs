@@ -308,7 +308,7 @@ impl Start {
         let config = &self.config;
         let now = self.clock.now();
         let path = data_dir.path().display().to_string();
-        let log_at_start = LogAtStart { data_format: data_dir.format(), end: log.end_at_start() };
+        let log_at_start = LogAtStart::of(&log);
         let node = Node::start(
             node_config(config, log_at_start),
             identity,

@@ -191,8 +191,7 @@ impl World {
             return self.cannot_start(number, &format!("{key}: {why}"));
         }
         let rng = self.rng.machines.fork();
-        let log_at_start =
-            Some(LogAtStart { data_format: self.scenario.formats.max, end: log.end_at_start() });
+        let log_at_start = Some(LogAtStart::of(&log));
         let config = NodeConfig { log_at_start, ..self.scenario.node.clone() };
         let node = match Node::start(config, identity, recovered, stored, rng, now) {
             Ok(node) => node,

@@ -213,7 +213,7 @@ fn all_detections_begin_when_the_level_rises() {
     world.start(1);
     world.start(2);
     world.restore_image(0, before_upgrade);
-    world.scenario.formats.max = 2;
+    world.repeats.clear();
     world.start(0);
     assert!(world.run_until_true(seconds(5), World::has_unsure_replicas), "{:?}", world.violation);
 }

@@ -89,11 +89,11 @@ impl<'a, D: Disk> SegmentReader<'a, D> {
         }
     }
 
-    /// Whether the segment was written into another file.
+    /// Whether the segment was written into another file. A damaged header does not rule that out.
     pub(super) fn is_copy(&mut self) -> Result<bool, LogError> {
         let found = self.disk.file_id(&self.file).map_err(LogError::of)?;
         let stated = segment::stated_file(&self.read(0, SEGMENT_HEADER_BYTES)?);
-        Ok(stated.is_some_and(|stated| !stated.matches(found)))
+        Ok(stated.map_or(self.format == Format::Sectors, |stated| !stated.matches(found)))
     }
 
     /// The batch at `offset`, or the reason why it is invalid.
