@@ -141,6 +141,7 @@ impl Node {
         if peers == *before {
             return false;
         }
+        cx.peers.time.drop_former_members(&cx.control, cx.now.instant);
         for node in cx.peers.drop_removed(&cx.control) {
             router.handle_link_down(node, cx, turn);
             shards.handle_link_down(node, false, cx, turn);

@@ -15,7 +15,7 @@ pub(crate) mod monotonic;
 mod wall_clocks;
 
 use crate::config::NodeConfig;
-use crate::control::ControlState;
+use crate::control::{ControlState, NodeState};
 use crate::protocol::access::TokenHash;
 use crate::protocol::message::ClockSummary;
 use crate::turn::event::Now;
@@ -45,7 +45,7 @@ impl NodeTime {
         let before = self.clock.recorded(now);
         let needed = self.clocks_needed(control);
         self.needed = Some((control.epoch, needed));
-        self.clock.peers.expire(|node| control.node_record(node).is_some(), now.instant);
+        self.drop_former_members(control, now.instant);
         self.clock.advance(now, needed);
         let Some(time) = self.clock.recorded(now) else { return };
         self.steady_time.follow(time, now);
@@ -90,6 +90,14 @@ impl NodeTime {
     /// How far this node's wall clock is ahead of the median. `None` if too few clocks are known.
     pub(crate) fn offset_ms(&self, now: Now) -> Option<i64> {
         self.clock.offset_ms(now)
+    }
+
+    /// Otherwise the wrong clock of a machine counts twice when that replaces its own node.
+    pub(crate) fn drop_former_members(&mut self, control: &ControlState, now: Instant) {
+        let is_member = |node| {
+            control.node_record(node).is_some_and(|record| record.state != NodeState::Removed)
+        };
+        self.clock.peers.expire(is_member, now);
     }
 
     pub(crate) fn drop_old_clocks(&mut self, now: Instant) {
@@ -158,5 +166,19 @@ mod tests {
                 assert_eq!(time.current(&control, now), now.wall, "{sent_ms} of {pause_ms} ms");
             }
         }
+    }
+
+    #[test]
+    fn clock_of_a_replaced_node_does_not_count() {
+        let mut control = control();
+        add_nodes(&mut control, 2..=4);
+        control.nodes.get_mut(&NodeId(3)).expect("it was added").state = NodeState::Removed;
+        let now = Now { wall: Timestamp(5_000), ..at(0) };
+        let mut time = NodeTime::default();
+        for (node, wall) in [(2, 5_000), (3, 900_000), (4, 900_000)] {
+            time.handle_clock(NodeId(node), Timestamp(wall), now);
+        }
+        time.advance(&control, now);
+        assert_eq!(time.current(&control, now), now.wall);
     }
 }
