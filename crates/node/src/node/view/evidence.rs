@@ -44,7 +44,8 @@ impl View<'_> {
         // The reports of a node that only others reach do not arrive here, but it continues to
         // lead.
         let is_reached = |node: NodeId| {
-            report_of(node).is_none()
+            let is_heard = node == cx.me || (report_of(node).is_some() && cx.is_reachable(node));
+            !is_heard
                 && nodes.values().any(|other| {
                     other.unreachable_for.is_none() && other.links.get(&node) == Some(&None)
                 })
