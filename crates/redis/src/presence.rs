@@ -6,7 +6,7 @@
 use crate::{Node, Transport};
 use flotilla_commands::CallRequest;
 use flotilla_protocol::call::{Departure, Recipient};
-use flotilla_types::Instant;
+use flotilla_types::{Instant, planted_bug};
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -57,6 +57,13 @@ impl Presence {
 
     /// `None` if the reply cannot contain removed items.
     pub(crate) fn recipient_of(&self, call: &CallRequest) -> Option<Recipient> {
+        planted_bug!(
+            self.node,
+            DisconnectIgnored,
+            if call.waited_ms.is_some() {
+                return None;
+            }
+        );
         let is_pop = call.takes_items();
         if !is_pop && !call.has_script() {
             return None;
