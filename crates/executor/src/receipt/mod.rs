@@ -47,8 +47,8 @@ fn only_moves(request: &CallRequest) -> bool {
     request.takes_items() && !request.has_pop() && !has_noack && !request.has_script()
 }
 
-/// Like [`call_for`], but the outcome is unknown only if the shard stays unavailable, or the reply is
-/// not stored. `random` makes the name of the receipt unique.
+/// Like [`call_for`], but the outcome is unknown only if the shard stays unavailable, or the reply
+/// is not stored. `random` makes the name of the receipt unique.
 pub async fn call_with_receipt(
     recipient: Option<&Recipient>,
     node: &dyn Gateway,

@@ -437,7 +437,7 @@ impl<D: Disk> RaftLog<D> {
         Ok(bytes == self.buffer)
     }
 
-    /// The batch after `position` has `synced` as its sync mark. Recovery trusts all bytes below it.
+    /// The batch after `position` has `synced` as its sync mark. Recovery trusts the bytes below.
     fn note_mark_written(&mut self) {
         assert!(self.synced <= self.position, "a sync mark covers only earlier batches");
         self.stated = self.synced;
