@@ -82,6 +82,13 @@ fn call_with_slow_conflicts_does_not_starve() {
     pass(1475, Variant { family: Some(Family::Calls), ..Variant::default() });
 }
 
+/// A shard elects its leader in the last tenth of a transaction's time.
+#[test]
+#[ignore = "long"]
+fn lost_vote_is_recovered_until_the_deadline() {
+    pass(4335, Variant::default());
+}
+
 fn pass(seed: u64, variant: Variant) -> Outcome {
     let outcome = run_seed(seed, variant, Lines::Dropped);
     assert_eq!(outcome.violation, None, "seed {seed} of {}, {variant:?}", outcome.family.name());

@@ -56,7 +56,13 @@ struct Write {
 
 impl Write {
     fn settle_until(&self) -> Instant {
-        self.request.answered_by(self.began, self.client.expires)
+        let expires = self.client.expires;
+        if self.request.prepare().is_some() {
+            // A coordinator keeps the last tenth of its time for a query. But once another node has
+            // finished the transaction, only the session has its results.
+            return expires + (expires - self.began) / 9;
+        }
+        self.request.answered_by(self.began, expires)
     }
 }
 
