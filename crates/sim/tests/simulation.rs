@@ -30,7 +30,6 @@ fn first_seed(fault: PlantedFault) -> u64 {
         PlantedFault::AbortOnSilence => 4,
         PlantedFault::LatePrepare => 10,
         PlantedFault::DeleteEarly => 6,
-        PlantedFault::DeleteBeforeAnswer => 31,
         PlantedFault::StartNotConfirmed => 10,
         PlantedFault::OneReading => 30,
         PlantedFault::PreparedIgnored => 25,
@@ -116,8 +115,9 @@ fn find(fault: PlantedFault) -> Outcome {
 fn planted_bugs_are_found_and_ordinary_seeds_cover_everything() {
     catch_panics();
     let mut outcomes: Vec<Outcome> = thread::scope(|scope| {
-        // Seeds rarely reuse a ticket in time. `reused_tickets.rs` finds that bug.
-        let faults = PlantedFault::ALL.into_iter().filter(|one| *one != PlantedFault::RunIgnored);
+        // Seeds rarely show these bugs. `reused_tickets.rs` and `frozen_coordinator.rs` find them.
+        let scripted = [PlantedFault::RunIgnored, PlantedFault::DeleteBeforeAnswer];
+        let faults = PlantedFault::ALL.into_iter().filter(|one| !scripted.contains(one));
         let searches: Vec<_> = faults.map(|fault| scope.spawn(move || find(fault))).collect();
         searches
             .into_iter()

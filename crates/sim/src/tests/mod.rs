@@ -7,6 +7,7 @@ mod control_changes;
 mod dead_leader;
 mod driver;
 mod forced_removal;
+mod frozen_coordinator;
 mod lost_quorum;
 mod memory;
 mod migrations;
