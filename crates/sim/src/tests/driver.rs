@@ -6,6 +6,7 @@ use crate::machine::network::HostNumber;
 use crate::scenario::Scenario;
 use crate::trace::Lines;
 use crate::world::{Load, Waiter, World};
+use flotilla_node::protocol::keyspace::even_range;
 use flotilla_node::{Event, Reply, Request, Ticket};
 use flotilla_types::{Change, Key, Mutation, Operation, Slots, Transaction};
 use std::time::Duration;
@@ -50,6 +51,23 @@ pub(super) fn keys_in(slots: Slots) -> impl Iterator<Item = Key> {
 
 pub(super) fn key_in(slots: Slots) -> Key {
     keys_in(slots).next().expect("each slot has keys")
+}
+
+/// The last host increments a key in each of two shards, and freezes for 25 s. The shards prepare
+/// and commit, but their votes do not arrive: its incoming links stay cut.
+pub(super) fn freeze_coordinator(world: &mut World) -> ([Key; 2], ReplySlot) {
+    let coordinator = world.hosts.len() - 1;
+    let keys = [0, 1].map(|shard| key_in(even_range(shard, 2)));
+    for other in 0..coordinator {
+        world.network.cut(other, coordinator);
+    }
+    let reply = send(world, coordinator, increment_all(keys.clone()), seconds(60));
+    run_for(world, Duration::from_millis(200));
+    world.hosts[coordinator].paused_until = world.now + seconds(25);
+    for other in 0..coordinator {
+        world.close_end(coordinator, other, false);
+    }
+    (keys, reply)
 }
 
 pub(super) fn increment_all(keys: impl IntoIterator<Item = Key>) -> Request {

@@ -1,13 +1,11 @@
 //! Other nodes finish the transaction of a frozen coordinator, which then asks for its outcome.
 
-use super::driver::{increment_all, key_in, quiet, run_for, send, start};
+use super::driver::{freeze_coordinator, quiet, run_for, start};
 use super::{request, seconds};
 use bytes::Bytes;
 use flotilla_node::protocol::admin::AdminAction;
-use flotilla_node::protocol::keyspace::even_range;
 use flotilla_node::{Reply, Request};
 use flotilla_types::PlantedFault;
-use std::time::Duration;
 
 const COORDINATOR: usize = 3;
 
@@ -21,17 +19,7 @@ fn count_after_freeze(plant: Option<PlantedFault>) -> Bytes {
     world.request_as_operator(AdminAction::Drain { node: "n4".into() });
     run_for(&mut world, seconds(20));
 
-    // The shards prepare and commit, but their votes do not arrive.
-    let keys = [0, 1].map(|shard| key_in(even_range(shard, 2)));
-    for other in 0..COORDINATOR {
-        world.network.cut(other, COORDINATOR);
-    }
-    let reply = send(&mut world, COORDINATOR, increment_all(keys.clone()), seconds(60));
-    run_for(&mut world, Duration::from_millis(200));
-    world.hosts[COORDINATOR].paused_until = world.now + seconds(25);
-    for other in 0..COORDINATOR {
-        world.close_end(COORDINATOR, other, false);
-    }
+    let (keys, reply) = freeze_coordinator(&mut world);
     run_for(&mut world, seconds(24));
     for other in 0..COORDINATOR {
         world.network.mend(other, COORDINATOR);

@@ -1,13 +1,11 @@
 //! A coordinator continues after its removal, through a node that does not know of the removal.
 
-use super::driver::{increment_all, key_in, quiet, run_for, send, start};
+use super::driver::{freeze_coordinator, quiet, run_for, start};
 use super::{leader, request, seconds};
 use crate::verdict::{desired, views};
 use flotilla_node::protocol::admin::{AdminAction, AdminRequest, RemovalMode};
-use flotilla_node::protocol::keyspace::even_range;
 use flotilla_node::{Reply, Request};
 use flotilla_types::{GroupId, Outcome};
-use std::time::Duration;
 
 const COORDINATOR: usize = 3;
 
@@ -20,17 +18,7 @@ fn resume_after_removal(format_level: u32) -> usize {
     run_for(&mut world, seconds(20));
     assert!(views(&world).iter().all(|(host, _)| *host != COORDINATOR));
 
-    // The shards prepare and commit, but their votes do not arrive.
-    let keys = [0, 1].map(|shard| key_in(even_range(shard, 2)));
-    for other in 0..COORDINATOR {
-        world.network.cut(other, COORDINATOR);
-    }
-    let reply = send(&mut world, COORDINATOR, increment_all(keys.clone()), seconds(60));
-    run_for(&mut world, Duration::from_millis(200));
-    world.hosts[COORDINATOR].paused_until = world.now + seconds(25);
-    for other in 0..COORDINATOR {
-        world.close_end(COORDINATOR, other, false);
-    }
+    let (keys, reply) = freeze_coordinator(&mut world);
     run_for(&mut world, seconds(8));
 
     let control_leader = leader(&world, GroupId::CONTROL).expect("a leader");
