@@ -61,7 +61,7 @@ mod tests {
     fn errors_of_commands_have_their_kind() {
         let mut store = MemoryStore::default();
         store.limits.value_bytes_max = 4;
-        store.limits.rows_max = 4;
+
         for (line, kind) in [
             ("SET text a", None),
             ("RPUSH list a", None),
@@ -73,7 +73,7 @@ mod tests {
             ("EVAL 'no limit' 0", Some(ErrorKind::Compilation)),
             ("RPUSH list large", Some(ErrorKind::Limit)),
             ("SETBIT text 99 1", Some(ErrorKind::Limit)),
-            ("MSET a 1 b 1 c 1 d 1 e 1", Some(ErrorKind::Limit)),
+            ("EVAL \"string.rep('x', 2^30)\" 0", Some(ErrorKind::Limit)),
         ] {
             assert_eq!(ErrorKind::of(&store.run(line)), kind, "{line}");
         }

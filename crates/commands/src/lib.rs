@@ -13,6 +13,7 @@
 //! | `blocking` | the keys and the timeout of a blocking command |
 //! | `context`, `limits` | rows, rights, time and limits, as a command sees them |
 //! | `pass`, `local_store` | runs calls, and turns their effects into transactions; its inputs |
+//! | `key_list` | the keys for `KEYS` and `SCAN` within a call |
 //! | `request` | a call and its reply between nodes |
 //! | `error_kind` | classifies error replies |
 //! | `transfer` | collections as items, for HTTP, exports and imports |
@@ -27,6 +28,7 @@ mod families;
 #[cfg(test)]
 mod golden;
 mod invocation;
+mod key_list;
 mod limits;
 mod local_store;
 mod memory_store;
@@ -52,8 +54,9 @@ pub use families::stream;
 pub use flotilla_lua::{parse_sha1, sha1, sha1_hex};
 pub use flotilla_types::{Lifetime, LocalRow};
 pub use invocation::Invocation;
+pub use key_list::{FIRST_SAVED_CURSOR, KeyList, KeyQuery, ScanStart, ScanStep};
 pub use limits::{CallLimits, limit_text};
-pub use local_store::{Found, KeyList, KeyQuery, LocalStore, NoReplicas, Source};
+pub use local_store::{Found, LocalStore, NoReplicas, Source};
 pub use memory_store::MemoryStore;
 pub use parsed::{
     ClientCommand, ConnectionCommand, Credentials, KeyspaceCommand, Parsed, ScriptCacheCommand,

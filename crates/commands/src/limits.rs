@@ -2,8 +2,13 @@
 
 use crate::Stop;
 use crate::error_kind::WHICH_IS_THE_LIMIT;
-use flotilla_types::{Transaction, VALUE_BYTES_DEFAULT_MAX};
+use flotilla_types::VALUE_BYTES_DEFAULT_MAX;
 use std::time::Duration;
+
+/// The memory of a key from its first use until the commit, besides its name and its value.
+pub(crate) const KEY_BYTES: usize = 512;
+/// A commit and a reply must each fit into one message between nodes.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// A call that exceeds one of them is refused, and changes nothing.
 #[derive(Clone, Copy, Debug)]
@@ -13,17 +18,14 @@ pub struct CallLimits {
     pub page_bytes: usize,
     /// The most items of a collection in one row.
     pub small_items_max: usize,
-    /// The keys that a call uses, and the pages and messages that it writes.
-    pub rows_max: usize,
+    /// Everything that a running call keeps: its keys, the rows that it has read or changed, the
+    /// items of its current command, its replies, and the memory of its script.
+    pub memory_bytes_max: usize,
     /// The bytes that its commit adds to the Raft log.
     pub new_bytes_max: usize,
-    /// The whole size of the values that it changes.
-    pub rewritten_bytes_max: usize,
-    /// The values of the keys that it reads, and the rows that it fetches from other nodes.
-    pub read_bytes_max: usize,
+
     pub reply_bytes_max: usize,
-    /// The memory of a running script.
-    pub script_bytes_max: usize,
+
     /// CPU time.
     pub time_max: Duration,
 }
@@ -37,20 +39,32 @@ impl Default for CallLimits {
 impl CallLimits {
     /// The limits of a node with this memory budget. One value of the largest size always fits.
     pub fn within(memory_bytes: usize, value_bytes_max: usize) -> CallLimits {
-        let share = |ceiling: usize| ceiling.min(memory_bytes / 16);
-        let for_values = |ceiling| share(ceiling).max(value_bytes_max + (1 << 20));
+        let largest_row = value_bytes_max + (1 << 20);
+        let for_values = |ceiling: usize| ceiling.min(memory_bytes / 16).max(largest_row);
         CallLimits {
             value_bytes_max,
             page_bytes: 2 << 10,
             small_items_max: 128,
-            rows_max: 32_768,
-            new_bytes_max: for_values(Transaction::data_bytes_max(value_bytes_max)),
-            rewritten_bytes_max: for_values(128 << 20),
-            read_bytes_max: for_values(128 << 20),
-            reply_bytes_max: for_values(64 << 20),
-            script_bytes_max: share(64 << 20),
+            memory_bytes_max: (memory_bytes / 4).min(512 << 20).max(3 * largest_row),
+            new_bytes_max: for_values(MESSAGE_BYTES_MAX),
+            reply_bytes_max: for_values(MESSAGE_BYTES_MAX),
             time_max: Duration::from_secs(5),
         }
+    }
+
+    /// About how many short keys one call can use, if they are absent or have small values.
+    pub fn keys_max(&self) -> usize {
+        self.memory_bytes_max / (KEY_BYTES + 128)
+    }
+
+    /// The error message for [`CallLimits::memory_bytes_max`].
+    pub fn memory_text(&self) -> String {
+        format!(
+            "the call needs more than {} bytes of memory for its keys, items and script, \
+             {WHICH_IS_THE_LIMIT} with this --memory-bytes: split it into smaller ones, or raise \
+             that setting",
+            self.memory_bytes_max
+        )
     }
 }
 

@@ -1,10 +1,11 @@
 //! Everything outside of a pass that its calls can observe.
 
+use crate::{KeyList, WantedPage};
 use bytes::Bytes;
-use flotilla_api::redis::Pattern;
-use flotilla_types::{Instant, Key, LocalRow, PlantedFault, Space, Stored, Timestamp, ValueType};
+use flotilla_types::{Instant, Key, LocalRow, PlantedFault, Stored, Timestamp};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
-use xxhash_rust::xxh3::xxh3_64;
 
 /// The replicas of the node that runs a call, with its clocks and subscribers.
 pub trait LocalStore {
@@ -14,6 +15,12 @@ pub trait LocalStore {
     /// The clock of the key's shard, if the node has a replica of it.
     fn clock(&self, key: &Key) -> Option<Timestamp> {
         self.row(key).map(|row| row.clock)
+    }
+
+    /// Blocks the thread until the leaders have returned the rows of the first keys, at least one.
+    /// `None` if that fails, or this thread must not wait.
+    fn fetch(&self, _keys: &[Key]) -> Option<Vec<Option<Stored>>> {
+        None
     }
 
     fn now(&self) -> Instant;
@@ -60,10 +67,21 @@ pub trait Source {
         false
     }
 
-    /// `None` if the list has not been fetched.
-    fn list(&self, _query: &KeyQuery) -> Option<&KeyList> {
-        None
+    /// The lists that were fetched for the call.
+    fn lists(&self) -> &[Arc<KeyList>] {
+        &[]
     }
+
+    /// Whether the run has a thread of its own, and all waits so far have succeeded.
+    fn can_wait(&self) -> bool {
+        false
+    }
+
+    /// Blocks until it has the pages. `round` counts the earlier waits of the same step. After a
+    /// bounded number of rounds, no page is missing, or the source can no longer wait.
+    fn wait_for(&self, _pages: &BTreeMap<Key, WantedPage>, _round: usize) {}
+
+    fn end_command(&self) {}
 }
 
 #[derive(Clone, Debug)]
@@ -77,37 +95,5 @@ pub enum Found {
 impl From<Option<Stored>> for Found {
     fn from(stored: Option<Stored>) -> Found {
         stored.map_or(Found::Absent, Found::Present)
-    }
-}
-
-/// The keys that `KEYS` or `SCAN` asks for within a call.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyQuery {
-    pub space: Space,
-    pub pattern: Pattern,
-}
-
-/// The keys that match a query, in the order of their cursors.
-#[derive(Clone, Debug)]
-pub struct KeyList {
-    pub query: KeyQuery,
-    pub(crate) keys: Vec<(Key, ValueType)>,
-}
-
-impl KeyQuery {
-    pub fn matches(&self, key: &Key) -> bool {
-        key.space() == self.space && self.pattern.matches(key.as_bytes())
-    }
-}
-
-impl KeyList {
-    pub fn new(query: KeyQuery, mut keys: Vec<(Key, ValueType)>) -> KeyList {
-        keys.sort_by_cached_key(|(key, _)| KeyList::cursor_of(key));
-        KeyList { query, keys }
-    }
-
-    /// It has at most 14 digits, which `tostring` of Lua keeps.
-    pub(crate) fn cursor_of(key: &Key) -> u64 {
-        (xxh3_64(key.as_bytes()) >> 18) + 1
     }
 }

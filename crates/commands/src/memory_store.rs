@@ -1,8 +1,9 @@
 //! Runs calls on rows in memory, for tests. Commits are applied by the state machine's `evaluate`.
 
 use crate::{
-    Attempt, CallLimits, CallReply, CallRequest, Caller, Context, Delay, Environment, Found,
-    KeyList, KeyQuery, NoReplicas, Pass, Scripts, Source, Stop,
+    Attempt, CallLimits, CallReply, CallRequest, Caller, Context, Delay, Environment,
+    FIRST_SAVED_CURSOR, Found, KeyList, KeyQuery, NoReplicas, Pass, ScanStart, ScanStep, Scripts,
+    Source, Stop,
 };
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Protocol, Reader, Value};
@@ -24,7 +25,7 @@ pub struct MemoryStore {
     pub limits: CallLimits,
     scripts: Scripts,
     rows: BTreeMap<Key, Stored>,
-    lists: Vec<KeyList>,
+    lists: Vec<Arc<KeyList>>,
     clock: Timestamp,
     version: Version,
     rng: Rng,
@@ -86,7 +87,7 @@ impl MemoryStore {
                 Err(Delay::NeedsSpace(bytes)) => return CallReply::NeedsSpace(bytes),
                 Err(Delay::NeedsScript(sha)) => return CallReply::NeedsScript(sha),
                 Err(Delay::Missing(ref wanted)) if let Some(query) = &wanted.query => {
-                    self.fetch(query)
+                    self.fetch(query, wanted.scan)
                 }
                 Err(delay) => return CallReply::Refused(Value::error(format_args!("{delay:?}"))),
             }
@@ -176,10 +177,18 @@ impl MemoryStore {
         result
     }
 
-    fn fetch(&mut self, query: &KeyQuery) {
+    fn fetch(&mut self, query: &KeyQuery, scan: Option<ScanStart>) {
         let rows = self.rows.iter().filter(|(key, _)| query.matches(key));
         let keys = rows.map(|(key, stored)| (key.clone(), stored.head.tag.value_type)).collect();
-        self.lists.push(KeyList::new(query.clone(), keys));
+        let list = match scan {
+            // It has saved no cursor, so the scan starts again.
+            Some(ScanStart { cursor: cursor @ FIRST_SAVED_CURSOR.., .. }) => KeyList::of_steps(
+                query.clone(),
+                [(cursor, ScanStep { keys, ..ScanStep::default() })].into(),
+            ),
+            _ => KeyList::whole(query.clone(), keys),
+        };
+        self.lists.push(Arc::new(list));
     }
 }
 
@@ -192,7 +201,7 @@ impl Source for MemoryStore {
         self.rows.get(key).map(|stored| stored.value.clone()).filter(|page| is_valid(page))
     }
 
-    fn list(&self, query: &KeyQuery) -> Option<&KeyList> {
-        self.lists.iter().find(|list| list.query == *query)
+    fn lists(&self) -> &[Arc<KeyList>] {
+        &self.lists
     }
 }

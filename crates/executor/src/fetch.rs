@@ -1,18 +1,21 @@
 //! Reads rows and lists of keys from their leaders.
 
-use crate::allowance::Permit;
-use flotilla_commands::{KeyList, KeyQuery, limit_text};
+use crate::pools::CallPermit;
+use flotilla_commands::limit_text;
 use flotilla_gateway::requests::Row;
 use flotilla_gateway::{Gateway, requests};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::scan::{PageFill, ScanPage, ScanRequest};
 use flotilla_types::{Instant, Key, KeyRange, Operation, OperationResult, Stored};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// The memory of a row besides its key and value.
 pub(crate) const ROW_BYTES: usize = 192;
-/// The memory of the longest pattern. A script can list the keys of any number of them.
-const QUERY_BYTES: usize = 32 << 10;
+/// More rows are read in parts, so that no request holds up a shard.
+pub(crate) const PART_KEYS_MAX: usize = 4096;
+/// The second thread does not wait longer for a leader, because other calls need the thread.
+const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Matching a pattern holds up the thread, so the pages of a list are small.
 const SCAN_BYTES_MAX: u32 = 128 << 10;
 const SCAN_ITEMS_MAX: u32 = 1000;
@@ -71,13 +74,26 @@ pub(crate) async fn rows(
     node: &dyn Gateway,
     keys: BTreeSet<Key>,
     bytes_max: usize,
-    permit: &mut Permit,
+    permit: &mut CallPermit,
+    deadline: Instant,
+) -> Result<Fetched, Failure> {
+    chosen_rows(node, keys, |_, _| true, bytes_max, permit, deadline).await
+}
+
+/// Like [`rows`], but it keeps only those that are needed.
+pub(crate) async fn chosen_rows(
+    node: &dyn Gateway,
+    keys: BTreeSet<Key>,
+    is_needed: impl Fn(&Key, Option<&Stored>) -> bool,
+    bytes_max: usize,
+    permit: &mut CallPermit,
     deadline: Instant,
 ) -> Result<Fetched, Failure> {
     let held_bytes = permit.bytes();
     let keys = Vec::from_iter(keys);
     let mut fetched = Fetched::default();
-    let mut parts = vec![&keys[..]];
+    let mut parts = Vec::from_iter(keys.chunks(PART_KEYS_MAX));
+    fetched.is_split = parts.len() > 1;
     while let Some(part) = parts.pop() {
         if fetched.bytes > bytes_max {
             return Err(too_large(bytes_max));
@@ -86,7 +102,9 @@ pub(crate) async fn rows(
         match rows_at_once(node, part, deadline).await {
             Ok(rows) => {
                 for (key, stored) in part.iter().zip(rows) {
-                    fetched.add(key, stored);
+                    if is_needed(key, stored.as_ref()) {
+                        fetched.add(key, stored);
+                    }
                 }
             }
             Err(failure) if failure.reason == FailureReason::TooLarge && part.len() > 1 => {
@@ -99,31 +117,16 @@ pub(crate) async fn rows(
     Ok(fetched)
 }
 
-/// Returns the matching keys and their memory, by which `permit` grows.
-pub(crate) async fn list(
-    node: &dyn Gateway,
-    query: KeyQuery,
-    bytes_max: usize,
-    permit: &mut Permit,
-    deadline: Instant,
-) -> Result<(KeyList, usize), Failure> {
-    let held_bytes = permit.bytes();
-    let mut keys = Vec::new();
-    let mut bytes = QUERY_BYTES;
-    let mut rest = Some(query.pattern.range().in_space(query.space));
-    while let Some(range) = rest {
-        let page = scan(node, key_scan(range, PageFill::Whole), deadline).await?;
-        for item in page.items.iter().filter(|item| query.matches(&item.key)) {
-            bytes += size_of::<Key>() + item.bytes();
-            keys.push((item.key.unshared(), item.tag.value_type));
+/// Does the work of [`flotilla_commands::LocalStore::fetch`].
+pub async fn first_rows(node: &dyn Gateway, mut keys: &[Key]) -> Option<Vec<Option<Stored>>> {
+    loop {
+        match rows_at_once(node, keys, node.now() + WAIT_MAX).await {
+            Err(failure) if failure.reason == FailureReason::TooLarge && keys.len() > 1 => {
+                keys = &keys[..keys.len().div_ceil(4)];
+            }
+            rows => return rows.ok(),
         }
-        if bytes > bytes_max {
-            return Err(too_large(bytes_max));
-        }
-        permit.resize(held_bytes + bytes)?;
-        rest = page.rest;
     }
-    Ok((KeyList::new(query, keys), bytes))
 }
 
 pub(crate) fn key_scan(range: KeyRange, fill: PageFill) -> ScanRequest {
@@ -150,5 +153,5 @@ pub(crate) async fn scan(
 }
 
 pub(crate) fn too_large(bytes_max: usize) -> Failure {
-    Failure::not_applied(FailureReason::TooLarge, limit_text("reads", bytes_max))
+    Failure::not_applied(FailureReason::TooLarge, limit_text("fetches", bytes_max))
 }

@@ -23,7 +23,12 @@ pub trait Host: Gateway {
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     pub limits: CallLimits,
-    /// For unanswered calls. Commits in flight, with their replies, may use as much again.
+    /// For a run on the first thread. A larger call runs on the second.
+    pub quick_bytes_max: usize,
+    /// For the keys and rows of large calls between their runs.
+    pub fetch_bytes_max: usize,
+    /// For unanswered calls, and for commits in flight with their replies. Small and large ones
+    /// each have this much.
     pub waiting_bytes_max: usize,
     /// For the rows that were committed or fetched in the last second.
     pub cache_bytes_max: usize,

@@ -11,13 +11,15 @@
 //! | `host`, `stats` | the interface between an executor and its node |
 //! | `scheduler` | queues calls, runs them in passes, and commits their batches |
 //! | `fetch`, `reservation` | gets rows from their leaders; keeps other writers away from them |
-//! | `allowance` | limits the memory that calls gain after their admission |
+//! | `listing` | gets the keys for `KEYS` and `SCAN` |
+//! | `pools` | limits the memory of calls that are not running |
 //! | `sweeper` | deletes the pages of removed collections |
 
-mod allowance;
 mod client;
 mod fetch;
 mod host;
+mod listing;
+mod pools;
 mod read;
 mod receipt;
 mod reservation;
@@ -26,6 +28,7 @@ mod stats;
 mod sweeper;
 
 pub use client::{call, call_for, reply_of, request_of, timeout_of};
+pub use fetch::first_rows;
 pub use flotilla_commands::NoReplicas;
 pub use host::{Host, Options};
 pub use read::{read, read_with};

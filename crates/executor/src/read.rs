@@ -3,7 +3,7 @@
 //! The heads are read linearizably, and need no checks afterwards. A page with the checksum that
 //! its parent has belongs to that moment too, whichever replica it comes from.
 
-use crate::allowance::Allowance;
+use crate::pools::CallPools;
 use crate::{call, fetch};
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
@@ -22,6 +22,9 @@ use std::time::Duration;
 /// Other connections share the thread, so a longer or larger read goes to an executor.
 const RUN_TIME_MAX: Duration = Duration::from_millis(2);
 const PAGES_MAX: usize = 64;
+const KEYS_MAX: usize = 256;
+/// Besides the values of its keys.
+const RUN_BYTES_MAX: usize = 1 << 20;
 /// A read does not wait with more bytes of pages. Only an executor limits the sum of such reads.
 const HELD_BYTES_MAX: usize = 128 << 10;
 /// Each level of a tree may need a run.
@@ -54,14 +57,24 @@ pub async fn read(
     seed: u64,
 ) -> Result<CallReply, Failure> {
     let deadline = node.now() + TIMEOUT_DEFAULT;
-    let mut keys: Vec<Key> = request.keys().collect();
-    keys.sort_unstable();
-    keys.dedup();
+    let mut keys: Vec<Key> = request.keys().take(KEYS_MAX + 1).collect();
+
     // Only a commit can check that an absent key was not written.
-    if keys.len() > limits.rows_max || !request.absent_since.is_empty() {
+    if keys.len() > KEYS_MAX || !request.absent_since.is_empty() {
+        drop(keys);
         return call(node, request).await;
     }
-    let heads = fetch::rows_at_once(node, &keys, deadline).await?;
+    keys.sort_unstable();
+    keys.dedup();
+    let heads = match fetch::rows_at_once(node, &keys, deadline).await {
+        Err(failure) if is_too_large(&failure) => return call(node, request).await,
+        heads => heads?,
+    };
+    let head_bytes: usize = heads.iter().flatten().map(|head| head.value.len()).sum();
+    let run = |pass: &mut Pass, attempt: &Attempt| {
+        pass.limit_memory(head_bytes + RUN_BYTES_MAX);
+        pass.run(attempt)
+    };
     let pages = BTreeMap::new();
     let mut snapshot = Snapshot {
         node,
@@ -76,7 +89,7 @@ pub async fn read(
         page_bytes: 0,
     };
     for _ in 0..RUNS_MAX {
-        let wanted = match snapshot.run(RUN_TIME_MAX, |pass, attempt| pass.run(attempt)) {
+        let wanted = match snapshot.run(RUN_TIME_MAX, run) {
             Ok(CallReply::Done(answer)) if answer.has_written => break,
             Ok(reply) => return Ok(reply),
             Err(Delay::Missing(wanted)) if wanted.query.is_none() => wanted,
@@ -88,12 +101,18 @@ pub async fn read(
         }
         match Box::pin(snapshot.fetch_pages(&wanted, HELD_BYTES_MAX)).await {
             Ok(true) => {}
-            Ok(false) | Err(Failure { reason: FailureReason::TooLarge, .. }) => break,
+            Ok(false) => break,
+            Err(failure) if is_too_large(&failure) => break,
             Err(failure) => return Err(failure),
         }
     }
     drop(snapshot);
     call(node, request).await
+}
+
+/// An executor needs no space for the rows of its own replicas.
+fn is_too_large(failure: &Failure) -> bool {
+    failure.reason == FailureReason::TooLarge || failure.lacks_space()
 }
 
 /// Runs `body` on a head that the caller has read, with all rights, until it has its pages. `None`:
@@ -182,8 +201,8 @@ impl Snapshot<'_> {
         if !rest.is_empty() {
             self.check_held(held_max)?;
         }
-        let bytes_max = self.limits.read_bytes_max.min(held_max);
-        let permit = &mut Allowance::new(bytes_max).permit();
+        let bytes_max = self.limits.memory_bytes_max.min(held_max);
+        let permit = &mut CallPools::new(bytes_max, bytes_max).permit();
         let fetched = fetch::rows(self.node, rest, bytes_max, permit, self.deadline).await?;
         for (key, stored) in fetched.rows {
             self.add_page(&key, stored, wanted);

@@ -8,7 +8,9 @@ use flotilla_gateway::requests::LimitedRows;
 use flotilla_gateway::{Gateway, Pending, requests};
 use flotilla_protocol::call::{Privileges, RESERVATION_TIME, ReservationId};
 use flotilla_protocol::request::Failure;
-use flotilla_types::{Key, OperationResult, ShardId, Transaction, TransactionResult, planted_bug};
+use flotilla_types::{
+    Feature, Key, OperationResult, ShardId, Transaction, TransactionResult, planted_bug,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,12 +18,19 @@ use std::time::Duration;
 /// A shard with more bytes of values reserves its keys, but returns no rows.
 const VALUE_BYTES_MAX: u32 = 256 << 10;
 
+/// A slow call renews its reservation this often, and for this long.
+/// The writes that wait for it must not time out.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
+const RENEWED_TIME_MAX: Duration = Duration::from_secs(5);
+
 /// Dropping it releases the keys.
 pub(crate) struct Reservation {
     node: Rc<dyn Gateway>,
     id: ReservationId,
     /// The shards that may have granted it.
     shards: BTreeSet<ShardId>,
+    /// Its renewals end with it.
+    life: Rc<()>,
 }
 
 impl Reservation {
@@ -35,7 +44,12 @@ impl Reservation {
     ) -> (Reservation, Vec<(Key, OperationResult)>) {
         let deadline = node.now() + timeout;
         let shards = in_locking_order(&*node, id, keys);
-        let mut reservation = Reservation { node, id: ReservationId(id), shards: BTreeSet::new() };
+        let mut reservation = Reservation {
+            node,
+            id: ReservationId(id),
+            shards: BTreeSet::new(),
+            life: Rc::default(),
+        };
         let mut rows = Vec::new();
         for (shard, keys) in shards {
             reservation.shards.insert(shard);
@@ -48,6 +62,23 @@ impl Reservation {
             }
         }
         (reservation, rows)
+    }
+
+    /// Keeps the keys reserved during runs that take longer than [`RESERVATION_TIME`].
+    pub(crate) fn renewals(&self) -> impl Future<Output = ()> + use<> {
+        let node = self.node.clone();
+        let id = self.id;
+        let shards = self.shards.clone();
+        let life = Rc::downgrade(&self.life);
+        let end = node.now() + RENEWED_TIME_MAX;
+        async move {
+            while node.allows(Feature::LongCalls) && life.strong_count() > 0 && node.now() < end {
+                for shard in &shards {
+                    drop(requests::renew(*shard, id).send(&*node, RESERVATION_TIME));
+                }
+                node.sleep(RENEWAL_INTERVAL).await;
+            }
+        }
     }
 
     /// Sends the transaction at once, ahead of the writes that wait for the keys.

@@ -11,6 +11,11 @@ pub trait Host {
     /// Counts work, and stops the run if its time is up. A unit is about one Lua instruction.
     fn charge(&mut self, units: usize) -> Result<(), Stopped>;
 
+    /// Counts the memory of the script, and returns the most that it may now have.
+    fn resize(&mut self, _bytes: usize) -> usize {
+        usize::MAX
+    }
+
     /// Runs a command. `words` is not empty. A command that fails returns [`Value::Error`].
     fn call(&mut self, words: &[Bytes], protocol: Protocol) -> Result<Value, Stopped>;
 

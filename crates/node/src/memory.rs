@@ -58,8 +58,14 @@ pub struct MemoryBudget {
     pub link_bytes: usize,
     /// The buffers of client connections.
     pub connection_bytes: usize,
-    /// The Lua memory of one running script. Two can run at once.
-    pub script_bytes: usize,
+    /// One call on the second thread of the executor, and afterwards its commit. It is not taken
+    /// from the caches, because it lasts only for seconds.
+    pub large_call_bytes: usize,
+    /// One call on the first thread. A larger one moves to the second.
+    pub quick_call_bytes: usize,
+    /// The keys and rows of calls between their runs. Their rows in the cache, and the pages that
+    /// a call on the second thread waits for, may each use as much again.
+    pub call_fetch_bytes: usize,
     /// Compiled scripts with their Lua states, on both threads of the executor.
     pub script_state_bytes: usize,
     /// Calls that wait in the executor.
@@ -92,6 +98,7 @@ impl MemorySettings {
         // With less, each large value would make watches and migrations start over.
         let history_bytes = share(10, 128).max(2 * self.value_bytes_max);
         let request_bytes = self.request_bytes.unwrap_or(share(20, 256));
+        let large_call_bytes = share(4, 512).max(3 * (self.value_bytes_max + MIB));
         let mut budget = MemoryBudget {
             total_bytes,
             checkpoint_bytes: share(20, 64),
@@ -105,7 +112,9 @@ impl MemorySettings {
             reply_bytes: request_bytes,
             link_bytes: self.link_bytes.unwrap_or(share(32, 256)),
             connection_bytes: share(16, 128),
-            script_bytes: share(40, 64),
+            large_call_bytes,
+            quick_call_bytes: share(40, 64),
+            call_fetch_bytes: large_call_bytes / 2,
             script_state_bytes: share(64, 128),
             call_bytes: share(64, 64),
             call_row_bytes: share(320, 32),
@@ -147,7 +156,7 @@ impl MemoryBudget {
 
     /// The shares of scripts, calls and subscribers: at most a tenth of the total.
     pub fn executor_bytes(&self) -> usize {
-        let scripts = 2 * self.script_bytes + self.script_state_bytes;
+        let scripts = 2 * self.quick_call_bytes + self.script_state_bytes;
         scripts + self.call_bytes + self.call_row_bytes + self.subscriber_bytes
     }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use std::time::Duration;
 
-/// A leader ends a reservation this long after it has granted it.
+/// A leader ends a reservation this long after it has granted or renewed it.
 pub const RESERVATION_TIME: Duration = Duration::from_secs(1);
 
 /// Work for an executor.
@@ -156,6 +156,8 @@ mod tests {
         let step = Request::WriteShard(GroupId(2), Arc::new(ShardWrite::Forget(Vec::new())));
         let removal = Privileges { reservation: None, is_removal: true };
         let release = Request::ReadShard(GroupId(2), Arc::new(ShardRead::Release(ID)));
+        let renew = ShardRead::Renew(ReservationId(7));
+        assert_eq!(borsh::to_vec(&renew).unwrap(), b"\x0d\x07\0\0\0\0\0\0\0");
         for (request, bytes) in [
             (Request::Call(Box::new(call)), &b"\x0c\x01\x01\0\0\0k\x01\x01\0\0\0b"[..]),
             (step.clone().with_privileges(removal), b"\x0e\0\x01\x09\x02\0\0\0\x03\0\0\0\0"),

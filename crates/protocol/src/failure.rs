@@ -59,10 +59,12 @@ pub enum Cause {
     ResultForgotten,
     ClientLeft,
     VotesLost,
+    /// Other calls use the memory of the executor.
+    FullExecutor,
 }
 
 impl Cause {
-    const ALL: [Cause; 8] = [
+    const ALL: [Cause; 9] = [
         Cause::UnreadReplies,
         Cause::FullLink,
         Cause::WrongReply,
@@ -71,6 +73,7 @@ impl Cause {
         Cause::ResultForgotten,
         Cause::ClientLeft,
         Cause::VotesLost,
+        Cause::FullExecutor,
     ];
 
     /// Between nodes, only this text carries the cause. So it is part of the link format.
@@ -81,6 +84,10 @@ impl Cause {
             }
             Cause::FullLink => {
                 "a link between two nodes has too many unread bytes of replies: try again shortly"
+            }
+            Cause::FullExecutor => {
+                "other calls use all memory for calls at the key's leader, so nothing was applied: \
+                 try again, or raise --memory-bytes"
             }
             Cause::WrongReply => "the node answered a different request: this is a bug",
             Cause::Unsent => "the link to the shard's leader is down or full: try again",
@@ -112,6 +119,10 @@ impl Failure {
 
     pub fn link_is_full() -> Failure {
         Failure::not_applied(FailureReason::Overloaded, Cause::FullLink.detail())
+    }
+
+    pub fn executor_is_full() -> Failure {
+        Failure::not_applied(FailureReason::Overloaded, Cause::FullExecutor.detail())
     }
 
     pub fn unsent() -> Failure {

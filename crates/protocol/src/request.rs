@@ -181,7 +181,10 @@ impl Request {
     /// Whether it needs `Feature::Calls`.
     pub fn is_for_executors(&self) -> bool {
         matches!(self, Request::Call(_) | Request::Privileged(..))
-            || matches!(self.shard_read(), Some(ShardRead::Reserve(..) | ShardRead::Release(_)))
+            || matches!(
+                self.shard_read(),
+                Some(ShardRead::Reserve(..) | ShardRead::Release(_) | ShardRead::Renew(_))
+            )
     }
 
     #[inline]

@@ -96,6 +96,8 @@ pub enum ShardRead {
     Counts(Slots),
     /// Needs format level 2.
     Deadlines(DeadlineRequest),
+    /// Restarts the time of a reservation. Needs `Feature::LongCalls`.
+    Renew(ReservationId),
 }
 
 /// With the 14 bits of a slot, a cursor still fits into a JavaScript number.

@@ -1,22 +1,26 @@
 //! Passes commands to an executor as one call, with the scripts and the space that it needs.
 
 use crate::error::BatchError;
-use crate::requests::CROWDED_REPLY_BYTES_MAX;
+use crate::requests::{CROWDED_REPLY_BYTES_MAX, MEMORY_WAIT_MAX};
 use crate::script_cache::CallScripts;
 use crate::{Service, Session};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallReply, CallRequest, Note, reply_bytes};
 use flotilla_executor::{call_for, call_with_receipt, read};
-use flotilla_gateway::LARGE_CALL_BYTES;
+use flotilla_gateway::{LARGE_CALL_BYTES, Retry};
 use flotilla_protocol::call::Recipient;
 use flotilla_protocol::request::{Cause, Failure};
 use flotilla_types::{Feature, Outcome};
+use std::time::Duration;
 
 /// Operators filter the lines of scripts by this name.
 const LOG_TARGET: &str = "flotilla_server::redis::calls";
 /// Each command adds this to the space for a reply that needs no reservation.
 const SHORT_REPLY_BYTES: usize = 128;
+
+/// How often a call is sent again while its executor has no memory for it.
+const FULL_EXECUTOR_PAUSE: Duration = Duration::from_millis(25);
 
 /// How a client has sent the commands of a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -79,7 +83,8 @@ async fn send(
     let node = &*service.node;
     let limits = &service.settings().call_limits;
     let seed = service.rng.borrow_mut().next_u64();
-    let reply = read(node, &*node.cached_store(), limits, request, seed).await?;
+    let attempt = async || read(node, &*node.cached_store(), limits, request, seed).await;
+    let reply = retry_for_executor(service).run(node, attempt).await?;
     if service.unread().is_crowded()
         && let CallReply::Done(answer) = &reply
         && answer.values.iter().map(reply_bytes).sum::<usize>() > CROWDED_REPLY_BYTES_MAX
@@ -101,18 +106,33 @@ pub(crate) async fn send_write(
     }
     let node = &*service.node;
     let recipient = presence.recipient_of(request);
-    let result = if node.allows(Feature::Sessions) {
-        send_in_session(request, recipient, session).await
-    } else if origin == Origin::Multi || request.takes_items() {
-        // A receipt costs a second row, which is too much for every push or script.
-        Box::pin(call_with_receipt(recipient.as_ref(), node, request, service.random_id())).await
-    } else {
-        call_for(recipient, node, request).await
+    let attempt = async || {
+        if node.allows(Feature::Sessions) {
+            send_in_session(request, recipient.clone(), session).await
+        } else if origin == Origin::Multi || request.takes_items() {
+            // A receipt costs a second row, which is too much for every push or script.
+            Box::pin(call_with_receipt(recipient.as_ref(), node, request, service.random_id()))
+                .await
+        } else {
+            call_for(recipient.clone(), node, request).await
+        }
     };
+    let result = retry_for_executor(service).run(node, attempt).await;
     if is_abandoned(&result) {
         presence.cut_short();
     }
     result
+}
+
+/// A call waits on its client's node, where it is counted already.
+fn retry_for_executor(service: &Service) -> Retry<Failure> {
+    Retry {
+        is_temporary: |failure| {
+            failure.outcome == Outcome::NotApplied && failure.cause() == Some(Cause::FullExecutor)
+        },
+        pause: FULL_EXECUTOR_PAUSE,
+        until: service.node.now() + MEMORY_WAIT_MAX,
+    }
 }
 
 fn is_abandoned(result: &Result<CallReply, Failure>) -> bool {

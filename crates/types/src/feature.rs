@@ -22,6 +22,8 @@ pub enum Feature {
     Sessions,
     /// Shards remember their last removals, for `WATCH` of an absent key.
     RecentRemovals,
+    /// Slow calls renew their reservations, and leaders keep the cursors of scans in scripts.
+    LongCalls,
     /// Each sector of the Raft log has its own checksum.
     SectorChecksums,
     /// A replica that may have forgotten votes or entries asks the other voters first.
@@ -42,6 +44,7 @@ impl Feature {
             | Feature::Compression => 2,
             Feature::Sessions
             | Feature::RecentRemovals
+            | Feature::LongCalls
             | Feature::SectorChecksums
             | Feature::UnsureReplicas => 3,
         }

@@ -1,10 +1,10 @@
 //! Unions, intersections and differences of sets and sorted sets.
 //!
 //! An intersection reads only its smallest operand whole, and a difference only its first. They
-//! search the others, which can therefore have any size.
+//! search the others. Only the result must fit into memory.
 
 use super::{Scored, Set, SortedSet};
-use crate::tree::{Direction, ITEM_WORK, check_size, gather};
+use crate::tree::{Batches, Direction, ITEM_BYTES, ITEM_WORK, gather};
 use crate::{Context, Stop};
 use bytes::Bytes;
 use flotilla_types::{Key, ValueType};
@@ -54,8 +54,12 @@ impl Combination {
         }
         match self {
             Combination::Union => union(cx, &operands, aggregate),
-            Combination::Intersection => intersection(cx, &operands, 0..u64::MAX, aggregate),
-            Combination::Difference => difference(cx, &operands),
+            Combination::Intersection => {
+                operands[0].filter(cx, |cx, ranks| intersection(cx, &operands, ranks, aggregate))
+            }
+            Combination::Difference => {
+                operands[0].filter(cx, |cx, ranks| difference(cx, &operands, ranks))
+            }
         }
     }
 }
@@ -91,6 +95,26 @@ impl Operand {
         }
     }
 
+    fn batches(&self) -> Batches {
+        Batches::new(0..self.len(), Direction::Forward)
+    }
+
+    /// Keeps the members that `select` returns for each batch.
+    fn filter(
+        &self,
+        cx: &mut Context,
+        select: impl Fn(&mut Context, Range<u64>) -> Result<Vec<Scored>, Stop>,
+    ) -> Result<Vec<Scored>, Stop> {
+        let mut kept = Vec::new();
+        let mut batches = self.batches();
+        while let Some(batch) = batches.next(cx, &select)? {
+            for Scored { member, score } in batch {
+                kept.push(Scored { member: keep(cx, &member)?, score });
+            }
+        }
+        Ok(kept)
+    }
+
     fn score(&self, cx: &mut Context, member: &[u8]) -> Result<Option<f64>, Stop> {
         let score = match &self.members {
             Members::Set(set) => set.contains(cx, member)?.then_some(1.0),
@@ -120,14 +144,14 @@ pub(crate) fn count_common(
     mut operands: Vec<Operand>,
     limit: u64,
 ) -> Result<u64, Stop> {
-    const BATCH_MAX: u64 = 8192;
     operands.sort_by_key(Operand::len);
-    let mut ranks = 0..operands[0].len();
+    let mut batches = operands[0].batches();
+    let select = |cx: &mut Context, ranks| intersection(cx, &operands, ranks, Aggregate::Sum);
     let mut count = 0;
-    while !ranks.is_empty() && count < limit {
-        let size = limit.max(ranks.start).min(BATCH_MAX);
-        let batch = Direction::Forward.take(&mut ranks, size);
-        count += intersection(cx, &operands, batch, Aggregate::Sum)?.len() as u64;
+    while count < limit
+        && let Some(common) = batches.next(cx, select)?
+    {
+        count += common.len() as u64;
     }
     Ok(count.min(limit))
 }
@@ -138,18 +162,19 @@ fn union(
     aggregate: Aggregate,
 ) -> Result<Vec<Scored>, Stop> {
     let mut scores: BTreeMap<Bytes, f64> = BTreeMap::new();
-    let mut bytes = 0;
+    let length_min = operands.iter().map(Operand::len).max().unwrap_or(0);
+    cx.check_room((length_min as usize).saturating_mul(ITEM_BYTES))?;
     gather(operands, |operand| {
-        for Scored { member, score } in operand.range(cx, 0..operand.len())? {
-            cx.charge(4 * ITEM_WORK)?;
-            if let Some(old) = scores.get_mut(&member) {
-                *old = aggregate.of(*old, score);
-                continue;
+        let mut batches = operand.batches();
+        while let Some(batch) = batches.next(cx, |cx, ranks| operand.range(cx, ranks))? {
+            for Scored { member, score } in batch {
+                cx.charge(4 * ITEM_WORK)?;
+                if let Some(old) = scores.get_mut(&member) {
+                    *old = aggregate.of(*old, score);
+                    continue;
+                }
+                scores.insert(keep(cx, &member)?, score);
             }
-            bytes += size_of::<Scored>() + member.len();
-            check_size(cx, bytes)?;
-            // Slices would keep the pages of all operands in memory.
-            scores.insert(Bytes::copy_from_slice(&member), score);
         }
         Ok(())
     })?;
@@ -175,9 +200,13 @@ fn intersection(
     Ok(common)
 }
 
-fn difference(cx: &mut Context, operands: &[Operand]) -> Result<Vec<Scored>, Stop> {
+fn difference(
+    cx: &mut Context,
+    operands: &[Operand],
+    ranks: Range<u64>,
+) -> Result<Vec<Scored>, Stop> {
     let mut remaining = Vec::new();
-    gather(operands[0].range(cx, 0..u64::MAX)?, |scored| {
+    gather(operands[0].range(cx, ranks)?, |scored| {
         for other in &operands[1..] {
             if other.score(cx, &scored.member)?.is_some() {
                 return Ok(());
@@ -187,6 +216,12 @@ fn difference(cx: &mut Context, operands: &[Operand]) -> Result<Vec<Scored>, Sto
         Ok(())
     })?;
     Ok(remaining)
+}
+
+/// Copies a member of the result. A slice would keep its whole page in memory.
+fn keep(cx: &mut Context, member: &[u8]) -> Result<Bytes, Stop> {
+    cx.hold(ITEM_BYTES + member.len())?;
+    Ok(Bytes::copy_from_slice(member))
 }
 
 fn zero_if_nan(score: f64) -> f64 {

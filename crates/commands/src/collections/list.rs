@@ -1,10 +1,10 @@
 //! A list. Its items have empty keys, and their ranks are their indexes.
 
-use crate::tree::{Collection, Direction, Tree, gather};
+use crate::tree::{Batches, Collection, Direction, Tree, gather};
 use crate::{Context, Stop};
 use bytes::Bytes;
 use flotilla_types::{Key, ValueType};
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
 const ELEMENTS: Tree = Tree(0);
 
@@ -50,16 +50,20 @@ impl List {
         count: u64,
     ) -> Result<Vec<u64>, Stop> {
         let mut found = Vec::new();
-        let bytes_max = cx.limits().reply_bytes_max;
-        self.0.visit(cx, ELEMENTS, ranks.clone(), direction, |item| {
-            let rank = direction.take(&mut ranks, 1).start;
-            if item.value == element {
-                found.push(rank);
+        ranks.end = ranks.end.min(self.len());
+        let mut batches = Batches::new(ranks.clone(), direction);
+        while let Some(batch) = batches.next(cx, |cx, ranks| self.range(cx, ranks))? {
+            for value in direction.order(batch) {
+                let rank = direction.take(&mut ranks, 1).start;
+                if value == element {
+                    cx.hold(2 * size_of::<u64>())?;
+                    found.push(rank);
+                }
+                if found.len() as u64 == count {
+                    return Ok(found);
+                }
             }
-            let is_done = found.len() as u64 == count || size_of_val(&found[..]) > bytes_max;
-            if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        })?;
-        cx.check_reply(size_of_val(&found[..]))?;
+        }
         Ok(found)
     }
 

@@ -292,12 +292,12 @@ fn a_collection_beyond_the_memory_of_a_call_is_refused_whole_but_works_in_parts(
     fill(&mut store, "RPUSH l", "#", 5000);
     fill(&mut store, "RPUSH l", &format!("#{large}"), 10);
     store.run("RPUSH l last");
-    store.limits.reply_bytes_max = 50_000;
-    store.limits.read_bytes_max = 500_000;
+    store.limits.memory_bytes_max = 100_000;
     store.limits.value_bytes_max = 4;
     let before = store.rows().clone();
-    for line in ["HGETALL k", "HMGET k 1 2", "HRANDFIELD k -9223372036854775807", "LPOP l 4000"] {
-        assert!(show(&store.run(line)).contains("more than 50000 bytes"), "{line}");
+    for line in ["HGETALL k", "HMGET k 1 2 3 4", "HRANDFIELD k -9223372036854775807", "LPOP l 4000"]
+    {
+        assert!(show(&store.run(line)).contains("more than 100000 bytes"), "{line}");
     }
     for line in ["HSET k a b large c", "LPUSH l a large", "SADD s large", "ZADD z 1 large"] {
         assert_eq!(store.run(line), Value::error("the value has 5 bytes: the limit is 4"));
@@ -322,12 +322,12 @@ fn a_trim_works_if_its_rest_is_too_large_to_copy() {
         ("RPUSH k", "", "LTRIM k -10 -1", "LLEN k"),
         ("ZADD k", "0 ", "ZREMRANGEBYRANK k 0 -11", "ZCARD k"),
     ] {
-        for reply_bytes_max in [50_000, 1 << 20] {
+        for memory_bytes_max in [90_000, 1 << 20] {
             let mut store = MemoryStore::default();
             fill(&mut store, add, &format!("{score}#"), 200);
             fill(&mut store, add, &format!("{score}x#{:010000}", 0), 10);
             store.limits.new_bytes_max = 50_000;
-            store.limits.reply_bytes_max = reply_bytes_max;
+            store.limits.memory_bytes_max = memory_bytes_max;
             let reply = store.run(trim);
             assert_eq!(store.run(length), Value::Integer(10), "{trim}: {reply:?}");
             check_rows(&store);
@@ -339,7 +339,7 @@ fn a_trim_works_if_its_rest_is_too_large_to_copy() {
 fn deleted_pages_do_not_count_as_rewritten() {
     let mut store = MemoryStore::default();
     fill(&mut store, "RPUSH k", &"x".repeat(600), 200);
-    store.limits.rewritten_bytes_max = 20_000;
+    store.limits.memory_bytes_max = 50_000;
     assert_eq!(store.run("LTRIM k 100 -1"), Value::OK);
     assert_eq!(store.run("LLEN k"), Value::Integer(100));
     check_rows(&store);

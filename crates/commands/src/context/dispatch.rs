@@ -14,6 +14,8 @@ use flotilla_api::redis::Value;
 
 /// The work of finding and parsing a command.
 const COMMAND_UNITS: usize = 20;
+/// The memory for what a command builds from one argument, such as an operation or a reply.
+const WORD_BYTES: usize = 64;
 /// Each command may leave its own copy of a head or a page behind, which a slice in its reply keeps
 /// in memory. So a reply that is smaller than such a row gets its own strings.
 const COPIED_REPLY_BYTES_MAX: usize = 8 << 10;
@@ -39,11 +41,15 @@ impl Context<'_> {
         let outer = std::mem::replace(&mut self.command, command);
         self.depth += 1;
         self.overlay.keep_command();
-        let result = self.act(command, &arguments);
+        self.started_commands += 1;
+        let result = self.step_with_pages(|cx| {
+            cx.hold(words.len() * WORD_BYTES)?;
+            cx.act(command, &arguments).inspect_err(|_| cx.overlay.undo_command())
+        });
+        self.source.end_command();
         self.depth -= 1;
         self.command = outer;
         if let Err(Stop::Error(error)) = result {
-            self.overlay.undo_command();
             return Ok(error);
         }
         self.overlay.keep_command();
@@ -106,9 +112,12 @@ impl Context<'_> {
             let is_kept = request.commands.len() > 1 || self.overlay.has_written();
             if is_kept && value_bytes <= COPIED_REPLY_BYTES_MAX {
                 unshare(&mut value);
+                self.hold(value_bytes)?;
+            } else if values.len() + 1 < request.commands.len() {
+                self.hold(value_bytes.max(self.last_step_bytes()))?;
             }
             bytes += value_bytes;
-            self.check_reply(bytes)?;
+            check_bytes("returns", bytes, self.limits().reply_bytes_max)?;
             values.push(value);
             self.now_micros += 1;
         }

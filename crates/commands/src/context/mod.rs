@@ -2,10 +2,13 @@
 
 mod dispatch;
 mod listing;
+mod memory;
 mod operations;
 mod receipt;
 mod rows;
 mod stop;
+#[cfg(test)]
+mod tests;
 mod timer;
 
 pub use receipt::{Receipt, ReceiptId};
@@ -13,7 +16,6 @@ pub use rows::Row;
 pub use stop::{Stop, damage_text};
 pub(crate) use timer::Timer;
 
-use crate::limits::check_bytes;
 use crate::pass::overlay::Overlay;
 use crate::{
     Attempt, CallLimits, CallRequest, Caller, Command, Environment, Note, Scripts, Source, Wanted,
@@ -21,6 +23,7 @@ use crate::{
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_types::{KeyAccess, PlantedFault, Rng, Space, Timestamp};
+use memory::Memory;
 
 /// Further notes of the same kind are dropped.
 const NOTES_MAX: usize = 64;
@@ -33,6 +36,7 @@ pub struct Context<'a> {
     source: &'a dyn Source,
     overlay: &'a mut Overlay,
     timer: Timer,
+    memory: Memory,
     now: Timestamp,
     now_micros: u64,
     node_time: Timestamp,
@@ -43,6 +47,7 @@ pub struct Context<'a> {
     command: &'static Command,
     /// The number of running commands: 2 in a command of a script.
     depth: u32,
+    started_commands: u64,
     notes: Vec<Note>,
     wanted: Wanted,
 }
@@ -53,6 +58,7 @@ impl<'a> Context<'a> {
         attempt: &Attempt<'a>,
         overlay: &'a mut Overlay,
         timer: Timer,
+        memory_bytes_max: usize,
     ) -> Context<'a> {
         Context {
             environment,
@@ -60,6 +66,7 @@ impl<'a> Context<'a> {
             source: attempt.source,
             overlay,
             timer,
+            memory: Memory::new(memory_bytes_max),
             now: Timestamp(attempt.now_micros / 1000),
             now_micros: attempt.now_micros,
             node_time: attempt.node_time,
@@ -68,6 +75,7 @@ impl<'a> Context<'a> {
             protocol: attempt.request.protocol,
             command: &Command::BLANK,
             depth: 0,
+            started_commands: 0,
             notes: Vec::new(),
             wanted: Wanted::default(),
         }
@@ -145,11 +153,6 @@ impl<'a> Context<'a> {
     #[inline]
     pub fn charge(&mut self, units: usize) -> Result<(), Stop> {
         self.timer.charge(units, self.environment.local_store)
-    }
-
-    /// Fails if a reply of this size is too large.
-    pub fn check_reply(&self, bytes: usize) -> Result<(), Stop> {
-        check_bytes("returns", bytes, self.limits().reply_bytes_max)
     }
 
     /// Fails unless the caller has this right.

@@ -134,6 +134,36 @@ impl Context<'_> {
         })
     }
 
+    /// Like [`Context::step`]. If pages are missing and the source can wait for them, only this
+    /// step runs again, not the whole call. `body` must undo its changes when it fails.
+    pub(crate) fn step_with_pages<T>(
+        &mut self,
+        mut body: impl FnMut(&mut Self) -> Result<T, Stop>,
+    ) -> Result<T, Stop> {
+        if !self.source.can_wait() {
+            return self.step(body);
+        }
+        let wanted_earlier = std::mem::take(&mut self.wanted.pages);
+        let commands = self.started_commands;
+        let rng = self.rng.clone();
+        let mut round = 0;
+        let result = loop {
+            let result = self.step(&mut body);
+            // The commands of a script are not undone with it.
+            let can_repeat = self.started_commands == commands && self.source.can_wait();
+            if !matches!(result, Err(Stop::Missing)) || self.wanted.pages.is_empty() || !can_repeat
+            {
+                break result;
+            }
+            self.source.wait_for(&std::mem::take(&mut self.wanted.pages), round);
+            self.rng = rng.clone();
+            round += 1;
+        };
+        let wanted_now = std::mem::replace(&mut self.wanted.pages, wanted_earlier);
+        self.wanted.pages.extend(wanted_now);
+        result
+    }
+
     pub fn store_page(&mut self, pages: &Pages, number: u64, page: Bytes) -> Result<(), Stop> {
         let id = self.overlay.touch_page(&pages.key(number));
         self.write(id, Some(Row::plain(page)))
@@ -148,11 +178,12 @@ impl Context<'_> {
     pub fn emit(&mut self, key: Key, value: Bytes) -> Result<(), Stop> {
         let id = self.touch(&key)?;
         self.overlay.emit(id, value);
-        self.overlay.usage().check(self.limits())
+        self.check_room(0)
     }
 
     fn keep_page(&mut self, key: &Key, page: &Bytes) {
-        if self.overlay.usage().read_bytes + page.len() <= KEPT_PAGE_BYTES_MAX {
+        let bytes_max = KEPT_PAGE_BYTES_MAX.min(self.batch_bytes());
+        if self.overlay.usage().read_bytes + page.len() <= bytes_max {
             let id = self.overlay.touch_page(key);
             self.overlay.load(id, Base::Present(Version(0), Row::plain(page.clone())));
         }
@@ -182,7 +213,7 @@ impl Context<'_> {
                 Found::Unknown => Base::Guessed,
             };
             self.overlay.load(id, base);
-            self.overlay.usage().check(self.limits())?;
+            self.check_room(0)?;
         }
         Ok(id)
     }
@@ -199,6 +230,6 @@ impl Context<'_> {
             self.overlay.note_removed_data(self.command.has(Flags::TAKES_ITEMS));
         }
         self.overlay.write(id, row);
-        self.overlay.usage().check(self.limits())
+        self.check_room(0)
     }
 }

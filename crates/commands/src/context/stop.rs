@@ -18,6 +18,8 @@ pub enum Stop {
     /// An earlier call uses a key.
     Busy,
     TimeUp,
+    /// The call needs more memory than this run may have, but perhaps not more than its limit.
+    TooLarge,
     /// The call lacks the text of the script with this SHA-1.
     NeedsScript([u8; 20]),
     /// The client's node has not reserved space for a reply of this size.

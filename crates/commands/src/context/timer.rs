@@ -16,14 +16,28 @@ pub(crate) struct Timer {
     cpu_start: Option<Duration>,
     /// The time cannot be up before this instant.
     earliest_end: Instant,
+    /// The time is up at this instant, however little CPU time the run has had.
+    latest_end: Option<Instant>,
     units: u64,
     next_check: u64,
 }
 
 impl Timer {
-    pub(crate) fn new(now: Instant, cpu_start: Option<Duration>, time_max: Duration) -> Timer {
+    pub(crate) fn new(
+        now: Instant,
+        cpu_start: Option<Duration>,
+        time_max: Duration,
+        latest_end: Option<Instant>,
+    ) -> Timer {
         let earliest_end = now + time_max;
-        Timer { time_max, cpu_start, earliest_end, units: 0, next_check: UNITS_PER_CHECK }
+        Timer {
+            time_max,
+            cpu_start,
+            earliest_end,
+            latest_end,
+            units: 0,
+            next_check: UNITS_PER_CHECK,
+        }
     }
 
     #[inline]
@@ -47,6 +61,9 @@ impl Timer {
             return Duration::from_nanos(self.units.saturating_mul(UNIT_NANOS)) > self.time_max;
         };
         let now = local_store.now();
+        if self.latest_end.is_some_and(|end| now >= end) {
+            return true;
+        }
         if now < self.earliest_end {
             return false;
         }

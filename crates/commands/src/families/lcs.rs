@@ -121,12 +121,12 @@ fn find_matches(cx: &mut Context, first: &[u8], second: &[u8]) -> Result<Vec<Mat
 fn fill_table(cx: &mut Context, first: &[u8], second: &[u8]) -> Result<Vec<u64>, Stop> {
     let width = second.len().div_ceil(64);
     let size = (first.len() + 256) * width * 8;
-    let limit = TABLE_BYTES_MAX.min(cx.limits().script_bytes_max);
-    if size > limit {
+    if size > TABLE_BYTES_MAX {
         return Err(Stop::error(format_args!(
-            "LCS of these strings needs {size} bytes of memory: {THE_LIMIT_IS} {limit}"
+            "LCS of these strings needs {size} bytes of memory: {THE_LIMIT_IS} {TABLE_BYTES_MAX}"
         )));
     }
+    cx.hold(size)?;
     let mut positions = vec![0u64; 256 * width];
     for (at, byte) in second.iter().enumerate() {
         positions[usize::from(*byte) * width + at / 64] |= 1 << (at % 64);

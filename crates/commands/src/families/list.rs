@@ -8,7 +8,7 @@ use crate::arguments::{Arguments, integer, is, syntax_error, wrong_arity};
 use crate::blocking::{Awaited, Timeout, Wait};
 use crate::collections::List;
 use crate::table::{Keys, NONE, ONE, TWO, commands};
-use crate::tree::{Direction, check_count};
+use crate::tree::Direction;
 use crate::{Context, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -226,7 +226,7 @@ fn positions(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let needed = skipped.saturating_add(count.unwrap_or(1));
     let found = list.search(cx, &arguments.words[1], ranks, direction, needed)?;
     let mut found = found.into_iter().skip(skipped as usize).map(number);
-    check_count(cx, found.len() as u64)?;
+    cx.hold(found.len() * size_of::<Value>())?;
     Ok(match count {
         Some(_) => Value::Array(found.collect()),
         None => found.next().unwrap_or(Value::Null),

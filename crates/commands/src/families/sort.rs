@@ -5,7 +5,7 @@
 use crate::arguments::{Arguments, integer, is, syntax_error};
 use crate::collections::{Hash, List, Set, SortedSet, parse_score};
 use crate::table::{ONE, commands};
-use crate::tree::gather;
+use crate::tree::{Batches, Best, Direction, gather};
 use crate::{Context, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -43,6 +43,40 @@ struct Options<'a> {
 enum Weight {
     Number(f64),
     Text(Option<Bytes>),
+}
+
+enum Elements {
+    List(List),
+    Set(Set),
+    SortedSet(SortedSet),
+}
+
+impl Elements {
+    fn open(cx: &mut Context, key: &Key, value_type: ValueType) -> Result<Elements, Stop> {
+        match value_type {
+            ValueType::List => List::open_or_new(cx, key).map(Elements::List),
+            ValueType::SortedSet => SortedSet::open_or_new(cx, key).map(Elements::SortedSet),
+            _ => Set::open_or_new(cx, key).map(Elements::Set),
+        }
+    }
+
+    fn len(&self) -> u64 {
+        match self {
+            Elements::List(list) => list.len(),
+            Elements::Set(set) => set.len(),
+            Elements::SortedSet(set) => set.len(),
+        }
+    }
+
+    fn range(&self, cx: &mut Context, ranks: Range<u64>) -> Result<Vec<Bytes>, Stop> {
+        match self {
+            Elements::List(list) => list.range(cx, ranks),
+            Elements::Set(set) => set.range(cx, ranks),
+            Elements::SortedSet(set) => {
+                Ok(set.range(cx, ranks)?.into_iter().map(|item| item.member).collect())
+            }
+        }
+    }
 }
 
 impl<'a> Options<'a> {
@@ -98,17 +132,13 @@ fn destination(words: &[Bytes]) -> Vec<usize> {
 
 fn sort(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let options = Options::parse(arguments.name, arguments.words)?;
-    let mut elements = select(cx, arguments, &options)?;
-    if options.is_descending {
-        elements.reverse();
-    }
+    let elements = select(cx, arguments, &options)?;
     let gets = if options.gets.is_empty() { &[&b"#"[..]] } else { &options.gets[..] };
     let lookups = elements.iter().flat_map(|element| gets.iter().map(move |get| (get, element)));
-    let mut size = 0;
+    cx.hold(elements.len() * gets.len() * size_of::<Value>())?;
     let values = gather(lookups, |(pattern, element)| {
-        let value = look_up(cx, arguments, pattern, element)?;
-        size += size_of::<Value>() + value.as_ref().map_or(0, Bytes::len);
-        cx.check_reply(size)?;
+        let value = cx.step(|cx| look_up(cx, arguments, pattern, element))?;
+        cx.hold(value.as_ref().map_or(0, Bytes::len))?;
         Ok(value)
     })?;
     let Some(destination) = options.destination else {
@@ -120,63 +150,67 @@ fn sort(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     Ok(Value::Integer(values.len() as i64))
 }
 
-/// The elements within `LIMIT`, in ascending order.
+/// The elements within `LIMIT`, in the order of the reply.
 fn select(cx: &mut Context, arguments: &Arguments, options: &Options) -> Result<Vec<Bytes>, Stop> {
     let key = arguments.key()?;
     let Some(row) = cx.get(&key)? else { return Ok(Vec::new()) };
-    let elements = read(cx, &key, row.tag.value_type, options)?;
+    let source = Elements::open(cx, &key, row.tag.value_type)?;
     // A set has no order to keep, so it is sorted by its members.
     if options.keeps_order && row.tag.value_type != ValueType::Set {
-        return Ok(elements);
+        let direction =
+            if options.is_descending { Direction::Backward } else { Direction::Forward };
+        return Ok(direction.order(source.range(cx, options.window(source.len()))?));
     }
-    let depth = 1 + elements.len().max(1).ilog2() as usize;
-    let mut weighted = gather(elements, |element| {
-        let text = match options.by {
-            Some(pattern) if !options.keeps_order => look_up(cx, arguments, pattern, &element)?,
-            _ => Some(element.clone()),
-        };
-        let text_bytes = text.as_ref().map_or(0, Bytes::len);
-        cx.charge(depth * (1 + text_bytes / 64))?;
-        let weight = match text {
-            _ if options.is_alphabetic || options.keeps_order => Weight::Text(text),
-            Some(text) => Weight::Number(parse_weight(&text)?),
-            None => Weight::Number(0.0),
-        };
-        Ok((weight, element))
-    })?;
-    weighted.sort_unstable_by(|a, b| {
+    let needed = options.offset.saturating_add(options.count.unwrap_or(u64::MAX)).min(source.len());
+    cx.check_room((needed as usize).saturating_mul(size_of::<(Weight, Bytes)>()))?;
+    let mut best = Best::new(needed as usize, |a: &(Weight, Bytes), b| {
         // Equal elements have equal weights, however large those are.
-        if a.1 == b.1 { Ordering::Equal } else { a.partial_cmp(b).expect("no weight is NaN") }
+        let order =
+            if a.1 == b.1 { Ordering::Equal } else { a.partial_cmp(b).expect("no weight is NaN") };
+        if options.is_descending { order.reverse() } else { order }
     });
-    let window = options.window(weighted.len() as u64);
-    let selected = weighted.drain(window.start as usize..window.end as usize);
+    let depth = 1 + needed.max(1).ilog2() as usize;
+    let weigh = |cx: &mut Context, ranks| {
+        gather(source.range(cx, ranks)?, |element| {
+            // A slice would keep its whole page in memory.
+            let element = Bytes::copy_from_slice(&element);
+            Ok((weight_of(cx, arguments, options, &element)?, element))
+        })
+    };
+    let mut batches = Batches::new(0..source.len(), Direction::Forward);
+    while let Some(batch) = batches.next(cx, weigh)? {
+        for (weight, element) in batch {
+            let text_bytes = if let Weight::Text(Some(text)) = &weight { text.len() } else { 0 };
+            cx.charge(depth * (1 + text_bytes / 64))?;
+            let bytes = element.len() + if options.by.is_some() { text_bytes } else { 0 };
+            best.add(cx, (weight, element), bytes)?;
+        }
+    }
+    let selected = best.into_sorted(cx).into_iter().skip(options.offset as usize);
     Ok(selected.map(|(_, element)| element).collect())
+}
+
+fn weight_of(
+    cx: &mut Context,
+    arguments: &Arguments,
+    options: &Options,
+    element: &Bytes,
+) -> Result<Weight, Stop> {
+    let text = match options.by {
+        Some(pattern) if !options.keeps_order => look_up(cx, arguments, pattern, element)?,
+        _ => Some(element.clone()),
+    };
+    cx.charge(text.as_ref().map_or(0, Bytes::len) / 64)?;
+    Ok(match text {
+        _ if options.is_alphabetic || options.keeps_order => Weight::Text(text),
+        Some(text) => Weight::Number(parse_weight(&text)?),
+        None => Weight::Number(0.0),
+    })
 }
 
 fn parse_weight(text: &[u8]) -> Result<f64, Stop> {
     parse_score(text.trim_ascii_start())
         .ok_or_else(|| Stop::error("One or more scores can't be converted into double"))
-}
-
-/// If a list or sorted set keeps its order, only the elements within `LIMIT` are read.
-fn read(
-    cx: &mut Context,
-    key: &Key,
-    value_type: ValueType,
-    options: &Options,
-) -> Result<Vec<Bytes>, Stop> {
-    let ranks = |length| if options.keeps_order { options.window(length) } else { 0..length };
-    match value_type {
-        ValueType::List => {
-            let list = List::open_or_new(cx, key)?;
-            list.range(cx, ranks(list.len()))
-        }
-        ValueType::SortedSet => {
-            let set = SortedSet::open_or_new(cx, key)?;
-            Ok(set.range(cx, ranks(set.len()))?.into_iter().map(|item| item.member).collect())
-        }
-        _ => Set::open_or_new(cx, key)?.members(cx),
-    }
 }
 
 /// `#` is the element. In `name:*` and `user:*->field`, it replaces the first `*`.

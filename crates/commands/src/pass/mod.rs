@@ -18,7 +18,7 @@ use crate::error_kind::LIMIT_OF;
 use crate::{CallLimits, CallReply, CallRequest, Context, LocalStore, Scripts, Source, Stop};
 use commit::Heads;
 use flotilla_api::redis::Value;
-use flotilla_types::{Key, Timestamp};
+use flotilla_types::{Instant, Key, Timestamp};
 use groups::{Groups, Load};
 use overlay::{Base, Entry, Overlay};
 use std::time::Duration;
@@ -53,6 +53,8 @@ pub enum Delay {
     /// It must wait for another call or commit with one of its keys.
     Busy,
     TimeUp,
+    /// It needs more than [`Pass::limit_memory`] allows.
+    TooLarge,
     NeedsScript([u8; 20]),
     NeedsSpace(u32),
 }
@@ -60,6 +62,9 @@ pub enum Delay {
 pub struct Pass<'a> {
     environment: Environment<'a>,
     cpu_start: Option<Duration>,
+    latest_end: Option<Instant>,
+    memory_bytes_max: usize,
+    runs: usize,
     overlay: Overlay,
     groups: Groups,
     keys: Vec<Key>,
@@ -79,11 +84,24 @@ impl<'a> Pass<'a> {
         Pass {
             environment,
             cpu_start: environment.local_store.cpu_time(),
+            latest_end: None,
+            memory_bytes_max: environment.limits.memory_bytes_max,
+            runs: 0,
             overlay: Overlay::default(),
             groups: Groups::default(),
             keys: Vec::new(),
             bytes: 0,
         }
+    }
+
+    /// Gives each run less memory than a call may have.
+    pub fn limit_memory(&mut self, bytes_max: usize) {
+        self.memory_bytes_max = self.memory_bytes_max.min(bytes_max);
+    }
+
+    /// Ends runs with [`Delay::TimeUp`] at this instant.
+    pub fn stop_at(&mut self, instant: Instant) {
+        self.latest_end = Some(instant);
     }
 
     pub fn run(&mut self, attempt: &Attempt) -> Result<CallReply, Delay> {
@@ -97,9 +115,16 @@ impl<'a> Pass<'a> {
         body: impl FnOnce(&mut Context) -> Result<T, Stop>,
     ) -> Result<Result<T, Value>, Delay> {
         let Environment { local_store, limits, .. } = self.environment;
-        let timer =
-            Timer::new(local_store.now(), self.cpu_start, attempt.time_max.min(limits.time_max));
-        let mut cx = Context::new(self.environment, attempt, &mut self.overlay, timer);
+        let time_max = attempt.time_max.min(limits.time_max);
+        let timer = Timer::new(local_store.now(), self.cpu_start, time_max, self.latest_end);
+        self.runs += 1;
+        let mut cx = Context::new(
+            self.environment,
+            attempt,
+            &mut self.overlay,
+            timer,
+            self.memory_bytes_max,
+        );
         let result = body(&mut cx);
         let wanted = cx.into_wanted();
         let keys = self.overlay.touched().filter(|entry| !entry.is_page);
@@ -137,9 +162,14 @@ impl<'a> Pass<'a> {
     ) -> Result<Value, Delay> {
         self.overlay.undo_writes();
         let time_max = self.environment.limits.time_max;
+        let now = self.environment.local_store.now();
         match stop {
             Stop::Error(error) => Ok(error),
             Stop::Limit(text) => Ok(Value::error(text)),
+            Stop::TooLarge => Err(Delay::TooLarge),
+            Stop::TimeUp if self.latest_end.is_some_and(|end| now >= end) => Err(Delay::TimeUp),
+            // Earlier runs may have used the time. It goes first in the next pass.
+            Stop::TimeUp if self.cpu_start.is_some() && self.runs > 1 => Err(Delay::Busy),
             Stop::TimeUp if attempt.time_max >= time_max => Ok(Value::error(format_args!(
                 "the call has exceeded the time {LIMIT_OF} {time_max:?}: nothing was applied"
             ))),

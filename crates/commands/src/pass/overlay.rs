@@ -3,12 +3,12 @@
 //! The writes of the current command can be undone, and those of the current call. Each needs only
 //! one earlier state of a row, so a long script does not pile up copies.
 
-use crate::error_kind::LIMIT_OF;
-use crate::limits::check_bytes;
-use crate::{CallLimits, Row, Stop};
+use crate::limits::{KEY_BYTES, MESSAGE_BYTES_MAX, check_bytes};
+use crate::{Row, Stop};
 use bytes::Bytes;
 use flotilla_types::{Edit, Key, Lifetime, Version};
 use std::collections::{BTreeMap, btree_map};
+use std::ops::Bound;
 
 pub(crate) type EntryId = usize;
 /// The position of a call among those of its pass that have completed.
@@ -16,6 +16,10 @@ pub(crate) type CallNumber = usize;
 
 /// The memory of a row besides its key and value.
 const ROW_BYTES: usize = 64;
+/// Like [`KEY_BYTES`], for a written page or a message. They need no check.
+const INTERNAL_ROW_BYTES: usize = 320;
+/// The most that the check and the operation of a row add to a message, besides its data.
+const ENCODED_ROW_BYTES: usize = 64;
 
 /// A row before the pass.
 #[derive(Debug)]
@@ -46,7 +50,9 @@ pub(crate) struct Entry {
 /// The resources of the current call.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
-    pub(crate) rows: usize,
+    keys: usize,
+    /// The pages and messages that it writes.
+    internal_rows: usize,
     pub(crate) read_bytes: usize,
     /// See [`super::Commit::adds_data`].
     pub(crate) adds_data: bool,
@@ -70,6 +76,7 @@ struct Mark {
     entries: usize,
     messages: usize,
     first_writes: usize,
+    internal_rows: usize,
     rewritten_bytes: usize,
 }
 
@@ -120,15 +127,10 @@ impl Entry {
 }
 
 impl Usage {
-    pub(crate) fn check(&self, limits: &CallLimits) -> Result<(), Stop> {
-        if self.rows > limits.rows_max {
-            return Err(Stop::Limit(format!(
-                "the call needs more than the {LIMIT_OF} {} rows: split it into smaller ones",
-                limits.rows_max
-            )));
-        }
-        check_bytes("reads", self.read_bytes, limits.read_bytes_max)?;
-        check_bytes("rewrites", self.rewritten_bytes, limits.rewritten_bytes_max)
+    /// The memory of its rows.
+    pub(crate) fn bytes(&self) -> usize {
+        let overhead = self.keys * KEY_BYTES + self.internal_rows * INTERNAL_ROW_BYTES;
+        overhead + self.read_bytes + self.rewritten_bytes
     }
 }
 
@@ -150,7 +152,7 @@ impl Overlay {
         let id = self.find_or_add(key);
         let is_new = self.touch(id);
         if is_new {
-            self.usage.rows += 1;
+            self.usage.keys += 1;
             self.usage.read_bytes += key.as_bytes().len();
         }
         (id, is_new)
@@ -209,7 +211,7 @@ impl Overlay {
             self.usage.rewritten_bytes -= value_of(&undo.row).len();
             self.later_writes.push(undo);
         } else {
-            self.usage.rows += usize::from(entry.is_page);
+            self.usage.internal_rows += usize::from(entry.is_page);
             self.first_writes.push(undo);
         }
     }
@@ -230,7 +232,7 @@ impl Overlay {
 
     pub(crate) fn emit(&mut self, id: EntryId, value: Bytes) {
         self.note_added_data();
-        self.usage.rows += 1;
+        self.usage.internal_rows += 1;
         self.usage.rewritten_bytes += value.len();
         self.messages.push((id, value));
     }
@@ -251,6 +253,14 @@ impl Overlay {
         self.first_writes.iter().map(|undo| &self.entries[undo.id])
     }
 
+    /// The keys of the pass within these bounds.
+    pub(crate) fn entries_in(
+        &self,
+        bounds: (Bound<&Key>, Bound<&Key>),
+    ) -> impl Iterator<Item = &Entry> {
+        self.index.range::<Key, _>(bounds).map(|(_, id)| &self.entries[*id])
+    }
+
     /// The entries of the current call.
     pub(super) fn touched(&self) -> impl Iterator<Item = &Entry> + Clone {
         self.touched.iter().map(|id| &self.entries[*id])
@@ -260,6 +270,8 @@ impl Overlay {
     pub(super) fn check_new_bytes(&self, limit: usize) -> Result<(), Stop> {
         let key_bytes: usize = self.touched().map(|entry| 2 * entry.key.as_bytes().len()).sum();
         let mut bytes = key_bytes + self.usage.rewritten_bytes;
+        let overhead = (self.usage.keys + self.usage.internal_rows) * ENCODED_ROW_BYTES;
+        let limit = limit.min(limit.max(MESSAGE_BYTES_MAX).saturating_sub(overhead));
         if bytes > limit {
             for undo in &self.first_writes {
                 if let Some(new) = &self.entries[undo.id].row
@@ -298,6 +310,7 @@ impl Overlay {
             entries: self.entries.len(),
             messages: self.messages.len(),
             first_writes: self.first_writes.len(),
+            internal_rows: self.usage.internal_rows,
             rewritten_bytes: self.usage.rewritten_bytes,
         };
     }
@@ -319,6 +332,7 @@ impl Overlay {
             self.entries[id].writer = writer;
         }
         self.messages.truncate(mark.messages);
+        self.usage.internal_rows = mark.internal_rows;
         self.usage.rewritten_bytes = mark.rewritten_bytes;
     }
 

@@ -158,10 +158,8 @@ fn watch_notices_an_earlier_call_of_the_pass() {
 fn call_beyond_a_limit_changes_nothing() {
     let all = CallLimits::default();
     for (limits, text) in [
-        (CallLimits { rows_max: 2, ..all }, "limit of 2 rows"),
-        (CallLimits { read_bytes_max: 500, ..all }, "reads more than 500"),
+        (CallLimits { memory_bytes_max: 3000, ..all }, "more than 3000 bytes of memory"),
         (CallLimits { new_bytes_max: 500, ..all }, "writes more than 500"),
-        (CallLimits { rewritten_bytes_max: 500, ..all }, "rewrites more than 500"),
         (CallLimits { reply_bytes_max: 500, ..all }, "returns more than 500"),
         (CallLimits { time_max: Duration::ZERO, ..all }, "time limit"),
     ] {

@@ -1,12 +1,12 @@
 //! The rows that a run has lacked.
 
 use super::overlay::{Base, Overlay};
-use crate::{KeyQuery, Row};
+use crate::{KeyQuery, Row, ScanStart};
 use flotilla_types::{Key, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Further pages are fetched after the next run.
-const PAGES_MAX: usize = 4096;
+const PAGES_MAX: usize = 32_768;
 
 #[derive(Debug, Default)]
 pub struct Wanted {
@@ -16,6 +16,8 @@ pub struct Wanted {
     /// The keys that the run has taken for absent.
     pub guessed: Vec<Key>,
     pub query: Option<KeyQuery>,
+    /// Set if a part of that list is enough.
+    pub scan: Option<ScanStart>,
 }
 
 #[derive(Clone, Copy, Debug)]

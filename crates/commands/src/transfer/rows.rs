@@ -54,9 +54,8 @@ impl<'a> RowReader<'a> {
     fn run(&self, cursor: &Cursor) -> Option<Value> {
         let mut limits = CallLimits::default();
         if self.count > 1 {
-            limits.read_bytes_max = STEP_BYTES_MAX;
+            limits.memory_bytes_max = STEP_BYTES_MAX;
         }
-        limits.reply_bytes_max = limits.read_bytes_max;
         let scripts = &Scripts::new(0);
         let mut pass =
             Pass::new(Environment { local_store: &NoReplicas, scripts, limits: &limits });

@@ -11,6 +11,7 @@ mod head;
 mod page;
 mod read;
 mod rows;
+mod search;
 mod splice;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -18,8 +19,8 @@ pub(crate) mod tests;
 pub(crate) use head::Head;
 pub(crate) use read::{Position, gather};
 pub(crate) use rows::copy;
+pub(crate) use search::{Batches, Best};
 
-use crate::limits::check_bytes;
 use crate::{Context, Lifetime, Row, Stop};
 use bytes::Bytes;
 use flotilla_types::{Key, Tag, ValueType, planted_bug};
@@ -27,8 +28,7 @@ use head::{EMPTY, Paging, Root, TREES_MAX};
 use read::Parts;
 use rows::{Changes, PAGE_WORK, Rows};
 use splice::Sizes;
-use std::cell::Cell;
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
 /// The work of handling an item, in the units of `Context::charge`.
 pub(crate) const ITEM_WORK: usize = 5;
@@ -36,6 +36,10 @@ pub(crate) const ITEM_WORK: usize = 5;
 const SMALL_PAGES_MAX: usize = 4;
 /// The usual size of an item in a page, besides its key and value.
 const ITEM_OVERHEAD: usize = 4;
+/// The memory of an item and of the reply that a command builds from it, besides their strings.
+pub(crate) const ITEM_BYTES: usize = 160;
+/// The same in a stream, whose replies have an array for each item.
+const STREAM_ITEM_BYTES: usize = 384;
 const NO_ITEMS: [(&[u8], &[u8]); 0] = [];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,8 +67,6 @@ pub(crate) struct Collection {
     head: Head,
     changes: Changes,
     state: State,
-    /// The size of the items that the command has received.
-    returned_bytes: Cell<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,17 +101,6 @@ impl Direction {
     }
 }
 
-/// Fails if a command may not keep this many items in memory.
-pub(crate) fn check_count(cx: &Context, count: u64) -> Result<(), Stop> {
-    let count = usize::try_from(count).unwrap_or(usize::MAX);
-    check_size(cx, count.saturating_mul(size_of::<Item>()))
-}
-
-/// Fails if a command may not keep items of this size in memory.
-pub(crate) fn check_size(cx: &Context, bytes: usize) -> Result<(), Stop> {
-    check_bytes("reads", bytes, cx.limits().reply_bytes_max)
-}
-
 impl Collection {
     /// An empty collection. Saving it replaces the value and the deadline of the key.
     pub(crate) fn new(key: &Key, value_type: ValueType) -> Collection {
@@ -119,7 +110,6 @@ impl Collection {
             head: Head::default(),
             changes: Changes::default(),
             state: State::New,
-            returned_bytes: Cell::new(0),
         }
     }
 
@@ -128,6 +118,7 @@ impl Collection {
         key: &Key,
         value_type: ValueType,
     ) -> Result<Option<Collection>, Stop> {
+        cx.hold(size_of::<Collection>())?;
         let Some(Row { tag, value, .. }) = cx.get_typed(key, value_type)? else { return Ok(None) };
         let head = Head::decode(tag, &value).map_err(|_| Stop::damaged(key))?;
         let changes = Changes::new(&head);
@@ -137,7 +128,6 @@ impl Collection {
             head,
             changes,
             state: State::Unchanged,
-            returned_bytes: Cell::new(0),
         }))
     }
 
@@ -235,7 +225,7 @@ impl Collection {
             return Ok(self.at(cx, tree, position.rank)?.map(|item| item.value));
         }
         let Some(value) = position.value else { return Ok(None) };
-        self.count_returned(cx, value.len())?;
+        cx.hold(value.len())?;
         Ok(Some(self.unshared(cx, &value)))
     }
 
@@ -279,31 +269,6 @@ impl Collection {
         Ok(items.into_iter().map(|item| item.key).collect())
     }
 
-    /// Reads in growing batches, so an early end costs few pages, and a late one few rounds.
-    /// The range may be larger than memory: the caller must limit what it keeps.
-    pub(crate) fn visit(
-        &self,
-        cx: &mut Context,
-        tree: Tree,
-        ranks: Range<u64>,
-        direction: Direction,
-        mut each: impl FnMut(Item) -> ControlFlow<()>,
-    ) -> Result<(), Stop> {
-        let mut ranks = self.clamp(tree, ranks);
-        let returned_bytes = self.returned_bytes.get();
-        let mut count = 16;
-        while !ranks.is_empty() {
-            let items = self.batch(cx, tree, ranks.clone(), direction, count)?;
-            self.returned_bytes.set(returned_bytes);
-            direction.take(&mut ranks, items.len() as u64);
-            count = 4 * items.len() as u64;
-            if items.into_iter().try_for_each(&mut each).is_break() {
-                break;
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the first `count` items of the range, or fewer if they are large.
     pub(crate) fn batch(
         &self,
@@ -315,8 +280,8 @@ impl Collection {
     ) -> Result<Vec<Item>, Stop> {
         let root = self.root(tree);
         let average = page::totals(&root.page).bytes_below / root.count.max(1);
-        let bytes_max = cx.limits().reply_bytes_max as u64 / 8;
-        let mut count = count.min(1 + bytes_max / average.saturating_add(size_of::<Item>() as u64));
+        let bytes_max = cx.batch_bytes() as u64;
+        let mut count = count.min(1 + bytes_max / average.saturating_add(ITEM_BYTES as u64));
         loop {
             match self.items(cx, tree, direction.take(&mut ranks.clone(), count)) {
                 // These items are far larger than the average.
@@ -439,9 +404,7 @@ impl Collection {
         if !is_cheaper {
             return Ok(None);
         }
-        let returned_bytes = self.returned_bytes.get();
-        let rest = gather(rest, |(tree, ranks)| self.items(cx, tree, ranks));
-        self.returned_bytes.set(returned_bytes);
+        let rest = cx.step(|cx| gather(rest, |(tree, ranks)| self.items(cx, tree, ranks)));
         let rest = match rest {
             Err(Stop::Limit(_)) => return Ok(None),
             rest => rest?,
@@ -486,7 +449,7 @@ impl Collection {
         let root = &mut self.head.roots[tree.0];
         *root = splice::splice(&mut rows, sizes, root, ranks, items)?;
         self.mark_changed();
-        self.changes.check(cx)
+        self.changes.hold(cx)
     }
 
     fn read(
@@ -500,28 +463,30 @@ impl Collection {
         if ranks.is_empty() {
             return Ok(Vec::new());
         }
-        check_count(cx, ranks.end - ranks.start)?;
         let count = (ranks.end - ranks.start) as usize;
+        let is_stream = self.value_type == ValueType::Stream;
+        let overhead = count.saturating_mul(if is_stream { STREAM_ITEM_BYTES } else { ITEM_BYTES });
+        cx.check_room(overhead)?;
         cx.charge(ITEM_WORK * count)?;
         let root = self.root(tree);
         let mut items = Vec::with_capacity(count.min(1024));
-        read::collect(&mut self.rows(cx), &root.page, root.level, ranks, parts, &mut items)?;
+        let page_bytes = cx.step(|cx| {
+            cx.hold(overhead)?;
+            let mut rows = self.rows(cx);
+            read::collect(&mut rows, &root.page, root.level, ranks, parts, &mut items)?;
+            Ok::<_, Stop>(rows.loaded_bytes())
+        })?;
         if items.len() != count {
             return Err(self.damaged());
         }
-        self.count_returned(cx, items.iter().map(|item| item.key.len() + item.value.len()).sum())?;
+        let item_bytes: usize = items.iter().map(|item| item.key.len() + item.value.len()).sum();
+        // Several items are slices, which keep their whole pages.
+        cx.hold(overhead + if count > 1 { item_bytes.max(page_bytes) } else { item_bytes })?;
         if let [item] = &mut items[..] {
             item.key = self.unshared(cx, &item.key);
             item.value = self.unshared(cx, &item.value);
         }
         Ok(items)
-    }
-
-    fn count_returned(&self, cx: &Context, bytes: usize) -> Result<(), Stop> {
-        let total = self.returned_bytes.get() + bytes;
-        check_size(cx, total)?;
-        self.returned_bytes.set(total);
-        Ok(())
     }
 
     /// As slices, the results of many lookups would each keep a whole page in memory.

@@ -10,10 +10,15 @@ use std::ops::Range;
 
 /// A search compares one of this many entries while it reads a page, and then bisects.
 const STRIDE: usize = 8;
+/// The size of a longer range is checked before its pages are read.
+const SHORT_RANGE_MAX: u64 = 16;
 
 /// The pages of one collection.
 pub(super) trait Source {
     fn load(&mut self, child: &Child) -> Result<Bytes, Stop>;
+
+    /// Fails if pages of this size would not fit into the memory of the call.
+    fn check_room(&self, bytes: u64) -> Result<(), Stop>;
 
     /// The error for pages that contradict each other.
     fn damaged(&self) -> Stop;
@@ -159,6 +164,9 @@ pub(super) fn collect(
     let wanted = ranked
         .skip_while(|(own, _)| own.end <= ranks.start)
         .take_while(|(own, _)| own.start < ranks.end);
+    if parts == Parts::All && ranks.end - ranks.start > SHORT_RANGE_MAX {
+        source.check_room(bytes_within(page, &ranks))?;
+    }
     gather(wanted, |(own, entry)| {
         let value = match entry.content {
             Content::Value(value) => page.slice_ref(value),
@@ -172,6 +180,20 @@ pub(super) fn collect(
         Ok(())
     })?;
     Ok(())
+}
+
+/// The size of the children that are wholly within the ranks.
+fn bytes_within(page: &[u8], ranks: &Range<u64>) -> u64 {
+    let mut bytes = 0u64;
+    let mut start = 0u64;
+    for entry in entries(page) {
+        let end = start.saturating_add(entry.count());
+        if ranks.start <= start && end <= ranks.end {
+            bytes = bytes.saturating_add(entry.child().map_or(0, |child| child.bytes));
+        }
+        start = end;
+    }
+    bytes
 }
 
 /// Calls `each` for this child of a page of `level`, and for all pages below it. It does not load

@@ -4,7 +4,6 @@ use super::head::{Head, Paging};
 use super::page::{Child, entries};
 use super::read::{Source, gather, walk};
 use super::splice::Sink;
-use crate::limits::check_bytes;
 use crate::{Context, Stop};
 use bytes::Bytes;
 use flotilla_types::{Key, Pages, Tag};
@@ -23,6 +22,8 @@ pub(super) struct Changes {
     pages: BTreeMap<u64, Option<Bytes>>,
     /// The size of these pages.
     bytes: usize,
+    /// The part of its memory that the call has counted.
+    held_bytes: usize,
     /// Pages from this number on have no row yet.
     first_new_number: u64,
     next_number: u64,
@@ -42,22 +43,30 @@ impl<'a, 'call, C> Rows<'a, 'call, C> {
     pub(super) fn new(cx: &'a mut Context<'call>, key: &'a Key, head: &Head, changes: C) -> Self {
         Rows { cx, key, pages: head.paging.map(|paging| paging.pages), changes, loaded_bytes: 0 }
     }
+
+    pub(super) fn loaded_bytes(&self) -> usize {
+        self.loaded_bytes
+    }
 }
 
 impl Changes {
     pub(super) fn new(head: &Head) -> Changes {
         let next_number = head.paging.map_or(0, |paging| paging.next_number);
-        Changes { pages: BTreeMap::new(), bytes: 0, first_new_number: next_number, next_number }
+        Changes { first_new_number: next_number, next_number, ..Changes::default() }
     }
 
-    /// Bounds its memory. The exact limits of the call apply when it is saved.
-    pub(super) fn check(&self, cx: &Context) -> Result<(), Stop> {
+    /// Counts its growth as memory of the call.
+    pub(super) fn hold(&mut self, cx: &mut Context) -> Result<(), Stop> {
         let bytes = self.bytes + self.pages.len() * CHANGE_BYTES;
-        check_bytes("rewrites", bytes, cx.limits().rewritten_bytes_max)
+        cx.hold(bytes.saturating_sub(self.held_bytes))?;
+        self.held_bytes = self.held_bytes.max(bytes);
+        Ok(())
     }
 
     pub(super) fn save(self, cx: &mut Context, paging: &mut Paging) -> Result<(), Stop> {
         paging.next_number = self.next_number;
+        // From now on, the pages count as rows.
+        cx.release(self.held_bytes);
         for (number, page) in self.pages {
             match page {
                 Some(page) => cx.store_page(&paging.pages, number, page)?,
@@ -81,8 +90,12 @@ impl<C: Deref<Target = Changes>> Source for Rows<'_, '_, C> {
             _ => return Err(self.damaged()),
         };
         self.loaded_bytes += page.len();
-        check_bytes("reads", self.loaded_bytes, self.cx.limits().read_bytes_max)?;
+        self.check_room(0)?;
         Ok(page)
+    }
+
+    fn check_room(&self, bytes: u64) -> Result<(), Stop> {
+        self.cx.check_room(self.loaded_bytes.saturating_add(bytes as usize))
     }
 
     fn damaged(&self) -> Stop {
@@ -130,6 +143,7 @@ pub(crate) fn copy(
         return Ok(value.clone());
     }
     let mut head = Head::decode(tag, value).map_err(|_| Stop::damaged(from))?;
+    cx.check_room(head.page_bytes() as usize)?;
     let pages = new_pages(cx, to);
     let unchanged = Changes::new(&head);
     let mut rows = Rows::new(cx, from, &head, &unchanged);

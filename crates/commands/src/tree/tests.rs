@@ -113,10 +113,14 @@ fn splices_match_a_vec() {
                 let items = collection.items(cx, TREE, ranks(&range))?;
                 assert!(items.iter().map(|item| &item.value).eq(&model[range]), "seed {seed}");
                 let mut expected = model.iter().rev();
-                collection.visit(cx, TREE, 0..u64::MAX, Direction::Backward, |item| {
-                    assert_eq!(Some(&item.value), expected.next(), "seed {seed}");
-                    ControlFlow::Continue(())
-                })?;
+                let mut batches = Batches::new(0..collection.len(TREE), Direction::Backward);
+                while let Some(batch) =
+                    batches.next(cx, |cx, ranks| collection.items(cx, TREE, ranks))?
+                {
+                    for item in batch.iter().rev() {
+                        assert_eq!(Some(&item.value), expected.next(), "seed {seed}");
+                    }
+                }
                 assert_eq!(expected.next(), None);
                 Ok(())
             });
@@ -208,7 +212,7 @@ fn trim_to_few_items_takes_few_rows_and_keeps_the_rest_of_the_head() {
         collection.push(cx, Tree(2), b"other", b"tree")?;
         collection.splice(cx, TREE, 0..0, [("", "ab"); 1600])
     });
-    store.limits.rows_max = 3;
+    store.limits.memory_bytes_max = 10_000;
     change(&mut store, |cx, collection| collection.remove_range(cx, TREE, 0..1590));
     check_rows(&store);
     change(&mut store, |cx, collection| {

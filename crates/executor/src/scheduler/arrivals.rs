@@ -2,11 +2,12 @@
 
 use super::call::RunEffect;
 use super::{Event, PendingCall, Scheduler};
+use crate::pools::CallPools;
 use crate::stats;
 use flotilla_commands::{CallReply, CallRequest};
 use flotilla_protocol::call::CallJob;
 use flotilla_protocol::request::{Failure, FailureReason};
-use flotilla_types::Key;
+use flotilla_types::{Key, Permit, SMALL_BYTES_MAX};
 use std::cmp::Reverse;
 use std::time::Duration;
 
@@ -16,27 +17,30 @@ const CALLS_MAX: usize = 10_000;
 const GATHERING_TIME: Duration = Duration::from_millis(2);
 
 /// The calls without an answer.
-#[derive(Default)]
 pub(super) struct Arrivals {
     calls: usize,
-    bytes: usize,
+    pools: CallPools,
     gathered: Vec<PendingCall>,
 }
 
 impl Arrivals {
+    pub(super) fn new(bytes_max: usize) -> Arrivals {
+        Arrivals { calls: 0, pools: CallPools::new(bytes_max, bytes_max), gathered: Vec::new() }
+    }
+
     pub(super) fn calls(&self) -> usize {
         self.calls
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.pools.used()
     }
 }
 
 impl Scheduler {
     pub(super) fn admit(&mut self, job: CallJob) {
-        let request = match self.accept(&job) {
-            Ok(request) => request,
+        let (request, admission) = match self.accept(&job) {
+            Ok(accepted) => accepted,
             Err(failure) => {
                 stats::add(&self.stats.refusals, 1);
                 return self.host.answer(job.id, Err(failure));
@@ -47,9 +51,10 @@ impl Scheduler {
             stats::add(&self.stats.scripts, 1);
         }
         let seed = self.rng.next_u64();
-        let call = PendingCall::new(&job, request, seed, self.allowance.permit(), self.host.now());
+        let call =
+            PendingCall::new(&job, request, seed, admission, self.gains.permit(), self.host.now());
         self.arrivals.calls += 1;
-        self.arrivals.bytes += call.bytes;
+
         if call.request.waited_ms.is_none() {
             return self.queue.add(call);
         }
@@ -59,33 +64,36 @@ impl Scheduler {
         self.arrivals.gathered.push(call);
     }
 
-    fn accept(&self, job: &CallJob) -> Result<CallRequest, Failure> {
-        self.check_room()?;
+    fn accept(&self, job: &CallJob) -> Result<(CallRequest, Permit), Failure> {
         let request = decode(job)?;
+        let admission = self.find_room(PendingCall::bytes_of(job, &request))?;
         if job.ticket.is_some() {
             self.check_shards(request.keys())?;
         }
-        Ok(request)
+        Ok((request, admission))
     }
 
     /// The last call may exceed the limit on bytes, so that a large one is never starved.
-    fn check_room(&self) -> Result<(), Failure> {
-        let bytes_max = self.options.waiting_bytes_max;
-        let bytes = self.arrivals.bytes - self.flights.stalled().call_bytes;
-        if self.arrivals.calls < CALLS_MAX && bytes < bytes_max {
-            return Ok(());
+    fn find_room(&self, bytes: usize) -> Result<Permit, Failure> {
+        if self.arrivals.calls >= CALLS_MAX {
+            let detail =
+                format!("too many calls are waiting at the key's leader: the limit is {CALLS_MAX}");
+            return Err(Failure::not_applied(FailureReason::Overloaded, detail));
         }
-        let detail = format!(
-            "too many calls are waiting at the key's leader: the limits are {CALLS_MAX} calls, and \
-             {bytes_max} bytes with this --memory-bytes"
-        );
-        Err(Failure::not_applied(FailureReason::Overloaded, detail))
+        let pool = self.arrivals.pools.for_size(bytes);
+        // Pipelines must not keep single commands out.
+        let overdraft = if bytes <= SMALL_BYTES_MAX { pool.bytes_max() / 2 } else { 0 };
+        let used = pool.used().saturating_sub(self.flights.stalled().call_bytes);
+        if used >= pool.bytes_max() + overdraft {
+            return Err(Failure::executor_is_full());
+        }
+        Ok(pool.charge(bytes))
     }
 
     /// Calls that would wait for an unavailable shard get only half of each limit. Only for calls
     /// with tickets, because their nodes send them again.
     pub(super) fn check_shards(&self, mut keys: impl Iterator<Item = Key>) -> Result<(), Failure> {
-        let bytes = self.arrivals.bytes.max(self.flights.total().commit_bytes);
+        let bytes = self.arrivals.bytes().max(self.flights.total().bytes());
         if bytes <= self.options.waiting_bytes_max / 2 && self.arrivals.calls <= CALLS_MAX / 2 {
             return Ok(());
         }
@@ -112,7 +120,7 @@ impl Scheduler {
         }
         self.queue.leave_key_queues(&mut call);
         self.arrivals.calls -= 1;
-        self.arrivals.bytes -= call.bytes;
+
         if matches!(reply, Ok(CallReply::Refused(_)) | Err(_)) {
             stats::add(&self.stats.refusals, 1);
         }
@@ -120,13 +128,19 @@ impl Scheduler {
     }
 
     pub(super) fn answer_late(&mut self, call: Box<PendingCall>) {
-        let detail = if call.conflicts > 0 {
-            "other clients kept changing the keys of the call: nothing was applied"
-        } else if call.overruns > 0 {
-            "the call is slow, and the node had too little CPU time for it: nothing was applied"
+        let cause = if call.conflicts > 0 {
+            "other clients kept changing the keys of the call".to_owned()
+        } else if call.waits_max() > 0 {
+            "the call needs too many rows from other nodes or the disk, one at a time".to_owned()
+        } else if call.is_slow() {
+            format!(
+                "the call is slow, and the node had too little CPU time for it (it got {} ms)",
+                call.cpu_time.as_millis()
+            )
         } else {
-            "the call has waited too long for its keys: nothing was applied"
+            "the call has waited too long for its keys".to_owned()
         };
+        let detail = format!("{cause}: nothing was applied");
         self.answer(call, Err(Failure::not_applied(FailureReason::Timeout, detail)));
     }
 }

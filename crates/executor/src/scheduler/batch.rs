@@ -2,6 +2,7 @@
 
 use super::PendingCall;
 use super::call::RunEffect;
+use super::flights::Load;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallLimits, CallReply, Commit, Written};
 use flotilla_gateway::{Gateway, Pending, requests};
@@ -17,6 +18,9 @@ use flotilla_types::{
 const KEY_BYTES: usize = 512;
 /// A commit with its replies must fit into one message between nodes.
 const COMMIT_BYTES_MAX: usize = 72 << 20;
+
+/// A commit of one call with more memory is large.
+pub(super) const SMALL_COMMIT_BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct CommitBatch {
     pub(super) members: Vec<Member>,
@@ -99,6 +103,16 @@ impl CommitBatch {
     pub(super) fn add(&mut self, member: Member) {
         self.deadline = self.deadline.max(member.call.deadline);
         self.members.push(member);
+    }
+
+    pub(super) fn is_large(&self) -> bool {
+        self.members.len() == 1 && self.bytes > SMALL_COMMIT_BYTES_MAX
+    }
+
+    pub(super) fn load(&self) -> Load {
+        let call_bytes = self.members.iter().map(|member| member.call.admission.bytes()).sum();
+        let large_bytes = if self.is_large() { self.bytes } else { 0 };
+        Load { commit_bytes: self.bytes - large_bytes, large_bytes, call_bytes }
     }
 
     pub(super) fn note_effect(&mut self, effect: RunEffect) {

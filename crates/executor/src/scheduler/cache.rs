@@ -3,7 +3,7 @@
 
 use crate::fetch::{Fetched, row_bytes, unshared};
 use bytes::Bytes;
-use flotilla_commands::{Found, KeyList, KeyQuery, LocalRow, LocalStore, Source};
+use flotilla_commands::{Found, LocalRow};
 use flotilla_types::{Instant, Key, Stored, Version};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -36,15 +36,6 @@ struct Cached {
     version: Version,
     since: Instant,
     pin: Weak<()>,
-}
-
-/// The [`Source`] of one run.
-pub(super) struct Rows<'a> {
-    pub(super) cache: &'a Cache,
-    pub(super) local_store: &'a dyn LocalStore,
-    pub(super) lists: &'a [Arc<KeyList>],
-    /// Whether the run must stop at this key.
-    pub(super) is_busy: &'a dyn Fn(&Key) -> bool,
 }
 
 impl Cache {
@@ -98,6 +89,24 @@ impl Cache {
         }
         let stored = stored.map(unshared);
         content.insert(key, Cached { stored, version, since: now, pin: Weak::new() });
+    }
+
+    /// The newer one of the cached and the local row.
+    pub(super) fn choose(&self, key: &Key, local: Option<LocalRow>) -> Found {
+        let content = self.lock();
+        let cached = content.rows.get(key);
+        let Some(local) = local else {
+            return cached.map_or(Found::Unknown, |cached| cached.stored.clone().into());
+        };
+        let stored = match cached {
+            Some(cached) if cached.is_newer(&local, content.now) => cached.stored.clone(),
+            _ => local.stored,
+        };
+        stored.filter(|stored| !stored.head.is_expired(local.clock)).into()
+    }
+
+    pub(super) fn value(&self, key: &Key) -> Option<Bytes> {
+        Some(self.lock().rows.get(key)?.stored.as_ref()?.value.clone())
     }
 
     pub(super) fn remove(&self, key: &Key) {
@@ -159,35 +168,5 @@ impl Cached {
             // A prepared transaction raises the shard's version before it writes its rows.
             (_, None) => self.version > local.version || now - self.since < FOLLOWER_LAG,
         }
-    }
-}
-
-impl Source for Rows<'_> {
-    fn row(&self, key: &Key) -> Found {
-        let local = self.local_store.row(key);
-        let content = self.cache.lock();
-        let cached = content.rows.get(key);
-        let Some(local) = local else {
-            return cached.map_or(Found::Unknown, |cached| cached.stored.clone().into());
-        };
-        let stored = match cached {
-            Some(cached) if cached.is_newer(&local, content.now) => cached.stored.clone(),
-            _ => local.stored,
-        };
-        stored.filter(|stored| !stored.head.is_expired(local.clock)).into()
-    }
-
-    fn page(&self, key: &Key, is_valid: &dyn Fn(&[u8]) -> bool) -> Option<Bytes> {
-        let valid = |stored: Option<Stored>| Some(stored?.value).filter(|page| is_valid(page));
-        let cached = self.cache.lock().rows.get(key).and_then(|cached| cached.stored.clone());
-        valid(cached).or_else(|| valid(self.local_store.row(key)?.stored))
-    }
-
-    fn is_busy(&self, key: &Key) -> bool {
-        (self.is_busy)(key)
-    }
-
-    fn list(&self, query: &KeyQuery) -> Option<&KeyList> {
-        self.lists.iter().map(Arc::as_ref).find(|list| list.query == *query)
     }
 }

@@ -1,19 +1,28 @@
 //! A call from its arrival to its answer.
 
 use super::cache::CachePin;
-use crate::allowance::Permit;
+use crate::pools::CallPermit;
 use crate::reservation::Reservation;
 use flotilla_commands::{CallRequest, KeyList};
 use flotilla_protocol::call::{CallJob, Recipient};
 use flotilla_protocol::request::Failure;
-use flotilla_types::{Instant, Key, WriteTicket};
+use flotilla_types::{Instant, Key, Permit, WriteTicket};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The memory of a key in its call and in a queue of its own, without its name.
 const KEY_QUEUE_BYTES: usize = 256;
-/// Further declared keys are found by a run, like undeclared ones. Each would need a queue.
-const DECLARED_KEYS_MAX: usize = 32_768;
+/// A call waits for so many of its declared, first, last and changed keys. Only checks decide, so
+/// the others need no queue.
+const QUEUED_KEYS_MAX: usize = 1024;
+/// A fetch is short if it does not add this many rows, and half of those so far.
+const FETCH_ROWS_MIN: usize = 8;
+/// After so many short fetches, a run waits for its rows. Otherwise the work would be quadratic.
+const SHORT_FETCHES_MAX: u32 = 8;
+/// Each further run waits for this many times more rows. It guesses the rest, which is faster if
+/// they are absent.
+const WAITS_GROWTH: usize = 16;
 
 /// What is known about the effect of a call's last run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,9 +43,9 @@ pub(super) struct PendingCall {
     pub(super) request: Arc<CallRequest>,
     pub(super) seed: u64,
     /// The memory that it was admitted with.
-    pub(super) bytes: usize,
+    pub(super) admission: Permit,
     /// The memory that it has gained since.
-    pub(super) permit: Permit,
+    pub(super) permit: CallPermit,
     /// From then on, one conflict is enough to reserve all its keys.
     pub(super) urgent_at: Instant,
     /// No run starts later, so that its commit has time.
@@ -53,8 +62,12 @@ pub(super) struct PendingCall {
     pub(super) has_run: bool,
     pub(super) effect: RunEffect,
     pub(super) conflicts: u32,
-    /// How often its time was up. Such a call runs on the second thread.
+    /// How often a run had too little time or memory. Such a call runs on the second thread.
     pub(super) overruns: u32,
+    /// Of its runs on that thread.
+    pub(super) cpu_time: Duration,
+    fetched_rows: usize,
+    short_fetches: u32,
     /// Whether it shares no commit, because one was refused, or other watchers kept it from
     /// committing.
     pub(super) is_alone: bool,
@@ -77,15 +90,16 @@ impl PendingCall {
         job: &CallJob,
         request: CallRequest,
         seed: u64,
-        permit: Permit,
+        admission: Permit,
+        permit: CallPermit,
         now: Instant,
     ) -> PendingCall {
-        let mut keys: Vec<Key> = request.keys().collect();
+        let mut keys: Vec<Key> = request.keys().take(QUEUED_KEYS_MAX).collect();
         keys.sort_unstable();
         keys.dedup();
-        keys.truncate(DECLARED_KEYS_MAX);
+
         keys.shrink_to(keys.len().max(4));
-        let words = request.words().count();
+
         let time = job.expires - now;
         PendingCall {
             id: job.id,
@@ -93,9 +107,7 @@ impl PendingCall {
             recipient: job.recipient.clone(),
             request: Arc::new(request),
             seed,
-            bytes: 2 * size_of::<PendingCall>()
-                + job.body.len()
-                + (words + keys.len()) * size_of::<Key>(),
+            admission,
             permit,
             urgent_at: now + time * 2 / 10,
             last_start: now + time * 8 / 10,
@@ -108,6 +120,9 @@ impl PendingCall {
             effect: RunEffect::Nothing,
             conflicts: 0,
             overruns: 0,
+            cpu_time: Duration::ZERO,
+            fetched_rows: 0,
+            short_fetches: 0,
             is_alone: false,
             has_awaited_leader: false,
             needs_supply: false,
@@ -120,6 +135,50 @@ impl PendingCall {
         }
     }
 
+    /// The memory of a new call.
+    pub(super) fn bytes_of(job: &CallJob, request: &CallRequest) -> usize {
+        let words = request.words().count() + request.watched.len() + request.absent_since.len();
+        2 * size_of::<PendingCall>()
+            + job.body.len()
+            + (words + words.min(QUEUED_KEYS_MAX)) * size_of::<Key>()
+    }
+
+    pub(super) fn is_slow(&self) -> bool {
+        self.overruns > 0
+    }
+
+    pub(super) fn set_slow(&mut self) {
+        self.overruns = self.overruns.max(1);
+    }
+
+    /// Its last run has lacked so many rows.
+    pub(super) fn note_fetch(&mut self, rows: usize) {
+        if rows < FETCH_ROWS_MIN.max(self.fetched_rows / 2) {
+            self.short_fetches += 1;
+        }
+        self.fetched_rows += rows;
+        if self.waits_max() > 0 {
+            self.set_slow();
+        }
+    }
+
+    /// The number of keys that its next run may wait for, one at a time.
+    pub(super) fn waits_max(&self) -> usize {
+        let earlier_runs = self.short_fetches.checked_sub(SHORT_FETCHES_MAX);
+        earlier_runs.map_or(0, |runs| WAITS_GROWTH.saturating_pow(runs + 2))
+    }
+
+    /// Other clients have changed these keys. From now on, they count as declared.
+    pub(super) fn note_changed(&mut self, changed: &[Key]) {
+        assert!(!self.is_queued, "the queue finds a call by its keys");
+        let room = (2 * QUEUED_KEYS_MAX).saturating_sub(self.declared);
+        let mut declared: BTreeSet<Key> = self.keys.drain(..self.declared).collect();
+        declared.extend(changed.iter().take(room).cloned());
+        self.keys.retain(|key| !declared.contains(key));
+        self.declared = declared.len();
+        self.keys.splice(..0, declared);
+    }
+
     /// The keys that its next run will probably use.
     pub(super) fn keys(&self) -> &[Key] {
         &self.keys
@@ -130,7 +189,9 @@ impl PendingCall {
         assert_eq!(self.effect, RunEffect::Nothing, "a call that may have written ran again");
         self.has_run = true;
         self.keys.truncate(self.declared);
-        for key in used {
+        let (first, rest) = used.split_at(used.len().min(QUEUED_KEYS_MAX));
+        let last = &rest[rest.len().saturating_sub(QUEUED_KEYS_MAX)..];
+        for key in first.iter().chain(last) {
             if self.keys[..self.declared].binary_search(key).is_err() {
                 self.keys.push(key.clone());
             }

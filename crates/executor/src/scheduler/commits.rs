@@ -11,7 +11,6 @@
 
 use super::batch::{CommitBatch, Member};
 use super::call::RunEffect;
-use super::flights::Load;
 use super::{Event, Scheduler};
 use crate::fetch::{self, Fetched};
 use crate::stats;
@@ -21,7 +20,7 @@ use flotilla_types::{
     Check, Expected, Key, KeyHead, NodeId, OperationResult, Outcome, Stored, TransactionResult,
     planted_bug,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 type AfterFetch = fn(Box<CommitBatch>, Result<Fetched, Failure>) -> Event;
 
@@ -41,15 +40,14 @@ impl Scheduler {
                     shards.push(shard);
                 }
             }
-            let call_bytes = batch.members.iter().map(|member| member.call.bytes).sum();
-            let load = Load { commit_bytes: batch.bytes, call_bytes };
+
             let has_tickets = batch.members.iter().all(|member| member.call.ticket.is_some());
             let room = if has_tickets {
                 self.check_shards(batch.commit.keys.iter().cloned())
             } else {
                 Ok(())
             };
-            batch.flight = self.flights.begin(load, shards, self.host.now());
+            batch.flight = self.flights.begin(batch.load(), shards, self.host.now());
             match room {
                 Ok(()) => self.start_batch(Box::new(batch)),
                 Err(failure) => self.handle_failure(Box::new(batch), &failure),
@@ -120,20 +118,27 @@ impl Scheduler {
         if batch.must_probe_leaders() {
             keys.extend(self.one_key_per_shard(&batch));
         }
-        self.fetch_for(batch, keys, Event::GuessesFetched);
+        self.fetch_for(batch, keys, |_, _| true, Event::GuessesFetched);
     }
 
     pub(super) fn handle_guesses(
         &mut self,
-        batch: Box<CommitBatch>,
+        mut batch: Box<CommitBatch>,
         rows: Result<Fetched, Failure>,
     ) {
         match rows {
             Ok(rows) if batch.commit.guessed.iter().all(|key| rows.get(key).is_none()) => {
-                drop(self.keep(rows));
+                if !batch.is_large() {
+                    drop(self.keep(rows));
+                }
                 self.send(batch);
             }
-            rows => self.repeat_with(batch, rows),
+            rows => {
+                for Member { call, .. } in &mut batch.members {
+                    call.note_fetch(batch.commit.guessed.len());
+                }
+                self.repeat_with(batch, rows);
+            }
         }
     }
 
@@ -189,7 +194,12 @@ impl Scheduler {
 
     pub(super) fn fetch_conflict(&mut self, batch: Box<CommitBatch>) {
         let keys = batch.checks().iter().map(|check| check.key.clone()).collect();
-        self.fetch_for(batch, keys, Event::ConflictFetched);
+        // The unchanged rows of a large call may not fit into the cache.
+        let known = if batch.is_large() { batch.checks() } else { &[] };
+        let known: BTreeMap<Key, Expected> =
+            known.iter().map(|check| (check.key.clone(), check.expected.clone())).collect();
+        let is_news = move |key: &Key, row: Option<&Stored>| known.get(key) != Some(&state_of(row));
+        self.fetch_for(batch, keys, is_news, Event::ConflictFetched);
     }
 
     fn handle_success(&mut self, mut batch: Box<CommitBatch>, results: &[OperationResult]) {
@@ -226,11 +236,18 @@ impl Scheduler {
         rows: Result<Fetched, Failure>,
     ) {
         if let Ok(rows) = &rows {
+            let mut changed = Vec::new();
             for Check { key, expected } in batch.checks() {
-                let version = rows.get(key).map(|stored| stored.head.version);
-                if *expected != version.map_or(Expected::Exists(false), Expected::Version) {
+                if let Some(row) = rows.rows.get(key)
+                    && *expected != state_of(row.as_ref())
+                {
+                    let version = row.as_ref().map(|stored| stored.head.version);
                     self.contention.note_conflict(key, version, self.host.now());
+                    changed.push(key.clone());
                 }
+            }
+            if batch.is_large() {
+                batch.members[0].call.note_changed(&changed);
             }
         }
         for member in &mut batch.members {
@@ -245,7 +262,9 @@ impl Scheduler {
             && !batch.members[0].call.is_alone;
         let may_pass_alone = batch.members.len() > 1 || may_use_reserve;
         // To avoid a deadlock, the holder of a reservation does not wait for every lock.
-        let has_yielded = batch.was_reserved && failure.reason == FailureReason::Locked;
+        // Nor does a commit wait for all of a long reservation.
+        let has_yielded = failure.reason == FailureReason::Locked
+            && (batch.was_reserved || self.flights.is_old(batch.flight, self.host.now()));
         for member in self.end_batch(batch) {
             let has_written = member.has_written();
             let mut call = member.call;
@@ -271,13 +290,21 @@ impl Scheduler {
         }
     }
 
-    fn fetch_for(&mut self, batch: Box<CommitBatch>, keys: BTreeSet<Key>, event: AfterFetch) {
+    fn fetch_for(
+        &mut self,
+        batch: Box<CommitBatch>,
+        keys: BTreeSet<Key>,
+        is_needed: impl Fn(&Key, Option<&Stored>) -> bool + 'static,
+        event: AfterFetch,
+    ) {
         stats::add(&self.stats.fetches, 1);
         let host = self.host.clone();
-        let bytes_max = self.options.limits.read_bytes_max;
-        let mut permit = self.allowance.permit();
+        let bytes_max = self.options.fetch_bytes_max;
+        let mut permit = self.gains.permit();
         self.spawn(async move {
-            let rows = fetch::rows(&*host, keys, bytes_max, &mut permit, batch.deadline).await;
+            let rows =
+                fetch::chosen_rows(&*host, keys, is_needed, bytes_max, &mut permit, batch.deadline)
+                    .await;
             event(batch, rows)
         });
     }
@@ -307,4 +334,8 @@ impl Scheduler {
         }
         members
     }
+}
+
+fn state_of(row: Option<&Stored>) -> Expected {
+    row.map_or(Expected::Exists(false), |stored| Expected::Version(stored.head.version))
 }

@@ -2,15 +2,19 @@
 
 use super::cache::CachePin;
 use super::{Event, PendingCall, Scheduler};
-use crate::allowance::{Permit, too_many_large_calls};
 use crate::fetch::{self, Fetched};
+use crate::listing::Listing;
+use crate::pools::CallPermit;
 use crate::stats;
 use flotilla_commands::{KeyList, Wanted, WantedHead, damage_text};
 use flotilla_gateway::Gateway;
-use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
 use flotilla_types::{Instant, Key};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// Further pages are fetched after the next run.
+const PAGES_MAX: usize = 1024;
 
 pub(super) struct Supply {
     wanted: Wanted,
@@ -36,7 +40,22 @@ impl Scheduler {
         self.fetch_wanted(call, Wanted { guessed: keys, ..Wanted::default() });
     }
 
-    pub(super) fn fetch_wanted(&mut self, mut call: Box<PendingCall>, wanted: Wanted) {
+    /// Many pages are fetched on the second thread, which keeps them only while it needs them.
+    pub(super) fn handle_missing(&mut self, mut call: Box<PendingCall>, mut wanted: Wanted) {
+        if !wanted.pages.is_empty() {
+            let is_large =
+                wanted.pages.len() > PAGES_MAX || call.fetched_bytes > self.options.quick_bytes_max;
+            if is_large && !call.is_slow() {
+                call.set_slow();
+                return self.run_again(call);
+            }
+            wanted.pages = wanted.pages.into_iter().take(PAGES_MAX).collect();
+            call.note_fetch(wanted.pages.len());
+        }
+        self.fetch_wanted(call, wanted);
+    }
+
+    fn fetch_wanted(&mut self, mut call: Box<PendingCall>, wanted: Wanted) {
         if let Err(failure) = call.resize_permit(wanted.pages.len() * fetch::ROW_BYTES) {
             return self.answer(call, Err(failure));
         }
@@ -51,7 +70,7 @@ impl Scheduler {
         }
         stats::add(&self.stats.fetches, 1);
         let host = self.host.clone();
-        let bytes_max = self.options.limits.read_bytes_max;
+        let bytes_max = self.options.fetch_bytes_max;
         self.spawn(async move {
             let supply =
                 supply(&*host, wanted, keys, bytes_max, &mut call.permit, call.deadline).await;
@@ -69,6 +88,10 @@ impl Scheduler {
             Err(Failure {
                 reason: FailureReason::TooLarge | FailureReason::Overloaded, ..
             }) if !call.needs_supply => self.run_again(call),
+            Err(Failure { reason: FailureReason::TooLarge, .. }) if !call.is_slow() => {
+                call.set_slow();
+                self.run_again(call);
+            }
             Err(failure) => self.answer(call, Err(failure)),
         }
     }
@@ -89,8 +112,8 @@ impl Scheduler {
             call.fetched_bytes += bytes;
             call.list_bytes += bytes;
         }
-        if call.fetched_bytes > self.options.limits.read_bytes_max {
-            return Err(fetch::too_large(self.options.limits.read_bytes_max));
+        if call.fetched_bytes > self.options.fetch_bytes_max {
+            return Err(fetch::too_large(self.options.fetch_bytes_max));
         }
         call.pins.push(self.keep(supply.rows)?);
         Ok(())
@@ -99,11 +122,13 @@ impl Scheduler {
     /// Puts fetched rows into the cache. It can exceed its limit by the reads of one call.
     pub(super) fn keep(&mut self, rows: Fetched) -> Result<CachePin, Failure> {
         let excess = self.cache.make_room();
+        let is_small = rows.bytes <= LARGE_REQUEST_BYTES;
+        let overdraft = if is_small { self.options.waiting_bytes_max } else { 0 };
         if excess > 0
             && let growth @ 1.. = self.cache.growth_by(&rows)
-            && excess + growth > self.options.limits.read_bytes_max
+            && excess + growth > self.options.fetch_bytes_max + overdraft
         {
-            return Err(too_many_large_calls());
+            return Err(Failure::executor_is_full());
         }
         Ok(self.cache.add_fetched(rows, self.host.now()))
     }
@@ -114,11 +139,13 @@ async fn supply(
     mut wanted: Wanted,
     keys: BTreeSet<Key>,
     bytes_max: usize,
-    permit: &mut Permit,
+    permit: &mut CallPermit,
     deadline: Instant,
 ) -> Result<Supply, Failure> {
     let list = match wanted.query.take() {
-        Some(query) => Some(fetch::list(node, query, bytes_max, permit, deadline).await?),
+        Some(query) => {
+            Some(Listing::new(node, query, deadline).fetch(wanted.scan, bytes_max, permit).await?)
+        }
         None => None,
     };
     Ok(Supply { wanted, rows: fetch::rows(node, keys, bytes_max, permit, deadline).await?, list })

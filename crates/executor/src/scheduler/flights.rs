@@ -24,6 +24,8 @@ pub(super) struct Flights {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Load {
     pub(super) commit_bytes: usize,
+    /// Large commits count here instead, so that they do not stop small calls.
+    pub(super) large_bytes: usize,
     pub(super) call_bytes: usize,
 }
 
@@ -36,13 +38,19 @@ struct Flight {
 }
 
 impl Load {
+    pub(super) fn bytes(&self) -> usize {
+        self.call_bytes.max(self.commit_bytes + self.large_bytes)
+    }
+
     fn include(&mut self, other: Load) {
         self.commit_bytes += other.commit_bytes;
+        self.large_bytes += other.large_bytes;
         self.call_bytes += other.call_bytes;
     }
 
     fn exclude(&mut self, other: Load) {
         self.commit_bytes -= other.commit_bytes;
+        self.large_bytes -= other.large_bytes;
         self.call_bytes -= other.call_bytes;
     }
 }
@@ -69,6 +77,11 @@ impl Flights {
         self.last_number
     }
 
+    /// Whether the commit has been in flight for long.
+    pub(super) fn is_old(&self, number: u64, now: Instant) -> bool {
+        now >= self.by_number[&number].since + STALL_TIME
+    }
+
     pub(super) fn end(&mut self, number: u64) {
         let flight = self.by_number.remove(&number).expect("each commit ends once");
         self.total.exclude(flight.load);
@@ -91,7 +104,7 @@ impl Flights {
     ) {
         let old = self.by_number.values_mut().take_while(|flight| now >= flight.since + STALL_TIME);
         for flight in old.filter(|flight| !flight.is_stalled) {
-            if self.stalled.commit_bytes.max(self.stalled.call_bytes) >= bytes_max {
+            if self.stalled.bytes() >= bytes_max {
                 return;
             }
             if flight.shards.iter().all(|shard| leads(*shard)) {

@@ -27,15 +27,17 @@ mod passes;
 mod queue;
 mod recipients;
 mod reserving;
+mod rows;
 mod slow;
 #[cfg(test)]
 mod tests;
+mod waiting_rows;
 mod watched;
 
 pub use slow::{SlowResult, SlowRun};
 
-use crate::allowance::Allowance;
 use crate::fetch::Fetched;
+use crate::pools::CallPools;
 use crate::reservation::Reservation;
 use crate::sweeper::sweep;
 use crate::{Host, Options, Stats, stats};
@@ -87,7 +89,8 @@ struct Scheduler {
     rng: Rng,
     tasks: FuturesUnordered<Pending<Event>>,
     arrivals: Arrivals,
-    allowance: Allowance,
+    /// For what calls gain after their admission: undeclared keys, lists and unfinished fetches.
+    gains: CallPools,
     queue: Queue,
     slow: SlowLane,
     cache: Cache,
@@ -103,6 +106,7 @@ enum Event {
     Tick,
     /// The tries of woken clients have waited for each other.
     Gathered,
+    RenewalsEnded,
     Reserved(Box<PendingCall>, Reservation, Fetched),
     Supplied(Box<PendingCall>, Result<Supply, Failure>),
     RanSlowly(Box<SlowResult>),
@@ -145,8 +149,8 @@ impl Scheduler {
             scripts: Rc::new(Scripts::new(options.scripts_bytes_max)),
             rng: Rng::new(options.seed),
             tasks: FuturesUnordered::new(),
-            arrivals: Arrivals::default(),
-            allowance: Allowance::new(options.limits.read_bytes_max),
+            arrivals: Arrivals::new(options.waiting_bytes_max),
+            gains: CallPools::new(options.waiting_bytes_max, options.fetch_bytes_max),
             queue: Queue::default(),
             slow: SlowLane::default(),
             cache: Cache::new(options.cache_bytes_max),
@@ -172,7 +176,7 @@ impl Scheduler {
             cx.waker().wake_by_ref();
         }
         stats::set(&self.stats.waiting_calls, self.arrivals.calls());
-        stats::set(&self.stats.waiting_bytes, self.arrivals.bytes() + self.allowance.used());
+        stats::set(&self.stats.waiting_bytes, self.arrivals.bytes() + self.gains.used());
         stats::set(&self.stats.cache_bytes, self.cache.bytes());
         stats::set(&self.stats.script_bytes, self.scripts.bytes() + self.slow.script_bytes());
         Poll::Pending
@@ -187,12 +191,18 @@ impl Scheduler {
         bytes <= self.options.waiting_bytes_max
     }
 
+    fn has_room_for_large_batch(&self) -> bool {
+        let bytes = self.flights.total().large_bytes - self.flights.stalled().large_bytes;
+        bytes <= self.options.waiting_bytes_max
+    }
+
     fn handle_events(&mut self, cx: &mut Context) {
         loop {
             self.start_timer();
             self.start_slow_run();
             let Poll::Ready(Some(event)) = self.tasks.poll_next_unpin(cx) else { return };
             match event {
+                Event::RenewalsEnded => {}
                 Event::Tick => self.handle_tick(),
                 Event::Gathered => self.handle_gathered(),
                 Event::Reserved(call, held, rows) => self.handle_reserved(call, held, rows),

@@ -1,7 +1,7 @@
 //! Runs the calls that are ready in one pass.
 
-use super::batch::Member;
-use super::cache::Rows;
+use super::batch::{Member, SMALL_COMMIT_BYTES_MAX};
+use super::rows::Rows;
 use super::{PendingCall, Scheduler};
 use crate::stats;
 use flotilla_commands::{Attempt, CallReply, Delay, Environment, LocalStore, Pass};
@@ -39,6 +39,10 @@ impl Scheduler {
         let limits = self.options.limits;
         let local_store = &*host.local_store();
         let mut pass = Pass::new(Environment { local_store, scripts: &scripts, limits: &limits });
+        pass.limit_memory(self.options.quick_bytes_max);
+        if !self.has_room_for_large_batch() {
+            pass.limit_memory(SMALL_COMMIT_BYTES_MAX);
+        }
         let taken = self.fill(&mut pass, local_store);
         self.start_batches(taken.completed, pass.finish());
         for (call, delay) in taken.postponed {
@@ -58,13 +62,13 @@ impl Scheduler {
             let is_alone = call.is_alone;
             if call.is_late(start) {
                 self.answer_late(call);
-            } else if (is_alone || call.overruns > 0) && !taken.completed.is_empty() {
+            } else if (is_alone || call.is_slow()) && !taken.completed.is_empty() {
                 self.queue.put_back(call);
                 break;
             } else if self.lacks_reservation(&call, &taken.reserved) {
                 self.queue.enter_key_queues(&mut call);
                 taken.postponed.push((call, None));
-            } else if call.overruns > 0 {
+            } else if call.is_slow() {
                 self.run_slowly(call);
             } else {
                 self.run(call, pass, local_store, &mut taken);
@@ -96,7 +100,7 @@ impl Scheduler {
         };
         let result = pass.run(&Attempt {
             request: &call.request,
-            source: &Rows { cache: &self.cache, local_store, lists: &call.lists, is_busy },
+            source: &Rows::new(&self.cache, local_store, &call.lists, is_busy),
             now_micros,
             node_time: self.host.time(),
             seed: call.seed,
@@ -123,7 +127,11 @@ impl Scheduler {
     pub(super) fn handle_delay(&mut self, mut call: Box<PendingCall>, delay: Delay) {
         match delay {
             Delay::Busy => self.run_again(call),
-            Delay::Missing(wanted) => self.fetch_wanted(call, *wanted),
+            Delay::Missing(wanted) => self.handle_missing(call, *wanted),
+            Delay::TooLarge => {
+                call.set_slow();
+                self.run_again(call);
+            }
             Delay::NeedsScript(sha) => self.answer(call, Ok(CallReply::NeedsScript(sha))),
             Delay::NeedsSpace(bytes) => self.answer(call, Ok(CallReply::NeedsSpace(bytes))),
             // It may be looping on rows that never existed together.

@@ -8,6 +8,9 @@ use super::PendingCall;
 use flotilla_types::{Instant, Key};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Calls with further keys of a commit do not wait for it. Their checks fail instead.
+const COMMIT_KEYS_MAX: usize = 16_384;
+
 #[derive(Default)]
 pub(super) struct Queue {
     /// Calls that may be able to run, by number.
@@ -111,13 +114,13 @@ impl Queue {
     }
 
     pub(super) fn begin_commit(&mut self, keys: &[Key]) {
-        for key in keys {
+        for key in keys.iter().take(COMMIT_KEYS_MAX) {
             self.key_queues.entry(key.clone()).or_default().commits += 1;
         }
     }
 
     pub(super) fn end_commit(&mut self, keys: &[Key]) {
-        for key in keys {
+        for key in keys.iter().take(COMMIT_KEYS_MAX) {
             self.shorten(key, |queue| queue.commits -= 1);
         }
     }

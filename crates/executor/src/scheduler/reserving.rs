@@ -24,7 +24,7 @@ impl Scheduler {
         call: &'a PendingCall,
     ) -> impl Iterator<Item = &'a Key> {
         // On slow links, further conflicts would use up the time of the call.
-        let is_urgent = call.conflicts > 0 && self.host.now() >= call.urgent_at;
+        let is_urgent = call.conflicts > 0 && (call.is_slow() || self.host.now() >= call.urgent_at);
         let wants_all = call.conflicts >= CONFLICTS_MAX || is_urgent;
         call.keys().iter().filter(move |key| wants_all || self.contention.is_contended(key))
     }
@@ -65,6 +65,13 @@ impl Scheduler {
             self.contention.note_read(key, stored.as_ref().map(|stored| stored.head.version), now);
         }
         call.pins.extend(self.keep(rows).ok());
+        if call.is_slow() {
+            let renewals = held.renewals();
+            self.spawn(async {
+                renewals.await;
+                Event::RenewalsEnded
+            });
+        }
         call.reservation = Some(held);
         self.queue.put_back(call);
     }

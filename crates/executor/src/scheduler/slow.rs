@@ -1,11 +1,15 @@
-//! Runs calls that need more time on a second thread, so that they delay only their own keys.
+//! Runs calls that need more time or memory on a second thread, one at a time. They delay only
+//! each other, and calls with their keys.
 //!
 //! Each run has ten times the time of the last, up to the limit of a call. Shorter runs go first.
 
 use super::batch::Member;
-use super::cache::{Cache, Rows};
+use super::cache::Cache;
 use super::passes::QUICK_TIME;
+use super::rows::Rows;
+use super::waiting_rows::{WaitLimits, WaitingRows};
 use super::{Event, PendingCall, Scheduler};
+use crate::fetch::Fetched;
 use crate::stats;
 use flotilla_commands::{
     Attempt, CallLimits, CallReply, CallRequest, Commits, Delay, Environment, KeyList, LocalStore,
@@ -16,9 +20,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A run ends this long before the deadline of its call, which leaves no time for a commit.
+const END_MARGIN: Duration = Duration::from_millis(200);
+
 #[derive(Default)]
 pub(super) struct SlowLane {
-    /// By overruns and number.
+    /// By overruns and number. Calls with a reservation go first, because other writers wait.
     waiting: BTreeMap<(u32, u64), Box<PendingCall>>,
     is_running: bool,
     /// The call of that run. At its deadline it is answered, while its outcome is still certain.
@@ -36,12 +43,15 @@ pub struct SlowRun {
     node_time: Timestamp,
     seed: u64,
     time_max: Duration,
+    waits: WaitLimits,
 }
 
 pub struct SlowResult {
     result: Result<CallReply, Delay>,
     keys: Vec<Key>,
     commits: Commits,
+    fetched: Fetched,
+    cpu_time: Duration,
     script_bytes: usize,
 }
 
@@ -61,15 +71,15 @@ impl SlowRun {
     /// `scripts` belongs to the calling thread.
     pub fn run(self, local_store: &dyn LocalStore, scripts: &Scripts) -> SlowResult {
         let mut pass = Pass::new(Environment { local_store, scripts, limits: &self.limits });
+        pass.stop_at(self.waits.until);
+        let cpu_time = || local_store.cpu_time().unwrap_or_default();
+        let cpu_start = cpu_time();
+        // This thread does not see the queue. The checks find other commits.
+        let rows = Rows::new(&self.cache, local_store, &self.lists, &|_| false);
+        let source = WaitingRows::new(rows, local_store, self.waits);
         let result = pass.run(&Attempt {
             request: &self.request,
-            // This thread does not see the queue. The checks find other commits.
-            source: &Rows {
-                cache: &self.cache,
-                local_store,
-                lists: &self.lists,
-                is_busy: &|_| false,
-            },
+            source: &source,
             now_micros: self.now_micros,
             node_time: self.node_time,
             seed: self.seed,
@@ -77,19 +87,28 @@ impl SlowRun {
             is_repeated: true,
         });
         let keys = pass.last_keys().to_vec();
-        SlowResult { result, keys, commits: pass.finish(), script_bytes: scripts.bytes() }
+        SlowResult {
+            result,
+            keys,
+            commits: pass.finish(),
+            fetched: source.into_keys(),
+            cpu_time: cpu_time().saturating_sub(cpu_start),
+            script_bytes: scripts.bytes(),
+        }
     }
 }
 
 impl Scheduler {
     pub(super) fn run_slowly(&mut self, mut call: Box<PendingCall>) {
         self.queue.enter_key_queues(&mut call);
-        self.slow.waiting.insert((call.overruns, call.number), call);
+        let overruns = if call.reservation.is_some() { 0 } else { call.overruns };
+        self.slow.waiting.insert((overruns, call.number), call);
     }
 
     /// Starts the next run, unless the thread is busy or its commit would have no room.
     pub(super) fn start_slow_run(&mut self) {
-        if self.slow.is_running || !self.has_room_for_batches() {
+        if self.slow.is_running || !self.has_room_for_batches() || !self.has_room_for_large_batch()
+        {
             return;
         }
         let Some((_, call)) = self.slow.waiting.pop_first() else { return };
@@ -107,6 +126,11 @@ impl Scheduler {
             node_time: host.time(),
             seed: call.seed,
             time_max: QUICK_TIME * 10u32.saturating_pow(call.overruns),
+            waits: WaitLimits {
+                keys_max: call.waits_max(),
+                page_bytes_max: self.options.fetch_bytes_max,
+                until: host.now() + (call.deadline - host.now()).saturating_sub(END_MARGIN),
+            },
         });
         self.slow.running = Some(call);
         self.spawn(async move { Event::RanSlowly(Box::new(result.await)) });
@@ -117,8 +141,12 @@ impl Scheduler {
         self.slow.is_running = false;
         self.slow.script_bytes = run.script_bytes;
         let Some(mut call) = call else { return };
-        if self.host.now() >= call.deadline {
+        call.cpu_time += run.cpu_time;
+        if self.host.now() + END_MARGIN >= call.deadline {
             return self.answer_late(call);
+        }
+        if !run.fetched.rows.is_empty() {
+            call.pins.extend(self.keep(run.fetched).ok());
         }
         self.queue.leave_key_queues(&mut call);
         call.note_run(&run.keys);

@@ -54,6 +54,10 @@ fn limited_rows(reply: Reply) -> Option<LimitedRows> {
     }
 }
 
+pub fn renew(shard: ShardId, id: ReservationId) -> TypedRequest<()> {
+    TypedRequest::new(read(shard, ShardRead::Renew(id)), |_| Some(()))
+}
+
 pub fn release(shard: ShardId, id: ReservationId) -> TypedRequest<()> {
     TypedRequest::new(read(shard, ShardRead::Release(id)), |_| Some(()))
 }

@@ -45,9 +45,12 @@ fn raise(lua: &mut Lua, message: &str) -> Error {
 fn call(lua: &mut Lua) -> Result<usize> {
     let words = words(lua)?;
     let protocol = lua.settings().protocol;
+    lua.update_limit();
     let reply = lua.ask(|host| host.call(&words, protocol))?;
     drop(words);
+    lua.update_limit();
     replies::push(lua, &reply, protocol)?;
+    lua.update_limit();
     if matches!(reply, Value::Error(_)) { Err(Error::Raised) } else { Ok(1) }
 }
 

@@ -18,7 +18,11 @@ const LARGE_BYTES: usize = 64 << 10;
 /// The data of the allocator. Callbacks also find the current run through it.
 #[derive(Default)]
 pub(super) struct Heap {
-    pub(super) bytes_max: usize,
+    /// The limit of the state, whatever its host allows.
+    pub(super) ceiling: usize,
+    pub(super) bytes_max: Cell<usize>,
+    /// The size after the last collection.
+    live_bytes: Cell<usize>,
     /// Includes the permits of Rust code.
     pub(super) bytes: Cell<usize>,
     /// Lua 5.1 cannot collect when an allocation fails. So the hook collects above this size.
@@ -35,21 +39,26 @@ pub(super) struct Heap {
 
 impl Heap {
     pub(super) fn new(bytes_max: usize) -> Heap {
-        let bytes_max = bytes_max.min(BYTES_MAX);
-        Heap { bytes_max, collect_at: Cell::new(bytes_max / 2), ..Heap::default() }
+        Heap { ceiling: bytes_max.min(BYTES_MAX), ..Heap::default() }
+    }
+
+    pub(super) fn set_limit(&self, bytes_max: usize) {
+        let bytes_max = bytes_max.min(self.ceiling);
+        let live = self.live_bytes.get();
+        self.bytes_max.set(bytes_max);
+        self.collect_at.set(live + (bytes_max.saturating_sub(live) / 2).max(bytes_max / 16));
     }
 
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        self.bytes.get().saturating_add(bytes) <= self.bytes_max
+        self.bytes.get().saturating_add(bytes) <= self.bytes_max.get()
     }
 
     pub(super) fn collect_garbage(&self) {
         assert!(!self.may_refuse.get(), "the collector allocates");
         // SAFETY: the state is open. By rules 1 and 3, the collector raises no error.
         unsafe { ffi::lua_gc(self.state.get(), ffi::LUA_GCCOLLECT, 0) };
-        let live = self.bytes.get();
-        let step = (self.bytes_max.saturating_sub(live) / 2).max(self.bytes_max / 16);
-        self.collect_at.set(live + step);
+        self.live_bytes.set(self.bytes.get());
+        self.set_limit(self.bytes_max.get());
     }
 
     /// Lets the hook run after so many instructions.

@@ -61,7 +61,12 @@ impl<'a> Lua<'a> {
     }
 
     pub(crate) fn bytes_max(&self) -> usize {
-        self.heap.bytes_max
+        self.heap.bytes_max.get()
+    }
+
+    /// The script shares its limit with its commands. Call this whenever one side takes over.
+    pub(crate) fn update_limit(&self) {
+        self.heap.set_limit(self.run.host.borrow_mut().resize(self.heap.bytes.get()));
     }
 
     /// Ends the run unless so many more bytes fit. Charges for filling them.

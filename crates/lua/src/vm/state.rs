@@ -68,6 +68,7 @@ impl State {
         self.heap.run.set(ptr::from_ref(&run).cast());
         // SAFETY: the state is open, and `run` outlives `lua`.
         let mut lua = unsafe { Lua::of_current_run(self.heap.state.get()) };
+        lua.update_limit();
         lua.schedule_check();
         let result = body(&mut lua);
         lua.truncate(0);

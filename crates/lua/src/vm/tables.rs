@@ -28,7 +28,7 @@ impl Lua<'_> {
 
     /// No table within the memory limit has more elements.
     pub(crate) fn elements_max(&self) -> usize {
-        self.bytes_max() / ELEMENT_BYTES
+        self.heap.ceiling / ELEMENT_BYTES
     }
 
     /// The result of `#`. With holes, it can be far above the number of elements.

@@ -23,12 +23,14 @@ use crate::checkers::Violation;
 use crate::clients::history::Moment;
 use crate::coverage::Capability;
 use crate::feeds::{BACKUP, WATCH};
+use crate::machine::network::HostNumber;
 use clients::jobs::Jobs;
 use clients::ledger::Ledger;
 use clients::messages::Subscription;
+use flotilla_node::LocalRows;
 use flotilla_types::{GroupId, Transaction};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const SCRIPTS: &str = "scripts";
 pub(crate) const PAGES: &str = "pages";
@@ -76,6 +78,8 @@ pub(crate) struct Calls {
     /// The results of the increments of the rush.
     counts: RefCell<BTreeSet<i64>>,
     violations: RefCell<Vec<Violation>>,
+    /// The replicas of each host. A slow run cannot block the simulation, so it reads these.
+    replicas: RefCell<BTreeMap<HostNumber, LocalRows>>,
     /// All transactions of sweepers. They arrive again after a restore.
     pub(crate) sweeps: RefCell<Vec<Transaction>>,
     pub(crate) sent: Cell<u64>,

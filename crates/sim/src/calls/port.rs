@@ -5,6 +5,7 @@
 
 use super::Calls;
 use super::clients::pipelines;
+use crate::machine::network::HostNumber;
 use bytes::Bytes;
 use flotilla_commands::{CallRequest, LocalRow, LocalStore, NoReplicas, Scripts};
 use flotilla_executor::{Host, Options, SlowResult, SlowRun};
@@ -13,7 +14,7 @@ use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::{Failure, FailureReason, LocalRows, Node, Reply, Request, RowSource};
 use flotilla_types::{
     ClusterId, Feature, GroupId, Instant, Key, NodeId, PlantedFault, Purpose, Rng, ShardId, Slots,
-    Timestamp, Transaction,
+    Stored, Timestamp, Transaction,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -143,6 +144,10 @@ impl Port {
 
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         self.outbox.borrow_mut().push(Output::Task(Box::pin(task)));
+    }
+
+    pub(super) fn share_rows(&self, host: HostNumber) {
+        self.calls.replicas.borrow_mut().insert(host, self.view.borrow().rows.clone());
     }
 
     pub(super) fn take_outputs(&self) -> Vec<Output> {
@@ -318,6 +323,18 @@ impl Host for Port {
 impl LocalStore for SimulatedLocalStore<'_> {
     fn row(&self, key: &Key) -> Option<LocalRow> {
         self.0.view.borrow().rows.row(key)
+    }
+
+    /// Returns the rows of any replica, which may be stale, or fails.
+    fn fetch(&self, keys: &[Key]) -> Option<Vec<Option<Stored>>> {
+        if self.0.below(WRITES_PER_FAILURE) == 0 {
+            return None;
+        }
+        let replicas = self.0.calls.replicas.borrow();
+        let count = 1 + self.0.below(keys.len() as u64) as usize;
+        let newest =
+            |key| replicas.values().filter_map(|rows| rows.row(key)).max_by_key(|row| row.version);
+        keys[..count].iter().map(|key| Some(newest(key)?.stored)).collect()
     }
 
     fn now(&self) -> Instant {

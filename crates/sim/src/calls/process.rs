@@ -90,11 +90,14 @@ fn draw_options(rng: &mut Rng) -> Options {
     let limits = CallLimits {
         page_bytes: 64 << rng.below(2),
         small_items_max: 2,
+        memory_bytes_max: 4 << 20,
         time_max: Duration::from_millis(30),
         ..CallLimits::default()
     };
     Options {
         limits,
+        quick_bytes_max: 1 << rng.between(16, 22),
+        fetch_bytes_max: 1 << rng.between(19, 22),
         waiting_bytes_max: 1 << rng.between(13, 20),
         cache_bytes_max: 1 << rng.between(10, 20),
         scripts_bytes_max: 1 << 20,
@@ -224,6 +227,7 @@ impl World {
         port.calls.now.set(self.now);
         port.calls.is_healed.set(self.healed);
         port.advance(View::of(&running.node, &services.store, clock.now(self.now).instant));
+        port.share_rows(host);
         if services.poll() {
             self.wake_services(host);
         }

@@ -2,7 +2,7 @@
 
 use super::signed_count;
 use crate::arguments::{is, syntax_error};
-use crate::tree::{ITEM_WORK, check_count, gather};
+use crate::tree::{ITEM_BYTES, ITEM_WORK, gather};
 use crate::{Context, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -40,7 +40,7 @@ pub(crate) fn choose<T>(
     if length == 0 || count >= length as i64 {
         return read(cx, 0..length);
     }
-    check_count(cx, count.unsigned_abs())?;
+    cx.check_room((count.unsigned_abs() as usize).saturating_mul(ITEM_BYTES))?;
     let mut items = Vec::new();
     // The first steps of a Fisher-Yates shuffle, which stores only the ranks that have moved.
     let mut moved = BTreeMap::new();

@@ -14,6 +14,9 @@ use flotilla_api::redis::{Protocol, Value};
 use point::Point;
 use search::search;
 
+/// The memory of the position and the distance in the reply for one place.
+const DETAIL_BYTES: usize = 320;
+
 /// Adds the options that all searches share to a usage.
 macro_rules! with_options {
     ($start:literal) => {
@@ -128,6 +131,7 @@ fn locate(
 
 fn geopos(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let points = locate(cx, arguments, &arguments.words[1..])?.into_iter();
+    cx.hold(points.len() * DETAIL_BYTES)?;
     let reply = |point| point_reply(point, cx.protocol());
     Ok(Value::Array(points.map(|point| point.map_or(Value::NullArray, reply)).collect()))
 }

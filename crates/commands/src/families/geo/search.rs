@@ -2,15 +2,14 @@
 
 use super::point::Point;
 use super::query::{Order, Query};
-use super::{distance_reply, point_reply};
+use super::{DETAIL_BYTES, distance_reply, point_reply};
 use crate::arguments::Arguments;
 use crate::collections::{Scored, SortedSet};
-use crate::tree::gather;
+use crate::tree::{Batches, Best, Direction, gather};
 use crate::{Context, Stop};
+use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
-
-/// Candidates are read in batches, so that `ANY` can end a search early.
-const BATCH: u64 = 1000;
+use std::cmp::Ordering;
 
 struct Found {
     place: Scored,
@@ -22,14 +21,12 @@ pub(super) fn search(cx: &mut Context, arguments: &Arguments) -> Result<Value, S
     let source = arguments.key_at(usize::from(arguments.name == "geosearchstore"))?;
     let set = SortedSet::open_or_new(cx, &source)?;
     let query = Query::parse(cx, arguments, &set)?;
-    let mut found = find(cx, &set, &query)?;
-    match query.order {
-        Some(Order::NearestFirst) => found.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
-        Some(Order::FarthestFirst) => found.sort_by(|a, b| b.distance.total_cmp(&a.distance)),
-        None => {}
-    }
-    found.truncate(query.count.unwrap_or(usize::MAX));
+    let found = find(cx, &set, &query)?;
+
     let Some(destination) = &query.destination else {
+        if query.has_details() {
+            cx.hold(found.len() * DETAIL_BYTES)?;
+        }
         let replies = found.into_iter().map(|found| reply(found, &query, cx.protocol()));
         return Ok(Value::Array(replies.collect()));
     };
@@ -41,38 +38,42 @@ pub(super) fn search(cx: &mut Context, arguments: &Arguments) -> Result<Value, S
     Ok(Value::Integer(count as i64))
 }
 
-/// In the order of their scores.
+fn compare(query: &Query, a: &Found, b: &Found) -> Ordering {
+    match query.order {
+        Some(Order::NearestFirst) => a.distance.total_cmp(&b.distance),
+        Some(Order::FarthestFirst) => b.distance.total_cmp(&a.distance),
+        None => Ordering::Equal,
+    }
+}
+
+/// Places that the query does not tell apart are in the order of their scores.
 fn find(cx: &mut Context, set: &SortedSet, query: &Query) -> Result<Vec<Found>, Stop> {
     let (Some(center), Some(area)) = (query.center, query.area) else { return Ok(Vec::new()) };
-    let enough = if query.takes_any { query.count } else { None }.unwrap_or(usize::MAX);
+
     let ranges = gather(area.cover(center), |scores| {
         Ok(set.rank_of_score(cx, scores.start as f64)?..set.rank_of_score(cx, scores.end as f64)?)
     })?;
-    let batches = ranges.into_iter().flat_map(|ranks| {
-        let end = ranks.end;
-        ranks.step_by(BATCH as usize).map(move |start| start..end.min(start + BATCH))
-    });
-    let mut found = Vec::new();
-    let mut examine = |ranks| {
-        for place in set.range(cx, ranks)? {
-            cx.charge(20)?;
-            let point = Point::from_score(place.score);
-            if found.len() < enough && area.contains(center, point) {
-                found.push(Found { place, distance: center.distance(point) / query.unit_meters });
+    let mut best = Best::new(query.count.unwrap_or(usize::MAX), |a, b| compare(query, a, b));
+    gather(ranges, |ranks| {
+        let mut batches = Batches::new(ranks, Direction::Forward);
+        while let Some(batch) = batches.next(cx, |cx, ranks| set.range(cx, ranks))? {
+            for Scored { member, score } in batch {
+                if query.takes_any && best.is_full() {
+                    return Ok(());
+                }
+                cx.charge(20)?;
+                let point = Point::from_score(score);
+                if area.contains(center, point) {
+                    // A slice would keep its whole page in memory.
+                    let place = Scored { member: Bytes::copy_from_slice(&member), score };
+                    let distance = center.distance(point) / query.unit_meters;
+                    best.add(cx, Found { place, distance }, member.len())?;
+                }
             }
         }
-        Ok(found.len())
-    };
-    if query.takes_any {
-        for batch in batches {
-            if examine(batch)? == enough {
-                break;
-            }
-        }
-    } else {
-        gather(batches, examine)?;
-    }
-    Ok(found)
+        Ok(())
+    })?;
+    Ok(best.into_sorted(cx))
 }
 
 fn reply(Found { place, distance }: Found, query: &Query, protocol: Protocol) -> Value {

@@ -1,6 +1,5 @@
 //! Gives a script the commands, the time and the seed of its call.
 
-use crate::error_kind::WHICH_IS_THE_LIMIT;
 use crate::{Command, Context, Flags, Limits, LookupError, Note, Parsed, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
@@ -14,22 +13,20 @@ pub(super) struct CallHost<'c, 'a> {
     pub(super) is_read_only: bool,
     /// The reason for [`Stopped`].
     stop: Option<Stop>,
+    /// The reply of the last command, while the script copies it.
+    reply_bytes: usize,
 }
 
 impl<'c, 'a> CallHost<'c, 'a> {
     pub(super) fn new(cx: &'c mut Context<'a>) -> Self {
-        CallHost { cx, is_read_only: false, stop: None }
+        CallHost { cx, is_read_only: false, stop: None, reply_bytes: 0 }
     }
 
     pub(super) fn explain(&mut self, failure: Failure) -> Stop {
         match failure {
             Failure::Invalid(error) => Stop::Error(error),
             Failure::Stopped => self.stop.take().expect("only this host stops its script"),
-            Failure::OutOfMemory => Stop::Limit(format!(
-                "the script needs more than {} bytes of memory, {WHICH_IS_THE_LIMIT} with this \
-                 --memory-bytes: give it less data",
-                self.cx.limits().script_bytes_max
-            )),
+            Failure::OutOfMemory => self.cx.out_of_memory(),
         }
     }
 
@@ -64,7 +61,13 @@ impl Host for CallHost<'_, '_> {
             Err(message) => return Ok(Value::error(message)),
         };
         self.cx.set_protocol(protocol);
-        self.cx.run_command(command, words).map_err(|stop| self.stop(stop))
+        let reply = self.cx.run_command(command, words).map_err(|stop| self.stop(stop))?;
+        self.reply_bytes = self.cx.last_step_bytes();
+        Ok(reply)
+    }
+
+    fn resize(&mut self, bytes: usize) -> usize {
+        self.cx.resize_script(bytes).saturating_sub(std::mem::take(&mut self.reply_bytes))
     }
 
     /// A command that reads some keys and writes others is reported to need both rights for all.

@@ -53,13 +53,14 @@ impl Scripts {
             None => {
                 let text = text.ok_or(Stop::NeedsScript(sha))?;
                 self.0.borrow_mut().make_room(0);
-                let compiled = Script::compile(text, host.cx.limits().script_bytes_max, host);
+                let compiled = Script::compile(text, host.cx.limits().memory_bytes_max, host);
                 // A slice would keep the whole request.
                 let name = Name { sha, user: Bytes::copy_from_slice(user) };
                 (name, compiled.map_err(|failure| host.explain(failure))?)
             }
         };
         let result = body(&mut script, host);
+        host.cx.resize_script(0);
         if !matches!(result, Err(Failure::OutOfMemory)) {
             self.0.borrow_mut().put(name, script);
         }

@@ -42,12 +42,12 @@ fn each_command_needs_the_rights_of_the_caller() {
 #[test]
 fn script_beyond_a_limit_changes_nothing() {
     let time_max = Duration::from_millis(2);
-    let limits = CallLimits { time_max, script_bytes_max: 1 << 20, rows_max: 10, ..<_>::default() };
+    let limits = CallLimits { time_max, memory_bytes_max: 256 << 10, ..<_>::default() };
     let mut store = MemoryStore::new(limits);
     for (excess, named) in [
         ("while true do end", "time"),
-        ("string.rep('x', 2^20)", "1048576 bytes of memory"),
-        ("for i = 1, 20 do redis.pcall('set', i, i) end", "10"),
+        ("string.rep('x', 2^20)", "262144 bytes of memory"),
+        ("for i = 1, 500 do redis.pcall('set', i, i) end", "262144"),
     ] {
         let script = format!("redis.call('set', 'k', 1) pcall(function() {excess} end)");
         // The second run finds the state of the first.

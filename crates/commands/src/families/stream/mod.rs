@@ -144,14 +144,14 @@ impl Stream {
 
     fn entries(&self, cx: &mut Context, ranks: Range<u64>) -> Result<Vec<Entry>, Stop> {
         let items = self.trees.items(cx, ENTRIES, ranks)?;
-        let mut words = 0;
-        gather(items, |item| {
-            let entry = self.intact(Entry::decode(item))?;
-            words += entry.words.len();
-            cx.check_reply(words * size_of::<Value>())?;
-            cx.charge(entry.words.len())?;
-            Ok(entry)
-        })
+        gather(items, |item| self.decode_entry(cx, item))
+    }
+
+    fn decode_entry(&self, cx: &mut Context, item: Item) -> Result<Entry, Stop> {
+        let entry = self.intact(Entry::decode(item))?;
+        cx.hold(entry.words.len() * (size_of::<Bytes>() + size_of::<Value>()))?;
+        cx.charge(entry.words.len())?;
+        Ok(entry)
     }
 
     fn entries_after(
@@ -168,7 +168,7 @@ impl Stream {
     fn entry(&self, cx: &mut Context, id: StreamId) -> Result<Option<Entry>, Stop> {
         let key = Bytes::copy_from_slice(&id.to_key());
         let value = self.trees.get(cx, ENTRIES, &key)?;
-        value.map(|value| self.intact(Entry::decode(Item { key, value }))).transpose()
+        value.map(|value| self.decode_entry(cx, Item { key, value })).transpose()
     }
 
     fn contains(&self, cx: &mut Context, id: StreamId) -> Result<bool, Stop> {
@@ -222,25 +222,6 @@ pub fn last_id(tag: Tag, head: &Bytes) -> Option<StreamId> {
     }
     let state: State = borsh::from_slice(&Head::decode(tag, head).ok()?.metadata).ok()?;
     Some(state.last_id)
-}
-
-/// The memory of a reply that grows in parts. A short command can name one large entry many times.
-#[derive(Default)]
-struct ReplySize(usize);
-
-impl ReplySize {
-    fn add(&mut self, cx: &mut Context, part: Value) -> Result<Value, Stop> {
-        fn count(value: &Value) -> usize {
-            if let Value::Array(items) = value {
-                1 + items.iter().map(count).sum::<usize>()
-            } else {
-                1
-            }
-        }
-        self.0 += count(&part) * size_of::<Value>();
-        cx.check_reply(self.0)?;
-        Ok(part)
-    }
 }
 
 fn size(ranks: &Range<u64>) -> u64 {

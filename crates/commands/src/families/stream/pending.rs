@@ -1,10 +1,10 @@
 //! Commands on pending entries: `XACK`, `XPENDING`, `XCLAIM` and `XAUTOCLAIM`.
 
 use super::groups::{Consumer, Group, Pending};
-use super::{ReplySize, Stream, StreamId, now_ms, number};
+use super::{Stream, StreamId, now_ms, number};
 use crate::arguments::{Arguments, integer, is, shown, syntax_error};
 use crate::tree::gather;
-use crate::{Context, Stop};
+use crate::{Context, Stop, reply_bytes};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_types::parse_integer;
@@ -50,17 +50,21 @@ pub(super) fn xpending(cx: &mut Context, arguments: &Arguments) -> Result<Value,
     while let Some(start) = next
         && rows.len() < count
     {
-        let batch = stream.list_pending(cx, &group, owner.as_ref(), start..=end, batch_size)?;
+        let batch = cx.step_with_pages(|cx| {
+            stream.list_pending(cx, &group, owner.as_ref(), start..=end, batch_size)
+        })?;
         next = batch.last().and_then(|last| last.id.next()).filter(|next| *next > start);
         let idle = batch.iter().filter(|pending| pending.idle_ms(now_ms) >= idle_ms_min);
-        rows.extend(idle.take(count - rows.len()).map(|pending| {
-            Value::Array(vec![
+        for pending in idle.take(count - rows.len()) {
+            let row = Value::Array(vec![
                 Value::bulk(pending.id),
                 Value::Bulk(pending.consumer.clone()),
                 number(pending.idle_ms(now_ms)),
                 number(pending.deliveries),
-            ])
-        }));
+            ]);
+            cx.hold(reply_bytes(&row))?;
+            rows.push(row);
+        }
     }
     Ok(Value::Array(rows))
 }
@@ -91,7 +95,6 @@ struct Claim {
     is_forced: bool,
     returns_only_ids: bool,
     last_id: StreamId,
-    reply_size: ReplySize,
 }
 
 impl Claim {
@@ -142,12 +145,12 @@ impl Claim {
         to.pending(id, self.delivered_ms.unwrap_or(self.now_ms), self.deliveries.unwrap_or(counted))
     }
 
-    fn reply(&mut self, cx: &mut Context, stream: &Stream, id: StreamId) -> Result<Value, Stop> {
+    fn reply(&self, cx: &mut Context, stream: &Stream, id: StreamId) -> Result<Value, Stop> {
         if self.returns_only_ids {
             return Ok(Value::bulk(id));
         }
         let entry = stream.intact(stream.entry(cx, id)?)?;
-        self.reply_size.add(cx, entry.reply())
+        Ok(entry.reply())
     }
 }
 

@@ -3,7 +3,7 @@
 //! A call never blocks. For `BLOCK`, the client's node repeats the command while its reply is null.
 
 use super::groups::{Consumer, Group};
-use super::{Entry, ReplySize, Stream, StreamId, now_ms, number};
+use super::{Entry, Stream, StreamId, now_ms, number};
 use crate::arguments::{Arguments, integer, is, shown, syntax_error};
 use crate::tree::{Direction, gather};
 use crate::{Context, Stop};
@@ -188,7 +188,7 @@ impl StreamRead {
     ) -> Result<Vec<Value>, Stop> {
         let Some(start) = after.next() else { return Ok(Vec::new()) };
         let ids = start..=StreamId::MAX;
-        let mut size = ReplySize::default();
+
         gather(stream.list_pending(cx, group, Some(consumer), ids, self.count)?, |mut pending| {
             let Some(entry) = stream.entry(cx, pending.id)? else {
                 return Ok(Value::Array(vec![Value::bulk(pending.id), Value::NullArray]));
@@ -196,7 +196,7 @@ impl StreamRead {
             pending.delivered_ms = now_ms(cx);
             pending.deliveries = pending.deliveries.saturating_add(1);
             stream.put_pending(cx, group, &pending)?;
-            size.add(cx, entry.reply())
+            Ok(entry.reply())
         })
     }
 }
@@ -211,7 +211,7 @@ fn parse_timeout(word: &[u8]) -> Result<u64, Value> {
 pub(super) fn xread(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let read = StreamRead::parse(arguments.name, arguments.words)?;
     let names = &arguments.words[read.keys.clone()];
-    let mut size = ReplySize::default();
+
     let results = gather(names.iter().zip(&arguments.words[read.keys.end..]), |(name, id)| {
         let key = arguments.key_of(name)?;
         let entries = match &read.reader {
@@ -219,7 +219,7 @@ pub(super) fn xread(cx: &mut Context, arguments: &Arguments) -> Result<Value, St
             None => read.read_alone(cx, &key, id)?,
         };
         let Some(entries) = entries else { return Ok(None) };
-        Ok(Some((Value::Bulk(name.clone()), size.add(cx, Value::Array(entries))?)))
+        Ok(Some((Value::Bulk(name.clone()), Value::Array(entries))))
     })?;
     let streams: Vec<_> = results.into_iter().flatten().collect();
     Ok(match cx.protocol() {

@@ -5,14 +5,14 @@ use super::node::{Replica, Rig, key, last_value, request};
 use super::tickets::ticket;
 use crate::{NoReplicas, read};
 use flotilla_api::redis::Value::{self, Integer};
-use flotilla_protocol::request::{FailureReason, Request};
+use flotilla_protocol::request::{Failure, FailureReason, Request};
 use flotilla_types::{Key, Mutation, Outcome};
 
 const READ_BYTES_MAX: usize = 100_000;
 
 fn small_rig() -> Rig {
     Rig::with(|options| {
-        options.limits.read_bytes_max = READ_BYTES_MAX;
+        options.fetch_bytes_max = READ_BYTES_MAX;
         options.waiting_bytes_max = READ_BYTES_MAX;
     })
 }
@@ -69,7 +69,7 @@ fn slow_runs_wait_for_large_commits() {
 #[test]
 fn slow_call_may_replace_more_than_it_may_read() {
     let mut rig = Rig::with(|options| {
-        options.limits.read_bytes_max = READ_BYTES_MAX;
+        options.fetch_bytes_max = READ_BYTES_MAX;
         options.cache_bytes_max = 0;
     });
     let ids = ["a", "b", "c"].map(|key| {
@@ -83,7 +83,7 @@ fn slow_call_may_replace_more_than_it_may_read() {
 #[test]
 fn large_value_can_be_fetched_again_after_conflicts() {
     let mut rig = Rig::with(|options| {
-        options.limits.read_bytes_max = READ_BYTES_MAX;
+        options.fetch_bytes_max = READ_BYTES_MAX;
         options.cache_bytes_max = 0;
     });
     put_zeros(&rig, "b".to_owned(), 90_000);
@@ -123,4 +123,31 @@ fn commits_that_wait_for_a_quorum_do_not_stop_other_shards() {
     rig.state().leaderless = None;
     assert_eq!(rig.value(waiting), Integer(2 * READ_BYTES_MAX as i64 + 1));
     assert_eq!(rig.run("INCR {b}other"), Integer(1));
+}
+
+#[test]
+fn small_call_does_not_wait_for_a_large_one() {
+    let mut rig = small_rig();
+    let mut large = request("HSET b f");
+    large.commands[0].words.push(vec![0; 3 << 20].into());
+    rig.state().leaderless = Some(key("b"));
+    rig.state().has_stale_route = true;
+    let ids = [(); 2].map(|()| rig.submit_body(large.encode()));
+    rig.poll();
+    assert_eq!(rig.run("HINCRBY a f 1"), Integer(1));
+    assert_eq!(rig.failure(ids[1]), Failure::executor_is_full());
+    rig.state().leaderless = None;
+    assert_eq!(rig.value(ids[0]), Integer(1));
+}
+
+#[test]
+fn calls_that_grow_large_run_one_at_a_time() {
+    let mut rig = Rig::with(|options| {
+        options.quick_bytes_max = 1 << 20;
+        options.waiting_bytes_max = 1 << 20;
+    });
+    let ids = ["a", "b", "c"].map(|key| rig.submit(&format!("SETRANGE {key} 2000000 x")));
+    rig.poll();
+    assert_eq!(count(&rig.stats.slow_runs), 1);
+    assert_eq!(successes(&mut rig, &ids), 3);
 }

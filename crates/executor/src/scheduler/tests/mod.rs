@@ -2,6 +2,7 @@
 
 mod collections;
 mod full_disk;
+mod linear_work;
 mod memory;
 mod node;
 mod receipts;
@@ -233,6 +234,26 @@ fn slow_run_past_its_deadline_is_not_applied() {
     rig.advance(1);
     rig.settle();
     assert_eq!(rig.run("INCR n"), Integer(1));
+}
+
+#[test]
+fn slow_call_renews_its_reservation_until_its_commit() {
+    let mut rig = Rig::new();
+    rig.state().hot = Some(key("a"));
+    let id = rig.submit("EVAL \"for i = 1, 2e6 do end\" 0; INCR a");
+    while count(&rig.stats.conflicts) == 0 {
+        assert!(rig.step());
+    }
+    rig.state().lacks_cpu = true;
+    for _ in 0..8 {
+        rig.settle();
+        rig.advance(250);
+    }
+    rig.state().lacks_cpu = false;
+    assert_eq!(rig.value(id), Integer(1001));
+    rig.advance(1000);
+    rig.settle();
+    assert_eq!(rig.state().renewals, 9);
 }
 
 #[test]

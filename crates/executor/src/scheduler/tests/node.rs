@@ -55,6 +55,16 @@ pub(super) struct State {
     pub(super) ahead_ms: u64,
     pub(super) requests: BTreeMap<u64, Request>,
     pub(super) timers: usize,
+    /// The time of each local read.
+    pub(super) read_time: Duration,
+    pub(super) local_reads: usize,
+    /// How often a slow run has waited for rows.
+    pub(super) waits: usize,
+    pub(super) fetched_rows: usize,
+    pub(super) scanned_keys: usize,
+    pub(super) renewals: usize,
+    pub(super) cursors: Vec<Key>,
+    pub(super) format_level: Option<u32>,
     replies: BTreeMap<u64, Reply>,
     answers: BTreeMap<u64, Result<Bytes, Failure>>,
     last_id: u64,
@@ -96,6 +106,8 @@ impl Rig {
     pub(super) fn with(change: impl FnOnce(&mut Options)) -> Rig {
         let mut options = Options {
             limits: CallLimits { page_bytes: 64, small_items_max: 2, ..CallLimits::default() },
+            quick_bytes_max: 64 << 20,
+            fetch_bytes_max: 64 << 20,
             waiting_bytes_max: 64 << 20,
             cache_bytes_max: 1 << 20,
             scripts_bytes_max: 4 << 20,
@@ -283,7 +295,10 @@ impl State {
             Request::GetStale { key } if let Replica::Stale(rows) = &self.replica => {
                 value(rows.get(key))
             }
-            Request::Get { key } | Request::GetStale { key } => value(self.rows.get(key)),
+            Request::Get { key } | Request::GetStale { key } => {
+                self.fetched_rows += 1;
+                value(self.rows.get(key))
+            }
             Request::Write(mutation) => Reply::Written(self.write(mutation)),
             Request::Transaction(transaction) => Reply::Transaction(self.transact(transaction)),
             Request::Scan(scan) => Reply::Page(self.scan(scan)),
@@ -292,7 +307,25 @@ impl State {
                     Vote { then: self.transact(&part.transaction).results, ..Vote::default() };
                 Reply::Shard(ShardReply::Read { stamp: 0, vote: Some(vote) })
             }
+            Request::ReadShard(_, read) => self.read_shard(read),
             _ => Reply::Absent,
+        }
+    }
+
+    fn read_shard(&mut self, read: &ShardRead) -> Reply {
+        match read {
+            ShardRead::SaveCursor(_, key) => {
+                self.cursors.push(key.clone());
+                Reply::Shard(ShardReply::Cursor(self.cursors.len() as u64))
+            }
+            ShardRead::LoadCursor(number) => {
+                let key = self.cursors.get(*number as usize - 1).cloned();
+                Reply::Shard(ShardReply::Position(key.map(|key| (Slots::ALL, key))))
+            }
+            _ => {
+                self.renewals += usize::from(matches!(read, ShardRead::Renew(_)));
+                Reply::Absent
+            }
         }
     }
 
@@ -323,6 +356,7 @@ impl State {
         if let Some(mutation) = operation.mutation() {
             return OperationResult::Written(self.write(mutation));
         }
+        self.fetched_rows += 1;
         let Some(Stored { head, value }) = self.rows.get(operation.key()).cloned() else {
             return OperationResult::Absent;
         };
@@ -334,7 +368,7 @@ impl State {
     }
 
     /// Pages have at most three items.
-    fn scan(&self, scan: &ScanRequest) -> ScanPage {
+    fn scan(&mut self, scan: &ScanRequest) -> ScanPage {
         let rows = self.rows.iter().filter(|(key, _)| scan.range.has_key(key)).take(3);
         let item = |(key, Stored { head, value }): (&Key, &Stored)| ScanItem {
             key: key.clone(),
@@ -344,6 +378,7 @@ impl State {
             expires_at: head.deadline,
         };
         let items: Vec<_> = rows.map(item).collect();
+        self.scanned_keys += items.len();
         ScanPage { rest: items.get(2).map(|last| scan.range.behind(last.key.as_bytes())), items }
     }
 }
@@ -387,6 +422,10 @@ impl Gateway for Node {
         (state.has_stale_route || !state.is_down(group)).then_some(NodeId(1))
     }
 
+    fn format_level(&self) -> u32 {
+        self.0.borrow().format_level.unwrap_or(Feature::LongCalls.level())
+    }
+
     fn cluster(&self) -> ClusterId {
         ClusterId(1)
     }
@@ -427,8 +466,22 @@ impl Host for Node {
 }
 
 impl LocalStore for Node {
+    fn clock(&self, _key: &Key) -> Option<Timestamp> {
+        (!matches!(self.0.borrow().replica, Replica::None)).then_some(TIME)
+    }
+
+    fn fetch(&self, keys: &[Key]) -> Option<Vec<Option<Stored>>> {
+        let mut state = self.0.borrow_mut();
+        state.waits += 1;
+        state.fetched_rows += keys.len();
+        Some(keys.iter().map(|key| state.rows.get(key).cloned()).collect())
+    }
+
     fn row(&self, key: &Key) -> Option<LocalRow> {
-        let state = self.0.borrow();
+        let mut state = self.0.borrow_mut();
+        state.local_reads += 1;
+        let now = state.now + state.read_time;
+        state.now = now;
         let (rows, version) = match &state.replica {
             Replica::Leader => (&state.rows, state.version),
             Replica::Stale(rows) => (rows, Version(0)),

@@ -151,6 +151,10 @@ impl Shards {
             Request::ReadShard(..) if request.is_reservation() => {
                 replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn)
             }
+            Request::ReadShard(_, ref read) if let ShardRead::Renew(id) = **read => {
+                replica.waiting.renew_reservation(id, cx.now.instant);
+                turn.answer(waiter.to, Reply::Absent);
+            }
             Request::ReadShard(_, ref read) if let ShardRead::Release(id) = **read => {
                 self.release(group, id, cx, turn);
                 turn.answer(waiter.to, Reply::Absent);

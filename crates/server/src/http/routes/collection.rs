@@ -180,7 +180,7 @@ impl Reader<'_> {
     async fn read_step(&self, cursor: &Cursor, count: usize) -> Result<Step, Problem> {
         let mut limits = CallLimits::default();
         if count > 1 {
-            limits.read_bytes_max = STEP_BYTES_MAX;
+            limits.memory_bytes_max = STEP_BYTES_MAX;
             limits.reply_bytes_max = STEP_BYTES_MAX;
         }
         let command = cursor.command(&self.key.to_bytes(), count);

@@ -1,10 +1,10 @@
 //! The node as its executor sees it.
 
-use super::local_store::NodeLocalStore;
+use super::local_store::{NodeLocalStore, RowFetch};
 use crate::runtime::handle::NodeHandle;
 use bytes::Bytes;
 use flotilla_commands::{LocalStore, Scripts};
-use flotilla_executor::{Host, SlowResult, SlowRun};
+use flotilla_executor::{Host, SlowResult, SlowRun, first_rows};
 use flotilla_gateway::{Gateway, Pending};
 use flotilla_node::{Event, RowSource};
 use flotilla_protocol::keyspace::SlotMap;
@@ -100,9 +100,16 @@ impl Host for ExecutorHost {
 
     fn run_slowly(&self, run: SlowRun) -> Pending<SlowResult> {
         let (result, finished) = oneshot::channel();
-        let local_store = NodeLocalStore::new(&self.node, &self.store);
+        let (fetches, mut asked) = mpsc::unbounded_channel();
+        let local_store = NodeLocalStore::new(&self.node, &self.store).with_fetches(fetches);
         let _ = self.slow_jobs.send(SlowJob { run, local_store, result });
-        Box::pin(async {
+        let node = self.node.clone();
+        Box::pin(async move {
+            while let Some(RowFetch { keys, rows }) = asked.recv().await {
+                if let Some(fetched) = first_rows(&node, &keys).await {
+                    let _ = rows.send(fetched);
+                }
+            }
             match finished.await {
                 Ok(result) => result,
                 // The thread has ended, so the node is stopping.

@@ -4,9 +4,10 @@ use crate::host::clock::{Clock, thread_cpu_time};
 use crate::runtime::handle::NodeHandle;
 use flotilla_commands::{LocalRow, LocalStore};
 use flotilla_node::{LocalRows, RowSource};
-use flotilla_types::{Instant, Key, Timestamp};
+use flotilla_types::{Instant, Key, Stored, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc;
 
 /// Takes a channel, and whether it is a shard channel.
 pub(in crate::runtime) type SubscriberCounter = Arc<dyn Fn(&[u8], bool) -> u64 + Send + Sync>;
@@ -15,6 +16,14 @@ pub(super) struct NodeLocalStore {
     rows: LocalRows,
     clock: Clock,
     subscribers: Option<SubscriberCounter>,
+    /// Only the second thread may wait for rows.
+    fetches: Option<mpsc::UnboundedSender<RowFetch>>,
+}
+
+/// The first thread fetches the rows for the second.
+pub(super) struct RowFetch {
+    pub(super) keys: Vec<Key>,
+    pub(super) rows: std::sync::mpsc::Sender<Vec<Option<Stored>>>,
 }
 
 impl NodeLocalStore {
@@ -23,7 +32,12 @@ impl NodeLocalStore {
             rows: node.with_node(|node| node.local_rows(Arc::clone(store))),
             clock: node.clock(),
             subscribers: node.shared().subscribers.get().cloned(),
+            fetches: None,
         }
+    }
+
+    pub(super) fn with_fetches(self, fetches: mpsc::UnboundedSender<RowFetch>) -> NodeLocalStore {
+        NodeLocalStore { fetches: Some(fetches), ..self }
     }
 }
 
@@ -34,6 +48,12 @@ impl LocalStore for NodeLocalStore {
 
     fn clock(&self, key: &Key) -> Option<Timestamp> {
         Some(self.rows.shard_of(key)?.clock)
+    }
+
+    fn fetch(&self, keys: &[Key]) -> Option<Vec<Option<Stored>>> {
+        let (rows, fetched) = std::sync::mpsc::channel();
+        self.fetches.as_ref()?.send(RowFetch { keys: keys.to_vec(), rows }).ok()?;
+        fetched.recv().ok()
     }
 
     fn now(&self) -> Instant {

@@ -100,7 +100,9 @@ pub(crate) fn executor_options(
 ) -> Options {
     let limits = CallLimits::within(memory.total_bytes, value_bytes_max);
     Options {
-        limits: CallLimits { script_bytes_max: memory.script_bytes, ..limits },
+        limits: CallLimits { memory_bytes_max: memory.large_call_bytes, ..limits },
+        quick_bytes_max: memory.quick_call_bytes,
+        fetch_bytes_max: memory.call_fetch_bytes,
         waiting_bytes_max: memory.call_bytes,
         cache_bytes_max: memory.call_row_bytes,
         scripts_bytes_max: memory.script_state_bytes / 2,

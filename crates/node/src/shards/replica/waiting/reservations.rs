@@ -149,6 +149,12 @@ impl WaitingRequests {
         self.answer_reservations(shard, cx, turn);
     }
 
+    pub(crate) fn renew_reservation(&mut self, id: ReservationId, now: Instant) {
+        if let Some(reservation) = self.reservations.granted.get_mut(&id) {
+            reservation.until = now + RESERVATION_TIME;
+        }
+    }
+
     /// Reads the rows of the reservations whose earlier writes are applied.
     pub(super) fn answer_reservations(&mut self, shard: &Serving, cx: &Context, turn: &mut Turn) {
         if self.reservations.is_empty() {
