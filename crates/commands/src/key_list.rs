@@ -20,7 +20,7 @@ pub struct KeyQuery {
 #[derive(Clone, Copy, Debug)]
 pub struct ScanStart {
     pub cursor: u64,
-    /// The most keys in one step.
+    /// The number of keys in one step.
     pub count: usize,
     /// The keys to examine for all steps.
     pub examined_max: usize,

@@ -56,7 +56,7 @@ pub use flotilla_types::{Lifetime, LocalRow};
 pub use invocation::Invocation;
 pub use key_list::{FIRST_SAVED_CURSOR, KeyList, KeyQuery, ScanStart, ScanStep};
 pub use limits::{CallLimits, limit_text};
-pub use local_store::{Found, LocalStore, NoReplicas, Source};
+pub use local_store::{Found, LocalStore, NoReplicas, Source, Step};
 pub use memory_store::MemoryStore;
 pub use parsed::{
     ClientCommand, ConnectionCommand, Credentials, KeyspaceCommand, Parsed, ScriptCacheCommand,

@@ -79,9 +79,17 @@ pub trait Source {
 
     /// Blocks until it has the pages. `round` counts the earlier waits of the same step. After a
     /// bounded number of rounds, no page is missing, or the source can no longer wait.
-    fn wait_for(&self, _pages: &BTreeMap<Key, WantedPage>, _round: usize) {}
+    fn wait_for(&self, _pages: &BTreeMap<Key, WantedPage>, _step: Step, _round: usize) {}
 
     fn end_command(&self) {}
+}
+
+/// A part of a call that can run again alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    Command,
+    /// Of a search within a command.
+    Batch,
 }
 
 #[derive(Clone, Debug)]

@@ -15,6 +15,11 @@ use std::collections::BTreeMap;
 /// The memory of the longest pattern. A script can list the keys of any number of them.
 const QUERY_BYTES: usize = 32 << 10;
 
+/// Beyond so many steps in one fetch, they grow: their cursors replace those of other clients.
+const STEPS_MAX: usize = 16;
+/// Far below the limit of `unpack`.
+const GROWN_STEP_KEYS_MAX: usize = 2000;
+
 pub(crate) struct Listing<'a> {
     node: &'a dyn Gateway,
     query: KeyQuery,
@@ -113,10 +118,11 @@ impl<'a> Listing<'a> {
     ) -> Result<BTreeMap<u64, ScanStep>, Failure> {
         assert!(self.rest.is_none() || self.last_examined.is_some(), "a scan makes progress");
         let mut rest = std::mem::take(&mut self.keys).into_iter();
+        let count = start.count.max(GROWN_STEP_KEYS_MAX.min(rest.len() / STEPS_MAX));
         let mut steps = BTreeMap::new();
         let mut cursor = start.cursor;
         loop {
-            let keys = Vec::from_iter(rest.by_ref().take(start.count));
+            let keys = Vec::from_iter(rest.by_ref().take(count));
             let is_final = rest.len() == 0;
             let last = if is_final {
                 self.last_examined.take().filter(|_| self.rest.is_some())

@@ -9,7 +9,7 @@ use flotilla_gateway::{Gateway, Pending, requests};
 use flotilla_protocol::call::{Privileges, RESERVATION_TIME, ReservationId};
 use flotilla_protocol::request::Failure;
 use flotilla_types::{
-    Feature, Key, OperationResult, ShardId, Transaction, TransactionResult, planted_bug,
+    Feature, Instant, Key, OperationResult, ShardId, Transaction, TransactionResult, planted_bug,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -31,6 +31,7 @@ pub(crate) struct Reservation {
     shards: BTreeSet<ShardId>,
     /// Its renewals end with it.
     life: Rc<()>,
+    since: Instant,
 }
 
 impl Reservation {
@@ -45,6 +46,7 @@ impl Reservation {
         let deadline = node.now() + timeout;
         let shards = in_locking_order(&*node, id, keys);
         let mut reservation = Reservation {
+            since: node.now(),
             node,
             id: ReservationId(id),
             shards: BTreeSet::new(),
@@ -64,13 +66,17 @@ impl Reservation {
         (reservation, rows)
     }
 
+    pub(crate) fn is_renewed(&self) -> bool {
+        Rc::weak_count(&self.life) > 0
+    }
+
     /// Keeps the keys reserved during runs that take longer than [`RESERVATION_TIME`].
     pub(crate) fn renewals(&self) -> impl Future<Output = ()> + use<> {
         let node = self.node.clone();
         let id = self.id;
         let shards = self.shards.clone();
         let life = Rc::downgrade(&self.life);
-        let end = node.now() + RENEWED_TIME_MAX;
+        let end = self.since + RENEWED_TIME_MAX;
         async move {
             while node.allows(Feature::LongCalls) && life.strong_count() > 0 && node.now() < end {
                 for shard in &shards {

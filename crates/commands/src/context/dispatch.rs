@@ -7,7 +7,7 @@ use crate::request::{reply_bytes, unshare};
 use crate::table::Action;
 use crate::{
     Answer, CallReply, CallRequest, Command, ConnectionCommand, Invocation, KeyspaceCommand,
-    Limits, Parsed, ServerCommand,
+    Limits, Parsed, ServerCommand, Step,
 };
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -42,7 +42,7 @@ impl Context<'_> {
         self.depth += 1;
         self.overlay.keep_command();
         self.started_commands += 1;
-        let result = self.step_with_pages(|cx| {
+        let result = self.repeat_for_pages(Step::Command, |cx| {
             cx.hold(words.len() * WORD_BYTES)?;
             cx.act(command, &arguments).inspect_err(|_| cx.overlay.undo_command())
         });

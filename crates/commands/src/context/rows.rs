@@ -1,9 +1,10 @@
 //! Reads and writes keys and pages for a command.
 
 use super::{Context, Stop};
+use crate::limits::check_bytes;
 use crate::pass::overlay::{Base, EntryId};
 use crate::plan::refusal_reply;
-use crate::{Flags, Found};
+use crate::{Flags, Found, Step};
 use bytes::Bytes;
 use flotilla_types::{
     Key, KeyAccess, Lifetime, Pages, Stored, Tag, Ttl, ValueType, Version, WriteRefusal,
@@ -138,6 +139,14 @@ impl Context<'_> {
     /// step runs again, not the whole call. `body` must undo its changes when it fails.
     pub(crate) fn step_with_pages<T>(
         &mut self,
+        body: impl FnMut(&mut Self) -> Result<T, Stop>,
+    ) -> Result<T, Stop> {
+        self.repeat_for_pages(Step::Batch, body)
+    }
+
+    pub(super) fn repeat_for_pages<T>(
+        &mut self,
+        step: Step,
         mut body: impl FnMut(&mut Self) -> Result<T, Stop>,
     ) -> Result<T, Stop> {
         if !self.source.can_wait() {
@@ -155,7 +164,7 @@ impl Context<'_> {
             {
                 break result;
             }
-            self.source.wait_for(&std::mem::take(&mut self.wanted.pages), round);
+            self.source.wait_for(&std::mem::take(&mut self.wanted.pages), step, round);
             self.rng = rng.clone();
             round += 1;
         };
@@ -193,6 +202,8 @@ impl Context<'_> {
     pub(super) fn touch(&mut self, key: &Key) -> Result<EntryId, Stop> {
         self.charge(ROW_UNITS)?;
         let (id, is_new) = self.overlay.touch_key(key);
+        // Even a refused call sends a check for each key.
+        check_bytes("writes", 2 * self.overlay.usage().key_bytes, self.limits().new_bytes_max)?;
         if is_new && self.source.is_busy(key) {
             return Err(Stop::Busy);
         }

@@ -51,6 +51,7 @@ pub(crate) struct Entry {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
     keys: usize,
+    pub(crate) key_bytes: usize,
     /// The pages and messages that it writes.
     internal_rows: usize,
     pub(crate) read_bytes: usize,
@@ -130,7 +131,7 @@ impl Usage {
     /// The memory of its rows.
     pub(crate) fn bytes(&self) -> usize {
         let overhead = self.keys * KEY_BYTES + self.internal_rows * INTERNAL_ROW_BYTES;
-        overhead + self.read_bytes + self.rewritten_bytes
+        overhead + self.key_bytes + self.read_bytes + self.rewritten_bytes
     }
 }
 
@@ -153,7 +154,7 @@ impl Overlay {
         let is_new = self.touch(id);
         if is_new {
             self.usage.keys += 1;
-            self.usage.read_bytes += key.as_bytes().len();
+            self.usage.key_bytes += key.as_bytes().len();
         }
         (id, is_new)
     }

@@ -78,7 +78,11 @@ pub(super) fn splice(
 ) -> Result<Root, Stop> {
     let mut added = Vec::new();
     let mut count = root.count - (ranks.end - ranks.start);
+    let mut new_bytes = 0;
     for (key, value) in items {
+        new_bytes += key.as_ref().len() + value.as_ref().len();
+        // Small items are copied into their pages once more.
+        sink.check_room((new_bytes + added.len()) as u64)?;
         write_leaf_entry(sink, sizes, key.as_ref(), value.as_ref(), &mut added);
         count += 1;
     }

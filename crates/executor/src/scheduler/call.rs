@@ -6,14 +6,14 @@ use crate::reservation::Reservation;
 use flotilla_commands::{CallRequest, KeyList};
 use flotilla_protocol::call::{CallJob, Recipient};
 use flotilla_protocol::request::Failure;
-use flotilla_types::{Instant, Key, Permit, WriteTicket};
+use flotilla_types::{Check, Instant, Key, Permit, WriteTicket};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The memory of a key in its call and in a queue of its own, without its name.
 const KEY_QUEUE_BYTES: usize = 256;
-/// A call waits for so many of its declared, first, last and changed keys. Only checks decide, so
+/// A call waits for so many of its declared, first and last keys. Only checks decide, so
 /// the others need no queue.
 const QUEUED_KEYS_MAX: usize = 1024;
 /// A fetch is short if it does not add this many rows, and half of those so far.
@@ -59,6 +59,7 @@ pub(super) struct PendingCall {
     /// The declared keys, sorted. Then the other keys of its last run.
     keys: Vec<Key>,
     declared: usize,
+    checked_keys: Vec<Key>,
     pub(super) has_run: bool,
     pub(super) effect: RunEffect,
     pub(super) conflicts: u32,
@@ -116,6 +117,7 @@ impl PendingCall {
             is_queued: false,
             declared: keys.len(),
             keys,
+            checked_keys: Vec::new(),
             has_run: false,
             effect: RunEffect::Nothing,
             conflicts: 0,
@@ -168,15 +170,17 @@ impl PendingCall {
         earlier_runs.map_or(0, |runs| WAITS_GROWTH.saturating_pow(runs + 2))
     }
 
-    /// Other clients have changed these keys. From now on, they count as declared.
-    pub(super) fn note_changed(&mut self, changed: &[Key]) {
-        assert!(!self.is_queued, "the queue finds a call by its keys");
-        let room = (2 * QUEUED_KEYS_MAX).saturating_sub(self.declared);
-        let mut declared: BTreeSet<Key> = self.keys.drain(..self.declared).collect();
-        declared.extend(changed.iter().take(room).cloned());
-        self.keys.retain(|key| !declared.contains(key));
-        self.declared = declared.len();
-        self.keys.splice(..0, declared);
+    /// Its commit has failed with these checks. If that repeats, it must reserve all their keys.
+    pub(super) fn note_conflict(&mut self, checks: &[Check]) {
+        self.conflicts += 1;
+        if self.conflicts > 1 && self.keys.len() >= QUEUED_KEYS_MAX {
+            self.checked_keys = checks.iter().map(|check| check.key.clone()).collect();
+        }
+    }
+
+    /// Includes keys without a queue, and may repeat some.
+    pub(super) fn keys_to_reserve(&self) -> impl Iterator<Item = &Key> {
+        self.keys.iter().chain(&self.checked_keys)
     }
 
     /// The keys that its next run will probably use.
@@ -203,7 +207,9 @@ impl PendingCall {
         self.keys.shrink_to(2 * self.keys.len());
         let undeclared = self.keys[self.declared..].iter();
         let key_bytes: usize = undeclared.map(|key| KEY_QUEUE_BYTES + key.as_bytes().len()).sum();
-        self.permit.resize(key_bytes + self.list_bytes + other_bytes)
+        let checked =
+            self.checked_keys.iter().map(|key| 2 * size_of::<Key>() + key.as_bytes().len());
+        self.permit.resize(key_bytes + checked.sum::<usize>() + self.list_bytes + other_bytes)
     }
 
     pub(super) fn is_late(&self, now: Instant) -> bool {

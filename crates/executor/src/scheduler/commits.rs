@@ -236,22 +236,17 @@ impl Scheduler {
         rows: Result<Fetched, Failure>,
     ) {
         if let Ok(rows) = &rows {
-            let mut changed = Vec::new();
             for Check { key, expected } in batch.checks() {
                 if let Some(row) = rows.rows.get(key)
                     && *expected != state_of(row.as_ref())
                 {
                     let version = row.as_ref().map(|stored| stored.head.version);
                     self.contention.note_conflict(key, version, self.host.now());
-                    changed.push(key.clone());
                 }
-            }
-            if batch.is_large() {
-                batch.members[0].call.note_changed(&changed);
             }
         }
         for member in &mut batch.members {
-            member.call.conflicts += 1;
+            member.call.note_conflict(&batch.commit.transaction.checks);
         }
         self.repeat_with(batch, rows);
     }

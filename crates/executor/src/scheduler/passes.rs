@@ -65,11 +65,11 @@ impl Scheduler {
             } else if (is_alone || call.is_slow()) && !taken.completed.is_empty() {
                 self.queue.put_back(call);
                 break;
+            } else if call.is_slow() {
+                self.run_slowly(call);
             } else if self.lacks_reservation(&call, &taken.reserved) {
                 self.queue.enter_key_queues(&mut call);
                 taken.postponed.push((call, None));
-            } else if call.is_slow() {
-                self.run_slowly(call);
             } else {
                 self.run(call, pass, local_store, &mut taken);
             }
@@ -80,7 +80,7 @@ impl Scheduler {
         taken
     }
 
-    fn lacks_reservation(&self, call: &PendingCall, reserved: &BTreeSet<Key>) -> bool {
+    pub(super) fn lacks_reservation(&self, call: &PendingCall, reserved: &BTreeSet<Key>) -> bool {
         call.reservation.is_none() && self.contended_keys(call).any(|key| !reserved.contains(key))
     }
 

@@ -26,7 +26,7 @@ impl Scheduler {
         // On slow links, further conflicts would use up the time of the call.
         let is_urgent = call.conflicts > 0 && (call.is_slow() || self.host.now() >= call.urgent_at);
         let wants_all = call.conflicts >= CONFLICTS_MAX || is_urgent;
-        call.keys().iter().filter(move |key| wants_all || self.contention.is_contended(key))
+        call.keys_to_reserve().filter(move |key| wants_all || self.contention.is_contended(key))
     }
 
     /// The call is in the queues of its keys, so later ones wait for it.
@@ -65,14 +65,8 @@ impl Scheduler {
             self.contention.note_read(key, stored.as_ref().map(|stored| stored.head.version), now);
         }
         call.pins.extend(self.keep(rows).ok());
-        if call.is_slow() {
-            let renewals = held.renewals();
-            self.spawn(async {
-                renewals.await;
-                Event::RenewalsEnded
-            });
-        }
+
         call.reservation = Some(held);
-        self.queue.put_back(call);
+        if call.is_slow() { self.begin_slow_run(call) } else { self.queue.put_back(call) }
     }
 }

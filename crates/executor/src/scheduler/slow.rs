@@ -16,7 +16,7 @@ use flotilla_commands::{
     Pass, Scripts,
 };
 use flotilla_types::{Instant, Key, Timestamp};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ const END_MARGIN: Duration = Duration::from_millis(200);
 pub(super) struct SlowLane {
     /// By overruns and number. Calls with a reservation go first, because other writers wait.
     waiting: BTreeMap<(u32, u64), Box<PendingCall>>,
+    /// Also while the next run reserves its keys.
     is_running: bool,
     /// The call of that run. At its deadline it is answered, while its outcome is still certain.
     running: Option<Box<PendingCall>>,
@@ -58,6 +59,10 @@ pub struct SlowResult {
 impl SlowLane {
     pub(super) fn script_bytes(&self) -> usize {
         self.script_bytes
+    }
+
+    fn has_holder(&self) -> bool {
+        self.waiting.values().next().is_some_and(|call| call.reservation.is_some())
     }
 
     pub(super) fn take_late(&mut self, now: Instant) -> impl Iterator<Item = Box<PendingCall>> {
@@ -101,18 +106,41 @@ impl SlowRun {
 impl Scheduler {
     pub(super) fn run_slowly(&mut self, mut call: Box<PendingCall>) {
         self.queue.enter_key_queues(&mut call);
+        // Other writers must not wait while the thread runs another call.
+        if !self.can_start_slow_run() || self.slow.has_holder() {
+            call.reservation = None;
+        }
         let overruns = if call.reservation.is_some() { 0 } else { call.overruns };
         self.slow.waiting.insert((overruns, call.number), call);
     }
 
+    fn can_start_slow_run(&self) -> bool {
+        !self.slow.is_running && self.has_room_for_batches() && self.has_room_for_large_batch()
+    }
+
     /// Starts the next run, unless the thread is busy or its commit would have no room.
     pub(super) fn start_slow_run(&mut self) {
-        if self.slow.is_running || !self.has_room_for_batches() || !self.has_room_for_large_batch()
-        {
+        if !self.can_start_slow_run() {
             return;
         }
         let Some((_, call)) = self.slow.waiting.pop_first() else { return };
         self.slow.is_running = true;
+        if self.lacks_reservation(&call, &BTreeSet::new()) {
+            self.reserve(call);
+        } else {
+            self.begin_slow_run(call);
+        }
+    }
+
+    pub(super) fn begin_slow_run(&mut self, call: Box<PendingCall>) {
+        assert!(self.slow.is_running && self.slow.running.is_none(), "the call has the thread");
+        if let Some(reservation) = call.reservation.as_ref().filter(|held| !held.is_renewed()) {
+            let renewals = reservation.renewals();
+            self.spawn(async {
+                renewals.await;
+                Event::RenewalsEnded
+            });
+        }
         stats::add(&self.stats.runs, 1);
         stats::add(&self.stats.slow_runs, 1);
         let host = self.host.clone();

@@ -4,7 +4,7 @@
 use super::rows::Rows;
 use crate::fetch::Fetched;
 use bytes::Bytes;
-use flotilla_commands::{Found, KeyList, LocalStore, Source, WantedPage};
+use flotilla_commands::{Found, KeyList, LocalStore, Source, Step, WantedPage};
 use flotilla_types::{Instant, Key, Stored};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -24,7 +24,9 @@ pub(super) struct WaitingRows<'a> {
     limits: WaitLimits,
     keys: RefCell<Fetched>,
     key_waits: Cell<usize>,
-    pages: RefCell<Fetched>,
+    /// A command that runs again must find its pages, however many batches it has.
+    command_pages: RefCell<Fetched>,
+    batch_pages: RefCell<Fetched>,
     /// Set for the rest of a command whose pages cannot be fetched together.
     is_one_by_one: Cell<bool>,
     /// A leader did not answer, or a head is stale. The scheduler handles both.
@@ -51,7 +53,8 @@ impl<'a> WaitingRows<'a> {
             limits,
             keys: RefCell::default(),
             key_waits: Cell::new(0),
-            pages: RefCell::default(),
+            command_pages: RefCell::default(),
+            batch_pages: RefCell::default(),
             is_one_by_one: Cell::new(false),
             has_failed: Cell::new(false),
         }
@@ -78,26 +81,44 @@ impl<'a> WaitingRows<'a> {
 
     fn fetch_page(&self, key: &Key, is_valid: &dyn Fn(&[u8]) -> bool) -> Option<Bytes> {
         let row = self.fetch(slice::from_ref(key))?.pop()?;
-        self.drop_pages_beyond(self.limits.page_bytes_max);
-        self.add_page(key, row, is_valid);
+        self.drop_old_pages(Step::Batch);
+        self.add_page(Step::Batch, key, row, is_valid);
         self.fetched_page(key, is_valid)
     }
 
-    fn add_page(&self, key: &Key, row: Option<Stored>, is_valid: &dyn Fn(&[u8]) -> bool) {
+    fn pages_of(&self, step: Step) -> &RefCell<Fetched> {
+        match step {
+            Step::Command => &self.command_pages,
+            Step::Batch => &self.batch_pages,
+        }
+    }
+
+    fn add_page(
+        &self,
+        step: Step,
+        key: &Key,
+        row: Option<Stored>,
+        is_valid: &dyn Fn(&[u8]) -> bool,
+    ) {
         match row {
-            Some(page) if is_valid(&page.value) => self.pages.borrow_mut().add(key, Some(page)),
+            Some(page) if is_valid(&page.value) => {
+                self.pages_of(step).borrow_mut().add(key, Some(page))
+            }
             _ => self.has_failed.set(true),
         }
     }
 
     fn fetched_page(&self, key: &Key, is_valid: &dyn Fn(&[u8]) -> bool) -> Option<Bytes> {
-        let page = self.pages.borrow().get(key)?.value.clone();
-        is_valid(&page).then_some(page)
+        [&self.command_pages, &self.batch_pages].into_iter().find_map(|pages| {
+            let page = pages.borrow().get(key)?.value.clone();
+            is_valid(&page).then_some(page)
+        })
     }
 
-    fn drop_pages_beyond(&self, bytes_max: usize) {
-        if self.pages.borrow().bytes > bytes_max {
-            self.pages.take();
+    fn drop_old_pages(&self, step: Step) {
+        let pages = self.pages_of(step);
+        if pages.borrow().bytes > KEPT_BYTES_MAX.min(self.limits.page_bytes_max / 4) {
+            pages.take();
         }
     }
 }
@@ -109,6 +130,8 @@ impl Source for WaitingRows<'_> {
             return found;
         }
         self.key_waits.set(self.key_waits.get() + 1);
+        // One at a time, the local disk is faster than a leader.
+        self.rows.key_reads.reset();
         self.fetch_key(key).unwrap_or(Found::Unknown)
     }
 
@@ -130,25 +153,26 @@ impl Source for WaitingRows<'_> {
         !self.has_failed.get()
     }
 
-    fn wait_for(&self, pages: &BTreeMap<Key, WantedPage>, round: usize) {
+    fn wait_for(&self, pages: &BTreeMap<Key, WantedPage>, step: Step, round: usize) {
         // The pass itself has a copy of the page, which does not fit its parent.
         if self.is_one_by_one.get() {
             return self.has_failed.set(true);
         }
         if round == 0 {
-            self.drop_pages_beyond(KEPT_BYTES_MAX.min(self.limits.page_bytes_max / 2));
+            self.drop_old_pages(step);
         }
         let keys = Vec::from_iter(pages.keys().cloned());
         let mut rest = &keys[..];
         while !rest.is_empty() {
-            if round >= ROUNDS_MAX || self.pages.borrow().bytes > self.limits.page_bytes_max {
+            let bytes = self.command_pages.borrow().bytes + self.batch_pages.borrow().bytes;
+            if round >= ROUNDS_MAX || bytes > self.limits.page_bytes_max {
                 return self.is_one_by_one.set(true);
             }
             let Some(rows) = self.fetch(&rest[..rest.len().min(PAGES_PER_WAIT)]) else { return };
             assert!(!rows.is_empty(), "a wait brings a row");
             let (fetched, later) = rest.split_at(rows.len());
             for (key, row) in fetched.iter().zip(rows) {
-                self.add_page(key, row, &|page| pages[key].accepts(page));
+                self.add_page(step, key, row, &|page| pages[key].accepts(page));
             }
             rest = later;
         }
@@ -157,6 +181,7 @@ impl Source for WaitingRows<'_> {
     fn end_command(&self) {
         self.is_one_by_one.set(false);
         self.rows.page_reads.reset();
-        self.drop_pages_beyond(KEPT_BYTES_MAX);
+        self.drop_old_pages(Step::Command);
+        self.drop_old_pages(Step::Batch);
     }
 }

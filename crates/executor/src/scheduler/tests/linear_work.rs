@@ -76,6 +76,12 @@ fn search_passes_more_remote_pages_than_a_call_may_fetch() {
     rig.run("RPUSH a last");
     rig.state().replica = Replica::None;
     assert_eq!(rig.run("LPOS a last"), Integer(2000));
+    rig.advance(1000);
+    assert_eq!(rig.run("LSET a 1000 middle"), Value::OK);
+    rig.advance(1000);
+    rig.state().waits = 0;
+    assert_eq!(rig.run("LREM a 0 middle"), Integer(1));
+    assert!(rig.state().waits < 4000, "the pages came one by one");
 }
 
 #[test]

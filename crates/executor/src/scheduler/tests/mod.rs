@@ -257,6 +257,33 @@ fn slow_call_renews_its_reservation_until_its_commit() {
 }
 
 #[test]
+fn call_that_waits_for_the_second_thread_reserves_nothing() {
+    let mut rig = Rig::new();
+    let slow = "EVAL \"for i = 1, 2e6 do end\" 0";
+    rig.state().hot = Some(key("a"));
+    let id = rig.submit(&format!("{slow}; INCR a"));
+    while count(&rig.stats.commits) == 0 {
+        assert!(rig.step());
+    }
+    rig.state().lacks_cpu = true;
+    rig.submit(slow);
+    rig.settle();
+    assert_eq!((count(&rig.stats.conflicts), count(&rig.stats.reservations)), (1, 0));
+    rig.state().lacks_cpu = false;
+    assert_eq!(rig.value(id), Integer(1001));
+}
+
+#[test]
+fn call_with_many_keys_reserves_all_after_conflicts() {
+    let mut rig = Rig::new();
+    rig.state().hot = Some(key("4000"));
+    let script = "for i = 1, 2e6 do end \
+                  for i = 1, 8000 do redis.call('get', i) end return redis.call('incr', 'a')";
+    assert_eq!(rig.run(&format!("EVAL \"{script}\" 0")), Integer(1));
+    assert_eq!(rig.state().reserved.len(), 8001);
+}
+
+#[test]
 fn longest_waiting_client_is_served_first() {
     let mut rig = Rig::new();
     let ids = [5, 900, 70].map(|ms| {

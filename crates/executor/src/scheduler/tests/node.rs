@@ -15,7 +15,7 @@ use flotilla_protocol::transaction::{ShardRead, ShardReply, Vote};
 use flotilla_types::*;
 use futures_util::FutureExt;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -63,6 +63,7 @@ pub(super) struct State {
     pub(super) fetched_rows: usize,
     pub(super) scanned_keys: usize,
     pub(super) renewals: usize,
+    pub(super) reserved: BTreeSet<Key>,
     pub(super) cursors: Vec<Key>,
     pub(super) format_level: Option<u32>,
     replies: BTreeMap<u64, Reply>,
@@ -258,6 +259,9 @@ impl State {
     fn serve(&mut self, request: &Request) -> Reply {
         let request = match request {
             Request::Privileged(privileges, inner) if privileges.reservation.is_some() => {
+                if let Some(hot) = self.hot.clone().filter(|hot| !self.reserved.contains(hot)) {
+                    self.write(&Mutation::new(hot, Change::Increment { by: 1000 }));
+                }
                 return self.execute(inner);
             }
             Request::Privileged(_, removal) => removal,
@@ -303,6 +307,7 @@ impl State {
             Request::Transaction(transaction) => Reply::Transaction(self.transact(transaction)),
             Request::Scan(scan) => Reply::Page(self.scan(scan)),
             Request::ReadShard(_, read) if let ShardRead::Reserve(_, part) = &**read => {
+                self.reserved.extend(part.transaction.keys().cloned());
                 let vote =
                     Vote { then: self.transact(&part.transaction).results, ..Vote::default() };
                 Reply::Shard(ShardReply::Read { stamp: 0, vote: Some(vote) })
