@@ -61,6 +61,7 @@ fn control(store: &mut MemoryStore, directive: &str) {
         ["tiny"] => {
             store.limits.page_bytes = 64;
             store.limits.small_items_max = 2;
+            store.limits.freed_items_max = 1;
         }
         _ => panic!("unknown directive {directive:?}"),
     }

@@ -68,3 +68,4 @@ pub use pass::{
 pub use plan::{Plan, Shape};
 pub use request::{Answer, CallReply, CallRequest, Caller, Note, reply_bytes};
 pub use table::{Command, Flags, LookupError};
+pub use tree::{DetachedPages, SweepStep};

@@ -18,6 +18,8 @@ pub struct CallLimits {
     pub page_bytes: usize,
     /// The most items of a collection in one row.
     pub small_items_max: usize,
+    /// The range removals of a call free this many items at once. Further ones are freed later.
+    pub freed_items_max: u64,
     /// Everything that a running call keeps: its keys, the rows that it has read or changed, the
     /// items of its current command, its replies, and the memory of its script.
     pub memory_bytes_max: usize,
@@ -45,6 +47,7 @@ impl CallLimits {
             value_bytes_max,
             page_bytes: 2 << 10,
             small_items_max: 128,
+            freed_items_max: 512,
             memory_bytes_max: (memory_bytes / 4).min(512 << 20).max(3 * largest_row),
             new_bytes_max: for_values(MESSAGE_BYTES_MAX),
             reply_bytes_max: for_values(MESSAGE_BYTES_MAX),

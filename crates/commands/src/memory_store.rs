@@ -1,15 +1,15 @@
 //! Runs calls on rows in memory, for tests. Commits are applied by the state machine's `evaluate`.
 
 use crate::{
-    Attempt, CallLimits, CallReply, CallRequest, Caller, Context, Delay, Environment,
-    FIRST_SAVED_CURSOR, Found, KeyList, KeyQuery, NoReplicas, Pass, ScanStart, ScanStep, Scripts,
-    Source, Stop,
+    Attempt, CallLimits, CallReply, CallRequest, Caller, Context, Delay, DetachedPages,
+    Environment, FIRST_SAVED_CURSOR, Found, KeyList, KeyQuery, NoReplicas, Pass, ScanStart,
+    ScanStep, Scripts, Source, Stop, SweepStep,
 };
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Protocol, Reader, Value};
 use flotilla_types::{
-    Change, Edit, Key, KeyUpdate, Mutation, MutationResult, Rng, Space, Stored, Timestamp, Ttl,
-    Version, evaluate,
+    Change, Edit, Key, KeyUpdate, Mutation, MutationResult, Purpose, Rng, Slot, Space, Stored,
+    Timestamp, Ttl, Version, evaluate,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,6 +23,9 @@ pub struct MemoryStore {
     pub space: Space,
     pub protocol: Protocol,
     pub limits: CallLimits,
+    pub format_level: u32,
+    /// Whether detached pages stay until [`MemoryStore::sweep`].
+    pub delays_sweeps: bool,
     scripts: Scripts,
     rows: BTreeMap<Key, Stored>,
     lists: Vec<Arc<KeyList>>,
@@ -44,6 +47,8 @@ impl MemoryStore {
             space: Space::DEFAULT,
             protocol: Protocol::Resp2,
             limits,
+            format_level: u32::MAX,
+            delays_sweeps: false,
             scripts: Scripts::new(SCRIPT_STATE_BYTES),
             rows: BTreeMap::new(),
             lists: Vec::new(),
@@ -151,6 +156,34 @@ impl MemoryStore {
             let keys = pages.key(0)..=pages.key(u64::MAX);
             self.rows.extract_if(keys, |_, _| true).for_each(drop);
         }
+        if !self.delays_sweeps {
+            self.sweep(usize::MAX);
+        }
+    }
+
+    /// Deletes detached pages, like a sweeper that fails after this many steps for each marker.
+    pub fn sweep(&mut self, steps_max: usize) {
+        let rows = self.rows.range(Key::internal(Purpose::Detached, Slot(0), &[])..);
+        let markers = rows.filter(|(key, _)| key.internal_name(Purpose::Detached).is_some());
+        let sweeps: Vec<_> = markers
+            .map(|(key, stored)| DetachedPages::decode(key, &stored.value).expect("a valid marker"))
+            .collect();
+        for mut detached in sweeps {
+            for _ in 0..steps_max {
+                match detached.next_step() {
+                    SweepStep::Read(keys) => {
+                        let pages = keys.iter().map(|key| self.rows.get(key).cloned());
+                        detached.handle_read(pages.collect());
+                    }
+                    SweepStep::Delete(keys) => {
+                        for key in keys {
+                            self.rows.remove(&key);
+                        }
+                    }
+                    SweepStep::Done => break,
+                }
+            }
+        }
     }
 
     pub(crate) fn in_pass<T>(
@@ -167,8 +200,12 @@ impl MemoryStore {
             time_max: self.limits.time_max,
             is_repeated: false,
         };
-        let environment =
-            Environment { local_store: &NoReplicas, scripts: &self.scripts, limits: &self.limits };
+        let environment = Environment {
+            local_store: &NoReplicas,
+            scripts: &self.scripts,
+            limits: &self.limits,
+            format_level: self.format_level,
+        };
         let mut pass = Pass::new(environment);
         let result = run(&mut pass, &attempt);
         for commit in pass.finish().commits {

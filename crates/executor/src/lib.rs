@@ -13,7 +13,7 @@
 //! | `fetch`, `reservation` | gets rows from their leaders; keeps other writers away from them |
 //! | `listing` | gets the keys for `KEYS` and `SCAN` |
 //! | `pools` | limits the memory of calls that are not running |
-//! | `sweeper` | deletes the pages of removed collections |
+//! | `sweeper` | deletes the pages of removed collections and ranges |
 
 mod client;
 mod fetch;

@@ -166,8 +166,12 @@ pub async fn read_with<T>(
 impl Snapshot<'_> {
     fn run<T>(&self, time_max: Duration, run: impl FnOnce(&mut Pass, &Attempt) -> T) -> T {
         let scripts = &Scripts::new(0);
-        let environment =
-            Environment { local_store: self.local_store, scripts, limits: self.limits };
+        let environment = Environment {
+            local_store: self.local_store,
+            scripts,
+            limits: self.limits,
+            format_level: self.node.format_level(),
+        };
         let node_time = self.node.time();
         let attempt = Attempt {
             request: self.request,

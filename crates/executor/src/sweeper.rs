@@ -1,10 +1,12 @@
-//! Deletes the pages of collections whose heads are gone.
+//! Deletes the pages that no head refers to.
 //!
-//! The state machine leaves a garbage marker for each, and the leader of the marker's shard sweeps.
-//! The marker is deleted last, so any leader can continue.
+//! The state machine leaves a marker for each removed head, and a large range removal leaves one
+//! for the pages that it has detached. The leader of the marker's shard sweeps. The marker is
+//! deleted last, so any leader can continue.
 
-use crate::fetch::{key_scan, scan};
+use crate::fetch::{key_scan, rows_at_once, scan};
 use crate::{Host, Stats, stats};
+use flotilla_commands::{DetachedPages, SweepStep};
 use flotilla_gateway::requests;
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::scan::{PageFill, ScanItem, ScanRequest};
@@ -46,8 +48,8 @@ pub(crate) async fn sweep(host: &dyn Host, stats: &Stats) {
 /// A marker that fails does not stop the others: its pages may be in another shard.
 async fn sweep_slots(host: &dyn Host, slots: Slots, stats: &Stats) -> Result<(), Failure> {
     let mut result = Ok(());
-    let mut rest = Some(KeyRange::of_purpose(Purpose::Garbage));
-    while let Some(range) = rest {
+    let mut ranges = Vec::from([Purpose::Detached, Purpose::Garbage].map(KeyRange::of_purpose));
+    while let Some(range) = ranges.pop() {
         let request = ScanRequest {
             keys_only: false,
             items_max: PARALLEL_MARKERS,
@@ -56,28 +58,70 @@ async fn sweep_slots(host: &dyn Host, slots: Slots, stats: &Stats) -> Result<(),
         let page = scan(host, request, host.now() + TIMEOUT).await?;
         let sweeps = page.items.iter().map(|marker| sweep_marker(host, marker, stats));
         result = join_all(sweeps).await.into_iter().fold(result, Result::and);
-        rest = page.rest;
+        ranges.extend(page.rest);
     }
     result
 }
 
 async fn sweep_marker(host: &dyn Host, marker: &ScanItem, stats: &Stats) -> Result<(), Failure> {
+    if marker.key.internal_name(Purpose::Detached).is_some() {
+        sweep_detached(host, marker, stats).await
+    } else {
+        sweep_collection(host, marker, stats).await
+    }
+}
+
+async fn sweep_collection(
+    host: &dyn Host,
+    marker: &ScanItem,
+    stats: &Stats,
+) -> Result<(), Failure> {
     let mut rest = marker.value.as_deref().and_then(Pages::decode).map(|pages| pages.range());
     while let Some(range) = rest {
         let page = scan(host, key_scan(range, PageFill::Whole), host.now() + TIMEOUT).await?;
         rest = page.rest;
         let mut keys: Vec<Key> = page.items.into_iter().map(|item| item.key).collect();
-        let page_count = keys.len();
         if rest.is_none() {
             keys.push(marker.key.clone());
         }
-        let delete = requests::transact(deletion(host, marker, keys));
-        if !delete.send(host, TIMEOUT).await?.succeeded {
+        if !delete(host, marker, keys, stats).await? {
             break;
         }
-        stats::add(&stats.swept_pages, page_count);
     }
     Ok(())
+}
+
+async fn sweep_detached(host: &dyn Host, marker: &ScanItem, stats: &Stats) -> Result<(), Failure> {
+    let value = marker.value.clone().unwrap_or_default();
+    let Ok(mut detached) = DetachedPages::decode(&marker.key, &value) else { return Ok(()) };
+    loop {
+        match detached.next_step() {
+            SweepStep::Read(keys) => {
+                detached.handle_read(rows_at_once(host, &keys, host.now() + TIMEOUT).await?);
+            }
+            SweepStep::Delete(keys) => {
+                if !delete(host, marker, keys, stats).await? {
+                    return Ok(());
+                }
+            }
+            SweepStep::Done => return Ok(()),
+        }
+    }
+}
+
+/// Returns whether the marker still existed.
+async fn delete(
+    host: &dyn Host,
+    marker: &ScanItem,
+    keys: Vec<Key>,
+    stats: &Stats,
+) -> Result<bool, Failure> {
+    let page_count = keys.iter().filter(|key| **key != marker.key).count();
+    let result = requests::transact(deletion(host, marker, keys)).send(host, TIMEOUT).await?;
+    if result.succeeded {
+        stats::add(&stats.swept_pages, page_count);
+    }
+    Ok(result.succeeded)
 }
 
 /// Without its check, a late transaction could delete pages that a restore has brought back.

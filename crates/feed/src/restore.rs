@@ -12,7 +12,9 @@ use flotilla_protocol::keyspace::{SlotMap, even_range};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::restore::{RestoreState, RestoreStep, ShardState};
 use flotilla_protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest};
-use flotilla_types::{Feature, ShardId, Slots, VERSION_MARGIN, Version, planted_bug};
+use flotilla_types::{
+    Feature, Pages, Purpose, ShardId, Slots, VERSION_MARGIN, Version, planted_bug,
+};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -187,6 +189,10 @@ impl Restore {
     /// # Errors
     /// If a shard does not take it. Then a new attempt must begin.
     pub async fn load(&mut self, block: Block) -> Result<(), FeedError> {
+        let feature = Feature::DeferredRemovals;
+        if !self.node.allows(feature) && block.changes.iter().any(is_deferred_removal) {
+            return Err(FeedError::Invalid(feature.refusal("this backup")));
+        }
         let number = block.number;
         let mut parts = BTreeMap::<ShardId, Vec<KeyChange>>::new();
         for range in block.discarded {
@@ -332,6 +338,13 @@ impl Restore {
     }
 }
 
+/// The format of a backup does not show these rows, so that all other backups still fit level 2.
+fn is_deferred_removal(row: &KeyChange) -> bool {
+    let has_stale_entries =
+        row.tag.has_pages && row.value.get(Pages::BYTES) == Some(&Pages::STALE_HEAD_FORMAT);
+    has_stale_entries || row.key.internal_name(Purpose::Detached).is_some()
+}
+
 fn is_temporary(failure: &Failure) -> bool {
     use FailureReason::{DiskFull, Moved, ShuttingDown};
     !matches!(failure.reason, DiskFull | Moved(_) | ShuttingDown)
@@ -340,11 +353,14 @@ fn is_temporary(failure: &Failure) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::block::Sequel;
     use flotilla_gateway::Pending;
     use flotilla_protocol::request::{Reply, Request};
     use flotilla_protocol::transaction::{ShardRead, ShardReply};
     use flotilla_protocol::watch::Position;
-    use flotilla_types::{ClusterId, GroupId, Instant, NodeId, Timestamp};
+    use flotilla_types::{
+        ClusterId, GroupId, Instant, Key, NodeId, Slot, Tag, Timestamp, ValueType,
+    };
     use std::cell::Cell;
     use std::task::{Context, Poll, Waker};
 
@@ -435,6 +451,40 @@ mod tests {
             assert_eq!(
                 begin.poll(&mut Context::from_waker(Waker::noop())).map(Result::err),
                 Poll::Ready(Some(expected))
+            );
+        }
+    }
+
+    #[test]
+    fn rows_of_deferred_removals_are_refused_at_an_earlier_level() {
+        let node = Rc::new(Splitting { restore: None, now: Cell::default() });
+        let start = RestoreState { backup: 7, began: Timestamp(1), block: 0, point: None };
+        let mut restore = Restore { map: node.slots(), node, start, blocks: BTreeMap::new() };
+        let pages = Pages { id: 1, slot: Slot(1) };
+        let head = |format| KeyChange {
+            kind: ChangeKind::Create,
+            key: Key::new("k").unwrap(),
+            version: Version(1),
+            tag: Tag { value_type: ValueType::SortedSet, has_pages: true },
+            deadline: None,
+            value: [&pages.encode()[..], &[format]].concat().into(),
+        };
+        assert!(!is_deferred_removal(&head(1)));
+        let marker = KeyChange { key: pages.detached_marker(1), tag: Tag::STRING, ..head(1) };
+        for row in [head(2), marker] {
+            let load = std::pin::pin!(restore.load(Block {
+                format: BackupFormat::Spaces,
+                backup: 7,
+                number: 1,
+                ranges_total: 1,
+                discarded: Vec::new(),
+                changes: vec![row],
+                sequel: Sequel::More { id: Vec::new(), keys: 0 }
+            }));
+            let refusal = FeedError::Invalid(Feature::DeferredRemovals.refusal("this backup"));
+            assert_eq!(
+                load.poll(&mut Context::from_waker(Waker::noop())),
+                Poll::Ready(Err(refusal))
             );
         }
     }

@@ -307,3 +307,12 @@ fn equal_names_in_different_spaces_follow_a_model() {
         }
     }
 }
+
+#[test]
+fn marker_of_detached_pages_wakes_the_sweeper() {
+    let mut shard = Shard::new();
+    let marker = PAGES.detached_marker(9);
+    assert!(shard.transact(Vec::new(), &Mutation::put(marker.clone(), "pages")).has_new_marker);
+    assert_eq!(findings(&shard.rows()), [""; 0]);
+    assert!(!shard.write(&Mutation::new(marker, Change::Delete)).has_new_marker);
+}

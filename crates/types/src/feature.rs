@@ -28,6 +28,10 @@ pub enum Feature {
     SectorChecksums,
     /// A replica that may have forgotten votes or entries asks the other voters first.
     UnsureReplicas,
+    /// Large range removals leave detached pages and stale index entries, which are freed later.
+    DeferredRemovals,
+    /// The cursors of `HSCAN`, `SSCAN` and `ZSCAN` have at most ten digits.
+    ShortCursors,
 }
 
 impl Feature {
@@ -46,7 +50,9 @@ impl Feature {
             | Feature::RecentRemovals
             | Feature::LongCalls
             | Feature::SectorChecksums
-            | Feature::UnsureReplicas => 3,
+            | Feature::UnsureReplicas
+            | Feature::DeferredRemovals
+            | Feature::ShortCursors => 3,
         }
     }
 

@@ -15,6 +15,8 @@ pub struct Pages {
 
 impl Pages {
     pub const BYTES: usize = ID_BYTES + 2;
+    /// The next byte of a head whose index has stale entries. Needs `Feature::DeferredRemovals`.
+    pub const STALE_HEAD_FORMAT: u8 = 2;
 
     /// The pages of a value, if it has any.
     pub fn of(tag: Tag, value: &[u8]) -> Option<Pages> {
@@ -44,10 +46,20 @@ impl Pages {
     }
 
     pub fn key(&self, number: u64) -> Key {
+        self.numbered_key(Purpose::Page, number)
+    }
+
+    /// The key of a marker for detached pages. A page is detached only once, so the `number` of
+    /// one of them makes the key unique.
+    pub fn detached_marker(&self, number: u64) -> Key {
+        self.numbered_key(Purpose::Detached, number)
+    }
+
+    fn numbered_key(&self, purpose: Purpose, number: u64) -> Key {
         let mut name = [0; ID_BYTES + 8];
         name[..ID_BYTES].copy_from_slice(&self.id.to_le_bytes());
         name[ID_BYTES..].copy_from_slice(&number.to_be_bytes());
-        Key::internal(Purpose::Page, self.slot, &name)
+        Key::internal(purpose, self.slot, &name)
     }
 
     /// The keys of all pages.

@@ -21,6 +21,9 @@ pub enum Purpose {
     Receipt = 4,
     /// A published message.
     Message = 5,
+    /// A marker for the pages that a range removal has detached from a collection. Earlier
+    /// releases would take a garbage marker for the end of the whole collection.
+    Detached = 6,
 }
 
 impl Space {

@@ -1,14 +1,22 @@
 //! Trees that are ordered by a hash of each member. The hash is the cursor of a scan, so a cursor
 //! needs no state, and is valid on every node.
+//!
+//! Lua prints only 14 digits of a number. So a step ends with a *bucket*, the hashes whose first 32
+//! bits are equal, and a short cursor is the number of the next bucket. Before
+//! `Feature::ShortCursors`, a cursor is a whole hash, but always above the short ones. So a scan
+//! can continue after an upgrade. A node that takes a short cursor for a hash only repeats members.
 
 use crate::tree::{Collection, Direction, ITEM_WORK, Item, Tree};
 use crate::{Context, Stop};
 use bytes::Bytes;
+use flotilla_types::Feature;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// JavaScript keeps a cursor of this size exactly.
 const HASH_BITS: u32 = 53;
 const HASH_BYTES: usize = 7;
+const BUCKETS: u64 = 1 << 32;
+const HASHES_PER_BUCKET: u64 = (1 << HASH_BITS) / BUCKETS;
 
 /// A step of a scan.
 #[derive(Debug)]
@@ -50,18 +58,24 @@ pub(super) fn scan(
     cursor: u64,
     count: u64,
 ) -> Result<Batch<Item>, Stop> {
-    let start = collection.rank(cx, tree, &prefix(cursor.min(1 << HASH_BITS)))?;
+    let has_short_cursors = cx.allows(Feature::ShortCursors);
+    let is_short = has_short_cursors && cursor < BUCKETS;
+    let first = if is_short { cursor * HASHES_PER_BUCKET } else { cursor.min(1 << HASH_BITS) };
+    let start = collection.rank(cx, tree, &prefix(first))?;
     let mut items = collection.batch(cx, tree, start..u64::MAX, Direction::Forward, count)?;
     let end = start + items.len() as u64;
     let mut cursor = 0;
     if let Some(last) = items.last()
         && end < collection.len(tree)
     {
-        // A cursor cannot separate members with the same hash.
-        let next = hash(collection, &member(&last.key)) + 1;
+        // The step includes all members that its cursor cannot separate from the last one.
+        let after = hash(collection, &member(&last.key)) + 1;
+        let unit = if has_short_cursors { HASHES_PER_BUCKET } else { 1 };
+        let next =
+            if has_short_cursors { after.next_multiple_of(unit) } else { after.max(BUCKETS) };
         let next_rank = collection.rank(cx, tree, &prefix(next))?;
         items.extend(collection.items(cx, tree, end..next_rank)?);
-        cursor = next % (1 << HASH_BITS);
+        cursor = next % (1 << HASH_BITS) / unit;
     }
     for item in &mut items {
         item.key = member(&item.key);

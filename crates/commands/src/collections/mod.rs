@@ -6,6 +6,8 @@ mod algebra;
 mod hash;
 mod hash_order;
 mod list;
+#[cfg(test)]
+mod removal_tests;
 mod score;
 mod set;
 mod sorted_set;
@@ -29,6 +31,8 @@ use flotilla_types::{Tag, ValueType};
 #[derive(Clone, Debug, PartialEq)]
 pub struct Summary {
     pub length: u64,
+    /// The size of all pages in its trees.
+    pub page_bytes: u64,
     /// `None` for a collection with pages, and for a stream.
     pub items: Option<Items>,
 }
@@ -60,5 +64,5 @@ pub fn summarize(tag: Tag, head: &Bytes) -> Result<Summary, DecodeError> {
             Some(Items::SortedSet(members.collect::<Result<_, DecodeError>>()?))
         }
     };
-    Ok(Summary { length: head.len(), items })
+    Ok(Summary { length: head.len(), page_bytes: head.page_bytes(), items })
 }

@@ -1,16 +1,21 @@
 //! A sorted set. One tree orders it by score and member. If it has pages, a second tree finds the
-//! score of a member.
+//! score of a member. That tree is an [`Index`], so it may have entries of removed members.
 
 use super::hash_order::{self, Batch};
 use super::score::{self, SCORE_BYTES};
-use crate::tree::{Collection, Direction, ITEM_WORK, Item, Tree, gather};
+use crate::tree::{Collection, Direction, ITEM_WORK, Index, Item, Tree, gather};
 use crate::{Context, Stop};
 use bytes::{Buf, Bytes};
-use flotilla_types::{Key, ValueType};
+use flotilla_types::{Feature, Key, ValueType};
 use std::ops::Range;
 
 const BY_SCORE: Tree = Tree(0);
 const BY_MEMBER: Tree = Tree(1);
+const INDEX: Index = Index {
+    primary: BY_SCORE,
+    tree: BY_MEMBER,
+    primary_key: |entry| Some(key(score::decode(&entry.value)?, &hash_order::member(&entry.key))),
+};
 
 #[derive(Debug)]
 pub(crate) struct SortedSet(Collection);
@@ -49,7 +54,8 @@ impl SortedSet {
         Collection::open_or_new(cx, key, ValueType::SortedSet).map(SortedSet)
     }
 
-    pub(crate) fn save(self, cx: &mut Context) -> Result<(), Stop> {
+    pub(crate) fn save(mut self, cx: &mut Context) -> Result<(), Stop> {
+        self.0.purge(cx, INDEX)?;
         self.0.save(cx)
     }
 
@@ -88,7 +94,11 @@ impl SortedSet {
             })?;
             position.is_found
         };
-        if is_found == score.is_some() { Ok(score) } else { Err(self.0.damaged()) }
+        match score {
+            Some(score) if self.0.is_stale(cx, INDEX, || key(score, member))? => Ok(None),
+            None if is_found => Err(self.0.damaged()),
+            score => Ok(score),
+        }
     }
 
     /// The number of members before this one, which need not exist.
@@ -140,10 +150,12 @@ impl SortedSet {
             return Ok(Batch { items: self.range(cx, 0..self.len())?, cursor: 0 });
         }
         let Batch { items, cursor } = hash_order::scan(cx, &self.0, BY_MEMBER, cursor, count)?;
-        let scored =
-            |item: Item| Some(Scored { score: score::decode(&item.value)?, member: item.key });
-        let items: Option<_> = items.into_iter().map(scored).collect();
-        Ok(Batch { items: items.ok_or_else(|| self.0.damaged())?, cursor })
+        let items = gather(items, |Item { key: member, value }| {
+            let score = score::decode(&value).ok_or_else(|| self.0.damaged())?;
+            let is_stale = self.0.is_stale(cx, INDEX, || key(score, &member))?;
+            Ok((!is_stale).then_some(Scored { member, score }))
+        })?;
+        Ok(Batch { items: items.into_iter().flatten().collect(), cursor })
     }
 
     /// Adds or moves a member. `old` must be its present score.
@@ -165,7 +177,7 @@ impl SortedSet {
             }
         })?;
         if self.0.has_pages() {
-            self.0.put(cx, BY_MEMBER, &hash_order::key(&self.0, member), &score::encode(new))?;
+            self.0.put_entry(cx, INDEX, &hash_order::key(&self.0, member), &score::encode(new))?;
         } else if self.0.needs_pages(cx) {
             let members = self.range(cx, 0..self.len())?;
             self.restart(cx, &members)?;
@@ -183,13 +195,11 @@ impl SortedSet {
 
     /// `ranks` must be within the set.
     pub(crate) fn remove_range(&mut self, cx: &mut Context, ranks: Range<u64>) -> Result<(), Stop> {
-        let count = ranks.end - ranks.start;
-        let rest = [(BY_SCORE, 0..ranks.start), (BY_SCORE, ranks.end..self.len())];
-        if let Some(rest) = self.0.rest_to_copy(cx, count, self.len(), rest)? {
-            let members = self.decode(rest.into_iter().flatten())?;
-            return self.restart(cx, &members);
+        if ranks.is_empty() || self.try_remove_many(cx, ranks.clone())? {
+            return Ok(());
         }
-        self.take(cx, ranks).map(drop)
+        let members = self.range(cx, ranks.clone())?;
+        self.remove_each(cx, ranks, &members)
     }
 
     pub(crate) fn pop(
@@ -199,14 +209,35 @@ impl SortedSet {
         count: u64,
     ) -> Result<Vec<Scored>, Stop> {
         let ranks = end.take(&mut (0..self.len()), count);
-        Ok(end.order(self.take(cx, ranks)?))
+        let members = self.range(cx, ranks.clone())?;
+        let may_be_many = members.len() > 1 && cx.allows(Feature::DeferredRemovals);
+        if !may_be_many || !self.try_remove_many(cx, ranks.clone())? {
+            self.remove_each(cx, ranks, &members)?;
+        }
+        Ok(end.order(members))
     }
 
-    fn take(&mut self, cx: &mut Context, ranks: Range<u64>) -> Result<Vec<Scored>, Stop> {
-        let members = self.range(cx, ranks.clone())?;
-        gather(&members, |scored| self.remove_by_member(cx, &scored.member))?;
-        self.0.remove_range(cx, BY_SCORE, ranks)?;
-        Ok(members)
+    /// Removes a large range without reading its members. Returns whether it has done so.
+    fn try_remove_many(&mut self, cx: &mut Context, ranks: Range<u64>) -> Result<bool, Stop> {
+        let rest = [(BY_SCORE, 0..ranks.start), (BY_SCORE, ranks.end..self.len())].into_iter();
+        // A copy is better, because it leaves no stale entries.
+        let Some(rest) = self.0.rest_to_copy(cx, self.0.len(BY_MEMBER), rest)? else {
+            return self.0.try_defer_removal(cx, INDEX, ranks);
+        };
+        let members = self.decode(rest.into_iter().flatten())?;
+        self.restart(cx, &members)?;
+        Ok(true)
+    }
+
+    /// `members` are those with these ranks.
+    fn remove_each(
+        &mut self,
+        cx: &mut Context,
+        ranks: Range<u64>,
+        members: &[Scored],
+    ) -> Result<(), Stop> {
+        gather(members, |scored| self.remove_by_member(cx, &scored.member))?;
+        self.0.remove_range(cx, BY_SCORE, ranks)
     }
 
     fn at(&self, cx: &mut Context, rank: u64) -> Result<Scored, Stop> {

@@ -27,7 +27,7 @@ impl Source for Remote<'_> {
 }
 
 /// Returns the reply, the rounds of fetches, and the number of fetched pages.
-fn run_remotely(store: &mut MemoryStore, line: &str) -> (Value, usize, usize) {
+pub(super) fn run_remotely(store: &mut MemoryStore, line: &str) -> (Value, usize, usize) {
     let request = store.request(vec![MemoryStore::words(line)]);
     let mut fetched = BTreeSet::new();
     let mut first_seed = None;
@@ -48,12 +48,12 @@ fn run_remotely(store: &mut MemoryStore, line: &str) -> (Value, usize, usize) {
     panic!("{line} does not end");
 }
 
-fn row<'a>(store: &'a MemoryStore, name: &'static str) -> &'a Stored {
+pub(super) fn row<'a>(store: &'a MemoryStore, name: &'static str) -> &'a Stored {
     &store.rows()[&Key::new(Bytes::from(name)).unwrap()]
 }
 
 /// Runs the command with `count` copies of `item`, in which `#` is the number of the copy.
-fn fill(store: &mut MemoryStore, command: &str, item: &str, count: i64) {
+pub(super) fn fill(store: &mut MemoryStore, command: &str, item: &str, count: i64) {
     let mut words = MemoryStore::words(command);
     for number in 0..count {
         words.extend(item.split(' ').map(|word| word.replace('#', &number.to_string()).into()));
@@ -61,7 +61,7 @@ fn fill(store: &mut MemoryStore, command: &str, item: &str, count: i64) {
     assert!(matches!(store.run_words(&words), Value::Integer(_)));
 }
 
-fn texts(reply: &Value) -> Vec<String> {
+pub(super) fn texts(reply: &Value) -> Vec<String> {
     match reply {
         Value::Array(items) | Value::Set(items) => items.iter().flat_map(texts).collect(),
         Value::Bulk(bytes) => vec![String::from_utf8(bytes.to_vec()).unwrap()],
@@ -70,7 +70,7 @@ fn texts(reply: &Value) -> Vec<String> {
 }
 
 /// Scans `k`, and calls `between` after each step.
-fn scan(
+pub(super) fn scan(
     store: &mut MemoryStore,
     command: &str,
     mut between: impl FnMut(&mut MemoryStore),
@@ -80,7 +80,7 @@ fn scan(
     for _ in 0..1000 {
         let mut reply = texts(&store.run(&format!("{command} k {cursor}")));
         cursor = reply.remove(0).parse().unwrap();
-        assert!(cursor < 1 << 53);
+        assert!(cursor < if store.format_level > 2 { 10u64.pow(14) } else { 1 << 53 });
         found.extend(reply);
         if cursor == 0 {
             return found;
@@ -343,4 +343,34 @@ fn deleted_pages_do_not_count_as_rewritten() {
     assert_eq!(store.run("LTRIM k 100 -1"), Value::OK);
     assert_eq!(store.run("LLEN k"), Value::Integer(100));
     check_rows(&store);
+}
+
+#[test]
+fn a_script_can_keep_a_cursor_as_a_number() {
+    let script = "local cursor, count = 0, 0 repeat \
+        local step = redis.call(ARGV[1], 'k', tostring(cursor)) \
+        cursor, count = tonumber(step[1]), count + #step[2] until cursor == 0 return count";
+    for (add, item, command, count) in [
+        ("HSET k", "# #", "HSCAN", 1000),
+        ("SADD k", "#", "SSCAN", 500),
+        ("ZADD k", "# #", "ZSCAN", 1000),
+    ] {
+        let mut store = MemoryStore::default();
+        fill(&mut store, add, item, 500);
+        assert_eq!(store.run(&format!("EVAL \"{script}\" 0 {command}")), Value::Integer(count));
+    }
+}
+
+#[test]
+fn a_scan_misses_nothing_while_nodes_learn_the_format_level() {
+    for levels in [&[2; 99][..], &[2, 2, 2], &[3, 3, 2, 3, 2, 2]] {
+        let mut store = MemoryStore::default();
+        fill(&mut store, "SADD k", "#", 300);
+        store.format_level = levels[0];
+        let mut later = levels[1..].iter();
+        let found =
+            scan(&mut store, "SSCAN", |store| store.format_level = *later.next().unwrap_or(&3));
+        assert_eq!(BTreeSet::from_iter(&found).len(), 300);
+        assert_eq!(found.len() == 300, levels.is_sorted());
+    }
 }

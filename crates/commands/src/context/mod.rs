@@ -17,12 +17,13 @@ pub use stop::{Stop, damage_text};
 pub(crate) use timer::Timer;
 
 use crate::pass::overlay::Overlay;
+use crate::tree::RemovalWork;
 use crate::{
     Attempt, CallLimits, CallRequest, Caller, Command, Environment, Note, Scripts, Source, Wanted,
 };
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
-use flotilla_types::{KeyAccess, PlantedFault, Rng, Space, Timestamp};
+use flotilla_types::{Feature, KeyAccess, PlantedFault, Rng, Space, Timestamp};
 use memory::Memory;
 
 /// Further notes of the same kind are dropped.
@@ -50,6 +51,7 @@ pub struct Context<'a> {
     started_commands: u64,
     notes: Vec<Note>,
     wanted: Wanted,
+    removal_work: RemovalWork,
 }
 
 impl<'a> Context<'a> {
@@ -78,6 +80,7 @@ impl<'a> Context<'a> {
             started_commands: 0,
             notes: Vec::new(),
             wanted: Wanted::default(),
+            removal_work: RemovalWork::default(),
         }
     }
 
@@ -123,6 +126,14 @@ impl<'a> Context<'a> {
 
     pub fn limits(&self) -> &'a CallLimits {
         self.environment.limits
+    }
+
+    pub(crate) fn allows(&self, feature: Feature) -> bool {
+        feature.is_allowed_at(self.environment.format_level)
+    }
+
+    pub(crate) fn removal_work(&mut self) -> &mut RemovalWork {
+        &mut self.removal_work
     }
 
     pub fn scripts(&self) -> &'a Scripts {

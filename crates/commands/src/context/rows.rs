@@ -183,6 +183,12 @@ impl Context<'_> {
         self.write(id, None)
     }
 
+    /// Like a page, the marker of detached pages is covered by the check of its head.
+    pub(crate) fn store_marker(&mut self, key: &Key, value: Bytes) -> Result<(), Stop> {
+        let id = self.overlay.touch_page(key);
+        self.write(id, Some(Row::plain(value)))
+    }
+
     /// Adds a put and a delete of an internal key to the commit. Only watches see the value.
     pub fn emit(&mut self, key: Key, value: Bytes) -> Result<(), Stop> {
         let id = self.touch(&key)?;

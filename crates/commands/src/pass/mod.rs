@@ -29,6 +29,8 @@ pub struct Environment<'a> {
     pub local_store: &'a dyn LocalStore,
     pub scripts: &'a Scripts,
     pub limits: &'a CallLimits,
+    /// Of the cluster, as far as this node knows it.
+    pub format_level: u32,
 }
 
 /// The input of one run of a call.

@@ -21,8 +21,12 @@ fn run_pass(
     seed: u64,
 ) -> (Vec<Option<CallReply>>, Commits) {
     let scripts = &Scripts::new(0);
-    let mut pass =
-        Pass::new(Environment { local_store: &NoReplicas, scripts, limits: &store.limits });
+    let mut pass = Pass::new(Environment {
+        local_store: &NoReplicas,
+        scripts,
+        limits: &store.limits,
+        format_level: store.format_level,
+    });
     let attempts = requests.iter().zip(seed..).map(|(request, seed)| Attempt {
         request,
         source: store,
@@ -244,8 +248,12 @@ fn scan_in_calls_returns_each_key_once() {
 fn deadline_stays_absolute_while_the_time_of_the_node_is_unknown() {
     let store = tiny_store();
     let scripts = &Scripts::new(0);
-    let mut pass =
-        Pass::new(Environment { local_store: &NoReplicas, scripts, limits: &store.limits });
+    let mut pass = Pass::new(Environment {
+        local_store: &NoReplicas,
+        scripts,
+        limits: &store.limits,
+        format_level: store.format_level,
+    });
     let deadline = Timestamp(store.now().0 + 5_000);
     let attempt = Attempt {
         request: &request(&store, &format!("SET k v PXAT {}", deadline.0)),

@@ -5,7 +5,7 @@ use crate::{
     Attempt, CallLimits, CallRequest, Caller, Environment, Found, NoReplicas, Pass, Scripts, Source,
 };
 use flotilla_api::redis::{Protocol, Value};
-use flotilla_types::{Key, Timestamp};
+use flotilla_types::{Feature, Key, Timestamp};
 
 /// Limits of one step. Only a single item may be larger.
 const STEP_ITEMS_MAX: usize = 1_000;
@@ -57,8 +57,13 @@ impl<'a> RowReader<'a> {
             limits.memory_bytes_max = STEP_BYTES_MAX;
         }
         let scripts = &Scripts::new(0);
-        let mut pass =
-            Pass::new(Environment { local_store: &NoReplicas, scripts, limits: &limits });
+        let format_level = Feature::Calls.level();
+        let mut pass = Pass::new(Environment {
+            local_store: &NoReplicas,
+            scripts,
+            limits: &limits,
+            format_level,
+        });
         let space = self.key.space();
         let attempt = Attempt {
             request: &CallRequest::new(Caller::admin(), space, Protocol::Resp2, Vec::new()),

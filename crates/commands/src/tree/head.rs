@@ -1,6 +1,7 @@
 //! The format of a head: the value in the row of a collection's key (docs/formats.md).
 
 use super::Item;
+use super::index::Stale;
 use super::page::{END, LEAF, items, read_bytes, totals, write_bytes};
 use bytes::{BufMut, Bytes};
 use flotilla_types::wire::{DecodeError, Reader};
@@ -17,6 +18,8 @@ const NUMBER_MAX: u64 = 1 << 56;
 pub(crate) struct Head {
     /// `None` while the collection is one row.
     pub(super) paging: Option<Paging>,
+    /// Only with pages.
+    pub(super) stale: Option<Stale>,
     /// At least one.
     pub(super) roots: Vec<Root>,
     pub(crate) metadata: Bytes,
@@ -48,7 +51,7 @@ impl Default for Root {
 
 impl Default for Head {
     fn default() -> Head {
-        Head { paging: None, roots: vec![Root::default()], metadata: Bytes::new() }
+        Head { paging: None, stale: None, roots: vec![Root::default()], metadata: Bytes::new() }
     }
 }
 
@@ -60,7 +63,8 @@ impl Head {
         }
         let mut reader = Reader::new(bytes.slice(pages.map_or(0, |_| Pages::BYTES)..));
         let format = reader.u8("a collection")?;
-        if format != FORMAT {
+        let has_stale_entries = format == Pages::STALE_HEAD_FORMAT && tag.has_pages;
+        if format != FORMAT && !has_stale_entries {
             return Err(DecodeError::Format("a collection", format));
         }
         let mut paging = None;
@@ -72,6 +76,7 @@ impl Head {
             }
             paging = Some(Paging { pages, seed, next_number });
         }
+        let stale = has_stale_entries.then(|| read_stale(&mut reader)).transpose()?;
         let mut rest = &bytes[bytes.len() - reader.remaining()..];
         let mut roots = vec![Root::read(bytes, &mut rest)?];
         let metadata = read_bytes(&mut rest).ok_or(DecodeError::Short("a collection"))?;
@@ -81,17 +86,23 @@ impl Head {
             }
             roots.push(Root::read(bytes, &mut rest)?);
         }
-        Ok(Head { paging, roots, metadata: bytes.slice_ref(metadata) })
+        Ok(Head { paging, stale, roots, metadata: bytes.slice_ref(metadata) })
     }
 
     pub(super) fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(self.root_bytes() + self.metadata.len() + 48);
         if let Some(paging) = self.paging {
             out.put_slice(&paging.pages.encode());
-            out.put_u8(FORMAT);
+            out.put_u8(if self.stale.is_some() { Pages::STALE_HEAD_FORMAT } else { FORMAT });
             out.put_u64_le(paging.seed);
             out.put_u64_le(paging.next_number);
+            if let Some(stale) = &self.stale {
+                out.put_u128_le(*stale.bounds.start());
+                out.put_u128_le(*stale.bounds.end());
+                out.put_u64_le(stale.next_rank);
+            }
         } else {
+            assert!(self.stale.is_none(), "only a collection with pages defers removals");
             out.put_u8(FORMAT);
         }
         // An append to a stream changes the end of the first root and the metadata. They are
@@ -155,4 +166,9 @@ impl Root {
         out.extend_from_slice(&self.page);
         out.push(END);
     }
+}
+
+fn read_stale(reader: &mut Reader) -> Result<Stale, DecodeError> {
+    let bounds = reader.u128("a bound")?..=reader.u128("a bound")?;
+    Ok(Stale { bounds, next_rank: reader.u64("a rank")? })
 }

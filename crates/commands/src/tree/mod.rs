@@ -7,17 +7,23 @@
 //! nothing else. A parent contains the checksum of each child, so every change reaches the head,
 //! and the head's version covers all pages.
 
+mod detached;
 mod head;
+mod index;
 mod page;
 mod read;
+mod removal;
 mod rows;
 mod search;
 mod splice;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use detached::{DetachedPages, SweepStep};
 pub(crate) use head::Head;
+pub(crate) use index::Index;
 pub(crate) use read::{Position, gather};
+pub(crate) use removal::RemovalWork;
 pub(crate) use rows::copy;
 pub(crate) use search::{Batches, Best};
 
@@ -34,13 +40,10 @@ use std::ops::Range;
 pub(crate) const ITEM_WORK: usize = 5;
 /// A small collection has at most the size of this many pages.
 const SMALL_PAGES_MAX: usize = 4;
-/// The usual size of an item in a page, besides its key and value.
-const ITEM_OVERHEAD: usize = 4;
 /// The memory of an item and of the reply that a command builds from it, besides their strings.
 pub(crate) const ITEM_BYTES: usize = 160;
 /// The same in a stream, whose replies have an array for each item.
 const STREAM_ITEM_BYTES: usize = 384;
-const NO_ITEMS: [(&[u8], &[u8]); 0] = [];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Item {
@@ -327,40 +330,6 @@ impl Collection {
         Ok(position.is_found)
     }
 
-    pub(crate) fn remove_range(
-        &mut self,
-        cx: &mut Context,
-        tree: Tree,
-        ranks: Range<u64>,
-    ) -> Result<(), Stop> {
-        if ranks.start == 0 {
-            return self.trim(cx, tree, ranks.end..u64::MAX);
-        }
-        self.replace(cx, tree, ranks, NO_ITEMS)
-    }
-
-    /// Removes all items outside the range. If few remain, the time does not depend on the others.
-    pub(crate) fn trim(
-        &mut self,
-        cx: &mut Context,
-        tree: Tree,
-        kept: Range<u64>,
-    ) -> Result<(), Stop> {
-        let kept = self.clamp(tree, kept);
-        let removed = self.len(tree) - (kept.end - kept.start);
-        let rest = (0..self.head.roots.len())
-            .map(|index| (Tree(index), if index == tree.0 { kept.clone() } else { 0..u64::MAX }));
-        let Some(trees) = self.rest_to_copy(cx, removed, self.head.count(), rest)? else {
-            let ends = [kept.end..u64::MAX, 0..kept.start];
-            return gather(ends, |ranks| self.replace(cx, tree, ranks, NO_ITEMS)).map(drop);
-        };
-        self.restart_with_pages(cx);
-        for (index, items) in trees.iter().enumerate() {
-            self.replace(cx, Tree(index), 0..0, items.iter().map(|item| (&item.key, &item.value)))?;
-        }
-        Ok(())
-    }
-
     /// Replaces a range with pairs of a key and a value.
     ///
     /// A list or a stream gets pages when it needs them. The other types then arrange their items
@@ -388,32 +357,6 @@ impl Collection {
         let is_large = self.head.count() > cx.limits().small_items_max as u64
             || self.head.root_bytes() > SMALL_PAGES_MAX * cx.limits().page_bytes;
         is_large && !self.has_pages()
-    }
-
-    /// Reads the ranges that remain after a removal, if copying them is much cheaper than removing
-    /// the others, and the copy fits into one call.
-    pub(crate) fn rest_to_copy(
-        &self,
-        cx: &mut Context,
-        removed: u64,
-        total: u64,
-        rest: impl IntoIterator<Item = (Tree, Range<u64>)>,
-    ) -> Result<Option<Vec<Vec<Item>>>, Stop> {
-        let is_cheaper = total - removed < total / 8
-            && self.head.page_bytes() > 32 * cx.limits().page_bytes as u64;
-        if !is_cheaper {
-            return Ok(None);
-        }
-        let rest = cx.step(|cx| gather(rest, |(tree, ranks)| self.items(cx, tree, ranks)));
-        let rest = match rest {
-            Err(Stop::Limit(_)) => return Ok(None),
-            rest => rest?,
-        };
-        let size = |item: &Item| ITEM_OVERHEAD + item.key.len() + item.value.len();
-        let copies = if self.value_type == ValueType::SortedSet { 2 } else { 1 };
-        let bytes = copies * rest.iter().flatten().map(size).sum::<usize>();
-        // The margin is for parents, and for the keys of pages.
-        Ok((bytes + bytes / 4 <= cx.limits().new_bytes_max).then_some(rest))
     }
 
     /// Empties all trees, and takes a new id. Old pages are deleted in the background.

@@ -1,8 +1,11 @@
 //! Connects trees to the rows of a call.
 
+use super::detached::{self, Subtree};
 use super::head::{Head, Paging};
+use super::index::IndexChanges;
 use super::page::{Child, entries};
 use super::read::{Source, gather, walk};
+use super::removal::Disposal;
 use super::splice::Sink;
 use crate::{Context, Stop};
 use bytes::Bytes;
@@ -27,6 +30,10 @@ pub(super) struct Changes {
     /// Pages from this number on have no row yet.
     first_new_number: u64,
     next_number: u64,
+    detached: Vec<Subtree>,
+    /// For the running splice.
+    pub(super) disposal: Disposal,
+    pub(super) index: IndexChanges,
 }
 
 /// The pages for one operation. `C` is a shared or a mutable reference to [`Changes`].
@@ -67,6 +74,9 @@ impl Changes {
         paging.next_number = self.next_number;
         // From now on, the pages count as rows.
         cx.release(self.held_bytes);
+        if let Some((key, value)) = detached::marker(&paging.pages, &self.detached) {
+            cx.store_marker(&key, value)?;
+        }
         for (number, page) in self.pages {
             match page {
                 Some(page) => cx.store_page(&paging.pages, number, page)?,
@@ -113,6 +123,17 @@ impl Sink for Rows<'_, '_, &mut Changes> {
         self.changes.bytes += page.len();
         let old = self.changes.pages.insert(number, Some(page));
         self.changes.bytes -= old.flatten().map_or(0, |old| old.len());
+    }
+
+    fn dispose(&mut self, child: &Child, level: u8) -> Result<(), Stop> {
+        if self.changes.disposal == Disposal::Detach {
+            self.changes.detached.push(Subtree::new(child, level));
+            return Ok(());
+        }
+        walk(self, child, level, &mut |rows, child| {
+            rows.delete(child.number);
+            Ok(())
+        })
     }
 
     fn delete(&mut self, number: u64) {

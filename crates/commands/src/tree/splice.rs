@@ -6,7 +6,7 @@
 
 use super::head::{LEVEL_MAX, Root};
 use super::page::{Child, Entry, LEAF, entries, totals, write_child, write_item};
-use super::read::{Source, gather, walk, within};
+use super::read::{Source, gather, within};
 use crate::Stop;
 use bytes::Bytes;
 use std::ops::Range;
@@ -16,6 +16,8 @@ pub(super) trait Sink: Source {
     fn allocate(&mut self) -> u64;
     fn store(&mut self, number: u64, page: Bytes);
     fn delete(&mut self, number: u64);
+    /// Frees a child of a page of `level`, and all pages below it.
+    fn dispose(&mut self, child: &Child, level: u8) -> Result<(), Stop>;
 }
 
 /// The sizes that a writer aims for. They are not part of the format.
@@ -208,7 +210,8 @@ impl<S: Sink> Splice<'_, S> {
         gather(changing, |(entry, ranks)| {
             let added = std::mem::take(&mut added);
             if added.is_empty() && ranks == (0..entry.count()) {
-                return self.delete(&entry, level);
+                let child = self.child(&entry)?;
+                return self.sink.dispose(&child, level);
             }
             let old = self.open(&entry)?;
             let new = self.rewrite(&old.bytes, level - 1, ranks, added, ends_of(&entry.span))?;
@@ -246,15 +249,6 @@ impl<S: Sink> Splice<'_, S> {
     fn open(&mut self, entry: &Entry) -> Result<OldPage, Stop> {
         let child = self.child(entry)?;
         Ok(OldPage { number: child.number, bytes: self.sink.load(&child)? })
-    }
-
-    /// Deletes a child, and all pages below it.
-    fn delete(&mut self, entry: &Entry, level: u8) -> Result<(), Stop> {
-        let child = self.child(entry)?;
-        walk(self.sink, &child, level, &mut |sink, child| {
-            sink.delete(child.number);
-            Ok(())
-        })
     }
 
     /// Stores entries in place of the old pages, and returns the entries for the parent.

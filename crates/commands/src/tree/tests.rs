@@ -10,7 +10,12 @@ use xxhash_rust::xxh3::xxh3_64;
 const TREE: Tree = Tree(0);
 
 pub(crate) fn tiny_store() -> MemoryStore {
-    MemoryStore::new(CallLimits { page_bytes: 64, small_items_max: 4, ..CallLimits::default() })
+    MemoryStore::new(CallLimits {
+        page_bytes: 64,
+        small_items_max: 4,
+        freed_items_max: 2,
+        ..CallLimits::default()
+    })
 }
 
 /// Checks all that parents know of their children, and that exactly the reachable pages exist.
@@ -22,6 +27,11 @@ pub(crate) fn check_rows(store: &MemoryStore) -> u8 {
     for stored in store.rows().values().filter(|stored| stored.head.tag.has_pages) {
         let head = Head::decode(stored.head.tag, &stored.value).unwrap();
         let paging = head.paging.unwrap();
+        let count = |tree: usize| head.roots.get(tree).map_or(0, |root| root.count);
+        let is_sorted_set = stored.head.tag.value_type == ValueType::SortedSet;
+        let (index, primary) = if is_sorted_set { (1, 0) } else { (3, 4) };
+        assert!(count(index) >= count(primary));
+        assert_eq!(head.stale.is_some(), count(index) > count(primary));
         let mut pending: Vec<_> = head.roots.iter().map(|root| (&root.page, root.level)).collect();
         while let Some((page, level)) = pending.pop() {
             level_max = level_max.max(level);
@@ -207,6 +217,7 @@ fn scattered_removals_merge_pages() {
 #[test]
 fn trim_to_few_items_takes_few_rows_and_keeps_the_rest_of_the_head() {
     let mut store = tiny_store();
+    store.format_level = 2;
     change(&mut store, |cx, collection| {
         collection.set_metadata("metadata".into());
         collection.push(cx, Tree(2), b"other", b"tree")?;

@@ -38,7 +38,12 @@ impl Scheduler {
         let scripts = self.scripts.clone();
         let limits = self.options.limits;
         let local_store = &*host.local_store();
-        let mut pass = Pass::new(Environment { local_store, scripts: &scripts, limits: &limits });
+        let mut pass = Pass::new(Environment {
+            local_store,
+            scripts: &scripts,
+            limits: &limits,
+            format_level: host.format_level(),
+        });
         pass.limit_memory(self.options.quick_bytes_max);
         if !self.has_room_for_large_batch() {
             pass.limit_memory(SMALL_COMMIT_BYTES_MAX);

@@ -40,6 +40,7 @@ pub struct SlowRun {
     cache: Cache,
     lists: Vec<Arc<KeyList>>,
     limits: CallLimits,
+    format_level: u32,
     now_micros: u64,
     node_time: Timestamp,
     seed: u64,
@@ -75,7 +76,12 @@ impl SlowLane {
 impl SlowRun {
     /// `scripts` belongs to the calling thread.
     pub fn run(self, local_store: &dyn LocalStore, scripts: &Scripts) -> SlowResult {
-        let mut pass = Pass::new(Environment { local_store, scripts, limits: &self.limits });
+        let mut pass = Pass::new(Environment {
+            local_store,
+            scripts,
+            limits: &self.limits,
+            format_level: self.format_level,
+        });
         pass.stop_at(self.waits.until);
         let cpu_time = || local_store.cpu_time().unwrap_or_default();
         let cpu_start = cpu_time();
@@ -150,6 +156,7 @@ impl Scheduler {
             cache: self.cache.clone(),
             lists: call.lists.clone(),
             limits: self.options.limits,
+            format_level: host.format_level(),
             now_micros,
             node_time: host.time(),
             seed: call.seed,

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use flotilla_commands::collections::summarize;
-use flotilla_commands::{CallLimits, Lifetime, MemoryStore};
+use flotilla_commands::{CallLimits, DetachedPages, Lifetime, MemoryStore};
 use flotilla_types::{Key, Pages, Tag, ValueType};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
@@ -60,6 +60,7 @@ pub(super) fn rows(input: &[u8]) {
     }
 
     _ = summarize(tag, &rows[0]);
+    _ = DetachedPages::decode(&key(), &rows[0]);
     let pages = Pages::of(tag, &rows[0]);
     if tag.has_pages && pages.is_none() {
         return;
@@ -105,6 +106,7 @@ fn store(small_items_max: usize) -> MemoryStore {
     MemoryStore::new(CallLimits {
         page_bytes: 64,
         small_items_max,
+        freed_items_max: 1,
         reply_bytes_max: 1 << 20,
         time_max: Duration::from_millis(10),
         ..CallLimits::default()

@@ -1,12 +1,13 @@
 //! Stores groups, consumers and pending entries.
 //!
 //! Groups and consumers have numbers, so the keys of pending entries are short, and all items of a
-//! group or consumer are one range. `PENDING` and `OWNED` always contain the same entries.
+//! group or consumer are one range. `PENDING` is an [`Index`] of `OWNED`: it has the same entries,
+//! and may have stale ones of removed consumers.
 
 use super::{ALL_IDS, Stream, StreamId, encode, now_ms, size};
 use crate::arguments::shown;
 use crate::error_kind::THE_LIMIT_IS;
-use crate::tree::{Direction, Item, Tree, gather};
+use crate::tree::{Direction, ITEM_BYTES, Index, Item, Tree, gather};
 use crate::{Context, Stop};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -22,6 +23,15 @@ const CONSUMERS: Tree = Tree(2);
 const PENDING: Tree = Tree(3);
 /// By group, consumer and id, without values.
 const OWNED: Tree = Tree(4);
+pub(super) const INDEX: Index = Index {
+    primary: OWNED,
+    tree: PENDING,
+    primary_key: |entry| {
+        let (group, id) = entry.key.split_at_checked(size_of::<u64>())?;
+        let pending: Pending = borsh::from_slice(&entry.value).ok()?;
+        Some([group, &pending.consumer_number.to_be_bytes(), id].concat())
+    },
+};
 /// Each pending entry repeats the name of its consumer.
 const NAME_BYTES_MAX: usize = 4096;
 
@@ -207,13 +217,16 @@ impl Stream {
         consumer: &Consumer,
     ) -> Result<u64, Stop> {
         let ranks = self.pending_ranks(cx, group, Some(consumer), ALL_IDS)?;
-        let removed = gather(self.trees.items(cx, OWNED, ranks.clone())?, |item| {
-            let id = self.intact(StreamId::from_key(&item.key))?;
-            self.trees.remove(cx, PENDING, &group.key(&id.to_key()))
-        })?;
-        self.trees.remove_range(cx, OWNED, ranks)?;
+        let count = size(&ranks);
+        if !self.trees.try_defer_removal(cx, INDEX, ranks.clone())? {
+            gather(self.trees.items(cx, OWNED, ranks.clone())?, |item| {
+                let id = self.intact(StreamId::from_key(&item.key))?;
+                self.trees.remove(cx, PENDING, &group.key(&id.to_key()))
+            })?;
+            self.trees.remove_range(cx, OWNED, ranks)?;
+        }
         self.trees.remove(cx, CONSUMERS, &group.key(&consumer.name))?;
-        Ok(removed.len() as u64)
+        Ok(count)
     }
 
     pub(super) fn pending(
@@ -223,7 +236,10 @@ impl Stream {
         id: StreamId,
     ) -> Result<Option<Pending>, Stop> {
         let value = self.trees.get(cx, PENDING, &group.key(&id.to_key()))?;
-        value.map(|value| Ok(Pending { id, ..self.decode(&value)? })).transpose()
+        let Some(value) = value else { return Ok(None) };
+        let pending = Pending { id, ..self.decode(&value)? };
+        let owned_key = || group.owned_key(pending.consumer_number, id);
+        if self.trees.is_stale(cx, INDEX, owned_key)? { Ok(None) } else { Ok(Some(pending)) }
     }
 
     pub(super) fn pending_count(
@@ -232,7 +248,11 @@ impl Stream {
         group: &Group,
         owner: Option<&Consumer>,
     ) -> Result<u64, Stop> {
-        Ok(size(&self.pending_ranks(cx, group, owner, ALL_IDS)?))
+        let ranks = match owner {
+            Some(_) => self.pending_ranks(cx, group, owner, ALL_IDS)?,
+            None => self.group_ranks(cx, OWNED, group)?,
+        };
+        Ok(size(&ranks))
     }
 
     /// The first `count` pending entries with these ids, of one consumer or of all.
@@ -244,6 +264,11 @@ impl Stream {
         ids: RangeInclusive<StreamId>,
         count: u64,
     ) -> Result<Vec<Pending>, Stop> {
+        if owner.is_none() && self.has_stale_entries(cx, group)? {
+            let ids = self.merge_owned(cx, group, ids, Direction::Forward, count)?;
+            cx.hold(ids.len() * ITEM_BYTES)?;
+            return gather(ids, |id| self.intact(self.pending(cx, group, id)?));
+        }
         let ranks = Direction::Forward.take(&mut self.pending_ranks(cx, group, owner, ids)?, count);
         let tree = if owner.is_some() { OWNED } else { PENDING };
         gather(self.trees.items(cx, tree, ranks)?, |item| {
@@ -261,6 +286,11 @@ impl Stream {
         cx: &mut Context,
         group: &Group,
     ) -> Result<Option<[StreamId; 2]>, Stop> {
+        if self.has_stale_entries(cx, group)? {
+            let ends = [Direction::Forward, Direction::Backward];
+            let ids = gather(ends, |end| self.merge_owned(cx, group, ALL_IDS, end, 1))?;
+            return Ok(ids.concat().try_into().ok());
+        }
         let ranks = self.group_ranks(cx, PENDING, group)?;
         if ranks.is_empty() {
             return Ok(None);
@@ -287,7 +317,7 @@ impl Stream {
             }
             self.trees.put(cx, OWNED, &group.owned_key(pending.consumer_number, id), &[])?;
         }
-        self.trees.put(cx, PENDING, &group.key(&id.to_key()), &encode(pending)).map(drop)
+        self.trees.put_entry(cx, INDEX, &group.key(&id.to_key()), &encode(pending))
     }
 
     /// Returns whether it was pending.
@@ -300,6 +330,49 @@ impl Stream {
         let Some(pending) = self.pending(cx, group, id)? else { return Ok(false) };
         self.trees.remove(cx, OWNED, &group.owned_key(pending.consumer_number, id))?;
         self.trees.remove(cx, PENDING, &group.key(&id.to_key()))
+    }
+
+    fn has_stale_entries(&self, cx: &mut Context, group: &Group) -> Result<bool, Stop> {
+        if !self.trees.has_stale_entries() {
+            return Ok(false);
+        }
+        let ranks = gather([PENDING, OWNED], |tree| self.group_ranks(cx, tree, group))?;
+        Ok(size(&ranks[0]) != size(&ranks[1]))
+    }
+
+    /// The first `count` pending ids from one end, among those of all consumers. Unlike a walk over
+    /// `PENDING`, its time does not depend on the number of stale entries.
+    fn merge_owned(
+        &self,
+        cx: &mut Context,
+        group: &Group,
+        mut ids: RangeInclusive<StreamId>,
+        end: Direction,
+        count: u64,
+    ) -> Result<Vec<StreamId>, Stop> {
+        let mut found = Vec::new();
+        gather(self.consumers(cx, group)?, |consumer| {
+            let mut ranks = self.pending_ranks(cx, group, Some(&consumer), ids.clone())?;
+            let ranks = end.take(&mut ranks, count);
+            cx.check_room(found.len() * ITEM_BYTES)?;
+            for key in cx.step(|cx| self.trees.keys(cx, OWNED, ranks))? {
+                found.push(self.intact(StreamId::from_key(&key))?);
+            }
+            cx.charge(found.len())?;
+            found.sort();
+            let kept = end.take(&mut (0..found.len() as u64), count);
+            found.truncate(kept.end as usize);
+            found.drain(..kept.start as usize);
+            // Other consumers matter only if they have earlier ids.
+            if let Some(last) = found.last()
+                && size(&kept) == count
+                && end == Direction::Forward
+            {
+                ids = *ids.start()..=*last;
+            }
+            Ok(())
+        })?;
+        Ok(found)
     }
 
     /// In `OWNED` for one consumer, otherwise in `PENDING`.

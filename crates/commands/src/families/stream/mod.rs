@@ -117,6 +117,7 @@ impl Stream {
     /// Writes nothing if nothing has changed.
     fn save(mut self, cx: &mut Context) -> Result<(), Stop> {
         self.trees.set_metadata(encode(&self.state).into());
+        self.trees.purge(cx, groups::INDEX)?;
         self.trees.save(cx)
     }
 

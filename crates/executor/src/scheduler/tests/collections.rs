@@ -5,7 +5,7 @@ use super::node::{Replica, Rig, key, last_value, request};
 use crate::{NoReplicas, read};
 use flotilla_api::redis::Value;
 use flotilla_protocol::request::{Failure, FailureReason, Request};
-use flotilla_types::{Key, Mutation};
+use flotilla_types::{Key, Mutation, Purpose};
 use futures_util::FutureExt;
 
 /// The list `a` has the numbers below 100, and the cache is empty.
@@ -118,4 +118,46 @@ fn late_sweep_spares_restored_pages() {
     rig.state().rows = backup.clone();
     rig.settle();
     assert_eq!(rig.state().rows, backup);
+}
+
+/// Trims a list to 10 of 2,000 elements, and returns the marker. The sweeper has yet to start.
+fn detach_pages(rig: &mut Rig) -> Key {
+    rig.run(&format!("RPUSH a{}", " an-item-with-its-own-page".repeat(2000)));
+    rig.state().has_full_disk = true;
+    assert_eq!(rig.run("LTRIM a 0 9"), Value::OK);
+    let mut state = rig.state();
+    state.has_full_disk = false;
+    state.has_garbage = true;
+    state.rows.keys().find(|key| key.internal_name(Purpose::Detached).is_some()).unwrap().clone()
+}
+
+#[test]
+fn sweeper_frees_detached_pages_despite_lost_replies_and_leaves_the_head_alone() {
+    let mut rig = Rig::new();
+    let marker = detach_pages(&mut rig);
+    let head = rig.state().rows[&key("a")].clone();
+    rig.state().failure = Some((marker.clone(), Failure::unknown(FailureReason::Timeout, "")));
+    rig.settle();
+    assert!(rig.state().rows.contains_key(&marker));
+    for _ in 0..3 {
+        rig.advance(1000);
+        rig.settle();
+    }
+    assert_eq!(rig.state().rows[&key("a")], head);
+    let bytes: usize = rig.state().rows.values().map(|stored| stored.value.len()).sum();
+    assert_eq!(rig.run("MEMORY USAGE a"), Value::Integer(1 + bytes as i64));
+}
+
+#[test]
+fn late_sweep_of_detached_pages_needs_its_marker() {
+    let mut rig = Rig::new();
+    let marker = detach_pages(&mut rig);
+    while !rig.state().requests.values().any(Request::is_write) {
+        assert!(rig.step());
+        rig.poll();
+    }
+    rig.state().rows.remove(&marker);
+    let restored = rig.state().rows.len();
+    rig.settle();
+    assert_eq!(rig.state().rows.len(), restored);
 }

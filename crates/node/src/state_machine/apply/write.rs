@@ -11,8 +11,8 @@ use crate::state_machine::transaction::draft::rewritten_bytes;
 use flotilla_storage::store::layout::{self, RowPrefix};
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{
-    Change, Key, KeyHead, KeyUpdate, Mutation, MutationResult, Pages, Stored, Timestamp, Version,
-    evaluate, planted_bug,
+    Change, Key, KeyHead, KeyUpdate, Mutation, MutationResult, Pages, Purpose, Stored, Timestamp,
+    Version, evaluate, planted_bug,
 };
 
 /// The effect of a mutation. Version and clock are those of its evaluation: a transaction writes
@@ -80,6 +80,9 @@ impl<S: StateStore> EntryApplier<'_, S> {
     pub(crate) fn write(&mut self, write: Write) -> Result<(), EntryError> {
         if let Some(pages) = write.garbage {
             self.write_marker(pages, write.key.slot())?;
+        }
+        if write.key.internal_name(Purpose::Detached).is_some() && write.after.is_some() {
+            self.has_new_marker = true;
         }
         // Each change has its own position, even if a transaction has reserved its version earlier.
         self.loaded.reserve_versions(1);
