@@ -1,7 +1,7 @@
 //! After the faults, the clients must finish, blocked ones must be woken, a rush must make progress
 //! and all garbage must be swept. Then the observations are checked.
 
-use super::clients::{documents, jobs, ledger, messages, rush};
+use super::clients::{documents, jobs, ledger, messages, rush, trims};
 use super::{BLOCKING, MESSAGES, PAGES, PROGRESS};
 use crate::checkers::Violation;
 use crate::world::World;
@@ -39,6 +39,7 @@ impl World {
         self.add_client(0, ledger::read_all);
         self.add_client(0, jobs::read_all);
         self.add_client(0, documents::read_all);
+        self.add_client(0, trims::read_all);
         self.wait_for_clients();
     }
 

@@ -191,7 +191,8 @@ impl Port {
 
 fn is_sweep(transaction: &Transaction) -> bool {
     let is_garbage = |key: &Key| {
-        key.internal_name(Purpose::Page).or(key.internal_name(Purpose::Garbage)).is_some()
+        let purposes = [Purpose::Page, Purpose::Garbage, Purpose::Detached];
+        purposes.into_iter().any(|purpose| key.internal_name(purpose).is_some())
     };
     !transaction.is_read_only() && transaction.keys().all(is_garbage)
 }

@@ -90,6 +90,7 @@ fn draw_options(rng: &mut Rng) -> Options {
     let limits = CallLimits {
         page_bytes: 64 << rng.below(2),
         small_items_max: 2,
+        freed_items_max: 1,
         memory_bytes_max: 4 << 20,
         time_max: Duration::from_millis(30),
         ..CallLimits::default()

@@ -123,6 +123,10 @@ async fn repeat_sweeps(port: &Port, restored: &Keys, sweeps: Vec<Transaction>) {
     let heads = restored.values().filter_map(|row| Pages::of(row.tag, &row.value));
     let alive: BTreeSet<Pages> = heads.collect();
     for sweep in sweeps {
+        // These pages were detached before the backup, so they are still garbage.
+        if sweep.checks.iter().any(|check| restored.contains_key(&check.key)) {
+            continue;
+        }
         if sweep.keys().filter_map(Pages::of_key).any(|(pages, _)| alive.contains(&pages)) {
             port.send(Request::Transaction(Box::new(sweep)), Duration::from_secs(1)).await;
         }

@@ -4,9 +4,10 @@
 use super::{Client, Words, eval, words};
 use flotilla_api::redis::Value;
 use flotilla_commands::ErrorKind;
+use flotilla_commands::collections::summarize;
 use flotilla_node::protocol::watch::KeyChange;
 use flotilla_types::{Key, Pages, Purpose};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 const NAMES: u64 = 4;
 const DATABASES: u64 = 2;
@@ -78,17 +79,30 @@ pub(in crate::calls) async fn read_all(client: Client) {
     }
 }
 
-/// Finds a marker, or a page that does not have exactly one head.
+/// Finds a marker, or a page that is not in the trees of exactly one head.
 pub(in crate::calls) fn find_garbage(rows: &BTreeMap<Key, KeyChange>) -> Option<String> {
-    let mut owned = BTreeSet::new();
-    for pages in rows.values().filter_map(|row| Pages::of(row.tag, &row.value)) {
-        if !owned.insert(pages) {
+    let mut owned = BTreeMap::new();
+    for row in rows.values() {
+        if let Some(pages) = Pages::of(row.tag, &row.value)
+            && owned.insert(pages, row).is_some()
+        {
             return Some(format!("{pages:?} have two heads"));
         }
     }
-    if let Some(marker) = rows.keys().find(|key| key.internal_name(Purpose::Garbage).is_some()) {
-        return Some(format!("the marker {marker} is not swept"));
+    for purpose in [Purpose::Garbage, Purpose::Detached] {
+        if let Some(marker) = rows.keys().find(|key| key.internal_name(purpose).is_some()) {
+            return Some(format!("the marker {marker} is not swept"));
+        }
     }
-    let (pages, _) = rows.keys().filter_map(Pages::of_key).find(|(of, _)| !owned.contains(of))?;
+    for (pages, head) in &owned {
+        let own = rows.range(pages.key(0)..=pages.key(u64::MAX));
+        let stored: u64 = own.map(|(_, page)| page.value.len() as u64).sum();
+        let used = summarize(head.tag, &head.value).ok().map(|summary| summary.page_bytes);
+        if used != Some(stored) {
+            return Some(format!("{} uses {used:?} bytes of pages, but has {stored}", head.key));
+        }
+    }
+    let (pages, _) =
+        rows.keys().filter_map(Pages::of_key).find(|(of, _)| !owned.contains_key(of))?;
     Some(format!("{pages:?} have neither a head nor a marker"))
 }

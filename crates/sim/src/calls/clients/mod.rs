@@ -11,6 +11,7 @@ pub(super) mod ledger;
 pub(super) mod messages;
 pub(super) mod pipelines;
 pub(super) mod rush;
+pub(super) mod trims;
 mod watched_keys;
 
 use super::Calls;
@@ -112,7 +113,7 @@ impl Listener {
         }
     }
 
-    pub(super) fn usual_clients(self: &Rc<Self>) -> [Pending<()>; 8] {
+    pub(super) fn usual_clients(self: &Rc<Self>) -> [Pending<()>; 9] {
         [
             Box::pin(self.connect().repeat(ledger::step)),
             Box::pin(self.connect().repeat(documents::step)),
@@ -122,6 +123,7 @@ impl Listener {
             Box::pin(self.connect().repeat(watched_keys::step)),
             Box::pin(self.connect().repeat(disconnects::step)),
             Box::pin(self.connect().repeat(counters::step)),
+            Box::pin(self.connect().repeat(trims::step)),
         ]
     }
 }
