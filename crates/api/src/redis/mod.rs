@@ -11,6 +11,6 @@ mod value;
 
 pub use double::format_double;
 pub use pattern::Pattern;
-pub use reader::{Frame, Reader};
+pub use reader::{ARGUMENTS_MAX, Frame, Reader};
 pub use reply_reader::{InvalidReply, ReplyReader};
 pub use value::{Protocol, Value};

@@ -9,7 +9,8 @@ use flotilla_types::parse_integer;
 
 const LINE_BYTES_MAX: usize = 64 << 10;
 const NAME_BYTES_MAX: usize = 32;
-const ARGUMENTS_MAX: i64 = 1 << 20;
+/// Includes the name of the command.
+pub const ARGUMENTS_MAX: i64 = 1 << 20;
 /// As in Redis. The listener discards much shorter commands.
 const ARGUMENT_BYTES_MAX: i64 = 512 << 20;
 const STRANGER_ARGUMENTS_MAX: i64 = 10;
@@ -37,6 +38,8 @@ pub struct Reader {
     /// The start of that argument or line.
     partial: Vec<u8>,
     discarded: Option<Value>,
+    /// The command is discarded as soon as its name is known.
+    has_too_many_arguments: bool,
 }
 
 impl Reader {
@@ -77,6 +80,11 @@ impl Reader {
         self.arguments_missing > 0
     }
 
+    /// The first word of the incomplete command.
+    pub fn name(&self) -> Option<&Bytes> {
+        self.arguments.first()
+    }
+
     /// Memory of the incomplete command.
     pub fn bytes(&self) -> usize {
         self.argument_bytes + self.partial.len()
@@ -104,6 +112,9 @@ impl Reader {
                 let argument = [&std::mem::take(&mut self.partial)[..], content].concat();
                 self.argument_bytes += argument.len() + size_of::<Bytes>();
                 self.arguments.push(argument.into());
+                if self.has_too_many_arguments {
+                    self.discard(too_many_arguments(self.arguments_missing));
+                }
             }
             _ => self.partial.extend_from_slice(content),
         }
@@ -152,12 +163,13 @@ impl Reader {
             (true, other) => return Err(format!("expected '$', got '{}'", char::from(other))),
             (false, b'*') => {
                 let count = number
-                    .filter(|count| *count <= ARGUMENTS_MAX)
+                    .filter(|count| *count <= i32::MAX.into())
                     .ok_or("invalid multibulk length")?;
                 if self.is_stranger && count > STRANGER_ARGUMENTS_MAX {
                     return Err("unauthenticated multibulk length".into());
                 }
                 self.arguments_missing = count.max(0) as usize;
+                self.has_too_many_arguments = count > ARGUMENTS_MAX;
             }
             (false, _) => {
                 self.arguments = split_words(line).ok_or("unbalanced quotes in request")?;
@@ -166,6 +178,14 @@ impl Reader {
         }
         Ok(false)
     }
+}
+
+#[cold]
+fn too_many_arguments(count: usize) -> Value {
+    Value::error(format_args!(
+        "the command has {count} arguments: the limit is {ARGUMENTS_MAX} with any settings, so \
+         split it into smaller ones"
+    ))
 }
 
 /// Splits a line as `redis-cli` does. `None` if a quote is not closed, or not followed by a blank.
@@ -241,5 +261,19 @@ mod tests {
             [reader.next(input), reader.next(input)],
             [Some(Frame::Discarded("SET".into(), Value::Null)), Some(command(&["PING"]))]
         );
+    }
+
+    #[test]
+    fn too_many_arguments_name_the_limit_and_the_connection_continues() {
+        let elements = "$1\r\nx\r\n".repeat(2_000_000);
+        let text = format!("*2000001\r\n$5\r\nRPUSH\r\n{elements}*1\r\n$4\r\nPING\r\n");
+        let input = &mut text.as_bytes();
+        let mut reader = Reader::default();
+        let Some(Frame::Discarded(name, Value::Error(error))) = reader.next(input) else {
+            panic!("the command is not discarded")
+        };
+        assert_eq!(name, "RPUSH");
+        assert!(error.contains("2000001 arguments: the limit is 1048576"), "{error}");
+        assert_eq!(reader.next(input), Some(command(&["PING"])));
     }
 }
