@@ -4,10 +4,11 @@ use super::*;
 use crate::fixtures::{SHARD, at, context, members};
 use crate::protocol::keyspace::SlotMap;
 use crate::protocol::scan::{PageFill, ScanPart, ScanRequest};
+use crate::protocol::transaction::{Part, Prepare, ShardWrite, TransactionId};
 use crate::turn::effect::Effects;
 use crate::turn::event::Ticket;
 use crate::turn::{LocalReplica, ScanPartRequest};
-use flotilla_types::{Key, KeyRange, Mutation, Term};
+use flotilla_types::{Key, KeyRange, Mutation, Operation, Term, Transaction};
 
 struct TestRouter {
     cx: Context,
@@ -353,4 +354,23 @@ fn requests_are_answered_when_their_time_runs_out() {
         })
         .collect();
     assert_eq!(outcomes, [(2, Some(Outcome::NotApplied)), (1, Some(Outcome::Unknown))]);
+}
+
+#[test]
+fn only_a_large_prepare_waits_for_a_full_link() {
+    for (bytes, resent) in [(100, 0), (1 << 20, 1)] {
+        let mut test = TestRouter::new(Some(follower_of(2)));
+        let put = Operation::Write(Mutation::put(Key::new("k").expect("short"), vec![0; bytes]));
+        let prepare = Prepare {
+            id: TransactionId { coordinator: NodeId(1), run: 1, number: 1 },
+            participants: vec![SHARD.group],
+            part: Part { transaction: Transaction::of(vec![put]), ..Part::default() },
+            may_wait: false,
+        };
+        let request = Request::WriteShard(SHARD.group, ShardWrite::Prepare(prepare).into());
+        let waiter = Waiter::new(ReplyTo::Local(Ticket(1)), at(60).instant);
+        test.router.park(SHARD.group, waiter, request, at(1).instant);
+        let effects = test.call(1, |router, local, cx, turn| router.tick(local, cx, turn));
+        assert_eq!(forwards(effects).len(), resent);
+    }
 }

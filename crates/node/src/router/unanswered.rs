@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// A group has replaced a leader that was silent for this long.
 const ELECTION_TIME_MAX: Duration = Duration::from_secs(2);
+/// A prepare that met a full link has no leader if it is not sent within this time after its pause.
+const RESEND_TIME_MAX: Duration = Duration::from_millis(500);
 
 impl Router {
     /// The node of each request that waits for a reply.
@@ -126,9 +128,13 @@ impl Router {
     fn expire_parked(&mut self, cx: &Context, turn: &mut Turn) {
         // A prepare or a reservation does not wait for a leader, because it blocks keys of other
         // shards. A watch has other shards too.
-        let is_over = |Parked { waiter, request, .. }: &mut Parked| {
+        let is_over = |Parked { waiter, request, not_before }: &mut Parked| {
+            // The large parts of one transaction may not fit into a link together, in any attempt.
+            let is_paused =
+                *not_before > Instant::ZERO && cx.now.instant < *not_before + RESEND_TIME_MAX;
             let blocks_keys = request.prepare().is_some() || request.is_reservation();
-            waiter.expires <= cx.now.instant || blocks_keys || request.is_watch()
+            let must_end = blocks_keys && !(is_paused && request.is_large());
+            waiter.expires <= cx.now.instant || must_end || request.is_watch()
         };
         for (group, parked) in &mut self.parked {
             for late in parked.extract_if(.., is_over) {

@@ -14,6 +14,7 @@ use super::replica::Replica;
 use super::requests::has_request_id;
 use crate::protocol::request::Request;
 use crate::shards::replica::table::Replicas;
+use crate::shards::replica::waiting::locks::LOCKS_FULL;
 use crate::turn::Context;
 use entries::DroppedAppend;
 use flotilla_types::Instant;
@@ -71,11 +72,11 @@ impl Usage {
     ) -> Option<&'static str> {
         let memory = &cx.config.memory;
         if self.stuck_lock_bytes > memory.waiting_bytes
-            && write.prepare().is_some()
-            && replica.waiting.locks().stuck_bytes(cx.now.instant)
+            && let Some(prepare) = write.prepare()
+            && replica.waiting.locks().stuck_bytes_for(prepare, cx.now.instant)
                 > replicas.fair_part(memory.waiting_bytes)
         {
-            return Some("the shard has too many open transactions: try again shortly");
+            return Some(LOCKS_FULL);
         }
         // Only entries remove old records, so a write must pass once it would do that.
         if self.idempotency_bytes > memory.idempotency_bytes

@@ -24,7 +24,7 @@ mod loaded_replica;
 pub(super) mod lookahead;
 mod migration;
 pub(super) mod overlay;
-pub(super) mod removals;
+pub(crate) mod removals;
 mod restore;
 pub(super) mod row_reader;
 pub(super) mod write;

@@ -8,6 +8,7 @@ use bytes::BufMut;
 use flotilla_storage::store::layout::{GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
 use flotilla_storage::store::{StoreError, StoreView};
 use flotilla_types::{Key, Version, planted_bug};
+use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// All replicas must use the same number, so it is part of the format.
@@ -16,6 +17,8 @@ pub const REMOVALS_MAX: usize = 4096;
 const REMOVAL_BYTES: usize = 16;
 /// A shard has only one such queue.
 const OWNER: u64 = 0;
+/// Building an index takes about as long as this many searches without one.
+const UNINDEXED_SEARCHES: usize = 128;
 
 #[derive(Debug, Default)]
 pub(crate) struct Removals {
@@ -23,6 +26,14 @@ pub(crate) struct Removals {
     /// before the first entry of format level 3.
     queue: RowQueue<Option<Version>>,
     is_changed: bool,
+}
+
+/// Speeds up many searches. The removals must not change while it is used.
+#[derive(Default)]
+pub(crate) struct RemovalIndex {
+    searches: usize,
+    /// The highest version for each hash.
+    versions: BTreeMap<u64, Version>,
 }
 
 impl Removals {
@@ -56,11 +67,32 @@ impl Removals {
     }
 
     /// Whether a row of the key with a later version may have been removed.
-    pub(crate) fn may_have(&self, key: &Key, after: Version, faults: StateMachineFaults) -> bool {
+    pub(crate) fn may_have(
+        &self,
+        key: &Key,
+        after: Version,
+        index: &mut RemovalIndex,
+        faults: StateMachineFaults,
+    ) -> bool {
         let hash = hash_of(key);
-        let is_listed = || self.iter().any(|(other, version)| other == hash && version > after);
+        let mut is_listed = || self.last_version(hash, index) > Some(after);
         planted_bug!(faults, ForgottenRemovalsIgnored, return is_listed());
         self.queue.header.is_none_or(|forgotten| forgotten > after) || is_listed()
+    }
+
+    fn last_version(&self, hash: u64, index: &mut RemovalIndex) -> Option<Version> {
+        index.searches += 1;
+        if index.searches < UNINDEXED_SEARCHES {
+            let of_key = self.iter().filter(|(other, _)| *other == hash);
+            return of_key.map(|(_, version)| version).max();
+        }
+        if index.searches == UNINDEXED_SEARCHES {
+            for (hash, version) in self.iter() {
+                let last = index.versions.entry(hash).or_insert(version);
+                *last = version.max(*last);
+            }
+        }
+        index.versions.get(&hash).copied()
     }
 
     pub(crate) fn end_entry(&mut self) {

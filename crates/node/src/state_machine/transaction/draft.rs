@@ -4,6 +4,7 @@
 use crate::protocol::transaction::{Part, ShardReply, Vote};
 use crate::state_machine::apply::entry_applier::EntryApplier;
 use crate::state_machine::apply::overlay::Overlay;
+use crate::state_machine::apply::removals::RemovalIndex;
 use crate::state_machine::apply::write::Write;
 use crate::state_machine::apply::{EntryError, LoadedReplica};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -115,22 +116,30 @@ impl<S: StateStore> EntryApplier<'_, S> {
     }
 
     /// Whether a key that is absent now may have been written after this version of the shard.
-    fn may_have_existed(&mut self, key: &Key, after: Version) -> Result<bool, StoreError> {
+    fn may_have_existed(
+        &mut self,
+        key: &Key,
+        after: Version,
+        index: &mut RemovalIndex,
+    ) -> Result<bool, StoreError> {
         if self.loaded.state.version == after {
             return Ok(false);
         }
         let mut expired = self.find(key)?;
         planted_bug!(self.faults, ExpiredRowIgnored, expired = None);
         Ok(expired.is_some_and(|stored| stored.head.version > after)
-            || self.loaded.removals.may_have(key, after, self.faults))
+            || self.loaded.removals.may_have(key, after, index, self.faults))
     }
 
     pub(crate) fn checks_hold(&mut self, part: &Part) -> Result<bool, StoreError> {
+        let mut removals = RemovalIndex::default();
         for Check { key, expected } in &part.transaction.checks {
             let holds = match (expected, self.find_unexpired(key)?) {
                 (Expected::Exists(exists), present) => present.is_some() == *exists,
                 (Expected::Version(version), Some(stored)) => stored.head.version == *version,
-                (Expected::AbsentSince(version), None) => !self.may_have_existed(key, *version)?,
+                (Expected::AbsentSince(version), None) => {
+                    !self.may_have_existed(key, *version, &mut removals)?
+                }
                 (Expected::Value(value), Some(mut stored))
                     if stored.head.tag.is_string()
                         && value.len() == stored.head.value_bytes as usize =>

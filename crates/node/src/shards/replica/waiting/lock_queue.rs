@@ -5,7 +5,7 @@
 //! key, so nothing starves. The commit of a reservation takes over its place.
 
 use super::WaitingRequests;
-use super::locks::Holder;
+use super::locks::{Holder, LOCKS_FULL};
 use crate::protocol::call::ReservationId;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
@@ -493,9 +493,8 @@ impl WaitingRequests {
                 self.reservations.end(id, turn);
             }
             match &**step {
-                ShardWrite::Prepare(_) if self.locks.is_full(cx) => {
-                    let detail = "the shard has too many open transactions: try again shortly";
-                    return turn.refuse(waiter.to, FailureReason::Overloaded, detail);
+                ShardWrite::Prepare(prepare) if self.locks.is_full_for(prepare, cx) => {
+                    return turn.refuse(waiter.to, FailureReason::Overloaded, LOCKS_FULL);
                 }
                 ShardWrite::Prepare(prepare) => {
                     self.locks.lock(prepare, cx.now.instant);

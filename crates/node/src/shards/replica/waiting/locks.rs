@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const PREPARED_MAX: usize = 1_000;
+/// One larger transaction can fill the share. So its memory does not count against smaller ones.
+const SMALL_BYTES_MAX: usize = 1 << 20;
 /// How often a leader reminds the coordinator of a prepared transaction, and of a committed one.
 const PREPARED_REMINDER: Duration = Duration::from_millis(300);
 const COMMITTED_REMINDER: Duration = Duration::from_secs(10);
@@ -19,6 +21,9 @@ const COMMITTED_REMINDER: Duration = Duration::from_secs(10);
 const PREPARED_TIME_MAX: Duration = Duration::from_secs(5);
 /// Requests do not wait for an older transaction if one of its participants has no leader.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
+
+pub(crate) const LOCKS_FULL: &str = "the shard has too many open transactions: try again shortly, \
+                                     or raise --memory-bytes if they are large";
 
 #[derive(Debug, Default)]
 pub(crate) struct Locks {
@@ -78,8 +83,21 @@ impl Locks {
         self.committed.len()
     }
 
-    pub(crate) fn is_full(&self, cx: &Context) -> bool {
-        self.holders.len() >= PREPARED_MAX || self.bytes >= cx.config.memory.waiting_bytes
+    pub(crate) fn is_full_for(&self, prepare: &Prepare, cx: &Context) -> bool {
+        let share = cx.config.memory.waiting_bytes;
+        // A client has its reply before the decision is applied, and may send the next transaction.
+        let competing_bytes = || {
+            let undecided = self.competitors(prepare).filter(|holder| !holder.is_decided);
+            undecided.map(|holder| holder.bytes).sum::<usize>()
+        };
+        self.holders.len() >= PREPARED_MAX || (self.bytes >= share && competing_bytes() >= share)
+    }
+
+    /// The transactions whose memory counts against this one.
+    fn competitors(&self, prepare: &Prepare) -> impl Iterator<Item = &Holder> {
+        let is_large = prepare.part.transaction.memory_bytes() > SMALL_BYTES_MAX;
+        let holders = self.holders.values().map(Box::as_ref);
+        holders.filter(move |holder| is_large || holder.bytes <= SMALL_BYTES_MAX)
     }
 
     /// Memory of the transactions with locks.
@@ -90,6 +108,12 @@ impl Locks {
     /// The same for those that should have ended by now.
     pub(crate) fn stuck_bytes(&self, now: Instant) -> usize {
         let stuck = self.holders.values().filter(|holder| now - holder.since >= STUCK_AFTER);
+        stuck.map(|holder| holder.bytes).sum()
+    }
+
+    /// The part of [`Locks::stuck_bytes`] that counts against this transaction.
+    pub(crate) fn stuck_bytes_for(&self, prepare: &Prepare, now: Instant) -> usize {
+        let stuck = self.competitors(prepare).filter(|holder| now - holder.since >= STUCK_AFTER);
         stuck.map(|holder| holder.bytes).sum()
     }
 

@@ -154,3 +154,29 @@ fn dismissed_replica_routes_pending_delayed_and_queued_writes() {
     let routed = leader.turn.follow_ups.iter().filter(|one| matches!(one, FollowUp::Route { .. }));
     assert_eq!(routed.count(), 3);
 }
+
+#[test]
+fn large_prepared_transaction_refuses_only_other_large_ones() {
+    let mut leader = LoneLeader::new();
+    leader.cx.config.memory.waiting_bytes = 1 << 20;
+    let prepare = |number, name, bytes| {
+        let put = Operation::Write(Mutation::put(key(name), vec![0; bytes]));
+        Prepare {
+            id: TransactionId { number, ..TRANSACTION },
+            participants: vec![SHARD.group],
+            part: Part { transaction: Transaction::of(vec![put]), ..Part::default() },
+            may_wait: true,
+        }
+    };
+    let large = prepare(2, "b", 2 << 20);
+    let small = prepare(3, "c", 100);
+    let locks = &mut leader.replica.waiting.locks;
+    locks.lock(&prepare(1, "a", 2 << 20), leader.cx.now.instant);
+    assert!(locks.is_full_for(&large, &leader.cx));
+    assert!(!locks.is_full_for(&small, &leader.cx));
+    let later = at(1_000).instant;
+    assert_eq!(locks.stuck_bytes_for(&large, later), locks.bytes());
+    assert_eq!(locks.stuck_bytes_for(&small, later), 0);
+    locks.note_decided(TRANSACTION);
+    assert!(!locks.is_full_for(&large, &leader.cx));
+}
