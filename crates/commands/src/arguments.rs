@@ -5,7 +5,7 @@ use crate::plan::refusal_reply;
 use crate::{Parsed, Plan, Shape};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_types::{Key, Operation, Space, Timestamp, Transaction, WriteRefusal, parse_integer};
+use flotilla_types::{Key, Operation, Space, Timestamp, WriteRefusal, parse_integer};
 
 /// What the checks of arguments depend on.
 #[derive(Clone, Copy, Debug)]
@@ -46,31 +46,27 @@ impl Arguments<'_> {
     pub(crate) fn value(&self, word: &Bytes) -> Result<Bytes, Value> {
         match self.limits.value_bytes_max {
             limit if word.len() > limit => Err(Value::error(format_args!(
-                "the value has {} bytes: {THE_LIMIT_IS} {limit}",
+                "the value has {} bytes: {THE_LIMIT_IS} {limit} (--value-bytes-max)",
                 word.len()
             ))),
             _ => Ok(word.clone()),
         }
     }
 
-    /// One operation for each `width` arguments.
+    /// One operation for each `width` arguments. The connection or the call limits their number.
     pub(crate) fn operations(
         &self,
         width: usize,
         operation: impl Fn(Key, &[Bytes]) -> Result<Operation, Value>,
     ) -> Result<Vec<Operation>, Value> {
-        match self.words.len() / width {
-            count if count * width != self.words.len() => Err(wrong_arity(self.name)),
-            count if count > Transaction::OPERATIONS_MAX => Err(Value::error(format_args!(
-                "the command has {count} keys: {THE_LIMIT_IS} {}",
-                Transaction::OPERATIONS_MAX
-            ))),
-            _ => self
-                .words
-                .chunks(width)
-                .map(|words| operation(self.key_of(&words[0])?, &words[1..]))
-                .collect(),
+        if !self.words.len().is_multiple_of(width) {
+            return Err(wrong_arity(self.name));
         }
+        let mut operations = Vec::with_capacity(self.words.len() / width);
+        for words in self.words.chunks(width) {
+            operations.push(operation(self.key_of(&words[0])?, &words[1..])?);
+        }
+        Ok(operations)
     }
 
     /// The same operation for each argument.

@@ -3,7 +3,7 @@
 //! A request counts from the first byte of its body until the node replies, even if the client
 //! disconnects before.
 //!
-//! Large requests get half of the bytes, so that they do not block small ones. When that half is
+//! Large requests have their own pool, so that they do not block small ones. When that pool is
 //! used, they wait, and the node stops reading their sockets. But partly received requests could
 //! then wait for each other, and the largest ones may never fit. So the first waiters get an
 //! *overdraft*: they may grow to any size.
@@ -12,8 +12,9 @@
 //! one piece of a body.
 
 use flotilla_protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
+use flotilla_types::{Permit, Pool, PoolId, Pools, SMALL_BYTES_MAX};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -24,26 +25,30 @@ const WAITER_BYTES: usize = 32 << 10;
 /// How often a waiter checks for space while others have the overdrafts.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct AdmissionLimits {
     pub requests_max: usize,
-    /// For the bodies of all requests.
-    pub bytes_max: usize,
+    pub pools: Pools,
 }
 
 #[derive(Debug)]
 pub struct Admission {
-    limits: AdmissionLimits,
-    requests: AtomicUsize,
-    small_bytes: AtomicUsize,
-    large_bytes: AtomicUsize,
+    /// Each request has a reference.
+    requests: Arc<Requests>,
+    /// Each connection has a reference.
+    connections: Arc<()>,
+}
+
+#[derive(Debug)]
+struct Requests {
+    count_max: usize,
+    small: Pool,
+    large: Pool,
     overdrafts: Arc<Semaphore>,
     /// Long-lived requests also need one of these, so they leave an overdraft to the others.
     long_overdrafts: Arc<Semaphore>,
     waiters: Semaphore,
     refused: AtomicU64,
-    /// Each connection has a reference.
-    connections: Arc<()>,
 }
 
 /// An open connection. It counts until this is dropped.
@@ -55,8 +60,9 @@ pub struct ConnectionPermit {
 /// A request in flight. It counts until this is dropped.
 #[derive(Debug)]
 pub struct RequestPermit {
-    admission: Arc<Admission>,
-    bytes: usize,
+    requests: Arc<Requests>,
+    /// `None` until it has a body.
+    space: Option<Permit>,
     is_large: bool,
     is_long_lived: bool,
     overdraft: Option<Overdraft>,
@@ -70,17 +76,19 @@ struct Overdraft {
 
 impl Admission {
     pub fn new(limits: AdmissionLimits) -> Arc<Admission> {
-        Arc::new(Admission {
-            limits,
-            requests: AtomicUsize::new(0),
-            small_bytes: AtomicUsize::new(0),
-            large_bytes: AtomicUsize::new(0),
+        let small = limits.pools[PoolId::SmallRequests].clone();
+        let large = limits.pools[PoolId::LargeRequests].clone();
+        let waiters_max = (small.bytes_max() + large.bytes_max()) / WAITER_BYTES;
+        let requests = Arc::new(Requests {
+            count_max: limits.requests_max,
+            small,
+            large,
             overdrafts: Arc::new(Semaphore::new(OVERDRAFTS)),
             long_overdrafts: Arc::new(Semaphore::new(OVERDRAFTS - 1)),
-            waiters: Semaphore::new(limits.bytes_max / WAITER_BYTES),
+            waiters: Semaphore::new(waiters_max),
             refused: AtomicU64::new(0),
-            connections: Arc::default(),
-        })
+        });
+        Arc::new(Admission { requests, connections: Arc::default() })
     }
 
     /// Counts a connection, unless there are `connections_max` already.
@@ -93,7 +101,7 @@ impl Admission {
     ///
     /// # Errors
     /// If there is no space for it.
-    pub fn admit_bytes(self: &Arc<Self>, bytes: usize) -> Result<RequestPermit, Failure> {
+    pub fn admit_bytes(&self, bytes: usize) -> Result<RequestPermit, Failure> {
         let mut permit = self.admit()?;
         permit.grow(bytes).map(|()| permit)
     }
@@ -103,20 +111,8 @@ impl Admission {
     /// # Errors
     /// If there are too many requests.
     #[inline]
-    pub fn admit(self: &Arc<Self>) -> Result<RequestPermit, Failure> {
-        let other_requests = self.requests.fetch_add(1, Relaxed);
-        let permit = RequestPermit {
-            admission: Arc::clone(self),
-            bytes: 0,
-            is_large: false,
-            is_long_lived: false,
-            overdraft: None,
-        };
-        if other_requests >= self.limits.requests_max {
-            drop(permit);
-            return Err(self.refusal());
-        }
-        Ok(permit)
+    pub fn admit(&self) -> Result<RequestPermit, Failure> {
+        self.requests.admit()
     }
 
     /// Checks the length of a body that the client has not sent yet. The length does not count,
@@ -125,8 +121,8 @@ impl Admission {
     /// # Errors
     /// If the body is small and there is no space for it now. A large one waits for space.
     pub fn check_length(&self, bytes: usize) -> Result<(), Failure> {
-        let may_fit = bytes > LARGE_REQUEST_BYTES || self.fits_small(bytes);
-        if may_fit { Ok(()) } else { Err(self.refusal()) }
+        let may_fit = bytes > LARGE_REQUEST_BYTES || self.requests.fits_small(0, bytes);
+        if may_fit { Ok(()) } else { Err(self.requests.refusal()) }
     }
 
     /// The number of open connections.
@@ -136,32 +132,63 @@ impl Admission {
 
     /// The number of requests in flight.
     pub fn requests(&self) -> usize {
-        self.requests.load(Relaxed)
+        self.requests.count()
     }
 
     /// The bytes of their bodies.
     pub fn bytes(&self) -> usize {
-        self.small_bytes.load(Relaxed) + self.large_bytes.load(Relaxed)
+        self.requests.bytes()
     }
 
     /// The number of refused requests.
     pub fn refused(&self) -> u64 {
-        self.refused.load(Relaxed)
+        self.requests.refused.load(Relaxed)
+    }
+}
+
+impl Requests {
+    #[inline]
+    fn admit(self: &Arc<Self>) -> Result<RequestPermit, Failure> {
+        let permit = RequestPermit {
+            requests: Arc::clone(self),
+            space: None,
+            is_large: false,
+            is_long_lived: false,
+            overdraft: None,
+        };
+        if self.count() > self.count_max {
+            drop(permit);
+            return Err(self.refusal());
+        }
+        Ok(permit)
     }
 
-    fn fits_small(&self, bytes: usize) -> bool {
-        // Overdrafts take nothing from small requests.
-        let large_bytes = self.large_bytes.load(Relaxed).min(self.limits.bytes_max / 2);
-        self.small_bytes.load(Relaxed) + large_bytes + bytes <= self.limits.bytes_max
+    #[inline]
+    fn count(self: &Arc<Self>) -> usize {
+        Arc::strong_count(self) - 1
+    }
+
+    fn bytes(&self) -> usize {
+        self.small.used() + self.large.used()
+    }
+
+    /// Small requests may also use the free space of large ones. The last part of that memory is
+    /// for the smallest requests.
+    fn fits_small(&self, own_bytes: usize, added: usize) -> bool {
+        let mut limit = self.small.bytes_max() + self.large.available();
+        if own_bytes + added > SMALL_BYTES_MAX {
+            limit -= limit / 16;
+        }
+        self.small.used() + added <= limit
     }
 
     fn fits_large(&self, bytes: usize) -> bool {
-        self.large_bytes.load(Relaxed) + bytes <= self.limits.bytes_max / 2
+        self.large.used() + bytes <= self.large.bytes_max()
     }
 
     /// Waits for space or an overdraft, whichever comes first.
     async fn wait(
-        &self,
+        self: &Arc<Self>,
         bytes: usize,
         overdraft: impl Future<Output = Option<Overdraft>>,
         time_max: Duration,
@@ -181,13 +208,19 @@ impl Admission {
         }
     }
 
-    fn refusal(&self) -> Failure {
+    fn refusal(self: &Arc<Self>) -> Failure {
         self.refused.fetch_add(1, Relaxed);
-        let requests = self.requests();
+        let requests = self.count();
         let bytes = self.bytes();
+        let limit = if requests >= self.count_max {
+            format!("--requests-max {}", self.count_max)
+        } else {
+            let bytes_max = self.small.bytes_max() + self.large.bytes_max();
+            format!("--request-bytes-max {bytes_max}, of which large requests get half")
+        };
         let detail = format!(
             "this node already has {requests} requests with {bytes} bytes in progress: try again \
-             later"
+             later, or raise {limit}"
         );
         Failure::not_applied(FailureReason::Overloaded, detail)
     }
@@ -199,7 +232,7 @@ impl RequestPermit {
     /// # Errors
     /// If there is no space for them.
     pub fn grow(&mut self, bytes: usize) -> Result<(), Failure> {
-        if self.try_grow(bytes) { Ok(()) } else { Err(self.admission.refusal()) }
+        if self.try_grow(bytes) { Ok(()) } else { Err(self.requests.refusal()) }
     }
 
     /// Like [`RequestPermit::grow`], but a large request waits for space.
@@ -216,9 +249,9 @@ impl RequestPermit {
             return Ok(());
         }
         if !self.is_large {
-            return Err(self.admission.refusal());
+            return Err(self.requests.refusal());
         }
-        let waiting = Box::pin(self.admission.wait(bytes, self.next_overdraft(), time_max, sleep));
+        let waiting = Box::pin(self.requests.wait(bytes, self.next_overdraft(), time_max, sleep));
         self.overdraft = waiting.await?;
         self.add(bytes);
         Ok(())
@@ -226,13 +259,13 @@ impl RequestPermit {
 
     /// Like [`RequestPermit::grow`], but a failure is not counted as a refusal.
     pub fn try_grow(&mut self, bytes: usize) -> bool {
-        if self.bytes + bytes > LARGE_REQUEST_BYTES {
+        if self.bytes() + bytes > LARGE_REQUEST_BYTES {
             self.set_large();
         }
         let fits = if self.is_large {
-            self.admission.fits_large(bytes) || self.try_overdraft()
+            self.requests.fits_large(bytes) || self.try_overdraft()
         } else {
-            self.admission.fits_small(bytes)
+            self.requests.fits_small(self.bytes(), bytes)
         };
         if fits {
             self.add(bytes);
@@ -244,8 +277,7 @@ impl RequestPermit {
     pub fn set_large(&mut self) {
         if !self.is_large {
             self.is_large = true;
-            self.admission.large_bytes.fetch_add(self.bytes, Relaxed);
-            self.admission.small_bytes.fetch_sub(self.bytes, Relaxed);
+            self.space = self.space.take().map(|small| self.requests.large.charge(small.bytes()));
         }
     }
 
@@ -258,7 +290,14 @@ impl RequestPermit {
     }
 
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.space.as_ref().map_or(0, Permit::bytes)
+    }
+
+    /// Frees the space above `bytes`. It keeps its overdraft.
+    pub fn shrink_to(&mut self, bytes: usize) {
+        if let Some(space) = &mut self.space {
+            space.resize(bytes.min(space.bytes()));
+        }
     }
 
     /// Counts a part of this request as a separate one, which takes over some of the bytes.
@@ -266,10 +305,9 @@ impl RequestPermit {
     /// # Errors
     /// If there are too many requests.
     pub fn split(&mut self, bytes: usize) -> Result<RequestPermit, Failure> {
-        let mut part = self.admission.admit()?;
+        let mut part = self.requests.admit()?;
         part.is_large = self.is_large;
-        part.bytes = bytes.min(self.bytes);
-        self.bytes -= part.bytes;
+        part.space = self.space.as_mut().map(|space| space.split(bytes));
         Ok(part)
     }
 
@@ -283,36 +321,25 @@ impl RequestPermit {
     fn free_overdraft(&self) -> Option<Overdraft> {
         let take = |semaphore: &Arc<Semaphore>| Arc::clone(semaphore).try_acquire_owned().ok();
         let long =
-            if self.is_long_lived { Some(take(&self.admission.long_overdrafts)?) } else { None };
-        Some(Overdraft { _any: take(&self.admission.overdrafts)?, _long: long })
+            if self.is_long_lived { Some(take(&self.requests.long_overdrafts)?) } else { None };
+        Some(Overdraft { _any: take(&self.requests.overdrafts)?, _long: long })
     }
 
     async fn next_overdraft(&self) -> Option<Overdraft> {
         let take = |semaphore: &Arc<Semaphore>| Arc::clone(semaphore).acquire_owned();
         let long = if self.is_long_lived {
-            Some(take(&self.admission.long_overdrafts).await.ok()?)
+            Some(take(&self.requests.long_overdrafts).await.ok()?)
         } else {
             None
         };
-        Some(Overdraft { _any: take(&self.admission.overdrafts).await.ok()?, _long: long })
+        Some(Overdraft { _any: take(&self.requests.overdrafts).await.ok()?, _long: long })
     }
 
     fn add(&mut self, bytes: usize) {
-        self.bytes += bytes;
-        self.counter().fetch_add(bytes, Relaxed);
-    }
-
-    fn counter(&self) -> &AtomicUsize {
-        if self.is_large { &self.admission.large_bytes } else { &self.admission.small_bytes }
-    }
-}
-
-impl Drop for RequestPermit {
-    #[inline]
-    fn drop(&mut self) {
-        self.admission.requests.fetch_sub(1, Relaxed);
-        if self.bytes > 0 {
-            self.counter().fetch_sub(self.bytes, Relaxed);
+        match &mut self.space {
+            Some(space) => space.add(bytes),
+            None if self.is_large => self.space = Some(self.requests.large.charge(bytes)),
+            None => self.space = Some(self.requests.small.charge(bytes)),
         }
     }
 }
@@ -328,7 +355,8 @@ mod tests {
 
     #[test]
     fn requests_and_bytes_count_until_permit_is_dropped() {
-        let admission = Admission::new(AdmissionLimits { requests_max: 2, bytes_max: 100 });
+        let admission =
+            Admission::new(AdmissionLimits { requests_max: 2, pools: Pools::uniform(50) });
         let (mut first, second) =
             (admission.admit().expect("space"), admission.admit().expect("space"));
         assert!(admission.admit().is_err());
@@ -346,11 +374,23 @@ mod tests {
         assert_eq!(counts(&admission), (0, 0, 3));
     }
 
+    #[test]
+    fn medium_requests_leave_space_for_the_smallest() {
+        let admission =
+            Admission::new(AdmissionLimits { requests_max: 99, pools: Pools::uniform(MIB) });
+        let admit = || admission.admit_bytes(LARGE_REQUEST_BYTES).ok();
+        let _medium: Vec<_> = std::iter::from_fn(admit).collect();
+        assert!(admission.admit_bytes(100).is_ok());
+    }
+
     const MIB: usize = 1 << 20;
     const WAIT: Duration = Duration::from_secs(5);
 
     fn overdrawn(bytes_max: usize) -> (Arc<Admission>, [RequestPermit; OVERDRAFTS]) {
-        let admission = Admission::new(AdmissionLimits { requests_max: 9, bytes_max });
+        let admission = Admission::new(AdmissionLimits {
+            requests_max: 9,
+            pools: Pools::uniform(bytes_max / 2),
+        });
         let permits =
             std::array::from_fn(|_| admission.admit_bytes(8 * MIB).expect("an overdraft"));
         (admission, permits)

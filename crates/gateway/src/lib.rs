@@ -12,8 +12,10 @@
 //! | [`ranges`] | the operations of many requests: lists, counts and deletes keys |
 //! | `retry` | repeats an operation, and follows slots that have moved |
 //! | `admission`, `unread_replies` | limit the requests of clients, and their replies |
+//! | `pool_queue` | lets requests wait for memory in order |
 
 mod admission;
+mod pool_queue;
 pub mod ranges;
 pub mod requests;
 mod retry;
@@ -23,6 +25,7 @@ mod typed;
 mod unread_replies;
 
 pub use admission::{Admission, AdmissionLimits, ConnectionPermit, RequestPermit};
+pub use pool_queue::{PoolQueue, QueuePermit};
 pub use retry::{Retry, follow_slots, timeout_at};
 pub use typed::{PendingReply, PendingResult, ReplySlots, TypedRequest};
 pub use unread_replies::{LARGE_CALL_BYTES, UnreadReplies};

@@ -5,8 +5,8 @@ use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
 use flotilla_protocol::scan::{PageFill, ScanItem, ScanPage};
 use flotilla_protocol::transaction::ShardReply;
 use flotilla_types::{
-    ClusterId, GroupId, Instant, Key, KeyRange, Mutation, MutationResult, NodeId, Outcome, ShardId,
-    Space, Tag, Timestamp, Version,
+    ClusterId, GroupId, Instant, Key, KeyRange, Mutation, MutationResult, NodeId, Outcome, Pools,
+    ShardId, Space, Tag, Timestamp, Version,
 };
 use futures_util::FutureExt;
 use std::cell::{Cell, RefCell};
@@ -93,7 +93,8 @@ fn delete_all(
     requests_max: usize,
     limit: TimeLimit,
 ) -> Result<u64, PartialDelete> {
-    let admission = Admission::new(AdmissionLimits { requests_max, bytes_max: 1 << 20 });
+    let admission =
+        Admission::new(AdmissionLimits { requests_max, pools: Pools::uniform(512 << 10) });
     finish(ranges::delete_range(node, &admission, KeyRange::default(), limit))
 }
 

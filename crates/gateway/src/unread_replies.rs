@@ -9,13 +9,11 @@ use flotilla_protocol::call::has_written;
 use flotilla_protocol::request::{Failure, Reply};
 use flotilla_protocol::transaction::ShardReply;
 use flotilla_protocol::watch::{KeyChange, Watched};
-use flotilla_types::{Outcome, Permit, Pool, SMALL_BYTES_MAX};
+use flotilla_types::{Outcome, Permit, Pool, PoolId, Pools, SMALL_BYTES_MAX};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Replies of calls may exceed their share by this much. Then large ones are refused.
-const CALL_EXCESS_BYTES_MAX: usize = 32 << 20;
 /// A call needs no reservation for a reply of this size.
 pub const LARGE_CALL_BYTES: usize = 64 << 10;
 /// Reads that are repeated at the same time.
@@ -45,42 +43,27 @@ pub struct UnreadReplies {
     pub redis_backlogs: Pool,
     /// The buffers of connections beyond their minimum.
     pub buffers: Pool,
-    /// The space for the large replies of calls that are about to write.
+    /// The space for the large replies of calls that are about to write. Replies of calls may
+    /// also exceed `reads` by its limit. Then large ones are refused.
     promised: Pool,
     retries: Arc<Semaphore>,
 }
 
 impl UnreadReplies {
-    /// `bytes_max` is the share of replies in the memory budget.
-    pub fn new(bytes_max: usize) -> UnreadReplies {
+    pub fn new(pools: &Pools) -> UnreadReplies {
         UnreadReplies {
-            reads: Pool::new(bytes_max),
-            watches: Pool::new(bytes_max / 2),
-            pages: Pool::new(bytes_max / 2),
-            responses: Pool::new(bytes_max),
-            events: Pool::new(bytes_max / 2),
-            blocks: Pool::new(bytes_max / 2),
-            redis_replies: Pool::new(bytes_max),
-            redis_backlogs: Pool::new(bytes_max),
-            buffers: Pool::new(bytes_max),
-            promised: Pool::new(CALL_EXCESS_BYTES_MAX),
+            reads: pools[PoolId::Reads].clone(),
+            watches: pools[PoolId::Watches].clone(),
+            pages: pools[PoolId::Pages].clone(),
+            responses: pools[PoolId::Responses].clone(),
+            events: pools[PoolId::Events].clone(),
+            blocks: pools[PoolId::Blocks].clone(),
+            redis_replies: pools[PoolId::RedisReplies].clone(),
+            redis_backlogs: pools[PoolId::RedisBacklogs].clone(),
+            buffers: pools[PoolId::Buffers].clone(),
+            promised: pools[PoolId::CallReplies].clone(),
             retries: Arc::new(Semaphore::new(RETRIES_MAX)),
         }
-    }
-
-    /// The bytes of all kinds of replies.
-    pub fn bytes(&self) -> usize {
-        let budgets = [
-            &self.reads,
-            &self.watches,
-            &self.pages,
-            &self.responses,
-            &self.events,
-            &self.blocks,
-            &self.redis_replies,
-            &self.redis_backlogs,
-        ];
-        budgets.into_iter().map(Pool::used).sum()
     }
 
     /// Whether watches that are not read must be closed early.
@@ -113,7 +96,7 @@ impl UnreadReplies {
     /// Reserves space for the reply to a call that writes, until that reply has arrived.
     pub fn promise(&self, bytes: usize) -> Result<Permit, Failure> {
         let unread_excess = self.reads.used().saturating_sub(self.reads.bytes_max());
-        let has_space = unread_excess + self.promised.used() <= CALL_EXCESS_BYTES_MAX;
+        let has_space = unread_excess + self.promised.used() <= self.promised.bytes_max();
         let permit = if has_space { self.promised.reserve(bytes) } else { None };
         permit.ok_or_else(Failure::too_many_unread)
     }
@@ -171,7 +154,7 @@ impl UnreadReplies {
     }
 
     fn is_far_beyond_share(&self) -> bool {
-        self.reads.used().saturating_sub(self.reads.bytes_max()) > CALL_EXCESS_BYTES_MAX
+        self.reads.used().saturating_sub(self.reads.bytes_max()) > self.promised.bytes_max()
     }
 
     fn add_watched(&self, shards: &mut [Watched]) -> bool {
@@ -217,6 +200,15 @@ mod tests {
     use flotilla_protocol::watch::{ChangeKind, ListPage, Position};
     use flotilla_types::{Key, Tag, Version};
 
+    const CALL_EXCESS_BYTES_MAX: usize = 32 << 20;
+
+    fn unread_replies() -> UnreadReplies {
+        let pools = Pools::uniform(50_000)
+            .with_limit(PoolId::Reads, 100_000)
+            .with_limit(PoolId::CallReplies, CALL_EXCESS_BYTES_MAX);
+        UnreadReplies::new(&pools)
+    }
+
     fn value(length: usize) -> Reply {
         Reply::Value {
             version: Version(1),
@@ -245,7 +237,7 @@ mod tests {
                 listed: Default::default(),
             }))
         };
-        let unread = UnreadReplies::new(100_000);
+        let unread = unread_replies();
         assert_eq!(unread.add_reply(page(4)), page(4));
         let replies = [page(2), page(1), value(100_000)].map(|reply| unread.add_reply(reply));
         assert_eq!(replies, [page(2), Reply::Failed(Failure::too_many_unread()), value(100_000)]);
@@ -259,7 +251,7 @@ mod tests {
 
     #[test]
     fn promised_reply_is_never_dropped_but_stops_further_promises() {
-        let unread = UnreadReplies::new(100_000);
+        let unread = unread_replies();
         let held = [CALL_EXCESS_BYTES_MAX, 200_000, 200_000]
             .map(|length| unread.add_promised_reply(reply_of_write(length)));
         assert!(held.iter().all(|reply| matches!(reply, Reply::Called(_))));
@@ -272,7 +264,7 @@ mod tests {
 
     #[test]
     fn only_large_replies_of_calls_are_dropped_far_beyond_the_share() {
-        let unread = UnreadReplies::new(100_000);
+        let unread = unread_replies();
         let add = |length: usize| unread.add_reply(reply_of_write(length));
         let held = [add(CALL_EXCESS_BYTES_MAX), add(200_000), add(LARGE_CALL_BYTES)];
         assert!(held.iter().all(|reply| matches!(reply, Reply::Called(_))));
@@ -284,7 +276,7 @@ mod tests {
 
     #[test]
     fn large_replies_count_until_they_are_dropped() {
-        let unread = UnreadReplies::new(100_000);
+        let unread = unread_replies();
         let first = unread.add_reply(value(60_000));
         let second = first.clone();
         assert_eq!(first, value(60_000));

@@ -40,7 +40,6 @@ pub mod turn;
 
 pub use boot::check::StartError;
 pub use config::NodeConfig;
-pub use coordinator::returned_bytes_max;
 pub use flotilla_protocol as protocol;
 pub use memory::{MemoryBudget, MemorySettings};
 pub use node::Node;

@@ -8,6 +8,14 @@
 //!
 //! A share can be smaller than one value. A queue therefore accepts an item of any size while it is
 //! below its share, and exceeds the share by at most that item.
+//!
+//! `pools` declares the pools within the parts, and `limits` the limits of a single client.
+
+mod limits;
+mod pools;
+
+pub use limits::CONNECTION_BYTES;
+pub use pools::{Part, PoolLimit};
 
 use flotilla_types::VALUE_BYTES_DEFAULT_MAX;
 
@@ -36,6 +44,7 @@ pub struct MemorySettings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
     pub total_bytes: usize,
+    pub value_bytes_max: usize,
     /// A checkpoint is due when applied entries or recent rows reach this size.
     pub checkpoint_bytes: usize,
     /// Entries that are kept after their checkpoint, for followers that lag.
@@ -101,6 +110,7 @@ impl MemorySettings {
         let large_call_bytes = share(4, 512).max(3 * (self.value_bytes_max + MIB));
         let mut budget = MemoryBudget {
             total_bytes,
+            value_bytes_max: self.value_bytes_max,
             checkpoint_bytes: share(20, 64),
             retained_bytes: share(10, 256),
             unapplied_bytes: self.unapplied_bytes.unwrap_or(share(40, 64)),
@@ -121,8 +131,7 @@ impl MemorySettings {
             subscriber_bytes: share(64, 128),
             cache_bytes: 0,
         };
-        // For the program, compactions and the allocator.
-        let reserve = total_bytes / 10;
+        let reserve = budget.reserve_bytes();
         let remainder = (total_bytes - reserve).saturating_sub(budget.assigned_bytes());
         let cache_bytes_min = total_bytes / 20;
         let spare = remainder.saturating_sub(cache_bytes_min);
@@ -136,6 +145,11 @@ impl MemoryBudget {
     /// The division of `total_bytes` with default settings.
     pub fn of(total_bytes: usize) -> MemoryBudget {
         MemorySettings::new(total_bytes).divide()
+    }
+
+    /// For the program, compactions and the allocator.
+    pub fn reserve_bytes(&self) -> usize {
+        self.total_bytes / 10
     }
 
     /// All Raft entries in memory.

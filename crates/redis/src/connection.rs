@@ -1,29 +1,26 @@
 //! Reads the commands of one connection, runs them, and appends their replies in order.
 
+use crate::command_memory::{CommandMemory, Cost, too_large};
 use crate::dispatch::Accepted;
+use crate::held_memory::{Held, HeldMemory};
 use crate::pipeline::Pipeline;
-use crate::requests::MEMORY_WAIT_MAX;
 use crate::{Service, Session, Tools, Transport, TransportError, User, blocking};
-use flotilla_api::redis::{Reader, Value};
-use flotilla_commands::Parsed;
-use flotilla_gateway::RequestPermit;
-use flotilla_protocol::request::{Failure, LARGE_REQUEST_BYTES};
-use flotilla_types::{Permit, Timestamp};
+use bytes::Bytes;
+use flotilla_api::redis::{Frame, Reader, Value};
+use flotilla_commands::{Command, Flags, Parsed};
+use flotilla_types::{SMALL_BYTES_MAX, Timestamp};
 use std::future::poll_fn;
 
-/// Memory for incomplete commands, queued ones and watched keys that does not count towards the
-/// limits of the node.
-const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
+/// Within one read, a transaction may grow by this much before it is counted again.
+const HELD_STEP_BYTES: usize = 32 << 10;
 
 pub struct Connection<'a> {
     service: &'a Service,
     session: Session<'a>,
     reader: Reader,
     pipeline: Pipeline<'a>,
-    /// For the incomplete command and the open transaction, if they are large.
-    permit: Option<RequestPermit>,
-    /// Set while they count as a small request.
-    small_held: Option<Permit>,
+    running: CommandMemory<'a>,
+    held: HeldMemory,
 }
 
 impl<'a> Connection<'a> {
@@ -37,8 +34,8 @@ impl<'a> Connection<'a> {
             session: Session::new(service, user, tools),
             reader: Reader::default(),
             pipeline: Pipeline::new(service),
-            permit: None,
-            small_held: None,
+            running: CommandMemory::new(service),
+            held: HeldMemory::default(),
         }
     }
 
@@ -53,14 +50,14 @@ impl<'a> Connection<'a> {
 
     /// Whether it has neither a part of a command nor a large transaction.
     pub fn is_idle(&self) -> bool {
-        !self.reader.is_in_array() && self.reader.bytes() == 0 && self.permit.is_none()
+        !self.reader.is_in_array() && self.reader.bytes() == 0 && self.held.bytes() == 0
     }
 
     /// Call this when no more input follows. Sending the last replies may take long.
     pub fn free_input(&mut self) {
         self.reader = Reader::default();
-        self.permit = None;
-        self.small_held = None;
+        self.held = HeldMemory::default();
+        self.running.release();
     }
 
     /// Runs all commands that end in `input`, and keeps the start of the next one.
@@ -77,9 +74,18 @@ impl<'a> Connection<'a> {
         while !self.has_ended() && !input.is_empty() {
             let is_unauthenticated = self.session.user.rights().is_none();
             self.reader.is_stranger = is_unauthenticated;
-            let Some(frame) = self.reader.next(&mut input) else { break };
+            let Some(mut frame) = self.reader.next(&mut input) else { break };
+            if let Frame::Command(words) = &mut frame
+                && !self.try_count(words)
+            {
+                transport.note_parsed(input, 0);
+                frame = Box::pin(self.wait_for_memory(std::mem::take(words), transport)).await?;
+                if self.has_ended() {
+                    break;
+                }
+            }
             let alone = self.pipeline.add(self.session.accept(frame));
-            if alone.is_none() && !self.pipeline.is_full() {
+            if alone.is_none() && !self.pipeline.is_full() && !self.running.is_long() {
                 continue;
             }
             transport.note_parsed(input, 0);
@@ -89,17 +95,75 @@ impl<'a> Connection<'a> {
             {
                 self.run_alone(command, transport).await?;
             }
+            self.running.release();
             if is_unauthenticated {
                 transport.flush().await?;
             } else {
-                transport.make_room().await?;
+                self.make_room(transport).await?;
             }
             poll_fn(|cx| transport.poll_proceed(cx)).await;
         }
         transport.note_parsed(input, self.reader.bytes());
         self.pipeline.run(&mut self.session, transport).await?;
+        self.running.release();
         self.count_held_bytes().await;
-        transport.make_room().await
+        self.make_room(transport).await
+    }
+
+    /// Counts a command, if that needs no wait.
+    #[inline]
+    fn try_count(&mut self, words: &[Bytes]) -> bool {
+        let Ok(cost) = Cost::of(words, &self.session.multi, self.service) else { return false };
+        !self.outgrows_permit(cost) && self.running.try_add(cost.running_bytes)
+    }
+
+    fn outgrows_permit(&self, cost: Cost) -> bool {
+        cost.held_bytes > 0
+            && self.session.multi.bytes() + cost.held_bytes > self.held.bytes() + HELD_STEP_BYTES
+    }
+
+    /// Runs the earlier commands, and then counts this one or discards it.
+    async fn wait_for_memory(
+        &mut self,
+        mut words: Vec<Bytes>,
+        transport: &mut dyn Transport,
+    ) -> Result<Frame, TransportError> {
+        self.pipeline.run(&mut self.session, transport).await?;
+        self.running.release();
+        self.make_room(transport).await?;
+        let began = self.service.node.now();
+        let counted = match Cost::of(&words, &self.session.multi, self.service) {
+            Ok(cost) => self.count(cost).await,
+            Err(error) => Err(error),
+        };
+        self.session.presence.note_run(self.service.node.now() - began, transport).await;
+        Ok(match counted {
+            Ok(()) => Frame::Command(words),
+            Err(error) => Frame::Discarded(words.swap_remove(0), error),
+        })
+    }
+
+    async fn count(&mut self, cost: Cost) -> Result<(), Value> {
+        if self.outgrows_permit(cost) {
+            let transaction_bytes = self.session.multi.bytes();
+            let held =
+                Held { command_bytes: cost.held_bytes, transaction_bytes, is_long_lived: true };
+            if let Err(failure) = self.held.resize(held, self.service).await {
+                let error = self.service.failure_reply(failure);
+                self.session.multi.abandon(error.clone());
+                return Err(error);
+            }
+        }
+        let added = self.running.add_first(cost.running_bytes).await;
+        added.map_err(|failure| self.service.failure_reply(failure))
+    }
+
+    async fn make_room(&self, transport: &mut dyn Transport) -> Result<(), TransportError> {
+        let unsent_bytes = transport.replies().counted_bytes();
+        if unsent_bytes == 0 || self.session.may_subscribe_unread(unsent_bytes) {
+            return Ok(());
+        }
+        transport.wait_for_room().await
     }
 
     /// Runs a command that could not join the pipeline.
@@ -114,6 +178,7 @@ impl<'a> Connection<'a> {
             Parsed::Reply(reply) => transport.replies().push(reply, self.session.protocol),
             Parsed::Block(command) => {
                 // It counts its own memory, and must not keep that of requests.
+                self.running.release();
                 self.count_held_bytes().await;
                 // Waiting for keys does not make a command slow.
                 self.session.tools.end(1);
@@ -123,6 +188,12 @@ impl<'a> Connection<'a> {
                 return Ok(());
             }
             parsed => Box::pin(self.session.answer(parsed, transport)).await,
+        }
+        if self.session.multi.bytes() > SMALL_BYTES_MAX {
+            // The estimate was higher, but the transaction must not lose its overdraft.
+            self.held.shrink_to(self.session.multi.bytes());
+        } else {
+            self.held = HeldMemory::default();
         }
         let time = self.session.tools.end(1);
         self.session.presence.note_run(time, transport).await;
@@ -134,49 +205,25 @@ impl<'a> Connection<'a> {
     async fn count_held_bytes(&mut self) {
         let bytes_max = self.service.data_bytes_max();
         if self.reader.bytes() > bytes_max {
-            let error = format!("the command is too large: the limit is {bytes_max} bytes");
-            self.reader.discard(Value::error(error));
+            let error = too_large("the command is too large", format_args!("{bytes_max} bytes"));
+            self.reader.discard(error);
         }
-        self.small_held = None;
-        let held = self.reader.bytes() + self.session.multi.bytes();
-        if held <= UNCOUNTED_BYTES_MAX {
-            self.permit = None;
-        } else if let Err(failure) = self.hold(held).await {
+        let command_bytes = self.reader.bytes();
+        let transaction_bytes = self.session.multi.bytes();
+        if command_bytes + transaction_bytes <= SMALL_BYTES_MAX {
+            self.held = HeldMemory::default();
+            return;
+        }
+        let command = self.reader.name().and_then(|name| Command::named(name));
+        let is_watch = command.is_some_and(|command| command.has(Flags::WATCH));
+        let is_long_lived = is_watch || self.session.multi.is_open() || transaction_bytes > 0;
+        let held = Held { command_bytes, transaction_bytes, is_long_lived };
+        if let Err(failure) = self.held.resize(held, self.service).await {
             let error = self.service.failure_reply(failure);
             self.session.multi.abandon(error.clone());
-            if self.reader.bytes() > UNCOUNTED_BYTES_MAX {
+            if command_bytes > SMALL_BYTES_MAX {
                 self.reader.discard(error);
             }
         }
-    }
-
-    /// Lets the permit cover `bytes`. A short transaction does not wait for memory between its
-    /// commands, because the client expects its replies.
-    async fn hold(&mut self, bytes: usize) -> Result<(), Failure> {
-        let mut permit = match self.permit.take() {
-            Some(permit) if permit.bytes() <= bytes => permit,
-            // A command has ended, so the connection goes to the end of the queue.
-            _ => self.service.settings().admission.admit()?,
-        };
-        let is_small = bytes <= LARGE_REQUEST_BYTES;
-        let small_held =
-            if is_small { self.service.shared.small_held.reserve(bytes) } else { None };
-        if small_held.is_none() {
-            permit.set_large();
-        }
-        if self.session.multi.is_open() || self.session.multi.bytes() > 0 {
-            permit.set_long_lived();
-        }
-        let added = bytes - permit.bytes();
-        if !is_small || self.reader.bytes() > UNCOUNTED_BYTES_MAX {
-            permit
-                .grow_within(added, MEMORY_WAIT_MAX, |time| self.service.node.sleep(time))
-                .await?;
-        } else {
-            permit.grow(added)?;
-        }
-        self.permit = Some(permit);
-        self.small_held = small_held;
-        Ok(())
     }
 }

@@ -10,6 +10,7 @@
 //! | `presence` | stops the pops of a client that has left |
 //! | `service`, `stats` | what connections share; what they count |
 //! | `connection`, `replies` | reads commands and runs them; the unsent replies |
+//! | `command_memory`, `held_memory` | count running commands; incomplete and queued ones |
 //! | `session`, `rights` | the state of a connection; what its user may do |
 //! | `dispatch` | checks a command, and passes it to one of the following modules |
 //! | `pipeline` | runs consecutive commands together |
@@ -23,9 +24,11 @@
 mod blocked;
 mod blocking;
 mod calls;
+mod command_memory;
 mod connection;
 mod dispatch;
 mod error;
+mod held_memory;
 mod host;
 mod keyspace;
 mod multi;
@@ -51,5 +54,6 @@ pub use service::{Service, Settings, Shared};
 pub use session::{REDIS_VERSION, Session};
 pub use stats::Stats;
 pub use subscribers::{
-    Census, Closed, Delivery, Subscriber, Subscribers, Unread, UnreadProbe, gets_notifications,
+    Census, Closed, Delivery, Subscriber, Subscribers, Unread, UnreadProbe, channel_bytes,
+    gets_notifications,
 };

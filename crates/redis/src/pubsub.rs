@@ -15,6 +15,9 @@ use std::time::Duration;
 /// How long `PUBSUB` waits for other nodes.
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The reply to a subscription with a name of usual length.
+const CONFIRMATION_BYTES: usize = 128;
+
 #[derive(Default)]
 pub(crate) struct Subscriptions {
     /// `None` until the first subscription, so that other connections never take the shared lock.
@@ -146,6 +149,13 @@ impl Session<'_> {
         };
         replies.push(self.service.admit_reply(reply)?, self.protocol);
         Ok(())
+    }
+
+    /// Whether further commands run although these replies are unsent. Some clients subscribe
+    /// thousands of times before they read, and would miss messages if these commands waited.
+    pub(crate) fn may_subscribe_unread(&self, unsent_bytes: usize) -> bool {
+        let subscriptions: usize = self.subscriptions.counts.iter().sum();
+        unsent_bytes <= subscriptions * CONFIRMATION_BYTES && !self.service.unread().is_crowded()
     }
 
     /// Appends the messages that have arrived, as far as they fit into the connection's memory.

@@ -1,6 +1,7 @@
 //! Passes requests to the node, and turns its failures into the errors of Redis.
 
 use crate::Service;
+use crate::command_memory::too_large;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Shape, reply_bytes};
@@ -87,7 +88,7 @@ impl Service {
     }
 
     pub(crate) fn admit(&self, bytes: usize) -> Result<RequestPermit, Failure> {
-        // A large command was counted while it arrived, and its connection still has the permit.
+        // The connection has permits for the arguments of large commands, and for their operations.
         let uncounted = if bytes > LARGE_REQUEST_BYTES { 0 } else { bytes };
         self.settings().admission.admit_bytes(uncounted)
     }
@@ -129,9 +130,7 @@ impl Service {
         let bytes = transaction.data_bytes();
         let limit = self.data_bytes_max();
         if bytes > limit {
-            return Err(Value::error(format_args!(
-                "the keys and values have {bytes} bytes: the limit is {limit}"
-            )));
+            return Err(too_large(format_args!("the keys and values have {bytes} bytes"), limit));
         }
         self.send(requests::transact(transaction))
             .await

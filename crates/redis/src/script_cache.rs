@@ -214,7 +214,9 @@ fn check_size(bytes: usize, service: &Service) -> Result<(), Failure> {
     if bytes <= limit {
         return Ok(());
     }
-    let detail = format!("the scripts of the transaction exceed the limit of {limit} bytes");
+    let detail = format!(
+        "the scripts of the transaction exceed the limit of {limit} bytes (--memory-bytes)"
+    );
     Err(Failure::not_applied(FailureReason::TooLarge, detail))
 }
 

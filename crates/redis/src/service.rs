@@ -3,20 +3,27 @@
 use crate::script_cache::ScriptCache;
 use crate::{Blocked, Node, Stats, Subscribers};
 use flotilla_commands::CallLimits;
-use flotilla_gateway::{Admission, UnreadReplies};
-use flotilla_types::{Feature, Pool, Rng, Space, Transaction};
+use flotilla_gateway::{Admission, PoolQueue, UnreadReplies};
+use flotilla_types::{Feature, Pool, PoolId, Pools, Rng, Space};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
 pub struct Settings {
     pub value_bytes_max: usize,
+    /// The arguments of a command or a `MULTI`.
+    pub command_bytes_max: usize,
+    /// The keys of a command that is not a call, or the operations of a `MULTI`.
+    pub command_keys_max: usize,
+    /// See [`Service::reply_share`].
+    pub connection_reply_bytes: usize,
     /// For the reads that run on the thread of their connection.
     pub call_limits: CallLimits,
     pub script_cache_bytes: usize,
     /// The node's limit for values that transactions have returned, and clients still hold.
     pub returned_bytes_max: usize,
     pub admission: Arc<Admission>,
+    pub pools: Pools,
     pub unread: UnreadReplies,
     pub subscribers: Subscribers,
 }
@@ -26,6 +33,7 @@ pub struct Shared {
     /// Incomplete commands and open transactions that count as small requests. Clients may keep
     /// them for long, so they get only a part of that memory.
     pub(crate) small_held: Pool,
+    pub(crate) long_commands: PoolQueue,
     pub(crate) scripts: ScriptCache,
     blocked: Blocked,
     /// The commands and watches of blocked clients.
@@ -42,12 +50,13 @@ pub struct Service {
 impl Shared {
     /// The caller must run [`Blocked::watch_keys`] and [`Subscribers::run`].
     pub fn new(settings: Settings) -> Arc<Shared> {
-        let backlog_bytes = settings.unread.redis_backlogs.bytes_max();
+        let pools = &settings.pools;
         Arc::new(Shared {
-            small_held: Pool::new(backlog_bytes / 4),
+            small_held: pools[PoolId::SmallHeld].clone(),
+            long_commands: PoolQueue::new(pools[PoolId::LongCommands].clone()),
             scripts: ScriptCache::new(settings.script_cache_bytes),
             blocked: Blocked::default(),
-            blocked_held: Pool::new(backlog_bytes / 2),
+            blocked_held: pools[PoolId::Blocked].clone(),
             settings,
         })
     }
@@ -83,10 +92,9 @@ impl Service {
         &self.settings().unread.redis_replies
     }
 
-    /// The memory for replies that one connection may plan with. Several such connections still
-    /// leave space for the large replies of others.
+    /// The memory for replies that one connection may plan with.
     pub fn reply_share(&self) -> usize {
-        self.unread().bytes_max() / 16
+        self.settings().connection_reply_bytes
     }
 
     /// Those that the cluster's format level allows.
@@ -99,7 +107,7 @@ impl Service {
     }
 
     pub(crate) fn data_bytes_max(&self) -> usize {
-        Transaction::data_bytes_max(self.settings().value_bytes_max)
+        self.settings().command_bytes_max
     }
 
     pub(crate) fn random_id(&self) -> u128 {

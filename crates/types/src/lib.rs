@@ -48,7 +48,7 @@ pub use membership::{Member, MemberStep, Membership, MembershipChange, Role};
 pub use mutation::{Change, Mutation, MutationResult, RequestId, WriteRefusal};
 pub use outcome::Outcome;
 pub use pages::Pages;
-pub use pool::{Permit, Pool, SMALL_BYTES_MAX};
+pub use pool::{Permit, Pool, PoolId, Pools, SMALL_BYTES_MAX};
 pub use rights::{KeyAccess, Rights};
 pub use rng::Rng;
 pub use shard_clock::CLOCK_TOLERANCE_MS;

@@ -1,11 +1,40 @@
-//! Memory that the connections of one kind share.
+//! Memory that the clients of one kind share. `flotilla_node::memory` declares the limit and the
+//! overdraft of each pool.
 
 use bytes::Bytes;
+use std::ops::Index;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// This much always fits, because the number of connections is limited.
 pub const SMALL_BYTES_MAX: usize = 8 << 10;
+
+/// Identifies one of the [`Pools`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PoolId {
+    SmallRequests,
+    LargeRequests,
+    SmallHeld,
+    Pipelines,
+    LongCommands,
+    Blocked,
+    Reads,
+    CallReplies,
+    Watches,
+    Pages,
+    Responses,
+    Events,
+    Blocks,
+    RedisReplies,
+    RedisBacklogs,
+    Buffers,
+    Subscriptions,
+    Messages,
+}
+
+/// The pools that the listeners of a node share. Clones share the counts.
+#[derive(Clone, Debug)]
+pub struct Pools([Pool; PoolId::COUNT]);
 
 /// Clones share the count.
 #[derive(Clone, Debug)]
@@ -26,6 +55,31 @@ struct Counted {
     _permit: Permit,
 }
 
+impl PoolId {
+    pub const COUNT: usize = PoolId::Messages as usize + 1;
+}
+
+impl Pools {
+    /// All pools have the same limit.
+    pub fn uniform(bytes_max: usize) -> Pools {
+        Pools(std::array::from_fn(|_| Pool::new(bytes_max)))
+    }
+
+    pub fn with_limit(mut self, id: PoolId, bytes_max: usize) -> Pools {
+        self.0[id as usize] = Pool::new(bytes_max);
+        self
+    }
+}
+
+impl Index<PoolId> for Pools {
+    type Output = Pool;
+
+    #[inline]
+    fn index(&self, id: PoolId) -> &Pool {
+        &self.0[id as usize]
+    }
+}
+
 impl Pool {
     pub fn new(bytes_max: usize) -> Pool {
         Pool { used: Arc::default(), bytes_max }
@@ -35,6 +89,7 @@ impl Pool {
         self.bytes_max
     }
 
+    #[inline]
     pub fn used(&self) -> usize {
         self.used.load(Relaxed)
     }
@@ -52,6 +107,12 @@ impl Pool {
         self.fits(bytes, self.used())
     }
 
+    /// The bytes up to the limit, without any overdraft.
+    #[inline]
+    pub fn available(&self) -> usize {
+        self.bytes_max.saturating_sub(self.used())
+    }
+
     /// `None` if there is no space.
     pub fn reserve(&self, bytes: usize) -> Option<Permit> {
         let mut permit = Permit { pool: self.clone(), bytes: 0 };
@@ -59,6 +120,7 @@ impl Pool {
     }
 
     /// Counts bytes that cannot be refused any more, even beyond the limit.
+    #[inline]
     pub fn charge(&self, bytes: usize) -> Permit {
         self.used.fetch_add(bytes, Relaxed);
         Permit { pool: self.clone(), bytes }
@@ -89,16 +151,32 @@ impl Permit {
         fits
     }
 
-    /// The permit ends when the last reference to the bytes is dropped.
+    /// Like [`Pool::charge`], for further bytes.
+    pub fn add(&mut self, bytes: usize) {
+        self.pool.used.fetch_add(bytes, Relaxed);
+        self.bytes += bytes;
+    }
+
+    /// Moves up to `bytes` to a new permit.
+    pub fn split(&mut self, bytes: usize) -> Permit {
+        let bytes = bytes.min(self.bytes);
+        self.bytes -= bytes;
+        Permit { pool: self.pool.clone(), bytes }
+    }
+
+    /// Like [`Permit::attach_always`], but a small permit ends at once.
     pub fn attach(self, bytes: Bytes) -> Bytes {
-        if self.bytes <= SMALL_BYTES_MAX {
-            return bytes;
-        }
+        if self.bytes <= SMALL_BYTES_MAX { bytes } else { self.attach_always(bytes) }
+    }
+
+    /// The permit ends when the last reference to the bytes is dropped.
+    pub fn attach_always(self, bytes: Bytes) -> Bytes {
         Bytes::from_owner(Counted { bytes, _permit: self })
     }
 }
 
 impl Drop for Permit {
+    #[inline]
     fn drop(&mut self) {
         self.pool.used.fetch_sub(self.bytes, Relaxed);
     }

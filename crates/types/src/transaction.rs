@@ -82,8 +82,12 @@ pub struct Head {
 }
 
 impl Transaction {
-    /// The most checks and operations together.
+    /// The most checks and operations together over HTTP. Redis commands may have more.
     pub const OPERATIONS_MAX: usize = 10_000;
+
+    /// The memory of a running operation besides its key and value: its copies in the coordinator
+    /// and the shard, its lock, and its result.
+    pub const OPERATION_BYTES: usize = 1 << 10;
 
     /// Bytes of values in the results. The shards and branches with gets share them equally.
     pub const RESULT_BYTES_MAX: usize = 64 << 20;

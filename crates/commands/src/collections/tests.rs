@@ -300,7 +300,10 @@ fn a_collection_beyond_the_memory_of_a_call_is_refused_whole_but_works_in_parts(
         assert!(show(&store.run(line)).contains("more than 100000 bytes"), "{line}");
     }
     for line in ["HSET k a b large c", "LPUSH l a large", "SADD s large", "ZADD z 1 large"] {
-        assert_eq!(store.run(line), Value::error("the value has 5 bytes: the limit is 4"));
+        assert_eq!(
+            store.run(line),
+            Value::error("the value has 5 bytes: the limit is 4 (--value-bytes-max)")
+        );
     }
     assert_eq!(*store.rows(), before);
     assert_eq!(scan(&mut store, "HSCAN", |_| {}).len(), 2 * 310);

@@ -179,6 +179,11 @@ impl Command {
         self.keys.positions(words).filter_map(|position| words.get(position))
     }
 
+    /// Whether it can only run within a call.
+    pub fn needs_executor(&self) -> bool {
+        matches!(self.action, Action::Run(_))
+    }
+
     pub fn is_read_only(&self) -> bool {
         self.has(Flags::READ_ONLY)
     }

@@ -4,8 +4,7 @@ use bytes::Bytes;
 use flotilla_commands::Message;
 use flotilla_node::protocol::call::Answers;
 use flotilla_redis::{Census, Subscribers};
-use flotilla_types::NodeId;
-use std::sync::Arc;
+use flotilla_types::{NodeId, Pools};
 
 pub(super) fn messages(input: &[u8]) {
     let input = Bytes::copy_from_slice(input);
@@ -15,7 +14,7 @@ pub(super) fn messages(input: &[u8]) {
     let add_up =
         |body| Census::add_up(Answers { bodies: vec![(NodeId(1), body); 2], silent: Vec::new() });
     let _ = add_up(input.clone());
-    assert!(add_up(Subscribers::new(0, Arc::default()).answer(input)).is_ok());
+    assert!(add_up(Subscribers::new(&Pools::uniform(0)).answer(input)).is_ok());
 }
 
 pub(super) fn messages_seeds() -> Vec<Vec<u8>> {

@@ -1,6 +1,6 @@
 //! The transaction of a client: split into a part for each shard, with the results merged again.
 
-use super::space::{Permit, result_bytes_max};
+use super::space::Grant;
 use crate::memory::MemoryBudget;
 use crate::protocol::call::Privileges;
 use crate::protocol::request::{Failure, FailureReason, Reply};
@@ -38,7 +38,7 @@ pub(super) struct Client {
     /// The most bytes of values that each part has reported for one branch.
     needs: Vec<Option<usize>>,
     pub(super) has_grown: bool,
-    pub(super) permit: Option<Permit>,
+    pub(super) permit: Option<Grant>,
     /// It waits for space until then.
     pub(super) start_by: Instant,
 }
@@ -74,6 +74,15 @@ pub(super) fn fingerprint_of(transaction: &Transaction) -> u128 {
     transaction.request_id.map_or(0, hash)
 }
 
+/// Very many gets share the limit of all results.
+fn first_get_bytes(transaction: &Transaction, memory: &MemoryBudget) -> usize {
+    let gets = transaction.operations().filter(|operation| operation.is_get()).count();
+    if gets <= Transaction::OPERATIONS_MAX {
+        return FIRST_GET_BYTES;
+    }
+    FIRST_GET_BYTES.min(memory.result_bytes_max() / gets)
+}
+
 fn space_of(parts: &[Part]) -> usize {
     parts.iter().map(|part| readers(part) * part.value_bytes_max as usize).sum()
 }
@@ -85,6 +94,7 @@ impl Client {
         groups.dedup();
         let is_read_only = transaction.is_read_only();
         let fingerprint = fingerprint_of(&transaction);
+        let get_bytes = first_get_bytes(&transaction, &cx.config.memory);
         let Transaction { checks, then, otherwise, request_id } = transaction;
 
         let mut parts = vec![Transaction { request_id, ..Transaction::default() }; groups.len()];
@@ -108,7 +118,7 @@ impl Client {
             Part {
                 transaction,
                 fingerprint,
-                value_bytes_max: (gets * FIRST_GET_BYTES).max(FIRST_BYTES_MIN) as u32,
+                value_bytes_max: (gets * get_bytes).max(FIRST_BYTES_MIN) as u32,
             }
         };
         let parts: Vec<Part> = parts.into_iter().map(part).collect();
@@ -133,6 +143,11 @@ impl Client {
     /// Whether its prepares wait for locks. Reserved keys in a higher shard would risk a deadlock.
     pub(super) fn may_wait(&self) -> bool {
         self.is_contended && self.holds.reservation.is_none()
+    }
+
+    pub(super) fn has_many_keys(&self) -> bool {
+        let keys: usize = self.parts.iter().map(|part| part.transaction.keys().count()).sum();
+        keys > Transaction::OPERATIONS_MAX
     }
 
     fn has_moved_keys(&self, cx: &Context) -> bool {
@@ -198,7 +213,7 @@ impl Client {
     fn result_limit(&self, memory: &MemoryBudget) -> usize {
         let operations = self.parts.iter().flat_map(|part| part.transaction.operations());
         let gets = operations.filter(|operation| operation.is_get()).count();
-        if gets > 1 { result_bytes_max(memory) } else { Transaction::RESULT_BYTES_MAX }
+        if gets > 1 { memory.result_bytes_max() } else { Transaction::RESULT_BYTES_MAX }
     }
 
     /// Divides the limit again after a part was refused because it has `refused_bytes` of values.

@@ -16,6 +16,7 @@ mod space;
 #[cfg(test)]
 mod tests;
 
+use crate::memory::MemoryBudget;
 use crate::protocol::call::Privileges;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{Part, ShardReply, ShardWrite, TransactionId};
@@ -27,7 +28,6 @@ use flotilla_types::{Feature, GroupId, Instant, Transaction, planted_bug};
 use key_queue::{KeyQueue, QueuePosition};
 use read::{Progress, Read};
 use space::Space;
-pub use space::returned_bytes_max;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,8 +101,8 @@ fn send(task: u64, participant: usize, request: Request, expires: Instant, turn:
 
 impl Coordinator {
     /// `run` is random.
-    pub(crate) fn new(run: u64) -> Coordinator {
-        Coordinator { run, ..Coordinator::default() }
+    pub(crate) fn new(run: u64, memory: &MemoryBudget) -> Coordinator {
+        Coordinator { run, space: Space::new(memory), ..Coordinator::default() }
     }
 
     pub(crate) fn begin(
@@ -162,9 +162,9 @@ impl Coordinator {
         } else if client.is_read_only && !client.is_contended {
             let task = turn.next_number();
             self.reads.insert(task, Box::new(Read::begin(task, client, turn)));
-        } else if client.has_grown || client.holds.reservation.is_some() {
+        } else if client.has_grown || client.holds.reservation.is_some() || client.has_many_keys() {
             // It has waited for its keys before. The transactions in their queues may now wait for
-            // its space, or for its reserved keys.
+            // its space, or for its reserved keys. Queues for very many keys would stall the loop.
             let place = self.key_queue.join(std::iter::empty());
             self.start_attempt(client, place, cx, turn);
         } else {
@@ -211,7 +211,7 @@ impl Coordinator {
             client.is_contended = true;
             self.resume(client.regroup(cx), place, cx, turn);
         }
-        while let Some(client) = self.space.pop(&cx.config.memory) {
+        while let Some(client) = self.space.pop() {
             self.start(client, cx, turn);
         }
     }

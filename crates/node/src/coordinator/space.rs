@@ -4,113 +4,89 @@
 //! effect. The first try has little space, so that many can run. Those that need more take turns,
 //! and wait while too many of their values have not reached the clients. Large results have their
 //! own pool, so that a client that reads one slowly delays only other large results.
-//!
-//! No pool is larger than the share of replies in the memory budget.
 
 use super::client::Client;
 use crate::memory::MemoryBudget;
-use bytes::Bytes;
-use flotilla_types::{Instant, OperationResult, Transaction, VALUE_BYTES_DEFAULT_MAX};
+use flotilla_types::{Instant, OperationResult, Permit, Pool};
 use std::collections::VecDeque;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// A transaction with more space is large. All medium results of a Redis pipeline must fit into
 /// their pool together.
 const MEDIUM_BYTES_MAX: usize = 1 << 20;
 
 /// First tries rarely use their space. Later ones must fit into the queue of a link.
-const FIRST: Limits = Limits { reserved_bytes: 256 << 20, total_bytes: usize::MAX };
-const MEDIUM: Limits = Limits { reserved_bytes: 16 << 20, total_bytes: 32 << 20 };
-const LARGE: Limits = Limits { reserved_bytes: 32 << 20, total_bytes: 128 << 20 };
+const MEDIUM_RUNNING_BYTES_MAX: usize = 16 << 20;
+const LARGE_RUNNING_BYTES_MAX: usize = 32 << 20;
 
-struct Limits {
-    /// For running transactions. A single one may have more, up to the limit of its results.
-    reserved_bytes: usize,
-    /// For these and the returned values.
-    total_bytes: usize,
-}
-
-impl Limits {
-    fn within(self, memory: &MemoryBudget) -> Limits {
-        Limits {
-            reserved_bytes: self.reserved_bytes.min(memory.reply_bytes),
-            total_bytes: self.total_bytes.min(memory.reply_bytes),
-        }
-    }
-}
-
-/// The limit for values that were returned and not dropped yet, by the share of replies. A Redis
-/// pipeline keeps them until its slowest shard answers, and an HTTP response until they are sent.
-pub fn returned_bytes_max(reply_bytes: usize) -> usize {
-    LARGE.total_bytes.min(reply_bytes)
-}
-
-/// The limit for the values of a transaction that has several gets.
-pub(super) fn result_bytes_max(memory: &MemoryBudget) -> usize {
-    memory.reply_bytes.clamp(VALUE_BYTES_DEFAULT_MAX, Transaction::RESULT_BYTES_MAX)
-}
-
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Space {
-    first: Pool,
-    medium: Pool,
-    large: Pool,
+    first: Lane,
+    medium: Lane,
+    large: Lane,
 }
 
-#[derive(Debug, Default)]
-struct Pool {
-    counts: Arc<Counts>,
+#[derive(Debug)]
+struct Lane {
+    /// The space of running transactions.
+    running: Pool,
+    /// Values that were returned, and not dropped yet. Its limit also covers `running`.
+    returned: Pool,
     waiting: VecDeque<Client>,
 }
 
-#[derive(Debug, Default)]
-struct Counts {
-    reserved: AtomicUsize,
-    returned: AtomicUsize,
-}
-
-/// Space for a running transaction. Dropping it frees the space.
+/// The permit of a running transaction, and the pool for its values.
 #[derive(Debug)]
-pub(super) struct Permit {
-    counts: Arc<Counts>,
-    bytes: usize,
+pub(super) struct Grant {
+    _running: Permit,
+    returned: Pool,
 }
 
-/// A value that occupies space until it is dropped.
-struct Returned {
-    counts: Arc<Counts>,
-    value: Bytes,
+impl Default for Space {
+    fn default() -> Space {
+        Space::new(&MemoryBudget::default())
+    }
 }
 
 impl Space {
+    pub(super) fn new(memory: &MemoryBudget) -> Space {
+        let lane = |bytes_max: usize, running_bytes_max: usize| Lane {
+            running: Pool::new(bytes_max.min(running_bytes_max)),
+            returned: Pool::new(bytes_max),
+            waiting: VecDeque::new(),
+        };
+        Space {
+            first: lane(memory.first_result_bytes(), usize::MAX),
+            medium: lane(memory.medium_result_bytes(), MEDIUM_RUNNING_BYTES_MAX),
+            large: lane(memory.large_result_bytes(), LARGE_RUNNING_BYTES_MAX),
+        }
+    }
+
     pub(super) fn push(&mut self, client: Client) {
-        let pool = match client.space {
-            _ if !client.has_grown => &mut self.first,
+        // Small transactions must not wait behind a first try that needs most of the lane.
+        let first_bytes_max = MEDIUM_BYTES_MAX.max(self.first.running.bytes_max() / 2);
+        let lane = match client.space {
+            bytes if !client.has_grown && bytes <= first_bytes_max => &mut self.first,
             ..=MEDIUM_BYTES_MAX => &mut self.medium,
             _ => &mut self.large,
         };
-        pool.waiting.push_back(client);
+        lane.waiting.push_back(client);
     }
 
     /// The next client that can start, with its permit.
-    pub(super) fn pop(&mut self, memory: &MemoryBudget) -> Option<Client> {
-        self.first
-            .pop(FIRST.within(memory))
-            .or_else(|| self.medium.pop(MEDIUM.within(memory)))
-            .or_else(|| self.large.pop(LARGE.within(memory)))
+    pub(super) fn pop(&mut self) -> Option<Client> {
+        self.first.pop().or_else(|| self.medium.pop()).or_else(|| self.large.pop())
     }
 
     /// Takes the clients that have too little time left. Starting them would only turn a certain
     /// outcome into an unknown one.
     pub(super) fn take_late(&mut self, now: Instant) -> VecDeque<Client> {
         let mut late = VecDeque::new();
-        for pool in [&mut self.first, &mut self.medium, &mut self.large] {
-            for client in std::mem::take(&mut pool.waiting) {
+        for lane in [&mut self.first, &mut self.medium, &mut self.large] {
+            for client in std::mem::take(&mut lane.waiting) {
                 if client.start_by <= now {
                     late.push_back(client)
                 } else {
-                    pool.waiting.push_back(client)
+                    lane.waiting.push_back(client)
                 }
             }
         }
@@ -118,49 +94,26 @@ impl Space {
     }
 }
 
-impl Pool {
-    fn pop(&mut self, limits: Limits) -> Option<Client> {
-        let reserved = self.counts.reserved.load(Relaxed);
-        let total = reserved + self.counts.returned.load(Relaxed);
-        let mut client = self.waiting.pop_front_if(|client| {
-            let can_run = reserved == 0 || reserved + client.space <= limits.reserved_bytes;
-            let can_return = total == 0 || total + client.known_bytes() <= limits.total_bytes;
-            can_run && can_return
-        })?;
-        self.counts.reserved.fetch_add(client.space, Relaxed);
-        let counts = Arc::clone(&self.counts);
-        client.permit = Some(Permit { counts, bytes: client.space });
-        Some(client)
+impl Lane {
+    fn pop(&mut self) -> Option<Client> {
+        let next = self.waiting.front_mut()?;
+        let total = self.running.used() + self.returned.used();
+        if total > 0 && total + next.known_bytes() > self.returned.bytes_max() {
+            return None;
+        }
+        let running = self.running.reserve(next.space)?;
+        next.permit = Some(Grant { _running: running, returned: self.returned.clone() });
+        self.waiting.pop_front()
     }
 }
 
-impl Permit {
+impl Grant {
     pub(super) fn pass_to(self, results: &mut [OperationResult]) {
         for result in results {
             if let OperationResult::Value { value, .. } = result {
-                self.counts.returned.fetch_add(value.len(), Relaxed);
-                let counts = Arc::clone(&self.counts);
-                *value = Bytes::from_owner(Returned { counts, value: std::mem::take(value) });
+                *value = self.returned.charge(value.len()).attach_always(std::mem::take(value));
             }
         }
-    }
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        self.counts.reserved.fetch_sub(self.bytes, Relaxed);
-    }
-}
-
-impl AsRef<[u8]> for Returned {
-    fn as_ref(&self) -> &[u8] {
-        &self.value
-    }
-}
-
-impl Drop for Returned {
-    fn drop(&mut self) {
-        self.counts.returned.fetch_sub(self.value.len(), Relaxed);
     }
 }
 
@@ -172,7 +125,8 @@ mod tests {
     use crate::turn::Turn;
     use crate::turn::effect::{ReplyTo, Waiter};
     use crate::turn::event::Ticket;
-    use flotilla_types::{Key, Operation, Tag, Version};
+    use bytes::Bytes;
+    use flotilla_types::{Key, Operation, Tag, Transaction, Version};
 
     fn reader_of(gets: usize, bytes: usize, memory: &MemoryBudget) -> Result<Client, Failure> {
         let waiter = Waiter::new(ReplyTo::Local(Ticket(0)), at(10).instant);
@@ -180,6 +134,22 @@ mod tests {
         let mut client = Client::new(waiter, Transaction::of(vec![get; gets]), &context());
         client.grow(bytes, memory)?;
         Ok(client)
+    }
+
+    #[test]
+    fn first_try_of_many_gets_keeps_the_limit_and_delays_no_small_one() {
+        let mut cx = context();
+        cx.config.memory = MemoryBudget::of(614 << 20);
+        let mut space = Space::new(&cx.config.memory);
+        let waiter = Waiter::new(ReplyTo::Local(Ticket(0)), at(10).instant);
+        let get = Operation::Get(Key::new("k").expect("short"));
+        for gets in [200_000, 200_000, 2] {
+            space.push(Client::new(waiter, Transaction::of(vec![get.clone(); gets]), &cx));
+        }
+        let started: Vec<Client> = std::iter::from_fn(|| space.pop()).collect();
+        assert_eq!(started.len(), 2);
+        assert!(started[0].space < MEDIUM_BYTES_MAX);
+        assert!(started[1].space <= cx.config.memory.result_bytes_max());
     }
 
     #[test]
@@ -202,13 +172,13 @@ mod tests {
 
     fn assert_large_values_at_once(memory: &MemoryBudget, count: usize) {
         let reader_of = |bytes| reader_of(1, bytes, memory).expect("one value fits");
-        let mut space = Space::default();
+        let mut space = Space::new(memory);
         let mut turn = Turn::default();
         let value = Bytes::from(vec![0; 8 << 20]);
         for _ in 0..20 {
             space.push(reader_of(value.len()));
         }
-        while let Some(client) = space.pop(memory) {
+        while let Some(client) = space.pop() {
             let result = OperationResult::Value {
                 version: Version(1),
                 tag: Tag::STRING,
@@ -219,8 +189,8 @@ mod tests {
         }
         assert_eq!(turn.effects.replies.len(), count);
         space.push(reader_of(100_000));
-        assert_eq!(space.pop(memory).map(|client| client.known_bytes()), Some(100_000));
+        assert_eq!(space.pop().map(|client| client.known_bytes()), Some(100_000));
         turn.effects.replies.clear();
-        assert!(space.pop(memory).is_some());
+        assert!(space.pop().is_some());
     }
 }

@@ -15,7 +15,7 @@ fn after_lost_vote(level: u32, first: ShardReply, second: ShardReply) -> (u64, O
     let mut cx = Context { slots: SlotMap::even(2).into(), ..context() };
     cx.control.format_level = level;
     let mut turn = Turn::default();
-    let mut coordinator = Coordinator::new(1);
+    let mut coordinator = Coordinator::new(1, &cx.config.memory);
     let put = |key| Operation::Write(Mutation::put(Key::new(key).expect("a key"), ""));
     let waiter = Waiter::new(ReplyTo::Local(Ticket(1)), at(10).instant);
     coordinator.begin(

@@ -118,7 +118,7 @@ impl Node {
         let mut node = Node {
             known_ends: KnownEnds::new(&cx),
             router: Router::new(run as u32),
-            coordinator: Coordinator::new(run),
+            coordinator: Coordinator::new(run, &cx.config.memory),
             shards: Shards::start(recovered, stored, rng, &cx, &mut turn)?,
             cluster: Cluster::new(now.instant),
             held: Vec::new(),

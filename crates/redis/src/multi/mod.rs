@@ -4,10 +4,11 @@
 mod histories;
 
 use crate::calls::{self, Origin};
+use crate::command_memory::too_large;
 use crate::error::BatchError;
 use crate::{Service, Session};
 use bytes::Bytes;
-use flotilla_api::redis::Value;
+use flotilla_api::redis::{ARGUMENTS_MAX, Value};
 use flotilla_commands::{Command, ConnectionCommand, Flags, Invocation, Parsed, PubSubCommand};
 use flotilla_feed::Histories;
 use flotilla_types::{
@@ -19,6 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 const TRIES_MAX: usize = 16;
 /// A command with a large reply counts as this many bytes.
 const VERBOSE_BYTES: usize = 128 << 10;
+const OPERATION_BYTES: usize = size_of::<Operation>() + size_of::<Queued>();
+/// A running operation needs as much memory as this many arguments.
+const WORDS_PER_OPERATION: usize = 16;
 
 #[derive(Default)]
 pub(crate) struct Multi {
@@ -59,8 +63,18 @@ impl Multi {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        let operation_bytes = size_of::<Operation>() + size_of::<Queued>();
-        self.data_bytes + self.operations * operation_bytes + self.words * size_of::<Bytes>()
+        self.data_bytes + self.operations * OPERATION_BYTES + self.words * size_of::<Bytes>()
+    }
+
+    /// About how much a command adds to [`Multi::bytes`].
+    pub(crate) fn bytes_for(operations: usize, words: &[Bytes]) -> usize {
+        let data_bytes: usize = words.iter().map(Bytes::len).sum();
+        data_bytes + operations * OPERATION_BYTES + size_of_val(words)
+    }
+
+    /// The size of `EXEC`, as a number of operations.
+    pub(crate) fn operations(&self) -> usize {
+        self.operations.max(self.words / WORDS_PER_OPERATION)
     }
 
     pub(crate) fn begin(&mut self) -> Result<(), Value> {
@@ -126,6 +140,7 @@ impl Multi {
             } else {
                 bytes
             };
+            self.words += words.len();
             self.grow(parsed.operations().len().max(1), bytes, service)?;
             for mutation in parsed.operations().iter().filter_map(Operation::mutation) {
                 self.written.insert(mutation.key.clone());
@@ -134,7 +149,6 @@ impl Multi {
                 self.database = Some(database);
             }
             self.needs_executor |= checks_own_write || matches!(parsed, Parsed::NeedsExecutor);
-            self.words += words.len();
             self.queue.get_or_insert_default().push(Queued {
                 command,
                 words: words.to_vec(),
@@ -145,13 +159,15 @@ impl Multi {
     }
 
     fn grow(&mut self, operations: usize, bytes: usize, service: &Service) -> Result<(), Value> {
-        let operations_max = Transaction::OPERATIONS_MAX;
-        let bytes_max = service.data_bytes_max();
-        if self.operations + operations > operations_max || self.data_bytes + bytes > bytes_max {
-            return Err(Value::error(format_args!(
-                "the transaction is too large: the limits are {operations_max} operations and \
-                 {bytes_max} bytes"
-            )));
+        let operations_max = service.settings().command_keys_max;
+        let words_max = (operations_max * WORDS_PER_OPERATION).max(ARGUMENTS_MAX as usize);
+        let limits = [
+            (self.operations + operations, operations_max, "operations"),
+            (self.data_bytes + bytes, service.data_bytes_max(), "bytes"),
+            (self.words, words_max, "arguments"),
+        ];
+        if let Some((_, limit, unit)) = limits.iter().find(|(size, limit, _)| size > limit) {
+            return Err(too_large("the transaction is too large", format_args!("{limit} {unit}")));
         }
         self.operations += operations;
         self.data_bytes += bytes;

@@ -21,17 +21,16 @@ mod tests;
 
 pub use census::Census;
 pub use notification::gets_notifications;
-pub use registry::Delivery;
+pub use registry::{Delivery, channel_bytes};
 
 use bytes::Bytes;
 use feed::{Feed, Start};
 use flotilla_commands::{Message, SubscriptionKind};
 use flotilla_gateway::Gateway;
 use flotilla_protocol::request::Failure;
-use flotilla_types::Key;
+use flotilla_types::{Key, Pools};
 use registry::{Origin, Registry};
 use std::rc::Rc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 
@@ -81,9 +80,8 @@ impl Closed {
 }
 
 impl Subscribers {
-    /// `used_bytes` is kept up to date. It can exceed `bytes_max` by one message.
-    pub fn new(bytes_max: usize, used_bytes: Arc<AtomicUsize>) -> Subscribers {
-        Subscribers(Arc::new(Mutex::new(Registry::new(bytes_max, used_bytes))))
+    pub fn new(pools: &Pools) -> Subscribers {
+        Subscribers(Arc::new(Mutex::new(Registry::new(pools))))
     }
 
     /// Delivers messages. It never returns.

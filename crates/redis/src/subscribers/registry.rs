@@ -1,7 +1,7 @@
 //! The subscriptions of a node, and the messages that their clients have not read.
 //!
-//! Subscriptions may use half of the memory. A message counts once, however many queues have it.
-//! If the memory is full, the client with the most unread bytes is closed.
+//! Both have their own pool. A message counts once, however many queues have it.
+//! If their pool is full, the client with the most unread bytes is closed.
 
 use super::feed::{Feed, Start};
 use super::patterns::Patterns;
@@ -10,16 +10,17 @@ use bytes::Bytes;
 use flotilla_commands::{Message, SubscriptionKind};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::watch::Position;
-use flotilla_types::{Key, Slot};
+use flotilla_types::{Key, Permit, Pool, PoolId, Pools, Slot, Slots};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 
-/// The limit of one client, as in Redis.
+/// The limit of one client, as in Redis. It applies to the channels and the payloads.
 pub(super) const UNREAD_BYTES_MAX: usize = 32 << 20;
 /// Memory besides the names and the payloads.
-const SUBSCRIPTION_BYTES: usize = 640;
+const SUBSCRIPTION_BYTES: usize = 352;
+const START_BYTES: usize = 128;
 const MESSAGE_BYTES: usize = 256;
 /// A queue may have twice the capacity that it needs.
 const DELIVERY_BYTES: usize = 2 * size_of::<Delivery>();
@@ -27,6 +28,9 @@ const DELIVERY_BYTES: usize = 2 * size_of::<Delivery>();
 const PATTERN_FACTOR: usize = 64;
 /// The capacity that an empty queue keeps.
 const KEPT_DELIVERIES: usize = 8;
+/// A queue is purged after one ended subscription for this many deliveries. So each
+/// `UNSUBSCRIBE` takes constant time on average.
+const DELIVERIES_PER_PURGE: usize = 8;
 const KINDS: [SubscriptionKind; 3] =
     [SubscriptionKind::Channel, SubscriptionKind::Pattern, SubscriptionKind::ShardChannel];
 
@@ -40,31 +44,42 @@ pub(super) struct Registry {
     /// The names of the audiences of patterns, parsed.
     patterns: Patterns,
     feeds: [FeedState; 2],
-    subscription_bytes: usize,
-    used_bytes: Arc<AtomicUsize>,
-    bytes_max: usize,
+    subscriptions: Pool,
+    messages: Pool,
 }
 
 #[derive(Default)]
 struct Client {
     /// By kind.
     names: [BTreeSet<Bytes>; 3],
+    /// It may have deliveries of ended subscriptions, which are skipped.
     queue: VecDeque<Delivery>,
+    ended_since_purge: usize,
     unread_bytes: usize,
     waker: Option<Waker>,
     closed: Option<Closed>,
 }
 
 /// The subscribers of one channel or pattern.
+#[derive(Default)]
 pub(super) struct Audience {
-    subscription: Arc<Subscription>,
-    /// Where each client begins in each feed.
-    clients: BTreeMap<u64, Arc<[Start]>>,
+    /// In the order of their clients.
+    subscriptions: Vec<Arc<Subscription>>,
 }
 
 struct Subscription {
+    client: u64,
     kind: SubscriptionKind,
     name: Bytes,
+    starts: Arc<Starts>,
+    has_ended: AtomicBool,
+    _permit: Permit,
+}
+
+/// Where the subscriptions of one command begin in each feed.
+struct Starts {
+    by_feed: Vec<Start>,
+    _permit: Permit,
 }
 
 #[derive(Default)]
@@ -87,6 +102,7 @@ pub(super) struct Origin {
 pub struct Delivery {
     content: Arc<Content>,
     subscription: Arc<Subscription>,
+    _permit: Permit,
 }
 
 /// Counts as used memory until its last delivery is dropped.
@@ -94,20 +110,19 @@ struct Content {
     message: Message,
     key: Option<Key>,
     shared_payload: OnceLock<Bytes>,
-    used_bytes: Arc<AtomicUsize>,
+    permit: Permit,
 }
 
 impl Registry {
-    pub(super) fn new(bytes_max: usize, used_bytes: Arc<AtomicUsize>) -> Registry {
+    pub(super) fn new(pools: &Pools) -> Registry {
         Registry {
             clients: BTreeMap::new(),
             next_id: 0,
             audiences: Default::default(),
             patterns: Patterns::default(),
             feeds: Default::default(),
-            subscription_bytes: 0,
-            used_bytes,
-            bytes_max,
+            subscriptions: pools[PoolId::Subscriptions].clone(),
+            messages: pools[PoolId::Messages].clone(),
         }
     }
 
@@ -150,25 +165,29 @@ impl Registry {
         for start in &mut starts {
             self.feeds[start.feed as usize].begin(std::mem::take(&mut start.watch_id));
         }
-        let starts: Arc<[Start]> = starts.into();
+        let permit = self.subscriptions.charge(bytes_of_starts(&starts));
+        let starts = Arc::new(Starts { by_feed: starts, _permit: permit });
         let own = &mut client(&mut self.clients, id).names[kind as usize];
         let mut counts = Vec::with_capacity(names.len());
         for name in names {
             // A copy, because the name shares the memory of its command.
             let name = Bytes::copy_from_slice(name);
             if own.insert(name.clone()) {
-                let bytes = bytes_of(kind, &name, &starts);
-                self.subscription_bytes += bytes;
-                self.used_bytes.fetch_add(bytes, Relaxed);
                 for feed in feeds_of(kind, &name) {
                     self.feeds[*feed as usize].subscriptions += 1;
                 }
                 if kind == SubscriptionKind::Pattern {
                     self.patterns.add(&name);
                 }
-                let entry = self.audiences[kind as usize].entry(name);
-                let audience = entry.or_insert_with_key(|name| Audience::new(kind, name));
-                audience.clients.insert(id, Arc::clone(&starts));
+                let subscription = Subscription {
+                    client: id,
+                    kind,
+                    name: name.clone(),
+                    starts: Arc::clone(&starts),
+                    has_ended: AtomicBool::new(false),
+                    _permit: self.subscriptions.charge(bytes_of(kind, &name)),
+                };
+                self.audiences[kind as usize].entry(name).or_default().add(subscription);
             }
             counts.push(own.len());
         }
@@ -184,11 +203,11 @@ impl Registry {
     ) -> Result<(), Failure> {
         let own = &self.clients[&id].names[kind as usize];
         let new = names.iter().filter(|name| !own.contains(*name));
-        let bytes: usize = new.map(|name| bytes_of(kind, name, starts)).sum();
-        let limit = self.bytes_max / 2;
-        if self.subscription_bytes + bytes <= limit {
+        let bytes: usize = new.map(|name| bytes_of(kind, name)).sum();
+        if bytes == 0 || bytes + bytes_of_starts(starts) <= self.subscriptions.available() {
             return Ok(());
         }
+        let limit = self.subscriptions.bytes_max();
         let detail = format!(
             "the subscriptions of this node would exceed {limit} bytes: end some, or raise \
              --memory-bytes"
@@ -210,23 +229,20 @@ impl Registry {
             own.remove(name);
             counts.push(own.len());
             let Some(audience) = audiences.get_mut(name) else { continue };
-            let Some(starts) = audience.clients.remove(&id) else { continue };
-            if audience.clients.is_empty() {
+            let Ok(at) = audience.find(id) else { continue };
+            audience.remove(at).has_ended.store(true, Relaxed);
+            client.ended_since_purge += 1;
+            if audience.subscriptions.is_empty() {
                 audiences.remove(name);
                 if kind == SubscriptionKind::Pattern {
                     self.patterns.remove(name);
                 }
             }
-            let bytes = bytes_of(kind, name, &starts);
-            self.subscription_bytes -= bytes;
-            self.used_bytes.fetch_sub(bytes, Relaxed);
             for feed in feeds_of(kind, name) {
                 self.feeds[*feed as usize].subscriptions -= 1;
             }
         }
-        client.queue.retain(|delivery| delivery.kind() != kind || own.contains(delivery.name()));
-        client.queue.shrink_to_fit();
-        client.unread_bytes = client.queue.iter().map(|delivery| delivery.content.bytes()).sum();
+        client.purge_if_due();
         counts
     }
 
@@ -252,13 +268,15 @@ impl Registry {
         if let Some(reason) = client.closed {
             return Poll::Ready(Err(reason));
         }
-        let Some(delivery) = client.queue.pop_front() else {
-            client.queue.shrink_to(KEPT_DELIVERIES);
-            client.waker = Some(cx.waker().clone());
-            return Poll::Pending;
-        };
-        client.unread_bytes -= delivery.content.bytes();
-        Poll::Ready(Ok(delivery))
+        while let Some(delivery) = client.queue.pop_front() {
+            client.unread_bytes -= delivery.content.bytes();
+            if delivery.is_wanted() {
+                return Poll::Ready(Ok(delivery));
+            }
+        }
+        client.queue.shrink_to(KEPT_DELIVERIES);
+        client.waker = Some(cx.waker().clone());
+        Poll::Pending
     }
 
     /// `matched` comes from [`Patterns::matching`]. Returns the number of deliveries.
@@ -269,26 +287,27 @@ impl Registry {
         origin: Origin,
         matched: &[Bytes],
     ) -> usize {
-        let mut work = 0;
-        let content = Arc::new(Content::new(message, key, &self.used_bytes));
+        let content = Arc::new(Content::new(message, key, &self.messages));
         let Message { channel, is_sharded, .. } = &content.message;
+        let mut work = 0;
         let mut too_slow = Vec::new();
-        for Audience { subscription, clients } in
-            matching(&self.audiences, channel, *is_sharded, matched)
-        {
-            if !feeds_of(subscription.kind, &subscription.name).contains(&origin.feed) {
+        let audiences = matching(&self.audiences, channel, *is_sharded, matched);
+        for subscription in audiences.flat_map(|audience| &audience.subscriptions) {
+            work += 1;
+            if !subscription.needs(origin.feed) || !origin.follows(&subscription.starts.by_feed) {
                 continue;
             }
-            work += clients.len();
-            for (id, _) in clients.iter().filter(|(_, starts)| origin.follows(starts)) {
-                let client = client(&mut self.clients, *id);
-                if client.unread_bytes >= UNREAD_BYTES_MAX {
-                    too_slow.push(*id);
-                }
-                client.unread_bytes += content.bytes();
-                client.queue.push_back(Delivery::new(&content, subscription));
-                wake(&mut client.waker);
+            let client = client(&mut self.clients, subscription.client);
+            if client.unread_bytes - client.queue.len() * MESSAGE_BYTES >= UNREAD_BYTES_MAX {
+                too_slow.push(subscription.client);
             }
+            client.unread_bytes += content.bytes();
+            client.queue.push_back(Delivery {
+                content: Arc::clone(&content),
+                subscription: Arc::clone(subscription),
+                _permit: self.messages.charge(DELIVERY_BYTES),
+            });
+            wake(&mut client.waker);
         }
         for id in too_slow {
             self.close(id, Closed::TooSlow);
@@ -306,7 +325,7 @@ impl Registry {
 
     /// The newest message does not count, so that even one above the limit can be delivered.
     fn close_slowest(&mut self, newest_bytes: usize) {
-        while self.used_bytes.load(Relaxed) > self.bytes_max + newest_bytes {
+        while self.messages.used() > self.messages.bytes_max() + newest_bytes {
             let slowest = self.clients.iter().max_by_key(|(_, client)| client.unread_bytes);
             match slowest {
                 Some((&id, client)) if client.unread_bytes > 0 => self.close(id, Closed::TooSlow),
@@ -331,15 +350,33 @@ impl Registry {
     /// Stops a feed, and closes the clients that need it.
     pub(super) fn fail(&mut self, feed: Feed, reason: Closed) {
         self.feeds[feed as usize].is_running = false;
-        let mut ids = BTreeSet::<u64>::new();
-        for Audience { subscription, clients } in self.audiences.iter().flat_map(BTreeMap::values) {
-            if feeds_of(subscription.kind, &subscription.name).contains(&feed) {
-                ids.extend(clients.keys());
-            }
-        }
+        let audiences = self.audiences.iter().flat_map(BTreeMap::values);
+        let subscriptions = audiences.flat_map(|audience| &audience.subscriptions);
+        let affected = subscriptions.filter(|subscription| subscription.needs(feed));
+        let ids: BTreeSet<u64> = affected.map(|subscription| subscription.client).collect();
         for id in ids {
             self.close(id, reason);
         }
+    }
+}
+
+impl Client {
+    /// Frees the messages of ended subscriptions.
+    fn purge_if_due(&mut self) {
+        let has_subscriptions = self.names.iter().any(|names| !names.is_empty());
+        if has_subscriptions && self.ended_since_purge * DELIVERIES_PER_PURGE < self.queue.len() {
+            return;
+        }
+        self.ended_since_purge = 0;
+        self.queue.retain(Delivery::is_wanted);
+        self.queue.shrink_to_fit();
+        self.unread_bytes = self.queue.iter().map(|delivery| delivery.content.bytes()).sum();
+    }
+}
+
+impl Subscription {
+    fn needs(&self, feed: Feed) -> bool {
+        feeds_of(self.kind, &self.name).contains(&feed)
     }
 }
 
@@ -364,20 +401,28 @@ impl Origin {
 }
 
 impl Audience {
-    fn new(kind: SubscriptionKind, name: &Bytes) -> Audience {
-        let subscription = Arc::new(Subscription { kind, name: name.clone() });
-        Audience { subscription, clients: BTreeMap::new() }
+    fn find(&self, client: u64) -> Result<usize, usize> {
+        self.subscriptions.binary_search_by_key(&client, |subscription| subscription.client)
+    }
+
+    fn add(&mut self, subscription: Subscription) {
+        let at = self.find(subscription.client).expect_err("a client has each name once");
+        self.subscriptions.insert(at, Arc::new(subscription));
+    }
+
+    fn remove(&mut self, at: usize) -> Arc<Subscription> {
+        self.subscriptions.shrink_to(4 * self.subscriptions.len().next_power_of_two());
+        self.subscriptions.remove(at)
     }
 
     pub(super) fn size(&self) -> u64 {
-        self.clients.len() as u64
+        self.subscriptions.len() as u64
     }
 }
 
 impl Delivery {
-    fn new(content: &Arc<Content>, subscription: &Arc<Subscription>) -> Delivery {
-        content.used_bytes.fetch_add(DELIVERY_BYTES, Relaxed);
-        Delivery { content: Arc::clone(content), subscription: Arc::clone(subscription) }
+    fn is_wanted(&self) -> bool {
+        !self.subscription.has_ended.load(Relaxed)
     }
 
     pub fn message(&self) -> &Message {
@@ -404,33 +449,15 @@ impl Delivery {
     }
 }
 
-impl Drop for Delivery {
-    fn drop(&mut self) {
-        self.content.used_bytes.fetch_sub(DELIVERY_BYTES, Relaxed);
-    }
-}
-
 impl Content {
-    fn new(message: Message, key: Option<Key>, used_bytes: &Arc<AtomicUsize>) -> Content {
-        let content = Content {
-            message,
-            key,
-            shared_payload: OnceLock::new(),
-            used_bytes: Arc::clone(used_bytes),
-        };
-        used_bytes.fetch_add(content.bytes(), Relaxed);
-        content
+    fn new(message: Message, key: Option<Key>, pool: &Pool) -> Content {
+        let key_bytes = key.as_ref().map_or(0, |key| key.as_bytes().len());
+        let bytes = MESSAGE_BYTES + key_bytes + message.channel.len() + message.payload.len();
+        Content { message, key, shared_payload: OnceLock::new(), permit: pool.charge(bytes) }
     }
 
     fn bytes(&self) -> usize {
-        let key_bytes = self.key.as_ref().map_or(0, |key| key.as_bytes().len());
-        MESSAGE_BYTES + key_bytes + self.message.channel.len() + self.message.payload.len()
-    }
-}
-
-impl Drop for Content {
-    fn drop(&mut self) {
-        self.used_bytes.fetch_sub(self.bytes(), Relaxed);
+        self.permit.bytes()
     }
 }
 
@@ -455,10 +482,22 @@ fn feeds_of(kind: SubscriptionKind, name: &[u8]) -> &'static [Feed] {
     if gets_notifications(kind, name) { &[Feed::Messages, Feed::Keys] } else { &[Feed::Messages] }
 }
 
-fn bytes_of(kind: SubscriptionKind, name: &[u8], starts: &[Start]) -> usize {
+fn bytes_of(kind: SubscriptionKind, name: &[u8]) -> usize {
     let factor = if kind == SubscriptionKind::Pattern { PATTERN_FACTOR } else { 1 };
-    let positions: usize = starts.iter().map(|start| size_of_val(&start.positions[..])).sum();
-    SUBSCRIPTION_BYTES + factor * name.len() + positions
+    SUBSCRIPTION_BYTES + factor * name.len()
+}
+
+fn bytes_of_start(shards: usize) -> usize {
+    START_BYTES + shards * size_of::<(Slots, Position)>()
+}
+
+fn bytes_of_starts(starts: &[Start]) -> usize {
+    starts.iter().map(|start| bytes_of_start(start.positions.len())).sum()
+}
+
+/// The memory of a subscription to a channel that has its own `SUBSCRIBE`.
+pub fn channel_bytes(name: &[u8], shards: usize) -> usize {
+    bytes_of(SubscriptionKind::Channel, name) + bytes_of_start(shards)
 }
 
 fn wake(waker: &mut Option<Waker>) {

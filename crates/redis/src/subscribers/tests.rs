@@ -6,8 +6,7 @@ use SubscriptionKind::{Channel, Pattern};
 use flotilla_commands::Message;
 use flotilla_protocol::call::Answers;
 use flotilla_protocol::watch::Position;
-use flotilla_types::{NodeId, Slot, Slots};
-use std::sync::atomic::Ordering::Relaxed;
+use flotilla_types::{NodeId, PoolId, Slot, Slots};
 use std::task::Waker;
 
 fn subscribe(
@@ -46,7 +45,7 @@ fn read(subscriber: &Subscriber) -> Result<Vec<Bytes>, Closed> {
 
 #[test]
 fn lagging_watch_delivers_only_messages_after_the_subscription() {
-    let all = Subscribers::new(1 << 20, Arc::default());
+    let all = Subscribers::new(&Pools::uniform(1 << 20));
     let early = subscribe(&all, Channel, "c", 0).unwrap();
     let late = subscribe(&all, Pattern, "c*", 2).unwrap();
     publish(&all, "a", 2);
@@ -60,24 +59,24 @@ fn only_the_slow_subscriber_is_closed_and_its_memory_returns() {
     for (bytes_max, message_bytes) in
         [(64 << 10, 8 << 10), (64 << 10, 1 << 20), (1 << 30, UNREAD_BYTES_MAX / 8)]
     {
-        let used = Arc::<AtomicUsize>::default();
-        let all = Subscribers::new(bytes_max, Arc::clone(&used));
+        let pools = Pools::uniform(bytes_max);
+        let all = Subscribers::new(&pools);
         let [slow, fast] = [(); 2].map(|()| subscribe(&all, Channel, "c", 0).unwrap());
         for at in 1..=10 {
             publish(&all, vec![0; message_bytes], at);
-            assert!(used.load(Relaxed) < bytes_max + message_bytes + 1024);
+            assert!(pools[PoolId::Messages].used() < bytes_max + message_bytes + 1024);
             assert_eq!(read(&fast).unwrap().len(), 1);
         }
         assert_eq!(read(&slow).err(), Some(Closed::TooSlow));
         assert_eq!(all.count(b"c", false), 1);
         drop(fast);
-        assert_eq!(used.load(Relaxed), 0);
+        assert_eq!(pools[PoolId::Messages].used() + pools[PoolId::Subscriptions].used(), 0);
     }
 }
 
 #[test]
 fn pattern_matches_until_its_last_subscriber_leaves() {
-    let all = Subscribers::new(1 << 20, Arc::default());
+    let all = Subscribers::new(&Pools::uniform(1 << 20));
     let [first, channel, last] =
         [Pattern, Channel, Pattern].map(|kind| subscribe(&all, kind, "c*", 0).unwrap());
     drop((first, channel));
@@ -93,7 +92,7 @@ fn pattern_matches_until_its_last_subscriber_leaves() {
 
 #[test]
 fn subscriptions_have_a_limit() {
-    let all = Subscribers::new(2_000, Arc::default());
+    let all = Subscribers::new(&Pools::uniform(1_000));
     let first = subscribe(&all, Channel, "a", 0).unwrap();
     assert!(subscribe(&all, Channel, "b", 0).err().unwrap().detail.contains("--memory-bytes"));
     assert_eq!(first.unsubscribe(Channel, &["other".into(), "a".into()]), [1, 0]);
@@ -102,7 +101,7 @@ fn subscriptions_have_a_limit() {
 
 #[test]
 fn failed_feed_closes_only_its_subscribers_and_starts_again() {
-    let all = Subscribers::new(1 << 20, Arc::default());
+    let all = Subscribers::new(&Pools::uniform(1 << 20));
     let start = || all.lock().poll_start(Feed::Keys, &Context::from_waker(Waker::noop()));
     let of_keys = subscribe(&all, Pattern, "__key*", 1).unwrap();
     let plain = subscribe(&all, Channel, "c", 2).unwrap();
@@ -122,7 +121,7 @@ fn message_and_census_keep_their_encoding() {
     assert_eq!(message.encode(), "\x01\x01\x01\0\0\0chi");
     assert_eq!(Message::decode(message.encode()), Ok(message));
 
-    let all = Subscribers::new(1 << 20, Arc::default());
+    let all = Subscribers::new(&Pools::uniform(1 << 20));
     let _subscribers = ["b", "c", "d"].map(|name| subscribe(&all, Channel, name, 0));
     let question = Census::WithPrefix(Channel, "c".into()).question();
     assert_eq!(question.body, "\x01\x01\0\x01\0\0\0c");
@@ -133,4 +132,24 @@ fn message_and_census_keep_their_encoding() {
         Census::add_up(Answers { bodies, silent: Vec::new() }),
         Ok([("c".into(), 2)].into())
     );
+}
+
+#[test]
+fn unsubscribe_does_not_search_a_long_queue_and_its_messages_are_skipped() {
+    let all = Subscribers::new(&Pools::uniform(1 << 20));
+    let subscriber = subscribe(&all, Channel, "c", 0).unwrap();
+    let add = |name: &'static str| {
+        let start = Start { feed: Feed::Messages, positions: Vec::new(), watch_id: Vec::new() };
+        all.lock().subscribe(subscriber.id, Channel, &[name.into()], vec![start]).unwrap();
+    };
+    add("other");
+    for at in 1..=100 {
+        publish(&all, "old", at);
+    }
+    subscriber.unsubscribe(Channel, &["c".into()]);
+    assert_eq!(subscriber.probe().measure().messages, 100);
+    add("c");
+    publish(&all, "new", 101);
+    assert_eq!(read(&subscriber).unwrap(), ["new"]);
+    assert_eq!(subscriber.probe().measure().bytes, 0);
 }

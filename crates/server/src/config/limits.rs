@@ -12,8 +12,6 @@ const LOG_BYTES_MIN: u64 = 256 << 20;
 const SCRUB_BYTES_CEILING: u64 = 1 << 40;
 const COUNT_DEFAULT: usize = 16_384;
 const COUNT_MAX: usize = 1 << 20;
-/// The memory of a connection with small requests.
-pub(crate) const CONNECTION_BYTES: usize = 8 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
@@ -33,7 +31,7 @@ impl Limits {
             settings.value_bytes_max.unwrap_or(byte_size(VALUE_BYTES_DEFAULT_MAX));
         check_sizes(settings, value_bytes_max)?;
         let memory = memory::budget(settings, value_bytes_max)?;
-        let connections_default = COUNT_DEFAULT.min(memory.connection_bytes / CONNECTION_BYTES);
+        let connections_default = COUNT_DEFAULT.min(memory.connections_max());
         let requests = settings.requests_max.unwrap_or(COUNT_DEFAULT);
         let connections = settings.http_connections_max.unwrap_or(connections_default);
         Ok(Limits {

@@ -24,7 +24,7 @@ pub fn default_memory_bytes(nodes: u64) -> Result<ByteSize, ConfigError> {
     choose_default(&HostMemory::read(), nodes)
 }
 
-fn choose_default(host: &HostMemory, nodes: u64) -> Result<ByteSize, ConfigError> {
+pub(super) fn choose_default(host: &HostMemory, nodes: u64) -> Result<ByteSize, ConfigError> {
     let bytes_min = BUDGET_BYTES_MIN as u64;
     let Some(limit) = host.cgroup_bytes else {
         let bytes = host.machine_bytes.unwrap_or(MACHINE_BYTES_DEFAULT) * MACHINE_PERCENT / 100;

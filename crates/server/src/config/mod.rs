@@ -6,11 +6,12 @@
 mod addresses;
 mod file;
 mod limits;
+#[cfg(test)]
+mod limits_page;
 mod memory;
 mod settings;
 
 pub use addresses::Aliases;
-pub(crate) use limits::CONNECTION_BYTES;
 pub use limits::Limits;
 pub use memory::default_memory_bytes;
 pub use settings::{Api, LogFormat, Scripts, Settings};

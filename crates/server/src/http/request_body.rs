@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_gateway::{Admission, RequestPermit};
 use flotilla_protocol::request::LARGE_REQUEST_BYTES;
+use flotilla_types::Transaction;
 use http_body_util::{Either, Full};
 use hyper::body::{Body, Incoming};
 use std::future::poll_fn;
@@ -20,8 +21,6 @@ const COPIED_BYTES_MAX: usize = 64 << 10;
 /// The buffer of a body grows by this factor, up to its `Content-Length`. The length alone
 /// allocates nothing, because it costs the client nothing.
 const GROWTH: usize = 4;
-/// An operation with its task and its result, without key and value.
-const OPERATION_BYTES: usize = 1 << 10;
 
 pub(super) struct RequestBody {
     /// From hyper, or already complete.
@@ -183,7 +182,7 @@ pub(super) async fn parse_operations<T>(
     parse: impl Fn() -> Result<(T, usize), Problem>,
 ) -> Result<T, Problem> {
     let (parsed, count) = parse()?;
-    let bytes = count * OPERATION_BYTES;
+    let bytes = count * Transaction::OPERATION_BYTES;
     if permit.try_grow(bytes) {
         return Ok(parsed);
     }

@@ -17,6 +17,7 @@ use super::HttpServer;
 use super::connections::{ConnectionState, Connections, Phase, Verdict};
 use super::read_buffer::ReadBuffer;
 use super::response::raw_problem;
+use crate::listener::client_socket::ClientSocket;
 use crate::tls::Socket;
 use bytes::{Bytes, BytesMut};
 use flotilla_api::{ErrorCode, Problem};
@@ -33,7 +34,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 const LINGER_MS: u64 = 2_000;
 
 pub(super) struct HttpStream {
-    socket: Socket,
+    socket: ClientSocket,
     connections: Rc<Connections>,
     state: Rc<ConnectionState>,
     /// Bytes that hyper reads before those of the socket.
@@ -74,7 +75,7 @@ impl HttpStream {
     ) -> HttpStream {
         let framing = Framing::Start;
         HttpStream {
-            socket,
+            socket: ClientSocket::new(socket, &server.admission, &server.options.memory),
             connections: Rc::clone(&server.connections),
             state,
             received: Bytes::new(),

@@ -85,9 +85,11 @@ impl Drop for Client {
 mod tests {
     use super::*;
     use flotilla_gateway::{Admission, AdmissionLimits};
+    use flotilla_types::Pools;
 
     fn connect(clients: &Clients) -> Client {
-        let admission = Admission::new(AdmissionLimits { requests_max: 1, bytes_max: 1 });
+        let admission =
+            Admission::new(AdmissionLimits { requests_max: 1, pools: Pools::uniform(1) });
         clients.add(admission.connect(1).expect("a place"))
     }
 

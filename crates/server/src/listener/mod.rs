@@ -8,11 +8,13 @@
 //! | `options` | limits and timeouts |
 //! | `node`, `access`, `audit` | the node's interface, the user of a token, the audit log |
 //! | `per_thread`, `redis_metrics` | metrics that each thread counts separately |
+//! | `client_socket` | limits the unsent bytes in the kernel |
 
 pub(crate) mod accept;
 pub mod access;
 pub(crate) mod audit;
 pub mod bind;
+pub(crate) mod client_socket;
 pub(crate) mod clients;
 pub(crate) mod node;
 pub(crate) mod options;

@@ -59,7 +59,7 @@ impl Default for ListenerOptions {
             memory: MemoryBudget::default(),
             value_bytes_max: VALUE_BYTES_DEFAULT_MAX,
             connections_max: 16_384,
-            unread: UnreadReplies::new(256 << 20),
+            unread: UnreadReplies::new(&MemoryBudget::default().create_pools()),
             head_timeout: Duration::from_secs(30),
             body_timeout: Duration::from_secs(30),
             idle_timeout: Duration::from_secs(75),

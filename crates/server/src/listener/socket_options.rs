@@ -14,8 +14,7 @@ const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(120);
 /// Unsent bytes in the kernel at which a socket takes no more. The default allows megabytes per
 /// connection. A few clients that do not read could then use up the TCP memory of the machine, and
 /// connections between nodes would stall.
-#[cfg(target_os = "linux")]
-const UNSENT_BYTES_MAX: u32 = 128 << 10;
+pub(super) const UNSENT_BYTES_MAX: usize = 128 << 10;
 
 /// Errors are ignored: the connection also works without these options.
 pub(crate) fn set_socket_options(stream: &TcpStream) {
@@ -28,10 +27,14 @@ pub(crate) fn set_socket_options(stream: &TcpStream) {
         .with_retries(PROBE_COUNT);
     let _ = socket.set_tcp_keepalive(&keepalive);
     #[cfg(target_os = "linux")]
-    {
-        let _ = socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIME_MAX));
-        let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-    }
+    let _ = socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIME_MAX));
+    set_unsent_bytes_max(stream, UNSENT_BYTES_MAX);
+}
+
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "it lacks the option"))]
+pub(super) fn set_unsent_bytes_max(stream: &TcpStream, bytes: usize) {
+    #[cfg(target_os = "linux")]
+    let _ = SockRef::from(stream).set_tcp_notsent_lowat(bytes as u32);
 }
 
 #[cfg(all(test, target_os = "linux"))]

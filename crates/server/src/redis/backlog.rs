@@ -1,6 +1,6 @@
 //! Commands that were received, but wait until their client reads earlier replies.
 
-use crate::tls::Socket;
+use crate::listener::client_socket::ClientSocket;
 use flotilla_types::{Permit, Pool};
 use std::collections::VecDeque;
 use std::io;
@@ -52,7 +52,7 @@ impl<'a> Backlog<'a> {
     /// Reads once, and returns the number of bytes. After the end of the input, it stays pending.
     pub(super) fn poll_receive(
         &mut self,
-        socket: &mut Socket,
+        socket: &mut ClientSocket,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
         if self.has_ended {

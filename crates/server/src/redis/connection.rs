@@ -6,6 +6,7 @@ use super::activity::{Activity, Wait};
 use super::input::Input;
 use super::operator::{Addresses, Observer, client_id};
 use super::transport::SocketTransport;
+use crate::listener::client_socket::ClientSocket;
 use crate::listener::clients::Client;
 use crate::tls::Socket;
 use flotilla_api::redis::Value;
@@ -41,6 +42,7 @@ pub(super) async fn serve(
     let user = Box::new(Access::new(server, client, addresses.client.ip(), socket.client_key()));
     let tools = Box::new(Observer::new(server, listed));
     let mut connection = Connection::new(&server.service, user, tools);
+    let socket = ClientSocket::new(socket, server.node.admission(), &server.options.memory);
     let mut transport = SocketTransport::new(socket, server, activity, &buffers);
     let ended = serve_commands(server, &mut connection, &mut transport).await;
     connection.free_input();
@@ -56,7 +58,7 @@ pub(super) async fn serve(
         }
     }
     transport.finish().await?;
-    close(transport.socket, b"").await
+    close(transport.socket.into_inner(), b"").await
 }
 
 /// Answers a connection over the limit.

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 const BYTES_MIN: usize = 2 << 10;
 const BYTES_MAX: usize = 64 << 10;
-/// Short commands need about this many times their bytes while they run.
+/// Short arguments need about this many times their bytes once they are read.
 const PARSED_FACTOR: usize = 6;
 
 pub(super) struct Input<'a> {

@@ -30,7 +30,6 @@ use activity::{Activity, Registration, SWEEP_INTERVAL};
 use bytes::Bytes;
 use flotilla_commands::LocalStore;
 use flotilla_gateway::Pending;
-use flotilla_node::returned_bytes_max;
 use flotilla_protocol::call::Topic;
 use flotilla_redis::{Settings, Shared, Subscribers};
 use flotilla_types::{Pool, Rng};
@@ -80,7 +79,7 @@ impl RedisShared {
     pub(crate) fn new(advertised: String, options: ListenerOptions) -> Arc<RedisShared> {
         Arc::new(RedisShared {
             commands: OnceLock::new(),
-            tools: SharedTools::new(options.memory.total_bytes),
+            tools: SharedTools::new(options.memory.tool_bytes()),
             advertised,
             options,
             since: Instant::now(),
@@ -132,13 +131,16 @@ impl RedisShared {
     /// Creates the state of the commands, and lets it answer the questions of other nodes.
     fn register(&self, node: &NodeHandle) -> Arc<Shared> {
         let ListenerOptions { memory, value_bytes_max, unread, .. } = &self.options;
-        let subscribers =
-            Subscribers::new(memory.subscriber_bytes, Arc::clone(node.subscriber_bytes()));
+        let subscribers = Subscribers::new(node.pools());
         let shared = Shared::new(Settings {
             value_bytes_max: *value_bytes_max,
             call_limits: executor_options(memory, *value_bytes_max, 0).limits,
-            script_cache_bytes: memory.script_state_bytes / 4,
-            returned_bytes_max: returned_bytes_max(unread.redis_replies.bytes_max()),
+            script_cache_bytes: memory.script_text_bytes(),
+            command_bytes_max: memory.command_bytes_max(),
+            command_keys_max: memory.command_keys_max(),
+            connection_reply_bytes: memory.connection_reply_bytes(),
+            returned_bytes_max: memory.large_result_bytes(),
+            pools: node.pools().clone(),
             admission: Arc::clone(node.admission()),
             unread: unread.clone(),
             subscribers: subscribers.clone(),

@@ -9,7 +9,7 @@ use super::activity::{Activity, Wait};
 use super::backlog::Backlog;
 use super::input::Input;
 use super::operator::Buffers;
-use crate::tls::Socket;
+use crate::listener::client_socket::ClientSocket;
 use flotilla_redis::{Interruption, Replies, Session, Transport, TransportError, Turn};
 use futures_util::future::LocalBoxFuture;
 use std::future::poll_fn;
@@ -35,7 +35,7 @@ const DISCARDED_BYTES_MAX: usize = 256 << 20;
 const LOOKAHEAD_BYTES_MAX: usize = 64 << 10;
 
 pub(super) struct SocketTransport<'a> {
-    pub(super) socket: Socket,
+    pub(super) socket: ClientSocket,
     replies: Replies,
     buffers: &'a Buffers,
     backlog: Backlog<'a>,
@@ -47,7 +47,7 @@ pub(super) struct SocketTransport<'a> {
 
 impl<'a> SocketTransport<'a> {
     pub(super) fn new(
-        socket: Socket,
+        socket: ClientSocket,
         server: &'a RedisServer,
         activity: &'a Activity,
         buffers: &'a Buffers,
@@ -83,9 +83,8 @@ impl<'a> SocketTransport<'a> {
 
     fn poll_end_of_input(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TransportError>> {
         while !self.backlog.has_ended() {
-            // A blocked client keeps its backlog for long, so it gets only a part of that memory.
-            if self.backlog.is_full() || self.backlog.bytes() > self.server.backlogs.bytes_max() / 4
-            {
+            let bytes_max = self.server.options.memory.blocked_backlog_bytes();
+            if self.backlog.is_full() || self.backlog.bytes() > bytes_max {
                 return Poll::Ready(Err(TransportError::BacklogFull));
             }
             ready!(self.backlog.poll_receive(&mut self.socket, cx))?;
@@ -110,7 +109,7 @@ impl<'a> SocketTransport<'a> {
 
     async fn wait_while_full(&mut self) -> Result<(), TransportError> {
         let other_bytes = self.server.unread.used().saturating_sub(self.replies.counted_bytes());
-        if other_bytes > (2 * self.server.unread.bytes_max()).max(UNSENT_BYTES_MAX) {
+        if other_bytes > self.server.options.memory.redis_reply_bytes_max() {
             return Err(TransportError::RepliesFull);
         }
         while self.is_full() {

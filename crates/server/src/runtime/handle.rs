@@ -17,11 +17,10 @@ use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{NodeProfile, Reply, Request};
 use flotilla_protocol::status::Figures;
-use flotilla_types::{ClusterId, GroupId, Instant, NodeId, ShardId, Timestamp};
+use flotilla_types::{ClusterId, GroupId, Instant, NodeId, Pools, ShardId, Timestamp};
 use std::cell::{RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -103,9 +102,8 @@ impl NodeHandle {
         &self.shared().unread
     }
 
-    /// The memory of this node's subscribers, which they keep up to date.
-    pub fn subscriber_bytes(&self) -> &Arc<AtomicUsize> {
-        &self.shared().subscriber_bytes
+    pub fn pools(&self) -> &Pools {
+        &self.shared().pools
     }
 
     pub fn clock(&self) -> Clock {

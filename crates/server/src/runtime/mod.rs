@@ -40,7 +40,7 @@ use flotilla_node::{CachedRows, Event, MemoryBudget, Node, RowSource, StoreWorke
 use flotilla_storage::disk::FileDisk;
 use flotilla_storage::log::RaftLog;
 use flotilla_storage::store::{StateStore, StoreMemory};
-use flotilla_types::Rng;
+use flotilla_types::{Pools, Rng};
 use handle::NodeHandle;
 use mailbox::{Inbox, Mailbox};
 use questions::Answerers;
@@ -48,7 +48,6 @@ use relay::ReadCounts;
 use shared_node::SharedNode;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 use threads::{LogNumbers, LogThread, ReadPools, Readers, StoreContext, StoreNumbers, StoreThread};
@@ -86,7 +85,7 @@ struct Shared {
     cached_rows: Arc<dyn RowSource>,
     answerers: Answerers,
     subscribers: OnceLock<SubscriberCounter>,
-    subscriber_bytes: Arc<AtomicUsize>,
+    pools: Pools,
 }
 
 /// All that a node needs to run.
@@ -99,6 +98,7 @@ pub(crate) struct Parts<'a, S: StateStore> {
     /// Empty if the loop's thread serves the connections.
     pub(crate) connection_threads: Vec<Spawner>,
     pub(crate) admission: Arc<Admission>,
+    pub(crate) pools: Pools,
     pub(crate) unread: UnreadReplies,
     pub(crate) certificate: Certificate,
     pub(crate) memory: MemoryBudget,
@@ -136,7 +136,7 @@ impl Runtime {
             cached_rows: Arc::new(CachedRows(rows.clone())),
             answerers: Answerers::default(),
             subscribers: OnceLock::new(),
-            subscriber_bytes: Arc::default(),
+            pools: parts.pools,
         });
         let runtime = Runtime {
             handle: NodeHandle::new(shared, Rc::clone(&inbox), ThreadNumber::LOOP),

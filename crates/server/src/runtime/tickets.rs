@@ -188,6 +188,7 @@ mod tests {
     use super::*;
 
     use flotilla_gateway::{Admission, AdmissionLimits};
+    use flotilla_types::Pools;
 
     #[test]
     fn ticket_names_its_thread_also_after_the_last_generation() {
@@ -214,7 +215,8 @@ mod tests {
 
     #[test]
     fn abandoned_request_keeps_its_permit_until_the_reply() {
-        let admission = Admission::new(AdmissionLimits { requests_max: 1, bytes_max: 1 });
+        let admission =
+            Admission::new(AdmissionLimits { requests_max: 1, pools: Pools::uniform(1) });
         let mut tickets = Tickets::new(ThreadNumber::LOOP);
         let ticket = tickets.open(admission.admit().ok(), Instant::ZERO, true);
         tickets.abandon(ticket);

@@ -9,6 +9,7 @@ use crate::startup::backend::NodeBackend;
 use crate::startup::progress::StartProgress;
 use crate::tls::Certificate;
 use flotilla_gateway::{Admission, AdmissionLimits};
+use flotilla_types::Pools;
 use std::convert::Infallible;
 use std::future::pending;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -51,7 +52,8 @@ async fn answer_probes(settings: Settings, progress: StartProgress) -> Option<()
         tls: Certificate::new().and_then(|certificate| certificate.acceptor()).ok(),
         ..ListenerOptions::default()
     };
-    let admission = Admission::new(AdmissionLimits { requests_max: 64, bytes_max: 1 << 20 });
+    let admission =
+        Admission::new(AdmissionLimits { requests_max: 64, pools: Pools::uniform(512 << 10) });
     let backend = Rc::new(NodeBackend::new(progress));
     http::serve(peer::bind(address).ok()?, backend, admission, options, pending()).await;
     Some(())

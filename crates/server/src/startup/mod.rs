@@ -47,7 +47,7 @@ use flotilla_node::{Node, NodeConfig};
 use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::request::NodeProfile;
 use flotilla_storage::store::StateStore;
-use flotilla_types::{ByteSize, ClusterId, NodeId, Rng};
+use flotilla_types::{ByteSize, ClusterId, NodeId, Pools, Rng};
 use futures_util::future::LocalBoxFuture;
 use listeners::Listeners;
 use local_access::LocalAccess;
@@ -95,6 +95,7 @@ struct Start {
     bound: BoundAddresses,
     profile: NodeProfile,
     admission: Arc<Admission>,
+    pools: Pools,
     unread: UnreadReplies,
     certificate: Certificate,
     local_access: Option<LocalAccess>,
@@ -217,14 +218,16 @@ impl Start {
             certificate.load(files)?;
         }
         let limits = &config.limits;
+        let pools = limits.memory.create_pools();
         Ok(Start {
             bound: sockets.bound,
             profile: sockets.profile(&config),
             admission: Admission::new(AdmissionLimits {
                 requests_max: limits.requests_max,
-                bytes_max: limits.memory.request_bytes,
+                pools: pools.clone(),
             }),
-            unread: UnreadReplies::new(limits.memory.reply_bytes),
+            unread: UnreadReplies::new(&pools),
+            pools,
             certificate,
             local_access: create_local_access(&config, sockets.bound.http),
             progress: StartProgress::default(),
@@ -334,6 +337,7 @@ impl Start {
             link_options,
             connection_threads: listeners.threads(),
             admission: Arc::clone(&self.admission),
+            pools: self.pools.clone(),
             unread: self.unread.clone(),
             certificate: self.certificate.clone(),
             memory: config.limits.memory,

@@ -56,6 +56,13 @@ impl Socket {
         }
     }
 
+    pub(crate) fn tcp(&self) -> &TcpStream {
+        match self {
+            Socket::Plain(stream) => stream,
+            Socket::Tls(stream) => stream.get_ref().0,
+        }
+    }
+
     fn certificate(&self) -> Option<&CertificateDer<'static>> {
         let Socket::Tls(stream) = self else { return None };
         stream.get_ref().1.peer_certificates()?.first()

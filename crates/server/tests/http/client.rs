@@ -4,6 +4,7 @@ use super::fake_node::FakeNode;
 use flotilla_gateway::{Admission, AdmissionLimits};
 use flotilla_server::http::serve;
 use flotilla_server::listener::ListenerOptions;
+use flotilla_types::Pools;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -57,7 +58,11 @@ pub(crate) fn with_server<F: Future<Output = ()>>(
     options: ListenerOptions,
     test: impl FnOnce(Server) -> F,
 ) {
-    with_limits(AdmissionLimits { requests_max: 1_000, bytes_max: 256 << 20 }, options, test);
+    with_limits(
+        AdmissionLimits { requests_max: 1_000, pools: Pools::uniform(128 << 20) },
+        options,
+        test,
+    );
 }
 
 /// Runs a test with limits for requests in flight. The time of all tests is limited.

@@ -4,6 +4,7 @@ use super::client::{with_limits, with_server};
 use flotilla_gateway::AdmissionLimits;
 use flotilla_gateway::UnreadReplies;
 use flotilla_server::listener::ListenerOptions;
+use flotilla_types::Pools;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -65,7 +66,7 @@ fn refusal_arrives_while_client_still_sends() {
 
 #[test]
 fn bodies_are_refused_before_they_are_sent() {
-    let limits = AdmissionLimits { requests_max: 1, bytes_max: 50 };
+    let limits = AdmissionLimits { requests_max: 1, pools: Pools::uniform(25) };
     with_limits(
         limits,
         ListenerOptions { value_bytes_max: 100, ..ListenerOptions::default() },
@@ -235,7 +236,7 @@ fn kernel_buffers_little_of_an_unread_response() {
 #[test]
 fn requests_and_their_bytes_are_limited() {
     with_limits(
-        AdmissionLimits { requests_max: 2, bytes_max: 8 },
+        AdmissionLimits { requests_max: 2, pools: Pools::uniform(4) },
         ListenerOptions::default(),
         |server| async move {
             let (mut first, mut second) = (server.connect().await, server.connect().await);
@@ -311,8 +312,10 @@ fn liveness_and_metrics_are_served_over_the_connection_limit() {
 
 #[test]
 fn long_head_needs_memory_for_its_buffer() {
-    let options =
-        ListenerOptions { unread: UnreadReplies::new(100 << 10), ..ListenerOptions::default() };
+    let options = ListenerOptions {
+        unread: UnreadReplies::new(&Pools::uniform(100 << 10)),
+        ..ListenerOptions::default()
+    };
     with_server(options, async |server| {
         let start = "GET /livez HTTP/1.1\r\nHost: localhost\r\nX: ";
         let head = |bytes: usize| start.to_owned() + &"x".repeat(bytes - start.len());

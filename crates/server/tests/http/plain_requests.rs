@@ -4,6 +4,7 @@ use super::client::with_limits;
 use flotilla_gateway::AdmissionLimits;
 use flotilla_protocol::request::Request;
 use flotilla_server::listener::ListenerOptions;
+use flotilla_types::Pools;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The effects of some connections.
@@ -139,8 +140,9 @@ fn responses_do_not_depend_on_hyper() {
         texts.push(pipeline(&[get(&key), put(&key, "v"), delete(&key), get("a")]));
     }
     for limits in [(1_000, 256 << 20), (0, 256 << 20), (1_000, 2)] {
-        let limits = AdmissionLimits { requests_max: limits.0, bytes_max: limits.1 };
-        let plain = send_all(limits, texts.iter().cloned());
+        let limits =
+            AdmissionLimits { requests_max: limits.0, pools: Pools::uniform(limits.1 / 2) };
+        let plain = send_all(limits.clone(), texts.iter().cloned());
         // hyper gets requests with other headers.
         let other = send_all(
             limits,

@@ -7,6 +7,7 @@ mod blocking;
 mod calls;
 mod databases;
 mod figures;
+mod many_keys;
 mod operator;
 mod pubsub;
 mod slow_readers;
@@ -214,8 +215,12 @@ fn scan_misses_no_key_after_a_restart() {
 #[ignore = "long"]
 fn limits_are_errors_and_the_connection_continues() {
     on_one_thread(async |directory| {
-        let (server, address) =
-            start_with(directory.path(), |config| config.limits.http_connections_max = 1).await;
+        let (server, address) = start_with(directory.path(), |config| {
+            config.limits.http_connections_max = 1;
+            // With this total, commands have their lowest limits.
+            config.limits.memory.total_bytes = 16 << 20;
+        })
+        .await;
         let (mut client, keys) = (Client::open(address).await, " k".repeat(10_000));
         let script = format!(
             "SET k {large} -> -ERR the command is too large

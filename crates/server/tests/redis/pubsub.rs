@@ -221,7 +221,7 @@ fn subscribers_of_other_nodes_outlast_the_leader() {
 fn transaction_lists_channels_a_limited_number_of_times() {
     on_one_thread(async |directory| {
         let (server, address) = start_with(directory.path(), |_| ()).await;
-        let commands = format!("MULTI; {} EXEC", "PUBSUB CHANNELS;".repeat(200));
+        let commands = format!("MULTI; {} EXEC", "PUBSUB CHANNELS;".repeat(600));
         assert!(Client::open(address).await.pipeline(&commands).await.contains("-EXECABORT"));
         server.stop().await;
     });

@@ -11,7 +11,7 @@ use flotilla_gateway::ranges::{self, KeyPages, TimeLimit};
 use flotilla_gateway::{Admission, AdmissionLimits, Gateway, requests};
 use flotilla_node::protocol::admin::AdminAction;
 use flotilla_types::{
-    Change, Key, KeyRange, Mutation, MutationResult, Operation, Space, Transaction,
+    Change, Key, KeyRange, Mutation, MutationResult, Operation, Pools, Space, Transaction,
 };
 use std::cell::Cell;
 use std::rc::Rc;
@@ -68,7 +68,8 @@ async fn count(round: &Round) {
 
 async fn delete_range(round: &Round) {
     let range = KeyRange::all(round.database);
-    let admission = Admission::new(AdmissionLimits { requests_max: 9, bytes_max: 1 << 20 });
+    let admission =
+        Admission::new(AdmissionLimits { requests_max: 9, pools: Pools::uniform(512 << 10) });
     assert_eq!(ranges::delete_range(&*round.node, &admission, range, LIMIT).await, Ok(KEYS));
     round.put_all().await;
 }

@@ -138,7 +138,7 @@ impl Shards {
             }
             Request::ReadShard(_, ref read) if let ShardRead::SaveCursor(slots, key) = &**read => {
                 let cursor = self.cursors.save(group, (*slots, key.clone()), turn.next_number());
-                self.cursors.trim(cx.config.memory.waiting_bytes / 4);
+                self.cursors.trim(cx.config.memory.cursor_bytes());
                 turn.answer(waiter.to, Reply::Shard(ShardReply::Cursor(cursor)));
             }
             Request::ReadShard(_, ref read) if let ShardRead::LoadCursor(cursor) = **read => {

@@ -47,9 +47,8 @@ pub(super) struct SharedTools {
 }
 
 impl SharedTools {
-    /// `memory_bytes` is the budget of the node.
-    pub(super) fn new(memory_bytes: usize) -> SharedTools {
-        let share = (memory_bytes / 256).min(16 << 20);
+    /// `share` is the memory of each tool.
+    pub(super) fn new(share: usize) -> SharedTools {
         SharedTools {
             clients: Arc::default(),
             key_count: KeyCount::default(),

@@ -1,9 +1,9 @@
 //! The memory of each part of a node, beside its share of the budget.
 
-use crate::config::CONNECTION_BYTES;
 use crate::metrics::{Exposition, Sample};
 use crate::runtime::Runtime;
 use flotilla_node::NodeStats;
+use flotilla_node::memory::CONNECTION_BYTES;
 use std::sync::atomic::Ordering::Relaxed;
 
 struct Part {
@@ -41,36 +41,46 @@ pub(super) fn write(exposition: &mut Exposition, node: &NodeStats, runtime: &Run
 }
 
 fn parts(node: &NodeStats, runtime: &Runtime) -> Vec<Part> {
-    let budget = &runtime.memory;
-    let admission = runtime.handle.admission();
-    let unread = &runtime.handle.shared().unread;
+    let mut parts =
+        Vec::from(own_counts(node, runtime).map(|(name, used)| Part { name, used, share: None }));
+    let pools = runtime.handle.pools();
+    for declared in runtime.memory.parts() {
+        let part = parts.iter_mut().find(|part| part.name == declared.name);
+        let part = part.expect("each part has a count");
+        let ids = declared.pools.iter().filter_map(|pool| pool.id);
+        part.used += ids.map(|id| pools[id].used() as u64).sum::<u64>();
+        part.share = Some(declared.share_bytes);
+    }
+    parts
+}
+
+/// The memory of each part outside of the shared pools.
+fn own_counts(node: &NodeStats, runtime: &Runtime) -> [(&'static str, u64); 20] {
     let queued: usize = runtime.links().views().iter().map(|view| view.pending_bytes).sum();
     let links = queued + runtime.links().receive_bytes();
-    let connections = admission.connections() * CONNECTION_BYTES + unread.buffers.used();
+    let connections = runtime.handle.admission().connections() * CONNECTION_BYTES;
     let store = (runtime.store_memory)();
     let executor = &runtime.executor;
-    let subscribers = runtime.handle.subscriber_bytes().load(Relaxed);
-    let part = |name, used, share| Part { name, used, share };
-    vec![
-        part("caches", store.cache_bytes, Some(budget.cache_bytes)),
-        part("recent_rows", store.recent_bytes, Some(budget.row_bytes())),
-        part("entries", node.entry_bytes, Some(budget.entry_bytes())),
-        part("history", node.history_bytes, Some(budget.history_bytes)),
-        part("idempotency", node.idempotency_bytes, Some(budget.idempotency_bytes)),
-        part("waiting", node.waiting_bytes, Some(budget.waiting_bytes)),
-        part("requests", admission.bytes() as u64, Some(budget.request_bytes)),
-        part("replies", unread.bytes() as u64, Some(budget.reply_bytes)),
-        part("link_queues", links as u64, Some(budget.link_bytes)),
-        part("connections", connections as u64, Some(budget.connection_bytes)),
-        part("calls", executor.waiting_bytes.load(Relaxed), Some(budget.call_bytes)),
-        part("call_rows", executor.cache_bytes.load(Relaxed), Some(budget.call_row_bytes)),
-        part("scripts", executor.script_bytes.load(Relaxed), Some(budget.script_state_bytes)),
-        part("subscribers", subscribers as u64, Some(budget.subscriber_bytes)),
-        part("table_indexes", store.index_bytes, None),
-        part("log", runtime.log.memory_bytes.get(), None),
-        part("apply_queue", node.unapplied_bytes, None),
-        part("snapshots", node.snapshot_bytes, None),
-        part("scans", node.scan_bytes, None),
-        part("sessions", node.session_bytes, None),
+    [
+        ("caches", store.cache_bytes),
+        ("recent_rows", store.recent_bytes),
+        ("entries", node.entry_bytes),
+        ("history", node.history_bytes),
+        ("idempotency", node.idempotency_bytes),
+        ("waiting", node.waiting_bytes),
+        ("requests", 0),
+        ("replies", 0),
+        ("link_queues", links as u64),
+        ("connections", connections as u64),
+        ("calls", executor.waiting_bytes.load(Relaxed)),
+        ("call_rows", executor.cache_bytes.load(Relaxed)),
+        ("scripts", executor.script_bytes.load(Relaxed)),
+        ("subscribers", 0),
+        ("table_indexes", store.index_bytes),
+        ("log", runtime.log.memory_bytes.get()),
+        ("apply_queue", node.unapplied_bytes),
+        ("snapshots", node.snapshot_bytes),
+        ("scans", node.scan_bytes),
+        ("sessions", node.session_bytes),
     ]
 }

@@ -14,8 +14,8 @@ use flotilla_storage::store::layout::RowPrefix;
 use flotilla_storage::store::simulated::SimulatedView;
 use flotilla_storage::store::{SimulatedStore, StateStore, StoreError, WriteBatch};
 use flotilla_types::{
-    Entry, EntryKind, GroupId, Key, LogIndex, Membership, Mutation, ReplicaId, ReplicaKey, Term,
-    Timestamp,
+    Entry, EntryKind, GroupId, Key, LogIndex, Membership, Mutation, Pools, ReplicaId, ReplicaKey,
+    Term, Timestamp,
 };
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -137,7 +137,7 @@ impl Setup {
         let context = StoreContext {
             budget: MemoryBudget::of(96 << 20),
             failure: data_dir.store_failure(),
-            unread: UnreadReplies::new(1 << 20),
+            unread: UnreadReplies::new(&Pools::uniform(1 << 20)),
             clock: Clock::default(),
             mailbox: Arc::default(),
         };

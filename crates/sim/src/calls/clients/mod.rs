@@ -21,8 +21,9 @@ use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::Caller;
 use flotilla_gateway::{Admission, AdmissionLimits, Pending, UnreadReplies};
+use flotilla_node::MemoryBudget;
 use flotilla_redis::{Service, Settings, Shared, Subscribers};
-use flotilla_types::{Key, Outcome, Rights, Rng, VALUE_BYTES_DEFAULT_MAX};
+use flotilla_types::{Key, Outcome, PoolId, Rights, Rng, VALUE_BYTES_DEFAULT_MAX};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -81,14 +82,27 @@ fn has_happened<T>(result: &Result<T, Outcome>) -> Option<bool> {
 
 impl Listener {
     pub(super) fn start(port: &Rc<Port>) -> Rc<Listener> {
+        let memory = MemoryBudget {
+            request_bytes: 1 << 20,
+            reply_bytes: 1 << 20,
+            ..MemoryBudget::default()
+        };
+        let pools = memory.create_pools().with_limit(PoolId::Messages, 1 << 20);
         let shared = Shared::new(Settings {
+            command_bytes_max: memory.command_bytes_max(),
+            command_keys_max: memory.command_keys_max(),
+            connection_reply_bytes: memory.connection_reply_bytes(),
             value_bytes_max: VALUE_BYTES_DEFAULT_MAX,
             call_limits: port.options.limits,
             script_cache_bytes: 1 << 20,
             returned_bytes_max: 1 << (23 + port.below(5)),
-            admission: Admission::new(AdmissionLimits { requests_max: 1_000, bytes_max: 1 << 20 }),
-            unread: UnreadReplies::new(1 << 20),
-            subscribers: Subscribers::new(1 << 20, Arc::default()),
+            admission: Admission::new(AdmissionLimits {
+                requests_max: 1_000,
+                pools: pools.clone(),
+            }),
+            unread: UnreadReplies::new(&pools),
+            subscribers: Subscribers::new(&pools),
+            pools,
         });
         port.spawn(shared.blocked().clone().watch_keys(port.clone()));
         let listener =

@@ -207,8 +207,7 @@ impl WaitingRequests {
 
 /// The bytes that one transaction may copy. `None` if only the state machine's own limit applies.
 pub(crate) fn rewrite_limit(cx: &Context) -> Option<u32> {
-    // The draft, the rows and the history for watches each have a copy.
-    let bytes = (cx.config.memory.total_bytes as u64 / 32).max(COSTLY_BYTES);
+    let bytes = (cx.config.memory.rewrite_bytes_max() as u64).max(COSTLY_BYTES);
     let applies = cx.control.allows(Feature::RewriteLimits) && bytes < REWRITTEN_BYTES_MAX;
     applies.then_some(bytes as u32)
 }
