@@ -55,17 +55,17 @@ pub struct Options {
     /// Threads for connections of each node, in runs with faults, `pairs`, `cold` and `many-keys`.
     #[arg(long)]
     pub threads: Option<usize>,
-    /// Limit of the cgroup (`cold`, `job-queues`), or memory budget (`many-keys`, `large-set`,
-    /// `pairs`).
+    /// Memory budget (`many-keys`, `large-set`, `pairs`), or limit of each cgroup in other runs.
     #[arg(long, default_value_t = 256)]
     pub memory_mib: u64,
-    /// Size of all keys and values (`cold`). The default is four times `--memory-mib`.
+    /// Size of all keys and values (`cold`). The default is four times `--memory-mib`. For
+    /// `large-commands`, the size of each large section, by default 320.
     #[arg(long)]
     pub data_mib: Option<u64>,
     /// Length of keys (`cold`, `many-keys`).
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(16..))]
     pub key_bytes: u16,
-    /// Time of each read and flush of the disk (`cold`).
+    /// Time of each read and flush of the disk (`cold`, `linear-work`).
     #[arg(long, value_parser = parse_duration, default_value = "1ms")]
     pub disk_delay: Duration,
     /// Compare with this binary of Kvrocks (`cold`).
@@ -139,7 +139,7 @@ pub struct Options {
     /// Can be repeated.
     #[arg(long, value_name = "FILE")]
     pub other: Vec<PathBuf>,
-    /// Run only these libraries or loads (`apps`, `job-queues`, `compare-types`, `compare-builds`).
+    /// Run only these libraries, loads or cases. For `large-commands`: sections or commands.
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub only: Vec<String>,
     /// Run on Valkey instead of Flotilla (`apps`).
@@ -151,6 +151,21 @@ pub struct Options {
     /// Members of the sorted set (`compare-types`, `large-set`).
     #[arg(long, default_value_t = 1_000_000)]
     pub members: u64,
+    /// Jobs that BullMQ removes (`backlogs`).
+    #[arg(long, default_value_t = 25_000)]
+    pub jobs: u64,
+    /// Results that Celery waits for (`backlogs`).
+    #[arg(long, default_value_t = 50_000)]
+    pub results: u64,
+    /// Subscriptions on one node (`backlogs`).
+    #[arg(long, default_value_t = 100_000)]
+    pub subscriptions: u64,
+    /// Size of the jobs that one script moves (`backlogs`).
+    #[arg(long, default_value_t = 30)]
+    pub moved_mb: u64,
+    /// Size of the list that is trimmed (`backlogs`).
+    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u64).range(1..))]
+    pub list_mb: u64,
     /// Save screenshots here (`dashboard`).
     #[arg(long, value_name = "DIR")]
     pub screenshots: Option<PathBuf>,

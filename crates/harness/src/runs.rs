@@ -8,6 +8,7 @@ use crate::fault_run::{self, Nodes};
 use crate::options::{Options, RunContext};
 use crate::report::Report;
 use crate::scenario::failover::{clock_jump, expiry_events, job_queues, locks, survivors};
+use crate::scenario::limits::{backlogs, commands, linear};
 use crate::scenario::{
     apps, bulk, cold, compare_etcd, compare_redis, compare_types, dashboard, idle, large_set,
     many_keys, mass_expiry, pairs, pressure, redis_pressure, scan, starts, watchers,
@@ -238,6 +239,24 @@ pub const RUNS: &[Run] = &[
         options: "--members 10000000 --memory-mib 160 --rounds 9 --duration 5m \
                   --settle-time-max 9m",
         kind: Custom(|context, report| Box::pin(large_set::run(context, report))),
+    },
+    Run {
+        name: "large-commands",
+        about: "every command that can be large, against more data than memory (root)",
+        options: "--nodes 1 --clients 200",
+        kind: Custom(|context, report| Box::pin(commands::run(context, report))),
+    },
+    Run {
+        name: "backlogs",
+        about: "BullMQ, Celery, scripts and trims with large backlogs (root, apps/install)",
+        options: "--memory-mib 1024 --keys 200000 --settle-time-max 5m",
+        kind: Custom(|context, report| Box::pin(backlogs::run(context, report))),
+    },
+    Run {
+        name: "linear-work",
+        about: "CPU time of six jobs at one size, and at ten times that size (root)",
+        options: "--memory-mib 1024 --keys 2000 --clients 60 --disk-delay 2ms --settle-time-max 5m",
+        kind: Custom(|context, report| Box::pin(linear::run(context, report))),
     },
     Run {
         name: "apps",

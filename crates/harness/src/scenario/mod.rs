@@ -11,6 +11,7 @@ pub mod dashboard;
 pub mod failover;
 pub mod idle;
 pub mod large_set;
+pub mod limits;
 pub mod many_keys;
 pub mod mass_expiry;
 pub mod pairs;
