@@ -1,5 +1,6 @@
 //! Tests of whole scripts.
 
+mod hashes;
 mod isolation;
 mod limits;
 mod replies;
