@@ -3,7 +3,7 @@
 
 use crate::families::collection::pop::parse_timeout;
 use crate::families::stream::StreamRead;
-use crate::{Command, Limits};
+use crate::{Command, Invocation, Limits};
 use bytes::Bytes;
 use flotilla_types::{Key, Space, ValueType};
 use std::time::Duration;
@@ -88,6 +88,38 @@ impl Blocking {
             keys.truncate(1);
         }
         Some(Blocking { keys, awaited, timeout: timeout.filter(|timeout| *timeout <= TIMEOUT_MAX) })
+    }
+
+    /// The command that this was parsed from, with only the keys at `indexes`, which ascend.
+    pub fn narrow(&self, invocation: &Invocation, indexes: &[usize]) -> Invocation {
+        assert!(!indexes.is_empty(), "a command needs a key");
+        let Invocation { command, words } = invocation;
+        let count = self.keys.len();
+        let chosen = |first: usize| indexes.iter().map(move |index| words[first + index].clone());
+        let mut narrow = Vec::new();
+        match command.wait.expect("the command blocks").timeout {
+            // name key... rest
+            Timeout::LastArgument => {
+                narrow.push(words[0].clone());
+                narrow.extend(chosen(1));
+                narrow.extend_from_slice(&words[1 + count..]);
+            }
+            // name timeout numkeys key... rest
+            Timeout::FirstArgument => {
+                narrow.extend_from_slice(&words[..2]);
+                narrow.push(indexes.len().to_string().into());
+                narrow.extend(chosen(3));
+                narrow.extend_from_slice(&words[3 + count..]);
+            }
+            // name option... key... id...
+            Timeout::BlockOption => {
+                let first = words.len() - 2 * count;
+                narrow.extend_from_slice(&words[..first]);
+                narrow.extend(chosen(first));
+                narrow.extend(chosen(first + count));
+            }
+        }
+        Invocation { command, words: narrow }
     }
 }
 

@@ -14,6 +14,9 @@ use std::task::Waker;
 
 /// The most clients of one queue that have their turn together.
 const TURNS_MAX: usize = 256;
+/// A woken client reads all keys that can affect its reply if they are so few. It then also sees a
+/// change that its node has not learned of yet, such as the second push of a transaction.
+const FEW_KEYS_MAX: usize = 4;
 
 /// Names a blocked command. Later commands have higher tickets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,19 +55,36 @@ struct Queue {
     /// rises with each served consumer and falls with each empty try.
     remaining: usize,
     is_watched: bool,
+    /// Whether the watch has reported the state in which it found the key.
+    is_synced: bool,
     /// Whether a client has waited since the last call of [`Queues::keep_watch`].
     was_used: bool,
 }
 
 struct Client {
     connection: u64,
-    /// Each with its number of changes at the start of the last try.
-    interests: Vec<(Interest, u64)>,
+    /// In the order of the command.
+    keys: Vec<ClientKey>,
     interruption: Option<Interruption>,
     waker: Option<Waker>,
 }
 
+struct ClientKey {
+    interest: Interest,
+    /// The number of changes at the start of the last try that read the key.
+    seen: u64,
+    /// Each try reads the key until one finds it empty. So a failed try swallows no change.
+    is_tried: bool,
+}
+
 impl Queue {
+    /// Whether the key may have data for this client, as far as this node knows.
+    fn may_serve(&self, key: &ClientKey) -> bool {
+        let is_reader = key.interest.awaited == Awaited::Stream;
+        let empty_at = if is_reader { key.seen } else { self.empty_at };
+        self.changes > empty_at || !self.is_synced
+    }
+
     /// The clients that may try now. `XREAD` also needs a change that it has not seen.
     fn turns(&self, awaited: Awaited) -> impl Iterator<Item = &Ticket> {
         let count = if awaited == Awaited::Stream {
@@ -100,21 +120,21 @@ impl Queues {
         awaited: Awaited,
         group: Option<Bytes>,
     ) -> Ticket {
-        let mut interests = Vec::with_capacity(keys.len());
+        let mut joined = Vec::with_capacity(keys.len());
         for key in keys {
             let interest = Interest { key: key.clone(), awaited, group: group.clone() };
             self.queues.entry(interest.clone()).or_default().members += 1;
-            interests.push((interest, 0));
+            joined.push(ClientKey { interest, seen: 0, is_tried: true });
         }
         self.last_ticket.0 += 1;
-        let client = Client { connection, interests, interruption: None, waker: None };
+        let client = Client { connection, keys: joined, interruption: None, waker: None };
         self.clients.insert(self.last_ticket, client);
         self.last_ticket
     }
 
     pub(super) fn leave(&mut self, ticket: Ticket) {
         let client = self.clients.remove(&ticket).expect("a client leaves once");
-        for (interest, _) in &client.interests {
+        for ClientKey { interest, .. } in &client.keys {
             let queue = self.queues.get_mut(interest).expect("it has a member");
             queue.members -= 1;
             if queue.waiting.remove(&ticket) && interest.awaited != Awaited::Stream {
@@ -126,16 +146,36 @@ impl Queues {
         }
     }
 
-    pub(super) fn begin_try(&mut self, ticket: Ticket) {
-        let client = self.clients.get_mut(&ticket).expect("the client has joined");
-        for (interest, seen) in &mut client.interests {
-            *seen = self.queues[&*interest].changes;
+    /// Returns the indexes of the keys that the try must read. The first try reads all.
+    pub(super) fn begin_try(&mut self, ticket: Ticket, woken_by: Option<usize>) -> Vec<usize> {
+        let keys = &mut self.clients.get_mut(&ticket).expect("the client has joined").keys;
+        // A pop prefers earlier keys, while a read of streams returns entries of all.
+        let relevant = match woken_by {
+            Some(at) if keys[at].interest.awaited.is_element() => at + 1,
+            _ => keys.len(),
+        };
+        let mut indexes = Vec::new();
+        for (index, key) in keys.iter_mut().enumerate() {
+            let queue = &self.queues[&key.interest];
+            if index < relevant {
+                key.is_tried |=
+                    relevant <= FEW_KEYS_MAX || woken_by == Some(index) || queue.may_serve(key);
+            }
+            if key.is_tried {
+                key.seen = queue.changes;
+                indexes.push(index);
+            }
         }
+        indexes
     }
 
     /// The last try has found nothing, so the client waits.
     pub(super) fn note_empty(&mut self, ticket: Ticket) {
-        for (interest, seen) in &self.clients[&ticket].interests {
+        let client = self.clients.get_mut(&ticket).expect("the client has joined");
+        for ClientKey { interest, seen, is_tried } in &mut client.keys {
+            if !std::mem::take(is_tried) {
+                continue;
+            }
             let queue = self.queues.get_mut(interest).expect("it has a member");
             queue.waiting.insert(ticket);
             queue.empty_at = queue.empty_at.max(*seen);
@@ -158,7 +198,7 @@ impl Queues {
 
     /// The last try has left this many elements in the client's key with the index `at`.
     pub(super) fn note_remaining(&mut self, ticket: Ticket, at: usize, remaining: usize) {
-        let (interest, seen) = &self.clients[&ticket].interests[at];
+        let ClientKey { interest, seen, .. } = &self.clients[&ticket].keys[at];
         let queue = self.queues.get_mut(interest).expect("it has a member");
         queue.remaining = remaining;
         if remaining == 0 {
@@ -169,9 +209,18 @@ impl Queues {
     /// A consumer has its reply, after its key with the index `at` woke it. While all tries
     /// succeed, each round has twice as many.
     pub(super) fn note_served(&mut self, ticket: Ticket, at: usize) {
-        let (interest, _) = &self.clients[&ticket].interests[at];
+        let interest = &self.clients[&ticket].keys[at].interest;
         let queue = self.queues.get_mut(interest).expect("it has a member");
         queue.remaining = TURNS_MAX.min(queue.remaining + 1);
+    }
+
+    pub(super) fn note_synced(&mut self, interest: &Interest) {
+        self.queues.get_mut(interest).expect("it has a watch").is_synced = true;
+    }
+
+    /// The watch has missed changes, and starts again.
+    pub(super) fn note_reset(&mut self, interest: &Interest) {
+        self.queues.get_mut(interest).expect("it has a watch").is_synced = false;
     }
 
     /// `value_type` is `None` if the key was removed, or may have been.
@@ -194,7 +243,7 @@ impl Queues {
             return Err(interruption);
         }
         client.waker = Some(waker.clone());
-        Ok(client.interests.iter().position(|(interest, seen)| {
+        Ok(client.keys.iter().position(|ClientKey { interest, seen, .. }| {
             let queue = &self.queues[interest];
             if interest.awaited == Awaited::Stream {
                 queue.changes > *seen
@@ -228,6 +277,7 @@ impl Queues {
             return true;
         }
         queue.is_watched = false;
+        queue.is_synced = false;
         if queue.members == 0 {
             self.queues.remove(interest);
         }
@@ -247,7 +297,7 @@ mod tests {
         let mut queues = Queues::default();
         let tickets = [1, 2, 3].map(|connection| {
             let ticket = queues.join(connection, &[key.clone(), key.clone()], awaited, None);
-            queues.begin_try(ticket);
+            queues.begin_try(ticket, Some(0));
             queues.note_empty(ticket);
             ticket
         });
@@ -267,7 +317,7 @@ mod tests {
         assert_eq!(turns(&mut queues), []);
         queues.note_change(&jobs, LIST);
         assert_eq!(turns(&mut queues), [first]);
-        queues.begin_try(first);
+        queues.begin_try(first, Some(0));
         queues.leave(first);
         assert!(queues.clients[&second].waker.is_none(), "it was woken");
         assert_eq!(turns(&mut queues), [second]);
@@ -276,11 +326,11 @@ mod tests {
     #[test]
     fn change_during_an_empty_try_keeps_the_key_ready() {
         let (mut queues, jobs, [first, ..]) = blocked(Awaited::List);
-        queues.begin_try(first);
+        queues.begin_try(first, Some(0));
         queues.note_change(&jobs, LIST);
         queues.note_empty(first);
         assert_eq!(turns(&mut queues), [first]);
-        queues.begin_try(first);
+        queues.begin_try(first, Some(0));
         queues.note_empty(first);
         assert_eq!(turns(&mut queues), []);
     }
@@ -290,7 +340,7 @@ mod tests {
         for remaining in 0..3 {
             let (mut queues, jobs, [first, others @ ..]) = blocked(Awaited::List);
             queues.note_change(&jobs, LIST);
-            queues.begin_try(first);
+            queues.begin_try(first, Some(0));
             queues.note_remaining(first, 0, remaining);
             queues.leave(first);
             assert_eq!(turns(&mut queues), others[..remaining]);
@@ -301,7 +351,7 @@ mod tests {
     fn each_reader_of_a_stream_tries_once() {
         let (mut queues, jobs, [first, others @ ..]) = blocked(Awaited::Stream);
         queues.note_change(&jobs, Some(ValueType::Stream));
-        queues.begin_try(first);
+        queues.begin_try(first, Some(0));
         queues.note_empty(first);
         assert_eq!(turns(&mut queues), others);
     }
@@ -326,7 +376,7 @@ mod tests {
             }
         }
         for ticket in turns(&mut queues) {
-            queues.begin_try(ticket);
+            queues.begin_try(ticket, Some(0));
             queues.note_empty(ticket);
         }
         assert_eq!(turns(&mut queues), []);
@@ -344,5 +394,61 @@ mod tests {
         }
         assert!(!queues.keep_watch(&jobs));
         assert!(queues.queues.is_empty() && queues.clients.is_empty());
+    }
+
+    /// A client that waits for 20 keys.
+    fn blocked_on_many(awaited: Awaited) -> (Queues, Vec<Interest>, Ticket) {
+        let keys: Vec<_> = (0..20).map(|at| Key::new(format!("q{at}")).expect("a key")).collect();
+        let mut queues = Queues::default();
+        let ticket = queues.join(1, &keys, awaited, None);
+        assert_eq!(queues.begin_try(ticket, None).len(), keys.len());
+        queues.note_empty(ticket);
+        let interests = queues.take_unwatched(Waker::noop());
+        for interest in &interests {
+            queues.note_synced(interest);
+        }
+        (queues, interests, ticket)
+    }
+
+    #[test]
+    fn woken_client_reads_only_the_changed_key_and_misses_no_other() {
+        for (awaited, value_type) in [
+            (Awaited::List, ValueType::List),
+            (Awaited::SortedSet, ValueType::SortedSet),
+            (Awaited::Stream, ValueType::Stream),
+            (Awaited::StreamGroup, ValueType::Stream),
+        ] {
+            let (mut queues, keys, ticket) = blocked_on_many(awaited);
+            queues.note_change(&keys[9], Some(value_type));
+            assert_eq!(queues.begin_try(ticket, Some(9)), [9]);
+            queues.note_change(&keys[15], Some(value_type));
+            queues.note_empty(ticket);
+            assert_eq!(queues.poll_turn(ticket, Waker::noop()), Ok(Some(15)));
+            assert_eq!(queues.begin_try(ticket, Some(15)), [15]);
+            queues.note_empty(ticket);
+            assert_eq!(queues.poll_turn(ticket, Waker::noop()), Ok(None));
+        }
+    }
+
+    #[test]
+    fn woken_pop_also_reads_earlier_keys_that_may_have_elements() {
+        let (mut queues, keys, ticket) = blocked_on_many(Awaited::List);
+        queues.note_reset(&keys[5]);
+        for at in [7, 9, 15] {
+            queues.note_change(&keys[at], LIST);
+        }
+        assert_eq!(queues.begin_try(ticket, Some(9)), [5, 7, 9]);
+        queues.note_empty(ticket);
+        assert_eq!(queues.poll_turn(ticket, Waker::noop()), Ok(Some(15)));
+        assert_eq!(queues.begin_try(ticket, Some(3)), [0, 1, 2, 3]);
+    }
+
+    #[test]
+    fn keys_of_a_failed_try_are_read_again() {
+        let (mut queues, keys, ticket) = blocked_on_many(Awaited::Stream);
+        queues.note_change(&keys[9], Some(ValueType::Stream));
+        queues.begin_try(ticket, Some(9));
+        queues.note_change(&keys[15], Some(ValueType::Stream));
+        assert_eq!(queues.begin_try(ticket, Some(15)), [9, 15]);
     }
 }

@@ -27,6 +27,9 @@ pub(crate) struct Waiter<'a> {
     node: &'a dyn Gateway,
     ticket: Ticket,
     command: Blocking,
+    /// The command with all its keys.
+    invocation: Invocation,
+    /// The call of the last try.
     request: CallRequest,
     since: Instant,
     /// The index of the key that has woken the client. `None` in the first try.
@@ -40,9 +43,10 @@ impl<'a> Waiter<'a> {
         blocked: &'a Blocked,
         node: &'a dyn Gateway,
         command: Blocking,
-        request: CallRequest,
+        mut request: CallRequest,
     ) -> Waiter<'a> {
-        let group = group_of(command.awaited, &request.commands[0]);
+        let invocation = request.commands.pop().expect("the request has the command");
+        let group = group_of(command.awaited, &invocation);
         let ticket =
             blocked.lock().join(request.caller.client, &command.keys, command.awaited, group);
         let since = node.now();
@@ -51,6 +55,7 @@ impl<'a> Waiter<'a> {
             node,
             ticket,
             command,
+            invocation,
             request,
             since,
             woken_by: None,
@@ -67,8 +72,8 @@ impl<'a> Waiter<'a> {
         let began = self.node.now();
         // Each try has the user's present rights.
         self.request.caller = session.user.caller();
-        self.blocked.lock().begin_try(self.ticket);
-        let failure = match self.send(session).await {
+        let keys = self.blocked.lock().begin_try(self.ticket, self.woken_by);
+        let failure = match self.send(&keys, session).await {
             Ok(reply) => {
                 self.failing_since = None;
                 return Ok(self.handle_reply(reply));
@@ -106,16 +111,19 @@ impl<'a> Waiter<'a> {
         .await
     }
 
-    async fn send(&mut self, session: &Session<'_>) -> Result<CallReply, Failure> {
+    /// Sends the command for its keys with these indexes.
+    async fn send(&mut self, keys: &[usize], session: &Session<'_>) -> Result<CallReply, Failure> {
         if self.command.awaited == Awaited::Stream {
             self.resolve_last_ids().await?;
+        }
+        self.request.commands = vec![self.command.narrow(&self.invocation, keys)];
+        if self.command.awaited == Awaited::Stream {
             return call(self.node, &self.request).await;
         }
         if let Some(at) = self.woken_by {
             let waited = self.node.now().saturating_since(self.since);
             self.request.waited_ms = Some(waited.as_millis().try_into().unwrap_or(u32::MAX));
             if let Some(length) = self.command.awaited.length_command() {
-                self.request.commands.truncate(1);
                 let words = vec![length.into(), self.command.keys[at].to_bytes()];
                 self.request.commands.push(Invocation::resolve_or_defer(words));
             }
@@ -125,7 +133,7 @@ impl<'a> Waiter<'a> {
 
     /// In `XREAD`, `$` stands for the last id at the start of the command, not of each try.
     async fn resolve_last_ids(&mut self) -> Result<(), Failure> {
-        let ids = self.request.commands[0].words.iter_mut().rev();
+        let ids = self.invocation.words.iter_mut().rev();
         let mut reads = Vec::new();
         for (id, key) in ids.zip(self.command.keys.iter().rev()) {
             if *id == "$" {

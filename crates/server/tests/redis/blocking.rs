@@ -147,3 +147,47 @@ fn deleted_user_passes_the_element_on() {
         server.stop().await;
     });
 }
+
+#[test]
+fn each_command_with_many_keys_is_served_from_the_key_that_woke_it() {
+    const ENTRY: &str = "*1 *2 $1 e *1 *2 $3 1-1 *2 $1 f $1 v";
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut client = Client::open(address).await;
+        for (command, write, reply) in [
+            ("BLPOP a b c d e f 0", "RPUSH e x", "*2 $1 e $1 x"),
+            ("BRPOP a b c d e f 0", "RPUSH e x", "*2 $1 e $1 x"),
+            ("BLMPOP 0 6 a b c d e f RIGHT COUNT 2", "RPUSH e x y", "*2 $1 e *2 $1 y $1 x"),
+            ("BZPOPMIN a b c d e f 0", "ZADD e 1 x", "*3 $1 e $1 x $1 1"),
+            ("BZPOPMAX a b c d e f 0", "ZADD e 1 x", "*3 $1 e $1 x $1 1"),
+            ("BZMPOP 0 6 a b c d e f MIN", "ZADD e 1 x", "*2 $1 e *1 *2 $1 x $1 1"),
+            ("XREAD BLOCK 0 STREAMS a b c d e f 9 9 9 9 $ 9", "XADD e 1-1 f v", ENTRY),
+            ("XREADGROUP GROUP g c BLOCK 0 STREAMS a b c d e > > > > >", "XADD e 1-1 f v", ENTRY),
+        ] {
+            if command.starts_with("XREADGROUP") {
+                for key in 'a'..='e' {
+                    client.ask(&format!("XGROUP CREATE {key} g 0 MKSTREAM")).await;
+                }
+            }
+            let mut workers = block(address, [command]).await;
+            client.ask(write).await;
+            assert_eq!(workers[0].reply().await, reply, "{command}");
+            client.ask("DEL e").await;
+        }
+        server.stop().await;
+    });
+}
+
+#[test]
+fn transaction_that_fills_two_queues_serves_the_first_of_the_command() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut workers = block(address, ["BLPOP high default low 0"]).await;
+        let mut client = Client::open(address).await;
+        for command in ["MULTI", "RPUSH low x", "RPUSH high y", "EXEC"] {
+            client.ask(command).await;
+        }
+        assert_eq!(workers[0].reply().await, "*2 $4 high $1 y");
+        server.stop().await;
+    });
+}
