@@ -1,6 +1,7 @@
 //! Makes text from a user, a file or a server safe for a terminal or a log.
 
 use crate::secret;
+use std::borrow::Cow;
 
 /// An error or a log message as one line, without secrets and control characters. Backslashes are
 /// kept, so a second call changes nothing.
@@ -33,14 +34,39 @@ pub fn escape(bytes: &[u8]) -> String {
     escaped
 }
 
-fn push_character(character: char, escaped: &mut String) {
+/// The same JSON, with `\uXXXX` for the control characters that JSON allows in a string.
+pub fn escape_json(json: &[u8]) -> Cow<'_, [u8]> {
+    if json.is_ascii() && !json.contains(&0x7f) {
+        return Cow::Borrowed(json);
+    }
+    let mut escaped = Vec::with_capacity(json.len());
+    for chunk in json.utf8_chunks() {
+        let mut rest = chunk.valid();
+        let must_escape =
+            |(_, character): &(usize, char)| *character > ' ' && is_control(*character);
+        while let Some((at, character)) = rest.char_indices().find(must_escape) {
+            escaped.extend_from_slice(&rest.as_bytes()[..at]);
+            escaped.extend_from_slice(format!("\\u{:04x}", u32::from(character)).as_bytes());
+            rest = &rest[at + character.len_utf8()..];
+        }
+        escaped.extend_from_slice(rest.as_bytes());
+        escaped.extend_from_slice(chunk.invalid());
+    }
+    Cow::Owned(escaped)
+}
+
+fn is_control(character: char) -> bool {
     // These end a line, or reorder the text that follows them.
     let changes_layout = matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    character.is_control() || changes_layout
+}
+
+fn push_character(character: char, escaped: &mut String) {
     match character {
         '\n' => escaped.push_str("\\n"),
         '\r' => escaped.push_str("\\r"),
         '\t' => escaped.push_str("\\t"),
-        _ if character.is_control() || changes_layout => {
+        _ if is_control(character) => {
             push_hex(character.encode_utf8(&mut [0; 4]).as_bytes(), escaped);
         }
         _ => escaped.push(character),

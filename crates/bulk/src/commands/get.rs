@@ -2,7 +2,7 @@
 
 use super::block_on;
 use crate::collection::{KeyReader, Page, item_of, type_of};
-use crate::output::{print, warn};
+use crate::output::{escape_value, print, print_json, warn};
 use crate::{CommandError, Database, Target, key_path};
 use anyhow::anyhow;
 use clap::Args;
@@ -10,6 +10,7 @@ use flotilla_api::ErrorCode;
 use flotilla_api::http::{
     Item, TIMEOUT_MAX, WAIT_MAX, parse_duration, write_item, write_item_with,
 };
+use flotilla_api::printable::escape_json;
 use flotilla_client::{Method, Request, Response, Retry, is_temporary};
 use flotilla_types::Key;
 use indicatif::{ProgressBar, ProgressFinish};
@@ -76,19 +77,19 @@ impl GetArgs {
             self.print_collection(&key, value_type.name(), response).await?;
             return Ok(ExitCode::SUCCESS);
         }
-        let mut text = Vec::new();
         if self.json {
+            let mut text = Vec::new();
             write_item(
                 &mut text,
                 &Item { value: Some(&response.body), ..item_of(&key, &response)? },
             );
+            print_json(&text)?;
+        } else if std::io::stdout().is_terminal() {
+            let value = response.body.strip_suffix(b"\n").unwrap_or(&response.body);
+            print((escape_value(value) + "\n").as_bytes())?;
         } else {
-            text.extend_from_slice(&response.body);
+            print(&response.body)?;
         }
-        if self.json || (std::io::stdout().is_terminal() && !text.ends_with(b"\n")) {
-            text.push(b'\n');
-        }
-        print(&text)?;
         Ok(ExitCode::SUCCESS)
     }
 
@@ -153,9 +154,9 @@ impl GetArgs {
                 separator = if self.json { "," } else { "\n" };
             }
             let Some(cursor) = page.cursor else {
-                return print(&[&text, &end, &b"\n"[..]].concat());
+                return print_json(&[text, end].concat());
             };
-            match stdout.write_all(&std::mem::take(&mut text)) {
+            match stdout.write_all(&escape_json(&std::mem::take(&mut text))) {
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
                 written => written?,
             }

@@ -7,7 +7,7 @@ use crate::item::{Item, Summary};
 use crate::scan::{Scan, ScanRequest};
 use crate::{CommandError, Database, Target};
 use clap::Args;
-use flotilla_api::printable::escape;
+use flotilla_api::printable::{escape, escape_json};
 use std::ffi::OsString;
 use std::io::{BufWriter, ErrorKind, IsTerminal, Write};
 use std::os::unix::ffi::OsStringExt;
@@ -78,7 +78,7 @@ impl ScanArgs {
         let mut out = BufWriter::new(std::io::stdout().lock());
         while let Some(item) = scan.next().await? {
             let written = match json {
-                true => out.write_all(&item.line).and_then(|()| out.write_all(b"\n")),
+                true => out.write_all(&escape_json(&item.line)).and_then(|()| out.write_all(b"\n")),
                 false => out.write_all(line(&item, is_terminal).as_bytes()),
             };
             match if is_terminal { written.and_then(|()| out.flush()) } else { written } {

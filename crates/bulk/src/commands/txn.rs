@@ -2,7 +2,7 @@
 
 use super::block_on;
 use crate::input::{decompress, json_syntax};
-use crate::output::print;
+use crate::output::print_json;
 use crate::{CommandError, Database, Target};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
@@ -56,7 +56,7 @@ impl TxnArgs {
         }
         let request = request.in_database(self.database.space());
         let response = self.target.send(&request).await?;
-        print(&response.body)?;
+        print_json(&response.body)?;
         let result: serde_json::Value =
             serde_json::from_slice(&response.body).context("invalid response")?;
         if result["succeeded"] == true {

@@ -8,7 +8,7 @@ use crate::{CommandError, Database, Target};
 use anyhow::Context;
 use clap::Args;
 use flotilla_api::http::encode_segment;
-use flotilla_api::printable::escape_controls;
+use flotilla_api::printable::{escape_controls, escape_json};
 use flotilla_client::{Method, Request};
 use serde_json::{Map, Value};
 use std::ffi::OsString;
@@ -119,7 +119,7 @@ impl WatchArgs {
             _ if self.json => {
                 let mut fields: Map<String, Value> = serde_json::from_str(data)?;
                 fields.extend([("event".to_owned(), name.into()), ("id".to_owned(), id.into())]);
-                Some(Value::Object(fields).to_string())
+                Some(String::from_utf8(escape_json(&serde_json::to_vec(&fields)?).into_owned())?)
             }
             "progress" => None,
             "reset" | "synced" => Some(name.to_owned()),

@@ -1,6 +1,6 @@
 //! `flotilla user`: the users of a cluster, and their rights.
 
-use super::{CommandError, Target, print, print_line};
+use super::{CommandError, Target, print_json, print_line};
 use anyhow::Context;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -93,7 +93,7 @@ impl UserArgs {
             UserCommand::List { json, target } => {
                 let body = target.client().get("/v1/users").await?;
                 match json {
-                    true => print(&body)?,
+                    true => print_json(&body)?,
                     false => list(&serde_json::from_slice(&body).context("invalid response")?)?,
                 }
             }

@@ -261,3 +261,24 @@ fn import_refuses_incomplete_collection() {
         assert!(code == 1 && error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn printed_json_has_no_control_characters() {
+    const TEXT: &str = "東\x7f\u{9b}\u{202e}";
+    let cluster = TestCluster::small();
+    put(&cluster, json!({"type": "hash", "items": [{"field": TEXT, "value": TEXT}]}));
+    cluster.succeed(&["put", TEXT, TEXT]);
+    let read = json!({"then": [{"get": {"key": TEXT}}]}).to_string();
+    for command in [
+        &["get", "k"][..],
+        &["get", "k", "--json"],
+        &["get", TEXT, "--json"],
+        &["scan", "--json"],
+        &["txn", &read],
+    ] {
+        let printed = cluster.succeed(command);
+        assert!(printed.contains(r"東\u007f\u009b\u202e"), "{command:?}: {printed:?}");
+        assert!(!printed.contains(['\x7f', '\u{9b}', '\u{202e}']), "{command:?}: {printed:?}");
+    }
+    assert_eq!(cluster.succeed(&["get", TEXT]), TEXT, "a pipe gets the bytes of a value");
+}

@@ -13,7 +13,7 @@ use super::block_on;
 use super::scan::RangeArgs;
 use crate::import::describe_key;
 use crate::item::Item;
-use crate::output::warn;
+use crate::output::{EscapedJson, warn};
 use crate::resume::{interruption, is_stream, load, remove, save, with_suffix};
 use crate::scan::{Scan, ScanRequest};
 use crate::{CommandError, Target};
@@ -94,15 +94,12 @@ impl ExportArgs {
         let scans: Vec<_> = spaces.map(|space| ScanRequest { space, ..request.clone() }).collect();
         let client = target.client();
         match file.filter(|file| file != Path::new("-")) {
-            None => {
-                write(&client, &scans, std::io::stdout().lock(), !std::io::stdout().is_terminal())
-                    .await?
-            }
+            None => write_stream(&client, &scans, std::io::stdout().lock()).await?,
             // A pipe or a device must not be replaced.
             Some(path) if is_stream(&path) => {
                 let stream = File::options().append(true).open(&path);
                 let stream = stream.with_context(|| format!("cannot write {}", path.display()))?;
-                write(&client, &scans, &stream, !stream.is_terminal()).await?;
+                write_stream(&client, &scans, stream).await?;
             }
             Some(path) => write_file(&path, &target, db, scans.clone()).await?,
         }
@@ -347,6 +344,17 @@ impl Progress {
             HumanCount(rate as u64)
         )
     }
+}
+
+/// A terminal gets neither control characters nor a progress bar.
+async fn write_stream(
+    client: &Client,
+    scans: &[ScanRequest],
+    mut out: impl Write + IsTerminal,
+) -> anyhow::Result<()> {
+    let is_terminal = out.is_terminal();
+    let out: &mut dyn Write = if is_terminal { &mut EscapedJson::new(out) } else { &mut out };
+    write(client, scans, out, !is_terminal).await
 }
 
 #[cfg(test)]

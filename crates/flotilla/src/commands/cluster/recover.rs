@@ -4,7 +4,7 @@
 //! By default, it only shows a plan. `--plan ID` carries out exactly this plan, and fails if the
 //! cluster has changed since. `--yes` does both in one step.
 
-use crate::commands::{CommandError, Target, print, print_json, print_line, print_text};
+use crate::commands::{CommandError, Target, print_json, print_line, print_text};
 use anyhow::{Context, anyhow};
 use clap::Args;
 use flotilla_api::http::encode_segment;
@@ -43,7 +43,7 @@ impl RecoverArgs {
         let task: RecoveryTask =
             serde_json::from_slice(&response.body).context("invalid response")?;
         if self.json {
-            print(&response.body)?;
+            print_json(&response.body)?;
         } else {
             print_text(&plan_text(&task))?;
         }
