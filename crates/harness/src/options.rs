@@ -151,6 +151,9 @@ pub struct Options {
     /// Members of the sorted set (`compare-types`, `large-set`).
     #[arg(long, default_value_t = 1_000_000)]
     pub members: u64,
+    /// Up to this many cases of a section share the clients, to save time (`large-commands`).
+    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..))]
+    pub mix: u16,
     /// Jobs that BullMQ removes (`backlogs`).
     #[arg(long, default_value_t = 25_000)]
     pub jobs: u64,

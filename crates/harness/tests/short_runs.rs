@@ -9,7 +9,7 @@ use flotilla_harness::runs::parse;
 use std::sync::RwLock;
 
 /// `pressure` overloads the machine and counts timeouts, and `cold` counts overlapping reads. So no
-/// other run may share it with them. `job-queues` must be the only one that changes cgroups.
+/// other run may share it with them. Only one run at a time may change cgroups.
 /// The workers of `failover` lose a job if a slow machine exceeds their socket timeout.
 static MACHINE: RwLock<()> = RwLock::new(());
 
@@ -18,8 +18,11 @@ static MACHINE: RwLock<()> = RwLock::new(());
 fn run(command: &str) -> Report {
     let (run, options) =
         parse(command.split_whitespace().map(str::to_owned).collect()).expect("a run");
-    let is_alone =
-        run.name.ends_with("pressure") || matches!(run.name, "cold" | "job-queues" | "failover");
+    let is_alone = run.name.ends_with("pressure")
+        || matches!(
+            run.name,
+            "cold" | "job-queues" | "failover" | "large-commands" | "backlogs" | "linear-work"
+        );
     let _alone = is_alone.then(|| MACHINE.write());
     let _shared = (!is_alone).then(|| MACHINE.read());
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -280,4 +283,26 @@ fn compare_types() {
 #[ignore = "long"]
 fn compare_builds() {
     expect_no_faults("compare-builds --only put --nodes 1 --rounds 1 --duration 2s --clients 4");
+}
+
+/// One case of each kind that can exhaust the memory, or the space of small calls.
+#[test]
+#[ignore = "needs root and a memory cgroup"]
+fn large_commands() {
+    expect_no_faults("large-commands --only watch,large-calls,documents,streams --clients 24");
+}
+
+#[test]
+#[ignore = "needs root, a memory cgroup and crates/harness/apps/install"]
+fn backlogs() {
+    expect_no_faults(
+        "backlogs --nodes 1 --jobs 7000 --results 8000 --keys 34000 --moved-mb 17 \
+         --subscriptions 20000 --list-mb 70",
+    );
+}
+
+#[test]
+#[ignore = "needs root, e2fsprogs, /dev/fuse and a memory cgroup"]
+fn linear_work() {
+    expect_no_faults("linear-work --keys 200 --nodes 1 --clients 4");
 }

@@ -24,7 +24,7 @@ async fn in_time<T>(
 
 fn record(report: &mut Report, name: &str, result: anyhow::Result<String>) {
     match &result {
-        Ok(description) => log(format!("ok      {name}: {description}")),
+        Ok(description) => log(format!("done    {name}: {description}")),
         Err(error) => log(format!("FAILED  {name}: {error:#}")),
     }
     report.case(name, result);

@@ -86,6 +86,20 @@ pub(super) fn missing(sections: &[Section]) -> Vec<&'static str> {
         .collect()
 }
 
+impl Section {
+    /// The cases that share a crowd. Refusing 200 clients takes seconds if each reads up to its
+    /// limit first. A case that must succeed, or that removes data, has its own crowd.
+    pub(super) fn groups(&self, cases_max: usize) -> impl Iterator<Item = &[Case]> {
+        let may_share = |case: &Case| {
+            !self.loads.is_empty()
+                && case.may_be_refused(Form::Alone)
+                && !case.command.has(Flags::REMOVE)
+        };
+        let runs = self.cases.chunk_by(move |first, second| may_share(first) && may_share(second));
+        runs.flat_map(move |cases| cases.chunks(cases_max))
+    }
+}
+
 impl Case {
     fn new(line: &'static str, must_succeed: MustSucceed) -> Case {
         let words = template::expand(line, 0).swap_remove(0);
@@ -111,7 +125,9 @@ impl Case {
             Form::Script if may_be_in_script => {
                 format!(r#"EVAL "return redis.call(unpack(ARGV))" 0 {}"#, self.line)
             }
-            Form::Multi if uses_data => format!("MULTI ; {} ; EXEC", self.line),
+            Form::Multi if uses_data && !self.command.has(Flags::NO_MULTI) => {
+                format!("MULTI ; {} ; EXEC", self.line)
+            }
             Form::Script | Form::Multi => return None,
         };
         let commands = template::expand(&line, 0);

@@ -12,7 +12,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-const CLIENT_NUMBER: &str = "%%%%";
 const END_COMMAND: &[u8] = b"PING end-of-case\r\n";
 const END_REPLY: &[u8] = b"end-of-case\r\n";
 /// Errors are searched in this many bytes at both ends of a client's replies. Parsing gigabytes of
@@ -38,23 +37,44 @@ pub(super) struct Round {
     pub(super) bystander_time: Duration,
 }
 
-/// All clients connect, and then send the commands at once.
+/// The encoded commands of a case.
+pub(super) struct Request {
+    bytes: Vec<u8>,
+    /// The position of each `%`, and the decimal place of its digit.
+    digits: Vec<(usize, usize)>,
+}
+
+impl Request {
+    pub(super) fn new(commands: &[Words]) -> Request {
+        let encoded: Vec<_> = commands.iter().map(|words| encode_command(words)).collect();
+        let text = String::from_utf8(encoded.concat()).expect("no case has random bytes");
+        let mut digits = Vec::new();
+        for (at, _) in text.match_indices('%') {
+            let following = text[at + 1..].bytes().take_while(|byte| *byte == b'%').count();
+            digits.push((at, 10_usize.pow(following as u32)));
+        }
+        Request { bytes: text.into_bytes(), digits }
+    }
+
+    fn of_client(&self, client: usize) -> Vec<u8> {
+        let mut bytes = self.bytes.clone();
+        for (at, place) in &self.digits {
+            bytes[*at] = b'0' + (client / place % 10) as u8;
+        }
+        bytes
+    }
+}
+
+/// All clients connect, and then each sends one of the requests.
 pub(super) async fn send(
     nodes: &LimitedNodes,
-    commands: &[Words],
+    requests: &[Request],
     clients: usize,
 ) -> anyhow::Result<Round> {
-    let encoded: Vec<_> = commands.iter().map(|words| encode_command(words)).collect();
-    let text = String::from_utf8(encoded.concat())?;
-    let places: Vec<usize> = text.match_indices(CLIENT_NUMBER).map(|(at, _)| at).collect();
     let mut exchanges = Vec::new();
-    for client in 0..clients {
-        let mut request = text.clone().into_bytes();
-        let number = format!("{:04}", client % 10_000);
-        for at in &places {
-            request[*at..*at + CLIENT_NUMBER.len()].copy_from_slice(number.as_bytes());
-        }
-        exchanges.push(exchange(TcpStream::connect(nodes.address(client)).await?, request));
+    for (client, request) in (0..clients).zip(requests.iter().cycle()) {
+        let socket = TcpStream::connect(nodes.address(client)).await?;
+        exchanges.push(exchange(socket, request.of_client(client)));
     }
     let mut tasks = JoinSet::new();
     for exchange in exchanges {

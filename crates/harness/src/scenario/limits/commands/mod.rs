@@ -12,6 +12,7 @@ use crate::progress::log;
 use crate::report::Report;
 use anyhow::{bail, ensure};
 use cases::{Case, Form, Section};
+use clients::Request;
 use flotilla_api::redis::Value;
 use flotilla_commands::ErrorKind;
 use std::time::{Duration, Instant};
@@ -56,8 +57,14 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
             record(report, section.name, Err(error));
             continue;
         }
-        for case in &section.cases {
-            record(report, case.line, walk.run_case(case).await);
+        for group in section.groups(options.mix.into()) {
+            for case in group {
+                record(report, case.line, walk.run_case(case).await);
+            }
+            let names: Vec<_> = group.iter().map(|case| case.command.name).collect();
+            let name =
+                format!("[{}] {} clients: {}", section.name, options.clients, names.join(","));
+            record(report, &name, walk.run_form(&name, group, Form::Crowd).await);
         }
     }
     report.figure("largest resident memory, MiB", walk.memory_mib.text());
@@ -110,10 +117,13 @@ impl Walk<'_> {
     async fn run_case(&mut self, case: &Case) -> anyhow::Result<String> {
         let mut parts = Vec::new();
         let mut has_failed = false;
-        for form in [Form::Alone, Form::Script, Form::Multi, Form::Crowd] {
-            match self.run_form(case, form).await {
-                Ok(None) => {}
-                Ok(Some(description)) => parts.push(format!("{form:?}: {description}")),
+        for form in [Form::Alone, Form::Script, Form::Multi] {
+            if case.commands(form).is_none() {
+                continue;
+            }
+            let name = format!("{} ({form:?})", case.line);
+            match self.run_form(&name, std::slice::from_ref(case), form).await {
+                Ok(description) => parts.push(format!("{form:?}: {description}")),
                 Err(error) => {
                     has_failed = true;
                     parts.push(format!("{form:?} FAILED: {error:#}"));
@@ -124,31 +134,32 @@ impl Walk<'_> {
         Ok(parts.join(" | "))
     }
 
-    async fn run_form(&mut self, case: &Case, form: Form) -> anyhow::Result<Option<String>> {
-        let Some(commands) = case.commands(form) else { return Ok(None) };
-        let name = format!("{} ({form:?})", case.line);
+    async fn run_form(&mut self, name: &str, cases: &[Case], form: Form) -> anyhow::Result<String> {
+        let commands = cases.iter().filter_map(|case| case.commands(form));
+        let requests: Vec<_> = commands.map(|commands| Request::new(&commands)).collect();
+        let may_be_refused = cases.iter().all(|case| case.may_be_refused(form));
         let clients = if form == Form::Crowd { self.options.clients } else { 1 };
         let began = Instant::now();
-        let round = clients::send(&self.nodes, &commands, clients).await;
+        let round = clients::send(&self.nodes, &requests, clients).await;
         let seconds = began.elapsed().as_secs_f64();
         // The end of a node explains the errors of its clients, so it comes first.
         let mib = self.nodes.take_peak_mib().await?;
-        self.memory_mib.note(mib, &name);
+        self.memory_mib.note(mib, name);
         let round = round?;
-        self.bystander.note(round.bystander_time, &name);
+        self.bystander.note(round.bystander_time, name);
         let mut refusals = 0;
         for reply in round.replies {
             let Some(error) = reply.error else { continue };
-            if !is_refusal(&error) || !case.may_be_refused(form) {
+            if !is_refusal(&error) || !may_be_refused {
                 bail!(error);
             }
             refusals += 1;
-            self.refusal.note(reply.time, &name);
+            self.refusal.note(reply.time, name);
             if form != Form::Crowd {
-                self.refusal_alone.note(reply.time, &name);
+                self.refusal_alone.note(reply.time, name);
             }
         }
-        Ok(Some(format!("{refusals} refused, {seconds:.1} s, {mib} MiB")))
+        Ok(format!("{refusals} refused, {seconds:.1} s, {mib} MiB"))
     }
 }
 
