@@ -7,6 +7,7 @@ result in batches takes far less time.
 import os
 import sys
 import time
+from threading import Thread
 
 from celery import Celery, uuid
 from redis import Redis
@@ -37,8 +38,10 @@ if __name__ == "__main__":
     ids = [uuid() for _ in range(int(sys.argv[1]))]
     for task_id in ids:
         app.backend.on_task_call(None, task_id)
-    complete(ids)
     began = time.monotonic()
+    Thread(target=complete, args=(ids,), daemon=True).start()
+    # A result that is already stored needs no subscription. So wait for the last one first.
+    app.AsyncResult(ids[-1]).get()
     for number, task_id in enumerate(ids):
         assert app.AsyncResult(task_id).get(TIMEOUT) == number
     print(f"{len(ids)} results in {time.monotonic() - began:.1f} s", flush=True)
