@@ -92,7 +92,10 @@ impl Blocking {
 
     /// The command that this was parsed from, with only the keys at `indexes`, which ascend.
     pub fn narrow(&self, invocation: &Invocation, indexes: &[usize]) -> Invocation {
-        assert!(!indexes.is_empty(), "a command needs a key");
+        // Only its first try shows whether a command is valid, and so has one of the shapes below.
+        if indexes.len() == self.keys.len() {
+            return invocation.clone();
+        }
         let Invocation { command, words } = invocation;
         let count = self.keys.len();
         let chosen = |first: usize| indexes.iter().map(move |index| words[first + index].clone());
