@@ -19,7 +19,7 @@ const TIME_LIMIT: TimeLimit = TimeLimit::PerRequest(TIMEOUT_DEFAULT);
 /// A higher `COUNT` of `SCAN` has no effect.
 const SCAN_KEYS_MAX: u64 = 10_000;
 const SCAN_BYTES_MAX: usize = 1 << 20;
-const KEYS_BYTES_MAX: usize = 64 << 20;
+
 /// Other tasks run after a pattern was compared with this many bytes of keys.
 const MATCHED_BYTES_MAX: usize = 8 << 10;
 
@@ -106,8 +106,12 @@ async fn keys(selection: &Selection, service: &Service) -> Result<Value, Failure
         let added = add_matches(&keys, selection, &mut found, service).await;
         permit.grow(added)?;
         bytes += added;
-        if bytes > KEYS_BYTES_MAX {
-            return Ok(Value::error("the matching keys exceed 64 MiB: use SCAN"));
+        let limit = service.settings().call_limits.reply_bytes_max;
+        if bytes > limit {
+            return Ok(Value::error(format_args!(
+                "the matching keys exceed the limit of {limit} bytes: use SCAN, or raise \
+                 --memory-bytes"
+            )));
         }
     }
     Ok(Value::Array(found))
