@@ -155,6 +155,7 @@ impl Context<'_> {
         let wanted_earlier = std::mem::take(&mut self.wanted.pages);
         let commands = self.started_commands;
         let rng = self.rng.clone();
+        let removal_work = self.removal_work;
         let mut round = 0;
         let result = loop {
             let result = self.step(&mut body);
@@ -166,6 +167,7 @@ impl Context<'_> {
             }
             self.source.wait_for(&std::mem::take(&mut self.wanted.pages), step, round);
             self.rng = rng.clone();
+            self.removal_work = removal_work;
             round += 1;
         };
         let wanted_now = std::mem::replace(&mut self.wanted.pages, wanted_earlier);

@@ -20,7 +20,7 @@ const NO_ITEMS: [(&[u8], &[u8]); 0] = [];
 
 /// The work that a call has spent on freeing space. All of it could be left for later, so it is
 /// limited for the whole call: many removals together must not exceed the call's limits either.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RemovalWork {
     pub(super) freed_items: u64,
     pub(super) examined_entries: u64,

@@ -131,3 +131,16 @@ fn whole_scan_in_one_script_needs_few_runs_and_sees_its_writes() {
     assert!(rig.state().rows.is_empty());
     assert_eq!((count(&rig.stats.runs), rig.state().scanned_keys), (4, 2000));
 }
+
+#[test]
+fn removal_frees_as_much_if_it_waits_for_its_pages() {
+    let sizes = [Replica::Leader, Replica::None].map(|replica| {
+        let mut rig = Rig::new();
+        eval(&mut rig, "for i = 1, 2000 do redis.call('zadd', 'z', i, i) end");
+        rig.state().replica = replica;
+        eval(&mut rig, "for i = 1, 2e6 do end redis.call('zremrangebyrank', 'z', 0, 999)");
+        assert_eq!(rig.run("ZCARD z"), Integer(1000));
+        rig.run("MEMORY USAGE z")
+    });
+    assert_eq!(sizes[0], sizes[1]);
+}
