@@ -294,10 +294,18 @@ fn printed_command_starts_nodes_on_other_machines() {
                     );
                 }
             }
-            let status: serde_json::Value =
-                serde_json::from_slice(&client.get("/v1/cluster").await.expect("a status"))
-                    .expect("JSON");
-            assert_eq!(status["health"]["level"], "degraded", "{}", status["health"]);
+            // Requests get through before the leaders have moved and reported. Until then, the
+            // status counts their shards as down.
+            loop {
+                let status = client.get("/v1/cluster").await.expect("a status");
+                let status: serde_json::Value = serde_json::from_slice(&status).expect("JSON");
+                let health = &status["health"];
+                assert_eq!(health["can_lose_nodes"], 0, "{health}");
+                if health["level"] == "degraded" {
+                    break;
+                }
+                assert!(Instant::now() < deadline, "{health}");
+            }
         }
         machines.networks.heal(&broken).expect("iptables");
         wait_settled(&machines.client(), 3, WAIT_MAX).await.expect("the link is up again");
