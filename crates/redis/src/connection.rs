@@ -71,6 +71,7 @@ impl<'a> Connection<'a> {
         transport: &mut dyn Transport,
     ) -> Result<(), TransportError> {
         self.session.limits.now = now;
+        self.session.subscriptions.end_series();
         while !self.has_ended() && !input.is_empty() {
             let is_unauthenticated = self.session.user.rights().is_none();
             self.reader.is_stranger = is_unauthenticated;

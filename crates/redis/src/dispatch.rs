@@ -26,6 +26,9 @@ impl Session<'_> {
         let (name, mut error) = match frame {
             Frame::Command(mut words) => match self.resolve(&words) {
                 Ok((command, parsed)) => {
+                    if !matches!(parsed, Parsed::PubSub(PubSubCommand::Subscribe(..))) {
+                        self.subscriptions.end_series();
+                    }
                     return Accepted { parsed, invocation: Invocation { command, words } };
                 }
                 Err(error) => (words.swap_remove(0), error),

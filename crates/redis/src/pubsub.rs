@@ -24,6 +24,9 @@ pub(crate) struct Subscriptions {
     subscriber: Option<Subscriber>,
     /// By kind.
     counts: [usize; 3],
+    /// Whether the last command has subscribed, and had arrived together with the next one. Such
+    /// commands share one round trip. Otherwise, publishers would overtake a long pipeline of them.
+    is_in_series: bool,
 }
 
 /// Channels have the rights of keys. Notifications and lists are filtered instead.
@@ -62,6 +65,10 @@ pub(crate) fn restrict(command: &Command, words: &[Bytes], call: Parsed) -> Resu
 impl Subscriptions {
     pub(crate) fn count(&self, kind: SubscriptionKind) -> usize {
         self.counts[kind as usize]
+    }
+
+    pub(crate) fn end_series(&mut self) {
+        self.is_in_series = false;
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -180,8 +187,15 @@ impl Session<'_> {
         let own = &mut self.subscriptions;
         let subscriber = own.subscriber.get_or_insert_with(|| service.shared.subscribers().add());
         self.tools.note_subscriber(subscriber.probe());
-        let subscribed = subscriber.subscribe(service.node.clone(), kind, &names).await;
-        let counts = subscribed.map_err(|failure| service.failure_reply(failure))?;
+        let counts = if std::mem::take(&mut own.is_in_series)
+            && let Some(counts) = subscriber.subscribe_with_last(kind, &names)
+        {
+            counts
+        } else {
+            let subscribed = subscriber.subscribe(service.node.clone(), kind, &names).await;
+            subscribed.map_err(|failure| service.failure_reply(failure))?
+        };
+        own.is_in_series = true;
         for (name, count) in names.into_iter().zip(counts) {
             replies.push(own.confirm("subscribe", kind, Value::Bulk(name), count), self.protocol);
         }

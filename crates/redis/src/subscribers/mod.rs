@@ -140,6 +140,16 @@ impl Subscriber {
         self.all.lock().subscribe(self.id, kind, names, starts)
     }
 
+    /// Like [`Subscriber::subscribe`] without asking the shards, for a command that had arrived
+    /// before the last call of that. `None` if they must be asked.
+    pub(crate) fn subscribe_with_last(
+        &self,
+        kind: SubscriptionKind,
+        names: &[Bytes],
+    ) -> Option<Vec<usize>> {
+        self.all.lock().subscribe_with_last(self.id, kind, names)
+    }
+
     /// Also drops the unread messages of these subscriptions. Returns the remaining number of this
     /// kind after each name.
     pub fn unsubscribe(&self, kind: SubscriptionKind, names: &[Bytes]) -> Vec<usize> {

@@ -13,7 +13,7 @@ use flotilla_protocol::watch::Position;
 use flotilla_types::{Key, Permit, Pool, PoolId, Pools, Slot, Slots};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll, Waker};
 
 /// The limit of one client, as in Redis. It applies to the channels and the payloads.
@@ -58,6 +58,8 @@ struct Client {
     unread_bytes: usize,
     waker: Option<Waker>,
     closed: Option<Closed>,
+    /// Those of its last command.
+    last_starts: Weak<Starts>,
 }
 
 /// The subscribers of one channel or pattern.
@@ -161,12 +163,43 @@ impl Registry {
         names: &[Bytes],
         mut starts: Vec<Start>,
     ) -> Result<Vec<usize>, Failure> {
-        self.check_space(id, kind, names, &starts)?;
+        self.check_space(id, kind, names, bytes_of_starts(&starts))?;
         for start in &mut starts {
             self.feeds[start.feed as usize].begin(std::mem::take(&mut start.watch_id));
         }
         let permit = self.subscriptions.charge(bytes_of_starts(&starts));
         let starts = Arc::new(Starts { by_feed: starts, _permit: permit });
+        client(&mut self.clients, id).last_starts = Arc::downgrade(&starts);
+        Ok(self.add_subscriptions(id, kind, names, starts))
+    }
+
+    /// Subscribes from the same moment as the client's last command. `None` if that is impossible.
+    pub(super) fn subscribe_with_last(
+        &mut self,
+        id: u64,
+        kind: SubscriptionKind,
+        names: &[Bytes],
+    ) -> Option<Vec<usize>> {
+        let client = &self.clients[&id];
+        let starts = client.last_starts.upgrade().filter(|_| client.closed.is_none())?;
+        let is_covered = |feed: &Feed| {
+            self.feeds[*feed as usize].is_running
+                && starts.by_feed.iter().any(|start| start.feed == *feed)
+        };
+        if !names.iter().flat_map(|name| feeds_of(kind, name)).all(is_covered) {
+            return None;
+        }
+        self.check_space(id, kind, names, 0).ok()?;
+        Some(self.add_subscriptions(id, kind, names, starts))
+    }
+
+    fn add_subscriptions(
+        &mut self,
+        id: u64,
+        kind: SubscriptionKind,
+        names: &[Bytes],
+        starts: Arc<Starts>,
+    ) -> Vec<usize> {
         let own = &mut client(&mut self.clients, id).names[kind as usize];
         let mut counts = Vec::with_capacity(names.len());
         for name in names {
@@ -191,7 +224,7 @@ impl Registry {
             }
             counts.push(own.len());
         }
-        Ok(counts)
+        counts
     }
 
     fn check_space(
@@ -199,12 +232,12 @@ impl Registry {
         id: u64,
         kind: SubscriptionKind,
         names: &[Bytes],
-        starts: &[Start],
+        start_bytes: usize,
     ) -> Result<(), Failure> {
         let own = &self.clients[&id].names[kind as usize];
         let new = names.iter().filter(|name| !own.contains(*name));
         let bytes: usize = new.map(|name| bytes_of(kind, name)).sum();
-        if bytes == 0 || bytes + bytes_of_starts(starts) <= self.subscriptions.available() {
+        if bytes == 0 || bytes + start_bytes <= self.subscriptions.available() {
             return Ok(());
         }
         let limit = self.subscriptions.bytes_max();

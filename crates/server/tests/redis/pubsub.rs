@@ -226,3 +226,25 @@ fn transaction_lists_channels_a_limited_number_of_times() {
         server.stop().await;
     });
 }
+
+#[test]
+fn pipelined_subscriptions_share_a_start_unless_another_command_is_between_them() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut reader = Client::open(address).await;
+        reader.expect("HELLO 3 -> %").await;
+        let before = server.metric("flotilla_leadership_checks_total").await;
+        let mut pipeline: String = (1..=200).map(|at| format!("SUBSCRIBE c{at}\r\n")).collect();
+        pipeline += "PUBLISH a early\r\nSUBSCRIBE a\r\n";
+        reader.0.send(pipeline.as_bytes()).await.expect("it is open");
+        for at in 1..=200 {
+            assert_eq!(reader.receive().await, format!(">3 subscribe c{at} :{at}"));
+        }
+        reader.receives(&[":0", ">3 subscribe a :201"]).await;
+        let checks = server.metric("flotilla_leadership_checks_total").await - before;
+        assert!((1..50).contains(&checks), "{checks}");
+        reader.gets("PUBLISH a late", &[":1", ">3 message a late"]).await;
+        reader.gets("PUBLISH c200 last", &[":1", ">3 message c200 last"]).await;
+        server.stop().await;
+    });
+}
