@@ -103,7 +103,7 @@ impl<'a> CommandMemory<'a> {
             return Ok(());
         }
         let node = &*self.service.node;
-        let queue = &self.service.shared.long_commands;
+        let queue = self.service.shared.queue_for(bytes);
         self.long = timeout_at(node, node.now() + MEMORY_WAIT_MAX, queue.reserve(bytes)).await;
         if self.is_long() {
             return Ok(());

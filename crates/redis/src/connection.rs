@@ -147,8 +147,12 @@ impl<'a> Connection<'a> {
     async fn count(&mut self, cost: Cost) -> Result<(), Value> {
         if self.outgrows_permit(cost) {
             let transaction_bytes = self.session.multi.bytes();
-            let held =
-                Held { command_bytes: cost.held_bytes, transaction_bytes, is_long_lived: true };
+            let held = Held {
+                command_bytes: cost.held_bytes,
+                transaction_bytes,
+                is_long_lived: true,
+                has_input: true,
+            };
             if let Err(failure) = self.held.resize(held, self.service).await {
                 let error = self.service.failure_reply(failure);
                 self.session.multi.abandon(error.clone());
@@ -218,7 +222,7 @@ impl<'a> Connection<'a> {
         let command = self.reader.name().and_then(|name| Command::named(name));
         let is_watch = command.is_some_and(|command| command.has(Flags::WATCH));
         let is_long_lived = is_watch || self.session.multi.is_open() || transaction_bytes > 0;
-        let held = Held { command_bytes, transaction_bytes, is_long_lived };
+        let held = Held { command_bytes, transaction_bytes, is_long_lived, has_input: false };
         if let Err(failure) = self.held.resize(held, self.service).await {
             let error = self.service.failure_reply(failure);
             self.session.multi.abandon(error.clone());

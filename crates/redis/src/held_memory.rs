@@ -19,6 +19,8 @@ pub(crate) struct Held {
     pub(crate) transaction_bytes: usize,
     /// Its client decides when the memory is freed.
     pub(crate) is_long_lived: bool,
+    /// Further commands have arrived, so the client is not waiting for replies before it sends more.
+    pub(crate) has_input: bool,
 }
 
 impl HeldMemory {
@@ -52,7 +54,7 @@ impl HeldMemory {
             permit.set_long_lived();
         }
         let added = bytes - permit.bytes();
-        if !is_small || held.command_bytes > SMALL_BYTES_MAX {
+        if !is_small || held.has_input || held.command_bytes > SMALL_BYTES_MAX {
             permit.grow_within(added, MEMORY_WAIT_MAX, |time| service.node.sleep(time)).await?;
         } else {
             permit.grow(added)?;

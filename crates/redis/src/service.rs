@@ -33,7 +33,8 @@ pub struct Shared {
     /// Incomplete commands and open transactions that count as small requests. Clients may keep
     /// them for long, so they get only a part of that memory.
     pub(crate) small_held: Pool,
-    pub(crate) long_commands: PoolQueue,
+    long_commands: PoolQueue,
+    huge_commands: PoolQueue,
     pub(crate) scripts: ScriptCache,
     blocked: Blocked,
     /// The commands and watches of blocked clients.
@@ -54,11 +55,22 @@ impl Shared {
         Arc::new(Shared {
             small_held: pools[PoolId::SmallHeld].clone(),
             long_commands: PoolQueue::new(pools[PoolId::LongCommands].clone()),
+            huge_commands: PoolQueue::new(pools[PoolId::HugeCommands].clone()),
             scripts: ScriptCache::new(settings.script_cache_bytes),
             blocked: Blocked::default(),
             blocked_held: pools[PoolId::Blocked].clone(),
             settings,
         })
+    }
+
+    /// Where a long command waits for its memory. One that nearly fills a pool has its own, so that
+    /// it does not stop all others.
+    pub(crate) fn queue_for(&self, bytes: usize) -> &PoolQueue {
+        if bytes > self.long_commands.bytes_max() / 2 {
+            &self.huge_commands
+        } else {
+            &self.long_commands
+        }
     }
 
     pub fn blocked(&self) -> &Blocked {

@@ -17,6 +17,7 @@ pub enum PoolId {
     SmallHeld,
     Pipelines,
     LongCommands,
+    HugeCommands,
     Blocked,
     Reads,
     CallReplies,

@@ -211,7 +211,11 @@ impl Context<'_> {
         self.charge(ROW_UNITS)?;
         let (id, is_new) = self.overlay.touch_key(key);
         // Even a refused call sends a check for each key.
-        check_bytes("writes", 2 * self.overlay.usage().key_bytes, self.limits().new_bytes_max)?;
+        check_bytes(
+            "has keys of",
+            self.overlay.usage().key_bytes,
+            self.limits().new_bytes_max / 2,
+        )?;
         if is_new && self.source.is_busy(key) {
             return Err(Stop::Busy);
         }

@@ -89,6 +89,7 @@ impl MemoryBudget {
         vec![
             own("forwarded requests", self.waiting_bytes).plus(command),
             own("prepared transactions", self.waiting_bytes).plus(self.waiting_bytes + command),
+            own("reserved keys of one shard", self.call_bytes).plus(self.call_fetch_bytes),
             own("cursors of scans", self.cursor_bytes()),
         ]
     }
@@ -104,7 +105,9 @@ impl MemoryBudget {
             shared(LargeRequests, "larger requests", share / 2).plus(2 * command + keys / 2),
             shared(SmallHeld, "small open transactions", share / 4),
             shared(Pipelines, "parsed pipelines", share),
-            shared(LongCommands, "parsed long commands", share).or_one(keys + command),
+            shared(LongCommands, "parsed long commands", share),
+            shared(HugeCommands, "parsed commands above half of that", share)
+                .or_one(keys + command),
             shared(Blocked, "blocked commands", share / 2),
         ]
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 const PREPARED_MAX: usize = 1_000;
 /// One larger transaction can fill the share. So its memory does not count against smaller ones.
-const SMALL_BYTES_MAX: usize = 1 << 20;
+pub(super) const SMALL_BYTES_MAX: usize = 1 << 20;
 /// How often a leader reminds the coordinator of a prepared transaction, and of a committed one.
 const PREPARED_REMINDER: Duration = Duration::from_millis(300);
 const COMMITTED_REMINDER: Duration = Duration::from_secs(10);

@@ -6,6 +6,7 @@
 //! result depends on it.
 
 use super::WaitingRequests;
+use super::locks::SMALL_BYTES_MAX;
 use crate::protocol::call::{RESERVATION_TIME, ReservationId};
 use crate::protocol::request::{FailureReason, Request};
 use crate::protocol::transaction::{Part, ShardRead};
@@ -56,6 +57,15 @@ impl Reservations {
 
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Large reservations do not count against small ones.
+    fn is_full_for(&self, part: &Part, bytes_max: usize) -> bool {
+        let is_large = part.transaction.memory_bytes() > SMALL_BYTES_MAX;
+        let sizes = self.granted.values().map(|other| other.part.transaction.memory_bytes());
+        let competing = sizes.filter(|bytes| is_large || *bytes <= SMALL_BYTES_MAX);
+        self.granted.len() >= RESERVATIONS_MAX
+            || (self.bytes >= bytes_max && competing.sum::<usize>() >= bytes_max)
     }
 
     /// Rises whenever a reservation ends.
@@ -136,7 +146,7 @@ impl WaitingRequests {
     ) {
         let all = &mut self.reservations;
         all.end(id, turn);
-        if all.granted.len() >= RESERVATIONS_MAX || all.bytes >= cx.config.memory.call_bytes {
+        if all.is_full_for(part, cx.config.memory.call_bytes) {
             let detail = "the shard has too many reservations";
             return turn.refuse(holder, FailureReason::Overloaded, detail);
         }
