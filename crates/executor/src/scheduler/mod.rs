@@ -28,6 +28,7 @@ mod queue;
 mod recipients;
 mod reserving;
 mod rows;
+mod shedding;
 mod slow;
 #[cfg(test)]
 mod tests;

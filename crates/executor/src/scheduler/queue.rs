@@ -72,6 +72,10 @@ impl Queue {
         late.map(|(_, call)| call)
     }
 
+    pub(super) fn take_blocked(&mut self, number: u64) -> Option<Box<PendingCall>> {
+        self.blocked.remove(&number)
+    }
+
     pub(super) fn must_wait(&self, call: &PendingCall) -> bool {
         call.keys().iter().any(|key| self.is_busy(key, call.number))
     }

@@ -7,6 +7,7 @@ use super::batch::Member;
 use super::cache::Cache;
 use super::passes::QUICK_TIME;
 use super::rows::Rows;
+use super::shedding::Pace;
 use super::waiting_rows::{WaitLimits, WaitingRows};
 use super::{Event, PendingCall, Scheduler};
 use crate::fetch::Fetched;
@@ -31,6 +32,7 @@ pub(super) struct SlowLane {
     is_running: bool,
     /// The call of that run. At its deadline it is answered, while its outcome is still certain.
     running: Option<Box<PendingCall>>,
+    pub(super) pace: Pace,
     script_bytes: usize,
 }
 
@@ -64,6 +66,20 @@ impl SlowLane {
 
     fn has_holder(&self) -> bool {
         self.waiting.values().next().is_some_and(|call| call.reservation.is_some())
+    }
+
+    pub(super) fn waiting_numbers(&self) -> impl Iterator<Item = u64> {
+        self.waiting.keys().map(|(_, number)| *number)
+    }
+
+    /// `numbers` are sorted.
+    pub(super) fn take_waiting(
+        &mut self,
+        numbers: &[u64],
+    ) -> impl Iterator<Item = Box<PendingCall>> {
+        let taken =
+            self.waiting.extract_if(.., |(_, number), _| numbers.binary_search(number).is_ok());
+        taken.map(|(_, call)| call)
     }
 
     pub(super) fn take_late(&mut self, now: Instant) -> impl Iterator<Item = Box<PendingCall>> {
@@ -147,6 +163,7 @@ impl Scheduler {
                 Event::RenewalsEnded
             });
         }
+        self.slow.pace.begin_run(self.host.now());
         stats::add(&self.stats.runs, 1);
         stats::add(&self.stats.slow_runs, 1);
         let host = self.host.clone();
@@ -177,6 +194,13 @@ impl Scheduler {
         self.slow.script_bytes = run.script_bytes;
         let Some(mut call) = call else { return };
         call.cpu_time += run.cpu_time;
+        self.slow.pace.end_run(call.number, run.result.is_ok(), self.host.now());
+        let is_reader = match &run.result {
+            Ok(CallReply::Done(answer)) => !answer.has_written,
+            Ok(_) => true,
+            Err(_) => call.request.is_read_only(),
+        };
+        self.shed_slow_calls(is_reader.then_some(&call));
         if self.host.now() + END_MARGIN >= call.deadline {
             return self.answer_late(call);
         }

@@ -1,0 +1,113 @@
+//! Refuses slow calls at once if they would only wait for the second thread until their deadline.
+
+use super::passes::QUICK_TIME;
+use super::{PendingCall, Scheduler};
+use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_types::Instant;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// The waiting calls may need about this much time together.
+const BACKLOG_TIME_MAX: Duration = Duration::from_secs(4);
+/// This many may always wait. A short one passes the others.
+const CALLS_MIN: usize = 6;
+/// The estimate is the median of so many calls, so that one odd call refuses no others.
+const SAMPLES: usize = 3;
+/// After this time without a run, earlier ones say nothing about the next.
+const SAMPLE_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// The time that the latest calls have needed on the second thread.
+#[derive(Default)]
+pub(super) struct Pace {
+    /// With the numbers of their calls.
+    times: VecDeque<(u64, Duration)>,
+    began: Instant,
+    ended: Instant,
+}
+
+impl Pace {
+    pub(super) fn begin_run(&mut self, now: Instant) {
+        if now.saturating_since(self.ended) > SAMPLE_AGE_MAX {
+            self.times.clear();
+        }
+        self.began = now;
+    }
+
+    pub(super) fn end_run(&mut self, call: u64, has_finished: bool, now: Instant) {
+        self.ended = now;
+        let time = now.saturating_since(self.began);
+        // Its next run starts over, and gets further.
+        let expected = if has_finished { time } else { 4 * time };
+        self.times.retain(|(other, _)| *other != call);
+        self.times.truncate(SAMPLES - 1);
+        self.times.push_front((call, expected + time.min(QUICK_TIME)));
+    }
+
+    /// `None` while the time of a call is unknown.
+    fn calls_max(&self) -> Option<usize> {
+        if self.times.len() < SAMPLES {
+            return None;
+        }
+        let mut times: Vec<Duration> = self.times.iter().map(|(_, time)| *time).collect();
+        times.sort_unstable();
+        let fitting = BACKLOG_TIME_MAX.as_micros().checked_div(times[SAMPLES / 2].as_micros())?;
+        Some(CALLS_MIN.max(fitting as usize))
+    }
+}
+
+impl Scheduler {
+    /// Refuses the newest slow calls beyond the limit. `reader` has just run slowly without
+    /// changing anything, so the equal calls that wait for its keys will be slow too.
+    pub(super) fn shed_slow_calls(&mut self, reader: Option<&PendingCall>) {
+        let Some(calls_max) = self.slow.pace.calls_max() else { return };
+        if self.arrivals.calls() <= calls_max {
+            return;
+        }
+        let mut numbers: Vec<u64> = self.slow.waiting_numbers().collect();
+        if let Some(reader) = reader {
+            let followers = self.queue.followers(reader, usize::MAX);
+            let equal = followers.filter(|call| call.request.words().eq(reader.request.words()));
+            numbers.extend(equal.map(|call| call.number));
+        }
+        numbers.sort_unstable();
+        let Some(surplus) = numbers.get(calls_max..) else { return };
+        let mut refused: Vec<_> = self.slow.take_waiting(surplus).collect();
+        refused.extend(surplus.iter().filter_map(|number| self.queue.take_blocked(*number)));
+        for call in refused {
+            let detail = format!(
+                "slow calls at the key's leader would wait longer than the limit of \
+                 {BACKLOG_TIME_MAX:?}, so nothing was applied: send fewer at once"
+            );
+            self.answer(call, Err(Failure::not_applied(FailureReason::Overloaded, detail)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each run has the number of its call, the pause before it, and its time in milliseconds.
+    fn calls_max(runs: &[(u64, u64, u64)]) -> Option<usize> {
+        let mut pace = Pace::default();
+        let mut now = Instant::ZERO;
+        for &(call, pause_ms, time_ms) in runs {
+            pace.begin_run(now + Duration::from_millis(pause_ms));
+            now = pace.began + Duration::from_millis(time_ms);
+            pace.end_run(call, true, now);
+        }
+        pace.calls_max()
+    }
+
+    #[test]
+    fn limit_follows_the_median_of_recent_calls() {
+        assert_eq!(calls_max(&[(1, 0, 30), (2, 0, 5_000), (3, 0, 10)]), Some(100));
+        assert_eq!(calls_max(&[(1, 0, 5_000), (2, 0, 5_000), (3, 0, 10)]), Some(CALLS_MIN));
+    }
+
+    #[test]
+    fn one_long_call_or_earlier_ones_set_no_limit() {
+        assert_eq!(calls_max(&[(1, 0, 100), (1, 0, 1_000), (1, 0, 5_000)]), None);
+        assert_eq!(calls_max(&[(1, 0, 900), (2, 0, 900), (3, 2_000, 900)]), None);
+    }
+}
