@@ -48,6 +48,15 @@ impl Context<'_> {
         self.stop_at_size(self.memory.bytes_max.saturating_add(1))
     }
 
+    /// Ends a run that has less than all the memory, so that the call moves to the second thread.
+    pub(crate) fn require_large_run(&self) -> Result<(), Stop> {
+        if self.memory.bytes_max < self.limits().memory_bytes_max {
+            Err(Stop::TooLarge)
+        } else {
+            Ok(())
+        }
+    }
+
     /// The memory that a search or a scan should use for one batch.
     pub(crate) fn batch_bytes(&self) -> usize {
         self.memory.bytes_max.min(self.limits().reply_bytes_max) / 8

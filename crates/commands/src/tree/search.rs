@@ -7,12 +7,17 @@ use std::ops::Range;
 
 const FIRST_COUNT: u64 = 16;
 const GROWTH: u64 = 4;
+/// A search that has passed this many items will probably pass the others too.
+const PASSED_MIN: u64 = 4_096;
+/// With more to pass, a quick run would use up its time, only to start again.
+const QUICK_REST_MAX: u64 = 65_536;
 
 /// Divides ranks into growing batches, so an early end costs few pages, and a late one few rounds.
 pub(crate) struct Batches {
     rest: Range<u64>,
     direction: Direction,
     count: u64,
+    passed: u64,
 }
 
 /// The first items in some order. Only these count as memory of the call.
@@ -25,7 +30,7 @@ pub(crate) struct Best<T, F> {
 
 impl Batches {
     pub(crate) fn new(ranks: Range<u64>, direction: Direction) -> Batches {
-        Batches { rest: ranks, direction, count: FIRST_COUNT }
+        Batches { rest: ranks, direction, count: FIRST_COUNT, passed: 0 }
     }
 
     /// Runs `read` on the next ranks, as a step that changes nothing. The caller must copy and hold
@@ -36,6 +41,9 @@ impl Batches {
         read: impl Fn(&mut Context, Range<u64>) -> Result<T, Stop>,
     ) -> Result<Option<T>, Stop> {
         while !self.rest.is_empty() {
+            if self.passed >= PASSED_MIN && self.rest.end - self.rest.start > QUICK_REST_MAX {
+                cx.require_large_run()?;
+            }
             let ranks = self.direction.take(&mut self.rest.clone(), self.count);
             let count = ranks.end - ranks.start;
             let batch = match cx.step_with_pages(|cx| read(cx, ranks.clone())) {
@@ -47,6 +55,7 @@ impl Batches {
                 batch => batch?,
             };
             self.direction.take(&mut self.rest, count);
+            self.passed += count;
             let item_bytes = 1 + cx.last_step_bytes() as u64 / count;
             self.count = (cx.batch_bytes() as u64 / item_bytes).clamp(1, GROWTH * count);
             return Ok(Some(batch));
