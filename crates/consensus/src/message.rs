@@ -150,16 +150,16 @@ impl Message {
     pub fn encode(&self, out: &mut BytesMut) {
         let m = &self.0;
         out.reserve(self.encoded_bytes_max());
-        out.put_u8(self.kind() as u8);
-        out.put_u64_le(m.to);
-        out.put_u64_le(m.from);
-        out.put_u64_le(m.term);
+        out.write_u8(self.kind() as u8);
+        out.write_u64(m.to);
+        out.write_u64(m.from);
+        out.write_u64(m.term);
         match self.kind() {
             MessageKind::Append => {
-                out.put_u64_le(m.log_term);
-                out.put_u64_le(m.index);
-                out.put_u64_le(m.commit);
-                out.put_u32_le(m.entries.len() as u32);
+                out.write_u64(m.log_term);
+                out.write_u64(m.index);
+                out.write_u64(m.commit);
+                out.write_u32(m.entries.len() as u32);
                 let continues = m
                     .entries
                     .iter()
@@ -168,41 +168,41 @@ impl Message {
                 assert!(continues, "the entries do not follow index {}", m.index);
                 for entry in &m.entries {
                     let (kind, data) = kind_and_data(entry);
-                    out.put_u64_le(entry.term);
-                    out.put_u8(kind as u8);
+                    out.write_u64(entry.term);
+                    out.write_u8(kind as u8);
                     out.write_bytes(data);
                 }
             }
             MessageKind::AppendAnswer => {
                 out.write_bool(m.reject);
-                out.put_u64_le(m.index);
-                out.put_u64_le(m.commit);
+                out.write_u64(m.index);
+                out.write_u64(m.commit);
                 if m.reject {
-                    out.put_u64_le(m.reject_hint);
-                    out.put_u64_le(m.log_term);
-                    out.put_u64_le(m.request_snapshot);
+                    out.write_u64(m.reject_hint);
+                    out.write_u64(m.log_term);
+                    out.write_u64(m.request_snapshot);
                 }
             }
             MessageKind::PreVote | MessageKind::Vote => {
                 out.write_bool(m.context == CAMPAIGN_TRANSFER);
-                out.put_u64_le(m.index);
-                out.put_u64_le(m.log_term);
-                out.put_u64_le(m.commit);
-                out.put_u64_le(m.commit_term);
+                out.write_u64(m.index);
+                out.write_u64(m.log_term);
+                out.write_u64(m.commit);
+                out.write_u64(m.commit_term);
                 out.put_i64_le(m.priority);
             }
             MessageKind::PreVoteAnswer | MessageKind::VoteAnswer => {
                 out.write_bool(m.reject);
-                out.put_u64_le(m.commit);
-                out.put_u64_le(m.commit_term);
+                out.write_u64(m.commit);
+                out.write_u64(m.commit_term);
             }
-            MessageKind::Heartbeat | MessageKind::HeartbeatAnswer => out.put_u64_le(m.commit),
+            MessageKind::Heartbeat | MessageKind::HeartbeatAnswer => out.write_u64(m.commit),
             MessageKind::Snapshot => {
                 let metadata = m.get_snapshot().get_metadata();
-                out.put_u64_le(metadata.index);
-                out.put_u64_le(metadata.term);
+                out.write_u64(metadata.index);
+                out.write_u64(metadata.term);
                 // The membership (see `SnapshotMeta::to_raft`).
-                out.put_slice(&m.get_snapshot().data);
+                out.write_raw(&m.get_snapshot().data);
             }
             MessageKind::CampaignNow => {}
         }

@@ -7,7 +7,7 @@ use super::request::{Failure, Reply, Request};
 use super::scan::{ScanItem, ScanPart, ScanRequest};
 use super::transaction::TransactionId;
 use borsh::{BorshDeserialize, BorshSerialize};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use flotilla_consensus::{Message, MessageKind, ReadConfirm, ReadConfirmed, Standing};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{
@@ -403,16 +403,16 @@ impl PeerMessage {
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
             PeerMessage::Raft { group, message } => {
-                out.put_u8(1);
-                out.put_u32_le(group.0);
+                out.write_u8(1);
+                out.write_u32(group.0);
                 message.encode(out);
             }
             PeerMessage::Forward(forward) => {
-                out.put_u8(2);
-                out.put_u64_le(forward.id);
-                out.put_u32_le(forward.expires_in_ms);
-                out.put_u32_le(forward.group.0);
-                out.put_u64_le(forward.term.map_or(0, |term| term.0));
+                out.write_u8(2);
+                out.write_u64(forward.id);
+                out.write_u32(forward.expires_in_ms);
+                out.write_u32(forward.group.0);
+                out.write_u64(forward.term.map_or(0, |term| term.0));
                 out.write_bool(forward.may_relay);
                 if let Some(ticket) = &forward.ticket {
                     out.write_value(&(TICKET, ticket));
@@ -420,17 +420,17 @@ impl PeerMessage {
                 forward.request.encode(out);
             }
             PeerMessage::Reply { id, reply, leader } => {
-                out.put_u8(3);
-                out.put_u64_le(*id);
-                out.put_u64_le(leader.map_or(0, |node| node.0));
+                out.write_u8(3);
+                out.write_u64(*id);
+                out.write_u64(leader.map_or(0, |node| node.0));
                 reply.encode(out);
             }
             PeerMessage::ReadConfirm(question) => {
-                out.put_u8(4);
+                out.write_u8(4);
                 question.encode(out);
             }
             PeerMessage::ReadConfirmed(answer) => {
-                out.put_u8(5);
+                out.write_u8(5);
                 answer.encode(out);
             }
             PeerMessage::SnapshotChunk { group, from, to, transfer, number, bytes, finish } => {
@@ -470,7 +470,7 @@ impl PeerMessage {
                 out.write_value(&(16u8, group, replica, index))
             }
             PeerMessage::Report(report) => out.write_value(&(17u8, report)),
-            PeerMessage::ReportAsk => out.put_u8(18),
+            PeerMessage::ReportAsk => out.write_u8(18),
             PeerMessage::ControlCopy(state) => out.write_value(&(19u8, state)),
             PeerMessage::ControlAsk { epoch, orphan } => out.write_value(&(20u8, epoch, orphan)),
             PeerMessage::ControlEpoch { epoch, report_at } => {

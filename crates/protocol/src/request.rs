@@ -11,7 +11,7 @@ use super::restore::RestoreStep;
 use super::scan::{ScanPage, ScanRequest};
 use super::transaction::{Prepare, ShardRead, ShardReply, ShardWrite};
 use super::watch::{KeyChange, Watched};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{
     Change, Edit, GroupId, Instant, Key, Lifetime, Mutation, MutationResult, NodeId,
@@ -291,24 +291,27 @@ impl Request {
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
             Request::Get { key } => {
-                out.put_u8(1);
+                out.write_u8(1);
                 out.write_key(key);
             }
             Request::GetStale { key } => {
-                out.put_u8(2);
+                out.write_u8(2);
                 out.write_key(key);
             }
             Request::Write(mutation) => {
-                out.put_u8(3);
+                out.write_u8(3);
                 mutation.encode(out);
             }
             Request::Scan(scan) => out.write_value(&(4u8, scan)),
             Request::Join(join) => out.write_value(&(5u8, join)),
-            Request::ClusterStatus => out.put_u8(6),
+            Request::ClusterStatus => out.write_u8(6),
             Request::Pause(ms) => out.write_value(&(11u8, ms)),
             Request::Admin(admin) => out.write_value(&(7u8, admin)),
             Request::Transaction(transaction) => out.write_value(&(8u8, transaction)),
-            Request::WriteShard(group, step) => out.write_value(&(9u8, group, &**step)),
+            Request::WriteShard(group, step) => {
+                out.write_value(&(9u8, group));
+                step.encode(out);
+            }
             Request::ReadShard(group, read) => out.write_value(&(10u8, group, &**read)),
             Request::Call(call) => out.write_value(&(12u8, call)),
             Request::Ask(question) => out.write_value(&(13u8, question)),
@@ -345,7 +348,7 @@ impl Request {
             6 => Request::ClusterStatus,
             7 => Request::Admin(r.value("operator's request")?),
             8 => Request::Transaction(r.value("transaction")?),
-            9 => Request::WriteShard(r.value("group")?, Arc::new(r.value("step")?)),
+            9 => Request::WriteShard(r.value("group")?, Arc::new(ShardWrite::decode(r)?)),
             10 => Request::ReadShard(r.value("group")?, Arc::new(r.value("read")?)),
             11 => Request::Pause(r.value("time")?),
             12 => Request::Call(r.value("call")?),
@@ -378,25 +381,25 @@ impl Reply {
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
             Reply::Value { version, tag, value, expires_at } => {
-                out.put_u8(if expires_at.is_some() { 2 } else { 1 });
+                out.write_u8(if expires_at.is_some() { 2 } else { 1 });
                 out.write_tagged_version(*version, *tag);
                 out.write_bytes(value);
                 if let Some(deadline) = expires_at {
-                    out.put_u64_le(deadline.0);
+                    out.write_u64(deadline.0);
                 }
             }
-            Reply::Absent => out.put_u8(3),
+            Reply::Absent => out.write_u8(3),
             Reply::Stale { lag_ms, reply } => {
-                out.put_u8(4);
-                out.put_u64_le(*lag_ms);
+                out.write_u8(4);
+                out.write_u64(*lag_ms);
                 reply.encode(out);
             }
             Reply::Written(result) => {
-                out.put_u8(5);
+                out.write_u8(5);
                 result.encode(out);
             }
             Reply::Page(page) => {
-                out.put_u8(6);
+                out.write_u8(6);
                 page.encode(out);
             }
             Reply::Failed(failure) => out.write_value(&(7u8, failure)),
@@ -407,7 +410,7 @@ impl Reply {
             Reply::Transaction(result) => out.write_value(&(12u8, result)),
             Reply::Shard(reply) => out.write_value(&(13u8, reply)),
             Reply::Called(body) => {
-                out.put_u8(20);
+                out.write_u8(20);
                 out.write_bytes(body);
             }
             Reply::Answers(answers) => out.write_value(&(21u8, answers)),

@@ -9,8 +9,12 @@ use super::restore::{RestoreState, RestoreStep, ShardState};
 use super::session::{SessionStep, Settled};
 use super::watch::{KeyChange, ListPage, ListRequest, WatchRequest, Watched};
 use borsh::{BorshDeserialize, BorshSerialize};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{GroupId, Key, NodeId, OperationResult, Slots, Transaction};
+
+/// The number of [`ShardWrite::Run`] in the derived encoding.
+const RUN: u8 = 0;
 
 /// One attempt to commit a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
@@ -151,6 +155,24 @@ pub struct Vote {
 }
 
 impl ShardWrite {
+    /// Writes its derived encoding, faster for the usual step.
+    pub fn encode(&self, out: &mut BytesMut) {
+        let ShardWrite::Run(part) = self else { return out.write_value(self) };
+        out.write_u8(RUN);
+        part.transaction.encode(out);
+        out.write_value(&(part.fingerprint, part.value_bytes_max));
+    }
+
+    /// A run shares the memory of the reader. Other steps may stay for long, and are copied.
+    pub fn decode(reader: &mut Reader) -> Result<ShardWrite, DecodeError> {
+        if !reader.skip_if(RUN) {
+            return reader.value("step");
+        }
+        let transaction = Transaction::decode(reader)?;
+        let (fingerprint, value_bytes_max) = reader.value("step")?;
+        Ok(ShardWrite::Run(Part { transaction, fingerprint, value_bytes_max }))
+    }
+
     pub fn transaction(&self) -> Option<&Transaction> {
         match self {
             ShardWrite::Run(part) | ShardWrite::Prepare(Prepare { part, .. }) => {
@@ -210,5 +232,46 @@ impl ShardReply {
 impl Vote {
     pub fn into_branch(self, succeeded: bool) -> Vec<OperationResult> {
         if succeeded { self.then } else { self.otherwise }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_types::{
+        Change, Check, Condition, Edit, Expected, Mutation, Operation, RequestId, Timestamp, Ttl,
+    };
+
+    #[test]
+    fn run_has_its_derived_encoding() {
+        let key = || Key::new("key").unwrap();
+        let mutations = [
+            Mutation::put(key(), "value"),
+            Mutation::put_with_ttl(key(), "", Ttl::Until(Timestamp(7))),
+            Mutation::new(key(), Change::Increment { by: -1 }),
+            Mutation::edit(key(), Edit::Replace("new".into())),
+            Mutation {
+                condition: Condition::IF_ABSENT,
+                request_id: Some(RequestId(3)),
+                ..Mutation::new(key(), Change::Delete)
+            },
+        ];
+        let mut then = Vec::from(mutations.map(Operation::Write));
+        then.push(Operation::Get(key()));
+        let transaction = Transaction {
+            checks: vec![Check { key: key(), expected: Expected::Exists(true) }],
+            otherwise: then.clone(),
+            then,
+            request_id: Some(RequestId(9)),
+        };
+        let step = ShardWrite::Run(Part { transaction, fingerprint: 5, value_bytes_max: 6 });
+        let mut bytes = BytesMut::new();
+        step.encode(&mut bytes);
+        assert_eq!(bytes, borsh::to_vec(&step).unwrap());
+        let bytes = bytes.freeze();
+        for length in 0..bytes.len() {
+            assert!(ShardWrite::decode(&mut Reader::new(bytes.slice(..length))).is_err());
+        }
+        assert_eq!(ShardWrite::decode(&mut Reader::new(bytes)), Ok(step));
     }
 }

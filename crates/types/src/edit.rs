@@ -106,9 +106,16 @@ impl DeadlineRule {
 }
 
 /// Accepts only the text that an increment writes: no `+`, blanks or leading zeros.
+#[inline]
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     match text {
-        [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] if text.len() <= 20 => {
+        // Most numbers are too short to overflow.
+        [b'0'] | [b'1'..=b'9', ..] if text.len() < 19 => {
+            text.iter().try_fold(0, |number, digit| {
+                digit.is_ascii_digit().then(|| 10 * number + i64::from(digit - b'0'))
+            })
+        }
+        [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] if text.len() <= 20 => {
             std::str::from_utf8(text).ok()?.parse().ok()
         }
         _ => None,

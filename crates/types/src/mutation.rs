@@ -178,10 +178,10 @@ impl Mutation {
 
     pub fn encode(&self, out: &mut BytesMut) {
         if let Some(RequestId(id)) = self.request_id {
-            out.put_u8(kind::REQUEST_ID);
+            out.write_u8(kind::REQUEST_ID);
             out.put_u128_le(id);
         }
-        out.put_u8(match &self.change {
+        out.write_u8(match &self.change {
             Change::Put { ttl: None, .. } => kind::PUT,
             Change::Put { ttl: Some(Ttl::For(_)), .. } => kind::PUT_FOR,
             Change::Put { ttl: Some(Ttl::Until(_)), .. } => kind::PUT_UNTIL,
@@ -197,8 +197,8 @@ impl Mutation {
                 out.write_bytes(value);
                 match ttl {
                     None => {}
-                    Some(Ttl::For(time)) => out.put_u64_le(time.as_millis() as u64),
-                    Some(Ttl::Until(deadline)) => out.put_u64_le(deadline.0),
+                    Some(Ttl::For(time)) => out.write_u64(time.as_millis() as u64),
+                    Some(Ttl::Until(deadline)) => out.write_u64(deadline.0),
                 }
             }
             Change::Increment { by } => out.put_i64_le(*by),
@@ -265,26 +265,26 @@ impl MutationResult {
     pub fn encode(&self, out: &mut BytesMut) {
         match *self {
             MutationResult::Put { version, created } => {
-                out.put_u8(1);
-                out.put_u64_le(version.0);
+                out.write_u8(1);
+                out.write_u64(version.0);
                 out.write_bool(created);
             }
             MutationResult::Deleted { deleted } => {
-                out.put_u8(2);
+                out.write_u8(2);
                 out.write_bool(deleted);
             }
             MutationResult::ConditionFailed { present } => {
-                out.put_u8(3);
-                out.put_u64_le(present.map_or(0, |version| version.0));
+                out.write_u8(3);
+                out.write_u64(present.map_or(0, |version| version.0));
             }
             MutationResult::Incremented { value, version } => {
-                out.put_u8(4);
+                out.write_u8(4);
                 out.put_i64_le(value);
-                out.put_u64_le(version.0);
+                out.write_u64(version.0);
             }
             MutationResult::Refused(refusal) => {
-                out.put_u8(5);
-                out.put_u8(refusal as u8);
+                out.write_u8(5);
+                out.write_u8(refusal as u8);
             }
         }
     }
@@ -346,12 +346,12 @@ fn condition_bytes(condition: &Condition) -> usize {
 
 /// One byte with `If-Match` in the low half and `If-None-Match` in the high half, then versions.
 fn encode_condition(condition: &Condition, out: &mut BytesMut) {
-    out.put_u8(match_code(&condition.if_match) | match_code(&condition.if_none_match) << 4);
+    out.write_u8(match_code(&condition.if_match) | match_code(&condition.if_none_match) << 4);
     for m in [&condition.if_match, &condition.if_none_match] {
         if let Some(Match::Versions(versions)) = m {
-            out.put_u32_le(versions.len() as u32);
+            out.write_u32(versions.len() as u32);
             for version in versions {
-                out.put_u64_le(version.0);
+                out.write_u64(version.0);
             }
         }
     }

@@ -1,8 +1,12 @@
 //! A transaction and its result, as clients see them.
 
+use crate::wire::{DecodeError, Reader, Write};
 use crate::{KeptReply, Key, Mutation, MutationResult, RequestId, Tag, Timestamp, Version};
 use borsh::{BorshDeserialize, BorshSerialize};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+
+/// The number of [`Operation::Write`] in the derived encoding.
+const WRITE: u8 = 2;
 
 /// Runs `then` if all checks hold, else `otherwise`. All of it takes effect at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -148,6 +152,43 @@ impl Transaction {
 
     pub fn memory_bytes(&self) -> usize {
         self.data_bytes() + self.keys().count() * size_of::<Operation>()
+    }
+
+    /// Writes its derived encoding without a buffer for each mutation.
+    pub fn encode(&self, out: &mut BytesMut) {
+        out.write_value(&self.checks);
+        out.write_u32(self.then.len() as u32);
+        for operation in &self.then {
+            let Operation::Write(mutation) = operation else {
+                out.write_value(operation);
+                continue;
+            };
+            out.write_u8(WRITE);
+            out.write_u32(mutation.encoded_bytes() as u32);
+            mutation.encode(out);
+        }
+        out.write_value(&(&self.otherwise, self.request_id));
+    }
+
+    /// Reads its derived encoding. The mutations of `then` are slices of the reader's memory.
+    pub fn decode(reader: &mut Reader) -> Result<Transaction, DecodeError> {
+        let checks = reader.value("checks")?;
+        let count = reader.count(1, "operations")?;
+        let mut then = Vec::with_capacity(count.min(32));
+        for _ in 0..count {
+            if !reader.skip_if(WRITE) {
+                then.push(reader.value("operation")?);
+                continue;
+            }
+            let length = reader.count(1, "mutation")?;
+            let rest = reader.remaining() - length;
+            then.push(Operation::Write(Mutation::decode(reader)?));
+            if reader.remaining() != rest {
+                return Err(DecodeError::Invalid("length of a mutation", length as u64));
+            }
+        }
+        let (otherwise, request_id) = reader.value("transaction")?;
+        Ok(Transaction { checks, then, otherwise, request_id })
     }
 }
 

@@ -39,21 +39,25 @@ impl Reader {
         Reader(bytes)
     }
 
+    #[inline]
     pub fn remaining(&self) -> usize {
         self.0.len()
     }
 
     /// Skips the next byte if it is `byte`.
+    #[inline]
     pub fn skip_if(&mut self, byte: u8) -> bool {
         let is_next = self.0.first() == Some(&byte);
         self.0.advance(usize::from(is_next));
         is_next
     }
 
+    #[inline]
     fn need(&self, count: usize, what: &'static str) -> Result<(), DecodeError> {
         if self.0.len() < count { Err(DecodeError::Short(what)) } else { Ok(()) }
     }
 
+    #[inline]
     pub fn u8(&mut self, what: &'static str) -> Result<u8, DecodeError> {
         self.need(1, what)?;
         Ok(self.0.get_u8())
@@ -64,11 +68,13 @@ impl Reader {
         Ok(self.0.get_u16_le())
     }
 
+    #[inline]
     pub fn u32(&mut self, what: &'static str) -> Result<u32, DecodeError> {
         self.need(4, what)?;
         Ok(self.0.get_u32_le())
     }
 
+    #[inline]
     pub fn u64(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         self.need(8, what)?;
         Ok(self.0.get_u64_le())
@@ -80,6 +86,7 @@ impl Reader {
     }
 
     /// 0 or 1; any other byte is an error.
+    #[inline]
     pub fn bool(&mut self, what: &'static str) -> Result<bool, DecodeError> {
         match self.u8(what)? {
             0 => Ok(false),
@@ -137,31 +144,50 @@ impl Reader {
 }
 
 /// Appends values to a buffer; the counterpart of [`Reader`].
+///
+/// Unlike those of [`BufMut`], its methods are inlined, so a number needs no call of `memcpy`.
 pub trait Write: BufMut {
+    fn write_raw(&mut self, bytes: &[u8]);
+
+    #[inline]
+    fn write_u8(&mut self, value: u8) {
+        self.write_raw(&[value]);
+    }
+
+    #[inline]
+    fn write_u32(&mut self, value: u32) {
+        self.write_raw(&value.to_le_bytes());
+    }
+
+    #[inline]
+    fn write_u64(&mut self, value: u64) {
+        self.write_raw(&value.to_le_bytes());
+    }
+
     fn write_bool(&mut self, value: bool) {
-        self.put_u8(u8::from(value));
+        self.write_u8(u8::from(value));
     }
 
     /// Appends a byte string with a u32 length prefix.
     fn write_bytes(&mut self, bytes: &[u8]) {
-        self.put_u32_le(
+        self.write_u32(
             u32::try_from(bytes.len()).expect("every byte string we write is bounded below 4 GiB"),
         );
-        self.put_slice(bytes);
+        self.write_raw(bytes);
     }
 
     fn write_key(&mut self, key: &Key) {
-        self.put_u32_le(key_header(key.space().number(), key.as_bytes().len()));
-        self.put_slice(key.as_bytes());
+        self.write_u32(key_header(key.space().number(), key.as_bytes().len()));
+        self.write_raw(key.as_bytes());
     }
 
     fn write_tagged_version(&mut self, version: Version, tag: Tag) {
-        self.put_u64_le(version.0 | u64::from(tag.encode()) << VERSION_BITS);
+        self.write_u64(version.0 | u64::from(tag.encode()) << VERSION_BITS);
     }
 
     /// Appends a value with a derived encoding.
     fn write_value(&mut self, value: &impl BorshSerialize) {
-        value.serialize(&mut self.writer()).expect("a buffer in memory accepts all bytes");
+        value.serialize(&mut Appender(self)).expect("a buffer in memory accepts all bytes");
     }
 }
 
@@ -196,7 +222,7 @@ pub fn read_in_space(reader: &mut impl Read) -> io::Result<(u8, Bytes)> {
 /// Encodes a value after the number of its format.
 pub fn encode_with_format(format: u8, value: &impl BorshSerialize) -> Bytes {
     let mut out = BytesMut::new();
-    out.put_u8(format);
+    out.write_u8(format);
     out.write_value(value);
     out.freeze()
 }
@@ -217,5 +243,35 @@ pub fn decode_with_format<T: BorshDeserialize>(
     Ok(value)
 }
 
-impl Write for BytesMut {}
-impl Write for Vec<u8> {}
+impl Write for BytesMut {
+    #[inline(always)]
+    fn write_raw(&mut self, bytes: &[u8]) {
+        self.extend_from_slice(bytes);
+    }
+}
+
+impl Write for Vec<u8> {
+    #[inline(always)]
+    fn write_raw(&mut self, bytes: &[u8]) {
+        self.extend_from_slice(bytes);
+    }
+}
+
+/// Takes the bytes of a derived encoding.
+struct Appender<'a, W: ?Sized>(&'a mut W);
+
+impl<W: Write + ?Sized> io::Write for Appender<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline(always)]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_raw(bytes);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

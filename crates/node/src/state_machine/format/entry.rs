@@ -5,7 +5,7 @@
 //! others.
 
 use crate::protocol::transaction::ShardWrite;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{Mutation, Timestamp, WriteTicket};
 
@@ -68,9 +68,12 @@ impl MutationBatch {
             transaction.mutations().filter(|mutation| mutation.rewrites_value()).count()
         });
         let limit = if rewrites > 1 { self.rewrite_limit } else { None };
-        self.add(step.bytes(), rewrites > 0, |out| match limit {
-            Some(limit) => out.write_value(&(LIMITED_STEP, limit, step)),
-            None => out.write_value(&(STEP, step)),
+        self.add(step.bytes(), rewrites > 0, |out| {
+            match limit {
+                Some(limit) => out.write_value(&(LIMITED_STEP, limit)),
+                None => out.write_u8(STEP),
+            }
+            step.encode(out);
         })
     }
 
@@ -128,8 +131,8 @@ impl MutationBatch {
     fn begin(&mut self, bytes: usize) {
         if self.bytes.is_empty() {
             self.bytes.reserve(HEADER_BYTES + bytes);
-            self.bytes.put_u8(if self.notes_removals { FORMAT_WITH_REMOVALS } else { FORMAT });
-            self.bytes.put_u64_le(0);
+            self.bytes.write_u8(if self.notes_removals { FORMAT_WITH_REMOVALS } else { FORMAT });
+            self.bytes.write_u64(0);
         }
         self.bytes.reserve(bytes);
     }
@@ -179,10 +182,10 @@ impl Mutations {
             self.ticket = Some(self.reader.value("ticket")?);
         }
         Ok(Some(if self.reader.skip_if(STEP) {
-            Item::ShardWrite(self.reader.value("step")?)
+            Item::ShardWrite(Box::new(ShardWrite::decode(&mut self.reader)?))
         } else if self.reader.skip_if(LIMITED_STEP) {
             self.rewrite_limit = Some(self.reader.value("rewrite limit")?);
-            Item::ShardWrite(self.reader.value("step")?)
+            Item::ShardWrite(Box::new(ShardWrite::decode(&mut self.reader)?))
         } else {
             Item::Mutation(Mutation::decode(&mut self.reader)?)
         }))

@@ -5,8 +5,9 @@ use crate::protocol::session::Settlement;
 use crate::state_machine::format::row_queue::RowQueue;
 use crate::state_machine::format::rows::RowWriter;
 use borsh::{BorshDeserialize, BorshSerialize};
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, Bytes};
 use flotilla_storage::store::layout::{GENERATION_PREFIX_BYTES, RowKind};
+use flotilla_types::wire::Write;
 use flotilla_types::{NodeId, WriteTicket};
 use std::collections::BTreeSet;
 
@@ -93,7 +94,7 @@ impl Session {
         let start = out.len();
         match reply {
             Some(reply) => reply.encode(out),
-            None => out.put_slice(REPLY_NOT_KEPT),
+            None => out.write_raw(REPLY_NOT_KEPT),
         }
         let length = (out.len() - start) as u32;
         out[start - size_of::<u32>()..start].copy_from_slice(&length.to_le_bytes());
@@ -165,15 +166,15 @@ impl Session {
         if remaining.len() == bytes_before {
             return 0;
         }
-        self.queue.back().put_slice(&remaining);
+        self.queue.back().write_raw(&remaining);
         bytes_before
     }
 
     fn push_header(&mut self, ticket: WriteTicket) {
         let out = self.queue.back();
-        out.put_u64_le(ticket.number);
-        out.put_u32_le(ticket.run);
-        out.put_u32_le(0);
+        out.write_u64(ticket.number);
+        out.write_u32(ticket.run);
+        out.write_u32(0);
     }
 }
 
