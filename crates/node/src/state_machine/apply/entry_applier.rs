@@ -24,7 +24,8 @@ pub(crate) struct EntryApplier<'a, S> {
     pub(crate) loaded: &'a mut LoadedReplica,
     pub(super) store: &'a S,
     pub(super) writer: &'a mut RowWriter,
-    pub(super) overlay: Overlay,
+    /// Empty at first.
+    pub(super) overlay: &'a mut Overlay,
     /// The bytes that the whole job has added since its last write to the store.
     pub(super) written_bytes: &'a mut u64,
     pub(crate) effort: Effort,
@@ -38,11 +39,12 @@ pub(crate) struct EntryApplier<'a, S> {
 impl<S: StateStore> Applier<S> {
     /// `None` if the replica does not exist.
     pub(super) fn entry_applier(&mut self, replica: ReplicaKey) -> Option<EntryApplier<'_, S>> {
+        self.overlay.clear();
         Some(EntryApplier {
             loaded: self.replicas.get_mut(&replica)?,
             store: &self.store,
             writer: &mut self.writer,
-            overlay: Overlay::default(),
+            overlay: &mut self.overlay,
             written_bytes: &mut self.written_bytes,
             effort: Effort::default(),
             transactions: Vec::new(),

@@ -158,6 +158,8 @@ impl<S: StateStore> EntryApplier<'_, S> {
 
     /// Adds the state after the last entry to the result.
     fn finish(self, result: &mut GroupApplied) {
+        // Its values keep their entries in memory.
+        self.overlay.clear();
         let state = &self.loaded.state;
         result.applied = state.applied;
         result.position = Position::of(state.version);

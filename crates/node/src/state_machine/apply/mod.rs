@@ -43,6 +43,7 @@ use crate::protocol::transaction::ShardRead;
 use bytes::Bytes;
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{LogIndex, PlantedFault, ReplicaKey, Timestamp, planted_bug};
+use overlay::Overlay;
 use row_reader::RowReader;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -89,6 +90,7 @@ pub struct Applier<S: StateStore> {
     damaged: Vec<(ReplicaKey, String)>,
     pub(super) writer: RowWriter,
     written_bytes: u64,
+    overlay: Overlay,
     reader: RowReader,
     pub(super) faults: StateMachineFaults,
 }
@@ -138,6 +140,7 @@ impl<S: StateStore> Applier<S> {
             damaged,
             writer: RowWriter::default(),
             written_bytes: 0,
+            overlay: Overlay::default(),
             reader: RowReader::default(),
             faults,
         };

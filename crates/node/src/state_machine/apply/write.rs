@@ -47,11 +47,19 @@ impl<S: StateStore> EntryApplier<'_, S> {
         &mut self,
         mutation: Mutation,
     ) -> Result<MutationResult, EntryError> {
+        self.apply_as(mutation, Version(self.loaded.state.version.0 + 1))
+    }
+
+    /// `version` is the one that the key gets.
+    pub(crate) fn apply_as(
+        &mut self,
+        mutation: Mutation,
+        version: Version,
+    ) -> Result<MutationResult, EntryError> {
         let mut old = self.find(&mutation.key)?;
         self.effort.add(&mutation.key, rewritten_bytes(&mutation, old.as_ref()));
         let clock = self.loaded.state.clock;
         self.load_for(&mutation, old.as_mut(), clock)?;
-        let version = Version(self.loaded.state.version.0 + 1);
         let (result, mut update) = evaluate(&mutation, old.as_ref(), clock, version);
         let before = old.as_ref().map(|stored| stored.head);
         planted_bug!(self.faults, RefusedDeleteDeletes, {

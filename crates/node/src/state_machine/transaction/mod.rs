@@ -3,6 +3,7 @@
 //! While a transaction is prepared, none of its keys changes. It commits with the clock and the
 //! versions of its prepare, so its effects match the results that the client already has.
 
+pub(crate) mod direct;
 pub(crate) mod draft;
 pub(crate) mod open;
 mod rewrite_limit;
@@ -37,7 +38,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         needs_answers: bool,
     ) -> Result<Reply, EntryError> {
         match step {
-            ShardWrite::Run(part) => self.run(&part, rewrite_limit, needs_answers),
+            ShardWrite::Run(part) => self.run(part, rewrite_limit, needs_answers),
             ShardWrite::Prepare(prepare) => {
                 let id = prepare.id;
                 let reply = self.prepare(prepare, rewrite_limit, needs_answers)?;
@@ -109,10 +110,11 @@ impl<S: StateStore> EntryApplier<'_, S> {
 
     fn run(
         &mut self,
-        part: &Part,
+        whole: Part,
         rewrite_limit: Option<u32>,
         needs_answers: bool,
     ) -> Result<Reply, EntryError> {
+        let part = &whole;
         if let Some(reply) = self.early_reply(part) {
             return Ok(reply);
         }
@@ -120,6 +122,9 @@ impl<S: StateStore> EntryApplier<'_, S> {
             return Ok(refusal);
         }
         let succeeded = self.checks_hold(part)?;
+        if succeeded && !direct::needs_draft(&part.transaction) {
+            return self.run_directly(whole.transaction).map(Reply::Transaction);
+        }
         let needs_results = needs_answers || part.transaction.request_id.is_some();
         let space = if needs_results { part.value_bytes_max } else { 0 };
         let draft = self.draft(part.transaction.branch(succeeded), self.loaded.start(), space)?;
