@@ -2,9 +2,9 @@
 
 #![expect(clippy::disallowed_types, reason = "nothing depends on the order of the hash map")]
 
-use super::RowWrite;
 use super::layout::{GENERATION_PREFIX_BYTES, TABLE_DATA};
-use bytes::{Buf, Bytes};
+use super::{RowWrite, WriteBatch};
+use bytes::{Buf, Bytes, BytesMut};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -18,8 +18,12 @@ const LEAF_ROWS_MAX: usize = 32;
 const HEADER_BYTES: usize = 5;
 
 /// Header, key and value in an allocation of their own, so that a replaced row is freed at once.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Row(Arc<[u8]>);
+
+/// Builds rows in the layout of the memtable, so that each is copied only once more.
+#[derive(Debug, Default)]
+pub struct RowBuilder(BytesMut);
 
 #[derive(Debug, Default)]
 pub(super) struct Memtable {
@@ -58,20 +62,51 @@ struct Leaf {
 #[derive(Debug, Default)]
 struct IsHash(u64);
 
-impl Row {
-    pub(super) fn new(RowWrite { key, value }: &RowWrite, scratch: &mut Vec<u8>) -> Row {
-        let length = (key.len() as u32).to_le_bytes();
-        scratch.clear();
-        scratch.push(u8::from(value.is_some()));
-        scratch.extend_from_slice(&length);
-        scratch.extend_from_slice(key);
-        scratch.extend_from_slice(value.as_deref().unwrap_or_default());
-        Row(scratch[..].into())
+impl RowBuilder {
+    /// Begins a row. The caller appends its key, and then its value.
+    #[inline]
+    pub fn begin(&mut self) -> &mut BytesMut {
+        self.0.clear();
+        self.0.extend_from_slice(&[0; HEADER_BYTES]);
+        &mut self.0
     }
 
+    /// The key and the value.
+    #[inline]
+    pub fn content(&mut self) -> &mut [u8] {
+        &mut self.0[HEADER_BYTES..]
+    }
+
+    pub fn put(&mut self, key_bytes: usize, batch: &mut WriteBatch) {
+        self.0[0] = 1;
+        self.finish(key_bytes, batch);
+    }
+
+    /// The content is only a key.
+    pub fn delete(&mut self, batch: &mut WriteBatch) {
+        self.finish(self.0.len() - HEADER_BYTES, batch);
+    }
+
+    fn finish(&mut self, key_bytes: usize, batch: &mut WriteBatch) {
+        assert!(HEADER_BYTES + key_bytes <= self.0.len(), "the row has its whole key");
+        self.0[1..HEADER_BYTES].copy_from_slice(&(key_bytes as u32).to_le_bytes());
+        batch.rows.push(Row(self.0[..].into()));
+    }
+}
+
+impl Row {
+    pub(super) fn new(RowWrite { key, value }: &RowWrite) -> Row {
+        let length = (key.len() as u32).to_le_bytes();
+        let parts =
+            [&[u8::from(value.is_some())][..], &length, key, value.as_deref().unwrap_or_default()];
+        Row(parts.concat().into())
+    }
+
+    #[inline]
     pub(super) fn key(&self) -> &[u8] {
-        let length = u32::from_le_bytes([self.0[1], self.0[2], self.0[3], self.0[4]]);
-        &self.0[HEADER_BYTES..][..length as usize]
+        let ([_, length @ ..], rest) =
+            self.0.split_first_chunk::<HEADER_BYTES>().expect("a row has a header");
+        &rest[..u32::from_le_bytes(*length) as usize]
     }
 
     /// `None`: the row is deleted.
@@ -166,14 +201,15 @@ impl Part {
     fn find(&self, start: Start, key: &[u8]) -> usize {
         self.0
             .partition_point(|leaf| {
-                leaf.start.cmp(&start).then_with(|| leaf.first_key().cmp(key)).is_le()
+                compare_starts(&leaf.start, &start).then_with(|| leaf.first_key().cmp(key)).is_le()
             })
             .saturating_sub(1)
     }
 
     /// Returns the replaced row.
     fn insert(&mut self, start: Start, row: Row) -> Option<Row> {
-        let number = self.find(start, row.key());
+        let key = row.key();
+        let number = self.find(start, key);
         let leaves = Arc::make_mut(&mut self.0);
         let Some(leaf) = leaves.get_mut(number) else {
             leaves.push(Leaf::new(vec![(start, row)]));
@@ -181,7 +217,7 @@ impl Part {
         };
         leaf.start = leaf.start.min(start);
         let rows = Arc::make_mut(&mut leaf.rows);
-        match rows.binary_search_by(|other| compare(other, start, row.key())) {
+        match rows.binary_search_by(|other| compare(other, start, key)) {
             Ok(at) => return Some(std::mem::replace(&mut rows[at].1, row)),
             Err(at) => rows.insert(at, (start, row)),
         }
@@ -233,8 +269,20 @@ impl Hasher for IsHash {
     }
 }
 
+/// Unlike the comparison of arrays, it needs no loop.
+#[inline(always)]
+fn compare_starts([a, b, c, d]: &Start, other: &Start) -> Ordering {
+    if *a != other[0] {
+        return a.cmp(&other[0]);
+    }
+    if *b != other[1] {
+        return b.cmp(&other[1]);
+    }
+    if *c != other[2] { c.cmp(&other[2]) } else { d.cmp(&other[3]) }
+}
+
 fn compare(row: &(Start, Row), start: Start, key: &[u8]) -> Ordering {
-    row.0.cmp(&start).then_with(|| row.1.key().cmp(key))
+    compare_starts(&row.0, &start).then_with(|| row.1.key().cmp(key))
 }
 
 fn split(key: &[u8]) -> (Prefix, Start) {
@@ -262,7 +310,7 @@ mod tests {
         let mut rows = Memtable::default();
         for value in [Some("value"), Some(""), None] {
             let write = RowWrite { key: "k".into(), value: value.map(Bytes::from) };
-            rows.insert(Row::new(&write, &mut Vec::new()));
+            rows.insert(Row::new(&write));
             assert_eq!(rows.get(b"k").map(Row::to_write), Some(write));
         }
         assert_eq!((rows.sorted.bytes, rows.memory_bytes()), (1, 1 + ROW_OVERHEAD));

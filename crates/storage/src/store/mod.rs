@@ -19,10 +19,12 @@ pub mod simulated;
 
 use crate::disk::{DiskError, KnownFiles, LostFile};
 use bytes::Bytes;
+use memtable::Row;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
 pub use engine::{ClosedStore, Compression, EngineOptions, EngineStore};
+pub use memtable::RowBuilder;
 pub use recent::RecentStore;
 pub use simulated::SimulatedStore;
 
@@ -68,7 +70,7 @@ pub struct RowWrite {
 /// Row writes with an atomic effect. If a key occurs more than once, the later write wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
-    writes: Vec<RowWrite>,
+    rows: Vec<Row>,
 }
 
 /// The store's reasons for and against another [`StateStore::persist`].
@@ -127,7 +129,7 @@ pub trait StateStore: Clone + Send + Sync + 'static {
     /// Writes rows in the order of their keys, atomically and durably. If the disk is full, nothing
     /// is written, and the store can still be used.
     fn write_sorted(&self, rows: &mut dyn Iterator<Item = RowWrite>) -> Result<(), StoreError> {
-        self.write(WriteBatch { writes: rows.collect() })?;
+        self.write(rows.collect())?;
         self.persist()
     }
 
@@ -219,42 +221,44 @@ pub trait StoreView: Send + Sync + 'static {
 
 impl WriteBatch {
     pub fn with_capacity(count: usize) -> WriteBatch {
-        WriteBatch { writes: Vec::with_capacity(count) }
+        WriteBatch { rows: Vec::with_capacity(count) }
     }
 
     pub fn put(&mut self, key: Bytes, value: Bytes) {
-        self.writes.push(RowWrite { key, value: Some(value) });
+        self.rows.push(Row::new(&RowWrite { key, value: Some(value) }));
     }
 
     pub fn delete(&mut self, key: Bytes) {
-        self.writes.push(RowWrite { key, value: None });
+        self.rows.push(Row::new(&RowWrite { key, value: None }));
     }
 
     pub fn len(&self) -> usize {
-        self.writes.len()
+        self.rows.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.writes.is_empty()
+        self.rows.is_empty()
     }
 
     /// Keeps only the first `count` writes.
     pub fn truncate(&mut self, count: usize) {
-        self.writes.truncate(count);
+        self.rows.truncate(count);
     }
 
     /// Keeps only the last write of each key, and sorts the writes by key.
     pub fn keep_last_of_each_key(&mut self) {
-        self.writes.reverse();
-        self.writes.sort_by(|a, b| a.key.cmp(&b.key));
-        self.writes.dedup_by(|a, b| a.key == b.key);
+        self.rows.reverse();
+        self.rows.sort_by(|a, b| a.key().cmp(b.key()));
+        self.rows.dedup_by(|a, b| a.key() == b.key());
     }
 
-    pub fn writes(&self) -> &[RowWrite] {
-        &self.writes
+    pub fn writes(&self) -> Vec<RowWrite> {
+        self.rows.iter().map(Row::to_write).collect()
     }
+}
 
-    pub fn into_writes(self) -> Vec<RowWrite> {
-        self.writes
+impl FromIterator<RowWrite> for WriteBatch {
+    fn from_iter<I: IntoIterator<Item = RowWrite>>(writes: I) -> WriteBatch {
+        WriteBatch { rows: writes.into_iter().map(|write| Row::new(&write)).collect() }
     }
 }

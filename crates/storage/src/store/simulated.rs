@@ -114,7 +114,7 @@ impl SimulatedStore {
         let inner = self.inner();
         let mut rows = inner.durable.clone();
         for batch in &inner.pending[..count] {
-            apply(&mut rows, batch.writes());
+            apply(&mut rows, &batch.writes());
         }
         let bytes = rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
         let survivor =
@@ -198,7 +198,7 @@ impl StateStore for SimulatedStore {
             inner.pending.push(batch);
             return Err(fault.error("a batch could not be written"));
         }
-        let grown = apply(Arc::make_mut(&mut inner.rows), batch.writes());
+        let grown = apply(Arc::make_mut(&mut inner.rows), &batch.writes());
         inner.bytes = inner.bytes.saturating_add_signed(grown);
         inner.pending.push(batch);
         Ok(())
@@ -212,7 +212,7 @@ impl StateStore for SimulatedStore {
             return Err(fault.error("the store could not be synced"));
         }
         for batch in std::mem::take(&mut inner.pending) {
-            apply(&mut inner.durable, batch.writes());
+            apply(&mut inner.durable, &batch.writes());
         }
         Ok(())
     }
@@ -224,7 +224,7 @@ impl StateStore for SimulatedStore {
         let is_torn =
             self.inner().write_fault.take_if(|fault| *fault == InjectedFault::Torn).is_some();
         let written = rows.filter(|row| !is_torn || row.key[0] == TABLE_STATE).collect();
-        self.write(WriteBatch { writes: written })?;
+        self.write(written)?;
         self.persist()
     }
 

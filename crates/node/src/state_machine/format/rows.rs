@@ -6,11 +6,12 @@
 
 use super::state::ReplicaState;
 use crate::state_machine::apply::changes::Recorder;
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use flotilla_storage::store::layout::{
     self, CHECKSUM_BYTES, CHUNK_BYTES, GENERATION_PREFIX_BYTES, RowKind,
 };
-use flotilla_storage::store::{StoreError, WriteBatch};
+use flotilla_storage::store::{RowBuilder, StoreError, WriteBatch};
+use flotilla_types::wire::Write;
 use flotilla_types::{Key, KeyHead, ReplicaKey, Space, Tag, Timestamp, Version};
 use std::borrow::Cow;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -27,16 +28,12 @@ const TYPE_SHIFT: u8 = 4;
 /// Tag and version.
 const KEY_ROW_HEADER_BYTES: usize = 9;
 const DEADLINE_BYTES: usize = 8;
-/// The state of a replica with three members.
-const OWN_BYTES_USUAL: usize = 192;
-/// The small rows of a job share a buffer.
-const BUFFER_BYTES: usize = 16 << 10;
 
 /// Collects the row writes of a job.
 #[derive(Debug, Default)]
 pub(crate) struct RowWriter {
     pub(crate) changes: Recorder,
-    buffer: BytesMut,
+    builder: RowBuilder,
     pub(crate) batch: WriteBatch,
 }
 
@@ -106,10 +103,11 @@ pub(crate) fn parse_name(kind: u8, mut name: &[u8]) -> Option<Key> {
     Key::in_space(space, Bytes::copy_from_slice(name)).ok()
 }
 
-fn make_room(buffer: &mut BytesMut, bytes: usize) {
-    if buffer.capacity() < bytes {
-        buffer.reserve(bytes.max(BUFFER_BYTES));
-    }
+/// `row` has a key, space for the checksum, and the rest of the value.
+fn set_checksum(row: &mut [u8], key_bytes: usize) {
+    let (key, value) = row.split_at_mut(key_bytes);
+    let (sum, body) = value.split_at_mut(CHECKSUM_BYTES);
+    sum.copy_from_slice(&layout::checksum(key, body).to_le_bytes());
 }
 
 impl RowWriter {
@@ -122,25 +120,16 @@ impl RowWriter {
         value: &[&[u8]],
         hash: u64,
     ) -> u64 {
-        let value_bytes: usize = value.iter().map(|part| part.len()).sum();
-        let buffer = &mut self.buffer;
-        assert!(buffer.is_empty());
         let key_bytes = GENERATION_PREFIX_BYTES + 1 + rest.len();
-        make_room(buffer, key_bytes + CHECKSUM_BYTES + value_bytes);
-        buffer.put_slice(prefix);
-        buffer.put_u8(kind as u8);
-        buffer.put_slice(rest);
-        buffer.put_u32_le(0);
+        let out = self.begin_row(prefix, kind, rest);
+        out.write_u32(0);
         for part in value {
-            buffer.put_slice(part);
+            out.write_raw(part);
         }
-        let body = key_bytes + CHECKSUM_BYTES;
-        let sum = layout::checksum(&buffer[GENERATION_PREFIX_BYTES..key_bytes], &buffer[body..]);
-        buffer[key_bytes..body].copy_from_slice(&sum.to_le_bytes());
-        let hash = xxh3_64_with_seed(&buffer[GENERATION_PREFIX_BYTES..], hash);
-        let mut key = buffer.split().freeze();
-        let value = key.split_off(key_bytes);
-        self.batch.put(key, value);
+        let relative = &mut self.builder.content()[GENERATION_PREFIX_BYTES..];
+        set_checksum(relative, 1 + rest.len());
+        let hash = xxh3_64_with_seed(relative, hash);
+        self.builder.put(key_bytes, &mut self.batch);
         hash
     }
 
@@ -152,13 +141,23 @@ impl RowWriter {
         rest: &[u8],
         hash: u64,
     ) -> u64 {
-        make_room(&mut self.buffer, GENERATION_PREFIX_BYTES + 1 + rest.len());
-        self.buffer.put_slice(prefix);
-        self.buffer.put_u8(kind as u8);
-        self.buffer.put_slice(rest);
-        let hash = xxh3_64_with_seed(&self.buffer[GENERATION_PREFIX_BYTES..], hash ^ DELETE_SEED);
-        self.batch.delete(self.buffer.split().freeze());
-        hash
+        self.begin_row(prefix, kind, rest);
+        self.builder.delete(&mut self.batch);
+        xxh3_64_with_seed(&self.builder.content()[GENERATION_PREFIX_BYTES..], hash ^ DELETE_SEED)
+    }
+
+    #[inline]
+    fn begin_row(
+        &mut self,
+        prefix: &[u8; GENERATION_PREFIX_BYTES],
+        kind: RowKind,
+        rest: &[u8],
+    ) -> &mut BytesMut {
+        let out = self.builder.begin();
+        out.write_raw(prefix);
+        out.write_u8(kind as u8);
+        out.write_raw(rest);
+        out
     }
 
     /// Writes a key and its value, and deletes unused chunks of the previous value. Returns the new
@@ -244,15 +243,11 @@ impl RowWriter {
     /// Writes a row that is not a data row. Its checksum covers the whole key. It is not part of
     /// the digest, because it differs between replicas.
     pub(crate) fn put_own(&mut self, key: &[u8], encode: impl FnOnce(&mut BytesMut)) {
-        make_room(&mut self.buffer, key.len() + CHECKSUM_BYTES + OWN_BYTES_USUAL);
-        self.buffer.put_slice(key);
-        self.buffer.put_u32_le(0);
-        encode(&mut self.buffer);
-        let body = key.len() + CHECKSUM_BYTES;
-        let sum = layout::checksum(key, &self.buffer[body..]);
-        self.buffer[key.len()..body].copy_from_slice(&sum.to_le_bytes());
-        let mut row = self.buffer.split().freeze();
-        let value = row.split_off(key.len());
-        self.batch.put(row, value);
+        let out = self.builder.begin();
+        out.write_raw(key);
+        out.write_u32(0);
+        encode(out);
+        set_checksum(self.builder.content(), key.len());
+        self.builder.put(key.len(), &mut self.batch);
     }
 }

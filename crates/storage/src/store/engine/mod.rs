@@ -319,7 +319,7 @@ impl StateStore for EngineStore {
     fn write(&self, mut batch: WriteBatch) -> Result<(), StoreError> {
         // The engine gives all rows of a write the same sequence number.
         batch.keep_last_of_each_key();
-        self.write_sorted(&mut batch.into_writes().into_iter())
+        self.write_sorted(&mut batch.writes().into_iter())
     }
 
     fn persist(&self) -> Result<(), StoreError> {

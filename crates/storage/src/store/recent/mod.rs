@@ -191,11 +191,8 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
-        let mut scratch = Vec::with_capacity(1 << 10);
-        let rows: Vec<Row> =
-            batch.into_writes().into_iter().map(|write| Row::new(&write, &mut scratch)).collect();
         let mut layers = self.change();
-        for row in rows {
+        for row in batch.rows {
             layers.recent.insert(row);
         }
         let is_full = layers.recent.memory_bytes() > self.checkpoint_bytes / 2 * 3;
