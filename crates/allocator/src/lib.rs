@@ -6,6 +6,8 @@
 
 use flotilla_types::ByteSize;
 use libc::{c_int, c_long, c_ulong};
+use mimalloc::MiMalloc;
+use std::alloc::{GlobalAlloc, Layout};
 
 /// From this budget on, the reserve covers the allocator's defaults.
 const LARGE_BUDGET_BYTES: u64 = 1 << 30;
@@ -14,9 +16,41 @@ const PURGE_DELAY: c_int = 15;
 const PURGE_DELAY_MS: c_long = 10;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
+
+/// mimalloc, without its check of the alignment where that is needless.
+struct Allocator;
+
+// SAFETY: all blocks come from mimalloc, which aligns each to at least a word.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        let is_aligned = layout.align() <= size_of::<usize>();
+        // SAFETY: the caller gives the guarantees that both need.
+        unsafe { if is_aligned { mi_malloc(layout.size()) } else { MiMalloc.alloc(layout) } }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: as above.
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: as above.
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        // SAFETY: as above.
+        unsafe { MiMalloc.realloc(block, layout, bytes) }
+    }
+}
 
 unsafe extern "C" {
+    fn mi_malloc(bytes: usize) -> *mut u8;
     fn mi_option_set_default(option: c_int, value: c_long);
 }
 

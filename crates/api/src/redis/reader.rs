@@ -13,6 +13,9 @@ const NAME_BYTES_MAX: usize = 32;
 pub const ARGUMENTS_MAX: i64 = 1 << 20;
 /// As in Redis. The listener discards much shorter commands.
 const ARGUMENT_BYTES_MAX: i64 = 512 << 20;
+/// The words of a short command share one allocation. A stranger may send such a command too.
+const SHORT_BYTES_MAX: usize = 512;
+const SHORT_WORDS_MAX: usize = 8;
 const STRANGER_ARGUMENTS_MAX: i64 = 10;
 const STRANGER_BYTES_MAX: usize = 4 << 10;
 
@@ -46,6 +49,11 @@ impl Reader {
     /// Takes bytes from `input` up to the end of the next command. `None`: it has taken all of
     /// them.
     pub fn next(&mut self, input: &mut &[u8]) -> Option<Frame> {
+        let is_between_commands =
+            !self.is_in_array() && self.partial.is_empty() && self.discarded.is_none();
+        if is_between_commands && let Some(words) = read_short_command(input) {
+            return Some(Frame::Command(words));
+        }
         while !input.is_empty() {
             let result = if self.bytes_missing > 0 {
                 Ok(self.read_argument(input))
@@ -178,6 +186,35 @@ impl Reader {
         }
         Ok(false)
     }
+}
+
+/// Takes a short command that has arrived completely. Otherwise it takes nothing.
+fn read_short_command(input: &mut &[u8]) -> Option<Vec<Bytes>> {
+    let start = &input[..input.len().min(SHORT_BYTES_MAX)];
+    let mut rest = start;
+    let count = read_short_length(b'*', &mut rest).filter(|count| *count > 0)?;
+    let mut spans = [const { 0..0 }; SHORT_WORDS_MAX];
+    for span in spans.get_mut(..count)? {
+        let length = read_short_length(b'$', &mut rest)?;
+        let offset = start.len() - rest.len();
+        *span = offset..offset + length;
+        rest = rest.get(length + 2..)?;
+    }
+    let encoded = input.split_off(..start.len() - rest.len())?;
+    // With spare capacity, `Bytes` is shared from the start.
+    let mut copy = Vec::with_capacity(encoded.len() + 1);
+    copy.extend_from_slice(encoded);
+    let copy = Bytes::from(copy);
+    Some(spans[..count].iter().map(|span| copy.slice(span.clone())).collect())
+}
+
+/// Takes a line with up to three digits.
+#[inline]
+fn read_short_length(kind: u8, rest: &mut &[u8]) -> Option<usize> {
+    let line = rest.strip_prefix(&[kind])?;
+    let (digits, end) = line.split_at(line.iter().take(4).position(|byte| *byte == b'\r')?);
+    *rest = end.strip_prefix(b"\r\n")?;
+    parse_integer(digits)?.try_into().ok()
 }
 
 #[cold]
