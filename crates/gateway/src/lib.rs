@@ -26,7 +26,7 @@ mod unread_replies;
 
 pub use admission::{Admission, AdmissionLimits, ConnectionPermit, RequestPermit};
 pub use pool_queue::{PoolQueue, QueuePermit};
-pub use retry::{Retry, follow_slots, timeout_at};
+pub use retry::{Retry, follow_slots, timeout_at, yield_once};
 pub use typed::{PendingReply, PendingResult, ReplySlots, TypedRequest};
 pub use unread_replies::{LARGE_CALL_BYTES, UnreadReplies};
 

@@ -4,7 +4,9 @@ use crate::Gateway;
 use flotilla_protocol::request::Failure;
 use flotilla_types::Instant;
 use futures_util::future::{Either, select};
+use std::future::poll_fn;
 use std::pin::pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 /// A node learns the new owner of a slot within about this time.
@@ -58,4 +60,17 @@ pub async fn timeout_at<T>(
         Either::Left((result, _)) => Some(result),
         Either::Right(_) => None,
     }
+}
+
+/// Lets the other ready tasks of the thread run, without a look at its sockets.
+pub async fn yield_once() {
+    let mut has_yielded = false;
+    let once = |cx: &mut Context<'_>| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    };
+    poll_fn(once).await;
 }

@@ -16,6 +16,7 @@ pub mod call;
 pub mod counts;
 pub mod deadlines;
 mod failure;
+pub mod get_batch;
 pub mod health;
 pub mod keyspace;
 pub mod level;

@@ -6,6 +6,7 @@ pub use super::profile::{Formats, JoinRequest, LinkSecurity, NodeProfile};
 
 use super::admin::{AdminReply, AdminRequest};
 use super::call::{Answers, Privileges, Question, Recipient, RoutedCall};
+use super::get_batch;
 use super::migration::{MigrationStep, PageEnd};
 use super::restore::RestoreStep;
 use super::scan::{ScanPage, ScanRequest};
@@ -55,6 +56,8 @@ pub enum Request {
     Ask(Question),
     /// A transaction or a step that holds privileges.
     Privileged(Privileges, Box<Request>),
+    /// Linearizable reads of at least one key, each at its own moment. Needs `Feature::GetBatches`.
+    GetBatch(GroupId, Arc<[Key]>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,6 +98,8 @@ pub enum Reply {
     /// The reply of an executor.
     Called(Bytes),
     Answers(Answers),
+    /// For each key of a [`Request::GetBatch`], its value or its absence. `None`: it needs its own get.
+    Batch(Vec<Option<OperationResult>>),
     Failed(Failure),
 }
 
@@ -232,8 +237,20 @@ impl Request {
         }
     }
 
+    /// The keys of a linearizable get or a batch of them. Other requests have none.
+    #[inline]
+    pub fn get_keys(&self) -> &[Key] {
+        match self {
+            Request::Get { key } => std::slice::from_ref(key),
+            Request::GetBatch(_, keys) => keys,
+            _ => &[],
+        }
+    }
+
+    #[inline]
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
-        self.key().into_iter().chain(self.transaction().into_iter().flat_map(Transaction::keys))
+        let own = self.key().map_or(self.get_keys(), std::slice::from_ref);
+        own.iter().chain(self.transaction().into_iter().flat_map(Transaction::keys))
     }
 
     pub fn has_mutation(&self, matches: impl Fn(&Mutation) -> bool) -> bool {
@@ -273,6 +290,7 @@ impl Request {
                 FIXED_BYTES
             }
             Request::WriteShard(_, step) => step.bytes(),
+            Request::GetBatch(_, keys) => keys.iter().map(|key| key.as_bytes().len()).sum(),
             Request::Call(call) => {
                 call.body.len() + call.key.as_ref().map_or(0, |key| key.as_bytes().len())
             }
@@ -304,6 +322,12 @@ impl Request {
             }
             Request::Scan(scan) => out.write_value(&(4u8, scan)),
             Request::Join(join) => out.write_value(&(5u8, join)),
+            Request::GetBatch(group, keys) => {
+                out.write_value(&(16u8, group, keys.len() as u32));
+                for key in keys.iter() {
+                    out.write_key(key);
+                }
+            }
             Request::ClusterStatus => out.write_u8(6),
             Request::Pause(ms) => out.write_value(&(11u8, ms)),
             Request::Admin(admin) => out.write_value(&(7u8, admin)),
@@ -353,6 +377,7 @@ impl Request {
             11 => Request::Pause(r.value("time")?),
             12 => Request::Call(r.value("call")?),
             13 => Request::Ask(r.value("question")?),
+            16 => Request::GetBatch(r.value("group")?, get_batch::read_keys(r)?),
             other => return Err(DecodeError::Invalid("request kind", u64::from(other))),
         })
     }
@@ -366,6 +391,7 @@ impl Reply {
             Reply::Value { value, .. } => value.len(),
             Reply::Stale { reply, .. } => reply.value_bytes(),
             Reply::Called(body) => body.len(),
+            Reply::Batch(results) => results.iter().flatten().map(OperationResult::bytes).sum(),
             Reply::Transaction(result) => result.results.iter().map(OperationResult::bytes).sum(),
             Reply::Shard(
                 ShardReply::Prepared(vote) | ShardReply::Read { vote: Some(vote), .. },
@@ -413,6 +439,10 @@ impl Reply {
                 out.write_u8(20);
                 out.write_bytes(body);
             }
+            Reply::Batch(results) => {
+                out.write_u8(22);
+                get_batch::write_results(results, out);
+            }
             Reply::Answers(answers) => out.write_value(&(21u8, answers)),
         }
     }
@@ -452,6 +482,7 @@ impl Reply {
             13 => Reply::Shard(r.value("reply")?),
             20 => Reply::Called(r.bytes("reply of a call")?),
             21 => Reply::Answers(r.value("answers")?),
+            22 => Reply::Batch(get_batch::read_results(r)?),
             other => return Err(DecodeError::Invalid("reply kind", u64::from(other))),
         })
     }

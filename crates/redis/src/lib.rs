@@ -28,6 +28,7 @@ mod command_memory;
 mod connection;
 mod dispatch;
 mod error;
+mod get_batches;
 mod held_memory;
 mod host;
 mod keyspace;

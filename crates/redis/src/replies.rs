@@ -61,6 +61,11 @@ impl Replies {
         }
     }
 
+    /// About so many bytes will be added.
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        self.tail.reserve(bytes.min(PIECE_BYTES));
+    }
+
     fn end_piece(&mut self) {
         self.tail.shrink_to_fit();
         let piece = Bytes::from(std::mem::take(&mut self.tail));

@@ -82,7 +82,7 @@ impl Service {
         }
     }
 
-    fn submit<T>(&self, typed: TypedRequest<T>) -> Result<PendingResult<T>, Failure> {
+    pub(crate) fn submit<T>(&self, typed: TypedRequest<T>) -> Result<PendingResult<T>, Failure> {
         let permit = self.admit(typed.request().bytes())?;
         Ok(typed.send_admitted(&*self.node, permit, TIMEOUT_DEFAULT))
     }

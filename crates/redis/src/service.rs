@@ -1,5 +1,6 @@
 //! The state that connections share: [`Shared`] for all threads, and [`Service`] for one.
 
+use crate::get_batches::GetBatches;
 use crate::script_cache::ScriptCache;
 use crate::{Blocked, Node, Stats, Subscribers};
 use flotilla_commands::CallLimits;
@@ -46,6 +47,7 @@ pub struct Service {
     pub(crate) shared: Arc<Shared>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) rng: RefCell<Rng>,
+    pub(crate) get_batches: GetBatches,
 }
 
 impl Shared {
@@ -88,7 +90,7 @@ impl Shared {
 
 impl Service {
     pub fn new(node: Rc<dyn Node>, shared: Arc<Shared>, stats: Arc<Stats>, rng: Rng) -> Service {
-        Service { node, shared, stats, rng: RefCell::new(rng) }
+        Service { node, shared, stats, rng: RefCell::new(rng), get_batches: GetBatches::default() }
     }
 
     pub fn shared(&self) -> &Shared {

@@ -32,6 +32,8 @@ pub enum Feature {
     DeferredRemovals,
     /// The cursors of `HSCAN`, `SSCAN` and `ZSCAN` have at most ten digits.
     ShortCursors,
+    /// One request carries many gets of a shard.
+    GetBatches,
 }
 
 impl Feature {
@@ -52,7 +54,8 @@ impl Feature {
             | Feature::SectorChecksums
             | Feature::UnsureReplicas
             | Feature::DeferredRemovals
-            | Feature::ShortCursors => 3,
+            | Feature::ShortCursors
+            | Feature::GetBatches => 3,
         }
     }
 

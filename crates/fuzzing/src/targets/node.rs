@@ -17,9 +17,9 @@ use flotilla_node::state_machine::{Item, MutationBatch, Mutations, ReplicaState}
 use flotilla_types::wire::Reader;
 use flotilla_types::{
     Change, ClusterId, Condition, Edit, GroupId, Instant, Key, KeyRange, Lifetime, LogIndex, Match,
-    Membership, MembershipChange, Mutation, MutationResult, NodeId, Operation, Pages, ReplicaId,
-    RequestId, Slot, Slots, Space, Tag, Term, Timestamp, Transaction, Ttl, ValueType, Version,
-    WriteTicket,
+    Membership, MembershipChange, Mutation, MutationResult, NodeId, Operation, OperationResult,
+    Pages, ReplicaId, RequestId, Slot, Slots, Space, Tag, Term, Timestamp, Transaction, Ttl,
+    ValueType, Version, WriteTicket,
 };
 use std::time::Duration;
 
@@ -265,6 +265,17 @@ pub(super) fn messages() -> Vec<PeerMessage> {
         PeerMessage::Gone { group, replica: ReplicaId(3) },
         forward(Request::Get { key: key("k") }),
         forward(Request::Write(put)),
+        forward(Request::GetBatch(group, [key("a"), key("b")].into())),
+        reply(Reply::Batch(vec![
+            None,
+            Some(OperationResult::Absent),
+            Some(OperationResult::Value {
+                version: Version(7),
+                tag: Tag::STRING,
+                value: body.clone(),
+                expires_at: Some(Timestamp(9)),
+            }),
+        ])),
         forward(Request::Call(Box::new(call))),
         forward(Request::Transaction(Box::default()).with_privileges(ReservationId(7).into())),
         reply(Reply::Called(body.clone())),

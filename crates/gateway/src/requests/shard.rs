@@ -140,3 +140,11 @@ pub fn restore(shard: ShardId, step: RestoreStep) -> TypedRequest<Option<Restore
         _ => None,
     })
 }
+
+/// Reads each key at its own moment. `None`: the key needs its own get.
+pub fn get_batch(shard: ShardId, keys: Vec<Key>) -> TypedRequest<Vec<Option<OperationResult>>> {
+    TypedRequest::new(Request::GetBatch(shard.group(), keys.into()), |reply| match reply {
+        Reply::Batch(results) => Some(results),
+        _ => None,
+    })
+}

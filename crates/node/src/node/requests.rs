@@ -146,7 +146,7 @@ fn for_new_owner(request: Request) -> Option<Request> {
         Request::WriteShard(_, ref step) if let ShardWrite::Run(part) = &**step => {
             Some(Request::Transaction(Box::new(part.transaction.clone())))
         }
-        Request::WriteShard(..) | Request::ReadShard(..) => None,
+        Request::WriteShard(..) | Request::ReadShard(..) | Request::GetBatch(..) => None,
         Request::Privileged(_, commit) => for_new_owner(*commit),
         request => Some(request),
     }

@@ -378,7 +378,9 @@ impl Router {
 /// The group whose leader handles a request.
 fn group_of(request: &Request, cx: &Context) -> GroupId {
     match request {
-        Request::WriteShard(group, _) | Request::ReadShard(group, _) => *group,
+        Request::WriteShard(group, _)
+        | Request::ReadShard(group, _)
+        | Request::GetBatch(group, _) => *group,
         Request::Privileged(_, step) => group_of(step, cx),
         Request::Call(call) if let Some(key) = &call.key => cx.group_of(key),
         _ => request.key().map_or(GroupId::CONTROL, |key| cx.group_of(key)),

@@ -1,6 +1,7 @@
 //! Runs gets, scans and reads of pages. They do not need the apply thread.
 
 use super::{REPLACED, describe};
+use crate::protocol::get_batch::VALUE_BYTES_MAX;
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::state_machine::read::key;
 use crate::state_machine::read::key::Found;
@@ -8,7 +9,7 @@ use crate::state_machine::run_scan;
 use crate::turn::effect::{RangeJob, ReadJob};
 use crate::turn::event::{Event, StoreEvent};
 use flotilla_storage::store::{StateStore, StoreError};
-use flotilla_types::Instant;
+use flotilla_types::{Instant, Key, OperationResult, SMALL_BYTES_MAX};
 
 /// Reads many rows of a view. Returns the events for the node.
 pub fn run_range(job: RangeJob) -> Vec<Event> {
@@ -45,6 +46,9 @@ pub enum ReadAttempt {
 
 /// Reads a key, on any thread. The event reports damaged rows.
 pub fn run_read<S: StateStore>(store: &S, job: &ReadJob) -> (Reply, Option<StoreEvent>) {
+    if job.batch.is_some() {
+        return (job.read_batch(store, |one| Some(one.read(store, 0))), None);
+    }
     match job.read(store, usize::MAX) {
         ReadAttempt::Done(reply, damage) => (reply, damage),
         ReadAttempt::TooLong(_) => unreachable!("there is no limit"),
@@ -52,6 +56,35 @@ pub fn run_read<S: StateStore>(store: &S, job: &ReadJob) -> (Reply, Option<Store
 }
 
 impl ReadJob {
+    pub fn keys(&self) -> &[Key] {
+        self.batch.as_deref().unwrap_or(std::slice::from_ref(&self.key))
+    }
+
+    /// Answers a batch. `read_tables` gets the keys that are not in memory, and may decline. Those
+    /// keys, long values and errors are left to single gets.
+    pub fn read_batch<S: StateStore>(
+        &self,
+        store: &S,
+        read_tables: impl Fn(&ReadJob) -> Option<ReadAttempt>,
+    ) -> Reply {
+        let mut one = ReadJob { batch: None, ..self.clone() };
+        let mut room = VALUE_BYTES_MAX;
+        let read = |key: &Key| {
+            one.key = key.clone();
+            match one.read_cached(store, 0).or_else(|| read_tables(&one))? {
+                ReadAttempt::Done(Reply::Absent, None) => Some(OperationResult::Absent),
+                ReadAttempt::Done(Reply::Value { version, tag, value, expires_at }, None)
+                    if value.len() <= SMALL_BYTES_MAX =>
+                {
+                    room = room.checked_sub(value.len())?;
+                    Some(OperationResult::Value { version, tag, value, expires_at })
+                }
+                _ => None,
+            }
+        };
+        Reply::Batch(self.keys().iter().map(read).collect())
+    }
+
     /// Reads the key, unless its value is stored in chunks and exceeds `bytes_max`.
     pub fn read<S: StateStore>(&self, store: &S, bytes_max: usize) -> ReadAttempt {
         let found = key::find(store, self.row_prefix, &self.key, self.clock, bytes_max);

@@ -80,6 +80,7 @@ fn get(name: &str) -> ReadJob {
         row_prefix: RowPrefix { under: SHARD, generation: 1 },
         key: key(name),
         clock: Timestamp(1),
+        batch: None,
         lag_ms: None,
         expires: Instant::ZERO,
     }

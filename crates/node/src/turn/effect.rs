@@ -216,13 +216,15 @@ pub enum ReplyTo {
 
 /// A read of a key that can run at once: all writes that were committed before the request are
 /// applied, or the answer has the lag.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ReadJob {
     pub to: ReplyTo,
     pub replica: ReplicaKey,
     /// Where its current rows are.
     pub row_prefix: RowPrefix,
     pub key: Key,
+    /// All keys of a batch of gets. Then `key` is only the first.
+    pub batch: Option<Arc<[Key]>>,
     /// The shard's clock when the key was not locked. By a later one, it could expire while a
     /// transaction extends its life.
     pub clock: Timestamp,

@@ -4,9 +4,11 @@
 //! effect in their order, at one moment. If a batch is refused, its commands run one by one.
 //!
 //! Batches are `transactions`, which are faster and exist at every format level. If one of the
-//! commands needs an executor, all batches are `calls` instead.
+//! commands needs an executor, all batches are `calls` instead. A run of only `gets` first tries
+//! the requests that connections share.
 
 mod calls;
+mod gets;
 mod transactions;
 mod window;
 
@@ -36,6 +38,7 @@ pub(crate) struct Pipeline<'a> {
     window: Window<'a>,
     /// Of the results in the current run.
     result_bytes: usize,
+    unbatched_runs: u8,
 }
 
 struct Queued {
@@ -95,6 +98,7 @@ impl<'a> Pipeline<'a> {
             slots: service.node.slots(),
             window: Window::new(service),
             result_bytes: 0,
+            unbatched_runs: 0,
         }
     }
 
@@ -145,6 +149,9 @@ impl<'a> Pipeline<'a> {
         session.tools.begin(&first.invocation.words);
         let count = self.commands.len();
         let _space = self.window.begin_run();
+        if self.can_batch_gets() {
+            self.run_batched_gets(transport.replies(), session.protocol).await;
+        }
         if self.commands.iter().all(|command| command.plan.is_some()) {
             self.run_as::<TransactionBatch>(session, transport).await?;
         } else {

@@ -3,6 +3,7 @@
 use crate::Service;
 use bytes::Bytes;
 use flotilla_commands::Invocation;
+use flotilla_protocol::get_batch;
 use flotilla_types::{Change, Operation, Permit, SMALL_BYTES_MAX, ShardId, Transaction};
 
 const OPERATIONS_MAX: usize = 1_000;
@@ -12,7 +13,7 @@ const REWRITES_MAX: usize = 32;
 /// The number of parallel reads follows the size of recent values, so that their replies need at
 /// most about [`READ_BYTES`].
 const READS_FIRST: usize = 4;
-const READS_MAX: usize = 64;
+const READS_MAX: usize = get_batch::KEYS_MAX / 2;
 const READ_BYTES: usize = 8 << 20;
 
 pub(super) struct Window<'a> {
@@ -70,6 +71,10 @@ impl<'a> Window<'a> {
         self.size.operations += 1;
         self.size.bytes += words.iter().map(Bytes::len).sum::<usize>();
         self.size.reads += usize::from(command.is_read_only());
+    }
+
+    pub(super) fn value_bytes(&self) -> usize {
+        self.value_bytes
     }
 
     pub(super) fn is_full(&self) -> bool {

@@ -8,7 +8,7 @@ use super::registry::Origin;
 use super::{Closed, Subscribers};
 use flotilla_commands::Message;
 use flotilla_feed::{FeedError, Watch, WatchEvent};
-use flotilla_gateway::Gateway;
+use flotilla_gateway::{Gateway, yield_once};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::watch::{Filter, KeyChange, Position, Spaces};
 use flotilla_types::{Instant, Slot, Slots};
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+
 use std::time::Duration;
 
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -114,7 +114,7 @@ async fn follow(
         }
         if work >= TURN_WORK_MAX {
             work = 0;
-            yield_now().await;
+            yield_once().await;
         }
     }
 }
@@ -157,16 +157,4 @@ fn deliver(
             messages_for(&change).into_iter().flatten().map(deliver).sum()
         }
     })
-}
-
-async fn yield_now() {
-    let mut has_yielded = false;
-    let once = |cx: &mut Context<'_>| {
-        if std::mem::replace(&mut has_yielded, true) {
-            return Poll::Ready(());
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    };
-    poll_fn(once).await;
 }

@@ -45,6 +45,7 @@ pub(super) fn without_data(message: &PeerMessage) -> Option<PeerMessage> {
         PeerMessage::Reply { id, reply, leader } if is_long(reply) => {
             let reply = match reply {
                 Reply::Value { .. }
+                | Reply::Batch(_)
                 | Reply::Stale { .. }
                 | Reply::Shard(
                     ShardReply::Read { .. } | ShardReply::Listed(_) | ShardReply::Watched(_),

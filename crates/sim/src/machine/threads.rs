@@ -341,6 +341,11 @@ impl World {
             return self.queue.push(at, SimEvent::Read(number, incarnation, job));
         }
         let (reply, damage) = match job.read_cached(&host.store, usize::MAX) {
+            _ if job.batch.is_some() => {
+                let is_disk_fast = self.rng.machines.chance(3, 4);
+                let read = |one: &ReadJob| is_disk_fast.then(|| one.read(&host.store, 0));
+                (job.read_batch(&host.store, read), None)
+            }
             Some(ReadAttempt::Done(reply, damage)) => (reply, damage),
             // Later gets and writes overtake it.
             _ if self.rng.machines.chance(1, 2) => {

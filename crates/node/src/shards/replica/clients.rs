@@ -298,15 +298,15 @@ impl Clients {
         self.reads.splice(..0, reads);
     }
 
-    /// The last entry up to `commit` that may affect a get of the key. Only the writes that clients
+    /// The last entry up to `commit` that may affect gets of the keys. Only the writes that clients
     /// have proposed in the current term are known not to.
-    pub(crate) fn index_needed_by(&self, key: &Key, commit: LogIndex, term: Term) -> LogIndex {
-        let bit = KeyBit::of(key);
+    pub(crate) fn index_needed_by(&self, keys: &[Key], commit: LogIndex, term: Term) -> LogIndex {
+        let read = TouchedKeys::of(keys);
         let end =
             self.proposed.partition_point(|entry| (entry.term, entry.index) <= (term, commit));
         let mut needed = commit;
         for entry in self.proposed.range(..end).rev() {
-            if entry.term != term || entry.index != needed || entry.keys.may_contain(bit) {
+            if entry.term != term || entry.index != needed || entry.keys.may_overlap(&read) {
                 break;
             }
             needed.0 -= 1;
@@ -314,15 +314,20 @@ impl Clients {
         needed
     }
 
-    /// The latest time in the committed entries that a get of the key passes. Another replica may
-    /// have applied them, and shown that the key has expired.
-    pub(crate) fn time_passed_by(&self, key: &Key, applied: LogIndex, raft: &Group) -> Timestamp {
-        let bit = KeyBit::of(key);
+    /// The latest time in the committed entries that gets of the keys pass. Another replica may
+    /// have applied them, and shown that a key has expired.
+    pub(crate) fn time_passed_by(
+        &self,
+        keys: &[Key],
+        applied: LogIndex,
+        raft: &Group,
+    ) -> Timestamp {
+        let read = TouchedKeys::of(keys);
         let is_in_log = |entry: &&Proposed| raft.term_at(entry.index) == Some(entry.term);
         let mut time = Timestamp(0);
         let unapplied = applied.0 + 1..=raft.commit().0;
         for (index, entry) in unapplied.zip(self.proposed.iter().filter(is_in_log)) {
-            if entry.index.0 != index || entry.keys.may_contain(bit) {
+            if entry.index.0 != index || entry.keys.may_overlap(&read) {
                 break;
             }
             time = time.max(entry.time);

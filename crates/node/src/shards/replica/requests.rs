@@ -50,9 +50,10 @@ impl Replica {
         turn: &mut Turn,
     ) {
         if self.applied.index() < index
-            && let Waiting::Request(_, Request::Get { key }) = &read
+            && let Waiting::Request(_, request) = &read
+            && let keys @ [_, ..] = request.get_keys()
         {
-            index = self.clients.index_needed_by(key, index, self.group.term());
+            index = self.clients.index_needed_by(keys, index, self.group.term());
         }
         if self.applied.index() < index {
             return self.clients.add_confirmed_read(index, read);

@@ -76,6 +76,7 @@ impl Serving<'_> {
             replica: self.key,
             row_prefix: self.row_prefix,
             key,
+            batch: None,
             clock: self.applied.clock(),
             lag_ms: None,
             expires: waiter.expires,
@@ -84,9 +85,17 @@ impl Serving<'_> {
 
     /// Serves a confirmed get.
     pub(super) fn get(&self, waiter: Waiter, key: Key, turn: &mut Turn) {
-        let mut job = self.read_job(waiter, key);
+        self.begin_read(self.read_job(waiter, key), turn);
+    }
+
+    pub(super) fn get_batch(&self, waiter: Waiter, keys: Arc<[Key]>, turn: &mut Turn) {
+        let first = self.read_job(waiter, keys[0].clone());
+        self.begin_read(ReadJob { batch: Some(keys), ..first }, turn);
+    }
+
+    fn begin_read(&self, mut job: ReadJob, turn: &mut Turn) {
         if self.applied.index() < self.group.commit() {
-            let passed = self.clients.time_passed_by(&job.key, self.applied.index(), self.group);
+            let passed = self.clients.time_passed_by(job.keys(), self.applied.index(), self.group);
             job.clock = job.clock.max(passed);
         }
         turn.effects.reads.push(job);

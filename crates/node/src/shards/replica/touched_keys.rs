@@ -27,6 +27,18 @@ impl KeyBit {
 }
 
 impl TouchedKeys {
+    pub(super) fn of(keys: &[Key]) -> TouchedKeys {
+        let mut set = TouchedKeys::default();
+        for bit in keys.iter().map(KeyBit::of) {
+            set.0[bit.word] |= bit.mask;
+        }
+        set
+    }
+
+    pub(super) fn may_overlap(&self, other: &TouchedKeys) -> bool {
+        self.0.iter().zip(&other.0).any(|(own, other)| own & other != 0)
+    }
+
     pub(super) fn add(&mut self, write: &Request) {
         if affects_all_keys(write) {
             self.0 = [u64::MAX; WORDS];
@@ -84,7 +96,7 @@ mod tests {
             clients.note_proposed(1, LogIndex(index), Term(2), Timestamp(0), 0);
         }
         let needed = |name, commit, term| {
-            clients.index_needed_by(&key(name), LogIndex(commit), Term(term)).0
+            clients.index_needed_by(&[key(name)], LogIndex(commit), Term(term)).0
         };
         assert_eq!(["a", "b", "c"].map(|name| needed(name, 6, 2)), [5, 6, 4]);
         assert_eq!(needed("b", 5, 2), 4, "its write is not committed");

@@ -123,8 +123,12 @@ impl Shards {
             let detail = "the shard's replica left this node";
             return turn.refuse(waiter.to, FailureReason::NotLeader, detail);
         };
-        let is_stale_read = matches!(request, Request::GetStale { .. });
-        if !is_stale_read && let Some(key) = request.keys().next() {
+        // Each get of a batch counts as a request, and a transaction as one.
+        let count = match &request {
+            Request::GetStale { .. } => 0,
+            request => request.get_keys().len().max(1),
+        };
+        for key in request.keys().take(count) {
             let load = if request.is_write() { Load::WRITE } else { 1 };
             self.transfers.note_served(cx.now.instant);
             if let Some(leader) = &mut replica.leader {
@@ -159,7 +163,7 @@ impl Shards {
                 self.release(group, id, cx, turn);
                 turn.answer(waiter.to, Reply::Absent);
             }
-            Request::Get { .. } | Request::ReadShard(..) => {
+            Request::Get { .. } | Request::GetBatch(..) | Request::ReadShard(..) => {
                 planted_bug!(cx, StartNotConfirmed, {
                     if let Some(ShardRead::State(slots)) = request.shard_read()
                         && replica.ownership().covers(*slots)

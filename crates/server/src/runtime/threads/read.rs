@@ -168,6 +168,12 @@ impl<S: StateStore> Reader<S> {
     /// the answer to the mailbox.
     pub(crate) fn run(&self, job: ReadJob) -> Option<Answer> {
         let shared = &self.0;
+        if job.batch.is_some() {
+            let read = |one: &ReadJob| {
+                (!shared.pace.is_slow()).then(|| shared.read_timed(one, 0, shared.clock.instant()))
+            };
+            return Some((job.read_batch(&shared.store, read), None));
+        }
         if let Some(attempt) = job.read_cached(&shared.store, SMALL_VALUE_BYTES_MAX) {
             return shared.complete(job, attempt);
         }
@@ -191,9 +197,14 @@ impl<S: StateStore> Shared<S> {
         if let Some(refusal) = self.refusal_at(&job, began) {
             return Some(refusal);
         }
-        let attempt = job.read(&self.store, SMALL_VALUE_BYTES_MAX);
-        self.pace.note(self.clock.instant().saturating_since(began));
+        let attempt = self.read_timed(&job, SMALL_VALUE_BYTES_MAX, began);
         self.complete(job, attempt)
+    }
+
+    fn read_timed(&self, job: &ReadJob, bytes_max: usize, began: Instant) -> ReadAttempt {
+        let attempt = job.read(&self.store, bytes_max);
+        self.pace.note(self.clock.instant().saturating_since(began));
+        attempt
     }
 
     /// Returns the answer, or passes the get to the threads for large values.

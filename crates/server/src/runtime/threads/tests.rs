@@ -155,6 +155,7 @@ impl Setup {
             row_prefix: RowPrefix { under: REPLICA, generation: 1 },
             key: key(number),
             clock: Timestamp(0),
+            batch: None,
             lag_ms: None,
             expires: self.context.clock.instant() + Duration::from_secs(600),
         }

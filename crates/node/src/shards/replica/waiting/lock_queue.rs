@@ -305,6 +305,12 @@ impl WaitingRequests {
         }
         let is_first_attempt = is_first_attempt(waiting);
         let may_wait = match obstacle {
+            // Its keys then get their own requests, so that only the locked ones wait.
+            Obstacle::Holder(_) | Obstacle::Hold
+                if matches!(waiting, Waiting::Request(_, Request::GetBatch(..))) =>
+            {
+                false
+            }
             // Its locks in higher shards could block the transactions that a release waits for.
             Obstacle::Hold if is_first_attempt => {
                 return Verdict::Refuse(Obstacle::Queue.failure());
@@ -379,10 +385,11 @@ impl WaitingRequests {
             match request {
                 // A get is confirmed and up to date, so it can go before any transaction that is
                 // not prepared here.
-                Request::Get { key } => {
+                Request::Get { .. } | Request::GetBatch(..) => {
                     planted_bug!(cx, ReadIgnoresLock, return None);
-                    let holder = self.locks.holder(key)?;
-                    return holder.is_prepared.then_some(Obstacle::Holder(holder));
+                    let mut holders =
+                        request.get_keys().iter().filter_map(|key| self.locks.holder(key));
+                    return holders.find(|holder| holder.is_prepared).map(Obstacle::Holder);
                 }
                 // Such a step may release locks.
                 Request::WriteShard(_, step) if step.transaction().is_none() => return None,
@@ -463,9 +470,12 @@ impl WaitingRequests {
         if let Some(catch_up) = &mut shard.catch_up {
             catch_up.charge(&request);
         }
-        turn.stats.reads += u64::from(!request.is_write());
+        if !request.is_write() {
+            turn.stats.reads += request.get_keys().len().max(1) as u64;
+        }
         match request {
             Request::Get { key } => shard.get(waiter, key, turn),
+            Request::GetBatch(_, keys) => shard.get_batch(waiter, keys, turn),
             Request::ReadShard(_, read) => match &*read {
                 ShardRead::Reserve(id, part) => {
                     self.grant_reservation(waiter.to, *id, part, shard, cx, turn)

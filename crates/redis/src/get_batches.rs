@@ -1,0 +1,99 @@
+//! Joins the pipelined gets of all connections of a thread: one request for each shard
+//! (decision 72).
+//!
+//! A batch answers only the keys that cost little. Each other key gets its own request afterwards,
+//! which can wait for its lock, the disk or memory without delaying other connections.
+
+use crate::Service;
+use flotilla_gateway::{Pending, requests, yield_once};
+use flotilla_protocol::get_batch::{KEYS_MAX, VALUE_BYTES_MAX};
+use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_types::{Key, OperationResult, ShardId};
+use futures_util::future::{FutureExt, Shared};
+use std::cell::{OnceCell, RefCell};
+use std::rc::Rc;
+
+/// The batches that are not sent yet, sorted by shard. None is empty.
+#[derive(Default)]
+pub(crate) struct GetBatches(RefCell<Vec<OpenBatch>>);
+
+struct OpenBatch {
+    shard: ShardId,
+    keys: Vec<Key>,
+    /// Of the keys, and of the values that their connections expect.
+    bytes: usize,
+    answer: Rc<Answer>,
+}
+
+/// Set when the batch is sent.
+type Answer = OnceCell<Shared<Pending<Results>>>;
+/// Each get takes its own result.
+type Results = Rc<Result<RefCell<Vec<Option<OperationResult>>>, Failure>>;
+
+/// One get in a batch.
+pub(crate) struct JoinedGet {
+    answer: Rc<Answer>,
+    index: usize,
+}
+
+impl Service {
+    /// After at most half of [`KEYS_MAX`] calls, the caller must call [`Service::send_batches`]. Its
+    /// gets of one key then share a batch, which reads them in order.
+    pub(crate) fn join_batch(&self, shard: ShardId, key: Key, value_bytes: usize) -> JoinedGet {
+        let mut open = self.get_batches.0.borrow_mut();
+        let at = open.binary_search_by_key(&shard, |batch| batch.shard).unwrap_or_else(|at| {
+            open.insert(
+                at,
+                OpenBatch { shard, keys: Vec::with_capacity(16), bytes: 0, answer: Rc::default() },
+            );
+            at
+        });
+        let batch = &mut open[at];
+        let joined = JoinedGet { answer: Rc::clone(&batch.answer), index: batch.keys.len() };
+        batch.bytes += key.as_bytes().len() + value_bytes;
+        batch.keys.push(key);
+        assert!(batch.keys.len() <= KEYS_MAX, "full batches are sent");
+        joined
+    }
+
+    /// Sends all batches, after the other ready connections have joined them.
+    pub(crate) async fn send_batches(&self) {
+        let is_full = |batch: &mut OpenBatch| {
+            batch.keys.len() >= KEYS_MAX / 2 || batch.bytes >= VALUE_BYTES_MAX / 4
+        };
+        for batch in self.get_batches.0.borrow_mut().extract_if(.., is_full) {
+            self.send_batch(batch);
+        }
+        yield_once().await;
+        for batch in self.get_batches.0.borrow_mut().drain(..) {
+            self.send_batch(batch);
+        }
+    }
+
+    fn send_batch(&self, OpenBatch { shard, keys, answer, .. }: OpenBatch) {
+        let sent = self.submit(requests::get_batch(shard, keys));
+        let results = async { sent?.await.map(RefCell::new) };
+        let is_first = answer.set(results.map(Rc::new).boxed_local().shared()).is_ok();
+        assert!(is_first, "a batch is sent once");
+    }
+}
+
+impl JoinedGet {
+    /// `None`: the key needs its own get.
+    pub(crate) async fn result(&self) -> Result<Option<OperationResult>, Failure> {
+        let answer = self.answer.get().expect("the batch was sent");
+        if answer.peek().is_none() {
+            answer.clone().await;
+        }
+        match &**answer.peek().expect("it was just awaited") {
+            Ok(results) => Ok(results.borrow_mut().get_mut(self.index).and_then(Option::take)),
+            // Another request would only wait as long again.
+            Err(failure)
+                if matches!(failure.reason, FailureReason::NoQuorum | FailureReason::Timeout) =>
+            {
+                Err(failure.clone())
+            }
+            Err(_) => Ok(None),
+        }
+    }
+}

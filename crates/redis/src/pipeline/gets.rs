@@ -1,0 +1,62 @@
+//! Answers a pipeline of gets from batches that it shares with other connections.
+
+use super::{Pipeline, Queued};
+use crate::Replies;
+use flotilla_api::redis::Protocol;
+use flotilla_types::{Feature, Key, Operation, ShardId};
+
+/// Larger values cost more than their requests.
+const VALUE_BYTES_MAX: usize = 4 << 10;
+/// After a key that a batch has left out, so many runs try none. The next ones may be cold too.
+const UNBATCHED_RUNS: u8 = 4;
+
+impl Queued {
+    fn as_get(&self) -> Option<(ShardId, &Key)> {
+        let (shard, plan) = self.plan.as_ref()?;
+        if let [Operation::Get(key)] = &plan.operations[..] { Some((*shard, key)) } else { None }
+    }
+}
+
+impl Pipeline<'_> {
+    pub(super) fn can_batch_gets(&self) -> bool {
+        self.commands.len() > 1
+            && self.window.value_bytes() <= VALUE_BYTES_MAX
+            && self.commands.iter().all(|command| command.as_get().is_some())
+            && self.service.node.allows(Feature::GetBatches)
+    }
+
+    /// Answers and removes the commands before the first one that needs its own request.
+    pub(super) async fn run_batched_gets(&mut self, replies: &mut Replies, protocol: Protocol) {
+        if self.unbatched_runs > 0 {
+            self.unbatched_runs -= 1;
+            return;
+        }
+        let service = self.service;
+        let value_bytes = self.window.value_bytes();
+        let join = |command: &Queued| {
+            let (shard, key) = command.as_get().expect("all commands are gets");
+            service.join_batch(shard, key.clone(), value_bytes)
+        };
+        let joined: Vec<_> = self.commands.iter().map(join).collect();
+        service.send_batches().await;
+        replies.reserve(joined.len() * value_bytes);
+        let mut answered = 0;
+        for (get, command) in joined.iter().zip(&self.commands) {
+            let reply = match get.result().await {
+                Ok(Some(result)) => {
+                    let (_, plan) = command.plan.as_ref().expect("a get has a plan");
+                    self.result_bytes += result.bytes();
+                    service.reply(plan.shape.clone(), &[result])
+                }
+                Ok(None) => {
+                    self.unbatched_runs = UNBATCHED_RUNS;
+                    break;
+                }
+                Err(failure) => service.failure_reply(failure),
+            };
+            replies.push(reply, protocol);
+            answered += 1;
+        }
+        self.commands.drain(..answered);
+    }
+}
