@@ -160,7 +160,7 @@ impl Node {
     /// Postpones the idle state, unless an idle node gets such events too.
     fn stay_busy_for(&mut self, event: &Event) {
         let ends = match event {
-            Event::Timer => return,
+            Event::Timer | Event::DiskPace { .. } => return,
             Event::Messages { messages, .. } if messages.iter().all(PeerMessage::is_periodic) => {
                 return;
             }
@@ -216,6 +216,7 @@ impl Node {
             Event::LogDiskFull => shards.handle_log_disk_full(turn),
             Event::DiskRoom { is_low } => shards.handle_disk_room(is_low, turn),
             Event::DiskReserve { is_spent } => shards.handle_disk_reserve(is_spent),
+            Event::DiskPace { is_limit } => shards.handle_disk_pace(is_limit),
             Event::AppendUnsent { group, to } => shards.handle_append_unsent(group, to),
             Event::Store(event) => shards.handle_store(event, cx, turn),
             Event::Scanned { part, scanned } => shards.handle_scanned(part, scanned, cx, turn),

@@ -176,6 +176,10 @@ impl Shards {
         self.disk.handle_reserve(is_spent);
     }
 
+    pub(crate) fn handle_disk_pace(&mut self, is_limit: bool) {
+        self.write_batch.set_disk_is_limit(is_limit);
+    }
+
     pub(crate) fn handle_snapshot_taken(
         &mut self,
         from: NodeId,

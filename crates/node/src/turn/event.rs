@@ -61,6 +61,8 @@ pub enum Event {
     DiskRoom { is_low: bool },
     /// The part of the disk's reserve that removals of items may use is spent, or is free again.
     DiskReserve { is_spent: bool },
+    /// The time of a sync has begun to limit writes more than the CPU does, or no longer does.
+    DiskPace { is_limit: bool },
     /// The result of a [`crate::turn::effect::StoreJob`].
     Store(StoreEvent),
     /// The result of a [`crate::state_machine::ScanJob`].

@@ -5,6 +5,7 @@
 //! turn, the loop lets all other ready tasks run. So all requests and messages that have arrived
 //! share the turn, its log write and its messages.
 
+use super::disk_pace::DiskPace;
 use super::executor::ExecutorThreads;
 use super::mailbox::Report;
 use super::relay::{Delivery, Outbox, Relay};
@@ -57,6 +58,7 @@ pub(crate) struct Driver<S> {
     store: StoreThread,
     readers: Readers<S>,
     disk_space: DiskSpace,
+    disk_pace: DiskPace,
     /// As the node knows it.
     is_reserve_spent: bool,
     files: FilesThread,
@@ -125,6 +127,7 @@ impl<S: StateStore> Driver<S> {
             readers,
             disk_space,
             is_reserve_spent: false,
+            disk_pace: DiskPace::default(),
             compactions: CompactionProgress::default(),
             reports: Vec::new(),
             events: VecDeque::new(),
@@ -247,6 +250,10 @@ impl<S: StateStore> Driver<S> {
         drop(node);
         self.execute(effects)?;
         let took = shared.clock.instant().saturating_since(now.instant);
+        let sync_time = Duration::from_nanos(self.log.numbers().sync_nanos_recent.get());
+        if let Some(is_limit) = self.disk_pace.note_turn(took, sync_time, now.instant) {
+            self.runtime.inbox.push(Event::DiskPace { is_limit });
+        }
         self.runtime.count(|stats| {
             stats.turns += 1;
             stats.events += count as u64;

@@ -12,6 +12,7 @@
 //! | `admission`, `unread_replies` | limits for requests and replies |
 //! | `metrics` | the metrics of the node |
 
+mod disk_pace;
 pub(crate) mod driver;
 pub(crate) mod executor;
 pub mod handle;

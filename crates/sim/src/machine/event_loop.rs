@@ -78,6 +78,10 @@ impl World {
         // As in the server, waiting events come first: after a pause, a heartbeat may be among
         // them.
         if running.node.next_timer() <= now.instant {
+            // Each node holds its writes back in some seconds, and not in others.
+            let seconds = now.instant.as_nanos() / 1_000_000_000;
+            let is_limit = (seconds + number as u64).is_multiple_of(3);
+            running.node.handle(Event::DiskPace { is_limit }, now);
             running.node.handle(Event::Timer, now);
         }
         let effects = running.node.flush(now);

@@ -3,10 +3,13 @@
 //!
 //! They wait until that batch is applied, the log must sync another leader's entries anyway, or the
 //! next tick comes.
+//!
+//! While the disk is the limit, no write waits. The syncs of its followers would only start later.
 
 use crate::shards::group_set::GroupSet;
 use crate::shards::replica::table::Replicas;
 use crate::shards::replication::fast_followers::FastFollowers;
+use crate::shards::replication::log_queue::LogQueue;
 use crate::state_machine::MutationBatch;
 use crate::turn::Context;
 use flotilla_types::{GroupId, LogIndex};
@@ -19,6 +22,7 @@ const BYTES_MAX: usize = 64 << 10;
 pub(crate) struct WriteBatch {
     writes: usize,
     bytes: usize,
+    is_disk_limit: bool,
     last: Option<(GroupId, LogIndex)>,
     /// The end of the previous batch, if new writes wait for it.
     awaited_entry: Option<(GroupId, LogIndex)>,
@@ -36,6 +40,14 @@ impl WriteBatch {
         self.bytes += bytes;
         self.next_group = group.0 + 1;
         self.last = Some((group, index));
+    }
+
+    pub(crate) fn set_disk_is_limit(&mut self, is_limit: bool) {
+        self.is_disk_limit = is_limit;
+    }
+
+    pub(crate) fn holds_writes(&self, log: &LogQueue) -> bool {
+        !self.is_disk_limit && (log.has_unsynced_proposals() || self.is_awaited())
     }
 
     pub(crate) fn is_awaited(&self) -> bool {
@@ -56,7 +68,7 @@ impl WriteBatch {
         let writes = std::mem::take(&mut self.writes);
         let bytes = std::mem::take(&mut self.bytes);
         let last = self.last.take();
-        let is_busy = !fast_followers.preferred().is_empty();
+        let is_busy = !self.is_disk_limit && !fast_followers.preferred().is_empty();
         if is_busy && writes >= cx.config.busy_writes_per_batch && bytes <= BYTES_MAX {
             self.awaited_entry = last;
         }

@@ -25,7 +25,7 @@ impl Shards {
                 return replica.route_writes(turn);
             }
             // These writes then share a sync, and often an entry.
-            if self.log.has_unsynced_proposals() || self.write_batch.is_awaited() {
+            if self.write_batch.holds_writes(&self.log) {
                 return self.write_batch.defer(group);
             }
             let Some(bytes_max) = self.room_for_proposal(&self.replicas[&group], cx) else {

@@ -137,3 +137,13 @@ fn waiting_writes_share_the_sync_of_another_leader() {
 fn stalled_batch_delays_writes_only_until_the_tick() {
     assert_eq!(tick(&mut batching()), only(2, 1));
 }
+
+#[test]
+fn no_write_waits_while_the_disk_is_the_limit() {
+    let mut test = deferring();
+    test.cx.config.busy_writes_per_batch = 1;
+    test.shards.handle_disk_pace(true);
+    for _ in 0..3 {
+        assert_eq!(write(&mut test, 1), only(2, 1));
+    }
+}
