@@ -66,7 +66,7 @@ impl Default for NodeConfig {
         NodeConfig {
             memory: MemoryBudget::default(),
             persist_interval: Duration::from_secs(600),
-            busy_writes_per_tick: 32,
+            busy_writes_per_tick: 3,
             busy_writes_per_batch: 4,
             snapshot_chunk_bytes: 256 << 10,
             transfers_max: 4,

@@ -95,6 +95,11 @@ impl<S: StateStore> StoreWorker<S> {
         }
     }
 
+    /// Whether the job takes a few microseconds, and never waits for the disk.
+    pub fn is_quick(&self, job: &StoreJob) -> bool {
+        matches!(job, StoreJob::Apply(runs) if self.applier.is_quick(runs))
+    }
+
     /// Runs a job, and returns its result.
     pub fn run(&mut self, job: StoreJob) -> Option<StoreEvent> {
         event_of(self.try_run(job))

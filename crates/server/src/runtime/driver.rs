@@ -285,7 +285,7 @@ impl<S: StateStore> Driver<S> {
             self.log.push_all([job]);
         }
         if !store.is_empty() {
-            self.store.push_all(store);
+            self.store.run_or_push(store);
         }
         if !(calls.is_empty() && garbage.is_empty())
             && let Some(executor) = &mut self.executor

@@ -60,6 +60,12 @@ impl<T> JobQueue<T> {
         }
     }
 
+    /// Whether a thread waits, and has no job.
+    pub(crate) fn is_idle(&self) -> bool {
+        let state = self.lock();
+        state.waiting > 0 && state.jobs.is_empty()
+    }
+
     /// Ends the threads after the waiting jobs.
     pub(crate) fn close(&self) {
         self.lock().closed = true;

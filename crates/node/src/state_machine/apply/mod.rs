@@ -24,6 +24,7 @@ mod loaded_replica;
 pub(super) mod lookahead;
 mod migration;
 pub(super) mod overlay;
+mod quick;
 pub(crate) mod removals;
 mod restore;
 pub(super) mod row_reader;

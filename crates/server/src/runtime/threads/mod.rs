@@ -80,6 +80,8 @@ pub(crate) struct Worker<J, N> {
     watch: Watch,
     numbers: Arc<N>,
     thread: Option<JoinHandle<()>>,
+    /// Runs a job on the calling thread, or returns it.
+    shortcut: Box<dyn Fn(J) -> Option<J> + Send>,
 }
 
 impl<J: Send + 'static, N: Send + Sync + 'static> Worker<J, N> {
@@ -96,11 +98,20 @@ impl<J: Send + 'static, N: Send + Sync + 'static> Worker<J, N> {
         let busy = watch.clone();
         let counted = Arc::clone(&numbers);
         let thread = spawn(name, mailbox, move |mailbox| run(&queue, &busy, mailbox, &counted));
-        Worker { jobs, watch, numbers, thread: Some(thread) }
+        Worker { jobs, watch, numbers, thread: Some(thread), shortcut: Box::new(Some) }
     }
 
     pub(crate) fn push_all(&self, jobs: impl IntoIterator<Item = J>) {
         self.jobs.push_all(jobs);
+    }
+
+    /// Like [`Worker::push_all`], but runs a single quick job itself while the thread is idle.
+    pub(crate) fn run_or_push(&mut self, mut jobs: Vec<J>) {
+        if jobs.len() == 1 && self.jobs.is_idle() {
+            self.push_all(jobs.pop().and_then(&self.shortcut));
+        } else {
+            self.push_all(jobs);
+        }
     }
 
     pub(crate) fn watch(&self) -> &Watch {

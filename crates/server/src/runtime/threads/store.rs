@@ -1,5 +1,7 @@
 //! The apply thread runs the jobs of the store in order. It merges consecutive apply jobs, so that
 //! they share one batch. Checkpoints and compactions have a thread each.
+//!
+//! While it is idle, the loop runs a quick job itself. That saves a write two hand-offs.
 
 use super::background::Background;
 use super::prefetch::PoolPrefetcher;
@@ -14,7 +16,7 @@ use flotilla_node::turn::event::StoreEvent;
 use flotilla_storage::store::StateStore;
 use flotilla_types::Instant;
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// Runs of entries in a merged job. The first results wait for the last ones.
@@ -49,32 +51,66 @@ impl StoreThread {
         numbers.disk_bytes.set(worker.store().disk_bytes());
         let background = Arc::new(Background::new(worker.store().clone(), failure, unread));
         let shared_mailbox = Arc::clone(&mailbox);
-        Worker::spawn("apply", mailbox, numbers, move |queue, watch, mailbox, numbers| {
-            let threads = background.start(clock, Arc::clone(numbers), shared_mailbox);
-            let apply = ApplyThread {
-                worker,
-                jobs: VecDeque::new(),
-                effort_bytes_max,
-                published: Instant::ZERO,
-                background: &background,
-                watch,
-                clock,
-                numbers,
-                mailbox,
+        let worker = Arc::new(Mutex::new(worker));
+        let shortcut = (Arc::downgrade(&worker), Arc::downgrade(&background), Arc::clone(&mailbox));
+        let mut thread =
+            Worker::spawn("apply", mailbox, numbers, move |queue, watch, mailbox, numbers| {
+                let threads = background.start(clock, Arc::clone(numbers), shared_mailbox);
+                let apply = ApplyThread {
+                    worker: &worker,
+                    jobs: VecDeque::new(),
+                    effort_bytes_max,
+                    published: Instant::ZERO,
+                    background: &background,
+                    watch,
+                    clock,
+                    numbers,
+                    mailbox,
+                };
+                apply.run(queue);
+                background.stop();
+                for thread in threads {
+                    // The thread has already reported a panic.
+                    let _ = thread.join();
+                }
+            });
+        let numbers = thread.numbers();
+        let (worker, background, mailbox) = shortcut;
+        thread.shortcut = Box::new(move |job| {
+            let Some((worker, background)) = worker.upgrade().zip(background.upgrade()) else {
+                return Some(job);
             };
-            apply.run(queue);
-            background.stop();
-            for thread in threads {
-                // The thread has already reported a panic.
-                let _ = thread.join();
+            let mut worker = lock(&worker);
+            if !worker.is_quick(&job) {
+                return Some(job);
             }
-        })
+            let began = clock.instant();
+            let event = worker.run(job)?;
+            numbers.note_job(&event, clock.instant().saturating_since(began));
+            background.post(event, &mailbox);
+            None
+        });
+        thread
     }
+}
+
+impl StoreNumbers {
+    /// Returns the effort of the job in bytes.
+    fn note_job(&self, event: &StoreEvent, took: Duration) -> u64 {
+        let StoreEvent::Applied(groups) = event else { return 0 };
+        self.entries.add(groups.iter().map(|group| group.effort.entries).sum());
+        self.apply_time.record(took);
+        groups.iter().map(|group| group.effort.bytes).sum()
+    }
+}
+
+fn lock<T>(worker: &Mutex<T>) -> MutexGuard<'_, T> {
+    worker.lock().expect("a panic with this lock ends the node")
 }
 
 /// The state of the apply thread.
 struct ApplyThread<'a, S: StateStore> {
-    worker: StoreWorker<S>,
+    worker: &'a Mutex<StoreWorker<S>>,
     /// Jobs that were taken from the queue and have not run yet.
     jobs: VecDeque<StoreJob>,
     /// An apply job ends after this much work. That limits the memory of its rows and changes, and
@@ -94,8 +130,8 @@ impl<S: StateStore> ApplyThread<'_, S> {
         while self.take_jobs(queue, None) != Waited::Closed {
             while let Some(job) = self.jobs.pop_front() {
                 let is_persist = matches!(job, StoreJob::Persist);
-                if is_persist || self.worker.store().is_persist_due() {
-                    self.background.begin_checkpoint(&self.worker);
+                if is_persist || lock(self.worker).store().is_persist_due() {
+                    self.background.begin_checkpoint(&lock(self.worker));
                 }
                 if is_persist {
                     continue;
@@ -108,7 +144,7 @@ impl<S: StateStore> ApplyThread<'_, S> {
                 }
             }
             // Releases the entries of the finished jobs.
-            self.worker.look_ahead([]);
+            lock(self.worker).look_ahead([]);
         }
     }
 
@@ -116,7 +152,7 @@ impl<S: StateStore> ApplyThread<'_, S> {
     fn take_jobs(&mut self, queue: &JobQueue<StoreJob>, timeout: Option<Duration>) -> Waited {
         let waited = queue.take_all(&mut self.jobs, timeout);
         merge_apply_jobs(&mut self.jobs);
-        self.worker.look_ahead(&self.jobs);
+        lock(self.worker).look_ahead(&self.jobs);
         waited
     }
 
@@ -124,27 +160,22 @@ impl<S: StateStore> ApplyThread<'_, S> {
     fn run_job(&mut self, job: StoreJob) -> u64 {
         let adds_tables = matches!(job, StoreJob::FinishInstall { .. } | StoreJob::Recover(_));
         let began = self.watch.begin(&self.clock);
-        let event = self.worker.run_some(job, self.effort_bytes_max, &mut self.jobs);
+        let event = lock(self.worker).run_some(job, self.effort_bytes_max, &mut self.jobs);
         self.watch.end();
         if adds_tables {
             self.background.request_compaction();
         }
         let ended = self.clock.instant();
         let took = ended.saturating_since(began);
-        let mut effort_bytes = 0;
-        if let Some(StoreEvent::Applied(groups)) = &event {
-            effort_bytes = groups.iter().map(|group| group.effort.bytes).sum();
-            self.numbers.entries.add(groups.iter().map(|group| group.effort.entries).sum());
-            self.numbers.apply_time.record(took);
-        }
+        let effort_bytes = event.as_ref().map_or(0, |event| self.numbers.note_job(event, took));
         if took > STALL_TIME {
             self.numbers.stalls.add(1);
         }
         if ended.saturating_since(self.published) >= PUBLISH_INTERVAL {
             self.published = ended;
-            self.numbers.disk_bytes.set(self.worker.store().disk_bytes());
+            self.numbers.disk_bytes.set(lock(self.worker).store().disk_bytes());
         }
-        for event in event.into_iter().chain(self.worker.take_damage()) {
+        for event in event.into_iter().chain(lock(self.worker).take_damage()) {
             self.background.post(event, self.mailbox);
         }
         effort_bytes
