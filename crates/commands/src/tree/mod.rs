@@ -11,6 +11,7 @@ mod detached;
 mod head;
 mod index;
 mod page;
+mod path;
 mod read;
 mod removal;
 mod rows;

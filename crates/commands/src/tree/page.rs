@@ -53,6 +53,29 @@ pub(super) struct Totals {
     pub(super) end: usize,
 }
 
+impl Totals {
+    /// Those of a page, by what its parent knows.
+    pub(super) fn of_child(child: &Child, page: &[u8]) -> Totals {
+        Totals {
+            count: child.count,
+            bytes_below: child.bytes.saturating_sub(page.len() as u64),
+            end: page.len(),
+        }
+    }
+
+    pub(super) fn add(&mut self, other: Totals) {
+        self.count = self.count.saturating_add(other.count);
+        self.bytes_below = self.bytes_below.saturating_add(other.bytes_below);
+        self.end += other.end;
+    }
+
+    pub(super) fn subtract(&mut self, other: Totals) {
+        self.count = self.count.saturating_sub(other.count);
+        self.bytes_below = self.bytes_below.saturating_sub(other.bytes_below);
+        self.end = self.end.saturating_sub(other.end);
+    }
+}
+
 impl<'a> Entry<'a> {
     /// Returns `None` unless a valid entry begins at this offset.
     ///
@@ -90,7 +113,12 @@ impl<'a> Entry<'a> {
 
 /// Stops at invalid bytes. Callers notice that by the counts.
 pub(super) fn entries(page: &[u8]) -> impl Iterator<Item = Entry<'_>> {
-    Entries { page, offset: 0 }
+    entries_from(page, 0)
+}
+
+/// An entry must begin at `offset`.
+pub(super) fn entries_from(page: &[u8], offset: usize) -> impl Iterator<Item = Entry<'_>> {
+    Entries { page, offset }
 }
 
 struct Entries<'a> {
@@ -139,7 +167,13 @@ pub(super) fn write_item(key: &[u8], value: &[u8], out: &mut Vec<u8>) {
 ///
 /// Any prefix of the first key is correct, because a search for a key with that prefix reads the
 /// page. Two bytes more than the first two keys have in common make that rare.
-pub(super) fn write_child(number: u64, page: &[u8], key_bytes_max: usize, out: &mut Vec<u8>) {
+pub(super) fn write_child(
+    number: u64,
+    page: &[u8],
+    totals: Totals,
+    key_bytes_max: usize,
+    out: &mut Vec<u8>,
+) {
     let mut entries = entries(page);
     let first = entries.next().expect("a new page has an entry");
     let mut length = first.key.len().min(key_bytes_max);
@@ -149,7 +183,6 @@ pub(super) fn write_child(number: u64, page: &[u8], key_bytes_max: usize, out: &
     }
     let is_prefix = first.is_prefix || length < first.key.len();
     let kind = if is_prefix { CHILD_WITH_PREFIX } else { CHILD };
-    let totals = totals(page);
     write_number((length as u64) << 2 | kind, out);
     out.extend_from_slice(&first.key[..length]);
     write_number(number, out);
@@ -180,8 +213,12 @@ fn write_number(mut number: u64, out: &mut Vec<u8>) {
 
 #[inline(always)]
 fn read_number(rest: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    let mut shift = 0;
+    let first = *rest.split_off_first()?;
+    if first < 0x80 {
+        return Some(first.into());
+    }
+    let mut number = u64::from(first & 0x7f);
+    let mut shift = 7;
     while shift < u64::BITS {
         let byte = *rest.split_off_first()?;
         number |= u64::from(byte & 0x7f) << shift;

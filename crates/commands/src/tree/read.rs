@@ -3,6 +3,7 @@
 use super::Item;
 use super::head::Root;
 use super::page::{Child, Content, Entry, LEAF, entries};
+use super::path::{Path, Place, Visit};
 use crate::Stop;
 use bytes::Bytes;
 use std::cmp::Ordering;
@@ -19,6 +20,8 @@ pub(super) trait Source {
 
     /// Fails if pages of this size would not fit into the memory of the call.
     fn check_room(&self, bytes: u64) -> Result<(), Stop>;
+
+    fn path(&self) -> &Path;
 
     /// The error for pages that contradict each other.
     fn damaged(&self) -> Stop;
@@ -71,11 +74,17 @@ pub(super) fn find(source: &mut impl Source, root: &Root, key: &[u8]) -> Result<
     let mut level = root.level;
     let mut ranks = 0..root.count;
     let mut starts = Vec::with_capacity(STRIDE);
+    let mut parent_entry = None;
+    source.path().clear();
     loop {
         if !list_candidates(&page, &ranks, key, &mut starts) {
             return Err(source.damaged());
         }
 
+        if let Some(&(offset, rank)) = starts.first() {
+            let place = Place { offset, rank: rank - ranks.start };
+            source.path().add(Visit { child: parent_entry, page: page.clone(), place });
+        }
         // Find the last entry that does not begin after the key.
         let mut candidates = &starts[..];
         let mut last = None;
@@ -97,6 +106,7 @@ pub(super) fn find(source: &mut impl Source, root: &Root, key: &[u8]) -> Result<
             None => return Ok(Position::absent(ranks.start)),
             Some((Some(child), rank)) if level > LEAF => {
                 ranks = rank..rank + child.count;
+                parent_entry = Some(child);
                 (page, level) = source.descend(&child, level)?;
             }
             Some((_, rank)) => return Ok(Position::absent(rank + 1)),

@@ -4,6 +4,7 @@ use super::detached::{self, Subtree};
 use super::head::{Head, Paging};
 use super::index::IndexChanges;
 use super::page::{Child, entries};
+use super::path::Path;
 use super::read::{Source, gather, walk};
 use super::removal::Disposal;
 use super::splice::Sink;
@@ -31,6 +32,7 @@ pub(super) struct Changes {
     first_new_number: u64,
     next_number: u64,
     detached: Vec<Subtree>,
+    path: Path,
     /// For the running splice.
     pub(super) disposal: Disposal,
     pub(super) index: IndexChanges,
@@ -95,7 +97,10 @@ impl<C: Deref<Target = Changes>> Source for Rows<'_, '_, C> {
             // After a failed change, a root may refer to a page that never had a row. Fetching it
             // would look like damage.
             (None, Some(pages)) if child.number < self.changes.first_new_number => {
-                self.cx.page(pages, child.number, child.checksum)?
+                match self.changes.path.page(child) {
+                    Some(page) => page,
+                    None => self.cx.page(pages, child.number, child.checksum)?,
+                }
             }
             _ => return Err(self.damaged()),
         };
@@ -106,6 +111,10 @@ impl<C: Deref<Target = Changes>> Source for Rows<'_, '_, C> {
 
     fn check_room(&self, bytes: u64) -> Result<(), Stop> {
         self.cx.check_room(self.loaded_bytes.saturating_add(bytes as usize))
+    }
+
+    fn path(&self) -> &Path {
+        &self.changes.path
     }
 
     fn damaged(&self) -> Stop {

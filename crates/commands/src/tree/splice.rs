@@ -5,7 +5,9 @@
 //! tree are different: they fill and drain completely, so a queue never moves an item.
 
 use super::head::{LEVEL_MAX, Root};
-use super::page::{Child, Entry, LEAF, entries, totals, write_child, write_item};
+use super::page::{
+    Child, Entry, LEAF, Totals, entries, entries_from, totals, write_child, write_item,
+};
 use super::read::{Source, gather, within};
 use crate::Stop;
 use bytes::Bytes;
@@ -51,6 +53,7 @@ struct Ends {
 struct OldPage {
     number: u64,
     bytes: Bytes,
+    totals: Totals,
 }
 
 struct Splice<'a, S> {
@@ -95,8 +98,15 @@ pub(super) fn splice(
     };
     let mut splice = Splice { sink, sizes, fill };
     let ends = Ends { is_first: true, is_last: true };
-    let page = splice.rewrite(&root.page, root.level, ranks, &added, ends)?;
+    let page =
+        splice.rewrite(&root.page, root.level, ranks, &added, ends, &mut Totals::default())?;
     splice.fit(Root { page: page.into(), level: root.level, count })
+}
+
+fn replace_entries(page: &[u8], span: Range<usize>, new: &[u8], sums: &mut Totals) -> Vec<u8> {
+    sums.subtract(totals(&page[span.clone()]));
+    sums.add(totals(new));
+    [&page[..span.start], new, &page[span.end..]].concat()
 }
 
 fn write_leaf_entry(
@@ -112,7 +122,7 @@ fn write_leaf_entry(
     let mut page = Vec::new();
     write_item(key, value, &mut page);
     let number = sink.allocate();
-    write_child(number, &page, sizes.key, out);
+    write_child(number, &page, totals(&page), sizes.key, out);
     sink.store(number, page.into());
 }
 
@@ -136,13 +146,15 @@ impl<S: Sink> Splice<'_, S> {
             root.level -= 1;
         }
         while root.page.len() > self.sizes.root && root.level < LEVEL_MAX {
-            root.page = self.store(root.page, Vec::new())?.into();
+            let sums = totals(&root.page);
+            root.page = self.store(root.page, sums, Vec::new())?.into();
             root.level += 1;
         }
         Ok(root)
     }
 
     /// Returns the new entries of a page. There may be none, or too many for one page.
+    /// `sums` gets the change of its totals.
     fn rewrite(
         &mut self,
         page: &[u8],
@@ -150,13 +162,15 @@ impl<S: Sink> Splice<'_, S> {
         ranks: Range<u64>,
         added: &[u8],
         ends: Ends,
+        sums: &mut Totals,
     ) -> Result<Vec<u8>, Stop> {
         if level > LEAF {
-            return self.rewrite_branch(page, level, ranks, added, ends);
+            return self.rewrite_branch(page, level, ranks, added, ends, sums);
         }
-        let mut entries = entries(page);
-        let mut span = 0..0;
-        for rank in 0..ranks.end {
+        let place = self.sink.path().place_before(page, ranks.start);
+        let mut entries = entries_from(page, place.offset);
+        let mut span = place.offset..place.offset;
+        for rank in place.rank..ranks.end {
             let entry = entries.next().ok_or_else(|| self.sink.damaged())?;
             span.end = entry.span.end;
             if rank < ranks.start {
@@ -165,7 +179,7 @@ impl<S: Sink> Splice<'_, S> {
                 self.sink.delete(child.number);
             }
         }
-        Ok([&page[..span.start], added, &page[span.end..]].concat())
+        Ok(replace_entries(page, span, added, sums))
     }
 
     fn rewrite_branch(
@@ -175,6 +189,7 @@ impl<S: Sink> Splice<'_, S> {
         ranks: Range<u64>,
         mut added: &[u8],
         ends: Ends,
+        sums: &mut Totals,
     ) -> Result<Vec<u8>, Stop> {
         let ends_of = |span: &Range<usize>| Ends {
             is_first: ends.is_first && span.start == 0,
@@ -182,17 +197,17 @@ impl<S: Sink> Splice<'_, S> {
         };
 
         // Find the children that change.
-        let mut previous = None;
+        let place = self.sink.path().place_before(page, ranks.start);
         let mut changing = Vec::new();
-        let mut span = 0..0;
-        let mut end = 0u64;
-        for entry in entries(page) {
+        let mut span = place.offset..place.offset;
+        let mut end = place.rank;
+        for entry in entries_from(page, place.offset) {
             let start = end;
             end = end.saturating_add(entry.count());
             span.end = entry.span.end;
             if end <= ranks.start && span.end < page.len() {
                 span.start = span.end;
-                previous = Some(entry);
+
                 continue;
             }
             changing.push((entry, within(&ranks, &(start..end))));
@@ -206,6 +221,7 @@ impl<S: Sink> Splice<'_, S> {
 
         // Join their new entries. The first child gets the added items.
         let mut joined = Vec::new();
+        let mut joined_sums = Totals::default();
         let mut old_pages = Vec::new();
         gather(changing, |(entry, ranks)| {
             let added = std::mem::take(&mut added);
@@ -214,7 +230,9 @@ impl<S: Sink> Splice<'_, S> {
                 return self.sink.dispose(&child, level);
             }
             let old = self.open(&entry)?;
-            let new = self.rewrite(&old.bytes, level - 1, ranks, added, ends_of(&entry.span))?;
+            joined_sums.add(old.totals);
+            let ends = ends_of(&entry.span);
+            let new = self.rewrite(&old.bytes, level - 1, ranks, added, ends, &mut joined_sums)?;
             if joined.is_empty() {
                 joined = new;
             } else {
@@ -229,17 +247,19 @@ impl<S: Sink> Splice<'_, S> {
             if let Some(next) = Entry::at(page, span.end) {
                 let sibling = self.open(&next)?;
                 joined.extend_from_slice(&sibling.bytes);
+                joined_sums.add(sibling.totals);
                 old_pages.push(sibling);
                 span.end = next.span.end;
-            } else if let Some(previous) = previous {
+            } else if let Some(previous) = entries(&page[..span.start]).last() {
                 let sibling = self.open(&previous)?;
                 joined = [&sibling.bytes[..], &joined].concat();
+                joined_sums.add(sibling.totals);
                 old_pages.insert(0, sibling);
                 span.start = previous.span.start;
             }
         }
-        let children = self.store(joined.into(), old_pages)?;
-        Ok([&page[..span.start], &children, &page[span.end..]].concat())
+        let children = self.store(joined.into(), joined_sums, old_pages)?;
+        Ok(replace_entries(page, span, &children, sums))
     }
 
     fn child(&self, entry: &Entry) -> Result<Child, Stop> {
@@ -248,23 +268,31 @@ impl<S: Sink> Splice<'_, S> {
 
     fn open(&mut self, entry: &Entry) -> Result<OldPage, Stop> {
         let child = self.child(entry)?;
-        Ok(OldPage { number: child.number, bytes: self.sink.load(&child)? })
+        let bytes = self.sink.load(&child)?;
+        Ok(OldPage { number: child.number, totals: Totals::of_child(&child, &bytes), bytes })
     }
 
     /// Stores entries in place of the old pages, and returns the entries for the parent.
-    fn store(&mut self, joined: Bytes, old_pages: Vec<OldPage>) -> Result<Vec<u8>, Stop> {
+    fn store(
+        &mut self,
+        joined: Bytes,
+        sums: Totals,
+        old_pages: Vec<OldPage>,
+    ) -> Result<Vec<u8>, Stop> {
         let pages = self.cut(joined).ok_or_else(|| self.sink.damaged())?;
         // A number stays with its old entries, so that the difference is small.
         let first_reused = match self.fill {
             Fill::Last => pages.len().saturating_sub(old_pages.len()),
             Fill::First | Fill::Evenly => 0,
         };
+        let is_cut = pages.len() > 1;
         let mut old_pages = old_pages.into_iter();
         let mut children = Vec::with_capacity(32 * pages.len());
         for (index, page) in pages.into_iter().enumerate() {
             let old = if index < first_reused { None } else { old_pages.next() };
             let number = old.as_ref().map_or_else(|| self.sink.allocate(), |old| old.number);
-            write_child(number, &page, self.sizes.key, &mut children);
+            let sums = if is_cut { totals(&page) } else { sums };
+            write_child(number, &page, sums, self.sizes.key, &mut children);
             if old.is_none_or(|old| old.bytes != page) {
                 self.sink.store(number, page);
             }
