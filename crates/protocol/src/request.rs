@@ -237,6 +237,12 @@ impl Request {
         }
     }
 
+    /// The number of client requests that it stands for.
+    #[inline]
+    pub fn count(&self) -> usize {
+        self.get_keys().len().max(1)
+    }
+
     /// The keys of a linearizable get or a batch of them. Other requests have none.
     #[inline]
     pub fn get_keys(&self) -> &[Key] {

@@ -22,7 +22,7 @@ pub(super) struct HeldRequest {
 impl Node {
     pub(super) fn handle_request(&mut self, waiter: Waiter, mut request: Request) {
         let Node { cx, turn, router, shards, cluster, .. } = self;
-        turn.stats.requests += 1;
+        turn.stats.requests += request.count() as u64;
         if cx.is_shutting_down {
             return turn.refuse(
                 waiter.to,

@@ -184,7 +184,7 @@ impl Router {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        turn.stats.forwarded += 1;
+        turn.stats.forwarded += request.count() as u64;
         let id = turn.next_number();
         let LocalReplica { term, voter_term, .. } = local.replica_of(group).unwrap_or_default();
         let expires_in_ms = waiter.expires.saturating_since(cx.now.instant).as_millis() as u32;
@@ -221,7 +221,7 @@ impl Router {
         let replica = local.replica_of(group).unwrap_or_default();
         let may_serve = replica.is_leader && !replica.is_transferring && !cx.is_shutting_down;
         if may_serve || (replica.may_serve_stale && matches!(request, Request::GetStale { .. })) {
-            turn.stats.served_for_peers += 1;
+            turn.stats.served_for_peers += request.count() as u64;
             let confirmed_by = term.map(|term| (from, term));
             let request = LocalRequest { group, waiter, request, confirmed_by };
             return turn.follow_ups.push(FollowUp::Serve(request));

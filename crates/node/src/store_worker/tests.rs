@@ -13,8 +13,8 @@ use bytes::Bytes;
 use flotilla_storage::store::layout::{self, RowKind, RowPrefix};
 use flotilla_storage::store::{RecentStore, SimulatedStore, StateStore, StoreError, WriteBatch};
 use flotilla_types::{
-    Change, Check, Entry, EntryKind, Expected, Instant, Key, LogIndex, Membership, Mutation,
-    NodeId, Operation, Tag, Term, Timestamp, Transaction, Version,
+    Change, Check, Condition, Edit, Entry, EntryKind, Expected, Instant, Key, Lifetime, LogIndex,
+    Membership, Mutation, NodeId, Operation, Rng, Tag, Term, Timestamp, Transaction, Ttl, Version,
 };
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -172,4 +172,69 @@ fn step_of_a_snapshot_reads_its_view_after_later_jobs() {
         panic!("the view is intact")
     };
     assert!(chunk.bytes.ends_with(&[2; 9_000]));
+}
+
+#[test]
+fn batch_leaves_cold_and_long_values_to_single_gets() {
+    let store = RecentStore::new(SimulatedStore::new());
+    worker(store.clone()).run(apply(1, &[put("a", 1, 8_000), put("long", 2, 9_000)], &[]));
+    let answered = |names: &[&str]| {
+        let job = ReadJob { batch: Some(names.iter().map(|name| key(name)).collect()), ..get("a") };
+        let Reply::Batch(results) = job.read_batch(&store, |_| None) else { panic!("no batch") };
+        Vec::from_iter(results.iter().map(Option::is_some))
+    };
+    assert_eq!(answered(&["a", "long", "cold", "a"]), [true, false, false, true]);
+    assert_eq!(answered(&["a"; 9])[7..], [true, false]);
+}
+
+#[test]
+fn only_small_writes_of_rows_in_memory_are_quick() {
+    let mut worker = worker(RecentStore::new(SimulatedStore::new()));
+    worker.run(apply(1, &[put("a", 1, 10), put("long", 2, 1 << 20)], &[]));
+    let is_quick = |mutation| worker.is_quick(&apply(2, &[mutation], &[]));
+    assert!(is_quick(put("a", 3, 10)));
+    assert_eq!(
+        [put("a", 3, 5_000), put("cold", 3, 1), put("long", 3, 1)].map(is_quick),
+        [false; 3]
+    );
+    let runs = ["a", "cold"]
+        .map(|checked| ShardWrite::Run(part(checked, Operation::Write(put("a", 3, 1)))));
+    assert_eq!(runs.map(|run| worker.is_quick(&apply(2, &[], &[run]))), [true, false]);
+}
+
+#[test]
+fn transaction_has_the_same_effect_with_and_without_a_draft() {
+    let mut workers = [(); 2].map(|()| worker(SimulatedStore::new()));
+    let mut rng = Rng::new(1);
+    let mut random_write = || {
+        let key = key(["a", "b", "c"][rng.below(3) as usize]);
+        let store = Edit::Store {
+            tag: Tag::STRING,
+            prefix: 1,
+            middle: "7".into(),
+            suffix: 0,
+            lifetime: Lifetime::Keep,
+        };
+        Operation::Write(match rng.below(6) {
+            0 => Mutation::new(key, Change::Delete),
+            1 => Mutation::new(key, Change::Increment { by: 2 }),
+            2 => Mutation::edit(key, store),
+            3 => Mutation::put_with_ttl(key, "4", Ttl::Until(Timestamp(rng.below(4)))),
+            4 => Mutation { condition: Condition::IF_ABSENT, ..Mutation::put(key, "5") },
+            _ => Mutation::put(key, vec![b'6'; 200_000]),
+        })
+    };
+    for index in 1..200 {
+        let mut transaction = Transaction::of((0..5).map(|_| random_write()).collect());
+        let [direct, drafted] = workers.each_mut().map(|worker| {
+            let run = ShardWrite::Run(Part { transaction: transaction.clone(), ..Part::default() });
+            let StoreJob::Apply(mut runs) = apply(index, &[], &[run]) else { unreachable!() };
+            runs[0].needs_answers = true;
+            let applied = worker.applier.apply(runs).expect("no faults").remove(0);
+            // It never runs, but asks for a draft.
+            transaction.otherwise.push(Operation::Head(key("a")));
+            (applied.answers, worker.applier.state(SHARD).cloned())
+        });
+        assert_eq!(direct, drafted);
+    }
 }

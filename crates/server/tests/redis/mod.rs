@@ -7,6 +7,7 @@ mod blocking;
 mod calls;
 mod databases;
 mod figures;
+mod get_batches;
 mod many_keys;
 mod operator;
 mod pubsub;

@@ -233,7 +233,7 @@ fn pipelined_subscriptions_share_a_start_unless_another_command_is_between_them(
         let (server, address) = start_with(directory.path(), |_| ()).await;
         let mut reader = Client::open(address).await;
         reader.expect("HELLO 3 -> %").await;
-        let before = server.metric("flotilla_leadership_checks_total").await;
+        let before = server.metric("flotilla_reads_total").await;
         let mut pipeline: String = (1..=200).map(|at| format!("SUBSCRIBE c{at}\r\n")).collect();
         pipeline += "PUBLISH a early\r\nSUBSCRIBE a\r\n";
         reader.0.send(pipeline.as_bytes()).await.expect("it is open");
@@ -241,8 +241,8 @@ fn pipelined_subscriptions_share_a_start_unless_another_command_is_between_them(
             assert_eq!(reader.receive().await, format!(">3 subscribe c{at} :{at}"));
         }
         reader.receives(&[":0", ">3 subscribe a :201"]).await;
-        let checks = server.metric("flotilla_leadership_checks_total").await - before;
-        assert!((1..50).contains(&checks), "{checks}");
+        let reads = server.metric("flotilla_reads_total").await - before;
+        assert!((1..100).contains(&reads), "{reads}");
         reader.gets("PUBLISH a late", &[":1", ">3 message a late"]).await;
         reader.gets("PUBLISH c200 last", &[":1", ">3 message c200 last"]).await;
         server.stop().await;

@@ -129,6 +129,13 @@ impl Server {
     pub(crate) fn url(&self) -> Vec<String> {
         vec![format!("http://{}", self.started.http)]
     }
+
+    /// A counter without labels.
+    pub(crate) async fn metric(&self, name: &str) -> u64 {
+        let (_, text) = self.ask("GET", "/metrics", "").await;
+        let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        value.expect(name).parse().expect("a count")
+    }
 }
 
 /// Runs a test on one thread, as the server does, with a time limit.

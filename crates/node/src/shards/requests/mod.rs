@@ -126,7 +126,7 @@ impl Shards {
         // Each get of a batch counts as a request, and a transaction as one.
         let count = match &request {
             Request::GetStale { .. } => 0,
-            request => request.get_keys().len().max(1),
+            request => request.count(),
         };
         for key in request.keys().take(count) {
             let load = if request.is_write() { Load::WRITE } else { 1 };

@@ -215,7 +215,7 @@ fn write_requests(
         ),
         Sample::counter(
             "flotilla_reads_inline_total",
-            "Reads of one key that needed no reader thread.",
+            "Gets and batches of gets that needed no reader thread.",
             driver.reads_inline,
         ),
         Sample::counter(

@@ -15,6 +15,7 @@ use flotilla_node::turn::effect::StoreJob;
 use flotilla_node::turn::event::StoreEvent;
 use flotilla_storage::store::StateStore;
 use flotilla_types::Instant;
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -76,7 +77,14 @@ impl StoreThread {
             });
         let numbers = thread.numbers();
         let (worker, background, mailbox) = shortcut;
+        let passed_on = Cell::new(Instant::ZERO);
         thread.shortcut = Box::new(move |job| {
+            let began = clock.instant();
+            // The thread must still publish the size of the store, which may wait for a lock.
+            if began.saturating_since(passed_on.get()) >= PUBLISH_INTERVAL {
+                passed_on.set(began);
+                return Some(job);
+            }
             let Some((worker, background)) = worker.upgrade().zip(background.upgrade()) else {
                 return Some(job);
             };
@@ -84,7 +92,6 @@ impl StoreThread {
             if !worker.is_quick(&job) {
                 return Some(job);
             }
-            let began = clock.instant();
             let event = worker.run(job)?;
             numbers.note_job(&event, clock.instant().saturating_since(began));
             background.post(event, &mailbox);

@@ -104,8 +104,13 @@ pub(super) async fn step(client: &Client) {
     let name = client.new_name(PREFIX);
     let mut model = Model::default();
     let mut connection = client.open();
-    for _ in 0..PIPELINES_PER_STEP {
-        let mix = MIXES[port.below(MIXES.len() as u64) as usize];
+    for round in 0..=PIPELINES_PER_STEP {
+        // The last one uses the batches that connections share.
+        let mix = if round == PIPELINES_PER_STEP {
+            &[Kind::Get]
+        } else {
+            MIXES[port.below(MIXES.len() as u64) as usize]
+        };
         let count = 2 + port.below(COMMANDS_MAX - 1);
         let commands: Vec<_> = (0..count).map(|_| Command::draw(mix, client)).collect();
         let lines: Vec<_> = commands.iter().map(|command| command.line(&name)).collect();

@@ -471,7 +471,7 @@ impl WaitingRequests {
             catch_up.charge(&request);
         }
         if !request.is_write() {
-            turn.stats.reads += request.get_keys().len().max(1) as u64;
+            turn.stats.reads += request.count() as u64;
         }
         match request {
             Request::Get { key } => shard.get(waiter, key, turn),
