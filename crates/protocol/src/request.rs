@@ -296,7 +296,9 @@ impl Request {
                 FIXED_BYTES
             }
             Request::WriteShard(_, step) => step.bytes(),
-            Request::GetBatch(_, keys) => keys.iter().map(|key| key.as_bytes().len()).sum(),
+            Request::GetBatch(_, keys) => {
+                keys.iter().map(|key| size_of::<Key>() + key.as_bytes().len()).sum()
+            }
             Request::Call(call) => {
                 call.body.len() + call.key.as_ref().map_or(0, |key| key.as_bytes().len())
             }

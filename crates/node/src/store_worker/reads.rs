@@ -70,14 +70,16 @@ impl ReadJob {
         let mut one = ReadJob { batch: None, ..self.clone() };
         let mut room = VALUE_BYTES_MAX;
         let read = |key: &Key| {
+            if room == 0 {
+                return None;
+            }
             one.key = key.clone();
             match one.read_cached(store, 0).or_else(|| read_tables(&one))? {
                 ReadAttempt::Done(Reply::Absent, None) => Some(OperationResult::Absent),
-                ReadAttempt::Done(Reply::Value { version, tag, value, expires_at }, None)
-                    if value.len() <= SMALL_BYTES_MAX =>
-                {
-                    room = room.checked_sub(value.len())?;
-                    Some(OperationResult::Value { version, tag, value, expires_at })
+                ReadAttempt::Done(Reply::Value { version, tag, value, expires_at }, None) => {
+                    let fits = value.len() <= room.min(SMALL_BYTES_MAX);
+                    room = room.saturating_sub(value.len());
+                    fits.then_some(OperationResult::Value { version, tag, value, expires_at })
                 }
                 _ => None,
             }

@@ -109,6 +109,10 @@ impl<T> JobQueue<T> {
 
     fn wait(&self, timeout: Option<Duration>) -> std::sync::MutexGuard<'_, State<T>> {
         let mut state = self.lock();
+        // A thread that only looks for more jobs must never seem idle.
+        if timeout == Some(Duration::ZERO) {
+            return state;
+        }
         state.waiting += 1;
         let filled = &self.shared.filled;
         let must_wait = |state: &mut State<T>| state.jobs.is_empty() && !state.closed;
