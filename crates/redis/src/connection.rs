@@ -222,7 +222,8 @@ impl<'a> Connection<'a> {
         let command = self.reader.name().and_then(|name| Command::named(name));
         let is_watch = command.is_some_and(|command| command.has(Flags::WATCH));
         let is_long_lived = is_watch || self.session.multi.is_open() || transaction_bytes > 0;
-        let held = Held { command_bytes, transaction_bytes, is_long_lived, has_input: false };
+        let held =
+            Held { command_bytes, transaction_bytes, is_long_lived, has_input: command_bytes > 0 };
         if let Err(failure) = self.held.resize(held, self.service).await {
             let error = self.service.failure_reply(failure);
             self.session.multi.abandon(error.clone());

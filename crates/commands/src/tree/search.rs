@@ -8,7 +8,7 @@ use std::ops::Range;
 const FIRST_COUNT: u64 = 16;
 const GROWTH: u64 = 4;
 /// A search that has passed this many items will probably pass the others too.
-const PASSED_MIN: u64 = 4_096;
+const PASSED_MIN: u64 = 16_384;
 /// With more to pass, a quick run would use up its time, only to start again.
 const QUICK_REST_MAX: u64 = 65_536;
 

@@ -33,7 +33,7 @@ impl Scheduler {
     pub(super) fn reserve(&mut self, mut call: Box<PendingCall>) {
         let mut keys: BTreeSet<Key> = self.contended_keys(&call).cloned().collect();
         for follower in self.queue.followers(&call, FOLLOWERS_MAX) {
-            if keys.len() < KEYS_MAX {
+            if keys.len() < KEYS_MAX && !follower.is_slow() {
                 keys.extend(self.contended_keys(follower).cloned());
             }
         }

@@ -8,10 +8,12 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The waiting calls may need about this much time together.
-const BACKLOG_TIME_MAX: Duration = Duration::from_secs(4);
+const BACKLOG_TIME_MAX: Duration = Duration::from_secs(5);
 /// This many may always wait. A short one passes the others.
 const CALLS_MIN: usize = 6;
-/// The estimate is the median of so many calls, so that one odd call refuses no others.
+/// An unfinished run starts over, and is expected to need twice its time.
+const UNFINISHED_FACTOR: u32 = 3;
+/// The estimate is the median of this many calls, so that one odd call refuses no others.
 const SAMPLES: usize = 3;
 /// After this time without a run, earlier ones say nothing about the next.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(1);
@@ -36,43 +38,49 @@ impl Pace {
     pub(super) fn end_run(&mut self, call: u64, has_finished: bool, now: Instant) {
         self.ended = now;
         let time = now.saturating_since(self.began);
-        // Its next run starts over, and gets further.
-        let expected = if has_finished { time } else { 4 * time };
+
+        let expected = if has_finished { time } else { UNFINISHED_FACTOR * time };
+        let quick_run_time = time.min(QUICK_TIME);
         self.times.retain(|(other, _)| *other != call);
         self.times.truncate(SAMPLES - 1);
-        self.times.push_front((call, expected + time.min(QUICK_TIME)));
+        self.times.push_front((call, quick_run_time + expected));
     }
 
     /// `None` while the time of a call is unknown.
-    fn calls_max(&self) -> Option<usize> {
+    fn median(&self) -> Option<Duration> {
         if self.times.len() < SAMPLES {
             return None;
         }
         let mut times: Vec<Duration> = self.times.iter().map(|(_, time)| *time).collect();
         times.sort_unstable();
-        let fitting = BACKLOG_TIME_MAX.as_micros().checked_div(times[SAMPLES / 2].as_micros())?;
-        Some(CALLS_MIN.max(fitting as usize))
+        Some(times[SAMPLES / 2])
     }
 }
 
+/// How many calls of this time may wait.
+fn calls_max(time: Duration) -> usize {
+    let fitting = BACKLOG_TIME_MAX.as_micros() / time.as_micros().max(1);
+    CALLS_MIN.max(fitting as usize)
+}
+
 impl Scheduler {
-    /// Refuses the newest slow calls beyond the limit. `reader` has just run slowly without
+    /// Refuses the slow calls that would run too late. `reader` has just run slowly without
     /// changing anything, so the equal calls that wait for its keys will be slow too.
     pub(super) fn shed_slow_calls(&mut self, reader: Option<&PendingCall>) {
-        let Some(calls_max) = self.slow.pace.calls_max() else { return };
-        if self.arrivals.calls() <= calls_max {
+        let Some(median) = self.slow.pace.median() else { return };
+        if self.arrivals.calls() <= calls_max(median) {
             return;
         }
-        let mut numbers: Vec<u64> = self.slow.waiting_numbers().collect();
+        let mut refused: Vec<_> = self.slow.take_surplus(calls_max(median)).collect();
         if let Some(reader) = reader {
+            let (_, own_time) = self.slow.pace.times[0];
             let followers = self.queue.followers(reader, usize::MAX);
             let equal = followers.filter(|call| call.request.words().eq(reader.request.words()));
-            numbers.extend(equal.map(|call| call.number));
+            let surplus = equal.skip(calls_max(own_time.min(median)));
+            for number in surplus.map(|call| call.number).collect::<Vec<u64>>() {
+                refused.extend(self.queue.take_blocked(number));
+            }
         }
-        numbers.sort_unstable();
-        let Some(surplus) = numbers.get(calls_max..) else { return };
-        let mut refused: Vec<_> = self.slow.take_waiting(surplus).collect();
-        refused.extend(surplus.iter().filter_map(|number| self.queue.take_blocked(*number)));
         for call in refused {
             let detail = format!(
                 "slow calls at the key's leader would wait longer than the limit of \
@@ -96,12 +104,12 @@ mod tests {
             now = pace.began + Duration::from_millis(time_ms);
             pace.end_run(call, true, now);
         }
-        pace.calls_max()
+        pace.median().map(super::calls_max)
     }
 
     #[test]
     fn limit_follows_the_median_of_recent_calls() {
-        assert_eq!(calls_max(&[(1, 0, 30), (2, 0, 5_000), (3, 0, 10)]), Some(100));
+        assert_eq!(calls_max(&[(1, 0, 30), (2, 0, 5_000), (3, 0, 10)]), Some(125));
         assert_eq!(calls_max(&[(1, 0, 5_000), (2, 0, 5_000), (3, 0, 10)]), Some(CALLS_MIN));
     }
 

@@ -68,18 +68,9 @@ impl SlowLane {
         self.waiting.values().next().is_some_and(|call| call.reservation.is_some())
     }
 
-    pub(super) fn waiting_numbers(&self) -> impl Iterator<Item = u64> {
-        self.waiting.keys().map(|(_, number)| *number)
-    }
-
-    /// `numbers` are sorted.
-    pub(super) fn take_waiting(
-        &mut self,
-        numbers: &[u64],
-    ) -> impl Iterator<Item = Box<PendingCall>> {
-        let taken =
-            self.waiting.extract_if(.., |(_, number), _| numbers.binary_search(number).is_ok());
-        taken.map(|(_, call)| call)
+    /// Takes the calls that would run after the first `count`.
+    pub(super) fn take_surplus(&mut self, count: usize) -> impl Iterator<Item = Box<PendingCall>> {
+        (count..self.waiting.len()).filter_map(|_| Some(self.waiting.pop_last()?.1))
     }
 
     pub(super) fn take_late(&mut self, now: Instant) -> impl Iterator<Item = Box<PendingCall>> {
@@ -118,7 +109,7 @@ impl SlowRun {
             result,
             keys,
             commits: pass.finish(),
-            fetched: source.into_keys(),
+            fetched: source.into_fetched(),
             cpu_time: cpu_time().saturating_sub(cpu_start),
             script_bytes: scripts.bytes(),
         }

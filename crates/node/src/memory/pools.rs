@@ -89,7 +89,7 @@ impl MemoryBudget {
         vec![
             own("forwarded requests", self.waiting_bytes).plus(command),
             own("prepared transactions", self.waiting_bytes).plus(self.waiting_bytes + command),
-            own("reserved keys of one shard", self.call_bytes).plus(self.call_fetch_bytes),
+            own("reserved keys of one shard", 2 * self.call_bytes).plus(self.call_fetch_bytes),
             own("cursors of scans", self.cursor_bytes()),
         ]
     }
