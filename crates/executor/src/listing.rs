@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 /// The memory of the longest pattern. A script can list the keys of any number of them.
 const QUERY_BYTES: usize = 32 << 10;
 
-/// Beyond so many steps in one fetch, they grow: their cursors replace those of other clients.
+/// Beyond this many steps in one fetch, they grow: their cursors replace those of other clients.
 const STEPS_MAX: usize = 16;
 /// Far below the limit of `unpack`.
 const GROWN_STEP_KEYS_MAX: usize = 2000;

@@ -251,7 +251,8 @@ impl RequestPermit {
         if !self.is_large {
             return Err(self.requests.refusal());
         }
-        let waiting = Box::pin(self.requests.wait(bytes, self.next_overdraft(), time_max, sleep));
+        let waiting =
+            Box::pin(self.requests.wait(bytes, self.acquire_overdraft(), time_max, sleep));
         self.overdraft = waiting.await?;
         self.add(bytes);
         Ok(())
@@ -313,19 +314,19 @@ impl RequestPermit {
 
     fn try_overdraft(&mut self) -> bool {
         if self.overdraft.is_none() {
-            self.overdraft = self.free_overdraft();
+            self.overdraft = self.try_acquire_overdraft();
         }
         self.overdraft.is_some()
     }
 
-    fn free_overdraft(&self) -> Option<Overdraft> {
+    fn try_acquire_overdraft(&self) -> Option<Overdraft> {
         let take = |semaphore: &Arc<Semaphore>| Arc::clone(semaphore).try_acquire_owned().ok();
         let long =
             if self.is_long_lived { Some(take(&self.requests.long_overdrafts)?) } else { None };
         Some(Overdraft { _any: take(&self.requests.overdrafts)?, _long: long })
     }
 
-    async fn next_overdraft(&self) -> Option<Overdraft> {
+    async fn acquire_overdraft(&self) -> Option<Overdraft> {
         let take = |semaphore: &Arc<Semaphore>| Arc::clone(semaphore).acquire_owned();
         let long = if self.is_long_lived {
             Some(take(&self.requests.long_overdrafts).await.ok()?)

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Blocking, Invocation};
 use flotilla_protocol::request::{Cause, Failure, FailureReason};
-use flotilla_types::{Counter, planted_bug};
+use flotilla_types::{Counter, PoolId, planted_bug};
 use std::pin::pin;
 use std::rc::Rc;
 
@@ -57,7 +57,7 @@ async fn wait(
     let words = &invocation.words;
     let word_bytes = size_of_val(&words[..]) + words.iter().map(Bytes::len).sum::<usize>();
     let bytes = command.keys.len() * KEY_BYTES + word_bytes;
-    let Some(_space) = service.shared.blocked_held.reserve(bytes) else {
+    let Some(_space) = service.settings().pools[PoolId::Blocked].reserve(bytes) else {
         let detail = "blocked clients wait for too many keys: use fewer, or raise --memory-bytes";
         let failure = Failure::not_applied(FailureReason::Overloaded, detail);
         return Ok(Some(service.failure_reply(failure)));

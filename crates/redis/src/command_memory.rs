@@ -58,7 +58,7 @@ impl Cost {
             return Err(too_large(format_args!("the command has {keys} keys"), keys_max));
         }
         if command.has(Flags::EXEC) {
-            let running_bytes = multi.operations() * Transaction::OPERATION_BYTES;
+            let running_bytes = multi.cost_in_operations() * Transaction::OPERATION_BYTES;
             return Ok(Cost { running_bytes, held_bytes: 0 });
         }
         let operations = keys.clamp(1, keys_max);

@@ -208,7 +208,7 @@ impl<'a> Connection<'a> {
 
     /// Counts the incomplete command and the open transaction, or drops them if they do not fit.
     async fn count_held_bytes(&mut self) {
-        let bytes_max = self.service.data_bytes_max();
+        let bytes_max = self.service.command_bytes_max();
         if self.reader.bytes() > bytes_max {
             let error = too_large("the command is too large", format_args!("{bytes_max} bytes"));
             self.reader.discard(error);

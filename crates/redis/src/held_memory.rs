@@ -5,7 +5,7 @@ use crate::Service;
 use crate::requests::MEMORY_WAIT_MAX;
 use flotilla_gateway::RequestPermit;
 use flotilla_protocol::request::{Failure, LARGE_REQUEST_BYTES};
-use flotilla_types::{Permit, SMALL_BYTES_MAX};
+use flotilla_types::{Permit, PoolId, SMALL_BYTES_MAX};
 
 #[derive(Default)]
 pub(crate) struct HeldMemory {
@@ -46,7 +46,11 @@ impl HeldMemory {
             _ => service.settings().admission.admit()?,
         };
         let is_small = bytes <= LARGE_REQUEST_BYTES;
-        let small = if is_small { service.shared.small_held.reserve(bytes) } else { None };
+        let small = if is_small {
+            service.settings().pools[PoolId::SmallHeld].reserve(bytes)
+        } else {
+            None
+        };
         if small.is_none() {
             permit.set_large();
         }

@@ -61,7 +61,7 @@ impl Replies {
         }
     }
 
-    /// About so many bytes will be added.
+    /// About this many bytes will be added.
     pub(crate) fn reserve(&mut self, bytes: usize) {
         self.tail.reserve(bytes.min(PIECE_BYTES));
     }

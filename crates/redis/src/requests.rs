@@ -128,7 +128,7 @@ impl Service {
         transaction: Transaction,
     ) -> Result<TransactionResult, Value> {
         let bytes = transaction.data_bytes();
-        let limit = self.data_bytes_max();
+        let limit = self.command_bytes_max();
         if bytes > limit {
             return Err(too_large(format_args!("the keys and values have {bytes} bytes"), limit));
         }

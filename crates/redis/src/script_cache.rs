@@ -210,7 +210,7 @@ async fn flush(service: &Service) -> Result<Value, Value> {
 }
 
 fn check_size(bytes: usize, service: &Service) -> Result<(), Failure> {
-    let limit = service.data_bytes_max();
+    let limit = service.command_bytes_max();
     if bytes <= limit {
         return Ok(());
     }

@@ -31,15 +31,11 @@ pub struct Settings {
 
 pub struct Shared {
     settings: Settings,
-    /// Incomplete commands and open transactions that count as small requests. Clients may keep
-    /// them for long, so they get only a part of that memory.
-    pub(crate) small_held: Pool,
+
     long_commands: PoolQueue,
     huge_commands: PoolQueue,
     pub(crate) scripts: ScriptCache,
     blocked: Blocked,
-    /// The commands and watches of blocked clients.
-    pub(crate) blocked_held: Pool,
 }
 
 pub struct Service {
@@ -55,12 +51,10 @@ impl Shared {
     pub fn new(settings: Settings) -> Arc<Shared> {
         let pools = &settings.pools;
         Arc::new(Shared {
-            small_held: pools[PoolId::SmallHeld].clone(),
             long_commands: PoolQueue::new(pools[PoolId::LongCommands].clone()),
             huge_commands: PoolQueue::new(pools[PoolId::HugeCommands].clone()),
             scripts: ScriptCache::new(settings.script_cache_bytes),
             blocked: Blocked::default(),
-            blocked_held: pools[PoolId::Blocked].clone(),
             settings,
         })
     }
@@ -120,7 +114,7 @@ impl Service {
         &self.shared.settings
     }
 
-    pub(crate) fn data_bytes_max(&self) -> usize {
+    pub(crate) fn command_bytes_max(&self) -> usize {
         self.settings().command_bytes_max
     }
 

@@ -14,10 +14,13 @@ pub const SMALL_BYTES_MAX: usize = 8 << 10;
 pub enum PoolId {
     SmallRequests,
     LargeRequests,
+    /// Incomplete commands and open transactions that count as small requests. Clients may keep
+    /// them for long, so they get only a part of that memory.
     SmallHeld,
     Pipelines,
     LongCommands,
     HugeCommands,
+    /// The commands and watches of blocked clients.
     Blocked,
     Reads,
     CallReplies,

@@ -9,7 +9,7 @@ use super::{Context, Stop};
 pub(super) struct Memory {
     /// Of this run. Below the limit of a call, a larger run ends with [`Stop::TooLarge`].
     bytes_max: usize,
-    /// By the replies so far, and the steps in progress.
+    /// The bytes of the replies so far, and of the steps in progress.
     held: usize,
     script: usize,
     /// What the last step held when it ended.
@@ -36,7 +36,7 @@ impl Context<'_> {
         self.memory.held = self.memory.held.saturating_sub(bytes);
     }
 
-    /// Fails unless so many more bytes fit.
+    /// Fails unless this many more bytes fit.
     #[inline]
     pub(crate) fn check_room(&self, bytes: usize) -> Result<(), Stop> {
         let total = self.used_bytes().saturating_add(bytes);

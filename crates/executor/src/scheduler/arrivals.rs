@@ -128,7 +128,9 @@ impl Scheduler {
     }
 
     pub(super) fn answer_late(&mut self, call: Box<PendingCall>) {
-        let cause = if call.conflicts > u32::from(call.is_slow()) {
+        // A slow call reserves its keys only after its first conflict.
+        let expected_conflicts = if call.is_slow() { 1 } else { 0 };
+        let cause = if call.conflicts > expected_conflicts {
             "other clients kept changing the keys of the call".to_owned()
         } else if call.waits_max() > 0 {
             "the call needs too many rows from other nodes or the disk, one at a time".to_owned()

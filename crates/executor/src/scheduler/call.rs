@@ -13,12 +13,12 @@ use std::time::Duration;
 
 /// The memory of a key in its call and in a queue of its own, without its name.
 const KEY_QUEUE_BYTES: usize = 256;
-/// A call waits for so many of its declared, first and last keys. Only checks decide, so
+/// A call waits for this many of its declared, first and last keys. Only checks decide, so
 /// the others need no queue.
 const QUEUED_KEYS_MAX: usize = 1024;
 /// A fetch is short if it does not add this many rows, and half of those so far.
 const FETCH_ROWS_MIN: usize = 8;
-/// After so many short fetches, a run waits for its rows. Otherwise the work would be quadratic.
+/// After this many short fetches, a run waits for its rows. Otherwise the work would be quadratic.
 const SHORT_FETCHES_MAX: u32 = 8;
 /// Each further run waits for this many times more rows. It guesses the rest, which is faster if
 /// they are absent.
@@ -153,7 +153,7 @@ impl PendingCall {
         self.overruns = self.overruns.max(1);
     }
 
-    /// Its last run has lacked so many rows.
+    /// Its last run has lacked this many rows.
     pub(super) fn note_fetch(&mut self, rows: usize) {
         if rows < FETCH_ROWS_MIN.max(self.fetched_rows / 2) {
             self.short_fetches += 1;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// A step that needs more rounds finds its pages one after the other.
 const ROUNDS_MAX: usize = 12;
-/// A slow disk reads so many pages within the time of a wait.
+/// A slow disk reads this many pages within the time of a wait.
 const PAGES_PER_WAIT: usize = 256;
 /// So many bytes of pages stay for later steps, which often need the same parents.
 const KEPT_BYTES_MAX: usize = 1 << 20;
@@ -61,7 +61,7 @@ impl<'a> WaitingRows<'a> {
     }
 
     /// The keys that it has fetched. The next run needs them too.
-    pub(super) fn into_keys(self) -> Fetched {
+    pub(super) fn into_fetched(self) -> Fetched {
         self.keys.into_inner()
     }
 
@@ -156,7 +156,8 @@ impl Source for WaitingRows<'_> {
     fn wait_for(&self, pages: &BTreeMap<Key, WantedPage>, step: Step, round: usize) {
         // The pass itself has a copy of the page, which does not fit its parent.
         if self.is_one_by_one.get() {
-            return self.has_failed.set(true);
+            self.has_failed.set(true);
+            return;
         }
         if round == 0 {
             self.drop_old_pages(step);
@@ -166,7 +167,8 @@ impl Source for WaitingRows<'_> {
         while !rest.is_empty() {
             let bytes = self.command_pages.borrow().bytes + self.batch_pages.borrow().bytes;
             if round >= ROUNDS_MAX || bytes > self.limits.page_bytes_max {
-                return self.is_one_by_one.set(true);
+                self.is_one_by_one.set(true);
+                return;
             }
             let Some(rows) = self.fetch(&rest[..rest.len().min(PAGES_PER_WAIT)]) else { return };
             assert!(!rows.is_empty(), "a wait brings a row");

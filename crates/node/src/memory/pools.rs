@@ -35,13 +35,13 @@ fn shared(id: PoolId, name: &'static str, bytes: usize) -> PoolLimit {
 
 impl PoolLimit {
     /// It accepts these bytes when it is almost full.
-    fn plus(self, overdraft_bytes: usize) -> PoolLimit {
+    fn with_overdraft(self, overdraft_bytes: usize) -> PoolLimit {
         PoolLimit { overdraft_bytes, ..self }
     }
 
     /// Its only user may have this size.
-    fn or_one(self, bytes: usize) -> PoolLimit {
-        self.plus(bytes.saturating_sub(self.bytes))
+    fn or_single_item(self, bytes: usize) -> PoolLimit {
+        self.with_overdraft(bytes.saturating_sub(self.bytes))
     }
 }
 
@@ -49,19 +49,25 @@ impl MemoryBudget {
     pub fn parts(&self) -> Vec<Part> {
         let command = self.command_bytes_max();
         let call_rows = own("rows of recent calls", self.call_row_bytes)
-            .plus(self.call_fetch_bytes + self.call_bytes);
+            .with_overdraft(self.call_fetch_bytes + self.call_bytes);
         let part = |name, share_bytes, pools| Part { name, share_bytes, pools };
         let single = |name, pool: PoolLimit| part(name, pool.bytes, vec![pool]);
         vec![
             single("caches", own("cached rows and blocks", self.cache_bytes)),
-            single("recent_rows", own("rows until a checkpoint", self.row_bytes()).plus(command)),
-            single("entries", own("Raft entries", self.entry_bytes()).plus(command)),
+            single(
+                "recent_rows",
+                own("rows until a checkpoint", self.row_bytes()).with_overdraft(command),
+            ),
+            single("entries", own("Raft entries", self.entry_bytes()).with_overdraft(command)),
             single("history", own("recent changes", self.history_bytes)),
             single("idempotency", own("results by idempotency key", self.idempotency_bytes)),
             part("waiting", self.waiting_bytes, self.waiting_pools()),
             part("requests", self.request_bytes, self.request_pools()),
             part("replies", self.reply_bytes, self.reply_pools()),
-            single("link_queues", own("messages of nodes", self.link_bytes).plus(4 * command)),
+            single(
+                "link_queues",
+                own("messages of nodes", self.link_bytes).with_overdraft(4 * command),
+            ),
             part("connections", self.connection_bytes, self.connection_pools()),
             part("calls", self.call_bytes, self.call_pools()),
             single("call_rows", call_rows),
@@ -87,9 +93,11 @@ impl MemoryBudget {
     fn waiting_pools(&self) -> Vec<PoolLimit> {
         let command = self.command_bytes_max();
         vec![
-            own("forwarded requests", self.waiting_bytes).plus(command),
-            own("prepared transactions", self.waiting_bytes).plus(self.waiting_bytes + command),
-            own("reserved keys of one shard", 2 * self.call_bytes).plus(self.call_fetch_bytes),
+            own("forwarded requests", self.waiting_bytes).with_overdraft(command),
+            own("prepared transactions", self.waiting_bytes)
+                .with_overdraft(self.waiting_bytes + command),
+            own("reserved keys of one shard", 2 * self.call_bytes)
+                .with_overdraft(self.call_fetch_bytes),
             own("cursors of scans", self.cursor_bytes()),
         ]
     }
@@ -100,14 +108,14 @@ impl MemoryBudget {
         let command = self.command_bytes_max();
         let keys = self.command_keys_max() * Transaction::OPERATION_BYTES;
         vec![
-            shared(SmallRequests, "requests up to 64 KiB", share / 2).plus(share / 2),
+            shared(SmallRequests, "requests up to 64 KiB", share / 2).with_overdraft(share / 2),
             // One of the two overdrafts can be an open transaction with its operations.
-            shared(LargeRequests, "larger requests", share / 2).plus(2 * command + keys / 2),
+            shared(LargeRequests, "larger requests", share / 2)
+                .with_overdraft(2 * command + keys / 2),
             shared(SmallHeld, "small open transactions", share / 4),
             shared(Pipelines, "parsed pipelines", share),
             shared(LongCommands, "parsed long commands", share),
-            shared(HugeCommands, "parsed commands above half of that", share)
-                .or_one(keys + command),
+            shared(HugeCommands, "parsed huge commands", share).or_single_item(keys + command),
             shared(Blocked, "blocked commands", share / 2),
         ]
     }
@@ -119,18 +127,19 @@ impl MemoryBudget {
         let results = self.result_bytes_max();
         let redis_replies = self.redis_reply_bytes_max();
         vec![
-            shared(Reads, "values of gets", share).plus(value),
-            shared(CallReplies, "further replies of calls", 32 * MIB).plus(results),
+            shared(Reads, "values of gets", share).with_overdraft(value),
+            shared(CallReplies, "further replies of calls", 32 * MIB).with_overdraft(results),
             own("first tries of transactions", self.first_result_bytes()),
             own("results up to 1 MiB", self.medium_result_bytes()),
-            own("larger results", self.large_result_bytes()).or_one(results),
+            own("larger results", self.large_result_bytes()).or_single_item(results),
             own("scans in progress", share),
-            shared(Watches, "changes for watches", share / 2).plus(value),
-            shared(Pages, "listed keys", share / 2).plus(value),
-            shared(Responses, "HTTP responses", share).or_one(results),
-            shared(Events, "encoded events", share / 2).or_one(value),
-            shared(Blocks, "blocks of backups", share / 2).or_one(value),
-            shared(RedisReplies, "encoded Redis replies", share).plus(redis_replies - share),
+            shared(Watches, "changes for watches", share / 2).with_overdraft(value),
+            shared(Pages, "listed keys", share / 2).with_overdraft(value),
+            shared(Responses, "HTTP responses", share).or_single_item(results),
+            shared(Events, "encoded events", share / 2).or_single_item(value),
+            shared(Blocks, "blocks of backups", share / 2).or_single_item(value),
+            shared(RedisReplies, "encoded Redis replies", share)
+                .with_overdraft(redis_replies - share),
             shared(RedisBacklogs, "commands behind unread replies", share),
         ]
     }
@@ -140,7 +149,8 @@ impl MemoryBudget {
             own("smallest buffers", self.connection_bytes),
             shared(PoolId::Buffers, "larger buffers", self.reply_bytes),
             // A socket keeps the bytes that it took while there were fewer connections.
-            own("unsent bytes in sockets", self.socket_bytes()).plus(3 * self.socket_bytes()),
+            own("unsent bytes in sockets", self.socket_bytes())
+                .with_overdraft(3 * self.socket_bytes()),
             own("lines of MONITOR", self.tool_bytes()),
             own("entries of SLOWLOG", self.tool_bytes()),
         ]
@@ -150,12 +160,12 @@ impl MemoryBudget {
         let share = self.call_bytes;
         let fetched = self.call_fetch_bytes;
         vec![
-            own("small waiting calls", share).plus(share / 2),
-            own("large waiting calls", share).plus(self.command_bytes_max()),
+            own("small waiting calls", share).with_overdraft(share / 2),
+            own("large waiting calls", share).with_overdraft(self.command_bytes_max()),
             own("small calls between runs", share),
             own("large calls between runs", fetched),
             own("the running quick call", self.quick_call_bytes),
-            own("the running large call", self.large_call_bytes).plus(fetched),
+            own("the running large call", self.large_call_bytes).with_overdraft(fetched),
         ]
     }
 
@@ -170,7 +180,8 @@ impl MemoryBudget {
         let messages = self.total_bytes / 12;
         vec![
             shared(PoolId::Subscriptions, "subscriptions", self.total_bytes / 8),
-            shared(PoolId::Messages, "unread messages", messages).plus(self.value_bytes_max),
+            shared(PoolId::Messages, "unread messages", messages)
+                .with_overdraft(self.value_bytes_max),
         ]
     }
 

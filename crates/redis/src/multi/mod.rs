@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const TRIES_MAX: usize = 16;
 /// A command with a large reply counts as this many bytes.
 const VERBOSE_BYTES: usize = 128 << 10;
-const OPERATION_BYTES: usize = size_of::<Operation>() + size_of::<Queued>();
+const QUEUED_OPERATION_BYTES: usize = size_of::<Operation>() + size_of::<Queued>();
 /// A running operation needs as much memory as this many arguments.
 const WORDS_PER_OPERATION: usize = 16;
 
@@ -63,17 +63,17 @@ impl Multi {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.data_bytes + self.operations * OPERATION_BYTES + self.words * size_of::<Bytes>()
+        self.data_bytes + self.operations * QUEUED_OPERATION_BYTES + self.words * size_of::<Bytes>()
     }
 
     /// About how much a command adds to [`Multi::bytes`].
     pub(crate) fn bytes_for(operations: usize, words: &[Bytes]) -> usize {
         let data_bytes: usize = words.iter().map(Bytes::len).sum();
-        data_bytes + operations * OPERATION_BYTES + size_of_val(words)
+        data_bytes + operations * QUEUED_OPERATION_BYTES + size_of_val(words)
     }
 
     /// The size of `EXEC`, as a number of operations.
-    pub(crate) fn operations(&self) -> usize {
+    pub(crate) fn cost_in_operations(&self) -> usize {
         self.operations.max(self.words / WORDS_PER_OPERATION)
     }
 
@@ -163,7 +163,7 @@ impl Multi {
         let words_max = (operations_max * WORDS_PER_OPERATION).max(ARGUMENTS_MAX as usize);
         let limits = [
             (self.operations + operations, operations_max, "operations"),
-            (self.data_bytes + bytes, service.data_bytes_max(), "bytes"),
+            (self.data_bytes + bytes, service.command_bytes_max(), "bytes"),
             (self.words, words_max, "arguments"),
         ];
         if let Some((_, limit, unit)) = limits.iter().find(|(size, limit, _)| size > limit) {

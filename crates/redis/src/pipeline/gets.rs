@@ -7,7 +7,7 @@ use flotilla_types::{Feature, Key, Operation, ShardId};
 
 /// Larger values cost more than their requests.
 const VALUE_BYTES_MAX: usize = 4 << 10;
-/// After a key that a batch has left out, so many runs try none. The next ones may be cold too.
+/// After a key that a batch has left out, this many runs try none. The next ones may be cold too.
 const UNBATCHED_RUNS: u8 = 4;
 
 impl Queued {
