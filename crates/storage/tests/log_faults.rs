@@ -243,6 +243,27 @@ fn spare_files_are_deleted_as_the_disk_fills() {
 }
 
 #[test]
+fn sync_after_a_roll_fills_only_one_step_of_the_next_spare_file() {
+    let disk = SimulatedDisk::new();
+    let options = LogOptions { segment_bytes: 4 << 20, ..LogOptions::default() };
+    let (mut log, _) = RaftLog::open(disk.clone(), options).expect("a new log");
+    let allocated_bytes = || -> u64 {
+        let names = disk.list().unwrap();
+        names.iter().map(|name| disk.len(&disk.open(name).unwrap()).unwrap()).sum()
+    };
+    append(&mut log, vec![created(1)]);
+    for index in 1..=160 {
+        let is_first_segment = log.stats().segment_count == 1;
+        let before = allocated_bytes();
+        append(&mut log, vec![entries(1, vec![entry(index, 1, 64 << 10)])]);
+        log.sync().expect("the disk works");
+        let filled = allocated_bytes() - before;
+        assert!(is_first_segment || filled <= 1 << 20, "entry {index} filled {filled} bytes");
+    }
+    assert_eq!(log.stats().segment_count, 4);
+}
+
+#[test]
 fn only_one_process_can_open_the_log() {
     let disk = SimulatedDisk::new();
     let (first, _) = open(&disk);

@@ -28,7 +28,7 @@ pub(super) struct Spares<F> {
     filling: Option<(F, u64)>,
     /// Number of the next spare file.
     next: u64,
-    /// Value of `bytes_appended` at the last fill step.
+    /// Value of `bytes_appended` at the last fill step, or when no step was needed.
     bytes_at_last_fill: u64,
 }
 
@@ -140,6 +140,8 @@ impl<D: Disk> RaftLog<D> {
     /// the roll tries again.
     pub(super) fn prepare_spare(&mut self) {
         if !self.spares.ready.is_empty() {
+            // Otherwise the first sync after the next roll would fill a whole file at once.
+            self.spares.bytes_at_last_fill = self.bytes_appended;
             return;
         }
         let appended = self.bytes_appended - self.spares.bytes_at_last_fill;
