@@ -89,6 +89,7 @@ impl Shards {
             StoreEvent::Damaged { replica, detail } => {
                 self.repairs.handle_damaged_rows(replica, &detail, &mut self.replicas, cx, turn)
             }
+            StoreEvent::CheckpointBegun => self.checkpoints.begin(cx.now.instant),
             StoreEvent::Advice(advice) => self.checkpoints.handle_advice(advice),
             StoreEvent::TableDamaged => self.disk.note_damaged_table(),
             StoreEvent::Failed { detail, disk_full: true } => {

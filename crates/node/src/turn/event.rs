@@ -123,6 +123,9 @@ pub enum StoreEvent {
     PartRead { to: ReplyTo, reply: Reply },
     /// A read, a scan or an outgoing snapshot found damaged rows.
     Damaged { replica: ReplicaKey, detail: String },
+    /// The store has begun a checkpoint because its recent rows are full. The checkpoint contains
+    /// all earlier results, and [`StoreEvent::Persisted`] follows.
+    CheckpointBegun,
     /// The advice of the store has changed.
     Advice(CheckpointAdvice),
     /// A table cannot be compacted. Only a restart gets rid of it.

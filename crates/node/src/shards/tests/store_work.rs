@@ -254,3 +254,16 @@ fn waiting_rewrites_are_limited_in_size() {
     test.flush();
     assert_eq!(test.turn.stats.refused, 1);
 }
+
+#[test]
+fn entries_in_a_checkpoint_of_the_store_do_not_count_for_the_next_one() {
+    let mut leader = Leader::new();
+    let bytes = leader.test.cx.config.memory.checkpoint_bytes;
+    leader.test.shards.checkpoints.note_applied(bytes / 2);
+    leader.handle(StoreEvent::CheckpointBegun);
+    leader.test.shards.checkpoints.note_applied(bytes - 1);
+    leader.handle(StoreEvent::Persisted(BTreeMap::new()));
+    assert!(!leader.checkpoints_at(1));
+    leader.test.shards.checkpoints.note_applied(1);
+    assert!(leader.checkpoints_at(1));
+}

@@ -73,6 +73,16 @@ impl<S: StateStore> Background<S> {
         }
     }
 
+    /// Begins a checkpoint that the node has not requested, if the recent rows need one. The node
+    /// is notified, because it would otherwise request another one for the same entries.
+    pub(super) fn begin_checkpoint_if_due(&self, worker: &StoreWorker<S>, mailbox: &Mailbox) {
+        // Only the calling thread sets the flag, so a result follows the event.
+        if !self.has_checkpoint.load(Ordering::Relaxed) && self.store.is_persist_due() {
+            self.post(StoreEvent::CheckpointBegun, mailbox);
+            self.begin_checkpoint(worker);
+        }
+    }
+
     fn run_checkpoints(&self, clock: &Clock, numbers: &StoreNumbers, mailbox: &Mailbox) {
         while let Some(mut checkpoint) = self.checkpoints.take_one() {
             let began = clock.instant();

@@ -136,13 +136,11 @@ impl<S: StateStore> ApplyThread<'_, S> {
     fn run(mut self, queue: &JobQueue<StoreJob>) {
         while self.take_jobs(queue, None) != Waited::Closed {
             while let Some(job) = self.jobs.pop_front() {
-                let is_persist = matches!(job, StoreJob::Persist);
-                if is_persist || lock(self.worker).store().is_persist_due() {
+                if matches!(job, StoreJob::Persist) {
                     self.background.begin_checkpoint(&lock(self.worker));
-                }
-                if is_persist {
                     continue;
                 }
+                self.background.begin_checkpoint_if_due(&lock(self.worker), self.mailbox);
                 let has_backlog = self.run_job(job) > self.effort_bytes_max;
                 // New jobs may pass a backlog. A stop does not wait for it: the log has its
                 // entries.
