@@ -10,7 +10,7 @@ use super::executor::ExecutorThreads;
 use super::mailbox::Report;
 use super::relay::{Delivery, Outbox, Relay};
 use super::shared_node::NodeCopy;
-use super::threads::{FilesThread, LogThread, Readers, StoreThread, Watch};
+use super::threads::{FilesThread, LogThread, Readers, Rotation, StoreThread, Watch};
 use super::tickets::ThreadNumber;
 use super::{Runtime, Shared};
 use crate::host::async_thread::{Spawner, TaskQueue};
@@ -63,6 +63,8 @@ pub(crate) struct Driver<S> {
     is_reserve_spent: bool,
     files: FilesThread,
     compactions: CompactionProgress,
+    /// The epoch of the control state that the rotation of compactions follows.
+    rotation_epoch: Option<u64>,
     /// The last advice that the node got.
     advice: CheckpointAdvice,
     /// Empty between turns. Only the memory is reused.
@@ -129,6 +131,7 @@ impl<S: StateStore> Driver<S> {
             is_reserve_spent: false,
             disk_pace: DiskPace::default(),
             compactions: CompactionProgress::default(),
+            rotation_epoch: None,
             reports: Vec::new(),
             events: VecDeque::new(),
         }
@@ -362,10 +365,22 @@ impl<S: StateStore> Driver<S> {
     }
 
     fn check(&mut self) -> Result<(), String> {
+        self.update_rotation();
         self.check_disk();
         self.check_threads()?;
         self.fail_overdue_requests();
         Ok(())
+    }
+
+    fn update_rotation(&mut self) {
+        let epoch = self.published.epoch;
+        if self.rotation_epoch.replace(epoch) == Some(epoch) {
+            return;
+        }
+        let node = self.shared.node.lock();
+        let rotation = Rotation::of(node.id(), node.control());
+        drop(node);
+        *self.runtime.rotation.lock().expect("no thread panics with this lock") = rotation;
     }
 
     fn check_disk(&mut self) {

@@ -49,9 +49,12 @@ use relay::ReadCounts;
 use shared_node::SharedNode;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::SystemTime;
-use threads::{LogNumbers, LogThread, ReadPools, Readers, StoreContext, StoreNumbers, StoreThread};
+use threads::{
+    LogNumbers, LogThread, PacerInputs, ReadPools, Readers, Rotation, StoreContext, StoreNumbers,
+    StoreThread,
+};
 use tickets::ThreadNumber;
 
 /// A running node, as the loop's thread sees it. Other threads have only a [`NodeHandle`].
@@ -65,6 +68,7 @@ pub(crate) struct Runtime {
     executor: Arc<Stats>,
     log: Arc<LogNumbers>,
     store: Arc<StoreNumbers>,
+    rotation: Arc<Mutex<Rotation>>,
     store_memory: Box<dyn Fn() -> StoreMemory>,
     read_pools: Arc<ReadPools>,
     disk_space: Cell<Option<Space>>,
@@ -124,7 +128,9 @@ impl Runtime {
         let rows = parts.store.store().clone();
         let readers = Readers::start(parts.store.store().clone(), &context);
         let log = LogThread::start(parts.log, clock, Arc::clone(&mailbox));
-        let store = StoreThread::start(parts.store, &readers, context);
+        let rotation = Arc::default();
+        let pacer_inputs = PacerInputs { log: log.numbers(), rotation: Arc::clone(&rotation) };
+        let store = StoreThread::start(parts.store, &readers, context, pacer_inputs);
         let (loop_thread, calls) = Spawner::with_queue();
         let node = SharedNode::new(parts.node);
         let shared = Arc::new(Shared {
@@ -149,6 +155,7 @@ impl Runtime {
             executor: Arc::default(),
             log: log.numbers(),
             store: store.numbers(),
+            rotation,
             read_pools: readers.pools(),
             disk_space: Cell::new(None),
             certificate: parts.certificate,

@@ -93,6 +93,16 @@ pub struct StoreMemory {
     pub index_bytes: u64,
 }
 
+/// Decides when a compaction pauses. The store ignores it while compactions are urgent.
+pub trait CompactionPacer: std::fmt::Debug + Send {
+    /// A compaction has written rows of this size before compression.
+    fn note_written(&mut self, bytes: u64);
+
+    /// Either returns `false` at once, or blocks for some milliseconds and returns `true`. The
+    /// store then asks again, unless the compaction has become urgent or must end.
+    fn pause(&mut self) -> bool;
+}
+
 /// The rows of a node. Clones share the store.
 pub trait StateStore: Clone + Send + Sync + 'static {
     type View: StoreView;
@@ -143,6 +153,9 @@ pub trait StateStore: Clone + Send + Sync + 'static {
     fn compact(&self) -> Result<bool, StoreError> {
         Ok(false)
     }
+
+    /// Without a pacer, compactions never pause.
+    fn set_compaction_pacer(&self, _pacer: Box<dyn CompactionPacer>) {}
 
     /// Changes while a compaction makes progress.
     fn compaction_progress(&self) -> Duration {

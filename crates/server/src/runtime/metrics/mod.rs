@@ -411,6 +411,20 @@ fn write_store(exposition: &mut Exposition, node: &NodeStats, store: &StoreNumbe
             "Jobs of the apply thread that took more than 100 ms.",
             store.stalls.get(),
         ),
+        Sample::counter(
+            "flotilla_store_compacted_bytes_total",
+            "Bytes of rows that compactions wrote, before compression.",
+            store.compacted_bytes.get(),
+        ),
+        Sample {
+            name: "flotilla_store_compaction_pause_seconds_total",
+            help: "Time that compactions paused for other nodes or for slow syncs.",
+            kind: MetricKind::Counter,
+            labels: &[],
+            value: MetricValue::Real(
+                Duration::from_nanos(store.compaction_pause_nanos.get()).as_secs_f64(),
+            ),
+        },
         Sample::gauge(
             "flotilla_store_disk_bytes",
             "Approximate size of the store on disk.",

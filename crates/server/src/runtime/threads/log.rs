@@ -27,12 +27,19 @@ const FULL_PAUSE: Duration = Duration::from_millis(200);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Each sync changes the recent average by one part in this many.
 const SYNCS_AVERAGED: u64 = 32;
+/// The same for the usual time. Under load, it spans many windows for compactions.
+const USUAL_SYNCS_AVERAGED: u64 = 16_384;
 
 #[derive(Debug, Default)]
 pub(crate) struct LogNumbers {
     pub(crate) sync_time: Histogram,
     /// The moving average, which starts at zero.
     pub(crate) sync_nanos_recent: Counter,
+    /// The moving average over a much longer time, which starts at the first sync.
+    pub(super) sync_nanos_usual: Counter,
+    /// The end of the last sync.
+    pub(super) synced_at_nanos: Counter,
+    syncs: Counter,
     pub(crate) batches: Counter,
     pub(crate) bytes: Counter,
     pub(crate) moved_bytes: Counter,
@@ -72,6 +79,10 @@ impl LogNumbers {
         let average = self.sync_nanos_recent.get();
         let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         self.sync_nanos_recent.set(average - average / SYNCS_AVERAGED + nanos / SYNCS_AVERAGED);
+        self.syncs.add(1);
+        let count = self.syncs.get().min(USUAL_SYNCS_AVERAGED);
+        let usual = self.sync_nanos_usual.get();
+        self.sync_nanos_usual.set(usual - usual / count + nanos / count);
     }
 
     fn publish(&self, log: &RaftLog<FileDisk>) {
@@ -157,7 +168,9 @@ impl LogWriter<'_> {
         if must_sync {
             let began = self.clock.instant();
             self.log.sync()?;
-            self.numbers.record_sync(self.clock.instant().saturating_since(began));
+            let ended = self.clock.instant();
+            self.numbers.record_sync(ended.saturating_since(began));
+            self.numbers.synced_at_nanos.set(ended.as_nanos());
             self.needs_seal = !self.log.has_sector_checksums();
         }
         if let Some(job) = last {
@@ -210,5 +223,20 @@ mod tests {
         assert!((9..=10).contains(&sync(200, 10)));
         assert!((70..=75).contains(&sync(1, 2_000)));
         assert!(sync(100, 300) > 280);
+    }
+
+    #[test]
+    fn usual_time_starts_at_the_first_sync_and_follows_only_lasting_changes() {
+        let numbers = LogNumbers::default();
+        let usual_ms_after = |count: usize, micros: u64| {
+            for _ in 0..count {
+                numbers.record_sync(Duration::from_micros(micros));
+            }
+            numbers.sync_nanos_usual.get() / 1_000_000
+        };
+        assert_eq!(usual_ms_after(1, 3_000), 3);
+        assert_eq!(usual_ms_after(20_000, 3_000), 3);
+        assert_eq!(usual_ms_after(500, 9_500), 3);
+        assert_eq!(usual_ms_after(60_000, 9_500), 9);
     }
 }

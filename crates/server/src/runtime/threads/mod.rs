@@ -5,19 +5,23 @@
 //! process must end.
 
 mod background;
+mod compaction_pacer;
 mod files;
 mod log;
 mod pace;
 mod pool;
 mod prefetch;
 mod read;
+mod rotation;
 mod store;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use compaction_pacer::PacerInputs;
 pub(crate) use files::FilesThread;
 pub(crate) use log::{LogNumbers, LogThread};
 pub(crate) use read::{ReadPools, Readers};
+pub(crate) use rotation::Rotation;
 pub(crate) use store::{StoreNumbers, StoreThread};
 
 use crate::host::clock::Clock;

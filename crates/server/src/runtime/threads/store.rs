@@ -4,6 +4,7 @@
 //! While it is idle, the loop runs a quick job itself. That saves a write two hand-offs.
 
 use super::background::Background;
+use super::compaction_pacer::{Pacer, PacerInputs};
 use super::prefetch::PoolPrefetcher;
 use super::{Readers, StoreContext, Watch, Worker};
 use crate::host::clock::Clock;
@@ -17,7 +18,7 @@ use flotilla_storage::store::StateStore;
 use flotilla_types::Instant;
 use std::cell::Cell;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 /// Runs of entries in a merged job. The first results wait for the last ones.
@@ -33,6 +34,8 @@ pub(crate) struct StoreNumbers {
     pub(crate) entries: Counter,
     pub(crate) persist_time: Histogram,
     pub(crate) stalls: Counter,
+    pub(crate) compacted_bytes: Counter,
+    pub(crate) compaction_pause_nanos: Counter,
     pub(crate) disk_bytes: Counter,
 }
 
@@ -43,6 +46,7 @@ impl StoreThread {
         mut worker: StoreWorker<S>,
         readers: &Readers<S>,
         context: StoreContext,
+        pacer_inputs: PacerInputs,
     ) -> StoreThread {
         let StoreContext { budget, failure, unread, clock, mailbox } = context;
         let store = worker.store().clone();
@@ -53,9 +57,15 @@ impl StoreThread {
         let background = Arc::new(Background::new(worker.store().clone(), failure, unread));
         let shared_mailbox = Arc::clone(&mailbox);
         let worker = Arc::new(Mutex::new(worker));
-        let shortcut = (Arc::downgrade(&worker), Arc::downgrade(&background), Arc::clone(&mailbox));
+        let shared = SharedWithLoop {
+            worker: Arc::downgrade(&worker),
+            background: Arc::downgrade(&background),
+            mailbox: Arc::clone(&mailbox),
+        };
         let mut thread =
             Worker::spawn("apply", mailbox, numbers, move |queue, watch, mailbox, numbers| {
+                let pacer = Pacer::new(pacer_inputs, Arc::clone(numbers), clock);
+                lock(&worker).store().set_compaction_pacer(Box::new(pacer));
                 let threads = background.start(clock, Arc::clone(numbers), shared_mailbox);
                 let apply = ApplyThread {
                     worker: &worker,
@@ -75,29 +85,43 @@ impl StoreThread {
                     let _ = thread.join();
                 }
             });
-        let numbers = thread.numbers();
-        let (worker, background, mailbox) = shortcut;
-        let passed_on = Cell::new(Instant::ZERO);
-        thread.shortcut = Box::new(move |job| {
-            let began = clock.instant();
-            // The thread must still publish the size of the store, which may wait for a lock.
-            if began.saturating_since(passed_on.get()) >= PUBLISH_INTERVAL {
-                passed_on.set(began);
-                return Some(job);
-            }
-            let Some((worker, background)) = worker.upgrade().zip(background.upgrade()) else {
-                return Some(job);
-            };
-            let mut worker = lock(&worker);
-            if !worker.is_quick(&job) {
-                return Some(job);
-            }
-            let event = worker.run(job)?;
-            numbers.note_job(&event, clock.instant().saturating_since(began));
-            background.post(event, &mailbox);
-            None
-        });
+        thread.shortcut = Box::new(shortcut(shared, thread.numbers(), clock));
         thread
+    }
+}
+
+/// The parts of the apply thread that the loop also uses. They do not keep the store open.
+struct SharedWithLoop<S: StateStore> {
+    worker: Weak<Mutex<StoreWorker<S>>>,
+    background: Weak<Background<S>>,
+    mailbox: Arc<Mailbox>,
+}
+
+/// Runs a quick job, and returns any other. The apply thread must be idle.
+fn shortcut<S: StateStore>(
+    SharedWithLoop { worker, background, mailbox }: SharedWithLoop<S>,
+    numbers: Arc<StoreNumbers>,
+    clock: Clock,
+) -> impl Fn(StoreJob) -> Option<StoreJob> {
+    let passed_on = Cell::new(Instant::ZERO);
+    move |job| {
+        let began = clock.instant();
+        // The thread must still publish the size of the store, which may wait for a lock.
+        if began.saturating_since(passed_on.get()) >= PUBLISH_INTERVAL {
+            passed_on.set(began);
+            return Some(job);
+        }
+        let Some((worker, background)) = worker.upgrade().zip(background.upgrade()) else {
+            return Some(job);
+        };
+        let mut worker = lock(&worker);
+        if !worker.is_quick(&job) {
+            return Some(job);
+        }
+        let event = worker.run(job)?;
+        numbers.note_job(&event, clock.instant().saturating_since(began));
+        background.post(event, &mailbox);
+        None
     }
 }
 

@@ -14,6 +14,7 @@ pub mod fuzzing;
 mod gaps;
 mod garbage;
 mod options;
+mod pacing;
 mod progress;
 mod samples;
 mod sizing;
@@ -24,7 +25,9 @@ mod verify;
 mod writeback;
 
 use super::row_cache::{RowCache, WrittenKeys};
-use super::{CheckpointAdvice, RowWrite, StateStore, StoreError, StoreMemory, WriteBatch};
+use super::{
+    CheckpointAdvice, CompactionPacer, RowWrite, StateStore, StoreError, StoreMemory, WriteBatch,
+};
 use crate::disk::{Disk, DiskError, FileDisk, KnownFiles, LostFile};
 use bytes::Bytes;
 use compaction_watch::{CompactionWatches, Compactions};
@@ -118,6 +121,7 @@ impl EngineStore {
             )))))
             .open()
             .map_err(|error| store_error("opening", error))?;
+        compactions.pacing.note_runs(tree.l0_run_count());
         compactions.writeback.get_or_init(|| Writeback::new(&tree));
         // The engine does not restore its numbers, which decide which of two values is newer.
         let next = tree.get_highest_seqno().unwrap_or_default() + 1;
@@ -194,6 +198,7 @@ impl Engine {
             return;
         }
         let tables = Tables::of(&self.tree(), number, &mut held);
+        self.compactions.pacing.note_runs(tables.uncompacted_runs);
         *lock(&self.newest) = tables;
     }
 
@@ -390,6 +395,10 @@ impl StateStore for EngineStore {
             Ok(false) | Err(_) => {}
         }
         if engine.compactions.is_stopped() { Ok(false) } else { compacted }
+    }
+
+    fn set_compaction_pacer(&self, pacer: Box<dyn CompactionPacer>) {
+        self.0.compactions.pacing.set_pacer(pacer);
     }
 
     fn compaction_progress(&self) -> Duration {

@@ -1,6 +1,7 @@
 //! Estimates the space of deleted rows from keys that are spread evenly over each table.
 
 use super::tables::Tables;
+use super::writeback::PART_BYTES;
 use super::{Compactions, store_error};
 use crate::store::StoreError;
 use lsm_tree::{Table, TableId, UserKey};
@@ -27,9 +28,10 @@ impl Samples {
         for table in tables.iter().take_while(|_| !compactions.is_stopped()) {
             let keys = match self.0.entry(table.id()) {
                 Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(new) => {
-                    new.insert(choose(table).map_err(|error| store_error("reading rows", error))?)
-                }
+                Entry::Vacant(new) => new.insert(
+                    choose(table, compactions)
+                        .map_err(|error| store_error("reading rows", error))?,
+                ),
             };
             for key in &*keys {
                 if tombstones.find(key)?.is_some_and(|row| row.is_tombstone()) {
@@ -42,14 +44,19 @@ impl Samples {
 }
 
 /// Keys at equal distances in bytes. The distance doubles whenever there are too many.
-fn choose(table: &Table) -> lsm_tree::Result<Vec<UserKey>> {
+fn choose(table: &Table, compactions: &Compactions) -> lsm_tree::Result<Vec<UserKey>> {
     let mut keys = Vec::new();
     // A prime, so that the samples do not follow a regular pattern of deletes.
     let mut distance = 61;
     let mut bytes = 0;
+    let mut part_end = PART_BYTES;
     for row in table.scan()? {
         let row = row?;
         bytes += row.key.user_key.len() + row.value.len();
+        if bytes >= part_end {
+            part_end = bytes + PART_BYTES;
+            compactions.wait_for_pacer();
+        }
         while keys.len() * distance < bytes {
             // A copy, because the key shares the memory of its block.
             keys.push(UserKey::from(&*row.key.user_key));

@@ -5,6 +5,7 @@ use super::*;
 use crate::store::StoreView;
 use flotilla_types::{ByteSize, Rng};
 use std::ops::ControlFlow;
+use std::sync::mpsc;
 
 fn open(options: EngineOptions) -> (tempfile::TempDir, EngineStore) {
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -368,4 +369,55 @@ fn search_for_garbage_takes_several_steps_and_rests_until_tables_change() {
     let before = read_bytes();
     compact_all(&store);
     assert!(read_bytes() - before < 1_000);
+}
+
+/// Pauses until the test no longer receives. Each pause ends when the test drops the sender.
+#[derive(Debug)]
+struct ManualPacer(mpsc::Sender<Option<mpsc::Sender<()>>>);
+
+impl CompactionPacer for ManualPacer {
+    fn note_written(&mut self, _bytes: u64) {}
+
+    fn pause(&mut self) -> bool {
+        let (pause, ended) = mpsc::channel();
+        self.0.send(Some(pause)).is_ok() && ended.recv().is_err()
+    }
+}
+
+/// Runs a compaction of four runs, and calls `act` during each pause. Returns their number.
+fn count_pauses(store: &EngineStore, act: impl Fn()) -> usize {
+    for _ in 0..4 {
+        write(store, 0..600, Some(&[7; 4096]));
+    }
+    let (sender, pauses) = mpsc::channel();
+    store.set_compaction_pacer(Box::new(ManualPacer(sender.clone())));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let compacted = store.compact();
+            let _ = sender.send(None);
+            compacted.expect("no fault");
+        });
+        let mut count = 0;
+        for _pause in pauses.into_iter().map_while(|pause| pause).take(RUNS_SLOW / 2) {
+            act();
+            count += 1;
+        }
+        count
+    })
+}
+
+#[test]
+fn checkpoints_pass_a_paused_compaction_until_it_is_urgent() {
+    let (_directory, store) = open(EngineOptions::default());
+    let pauses = count_pauses(&store, || write(&store, [1], Some(b"new")));
+    assert_eq!(pauses, pacing::RUNS_URGENT - 4);
+    assert_eq!(store.0.tables().uncompacted_runs, pauses);
+    assert_eq!(store.get(b"000001").expect("no fault"), Some("new".into()));
+}
+
+#[test]
+fn stop_ends_a_paused_compaction() {
+    let (_directory, store) = open(EngineOptions::default());
+    assert_eq!(count_pauses(&store, || store.stop_compacting()), 1);
+    assert_eq!(store.0.tables().uncompacted_runs, 4);
 }

@@ -7,7 +7,7 @@ use lsm_tree::{AnyTree, SequenceNumberCounter};
 use std::path::PathBuf;
 
 /// The disk writes each part of this size at once.
-const PART_BYTES: usize = 1 << 20;
+pub(super) const PART_BYTES: usize = 1 << 20;
 /// The engine does not say which table a row goes to. A checkpoint and a compaction write at the
 /// same time, so it is one of the newest few.
 const NEWEST_TABLES: u64 = 4;

@@ -18,7 +18,9 @@ mod view;
 pub use view::RecentView;
 
 use super::memtable::{Memtable, Row, SortedRows};
-use super::{CheckpointAdvice, Persist, StateStore, StoreError, StoreMemory, WriteBatch};
+use super::{
+    CheckpointAdvice, CompactionPacer, Persist, StateStore, StoreError, StoreMemory, WriteBatch,
+};
 use crate::disk::{KnownFiles, LostFile};
 use bytes::Bytes;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -221,6 +223,10 @@ impl<S: StateStore> StateStore for RecentStore<S> {
 
     fn compact(&self) -> Result<bool, StoreError> {
         self.engine.compact()
+    }
+
+    fn set_compaction_pacer(&self, pacer: Box<dyn CompactionPacer>) {
+        self.engine.set_compaction_pacer(pacer);
     }
 
     fn compaction_progress(&self) -> Duration {
