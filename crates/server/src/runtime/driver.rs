@@ -380,6 +380,8 @@ impl<S: StateStore> Driver<S> {
         let node = self.shared.node.lock();
         let rotation = Rotation::of(node.id(), node.control());
         drop(node);
+        let lead_bytes = rotation.checkpoint_lead(self.runtime.memory.checkpoint_bytes);
+        self.readers.store().set_checkpoint_lead(lead_bytes);
         *self.runtime.rotation.lock().expect("no thread panics with this lock") = rotation;
     }
 

@@ -80,6 +80,8 @@ pub struct CheckpointAdvice {
     pub remaining: Option<u64>,
     /// Scans keep reading deleted rows in memory, which a checkpoint removes from there.
     pub speeds_up_scans: bool,
+    /// A checkpoint is due this much before its full size.
+    pub lead_bytes: usize,
 }
 
 /// The memory that a store uses now.
@@ -135,6 +137,10 @@ pub trait StateStore: Clone + Send + Sync + 'static {
     fn is_persist_due(&self) -> bool {
         false
     }
+
+    /// Makes checkpoints due this much before their full size, so that replicas with the same rows
+    /// write them at different times. It does not apply while few checkpoints remain.
+    fn set_checkpoint_lead(&self, _bytes: usize) {}
 
     /// Writes rows in the order of their keys, atomically and durably. If the disk is full, nothing
     /// is written, and the store can still be used.

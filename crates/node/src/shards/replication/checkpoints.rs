@@ -73,7 +73,12 @@ impl Checkpoints {
 
     /// Whether one runs, or will begin once these entries are applied.
     pub(crate) fn is_expected(&self, unapplied_bytes: usize, cx: &Context) -> bool {
-        self.is_running || self.applied_bytes + unapplied_bytes >= cx.config.memory.checkpoint_bytes
+        self.is_running || self.is_full(unapplied_bytes, cx)
+    }
+
+    fn is_full(&self, unapplied_bytes: usize, cx: &Context) -> bool {
+        let bytes = self.applied_bytes + unapplied_bytes;
+        bytes + self.advice.lead_bytes >= cx.config.memory.checkpoint_bytes
     }
 
     pub(crate) fn handle_advice(&mut self, advice: CheckpointAdvice) {
@@ -119,14 +124,14 @@ impl Checkpoints {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        if self.applied_bytes >= cx.config.memory.checkpoint_bytes {
+        if self.is_full(0, cx) {
             self.begin_if_due(replicas, disk, cx, turn);
         }
     }
 
     fn is_due(&self, replicas: &Replicas, disk: &Disk, cx: &Context) -> bool {
         // Never rationed: a log that fills the disk would refuse deletes too.
-        if self.applied_bytes >= cx.config.memory.checkpoint_bytes {
+        if self.is_full(0, cx) {
             return true;
         }
         let Checkpoints { advice, effort_bytes, shrunk_bytes, .. } = *self;

@@ -75,7 +75,7 @@ impl Leader {
     fn set_remaining(&mut self, count: u64) {
         self.handle(StoreEvent::Advice(CheckpointAdvice {
             remaining: Some(count),
-            speeds_up_scans: false,
+            ..Default::default()
         }));
     }
 
@@ -198,7 +198,10 @@ fn freed_space_and_slow_scans_cause_a_checkpoint_soon() {
     assert!(!leader.checkpoints_at(100));
     leader.write(&put("big", 0));
     assert!(leader.checkpoints_at(100));
-    leader.handle(StoreEvent::Advice(CheckpointAdvice { remaining: None, speeds_up_scans: true }));
+    leader.handle(StoreEvent::Advice(CheckpointAdvice {
+        speeds_up_scans: true,
+        ..Default::default()
+    }));
     assert!(!leader.checkpoints_at(101));
     assert!(leader.checkpoints_at(120));
 }
@@ -265,5 +268,16 @@ fn entries_in_a_checkpoint_of_the_store_do_not_count_for_the_next_one() {
     leader.handle(StoreEvent::Persisted(BTreeMap::new()));
     assert!(!leader.checkpoints_at(1));
     leader.test.shards.checkpoints.note_applied(1);
+    assert!(leader.checkpoints_at(1));
+}
+
+#[test]
+fn checkpoint_begins_earlier_by_the_advised_lead() {
+    let mut leader = Leader::new();
+    let bytes = leader.test.cx.config.memory.checkpoint_bytes;
+    leader.test.shards.checkpoints.note_applied(bytes - 10_000);
+    assert!(!leader.checkpoints_at(1));
+    leader
+        .handle(StoreEvent::Advice(CheckpointAdvice { lead_bytes: 10_000, ..Default::default() }));
     assert!(leader.checkpoints_at(1));
 }

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// Much longer than the usual difference between clocks.
 const WINDOW_MS: u64 = 500;
+/// The sizes of checkpoints differ by less than one part in this many.
+const CHECKPOINT_LEAD_PART: usize = 5;
 
 /// The repeating windows, as one node sees them. At least one is its own.
 #[derive(Debug)]
@@ -66,6 +68,11 @@ impl Rotation {
         Duration::from_millis(start_ms.saturating_sub(wall.0 % WINDOW_MS))
     }
 
+    /// By how much this node's checkpoints are smaller. No partner has the same value.
+    pub(crate) fn checkpoint_lead(&self, checkpoint_bytes: usize) -> usize {
+        checkpoint_bytes / CHECKPOINT_LEAD_PART * self.windows_until_own(0) / self.is_own.len()
+    }
+
     fn windows_until_own(&self, from: usize) -> usize {
         self.is_own.iter().cycle().skip(from).take_while(|is_own| !**is_own).count()
     }
@@ -108,5 +115,10 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn partners_write_checkpoints_of_different_sizes() {
+        assert_eq!(three_nodes().map(|node| node.checkpoint_lead(1_500)), [0, 100, 200]);
     }
 }

@@ -408,7 +408,7 @@ impl StateStore for EngineStore {
     fn checkpoint_advice(&self) -> CheckpointAdvice {
         let runs = self.0.tables().uncompacted_runs;
         let remaining = (runs >= RUNS_SLOW).then(|| RUNS_END.saturating_sub(runs) as u64);
-        CheckpointAdvice { remaining, speeds_up_scans: false }
+        CheckpointAdvice { remaining, ..CheckpointAdvice::default() }
     }
 
     fn check_files(&self, known: &mut KnownFiles) -> Result<(), LostFile> {

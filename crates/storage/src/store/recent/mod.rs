@@ -37,6 +37,7 @@ pub struct RecentStore<S> {
     engine: S,
     /// From this size on, a checkpoint is due. At one and a half times as much, writes wait.
     checkpoint_bytes: usize,
+    lead_bytes: Arc<AtomicUsize>,
     layers: Arc<RwLock<Layers>>,
     checkpoints: Arc<(Mutex<Checkpoints>, Condvar)>,
 }
@@ -71,6 +72,7 @@ impl<S: StateStore> RecentStore<S> {
         RecentStore {
             engine,
             checkpoint_bytes,
+            lead_bytes: Arc::default(),
             layers: Arc::default(),
             checkpoints: Arc::default(),
         }
@@ -235,9 +237,11 @@ impl<S: StateStore> StateStore for RecentStore<S> {
 
     fn checkpoint_advice(&self) -> CheckpointAdvice {
         let scanned = self.read().scanned_tombstones.load(Relaxed);
+        let remaining = self.engine.checkpoint_advice().remaining;
         CheckpointAdvice {
+            remaining,
             speeds_up_scans: scanned >= SCANNED_TOMBSTONES_MAX,
-            ..self.engine.checkpoint_advice()
+            lead_bytes: if remaining.is_some() { 0 } else { self.lead_bytes.load(Relaxed) },
         }
     }
 
@@ -250,7 +254,14 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     }
 
     fn is_persist_due(&self) -> bool {
-        self.read().recent.memory_bytes() > self.checkpoint_bytes
+        let bytes = self.read().recent.memory_bytes();
+        // Each job of the apply thread asks, and the advice takes further locks.
+        let may_be_due = bytes + self.lead_bytes.load(Relaxed) > self.checkpoint_bytes;
+        may_be_due && bytes + self.checkpoint_advice().lead_bytes > self.checkpoint_bytes
+    }
+
+    fn set_checkpoint_lead(&self, bytes: usize) {
+        self.lead_bytes.store(bytes, Relaxed);
     }
 
     fn view(&self) -> Result<RecentView<S::View>, StoreError> {

@@ -201,3 +201,15 @@ fn rows_stay_within_three_checkpoints() {
     }
     assert!((25_000..31_000).contains(&peak), "{peak}");
 }
+
+#[test]
+fn lead_makes_a_checkpoint_due_earlier() {
+    let store = RecentStore::with_checkpoint_bytes(SimulatedStore::new(), 1 << 20);
+    let mut batch = WriteBatch::default();
+    batch.put("k".into(), vec![0; 900 << 10].into());
+    store.write(batch).expect("no faults");
+    assert!(!store.is_persist_due());
+    store.set_checkpoint_lead(128 << 10);
+    assert!(store.is_persist_due());
+    assert_eq!(store.checkpoint_advice().lead_bytes, 128 << 10);
+}
