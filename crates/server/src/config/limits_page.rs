@@ -4,8 +4,8 @@
 
 use super::memory::choose_default;
 use super::{Limits, Settings};
+use crate::config::executor::executor_options;
 use crate::host::memory::HostMemory;
-use crate::runtime::executor::executor_options;
 use flotilla_api::redis::ARGUMENTS_MAX;
 use flotilla_commands::{Blocking, CallLimits};
 use flotilla_node::memory::{MemoryBudget, PoolLimit};

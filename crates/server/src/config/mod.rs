@@ -4,6 +4,7 @@
 //! `config/flotilla.toml` documents all settings. A test compares it with [`Settings`].
 
 mod addresses;
+pub(crate) mod executor;
 mod file;
 mod limits;
 #[cfg(test)]

@@ -20,11 +20,11 @@ mod input;
 mod operator;
 mod transport;
 
+use crate::config::executor::executor_options;
 use crate::listener::ListenerOptions;
 use crate::listener::clients::Client;
 use crate::listener::redis_metrics::RedisMetrics;
 use crate::listener::serve::{ConnectionQueue, Service, Tasks};
-use crate::runtime::executor::executor_options;
 use crate::runtime::handle::NodeHandle;
 use activity::{Activity, Registration, SWEEP_INTERVAL};
 use bytes::Bytes;

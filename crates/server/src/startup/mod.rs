@@ -19,6 +19,7 @@ mod stop;
 
 pub use error::ServerError;
 
+use crate::config::executor::executor_options;
 use crate::config::{Api, ServerConfig, Settings};
 use crate::convert;
 use crate::host::async_thread::local_runtime;
@@ -31,7 +32,6 @@ use crate::listener::ListenerOptions;
 use crate::listener::audit::AuditLog;
 use crate::peer::{self, LinkOptions};
 use crate::runtime::driver::Driver;
-use crate::runtime::executor::executor_options;
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::{Parts, Runtime};
 use crate::tls::{Certificate, NodeKey};

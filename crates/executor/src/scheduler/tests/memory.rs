@@ -151,3 +151,15 @@ fn calls_that_grow_large_run_one_at_a_time() {
     assert_eq!(count(&rig.stats.slow_runs), 1);
     assert_eq!(successes(&mut rig, &ids), 3);
 }
+
+#[test]
+fn crowd_of_slow_calls_is_refused_long_before_its_deadline() {
+    for keys in [1, 40] {
+        let mut rig = Rig::new();
+        let slow = |number: u32| format!("EVAL_RO \"for i = 1, 2e6 do end\" 1 k{}", number % keys);
+        rig.state().slow_run_time = std::time::Duration::from_millis(300);
+        let ids: Vec<u64> = (0..40).map(|number| rig.submit(&slow(number))).collect();
+        // Three show the time of a call, and 16 more fit into five seconds.
+        assert_eq!(successes(&mut rig, &ids), 19, "{keys} keys");
+    }
+}

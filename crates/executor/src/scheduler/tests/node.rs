@@ -50,6 +50,7 @@ pub(super) struct State {
     pub(super) hot: Option<Key>,
     /// While this is set, slow runs do not end.
     pub(super) lacks_cpu: bool,
+    pub(super) slow_run_time: Duration,
     pub(super) has_garbage: bool,
     /// How far the clocks of the shards are ahead of the node's time.
     pub(super) ahead_ms: u64,
@@ -460,7 +461,13 @@ impl Host for Node {
 
     fn run_slowly(&self, run: SlowRun) -> Pending<SlowResult> {
         let result = RefCell::new(Some(run.run(self, &Scripts::new(1 << 20))));
-        self.until(move |state| if state.lacks_cpu { None } else { result.take() })
+        self.until(move |state| {
+            if state.lacks_cpu {
+                return None;
+            }
+            state.now = state.now + state.slow_run_time;
+            result.take()
+        })
     }
 
     fn garbage(&self) -> Pending<Vec<(ShardId, Slots)>> {

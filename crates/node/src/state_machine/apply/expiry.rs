@@ -86,7 +86,9 @@ impl ExpirySweep {
         let place = (deadline, key.clone());
         let from = &mut self.from[index_of(key)];
         if from.as_ref().is_some_and(|from| place < *from) {
-            *from = Some((deadline, key.unshared())); } if self.soonest_written.is_none_or(|soonest| deadline < soonest) {
+            *from = Some((deadline, key.unshared()));
+        }
+        if self.soonest_written.is_none_or(|soonest| deadline < soonest) {
             self.soonest_written = Some(deadline);
         }
     }

@@ -11,9 +11,8 @@ pub(super) use local_store::SubscriberCounter;
 
 use super::relay::Relay;
 use crate::host::async_thread::AsyncThread;
-use flotilla_commands::CallLimits;
 use flotilla_executor::{Executor, Options, Stats};
-use flotilla_node::{CallJob, MemoryBudget, RowSource};
+use flotilla_node::{CallJob, RowSource};
 use flotilla_types::{Instant, ShardId};
 use host::{ExecutorHost, run_slow_calls};
 use std::io;
@@ -89,23 +88,5 @@ async fn receive(
             executor.submit(call);
         }
         host.note_garbage(garbage);
-    }
-}
-
-/// The executor's shares of the memory budget.
-pub(crate) fn executor_options(
-    memory: &MemoryBudget,
-    value_bytes_max: usize,
-    seed: u64,
-) -> Options {
-    let limits = CallLimits::within(memory.total_bytes, value_bytes_max);
-    Options {
-        limits: CallLimits { memory_bytes_max: memory.large_call_bytes, ..limits },
-        quick_bytes_max: memory.quick_call_bytes,
-        fetch_bytes_max: memory.call_fetch_bytes,
-        waiting_bytes_max: memory.call_bytes,
-        cache_bytes_max: memory.call_row_bytes,
-        scripts_bytes_max: memory.script_state_bytes / 2,
-        seed,
     }
 }
