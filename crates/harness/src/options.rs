@@ -1,13 +1,18 @@
 //! Options of all runs.
 
 use crate::scenario::pairs::{self, Event};
-use anyhow::ensure;
+use crate::servers::OtherStore;
+use anyhow::{Context, ensure};
 use clap::Parser;
 use flotilla_api::http::parse_duration;
 use flotilla_local_cluster::NodeSpec;
 use flotilla_local_cluster::cluster::redis_specs;
 use std::path::PathBuf;
 use std::time::Duration;
+
+/// The names of `--binary` and `--previous` in reports.
+pub const FLOTILLA: &str = "Flotilla";
+pub const PREVIOUS: &str = "the previous release";
 
 /// Tests and measures clusters of real processes. Each run reads only some of the options and has
 /// its own defaults.
@@ -37,7 +42,7 @@ pub struct Options {
     /// Also run a Celery worker with its default settings (`failover`).
     #[arg(long)]
     pub celery: bool,
-    /// Number of faults.
+    /// Number of faults, or of measurements.
     #[arg(long, default_value_t = 1)]
     pub rounds: usize,
     /// Length of the run, or of each measurement.
@@ -68,6 +73,22 @@ pub struct Options {
     /// Time of each read and flush of the disk (`cold`, `linear-work`).
     #[arg(long, value_parser = parse_duration, default_value = "1ms")]
     pub disk_delay: Duration,
+    /// Each sync takes at least this time (`compare-types`, `compare-builds`, `compare-lasting`,
+    /// `compare-sizes`).
+    #[arg(long, value_parser = parse_duration)]
+    pub sync_time: Option<Duration>,
+    /// The other stores (`compare-types`, `compare-etcd`).
+    #[arg(long, value_enum, value_delimiter = ',', action = clap::ArgAction::Set)]
+    pub stores: Vec<OtherStore>,
+    /// Length of each run on the empty cluster (`compare-lasting`).
+    #[arg(long, value_parser = parse_duration, default_value = "2s")]
+    pub short_duration: Duration,
+    /// The large cluster has this many times `--nodes` (`compare-sizes`).
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(2..))]
+    pub scale: u8,
+    /// Keep the profiles of callgrind here (`compare-instructions`).
+    #[arg(long, value_name = "DIR")]
+    pub profiles: Option<PathBuf>,
     /// Compare with this binary of Kvrocks (`cold`).
     #[arg(long, value_name = "FILE")]
     pub kvrocks: Option<PathBuf>,
@@ -131,11 +152,11 @@ pub struct Options {
     /// Run only these, such as split+damage,growth+restart (`pairs`).
     #[arg(long, value_parser = pairs::parse, value_delimiter = ',')]
     pub pairs: Vec<[Event; 2]>,
-    /// The binary of the previous release, to upgrade (`pairs`) or to measure (`compare-types`,
-    /// `compare-builds`).
+    /// The binary of the previous release, to upgrade (`pairs`) or to measure too (comparisons
+    /// of speed, `cold`, `idle`, and runs with faults).
     #[arg(long, value_name = "FILE")]
     pub previous: Option<PathBuf>,
-    /// Also measure this build of Flotilla, under its file name (`compare-etcd`, `compare-types`).
+    /// Also measure this build of Flotilla, under its file name (comparisons of speed, `idle`).
     /// Can be repeated.
     #[arg(long, value_name = "FILE")]
     pub other: Vec<PathBuf>,
@@ -172,7 +193,7 @@ pub struct Options {
     /// Save screenshots here (`dashboard`).
     #[arg(long, value_name = "DIR")]
     pub screenshots: Option<PathBuf>,
-    /// Save the rates as an SVG file (`compare-etcd`).
+    /// Save the rates as an SVG file (`compare-etcd`, `compare-lasting`).
     #[arg(long, value_name = "FILE")]
     pub plot: Option<PathBuf>,
 }
@@ -186,6 +207,20 @@ impl Options {
         }
         let is_named = |row| self.only.iter().any(|only| only == name(row));
         Ok(rows.iter().filter(|row| self.only.is_empty() || is_named(*row)).collect())
+    }
+
+    /// Like [`Options::select`], but without `--only` it returns the rows in `defaults`.
+    pub fn select_or<'a, T>(
+        &self,
+        defaults: &[&str],
+        rows: &'a [T],
+        name: fn(&T) -> &str,
+    ) -> anyhow::Result<Vec<&'a T>> {
+        let mut rows = self.select(rows, name)?;
+        if self.only.is_empty() {
+            rows.retain(|row| defaults.contains(&name(row)));
+        }
+        Ok(rows)
     }
 
     /// Passes `--threads` to a node. Earlier releases ignore the variable, but would refuse a flag.
@@ -206,6 +241,32 @@ pub struct RunContext {
 }
 
 impl RunContext {
+    /// The same with a directory of its own.
+    pub fn subdirectory(&self, name: &str) -> anyhow::Result<RunContext> {
+        // Spaces would split a path in `LD_PRELOAD`.
+        let directory = self.directory.join(name.replace(' ', "-"));
+        std::fs::create_dir(&directory)
+            .with_context(|| format!("creating {}", directory.display()))?;
+        Ok(RunContext { directory, ..self.clone() })
+    }
+
+    /// A name and a context for `--binary`, `--previous` and each `--other`, in that order.
+    pub fn builds(&self) -> anyhow::Result<Vec<(String, RunContext)>> {
+        let mut binaries = vec![(FLOTILLA.to_owned(), &self.binary)];
+        if let Some(binary) = &self.options.previous {
+            binaries.push((PREVIOUS.to_owned(), binary));
+        }
+        for binary in &self.options.other {
+            binaries.push((binary.file_name().unwrap_or_default().display().to_string(), binary));
+        }
+        let mut builds = Vec::new();
+        for (name, binary) in binaries {
+            let context = RunContext { binary: binary.clone(), ..self.subdirectory(&name)? };
+            builds.push((name, context));
+        }
+        Ok(builds)
+    }
+
     /// Nodes with Redis listeners, as `--nodes`, `--shards` and `--threads` describe them.
     pub fn redis_specs(&self) -> anyhow::Result<Vec<NodeSpec>> {
         ensure!(self.options.nodes > 0, "--nodes must be at least 1");

@@ -1,7 +1,10 @@
 //! The result of a run: figures, missed bars and faults.
 
+use crate::options::FLOTILLA;
 use serde::Serialize;
 use serde_json::{Value, json};
+use std::fmt::Debug;
+use std::ops::RangeBounds;
 
 /// A report has this many faults of one check.
 const FAULTS_SHOWN_MAX: usize = 20;
@@ -18,6 +21,24 @@ pub struct Report {
 impl Report {
     pub fn figure(&mut self, name: impl Into<String>, value: impl Serialize) {
         self.figures.push((name.into(), json!(value)));
+    }
+
+    /// A figure with two decimals, and its bar.
+    pub fn ratio(&mut self, name: &str, ratio: f64, bar: impl RangeBounds<f64> + Debug) {
+        self.figure(name, (ratio * 100.0).round() / 100.0);
+        self.bar(bar.contains(&ratio), format!("{name}: {ratio:.2}, expected {bar:?}"));
+    }
+
+    /// Adds the report of one build. Only the build under test must reach the bars.
+    pub fn add_build(&mut self, build: &str, report: Report) {
+        let prefix = if build == FLOTILLA { String::new() } else { format!("{build}: ") };
+        for (name, value) in report.figures {
+            self.figure(format!("{prefix}{name}"), value);
+        }
+        self.faults.extend(report.faults.iter().map(|fault| format!("{prefix}{fault}")));
+        if build == FLOTILLA {
+            self.missed_bars.extend(report.missed_bars);
+        }
     }
 
     pub fn require(&mut self, holds: bool, fault: impl Into<String>) {
@@ -106,5 +127,19 @@ mod tests {
         assert!(report.is_fine());
         report.bar(false, "slow");
         assert!(!report.is_fine());
+    }
+
+    #[test]
+    fn other_builds_add_faults_but_no_missed_bars() {
+        let mut report = Report::default();
+        for build in [FLOTILLA, "old"] {
+            let mut part = Report::default();
+            part.ratio("gain", 0.5, 1.0..);
+            part.require(false, "lost");
+            report.add_build(build, part);
+        }
+        assert_eq!(report.missed_bars, ["gain: 0.50, expected 1.0.."]);
+        assert_eq!(report.faults, ["lost", "old: lost"]);
+        assert_eq!(report.json()["figures"], json!({"gain": 0.5, "old: gain": 0.5}));
     }
 }

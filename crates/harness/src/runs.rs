@@ -7,6 +7,7 @@ use crate::fault::{
 use crate::fault_run::{self, Nodes};
 use crate::options::{Options, RunContext};
 use crate::report::Report;
+use crate::scenario::compare_types::{instructions, lasting, sizes};
 use crate::scenario::failover::{clock_jump, expiry_events, job_queues, locks, survivors};
 use crate::scenario::limits::{backlogs, commands, linear};
 use crate::scenario::{
@@ -218,20 +219,40 @@ pub const RUNS: &[Run] = &[
     Run {
         name: "compare-etcd",
         about: "the same load on Flotilla, etcd, Redis, Valkey and Kvrocks (their servers)",
-        options: "--rounds 5 --duration 10s --keys 10000 --value-bytes 256",
+        options: "--rounds 5 --duration 10s --keys 10000 --value-bytes 256 \
+                  --stores etcd,redis,valkey,kvrocks",
         kind: Custom(|context, report| Box::pin(compare_etcd::run(context, report))),
     },
     Run {
         name: "compare-types",
-        about: "scripts, collections and streams on Flotilla, Kvrocks and Valkey (their servers)",
-        options: "--rounds 3 --duration 4s --keys 10000",
+        about: "Redis commands on Flotilla, Valkey with and without replicas, and Kvrocks (their \
+                servers)",
+        options: "--rounds 3 --duration 4s --keys 10000 --stores valkey-replicas,kvrocks,valkey",
         kind: Custom(|context, report| Box::pin(compare_types::run(context, report))),
     },
     Run {
         name: "compare-builds",
         about: "rate and CPU time of this build and of --previous, in turns",
         options: "--rounds 7 --duration 4s --keys 10000 --value-bytes 256",
-        kind: Custom(|context, report| Box::pin(compare_types::run_builds(context, report))),
+        kind: Custom(|context, report| Box::pin(compare_types::run(context, report))),
+    },
+    Run {
+        name: "compare-lasting",
+        about: "each second of long runs of puts and of a queue, against their early rates",
+        options: "--duration 90s --keys 2000000 --clients 63 --value-bytes 256",
+        kind: Custom(|context, report| Box::pin(lasting::run(context, report))),
+    },
+    Run {
+        name: "compare-sizes",
+        about: "the cost of a request on 3 nodes, on 12, and on four clusters of 3",
+        options: "--rounds 3 --duration 2s --keys 10000 --value-bytes 256",
+        kind: Custom(|context, report| Box::pin(sizes::run(context, report))),
+    },
+    Run {
+        name: "compare-instructions",
+        about: "instructions per command, over all nodes (valgrind)",
+        options: "--duration 5s --keys 10000 --clients 63 --value-bytes 256",
+        kind: Custom(|context, report| Box::pin(instructions::run(context, report))),
     },
     Run {
         name: "large-set",
@@ -310,7 +331,7 @@ pub fn parse(words: Vec<String>) -> anyhow::Result<(&'static Run, Options)> {
     let Some(run) = RUNS.iter().find(|run| Some(run.name) == name.as_deref()) else {
         let lines: Vec<String> = RUNS
             .iter()
-            .map(|run| format!("  {:15}{}\n{:17}{}", run.name, run.about, "", run.options))
+            .map(|run| format!("  {:22}{}\n{:24}{}", run.name, run.about, "", run.options))
             .collect();
         bail!("expected one of these runs (their default options are below):\n{}", lines.join("\n"))
     };
@@ -323,6 +344,11 @@ impl Run {
     pub async fn execute(&self, context: &RunContext) -> anyhow::Result<Report> {
         let mut report = Report::default();
         match self.kind {
+            WithFault(nodes, fault) if context.options.previous.is_some() => {
+                for (build, context) in context.builds()? {
+                    report.add_build(&build, fault_run::run(&context, nodes, fault).await?);
+                }
+            }
             WithFault(nodes, fault) => report = fault_run::run(context, nodes, fault).await?,
             Custom(run) => run(context, &mut report).await?,
         }

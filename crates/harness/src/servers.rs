@@ -1,6 +1,9 @@
 //! Starts the other stores on loopback. Each one syncs a write before it responds.
 
 use crate::node_client::NodeClient;
+use crate::options::RunContext;
+use crate::redis_client::RedisClient;
+use crate::slow_disk::syncs;
 use anyhow::{Context, ensure};
 use flotilla_bulk::process_cpu::{processor_time_between, processor_times};
 use flotilla_client::{Connection, encode_command};
@@ -8,6 +11,7 @@ use flotilla_local_cluster::cluster::START_TIME_MAX;
 use flotilla_local_cluster::polling::wait_for;
 use flotilla_local_cluster::{free_addresses, spawn_bound};
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -17,6 +21,62 @@ use std::time::Duration;
 const HEALTHY: &[u8] = br#"{"health":"true"#;
 /// etcd keeps all old versions, so a long run could reach its default of 2 GiB.
 const ETCD_QUOTA_BYTES: u64 = 8 << 30;
+const REDIS_SETTINGS: &[(&str, &str)] =
+    &[("appendonly", "yes"), ("appendfsync", "always"), ("save", "")];
+const KVROCKS_SETTINGS: &[(&str, &str)] = &[("rocksdb.write_options.sync", "yes")];
+const VALKEY_REPLICAS: usize = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum OtherStore {
+    /// Valkey with two replicas. Clients wait for one of them after each write.
+    ValkeyReplicas,
+    Valkey,
+    Kvrocks,
+    Redis,
+    Etcd,
+}
+
+impl OtherStore {
+    pub const fn name(self) -> &'static str {
+        match self {
+            OtherStore::ValkeyReplicas => "Valkey with replicas",
+            OtherStore::Valkey => "Valkey",
+            OtherStore::Kvrocks => "Kvrocks",
+            OtherStore::Redis => "Redis",
+            OtherStore::Etcd => "etcd",
+        }
+    }
+
+    pub fn program(self) -> &'static str {
+        match self {
+            OtherStore::ValkeyReplicas | OtherStore::Valkey => "valkey-server",
+            OtherStore::Kvrocks => "kvrocks",
+            OtherStore::Redis => "redis-server",
+            OtherStore::Etcd => "etcd",
+        }
+    }
+
+    pub async fn start(self, context: &RunContext) -> anyhow::Result<Servers> {
+        let context = context.subdirectory(self.name())?;
+        let settings = match self {
+            OtherStore::Etcd => return Servers::etcd(&context.directory).await,
+            OtherStore::Kvrocks => KVROCKS_SETTINGS,
+            _ => REDIS_SETTINGS,
+        };
+        let environment = syncs::environment(&context)?;
+        let start = async |directory: &Path| {
+            Servers::single(self.program(), settings, &environment, directory).await
+        };
+        let mut servers = start(&context.directory).await?;
+        if self == OtherStore::ValkeyReplicas {
+            for number in 0..VALKEY_REPLICAS {
+                let replica = start(&context.directory.join(format!("replica-{number}"))).await?;
+                servers.add_replica(replica).await?;
+            }
+        }
+        Ok(servers)
+    }
+}
 
 /// The first line that `program --version` prints.
 pub fn version(program: &str) -> anyhow::Result<String> {
@@ -36,18 +96,36 @@ pub struct Servers {
 impl Servers {
     /// One process of Redis or Valkey.
     pub async fn redis(program: &str, directory: &Path) -> anyhow::Result<Servers> {
-        let settings = [("appendonly", "yes"), ("appendfsync", "always"), ("save", "")];
-        Servers::single(program, &settings, directory).await
+        Servers::single(program, REDIS_SETTINGS, &[], directory).await
     }
 
-    pub async fn kvrocks(directory: &Path) -> anyhow::Result<Servers> {
-        Servers::single("kvrocks", &[("rocksdb.write_options.sync", "yes")], directory).await
+    pub fn process_ids(&self) -> BTreeSet<u32> {
+        self.members.iter().map(Child::id).collect()
+    }
+
+    /// Returns when all replicas acknowledge writes. Clients still use only the primary.
+    async fn add_replica(&mut self, mut replica: Servers) -> anyhow::Result<()> {
+        let address = self.addresses[0];
+        let mut primary = RedisClient::new(address);
+        // By default, the primary waits five seconds for more replicas.
+        primary.call(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]).await?;
+        let follow = ["REPLICAOF", &address.ip().to_string(), &address.port().to_string()];
+        RedisClient::new(replica.addresses[0]).call(&follow).await?;
+        self.members.append(&mut replica.members);
+        let replicas = (self.members.len() - 1).to_string();
+        // The first `WAIT` can end before the replica receives the stream of writes.
+        for _ in 0..2 {
+            primary.call(&["SET", "replicas", &replicas]).await?;
+            primary.call(&["WAIT", &replicas, "0"]).await.context("waiting for the replicas")?;
+        }
+        Ok(())
     }
 
     /// Starts a server of the Redis protocol, and checks that the settings are in effect.
     async fn single(
         program: &str,
         settings: &[(&str, &str)],
+        environment: &[(OsString, OsString)],
         directory: &Path,
     ) -> anyhow::Result<Servers> {
         let address = free_addresses(1, None)?[0];
@@ -55,6 +133,7 @@ impl Servers {
         fs::create_dir_all(&directory)?;
         let output = File::create(directory.join("output"))?;
         let mut command = Command::new(program);
+        command.envs(environment.iter().cloned());
         command.arg("--bind").arg(address.ip().to_string());
         command.arg("--port").arg(address.port().to_string());
         command.arg("--dir").arg(&directory);
@@ -135,13 +214,13 @@ impl Drop for Servers {
 
 /// Waits until the servers have finished the work of the last load, for at most half a minute.
 pub async fn wait_idle(servers: &BTreeSet<u32>) {
+    // Heartbeats alone add up over many processes.
+    let idle_time_max = Duration::from_millis(10) * servers.len().max(10) as u32;
     let mut before = processor_times(servers);
     for _ in 0..60 {
         tokio::time::sleep(Duration::from_millis(500)).await;
         let now = processor_times(servers);
-        if processor_time_between(&before, &now)
-            .is_none_or(|time| time <= Duration::from_millis(100))
-        {
+        if processor_time_between(&before, &now).is_none_or(|time| time <= idle_time_max) {
             return;
         }
         before = now;

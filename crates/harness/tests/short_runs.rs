@@ -43,6 +43,13 @@ fn expect_no_faults(command: &str) {
     assert!(report.faults.is_empty(), "{}", report.text());
 }
 
+/// Returns the figures of a run without faults.
+fn figures(command: &str) -> serde_json::Value {
+    let report = run(command);
+    assert!(report.faults.is_empty(), "{}", report.text());
+    report.json()["figures"].take()
+}
+
 #[test]
 #[ignore = "long"]
 fn kill() {
@@ -274,15 +281,56 @@ fn large_set() {
 #[ignore = "needs valkey-server, kvrocks and crates/harness/apps/install"]
 fn compare_types() {
     expect_no_faults(
-        "compare-types --only multi-queue,lock,xreadgroup,bullmq --rounds 1 --duration 200ms \
-         --clients 12",
+        "compare-types --only pipelined-set,multi-queue,lock,xreadgroup,bullmq --rounds 1 \
+         --duration 200ms --clients 12 --keys 500",
     );
 }
 
 #[test]
 #[ignore = "long"]
 fn compare_builds() {
-    expect_no_faults("compare-builds --only put --nodes 1 --rounds 1 --duration 2s --clients 4");
+    let figures = figures(
+        "compare-builds --only put,lone-set --nodes 1 --rounds 1 --duration 2s --clients 4 \
+         --keys 500 --sync-time 3ms",
+    );
+    let lone = &figures["lone-set: Flotilla"];
+    assert!(lone["syncs/op"].as_f64() >= Some(0.9), "writes share syncs: {figures}");
+    assert!(lone["median ms"].as_f64() >= Some(3.0), "syncs are not slowed: {figures}");
+}
+
+#[test]
+#[ignore = "long"]
+fn compare_lasting() {
+    let plot = tempfile::NamedTempFile::new().expect("a temporary file");
+    expect_no_faults(&format!(
+        "compare-lasting --nodes 1 --keys 500 --clients 2 --duration 2s --short-duration 1s \
+         --plot {}",
+        plot.path().display()
+    ));
+    let svg = std::fs::read_to_string(plot.path()).expect("the plot");
+    assert_eq!(svg.matches("<polyline").count(), 2, "{svg}");
+}
+
+#[test]
+#[ignore = "long"]
+fn compare_sizes() {
+    let figures = figures(
+        "compare-sizes --only leader-get --nodes 1 --scale 2 --rounds 1 --duration 1s --clients 2 \
+         --keys 500",
+    );
+    assert!(figures["leader-get: gain"].as_f64() > Some(0.0), "{figures}");
+    assert!(figures["leader-get: large cluster"]["link writes/op"].is_number(), "{figures}");
+    assert!(figures["leader-get: control"]["link writes/op"].is_null(), "{figures}");
+}
+
+#[test]
+#[ignore = "needs valgrind"]
+fn compare_instructions() {
+    let figures = figures(
+        "compare-instructions --only pipelined-get --nodes 1 --shards 1 --keys 50 --clients 1 \
+         --duration 500ms",
+    );
+    assert!(figures["pipelined-get: instructions"].as_f64() > Some(1000.0), "{figures}");
 }
 
 /// One case of each kind that can exhaust the memory, or the space of small calls.

@@ -5,6 +5,7 @@
 //! waited for its own disk, it would never end.
 
 mod fuse;
+pub mod syncs;
 
 use crate::programs::{output, run};
 use anyhow::Context;

@@ -1,11 +1,11 @@
 //! One node with default settings and more data than memory, on a slow disk. The kernel must never
-//! kill it. With `--kvrocks`, both stores take turns under the same conditions.
+//! kill it. With `--kvrocks` or `--previous`, the stores take turns under the same conditions.
 
 mod kvrocks;
 mod subject;
 
 use crate::cgroup::OwnCgroup;
-use crate::options::{Options, RunContext};
+use crate::options::{FLOTILLA, Options, PREVIOUS, RunContext};
 use crate::report::Report;
 use crate::workload::document_clients::{DocumentClients, Operation};
 use anyhow::{Context, ensure};
@@ -14,29 +14,31 @@ use flotilla_local_cluster::operator::split_path;
 use flotilla_local_cluster::{flotilla_command, spawn_bound};
 use kvrocks::Kvrocks;
 use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 use subject::{COLD_MS, GETS, HOT_MS, PUTS, READS_PER_GET, Subject, TABLES};
+
+const TIMES_PREVIOUS_MIN: f64 = 0.97;
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
     let options = &context.options;
     ensure!(options.rounds > 0, "--rounds must be at least 1");
     let parent = OwnCgroup::find()?;
-    let mut spec = redis_specs(&context.directory, 1)?.remove(0);
-    let mut own =
-        Subject::new("Flotilla", context, &parent, spec.resp.context("no Redis address")?)?;
-    spec.data_dir = own.disk.path().join("data");
-    spec.wrapper = own.cgroup.wrapper();
-    options.set_threads(&mut spec);
-    let mut cluster = Cluster::start(&context.binary, vec![spec]).await?;
-    own.watch_process(cluster.process_ids()[0]);
+    let (mut own, mut cluster) = start_node(FLOTILLA, &context.binary, context, &parent).await?;
+    let mut previous = match &options.previous {
+        Some(binary) => Some(start_node("previous", binary, context, &parent).await?),
+        None => None,
+    };
     let mut kvrocks = match &options.kvrocks {
         Some(binary) => Some(Kvrocks::start(binary, context, &parent).await?),
         None => None,
     };
 
     let other = kvrocks.as_mut().map(|kvrocks| &mut kvrocks.subject);
-    let mut result = measure_rates(&mut own, other, options).await;
+    let mut builds = vec![&mut own];
+    builds.extend(previous.as_mut().map(|(subject, _)| subject));
+    let mut result = measure_rates(builds, other, options).await;
     if result.is_ok() && !options.rates_only {
         result = run_long_operations(&mut own, &mut cluster, options).await;
     }
@@ -51,18 +53,46 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
             compare(&own, &kvrocks.subject, report);
         }
     }
+    if let Some((previous, cluster)) = &mut previous {
+        previous.report(report)?;
+        if result.is_ok() {
+            for rate in [GETS, PUTS] {
+                let ratio = own.median(rate) / previous.median(rate);
+                report.ratio(&format!("{rate}, times {PREVIOUS}"), ratio, TIMES_PREVIOUS_MIN..);
+            }
+        }
+        report.add_faults(cluster.stop());
+    }
     report.case("all steps", result.map(|()| "finished".to_owned()));
     report.add_faults(cluster.stop());
     Ok(())
 }
 
+async fn start_node(
+    name: &'static str,
+    binary: &Path,
+    context: &RunContext,
+    parent: &OwnCgroup,
+) -> anyhow::Result<(Subject, Cluster)> {
+    let mut spec = redis_specs(&context.directory, 1)?.remove(0);
+    let mut subject = Subject::new(name, context, parent, spec.resp.context("no Redis address")?)?;
+    spec.data_dir = subject.disk.path().join("data");
+    spec.output = context.directory.join(format!("{name}.output"));
+    spec.wrapper = subject.cgroup.wrapper();
+    context.options.set_threads(&mut spec);
+    let cluster = Cluster::start(binary, vec![spec]).await?;
+    subject.watch_process(cluster.process_ids()[0]);
+    Ok((subject, cluster))
+}
+
 async fn measure_rates(
-    own: &mut Subject,
+    mut subjects: Vec<&mut Subject>,
     other: Option<&mut Subject>,
     options: &Options,
 ) -> anyhow::Result<()> {
-    own.load("*/tables/*", DocumentClients::load).await?;
-    let mut subjects = vec![own];
+    for build in &mut subjects {
+        build.load("*/tables/*", DocumentClients::load).await?;
+    }
     if let Some(other) = other {
         other.load("*.sst", DocumentClients::load_with_mset).await?;
         subjects.push(other);
@@ -142,7 +172,6 @@ fn compare(own: &Subject, kvrocks: &Subject, report: &mut Report) {
         (READS_PER_GET, own.median(READS_PER_GET), 0.0..=1.3),
         (TABLES, own.median(TABLES), 0.0..=0.7),
     ] {
-        report.figure(name, (value * 100.0).round() / 100.0);
-        report.bar(bar.contains(&value), format!("{name}: expected {bar:?}"));
+        report.ratio(name, value, bar);
     }
 }

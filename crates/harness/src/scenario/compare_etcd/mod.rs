@@ -3,12 +3,12 @@
 
 pub mod grpc;
 
-use crate::options::{Options, RunContext};
+use crate::options::{FLOTILLA, Options, RunContext};
 use crate::plot;
 use crate::progress::log;
 use crate::report::{Report, Summary};
-use crate::servers::{self, Servers, wait_idle};
-use anyhow::Context;
+use crate::servers::{self, OtherStore, wait_idle};
+use anyhow::{Context, bail, ensure};
 use flotilla_bulk::load::{self, Distribution, LoadError, LoadPlan, LoadReport, Protocol};
 use flotilla_bulk::process_cpu::listening_processes;
 use flotilla_local_cluster::cluster::{Cluster, loopback_specs, redis_specs};
@@ -16,7 +16,20 @@ use grpc::EtcdGrpc;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-const CONNECTIONS: [usize; 2] = [64, 256];
+struct Load {
+    name: &'static str,
+    read_percent: u8,
+    /// The connections, as a multiple of `--clients`.
+    scale: usize,
+    times_etcd_min: f64,
+}
+
+const LOADS: &[Load] = &[
+    Load { name: "put", read_percent: 0, scale: 1, times_etcd_min: 4.0 },
+    Load { name: "put-many", read_percent: 0, scale: 4, times_etcd_min: 0.0 },
+    Load { name: "get", read_percent: 100, scale: 1, times_etcd_min: 9.0 },
+    Load { name: "get-many", read_percent: 100, scale: 4, times_etcd_min: 0.0 },
+];
 
 #[derive(Clone, Copy)]
 pub enum Api {
@@ -32,34 +45,35 @@ pub struct Store {
 }
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
-    let RunContext { binary, directory, options } = context;
-    for program in ["etcd", "redis-server", "valkey-server", "kvrocks"] {
-        report.figure(program, servers::version(program)?);
-    }
+    let options = &context.options;
+    ensure!(options.sync_time.is_none(), "--sync-time cannot slow etcd: use compare-types");
+    let loads = options.select(LOADS, |load| load.name)?;
     report.figure("processors", std::thread::available_parallelism().map_or(0, usize::from));
-    let etcd = Servers::etcd(directory).await?;
-    let redis = Servers::redis("redis-server", directory).await?;
-    let valkey = Servers::redis("valkey-server", directory).await?;
-    let kvrocks = Servers::kvrocks(directory).await?;
-    let cluster = Cluster::start(binary, redis_specs(directory, 3)?).await?;
-    let mut stores = vec![
-        Store::new("Flotilla", Api::Http, &cluster.addresses()),
-        Store::new("Flotilla as Redis", Api::Redis, &cluster.redis_addresses()),
-        Store::new("etcd", Api::Grpc, &etcd.addresses),
-        Store::new("Redis", Api::Redis, &redis.addresses),
-        Store::new("Valkey", Api::Redis, &valkey.addresses),
-        Store::new("Kvrocks", Api::Redis, &kvrocks.addresses),
-    ];
-    let mut clusters = vec![cluster];
-    for (number, binary) in options.other.iter().enumerate() {
-        let directory = directory.join(format!("other-{number}"));
-        std::fs::create_dir(&directory)?;
-        let cluster = Cluster::start(binary, loopback_specs(&directory, 3)?).await?;
-        let name = binary.file_name().unwrap_or_default().to_string_lossy();
+    let mut stores = Vec::new();
+    let mut clusters = Vec::new();
+    for (name, build) in context.builds()? {
+        // Early releases have no Redis listener.
+        let specs = if name == FLOTILLA { redis_specs } else { loopback_specs };
+        let cluster = Cluster::start(&build.binary, specs(&build.directory, 3)?).await?;
         stores.push(Store::new(&name, Api::Http, &cluster.addresses()));
+        if name == FLOTILLA && options.stores != [OtherStore::Etcd] {
+            stores.push(Store::new("Flotilla as Redis", Api::Redis, &cluster.redis_addresses()));
+        }
         clusters.push(cluster);
     }
-    compare(&stores, options, report).await?;
+    let mut running = Vec::new();
+    for other in &options.stores {
+        let api = match other {
+            OtherStore::ValkeyReplicas => bail!("--stores valkey-replicas: use compare-types"),
+            OtherStore::Etcd => Api::Grpc,
+            _ => Api::Redis,
+        };
+        report.figure(other.program(), servers::version(other.program())?);
+        let servers = other.start(context).await?;
+        stores.push(Store::new(other.name(), api, &servers.addresses));
+        running.push(servers);
+    }
+    compare(&stores, &loads, options, report).await?;
     for cluster in &mut clusters {
         report.add_faults(cluster.stop());
     }
@@ -67,28 +81,33 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
 }
 
 /// Measures all stores under each load, and compares the first with the others.
-async fn compare(stores: &[Store], options: &Options, report: &mut Report) -> anyhow::Result<()> {
+async fn compare(
+    stores: &[Store],
+    loads: &[&Load],
+    options: &Options,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     for store in stores {
         store.preload(options).await.context(store.name.clone())?;
     }
     let mut groups = Vec::new();
-    for (workload, read_percent) in [("put", 0), ("get", 100)] {
-        for connections in CONNECTIONS {
-            let name = format!("{workload}, {connections} connections");
-            log(&name);
-            let plan = |store: &Store| store.plan(options, read_percent, connections);
-            let runs = take_turns(stores, options.rounds, plan).await?;
-            let rates: Vec<f64> =
-                runs.iter().map(|runs| median(runs, |run| run.operations_per_s)).collect();
-            for (store, rate) in stores.iter().zip(&rates).skip(1) {
-                let ratio = (100.0 * rates[0] / rate).round() / 100.0;
-                report.figure(format!("{name}: times {}", store.name), ratio);
-            }
-            for (store, runs) in stores.iter().zip(&runs) {
-                summarize(report, &format!("{name}: {}", store.name), runs);
-            }
-            groups.push((name, rates));
+    for &&Load { read_percent, scale, times_etcd_min, .. } in loads {
+        let workload = if read_percent == 0 { "put" } else { "get" };
+        let connections = scale * options.clients;
+        let name = format!("{workload}, {connections} connections");
+        log(&name);
+        let plan = |store: &Store| store.plan(options, read_percent, connections);
+        let runs = take_turns(stores, options.rounds, plan).await?;
+        let rates: Vec<f64> =
+            runs.iter().map(|runs| median(runs, |run| run.operations_per_s)).collect();
+        for (store, rate) in stores.iter().zip(&rates).skip(1) {
+            let target = if matches!(store.api, Api::Grpc) { times_etcd_min } else { 0.0 };
+            report.ratio(&format!("{name}: times {}", store.name), rates[0] / rate, target..);
         }
+        for (store, runs) in stores.iter().zip(&runs) {
+            summarize(report, &format!("{name}: {}", store.name), runs);
+        }
+        groups.push((name, rates));
     }
     if let Some(file) = &options.plot {
         let labels: Vec<String> = stores.iter().map(Store::label).collect();
@@ -147,7 +166,7 @@ impl Store {
         }
     }
 
-    pub async fn preload(&self, options: &Options) -> Result<(), LoadError> {
+    async fn preload(&self, options: &Options) -> Result<(), LoadError> {
         let plan = self.plan(options, 0, 256);
         match self.api {
             Api::Grpc => load::preload_over::<EtcdGrpc>(&plan, |_| ()).await,

@@ -3,9 +3,16 @@
 //! Besides the generator's marks, commands contain `$value`, the name of a script, or `$far`: a key
 //! whose leader is not that of `queue`.
 
-pub(super) const KVROCKS: &str = "Kvrocks";
-pub(super) const VALKEY: &str = "Valkey";
-pub(super) const PREVIOUS: &str = "the previous release";
+use crate::options::PREVIOUS;
+use crate::servers::OtherStore;
+
+pub(super) const KVROCKS: &str = OtherStore::Kvrocks.name();
+pub(super) const REPLICATED: &str = OtherStore::ValkeyReplicas.name();
+const VALKEY: &str = OtherStore::Valkey.name();
+
+/// The commands of the loads that store nothing, and so do not wait for a replica.
+pub(super) const READS: &[&str] = &["GET", "HGET", "ZRANK", "PUBLISH"];
+pub(super) const PIPELINE_DEPTH: usize = 16;
 
 pub(super) const SCRIPTS: &[(&str, &str)] = &[
     ("$increment", "return redis.call('INCR', KEYS[1])"),
@@ -26,10 +33,35 @@ pub(super) struct Load {
 pub(super) enum Work {
     /// The requests of one cycle.
     Commands(Data, &'static [&'static str]),
+    /// The same on one connection.
+    Alone(Data, &'static [&'static str]),
+    /// Each request is sent for [`PIPELINE_DEPTH`] items at once.
+    Pipelined(Data, &'static [&'static str]),
     /// Puts and gets of the HTTP API.
     Http { read_percent: u8 },
+    /// The same, sent to the leader of each key.
+    HttpToLeader { read_percent: u8 },
     /// BullMQ adds and completes jobs under this prefix.
     Jobs(&'static str),
+}
+
+impl Work {
+    pub(super) fn data(&self) -> Data {
+        match *self {
+            Commands(data, _) | Alone(data, _) | Pipelined(data, _) => data,
+            // The keys of `flotilla bench`.
+            Http { .. } | HttpToLeader { .. } => Data::Each("SET bench/0000######## $value"),
+            Jobs(_) => Data::None,
+        }
+    }
+
+    /// The Redis requests of one cycle.
+    pub(super) fn requests(&self) -> &'static [&'static str] {
+        match *self {
+            Commands(_, requests) | Alone(_, requests) | Pipelined(_, requests) => requests,
+            Http { .. } | HttpToLeader { .. } | Jobs(_) => &[],
+        }
+    }
 }
 
 /// The data that a load needs.
@@ -46,30 +78,37 @@ pub(super) enum Data {
 
 const USUAL: &[(&str, f64)] = &[(KVROCKS, 0.8), (VALKEY, 0.2)];
 const HALF: &[(&str, f64)] = &[(KVROCKS, 0.4), (VALKEY, 0.1)];
+const SET: &[&str] = &["SET string:######## $value"];
+const GET: &[&str] = &["GET string:########"];
 const STRINGS: Data = Data::Each("SET string:######## $value");
 const HASHES: Data = Data::Each("HSET hash:######## id ######## visits 0 state new text $value");
 
-use Work::{Commands, Http, Jobs};
+use Work::{Alone, Commands, Http, HttpToLeader, Jobs, Pipelined};
 
 pub(super) const LOADS: &[Load] = &[
     Load { name: "put", work: Http { read_percent: 0 }, targets: &[(PREVIOUS, 0.97)] },
     Load { name: "http-get", work: Http { read_percent: 100 }, targets: &[(PREVIOUS, 0.97)] },
+    Load { name: "leader-put", work: HttpToLeader { read_percent: 0 }, targets: &[] },
+    Load { name: "leader-get", work: HttpToLeader { read_percent: 100 }, targets: &[] },
     Load {
         name: "set",
-        work: Commands(STRINGS, &["SET string:######## $value"]),
-        targets: &[(PREVIOUS, 0.97)],
+        work: Commands(STRINGS, SET),
+        targets: &[(PREVIOUS, 0.97), (REPLICATED, 1.0)],
     },
+    Load { name: "lone-set", work: Alone(STRINGS, SET), targets: &[(REPLICATED, 1.0)] },
+    Load { name: "pipelined-set", work: Pipelined(STRINGS, SET), targets: &[(REPLICATED, 0.8)] },
     Load {
         name: "get",
-        work: Commands(STRINGS, &["GET string:########"]),
-        targets: &[(PREVIOUS, 0.97)],
+        work: Commands(STRINGS, GET),
+        targets: &[(PREVIOUS, 0.97), (VALKEY, 0.75)],
     },
+    Load { name: "pipelined-get", work: Pipelined(STRINGS, GET), targets: &[(VALKEY, 0.6)] },
     Load { name: "lpush", work: Commands(Data::None, &["LPUSH pushed $value"]), targets: &[] },
     Load { name: "publish", work: Commands(Data::None, &["PUBLISH news $value"]), targets: &[] },
     Load {
         name: "queue",
         work: Commands(Data::None, &["LPUSH queue $value", "RPOP queue"]),
-        targets: USUAL,
+        targets: &[(REPLICATED, 0.8), (KVROCKS, 0.8), (VALKEY, 0.2)],
     },
     Load {
         name: "long-queue",
@@ -100,7 +139,7 @@ pub(super) const LOADS: &[Load] = &[
     Load {
         name: "hset",
         work: Commands(HASHES, &["HSET hash:######## text $value"]),
-        targets: USUAL,
+        targets: &[(REPLICATED, 0.8), (KVROCKS, 0.8), (VALKEY, 0.2)],
     },
     Load {
         name: "multi-hset",
@@ -130,7 +169,7 @@ pub(super) const LOADS: &[Load] = &[
     Load {
         name: "zadd",
         work: Commands(Data::Ranking, &["ZADD ranking ???????? player:########"]),
-        targets: HALF,
+        targets: &[(REPLICATED, 0.45), (KVROCKS, 0.4), (VALKEY, 0.1)],
     },
     Load {
         name: "zrank",

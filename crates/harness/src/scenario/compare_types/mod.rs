@@ -1,23 +1,28 @@
-//! Scripts, collections and streams on a cluster, one Kvrocks and one Valkey. All sync each write.
-//! The stores take turns, because the speed of the machine varies. `compare-builds` runs the same
-//! loads on builds of Flotilla alone.
+//! The same loads on builds of Flotilla and on other stores. All sync each write. The stores take
+//! turns, because the speed of the machine varies. `compare-builds` has no other stores.
+//!
+//! `lasting`, `sizes` and `instructions` run these loads for minutes, on more nodes, and under
+//! callgrind.
 
+mod figures;
 mod generator;
+mod http;
+pub mod instructions;
+pub mod lasting;
 mod loads;
+pub mod sizes;
 mod store;
 
-use crate::options::{Options, RunContext};
+use crate::options::{FLOTILLA, Options, RunContext};
 use crate::progress::log;
-use crate::report::{Report, Summary};
-use crate::servers::{self, Servers, wait_idle};
+use crate::report::Report;
+use crate::servers::{self, OtherStore, wait_idle};
 use anyhow::{Context, ensure};
-use flotilla_local_cluster::cluster::Cluster;
-use loads::{KVROCKS, LOADS, Load, PREVIOUS, VALKEY, Work};
+use figures::{CPU, Figures, PER_COMMIT, RATE, RUNS_PER_CALL, SLOWEST_SHARE, medians};
+use loads::{KVROCKS, LOADS, Load, REPLICATED, Work};
 use std::collections::BTreeMap;
-use std::path::Path;
-use store::{CPU, Figures, NULLS, PER_COMMIT, RATE, RUNS_PER_CALL, SLOWEST_SHARE, Store};
+use store::Store;
 
-const FLOTILLA: &str = "Flotilla";
 const PUBLISH_TIMES_SET_MIN: f64 = 0.7;
 const MULTI_CPU_TIMES_PLAIN_MAX: f64 = 1.1;
 
@@ -26,45 +31,21 @@ type Results = BTreeMap<String, Figures>;
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
     let options = &context.options;
-    for program in ["kvrocks", "valkey-server"] {
-        report.figure(program, servers::version(program)?);
-    }
-    let kvrocks = Servers::kvrocks(&context.directory).await?;
-    let valkey = Servers::redis("valkey-server", &context.directory).await?;
-    let others = vec![
-        Store::new(KVROCKS, kvrocks.addresses.clone(), options),
-        Store::new(VALKEY, valkey.addresses.clone(), options),
-    ];
-    measure(others, context, report).await
-}
-
-pub async fn run_builds(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
-    measure(Vec::new(), context, report).await
-}
-
-/// Compares this build with `others`, and with the builds that the options name.
-async fn measure(
-    others: Vec<Store>,
-    context: &RunContext,
-    report: &mut Report,
-) -> anyhow::Result<()> {
-    let options = &context.options;
-    ensure!(options.rounds > 0, "--rounds must be at least 1");
-    ensure!(options.keys > 0 && options.members > 0, "--keys and --members must be at least 1");
+    check_options(options)?;
+    ensure!(!options.stores.contains(&OtherStore::Etcd), "--stores etcd: use compare-etcd");
     let loads = options.select(LOADS, |load| load.name)?;
-    let mut stores = vec![start_cluster(FLOTILLA, &context.binary, context).await?];
-    stores.extend(others);
-    if let Some(binary) = &options.previous {
-        stores.push(start_cluster(PREVIOUS, binary, context).await?);
+    let mut stores = Vec::new();
+    for other in &options.stores {
+        report.figure(other.name(), servers::version(other.program())?);
+        stores.push(Store::of_servers(other.name(), other.start(context).await?, context));
     }
-    for binary in &options.other {
-        let name = binary.file_name().unwrap_or_default().to_string_lossy();
-        stores.push(start_cluster(&name, binary, context).await?);
+    for (name, build) in context.builds()? {
+        stores.push(Store::start(&name, 1, &build).await?);
     }
 
     let mut by_load = BTreeMap::new();
     for load in loads {
-        match take_turns(&mut stores, load, context).await {
+        match take_turns(&mut stores, load, options.rounds).await {
             Ok(results) => {
                 compare(load, &results, report);
                 check_counts(load, &results[FLOTILLA], options, report);
@@ -74,39 +55,28 @@ async fn measure(
         }
     }
     compare_loads(&by_load, report);
-    for mut cluster in stores.into_iter().filter_map(|store| store.cluster) {
-        report.add_faults(cluster.stop());
-    }
+    report.add_faults(stores.into_iter().flat_map(Store::stop).collect());
     Ok(())
 }
 
-async fn start_cluster(name: &str, binary: &Path, context: &RunContext) -> anyhow::Result<Store> {
-    let options = &context.options;
-    let own = RunContext { directory: context.directory.join(name), ..context.clone() };
-    std::fs::create_dir(&own.directory)?;
-    let cluster = Cluster::start(binary, own.redis_specs()?).await?;
-    cluster.operator().wait_balanced(options.nodes, options.settle_time_max).await?;
-    let mut store = Store::new(name, cluster.redis_addresses(), options);
-    store.cluster = Some(cluster);
-    Ok(store)
+fn check_options(options: &Options) -> anyhow::Result<()> {
+    ensure!(options.rounds > 0, "--rounds must be at least 1");
+    ensure!(options.keys > 0 && options.members > 0, "--keys and --members must be at least 1");
+    Ok(())
 }
 
 /// Every other round has the reverse order.
-async fn take_turns(
-    stores: &mut [Store],
-    load: &Load,
-    context: &RunContext,
-) -> anyhow::Result<Results> {
-    let processes = stores.iter().flat_map(|store| store.processes.clone()).collect();
+async fn take_turns(stores: &mut [Store], load: &Load, rounds: usize) -> anyhow::Result<Results> {
+    let processes = stores.iter().flat_map(Store::processes).collect();
     let mut turns = Vec::new();
     for store in stores.iter_mut().filter(|store| takes_part(store, load)) {
-        store.prepare(&load.work, &context.options).await.context(store.name.clone())?;
+        store.prepare(&load.work).await.context(store.name.clone())?;
         turns.push((store, Vec::new()));
     }
-    for _ in 0..context.options.rounds {
+    for _ in 0..rounds {
         for (store, runs) in &mut turns {
             wait_idle(&processes).await;
-            let figures = store.measure(&load.work, context).await.context(store.name.clone())?;
+            let figures = store.measure(&load.work).await.context(store.name.clone())?.figures;
             log(format!("{}, {}: {:.0} {RATE}", load.name, store.name, figures[RATE]));
             runs.push(figures);
         }
@@ -117,19 +87,15 @@ async fn take_turns(
 
 fn takes_part(store: &Store, load: &Load) -> bool {
     match load.work {
-        Work::Commands(..) => true,
-        Work::Http { .. } => store.cluster.is_some(),
-        Work::Jobs(_) => store.name != KVROCKS,
+        Work::Commands(..) | Work::Alone(..) | Work::Pipelined(..) => true,
+        Work::Http { .. } | Work::HttpToLeader { .. } => !store.clusters.is_empty(),
+        // BullMQ does not wait for replicas.
+        Work::Jobs(_) => store.name != KVROCKS && store.name != REPLICATED,
     }
 }
 
 fn target(load: &Load, store: &str) -> Option<f64> {
     load.targets.iter().find(|(name, _)| *name == store).map(|(_, ratio)| *ratio)
-}
-
-fn medians(runs: &[Figures]) -> Figures {
-    let median = |name| Summary::of(runs.iter().filter_map(|run| run.get(name).copied())).median;
-    runs.iter().flat_map(Figures::keys).map(|name| (name.clone(), median(name))).collect()
 }
 
 fn compare(load: &Load, results: &Results, report: &mut Report) {
@@ -138,7 +104,7 @@ fn compare(load: &Load, results: &Results, report: &mut Report) {
         if store != FLOTILLA {
             let name = format!("{}: times {store}", load.name);
             let ratio = results[FLOTILLA][RATE] / figures[RATE];
-            report_ratio(&name, ratio, target(load, store).unwrap_or(0.0), report);
+            report.ratio(&name, ratio, target(load, store).unwrap_or(0.0)..);
             if let Some(ratio) = cpu_ratio(&results[FLOTILLA], figures) {
                 report.figure(format!("{}: CPU, times {store}", load.name), ratio);
             }
@@ -149,7 +115,7 @@ fn compare(load: &Load, results: &Results, report: &mut Report) {
 fn compare_loads(by_load: &BTreeMap<&str, Results>, report: &mut Report) {
     if let (Some(publish), Some(set)) = (by_load.get("publish"), by_load.get("set")) {
         let ratio = publish[FLOTILLA][RATE] / set[FLOTILLA][RATE];
-        report_ratio("publish: times set", ratio, PUBLISH_TIMES_SET_MIN, report);
+        report.ratio("publish: times set", ratio, PUBLISH_TIMES_SET_MIN..);
     }
     if let (Some(multi), Some(plain)) = (by_load.get("multi-hset"), by_load.get("hset")) {
         for (store, figures) in multi {
@@ -166,13 +132,7 @@ fn cpu_ratio(figures: &Figures, base: &Figures) -> Option<f64> {
     Some((100.0 * figures.get(CPU)? / base.get(CPU)?).round() / 100.0)
 }
 
-fn report_ratio(name: &str, ratio: f64, target: f64, report: &mut Report) {
-    report.figure(name, (ratio * 100.0).round() / 100.0);
-    report.bar(ratio >= target, format!("{name}: {ratio:.2}, expected {target}"));
-}
-
 fn check_counts(load: &Load, figures: &Figures, options: &Options, report: &mut Report) {
-    report.require(!figures.contains_key(NULLS), format!("{}: data was not found", load.name));
     let one_key = (RUNS_PER_CALL, 0.0..=1.05);
     let bars = match load.name {
         "queue" if options.nodes == 3 => {

@@ -1,38 +1,37 @@
 //! One store of the comparison: its data, and the figures of one run.
 
+use super::figures::{
+    CPU, Counters, Figures, MEDIAN_MS, Measurement, P99_MS, RATE, SLOWEST_SHARE, SYNC_MS,
+};
 use super::generator::{Cycle, Request};
-use super::loads::{Data, SCRIPTS, Work};
-use crate::node_client::metric;
+use super::http;
+use super::loads::{Data, PIPELINE_DEPTH, READS, REPLICATED, SCRIPTS, Work};
 use crate::options::{Options, RunContext};
 use crate::redis_client::{RedisClient, last_text};
 use crate::report::Summary;
-use crate::scenario::compare_etcd::{self, Api};
+use crate::servers::Servers;
+use crate::slow_disk::syncs;
 use crate::workload::app::App;
 use crate::workload::ranking::add_members;
 use anyhow::{Context, ensure};
-use flotilla_bulk::load::{self, LoadPlan};
-use flotilla_bulk::process_cpu::{listening_processes, thread_times};
+use flotilla_bulk::process_cpu::thread_times;
 use flotilla_local_cluster::cluster::Cluster;
 use flotilla_types::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-pub(super) const RATE: &str = "op/s";
-pub(super) const CPU: &str = "CPU µs/op";
-pub(super) const RUNS_PER_CALL: &str = "runs per call";
-pub(super) const PER_COMMIT: &str = "op per commit";
-pub(super) const SLOWEST_SHARE: &str = "slowest node, %";
-pub(super) const NULLS: &str = "null replies";
-const PIPELINE_COMMANDS: usize = 200;
-
-pub(super) type Figures = BTreeMap<String, f64>;
+/// A sync in progress can be in only one of the two counters that give the mean time.
+const SYNC_TIME_SHARE_MIN: f64 = 0.8;
 
 pub(super) struct Store {
     pub(super) name: String,
-    pub(super) processes: BTreeSet<u32>,
-    /// If the store is Flotilla.
-    pub(super) cluster: Option<Cluster>,
+    /// Its options describe the data and the load.
+    pub(super) context: RunContext,
+    /// If the store is Flotilla. Only the control of `compare-sizes` has several.
+    pub(super) clusters: Vec<Cluster>,
+    /// If it is another store.
+    servers: Option<Servers>,
     addresses: Vec<SocketAddr>,
     loaded: Vec<Data>,
     /// The words that replace `$value` and the like.
@@ -41,7 +40,35 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub(super) fn new(name: &str, addresses: Vec<SocketAddr>, options: &Options) -> Store {
+    pub(super) fn of_servers(name: &str, servers: Servers, context: &RunContext) -> Store {
+        let store = Store::new(name, servers.addresses.clone(), context);
+        Store { servers: Some(servers), ..store }
+    }
+
+    /// Starts `count` unrelated clusters.
+    pub(super) async fn start(
+        name: &str,
+        count: usize,
+        context: &RunContext,
+    ) -> anyhow::Result<Store> {
+        let options = &context.options;
+        let environment = syncs::environment(context)?;
+        let mut clusters = Vec::new();
+        for number in 1..=count {
+            let mut specs = context.subdirectory(&format!("cluster-{number}"))?.redis_specs()?;
+            for spec in &mut specs {
+                spec.environment.extend(environment.clone());
+            }
+            let cluster = Cluster::start(&context.binary, specs).await?;
+            cluster.operator().wait_balanced(options.nodes, options.settle_time_max).await?;
+            clusters.push(cluster);
+        }
+        let addresses = clusters.iter().flat_map(Cluster::redis_addresses).collect();
+        Ok(Store { clusters, ..Store::new(name, addresses, context) })
+    }
+
+    fn new(name: &str, addresses: Vec<SocketAddr>, context: &RunContext) -> Store {
+        let options = &context.options;
         let mut rng = Rng::new(options.seed);
         // Each write must change its value, or a store could skip it.
         let mut value = "????????".to_owned();
@@ -50,8 +77,9 @@ impl Store {
         }
         Store {
             name: name.to_owned(),
-            processes: listening_processes(&addresses),
-            cluster: None,
+            context: context.clone(),
+            clusters: Vec::new(),
+            servers: None,
             addresses,
             loaded: Vec::new(),
             variables: BTreeMap::from([("$value", value), ("$far", "queues".to_owned())]),
@@ -59,17 +87,43 @@ impl Store {
         }
     }
 
+    pub(super) fn processes(&self) -> BTreeSet<u32> {
+        let nodes = self.clusters.iter().flat_map(Cluster::process_ids);
+        nodes.chain(self.servers.iter().flat_map(Servers::process_ids)).collect()
+    }
+
+    /// Returns the faults of the nodes.
+    pub(super) fn stop(mut self) -> Vec<String> {
+        self.clusters.iter_mut().flat_map(Cluster::stop).collect()
+    }
+
     /// Writes the data of a load, unless an earlier load has.
-    pub(super) async fn prepare(&mut self, work: &Work, options: &Options) -> anyhow::Result<()> {
-        if let Work::Http { .. } = work {
-            return Ok(self.http()?.preload(options).await?);
-        }
-        let Work::Commands(data, _) = *work else { return Ok(()) };
+    pub(super) async fn prepare(&mut self, work: &Work) -> anyhow::Result<()> {
         self.choose_far_key().await?;
-        if self.loaded.contains(&data) {
-            return Ok(());
+        let data = work.data();
+        if !self.loaded.contains(&data) {
+            let nodes = self.addresses.len() / self.clusters.len().max(1);
+            for addresses in self.addresses.clone().chunks(nodes) {
+                self.write(data, addresses).await?;
+            }
+            self.loaded.push(data);
         }
-        let mut client = RedisClient::new(self.addresses[0]);
+        Ok(())
+    }
+
+    /// Sends the command of a load once for each key, which fills the caches.
+    pub(super) async fn touch_keys(&mut self, work: &Work) -> anyhow::Result<()> {
+        if let (Data::Each(_), [command]) = (work.data(), work.requests())
+            && !command.contains(';')
+        {
+            self.write(Data::Each(command), &self.addresses.clone()).await?;
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, data: Data, addresses: &[SocketAddr]) -> anyhow::Result<()> {
+        let options = &self.context.options;
+        let mut client = RedisClient::new(addresses[0]);
         match data {
             Data::None => {}
             Data::Scripts => {
@@ -82,26 +136,19 @@ impl Store {
                 client.call(&command.split(' ').collect::<Vec<_>>()).await?;
             }
             Data::Each(command) => {
-                let mut request = self.request(command);
-                let commands: Vec<_> = (0..options.keys)
-                    .map(|key| request.fill(key, &mut self.rng).to_vec())
-                    .collect();
-                for batch in commands.chunks(PIPELINE_COMMANDS) {
-                    client.pipeline(batch).await?;
-                }
+                self.request(command).send_for_each(options.keys, addresses, &mut self.rng).await?;
             }
             Data::Ranking => {
                 let name = |number| format!("player:{number:08}");
                 add_members(&mut client, 0..options.members, name).await?;
             }
         }
-        self.loaded.push(data);
         Ok(())
     }
 
     /// A cluster with one leader keeps the default.
     async fn choose_far_key(&mut self) -> anyhow::Result<()> {
-        let Some(cluster) = &self.cluster else { return Ok(()) };
+        let Some(cluster) = self.clusters.first() else { return Ok(()) };
         let near = cluster.leader_of("queue").await?;
         for key in (0..20).map(|number| format!("queues:{number}")) {
             if cluster.leader_of(&key).await? != near {
@@ -117,111 +164,100 @@ impl Store {
         for (name, word) in &self.variables {
             text = text.replace(name, word);
         }
-        Request::new(&text)
+        let mut request = Request::new(&text);
+        let is_read = text.split(' ').next().is_some_and(|command| READS.contains(&command));
+        if self.name == REPLICATED && !is_read {
+            request.wait_for_replica();
+        }
+        request
     }
 
-    pub(super) async fn measure(
-        &mut self,
-        work: &Work,
-        context: &RunContext,
-    ) -> anyhow::Result<Figures> {
-        let counters = self.counters().await;
-        let threads = thread_times(&self.processes);
-        let (operations, mut figures) = match *work {
-            Work::Commands(data, requests) => self.send(data, requests, &context.options).await?,
-            Work::Http { read_percent } => self.send_http(read_percent, &context.options).await?,
-            Work::Jobs(prefix) => self.run_jobs(prefix, context).await?,
+    /// Runs a load, and adds its cost to the figures of the clients.
+    pub(super) async fn measure(&mut self, work: &Work) -> anyhow::Result<Measurement> {
+        let counters = Counters::read(&self.clusters).await?;
+        let threads = thread_times(&self.processes());
+        let client_time = own_cpu_time();
+        let mut run = self.send(work).await?;
+        let per_operation = |time: Duration| time.as_secs_f64() * 1e6 / run.operations;
+        if !matches!(work, Work::Jobs(_)) {
+            let micros = per_operation(own_cpu_time().saturating_sub(client_time));
+            run.figures.insert("client µs/op".to_owned(), micros);
+        }
+        for (thread, time) in thread_times(&self.processes()) {
+            let before = threads.get(&thread).copied().unwrap_or_default();
+            let micros = per_operation(time.saturating_sub(before));
+            *run.figures.entry(CPU.to_owned()).or_default() += micros;
+            if !self.clusters.is_empty() && micros >= 1.0 {
+                run.figures.insert(format!("µs in {thread}"), micros);
+            }
+        }
+        let later = Counters::read(&self.clusters).await?;
+        run.figures.extend(later.figures_since(&counters, run.operations));
+        if let (Some(time), Some(ms)) = (self.context.options.sync_time, run.figures.get(SYNC_MS)) {
+            ensure!(
+                *ms >= SYNC_TIME_SHARE_MIN * time.as_secs_f64() * 1e3,
+                "a sync took {ms:.2} ms: --sync-time needs a dynamically linked binary"
+            );
+        }
+        Ok(run)
+    }
+
+    /// Runs a load, and returns the figures of the clients.
+    pub(super) async fn send(&mut self, work: &Work) -> anyhow::Result<Measurement> {
+        let run = match *work {
+            Work::Commands(..) | Work::Alone(..) | Work::Pipelined(..) => {
+                self.send_commands(work).await?
+            }
+            Work::Http { .. } | Work::HttpToLeader { .. } => {
+                http::send(&self.clusters, work, &self.context.options).await?
+            }
+            Work::Jobs(prefix) => self.run_jobs(prefix).await?,
         };
-        ensure!(operations > 0.0, "no operation finished");
-        for (thread, time) in thread_times(&self.processes) {
-            let time = time.saturating_sub(threads.get(&thread).copied().unwrap_or_default());
-            let micros = time.as_secs_f64() * 1e6 / operations;
-            *figures.entry(CPU.to_owned()).or_default() += micros;
-            if self.cluster.is_some() && micros >= 1.0 {
-                figures.insert(format!("µs in {thread}"), micros);
-            }
-        }
-        if let (Some(before), Some(after)) = (counters, self.counters().await) {
-            let [calls, runs, commits] = std::array::from_fn(|at| (after[at] - before[at]) as f64);
-            if calls > 0.0 && commits > 0.0 {
-                figures.insert(RUNS_PER_CALL.to_owned(), runs / calls);
-                figures.insert(PER_COMMIT.to_owned(), operations / commits);
-            }
-        }
-        Ok(figures)
+        ensure!(run.operations > 0.0, "no operation finished");
+        Ok(run)
     }
 
-    /// Returns the number of operations, and the clients' figures.
-    async fn send(
-        &mut self,
-        data: Data,
-        requests: &[&str],
-        options: &Options,
-    ) -> anyhow::Result<(f64, Figures)> {
+    async fn send_commands(&mut self, work: &Work) -> anyhow::Result<Measurement> {
+        let options = &self.context.options;
         let cycle = Cycle {
-            requests: requests.iter().map(|text| self.request(text)).collect(),
-            items: if data == Data::Ranking { options.members } else { options.keys },
+            requests: work.requests().iter().map(|text| self.request(text)).collect(),
+            items: if work.data() == Data::Ranking { options.members } else { options.keys },
+            depth: if let Work::Pipelined(..) = work { PIPELINE_DEPTH } else { 1 },
+        };
+        let connections = match work {
+            Work::Alone(..) => 1,
+            _ => options.clients * self.clusters.len().max(1),
         };
         let began = Instant::now();
         let tally =
-            cycle.run(&self.addresses, options.clients, options.duration, &mut self.rng).await?;
+            cycle.run(&self.addresses, connections, options.duration, &mut self.rng).await?;
         let seconds = began.elapsed().as_secs_f64();
+        ensure!(tally.null_replies == 0, "data was not found");
         let times = Summary::of(tally.times_ms);
-        let operations = times.count as f64;
+        let operations = tally.operations.iter().sum::<usize>() as f64;
         let mut figures = Figures::from([
             (RATE.to_owned(), operations / seconds),
-            ("median ms".to_owned(), times.median),
-            ("p99 ms".to_owned(), times.p99),
+            (MEDIAN_MS.to_owned(), times.median),
+            (P99_MS.to_owned(), times.p99),
         ]);
-        if tally.null_replies > 0 {
-            figures.insert(NULLS.to_owned(), tally.null_replies as f64);
-        }
-        if self.addresses.len() > 1 {
+        if self.addresses.len() > 1 && connections > 1 {
             let fewest = tally.operations.into_iter().min().unwrap_or(0);
             figures.insert(SLOWEST_SHARE.to_owned(), 100.0 * fewest as f64 / operations);
         }
-        Ok((operations, figures))
+        Ok(Measurement { operations, figures, by_second: tally.by_second })
     }
 
-    fn http(&self) -> anyhow::Result<compare_etcd::Store> {
-        let cluster = self.cluster.as_ref().context("the store has no HTTP API")?;
-        Ok(compare_etcd::Store::new(&self.name, Api::Http, &cluster.addresses()))
-    }
-
-    async fn send_http(
-        &self,
-        read_percent: u8,
-        options: &Options,
-    ) -> anyhow::Result<(f64, Figures)> {
-        let plan = self.http()?.plan(options, read_percent, options.clients);
-        // The CPU time would include the requests of a warm-up.
-        let run = load::run(LoadPlan { warmup: Duration::ZERO, ..plan }, |_, _| ()).await?;
-        ensure!(run.failure_count() + run.misses == 0, "requests failed, or found no value");
-        let figures = Figures::from([
-            (RATE.to_owned(), run.operations_per_s),
-            ("median ms".to_owned(), run.latency.p50),
-            ("p99 ms".to_owned(), run.latency.p99),
-        ]);
-        Ok((run.operations as f64, figures))
-    }
-
-    async fn run_jobs(&self, prefix: &str, context: &RunContext) -> anyhow::Result<(f64, Figures)> {
-        let Options { duration, clients, settle_time_max, .. } = context.options;
+    async fn run_jobs(&self, prefix: &str) -> anyhow::Result<Measurement> {
+        let Options { duration, clients, settle_time_max, .. } = self.context.options;
         let line = format!("queues/bullmq_rate.js {prefix} {} {clients}", duration.as_millis());
-        let app = App::start(context, &line, &self.addresses)?;
+        let app = App::start(&self.context, &line, &self.addresses)?;
         let result = app.finish(duration + settle_time_max).await?;
         let [jobs, seconds]: [f64; 2] = serde_json::from_str(&result)?;
-        Ok((jobs, Figures::from([(RATE.to_owned(), jobs / seconds)])))
+        let figures = Figures::from([(RATE.to_owned(), jobs / seconds)]);
+        Ok(Measurement { operations: jobs, figures, by_second: Vec::new() })
     }
+}
 
-    /// Calls, runs and commits of all nodes, if the store has an executor.
-    async fn counters(&self) -> Option<[u64; 3]> {
-        let mut sums = [0; 3];
-        for address in self.cluster.as_ref()?.addresses() {
-            for (sum, name) in sums.iter_mut().zip(["calls", "call_runs", "call_commits"]) {
-                *sum += metric(address, &format!("flotilla_{name}_total")).await.ok()?;
-            }
-        }
-        Some(sums)
-    }
+fn own_cpu_time() -> Duration {
+    thread_times(&[std::process::id()].into()).into_values().sum()
 }
