@@ -74,6 +74,8 @@ pub async fn run_over<T: Transport>(
     plan: LoadPlan,
     progress: impl Fn(f64, u64),
 ) -> Result<LoadReport, LoadError> {
+    // This reads all file descriptors of the machine, so it must not count as part of the run.
+    let processes = listening_processes(&plan.targets);
     let mut connections = Vec::with_capacity(plan.connections);
     for index in 0..plan.connections {
         let target = plan.targets[index % plan.targets.len()];
@@ -93,7 +95,6 @@ pub async fn run_over<T: Transport>(
     let measure_from = start + plan.warmup;
     let end = start + plan.warmup + plan.duration;
     let pace = plan.rate_per_s.map(|rate| Rc::new(Pace::new(start, rate)));
-    let processes = listening_processes(&plan.targets);
     let mut rng = Rng::new(plan.seed);
 
     let local = LocalSet::new();
