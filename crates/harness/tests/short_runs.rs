@@ -315,7 +315,7 @@ fn compare_lasting() {
 #[ignore = "long"]
 fn compare_sizes() {
     let figures = figures(
-        "compare-sizes --only leader-get --nodes 1 --scale 2 --rounds 1 --duration 2s --clients 2 \
+        "compare-sizes --only leader-get --nodes 1 --scale 3 --rounds 1 --duration 2s --clients 2 \
          --keys 500",
     );
     assert!(figures["leader-get: gain"].as_f64() > Some(0.0), "{figures}");
