@@ -27,6 +27,7 @@ mod flow;
 mod group;
 mod membership;
 mod message;
+mod quick_voters;
 mod read;
 mod ready;
 mod snapshot;

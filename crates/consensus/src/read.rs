@@ -2,7 +2,7 @@
 //! like ReadIndex in the Raft dissertation, section 6.4, but one check covers all groups of a node.
 //!
 //! A check starts with all groups that have waiting reads, and records the term and the commit
-//! index of each. Each other node with a voter of these groups gets one
+//! index of each. A node with a voter of these groups gets at most one
 //! [`ReadConfirm`], and answers which of the terms it shares. When a quorum of a group has
 //! confirmed its term, no later leader had committed an entry when the check began. So reads that
 //! arrived before the check can be answered at the recorded index. Later reads need a later check.
@@ -12,13 +12,17 @@
 //! Nodes confirm, not replicas: a new replica on the same node shares the term only if it has heard
 //! from this leader.
 //!
+//! A check first asks only as many [`QuickVoters`] as the quorums need, or all voters of a group
+//! that has too few of them. If an answer is late or negative, it asks the remaining nodes.
+//!
 //! The node handles the deadlines of reads. If a group is not confirmed in time, its reads need a
 //! new check.
 
+use crate::quick_voters::QuickVoters;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{GroupId, Instant, LogIndex, Membership, NodeId, Term};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// A group with waiting reads.
@@ -67,6 +71,11 @@ pub struct LeadershipChecks {
     first_check: u64,
     /// Ended checks whose memory is reused.
     spare: Vec<Check>,
+    quick: QuickVoters,
+    /// Earlier checks have ended, or have asked all nodes that can help.
+    first_to_widen: u64,
+    /// The latest check in which a node did not confirm an open group.
+    last_refused: Option<u64>,
 }
 
 #[derive(Default)]
@@ -76,6 +85,8 @@ struct Check {
     items: Vec<Item>,
     /// The nodes of all voters. Each item has a range of them.
     nodes: Vec<NodeId>,
+    /// The nodes of the first requests, sorted.
+    asked: Vec<NodeId>,
     /// Number of open items.
     open: usize,
 }
@@ -98,12 +109,20 @@ struct Item {
 
 /// Voters and outgoing voters of one group: [`Item::confirmed`] has one bit for each.
 const VOTERS_MAX: usize = 64;
-/// Most checks are answered within this time.
+/// Most checks are answered within this time. The others then ask their remaining nodes.
 const RECENT: Duration = Duration::from_millis(20);
 
 impl LeadershipChecks {
     pub fn new(node: NodeId) -> LeadershipChecks {
-        LeadershipChecks { node, checks: VecDeque::new(), first_check: 1, spare: Vec::new() }
+        LeadershipChecks {
+            node,
+            checks: VecDeque::new(),
+            first_check: 1,
+            spare: Vec::new(),
+            quick: QuickVoters::default(),
+            first_to_widen: 0,
+            last_refused: None,
+        }
     }
 
     /// Sets the id of the first check. A restarted process must not reuse ids, because answers to
@@ -123,6 +142,7 @@ impl LeadershipChecks {
         reads: impl IntoIterator<Item = ReadToConfirm<'a>>,
         resolved: &mut Vec<ResolvedRead>,
     ) -> u64 {
+        self.quick.begin_period_if_due(now);
         let id = self.first_check + self.checks.len() as u64;
         let mut check = self.spare.pop().unwrap_or_default();
         check.began = now;
@@ -136,20 +156,47 @@ impl LeadershipChecks {
         id
     }
 
-    /// The requests of a new check: one for each other node with a voter, ordered by node.
-    pub fn questions(&self, id: u64) -> Vec<(NodeId, ReadConfirm)> {
-        let Some(check) = self.position(id).map(|position| &self.checks[position]) else {
-            return Vec::new();
-        };
-        let mut nodes = check.nodes.clone();
-        nodes.sort_unstable();
-        nodes.dedup();
-        let request = |node: NodeId| {
-            let listed = check.items.iter().filter(|item| item.bits_of(&check.nodes, node) != 0);
-            let groups = listed.map(|item| (item.group, item.term)).collect();
-            (node, ReadConfirm { check: id, groups })
-        };
-        nodes.into_iter().filter(|node| *node != self.node).map(request).collect()
+    /// The first requests of a new check, ordered by node. They rely only on linked nodes.
+    pub fn questions(
+        &mut self,
+        id: u64,
+        is_linked: impl Fn(NodeId) -> bool,
+    ) -> Vec<(NodeId, ReadConfirm)> {
+        let Some(position) = self.position(id) else { return Vec::new() };
+        let check = &mut self.checks[position];
+        assert!(check.asked.is_empty(), "check {id} has already sent requests");
+        let quick = || self.quick.by_preference().filter(|node| is_linked(*node));
+        for item in &check.items {
+            let voters = item.choose_voters(&check.nodes, quick());
+            check.asked.extend(item.nodes_of(&check.nodes, voters));
+        }
+        check.asked.sort_unstable();
+        check.asked.dedup();
+        check.asked.iter().map(|node| (*node, check.question(id, *node))).collect()
+    }
+
+    /// The requests for the remaining nodes of checks whose first answers are late or negative.
+    /// Call this in each turn.
+    pub fn further_questions(&mut self, now: Instant) -> Vec<(NodeId, ReadConfirm)> {
+        let mut questions = Vec::new();
+        self.first_to_widen = self.first_to_widen.max(self.first_check);
+        while let Some(position) = self.position(self.first_to_widen) {
+            let id = self.first_to_widen;
+            let check = &self.checks[position];
+            let is_late = now.saturating_since(check.began) >= RECENT;
+            if !is_late && self.last_refused < Some(id) {
+                break;
+            }
+            for node in check.missing_nodes() {
+                if check.asked.binary_search(&node).is_err() {
+                    questions.push((node, check.question(id, node)));
+                } else if is_late {
+                    self.quick.avoid(node);
+                }
+            }
+            self.first_to_widen += 1;
+        }
+        questions
     }
 
     /// Handles a node's answer, and adds the groups that now have a quorum to `resolved`. Ignores
@@ -167,13 +214,20 @@ impl LeadershipChecks {
             (bits != 0).then_some((item, bits))
         });
         for (place, (item, bits)) in listed.enumerate() {
-            if answer.confirms(place) && item.open {
-                item.confirmed |= bits;
-                if item.has_quorum() {
-                    item.open = false;
-                    *open -= 1;
-                    resolved.push(item.resolve(answer.check, true));
-                }
+            if !item.open {
+                continue;
+            }
+            if !answer.confirms(place) {
+                self.quick.avoid(from);
+                self.last_refused = self.last_refused.max(Some(answer.check));
+                continue;
+            }
+            self.quick.note_needed_answer(from);
+            item.confirmed |= bits;
+            if item.has_quorum() {
+                item.open = false;
+                *open -= 1;
+                resolved.push(item.resolve(answer.check, true));
             }
         }
         self.drop_ended();
@@ -230,6 +284,7 @@ impl LeadershipChecks {
             self.first_check += 1;
             check.items.clear();
             check.nodes.clear();
+            check.asked.clear();
             if self.spare.len() < SPARE_CHECKS_MAX {
                 self.spare.push(check);
             }
@@ -268,22 +323,66 @@ impl Check {
         self.items.push(item);
         None
     }
+
+    /// Lists all groups with a voter on the node, because its answer refers to them by position.
+    fn question(&self, id: u64, node: NodeId) -> ReadConfirm {
+        let listed = self.items.iter().filter(|item| item.bits_of(&self.nodes, node) != 0);
+        ReadConfirm { check: id, groups: listed.map(|item| (item.group, item.term)).collect() }
+    }
+
+    /// The nodes whose confirmation would help an open group.
+    fn missing_nodes(&self) -> BTreeSet<NodeId> {
+        let open = self.items.iter().filter(|item| item.open);
+        open.flat_map(|item| item.nodes_of(&self.nodes, item.missing(item.confirmed))).collect()
+    }
 }
 
 impl Item {
+    fn range<'a>(&self, nodes: &'a [NodeId]) -> &'a [NodeId] {
+        let start = self.nodes_start as usize;
+        &nodes[start..start + usize::from(self.incoming) + usize::from(self.outgoing)]
+    }
+
     /// The bits of a node in `confirmed`.
     fn bits_of(&self, nodes: &[NodeId], node: NodeId) -> u64 {
-        let start = self.nodes_start as usize;
-        let own = &nodes[start..start + usize::from(self.incoming) + usize::from(self.outgoing)];
+        let own = self.range(nodes);
         own.iter().enumerate().fold(0, |bits, (place, of)| bits | (u64::from(*of == node) << place))
     }
 
+    fn nodes_of(&self, nodes: &[NodeId], bits: u64) -> impl Iterator<Item = NodeId> {
+        let places = self.range(nodes).iter().enumerate();
+        places.filter(move |(place, _)| bits >> place & 1 == 1).map(|(_, node)| *node)
+    }
+
+    /// The bits of the other voters in each configuration in which `agreed` is not a majority.
+    fn missing(&self, agreed: u64) -> u64 {
+        let lowest = |count: u8| u64::MAX >> (VOTERS_MAX - usize::from(count));
+        let incoming = lowest(self.incoming);
+        let outgoing = lowest(self.incoming + self.outgoing) & !incoming;
+        let missing_of = |voters: u64| {
+            let has_majority = (agreed & voters).count_ones() > voters.count_ones() / 2;
+            if has_majority { 0 } else { voters & !agreed }
+        };
+        missing_of(incoming) | missing_of(outgoing)
+    }
+
     fn has_quorum(&self) -> bool {
-        let incoming_mask = u64::MAX >> (VOTERS_MAX - usize::from(self.incoming));
-        let incoming = (self.confirmed & incoming_mask).count_ones();
-        let outgoing = (self.confirmed & !incoming_mask).count_ones();
-        incoming > u32::from(self.incoming) / 2
-            && (self.outgoing == 0 || outgoing > u32::from(self.outgoing) / 2)
+        self.missing(self.confirmed) == 0
+    }
+
+    /// The bits of the first `quick` nodes that complete a quorum. If there are too few, also the
+    /// bits of all other voters that can help.
+    fn choose_voters(&self, nodes: &[NodeId], quick: impl Iterator<Item = NodeId>) -> u64 {
+        let mut chosen = 0;
+        let mut missing = self.missing(self.confirmed);
+        for node in quick {
+            let bits = self.bits_of(nodes, node);
+            if bits & missing != 0 {
+                chosen |= bits;
+                missing = self.missing(self.confirmed | chosen);
+            }
+        }
+        chosen | missing
     }
 
     fn resolve(&self, check: u64, confirmed: bool) -> ResolvedRead {

@@ -6,4 +6,5 @@ mod faults;
 mod flow;
 mod golden;
 mod leadership_checks;
+mod quick_voters;
 mod unsure;

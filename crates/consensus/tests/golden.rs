@@ -148,7 +148,7 @@ impl Runner {
         };
         let mut resolved = Vec::new();
         let check = self.checks.begin(Instant::ZERO, [read], &mut resolved);
-        self.requests = self.checks.questions(check);
+        self.requests = self.checks.questions(check, |_| true);
         let nodes: Vec<_> =
             self.requests.iter().map(|(node, _)| format!("n{}", node_replica(*node))).collect();
         Ok(format!("check {check} asks ({})\n{}", nodes.join(" "), show_resolved(&resolved)))

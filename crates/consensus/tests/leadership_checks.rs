@@ -50,7 +50,7 @@ fn each_node_gets_one_request_for_the_groups_it_votes_in() {
         (node(3), ReadConfirm { check, groups: both.clone() }),
         (node(4), ReadConfirm { check, groups: both[1..].to_vec() }),
     ];
-    assert_eq!(checks.questions(check), expected);
+    assert_eq!(checks.questions(check, |_| true), expected);
 
     // Positions count per request: the only group of n4 is the second one of n3.
     resolved.clear();

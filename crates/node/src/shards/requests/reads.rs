@@ -11,7 +11,9 @@ use crate::protocol::request::FailureReason;
 use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
 use crate::shards::replica::table::Replicas;
 use crate::turn::{Context, Turn};
-use flotilla_consensus::{LeadershipChecks, ReadConfirmed, ReadToConfirm, ResolvedRead};
+use flotilla_consensus::{
+    LeadershipChecks, ReadConfirm, ReadConfirmed, ReadToConfirm, ResolvedRead,
+};
 use flotilla_types::{GroupId, NodeId, planted_bug};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -46,7 +48,7 @@ impl Reads {
         self.waiting.insert(group);
     }
 
-    /// Begins one check for all groups with waiting reads.
+    /// Continues late checks, and begins one check for all groups with waiting reads.
     pub(crate) fn begin_check(
         &mut self,
         replicas: &mut Replicas,
@@ -55,6 +57,7 @@ impl Reads {
         turn: &mut Turn,
     ) {
         self.finish_checks(replicas, scans, cx, turn);
+        send(self.checks.further_questions(cx.now.instant), cx, turn);
         if self.waiting.is_empty() || self.checks.in_flight(cx.now.instant) >= CHECKS_MAX {
             return;
         }
@@ -88,11 +91,7 @@ impl Reads {
             let reads = replica.clients.take_reads().into_iter().map(|read| (check, read));
             self.asked.entry(*group).or_default().extend(reads);
         }
-        for (node, question) in self.checks.questions(check) {
-            if cx.peers.is_linked(node) {
-                turn.send(node, PeerMessage::ReadConfirm(question));
-            }
-        }
+        send(self.checks.questions(check, |node| cx.peers.is_linked(node)), cx, turn);
         self.finish_checks(replicas, scans, cx, turn);
     }
 
@@ -163,6 +162,14 @@ impl Reads {
             reads.retain(|(_, read)| {
                 !read.expire(cx.now.instant, FailureReason::NoQuorum, NOT_CONFIRMED, turn)
             });
+        }
+    }
+}
+
+fn send(questions: Vec<(NodeId, ReadConfirm)>, cx: &Context, turn: &mut Turn) {
+    for (node, question) in questions {
+        if cx.peers.is_linked(node) {
+            turn.send(node, PeerMessage::ReadConfirm(question));
         }
     }
 }

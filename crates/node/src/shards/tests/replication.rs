@@ -260,6 +260,33 @@ fn read_requires_leadership_check() {
 }
 
 #[test]
+fn read_asks_the_other_follower_if_the_first_is_silent() {
+    let mut test = TestShards::leading(1, 1 << 20);
+    let commit = test.shard().group.commit();
+    test.shard().fake_applied_index(commit);
+    // Returns the nodes that are asked, and the number of reads after one node has answered.
+    let ask = |test: &mut TestShards, answering| {
+        let mut asked = Vec::new();
+        for (to, message) in test.flush().messages {
+            let PeerMessage::ReadConfirm(question) = message else { continue };
+            asked.push(to.0);
+            if to == NodeId(answering) {
+                test.shards.handle_read_confirmed(to, &question.answer(|_, _| true));
+            }
+        }
+        (asked, test.flush().reads.len())
+    };
+    test.serve(1, SHARD.group, get(), 9);
+    assert_eq!(ask(&mut test, 2), (vec![2, 3], 1));
+    test.serve(2, SHARD.group, get(), 9);
+    assert_eq!(ask(&mut test, 3), (vec![2], 0));
+    test.cx.now.instant = test.cx.now.instant + std::time::Duration::from_millis(20);
+    assert_eq!(ask(&mut test, 3), (vec![3], 1));
+    test.serve(3, SHARD.group, get(), 9);
+    assert_eq!(ask(&mut test, 3), (vec![3], 1));
+}
+
+#[test]
 fn only_replica_with_damaged_rows_is_read_and_not_written() {
     let is_read = |is_read_only, diverged| {
         let mut test = TestShards::leading(1, 1 << 20);
