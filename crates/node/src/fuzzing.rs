@@ -40,6 +40,7 @@ pub fn report_seed() -> Bytes {
         groups: BTreeMap::new(),
         figures: Figures::default(),
         unsure: Vec::new(),
+        hot_keys: Default::default(),
     }
     .encode()
 }

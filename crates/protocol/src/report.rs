@@ -17,6 +17,8 @@ const FORMAT: u8 = 9;
 const FORMAT_WITH_CLOCKS: u8 = 10;
 /// The same, followed by [`Report::unsure`]. From format level 3.
 const FORMAT_WITH_UNSURE: u8 = 11;
+/// The same, followed by [`Report::hot_keys`]. Needs `Feature::HotKeys`.
+const FORMAT_WITH_HOT_KEYS: u8 = 12;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Report {
@@ -39,6 +41,20 @@ pub struct Report {
     pub figures: Figures,
     #[borsh(skip)]
     pub unsure: Vec<UnsureReplica>,
+    /// For each busy shard with a hot slot: the keys of [`SlotReport::by_load`], hottest first.
+    #[borsh(skip)]
+    pub hot_keys: BTreeMap<GroupId, Vec<HotKey>>,
+}
+
+/// A key with much of the load of its slot.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct HotKey {
+    pub database: u8,
+    pub name: Vec<u8>,
+    /// Whether `name` is only the beginning of the key.
+    pub is_truncated: bool,
+    /// Its share of the slot's load.
+    pub percent: u8,
 }
 
 /// A replica that may have forgotten votes or entries. It is not a healthy voter.
@@ -225,6 +241,10 @@ impl Report {
     pub fn encode(&self) -> Bytes {
         let clocks = self.groups.iter().map(|(group, one)| (*group, one.slots.clock_ahead_ms));
         let ahead: BTreeMap<GroupId, u64> = clocks.filter(|(_, ms)| *ms > 0).collect();
+        if !self.hot_keys.is_empty() {
+            let parts = (self, ahead, &self.unsure, &self.hot_keys);
+            return encode_with_format(FORMAT_WITH_HOT_KEYS, &parts);
+        }
         if !self.unsure.is_empty() {
             return encode_with_format(FORMAT_WITH_UNSURE, &(self, ahead, &self.unsure));
         }
@@ -236,6 +256,11 @@ impl Report {
 
     pub fn decode(bytes: Bytes) -> Result<Report, DecodeError> {
         let (mut report, ahead): (Report, BTreeMap<GroupId, u64>) = match bytes.first() {
+            Some(&FORMAT_WITH_HOT_KEYS) => {
+                let (report, ahead, unsure, hot_keys) =
+                    decode_with_format(FORMAT_WITH_HOT_KEYS, "report", bytes)?;
+                (Report { unsure, hot_keys, ..report }, ahead)
+            }
             Some(&FORMAT_WITH_UNSURE) => {
                 let (report, ahead, unsure) =
                     decode_with_format(FORMAT_WITH_UNSURE, "report", bytes)?;
@@ -317,6 +342,7 @@ mod tests {
             groups: [(GroupId(3), group)].into(),
             figures: Figures::default(),
             unsure: Vec::new(),
+            hot_keys: Default::default(),
         }
     }
 
@@ -339,5 +365,15 @@ mod tests {
         let expected = Bytes::from([&[10][..], &usual[1..], &clocks[..]].concat());
         assert_eq!(report_with(0x2000).encode(), expected);
         assert_eq!(Report::decode(expected), Ok(report_with(0x2000)));
+    }
+
+    #[test]
+    fn hot_keys_follow_the_unsure_replicas() {
+        let key = HotKey { database: 2, name: b"k".to_vec(), is_truncated: true, percent: 9 };
+        let report = Report { hot_keys: [(GroupId(3), vec![key])].into(), ..report_with(7) };
+        let lists = b"\0\0\0\0\x01\0\0\0\x03\0\0\0\x01\0\0\0\x02\x01\0\0\0k\x01\x09";
+        let expected = Bytes::from([&[12][..], &report_with(7).encode()[1..], lists].concat());
+        assert_eq!(report.encode(), expected);
+        assert_eq!(Report::decode(expected), Ok(report));
     }
 }

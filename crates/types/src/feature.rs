@@ -28,6 +28,8 @@ pub enum Feature {
     SectorChecksums,
     /// A replica that may have forgotten votes or entries asks the other voters first.
     UnsureReplicas,
+    /// Reports name the hottest keys of hot slots.
+    HotKeys,
     /// Large range removals leave detached pages and stale index entries, which are freed later.
     DeferredRemovals,
     /// The cursors of `HSCAN`, `SSCAN` and `ZSCAN` have at most ten digits.
@@ -53,6 +55,7 @@ impl Feature {
             | Feature::LongCalls
             | Feature::SectorChecksums
             | Feature::UnsureReplicas
+            | Feature::HotKeys
             | Feature::DeferredRemovals
             | Feature::ShortCursors
             | Feature::GetBatches => 3,

@@ -9,6 +9,7 @@ mod commands;
 mod doctor;
 mod expiry;
 mod health;
+mod hot_keys;
 mod input;
 mod key_files;
 mod lock;

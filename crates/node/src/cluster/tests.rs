@@ -87,6 +87,7 @@ impl TestCluster {
     fn hear(&mut self, node: u64, led: BTreeMap<GroupId, GroupReport>) {
         let report = Report {
             unsure: Vec::new(),
+            hot_keys: Default::default(),
             at: self.cx.now.instant,
             epoch: self.cx.control.epoch,
             replicas: 0,

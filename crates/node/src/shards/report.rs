@@ -2,12 +2,13 @@
 
 use super::Shards;
 use super::replica::Replica;
+use crate::control::Resharding;
 use crate::peers::SILENCE_MAX;
-use crate::protocol::report::{Figures, GroupReport, Report, ScrubReport};
+use crate::protocol::report::{Figures, GroupReport, HotKey, Report, ScrubReport};
 use crate::shards::group_view::GroupView;
 use crate::shards::leadership::membership;
 use crate::turn::Context;
-use flotilla_types::{GroupId, NodeId, ReplicaId, ReplicaKey, Term};
+use flotilla_types::{Feature, GroupId, NodeId, ReplicaId, ReplicaKey, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Shards {
@@ -50,6 +51,7 @@ impl Shards {
 
     pub(crate) fn report(&self, cx: &Context) -> Report {
         let led = self.replicas.iter().filter(|(_, replica)| replica.is_leader());
+        let groups = led.map(|(group, replica)| (*group, self.report_group(replica, cx))).collect();
         Report {
             at: cx.now.instant,
             epoch: cx.control.epoch,
@@ -59,10 +61,26 @@ impl Shards {
             shutting_down: cx.is_shutting_down,
             damaged: self.repairs.reported_damage(cx),
             links: cx.peers.known_links(&cx.control, cx.now.instant),
-            groups: led.map(|(group, replica)| (*group, self.report_group(replica, cx))).collect(),
+            hot_keys: self.hot_keys(&groups, cx),
+            groups,
             figures: Figures::default(),
             unsure: self.unsure.report(&self.replicas, &self.repairs, cx),
         }
+    }
+
+    fn hot_keys(
+        &self,
+        groups: &BTreeMap<GroupId, GroupReport>,
+        cx: &Context,
+    ) -> BTreeMap<GroupId, Vec<HotKey>> {
+        if !cx.control.allows(Feature::HotKeys) {
+            return BTreeMap::new();
+        }
+        let keys_of = |(group, report): (&GroupId, &GroupReport)| {
+            let slot = Resharding::busy_slot(report)?.slot;
+            Some((*group, self.replicas[group].slot_stats.hottest_keys(slot).to_vec()))
+        };
+        groups.iter().filter_map(keys_of).collect()
     }
 
     /// Bytes of all keys and values on this node.

@@ -1,6 +1,7 @@
 //! The status of the cluster, as the HTTP API, the command line and the dashboard show it. `view`
 //! builds it from the parts of the node.
 
+mod hot_keys;
 mod json;
 
 pub use crate::admin::MigrationStatus;
@@ -8,6 +9,7 @@ use crate::health::Health;
 pub use crate::report::Figures;
 use bytes::Bytes;
 use flotilla_types::{ClusterId, NodeId, ShardId};
+pub use hot_keys::{HotKeyStatus, without_hot_keys};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -192,6 +194,9 @@ pub struct HotSlot {
     pub by: Cow<'static, str>,
     /// Its share of the shard.
     pub percent: u8,
+    /// Only by load, and only for administrators: see [`without_hot_keys`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hottest_keys: Vec<HotKeyStatus>,
 }
 
 /// The shard of a key.

@@ -382,8 +382,15 @@ function segment(shard) {
   }, make("span", null, shardName(shard.id)));
 }
 
-const hotSlotItem = ({ slot, shard, by, percent }) =>
-  make("li", null, `▼ Hot slot ${slot} has ${percent}% of the ${by} of ${shardName(shard)} and cannot be split. Use more keys or hash tags.`);
+const hotSlotItem = ({ slot, shard, by, percent, hottest_keys: keys }) =>
+  make("li", null, `▼ Hot slot ${slot} has ${percent}% of the ${by} of ${shardName(shard)} and cannot be split. Use more keys or hash tags.`,
+    keys ? make("ul", null, ...keys.map(hotKeyItem)) : null);
+
+function hotKeyItem(key) {
+  const database = key.db === 0 ? "" : `, in database ${key.db}`;
+  const name = formatValue(bytesOf(key, "key")) + (key.truncated ? " …" : "");
+  return make("li", null, `${key.percent}% of its load${database}: `, make("code", null, name));
+}
 
 function drawMatrix() {
   const { nodes, shards } = state.cluster;

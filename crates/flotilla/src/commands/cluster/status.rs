@@ -117,12 +117,7 @@ fn text(status: &ClusterStatus) -> String {
             status.shards_total, status.shards_planned
         ));
     }
-    lines.extend(status.hot_slots.iter().map(|HotSlot { slot, shard, by, percent }| {
-        format!(
-            "hot slot {slot} has {percent}% of the {by} of {shard} and cannot be split: use more \
-             keys or hash tags"
-        )
-    }));
+    lines.extend(status.hot_slots.iter().flat_map(hot_slot_lines));
     let mut parts = vec![
         lines.iter().map(|line| escape_controls(line) + "\n").collect(),
         node_table(status),
@@ -182,6 +177,21 @@ fn move_table(status: &ClusterStatus) -> String {
     short_table(["MOVE", "FROM", "TO", "PHASE", "SENT", "OF", "LEFT"], moves.into_iter().map(row))
 }
 
+fn hot_slot_lines(HotSlot { slot, shard, by, percent, hottest_keys }: &HotSlot) -> Vec<String> {
+    let mut lines = vec![format!(
+        "hot slot {slot} has {percent}% of the {by} of {shard} and cannot be split: use more keys \
+         or hash tags"
+    )];
+    for key in hottest_keys {
+        let database =
+            if key.db == 0 { String::new() } else { format!(", in database {}", key.db) };
+        let name = printable::escape(&key.name());
+        let rest = if key.truncated { "..." } else { "" };
+        lines.push(format!("{:>5}% of its load{database}: {name}{rest}", key.percent));
+    }
+    lines
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::shards::shard_table;
@@ -211,7 +221,8 @@ mod tests {
               "bytes_total":2048,"eta_ms":3000}],
             "migrations":[{"source":0,"target":1,"slots":[8192,16383],"rule":"size",
               "phase":"copying","bytes_done":1,"bytes_total":2,"waits_for":"a leader"}],
-            "hot_slots":[{"slot":9,"shard":0,"by":"load","percent":80}],
+            "hot_slots":[{"slot":9,"shard":0,"by":"load","percent":80,
+              "hottest_keys":[{"key_b64":"G/8=","db":2,"truncated":true,"percent":60}]}],
             "upgrade":{"earlier_release_until_ms":null,"waits_for":["n2"]},
             "rebalancing":{"paused":true,"bytes_per_second":1048576,"throttled":true},
             "health":{"level":"degraded","can_lose_nodes":0,
@@ -257,6 +268,7 @@ mod tests {
             "{text}"
         );
         assert!(text.contains("hot slot 9 has 80% of the load of s0"), "{text}");
+        assert!(text.contains("\n   60% of its load, in database 2: \\x1b\\xff...\n"), "{text}");
         assert_eq!(
             shard_table(&status),
             "SHARD  SLOTS    DATA   LOAD  LEADER  TERM  REPLICAS\ns0     0-16383  512 B  70    \

@@ -4,7 +4,7 @@ use super::{Candidate, Resharding, ShardRules};
 use crate::control::layout::Rule;
 use crate::control::planner::LOAD_MIN;
 use crate::placement::leaders::BUSY_PERCENT;
-use crate::protocol::report::Median;
+use crate::protocol::report::{GroupReport, Median};
 use flotilla_types::{NodeId, SLOT_COUNT, ShardId, Slots};
 use std::collections::BTreeMap;
 
@@ -22,6 +22,12 @@ struct Loads {
 }
 
 impl Resharding<'_> {
+    /// The slot that may be hot by load. Whether it is also depends on the other shards.
+    pub(crate) fn busy_slot(report: &GroupReport) -> Option<Median> {
+        let median = report.slots.by_load?;
+        (report.load >= Some(LOAD_MIN) && median.percent >= HOT_PERCENT).then_some(median)
+    }
+
     pub(super) fn candidates(&self, rules: ShardRules) -> Vec<(Rule, ShardId, Candidate)> {
         let bytes_max = self.bytes_max(rules);
         let loads = self.loads();
@@ -181,7 +187,7 @@ impl Resharding<'_> {
     /// Slots that have most of a shard that is too busy or too large.
     pub fn hot_slots(&self, rules: ShardRules) -> Vec<(ShardId, Rule, Median)> {
         let bytes_max = self.bytes_max(rules);
-        let busy_load = LOAD_MIN.max(self.loads().mean / 2);
+        let busy_load = self.loads().mean / 2;
         let mut hot = Vec::new();
         for (shard, _) in self.slots.iter() {
             let Some(report) = self.report(shard) else { continue };
@@ -191,7 +197,7 @@ impl Resharding<'_> {
                 hot.push((shard, Rule::Size, median));
             }
             if report.load >= Some(busy_load)
-                && let Some(median) = report.slots.by_load
+                && let Some(median) = Self::busy_slot(report)
             {
                 hot.push((shard, Rule::Load, median));
             }

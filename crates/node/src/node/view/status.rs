@@ -4,11 +4,11 @@ use super::View;
 use crate::cluster_health::{Evidence, SUSPECT_TIME, assess};
 use crate::control::{
     MOVE_BYTES_PER_SECOND, MigrationRecord, Move, NodeRecord, NodeState, Observed, Rebalancing,
-    Resharding, moves,
+    Resharding, Rule, moves,
 };
-use crate::protocol::report::{GroupReport, Sending};
+use crate::protocol::report::{GroupReport, Median, Sending};
 use crate::protocol::status::{
-    ClusterStatus, ControlStatus, HotSlot, LastScrubStatus, MoveStatus, NodeStatus,
+    ClusterStatus, ControlStatus, HotKeyStatus, HotSlot, LastScrubStatus, MoveStatus, NodeStatus,
     RebalancingStatus, ReplicaStatus, ScrubProgress, ScrubStatus, ShardStatus,
 };
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaId, Role, ShardId, Slots};
@@ -39,7 +39,12 @@ impl View<'_> {
         let mut hot_slots = Vec::new();
         for (shard, rule, median) in resharding.hot_slots(rules.unwrap_or_default()) {
             let by = rule.as_str().into();
-            hot_slots.push(HotSlot { slot: median.slot, shard, by, percent: median.percent });
+            let hottest_keys = match rule {
+                Rule::Load => self.hottest_keys(shard.group(), &observed).unwrap_or_default(),
+                _ => Vec::new(),
+            };
+            let Median { slot, percent, .. } = median;
+            hot_slots.push(HotSlot { slot, shard, by, percent, hottest_keys });
         }
         let migration_status = |record: &MigrationRecord| record.status(control, &observed);
         let shard_status = |(shard, slots)| self.shard_status(shard, slots, &observed);
@@ -79,6 +84,11 @@ impl View<'_> {
             }
         }
         observed
+    }
+
+    fn hottest_keys(&self, group: GroupId, observed: &Observed) -> Option<Vec<HotKeyStatus>> {
+        let (_, report) = self.cluster.reports().last(observed.groups.get(&group)?.leader)?;
+        Some(report.hot_keys.get(&group)?.iter().map(HotKeyStatus::of).collect())
     }
 
     fn control_status(&self, observed: &Observed) -> ControlStatus {

@@ -4,6 +4,7 @@
 //! and the control state show the next one, so a new leader just continues, and any request may
 //! fail.
 
+mod key_counts;
 pub(crate) mod slot_stats;
 
 use super::replica::Replica;

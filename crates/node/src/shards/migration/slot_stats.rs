@@ -1,7 +1,8 @@
 //! How the requests and the bytes of a shard are spread over its slots. Only its leader measures
-//! that, to choose the border of a split.
+//! that, to choose the border of a split and to name the hottest keys of a hot slot.
 
-use crate::protocol::report::Median;
+use super::key_counts::KeyCounts;
+use crate::protocol::report::{HotKey, Median};
 use flotilla_types::Key;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,6 +15,11 @@ pub(crate) struct SlotStats {
     /// The slots of some recent requests.
     samples: VecDeque<u16>,
     unsampled: u64,
+    /// The keys of the latest `round_samples` samples. A round ends after [`SAMPLES`].
+    key_counts: KeyCounts,
+    round_samples: usize,
+    /// The median slot of the last round, with its hottest keys.
+    hottest: Option<(u16, Vec<HotKey>)>,
     by_size: Option<Median>,
     /// The size of the shard when `by_size` was measured.
     measured_bytes: u64,
@@ -27,8 +33,36 @@ impl SlotStats {
         self.unsampled += load;
         if self.unsampled >= LOAD_PER_SAMPLE {
             self.unsampled -= LOAD_PER_SAMPLE;
-            self.samples.truncate(SAMPLES - 1);
-            self.samples.push_front(key.slot().0);
+            self.add_sample(key);
+        }
+    }
+
+    fn add_sample(&mut self, key: &Key) {
+        let slot = key.slot().0;
+        self.samples.truncate(SAMPLES - 1);
+        self.samples.push_front(slot);
+        self.key_counts.add(key, slot);
+        self.round_samples += 1;
+        if self.round_samples == SAMPLES {
+            self.end_round();
+        }
+    }
+
+    fn end_round(&mut self) {
+        // Only the median can have most of the samples.
+        let mut slots = Vec::from(self.samples.clone());
+        let median = *slots.select_nth_unstable(SAMPLES / 2).1;
+        let samples = slots.iter().filter(|slot| **slot == median).count();
+        let keys = std::mem::take(&mut self.key_counts).into_hottest(median, samples);
+        self.hottest = Some((median, keys));
+        self.round_samples = 0;
+    }
+
+    /// Empty unless the slot was the median of the last round.
+    pub(crate) fn hottest_keys(&self, slot: u16) -> &[HotKey] {
+        match &self.hottest {
+            Some((median, keys)) if *median == slot => keys,
+            _ => &[],
         }
     }
 
@@ -71,5 +105,26 @@ impl SlotStats {
             self.by_size = Median::of(&std::mem::take(&mut self.sizes));
             self.measured_bytes = shard_bytes;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_types::Slot;
+
+    #[test]
+    fn hot_keys_follow_the_recent_load_of_their_slot() {
+        let mut stats = SlotStats::default();
+        let mut round = |names: [&'static str; 4]| {
+            for name in names.iter().cycle().take(SAMPLES * LOAD_PER_SAMPLE as usize) {
+                stats.note_request(&Key::new(*name).expect("short"), 1);
+            }
+            let show = |key: &HotKey| format!("{} {}", key.name.escape_ascii(), key.percent);
+            Vec::from_iter(stats.hottest_keys(Slot::of(b"t").0).iter().map(show))
+        };
+        assert_eq!(round(["{t}a", "{t}b", "{t}b", "other"]), ["{t}b 66", "{t}a 33"]);
+        assert_eq!(round(["{t}c"; 4]), ["{t}c 100"]);
+        assert!(round(["other"; 4]).is_empty());
     }
 }

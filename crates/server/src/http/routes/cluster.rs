@@ -7,6 +7,7 @@ use bytes::Bytes;
 use flotilla_api::http::{Consistency, decode_key};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_gateway::requests;
+use flotilla_protocol::status::without_hot_keys;
 use hyper::StatusCode;
 use std::time::Duration;
 
@@ -16,10 +17,12 @@ const STATUS_TIME_MAX: Duration = Duration::from_secs(2);
 
 pub(super) async fn status(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     let backend = &request.server.backend;
+    let is_admin = request.caller.as_ref().is_some_and(|caller| caller.rights.is_admin);
+    let internal = |error: serde_json::Error| Problem::new(ErrorCode::Internal, error.to_string());
     let respond = |json: Bytes| {
+        let json = if is_admin { json } else { without_hot_keys(json).map_err(internal)? };
         let json = match request.server.shared.api_01 {
-            Some(_) => api_01::cluster_status(&json)
-                .map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))?,
+            Some(_) => api_01::cluster_status(&json).map_err(internal)?,
             None => json,
         };
         Ok(Response::json(StatusCode::OK, json))
