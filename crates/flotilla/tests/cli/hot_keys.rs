@@ -1,18 +1,29 @@
 //! The status names the hottest keys of a hot slot.
 
 use super::{TestCluster, WAIT_MAX, block_on};
-use crate::redis::Redis;
 use flotilla_client::Client;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Weak};
 
-const CLIENTS: usize = 8;
+/// Concurrent writes share their syncs, so even a slow machine gets a busy shard.
+const CLIENTS: usize = 128;
+const KEYS: [&str; 2] = ["{shop}\x1b[2Jprice", "{shop}cart"];
 
-/// Writes a hash and reads a string of the same slot, until `running` is dropped.
-fn load_one_slot(mut redis: Redis, running: &Weak<()>) {
-    for round in (0..u64::MAX).take_while(|_| running.strong_count() > 0) {
-        redis.run(&format!("HSET {{shop}}cart {} {round}", round % 500));
-        for _ in 0..10 {
-            redis.run("GET {shop}\x1b[2Jprice");
+/// Writes both keys until `running` is dropped.
+fn load_one_slot(address: SocketAddr, running: &Weak<()>) {
+    let connect = |_| {
+        let stream = TcpStream::connect(address).expect("a connection");
+        stream.set_read_timeout(Some(WAIT_MAX)).expect("a timeout");
+        BufReader::new(stream)
+    };
+    let mut clients: Vec<_> = (0..CLIENTS).map(connect).collect();
+    while running.strong_count() > 0 {
+        for (client, key) in clients.iter_mut().zip(KEYS.iter().cycle()) {
+            client.get_mut().write_all(format!("SET {key} 1\r\n").as_bytes()).expect("sent");
+        }
+        for client in &mut clients {
+            client.skip_until(b'\n').expect("a reply");
         }
     }
 }
@@ -38,11 +49,9 @@ fn hot_slot_names_its_keys_only_to_administrators() {
     std::thread::scope(|scope| {
         // A failed assertion also drops it.
         let running = Arc::new(());
-        for _ in 0..CLIENTS {
-            let redis = Redis::at(cluster.redis_address());
-            let running = Arc::downgrade(&running);
-            scope.spawn(move || load_one_slot(redis, &running));
-        }
+        let address = cluster.redis_address();
+        let watched = Arc::downgrade(&running);
+        scope.spawn(move || load_one_slot(address, &watched));
         let keys = ["% of its load: {shop}\\x1b[2Jprice\n", "% of its load: {shop}cart\n"];
         status_with(&keys, &["--token", &admin]);
 
