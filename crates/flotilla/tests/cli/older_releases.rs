@@ -129,9 +129,9 @@ fn doctor_warns_of_the_api_of_0_1() {
 fn recover_with_yes_prints_the_plan_and_carries_it_out() {
     let [status, ..] = statuses();
     let endpoint = serve(status);
-    assert_eq!(flotilla(&["cluster", "recover", "--json", &endpoint]).1, PLAN);
+    assert_eq!(flotilla(&["cluster", "recover", "--json", &endpoint]).1, format!("{PLAN}\n"));
     let (_, out, error) = flotilla(&["cluster", "recover", "--json", "--yes", &endpoint]);
-    assert_eq!(out, format!("{PLAN}\"carried out\"\n"), "{error}");
+    assert_eq!(out, format!("{PLAN}\n\"carried out\"\n"), "{error}");
 }
 
 #[test]
