@@ -157,4 +157,18 @@ mod tests {
             Waited::Idle
         );
     }
+
+    #[test]
+    fn thread_is_idle_only_while_it_waits_for_a_job() {
+        let queue = JobQueue::default();
+        assert_eq!(queue.take_all(&mut VecDeque::new(), Some(Duration::ZERO)), Waited::Idle);
+        assert!(!queue.is_idle());
+        let taker = queue.clone();
+        let thread = std::thread::spawn(move || taker.take_one());
+        let mut tries = (0..100_000_000).inspect(|_| std::thread::yield_now());
+        assert!(tries.any(|_| queue.is_idle()));
+        queue.push_all([1]);
+        assert!(!queue.is_idle());
+        assert_eq!(thread.join().expect("no panic"), Some(1));
+    }
 }

@@ -12,8 +12,8 @@ use flotilla_node::store_worker::{Checkpoint, StoreWorker};
 use flotilla_node::turn::event::{Event, StoreEvent};
 use flotilla_storage::store::{StateStore, StoreError};
 use std::collections::VecDeque;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ const COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct Background<S: StateStore> {
     checkpoints: JobQueue<Checkpoint<S>>,
     /// Whether a checkpoint is waiting or running.
-    has_checkpoint: AtomicBool,
+    /// It changes together with the event for the node, so those events keep their order.
+    has_checkpoint: Mutex<bool>,
     compactions: JobQueue<()>,
     store: S,
     failure: StoreFailure,
@@ -37,7 +38,7 @@ impl<S: StateStore> Background<S> {
     pub(super) fn new(store: S, failure: StoreFailure, unread: UnreadReplies) -> Background<S> {
         Background {
             checkpoints: JobQueue::default(),
-            has_checkpoint: AtomicBool::new(false),
+            has_checkpoint: Mutex::new(false),
             compactions: JobQueue::default(),
             store,
             failure,
@@ -68,7 +69,7 @@ impl<S: StateStore> Background<S> {
 
     /// Begins a checkpoint, unless one is in progress. Its result then also answers this call.
     pub(super) fn begin_checkpoint(&self, worker: &StoreWorker<S>) {
-        if !self.has_checkpoint.swap(true, Ordering::Relaxed) {
+        if !std::mem::replace(&mut *self.has_checkpoint(), true) {
             self.checkpoints.push_all([worker.begin_checkpoint()]);
         }
     }
@@ -77,10 +78,14 @@ impl<S: StateStore> Background<S> {
     /// is notified, because it would otherwise request another one for the same entries.
     pub(super) fn begin_checkpoint_if_due(&self, worker: &StoreWorker<S>, mailbox: &Mailbox) {
         // Only the calling thread sets the flag, so a result follows the event.
-        if !self.has_checkpoint.load(Ordering::Relaxed) && self.store.is_persist_due() {
+        if !*self.has_checkpoint() && self.store.is_persist_due() {
             self.post(StoreEvent::CheckpointBegun, mailbox);
             self.begin_checkpoint(worker);
         }
+    }
+
+    fn has_checkpoint(&self) -> MutexGuard<'_, bool> {
+        self.has_checkpoint.lock().expect("no thread panics with this lock")
     }
 
     fn run_checkpoints(&self, clock: &Clock, numbers: &StoreNumbers, mailbox: &Mailbox) {
@@ -95,8 +100,10 @@ impl<S: StateStore> Background<S> {
                 }
             };
             numbers.persist_time.record(clock.instant().saturating_since(began));
-            self.has_checkpoint.store(false, Ordering::Relaxed);
+            let mut has_checkpoint = self.has_checkpoint();
             self.post(event, mailbox);
+            *has_checkpoint = false;
+            drop(has_checkpoint);
             self.request_compaction();
         }
     }

@@ -199,6 +199,7 @@ impl Engine {
         }
         let tables = Tables::of(&self.tree(), number, &mut held);
         self.compactions.pacing.note_runs(tables.uncompacted_runs);
+        self.compactions.pacing.note_size(tables.bytes());
         *lock(&self.newest) = tables;
     }
 

@@ -5,10 +5,11 @@
 use super::{RUNS_SLOW, lock};
 use crate::store::CompactionPacer;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-/// A compaction begins at four runs. At twice as many, the next one is already due.
-pub(super) const RUNS_URGENT: usize = 8;
+/// A compaction begins at four runs. It must end before the next one is due, because garbage is
+/// collected only between them.
+pub(super) const RUNS_URGENT: usize = 6;
 const _: () = assert!(RUNS_URGENT <= RUNS_SLOW / 4, "pauses end long before writes slow down");
 /// A compaction keeps both its old and its new tables until it ends.
 const FREE_BYTES_URGENT: u64 = 1 << 30;
@@ -17,6 +18,7 @@ const FREE_BYTES_URGENT: u64 = 1 << 30;
 pub(super) struct Pacing {
     pacer: Mutex<Option<Box<dyn CompactionPacer>>>,
     uncompacted_runs: AtomicUsize,
+    table_bytes: AtomicU64,
 }
 
 impl Pacing {
@@ -28,6 +30,10 @@ impl Pacing {
         self.uncompacted_runs.store(uncompacted_runs, Relaxed);
     }
 
+    pub(super) fn note_size(&self, table_bytes: u64) {
+        self.table_bytes.store(table_bytes, Relaxed);
+    }
+
     pub(super) fn note_written(&self, bytes: u64) {
         if let Some(pacer) = &mut *lock(&self.pacer) {
             pacer.note_written(bytes);
@@ -36,7 +42,9 @@ impl Pacing {
 
     /// Returns whether it has paused.
     pub(super) fn pause(&self, free_bytes: u64) -> bool {
-        if is_urgent(self.uncompacted_runs.load(Relaxed), free_bytes) {
+        // A rewrite of all tables must remain possible.
+        let spare_bytes = free_bytes.saturating_sub(2 * self.table_bytes.load(Relaxed));
+        if is_urgent(self.uncompacted_runs.load(Relaxed), spare_bytes) {
             return false;
         }
         lock(&self.pacer).as_mut().is_some_and(|pacer| pacer.pause())
