@@ -44,3 +44,21 @@ pub(crate) fn thread_cpu_time() -> Option<Duration> {
     let result = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
     (result == 0).then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
 }
+
+/// How often the calling thread has slept, for example for the disk. `None` if that is unknown.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "std has no such count")]
+pub(crate) fn thread_sleeps() -> Option<libc::c_long> {
+    // SAFETY: the structure has only numbers, and the call writes only to it.
+    let usage = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage);
+        usage
+    };
+    (usage.ru_nvcsw > 0).then_some(usage.ru_nvcsw)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn thread_sleeps() -> Option<libc::c_long> {
+    None
+}

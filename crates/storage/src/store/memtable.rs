@@ -281,6 +281,7 @@ fn compare_starts([a, b, c, d]: &Start, other: &Start) -> Ordering {
     if *c != other[2] { c.cmp(&other[2]) } else { d.cmp(&other[3]) }
 }
 
+#[inline(always)]
 fn compare(row: &(Start, Row), start: Start, key: &[u8]) -> Ordering {
     compare_starts(&row.0, &start).then_with(|| row.1.key().cmp(key))
 }

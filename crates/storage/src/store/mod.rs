@@ -118,6 +118,16 @@ pub trait StateStore: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Like [`StateStore::get_cached`], but only for rows that have never left memory.
+    fn get_recent(&self, _key: &[u8]) -> Option<Option<Bytes>> {
+        None
+    }
+
+    /// Like [`StateStore::get`], for a row that is about to be replaced, and so not worth caching.
+    fn get_once(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.get(key)
+    }
+
     /// Writes a batch, which is durable after [`StateStore::persist`]. Blocks while the engine has
     /// too much uncompacted data. After an error, no further write is accepted. When the store is
     /// opened again, it has a prefix of the batches, which may include this one.

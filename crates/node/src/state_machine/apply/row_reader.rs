@@ -6,9 +6,9 @@
 use super::lookahead::Lookahead;
 use super::{Applier, GroupApply};
 use crate::protocol::transaction::ShardRead;
-use crate::state_machine::format::rows::decode_head;
-use bytes::Bytes;
-use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES};
+use crate::state_machine::format::rows::{decode_head, parse_head};
+use bytes::{Buf, Bytes};
+use flotilla_storage::store::layout::{self, CHECKSUM_BYTES, GENERATION_PREFIX_BYTES};
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{EntryKind, GroupId, Key, ReplicaKey, Stored};
 use std::fmt;
@@ -21,6 +21,15 @@ pub trait Prefetcher: Send {
 
     /// Must return the result of [`StateStore::get`] for `row`. May also read rows of `lookahead`.
     fn get(&mut self, row: &[u8], lookahead: &mut Lookahead) -> Result<Option<Bytes>, StoreError>;
+
+    /// The same for [`StateStore::get_once`].
+    fn get_once(
+        &mut self,
+        row: &[u8],
+        lookahead: &mut Lookahead,
+    ) -> Result<Option<Bytes>, StoreError> {
+        self.get(row, lookahead)
+    }
 }
 
 impl fmt::Debug for dyn Prefetcher {
@@ -37,19 +46,39 @@ pub(super) struct RowReader {
     prefetcher: Option<Box<dyn Prefetcher>>,
 }
 
+/// What happens to a row after it is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RowFate {
+    MayStay,
+    /// Its value is dropped unseen.
+    Replaced,
+}
+
 impl RowReader {
     pub(super) fn read_key(
         &mut self,
         store: &impl StateStore,
         prefix: &[u8; GENERATION_PREFIX_BYTES],
         key: &Key,
+        fate: RowFate,
     ) -> Result<Option<Stored>, StoreError> {
         let row_key = &mut self.row_key;
         row_key.clear();
         row_key.extend_from_slice(prefix);
         layout::put_relative_key(row_key, key.space(), key.as_bytes());
+        // Only a row from the disk can be damaged.
+        if fate == RowFate::Replaced
+            && let Some(Some(mut row)) = store.get_recent(row_key)
+        {
+            row.advance(CHECKSUM_BYTES.min(row.len()));
+            let (head, value) = parse_head(&row_key[GENERATION_PREFIX_BYTES..], row)?;
+            return Ok(Some(Stored { head, value }));
+        }
         let row = match (store.get_cached(row_key), &mut self.prefetcher) {
             (Some(row), _) => row,
+            (None, Some(prefetcher)) if fate == RowFate::Replaced => {
+                prefetcher.get_once(row_key, &mut self.lookahead)?
+            }
             (None, Some(prefetcher)) => prefetcher.get(row_key, &mut self.lookahead)?,
             (None, None) => store.get(row_key)?,
         };

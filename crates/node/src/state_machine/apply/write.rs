@@ -4,6 +4,7 @@
 //! all others in the store.
 
 use super::entry_applier::EntryApplier;
+use super::row_reader::RowFate;
 use super::{EntryError, LoadedReplica, StopReason};
 use crate::protocol::watch::{KeyChange, Position};
 use crate::state_machine::read::key::read_chunks;
@@ -56,7 +57,10 @@ impl<S: StateStore> EntryApplier<'_, S> {
         mutation: Mutation,
         version: Version,
     ) -> Result<MutationResult, EntryError> {
-        let mut old = self.find(&mutation.key)?;
+        let is_replaced = matches!(mutation.change, Change::Put { .. } | Change::Delete)
+            && mutation.condition.is_always();
+        let fate = if is_replaced { RowFate::Replaced } else { RowFate::MayStay };
+        let mut old = self.find_for(&mutation.key, fate)?;
         self.effort.add(&mutation.key, rewritten_bytes(&mutation, old.as_ref()));
         let clock = self.loaded.state.clock;
         self.load_for(&mutation, old.as_mut(), clock)?;
@@ -168,10 +172,14 @@ impl<S: StateStore> EntryApplier<'_, S> {
 
     /// The current state of the key, even if it has expired.
     pub(crate) fn find(&mut self, key: &Key) -> Result<Option<Stored>, StoreError> {
+        self.find_for(key, RowFate::MayStay)
+    }
+
+    fn find_for(&mut self, key: &Key, fate: RowFate) -> Result<Option<Stored>, StoreError> {
         if let Some(overlaid) = self.overlay.get(key) {
             return Ok(overlaid.clone());
         }
-        self.reader.read_key(self.store, &self.loaded.prefix, key)
+        self.reader.read_key(self.store, &self.loaded.prefix, key, fate)
     }
 
     /// Loads the old value if the mutation builds on it, or may orphan its pages.

@@ -39,10 +39,18 @@ pub(crate) struct RowWriter {
 
 /// Returns the head and the inline value.
 pub(crate) fn decode_head(relative_key: &[u8], row: Bytes) -> Result<(KeyHead, Bytes), StoreError> {
+    parse_head(relative_key, layout::verify_shared(relative_key, row)?)
+}
+
+/// Like [`decode_head`], for the bytes after the checksum.
+pub(crate) fn parse_head(
+    relative_key: &[u8],
+    mut rest: Bytes,
+) -> Result<(KeyHead, Bytes), StoreError> {
     let wrong = |what: &str| {
         StoreError::Damaged(format!("the row \"{}\" {what}", relative_key.escape_ascii()))
     };
-    let mut rest = layout::verify_shared(relative_key, row)?;
+
     let Some((header, _)) = rest.split_first_chunk::<KEY_ROW_HEADER_BYTES>() else {
         return Err(wrong("is too short"));
     };

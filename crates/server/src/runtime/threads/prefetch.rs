@@ -7,6 +7,7 @@
 use super::pace::has_waited;
 use super::pool::Lane;
 use super::read::ReadPools;
+use crate::host::clock::thread_sleeps;
 use bytes::Bytes;
 use flotilla_node::state_machine::{Lookahead, Prefetcher};
 use flotilla_storage::store::{StateStore, StoreError};
@@ -31,6 +32,22 @@ pub(super) struct PoolPrefetcher<S> {
     reads: usize,
     /// Those that waited for the disk.
     waits: usize,
+    sleeps: Sleeps,
+}
+
+/// Tells a wait for the disk from a wait for the CPU, which more threads would only prolong.
+struct Sleeps(Option<libc::c_long>);
+
+impl Sleeps {
+    fn now() -> Sleeps {
+        Sleeps(thread_sleeps())
+    }
+
+    /// Whether the thread may have slept since the last call.
+    fn have_grown(&mut self) -> bool {
+        let before = std::mem::replace(self, Sleeps::now());
+        before.0.is_none() || before.0 != self.0
+    }
 }
 
 /// One prefetch. Each of its reads owns a reference, and the last one reports the end.
@@ -44,7 +61,34 @@ impl<S: StateStore> PoolPrefetcher<S> {
     pub(super) fn new(store: S, pools: Arc<ReadPools>, cache_bytes: usize) -> PoolPrefetcher<S> {
         // With more than a quarter of the caches, rows could be evicted before they are used.
         let window_rows = (cache_bytes / 4 / CACHED_ROW_BYTES).clamp(1, WINDOW_ROWS_MAX);
-        PoolPrefetcher { store, pools, window_rows, is_slow: false, reads: 0, waits: 0 }
+        PoolPrefetcher {
+            store,
+            pools,
+            window_rows,
+            is_slow: false,
+            reads: 0,
+            waits: 0,
+            sleeps: Sleeps(None),
+        }
+    }
+
+    fn read<T>(&mut self, lookahead: &mut Lookahead, get: impl FnOnce(&S) -> T) -> T {
+        if self.reads == 0 {
+            if self.is_slow {
+                self.prefetch(lookahead);
+            }
+            self.sleeps = Sleeps::now();
+        }
+        self.reads += 1;
+        let began = Instant::now();
+        let found = get(&self.store);
+        if has_waited(began.elapsed()) && self.sleeps.have_grown() {
+            self.waits += 1;
+            if self.is_slow || self.waits >= WAITS_MIN {
+                self.prefetch(lookahead);
+            }
+        }
+        found
     }
 
     /// Reads the next rows that are not in memory, and waits for them.
@@ -78,28 +122,25 @@ impl<S: StateStore> Prefetcher for PoolPrefetcher<S> {
     }
 
     fn get(&mut self, row: &[u8], lookahead: &mut Lookahead) -> Result<Option<Bytes>, StoreError> {
-        if self.is_slow && self.reads == 0 {
-            self.prefetch(lookahead);
-        }
-        self.reads += 1;
-        let began = Instant::now();
-        let found = self.store.get(row);
-        if has_waited(began.elapsed()) {
-            self.waits += 1;
-            if self.is_slow || self.waits >= WAITS_MIN {
-                self.prefetch(lookahead);
-            }
-        }
-        found
+        self.read(lookahead, |store| store.get(row))
+    }
+
+    fn get_once(
+        &mut self,
+        row: &[u8],
+        lookahead: &mut Lookahead,
+    ) -> Result<Option<Bytes>, StoreError> {
+        self.read(lookahead, |store| store.get_once(row))
     }
 }
 
 impl<S: StateStore> Window<S> {
     fn read(self: Arc<Self>, row: &[u8]) {
+        let mut sleeps = Sleeps::now();
         let began = Instant::now();
         // The apply thread meets an error again, and reports it.
         let _ = self.store.get(row);
-        if has_waited(began.elapsed()) {
+        if has_waited(began.elapsed()) && sleeps.have_grown() {
             self.has_waited.store(true, Relaxed);
         }
     }

@@ -322,6 +322,10 @@ impl StateStore for EngineStore {
         self.0.rows.find(key)
     }
 
+    fn get_once(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.0.rows.find(key).map_or_else(|| self.0.tables().get(key), Ok)
+    }
+
     fn write(&self, mut batch: WriteBatch) -> Result<(), StoreError> {
         // The engine gives all rows of a write the same sequence number.
         batch.keep_last_of_each_key();

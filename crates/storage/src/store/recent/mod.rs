@@ -90,13 +90,6 @@ impl<S: StateStore> RecentStore<S> {
         self.layers.write().expect("no thread panics with this lock")
     }
 
-    /// The outer `None` means that neither layer has the row.
-    fn get_recent(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        let layers = self.read();
-        let row = layers.recent.get(key).or_else(|| layers.written.get(key))?;
-        Some(row.shared_value())
-    }
-
     /// Waits until no checkpoint is running.
     fn wait_for_checkpoint(&self) -> Result<MutexGuard<'_, Checkpoints>, StoreError> {
         let (state, ended) = &*self.checkpoints;
@@ -192,6 +185,16 @@ impl<S: StateStore> StateStore for RecentStore<S> {
 
     fn get_cached(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.get_recent(key).or_else(|| self.engine.get_cached(key))
+    }
+
+    fn get_recent(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        let layers = self.read();
+        let row = layers.recent.get(key).or_else(|| layers.written.get(key))?;
+        Some(row.shared_value())
+    }
+
+    fn get_once(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.get_recent(key).map_or_else(|| self.engine.get_once(key), Ok)
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
