@@ -2,6 +2,7 @@
 
 use super::passes::QUICK_TIME;
 use super::{PendingCall, Scheduler};
+use flotilla_commands::{CallReply, Delay};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::Instant;
 use std::collections::VecDeque;
@@ -10,7 +11,7 @@ use std::time::Duration;
 /// The waiting calls may need about this much time together.
 const BACKLOG_TIME_MAX: Duration = Duration::from_secs(5);
 /// This many may always wait. A short one passes the others.
-const CALLS_MIN: usize = 6;
+const CALLS_MIN: usize = 4;
 /// An unfinished run starts over, and is expected to need twice its time.
 const UNFINISHED_FACTOR: u32 = 3;
 /// The estimate is the median of this many calls, so that one odd call refuses no others.
@@ -55,6 +56,24 @@ impl Pace {
         times.sort_unstable();
         Some(times[SAMPLES / 2])
     }
+
+    /// How many equal calls may wait for the keys of one that has just run. They will be as slow,
+    /// unless it has changed something.
+    fn equal_calls_max(
+        &self,
+        ran: &PendingCall,
+        result: &Result<CallReply, Delay>,
+    ) -> Option<usize> {
+        match result {
+            Ok(CallReply::Refused(_)) => return Some(CALLS_MIN),
+            Ok(CallReply::Done(answer)) if !answer.has_written => {}
+            Err(_) if ran.request.is_read_only() => {}
+            _ => return None,
+        }
+        // The first call may have waited for the disk, which the next ones need not.
+        let (_, own_time) = self.times[0];
+        Some(calls_max(ran.cpu_time.max(own_time.min(self.median().unwrap_or_default()))))
+    }
 }
 
 /// How many calls of this time may wait.
@@ -64,22 +83,20 @@ fn calls_max(time: Duration) -> usize {
 }
 
 impl Scheduler {
-    /// Refuses the slow calls that would run too late. `reader` has just run slowly without
-    /// changing anything, so the equal calls that wait for its keys will be slow too.
-    pub(super) fn shed_slow_calls(&mut self, reader: Option<&PendingCall>) {
-        let Some(median) = self.slow.pace.median() else { return };
-        if self.arrivals.calls() <= calls_max(median) {
-            return;
+    /// Refuses the slow calls that would run too late. `ran` has just had a run with this result.
+    pub(super) fn shed_slow_calls(&mut self, ran: &PendingCall, result: &Result<CallReply, Delay>) {
+        let mut refused = Vec::new();
+        if let Some(median) = self.slow.pace.median() {
+            refused.extend(self.slow.take_surplus(calls_max(median)));
         }
-        let mut refused: Vec<_> = self.slow.take_surplus(calls_max(median)).collect();
-        if let Some(reader) = reader {
-            let (_, own_time) = self.slow.pace.times[0];
-            let followers = self.queue.followers(reader, usize::MAX);
-            let equal = followers.filter(|call| call.request.words().eq(reader.request.words()));
-            let surplus = equal.skip(calls_max(own_time.min(median)));
-            for number in surplus.map(|call| call.number).collect::<Vec<u64>>() {
-                refused.extend(self.queue.take_blocked(number));
-            }
+        if let Some(count_max) = self.slow.pace.equal_calls_max(ran, result)
+            && self.arrivals.calls() > count_max
+        {
+            let followers = self.queue.followers(ran, usize::MAX);
+            let equal = followers.filter(|call| call.request.words().eq(ran.request.words()));
+            let surplus: Vec<u64> = equal.skip(count_max).map(|call| call.number).collect();
+            refused
+                .extend(surplus.into_iter().filter_map(|number| self.queue.take_blocked(number)));
         }
         for call in refused {
             let detail = format!(

@@ -186,12 +186,7 @@ impl Scheduler {
         let Some(mut call) = call else { return };
         call.cpu_time += run.cpu_time;
         self.slow.pace.end_run(call.number, run.result.is_ok(), self.host.now());
-        let is_reader = match &run.result {
-            Ok(CallReply::Done(answer)) => !answer.has_written,
-            Ok(_) => true,
-            Err(_) => call.request.is_read_only(),
-        };
-        self.shed_slow_calls(is_reader.then_some(&call));
+        self.shed_slow_calls(&call, &run.result);
         if self.host.now() + END_MARGIN >= call.deadline {
             return self.answer_late(call);
         }

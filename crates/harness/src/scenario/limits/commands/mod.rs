@@ -35,6 +35,7 @@ struct Walk<'a> {
     memory_mib: Largest<u64>,
     refusal_alone: Largest<Duration>,
     refusal: Largest<Duration>,
+    refusal_times: Vec<Duration>,
     bystander: Largest<Duration>,
 }
 
@@ -51,6 +52,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         refusal_alone: Largest::default(),
         refusal: Largest::default(),
         bystander: Largest::default(),
+        refusal_times: Vec::new(),
     };
     for section in &sections {
         if let Err(error) = walk.load(section).await {
@@ -69,6 +71,13 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     }
     report.figure("largest resident memory, MiB", walk.memory_mib.text());
     report.figure("slowest refusal of a single client", walk.refusal_alone.text());
+    walk.refusal_times.sort_unstable();
+    for percent in [50, 90, 99] {
+        if let Some(time) = walk.refusal_times.get(walk.refusal_times.len() * percent / 100) {
+            report
+                .figure(format!("{percent} % of the refusals take at most"), format!("{time:.1?}"));
+        }
+    }
     report.figure("slowest refusal", walk.refusal.text());
     report.figure("slowest command of the bystander", walk.bystander.text());
     report.bar(
@@ -154,6 +163,7 @@ impl Walk<'_> {
                 bail!(error);
             }
             refusals += 1;
+            self.refusal_times.push(reply.time);
             self.refusal.note(reply.time, name);
             if form != Form::Crowd {
                 self.refusal_alone.note(reply.time, name);
