@@ -189,7 +189,9 @@ impl FrameWriter {
                 }
             }
             _ if count == self.buffer.len() => {
-                self.next_capacity = (2 * count).min(FRAME_BYTES_MAX);
+                // Long appends alternate with short answers, so it shrinks slowly.
+                let desired = (2 * count).max(self.next_capacity / 8 * 7);
+                self.next_capacity = desired.min(FRAME_BYTES_MAX);
                 self.buffer.clear();
                 self.free_if_empty();
             }
