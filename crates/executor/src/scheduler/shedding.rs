@@ -2,7 +2,7 @@
 
 use super::passes::QUICK_TIME;
 use super::{PendingCall, Scheduler};
-use flotilla_commands::{CallReply, Delay};
+use flotilla_commands::{CallReply, Delay, ErrorKind};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::Instant;
 use std::collections::VecDeque;
@@ -65,7 +65,10 @@ impl Pace {
         result: &Result<CallReply, Delay>,
     ) -> Option<usize> {
         match result {
-            Ok(CallReply::Refused(_)) => return Some(CALLS_MIN),
+            Ok(CallReply::Refused(error)) if ErrorKind::of(error) == Some(ErrorKind::Limit) => {
+                return Some(CALLS_MIN);
+            }
+            Ok(CallReply::Refused(_)) => {}
             Ok(CallReply::Done(answer)) if !answer.has_written => {}
             Err(_) if ran.request.is_read_only() => {}
             _ => return None,
