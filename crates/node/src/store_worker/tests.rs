@@ -193,6 +193,8 @@ fn only_small_writes_of_rows_in_memory_are_quick() {
     worker.run(apply(1, &[put("a", 1, 10), put("long", 2, 1 << 20)], &[]));
     let is_quick = |mutation| worker.is_quick(&apply(2, &[mutation], &[]));
     assert!(is_quick(put("a", 3, 10)));
+    let are_quick = |count| worker.is_quick(&apply(2, &vec![put("a", 3, 10); count], &[]));
+    assert_eq!([2, 3].map(are_quick), [true, false]);
     assert_eq!(
         [put("a", 3, 5_000), put("cold", 3, 1), put("long", 3, 1)].map(is_quick),
         [false; 3]

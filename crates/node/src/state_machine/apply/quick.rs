@@ -11,23 +11,26 @@ use flotilla_types::{Entry, EntryKind, GroupId, Key};
 
 /// Of all entries together, and of each old value.
 const BYTES_MAX: usize = 4 << 10;
+/// More writes share the cost of the hand-off, and show that the loop has other work.
+const WRITES_MAX: usize = 2;
 
 impl<S: StateStore> Applier<S> {
     /// Whether the entries are few plain writes, and all rows that they read are in memory.
     pub(crate) fn is_quick(&self, runs: &[GroupApply]) -> bool {
         let bytes: usize =
             runs.iter().flat_map(|run| &run.entries).map(|entry| entry.data.len()).sum();
+        let mut writes = 0;
         let is_quick = |run: &GroupApply| {
             let Some(state) = self.state(run.replica) else { return false };
             let rows = state.row_prefix(run.replica);
             run.replica.group != GroupId::CONTROL
-                && run.entries.iter().all(|entry| self.is_quick_entry(entry, rows))
+                && run.entries.iter().all(|entry| self.is_quick_entry(entry, rows, &mut writes))
         };
         // A write to a full store waits for a checkpoint.
         bytes <= BYTES_MAX && !self.store.is_persist_due() && runs.iter().all(is_quick)
     }
 
-    fn is_quick_entry(&self, entry: &Entry, rows: RowPrefix) -> bool {
+    fn is_quick_entry(&self, entry: &Entry, rows: RowPrefix, writes: &mut usize) -> bool {
         let (EntryKind::Normal, Ok(mut items)) =
             (entry.kind, Mutations::decode(entry.data.clone()))
         else {
@@ -36,6 +39,7 @@ impl<S: StateStore> Applier<S> {
         loop {
             let is_quick = match items.next_item() {
                 Ok(None) => return true,
+                _ if *writes == WRITES_MAX => false,
                 Ok(Some(Item::Mutation(write))) => {
                     write.as_edit().is_none()
                         && write.request_id.is_none()
@@ -52,6 +56,7 @@ impl<S: StateStore> Applier<S> {
             if !is_quick {
                 return false;
             }
+            *writes += 1;
         }
     }
 
