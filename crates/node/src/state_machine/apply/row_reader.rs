@@ -50,7 +50,7 @@ pub(super) struct RowReader {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RowFate {
     MayStay,
-    /// Its value is dropped unseen.
+    /// A write replaces it, so no client sees its value.
     Replaced,
 }
 
