@@ -20,6 +20,9 @@ fn cluster(shards: u32, value_bytes_max: usize) -> World {
         MemorySettings { value_bytes_max, ..MemorySettings::new(BUDGET_BYTES) }.divide();
     scenario.node.group.message_bytes_max = 4 << 10;
     scenario.node.snapshot_chunk_bytes = 4 << 10;
+    // A busy shard defers up to 64 KiB for a follower. Unlike any real budget, this one does not
+    // retain that much for two shards.
+    scenario.node.busy_writes_per_tick = 32;
     scenario.workload.value_bytes_max = value_bytes_max;
     // The limit of the log's queue allows for this many clients. They send nothing.
     let mut world = start(scenario);
