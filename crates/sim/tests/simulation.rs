@@ -88,6 +88,13 @@ fn lost_vote_is_recovered_until_the_deadline() {
     pass(4335, Variant::default());
 }
 
+/// A bad sector destroys the record of a removal, so the log has a replica without rows.
+#[test]
+#[ignore = "long"]
+fn node_starts_without_the_record_of_a_removal() {
+    pass(237, Variant::default());
+}
+
 fn pass(seed: u64, variant: Variant) -> Outcome {
     let outcome = run_seed(seed, variant, Lines::Dropped);
     assert_eq!(outcome.violation, None, "seed {seed} of {}, {variant:?}", outcome.family.name());

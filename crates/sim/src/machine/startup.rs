@@ -185,8 +185,11 @@ impl World {
         let is_flipped = |key: ReplicaKey| {
             flipped.iter().any(|row| row.key[1..].starts_with(&layout::state_key(key)[1..]))
         };
-        if let Some((key, why)) =
-            check::compare(&recovered, &stored).iter().find(|(key, _)| !is_flipped(*key))
+        // A bad sector can destroy the record of a removal that the store has already finished.
+        let is_removal_lost = |key| recovered.is_unsure && !stored.contains_key(&key);
+        if let Some((key, why)) = check::compare(&recovered, &stored)
+            .iter()
+            .find(|(key, _)| !is_flipped(*key) && !is_removal_lost(*key))
         {
             return self.cannot_start(number, &format!("{key}: {why}"));
         }
