@@ -1,6 +1,6 @@
 //! Time and failure detection in a cluster where most pairs of nodes exchange no heartbeats.
 
-use super::driver::{key_in, quiet, run_for, send};
+use super::driver::{key_in, quiet, run_for, send, start};
 use super::{leader, request, seconds};
 use crate::machine::network::HostNumber;
 use crate::trace::Lines;
@@ -214,6 +214,28 @@ fn broken_links_are_reported_although_no_request_uses_them() {
     assert_eq!(health.level, HealthLevel::Degraded);
     assert_eq!(health.unreachable.len(), 2, "{health}");
     assert_eq!(health.problems.len(), 1, "no node is down: {health}");
+}
+
+#[test]
+fn shard_is_not_down_if_the_reports_of_its_new_leader_are_cut_off() {
+    for delay_ms in [0, 5, 500] {
+        let mut world = start(quiet(3, 6));
+        let control_leader = leader(&world, GroupId::CONTROL).expect("a leader");
+        let hidden = (control_leader + 1) % 3;
+        freeze(&mut world, hidden, seconds(5));
+        run_for(&mut world, seconds(5) + Duration::from_millis(100));
+        let leads_again = (0..120_000).any(|_| {
+            run_for(&mut world, Duration::from_micros(500));
+            (0..6).any(|shard| leader(&world, ShardId(shard).group()) == Some(hidden))
+        });
+        assert!(leads_again);
+
+        run_for(&mut world, Duration::from_millis(delay_ms));
+        cut(&mut world, control_leader, hidden);
+        run_for(&mut world, seconds(10));
+        let health = health(&mut world);
+        assert_eq!((health.level, health.can_lose_nodes), (HealthLevel::Degraded, 0), "{health}");
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@ use crate::cluster_health::{
 use crate::control::{NodeState, Stage};
 use crate::protocol::report::{Report, ScrubResult};
 use crate::shards::group_view::GroupView;
-use flotilla_types::{GroupId, NodeId};
+use flotilla_types::{GroupId, Membership, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl View<'_> {
@@ -50,13 +50,23 @@ impl View<'_> {
                     other.unreachable_for.is_none() && other.links.get(&node) == Some(&None)
                 })
         };
+        let may_be_led_unheard = |membership: &Membership| {
+            let voters = || membership.voters.values().copied();
+            let running = voters().filter(|node| cx.is_reachable(*node) || is_reached(*node));
+            voters().any(is_reached) && 2 * running.count() > membership.voters.len()
+        };
         let have_all_reported = nodes.keys().all(|node| report_of(*node).is_some());
         let in_use = self.serving_groups();
         let groups = in_use.iter().map(|group| {
             let led = led.get(group);
             let mut evidence = self.group_evidence(*group, led);
-            if led.is_some_and(|led| is_reached(led.report.leader)) {
-                evidence.leaderless_for = None;
+            if let Some(Led { report, .. }) = led {
+                let is_outdated = evidence.leaderless_for >= Some(TRANSITION_TIME);
+                if is_reached(report.leader) && report.lagging.is_empty() {
+                    evidence.leaderless_for = None;
+                } else if is_outdated && may_be_led_unheard(&report.membership) {
+                    evidence = GroupEvidence::default();
+                }
             }
             if led.is_none() && have_all_reported {
                 evidence.leaderless_for = Some(now.saturating_since(cx.started));
