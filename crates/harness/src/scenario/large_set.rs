@@ -29,7 +29,7 @@ const RANDOM_PART: u64 = 500;
 /// A set with a member of this size has pages.
 const PLACEHOLDER_BYTES: usize = 16 << 10;
 /// A cursor of `ZSCAN` has this many bits of a member's hash.
-const CURSOR_BITS: u32 = 53;
+const CURSOR_BITS: u32 = 32;
 /// Few enough for their pages to stay in the caches.
 const PROBED_MEMBERS: usize = 300;
 const RANK_GROWTH_MAX: f64 = 3.0;
