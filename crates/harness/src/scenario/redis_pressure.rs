@@ -10,7 +10,9 @@ use flotilla_local_cluster::cluster::{Cluster, redis_specs};
 use flotilla_types::Rng;
 use std::cell::Cell;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
 
 /// The default limits for requests, for values being read and for unread replies, and as much for
 /// all the rest.
@@ -19,7 +21,7 @@ const LARGE_BYTES: usize = 1 << 20;
 /// Those that misbehave ask for more memory than the limit.
 const GREEDY_CLIENTS: usize = 160;
 /// The node may stop reading from them.
-const SEND_TIME_MAX: Duration = Duration::from_secs(2);
+const SEND_TIME_MAX: Duration = Duration::from_secs(10);
 /// For each attack.
 const PROBES_MIN: usize = 100;
 
@@ -81,14 +83,18 @@ async fn attack(
     count: usize,
     bytes: &[u8],
 ) -> anyhow::Result<Vec<Connection>> {
-    let mut connections = Vec::new();
+    let bytes: Arc<[u8]> = bytes.into();
+    let mut senders = JoinSet::new();
     for _ in 0..count {
         let mut connection = Connection::open(address).await?;
-        // The node may close the connection.
-        let _ = tokio::time::timeout(SEND_TIME_MAX, connection.send(bytes)).await;
-        connections.push(connection);
+        let bytes = Arc::clone(&bytes);
+        senders.spawn_local(async move {
+            // The node may close the connection.
+            let _ = tokio::time::timeout(SEND_TIME_MAX, connection.send(&bytes)).await;
+            connection
+        });
     }
-    Ok(connections)
+    Ok(senders.join_all().await)
 }
 
 async fn expect(connection: &mut Connection, command: &[&str], start: &str) -> anyhow::Result<()> {
