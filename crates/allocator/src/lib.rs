@@ -14,6 +14,11 @@ const LARGE_BUDGET_BYTES: u64 = 1 << 30;
 /// `mi_option_purge_delay`, which the bindings do not name.
 const PURGE_DELAY: c_int = 15;
 const PURGE_DELAY_MS: c_long = 10;
+/// `mi_option_page_reclaim_on_free`
+const PAGE_RECLAIM_ON_FREE: c_int = 35;
+const NEVER: c_long = -1;
+/// `mi_option_page_full_retain`
+const PAGE_FULL_RETAIN: c_int = 36;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
@@ -58,14 +63,19 @@ unsafe extern "C" {
 ///
 /// By default, mimalloc keeps freed pages for a second, and asks for huge pages. Both save CPU
 /// time, but can together need more memory than a small node has.
+///
+/// It also lets a thread own pages that were full. If other threads free their blocks, as with the
+/// rows of a large call, those pages stay unused for as long as their owner is idle.
 pub fn adapt_to(budget: ByteSize) {
     if budget.0 >= LARGE_BUDGET_BYTES {
         return;
     }
     let unused: c_ulong = 0;
-    // SAFETY: both calls take only numbers, and no other thread allocates yet.
+    // SAFETY: these calls take only numbers, and no other thread allocates yet.
     unsafe {
         mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS);
+        mi_option_set_default(PAGE_RECLAIM_ON_FREE, NEVER);
+        mi_option_set_default(PAGE_FULL_RETAIN, 0);
         libc::prctl(libc::PR_SET_THP_DISABLE, c_ulong::from(true), unused, unused, unused);
     }
 }
