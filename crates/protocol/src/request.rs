@@ -98,7 +98,8 @@ pub enum Reply {
     /// The reply of an executor.
     Called(Bytes),
     Answers(Answers),
-    /// For each key of a [`Request::GetBatch`], its value or its absence. `None`: it needs its own get.
+    /// For each key of a [`Request::GetBatch`], its value or its absence. `None`: it needs its
+    /// own get.
     Batch(Vec<Option<OperationResult>>),
     Failed(Failure),
 }

@@ -37,8 +37,8 @@ pub(crate) struct JoinedGet {
 }
 
 impl Service {
-    /// After at most half of [`KEYS_MAX`] calls, the caller must call [`Service::send_batches`]. Its
-    /// gets of one key then share a batch, which reads them in order.
+    /// After at most half of [`KEYS_MAX`] calls, the caller must call [`Service::send_batches`].
+    /// Its gets of one key then share a batch, which reads them in order.
     pub(crate) fn join_batch(&self, shard: ShardId, key: Key, value_bytes: usize) -> JoinedGet {
         let mut open = self.get_batches.0.borrow_mut();
         let at = open.binary_search_by_key(&shard, |batch| batch.shard).unwrap_or_else(|at| {

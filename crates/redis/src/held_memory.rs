@@ -19,7 +19,7 @@ pub(crate) struct Held {
     pub(crate) transaction_bytes: usize,
     /// Its client decides when the memory is freed.
     pub(crate) is_long_lived: bool,
-    /// Further commands have arrived, so the client is not waiting for replies before it sends more.
+    /// Further commands have arrived, so the client sends without waiting for replies.
     pub(crate) has_input: bool,
 }
 
