@@ -18,11 +18,12 @@ const DETERMINISTIC: &[&str] =
     &["types", "consensus", "protocol", "node", "api", "lua", "commands", "storage"];
 /// These must be deterministic too, but they have futures.
 const CLIENTS_OF_A_NODE: &[&str] = &["gateway", "feed", "executor", "redis"];
-/// Files of these crates that may use files and threads. `memtable.rs` has a hash map, whose order
-/// nothing depends on.
+/// Files of these crates that may use files and threads. `memtable.rs` and `overlay.rs` have hash
+/// maps, whose order nothing depends on.
 const EXCEPTIONS: &[&str] = &[
     "crates/commands/src/golden.rs",
     "crates/lua/src/tests/limits.rs",
+    "crates/node/src/state_machine/apply/overlay.rs",
     "crates/storage/src/disk/file_disk.rs",
     "crates/storage/src/store/engine/mod.rs",
     "crates/storage/src/store/engine/tests.rs",
