@@ -9,7 +9,7 @@ use flotilla_node::protocol::admin::AdminAction;
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::protocol::migration::Phase;
 use flotilla_node::state_machine::GroupApplied;
-use flotilla_types::{GroupId, LogIndex, Slots};
+use flotilla_types::{GroupId, LogIndex, Membership, Slots};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -78,16 +78,20 @@ impl World {
         }
         for departure in &applied.departures {
             self.coverage.capability(Capability::Migration, self.now);
-            let voters = |group| {
+            let memberships = |group| {
                 views(self)
                     .into_iter()
                     .filter(move |(_, view)| view.group == group)
-                    .map(|(_, view)| view.membership.voters.len())
+                    .map(|(_, view)| view.membership)
             };
+            // A joint configuration still depends on its only former voter.
+            let is_redundant =
+                |members: Membership| members.voters.len() > 1 && members.outgoing.len() != 1;
             // Replicas may lag, and the shards of a small cluster may be growing.
-            if voters(departure.target.group()).max() == Some(1)
-                && voters(group).min() > Some(1)
-                && voters(group).count() > 2
+            if memberships(departure.target.group()).map(|members| members.voters.len()).max()
+                == Some(1)
+                && memberships(group).all(is_redundant)
+                && memberships(group).count() > 2
             {
                 self.fail(
                     SLOTS,
