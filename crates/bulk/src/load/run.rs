@@ -91,6 +91,8 @@ pub async fn run_over<T: Transport>(
         Rc::new((0..plan.key_count).map(leader).collect::<Vec<u8>>())
     });
     let tally = Rc::new(Tally::new());
+    // Even a timer that is due takes up to a millisecond.
+    tally.measuring.set(plan.warmup.is_zero());
     let start = Instant::now();
     let measure_from = start + plan.warmup;
     let end = start + plan.warmup + plan.duration;
@@ -448,8 +450,7 @@ mod tests {
                 .await
                 .expect("the server responds");
             assert_eq!(report.failure_count(), 0);
-            // Some responses may arrive before the measurement starts.
-            assert!((1490..=1500).contains(&report.operations), "{report:?}");
+            assert_eq!(report.operations, 1500, "{report:?}");
         });
     }
 
