@@ -1,8 +1,8 @@
 //! Counts the memory of commands from before they are parsed until their replies (decision 37). A
 //! short key needs a hundred times its length on its way through the node.
 //!
-//! Pipelines never wait for their pool: if it is full, fewer commands run together. A command that
-//! does not fit by itself waits in the queue of long commands. Its permit ends before the
+//! Pipelines never wait for their pool: if it is full, fewer commands run together. If even a
+//! single command is too large, it waits in the queue of long commands. Its permit ends before the
 //! connection waits for its client, so slow clients cannot stop that queue.
 
 use crate::Service;

@@ -36,6 +36,16 @@ pub enum Feature {
     ShortCursors,
     /// One request carries many gets of a shard.
     GetBatches,
+    /// The fields of hashes have their own deadlines.
+    FieldDeadlines,
+    /// The cluster stores libraries of functions.
+    Functions,
+    /// Commands name their keyspace events, and the cluster stores which events are wanted.
+    CommandEvents,
+    /// Nodes tell each other their Sentinel addresses.
+    Sentinels,
+    /// Backups and restores that do not end.
+    Archives,
 }
 
 impl Feature {
@@ -58,7 +68,12 @@ impl Feature {
             | Feature::HotKeys
             | Feature::DeferredRemovals
             | Feature::ShortCursors
-            | Feature::GetBatches => 3,
+            | Feature::GetBatches
+            | Feature::FieldDeadlines
+            | Feature::Functions
+            | Feature::CommandEvents
+            | Feature::Sentinels
+            | Feature::Archives => 3,
         }
     }
 
