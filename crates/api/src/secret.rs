@@ -3,6 +3,7 @@
 //! Users paste them where a path or an address belongs, often truncated or with other line ends.
 //! So a secret is recognized by its form, and need not be valid.
 
+use crate::token;
 use std::borrow::Cow;
 
 /// The characters after the prefix of the shortest complete token.
@@ -93,7 +94,8 @@ fn token_length(before: &str, text: &str) -> Option<usize> {
     // Names such as `draft_Customers_2026` and `ft_index_settings` are not tokens.
     let is_inside_word = before.ends_with(|c: char| c.is_ascii_alphanumeric());
     let length_min = if is_inside_word { TOKEN_CHARS } else { TOKEN_CHARS_MIN };
-    let looks_random = random.contains(|c: char| c.is_ascii_uppercase());
+    let looks_random =
+        text.starts_with(token::OWN) || random.contains(|c: char| c.is_ascii_uppercase());
     (looks_random && random.len() >= length_min).then_some(text.len() - after.len())
 }
 

@@ -6,6 +6,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use sha2::{Digest, Sha256};
 use std::convert::Infallible;
 use std::fmt;
+use std::ops::RangeInclusive;
 
 /// A secret, so it has no `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
@@ -15,6 +16,9 @@ pub struct Token(String);
 const USER: &str = "ft_";
 const JOIN: &str = "fj_";
 const JOIN_BYTES: usize = 32 + Token::RANDOM_BYTES + 8;
+/// An operator has generated the rest with other tools, so it has no checksum.
+pub(crate) const OWN: &str = "ft_own_";
+const OWN_CHARS: RangeInclusive<usize> = 40..=128;
 
 impl Token {
     pub const RANDOM_BYTES: usize = 24;
@@ -45,7 +49,7 @@ impl Token {
         let secret = |prefix, length| decode(text, prefix).filter(|secret| secret.len() == length);
         let is_valid =
             secret(USER, Token::RANDOM_BYTES).or_else(|| secret(JOIN, JOIN_BYTES)).is_some();
-        if is_valid {
+        if is_valid || is_own(text) {
             Ok(Token(text.to_owned()))
         } else {
             Err("the token is incomplete: copy it again")
@@ -91,6 +95,12 @@ impl Token {
     }
 }
 
+fn is_own(text: &str) -> bool {
+    text.strip_prefix(OWN).is_some_and(|random| {
+        OWN_CHARS.contains(&random.len()) && random.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    })
+}
+
 /// The secret, if the checksum is correct.
 fn decode(text: &str, prefix: &str) -> Option<Vec<u8>> {
     let mut bytes = BASE64_URL_SAFE_NO_PAD.decode(text.strip_prefix(prefix)?).ok()?;
@@ -130,5 +140,14 @@ mod tests {
                 && !token.names_authority(b"other")
         );
         assert!(Token::parse(&token.as_str().replace(JOIN, USER)).is_err());
+    }
+
+    #[test]
+    fn own_tokens_are_long_and_hidden_in_messages() {
+        let token = format!("ft_own_{}", "0a".repeat(20));
+        assert!(Token::parse(&token).is_ok_and(|token| !token.is_for_join()));
+        assert!(Token::parse(&token[..token.len() - 1]).is_err());
+        assert!(Token::parse(&format!("{token}/")).is_err());
+        assert_eq!(crate::secret::hide(&format!("a {token} b")), "a [hidden token] b");
     }
 }
