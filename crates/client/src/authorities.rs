@@ -41,7 +41,12 @@ impl Authorities {
 
     /// Asks a node for the certificate that its cluster has issued, even if it has `--tls-cert`.
     pub fn with_cluster_name(self) -> Authorities {
-        Authorities { name: Some(CLUSTER_NAME), ..self }
+        self.with_name(CLUSTER_NAME)
+    }
+
+    /// Requests and requires a certificate for this name, instead of the host of the URL.
+    pub fn with_name(self, name: &'static str) -> Authorities {
+        Authorities { name: Some(name), ..self }
     }
 
     /// Trusts the nodes of a cluster at any address, and proves the key of a member to them.

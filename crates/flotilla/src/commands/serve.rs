@@ -39,7 +39,9 @@ pub(super) fn run(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, Co
 }
 
 fn serve(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, CommandError> {
-    hide_join_token()?;
+    hide_argument("--join-token", "FLOTILLA_JOIN_TOKEN")?;
+    hide_argument("--cluster-secret", "FLOTILLA_CLUSTER_SECRET")?;
+    hide_argument("--first-users", "FLOTILLA_FIRST_USERS")?;
     let settings = settings.load(flags).map_err(|error| usage(&error))?;
     if let Some(budget) = settings.memory_bytes.or_else(|| default_memory_bytes(1).ok()) {
         flotilla_allocator::adapt_to(budget);
@@ -63,11 +65,10 @@ fn serve(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, CommandErro
 
 /// Other users of the machine can see the arguments of a process, but not its environment. So this
 /// process replaces itself.
-fn hide_join_token() -> Result<(), CommandError> {
-    const FLAG: &str = "--join-token";
+fn hide_argument(flag: &str, variable: &str) -> Result<(), CommandError> {
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
     let Some(place) =
-        arguments.iter().position(|argument| argument.to_string_lossy().starts_with(FLAG))
+        arguments.iter().position(|argument| argument.to_string_lossy().starts_with(flag))
     else {
         return Ok(());
     };
@@ -79,7 +80,7 @@ fn hide_join_token() -> Result<(), CommandError> {
     let error = Command::new(std::env::current_exe()?)
         .arg0(&arguments[0])
         .args(&arguments[1..])
-        .env("FLOTILLA_JOIN_TOKEN", value)
+        .env(variable, value)
         .exec();
     Err(error.into())
 }
@@ -110,7 +111,7 @@ fn announce(started: &Started) {
     if let Some(FirstAccess { admin, .. }) = &started.first_access {
         lines.push(format!("admin token, shown only once: {}", admin.as_str()));
     }
-    if started.kind == StartKind::CreatedCluster {
+    if started.kind == StartKind::CreatedCluster && !started.has_cluster_secret {
         lines.push(next_node(started, &data_dir));
         if started.advertised_resp.is_some() {
             lines.push("For Redis clients, give each node its own --resp-addr.".to_owned());

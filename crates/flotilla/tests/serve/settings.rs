@@ -115,3 +115,28 @@ fn misplaced_secret_is_not_repeated() {
     }
     assert_prints("", &["--help", &format!("FLOTILLA_TLS_KEY={}", key())], "FLOTILLA_TLS_KEY");
 }
+
+#[test]
+fn cluster_secret_is_checked_and_never_printed() {
+    assert_prints("", &["--cluster-secret", KEY_LINE], "at least 32 random characters");
+    assert_prints("", &[&format!("--cluster-secret=@{KEY_LINE}")], "cannot read the file");
+    assert_prints("", &["--cluster-secret", &format!("{}file", "./".repeat(16))], "write @FILE");
+    let join = "--join=https://127.0.0.1:1";
+    assert_prints(KEY_LINE.repeat(2), &["--cluster-secret=@file", join], ACCEPTED);
+}
+
+#[test]
+fn first_users_are_checked_and_never_printed() {
+    let own = format!("ft_own_{}", KEY_LINE.repeat(3));
+    for (users, expected) in [
+        (own.clone(), "entry 1: expected NAME:ROLE:TOKEN"),
+        (format!("a b:data:{own}"), "expected a name"),
+        (format!("app:{own}:data"), "expected the role"),
+        (format!("app:data:{KEY_LINE}"), "expected a token of ft_own_"),
+        (format!("app:data:{}", token()), "expected a token of ft_own_"),
+        (format!("a:data:{own},b:admin:@file"), "entry 2: an earlier entry has the same"),
+        (format!("a:data:{own}0, b:admin:@file"), ACCEPTED),
+    ] {
+        assert_prints(format!("{own}\n"), &["--first-users", &users], expected);
+    }
+}

@@ -2,7 +2,6 @@
 //! the node sends its first message (decision 9).
 
 use crate::control::ControlState;
-use crate::protocol::request::NodeProfile;
 use crate::state_machine::{GENESIS_START, ReplicaState};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_storage::log::{LogBatch, LogRecord};
@@ -85,15 +84,9 @@ pub fn new_identity(identity: &Identity) -> LogBatch {
 }
 
 /// Creates a cluster of one node: identity, control group and all shards in one synced log write.
-pub fn genesis(
-    identity: Identity,
-    cluster: ClusterId,
-    profile: NodeProfile,
-    shards: u32,
-    replicas: u32,
-) -> (Identity, LogBatch) {
-    let control = ControlState::genesis(cluster, identity.node, profile, shards, replicas);
-    let identity = Identity { cluster: Some(cluster), control: control.encode(), ..identity };
+pub fn genesis(identity: Identity, control: ControlState) -> (Identity, LogBatch) {
+    let identity =
+        Identity { cluster: Some(control.cluster), control: control.encode(), ..identity };
     let control = Arc::new(control);
     let mut records = vec![identity.record()];
     for (group, record) in &control.groups {

@@ -13,14 +13,14 @@ mod tests;
 pub(crate) use identity::created;
 pub use identity::{Identity, genesis, joined, new_identity};
 
-use crate::control::ControlState;
+use crate::control::{ControlState, User};
 use crate::protocol::request::{JoinRequest, NodeProfile};
 use crate::state_machine::GENESIS_START;
 use crate::store_worker::StoredStates;
 use flotilla_storage::log::{LogBatch, Recovered, RecoveredReplica};
 use flotilla_types::wire::DecodeError;
 use flotilla_types::{ClusterId, GroupId, NodeId, ReplicaKey};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Settings of the process that starts.
 #[derive(Clone, Debug)]
@@ -114,6 +114,7 @@ pub enum BootError {
 #[derive(Debug)]
 pub struct Boot {
     options: BootOptions,
+    first_users: BTreeMap<String, User>,
     recovered: Recovered,
     store: Store,
     accepted: Option<ControlState>,
@@ -149,12 +150,18 @@ impl Boot {
     pub fn new(options: BootOptions, recovered: Recovered, has_store: bool) -> Boot {
         Boot {
             options,
+            first_users: BTreeMap::new(),
             recovered,
             store: Store::Closed { exists: has_store },
             accepted: None,
             start: StartKind::Restarted,
             is_dispensable: None,
         }
+    }
+
+    /// If this start creates a cluster, the same write creates these users.
+    pub fn with_first_users(self, first_users: BTreeMap<String, User>) -> Boot {
+        Boot { first_users, ..self }
     }
 
     /// Returns the next step.
@@ -318,7 +325,10 @@ impl Boot {
             (NewNode::CreateCluster { shards, replicas }, _) => {
                 self.start = StartKind::CreatedCluster;
                 let (_, cluster) = self.options.new_ids;
-                let (_, batch) = genesis(identity, cluster, profile, shards, replicas);
+                let mut control =
+                    ControlState::genesis(cluster, identity.node, profile, shards, replicas);
+                control.users.clone_from(&self.first_users);
+                let (_, batch) = genesis(identity, control);
                 BootStep::WriteLog(batch)
             }
             (NewNode::JoinCluster { .. }, Some(state)) => {

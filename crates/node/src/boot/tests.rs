@@ -140,7 +140,8 @@ fn after_damage(
 #[test]
 fn identity_round_trips() {
     let fresh = Identity::new(NodeId(7), "n1".to_owned());
-    let (created, batch) = genesis(fresh.clone(), CLUSTER, profile("n1"), 4, 3);
+    let first = ControlState::genesis(CLUSTER, fresh.node, profile("n1"), 4, 3);
+    let (created, batch) = genesis(fresh.clone(), first);
     assert_eq!(batch.records.len(), 1 + 5, "the identity, the control group and four shards");
     let (member, _) = joined(fresh.clone(), &control());
     for identity in [fresh, created, member] {

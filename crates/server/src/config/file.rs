@@ -28,6 +28,16 @@ pub(super) fn read_token(given: &str) -> Result<Token, String> {
         .map_err(|reason| format!("cannot read {}: {reason}", printable::message(path)))
 }
 
+/// A secret, or `@FILE`. Errors do not name the file: it may be a secret that begins with `@`.
+pub(super) fn read_secret(given: &str) -> Result<String, String> {
+    let secret = match given.strip_prefix('@') {
+        Some(path) => read_text(Path::new(path))
+            .map_err(|reason| format!("cannot read the file after @: {reason}"))?,
+        None => given.to_owned(),
+    };
+    Ok(secret.trim_start_matches(text::BYTE_ORDER_MARK).trim().to_owned())
+}
+
 fn parse_token(given: &str) -> Result<Token, String> {
     // `$(cat FILE)` keeps the mark.
     let given = given.trim_start_matches(text::BYTE_ORDER_MARK).trim();

@@ -4,8 +4,10 @@
 //! `config/flotilla.toml` documents all settings. A test compares it with [`Settings`].
 
 mod addresses;
+mod cluster_secret;
 pub(crate) mod executor;
 mod file;
+mod first_users;
 mod limits;
 #[cfg(test)]
 mod limits_page;
@@ -13,6 +15,8 @@ mod memory;
 mod settings;
 
 pub use addresses::Aliases;
+pub use cluster_secret::ClusterSecret;
+pub use first_users::FirstUsers;
 pub use limits::Limits;
 pub use memory::default_memory_bytes;
 pub use settings::{Api, LogFormat, Scripts, Settings};
@@ -72,6 +76,9 @@ pub struct ServerConfig {
     pub join: Vec<Endpoint>,
     /// The name of the only node that may create a cluster. By default, any node may.
     pub first_node: Option<String>,
+    pub cluster_secret: Option<ClusterSecret>,
+    /// Only for a new cluster.
+    pub first_users: FirstUsers,
     pub join_token: Option<Token>,
     /// Set if the token file is unusable. A member can still restart, but a new node must not join.
     pub join_token_error: Option<ConfigError>,
@@ -137,6 +144,9 @@ pub enum ConfigError {
     Incomplete { given: &'static str, missing: &'static str },
     #[error("invalid --join-token: {0}")]
     JoinToken(String),
+    /// Unlike `Invalid`, it does not quote the value.
+    #[error("invalid {setting}: {reason}")]
+    Secret { setting: &'static str, reason: String },
     #[error(
         "--join with https:// needs --join-token: run `flotilla cluster join-token` on a machine \
          of the cluster"
@@ -175,14 +185,18 @@ impl Settings {
     ///
     /// # Errors
     /// At the first invalid setting.
-    pub fn check(self) -> Result<ServerConfig, ConfigError> {
+    pub fn check(mut self) -> Result<ServerConfig, ConfigError> {
+        // Kubernetes passes a missing label as an empty variable.
+        self.zone.take_if(|zone| zone.is_empty());
         let data_dir = self.data_dir_or_default();
         let has_data = DataDir::marker(&data_dir).exists();
         self.check_names()?;
         let join = self.join_targets()?;
         let addresses = Addresses::check(&self, &join)?;
         let (join_token, join_token_error) = self.read_join_token(has_data)?;
-        let needs_token = !has_data && join.iter().any(Endpoint::is_tls);
+        let cluster_secret = self.cluster_secret.as_deref().map(ClusterSecret::read).transpose()?;
+        let needs_token =
+            !has_data && cluster_secret.is_none() && join.iter().any(Endpoint::is_tls);
         if needs_token && !join_token.as_ref().is_some_and(Token::is_for_join) {
             return Err(ConfigError::NoJoinToken);
         }
@@ -212,6 +226,8 @@ impl Settings {
             scripts: self.scripts.unwrap_or_default(),
             join,
             first_node: self.first_node,
+            cluster_secret,
+            first_users: first_users::read(self.first_users.as_deref().unwrap_or_default())?,
             join_token,
             join_token_error,
             certificate: certificate_files(self.tls_cert, self.tls_key)?,

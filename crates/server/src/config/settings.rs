@@ -48,7 +48,8 @@ pub struct Settings {
     /// the data directory, otherwise 0.2].
     #[arg(long, value_enum, value_name = "RELEASE", env = "FLOTILLA_API")]
     pub api: Option<Api>,
-    /// Join an existing cluster through any of its nodes. Gives up after 60 s.
+    /// Join an existing cluster through any of its nodes. Gives up after 60 s, except with
+    /// --cluster-secret.
     #[arg(long, value_name = "URL,URL", env = "FLOTILLA_JOIN", value_delimiter = ',')]
     #[serde(deserialize_with = "list")]
     pub join: Option<Vec<String>>,
@@ -56,6 +57,17 @@ pub struct Settings {
     /// share their settings.
     #[arg(long, value_name = "NAME", env = "FLOTILLA_FIRST_NODE")]
     pub first_node: Option<String>,
+    /// Random text of at least 32 characters that all nodes share, or @FILE. It replaces
+    /// --join-token. With --join, --first-node creates the cluster once all those nodes report
+    /// that they have none.
+    #[arg(long, value_name = "SECRET", env = "FLOTILLA_CLUSTER_SECRET", hide_env_values = true)]
+    pub cluster_secret: Option<String>,
+    /// Users of a new cluster, separated by commas. ROLE is admin, data or metrics. TOKEN is
+    /// ft_own_ and at least 40 random letters or digits, or @FILE.
+    #[arg(long, value_name = "NAME:ROLE:TOKEN", env = "FLOTILLA_FIRST_USERS")]
+    #[arg(hide_env_values = true, value_delimiter = ',', action = clap::ArgAction::Set)]
+    #[serde(deserialize_with = "list")]
+    pub first_users: Option<Vec<String>>,
     /// Allow plain connections without credentials on addresses other than loopback. Only for
     /// trusted networks.
     #[arg(long, env = "FLOTILLA_INSECURE", num_args = 0..=1, require_equals = true)]

@@ -35,7 +35,7 @@ pub(super) struct Caller {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CallerKind {
     Client,
-    /// It has a valid join token.
+    /// It has a valid join token, or the cluster secret.
     Joiner,
     /// It has proven the key of this node.
     Member(NodeId),
@@ -132,6 +132,10 @@ fn caller_of_header(server: &HttpServer, header: Option<&HeaderValue>) -> Result
         return Err(unauthorized("invalid Authorization header: expected Bearer TOKEN"));
     };
     let token = TokenHash(Token::parse(text.trim()).map_err(unauthorized)?.sha256());
+    if server.options.secret_token == Some(token) {
+        let user = Some(("(cluster secret)".to_owned(), token));
+        return Ok(Caller { rights: Rights::default(), user, kind: CallerKind::Joiner });
+    }
     let identity = identify(token, &server.options, &*server.backend);
     let has_no_user = matches!(identity, Identity::Unverified | Identity::Unknown);
     if has_no_user && server.backend.is_join_token(token)? {

@@ -22,6 +22,8 @@ pub struct ListenerOptions {
     pub require_credentials: bool,
     /// The token of commands on this machine, which has all rights.
     pub local_token: Option<TokenHash>,
+    /// The token of nodes that have the same `--cluster-secret`.
+    pub secret_token: Option<TokenHash>,
     /// Accepts TLS connections.
     pub tls: Option<Acceptor>,
     /// Whether plain connections are refused.
@@ -51,6 +53,7 @@ impl Default for ListenerOptions {
 
             require_credentials: false,
             local_token: None,
+            secret_token: None,
             tls: None,
             requires_tls: false,
             audit: None,

@@ -6,7 +6,7 @@ use crate::listener::{Backend, Users};
 use crate::runtime::handle::NodeHandle;
 use crate::startup::first_access::new_join_token;
 use crate::startup::loopback::LoopbackConflict;
-use crate::startup::progress::StartProgress;
+use crate::startup::progress::{STARTING, StartProgress};
 use crate::tls;
 use bytes::Bytes;
 use flotilla_api::{ErrorCode, Problem, Token};
@@ -21,8 +21,6 @@ use futures_util::future::LocalBoxFuture;
 use std::cell::OnceCell;
 use std::io;
 use std::rc::Rc;
-
-const STARTING: &str = "the node is starting";
 
 /// Answers only probes until the node has started.
 pub(crate) struct NodeBackend {

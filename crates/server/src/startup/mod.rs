@@ -85,6 +85,8 @@ pub struct Started {
     /// The memory budget.
     pub memory_bytes: usize,
     pub kind: StartKind,
+    /// Whether other nodes join with `--cluster-secret`.
+    pub has_cluster_secret: bool,
     /// For the first start of a cluster that requires credentials.
     pub first_access: Option<FirstAccess>,
 }
@@ -217,6 +219,9 @@ impl Start {
         if let Some(files) = &config.certificate {
             certificate.load(files)?;
         }
+        if let Some(secret) = &config.cluster_secret {
+            certificate.set_secret(secret)?;
+        }
         let limits = &config.limits;
         let pools = limits.memory.create_pools();
         Ok(Start {
@@ -245,6 +250,10 @@ impl Start {
             host_names: config.host_names.clone(),
             require_credentials: config.require_credentials,
             local_token: self.local_access.as_ref().map(|local| TokenHash(local.token().sha256())),
+            secret_token: config
+                .cluster_secret
+                .as_ref()
+                .map(|secret| TokenHash(secret.token().sha256())),
             tls: Some(self.certificate.acceptor()?),
             requires_tls: config.requires_tls,
             audit: audit.ok(),
@@ -295,6 +304,7 @@ impl Start {
             data_dir: self.config.data_dir.clone(),
             memory_bytes: self.config.limits.memory.total_bytes,
             kind: data.start,
+            has_cluster_secret: self.config.cluster_secret.is_some(),
             first_access: None,
         }
     }
@@ -393,7 +403,8 @@ impl Start {
     async fn create_first_access(&self, kind: StartKind, node: &NodeHandle) -> Option<FirstAccess> {
         let is_needed = kind == StartKind::CreatedCluster
             && self.config.require_credentials
-            && self.config.prints_secrets;
+            && self.config.prints_secrets
+            && self.config.first_users.is_empty();
         if is_needed { FirstAccess::create(node).await } else { None }
     }
 }

@@ -96,6 +96,12 @@ impl Reporter {
         }
     }
 
+    /// A seed that proves the cluster secret is trusted, also if this node does not know it.
+    async fn contact_seeds_with_secret(&self) -> Option<ControlState> {
+        let seeds = Seeds::with_secret(&self.config, self.config.cluster_secret.as_ref()?).ok()?;
+        seeds.introduce(&self.request()).await.into_iter().max_by_key(|state| state.epoch)
+    }
+
     async fn contact_seeds(&mut self) {
         let handle = &self.handle;
         let seeds =
@@ -110,7 +116,9 @@ impl Reporter {
             !seeds.use_tls()
                 || token.is_some_and(|token| is_trusted_state(token, state, handle.epoch()))
         };
-        if let Some(state) = states.iter().filter(is_genuine).max_by_key(|state| state.epoch)
+        let proven = self.contact_seeds_with_secret().await;
+        let trusted = states.iter().filter(is_genuine).chain(&proven);
+        if let Some(state) = trusted.max_by_key(|state| state.epoch)
             && let Some((member, _)) = state.members().find(|(member, _)| *member != handle.id())
         {
             handle.receive_control_copy(member, state);

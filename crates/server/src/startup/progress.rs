@@ -7,6 +7,9 @@ use std::time::Duration;
 /// Longer than most starts take.
 const LOG_INTERVAL: Duration = Duration::from_secs(3);
 
+/// Until the node serves, its errors are this text, a colon and the step.
+pub(super) const STARTING: &str = "the node is starting";
+
 /// The current step of start-up. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct StartProgress(Arc<Mutex<String>>);

@@ -2,8 +2,9 @@
 //! create none.
 
 use super::client_key::AnyClient;
+use super::secret_key::SECRET_NAME;
 use super::{TlsError, provider};
-use crate::config::CertificateFiles;
+use crate::config::{CertificateFiles, ClusterSecret};
 use crate::tls::Acceptor;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -44,6 +45,8 @@ struct Current {
     own: KeyCell,
     /// The user's own, if there is one.
     users: KeyCell,
+    /// Proves `--cluster-secret`, if it is set.
+    secret: KeyCell,
     /// Self-signed, so that probes get an answer during a slow start.
     starting: Arc<CertifiedKey>,
     /// Whether any user has a certificate. Otherwise, browsers would ask for one in vain.
@@ -74,6 +77,10 @@ impl Current {
         if name == Some(CLUSTER_NAME) {
             return self.own.get();
         }
+        if name == Some(SECRET_NAME) {
+            // A wrong certificate gives the other node a clearer error than a closed connection.
+            return self.secret.get().or_else(|| self.own.get());
+        }
         match self.for_clients() {
             None if self.since.elapsed() > SLOW_START => Some(Arc::clone(&self.starting)),
             key => key,
@@ -98,6 +105,7 @@ impl Certificate {
             provider,
             own: KeyCell::default(),
             users: KeyCell::default(),
+            secret: KeyCell::default(),
             starting: Arc::new(starting),
             asks_clients: AtomicBool::new(false),
             since: Instant::now(),
@@ -168,6 +176,12 @@ impl Certificate {
     /// Uses the user's certificate. The previous one stays if the files do not belong together.
     pub(crate) fn load(&self, files: &CertificateFiles) -> Result<(), TlsError> {
         self.0.users.set(files.read(&self.0.provider)?);
+        Ok(())
+    }
+
+    /// Proves the secret to nodes that ask for it.
+    pub(crate) fn set_secret(&self, secret: &ClusterSecret) -> Result<(), TlsError> {
+        self.0.secret.set(secret.certificate()?);
         Ok(())
     }
 

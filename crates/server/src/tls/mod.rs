@@ -6,6 +6,7 @@ mod certificate;
 mod client_key;
 mod files;
 mod node_key;
+mod secret_key;
 mod socket;
 
 pub(crate) use acceptor::Acceptor;

@@ -38,6 +38,10 @@ pub(super) async fn join(
             return Err(forbidden());
         }
     }
+    // The control group does not know the cluster secret, so this node's check is final.
+    if join.token == request.server.options.secret_token {
+        join.token = None;
+    }
     request.audit(format!("node {} at {}", join.profile.name, join.profile.peer));
     check_address(request, &join).await?;
     Ok(match request.submit(requests::join(join))?.await {

@@ -10,7 +10,7 @@ use crate::error::chain;
 use crate::host::data_dir::{DataDir, write_durably};
 use crate::peer;
 use crate::startup::ServerError;
-use crate::startup::join::{self, Seeds};
+use crate::startup::join::{self, JoinError, Seeds};
 use crate::startup::progress::StartProgress;
 use crate::tls::NodeKey;
 use cluster_checks::{check_cluster, check_join, find_cluster};
@@ -43,9 +43,10 @@ pub(crate) async fn start_up(
     rng: &mut Rng,
     progress: &StartProgress,
 ) -> Result<OpenedNode, ServerError> {
-    let seeds = &Seeds::with_token(config).map_err(ServerError::Mismatch)?;
-    let inspection =
-        inspect(config, data_dir, boot_options(config, profile, rng), progress).await?;
+    let seeds = &Seeds::for_new_node(config).map_err(ServerError::Mismatch)?;
+    let mut creates = config.join.is_empty() && config.check_may_create().is_ok();
+    let options = boot_options(config, creates, profile, rng);
+    let inspection = inspect(config, data_dir, options, progress).await?;
     let key_file = DataDir::key_file(data_dir.path());
     if let Some(identity) = &inspection.member {
         progress.set("looking for the cluster");
@@ -53,9 +54,15 @@ pub(crate) async fn start_up(
         let key = NodeKey::load(&key_file, |_| Ok(()))?;
         let seen = find_cluster(config, &key, seeds, identity).await;
         check_cluster(seen, data_dir, identity, profile).await?;
+    } else if asks_before_creating(config) {
+        creates = !seeds.have_cluster(&profile.http, progress).await;
     }
+    let is_new_cluster = creates && inspection.member.is_none() && !data_dir.store().exists();
 
     let read = accept(inspection, config, data_dir, progress).await?;
+    if is_new_cluster {
+        data_dir.raise_format(config.formats.max)?;
+    }
     let key =
         &NodeKey::load(&key_file, |private| write_durably(data_dir.path(), &key_file, private))?;
     profile.security = LinkSecurity {
@@ -65,8 +72,9 @@ pub(crate) async fn start_up(
     profile.formats = config.formats;
     profile.data_format = data_dir.format();
     let (mut log, mut recovered) = open_log(read, &config.limits, data_dir, progress).await?;
-    let mut boot =
-        Boot::new(boot_options(config, profile, rng), recovered, data_dir.store().exists());
+    let options = boot_options(config, creates, profile, rng);
+    let mut boot = Boot::new(options, recovered, data_dir.store().exists())
+        .with_first_users(config.first_users.clone());
     let mut store = None;
     let mut is_store_intact = true;
     let data = loop {
@@ -138,8 +146,17 @@ async fn join_cluster(
     check_join(config, &request.profile)?;
     let acceptor = key.acceptor()?;
     let answering = peer::answer_while_joining(peer_listener, request.id, &acceptor);
+    let joining = async {
+        loop {
+            match join::join(seeds, request, join::JOIN_TIME_MAX, progress).await {
+                // The first node needs all others to run at the same time.
+                Err(JoinError::OutOfTime { .. }) if config.cluster_secret.is_some() => {}
+                result => return result,
+            }
+        }
+    };
     tokio::select! {
-        joined = join::join(seeds, request, join::JOIN_TIME_MAX, progress) => Ok(joined?),
+        joined = joining => Ok(joined?),
         () = answering => unreachable!("it answers until it is dropped"),
     }
 }
@@ -206,8 +223,21 @@ async fn accept(
     read
 }
 
-fn boot_options(config: &ServerConfig, profile: &NodeProfile, rng: &mut Rng) -> BootOptions {
-    let new_node = if config.join.is_empty() && config.check_may_create().is_ok() {
+/// Whether this is the first of several nodes with the same `--join` and `--cluster-secret`.
+fn asks_before_creating(config: &ServerConfig) -> bool {
+    config.cluster_secret.is_some()
+        && config.first_node.is_some()
+        && config.join_token_error.is_none()
+        && config.check_may_create().is_ok()
+}
+
+fn boot_options(
+    config: &ServerConfig,
+    creates: bool,
+    profile: &NodeProfile,
+    rng: &mut Rng,
+) -> BootOptions {
+    let new_node = if creates {
         NewNode::CreateCluster {
             shards: config.shards.unwrap_or(SHARDS_DEFAULT),
             replicas: config.replicas.unwrap_or(REPLICAS_DEFAULT),

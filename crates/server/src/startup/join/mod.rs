@@ -1,8 +1,9 @@
 //! Asks the nodes of `--join` to add this node to their cluster, or which cluster it is.
 
+mod founding;
 mod round;
 
-use crate::config::ServerConfig;
+use crate::config::{ClusterSecret, ServerConfig};
 use crate::error::chain;
 use crate::http::join::{decode_answer, encode_request};
 use crate::startup::loopback::is_loopback;
@@ -49,11 +50,17 @@ pub struct Seeds {
     resolver: Resolver,
     /// This node's HTTP listener, which is not a seed.
     listener: SocketAddr,
+    /// Whether both sides prove `--cluster-secret`.
+    uses_secret: bool,
 }
 
 impl Seeds {
-    /// For a new node, which has only its token. A join token is never sent without TLS.
-    pub(crate) fn with_token(config: &ServerConfig) -> Result<Seeds, String> {
+    /// For a new node, which has only its token or the cluster secret. Neither a join token nor
+    /// the proof of the secret is ever sent without TLS.
+    pub(crate) fn for_new_node(config: &ServerConfig) -> Result<Seeds, String> {
+        if let (Some(secret), None) = (&config.cluster_secret, &config.join_token) {
+            return Seeds::with_secret(config, secret);
+        }
         let authorities = config
             .join_token
             .clone()
@@ -61,6 +68,15 @@ impl Seeds {
             .map(Authorities::of_cluster)
             .transpose()?;
         Ok(Seeds::new(config.http_addr, &config.join, config.join_token.as_ref(), authorities))
+    }
+
+    pub(crate) fn with_secret(
+        config: &ServerConfig,
+        secret: &ClusterSecret,
+    ) -> Result<Seeds, String> {
+        let authorities = Some(secret.authorities()?);
+        let seeds = Seeds::new(config.http_addr, &config.join, Some(&secret.token()), authorities);
+        Ok(Seeds { uses_secret: true, ..seeds })
     }
 
     /// For a member, which proves its key. It trusts only the present authorities: the one in its
@@ -137,6 +153,7 @@ impl Seeds {
             authorities,
             resolver: Resolver::default(),
             listener,
+            uses_secret: false,
         }
     }
 }
@@ -176,7 +193,15 @@ pub async fn join(
     progress: &StartProgress,
 ) -> Result<ControlState, JoinError> {
     let targets: Vec<String> = seeds.endpoints.iter().map(Endpoint::to_string).collect();
-    progress.set(format!("waiting for {} to answer", targets.join(" or ")));
+    let report = |step: String| {
+        let prefix = if seeds.uses_secret {
+            founding::no_cluster(&request.profile.http)
+        } else {
+            String::new()
+        };
+        progress.set(prefix + &step);
+    };
+    report(format!("waiting for {} to answer", targets.join(" or ")));
     let message = post(request, "10s");
     let start = Instant::now();
     let deadline = Instant::now() + limit;
@@ -185,9 +210,13 @@ pub async fn join(
         let transient = transient_codes(request, start.elapsed());
         let asking = ask_all(seeds, &message, &transient);
         match timeout_at(deadline, asking).await {
-            Ok(ControlFlow::Break(result)) => return result,
+            Ok(ControlFlow::Break(result)) => {
+                // From now on, this node must not report that it has no cluster.
+                progress.set("finishing the join");
+                return result;
+            }
             Ok(ControlFlow::Continue(reason)) => {
-                progress.set(format!("{reason}; trying again"));
+                report(format!("{reason}; trying again"));
                 last = reason;
             }
             Err(_) => {}
@@ -375,6 +404,14 @@ impl Seeds {
         timeout(ASK_TIME_MAX, ask).await.unwrap_or(false)
     }
 
+    fn explain_distrust(&self, error: &io::Error) -> String {
+        if self.uses_secret {
+            return "it has another --cluster-secret, or none: give all nodes the same".to_owned();
+        }
+        let reason = error.to_string().replace("unexpected error: ", "");
+        format!("{reason}; create a token with `flotilla cluster join-token`")
+    }
+
     async fn send(
         &self,
         target: &Seed,
@@ -399,10 +436,7 @@ impl Seeds {
                  --peer-addr"
             )),
             ClientError::Connect { source, .. } if source.kind() == io::ErrorKind::InvalidData => {
-                let reason = source.to_string().replace("unexpected error: ", "");
-                Failure::Refused(format!(
-                    "{reason}; create a token with `flotilla cluster join-token`"
-                ))
+                Failure::Refused(self.explain_distrust(&source))
             }
             error => Failure::Unreachable(chain(&error)),
         })
