@@ -27,13 +27,14 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("fish", "usr/share/fish/vendor_completions.d/flotilla.fish"),
 ];
 
+/// Unlike the bundle in `/etc`, it lacks the private authorities of the machine that builds.
+const PUBLIC_AUTHORITIES: &str = "/usr/share/ca-certificates/mozilla";
+
 pub(crate) fn run() -> Result<()> {
-    let root =
-        Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask is in the workspace")?;
-    let target = output(Command::new("rustc").args(["--print", "host-tuple"]))?;
+    let root = workspace()?;
+    let target = host_target()?;
     let binary = crate::pgo::build(&root.join("target/pgo"), |flags| build(root, &target, flags))?;
-    let version = output(Command::new(&binary).arg("--version"))?;
-    let version = version.rsplit(' ').next().context("a version")?.to_owned();
+    let version = version_of(&binary)?;
     let files = root.join("target/dist-files");
     let _ = fs::remove_dir_all(&files);
     fs::create_dir_all(&files)?;
@@ -56,6 +57,34 @@ pub(crate) fn run() -> Result<()> {
     fs::write(files.join("SHA256SUMS"), format!("{sums}\n"))?;
     println!("{sums}\nin {}", files.display());
     Ok(())
+}
+
+/// Builds only the image, from an existing binary.
+pub(crate) fn run_image(arguments: &[String]) -> Result<()> {
+    let [binary, output] = arguments else { bail!("usage: cargo xtask image BINARY FILE.tar") };
+    let binary = fs::canonicalize(binary).with_context(|| format!("opening {binary}"))?;
+    let version = version_of(&binary)?;
+    let root = workspace()?;
+    let files = root.join("target/image-files");
+    let _ = fs::remove_dir_all(&files);
+    fs::create_dir_all(&files)?;
+    fs::write(files.join(LICENSES), licenses(root, &host_target()?)?)?;
+    let image = image(&binary, &files, &version)?;
+    fs::copy(files.join(image), output).with_context(|| format!("writing {output}"))?;
+    Ok(fs::remove_dir_all(files)?)
+}
+
+fn workspace() -> Result<&'static Path> {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask is in the workspace")
+}
+
+fn host_target() -> Result<String> {
+    output(Command::new("rustc").args(["--print", "host-tuple"]))
+}
+
+fn version_of(binary: &Path) -> Result<String> {
+    let text = output(Command::new(binary).arg("--version"))?;
+    Ok(text.rsplit(' ').next().context("a version")?.to_owned())
 }
 
 fn build(root: &Path, target: &str, flags: &[String]) -> Result<PathBuf> {
@@ -188,7 +217,7 @@ fn maintainer() -> String {
     }
 }
 
-/// An image with nothing but the binary, as an OCI archive for `podman load` and `docker load`.
+/// An image without a distribution, as an OCI archive for `podman load` and `docker load`.
 fn image(binary: &Path, files: &Path, version: &str) -> Result<String> {
     let (directory, root) = (files.join("image"), files.join("image-root"));
     let blobs = directory.join("blobs/sha256");
@@ -198,6 +227,8 @@ fn image(binary: &Path, files: &Path, version: &str) -> Result<String> {
     }
     strip(binary, &root.join("flotilla"))?;
     fs::copy(files.join(LICENSES), root.join(LICENSES))?;
+    copy_libraries(binary, &root)?;
+    copy_authorities(&root)?;
     // New volumes get the owner of the directory.
     let owned = [
         "--owner=65532",
@@ -261,11 +292,42 @@ fn image(binary: &Path, files: &Path, version: &str) -> Result<String> {
     let index = json!({ "schemaVersion": 2, "manifests": [manifest] });
     fs::write(directory.join("index.json"), index.to_string())?;
     fs::write(directory.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
+    // Docker reads `index.json` only if it uses the image store of containerd.
+    let for_docker = json!([{
+        "Config": format!("blobs/sha256/{config}"),
+        "RepoTags": [format!("flotilla:{version}")],
+        "Layers": [format!("blobs/sha256/{layer}")],
+    }]);
+    fs::write(directory.join("manifest.json"), for_docker.to_string())?;
     let image = format!("flotilla-{version}-image.tar");
     run_in(files, Command::new("tar").args(["--sort=name", "-cf", &image, "-C", "image", "."]))?;
     fs::remove_dir_all(directory)?;
     fs::remove_dir_all(root)?;
     Ok(image)
+}
+
+/// The static binary of a release needs none.
+fn copy_libraries(binary: &Path, root: &Path) -> Result<()> {
+    let listed = String::from_utf8(Command::new("ldd").arg(binary).output()?.stdout)?;
+    for library in listed.split_whitespace().filter(|word| word.starts_with('/')) {
+        run_in(root, Command::new("cp").args(["--dereference", "--parents", library, "."]))?;
+    }
+    Ok(())
+}
+
+/// Commands need them to verify public servers, such as S3.
+fn copy_authorities(root: &Path) -> Result<()> {
+    let entries = fs::read_dir(PUBLIC_AUTHORITIES)
+        .with_context(|| format!("reading {PUBLIC_AUTHORITIES}: install ca-certificates"))?;
+    let mut certificates = Vec::new();
+    for entry in entries {
+        certificates.push(fs::read_to_string(entry?.path())?);
+    }
+    certificates.sort();
+    fs::create_dir_all(root.join("etc/ssl/certs"))?;
+    fs::write(root.join("etc/ssl/certs/ca-certificates.crt"), certificates.join("\n"))?;
+    fs::copy("/usr/share/doc/ca-certificates/copyright", root.join("etc/ssl/copyright"))?;
+    Ok(())
 }
 
 /// The debug symbols make up most of the binary.

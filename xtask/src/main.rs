@@ -1,4 +1,4 @@
-//! Development tasks: `cargo xtask ci|long-tests|tidy|golden|sim|fuzz|releases|dist`.
+//! Development tasks: `cargo xtask ci|long-tests|tidy|golden|sim|fuzz|releases|dist|image`.
 
 mod dist;
 mod fuzz;
@@ -18,7 +18,8 @@ const HELP: &str = "usage: cargo xtask TASK
   sim [ARGS]     run the simulation: --seed N, --seeds A..B, --plant FAULT, ...
   fuzz [TARGET]  fuzz all decoders, or one: --short, --minutes N, --stable
   releases       build the earlier releases, and test upgrades from their binaries
-  dist           build the archive, the Debian package, the container image and checksums";
+  dist           build the archive, the Debian package, the container image and checksums
+  image BIN TAR  pack an existing binary as a container image";
 
 fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
@@ -30,6 +31,7 @@ fn main() -> Result<()> {
         Some("tidy") => tidy::run(),
         Some("golden") => golden(),
         Some("dist") => dist::run(),
+        Some("image") => dist::run_image(&rest),
         Some("fuzz") => fuzz::run(&rest),
         Some("releases") => releases::run(rest.first().map_or("", String::as_str)),
         Some("sim") => {
