@@ -2,7 +2,7 @@
 
 use flotilla_types::ValueType;
 
-const ITEMS_MAX: usize = 2_000;
+pub(crate) const ITEMS_MAX: usize = 2_000;
 /// Only a part with one item is larger.
 const BYTES_MAX: usize = 256 << 10;
 

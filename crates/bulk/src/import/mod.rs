@@ -7,6 +7,7 @@
 mod batch;
 mod delivery;
 mod parts;
+mod sorter;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,7 @@ use flotilla_api::http::{Content, PutOp};
 use flotilla_api::printable::escape;
 use flotilla_client::{Authorities, Endpoint};
 use flotilla_types::Space;
+use indicatif::ProgressBar;
 use parts::Upload;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::task::{JoinError, JoinSet};
@@ -83,6 +85,7 @@ pub struct Import {
     in_flight: JoinSet<(usize, anyhow::Result<ImportCount>)>,
     count: ImportCount,
     upload: Option<Upload>,
+    bar: ProgressBar,
     /// The end of the last whole key. An interrupted collection starts again.
     end_offset: u64,
 }
@@ -135,8 +138,14 @@ impl Import {
             in_flight: JoinSet::new(),
             count: ImportCount::default(),
             upload: None,
+            bar: ProgressBar::hidden(),
             end_offset: offset,
         }
+    }
+
+    /// The progress within a large collection becomes the prefix of `bar`.
+    pub fn show_large_keys_on(&mut self, bar: &ProgressBar) {
+        self.bar = bar.clone();
     }
 
     /// Adds a line, which ends at `end_offset`, unless its key has expired.
@@ -189,7 +198,7 @@ impl Import {
         if part.number == 1 {
             // An earlier line may have the same key.
             self.finish().await?;
-            self.upload = Some(Upload::new(self.plan.clone()));
+            self.upload = Some(Upload::new(self.plan.clone(), self.bar.clone()));
         }
         let context = || format!("cannot write {}", put.describe());
         let upload =

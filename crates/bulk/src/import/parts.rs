@@ -1,18 +1,24 @@
 //! Writes a collection that has several parts.
 //!
 //! The first part replaces the key. Each later one requires the version that the previous one has
-//! returned, so a retry cannot add items twice. The last part sets the deadline.
+//! returned, so a retry cannot add items twice. The last part sets the deadline. After the first
+//! parts, a [`Sorter`] may divide the remaining items differently.
 
 use super::batch::{BatchError, BatchResult};
-use super::{ImportCount, ImportPlan, Put};
+use super::sorter::Sorter;
+use super::{ImportCount, ImportPlan, Kind, Put};
 use crate::collection::{KeyReader, Page, type_of};
 use crate::output::warn;
 use crate::part::Part;
 use anyhow::{Context, bail};
 use flotilla_api::http::PutOp;
 use flotilla_client::{Retry, is_temporary};
-use flotilla_commands::transfer::parse_items;
+use flotilla_commands::transfer::{Item, parse_items};
 use flotilla_types::{Key, ValueType};
+use indicatif::{HumanCount, ProgressBar};
+
+/// A smaller collection has so few pages that the order of its items does not matter.
+const UNSORTED_PARTS: u64 = 3;
 
 /// A collection whose last part is not written yet.
 pub(super) struct Upload {
@@ -23,6 +29,8 @@ pub(super) struct Upload {
     length: u64,
     /// The key exists, and must not be changed.
     is_skipped: bool,
+    sorter: Option<Sorter>,
+    bar: ProgressBar,
 }
 
 /// The collection in the cluster.
@@ -32,9 +40,9 @@ struct Present {
 }
 
 impl Upload {
-    pub(super) fn new(plan: ImportPlan) -> Upload {
+    pub(super) fn new(plan: ImportPlan, bar: ProgressBar) -> Upload {
         let if_version = plan.only_absent.then_some(0);
-        Upload { plan, if_version, length: 0, is_skipped: false }
+        Upload { plan, if_version, length: 0, is_skipped: false, sorter: None, bar }
     }
 
     pub(super) async fn add(
@@ -43,8 +51,36 @@ impl Upload {
         part: Part,
         count: &mut ImportCount,
     ) -> anyhow::Result<()> {
-        let items = parse_items(part.value_type, str::from_utf8(&put.value)?);
-        let items = items.map_err(anyhow::Error::msg)?;
+        if part.number == UNSORTED_PARTS + 1 && !part.is_last && !self.is_skipped {
+            let key = Key::in_space(put.space, put.key.clone())?;
+            self.sorter = Sorter::for_key(&self.plan.client(), &key, part.value_type).await;
+        }
+        let Some(sorter) = &mut self.sorter else { return self.add_now(put, part, count).await };
+        sorter.add(&items_of(put, part)?)?;
+        if !part.is_last && !sorter.is_full() {
+            // Lets the connections to Redis get their pings.
+            tokio::task::yield_now().await;
+            return Ok(());
+        }
+        let mut run = sorter.take_run();
+        while let Some(value) = run.next_part()? {
+            let left = HumanCount(run.items_left() as u64);
+            self.bar.set_prefix(format!(" ({left} items of a large key to go)"));
+            let part = Part { is_last: part.is_last && run.has_ended(), ..part };
+            let put = Put { key: put.key.clone(), kind: Kind::Items(part), value, ..*put };
+            self.add_now(&put, part, count).await?;
+        }
+        self.bar.set_prefix("");
+        Ok(())
+    }
+
+    async fn add_now(
+        &mut self,
+        put: &Put,
+        part: Part,
+        count: &mut ImportCount,
+    ) -> anyhow::Result<()> {
+        let items = items_of(put, part)?;
         let added = items.iter().filter(|item| item.adds_to_length()).count() as u64;
         self.length += added;
         if !self.is_skipped {
@@ -141,4 +177,8 @@ impl Upload {
         let version = response.version().context("the response has no version")?;
         Ok(Some(Present { version, length: Page::of(&response)?.length }))
     }
+}
+
+fn items_of(put: &Put, part: Part) -> anyhow::Result<Vec<Item>> {
+    parse_items(part.value_type, str::from_utf8(&put.value)?).map_err(anyhow::Error::msg)
 }

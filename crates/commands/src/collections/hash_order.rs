@@ -9,7 +9,7 @@
 use crate::tree::{Collection, Direction, ITEM_WORK, Item, Tree};
 use crate::{Context, Stop};
 use bytes::Bytes;
-use flotilla_types::Feature;
+use flotilla_types::{Feature, Tag};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// JavaScript keeps a cursor of this size exactly.
@@ -17,6 +17,23 @@ const HASH_BITS: u32 = 53;
 const HASH_BYTES: usize = 7;
 const BUCKETS: u64 = 1 << 32;
 const HASHES_PER_BUCKET: u64 = (1 << HASH_BITS) / BUCKETS;
+
+/// The order of the members of one collection. Adding members in this order rewrites few pages.
+#[derive(Clone, Copy, Debug)]
+pub struct MemberOrder {
+    seed: u64,
+}
+
+impl MemberOrder {
+    /// `None` unless the row is the head of a collection with pages.
+    pub fn of_head(tag: Tag, head: &Bytes) -> Option<MemberOrder> {
+        Collection::stored_seed(tag, head).map(|seed| MemberOrder { seed })
+    }
+
+    pub fn hash(self, member: &[u8]) -> u64 {
+        xxh3_64_with_seed(member, self.seed) >> (u64::BITS - HASH_BITS)
+    }
+}
 
 /// A step of a scan.
 #[derive(Debug)]
@@ -84,7 +101,7 @@ pub(super) fn scan(
 }
 
 fn hash(collection: &Collection, member: &[u8]) -> u64 {
-    xxh3_64_with_seed(member, collection.seed()) >> (u64::BITS - HASH_BITS)
+    MemberOrder { seed: collection.seed() }.hash(member)
 }
 
 fn prefix(hash: u64) -> [u8; HASH_BYTES] {

@@ -17,6 +17,7 @@ mod tests;
 pub(crate) use algebra::{Aggregate, Combination, Operand, count_common};
 pub(crate) use hash::Hash;
 pub(crate) use hash_order::Batch;
+pub use hash_order::MemberOrder;
 pub(crate) use list::List;
 pub(crate) use score::{parse_bound, parse_score};
 pub(crate) use set::{Set, sort_integers};

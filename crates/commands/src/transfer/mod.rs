@@ -10,6 +10,7 @@ mod stream_cursor;
 #[cfg(test)]
 mod tests;
 
+pub use crate::collections::MemberOrder;
 pub use cursor::{Cursor, UnexpectedReply};
 pub use json::{ITEMS_MAX, parse_items, write_items};
 pub use rows::{RowReader, UnreadableRows};

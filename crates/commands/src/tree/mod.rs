@@ -181,6 +181,11 @@ impl Collection {
         self.head.paging.map_or(0, |paging| paging.seed)
     }
 
+    /// The seed in a stored head. `None` unless it is valid and has pages.
+    pub(crate) fn stored_seed(tag: Tag, head: &Bytes) -> Option<u64> {
+        Some(Head::decode(tag, head).ok()?.paging?.seed)
+    }
+
     pub(crate) fn metadata(&self) -> &Bytes {
         &self.head.metadata
     }
