@@ -49,6 +49,20 @@ impl Authorities {
         Authorities { name: Some(name), ..self }
     }
 
+    /// Presents a certificate to servers that ask for one. Both files are PEM or DER.
+    ///
+    /// # Errors
+    /// If a file is invalid, or the key belongs to another certificate.
+    pub fn with_identity(self, certificate: &[u8], key: &[u8]) -> Result<Authorities, String> {
+        let mut config = ClientConfig::clone(self.connector.config());
+        let chain = key_files::certificates(certificate)?;
+        let key = key_files::private_key(key)?;
+        let identity = CertifiedKey::from_der(chain, key, config.crypto_provider())
+            .map_err(|error| format!("expected an X.509 v3 certificate and its key: {error}"))?;
+        config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
+        Ok(Authorities { connector: Arc::new(config).into(), ..self })
+    }
+
     /// Trusts the nodes of a cluster at any address, and proves the key of a member to them.
     ///
     /// # Errors
