@@ -9,10 +9,13 @@ const PORT_DEFAULT: u16 = 6379;
 const EXPECTED: &str = "expected redis://HOST, or rediss://HOST for TLS; a user with a password, \
                         a port and a database number are optional";
 
+#[derive(Clone)]
 pub struct Address {
     /// An IPv6 address has brackets.
     pub(super) host: String,
     pub(super) port: u16,
+    /// Differs from `host` if a Sentinel or a node of a Redis Cluster has named this server.
+    pub(super) url_host: String,
     pub(super) user: Option<String>,
     pub password: Option<String>,
     /// `None` means all databases.
@@ -22,6 +25,14 @@ pub struct Address {
     pub authorities: Option<Authorities>,
 }
 
+impl Address {
+    /// Another server with the same credentials.
+    pub(super) fn of_peer(&self, host: &str, port: u16) -> Address {
+        let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+        Address { host, port, ..self.clone() }
+    }
+}
+
 impl FromStr for Address {
     type Err = &'static str;
 
@@ -29,6 +40,11 @@ impl FromStr for Address {
         let (is_tls, rest) = match url.split_once("://") {
             Some(("redis" | "valkey", rest)) => (false, rest),
             Some(("rediss" | "valkeys", rest)) => (true, rest),
+            Some((scheme, _)) if scheme.contains("sentinel") || scheme.contains("cluster") => {
+                return Err(
+                    "use redis:// or rediss:// with one Sentinel or node: the rest is detected",
+                );
+            }
             _ => return Err(EXPECTED),
         };
         let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
@@ -51,6 +67,7 @@ impl FromStr for Address {
         Ok(Address {
             host: host.to_owned(),
             port,
+            url_host: host.to_owned(),
             user: decode(user)?,
             password: decode(password)?,
             database: if path.is_empty() {

@@ -1,31 +1,25 @@
 //! Copies keys from Redis into an import.
 //!
-//! Strings and small collections need two round trips for a whole batch. A larger collection is
+//! Strings and small collections need a few round trips for a whole batch. A larger collection is
 //! read alone into a temporary file, so the speed of the cluster does not lengthen that read.
 
-use super::Connection;
+use super::cluster_nodes::{Redirect, ServerId};
+use super::connection::Unavailable;
+use super::key_scan::KeyScan;
+use super::reader::{Content, Entry, Found, Miss, now_ms};
+use super::source::{Attempts, Location};
+use super::spool::{Special, Spool};
+use super::{Mode, Source};
 use crate::import::{Import, Kind, Put, describe_key};
-use crate::part::{Part, Splitter};
-use anyhow::{Context, bail};
 use bytes::Bytes;
-use flotilla_api::http::EXPIRES_AT_MS_MAX;
 use flotilla_api::redis::Value;
-use flotilla_commands::stream::StreamItem;
-use flotilla_commands::transfer::{Cursor, Item, write_items};
-use flotilla_types::{Key, Space, ValueType};
+use flotilla_commands::transfer::StreamCursor;
+use flotilla_types::{Key, Space};
 use indicatif::ProgressBar;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read, Seek, Write};
-use std::time::{SystemTime, UNIX_EPOCH};
-use tempfile::SpooledTempFile;
 
 /// Redis keeps the replies for this many keys until they are read.
 pub const BATCH_KEYS: usize = 128;
-const FIRST_PAGE_ITEMS: usize = 128;
-const PAGE_ITEMS_MAX: usize = 2_000;
-const PAGE_BYTES: usize = 1 << 20;
-const SPOOL_MEMORY_BYTES: usize = 32 << 20;
-const REPETITIONS_MAX: usize = 3;
 
 /// A database of Redis, and the one that gets its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,136 +28,115 @@ pub struct Route {
     pub target: Space,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
-    Once,
-    /// The caller copies each changed key again. An absent key is deleted from the cluster.
-    Follow,
-}
-
 pub struct Copier {
-    pub redis: Connection,
+    pub source: Source,
     pub import: Import,
-    mode: Mode,
-    /// `PEXPIRETIME`, which needs Redis 7. Otherwise deadlines follow from `PTTL` and our clock.
-    has_exact_deadlines: bool,
     /// With the reason.
     left_out: BTreeMap<(Route, Bytes), String>,
-    /// Whether the copy of each stream has groups.
-    streams: BTreeMap<(Route, Bytes), bool>,
+    /// As they were last copied. Only for [`Mode::Follow`].
+    special: BTreeMap<(Route, Bytes), Special>,
 }
 
-enum Found {
-    Absent,
-    String(Bytes),
-    Collection(Box<Spool>),
-    /// It has more pages, or has changed during the read.
-    Incomplete,
-    Unreadable(String),
-}
-
-/// The parts of a collection.
-struct Spool {
-    splitter: Splitter,
-    file: SpooledTempFile,
-    /// The parts in the file, with their sizes.
-    parts: Vec<(Part, usize)>,
-    groups: BTreeSet<Bytes>,
+struct Batch {
+    route: Route,
+    /// The keys that are not copied yet, each with the server that has just answered `ASK`.
+    pending: BTreeMap<Bytes, Option<ServerId>>,
 }
 
 impl Copier {
-    /// # Errors
-    /// If the connection fails.
-    pub async fn new(mut redis: Connection, import: Import, mode: Mode) -> anyhow::Result<Copier> {
-        redis.queue(&["PEXPIRETIME", "key"]);
-        let has_exact_deadlines = matches!(redis.reply().await?, Value::Integer(_));
-        Ok(Copier {
-            redis,
-            import,
-            mode,
-            has_exact_deadlines,
-            left_out: BTreeMap::new(),
-            streams: BTreeMap::new(),
-        })
+    pub fn new(source: Source, import: Import) -> Copier {
+        Copier { source, import, left_out: BTreeMap::new(), special: BTreeMap::new() }
     }
 
+    /// Returns the number of keys that the scan has listed.
+    ///
     /// # Errors
     /// If Redis or the cluster fails.
-    pub async fn copy_database(&mut self, route: Route, bar: &ProgressBar) -> anyhow::Result<()> {
-        self.redis.select(route.source).await?;
-        let mut cursor = Bytes::from("0");
-        loop {
-            let (keys, next) = self.redis.scan(&cursor).await?;
+    pub async fn copy_database(&mut self, route: Route, bar: &ProgressBar) -> anyhow::Result<u64> {
+        let mut scan = KeyScan::new(route.source);
+        let mut listed = 0;
+        while let Some(keys) = scan.next(&mut self.source).await? {
+            listed += keys.len() as u64;
             for batch in keys.chunks(BATCH_KEYS) {
                 self.copy_keys(route, batch).await?;
                 bar.inc(batch.len() as u64);
             }
-            if next == "0" {
-                return Ok(());
-            }
-            cursor = next;
         }
+        Ok(listed)
     }
 
-    /// Copies up to [`BATCH_KEYS`] keys.
+    /// Copies up to [`BATCH_KEYS`] keys, from wherever they are.
     ///
     /// # Errors
     /// If Redis or the cluster fails.
     pub async fn copy_keys(&mut self, route: Route, keys: &[Bytes]) -> anyhow::Result<()> {
-        self.redis.select(route.source).await?;
-        for key in keys {
-            self.redis.queue(&[b"TYPE", &key[..]]);
-        }
-        let mut typed = Vec::new();
-        for key in keys {
-            match type_of(self.redis.reply().await?, key) {
-                Ok(value_type) => typed.push((key, value_type)),
-                Err(found) => self.store(route, key, found, None).await?,
+        let pending = keys.iter().map(|key| (key.clone(), None)).collect();
+        let mut batch = Batch { route, pending };
+        let mut attempts = Attempts::default();
+        loop {
+            let attempted = batch.pending.len();
+            let error = match (self.copy_pending(&mut batch).await, batch.pending.keys().next()) {
+                (Err(error), _) => error,
+                (Ok(()), Some(key)) => {
+                    let key = describe_key(route.target, key);
+                    Unavailable(format!("Redis keeps redirecting the reads of {key}")).into()
+                }
+                (Ok(()), None) => return Ok(()),
+            };
+            if batch.pending.len() < attempted {
+                attempts = Attempts::default();
             }
+            self.source.recover(error, &mut attempts).await?;
         }
-        for (key, value_type) in &typed {
-            match Cursor::start(*value_type) {
-                Some(cursor) => self.redis.queue(&cursor.command(key, FIRST_PAGE_ITEMS)),
-                None => self.redis.queue(&[b"GET", &key[..]]),
+    }
+
+    /// Copies the streams that may have changes that Redis does not report.
+    ///
+    /// # Errors
+    /// If Redis or the cluster fails.
+    pub async fn copy_streams(&mut self) -> anyhow::Result<()> {
+        for ((route, key), special) in self.special.clone() {
+            let may_differ = match special {
+                Special::StreamWithGroups => true,
+                Special::StreamWithoutGroups { state } => {
+                    let command = StreamCursor::GROUPS.command(&key, 1);
+                    let reply = self.source.read(route.source, &key, &command).await?;
+                    let present = StreamCursor::GROUPS.advance(&reply, now_ms());
+                    !present.is_ok_and(|(items, _)| items == [*state])
+                }
+                Special::SomeFieldsExpire | Special::AllFieldsExpire => false,
+            };
+            if may_differ {
+                self.copy_keys(route, &[key]).await?;
             }
-            self.ask_deadline(key);
-        }
-        let asked_ms = now_ms();
-        let mut incomplete = Vec::new();
-        for (key, value_type) in typed {
-            let found = first_page(value_type, self.redis.reply().await?)?;
-            match self.with_deadline(found, asked_ms).await? {
-                (Found::Incomplete, _) => incomplete.push(key),
-                (found, deadline) => self.store(route, key, found, deadline).await?,
-            }
-        }
-        for key in incomplete {
-            self.copy_alone(route, key).await?;
         }
         Ok(())
     }
 
-    /// Copies the streams that have or had consumer groups, whose changes Redis does not report.
+    /// Waits until the cluster has all keys so far.
     ///
     /// # Errors
-    /// If Redis or the cluster fails.
-    pub async fn copy_groups(&mut self) -> anyhow::Result<()> {
-        for ((route, key), had_groups) in self.streams.clone() {
-            self.redis.select(route.source).await?;
-            self.redis.queue(&[b"XINFO", &b"GROUPS"[..], &key]);
-            let has_groups = self.redis.reply().await? != Value::Array(Vec::new());
-            if has_groups || had_groups {
-                self.copy_alone(route, &key).await?;
-            }
-        }
-        Ok(())
+    /// If the cluster fails.
+    pub async fn flush(&mut self) -> anyhow::Result<()> {
+        self.source.keep_alive_during(self.import.finish()).await
     }
 
     /// # Errors
     /// If Redis fails.
-    pub async fn has_key(&mut self, route: Route, key: &[u8]) -> anyhow::Result<bool> {
-        self.redis.select(route.source).await?;
-        Ok(self.redis.call(&[b"EXISTS", key]).await? != Value::Integer(0))
+    pub async fn has_key(&mut self, route: Route, key: &Bytes) -> anyhow::Result<bool> {
+        let reply = self.source.read(route.source, key, &["PTTL".into(), key.clone()]).await?;
+        Ok(reply != Value::Integer(-2))
+    }
+
+    pub fn has_expiring_fields(&self, route: Route, key: &Bytes) -> bool {
+        let special = self.special.get(&(route, key.clone()));
+        matches!(special, Some(Special::SomeFieldsExpire | Special::AllFieldsExpire))
+    }
+
+    /// The hashes whose fields all have deadlines.
+    pub fn vanishing_keys(&self, route: Route) -> BTreeSet<Bytes> {
+        let all = self.special.iter().filter(|(_, special)| **special == Special::AllFieldsExpire);
+        all.filter(|((other, _), _)| *other == route).map(|((_, key), _)| key.clone()).collect()
     }
 
     /// One line for each key that was not copied.
@@ -172,202 +145,121 @@ impl Copier {
         keys.map(|((route, key), reason)| format!("{}: {reason}", describe_key(route.target, key)))
     }
 
-    async fn copy_alone(&mut self, route: Route, key: &Bytes) -> anyhow::Result<()> {
-        for _ in 0..=REPETITIONS_MAX {
-            let found = self.read_alone(key).await?;
-            self.ask_deadline(key);
-            let (found, deadline) = self.with_deadline(found, now_ms()).await?;
-            if !matches!(found, Found::Incomplete) {
-                return self.store(route, key, found, deadline).await;
+    async fn copy_pending(&mut self, batch: &mut Batch) -> anyhow::Result<()> {
+        let mut groups: BTreeMap<Location, Vec<Bytes>> = BTreeMap::new();
+        for (key, lacking) in &mut batch.pending {
+            let location = self.source.locate(key, lacking.take().as_ref());
+            groups.entry(location).or_default().push(key.clone());
+        }
+        for (location, keys) in groups {
+            self.source.select(&location, batch.route.source).await?;
+            for key in self.copy_small(batch, &location, &keys).await? {
+                let found = self.source.reader(&location).read_alone(key).await?;
+                self.store(batch, &location, key, found).await?;
             }
         }
-        self.store(route, key, Found::Incomplete, None).await
+        Ok(())
     }
 
-    async fn read_alone(&mut self, key: &Bytes) -> anyhow::Result<Found> {
-        self.redis.queue(&[b"TYPE", &key[..]]);
-        let value_type = match type_of(self.redis.reply().await?, key) {
-            Ok(value_type) => value_type,
-            Err(found) => return Ok(found),
-        };
-        match value_type {
-            ValueType::String => {
-                self.redis.queue(&[b"GET", &key[..]]);
-                first_page(value_type, self.redis.reply().await?)
-            }
-            // A write shifts the ranks, so pages could miss items that it has not touched.
-            ValueType::List | ValueType::SortedSet if self.mode == Mode::Once => {
-                self.redis.call(&[b"WATCH", &key[..]]).await?;
-                let found = self.read_pages(key, value_type).await?;
-                self.redis.call(&["MULTI"]).await?;
-                let is_unchanged = matches!(self.redis.call(&["EXEC"]).await?, Value::Array(_));
-                Ok(if is_unchanged { found } else { Found::Incomplete })
-            }
-            _ => self.read_pages(key, value_type).await,
-        }
-    }
-
-    async fn read_pages(&mut self, key: &Bytes, value_type: ValueType) -> anyhow::Result<Found> {
-        let mut spool = Spool::new(value_type);
-        let mut next = Cursor::start(value_type);
-        let mut count = FIRST_PAGE_ITEMS;
-        while let Some(cursor) = next {
-            self.redis.queue(&cursor.command(key, count));
-            let (items, rest) = match self.redis.reply().await? {
-                Value::Error(error) => return Ok(refusal(error)),
-                reply => cursor.advance(&reply, count, now_ms())?,
-            };
-            if let Some(fitting) = (PAGE_BYTES * items.len()).checked_div(spool.add(&items)?) {
-                count = fitting.clamp(1, PAGE_ITEMS_MAX);
-            }
-            next = rest;
-        }
-        Ok(Found::Collection(spool))
-    }
-
-    fn ask_deadline(&mut self, key: &[u8]) {
-        let name = if self.has_exact_deadlines { "PEXPIRETIME" } else { "PTTL" };
-        self.redis.queue(&[name.as_bytes(), key]);
-    }
-
-    /// Reads the reply to `ask_deadline`. The key may have expired since its content was read.
-    async fn with_deadline(
+    /// Returns the keys that must be read alone.
+    async fn copy_small<'a>(
         &mut self,
-        found: Found,
-        asked_ms: u64,
-    ) -> anyhow::Result<(Found, Option<u64>)> {
-        let start_ms = if self.has_exact_deadlines { 0 } else { asked_ms };
-        Ok(match self.redis.reply().await? {
-            Value::Integer(-2) => (Found::Absent, None),
-            Value::Integer(-1) => (found, None),
-            Value::Integer(ms @ 0..) => (found, Some(EXPIRES_AT_MS_MAX.min(start_ms + ms as u64))),
-            Value::Error(error) => (Found::Unreadable(error), None),
-            _ => bail!("unexpected reply to a request for a deadline"),
-        })
+        batch: &mut Batch,
+        at: &Location,
+        keys: &'a [Bytes],
+    ) -> anyhow::Result<Vec<&'a Bytes>> {
+        for key in keys {
+            self.source.reader(at).ask_type(key);
+        }
+        let mut typed = Vec::new();
+        for key in keys {
+            match self.source.reader(at).value_type(key).await? {
+                Ok(value_type) => typed.push((key, value_type)),
+                Err(miss) => self.store(batch, at, key, Err(miss)).await?,
+            }
+        }
+        for (key, value_type) in &typed {
+            self.source.reader(at).ask_first_page(key, *value_type);
+        }
+        let asked_ms = now_ms();
+        let mut incomplete = Vec::new();
+        for (key, value_type) in typed {
+            match self.source.reader(at).first_page(value_type, asked_ms).await? {
+                Err(Miss::Incomplete) => incomplete.push(key),
+                found => self.store(batch, at, key, found).await?,
+            }
+        }
+        Ok(incomplete)
     }
 
     async fn store(
         &mut self,
-        route: Route,
+        batch: &mut Batch,
+        at: &Location,
         key: &Bytes,
         found: Found,
-        expires_at_ms: Option<u64>,
     ) -> anyhow::Result<()> {
-        let name = (route, key.clone());
+        let name = (batch.route, key.clone());
         self.left_out.remove(&name);
-        self.streams.remove(&name);
-        let put = |kind, value| Put {
-            space: route.target,
-            key: key.to_vec(),
-            kind,
-            value,
-            expires_at_ms,
-            ..Put::default()
-        };
+        self.special.remove(&name);
+        batch.pending.remove(key);
         match found {
-            Found::Absent if self.mode == Mode::Once || Key::new(key.clone()).is_err() => {}
-            Found::Absent => self.import.write(put(Kind::Delete, Vec::new())).await?,
-            Found::String(value) => self.import.write(put(Kind::String, value.into())).await?,
-            Found::Collection(mut spool) => {
-                spool.file.rewind()?;
-                for (part, bytes) in spool.parts {
-                    let mut json = vec![0; bytes];
-                    spool.file.read_exact(&mut json).context("cannot read a temporary file")?;
-                    self.import.write(put(Kind::Items(part), json)).await?;
-                }
-                let (part, json) = spool.splitter.finish();
-                self.import.write(put(Kind::Items(part), json)).await?;
-                if part.value_type == ValueType::Stream && self.mode == Mode::Follow {
-                    self.streams.insert(name, !spool.groups.is_empty());
-                }
+            Ok(entry) => self.write_entry(batch.route, key, entry).await?,
+            Err(Miss::Absent) => self.write_absence(batch.route, key).await?,
+            Err(Miss::Redirected(redirect)) => {
+                let lacking = (redirect == Redirect::Ask).then(|| at.server.clone());
+                batch.pending.insert(key.clone(), lacking);
             }
-            Found::Incomplete => {
+            Err(Miss::Incomplete) => {
                 let reason = "it keeps changing: stop its writers, or use --follow";
                 self.left_out.insert(name, reason.to_owned());
             }
-            Found::Unreadable(reason) => {
+            Err(Miss::Unreadable(reason)) => {
                 self.left_out.insert(name, reason);
             }
         }
         Ok(())
     }
-}
 
-impl Spool {
-    fn new(value_type: ValueType) -> Box<Spool> {
-        Box::new(Spool {
-            splitter: Splitter::new(value_type),
-            file: SpooledTempFile::new(SPOOL_MEMORY_BYTES),
-            parts: Vec::new(),
-            groups: BTreeSet::new(),
-        })
-    }
-
-    /// Returns the size of the items.
-    fn add(&mut self, items: &[Item]) -> anyhow::Result<usize> {
-        let mut bytes = 0;
-        let mut json = Vec::new();
-        for item in items {
-            match item {
-                Item::Stream(StreamItem::Group { name, .. }) => {
-                    self.groups.insert(name.clone());
-                }
-                // The group was created during the read.
-                Item::Stream(StreamItem::Pending { group, .. }) if !self.groups.contains(group) => {
-                    continue;
-                }
-                _ => {}
-            }
-            json.clear();
-            write_items(&mut json, std::slice::from_ref(item));
-            bytes += json.len();
-            if let Some((part, items)) = self.splitter.push(&json) {
-                self.file.write_all(&items).context("cannot write a temporary file in $TMPDIR")?;
-                self.parts.push((part, items.len()));
-            }
-        }
-        Ok(bytes)
-    }
-}
-
-/// The error is the result for a key that needs no further read.
-fn type_of(reply: Value, key: &Bytes) -> Result<ValueType, Found> {
-    let name = match reply {
-        Value::Line(name) if name == "none" => return Err(Found::Absent),
-        Value::Line(name) => name,
-        Value::Error(error) => return Err(Found::Unreadable(error)),
-        _ => return Err(Found::Unreadable("unexpected reply to TYPE".to_owned())),
-    };
-    Key::new(key.clone()).map_err(|error| Found::Unreadable(error.to_string()))?;
-    ValueType::from_name(&name).ok_or_else(|| {
-        Found::Unreadable(format!("its type {} is not supported", name.escape_ascii()))
-    })
-}
-
-fn first_page(value_type: ValueType, reply: Value) -> anyhow::Result<Found> {
-    Ok(match (Cursor::start(value_type), reply) {
-        (_, Value::Error(error)) => refusal(error),
-        (None, Value::Bulk(value)) => Found::String(value),
-        (None, Value::Null) => Found::Absent,
-        (None, _) => bail!("unexpected reply to GET"),
-        (Some(cursor), reply) => match cursor.advance(&reply, FIRST_PAGE_ITEMS, now_ms())? {
-            (items, None) if items.is_empty() => Found::Absent,
-            (items, None) => {
+    async fn write_entry(&mut self, route: Route, key: &Bytes, entry: Entry) -> anyhow::Result<()> {
+        let Entry { content, expires_at_ms } = entry;
+        let put = |kind, value| Put { kind, value, expires_at_ms, ..put_of(route, key) };
+        let spool = match content {
+            Content::String(value) => return self.write(put(Kind::String, value.into())).await,
+            Content::Items(value_type, items) => {
                 let mut spool = Spool::new(value_type);
                 spool.add(&items)?;
-                Found::Collection(spool)
+                spool
             }
-            (_, Some(_)) => Found::Incomplete,
-        },
-    })
+            Content::Spooled(spool) => spool,
+        };
+        if self.source.mode() == Mode::Follow
+            && let Some(special) = spool.special()
+        {
+            self.special.insert((route, key.clone()), special);
+        }
+        if spool.is_empty() {
+            return self.write_absence(route, key).await;
+        }
+        for part in spool.into_parts()? {
+            let (part, json) = part?;
+            self.write(put(Kind::Items(part), json)).await?;
+        }
+        Ok(())
+    }
+
+    async fn write_absence(&mut self, route: Route, key: &Bytes) -> anyhow::Result<()> {
+        if self.source.mode() == Mode::Once || Key::new(key.clone()).is_err() {
+            return Ok(());
+        }
+        self.write(Put { kind: Kind::Delete, ..put_of(route, key) }).await
+    }
+
+    async fn write(&mut self, put: Put) -> anyhow::Result<()> {
+        self.source.keep_alive_during(self.import.write(put)).await
+    }
 }
 
-fn refusal(error: String) -> Found {
-    let changes = ["WRONGTYPE", "NOGROUP", "ERR no such key"];
-    let has_changed = changes.iter().any(|start| error.starts_with(start));
-    if has_changed { Found::Incomplete } else { Found::Unreadable(error) }
-}
-
-fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+fn put_of(route: Route, key: &[u8]) -> Put {
+    Put { space: route.target, key: key.to_vec(), ..Put::default() }
 }

@@ -35,7 +35,8 @@ pub struct ImportArgs {
     /// The file; standard input by default.
     file: Option<PathBuf>,
     /// Copy a running Redis: redis://HOST:PORT, or rediss:// for TLS. Add /3 for only database 3.
-    /// The password is in the URL, or in REDISCLI_AUTH.
+    /// The password is in the URL, or in REDISCLI_AUTH. One node of a Redis Cluster stands for
+    /// all, and a Sentinel for its primary.
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "dry_run", "InputOptions"])]
     from: Option<String>,
     /// With --from: keep copying changes until Ctrl-C. The databases must be empty.
@@ -44,6 +45,19 @@ pub struct ImportArgs {
     /// Certificate authority for rediss:// [default: those of the system].
     #[arg(long, value_name = "FILE", requires = "from", value_parser = read_authorities)]
     from_ca: Option<Authorities>,
+    /// Client certificate for rediss://, if Redis has `tls-auth-clients yes`.
+    #[arg(long, value_name = "FILE", requires_all = ["from", "from_key"])]
+    from_cert: Option<PathBuf>,
+    /// Private key of --from-cert.
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    from_key: Option<PathBuf>,
+    /// The primary to copy, if --from is a Sentinel that monitors several.
+    #[arg(long, value_name = "NAME", requires = "from")]
+    from_master: Option<String>,
+    /// The password of the Sentinel, if it differs from that of its primary.
+    #[arg(long, value_name = "PASSWORD")]
+    #[arg(env = "FLOTILLA_FROM_SENTINEL_PASSWORD", hide_env_values = true)]
+    from_sentinel_password: Option<String>,
     /// Write to this database, from 0 to 15 [default: the one that each key comes from].
     #[arg(long, value_name = "NUMBER", value_parser = parse_database)]
     db: Option<Space>,
@@ -54,7 +68,7 @@ pub struct ImportArgs {
     /// Do not change existing keys.
     #[arg(long)]
     only_absent: bool,
-    /// How long to retry while the cluster accepts no writes.
+    /// How long to retry while the cluster accepts no writes, or Redis is unavailable.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     retry_for: Duration,
     /// Check the input and write nothing.
@@ -218,7 +232,9 @@ impl ImportArgs {
         if count > 0 {
             bar.println(format!("continuing after {} keys", HumanCount(count)));
         }
-        Ok(Transfer { records, count, import: Import::new(self.plan(), count), state_file, bar })
+        let mut import = Import::new(self.plan(), count);
+        import.show_large_keys_on(&bar);
+        Ok(Transfer { records, count, import, state_file, bar })
     }
 
     fn plan(&self) -> ImportPlan {
@@ -300,8 +316,8 @@ impl Transfer {
 /// It is only visible on a terminal.
 fn progress_bar(activity: &'static str, total: Option<u64>, position: u64) -> ProgressBar {
     let template = match total {
-        Some(_) => "{msg} {bar:20} {human_pos} of {human_len} keys, {eta} left",
-        None => "{msg} {spinner} {human_pos} keys",
+        Some(_) => "{msg} {bar:20} {human_pos} of {human_len} keys, {eta} left{prefix}",
+        None => "{msg} {spinner} {human_pos} keys{prefix}",
     };
     let bar = total
         .map_or_else(ProgressBar::new_spinner, ProgressBar::new)

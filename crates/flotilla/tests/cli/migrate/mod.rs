@@ -1,63 +1,54 @@
 //! `flotilla import --from`, against a real Redis.
 
+mod completeness;
+mod connections;
+mod large_keys;
+mod redis_cluster;
+mod relay;
+mod sentinel;
+mod source;
+
 use super::bad_gateway::Loss;
 use super::key_files::Identity;
 use super::writer::Writer;
-use super::{TestCluster, flotilla, outcome, wait_for};
+use super::{TestCluster, flotilla, outcome};
 use crate::redis::Redis;
 use flotilla_api::redis::Value;
 use flotilla_local_cluster::{free_addresses, spawn_bound};
-use std::net::{SocketAddr, TcpStream};
+use source::Source;
 use std::process::{Child, Command, Stdio};
 
-struct Source {
-    process: Child,
-    address: SocketAddr,
-    redis: Redis,
+/// The exit code, standard output and standard error.
+type Outcome = (i32, String, String);
+
+/// `line` has the URL of Redis, and flags.
+fn spawn(cluster: &TestCluster, line: &str) -> Child {
+    let mut command = cluster.prepare(&["import", "--from"]);
+    command.args(line.split_whitespace()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    spawn_bound(&mut command).expect("started")
 }
 
-impl Source {
-    fn start(cluster: &TestCluster, flags: &str) -> Source {
-        let address = free_addresses(1, None).expect("a port")[0];
-        let mut command = Command::new("redis-server");
-        command.args(["--bind", "127.0.0.1", "--save", "", "--port", &address.port().to_string()]);
-        command.args(flags.split_whitespace()).current_dir(&cluster.dir).stdout(Stdio::null());
-        let process = spawn_bound(&mut command).expect("redis-server is installed");
-        wait_for("Redis", || TcpStream::connect(address).ok());
-        Source { process, address, redis: Redis::at(address) }
-    }
-
-    /// Calls `write` until the import has finished its first copy.
-    fn follow(&mut self, cluster: &TestCluster, mut write: impl FnMut(&mut Redis)) -> Child {
-        let url = format!("redis://{}", self.address);
-        let mut command = cluster.prepare(&["import", "--from", &url, "--follow"]);
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut import = spawn_bound(&mut command).expect("started");
-        let mut copy = Redis::at(cluster.redis_address());
-        // The scan may find the first value, but not the second.
-        for value in ["first", "second"] {
-            self.redis.run(&format!("SET marker {value}"));
-            wait_for("copy of the marker", || {
-                write(&mut self.redis);
-                let has_ended = import.try_wait().expect("a process").is_some();
-                (has_ended || copy.run("GET marker") == Value::bulk(value)).then_some(())
-            });
-        }
-        import
-    }
+fn finish(import: Child) -> Outcome {
+    outcome(import.wait_with_output().expect("the end"))
 }
 
-impl Drop for Source {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
+fn import(cluster: &TestCluster, line: &str) -> Outcome {
+    finish(spawn(cluster, line))
 }
 
-fn interrupt(import: Child) -> (i32, String, String) {
+#[track_caller]
+fn assert_outcome((code, _, error): Outcome, expected_code: i32, message: &str) {
+    assert!(code == expected_code && error.contains(message), "exit code {code}: {error:.600}");
+}
+
+fn key_count(cluster: &TestCluster) -> usize {
+    cluster.succeed(&["scan"]).lines().count()
+}
+
+fn interrupt(import: Child) -> Outcome {
     let kill = format!("kill -INT {}", import.id());
     Command::new("sh").args(["-c", &kill]).status().expect("a signal");
-    outcome(import.wait_with_output().expect("an end"))
+    finish(import)
 }
 
 #[test]
@@ -124,7 +115,7 @@ fn follow_fails_if_it_may_miss_changes() {
         let mut source = Source::start(&cluster, "");
         let import = source.follow(&cluster, |_| ());
         source.redis.run(line);
-        let (code, _, error) = outcome(import.wait_with_output().expect("an end"));
+        let (code, _, error) = finish(import);
         assert!(code == 1 && error.contains("incomplete") && error.contains(expected), "{error}");
     }
 }
@@ -145,8 +136,6 @@ fn follow_fails_after_changes_that_tracking_does_not_report() {
     }
     let url = format!("redis://{}", source.address);
     assert!(cluster.run(&["import", "--from", &url, "--follow"]).2.contains("needs the primary"));
-    let (code, _, error) = cluster.run(&["import", "--from", &url]);
-    assert!(code == 0 && error.contains("is a replica"), "{error}");
 }
 
 #[test]
