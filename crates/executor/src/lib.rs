@@ -13,6 +13,7 @@
 //! | `fetch`, `reservation` | gets rows from their leaders; keeps other writers away from them |
 //! | `listing` | gets the keys for `KEYS` and `SCAN` |
 //! | `pools` | limits the memory of calls that are not running |
+//! | `purger` | removes the expired fields of hashes |
 //! | `sweeper` | deletes the pages of removed collections and ranges |
 
 mod client;
@@ -20,6 +21,7 @@ mod fetch;
 mod host;
 mod listing;
 mod pools;
+mod purger;
 mod read;
 mod receipt;
 mod reservation;
@@ -31,6 +33,7 @@ pub use client::{call, call_for, reply_of, request_of, timeout_of};
 pub use fetch::first_rows;
 pub use flotilla_commands::NoReplicas;
 pub use host::{Host, Options};
+pub use purger::purge;
 pub use read::{read, read_with};
 pub use receipt::call_with_receipt;
 pub use scheduler::{Executor, SlowResult, SlowRun};

@@ -17,9 +17,10 @@ use flotilla_node::state_machine::{
 use flotilla_storage::store::layout::{CHECKSUM_BYTES, CHUNK_BYTES, GENERATION_PREFIX_BYTES};
 use flotilla_storage::store::{SimulatedStore, StateStore, StoreView};
 use flotilla_types::{
-    Change, Check, Condition, Edit, Entry, EntryKind, Expected, GroupId, Key, KeyHead, KeyRange,
-    Lifetime, Membership, Mutation, MutationResult, Operation, Pages, ReplicaId, ReplicaKey, Rng,
-    Slot, Space, Tag, Term, Timestamp, Transaction, Ttl, ValueType, Version, WriteRefusal,
+    Change, Check, Condition, Edit, Entry, EntryKind, Expected, FieldTimes, GroupId, Key, KeyHead,
+    KeyRange, Lifetime, Membership, Mutation, MutationResult, Operation, Pages, ReplicaId,
+    ReplicaKey, Rng, Slot, Space, Tag, Term, Timestamp, Transaction, Ttl, ValueType, Version,
+    WriteRefusal,
 };
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -315,4 +316,51 @@ fn marker_of_detached_pages_wakes_the_sweeper() {
     assert!(shard.transact(Vec::new(), &Mutation::put(marker.clone(), "pages")).has_new_marker);
     assert_eq!(findings(&shard.rows()), [""; 0]);
     assert!(!shard.write(&Mutation::new(marker, Change::Delete)).has_new_marker);
+}
+
+fn store_expiring_hash(key: Key, due: u64, end: Option<u64>) -> Mutation {
+    let times = FieldTimes::new(Timestamp(due), end.map(Timestamp)).encode();
+    store(key, HASH, &[&[FieldTimes::HEAD_FORMAT][..], &times].concat(), Lifetime::Clear)
+}
+
+fn due_hashes(shard: &mut Shard, clock: u64) -> Vec<Key> {
+    shard.applier.find_expired(REPLICA, Timestamp(clock)).unwrap().unwrap().hashes
+}
+
+#[test]
+fn hash_is_due_until_it_is_written_and_expires_with_its_last_field() {
+    let mut shard = Shard::new();
+    let applied = shard.write(&store_expiring_hash(key(3), 10, Some(900)));
+    assert_eq!(applied.deadline, Some(Timestamp(10)));
+    let mut shard = shard.copy_by_snapshot();
+    let mut rows = shard.rows();
+    assert!(findings(&rows).is_empty());
+    rows.retain(|(key, _)| !key.ends_with(b"\x0d\0\0\0\0\0\0\0\x0a\x03k"));
+    assert_eq!(findings(&rows), ["the index of deadlines does not match the keys"]);
+
+    for (clock, count) in [(9, 0), (10, 1), (109, 0), (110, 1), (309, 0), (310, 1)] {
+        assert_eq!(due_hashes(&mut shard, clock), vec![key(3); count], "{clock}");
+    }
+    shard.write(&store_expiring_hash(key(3), 900, Some(900)));
+    shard.clock = Timestamp(900);
+    assert_eq!((due_hashes(&mut shard, 900), shard.get(&key(3))), (vec![], None));
+    let runs = shard.write(&Mutation::new(key(3), Change::Expire)).changes.unwrap();
+    assert!(runs[0].expand(&runs[0].changes().next().unwrap(), true).is_expiry_of_fields());
+    assert!(shard.expire().is_none() && findings(&shard.rows()).is_empty());
+}
+
+#[test]
+fn backlog_of_due_hashes_is_found_in_parts() {
+    let mut shard = Shard::new();
+    for number in 0..100 {
+        shard.write(&store_expiring_hash(Key::new(format!("{number:02000}")).unwrap(), 10, None));
+    }
+    for count in [31, 31, 31, 7, 0] {
+        let found = due_hashes(&mut shard, 10);
+        assert_eq!(found.len(), count);
+        for key in found {
+            shard.write(&Mutation::new(key, Change::Delete));
+        }
+    }
+    assert!(findings(&shard.rows()).is_empty());
 }

@@ -29,7 +29,7 @@ pub struct KeyChange {
     pub key: Key,
     #[borsh(serialize_with = "Version::write_short", deserialize_with = "Version::read_short")]
     pub version: Version,
-    /// That of a string if the key is gone.
+    /// That of a string if the key is gone, except for [`KeyChange::is_expiry_of_fields`].
     pub tag: Tag,
     pub deadline: Option<Timestamp>,
     /// Empty if the key is gone, or values were not requested.
@@ -165,6 +165,11 @@ impl ChangeKind {
 }
 
 impl KeyChange {
+    /// Whether a hash has expired with its last field, not at its own deadline.
+    pub fn is_expiry_of_fields(&self) -> bool {
+        self.kind == ChangeKind::Expire && !self.tag.is_string()
+    }
+
     pub fn bytes(&self) -> usize {
         size_of::<KeyChange>() + self.key.as_bytes().len() + self.value.len()
     }

@@ -1,6 +1,6 @@
 //! The metadata of a key. Rows store it, and migrations send it.
 
-use crate::{Tag, Timestamp, Version};
+use crate::{FieldTimes, Tag, Timestamp, Version};
 use borsh::{BorshDeserialize, BorshSerialize};
 
 /// Longer values are stored in chunk rows.
@@ -20,6 +20,9 @@ pub struct KeyHead {
     pub chunks: u32,
     /// The key expires when the shard's clock reaches this time.
     pub deadline: Option<Timestamp>,
+    /// They come from the inline value, so a migration does not send them.
+    #[borsh(skip)]
+    pub fields: FieldTimes,
 }
 
 impl KeyHead {
@@ -35,11 +38,25 @@ impl KeyHead {
         } else {
             0
         };
-        KeyHead { version, tag, value_bytes: value.len() as u32, chunks, deadline }
+        let fields = if chunks == 0 { FieldTimes::of(tag, value) } else { FieldTimes::NONE };
+        KeyHead { version, tag, value_bytes: value.len() as u32, chunks, deadline, fields }
+    }
+
+    /// When the key expires: at its own deadline, or with its last field.
+    #[inline]
+    pub fn end(&self) -> Option<Timestamp> {
+        let Some(last) = self.fields.end() else { return self.deadline };
+        Some(self.deadline.map_or(last, |deadline| deadline.min(last)))
+    }
+
+    /// When an executor has to purge its fields, unless the whole key has expired by then.
+    #[inline]
+    pub fn purge_time(&self) -> Option<Timestamp> {
+        self.fields.due().filter(|due| self.end().is_none_or(|end| *due < end))
     }
 
     #[inline]
     pub fn is_expired(&self, clock: Timestamp) -> bool {
-        self.deadline.is_some_and(|deadline| deadline <= clock)
+        self.end().is_some_and(|end| end <= clock)
     }
 }

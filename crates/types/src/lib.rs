@@ -8,6 +8,7 @@ mod entry;
 mod evaluate;
 mod fault;
 mod feature;
+mod field_times;
 pub mod float;
 mod id;
 mod key;
@@ -37,6 +38,7 @@ pub use entry::{Entry, EntryKind, HardState, LogIndex, Term};
 pub use evaluate::{KeyUpdate, LocalRow, Stored, evaluate};
 pub use fault::PlantedFault;
 pub use feature::Feature;
+pub use field_times::FieldTimes;
 pub use id::{ClusterId, GroupId, NodeId, ReplicaId, ReplicaKey, ShardId};
 pub use key::{
     Condition, KEY_BYTES_MAX, Key, KeyError, Match, SLOT_COUNT, Slot, VALUE_BYTES_DEFAULT_MAX,

@@ -39,6 +39,7 @@ pub use slow::{SlowResult, SlowRun};
 
 use crate::fetch::Fetched;
 use crate::pools::CallPools;
+use crate::purger::Purger;
 use crate::reservation::Reservation;
 use crate::sweeper::sweep;
 use crate::{Host, Options, Stats, stats};
@@ -53,9 +54,9 @@ use flotilla_commands::Scripts;
 use flotilla_gateway::Pending;
 use flotilla_protocol::call::CallJob;
 use flotilla_protocol::request::Failure;
-use flotilla_types::{Rng, TransactionResult};
+use flotilla_types::{Key, Rng, TransactionResult};
 use futures_util::StreamExt;
-use futures_util::future::join;
+use futures_util::future::join3;
 use futures_util::stream::FuturesUnordered;
 use futures_util::task::AtomicWaker;
 use queue::Queue;
@@ -80,6 +81,7 @@ struct Inbox {
     stats: Arc<Stats>,
     jobs: RefCell<Vec<CallJob>>,
     waker: AtomicWaker,
+    purger: Purger,
 }
 
 struct Scheduler {
@@ -120,7 +122,8 @@ enum Event {
 impl Executor {
     pub fn new(host: Rc<dyn Host>, options: Options, stats: Arc<Stats>) -> Executor {
         let jobs = RefCell::default();
-        Executor(Rc::new(Inbox { host, options, stats, jobs, waker: AtomicWaker::new() }))
+        let purger = Purger::default();
+        Executor(Rc::new(Inbox { host, options, stats, jobs, waker: AtomicWaker::new(), purger }))
     }
 
     /// The result goes to [`Host::answer`].
@@ -129,13 +132,19 @@ impl Executor {
         self.0.waker.wake();
     }
 
-    /// Runs calls and sweeps garbage. It never returns.
+    /// Removes the expired fields of these hashes in the background.
+    pub fn purge_hashes(&self, keys: Vec<Key>) {
+        self.0.purger.add(keys);
+    }
+
+    /// Runs calls, sweeps garbage and purges hashes. It never returns.
     pub fn run(&self) -> impl Future<Output = ()> + use<> {
         let inbox = self.0.clone();
         async move {
             let mut scheduler = Scheduler::new(&inbox);
             let calls = poll_fn(|cx| scheduler.poll(&inbox, cx));
-            join(calls, sweep(&*inbox.host, &inbox.stats)).await;
+            let host = &*inbox.host;
+            join3(calls, sweep(host, &inbox.stats), inbox.purger.run(host)).await;
         }
     }
 }

@@ -35,6 +35,8 @@ pub struct Effects {
     pub calls: Vec<CallJob>,
     /// Shards led here that may have garbage markers which the executor has not seen.
     pub garbage: Vec<ShardId>,
+    /// Hashes with expired fields, for the executor. It may drop them, because they come again.
+    pub due_hashes: Vec<Key>,
     pub questions: Vec<QuestionJob>,
     /// The nodes to connect to, when they change.
     pub peers: Option<PeerList>,

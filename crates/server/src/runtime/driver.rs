@@ -279,6 +279,7 @@ impl<S: StateStore> Driver<S> {
             fatal,
             calls,
             garbage,
+            due_hashes,
         } = effects;
         for notice in notices {
             trace(&notice);
@@ -290,10 +291,10 @@ impl<S: StateStore> Driver<S> {
         if !store.is_empty() {
             self.store.run_or_push(store);
         }
-        if !(calls.is_empty() && garbage.is_empty())
+        if !(calls.is_empty() && garbage.is_empty() && due_hashes.is_empty())
             && let Some(executor) = &mut self.executor
         {
-            executor.push(calls, garbage, self.shared.clock.instant());
+            executor.push(calls, garbage, due_hashes, self.shared.clock.instant());
         }
         if let Some(peers) = peers {
             self.runtime.links.set_removed(peers.removed);

@@ -11,7 +11,7 @@ use flotilla_commands::CallLimits;
 use flotilla_executor::{Executor, Host, Options};
 use flotilla_gateway::Pending;
 use flotilla_node::{CallJob, Effects, Event, Failure, PeerMessage, RowSource, StoreEvent, Ticket};
-use flotilla_types::{Rng, ShardId};
+use flotilla_types::{Key, Rng, ShardId};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use std::rc::Rc;
@@ -183,12 +183,14 @@ impl World {
         host: HostNumber,
         calls: Vec<CallJob>,
         garbage: Vec<ShardId>,
+        due_hashes: Vec<Key>,
     ) {
-        if calls.is_empty() && garbage.is_empty() {
+        if calls.is_empty() && garbage.is_empty() && due_hashes.is_empty() {
             return;
         }
         let Some(services) = self.services(host) else { return };
         services.port.note_garbage(garbage);
+        services.executor.purge_hashes(due_hashes);
         for job in calls {
             services.submit(job);
         }

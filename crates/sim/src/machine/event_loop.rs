@@ -166,7 +166,7 @@ impl World {
         for QuestionJob { from, number: asked, question } in effects.questions {
             self.deliver(number, Event::Answered { to: from, number: asked, body: question.body });
         }
-        self.pass_to_executor(number, effects.calls, effects.garbage);
+        self.pass_to_executor(number, effects.calls, effects.garbage, effects.due_hashes);
         for job in effects.scans {
             let after = Duration::from_micros(self.rng.machines.below(2_000));
             self.schedule(after, SimEvent::Scan(number, incarnation, Box::new(job)));

@@ -57,6 +57,8 @@ pub enum RowKind {
     Session = 11,
     /// Like `Session`, with the node 0: the last removals of keys.
     Removals = 12,
+    /// `[time u64 BE][space][key]`: index of the hashes whose fields expire. It has no value.
+    FieldExpiry = 13,
 }
 
 impl RowKind {
@@ -92,6 +94,7 @@ impl RowKind {
             10 => Some(RowKind::SpaceExpiry),
             11 => Some(RowKind::Session),
             12 => Some(RowKind::Removals),
+            13 => Some(RowKind::FieldExpiry),
             _ => None,
         }
     }

@@ -131,7 +131,7 @@ impl Shards {
     pub(in crate::shards) fn handle_expired_found(
         &mut self,
         key: ReplicaKey,
-        found: Result<ExpiredKeys, String>,
+        mut found: Result<ExpiredKeys, String>,
         cx: &Context,
         turn: &mut Turn,
     ) {
@@ -145,6 +145,9 @@ impl Shards {
         let time = replica.time(cx);
         let Some(Leader { expiry, .. }) = &mut replica.leader else { return };
         expiry.is_finding = false;
+        if let Ok(found) = &mut found {
+            turn.effects.due_hashes.append(&mut found.hashes);
+        }
         let keys = match found {
             Ok(found) if found.keys.is_empty() => {
                 expiry.due = found.next;

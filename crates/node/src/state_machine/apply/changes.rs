@@ -5,7 +5,7 @@ use super::write::Write;
 use crate::protocol::watch::{ChangeKind, KeyChange, Position};
 use crate::state_machine::format::entry::ENTRY_BYTES_MAX;
 use bytes::{Buf, BufMut, Bytes};
-use flotilla_types::{Key, Space, Stored, Tag, Timestamp, Version};
+use flotilla_types::{Key, Space, Stored, Tag, Timestamp, ValueType, Version};
 
 /// A longer run ends after its current change.
 const RUN_BYTES: usize = 32 << 10;
@@ -61,13 +61,14 @@ impl Recorder {
         let space = write.key.space();
         let key = write.key.as_bytes();
         let expired = write.before.filter(|head| head.is_expired(write.clock));
+        let has_lost_fields = expired.is_some_and(|head| head.end() != head.deadline);
         let removal = |position, kind, version| RecordedChange {
             position,
             space,
             key,
             kind,
             version,
-            tag: Tag::STRING,
+            tag: if has_lost_fields { Tag::of(ValueType::Hash) } else { Tag::STRING },
             deadline: None,
             value: &[],
         };

@@ -10,6 +10,7 @@
 //! starts at the beginning.
 
 use super::entry_applier::EntryApplier;
+use super::field_expiry::FieldSweep;
 use super::{Applier, ApplyError, LoadedReplica};
 use crate::state_machine::format::rows::{name_of, parse_name};
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind};
@@ -41,13 +42,16 @@ pub(crate) struct ExpirySweep {
     found: BTreeSet<DeadlineEntry>,
     /// The earliest deadline that the current job has set.
     pub(crate) soonest_written: Option<Timestamp>,
+    pub(super) fields: FieldSweep,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExpiredKeys {
     /// At most as many as one entry can delete.
     pub keys: Vec<Key>,
-    /// The earliest deadline after those of `keys`.
+    /// The hashes that an executor should purge now.
+    pub hashes: Vec<Key>,
+    /// The earliest deadline after those of `keys`, or the next time for a purge.
     pub next: Option<Timestamp>,
 }
 
@@ -88,6 +92,10 @@ impl ExpirySweep {
         if from.as_ref().is_some_and(|from| place < *from) {
             *from = Some((deadline, key.unshared()));
         }
+        self.note_written(deadline);
+    }
+
+    pub(super) fn note_written(&mut self, deadline: Timestamp) {
         if self.soonest_written.is_none_or(|soonest| deadline < soonest) {
             self.soonest_written = Some(deadline);
         }
@@ -122,15 +130,18 @@ impl<S: StateStore> EntryApplier<'_, S> {
         before: Option<KeyHead>,
         after: Option<KeyHead>,
     ) {
+        self.index_fields(key, before, after);
         let kind = INDEXES[index_of(key)];
-        let new_deadline = after.and_then(|head| head.deadline);
-        if let Some(deadline) = before.and_then(|head| head.deadline) {
+        let new_deadline = after.and_then(|head| head.end());
+        if let Some(deadline) = before.and_then(|head| head.end()) {
             self.loaded.expiry.note_removed(deadline, key);
             if new_deadline != Some(deadline) {
                 self.delete_row(kind, &index_rest(deadline, key));
             }
         }
-        if let Some(KeyHead { deadline: Some(deadline), value_bytes, .. }) = after {
+        if let Some(deadline) = new_deadline
+            && let Some(KeyHead { value_bytes, .. }) = after
+        {
             self.put_row(kind, &index_rest(deadline, key), &value_bytes.to_le_bytes());
             self.loaded.expiry.note_added(deadline, key);
         }
@@ -164,7 +175,11 @@ impl<S: StateStore> Applier<S> {
         else {
             return Ok(Ok(ExpiredKeys::default()));
         };
-        let mut next = match loaded.search(&self.store, clock) {
+        let clock = clock.max(loaded.state.clock);
+        let searched = loaded
+            .search_hashes(&self.store, clock)
+            .and_then(|()| loaded.search(&self.store, clock));
+        let mut next = match searched {
             Ok(next) => next,
             Err(StoreError::Damaged(detail)) => return Ok(Err(detail)),
             Err(error) => {
@@ -184,7 +199,9 @@ impl<S: StateStore> Applier<S> {
         {
             next = Some(*deadline);
         }
-        Ok(Ok(ExpiredKeys { keys, next }))
+        let hashes = loaded.expiry.fields.take_due(clock);
+        let next = next.into_iter().chain(loaded.expiry.fields.next_time()).min();
+        Ok(Ok(ExpiredKeys { keys, hashes, next }))
     }
 }
 
@@ -201,7 +218,6 @@ impl LoadedReplica {
         {
             return Ok(Some(*deadline));
         }
-        let clock = clock.max(self.state.clock);
         // The index that lags goes first, so that a backlog in one does not starve the other.
         let order: &[usize] = match &self.expiry.from {
             _ if self.state.spaces.is_empty() => &[0],

@@ -14,7 +14,7 @@ use crate::protocol::restore::RestoreState;
 use crate::protocol::watch::Position;
 use crate::state_machine::transaction::draft::Creations;
 use flotilla_storage::store::StateStore;
-use flotilla_types::{Key, Slot, Slots, VERSION_MARGIN, planted_bug};
+use flotilla_types::{Key, Slot, Slots, VERSION_MARGIN, ValueType, planted_bug};
 
 impl LoadedReplica {
     pub(crate) fn moved(&self) -> Reply {
@@ -182,7 +182,13 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 Phase::Cleaning(None)
             }
             (PageEnd::Cleaned(rows, after), Phase::Cleaning(_)) => {
-                for (key, head) in rows {
+                for (key, mut head) in rows {
+                    // The indexes of deadlines also depend on the value of a hash.
+                    if head.tag.value_type == ValueType::Hash
+                        && let Some(stored) = self.find(&key)?
+                    {
+                        head.fields = stored.head.fields;
+                    }
                     planted_bug!(self.faults, MarkerByMigration, {
                         if let Some(pages) = self.find(&key)?.and_then(|stored| stored.pages()) {
                             let owned = self.loaded.state.ownership.slots.unwrap_or_default();

@@ -16,6 +16,7 @@ pub mod converted;
 pub(super) mod effort;
 pub(super) mod entry_applier;
 pub(super) mod expiry;
+pub(super) mod field_expiry;
 mod garbage;
 mod group;
 pub(super) mod idempotency;

@@ -12,7 +12,7 @@ use flotilla_storage::store::layout::{
 };
 use flotilla_storage::store::{RowBuilder, StoreError, WriteBatch};
 use flotilla_types::wire::Write;
-use flotilla_types::{Key, KeyHead, ReplicaKey, Space, Tag, Timestamp, Version};
+use flotilla_types::{FieldTimes, Key, KeyHead, ReplicaKey, Space, Tag, Timestamp, Version};
 use std::borrow::Cow;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -68,17 +68,19 @@ pub(crate) fn parse_head(
     let unknown = || wrong(&format!("has the unknown tag {flags}"));
     let tag = Tag::decode(flags >> TYPE_SHIFT).map_err(|_| unknown())?;
     match flags & !TAG_EXPIRING & !(u8::MAX << TYPE_SHIFT) {
-        TAG_INLINE => Ok((
-            KeyHead { version, tag, value_bytes: rest.len() as u32, chunks: 0, deadline },
-            rest,
-        )),
+        TAG_INLINE => {
+            let value_bytes = rest.len() as u32;
+            let fields = FieldTimes::of(tag, &rest);
+            Ok((KeyHead { version, tag, value_bytes, chunks: 0, deadline, fields }, rest))
+        }
         TAG_CHUNKED => {
             if rest.len() != 8 {
                 return Err(wrong("has no length and chunk count"));
             }
             let value_bytes = rest.get_u32_le();
             let chunks = rest.get_u32_le();
-            let head = KeyHead { version, tag, value_bytes, chunks, deadline };
+            let fields = FieldTimes::NONE;
+            let head = KeyHead { version, tag, value_bytes, chunks, deadline, fields };
             Ok((head, Bytes::new()))
         }
         _ => Err(unknown()),

@@ -10,7 +10,7 @@
 use super::load::decode_state;
 use crate::control::{ControlState, RowKey};
 use crate::protocol::counts::SpaceCounts;
-use crate::state_machine::apply::{expiry, idempotency};
+use crate::state_machine::apply::{expiry, field_expiry, idempotency};
 use crate::state_machine::format::rows::{decode_head, parse_name};
 use crate::state_machine::format::state::ReplicaState;
 use bytes::Bytes;
@@ -239,7 +239,11 @@ impl Generation {
                 self.keys += 1;
                 self.spaces.add(key.space(), 1);
                 self.bytes += key.as_bytes().len() as u64 + u64::from(head.value_bytes);
-                if let Some(deadline) = head.deadline {
+                if let Some(time) = head.purge_time() {
+                    let row = field_expiry::index_rest(time, &key);
+                    self.deadlines = self.deadlines.wrapping_add(xxh3_64(&row));
+                }
+                if let Some(deadline) = head.end() {
                     let row = expiry::index_row(deadline, &key, head.value_bytes);
                     self.deadlines = self.deadlines.wrapping_add(xxh3_64(&row));
                 }
@@ -276,6 +280,10 @@ impl Generation {
                     expiry::read_row(relative_key, value).map_err(text)?;
                 let row = expiry::index_row(deadline, &key, value_bytes as u32);
                 self.deadlines = self.deadlines.wrapping_sub(xxh3_64(&row));
+            }
+            Some(RowKind::FieldExpiry) => {
+                field_expiry::read_row(relative_key, value).map_err(text)?;
+                self.deadlines = self.deadlines.wrapping_sub(xxh3_64(rest));
             }
             Some(RowKind::Idempotency) => {
                 idempotency::read_row(relative_key, value).map_err(text)?;

@@ -13,7 +13,7 @@ use super::relay::Relay;
 use crate::host::async_thread::AsyncThread;
 use flotilla_executor::{Executor, Options, Stats};
 use flotilla_node::{CallJob, RowSource};
-use flotilla_types::{Instant, ShardId};
+use flotilla_types::{Instant, Key, ShardId};
 use host::{ExecutorHost, run_slow_calls};
 use std::io;
 use std::rc::Rc;
@@ -38,6 +38,7 @@ pub(super) struct ExecutorThreads {
 struct Work {
     calls: Vec<CallJob>,
     garbage: Vec<ShardId>,
+    due_hashes: Vec<Key>,
 }
 
 impl ExecutorThreads {
@@ -63,10 +64,16 @@ impl ExecutorThreads {
         Ok(ExecutorThreads { quick, slow, work, busy_until: Instant::ZERO })
     }
 
-    pub(super) fn push(&mut self, calls: Vec<CallJob>, garbage: Vec<ShardId>, now: Instant) {
+    pub(super) fn push(
+        &mut self,
+        calls: Vec<CallJob>,
+        garbage: Vec<ShardId>,
+        due_hashes: Vec<Key>,
+        now: Instant,
+    ) {
         self.busy_until = now + IDLE_AFTER;
         // If the thread has panicked, the loop notices that and ends.
-        let _ = self.work.send(Work { calls, garbage });
+        let _ = self.work.send(Work { calls, garbage, due_hashes });
     }
 
     pub(super) fn is_idle(&self, now: Instant) -> bool {
@@ -83,10 +90,11 @@ async fn receive(
     executor: &Executor,
     host: &ExecutorHost,
 ) {
-    while let Some(Work { calls, garbage }) = arrivals.recv().await {
+    while let Some(Work { calls, garbage, due_hashes }) = arrivals.recv().await {
         for call in calls {
             executor.submit(call);
         }
         host.note_garbage(garbage);
+        executor.purge_hashes(due_hashes);
     }
 }
