@@ -67,6 +67,11 @@ pub trait Source {
         false
     }
 
+    /// False if the writes of the run are dropped.
+    fn can_commit(&self) -> bool {
+        true
+    }
+
     /// The lists that were fetched for the call.
     fn lists(&self) -> &[Arc<KeyList>] {
         &[]

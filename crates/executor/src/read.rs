@@ -240,6 +240,10 @@ impl Source for Snapshot<'_> {
         self.pages.get(key).cloned().or_else(local).filter(|page| is_valid(page))
     }
 
+    fn can_commit(&self) -> bool {
+        false
+    }
+
     /// Stops the run at an undeclared key.
     fn is_busy(&self, key: &Key) -> bool {
         self.head(key).is_none()

@@ -12,9 +12,7 @@ use flotilla_protocol::keyspace::{SlotMap, even_range};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::restore::{RestoreState, RestoreStep, ShardState};
 use flotilla_protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest};
-use flotilla_types::{
-    Feature, Pages, Purpose, ShardId, Slots, VERSION_MARGIN, Version, planted_bug,
-};
+use flotilla_types::{Feature, Pages, Purpose, ShardId, Slots, VERSION_MARGIN, Version, planted_bug, FieldTimes};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -192,6 +190,10 @@ impl Restore {
         let feature = Feature::DeferredRemovals;
         if !self.node.allows(feature) && block.changes.iter().any(is_deferred_removal) {
             return Err(FeedError::Invalid(feature.refusal("this backup")));
+        }
+        let has_deadlines = |row: &KeyChange| FieldTimes::of(row.tag, &row.value).due().is_some();
+        if !self.node.allows(Feature::FieldDeadlines) && block.changes.iter().any(has_deadlines) {
+            return Err(FeedError::Invalid(Feature::FieldDeadlines.refusal("this backup")));
         }
         let number = block.number;
         let mut parts = BTreeMap::<ShardId, Vec<KeyChange>>::new();
@@ -456,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_deferred_removals_are_refused_at_an_earlier_level() {
+    fn rows_of_level_3_are_refused_at_an_earlier_level() {
         let node = Rc::new(Splitting { restore: None, now: Cell::default() });
         let start = RestoreState { backup: 7, began: Timestamp(1), block: 0, point: None };
         let mut restore = Restore { map: node.slots(), node, start, blocks: BTreeMap::new() };
@@ -471,7 +473,10 @@ mod tests {
         };
         assert!(!is_deferred_removal(&head(1)));
         let marker = KeyChange { key: pages.detached_marker(1), tag: Tag::STRING, ..head(1) };
-        for row in [head(2), marker] {
+        let times = FieldTimes::new(Timestamp(5), None).encode();
+        let value = [&[FieldTimes::HEAD_FORMAT][..], &times].concat().into();
+        let hash = KeyChange { tag: Tag::of(ValueType::Hash), value, ..head(1) };
+        for row in [head(2), marker, hash] {
             let load = std::pin::pin!(restore.load(Block {
                 format: BackupFormat::Spaces,
                 backup: 7,

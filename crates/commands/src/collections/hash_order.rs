@@ -87,7 +87,7 @@ pub(super) fn scan(
     {
         // The step includes all members that its cursor cannot separate from the last one.
         let after = hash(collection, &member(&last.key)) + 1;
-        let unit = if has_short_cursors { HASHES_PER_BUCKET } else { 1 };
+        let unit = hashes_per_cursor(cx);
         let next =
             if has_short_cursors { after.next_multiple_of(unit) } else { after.max(BUCKETS) };
         let next_rank = collection.rank(cx, tree, &prefix(next))?;
@@ -98,6 +98,15 @@ pub(super) fn scan(
         item.key = member(&item.key);
     }
     Ok(Batch { items, cursor })
+}
+
+/// Whether a scan that has reached this cursor has passed the member.
+pub(super) fn is_before(cx: &Context, collection: &Collection, member: &[u8], cursor: u64) -> bool {
+    cursor == 0 || hash(collection, member) / hashes_per_cursor(cx) < cursor
+}
+
+fn hashes_per_cursor(cx: &Context) -> u64 {
+    if cx.allows(Feature::ShortCursors) { HASHES_PER_BUCKET } else { 1 }
 }
 
 fn hash(collection: &Collection, member: &[u8]) -> u64 {

@@ -15,6 +15,7 @@ mod sorted_set;
 mod tests;
 
 pub(crate) use algebra::{Aggregate, Combination, Operand, count_common};
+pub use hash::Field;
 pub(crate) use hash::Hash;
 pub(crate) use hash_order::Batch;
 pub use hash_order::MemberOrder;
@@ -40,7 +41,7 @@ pub struct Summary {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Items {
-    Hash(Vec<(Bytes, Bytes)>),
+    Hash(Vec<Field>),
     List(Vec<Bytes>),
     Set(Vec<Bytes>),
     SortedSet(Vec<(Bytes, f64)>),
@@ -54,7 +55,7 @@ pub fn summarize(tag: Tag, head: &Bytes) -> Result<Summary, DecodeError> {
     let items = match tag.value_type {
         _ if tag.has_pages => None,
         ValueType::String | ValueType::Stream => None,
-        ValueType::Hash => Some(Items::Hash(items.map(|item| (item.key, item.value)).collect())),
+        ValueType::Hash => Some(Items::Hash(hash::inline_fields(&head)?)),
         ValueType::List => Some(Items::List(items.map(|item| item.value).collect())),
         ValueType::Set => Some(Items::Set(items.map(|item| item.key).collect())),
         ValueType::SortedSet => {

@@ -1,5 +1,6 @@
 //! A set: a hash with empty values. A small set of integers is sorted, as in Redis.
 
+use super::hash::FIELDS;
 use super::{Batch, Hash};
 use crate::tree::{Collection, Item};
 use crate::{Context, Stop};
@@ -52,9 +53,9 @@ impl Set {
         let mut rank = position.rank;
         if !collection.has_pages()
             && let number @ Some(_) = parse_integer(member)
-            && !collection.find_inline(cx, |other| parse_integer(other).is_none())?.is_found
+            && !collection.find_inline(cx, FIELDS, |other| parse_integer(other).is_none())?.is_found
         {
-            rank = collection.find_inline(cx, |other| parse_integer(other) > number)?.rank;
+            rank = collection.find_inline(cx, FIELDS, |other| parse_integer(other) > number)?.rank;
         }
         self.0.replace(cx, rank..rank, member, &[])?;
         Ok(true)
@@ -80,7 +81,7 @@ impl Set {
         cursor: u64,
         count: u64,
     ) -> Result<Batch<Item>, Stop> {
-        self.0.scan(cx, cursor, count)
+        self.0.scan_lasting(cx, cursor, count)
     }
 }
 

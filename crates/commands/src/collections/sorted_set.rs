@@ -85,7 +85,7 @@ impl SortedSet {
             score = value.as_deref().and_then(score::decode);
             value.is_some()
         } else {
-            let position = self.0.find_inline(cx, |key| {
+            let position = self.0.find_inline(cx, BY_SCORE, |key| {
                 let is_match = key.get(SCORE_BYTES..) == Some(member);
                 if is_match {
                     score = score::decode(key);

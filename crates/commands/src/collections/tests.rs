@@ -1,6 +1,6 @@
 //! Properties of collections that golden scripts cannot show: formats, costs, limits and scans.
 
-use super::{Items, score, summarize};
+use super::{Field, Items, score, summarize};
 use crate::golden::show;
 use crate::tree::tests::{check_rows, tiny_store};
 use crate::{Attempt, CallReply, Delay, Found, MemoryStore, Source};
@@ -93,7 +93,11 @@ pub(super) fn scan(
 #[test]
 fn small_collections_keep_their_bytes() {
     let cases: [(_, &[u8], _); 4] = [
-        ("HSET k f v", b"\x01\x01\x04f\x01v\x03\0", Items::Hash(vec![("f".into(), "v".into())])),
+        (
+            "HSET k f v",
+            b"\x01\x01\x04f\x01v\x03\0",
+            Items::Hash(vec![Field { name: "f".into(), value: "v".into(), deadline: None }]),
+        ),
         ("RPUSH k e", b"\x01\x01\0\x01e\x03\0", Items::List(vec!["e".into()])),
         ("SADD k m", b"\x01\x01\x04m\0\x03\0", Items::Set(vec!["m".into()])),
         (

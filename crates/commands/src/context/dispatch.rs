@@ -125,7 +125,7 @@ impl Context<'_> {
         if values.iter().any(may_have_data) {
             self.overlay.note_returned_data();
         }
-        let has_written = self.overlay.has_written();
+        let has_written = self.has_own_writes && self.overlay.has_written();
         let notes = std::mem::take(&mut self.notes);
         let reply = CallReply::Done(Answer { values, has_written, version: None, notes });
         if has_written {

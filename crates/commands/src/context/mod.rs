@@ -1,6 +1,7 @@
 //! The world of a command within a call: rows, rights, time, random numbers and limits.
 
 mod dispatch;
+mod field_expiry;
 mod listing;
 mod memory;
 mod operations;
@@ -52,6 +53,10 @@ pub struct Context<'a> {
     notes: Vec<Note>,
     wanted: Wanted,
     removal_work: RemovalWork,
+    /// See [`Context::expiring`].
+    is_expiring: bool,
+    /// Whether a command has written anything else.
+    has_own_writes: bool,
 }
 
 impl<'a> Context<'a> {
@@ -81,6 +86,8 @@ impl<'a> Context<'a> {
             notes: Vec::new(),
             wanted: Wanted::default(),
             removal_work: RemovalWork::default(),
+            is_expiring: false,
+            has_own_writes: false,
         }
     }
 
@@ -168,7 +175,8 @@ impl<'a> Context<'a> {
 
     /// Fails unless the caller has this right.
     pub fn require(&mut self, access: KeyAccess, key: &[u8]) -> Result<(), Stop> {
-        if self.caller().rights.allows_key(access, key) { Ok(()) } else { Err(self.deny("a key")) }
+        let is_allowed = self.is_expiring || self.caller().rights.allows_key(access, key);
+        if is_allowed { Ok(()) } else { Err(self.deny("a key")) }
     }
 
     /// The error for a missing right. The audit log gets a line.

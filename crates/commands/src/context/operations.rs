@@ -5,8 +5,8 @@ use super::{Context, Row, Stop};
 use crate::Plan;
 use flotilla_api::redis::Value;
 use flotilla_types::{
-    Change, Edit, Head, KeyHead, KeyUpdate, Mutation, MutationResult, Operation, OperationResult,
-    Stored, Timestamp, Ttl, Version, evaluate,
+    Change, Edit, FieldTimes, Head, KeyHead, KeyUpdate, Mutation, MutationResult, Operation,
+    OperationResult, Stored, Timestamp, Ttl, Version, evaluate,
 };
 
 /// Versions are assigned by the commit, and no reply of Redis has one.
@@ -109,5 +109,6 @@ impl Context<'_> {
 /// Only the shard's clock ends a key, and it may be behind `now`.
 fn unexpired(Row { tag, value, ttl }: Row, now: Timestamp) -> Stored {
     let deadline = ttl.map(|ttl| ttl.deadline(now).max(Timestamp(now.0 + 1)));
-    Stored { head: KeyHead::of_value(NO_VERSION, tag, &value, deadline), value }
+    let head = KeyHead::of_value(NO_VERSION, tag, &value, deadline);
+    Stored { head: KeyHead { fields: FieldTimes::NONE, ..head }, value }
 }

@@ -194,6 +194,7 @@ impl Context<'_> {
     /// Adds a put and a delete of an internal key to the commit. Only watches see the value.
     pub fn emit(&mut self, key: Key, value: Bytes) -> Result<(), Stop> {
         let id = self.touch(&key)?;
+        self.has_own_writes |= !self.is_expiring;
         self.overlay.emit(id, value);
         self.check_room(0)
     }
@@ -243,6 +244,15 @@ impl Context<'_> {
 
     pub(super) fn write(&mut self, id: EntryId, row: Option<Row>) -> Result<(), Stop> {
         self.charge(ROW_UNITS + row.as_ref().map_or(0, |row| row.value.len() / 64))?;
+        if !self.is_expiring {
+            self.note_own_write(row.as_ref());
+        }
+        self.overlay.write(id, row);
+        self.check_room(0)
+    }
+
+    fn note_own_write(&mut self, row: Option<&Row>) {
+        self.has_own_writes = true;
         if row.is_some()
             && !self.command.has(Flags::REMOVES_ITEMS)
             && !self.overlay.usage().adds_data
@@ -252,7 +262,5 @@ impl Context<'_> {
         if row.is_none() || self.command.has(Flags::REMOVES_ITEMS) {
             self.overlay.note_removed_data(self.command.has(Flags::TAKES_ITEMS));
         }
-        self.overlay.write(id, row);
-        self.check_room(0)
     }
 }

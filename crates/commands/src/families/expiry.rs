@@ -4,6 +4,7 @@ use crate::Shape;
 use crate::arguments::{Arguments, ParseResult, integer, is, plan, shown};
 use crate::table::{ONE, commands};
 use Unit::{Millis, Seconds, UnixMillis, UnixSeconds};
+use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_types::Operation::Head;
 use flotilla_types::{DeadlineRule, Edit, Key, Mutation, Operation, Timestamp, Ttl};
@@ -89,9 +90,15 @@ pub(super) fn persist(key: Key) -> Operation {
 }
 
 fn expire(arguments: &Arguments, unit: Unit) -> ParseResult {
+    let rules = parse_rules(&arguments.words[2..])?;
+    let ttl = arguments.ttl(&arguments.words[1], unit, i64::MIN)?;
+    plan(vec![set_deadline(arguments.key()?, ttl, rules)], Shape::Changed)
+}
+
+pub(super) fn parse_rules(words: &[Bytes]) -> Result<Vec<DeadlineRule>, Value> {
     use DeadlineRule::*;
     let mut rules = Vec::new();
-    for word in &arguments.words[2..] {
+    for word in words {
         match [("nx", IfUnset), ("xx", IfSet), ("gt", IfLater), ("lt", IfEarlier)]
             .into_iter()
             .find(|(option, _)| is(word, option))
@@ -109,6 +116,5 @@ fn expire(arguments: &Arguments, unit: Unit) -> ParseResult {
     if rules.contains(&IfLater) && rules.contains(&IfEarlier) {
         return Err(Value::error("GT and LT options at the same time are not compatible"));
     }
-    let ttl = arguments.ttl(&arguments.words[1], unit, i64::MIN)?;
-    plan(vec![set_deadline(arguments.key()?, ttl, rules)], Shape::Changed)
+    Ok(rules)
 }

@@ -22,7 +22,7 @@ commands! {
             "Sets a field if it is absent", Run(set_if_absent);
         "hget", 3, ONE, [READ_ONLY, FAST], "key field",
             "Returns the value of a field",
-            Run(|cx, a| open(cx, a)?.get(cx, &a.words[1]).map(bulk_or_null));
+            Run(|cx, a| open_to_read(cx, a)?.get(cx, &a.words[1]).map(bulk_or_null));
         "hmget", -3, ONE, [READ_ONLY, FAST], "key field...",
             "Returns the values of several fields", Run(get_many);
         "hgetall", 2, ONE, [READ_ONLY], "key",
@@ -35,7 +35,7 @@ commands! {
             "Removes fields", Run(remove);
         "hexists", 3, ONE, [READ_ONLY, FAST], "key field",
             "Returns whether a field exists",
-            Run(|cx, a| open(cx, a)?.contains(cx, &a.words[1]).map(number));
+            Run(|cx, a| open_to_read(cx, a)?.contains(cx, &a.words[1]).map(number));
         "hlen", 2, ONE, [READ_ONLY, FAST], "key",
             "Counts the fields", Run(|cx, a| Ok(number(open(cx, a)?.len())));
         "hstrlen", 3, ONE, [READ_ONLY, FAST], "key field",
@@ -46,7 +46,7 @@ commands! {
             "Adds a floating-point number to a value", Run(add_float);
         "hrandfield", -2, ONE, [READ_ONLY], "key [count [WITHVALUES]]",
             "Returns random fields", Run(random);
-        "hscan", -3, ONE, [READ_ONLY], "key cursor [MATCH pattern] [COUNT count]",
+        "hscan", -3, ONE, [READ_ONLY], "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
             "Iterates over the fields", Run(scan);
     }
 }
@@ -55,13 +55,18 @@ fn open(cx: &mut Context, arguments: &Arguments) -> Result<Hash, Stop> {
     Hash::open_or_new(cx, &arguments.key()?)
 }
 
+/// All arguments after the key are fields.
+fn open_to_read(cx: &mut Context, arguments: &Arguments) -> Result<Hash, Stop> {
+    Hash::open_to_read(cx, &arguments.key()?, &arguments.words[1..])
+}
+
 fn set(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let (pairs, []) = arguments.words[1..].as_chunks() else {
         return Err(wrong_arity(arguments.name).into());
     };
     check_sizes(arguments, &arguments.words[1..])?;
     let mut hash = open(cx, arguments)?;
-    let added = gather(pairs, |[field, value]| hash.set(cx, field, value))?;
+    let added = gather(pairs, |[field, value]| hash.set(cx, field, value, None))?;
     hash.save(cx)?;
     Ok(count_true(&added))
 }
@@ -74,7 +79,7 @@ fn set_if_absent(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop>
 }
 
 fn get_many(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
-    let hash = open(cx, arguments)?;
+    let hash = open_to_read(cx, arguments)?;
     gather(&arguments.words[1..], |field| hash.get(cx, field).map(bulk_or_null)).map(Value::Array)
 }
 
@@ -100,7 +105,7 @@ fn remove(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
 }
 
 fn value_length(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
-    let value = open(cx, arguments)?.get(cx, &arguments.words[1])?;
+    let value = open_to_read(cx, arguments)?.get(cx, &arguments.words[1])?;
     Ok(number(value.map_or(0, |value| value.len() as u64)))
 }
 
@@ -141,7 +146,8 @@ fn update<T: ToString>(
     let field = arguments.value(&arguments.words[1])?;
     let mut hash = open(cx, arguments)?;
     let new = change(hash.get(cx, &field)?.as_deref().unwrap_or(b"0"))?;
-    hash.set(cx, &field, new.to_string().as_bytes())?;
+    let deadline = hash.deadline(cx, &field)?;
+    hash.set(cx, &field, new.to_string().as_bytes(), deadline)?;
     hash.save(cx)?;
     Ok(new)
 }
@@ -166,10 +172,11 @@ fn random(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
 
 fn scan(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let mut scan = Scan::at(&arguments.words[1])?;
+    scan.is_of_hash = true;
     let hash = open(cx, arguments)?;
     if hash.len() > 0 {
         scan.parse_options(&arguments.words[2..])?;
     }
     let batch = hash.scan(cx, scan.cursor, scan.count)?;
-    scan.reply(cx, batch, |item| (item.key, Some(Value::Bulk(item.value))))
+    scan.reply(cx, batch, |field| (field.name, Some(Value::Bulk(field.value))))
 }

@@ -7,6 +7,7 @@ mod connection;
 mod expiry;
 mod geo;
 mod hash;
+mod hash_deadlines;
 mod hyperloglog;
 mod key;
 mod keyspace;
@@ -35,6 +36,7 @@ pub(crate) static FAMILIES: &[&[Command]] = &[
     bitmap::COMMANDS,
     hyperloglog::COMMANDS,
     hash::COMMANDS,
+    hash_deadlines::COMMANDS,
     list::COMMANDS,
     set::COMMANDS,
     sorted_set::COMMANDS,

@@ -1,11 +1,13 @@
 //! Reads a collection page by page. The caller runs the commands, in RESP2.
 
 use super::{Item, StreamCursor};
+use crate::collections::Hash;
 use crate::stream::StreamItem;
+use crate::{Context, Stop};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_types::ValueType;
+use flotilla_types::{Key, ValueType};
 use std::str::FromStr;
 
 /// The position of the next item: the cursor of a scan, or a rank.
@@ -33,6 +35,25 @@ impl Cursor {
             ValueType::SortedSet => Cursor::SortedSet(0),
             ValueType::Stream => Cursor::Stream(StreamCursor::START),
         })
+    }
+
+    /// Runs [`Cursor::command`] and [`Cursor::advance`] on stored rows. Unlike these, it returns
+    /// the deadlines of fields, and the same fields at any time.
+    pub fn read(
+        &self,
+        cx: &mut Context,
+        key: &Key,
+        count: usize,
+    ) -> Result<(Vec<Item>, Option<Cursor>), Stop> {
+        if let Cursor::Hash(cursor) = self {
+            let batch = Hash::open_as_stored(cx, key)?.scan(cx, *cursor, count as u64)?;
+            let next = (batch.cursor != 0).then_some(Cursor::Hash(batch.cursor));
+            return Ok((batch.items.into_iter().map(Item::of_field).collect(), next));
+        }
+        match cx.run(&self.command(&key.to_bytes(), count))? {
+            error @ Value::Error(_) => Err(error.into()),
+            reply => self.clone().advance(&reply, count, cx.now().0).map_err(Stop::error),
+        }
     }
 
     /// The command that reads about `count` items, which must not be 0.
@@ -67,7 +88,11 @@ impl Cursor {
             Cursor::Hash(_) => {
                 let (next, page) = scan_page(reply)?;
                 let items = convert(page, |[field, value]| {
-                    Ok(Item::Hash { field: bytes(field)?, value: bytes(value)? })
+                    Ok(Item::Hash {
+                        field: bytes(field)?,
+                        value: bytes(value)?,
+                        expires_at_ms: None,
+                    })
                 })?;
                 Ok((items, next.map(Cursor::Hash)))
             }

@@ -23,7 +23,10 @@ pub fn write_items(out: &mut Vec<u8>, items: &[Item]) {
     for item in items {
         let object = Writer::open(out);
         let object = match item {
-            Item::Hash { field, value } => object.bytes("field", field).bytes("value", value),
+            Item::Hash { field, value, expires_at_ms } => object
+                .bytes("field", field)
+                .bytes("value", value)
+                .optional("expires_at_ms", *expires_at_ms),
             Item::List { value } => object.bytes("value", value),
             Item::Set { member } => object.bytes("member", member),
             Item::SortedSet { member, score } => object.bytes("member", member).score(*score),
@@ -120,9 +123,11 @@ pub fn parse_items(value_type: ValueType, json: &str) -> Result<Vec<Item>, Strin
     parse_list("items", json, ITEMS_MAX, |object| {
         Ok(match value_type {
             ValueType::String => return Err("a string has no items".to_owned()),
-            ValueType::Hash => {
-                Item::Hash { field: object.bytes("field")?, value: object.bytes("value")? }
-            }
+            ValueType::Hash => Item::Hash {
+                field: object.bytes("field")?,
+                value: object.bytes("value")?,
+                expires_at_ms: object.deadline("expires_at_ms")?,
+            },
             ValueType::List => Item::List { value: object.bytes("value")? },
             ValueType::Set => Item::Set { member: object.bytes("member")? },
             ValueType::SortedSet => {
@@ -231,6 +236,13 @@ impl<'a> Object<'a> {
 
     fn optional_number(&mut self, name: &str) -> Result<Option<u64>, String> {
         self.has(name).then(|| self.number(name)).transpose()
+    }
+
+    fn deadline(&mut self, name: &str) -> Result<Option<u64>, String> {
+        match self.optional_number(name)? {
+            Some(ms) if ms > i64::MAX as u64 => Err(format!("{name} must be at most {}", i64::MAX)),
+            deadline => Ok(deadline),
+        }
     }
 
     fn id(&mut self, name: &str) -> Result<StreamId, String> {

@@ -16,14 +16,14 @@ pub use json::{ITEMS_MAX, parse_items, write_items};
 pub use rows::{RowReader, UnreadableRows};
 pub use stream_cursor::StreamCursor;
 
-use crate::collections::Items;
+use crate::collections::{Field, Items};
 use crate::stream::{StreamItem, restore_command};
 use bytes::Bytes;
 use flotilla_types::ValueType;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Item {
-    Hash { field: Bytes, value: Bytes },
+    Hash { field: Bytes, value: Bytes, expires_at_ms: Option<u64> },
     List { value: Bytes },
     Set { member: Bytes },
     SortedSet { member: Bytes, score: f64 },
@@ -33,15 +33,25 @@ pub enum Item {
 impl Item {
     pub fn all_of(items: Items) -> Vec<Item> {
         match items {
-            Items::Hash(all) => {
-                all.into_iter().map(|(field, value)| Item::Hash { field, value }).collect()
-            }
+            Items::Hash(all) => all.into_iter().map(Item::of_field).collect(),
             Items::List(all) => all.into_iter().map(|value| Item::List { value }).collect(),
             Items::Set(all) => all.into_iter().map(|member| Item::Set { member }).collect(),
             Items::SortedSet(all) => {
                 all.into_iter().map(|(member, score)| Item::SortedSet { member, score }).collect()
             }
         }
+    }
+
+    fn of_field(Field { name, value, deadline }: Field) -> Item {
+        Item::Hash { field: name, value, expires_at_ms: deadline.map(|deadline| deadline.0) }
+    }
+
+    pub fn has_deadline(&self) -> bool {
+        self.expires_at_ms().is_some()
+    }
+
+    fn expires_at_ms(&self) -> Option<u64> {
+        if let Item::Hash { expires_at_ms, .. } = self { *expires_at_ms } else { None }
     }
 
     /// False for the state and the groups of a stream.
@@ -53,16 +63,23 @@ impl Item {
     }
 }
 
-/// The command that adds items of one type to a key. `None` if there is nothing to add.
-pub fn add_command(key: &Bytes, value_type: ValueType, items: Vec<Item>) -> Option<Vec<Bytes>> {
-    if items.is_empty() {
-        return None;
-    }
+/// The commands that add items of one type to a key: one for each run of equal deadlines.
+pub fn add_commands(key: &Bytes, value_type: ValueType, items: &[Item]) -> Vec<Vec<Bytes>> {
+    let runs = items.chunk_by(|item, next| item.expires_at_ms() == next.expires_at_ms());
+    runs.filter_map(|run| add_command(key, value_type, run)).collect()
+}
+
+fn add_command(key: &Bytes, value_type: ValueType, items: &[Item]) -> Option<Vec<Bytes>> {
+    let deadline = items.first()?.expires_at_ms();
     let mut arguments = vec![key.clone()];
+    if let Some(ms) = deadline {
+        let count = items.len().to_string();
+        arguments.extend(["PXAT".into(), ms.to_string().into(), "FIELDS".into(), count.into()]);
+    }
     let mut of_stream = Vec::new();
     for item in items {
-        match item {
-            Item::Hash { field, value } => arguments.extend([field, value]),
+        match item.clone() {
+            Item::Hash { field, value, .. } => arguments.extend([field, value]),
             Item::List { value: bytes } | Item::Set { member: bytes } => arguments.push(bytes),
             Item::SortedSet { member, score } => {
                 arguments.extend([format!("{score:?}").into(), member]);
@@ -72,6 +89,7 @@ pub fn add_command(key: &Bytes, value_type: ValueType, items: Vec<Item>) -> Opti
     }
     let name = match value_type {
         ValueType::String => return None,
+        ValueType::Hash if deadline.is_some() => "HSETEX",
         ValueType::Hash => "HSET",
         ValueType::List => "RPUSH",
         ValueType::Set => "SADD",

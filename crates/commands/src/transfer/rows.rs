@@ -4,7 +4,7 @@ use super::{Cursor, Item};
 use crate::{
     Attempt, CallLimits, CallRequest, Caller, Environment, Found, NoReplicas, Pass, Scripts, Source,
 };
-use flotilla_api::redis::{Protocol, Value};
+use flotilla_api::redis::Protocol;
 use flotilla_types::{Feature, Key, Timestamp};
 
 /// Limits of one step. Only a single item may be larger.
@@ -36,22 +36,20 @@ impl<'a> RowReader<'a> {
     }
 
     fn step(&mut self, cursor: Cursor) -> Result<Vec<Item>, UnreadableRows> {
-        let reply = loop {
+        let (items, next) = loop {
             match self.run(&cursor) {
-                Some(reply) => break reply,
+                Some(page) => break page,
                 None if self.count > 1 => self.count = self.count.div_ceil(8),
                 None => return Err(UnreadableRows),
             }
         };
-        let (items, next) =
-            cursor.advance(&reply, self.count, NOW.0).map_err(|_| UnreadableRows)?;
         self.next = next;
         self.count = STEP_ITEMS_MAX.min(self.count + self.count.div_ceil(4));
         Ok(items)
     }
 
     /// `None` if the step is too large, or lacks a page.
-    fn run(&self, cursor: &Cursor) -> Option<Value> {
+    fn run(&self, cursor: &Cursor) -> Option<(Vec<Item>, Option<Cursor>)> {
         let mut limits = CallLimits::default();
         if self.count > 1 {
             limits.memory_bytes_max = STEP_BYTES_MAX;
@@ -74,8 +72,7 @@ impl<'a> RowReader<'a> {
             time_max: limits.time_max,
             is_repeated: false,
         };
-        let command = cursor.command(&self.key.to_bytes(), self.count);
-        pass.run_with(&attempt, |cx| cx.run(&command)).ok()?.ok()
+        pass.run_with(&attempt, |cx| cursor.read(cx, self.key, self.count)).ok()?.ok()
     }
 }
 

@@ -1,6 +1,7 @@
 use super::*;
 use crate::{CallLimits, MemoryStore};
 use flotilla_api::redis::Value;
+use flotilla_types::Key;
 
 #[test]
 fn items_survive_json_commands_and_paging() {
@@ -15,7 +16,12 @@ fn items_survive_json_commands_and_paging() {
         r#"[{"member":"a","score":"-inf"},{"member":"b","score":0.30000000000000004},"#,
         r#"{"member":"c","score":7365396234240001},{"member":"d","score":1e300}]"#,
     );
+    let deadlines = concat!(
+        r#"[{"field":"b","value":"1","expires_at_ms":1800000000000},"#,
+        r#"{"field":"a","value":"2","expires_at_ms":1800000000001},{"field":"c","value":"3"}]"#,
+    );
     for (value_type, json) in [
+        (ValueType::Hash, deadlines),
         (ValueType::Hash, r#"[{"field_b64":"/w==","value":""},{"field":"[","value":"\n"}]"#),
         (ValueType::List, r#"[{"value":"a"},{"value":"a"},{"value":"ä"}]"#),
         (ValueType::Set, r#"[{"member":"a"}]"#),
@@ -25,15 +31,16 @@ fn items_survive_json_commands_and_paging() {
         let mut store = MemoryStore::new(CallLimits::default());
         let key = Bytes::from("key");
         let items = parse_items(value_type, json).expect("valid items");
-        let reply = store.run_words(&add_command(&key, value_type, items).expect("a command"));
-        assert!(matches!(reply, Value::Integer(_)), "{reply:?}");
-        let now = store.with(|cx| Ok(cx.now())).expect("the time");
+        for command in add_commands(&key, value_type, &items) {
+            let reply = store.run_words(&command);
+            assert!(matches!(reply, Value::Integer(_)), "{reply:?}");
+        }
+        let key = Key::new(key).expect("a key");
         let mut out = b"[".to_vec();
         let mut next = Cursor::start(value_type);
         while let Some(cursor) = next {
             let cursor = Cursor::decode(&cursor.encode()).expect("a cursor");
-            let reply = store.run_words(&cursor.command(&key, 2));
-            let (items, rest) = cursor.advance(&reply, 2, now.0).expect("a page");
+            let (items, rest) = store.with(|cx| cursor.read(cx, &key, 2)).expect("a page");
             write_items(&mut out, &items);
             next = rest;
         }

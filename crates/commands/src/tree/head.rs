@@ -1,11 +1,11 @@
 //! The format of a head: the value in the row of a collection's key (docs/formats.md).
 
-use super::Item;
 use super::index::Stale;
 use super::page::{END, LEAF, items, read_bytes, totals, write_bytes};
+use super::{Item, Tree};
 use bytes::{BufMut, Bytes};
 use flotilla_types::wire::{DecodeError, Reader};
-use flotilla_types::{Pages, Tag};
+use flotilla_types::{FieldTimes, Pages, Tag};
 
 const FORMAT: u8 = 1;
 pub(super) const TREES_MAX: usize = 8;
@@ -20,6 +20,8 @@ pub(crate) struct Head {
     pub(super) paging: Option<Paging>,
     /// Only with pages.
     pub(super) stale: Option<Stale>,
+    /// Only in a hash, whose second tree then has the fields with deadlines.
+    pub(super) times: Option<FieldTimes>,
     /// At least one.
     pub(super) roots: Vec<Root>,
     pub(crate) metadata: Bytes,
@@ -51,7 +53,13 @@ impl Default for Root {
 
 impl Default for Head {
     fn default() -> Head {
-        Head { paging: None, stale: None, roots: vec![Root::default()], metadata: Bytes::new() }
+        Head {
+            paging: None,
+            stale: None,
+            times: None,
+            roots: vec![Root::default()],
+            metadata: Bytes::new(),
+        }
     }
 }
 
@@ -63,9 +71,14 @@ impl Head {
         }
         let mut reader = Reader::new(bytes.slice(pages.map_or(0, |_| Pages::BYTES)..));
         let format = reader.u8("a collection")?;
-        let has_stale_entries = format == Pages::STALE_HEAD_FORMAT && tag.has_pages;
-        if format != FORMAT && !has_stale_entries {
+        let times = Some(FieldTimes::of(tag, bytes)).filter(|times| times.due().is_some());
+        let [plain_format, stale_format] = formats(times);
+        let has_stale_entries = format == stale_format && tag.has_pages;
+        if format != plain_format && !has_stale_entries {
             return Err(DecodeError::Format("a collection", format));
+        }
+        if times.is_some() {
+            reader.u128("the times of fields")?;
         }
         let mut paging = None;
         if let Some(pages) = pages {
@@ -86,14 +99,20 @@ impl Head {
             }
             roots.push(Root::read(bytes, &mut rest)?);
         }
-        Ok(Head { paging, stale, roots, metadata: bytes.slice_ref(metadata) })
+        Ok(Head { paging, stale, times, roots, metadata: bytes.slice_ref(metadata) })
     }
 
     pub(super) fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(self.root_bytes() + self.metadata.len() + 48);
         if let Some(paging) = self.paging {
             out.put_slice(&paging.pages.encode());
-            out.put_u8(if self.stale.is_some() { Pages::STALE_HEAD_FORMAT } else { FORMAT });
+        }
+        let [plain_format, stale_format] = formats(self.times);
+        out.put_u8(if self.stale.is_some() { stale_format } else { plain_format });
+        if let Some(times) = self.times {
+            out.put_slice(&times.encode());
+        }
+        if let Some(paging) = self.paging {
             out.put_u64_le(paging.seed);
             out.put_u64_le(paging.next_number);
             if let Some(stale) = &self.stale {
@@ -103,7 +122,6 @@ impl Head {
             }
         } else {
             assert!(self.stale.is_none(), "only a collection with pages defers removals");
-            out.put_u8(FORMAT);
         }
         // An append to a stream changes the end of the first root and the metadata. They are
         // adjacent, so that the difference is small.
@@ -115,14 +133,23 @@ impl Head {
         out.into()
     }
 
-    /// The number of items in the first tree.
+    /// The length of the collection.
     pub(crate) fn len(&self) -> u64 {
-        self.roots[0].count
+        let expiring = if self.times.is_some() { self.root(Tree(1)).count } else { 0 };
+        self.roots[0].count + expiring
+    }
+
+    pub(super) fn root(&self, tree: Tree) -> &Root {
+        self.roots.get(tree.0).unwrap_or(&EMPTY)
     }
 
     /// The items of the first tree that are stored in the head itself.
     pub(crate) fn inline_items(&self) -> impl Iterator<Item = Item> {
-        let page = &self.roots[0].page;
+        self.inline_items_of(Tree(0))
+    }
+
+    pub(crate) fn inline_items_of(&self, tree: Tree) -> impl Iterator<Item = Item> {
+        let page = &self.root(tree).page;
         items(page)
             .map(|(key, value)| Item { key: page.slice_ref(key), value: page.slice_ref(value) })
     }
@@ -165,6 +192,14 @@ impl Root {
         out.push(self.level);
         out.extend_from_slice(&self.page);
         out.push(END);
+    }
+}
+
+/// The formats of a head without and with stale entries.
+fn formats(times: Option<FieldTimes>) -> [u8; 2] {
+    match times {
+        Some(_) => [FieldTimes::HEAD_FORMAT, FieldTimes::STALE_HEAD_FORMAT],
+        None => [FORMAT, Pages::STALE_HEAD_FORMAT],
     }
 }
 

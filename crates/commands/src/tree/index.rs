@@ -115,6 +115,14 @@ impl Collection {
         Ok(stale.bounds.contains(&prefix(&key)) && !self.find(cx, index.primary, &key)?.is_found)
     }
 
+    /// Makes [`Collection::purge`] do all the work that a call may, even if nothing else changes.
+    pub(crate) fn hasten_purge(&mut self) {
+        if self.has_stale_entries() {
+            self.changes.index.has_left_entries = true;
+            self.mark_changed();
+        }
+    }
+
     /// Removes some stale entries. Call this before [`Collection::save`]. It never turns a read
     /// into a write, so `WATCH` and watches do not notice it.
     pub(crate) fn purge(&mut self, cx: &mut Context, index: Index) -> Result<(), Stop> {

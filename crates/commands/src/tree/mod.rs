@@ -30,8 +30,8 @@ pub(crate) use search::{Batches, Best};
 
 use crate::{Context, Lifetime, Row, Stop};
 use bytes::Bytes;
-use flotilla_types::{Key, Tag, ValueType, planted_bug};
-use head::{EMPTY, Paging, Root, TREES_MAX};
+use flotilla_types::{FieldTimes, Key, Tag, ValueType, planted_bug};
+use head::{Paging, Root, TREES_MAX};
 use read::Parts;
 use rows::{Changes, PAGE_WORK, Rows};
 use splice::Sizes;
@@ -52,7 +52,7 @@ pub(crate) struct Item {
     pub(crate) value: Bytes,
 }
 
-/// One of the trees of a collection. The length of the first is that of the collection.
+/// One of the trees of a collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tree(pub(crate) usize);
 
@@ -197,6 +197,23 @@ impl Collection {
         }
     }
 
+    pub(crate) fn key(&self) -> &Key {
+        &self.key
+    }
+
+    /// Whether it has changed, and has had items in more than one tree.
+    pub(crate) fn has_changed_with_more_trees(&self) -> bool {
+        self.head.roots.len() > 1 && self.state != State::Unchanged
+    }
+
+    /// For a changed hash. Without times, it returns to the format that has only one tree.
+    pub(crate) fn set_times(&mut self, times: Option<FieldTimes>) {
+        self.head.times = times;
+        if times.is_none() {
+            self.head.roots.truncate(1);
+        }
+    }
+
     /// The error for content that cannot be decoded.
     pub(crate) fn damaged(&self) -> Stop {
         Stop::damaged(&self.key)
@@ -208,14 +225,15 @@ impl Collection {
         read::find(&mut self.rows(cx), self.root(tree), key)
     }
 
-    /// Finds the first matching key of a small collection, or else the end of its first tree.
+    /// Finds the first matching key of a small collection, or else the end of the tree.
     pub(crate) fn find_inline(
         &self,
         cx: &mut Context,
+        tree: Tree,
         mut matches: impl FnMut(&[u8]) -> bool,
     ) -> Result<Position, Stop> {
         cx.charge(PAGE_WORK)?;
-        let root = &self.head.roots[0];
+        let root = self.root(tree);
         let found = page::entries(&root.page).zip(0..).find(|(entry, _)| matches(entry.key));
         Ok(match found {
             Some((entry, rank)) => Position::found(rank, &root.page, &entry),
@@ -287,10 +305,7 @@ impl Collection {
         direction: Direction,
         count: u64,
     ) -> Result<Vec<Item>, Stop> {
-        let root = self.root(tree);
-        let average = page::totals(&root.page).bytes_below / root.count.max(1);
-        let bytes_max = cx.batch_bytes() as u64;
-        let mut count = count.min(1 + bytes_max / average.saturating_add(ITEM_BYTES as u64));
+        let mut count = count.min(self.batch_items_max(cx, tree));
         loop {
             match self.items(cx, tree, direction.take(&mut ranks.clone(), count)) {
                 // These items are far larger than the average.
@@ -298,6 +313,13 @@ impl Collection {
                 items => return Ok(direction.order(items?)),
             }
         }
+    }
+
+    /// How many items of the average size fit into a batch.
+    pub(crate) fn batch_items_max(&self, cx: &Context, tree: Tree) -> u64 {
+        let root = self.root(tree);
+        let average = page::totals(&root.page).bytes_below / root.count.max(1);
+        1 + cx.batch_bytes() as u64 / average.saturating_add(ITEM_BYTES as u64)
     }
 
     /// Returns whether the key is new.
@@ -445,7 +467,7 @@ impl Collection {
     }
 
     fn root(&self, tree: Tree) -> &Root {
-        self.head.roots.get(tree.0).unwrap_or(&EMPTY)
+        self.head.root(tree)
     }
 
     fn clamp(&self, tree: Tree, ranks: Range<u64>) -> Range<u64> {

@@ -28,8 +28,11 @@ pub(crate) fn check_rows(store: &MemoryStore) -> u8 {
         let head = Head::decode(stored.head.tag, &stored.value).unwrap();
         let paging = head.paging.unwrap();
         let count = |tree: usize| head.roots.get(tree).map_or(0, |root| root.count);
-        let is_sorted_set = stored.head.tag.value_type == ValueType::SortedSet;
-        let (index, primary) = if is_sorted_set { (1, 0) } else { (3, 4) };
+        let (index, primary) = match stored.head.tag.value_type {
+            ValueType::SortedSet => (1, 0),
+            ValueType::Hash => (2, 1),
+            _ => (3, 4),
+        };
         assert!(count(index) >= count(primary));
         assert_eq!(head.stale.is_some(), count(index) > count(primary));
         let mut pending: Vec<_> = head.roots.iter().map(|root| (&root.page, root.level)).collect();

@@ -17,6 +17,8 @@ fn first_commands_after_an_outage_see_no_expired_key() {
         ("HLEN hash", Value::Integer(0)),
         ("EVAL return(redis.call('LLEN',KEYS[1])) 1 list", Value::Integer(0)),
         ("SADD set a", Value::Integer(1)),
+        ("HLEN some", Value::Integer(1)),
+        ("EXISTS all", Value::Integer(0)),
     ];
     let mut redis = Redis::at(address);
     for line in ["MSET string 1 lock 1", "HSET hash f 1", "RPUSH list a", "SADD set a"] {
@@ -24,6 +26,10 @@ fn first_commands_after_an_outage_see_no_expired_key() {
     }
     for key in ["string", "lock", "hash", "list", "set"] {
         redis.run(&format!("PEXPIRE {key} {}", TTL.as_millis()));
+    }
+    redis.run("HSET some lasting 1");
+    for key in ["some", "all"] {
+        redis.run(&format!("HSETEX {key} PX {} FIELDS 1 f 1", TTL.as_millis()));
     }
     let written = Instant::now();
     cluster.kill_all();

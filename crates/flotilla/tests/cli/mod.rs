@@ -8,6 +8,7 @@ mod collections;
 mod commands;
 mod doctor;
 mod expiry;
+mod field_deadlines;
 mod health;
 mod hot_keys;
 mod input;

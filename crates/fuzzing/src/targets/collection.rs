@@ -16,7 +16,7 @@ const ROWS_MAX: usize = 32;
 const LEVELS_MAX: usize = 5;
 
 /// The first command of each type also creates its seeds.
-const COMMANDS: [(ValueType, &str); 5] = [
+const COMMANDS: [(ValueType, &str); 6] = [
     (
         ValueType::Hash,
         "HSET k a 1 b 2 c 3 d 4 e 5 f 6 g an-item-with-its-own-page;HGETALL k;HKEYS k;HGET k g;\
@@ -38,6 +38,11 @@ const COMMANDS: [(ValueType, &str); 5] = [
         "XRESTORE k ENTRY 1 1 a b ENTRY 2 1 c d GROUP g 1 1 PENDING g c 1 5 1;XINFO STREAM k FULL;\
          XREADGROUP GROUP g d STREAMS k k > 0;XPENDING k g;XPENDING k g IDLE 1 - + 9;XDEL k 2;\
          XAUTOCLAIM k g d 0 0;XADD k MINID ~ 2 * e f;XGROUP DELCONSUMER k g d;XGROUP DESTROY k g",
+    ),
+    (
+        ValueType::Hash,
+        "HSETEX k EX 9 FIELDS 5 a 1 b 2 c 3 d 4 g an-item-with-its-own-page;HPERSIST k FIELDS 1 b;\
+         HSCAN k 0 COUNT 2;HTTL k FIELDS 1 a;HRANDFIELD k -3;HEXPIRE k 5 FIELDS 2 b g;HPURGE k",
     ),
 ];
 

@@ -8,16 +8,15 @@ use crate::http::request::HttpRequest;
 use crate::http::response::{Response, problem_of};
 use bytes::Bytes;
 use flotilla_api::http::{ItemCursor, ItemParameters, write_json_string};
-use flotilla_api::redis::Value;
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_commands::collections::summarize;
 use flotilla_commands::transfer::{Cursor, Item, write_items};
 use flotilla_commands::{CallLimits, Context, NoReplicas};
-use flotilla_executor::read_with;
+use flotilla_executor::{purge, read_with};
 use flotilla_gateway::requests;
 use flotilla_gateway::requests::{Found, Row};
 use flotilla_protocol::request::{Failure, FailureReason};
-use flotilla_types::{Condition, Key, KeyHead, Permit, Stored, Tag};
+use flotilla_types::{Condition, FieldTimes, Key, KeyHead, Permit, Stored, Tag};
 use hyper::StatusCode;
 use tokio::time::{Instant, timeout_at};
 
@@ -65,6 +64,15 @@ pub(super) async fn response(
         request.time_left()?
     };
     let deadline = Instant::now() + time;
+    let get_again = async || {
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        request.server.request(requests::get(key.clone()), time_left).await.map_err(problem_of)
+    };
+    // Later pages and stale gets show the version that they find.
+    if parameters.cursor.is_none() && found.lag_ms.is_none() && needs_purge(request, &found) {
+        let _ = timeout_at(deadline, purge(&*request.gateway(), key.clone())).await;
+        found = get_again().await?;
+    }
     for _ in 0..ATTEMPTS_MAX {
         let head = head_of(&found);
         let response = read::response(found, condition);
@@ -93,12 +101,15 @@ pub(super) async fn response(
                 ..response
             });
         }
-        let time_left = deadline.saturating_duration_since(Instant::now());
-        let get = request.server.request(requests::get(key.clone()), time_left);
-        found = get.await.map_err(problem_of)?;
+        found = get_again().await?;
     }
     let detail = "the key changes faster than it can be read: ask for fewer items with ?limit=";
     Err(Problem::new(ErrorCode::ConditionFailed, detail))
+}
+
+fn needs_purge(request: &HttpRequest<'_>, found: &Found) -> bool {
+    let due = found.row.as_ref().and_then(|row| FieldTimes::of(row.tag, &row.value).due());
+    due.is_some_and(|due| due <= request.gateway().time())
 }
 
 struct Reader<'a> {
@@ -183,16 +194,10 @@ impl Reader<'_> {
             limits.memory_bytes_max = STEP_BYTES_MAX;
             limits.reply_bytes_max = STEP_BYTES_MAX;
         }
-        let command = cursor.command(&self.key.to_bytes(), count);
-        let run = |cx: &mut Context<'_>| Ok((cx.run(&command)?, cx.now()));
+        let run = |cx: &mut Context<'_>| cursor.read(cx, self.key, count);
         let gateway = self.request.gateway();
         match read_with(&*gateway, &NoReplicas, &limits, self.key, self.head, run).await {
-            Ok(Some((Value::Error(error), _))) => Err(self.damaged(error)),
-            Ok(Some((reply, now))) => {
-                let page = cursor.clone().advance(&reply, count, now.0);
-                let (items, rest) = page.map_err(|error| self.damaged(error))?;
-                Ok(Step::Items(items, rest))
-            }
+            Ok(Some((items, rest))) => Ok(Step::Items(items, rest)),
             Ok(None) => Ok(Step::Changed),
             Err(failure) if failure.reason == FailureReason::TooLarge && count > 1 => {
                 Ok(Step::TooLarge)

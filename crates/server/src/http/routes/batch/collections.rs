@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flotilla_api::http::{BatchOp, BatchResult, CollectionPut};
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_commands::transfer::{add_command, parse_items};
+use flotilla_commands::transfer::{Item, add_commands, parse_items};
 use flotilla_commands::{Answer, CallReply, CallRequest, Caller, ErrorKind};
 use flotilla_executor::{reply_of, request_of};
 use flotilla_gateway::requests;
@@ -39,11 +39,12 @@ impl Batch {
             return refused(forbidden());
         }
         let required_version = put.if_version.map(Version);
-        let has_ttl = put.ttl.is_some();
-        let request = match call_of(put) {
-            Ok(call) => request_of(&call),
+        let items = match parse_items(put.value_type, &put.items_json) {
+            Ok(items) => items,
             Err(error) => return refused(Problem::new(ErrorCode::BadBody, error)),
         };
+        let has_ttl = put.ttl.is_some() || items.iter().any(Item::has_deadline);
+        let request = request_of(&call_of(put, items));
         match self.send(request).await.and_then(reply_of) {
             Ok(CallReply::Done(Answer { values, version, has_written, .. })) => {
                 let existed = values.first() == Some(&Value::Integer(1));
@@ -77,13 +78,12 @@ impl Batch {
 }
 
 /// Its first and its last reply say whether the key exists before and after.
-fn call_of(put: CollectionPut) -> Result<CallRequest, String> {
+fn call_of(put: CollectionPut, items: Vec<Item>) -> CallRequest {
     let key = put.key.to_bytes();
     let command = |name: &'static str| vec![Bytes::from(name), key.clone()];
     let expiry = |name, ms: u128| [command(name), vec![ms.to_string().into()]].concat();
-    let items = parse_items(put.value_type, &put.items_json)?;
     let mut commands = vec![command(if put.is_append { "EXISTS" } else { "DEL" })];
-    commands.extend(add_command(&key, put.value_type, items));
+    commands.extend(add_commands(&key, put.value_type, &items));
     match put.ttl {
         Some(Ttl::For(time)) => commands.push(expiry("PEXPIRE", time.as_millis())),
         Some(Ttl::Until(deadline)) => commands.push(expiry("PEXPIREAT", deadline.0.into())),
@@ -96,7 +96,7 @@ fn call_of(put: CollectionPut) -> Result<CallRequest, String> {
     if let Some(version) = put.if_version {
         call.watched.push((put.key, (version != 0).then_some(Version(version))));
     }
-    Ok(call)
+    call
 }
 
 fn problem_of_reply(kind: Option<ErrorKind>, text: &str) -> Problem {

@@ -1,0 +1,211 @@
+//! A hash. A small one keeps its fields in the order of insertion, as in Redis.
+//!
+//! Each field is in one of two trees. Those with a deadline are in the second (`deadlines`), and
+//! have the first ranks. No command sees an expired one, because `expiry` removes it first.
+
+mod deadlines;
+mod expiry;
+#[cfg(test)]
+mod tests;
+
+use super::hash_order::{self, Batch};
+use crate::tree::{Collection, Head, Item, Position, Tree, gather};
+use crate::{Context, Stop};
+use bytes::Bytes;
+use deadlines::BY_DEADLINE;
+use flotilla_types::wire::DecodeError;
+use flotilla_types::{Key, Timestamp, ValueType};
+use std::ops::Range;
+
+/// The fields without a deadline.
+pub(super) const FIELDS: Tree = Tree(0);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Field {
+    pub name: Bytes,
+    pub value: Bytes,
+    pub deadline: Option<Timestamp>,
+}
+
+impl Field {
+    fn lasting(Item { key: name, value }: Item) -> Field {
+        Field { name, value, deadline: None }
+    }
+}
+
+/// The fields of a hash without pages.
+pub(super) fn inline_fields(head: &Head) -> Result<Vec<Field>, DecodeError> {
+    let expiring = head.inline_items_of(BY_DEADLINE).map(Field::expiring);
+    let lasting = head.inline_items().map(Field::lasting).map(Some);
+    expiring.chain(lasting).collect::<Option<_>>().ok_or(DecodeError::Short("a deadline"))
+}
+
+#[derive(Debug)]
+pub(crate) struct Hash(pub(super) Collection);
+
+impl Hash {
+    /// Includes the fields that are due, but not yet removed. An absent key gives an empty hash.
+    pub(crate) fn open_as_stored(cx: &mut Context, key: &Key) -> Result<Hash, Stop> {
+        Collection::open_or_new(cx, key, ValueType::Hash).map(Hash)
+    }
+
+    pub(crate) fn save(mut self, cx: &mut Context) -> Result<(), Stop> {
+        if self.0.has_changed_with_more_trees() {
+            self.update_times(cx)?;
+        }
+        self.0.save(cx)
+    }
+
+    pub(crate) fn len(&self) -> u64 {
+        self.0.len(FIELDS) + self.0.len(BY_DEADLINE)
+    }
+
+    pub(crate) fn contains(&self, cx: &mut Context, field: &[u8]) -> Result<bool, Stop> {
+        Ok(self.find(cx, field)?.is_found || self.deadline(cx, field)?.is_some())
+    }
+
+    pub(crate) fn get(&self, cx: &mut Context, field: &[u8]) -> Result<Option<Bytes>, Stop> {
+        let position = self.find(cx, field)?;
+        if position.is_found {
+            return self.0.value(cx, FIELDS, position);
+        }
+        let Some((_, position)) = self.find_expiring(cx, field)? else { return Ok(None) };
+        self.0.value(cx, BY_DEADLINE, position)
+    }
+
+    /// Replaces the value and the deadline. Returns whether the field is new.
+    pub(crate) fn set(
+        &mut self,
+        cx: &mut Context,
+        field: &[u8],
+        value: &[u8],
+        deadline: Option<Timestamp>,
+    ) -> Result<bool, Stop> {
+        if let Some(deadline) = deadline {
+            let existed = self.remove(cx, field)?;
+            self.add_expiring(cx, field, value, deadline)?;
+            return Ok(!existed);
+        }
+        let position = self.find(cx, field)?;
+        let existed = position.is_found || self.remove_expiring(cx, field)?;
+        self.replace(cx, position.ranks(), field, value)?;
+        Ok(!existed)
+    }
+
+    /// Returns whether the field existed.
+    pub(crate) fn remove(&mut self, cx: &mut Context, field: &[u8]) -> Result<bool, Stop> {
+        let position = self.find(cx, field)?;
+        self.0.remove_range(cx, FIELDS, position.ranks())?;
+        Ok(position.is_found || self.remove_expiring(cx, field)?)
+    }
+
+    /// The keys of the items are the fields.
+    pub(crate) fn range(&self, cx: &mut Context, ranks: Range<u64>) -> Result<Vec<Item>, Stop> {
+        self.read(ranks, |tree, ranks| {
+            let items = self.0.items(cx, tree, ranks)?.into_iter();
+            Ok(items.map(|item| Item { key: self.field(tree, item.key), ..item }).collect())
+        })
+    }
+
+    pub(crate) fn fields(&self, cx: &mut Context, ranks: Range<u64>) -> Result<Vec<Bytes>, Stop> {
+        self.read(ranks, |tree, ranks| {
+            Ok(self.0.keys(cx, tree, ranks)?.into_iter().map(|key| self.field(tree, key)).collect())
+        })
+    }
+
+    pub(crate) fn scan(
+        &self,
+        cx: &mut Context,
+        cursor: u64,
+        count: u64,
+    ) -> Result<Batch<Field>, Stop> {
+        let lasting = self.scan_lasting(cx, cursor, count)?;
+        let Batch { mut items, cursor } = self.scan_expiring(cx, cursor, count, lasting.cursor)?;
+        let is_whole = cursor == lasting.cursor;
+        let is_passed =
+            |item: &Item| is_whole || hash_order::is_before(cx, &self.0, &item.key, cursor);
+        items.extend(lasting.items.into_iter().take_while(is_passed).map(Field::lasting));
+        Ok(Batch { items, cursor })
+    }
+
+    /// Scans the fields without a deadline.
+    pub(super) fn scan_lasting(
+        &self,
+        cx: &mut Context,
+        cursor: u64,
+        count: u64,
+    ) -> Result<Batch<Item>, Stop> {
+        if self.0.has_pages() {
+            return hash_order::scan(cx, &self.0, FIELDS, cursor, count);
+        }
+        Ok(Batch { items: self.0.items(cx, FIELDS, 0..u64::MAX)?, cursor: 0 })
+    }
+
+    /// Searches the fields without a deadline.
+    pub(super) fn find(&self, cx: &mut Context, field: &[u8]) -> Result<Position, Stop> {
+        if self.0.has_pages() {
+            self.0.find(cx, FIELDS, &hash_order::key(&self.0, field))
+        } else {
+            self.0.find_inline(cx, FIELDS, |key| key == field)
+        }
+    }
+
+    pub(super) fn replace(
+        &mut self,
+        cx: &mut Context,
+        ranks: Range<u64>,
+        field: &[u8],
+        value: &[u8],
+    ) -> Result<(), Stop> {
+        if self.0.has_pages() {
+            let key = hash_order::key(&self.0, field);
+            return self.0.splice(cx, FIELDS, ranks, [(key, value)]);
+        }
+        self.splice_small(cx, ranks, [(field, value)])
+    }
+
+    /// Changes a hash that has no pages, and converts it if it grows too large.
+    pub(super) fn splice_small<'a>(
+        &mut self,
+        cx: &mut Context,
+        ranks: Range<u64>,
+        items: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
+    ) -> Result<(), Stop> {
+        self.0.splice(cx, FIELDS, ranks, items)?;
+        self.add_pages_if_needed(cx)
+    }
+
+    fn add_pages_if_needed(&mut self, cx: &mut Context) -> Result<(), Stop> {
+        if !self.0.needs_pages(cx) {
+            return Ok(());
+        }
+        let items = self.0.items(cx, FIELDS, 0..u64::MAX)?;
+        let expiring = self.0.items(cx, BY_DEADLINE, 0..u64::MAX)?;
+        self.0.restart_with_pages(cx);
+        self.fill_expiring(cx, &expiring)?;
+        hash_order::fill(cx, &mut self.0, FIELDS, items.iter().map(|item| (&item.key, &item.value)))
+    }
+
+    /// Joins the parts of a range in both trees.
+    fn read<T>(
+        &self,
+        ranks: Range<u64>,
+        mut read_part: impl FnMut(Tree, Range<u64>) -> Result<Vec<T>, Stop>,
+    ) -> Result<Vec<T>, Stop> {
+        let expiring = self.0.len(BY_DEADLINE);
+        let rest = ranks.start.saturating_sub(expiring)..ranks.end.saturating_sub(expiring);
+        if ranks.start >= expiring {
+            return read_part(FIELDS, rest);
+        }
+        let parts = [(BY_DEADLINE, ranks), (FIELDS, rest)];
+        Ok(gather(parts, |(tree, ranks)| read_part(tree, ranks))?.into_iter().flatten().collect())
+    }
+
+    fn field(&self, tree: Tree, key: Bytes) -> Bytes {
+        match tree {
+            BY_DEADLINE => deadlines::field_of(&key),
+            _ if self.0.has_pages() => hash_order::member(&key),
+            _ => key,
+        }
+    }
+}
