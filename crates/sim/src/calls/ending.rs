@@ -1,8 +1,8 @@
 //! After the faults, the clients must finish, blocked ones must be woken, a rush must make progress
 //! and all garbage must be swept. Then the observations are checked.
 
-use super::clients::{documents, jobs, ledger, messages, rush, trims};
-use super::{BLOCKING, MESSAGES, PAGES, PROGRESS};
+use super::clients::{documents, fields, jobs, ledger, messages, rush, trims};
+use super::{BLOCKING, FIELDS, MESSAGES, PAGES, PROGRESS};
 use crate::checkers::Violation;
 use crate::world::World;
 use flotilla_types::Feature;
@@ -31,6 +31,9 @@ impl World {
         self.wait_for(BLOCKING, WAKE_TIME_MAX, World::find_blocked_client);
         self.wait_for(MESSAGES, WAKE_TIME_MAX, |world| {
             messages::find_late(world.calls.as_ref()?, &world.feeds.truth.borrow())
+        });
+        self.wait_for(FIELDS, SWEEP_TIME_MAX, |world| {
+            fields::find_unpurged(&world.feeds.truth.borrow().keys())
         });
         self.wait_for(PAGES, SWEEP_TIME_MAX, |world| {
             documents::find_garbage(&world.feeds.truth.borrow().keys())

@@ -34,6 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const SCRIPTS: &str = "scripts";
 pub(crate) const PAGES: &str = "pages";
+pub(crate) const FIELDS: &str = "fields";
 pub(crate) const JOBS: &str = "jobs";
 pub(crate) const COUNTERS: &str = "counters";
 pub(crate) const BLOCKING: &str = "blocking";
@@ -43,10 +44,11 @@ pub(crate) const PIPELINES: &str = "pipelines";
 pub(crate) const WATCHED_KEYS: &str = "watched keys";
 pub(crate) const DISCONNECTS: &str = "disconnects";
 /// A run of this family can continue after a violation of these properties.
-pub(crate) const PROPERTIES: [&str; 12] = [
+pub(crate) const PROPERTIES: [&str; 13] = [
     COUNTERS,
     SCRIPTS,
     PAGES,
+    FIELDS,
     JOBS,
     BLOCKING,
     MESSAGES,

@@ -17,7 +17,7 @@ use flotilla_gateway::Gateway;
 use flotilla_node::protocol::keyspace::shard_of;
 use flotilla_node::protocol::watch::Position;
 use flotilla_node::{Reply, Request};
-use flotilla_types::{Key, Mutation, Pages, Purpose, Transaction};
+use flotilla_types::{Key, Mutation, Pages, Purpose, Transaction, KeyHead};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -177,7 +177,10 @@ async fn restore(
     });
     let latest = true_time(port.now.get() + EARLY_MAX);
     let may_be_due = |deadline| deadline <= latest || port.is_time_lost.get();
-    expected.retain(|key, row| !row.deadline.is_some_and(may_be_due) || found.contains_key(key));
+    expected.retain(|key, row| {
+        let end = KeyHead::of_value(row.version, row.tag, &row.value, row.deadline).end();
+        !end.is_some_and(may_be_due) || found.contains_key(key)
+    });
     compare(&found, &expected)?;
     if new_end.positions.iter().min() > end.positions.iter().max() {
         Ok(())

@@ -6,6 +6,7 @@ mod disconnects;
 pub(super) mod documents;
 #[cfg(test)]
 mod failover_tests;
+pub(super) mod fields;
 pub(super) mod jobs;
 pub(super) mod ledger;
 pub(super) mod messages;
@@ -127,10 +128,11 @@ impl Listener {
         }
     }
 
-    pub(super) fn usual_clients(self: &Rc<Self>) -> [Pending<()>; 9] {
+    pub(super) fn usual_clients(self: &Rc<Self>) -> [Pending<()>; 10] {
         [
             Box::pin(self.connect().repeat(ledger::step)),
             Box::pin(self.connect().repeat(documents::step)),
+            Box::pin(self.connect().repeat(fields::step)),
             Box::pin(self.connect().repeat(jobs::produce)),
             Box::pin(self.connect().repeat(jobs::work)),
             Box::pin(self.connect().repeat(pipelines::step)),
