@@ -16,9 +16,10 @@ pub(super) async fn run(args: ShowArgs) -> Result<(), CommandError> {
 }
 
 pub(super) fn node_table(status: &ClusterStatus) -> String {
+    let has_redis = status.nodes.iter().any(|node| node.resp.is_some());
     let row = |node: &NodeStatus| {
         let is_drained = node.state == "draining" && node.replicas == 0;
-        vec![
+        let mut cells = vec![
             node.name.clone(),
             if is_drained { "drained".to_owned() } else { node.state.to_string() },
             cell(node.http.as_ref()),
@@ -27,9 +28,17 @@ pub(super) fn node_table(status: &ClusterStatus) -> String {
             node.replicas.to_string(),
             node.leaders.to_string(),
             ByteSize(node.bytes).to_string(),
-        ]
+        ];
+        if has_redis {
+            cells.push(cell(node.resp.as_ref()));
+        }
+        cells
     };
-    let header = header(["NODE", "STATE", "HTTP", "PEER", "ZONE", "REPLICAS", "LEADERS", "BYTES"]);
+    let mut header =
+        header(["NODE", "STATE", "HTTP", "PEER", "ZONE", "REPLICAS", "LEADERS", "BYTES"]);
+    if has_redis {
+        header.push("REDIS".to_owned());
+    }
     let rows: Vec<Vec<String>> =
         std::iter::once(header).chain(status.nodes.iter().map(row)).collect();
     table(&rows)

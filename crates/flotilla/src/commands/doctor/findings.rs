@@ -83,10 +83,33 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
 
 /// Risks that an operator may have accepted, so they do not change the exit code.
 pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
+    [old_api(facts), plain_clients(facts)].into_iter().flatten().collect()
+}
+
+fn plain_clients(facts: &Facts) -> Option<Finding> {
+    // `security` reports the nodes that need no credentials either.
+    let open = insecure_nodes(&facts.status);
+    let nodes = facts.metrics(["flotilla_plain_clients_allowed"]).into_iter();
+    let plain = nodes.filter(|(name, [is_allowed])| *is_allowed == 1.0 && !open.contains(name));
+    let names: Vec<&str> = plain.map(|(name, _)| name).collect();
+    if names.is_empty() {
+        return None;
+    }
+    let text = format!(
+        "clients may connect to {} without TLS: anyone who can read the network sees their tokens \
+         and data",
+        names.join(", ")
+    );
+    let fix = "give clients rediss:// or https:// URLs, then restart one node at a time without \
+               --insecure";
+    Some(Finding { check: "security", text, fix: Some(fix.to_owned()) })
+}
+
+fn old_api(facts: &Facts) -> Option<Finding> {
     let old = facts.responses().filter(|(_, node)| node.serves_old_api);
     let names: Vec<&str> = old.map(|(name, _)| name).collect();
     if names.is_empty() {
-        return Vec::new();
+        return None;
     }
     let text = format!(
         "the API of 0.1 is served by {}: without --host-names, any website can read and write \
@@ -95,7 +118,7 @@ pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
     );
     let fix = "when your programs are ready, restart each node with `flotilla serve --api 0.2`, \
                and list the names that clients use in --host-names, or they are refused";
-    vec![Finding { check: "api", text, fix: Some(fix.to_owned()) }]
+    Some(Finding { check: "api", text, fix: Some(fix.to_owned()) })
 }
 
 impl Facts {
@@ -561,7 +584,8 @@ fn security(facts: &Facts) -> Judgement {
         "give clients tokens and https:// URLs, then restart one node at a time without --insecure";
     let problem = (!open.is_empty())
         .then(|| (format!("anyone on the network has full access through {open}"), fix.to_owned()));
-    (problem.into_iter().collect(), Some("no node is open to the network".to_owned()))
+    let is_closed = plain_clients(facts).is_none();
+    (problem.into_iter().collect(), is_closed.then(|| "no node is open to the network".to_owned()))
 }
 
 fn stored_data(facts: &Facts) -> Judgement {
