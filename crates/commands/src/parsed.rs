@@ -48,7 +48,12 @@ pub enum ScriptCacheCommand {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConnectionCommand {
-    Hello { protocol: Option<Protocol>, credentials: Option<Credentials>, name: Option<String> },
+    Hello {
+        protocol: Option<Protocol>,
+        credentials: Option<Credentials>,
+        /// An invalid name is reported only if the credentials are right.
+        name: Option<Result<String, Value>>,
+    },
     Auth(Credentials),
     Select(Space),
     Quit,

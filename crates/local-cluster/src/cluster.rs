@@ -84,6 +84,10 @@ impl Cluster {
         self.nodes.iter().filter_map(|(spec, _)| spec.resp).collect()
     }
 
+    pub fn sentinel_addresses(&self) -> Vec<SocketAddr> {
+        self.nodes.iter().filter_map(|(spec, _)| spec.sentinel).collect()
+    }
+
     /// Waits until the shard of a key has a leader, and returns that node.
     pub async fn leader_of(&self, key: &str) -> anyhow::Result<usize> {
         let leader = |view: &ClusterStatus| {
@@ -353,6 +357,15 @@ pub fn redis_specs(directory: &Path, count: usize) -> anyhow::Result<Vec<NodeSpe
         .zip(&specs[count..])
         .map(|(spec, spare)| NodeSpec { resp: Some(spare.http), ..spec.clone() })
         .collect())
+}
+
+/// Gives each node a Sentinel on a free port.
+pub fn with_sentinels(mut specs: Vec<NodeSpec>) -> anyhow::Result<Vec<NodeSpec>> {
+    let addresses = free_addresses(specs.len(), None).context("finding free ports")?;
+    for (spec, address) in specs.iter_mut().zip(addresses) {
+        spec.sentinel = Some(address);
+    }
+    Ok(specs)
 }
 
 pub fn flags(words: &[&str]) -> Vec<OsString> {

@@ -32,6 +32,8 @@ pub struct NodeSpec {
     pub peer: SocketAddr,
     /// For Redis clients.
     pub resp: Option<SocketAddr>,
+    /// For Sentinel clients.
+    pub sentinel: Option<SocketAddr>,
     /// HTTP addresses of members. If there are none, the node creates a cluster.
     pub join: Vec<SocketAddr>,
     /// More flags of `serve`.
@@ -74,6 +76,7 @@ impl NodeSpec {
             http,
             peer,
             resp: None,
+            sentinel: None,
             join,
             flags: Vec::new(),
             wrapper: Vec::new(),
@@ -91,6 +94,9 @@ impl NodeSpec {
         flag("--peer-addr", self.peer.to_string());
         if let Some(address) = self.resp {
             flag("--resp-addr", address.to_string());
+        }
+        if let Some(address) = self.sentinel {
+            flag("--sentinel-addr", address.to_string());
         }
         if !self.join.is_empty() {
             let urls: Vec<String> =

@@ -106,6 +106,10 @@ pub enum Topic {
     Subscribers,
     Clients,
     Scripts,
+    /// Needs `Feature::Sentinels`.
+    Sentinels,
+    /// Needs `Feature::Sentinels`.
+    ClientCounts,
 }
 
 /// Has each member of the cluster once.

@@ -28,6 +28,7 @@ pub mod report;
 pub mod request;
 pub mod restore;
 pub mod scan;
+pub mod sentinel;
 pub mod session;
 pub mod stats;
 pub mod status;

@@ -13,6 +13,8 @@ pub struct NodeStats {
     pub proposals: u64,
     /// Mutations in the proposed entries.
     pub mutations: u64,
+    /// Those that delete expired keys.
+    pub expired_keys: u64,
     /// Leadership checks for reads.
     pub leadership_checks: u64,
     /// Linearizable reads.

@@ -94,7 +94,7 @@ impl<'a> Connection<'a> {
             if let Some(command) = alone
                 && !self.session.presence.is_cut_short()
             {
-                self.run_alone(command, transport).await?;
+                self.run_and_count_errors(command, transport).await?;
             }
             self.running.release();
             if is_unauthenticated {
@@ -169,6 +169,22 @@ impl<'a> Connection<'a> {
             return Ok(());
         }
         transport.wait_for_room().await
+    }
+
+    async fn run_and_count_errors(
+        &mut self,
+        accepted: Accepted,
+        transport: &mut dyn Transport,
+    ) -> Result<(), TransportError> {
+        let command = accepted.invocation.command;
+        let was_rejected = accepted.invocation.words.is_empty();
+        let errors_before = transport.replies().error_count();
+        self.run_alone(accepted, transport).await?;
+        let errors = transport.replies().error_count() - errors_before;
+        if errors > 0 && !was_rejected {
+            self.session.tools.note_failure(command, errors);
+        }
+        Ok(())
     }
 
     /// Runs a command that could not join the pipeline.

@@ -31,10 +31,17 @@ impl Session<'_> {
                     }
                     return Accepted { parsed, invocation: Invocation { command, words } };
                 }
-                Err(error) => (words.swap_remove(0), error),
+                Err(error) => {
+                    self.tools.note_rejection(&words);
+                    (words.swap_remove(0), error)
+                }
             },
-            Frame::Discarded(name, error) => (name, error),
+            Frame::Discarded(name, error) => {
+                self.tools.note_rejection(std::slice::from_ref(&name));
+                (name, error)
+            }
             Frame::Invalid(error) => {
+                self.tools.note_rejection(&[]);
                 self.has_ended = true;
                 (Bytes::new(), error)
             }
@@ -57,7 +64,8 @@ impl Session<'_> {
     }
 
     fn resolve(&mut self, words: &[Bytes]) -> Result<(&'static Command, Parsed), Value> {
-        let command = Command::find(words)?;
+        let command = Command::find(words)
+            .map_err(|error| self.refusal_of_cluster(words).unwrap_or(error))?;
         Ok((command, self.parse(command, words)?))
     }
 
@@ -66,7 +74,10 @@ impl Session<'_> {
             self.user.check_login(command.name)?;
         }
         let database = self.multi.database().unwrap_or(self.database);
-        let mut parsed = command.parse(words, self.limits, database);
+        let mut parsed = match self.refusal_of_cluster(words) {
+            Some(error) => Parsed::Reply(error),
+            None => command.parse(words, self.limits, database),
+        };
         if command.has(Flags::WATCH) && matches!(parsed, Parsed::Reply(_)) {
             self.multi.note_failed_watch();
         }

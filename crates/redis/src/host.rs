@@ -123,6 +123,17 @@ pub trait Tools {
         false
     }
 
+    /// Whether `CLUSTER` describes the nodes. Otherwise it fails, as on a single Redis server.
+    fn has_cluster_commands(&self) -> bool {
+        true
+    }
+
+    /// A command was refused before it ran. `words` may be incomplete.
+    fn note_rejection(&self, _words: &[Bytes]) {}
+
+    /// A command has run, and its reply has so many errors.
+    fn note_failure(&self, _command: &Command, _errors: u64) {}
+
     /// A command has passed its checks.
     fn accept(&mut self, _command: &'static Command, _words: &[Bytes], _database: Space) {}
 

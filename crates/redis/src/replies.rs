@@ -16,11 +16,12 @@ pub struct Replies {
     /// Follows the pieces.
     tail: Vec<u8>,
     pool: Pool,
+    error_count: u64,
 }
 
 impl Replies {
     pub fn new(pool: Pool) -> Replies {
-        Replies { pieces: VecDeque::new(), piece_bytes: 0, tail: Vec::new(), pool }
+        Replies { pieces: VecDeque::new(), piece_bytes: 0, tail: Vec::new(), pool, error_count: 0 }
     }
 
     /// Each item of an array is freed as soon as it is encoded, so a reply never exists twice.
@@ -32,7 +33,10 @@ impl Replies {
                     self.push(item, protocol);
                 }
             }
-            reply => reply.write(protocol, &mut self.tail),
+            reply => {
+                self.error_count += u64::from(matches!(reply, Value::Error(_)));
+                reply.write(protocol, &mut self.tail);
+            }
         }
         if self.tail.len() >= PIECE_BYTES {
             self.end_piece();
@@ -81,6 +85,11 @@ impl Replies {
     /// The bytes that count towards the shared limit.
     pub fn counted_bytes(&self) -> usize {
         self.piece_bytes
+    }
+
+    /// The errors so far, including those within arrays.
+    pub(crate) fn error_count(&self) -> u64 {
+        self.error_count
     }
 
     pub fn piece_count(&self) -> usize {

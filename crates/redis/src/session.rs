@@ -4,9 +4,10 @@ use crate::multi::Multi;
 use crate::presence::Presence;
 use crate::pubsub::Subscriptions;
 use crate::{Replies, Service, Status, Tools, User};
+use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{
-    CallRequest, ClientCommand, ConnectionCommand, Invocation, Limits, SubscriptionKind,
+    CallRequest, ClientCommand, Command, ConnectionCommand, Invocation, Limits, SubscriptionKind,
 };
 use flotilla_types::{Space, Timestamp};
 use std::rc::Rc;
@@ -66,6 +67,22 @@ impl<'a> Session<'a> {
         self.has_ended
     }
 
+    /// The error for `CLUSTER`, if it is switched off. Some programs search for this text.
+    pub(crate) fn refusal_of_cluster(&self, words: &[Bytes]) -> Option<Value> {
+        let is_cluster = matches!(words, [name, _, ..] if name.eq_ignore_ascii_case(b"cluster"));
+        let is_refused = is_cluster && !self.tools.has_cluster_commands();
+        is_refused.then(|| Value::error("This instance has cluster support disabled"))
+    }
+
+    /// Appends the reply to a command of a pipeline.
+    #[inline]
+    pub(crate) fn append_reply(&self, command: &Command, reply: Value, replies: &mut Replies) {
+        if matches!(reply, Value::Error(_)) {
+            self.tools.note_failure(command, 1);
+        }
+        replies.push(reply, self.protocol);
+    }
+
     /// Appends messages that are not replies, until they fill a piece or none is left. Then `cx` is
     /// woken by the next one.
     pub fn append_pushes(&mut self, cx: &mut Context<'_>, replies: &mut Replies) {
@@ -92,6 +109,7 @@ impl<'a> Session<'a> {
                 if let Some(credentials) = &credentials {
                     self.user.log_in(credentials)?;
                 }
+                let name = name.transpose()?;
                 self.user.check_login("hello")?;
                 self.protocol = protocol.unwrap_or(self.protocol);
                 if let Some(name) = name {

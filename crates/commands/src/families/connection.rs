@@ -99,7 +99,14 @@ fn hello(arguments: &Arguments) -> ParseResult {
                     (Some(Credentials { user: Some(user.clone()), token: token.clone() }), rest);
             }
             [option, word, rest @ ..] if is(option, "setname") => {
-                (client, options) = (Some(name(word, "Client names")?), rest)
+                let checked = name(word, "Client names");
+                // The first wrong option decides, and only the connection can check a password.
+                options = match &checked {
+                    Ok(_) => rest,
+                    Err(_) if credentials.is_some() => &[],
+                    Err(error) => return Err(error.clone()),
+                };
+                client = Some(checked);
             }
             [option, ..] => {
                 return Err(Value::error(format_args!(

@@ -1,8 +1,8 @@
 //! `flotilla demo`: starts a cluster of node processes on this machine.
 //!
-//! The HTTP ports are 7070, 7071 and so on if all of them are free, and the Redis ports start
-//! at 6380. Otherwise the system chooses the ports. With `--dir`, the next start uses the same HTTP
-//! ports.
+//! The HTTP ports are 7070, 7071 and so on if all of them are free. The Redis ports start at 6380,
+//! and the Sentinel ports at 26379. Otherwise the system chooses the ports. With `--dir`, the next
+//! start uses the same HTTP ports.
 
 mod chaos;
 
@@ -18,7 +18,7 @@ use flotilla_local_cluster::{
 };
 use flotilla_node::memory::BUDGET_BYTES_MIN;
 use flotilla_node::node::REMOVED;
-use flotilla_server::config::default_memory_bytes;
+use flotilla_server::config::{MASTER_NAME_DEFAULT, default_memory_bytes};
 use flotilla_types::ByteSize;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -27,6 +27,7 @@ use std::time::Duration;
 
 const FIRST_HTTP_PORT: u16 = 7070;
 const FIRST_REDIS_PORT: u16 = 6380;
+const FIRST_SENTINEL_PORT: u16 = 26379;
 const FIRST_PEER_PORT: u16 = 7170;
 const START_TIME_MAX: Duration = Duration::from_secs(60);
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
@@ -193,14 +194,19 @@ impl Demo {
             .context("cannot save the addresses")?;
         let binary = std::env::current_exe().context("cannot find this program")?;
         let has_usual_ports = addresses[0].0.port() == FIRST_HTTP_PORT;
-        let redis = free_addresses(addresses.len(), has_usual_ports.then_some(FIRST_REDIS_PORT))
-            .context("cannot find free ports")?;
+        let ports_from = |first| {
+            free_addresses(addresses.len(), has_usual_ports.then_some(first))
+                .context("cannot find free ports")
+        };
+        let redis = ports_from(FIRST_REDIS_PORT)?;
+        let sentinels = ports_from(FIRST_SENTINEL_PORT)?;
         let mut nodes = Vec::new();
         for (index, (http, peer)) in addresses.iter().enumerate() {
             // The first node creates the cluster, the others join it.
             let join = if index == 0 { Vec::new() } else { vec![addresses[0].0] };
             let spec = NodeSpec {
                 resp: Some(redis[index]),
+                sentinel: Some(sentinels[index]),
                 flags: vec!["--memory-bytes".into(), format!("{}MiB", memory.0 >> 20).into()],
                 ..NodeSpec::new(&format!("n{}", index + 1), dir, *http, *peer, join)
             };
@@ -242,18 +248,9 @@ impl Demo {
         print_line("\nTry, in another terminal:")?;
         print_line(&format!("  curl -X PUT {}/v1/kv/greeting -d 'hello'", url(0)))?;
         print_line(&format!("  curl {last}/v1/kv/greeting"))?;
-        if let Some(redis) = self.nodes[0].0.resp {
-            let ports: Vec<String> = self
-                .nodes
-                .iter()
-                .filter_map(|(spec, _)| Some(spec.resp?.port().to_string()))
-                .collect();
-            print_line(&format!(
-                "  redis-cli -p {} get greeting    # Redis ports: {}",
-                redis.port(),
-                ports.join(", ")
-            ))?;
-        }
+        self.print_redis_example("Redis", "get greeting", |spec| spec.resp)?;
+        let question = format!("sentinel get-master-addr-by-name {MASTER_NAME_DEFAULT}");
+        self.print_redis_example("Sentinel", &question, |spec| spec.sentinel)?;
         print_line(&format!("  flotilla cluster status --endpoint {}", url(0)))?;
         if let Some((_, Some(victim))) = self.nodes.get(2) {
             print_line(&format!(
@@ -265,6 +262,18 @@ impl Demo {
             Some(dir) => format!("\nData is kept in {}. Ctrl-C stops the cluster.", dir.display()),
             None => "\nCtrl-C stops the cluster and removes its data.".to_owned(),
         })
+    }
+
+    fn print_redis_example(
+        &self,
+        listener: &str,
+        command: &str,
+        address_of: fn(&NodeSpec) -> Option<SocketAddr>,
+    ) -> Result<(), CommandError> {
+        let addresses = self.nodes.iter().filter_map(|(spec, _)| address_of(spec));
+        let ports: Vec<String> = addresses.map(|address| address.port().to_string()).collect();
+        let all = ports.join(", ");
+        print_line(&format!("  redis-cli -p {} {command}    # {listener} ports: {all}", ports[0]))
     }
 
     /// Prints a message when a node ends. Returns only after an error.

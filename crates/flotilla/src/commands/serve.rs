@@ -107,6 +107,9 @@ fn announce(started: &Started) {
     if let Some(address) = &started.advertised_resp {
         lines.push(format!("Redis clients reach it at {address}"));
     }
+    if let Some(address) = &started.advertised_sentinel {
+        lines.push(format!("its Sentinel is at {address}"));
+    }
     lines.push(format!("its memory budget is {}", ByteSize(started.memory_bytes as u64)));
     if let Some(FirstAccess { admin, .. }) = &started.first_access {
         lines.push(format!("admin token, shown only once: {}", admin.as_str()));

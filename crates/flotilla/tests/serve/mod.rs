@@ -6,6 +6,7 @@ mod lost_writes;
 mod members;
 mod memory;
 mod output;
+mod sentinel;
 mod settings;
 
 use crate::{WAIT_MAX, block_on, wait_for};

@@ -1,8 +1,7 @@
 //! Answers a pipeline of gets from batches that it shares with other connections.
 
 use super::{Pipeline, Queued};
-use crate::Replies;
-use flotilla_api::redis::Protocol;
+use crate::{Replies, Session};
 use flotilla_types::{Feature, Key, Operation, ShardId};
 
 /// Larger values cost more than their requests.
@@ -26,7 +25,7 @@ impl Pipeline<'_> {
     }
 
     /// Answers and removes the commands before the first one that needs its own request.
-    pub(super) async fn run_batched_gets(&mut self, replies: &mut Replies, protocol: Protocol) {
+    pub(super) async fn run_batched_gets(&mut self, replies: &mut Replies, session: &Session<'_>) {
         if self.unbatched_runs > 0 {
             self.unbatched_runs -= 1;
             return;
@@ -54,7 +53,7 @@ impl Pipeline<'_> {
                 }
                 Err(failure) => service.failure_reply(failure),
             };
-            replies.push(reply, protocol);
+            session.append_reply(command.invocation.command, reply, replies);
             answered += 1;
         }
         self.commands.drain(..answered);

@@ -16,7 +16,7 @@ use crate::dispatch::Accepted;
 use crate::error::BatchError;
 use crate::{Service, Session, Transport, TransportError};
 use flotilla_api::redis::Value;
-use flotilla_commands::{CallRequest, Invocation, Parsed, Plan};
+use flotilla_commands::{CallRequest, Command, Invocation, Parsed, Plan};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_types::{Operation, ShardId};
 use std::collections::BTreeMap;
@@ -54,6 +54,13 @@ enum Lane {
     Own,
     Shard(ShardId),
     All,
+}
+
+/// A command in the batch with the index `at`.
+struct Placed<Part> {
+    command: &'static Command,
+    at: usize,
+    part: Part,
 }
 
 struct Answer {
@@ -150,7 +157,7 @@ impl<'a> Pipeline<'a> {
         let count = self.commands.len();
         let _space = self.window.begin_run();
         if self.can_batch_gets() {
-            self.run_batched_gets(transport.replies(), session.protocol).await;
+            self.run_batched_gets(transport.replies(), session).await;
         }
         if self.commands.iter().all(|command| command.plan.is_some()) {
             self.run_as::<TransactionBatch>(session, transport).await?;
@@ -179,9 +186,10 @@ impl<'a> Pipeline<'a> {
             }
         }
         if let Some(last) = self.commands.pop() {
+            let command = last.invocation.command;
             let presence = Rc::clone(&session.presence);
             let answer = presence.poll_during(pin!(B::run_alone(last, session)), transport).await;
-            transport.replies().push(self.reply_of(answer), session.protocol);
+            session.append_reply(command, self.reply_of(answer), transport.replies());
         }
         Ok(())
     }
@@ -198,7 +206,7 @@ impl<'a> Pipeline<'a> {
             presence.poll_during(pin!(B::run_all(&mut batches, session)), transport).await;
         // Later commands have already run, so they get their replies even if the transport fails.
         let mut room = Ok(());
-        for (at, part) in parts {
+        for Placed { command, at, part } in parts {
             let batch = &mut batches[at];
             let count = batch.command_count();
             let runs_again =
@@ -216,20 +224,20 @@ impl<'a> Pipeline<'a> {
                 }
                 Err(error) => Err(error.clone()),
             };
-            transport.replies().push(self.reply_of(answer), session.protocol);
+            session.append_reply(command, self.reply_of(answer), transport.replies());
         }
         room
     }
 
-    /// Takes the first commands. Returns their batches, and the index of each command's batch.
-    fn divide<B: Batch>(&mut self, session: &mut Session<'_>) -> (Vec<B>, Vec<(usize, B::Part)>) {
+    /// Takes the first commands. Returns their batches, and the place of each command.
+    fn divide<B: Batch>(&mut self, session: &mut Session<'_>) -> (Vec<B>, Vec<Placed<B::Part>>) {
         let lanes = B::lanes(&self.commands, &self.slots, self.service);
         assert!(!lanes.is_empty(), "each run makes progress");
         let mut batches =
             Vec::with_capacity(lanes.iter().filter(|lane| **lane == Lane::Own).count());
         let mut parts = Vec::with_capacity(lanes.len());
         let mut batch_of_lane = BTreeMap::new();
-        for (command, lane) in self.commands.drain(..lanes.len()).zip(lanes) {
+        for (queued, lane) in self.commands.drain(..lanes.len()).zip(lanes) {
             let at = match lane {
                 Lane::Own => batches.len(),
                 shared => *batch_of_lane.entry(shared).or_insert(batches.len()),
@@ -237,7 +245,8 @@ impl<'a> Pipeline<'a> {
             if at == batches.len() {
                 batches.push(B::empty(session));
             }
-            parts.push((at, batches[at].add(command)));
+            let command = queued.invocation.command;
+            parts.push(Placed { command, at, part: batches[at].add(queued) });
         }
         (batches, parts)
     }

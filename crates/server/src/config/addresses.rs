@@ -1,6 +1,9 @@
 //! Checks the addresses in the settings, and finds the defaults of the others.
 
-use super::{ConfigError, HTTP_PORT, PEER_PORT, RedisConfig, Settings, invalid};
+use super::{
+    ConfigError, HTTP_PORT, MASTER_NAME_DEFAULT, PEER_PORT, RedisConfig, SentinelConfig, Settings,
+    invalid,
+};
 use crate::host::route::source_address;
 use flotilla_api::secret;
 use flotilla_client::{Endpoint, look_up};
@@ -37,7 +40,12 @@ impl Addresses {
         let advertised_http = advertised("--advertise-http", given, "--http-addr", http, &routes)?;
         let given = settings.advertise_peer.clone();
         let advertised_peer = advertised("--advertise-peer", given, "--peer-addr", peer, &routes)?;
-        let redis = check_redis(settings, &[http, peer], &routes, &mut aliases)?;
+        let mut redis = check_redis(settings, &[http, peer], &routes, &mut aliases)?;
+        let sentinel =
+            check_sentinel(settings, redis.as_ref(), &[http, peer], &routes, &mut aliases)?;
+        if let Some(redis) = &mut redis {
+            redis.sentinel = sentinel;
+        }
         Ok(Addresses { http, peer, advertised_http, advertised_peer, redis, aliases })
     }
 
@@ -78,7 +86,48 @@ fn check_redis(
         return invalid("--resp-addr", address, expected);
     }
     let advertised = advertised("--advertise-resp", given, "--resp-addr", address, routes)?;
-    Ok(Some(RedisConfig { address, advertised, requires_tls: !settings.allows_plain(address) }))
+    Ok(Some(RedisConfig {
+        address,
+        advertised,
+        requires_tls: !settings.allows_plain(address),
+        has_cluster_commands: settings.resp_cluster.unwrap_or(true),
+        sentinel: None,
+    }))
+}
+
+fn check_sentinel(
+    settings: &Settings,
+    redis: Option<&RedisConfig>,
+    taken: &[SocketAddr],
+    routes: &Routes,
+    aliases: &mut Aliases,
+) -> Result<Option<SentinelConfig>, ConfigError> {
+    let mut given = settings.advertise_sentinel.clone();
+    let master_name = settings.sentinel_master_name.as_deref();
+    let Some(text) = &settings.sentinel_addr else {
+        return match (given, master_name) {
+            (Some(given), _) => invalid("--advertise-sentinel", given, "--sentinel-addr too"),
+            (_, Some(name)) => invalid("--sentinel-master-name", name, "--sentinel-addr too"),
+            (None, None) => Ok(None),
+        };
+    };
+    let Some(redis) = redis else { return invalid("--sentinel-addr", text, "--resp-addr too") };
+    let address = address("--sentinel-addr", text, aliases)?;
+    let has_port = address.port() != 0;
+    if has_port && (address == redis.address || taken.contains(&address)) {
+        let expected = "an address other than --http-addr, --peer-addr and --resp-addr";
+        return invalid("--sentinel-addr", address, expected);
+    }
+    if given.is_none() && has_port && address.ip() == redis.address.ip() {
+        let parts = redis.advertised.as_ref().and_then(|address| address.rsplit_once(':'));
+        given = parts.map(|(host, _)| format!("{host}:{}", address.port()));
+    }
+    Ok(Some(SentinelConfig {
+        address,
+        advertised: advertised("--advertise-sentinel", given, "--sentinel-addr", address, routes)?,
+        requires_tls: !settings.allows_plain(address),
+        master_name: master_name.unwrap_or(MASTER_NAME_DEFAULT).to_owned(),
+    }))
 }
 
 /// This machine's addresses on the routes to the members of `--join`. Names are looked up at most

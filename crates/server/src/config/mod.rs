@@ -41,6 +41,8 @@ const PEER_PORT: u16 = 7071;
 pub const SHARDS_DEFAULT: u32 = 6;
 /// Replicas of each shard of a new cluster.
 pub const REPLICAS_DEFAULT: u32 = 3;
+/// The name for which Sentinel clients ask.
+pub const MASTER_NAME_DEFAULT: &str = "mymaster";
 const THREADS_MAX: usize = 64;
 /// The loop of the node cannot keep more threads busy.
 const THREADS_DEFAULT_MAX: usize = 8;
@@ -117,6 +119,17 @@ pub struct RedisConfig {
     /// The default is the address of the listener.
     pub advertised: Option<String>,
     pub requires_tls: bool,
+    pub has_cluster_commands: bool,
+    pub sentinel: Option<SentinelConfig>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SentinelConfig {
+    pub address: SocketAddr,
+    /// The default is the address of the listener.
+    pub advertised: Option<String>,
+    pub requires_tls: bool,
+    pub master_name: String,
 }
 
 /// Where the audit log goes.
@@ -165,6 +178,16 @@ pub enum ConfigError {
 }
 
 impl ServerConfig {
+    /// Whether clients on other machines may connect without TLS.
+    pub(crate) fn has_plain_network_listener(&self) -> bool {
+        let redis = self.redis.as_ref();
+        let sentinel = redis.and_then(|redis| redis.sentinel.as_ref());
+        let mut listeners = vec![(self.http_addr, self.requires_tls)];
+        listeners.extend(redis.map(|redis| (redis.address, redis.requires_tls)));
+        listeners.extend(sentinel.map(|sentinel| (sentinel.address, sentinel.requires_tls)));
+        listeners.iter().any(|(address, requires_tls)| !requires_tls && !address.ip().is_loopback())
+    }
+
     /// Whether a node without a cluster and without `--join` may create one.
     pub(crate) fn check_may_create(&self) -> Result<(), ConfigError> {
         if let Some(first) = &self.first_node
@@ -257,8 +280,12 @@ impl Settings {
     }
 
     fn check_names(&self) -> Result<(), ConfigError> {
-        let names =
-            [("--name", &self.name), ("--first-node", &self.first_node), ("--zone", &self.zone)];
+        let names = [
+            ("--name", &self.name),
+            ("--first-node", &self.first_node),
+            ("--zone", &self.zone),
+            ("--sentinel-master-name", &self.sentinel_master_name),
+        ];
         for (setting, name) in names {
             if let Some(name) = name {
                 check_name(setting, name)?;

@@ -30,15 +30,31 @@ pub struct Settings {
     /// Address for Redis clients, such as 127.0.0.1:6380 [default: off].
     #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_RESP_ADDR")]
     pub resp_addr: Option<String>,
+    /// Whether Redis clients may use CLUSTER. With false, programs that detect a cluster see a
+    /// single Redis server [default: true].
+    #[arg(long, env = "FLOTILLA_RESP_CLUSTER", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    pub resp_cluster: Option<bool>,
+    /// Address where Redis Sentinel clients ask for a live node, such as 127.0.0.1:26379. Needs
+    /// --resp-addr [default: off].
+    #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_SENTINEL_ADDR")]
+    pub sentinel_addr: Option<String>,
+    /// The master name that Sentinel clients ask for [default: mymaster].
+    #[arg(long, value_name = "NAME", env = "FLOTILLA_SENTINEL_MASTER_NAME")]
+    pub sentinel_master_name: Option<String>,
     /// Address where others reach the HTTP API [default: --http-addr].
     #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_HTTP")]
     pub advertise_http: Option<String>,
     /// Address where other nodes reach this one [default: --peer-addr].
     #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_PEER")]
     pub advertise_peer: Option<String>,
-    /// Address where Redis cluster clients reach this node [default: --resp-addr].
+    /// Address where Sentinel clients and cluster clients reach this node [default: --resp-addr].
     #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_RESP")]
     pub advertise_resp: Option<String>,
+    /// Address where clients reach this node's Sentinel [default: --sentinel-addr, with the host of
+    /// --advertise-resp if both listen on the same host].
+    #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_SENTINEL")]
+    pub advertise_sentinel: Option<String>,
     /// Further host names of the HTTP API, such as that of a load balancer; IP addresses, localhost
     /// and advertised names always work.
     #[arg(long, value_name = "NAME,NAME", env = "FLOTILLA_HOST_NAMES", value_delimiter = ',')]
@@ -68,8 +84,8 @@ pub struct Settings {
     #[arg(hide_env_values = true, value_delimiter = ',', action = clap::ArgAction::Set)]
     #[serde(deserialize_with = "list")]
     pub first_users: Option<Vec<String>>,
-    /// Allow plain connections without credentials on addresses other than loopback. Only for
-    /// trusted networks.
+    /// Allow connections without TLS on addresses other than loopback. They need no credentials
+    /// either, unless you add --require-credentials. Only for trusted networks.
     #[arg(long, env = "FLOTILLA_INSECURE", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub insecure: Option<bool>,
@@ -84,7 +100,7 @@ pub struct Settings {
     /// [default: 30d].
     #[arg(long, value_name = "TIME", env = "FLOTILLA_CERTIFICATE_LIFETIME")]
     pub certificate_lifetime: Option<String>,
-    /// Refuse requests without credentials also on loopback. Create users with
+    /// Refuse requests without credentials also on loopback and with --insecure. Create users with
     /// `flotilla user create`.
     #[arg(long, env = "FLOTILLA_REQUIRE_CREDENTIALS", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]

@@ -165,3 +165,23 @@ fn errors_name_the_setting() {
     assert_eq!(join("http://[::1]:7070/"), "http://[::1]:7070");
     assert_eq!(join("db1:7070"), "http://db1:7070");
 }
+
+#[test]
+fn sentinel_needs_redis_and_its_own_address() {
+    let check = |text: &str| file::parse_settings(text).expect("known settings").check();
+    for (text, expected) in [
+        ("sentinel-addr = '127.0.0.1:1'", "--resp-addr too"),
+        ("advertise-sentinel = 'db1:1'", "--sentinel-addr too"),
+        ("sentinel-master-name = 'shop'", "--sentinel-addr too"),
+        ("sentinel-master-name = 'two words'", "letters, digits"),
+        ("resp-addr = '127.0.0.1:1'\nsentinel-addr = '127.0.0.1:1'", "an address other than"),
+    ] {
+        let error = check(text).expect_err(text).to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    let text = "resp-addr = '0.0.0.0:1'\nadvertise-resp = 'db1:3'\nsentinel-addr = '0.0.0.0:2'";
+    let redis = check(text).expect("valid settings").redis.expect("a listener");
+    let sentinel = redis.sentinel.expect("a Sentinel");
+    assert_eq!(sentinel.advertised.as_deref(), Some("db1:2"));
+    assert!(sentinel.requires_tls);
+}

@@ -42,6 +42,16 @@ struct StatsAnswer<'a> {
     node: &'a str,
     interval_ms: u64,
     samples: &'a VecDeque<StatsSample>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    counts: Option<ClusterCounts>,
+}
+
+/// Null stands for a count that is not available.
+#[derive(Serialize)]
+pub(super) struct ClusterCounts {
+    pub(super) keys: Option<u64>,
+    pub(super) connected_clients: Option<u64>,
+    pub(super) blocked_clients: Option<u64>,
 }
 
 impl RecentStats {
@@ -77,8 +87,8 @@ impl RecentStats {
         });
     }
 
-    pub(super) fn to_json(&self, node: &str) -> Bytes {
-        let answer = StatsAnswer { node, interval_ms: INTERVAL_MS, samples: &self.samples };
+    pub(super) fn to_json(&self, node: &str, counts: Option<ClusterCounts>) -> Bytes {
+        let answer = StatsAnswer { node, interval_ms: INTERVAL_MS, samples: &self.samples, counts };
         serde_json::to_vec(&answer).expect("plain data with text keys").into()
     }
 }
@@ -162,7 +172,8 @@ mod tests {
         for second in 1..=SAMPLES_MAX as u64 + 7 {
             stats.push(second, totals(&metrics));
         }
-        let json: serde_json::Value = serde_json::from_slice(&stats.to_json("n1")).expect("JSON");
+        let json: serde_json::Value =
+            serde_json::from_slice(&stats.to_json("n1", None)).expect("JSON");
         assert_eq!((&json["node"], &json["interval_ms"]), (&"n1".into(), &1_000.into()));
         let samples = json["samples"].as_array().expect("samples");
         assert_eq!(

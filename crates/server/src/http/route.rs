@@ -316,7 +316,8 @@ impl<'a> Route<'a> {
             Route::UserRotate(_) => Some(&["timeout", "now"]),
             Route::JoinTokenCreate => Some(&["timeout", "expires", "rotate"]),
             Route::KvDelete(_) | Route::Locate(_) => Some(&["timeout", "db"]),
-            Route::Join | Route::Stats => Some(&["timeout"]),
+            Route::Join => Some(&["timeout"]),
+            Route::Stats => Some(&["timeout", "counts"]),
             Route::JoinTokens | Route::Users | Route::UserCreate | Route::UserDelete(_) => {
                 Some(&["timeout"])
             }

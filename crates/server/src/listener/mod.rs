@@ -8,6 +8,7 @@
 //! | `options` | limits and timeouts |
 //! | `node`, `access`, `audit` | the node's interface, the user of a token, the audit log |
 //! | `per_thread`, `redis_metrics` | metrics that each thread counts separately |
+//! | `counts` | the keys and Redis clients of the whole cluster |
 //! | `client_socket` | limits the unsent bytes in the kernel |
 
 pub(crate) mod accept;
@@ -16,6 +17,7 @@ pub(crate) mod audit;
 pub mod bind;
 pub(crate) mod client_socket;
 pub(crate) mod clients;
+pub(crate) mod counts;
 pub(crate) mod node;
 pub(crate) mod options;
 pub(crate) mod per_thread;

@@ -28,9 +28,13 @@ pub struct ListenerOptions {
     pub tls: Option<Acceptor>,
     /// Whether plain connections are refused.
     pub requires_tls: bool,
+    /// Whether any listener of the node accepts plain connections from other machines.
+    pub has_plain_network_listener: bool,
     pub audit: Option<AuditLog>,
     pub redis_metrics: Arc<PerThread<RedisMetrics>>,
     pub scripts: Scripts,
+    /// Whether Redis clients may use `CLUSTER`.
+    pub has_cluster_commands: bool,
     pub memory: MemoryBudget,
     /// Longer values get 413.
     pub value_bytes_max: usize,
@@ -56,9 +60,11 @@ impl Default for ListenerOptions {
             secret_token: None,
             tls: None,
             requires_tls: false,
+            has_plain_network_listener: false,
             audit: None,
             redis_metrics: Arc::default(),
             scripts: Scripts::default(),
+            has_cluster_commands: true,
             memory: MemoryBudget::default(),
             value_bytes_max: VALUE_BYTES_DEFAULT_MAX,
             connections_max: 16_384,
@@ -71,6 +77,12 @@ impl Default for ListenerOptions {
 }
 
 impl ListenerOptions {
+    /// The options of a further listener. One that requires TLS requires credentials too.
+    pub(crate) fn with_tls_required(&self, requires_tls: bool) -> ListenerOptions {
+        let require_credentials = self.require_credentials || requires_tls;
+        ListenerOptions { requires_tls, require_credentials, ..self.clone() }
+    }
+
     /// The time between two checks of all connections, which is also the precision of the timeouts.
     pub(crate) fn sweep_interval(&self) -> Duration {
         let shortest = self.head_timeout.min(self.body_timeout).min(self.idle_timeout);

@@ -11,6 +11,12 @@ pub struct RedisMetrics {
     pub(crate) stats: Arc<Stats>,
     pub(crate) connections: Counter,
     pub(crate) accepted: Counter,
+    /// Connections over the limit.
+    pub(crate) refused: Counter,
+    /// Without the overhead of TLS.
+    pub(crate) received_bytes: Counter,
+    pub(crate) sent_bytes: Counter,
+    pub(crate) error_replies: Counter,
     pub(crate) commands_per_second: Counter,
     pub(crate) by_command: ByCommand,
     pub(crate) without_credentials: Counter,
@@ -24,6 +30,9 @@ pub(crate) struct ByCommand(Vec<CommandMetrics>);
 pub(crate) struct CommandMetrics {
     pub(crate) calls: Counter,
     pub(crate) nanos: Counter,
+    /// Refused before they ran. These are not among `calls`.
+    pub(crate) rejected: Counter,
+    pub(crate) failed: Counter,
 }
 
 impl Default for ByCommand {
@@ -83,10 +92,16 @@ impl Summable for RedisMetrics {
         self.stats.add(&other.stats);
         self.connections.add(other.connections.get());
         self.accepted.add(other.accepted.get());
+        self.refused.add(other.refused.get());
+        self.received_bytes.add(other.received_bytes.get());
+        self.sent_bytes.add(other.sent_bytes.get());
+        self.error_replies.add(other.error_replies.get());
         self.commands_per_second.add(other.commands_per_second.get());
         for (sum, part) in self.by_command.0.iter().zip(&other.by_command.0) {
             sum.calls.add(part.calls.get());
             sum.nanos.add(part.nanos.get());
+            sum.rejected.add(part.rejected.get());
+            sum.failed.add(part.failed.get());
         }
         self.without_credentials.add(other.without_credentials.get());
     }

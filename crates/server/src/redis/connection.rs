@@ -6,6 +6,7 @@ use super::activity::{Activity, Wait};
 use super::input::Input;
 use super::operator::{Addresses, Observer, client_id};
 use super::transport::SocketTransport;
+use crate::listener::ListenerOptions;
 use crate::listener::client_socket::ClientSocket;
 use crate::listener::clients::Client;
 use crate::tls::Socket;
@@ -32,11 +33,7 @@ pub(super) async fn serve(
         listener: socket.local_addr()?,
         descriptor: socket.as_raw_fd(),
     };
-    let socket = accept(server, socket).await?;
-    if server.options.requires_tls && matches!(socket, Socket::Plain(_)) {
-        return close(socket, b"-ERR this node needs TLS: use rediss:// or redis-cli --tls\r\n")
-            .await;
-    }
+    let Some(socket) = open(&server.options, socket).await? else { return Ok(()) };
     let listed = server.shared.tools.clients.add(client_id(server, client), addresses, task);
     let buffers = listed.buffers();
     let user = Box::new(Access::new(server, client, addresses.client.ip(), socket.client_key()));
@@ -62,19 +59,32 @@ pub(super) async fn serve(
 }
 
 /// Answers a connection over the limit.
-pub(super) async fn refuse(server: &RedisServer, socket: TcpStream) -> io::Result<()> {
-    let socket = tokio::time::timeout(CLOSE_TIME_MAX, accept(server, socket)).await??;
+pub(super) async fn refuse(options: &ListenerOptions, socket: TcpStream) -> io::Result<()> {
+    let socket = tokio::time::timeout(CLOSE_TIME_MAX, accept(options, socket)).await??;
     close(socket, b"-ERR max number of clients reached\r\n").await
 }
 
-async fn accept(server: &RedisServer, socket: TcpStream) -> io::Result<Socket> {
-    match &server.options.tls {
+/// `None` if the client lacks the required TLS. It has then received an error.
+pub(super) async fn open(
+    options: &ListenerOptions,
+    socket: TcpStream,
+) -> io::Result<Option<Socket>> {
+    let socket = accept(options, socket).await?;
+    if options.requires_tls && matches!(socket, Socket::Plain(_)) {
+        close(socket, b"-ERR this node needs TLS: use rediss:// or redis-cli --tls\r\n").await?;
+        return Ok(None);
+    }
+    Ok(Some(socket))
+}
+
+async fn accept(options: &ListenerOptions, socket: TcpStream) -> io::Result<Socket> {
+    match &options.tls {
         Some(tls) => Box::pin(Socket::accept(socket, tls)).await,
         None => Ok(Socket::Plain(socket)),
     }
 }
 
-async fn close(mut socket: Socket, last: &[u8]) -> io::Result<()> {
+pub(super) async fn close(mut socket: Socket, last: &[u8]) -> io::Result<()> {
     let close = async {
         socket.write_all(last).await?;
         socket.shutdown().await?;
@@ -96,6 +106,7 @@ async fn serve_commands(
         if transport.read(&mut input, wait, connection.session()).await? == 0 {
             break;
         }
+        server.metrics.received_bytes.add(input.bytes().len() as u64);
         connection.receive(input.bytes(), server.node.clock().now().wall, transport).await?;
     }
     Ok(())

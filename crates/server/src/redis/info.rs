@@ -111,14 +111,20 @@ fn lines_of_unreachable(server: &RedisServer) -> Vec<String> {
     server.node.unreachable_members().into_iter().filter_map(line).collect()
 }
 
-fn long_id(node: NodeId) -> String {
+/// The parts of HOST:PORT. An IPv6 address loses its brackets.
+pub(super) fn host_and_port(address: &str) -> (&str, &str) {
+    let (host, port) = address.rsplit_once(':').unwrap_or_default();
+    (host.trim_matches(['[', ']']), port)
+}
+
+pub(super) fn long_id(node: NodeId) -> String {
     format!("{:040x}", node.0)
 }
 
 impl Primary {
     fn new(id: NodeId, me: NodeId, address: &str) -> Primary {
-        let (host, port) = address.rsplit_once(':').unwrap_or_default();
-        let host = host.trim_matches(['[', ']']).to_owned();
+        let (host, port) = host_and_port(address);
+        let host = host.to_owned();
         let port = port.parse().unwrap_or_default();
         Primary { id: long_id(id), is_me: id == me, host, port, ranges: Vec::new() }
     }

@@ -10,6 +10,7 @@
 //! | `access` | the user of a connection |
 //! | `info` | `CLUSTER` |
 //! | `operator` | `CLIENT LIST`, `MONITOR`, `SLOWLOG`, `INFO`, `CONFIG` |
+//! | `sentinel` | a second listener, where clients ask for a live node |
 
 mod access;
 mod activity;
@@ -18,11 +19,13 @@ mod connection;
 mod info;
 mod input;
 mod operator;
+pub(crate) mod sentinel;
 mod transport;
 
 use crate::config::executor::executor_options;
 use crate::listener::ListenerOptions;
 use crate::listener::clients::Client;
+use crate::listener::counts::ClientCounts;
 use crate::listener::redis_metrics::RedisMetrics;
 use crate::listener::serve::{ConnectionQueue, Service, Tasks};
 use crate::runtime::handle::NodeHandle;
@@ -54,6 +57,8 @@ pub(crate) struct RedisShared {
     commands: OnceLock<Arc<Shared>>,
     tools: SharedTools,
     since: Instant,
+    /// 40 hexadecimal digits, new at each start.
+    run_id: String,
 }
 
 /// The state that the connections of one thread share.
@@ -76,13 +81,18 @@ struct RedisServer {
 }
 
 impl RedisShared {
-    pub(crate) fn new(advertised: String, options: ListenerOptions) -> Arc<RedisShared> {
+    pub(crate) fn new(
+        advertised: String,
+        options: ListenerOptions,
+        rng: &mut Rng,
+    ) -> Arc<RedisShared> {
         Arc::new(RedisShared {
             commands: OnceLock::new(),
             tools: SharedTools::new(options.memory.tool_bytes()),
             advertised,
             options,
             since: Instant::now(),
+            run_id: (0..40).map(|_| format!("{:x}", rng.below(16))).collect(),
         })
     }
 
@@ -153,6 +163,12 @@ impl RedisShared {
             flushed.scripts().clear();
             Bytes::new()
         });
+        let metrics = Arc::clone(&self.options.redis_metrics);
+        node.answer_questions(Topic::ClientCounts, move |_| {
+            let sum = metrics.sum();
+            ClientCounts { connected: sum.connections.get(), blocked: sum.stats.blocked.get() }
+                .encode()
+        });
         self.tools.clients.answer_questions(node, shared.blocked().clone());
         shared
     }
@@ -180,7 +196,8 @@ impl Service for RedisServer {
     }
 
     async fn refuse(self: Rc<Self>, socket: TcpStream, _from: IpAddr) {
-        let _ = connection::refuse(&self, socket).await;
+        self.metrics.refused.increment();
+        let _ = connection::refuse(&self.options, socket).await;
     }
 
     fn sweep_interval(&self) -> Duration {

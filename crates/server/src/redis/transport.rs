@@ -199,6 +199,7 @@ impl<'a> SocketTransport<'a> {
             return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
         }
         self.replies.advance(sent);
+        self.server.metrics.sent_bytes.add(sent as u64);
         self.buffers.note_replies(&self.replies);
         self.is_stalled = false;
         Poll::Ready(Ok(()))

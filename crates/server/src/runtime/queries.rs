@@ -108,6 +108,16 @@ impl NodeHandle {
         self.with_node(|node| node.view().is_lost())
     }
 
+    /// Whether this node reaches neither a majority of the members nor the control group's leader.
+    pub fn is_cut_off(&self) -> bool {
+        self.with_node(|node| node.view().is_cut_off())
+    }
+
+    /// The expired keys that leaders on this node have deleted.
+    pub fn expired_keys(&self) -> u64 {
+        self.with_node(|node| node.stats().expired_keys)
+    }
+
     /// The format level that the data directory must be marked with.
     pub fn data_format(&self) -> u32 {
         self.with_node(|node| node.view().data_format())

@@ -14,12 +14,13 @@ use crate::listener::accept::AcceptLoop;
 use crate::listener::bind::Listener;
 use crate::listener::serve::ConnectionQueue;
 use crate::redis::RedisShared;
+use crate::redis::sentinel::{Sentinel, SentinelSocket};
 use crate::runtime::driver::Driver;
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::relay::Relay;
 use flotilla_gateway::Admission;
 use flotilla_storage::store::StateStore;
-use flotilla_types::Rng;
+use flotilla_types::{NodeId, Rng};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -38,6 +39,9 @@ pub(super) struct Listeners {
     threads: Vec<AsyncThread>,
     /// One for each connection thread, until the node has started.
     waiting: Vec<oneshot::Sender<NodeStarted>>,
+    sentinel: Option<Arc<Sentinel>>,
+    /// Keeps the Sentinel up to date.
+    monitor: JoinSet<()>,
 }
 
 /// The servers of one thread.
@@ -59,6 +63,7 @@ struct RedisStart {
     shared: Arc<RedisShared>,
     queue: ConnectionQueue,
     rng: Rng,
+    sentinel: Option<(Arc<Sentinel>, ConnectionQueue)>,
 }
 
 impl Listeners {
@@ -82,6 +87,8 @@ impl Listeners {
             on_loop: None,
             threads,
             waiting: Vec::new(),
+            sentinel: None,
+            monitor: JoinSet::new(),
         })
     }
 
@@ -119,9 +126,12 @@ impl Listeners {
         rng: &mut Rng,
     ) {
         let mut redis = match redis {
-            Some(socket) => self.accept_redis(socket, rng),
+            Some(socket) => self.accept_redis(socket, driver.runtime().handle().id(), rng),
             None => Vec::new(),
         };
+        if let Some(sentinel) = self.sentinel.clone() {
+            self.monitor.spawn_local(sentinel.monitor(driver.runtime().handle().clone()));
+        }
         if let Some(servers) = &mut self.on_loop {
             servers.serve(driver.runtime().handle().clone(), redis.pop());
         }
@@ -131,6 +141,13 @@ impl Listeners {
             let _ =
                 thread.send(NodeStarted { relay: driver.add_relay(), redis: redis.pop(), done });
             let _ = is_done.await;
+        }
+    }
+
+    /// Sends the clients of Sentinels to other nodes.
+    pub(super) async fn withdraw(&self, node: &NodeHandle) {
+        if let Some(sentinel) = &self.sentinel {
+            sentinel.withdraw(node).await;
         }
     }
 
@@ -146,21 +163,41 @@ impl Listeners {
     }
 
     /// Returns one start for each thread that serves connections.
-    fn accept_redis(&mut self, socket: RedisSocket, rng: &mut Rng) -> Vec<RedisStart> {
+    fn accept_redis(&mut self, socket: RedisSocket, id: NodeId, rng: &mut Rng) -> Vec<RedisStart> {
         let options = ListenerOptions {
-            requires_tls: socket.requires_tls,
-            require_credentials: self.options.require_credentials || socket.requires_tls,
-            ..self.options.clone()
+            has_cluster_commands: socket.has_cluster_commands,
+            ..self.options.with_tls_required(socket.requires_tls)
         };
         let mut accept = AcceptLoop::new(Arc::clone(&self.admission), &options);
-        let shared = RedisShared::new(socket.advertised, options);
+        let shared = RedisShared::new(socket.advertised, options, rng);
         let mut starts = Vec::new();
         for _ in 0..self.threads.len().max(1) {
             let queue = accept.add_thread();
-            starts.push(RedisStart { shared: Arc::clone(&shared), queue, rng: rng.fork() });
+            let shared = Arc::clone(&shared);
+            starts.push(RedisStart { shared, queue, rng: rng.fork(), sentinel: None });
         }
         self.spawn(accept, socket.listener);
+        if let Some(socket) = socket.sentinel {
+            self.accept_sentinel(socket, id, shared, &mut starts);
+        }
         starts
+    }
+
+    fn accept_sentinel(
+        &mut self,
+        socket: SentinelSocket,
+        id: NodeId,
+        redis: Arc<RedisShared>,
+        starts: &mut [RedisStart],
+    ) {
+        let options = self.options.with_tls_required(socket.requires_tls);
+        let mut accept = AcceptLoop::new(Arc::clone(&self.admission), &options);
+        let sentinel = Sentinel::new(&socket, id, options, redis);
+        for start in starts {
+            start.sentinel = Some((Arc::clone(&sentinel), accept.add_thread()));
+        }
+        self.sentinel = Some(sentinel);
+        self.spawn(accept, socket.listener);
     }
 
     fn spawn(&mut self, accept: AcceptLoop, listener: Listener) {
@@ -179,8 +216,11 @@ impl Servers {
     }
 
     fn serve(&mut self, node: NodeHandle, redis: Option<RedisStart>) {
-        if let Some(RedisStart { shared, queue, rng }) = redis {
+        if let Some(RedisStart { shared, queue, rng, sentinel }) = redis {
             self.tasks.spawn_local(shared.serve(queue, node.clone(), rng));
+            if let Some((sentinel, queue)) = sentinel {
+                self.tasks.spawn_local(sentinel.serve(queue, node.clone()));
+            }
         }
         self.backend.set_started(node);
     }

@@ -31,6 +31,7 @@ use crate::http::Api01;
 use crate::listener::ListenerOptions;
 use crate::listener::audit::AuditLog;
 use crate::peer::{self, LinkOptions};
+use crate::redis::sentinel::turn_clients_away;
 use crate::runtime::driver::Driver;
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::{Parts, Runtime};
@@ -78,6 +79,8 @@ pub struct Started {
     pub advertised_peer: String,
     /// The address for Redis clients that it advertises, HOST:PORT.
     pub advertised_resp: Option<String>,
+    /// The address of its Sentinel that it advertises, HOST:PORT.
+    pub advertised_sentinel: Option<String>,
     /// Whether clients must use HTTPS.
     pub requires_tls: bool,
     pub requires_credentials: bool,
@@ -144,8 +147,10 @@ async fn start_and_serve(
     let mut data_dir = find_data_dir(&start.config)?;
     let api_01 = choose_api_01(&start.config, &data_dir);
     listeners.answer_probes(sockets.http, api_01.clone(), &start.progress);
+    let sentinel = sockets.redis.as_ref().and_then(|redis| redis.sentinel.as_ref());
     let opened = tokio::select! {
         () = &mut shutdown => return Ok(()),
+        never = turn_clients_away(sentinel) => match never {},
         opened = start.open_data(&mut data_dir, &sockets.peer) => opened?,
     };
     drop(start_lock);
@@ -153,7 +158,7 @@ async fn start_and_serve(
         api.warn();
     }
 
-    let started = start.describe(&opened.data);
+    let started = start.describe(&opened.data, sentinel.map(|socket| socket.advertised.clone()));
     let key = opened.key.clone();
     let mut driver = start.start_node(opened, &data_dir, &listeners)?;
     listeners.serve(&mut driver, sockets.redis, &mut start.rng).await;
@@ -258,6 +263,7 @@ impl Start {
             requires_tls: config.requires_tls,
             audit: audit.ok(),
             scripts: config.scripts,
+            has_plain_network_listener: config.has_plain_network_listener(),
             memory: config.limits.memory,
             value_bytes_max: config.limits.value_bytes_max.0 as usize,
             connections_max: file_limit::for_connections(config.limits.http_connections_max),
@@ -289,7 +295,7 @@ impl Start {
         Ok(opened)
     }
 
-    fn describe(&self, data: &NodeData) -> Started {
+    fn describe(&self, data: &NodeData, advertised_sentinel: Option<String>) -> Started {
         Started {
             name: data.identity.name.clone(),
             node: data.identity.node,
@@ -299,6 +305,7 @@ impl Start {
             advertised_http: self.profile.http.clone(),
             advertised_peer: self.profile.peer.clone(),
             advertised_resp: self.profile.resp.clone(),
+            advertised_sentinel,
             requires_tls: self.config.requires_tls,
             requires_credentials: self.config.require_credentials,
             data_dir: self.config.data_dir.clone(),

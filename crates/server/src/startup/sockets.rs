@@ -1,7 +1,8 @@
 //! Binds the sockets of a node, and derives the addresses and names under which it is known.
 
-use crate::config::ServerConfig;
+use crate::config::{SentinelConfig, ServerConfig};
 use crate::listener::bind::{BindError, Listener, listen, listen_for_clients};
+use crate::redis::sentinel::SentinelSocket;
 use flotilla_protocol::request::NodeProfile;
 use rustls::pki_types::DnsName;
 use std::net::SocketAddr;
@@ -26,6 +27,8 @@ pub(super) struct RedisSocket {
     /// HOST:PORT.
     pub(super) advertised: String,
     pub(super) requires_tls: bool,
+    pub(super) has_cluster_commands: bool,
+    pub(super) sentinel: Option<SentinelSocket>,
 }
 
 impl Sockets {
@@ -54,7 +57,28 @@ fn bind_redis(config: &ServerConfig) -> Result<Option<RedisSocket>, BindError> {
     let Some(redis) = &config.redis else { return Ok(None) };
     let (listener, address) = listen_for_clients("--resp-addr", redis.address, &config.aliases)?;
     let advertised = advertised(redis.advertised.as_deref(), address);
-    Ok(Some(RedisSocket { listener, advertised, requires_tls: redis.requires_tls }))
+    let sentinel = redis.sentinel.as_ref().map(|sentinel| bind_sentinel(sentinel, config));
+    Ok(Some(RedisSocket {
+        listener,
+        advertised,
+        requires_tls: redis.requires_tls,
+        has_cluster_commands: redis.has_cluster_commands,
+        sentinel: sentinel.transpose()?,
+    }))
+}
+
+fn bind_sentinel(
+    sentinel: &SentinelConfig,
+    config: &ServerConfig,
+) -> Result<SentinelSocket, BindError> {
+    let (listener, address) =
+        listen_for_clients("--sentinel-addr", sentinel.address, &config.aliases)?;
+    Ok(SentinelSocket {
+        listener,
+        advertised: advertised(sentinel.advertised.as_deref(), address),
+        requires_tls: sentinel.requires_tls,
+        master_name: sentinel.master_name.clone(),
+    })
 }
 
 fn advertised(given: Option<&str>, bound: SocketAddr) -> String {
@@ -64,12 +88,15 @@ fn advertised(given: Option<&str>, bound: SocketAddr) -> String {
 /// The names and addresses that clients may use for this node.
 pub(super) fn certificate_names(config: &ServerConfig, http: SocketAddr) -> Vec<String> {
     let mut names: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
+    let sentinel = config.redis.as_ref().and_then(|redis| redis.sentinel.as_ref());
     let bound = config.redis.iter().map(|redis| redis.address.ip()).chain([http.ip()]);
+    let bound = bound.chain(sentinel.map(|sentinel| sentinel.address.ip()));
     names.extend(bound.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));
     let advertised = config
         .redis
         .iter()
         .flat_map(|redis| &redis.advertised)
+        .chain(sentinel.and_then(|sentinel| sentinel.advertised.as_ref()))
         .chain(&config.advertise_http)
         .filter_map(|address| address.rsplit_once(':'));
     names.extend(advertised.map(|(host, _)| host.trim_matches(['[', ']']).to_owned()));

@@ -17,8 +17,9 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Ends the loop when the node has drained, or when the time for that is over.
 pub(super) async fn drain_and_stop(runtime: &Runtime, listeners: &mut Listeners) {
     tracing::info!("stopping: transferring leaders and finishing requests");
-    let began = Instant::now();
     let node = runtime.handle();
+    listeners.withdraw(node).await;
+    let began = Instant::now();
     listeners.close();
     // A group in a joint configuration may need this node's vote to leave it. Without the node it
     // could not elect a leader.

@@ -11,6 +11,8 @@ mod get_batches;
 mod many_keys;
 mod operator;
 mod pubsub;
+mod sentinel;
+mod single_server;
 mod slow_readers;
 mod spaces;
 

@@ -57,6 +57,15 @@ impl View<'_> {
         self.cluster.control_copy.misses_leader(&self.shards.control_group(), self.cx)
     }
 
+    /// Whether this node reaches neither a majority of the members nor the control group's leader.
+    pub fn is_cut_off(&self) -> bool {
+        let members = || self.cx.control.members();
+        let reached = members().filter(|(node, _)| self.is_reachable(*node)).count();
+        let leader = self.leader_of(GroupId::CONTROL);
+        let has_leader = leader.is_some_and(|node| self.is_reachable(node)) && !self.is_lost();
+        2 * reached <= members().count() && !has_leader
+    }
+
     /// Whether the control group's leader has not confirmed its list of users lately: it has just
     /// started, or is cut off.
     pub fn may_lack_users(&self) -> bool {

@@ -230,6 +230,7 @@ impl Replica {
         if let Ok((_, index)) = self.group.propose(batch.finish(time)) {
             turn.stats.proposals += 1;
             turn.stats.mutations += keys.len() as u64;
+            turn.stats.expired_keys += keys.len() as u64;
             leader.expiry.proposed = Some(index);
         }
     }

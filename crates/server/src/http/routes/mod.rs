@@ -14,6 +14,7 @@ mod openapi;
 mod read;
 mod rows;
 mod scan;
+mod stats;
 mod transaction;
 mod users;
 mod watch;
@@ -74,7 +75,7 @@ pub(super) async fn respond(
         Route::UserCreate => Box::pin(users::create(request, body)).await,
         Route::UserRotate(name) => Box::pin(users::rotate(request, name, body)).await,
         Route::UserDelete(name) => Box::pin(users::delete(request, name)).await,
-        Route::Stats => Ok(monitoring::stats(request.server)),
+        Route::Stats => Box::pin(stats::get(request)).await,
         Route::Livez => Ok(monitoring::livez()),
         Route::Readyz => monitoring::readyz(request.server),
         Route::Metrics => Ok(Box::pin(monitoring::metrics(request.server)).await),

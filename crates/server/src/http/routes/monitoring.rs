@@ -1,4 +1,4 @@
-//! `GET /livez`, `/readyz`, `/ca.pem`, `/metrics` and `/v1/stats`.
+//! `GET /livez`, `/readyz`, `/ca.pem` and `/metrics`.
 
 use crate::http::HttpServer;
 use crate::http::response::Response;
@@ -45,15 +45,11 @@ pub(super) async fn metrics(server: &HttpServer) -> Response {
         "Log lines that standard error did not accept.",
         crate::host::output::dropped_lines(),
     ));
+    exposition.sample(&Sample::gauge(
+        "flotilla_plain_clients_allowed",
+        "1 if clients on the network may connect without TLS.",
+        u64::from(server.options.has_plain_network_listener),
+    ));
     let text = exposition.into_text() + &server.backend.metrics().await;
     Response::new(StatusCode::OK, CONTENT_TYPE, text)
-}
-
-pub(super) fn stats(server: &HttpServer) -> Response {
-    let name = server.backend.name();
-    let mut response = Response::json(StatusCode::OK, server.shared.recent().to_json(&name));
-    if server.shared.open_to_any_site().is_some() {
-        response.headers = &[("access-control-allow-origin", "*")];
-    }
-    response
 }

@@ -186,6 +186,15 @@ impl Clients {
         });
     }
 
+    /// Closes all connections of this node, and returns their number.
+    pub(in crate::redis) fn close_all(&self) -> usize {
+        let entries = lock(&self.0);
+        for entry in entries.values() {
+            entry.task.abort();
+        }
+        entries.len()
+    }
+
     fn answer(&self, query: &ClientQuery, blocked: &Blocked) -> Value {
         let mut entries: Vec<_> = lock(&self.0).values().cloned().collect();
         entries.retain(|entry| entry.matches(query));

@@ -1,9 +1,8 @@
 //! Counts the keys of each database for `INFO`.
 
+use crate::listener::counts::count_keys;
 use crate::redis::RedisServer;
-use flotilla_gateway::ranges::{self, TimeLimit};
 use flotilla_protocol::counts::DatabaseCounts;
-use flotilla_protocol::request::Failure;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -34,9 +33,9 @@ impl KeyCount {
             return;
         }
         self.lock().began = Some(Instant::now());
-        let keys = match tokio::time::timeout(INFO_TIME_MAX, total_counts(server)).await {
-            Ok(Ok(counts)) => Some(counts),
-            _ => None,
+        let keys = match server.node.admission().admit() {
+            Ok(_permit) => count_keys(&server.node, INFO_TIME_MAX).await,
+            Err(_) => None,
         };
         self.lock().keys = keys;
     }
@@ -44,16 +43,4 @@ impl KeyCount {
     fn lock(&self) -> MutexGuard<'_, LastCount> {
         self.0.lock().expect("no thread panics with this lock")
     }
-}
-
-async fn total_counts(server: &RedisServer) -> Result<DatabaseCounts, Failure> {
-    let _permit = server.node.admission().admit()?;
-    let limit = TimeLimit::PerRequest(INFO_TIME_MAX);
-    let mut totals = DatabaseCounts::default();
-    for shard in ranges::count(&server.node, INFO_TIME_MAX).await? {
-        for (total, database) in totals.iter_mut().zip(server.service.databases()) {
-            *total += shard.keys_in(database, &server.node, limit).await?;
-        }
-    }
-    Ok(totals)
 }

@@ -43,7 +43,13 @@ pub(super) struct SharedTools {
     monitors: Monitors,
     slow_log: SlowLog,
     /// The counters at the last `CONFIG RESETSTAT`. Those of Prometheus never go back.
-    baseline: Mutex<RedisMetrics>,
+    baseline: Mutex<Baseline>,
+}
+
+#[derive(Default)]
+struct Baseline {
+    metrics: RedisMetrics,
+    expired_keys: u64,
 }
 
 impl SharedTools {
@@ -92,7 +98,9 @@ async fn run(
             "config|set"
         }
         OperatorCommand::ResetStatistics => {
-            *lock(&tools.baseline) = server.options.redis_metrics.sum();
+            let metrics = server.options.redis_metrics.sum();
+            let expired_keys = server.node.expired_keys();
+            *lock(&tools.baseline) = Baseline { metrics, expired_keys };
             "config|resetstat"
         }
     };

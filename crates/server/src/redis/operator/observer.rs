@@ -9,7 +9,9 @@ use super::slow_log::{Run, Sample};
 use crate::redis::{RedisServer, info};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::{ClientCommand, Command, Flags, OperatorCommand, ServerCommand};
+use flotilla_commands::{
+    ClientCommand, Command, Flags, LookupError, OperatorCommand, ServerCommand,
+};
 use flotilla_redis::{Status, Tools, UnreadProbe, User};
 use flotilla_types::{KeyAccess, KeyRange, Rights, Space};
 use futures_util::future::LocalBoxFuture;
@@ -92,6 +94,22 @@ impl Tools for Observer<'_> {
 
     fn is_killed(&self) -> bool {
         self.is_killed
+    }
+
+    fn has_cluster_commands(&self) -> bool {
+        self.server.options.has_cluster_commands
+    }
+
+    fn note_rejection(&self, words: &[Bytes]) {
+        self.server.metrics.error_replies.increment();
+        if let Ok(command) | Err(LookupError::WrongArity(command)) = Command::lookup(words) {
+            self.server.metrics.by_command.of(command).rejected.increment();
+        }
+    }
+
+    fn note_failure(&self, command: &Command, errors: u64) {
+        self.server.metrics.error_replies.add(errors);
+        self.server.metrics.by_command.of(command).failed.increment();
     }
 
     fn note_subscriber(&mut self, probe: UnreadProbe) {

@@ -2,7 +2,7 @@
 
 use super::expiring::Counted;
 use super::key_count::INFO_TIME_MAX;
-use super::lock;
+use super::{Baseline, lock};
 use crate::host::process::{own_cpu_times, peak_resident_bytes, resident_bytes};
 use crate::listener::redis_metrics::RedisMetrics;
 use crate::metrics::Counter;
@@ -54,7 +54,7 @@ fn is_named(section: &str, asked: &[Bytes]) -> bool {
     asked.iter().any(|word| word.eq_ignore_ascii_case(section.as_bytes()))
 }
 
-fn is_shown(section: &str, asked: &[Bytes]) -> bool {
+pub(in crate::redis) fn is_shown(section: &str, asked: &[Bytes]) -> bool {
     let has_defaults = asked.is_empty() || is_named("default", asked);
     (has_defaults && section != "Commandstats")
         || [section, "all", "everything"].into_iter().any(|name| is_named(name, asked))
@@ -73,11 +73,16 @@ pub(in crate::redis) fn info(
         ("Server", &|| identity(server)),
         ("Clients", &|| clients(&metrics, server)),
         ("Memory", &|| memory(server)),
-        ("Persistence", &|| "loading:0".to_owned()),
-        ("Stats", &|| totals(&metrics, &baseline) + &age(&expiring) + &subscriptions(server)),
+        // The Raft log is an append-only file.
+        ("Persistence", &|| "loading:0 aof_enabled:1".to_owned()),
+        ("Stats", &|| {
+            totals(&metrics, &baseline.metrics)
+                + &expiry(&expiring, &baseline, server)
+                + &subscriptions(server)
+        }),
         ("Replication", &|| "role:master connected_slaves:0".to_owned()),
         ("CPU", &cpu),
-        ("Commandstats", &|| commands(&metrics, &baseline)),
+        ("Commandstats", &|| commands(&metrics, &baseline.metrics)),
         ("Cluster", &|| "cluster_enabled:0".to_owned()),
         ("Keyspace", &|| keyspace(keys.unwrap_or_default(), &expiring)),
     ];
@@ -92,14 +97,15 @@ fn identity(server: &RedisServer) -> String {
     let os = std::env::consts::OS;
     let bits = usize::BITS;
     let process = std::process::id();
+    let run_id = &server.shared.run_id;
     let (_, port) = server.shared.advertised.rsplit_once(':').unwrap_or_default();
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
     let uptime = server.shared.since.elapsed().as_secs();
     let days = uptime / 86_400;
     format!(
         "redis_version:{REDIS_VERSION} flotilla_version:{version} redis_mode:standalone os:{os} \
-         arch_bits:{bits} process_id:{process} tcp_port:{port} server_time_usec:{now} \
-         uptime_in_seconds:{uptime} uptime_in_days:{days}"
+         arch_bits:{bits} process_id:{process} run_id:{run_id} tcp_port:{port} \
+         server_time_usec:{now} uptime_in_seconds:{uptime} uptime_in_days:{days}"
     )
 }
 
@@ -139,12 +145,17 @@ fn totals(metrics: &RedisMetrics, baseline: &RedisMetrics) -> String {
     let connections = since(&metrics.accepted, &baseline.accepted);
     let commands = since(&metrics.stats.commands, &baseline.stats.commands);
     let rate = metrics.commands_per_second.get();
+    let refused = since(&metrics.refused, &baseline.refused);
+    let received = since(&metrics.received_bytes, &baseline.received_bytes);
+    let sent = since(&metrics.sent_bytes, &baseline.sent_bytes);
+    let errors = since(&metrics.error_replies, &baseline.error_replies);
     let hits = since(&metrics.stats.hits, &baseline.stats.hits);
     let misses = since(&metrics.stats.misses, &baseline.stats.misses);
     format!(
         "total_connections_received:{connections} total_commands_processed:{commands} \
          instantaneous_ops_per_sec:{rate} evicted_keys:0 keyspace_hits:{hits} \
-         keyspace_misses:{misses} "
+         keyspace_misses:{misses} total_net_input_bytes:{received} total_net_output_bytes:{sent} \
+         rejected_connections:{refused} total_error_replies:{errors} "
     )
 }
 
@@ -166,21 +177,26 @@ fn commands(metrics: &RedisMetrics, baseline: &RedisMetrics) -> String {
     for command in Command::all() {
         let [now, before] = [metrics, baseline].map(|metrics| metrics.by_command.of(command));
         let calls = since(&now.calls, &before.calls);
-        if calls > 0 {
+        let rejected = since(&now.rejected, &before.rejected);
+        let failed = since(&now.failed, &before.failed);
+        if calls > 0 || rejected > 0 {
             let micros = since(&now.nanos, &before.nanos) / 1000;
-            let mean = micros as f64 / calls as f64;
+            let mean = micros as f64 / calls.max(1) as f64;
             let name = command.name;
-            fields +=
-                &format!("cmdstat_{name}:calls={calls},usec={micros},usec_per_call={mean:.2} ");
+            fields += &format!(
+                "cmdstat_{name}:calls={calls},usec={micros},usec_per_call={mean:.2},\
+                 rejected_calls={rejected},failed_calls={failed} "
+            );
         }
     }
     fields
 }
 
 /// This is not in the section of the keyspace, where clients take each line for a database.
-fn age(expiring: &Counted) -> String {
+fn expiry(expiring: &Counted, baseline: &Baseline, server: &RedisServer) -> String {
     let seconds = expiring.began.map_or(-1, |began| began.elapsed().as_secs() as i64);
-    format!("expires_age_seconds:{seconds} ")
+    let expired = server.node.expired_keys() - baseline.expired_keys;
+    format!("expired_keys:{expired} expires_age_seconds:{seconds} ")
 }
 
 fn keyspace(counts: DatabaseCounts, expiring: &Counted) -> String {

@@ -1,0 +1,126 @@
+//! The node that Sentinels name while processes fail.
+
+use super::{binary, wait_for};
+use crate::{WAIT_MAX, block_on};
+use flotilla_local_cluster::cluster::{Cluster, redis_specs, with_sentinels};
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+
+const ASK: &str = "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster";
+
+struct Client(BufReader<TcpStream>);
+
+impl Client {
+    fn send(address: Option<SocketAddr>, lines: &str) -> Client {
+        let mut socket = TcpStream::connect(address.expect("a listener")).expect("it listens");
+        socket.set_read_timeout(Some(WAIT_MAX)).expect("a socket");
+        socket.write_all(format!("{lines}\r\n").as_bytes()).expect("sent");
+        Client(BufReader::new(socket))
+    }
+
+    fn subscribe(cluster: &Cluster, node: usize) -> Client {
+        let mut client = Client::send(cluster.spec(node).sentinel, "PSUBSCRIBE +s*");
+        client.skip_to(":1");
+        client
+    }
+
+    fn skip_to(&mut self, start: &str) {
+        let mut lines = (&mut self.0).lines().map(|line| line.expect("a line in time"));
+        assert!(lines.any(|line| line.starts_with(start)), "closed before {start}");
+    }
+
+    fn read_until_closed(self) -> String {
+        std::io::read_to_string(self.0).expect("the node closes the connection")
+    }
+}
+
+fn start(dir: &Path, count: usize) -> Cluster {
+    let mut specs = redis_specs(dir, count).and_then(with_sentinels).expect("free ports");
+    specs[0].flags.push("--shards=2".into());
+    block_on(Cluster::start(&binary(), specs)).expect("a cluster")
+}
+
+fn ask(cluster: &Cluster, node: usize, line: &str) -> String {
+    Client::send(cluster.spec(node).sentinel, &format!("{line}\r\nQUIT")).read_until_closed()
+}
+
+/// Waits until the Sentinels of these nodes name the same one of them.
+fn agreed_master(cluster: &Cluster, nodes: &[usize]) -> usize {
+    wait_for("agreement of the Sentinels", || {
+        let replies: Vec<String> = nodes.iter().map(|node| ask(cluster, *node, ASK)).collect();
+        nodes.iter().copied().find(|node| {
+            let port = cluster.redis_addresses()[*node].port().to_string();
+            replies.iter().all(|reply| reply.contains(&port))
+        })
+    })
+}
+
+fn drain(cluster: &mut Cluster, node: usize) {
+    block_on(cluster.run(&["cluster", "drain", cluster.name(node)])).expect("it drains");
+}
+
+#[test]
+fn clients_leave_a_node_that_is_killed_frozen_stopped_or_drained() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = start(dir.path(), 4);
+    let all = [0, 1, 2, 3];
+    let status = block_on(cluster.run(&["cluster", "status"])).expect("a status");
+    assert!(String::from_utf8_lossy(&status).contains(&cluster.redis_addresses()[3].to_string()));
+    let faults: [fn(&mut Cluster, usize); _] = [
+        |cluster, node| cluster.kill(&[node]),
+        |cluster, node| cluster.signal(node, libc::SIGSTOP),
+        Cluster::stop_one,
+        drain,
+    ];
+    for fault in faults {
+        block_on(cluster.launch_missing()).expect("all nodes run");
+        let old = agreed_master(&cluster, &all);
+        let others: Vec<usize> = all.into_iter().filter(|node| *node != old).collect();
+        wait_for("three other Sentinels", || {
+            ask(&cluster, old, "SENTINEL SENTINELS mymaster").starts_with("*3").then_some(())
+        });
+        let subscribers: Vec<Client> =
+            others.iter().map(|node| Client::subscribe(&cluster, *node)).collect();
+        fault(&mut cluster, old);
+        let port = cluster.redis_addresses()[old].port();
+        for mut subscriber in subscribers {
+            subscriber.skip_to(&format!("master mymaster 127.0.0.1 {port}"));
+            subscriber.skip_to("+switch-master");
+            subscriber.skip_to(&format!("mymaster 127.0.0.1 {port} 127.0.0.1 "));
+        }
+        let new = agreed_master(&cluster, &others);
+        Client::send(cluster.spec(new).resp, "INCR faults").skip_to(":");
+        cluster.signal(old, libc::SIGCONT);
+    }
+}
+
+#[test]
+fn stopping_node_announces_its_successor() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = start(dir.path(), 3);
+    let old = agreed_master(&cluster, &[0, 1, 2]);
+    let mut subscriber = Client::subscribe(&cluster, old);
+    cluster.stop_one(old);
+    subscriber.skip_to("+switch-master");
+}
+
+#[test]
+fn node_that_is_cut_off_names_no_master_and_disconnects_its_clients() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let cluster = start(dir.path(), 3);
+    agreed_master(&cluster, &[0, 1, 2]);
+    let subscriber = Client::subscribe(&cluster, 0);
+    let mut client = Client::send(cluster.spec(0).resp, "PING");
+    client.skip_to("+PONG");
+    let signal_others = |signal| [1, 2].map(|node| cluster.signal(node, signal));
+    signal_others(libc::SIGSTOP);
+    subscriber.read_until_closed();
+    assert_eq!(client.read_until_closed(), "");
+    assert!(ask(&cluster, 0, ASK).starts_with("*-1"));
+    for line in ["HELLO 3", "PING", "SENTINEL MASTERS", "SENTINEL MASTER mymaster"] {
+        assert!(ask(&cluster, 0, line).contains("cut off"), "{line}");
+    }
+    signal_others(libc::SIGCONT);
+    agreed_master(&cluster, &[0, 1, 2]);
+}

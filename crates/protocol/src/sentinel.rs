@@ -1,0 +1,74 @@
+//! What the Sentinels of the nodes tell each other. It needs `Feature::Sentinels`.
+
+use crate::call::{Question, Topic};
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use flotilla_types::NodeId;
+use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
+use std::collections::BTreeMap;
+
+const FORMAT: u8 = 1;
+
+/// The whole state of one Sentinel. It replaces the previous announcement of that node.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Announcement {
+    pub node: NodeId,
+    pub master_name: String,
+    /// HOST:PORT.
+    pub sentinel_address: String,
+    /// HOST:PORT.
+    pub redis_address: String,
+    /// Whether clients may be sent to its node.
+    pub is_serving: bool,
+    /// Only for the buckets in which a client has asked.
+    pub choices: BTreeMap<Bucket, Choice>,
+}
+
+/// The clients whose addresses have the same hash. They get the same node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub struct Bucket(pub u8);
+
+/// The node of a bucket. Of two choices, the greater one wins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub struct Choice {
+    /// Rises with each failover. 0: the Sentinel may have missed a later choice.
+    pub epoch: u64,
+    pub node: NodeId,
+}
+
+impl Announcement {
+    /// Its answers are empty.
+    pub fn to_question(&self) -> Question {
+        Question { topic: Topic::Sentinels, body: encode_with_format(FORMAT, self) }
+    }
+
+    /// # Errors
+    /// If the body is damaged, or has another format.
+    pub fn decode(body: Bytes) -> Result<Announcement, DecodeError> {
+        decode_with_format(FORMAT, "announcement of a Sentinel", body)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn announcement_keeps_its_encoding() {
+        let announcement = Announcement {
+            node: NodeId(7),
+            master_name: "m".to_owned(),
+            sentinel_address: "s:1".to_owned(),
+            redis_address: "r:2".to_owned(),
+            is_serving: true,
+            choices: [(Bucket(3), Choice { epoch: 4, node: NodeId(5) })].into(),
+        };
+        let body = Bytes::from_static(
+            b"\x01\x07\0\0\0\0\0\0\0\x01\0\0\0m\x03\0\0\0s:1\x03\0\0\0r:2\x01\
+              \x01\0\0\0\x03\x04\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0",
+        );
+        assert_eq!(announcement.to_question().body, body);
+        assert!((0..body.len()).all(|end| Announcement::decode(body.slice(..end)).is_err()));
+        assert_eq!(Announcement::decode(body).ok(), Some(announcement));
+    }
+}

@@ -1,0 +1,240 @@
+//! What one Sentinel knows about the others, and which node it names to each client.
+//!
+//! A client belongs to a bucket by its IP address. A bucket gets a node when its first client asks,
+//! and keeps it while that node serves. Each Sentinel adopts the greatest choice among those whose
+//! node serves by its own knowledge. It never overrules a choice that it cannot adopt, so a broken
+//! link between two nodes does not send clients back and forth.
+
+#[cfg(test)]
+mod tests;
+
+use flotilla_protocol::sentinel::{Announcement, Bucket, Choice};
+use flotilla_types::{Instant, NodeId, Rng};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::time::Duration;
+
+const BUCKETS: u64 = 64;
+/// A Sentinel repeats its announcement this often.
+pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
+/// An announcement is valid for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(4);
+/// Within this time, each Sentinel that is reachable has been heard.
+const LEARN_TIME_MAX: Duration = Duration::from_millis(1500);
+/// After such a gap between two observations, the others may have given up on this node.
+const PAUSE_MIN: Duration = Duration::from_millis(800);
+
+pub(super) struct Directory {
+    own: Announcement,
+    peers: BTreeMap<NodeId, Peer>,
+    phase: Phase,
+    observed: Instant,
+    /// A node is not ready during some elections, which must not move its clients.
+    was_ready: bool,
+    is_stopping: bool,
+}
+
+pub(super) struct Peer {
+    pub(super) announcement: Announcement,
+    pub(super) is_up: bool,
+    heard: Instant,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// It cannot tell which nodes serve, and names none.
+    CutOff,
+    /// It may have missed a failover, and waits for the other Sentinels.
+    Learning {
+        since: Instant,
+    },
+    Current,
+}
+
+/// What the node knows about itself and the others.
+pub(super) struct Observation {
+    pub(super) other_members: BTreeSet<NodeId>,
+    pub(super) unreachable: Vec<NodeId>,
+    pub(super) is_cut_off: bool,
+    pub(super) is_ready: bool,
+    /// It is neither draining nor leaving.
+    pub(super) is_active: bool,
+}
+
+/// The node that a client should use.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Master {
+    pub(super) choice: Choice,
+    /// HOST:PORT for Redis clients.
+    pub(super) address: String,
+}
+
+/// All Sentinels must agree on this function.
+pub(super) fn bucket_of(client: IpAddr) -> Bucket {
+    let address = match client {
+        // `localhost` may resolve to either.
+        IpAddr::V6(Ipv6Addr::LOCALHOST) => Ipv4Addr::LOCALHOST.to_ipv6_mapped(),
+        IpAddr::V4(address) => address.to_ipv6_mapped(),
+        IpAddr::V6(address) => address,
+    };
+    Bucket(Rng::new(crc32c::crc32c(&address.octets()).into()).below(BUCKETS) as u8)
+}
+
+impl Directory {
+    pub(super) fn new(own: Announcement) -> Directory {
+        Directory {
+            own,
+            peers: BTreeMap::new(),
+            phase: Phase::CutOff,
+            observed: Instant::ZERO,
+            was_ready: false,
+            is_stopping: false,
+        }
+    }
+
+    pub(super) fn own(&self) -> &Announcement {
+        &self.own
+    }
+
+    /// Includes those that are down.
+    pub(super) fn peers(&self) -> impl ExactSizeIterator<Item = &Peer> {
+        self.peers.values()
+    }
+
+    pub(super) fn live_peers(&self) -> impl Iterator<Item = &Announcement> {
+        self.peers().filter(|peer| peer.is_up).map(|peer| &peer.announcement)
+    }
+
+    pub(super) fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    pub(super) fn observed_at(&self) -> Instant {
+        self.observed
+    }
+
+    /// Whether the node is cut off, and may have clients that a Sentinel has sent to it.
+    pub(super) fn strands_clients(&self) -> bool {
+        self.phase == Phase::CutOff && self.was_ready
+    }
+
+    /// Changes whenever subscribers or other Sentinels must be notified.
+    pub(super) fn visible_state(&self) -> impl PartialEq + use<> {
+        let peers: Vec<_> = self.live_peers().map(|peer| (peer.node, peer.is_serving)).collect();
+        (self.phase, self.own.is_serving, self.own.choices.clone(), peers)
+    }
+
+    /// `None` also if the bucket has no node yet, or if this process has just been paused.
+    pub(super) fn master_of(&self, bucket: Bucket, now: Instant) -> Option<Master> {
+        if self.phase != Phase::Current || self.was_paused(now) {
+            return None;
+        }
+        let choice = *self.own.choices.get(&bucket)?;
+        let chosen = self.serving().find(|serving| serving.node == choice.node)?;
+        Some(Master { choice, address: chosen.redis_address.clone() })
+    }
+
+    /// Gives the bucket a node, unless it has one.
+    pub(super) fn assign(&mut self, bucket: Bucket) {
+        if self.phase != Phase::Current {
+            return;
+        }
+        let Some(node) = self.choose_node(bucket) else { return };
+        let is_first = self.live_peers().all(|peer| !peer.choices.contains_key(&bucket));
+        let epoch = if is_first { 1 } else { 0 };
+        self.own.choices.entry(bucket).or_insert(Choice { epoch, node });
+    }
+
+    pub(super) fn handle_announcement(&mut self, announcement: Announcement, now: Instant) {
+        let node = announcement.node;
+        if node == self.own.node {
+            return;
+        }
+        if announcement.master_name == self.own.master_name {
+            self.peers.insert(node, Peer { announcement, is_up: true, heard: now });
+        } else {
+            self.peers.remove(&node);
+        }
+        self.revise_choices();
+    }
+
+    pub(super) fn handle_observation(&mut self, seen: &Observation, now: Instant) {
+        self.peers.retain(|node, _| seen.other_members.contains(node));
+        for (node, peer) in &mut self.peers {
+            if seen.unreachable.contains(node) || now.saturating_since(peer.heard) >= SILENCE_MAX {
+                peer.is_up = false;
+            }
+        }
+        self.phase = self.next_phase(seen, now);
+        self.observed = self.observed.max(now);
+        if self.phase != Phase::Current {
+            // Whatever the others choose meanwhile must win.
+            for choice in self.own.choices.values_mut() {
+                choice.epoch = 0;
+            }
+        }
+        self.was_ready |= seen.is_ready;
+        self.own.is_serving =
+            self.was_ready && seen.is_active && !seen.is_cut_off && !self.is_stopping;
+        self.revise_choices();
+    }
+
+    pub(super) fn handle_stop(&mut self) {
+        self.is_stopping = true;
+        self.own.is_serving = false;
+        self.revise_choices();
+    }
+
+    fn was_paused(&self, now: Instant) -> bool {
+        now.saturating_since(self.observed) >= PAUSE_MIN
+    }
+
+    fn next_phase(&self, seen: &Observation, now: Instant) -> Phase {
+        let since = match self.phase {
+            _ if seen.is_cut_off => return Phase::CutOff,
+            _ if self.was_paused(now) => now,
+            Phase::CutOff => now,
+            Phase::Learning { since } => since,
+            Phase::Current => return Phase::Current,
+        };
+        let was_heard = |node| self.peers.get(node).is_some_and(|peer| peer.heard > since);
+        let has_heard_all = seen.other_members.iter().all(was_heard);
+        if has_heard_all || now.saturating_since(since) >= LEARN_TIME_MAX {
+            Phase::Current
+        } else {
+            Phase::Learning { since }
+        }
+    }
+
+    fn serving(&self) -> impl Iterator<Item = &Announcement> {
+        self.live_peers().chain([&self.own]).filter(|sentinel| sentinel.is_serving)
+    }
+
+    /// By rendezvous hashing, so Sentinels that choose at the same time choose the same node.
+    fn choose_node(&self, bucket: Bucket) -> Option<NodeId> {
+        let salt = Rng::new(bucket.0.into()).next_u64();
+        let nodes = self.serving().map(|sentinel| sentinel.node);
+        nodes.max_by_key(|node| Rng::new(node.0 ^ salt).next_u64())
+    }
+
+    /// Adopts the greater choices of the others, and replaces the nodes that no longer serve.
+    fn revise_choices(&mut self) {
+        if self.phase != Phase::Current {
+            return;
+        }
+        let serving: BTreeSet<NodeId> = self.serving().map(|sentinel| sentinel.node).collect();
+        let known = self.live_peers().chain([&self.own]).flat_map(|sentinel| &sentinel.choices);
+        let mut choices = BTreeMap::new();
+        for (&bucket, &choice) in known.filter(|(_, choice)| serving.contains(&choice.node)) {
+            let greatest = choices.entry(bucket).or_insert(choice);
+            *greatest = choice.max(*greatest);
+        }
+        for (&bucket, &failed) in &self.own.choices {
+            choices.entry(bucket).or_insert_with(|| match self.choose_node(bucket) {
+                Some(node) => Choice { epoch: failed.epoch.saturating_add(1), node },
+                None => failed,
+            });
+        }
+        self.own.choices = choices;
+    }
+}

@@ -1,0 +1,167 @@
+use super::*;
+
+const STEP: Duration = Duration::from_millis(100);
+
+/// Sentinels whose node ids are their positions.
+struct Network {
+    directories: Vec<Directory>,
+    broken_links: BTreeSet<[u64; 2]>,
+    frozen: Option<u64>,
+    now: Instant,
+}
+
+fn started(node: u64) -> Directory {
+    Directory::new(Announcement {
+        node: NodeId(node),
+        master_name: "m".to_owned(),
+        sentinel_address: format!("n{node}:26379"),
+        redis_address: format!("n{node}:6379"),
+        is_serving: false,
+        choices: BTreeMap::new(),
+    })
+}
+
+impl Network {
+    /// Each bucket has asked the last Sentinel.
+    fn new(size: u64) -> Network {
+        let directories = (0..size).map(started).collect();
+        let mut network =
+            Network { directories, broken_links: [].into(), frozen: None, now: Instant::ZERO };
+        network.run(20);
+        network.ask(size - 1);
+        network.run(1);
+        network
+    }
+
+    fn is_linked(&self, link: [u64; 2]) -> bool {
+        let [a, b] = link;
+        let is_broken = self.broken_links.contains(&[a.min(b), a.max(b)]);
+        !is_broken && self.frozen.is_none_or(|frozen| !link.contains(&frozen))
+    }
+
+    fn run(&mut self, steps: usize) {
+        let size = self.directories.len() as u64;
+        let running: Vec<u64> = (0..size).filter(|node| self.frozen != Some(*node)).collect();
+        for _ in 0..steps {
+            self.now = self.now + STEP;
+            for &node in &running {
+                let others = (0..size).filter(|other| *other != node).map(NodeId);
+                let (linked, unreachable): (Vec<_>, Vec<_>) =
+                    others.clone().partition(|other| self.is_linked([node, other.0]));
+                let seen = Observation {
+                    other_members: others.collect(),
+                    is_cut_off: linked.len() < unreachable.len(),
+                    unreachable,
+                    is_ready: true,
+                    is_active: true,
+                };
+                self.directories[node as usize].handle_observation(&seen, self.now);
+                for other in linked {
+                    let announcement = self.directories[node as usize].own().clone();
+                    self.directories[other.0 as usize].handle_announcement(announcement, self.now);
+                }
+            }
+        }
+    }
+
+    /// The node of each bucket. Empty if the Sentinel names none.
+    fn ask(&mut self, sentinel: u64) -> Vec<u64> {
+        let directory = &mut self.directories[sentinel as usize];
+        let node_of = |bucket| {
+            directory.assign(bucket);
+            Some(directory.master_of(bucket, self.now)?.choice.node.0)
+        };
+        (0..BUCKETS as u8).map(Bucket).filter_map(node_of).collect()
+    }
+
+    fn assert_all_answer(&mut self, expected: &[u64]) {
+        for sentinel in 0..self.directories.len() as u64 {
+            assert_eq!(self.ask(sentinel), expected, "Sentinel {sentinel}");
+        }
+    }
+}
+
+#[test]
+fn clients_are_spread_and_all_sentinels_agree() {
+    for size in [1, 3, 5] {
+        let mut network = Network::new(size);
+        let nodes = network.ask(0);
+        network.assert_all_answer(&nodes);
+        let clients = (0..=255).map(|host| nodes[bucket_of([10, 0, 0, host].into()).0 as usize]);
+        for node in 0..size {
+            let count = clients.clone().filter(|chosen| *chosen == node).count() as u64;
+            assert!(count > 256 / size / 3, "node {node} of {size} has {count} clients");
+        }
+    }
+}
+
+#[test]
+fn forms_of_one_address_share_a_bucket() {
+    let forms = ["127.0.0.1", "::ffff:127.0.0.1", "::1"];
+    let buckets = forms.map(|form| bucket_of(form.parse().expect("an address")));
+    assert_eq!(buckets, [buckets[0]; 3]);
+}
+
+#[test]
+fn only_the_clients_of_a_failed_node_move_and_they_do_not_return() {
+    for restarts in [false, true] {
+        let mut network = Network::new(5);
+        let before = network.ask(1);
+        network.frozen = Some(0);
+        network.run(20);
+        let after = network.ask(1);
+        assert!(before.iter().zip(&after).all(|(old, new)| (*old == 0) == (old != new)));
+        if restarts {
+            network.directories[0] = started(0);
+        }
+        network.frozen = None;
+        for _ in 0..20 {
+            let answers = network.ask(0);
+            assert!(answers.is_empty() || answers == after, "it gives no outdated answer");
+            network.run(1);
+        }
+        network.assert_all_answer(&after);
+    }
+}
+
+#[test]
+fn minority_names_no_node_and_its_choices_lose_afterwards() {
+    let mut network = Network::new(5);
+    network.broken_links = [[0, 3], [0, 4], [1, 3], [1, 4], [2, 3], [2, 4]].into();
+    // The minority notices one of its broken links before the others.
+    network.directories[4].peers.remove(&NodeId(0));
+    network.directories[4].revise_choices();
+    network.run(5);
+    assert!(network.ask(3).is_empty() && network.ask(4).is_empty());
+    let majority = network.ask(0);
+    assert_eq!(BTreeSet::from_iter(majority.clone()), [0, 1, 2].into());
+    network.broken_links.clear();
+    network.run(20);
+    network.assert_all_answer(&majority);
+}
+
+#[test]
+fn one_broken_link_does_not_send_clients_back_and_forth() {
+    let mut network = Network::new(3);
+    network.broken_links.insert([0, 1]);
+    network.run(5);
+    let choices = |network: &Network| -> Vec<_> {
+        network.directories.iter().map(|directory| directory.own.choices.clone()).collect()
+    };
+    let settled = choices(&network);
+    network.run(50);
+    assert_eq!(choices(&network), settled);
+    network.broken_links.clear();
+    network.run(5);
+    let nodes = network.ask(2);
+    network.assert_all_answer(&nodes);
+}
+
+#[test]
+fn sentinel_with_another_master_name_is_ignored() {
+    let mut network = Network::new(3);
+    network.directories[0].own.master_name = "other".to_owned();
+    network.run(2);
+    assert_eq!(network.ask(0), [0; BUCKETS as usize]);
+    assert_eq!(BTreeSet::from_iter(network.ask(1)), [1, 2].into());
+}

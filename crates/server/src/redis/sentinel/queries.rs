@@ -1,0 +1,165 @@
+//! The replies to `SENTINEL`, `INFO` and `ROLE`.
+
+use super::Sentinel;
+use super::directory::{Directory, Master, Peer};
+use crate::redis::info::{host_and_port, lines, long_id};
+use crate::redis::operator::statistics::is_shown;
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_redis::REDIS_VERSION;
+use flotilla_types::NodeId;
+use tokio::sync::watch::Ref;
+
+const HELP: &[&str] = &[
+    "SENTINEL <subcommand> [<name>]. Subcommands are:",
+    "GET-MASTER-ADDR-BY-NAME <name>: Returns the host and port of the node for this client",
+    "MASTER <name>, MASTERS: Describes that node",
+    "SENTINELS <name>: Lists the other Sentinels",
+    "REPLICAS <name>, SLAVES <name>: Returns an empty list",
+    "CKQUORUM <name>: Fails if this Sentinel knows no node that serves",
+    "MYID: Returns the id of this Sentinel",
+];
+
+/// The cluster as one client sees it. It locks the directory.
+pub(super) struct View<'a> {
+    pub(super) directory: Ref<'a, Directory>,
+    pub(super) master: Option<&'a Master>,
+}
+
+pub(super) fn no_master() -> Value {
+    Value::error(
+        "this Sentinel knows no node that serves: its own is starting, leaving or cut off from \
+         the majority; ask another Sentinel",
+    )
+}
+
+impl<'a> View<'a> {
+    pub(super) fn new(sentinel: &'a Sentinel, master: Option<&'a Master>) -> View<'a> {
+        View { directory: sentinel.directory.borrow(), master }
+    }
+
+    pub(super) fn master_name(&self) -> &str {
+        &self.directory.own().master_name
+    }
+
+    /// `words` follow `SENTINEL`. The subcommands with "primary" are those of Valkey.
+    pub(super) fn answer(&self, words: &[Bytes]) -> Result<Value, Value> {
+        let Some((subcommand, arguments)) = words.split_first() else {
+            return Err(Value::error("wrong number of arguments for 'sentinel' command"));
+        };
+        let subcommand = String::from_utf8_lossy(subcommand).to_ascii_lowercase();
+        match (subcommand.as_str(), arguments) {
+            ("get-master-addr-by-name" | "get-primary-addr-by-name", [name]) => {
+                Ok(self.address_of(name))
+            }
+            ("masters" | "primaries", []) => Ok(Value::Array(vec![self.describe_master()?])),
+            ("master" | "primary" | "sentinels" | "replicas" | "slaves" | "ckquorum", [name])
+                if name != self.master_name() =>
+            {
+                Err(Value::error("No such master with that name"))
+            }
+            ("master" | "primary", [_]) => self.describe_master(),
+            ("sentinels", [_]) => {
+                Ok(Value::Array(self.directory.peers().map(describe_peer).collect()))
+            }
+            ("replicas" | "slaves", [_]) => Ok(Value::Array(Vec::new())),
+            ("ckquorum", [_]) => Ok(self.check_quorum()),
+            ("myid", []) => Ok(Value::bulk(long_id(self.directory.own().node))),
+            ("help", []) => Ok(Value::Array(HELP.iter().copied().map(Value::Status).collect())),
+            ("failover" | "monitor" | "remove" | "reset" | "set" | "config" | "flushconfig", _) => {
+                Err(Value::error(
+                    "this Sentinel is read-only: to move the clients of a node, restart the node \
+                     or run `flotilla cluster drain`",
+                ))
+            }
+            _ => Err(Value::error(format_args!(
+                "unknown subcommand or wrong number of arguments for '{subcommand:.128}'. Try \
+                 SENTINEL HELP."
+            ))),
+        }
+    }
+
+    pub(super) fn role(&self) -> Value {
+        let names = Value::Array(vec![Value::bulk(self.master_name())]);
+        Value::Array(vec![Value::bulk("sentinel"), names])
+    }
+
+    pub(super) fn info(&self, asked: &[Bytes]) -> Value {
+        let own = self.directory.own();
+        let version = env!("CARGO_PKG_VERSION");
+        let id = long_id(own.node);
+        let (_, port) = host_and_port(&own.sentinel_address);
+        let server = format!(
+            "redis_version:{REDIS_VERSION} flotilla_version:{version} redis_mode:sentinel \
+             run_id:{id} tcp_port:{port}"
+        );
+        let (status, address) = match self.master {
+            Some(master) => ("ok", &master.address),
+            None => ("sdown", &own.redis_address),
+        };
+        let name = self.master_name();
+        let count = self.directory.peers().len() + 1;
+        let sentinel = format!(
+            "sentinel_masters:1 sentinel_tilt:0 \
+             master0:name={name},status={status},address={address},slaves=0,sentinels={count}"
+        );
+        let sections = [("Server", server), ("Sentinel", sentinel)];
+        let shown = sections.iter().filter(|(name, _)| is_shown(name, asked));
+        let texts: Vec<String> =
+            shown.map(|(name, fields)| format!("# {name}\r\n{}", lines(fields))).collect();
+        Value::Text(texts.join("\r\n"))
+    }
+
+    /// After null, clients ask the next Sentinel. After an error, some give up.
+    fn address_of(&self, name: &Bytes) -> Value {
+        match self.master {
+            Some(master) if name == self.master_name() => {
+                let (host, port) = host_and_port(&master.address);
+                Value::Array(vec![Value::bulk(host), Value::bulk(port)])
+            }
+            _ => Value::NullArray,
+        }
+    }
+
+    fn describe_master(&self) -> Result<Value, Value> {
+        let Master { choice, address } = self.master.ok_or_else(no_master)?;
+        let others = self.directory.peers().len();
+        let mut fields = instance(self.master_name(), choice.node, address);
+        fields.extend([
+            ("flags", Value::bulk("master")),
+            ("role-reported", Value::bulk("master")),
+            ("config-epoch", Value::bulk(choice.epoch)),
+            ("num-slaves", Value::bulk(0)),
+            ("num-other-sentinels", Value::bulk(others)),
+            // One Sentinel suffices to move clients.
+            ("quorum", Value::bulk(1)),
+        ]);
+        Ok(Value::Map(fields))
+    }
+
+    fn check_quorum(&self) -> Value {
+        let usable = self.directory.live_peers().count() + 1;
+        match self.master {
+            Some(_) => Value::Line(format!("OK {usable} usable Sentinels.").into()),
+            None => Value::Error(format!("NOQUORUM {usable} usable Sentinels. No node serves.")),
+        }
+    }
+}
+
+fn describe_peer(Peer { announcement, is_up, .. }: &Peer) -> Value {
+    let node = announcement.node;
+    let mut fields = instance(&long_id(node), node, &announcement.sentinel_address);
+    let flags = if *is_up { "sentinel" } else { "s_down,sentinel,disconnected" };
+    fields.push(("flags", Value::bulk(flags)));
+    Value::Map(fields)
+}
+
+fn instance(name: &str, node: NodeId, address: &str) -> Vec<(&'static str, Value)> {
+    let (host, port) = host_and_port(address);
+    vec![
+        ("name", Value::bulk(name)),
+        ("ip", Value::bulk(host)),
+        ("port", Value::bulk(port)),
+        ("runid", Value::bulk(long_id(node))),
+    ]
+}

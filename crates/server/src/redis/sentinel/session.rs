@@ -1,0 +1,204 @@
+//! The commands of one connection to a Sentinel. Those that Redis has too use its parsers.
+
+use super::SentinelServer;
+use super::directory::{Master, bucket_of};
+use super::events::Subscriber;
+use super::queries::{View, no_master};
+use crate::listener::access::{Identity, identify};
+use crate::listener::clients::Client;
+use bytes::Bytes;
+use flotilla_api::Token;
+use flotilla_api::redis::{Protocol, Value};
+use flotilla_commands::{
+    ClientCommand, Command, ConnectionCommand, Credentials, Flags, Limits, Parsed, PubSubCommand,
+    ServerCommand,
+};
+use flotilla_protocol::access::TokenHash;
+use flotilla_protocol::sentinel::Bucket;
+use flotilla_redis::REDIS_VERSION;
+use flotilla_types::{Space, Timestamp};
+use std::net::IpAddr;
+
+/// Besides `SENTINEL`.
+const COMMANDS: &[&str] = &[
+    "auth",
+    "client|getname",
+    "client|id",
+    "client|setinfo",
+    "client|setname",
+    "echo",
+    "hello",
+    "info",
+    "ping",
+    "psubscribe",
+    "punsubscribe",
+    "quit",
+    "role",
+    "subscribe",
+    "unsubscribe",
+];
+/// None of these commands has a value or a deadline.
+const LIMITS: Limits = Limits { value_bytes_max: 0, now: Timestamp(0) };
+
+pub(super) struct Session<'a> {
+    server: &'a SentinelServer,
+    client: &'a Client,
+    bucket: Bucket,
+    protocol: Protocol,
+    name: String,
+    subscriber: Subscriber,
+    output: Vec<u8>,
+    has_ended: bool,
+}
+
+impl<'a> Session<'a> {
+    pub(super) fn new(server: &'a SentinelServer, client: &'a Client, from: IpAddr) -> Session<'a> {
+        Session {
+            server,
+            client,
+            bucket: bucket_of(from),
+            protocol: Protocol::default(),
+            name: String::new(),
+            subscriber: Subscriber::default(),
+            output: Vec::new(),
+            has_ended: false,
+        }
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    pub(super) fn is_subscribed(&self) -> bool {
+        self.subscriber.is_subscribed()
+    }
+
+    pub(super) fn take_output(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.output)
+    }
+
+    pub(super) fn end_with(&mut self, error: &Value) {
+        error.write(self.protocol, &mut self.output);
+        self.has_ended = true;
+    }
+
+    pub(super) async fn handle_command(&mut self, words: &[Bytes]) {
+        let master = self.handle_change().await;
+        let replies = self.run(words, master.as_ref()).unwrap_or_else(|error| vec![error]);
+        self.append(replies);
+    }
+
+    /// Sends a subscriber what has changed. Returns the client's node.
+    pub(super) async fn handle_change(&mut self) -> Option<Master> {
+        let SentinelServer { sentinel, node, .. } = self.server;
+        let master = sentinel.find_master(self.bucket, node).await;
+        // It would wait in vain here, while another Sentinel may know a node.
+        self.has_ended |= master.is_none() && self.subscriber.awaits_failover();
+        let messages = self.subscriber.catch_up(&View::new(sentinel, master.as_ref()));
+        self.append(messages);
+        master
+    }
+
+    fn append(&mut self, values: Vec<Value>) {
+        for value in values {
+            value.write(self.protocol, &mut self.output);
+        }
+    }
+
+    fn run(&mut self, words: &[Bytes], master: Option<&Master>) -> Result<Vec<Value>, Value> {
+        let sentinel = &self.server.sentinel;
+        if let [name, arguments @ ..] = words
+            && name.eq_ignore_ascii_case(b"sentinel")
+        {
+            return Ok(vec![View::new(sentinel, master).answer(arguments)?]);
+        }
+        let command = Command::find(words)?;
+        if !COMMANDS.contains(&command.name) {
+            return Err(not_for_sentinels(command));
+        }
+        // Some clients stay with the first Sentinel that passes their handshake.
+        if master.is_none() && matches!(command.name, "hello" | "ping") {
+            return Err(no_master());
+        }
+        let expects_messages = self.protocol == Protocol::Resp2 && self.is_subscribed();
+        let reply = match command.parse(words, LIMITS, Space::DEFAULT) {
+            Parsed::Reply(error @ Value::Error(_)) => error,
+            _ if command.name == "role" => View::new(sentinel, master).role(),
+            _ if command.has(Flags::PING) && expects_messages => {
+                let text = words.get(1).cloned().unwrap_or_default();
+                Value::Array(vec![Value::bulk("pong"), Value::Bulk(text)])
+            }
+            Parsed::Reply(reply) => reply,
+            Parsed::Server(ServerCommand::Info(asked)) => View::new(sentinel, master).info(&asked),
+            Parsed::PubSub(PubSubCommand::Subscribe(kind, names)) => {
+                return self.subscriber.subscribe(kind, &names);
+            }
+            Parsed::PubSub(PubSubCommand::Unsubscribe(kind, names)) => {
+                return Ok(self.subscriber.unsubscribe(kind, names));
+            }
+            Parsed::Connection(call) => self.change(call)?,
+            _ => not_for_sentinels(command),
+        };
+        Ok(vec![reply])
+    }
+
+    fn change(&mut self, call: ConnectionCommand) -> Result<Value, Value> {
+        let id = Value::Integer(self.client.id() as i64);
+        match call {
+            ConnectionCommand::Hello { protocol, credentials, name } => {
+                if let Some(credentials) = &credentials {
+                    self.log_in(credentials);
+                }
+                if let Some(name) = name {
+                    self.name = name?;
+                }
+                self.protocol = protocol.unwrap_or(self.protocol);
+                return Ok(hello(self.protocol, id));
+            }
+            ConnectionCommand::Auth(credentials) => self.log_in(&credentials),
+            ConnectionCommand::Quit => self.has_ended = true,
+            ConnectionCommand::Client(ClientCommand::Id) => return Ok(id),
+            ConnectionCommand::Client(ClientCommand::SetName(name)) => self.name = name,
+            ConnectionCommand::Client(ClientCommand::GetName) => {
+                return Ok(if self.name.is_empty() {
+                    Value::Null
+                } else {
+                    Value::bulk(&self.name)
+                });
+            }
+            // Nothing shows the library of `CLIENT SETINFO` here.
+            _ => {}
+        }
+        Ok(Value::OK)
+    }
+
+    /// Any password is accepted, because none is needed. A valid token exempts the connection from
+    /// the limit on unauthenticated ones.
+    fn log_in(&self, credentials: &Credentials) {
+        let Ok(token) = Token::parse(&String::from_utf8_lossy(&credentials.token)) else { return };
+        let SentinelServer { sentinel, node, .. } = self.server;
+        let identity = identify(TokenHash(token.sha256()), &sentinel.options, node);
+        if matches!(identity, Identity::Local | Identity::User { .. }) {
+            self.client.mark_authenticated();
+        }
+    }
+}
+
+fn hello(protocol: Protocol, id: Value) -> Value {
+    Value::Map(vec![
+        ("server", Value::bulk("redis")),
+        ("version", Value::bulk(REDIS_VERSION)),
+        ("proto", Value::Integer(protocol as i64)),
+        ("id", id),
+        ("mode", Value::bulk("sentinel")),
+        ("modules", Value::Array(Vec::new())),
+    ])
+}
+
+fn not_for_sentinels(command: &Command) -> Value {
+    Value::error(format_args!(
+        "unknown command '{}': this is the Sentinel port; use a Sentinel client, or the port of \
+         --resp-addr",
+        command.name
+    ))
+}
