@@ -148,6 +148,21 @@ async function loadOwnTraffic() {
   state.here = node;
 }
 
+const COUNT_LABELS = { keys: "keys", connected_clients: "Redis clients", blocked_clients: "blocked clients" };
+/** Each count asks all shards and all nodes. */
+const COUNTS_POLL_MS = 3000;
+
+/** Updates the counts of the cluster. Returns the time until the next update. */
+async function pollCounts() {
+  // `pollCluster` reports failures, and asks for a token.
+  if (state.here === null || state.failures > 0) return POLL_MS;
+  const { counts } = await requestJson("v1/stats?counts=true").catch(() => ({ counts: {} }));
+  const figure = ([name, label]) =>
+    make("div", null, make("dt", null, label), make("dd", null, known(counts[name], (number) => number.toLocaleString("en"))));
+  draw("counts", counts, () => Object.entries(COUNT_LABELS).map(figure));
+  return COUNTS_POLL_MS;
+}
+
 async function loadMetrics() {
   const text = await (await request("metrics")).text();
   showMemory(text);
@@ -236,12 +251,15 @@ const HEALTH_LEVELS = {
   down: { look: "bad", mark: "✕", name: "Down" },
 };
 
+/** The parts of a message, with the commands between backticks as code. */
+const withCode = (text) => text.split("`").map((part, at) => (at % 2 === 1 ? make("code", null, part) : part));
+
 function showHealth({ level, summary, problems }) {
   const { look, mark, name } = HEALTH_LEVELS[level];
   byId("health").className = `notice ${look}`;
   draw("health", [level, summary, problems], () => [
-    make("p", null, make("b", { class: "mark", "aria-hidden": "true" }, mark), ` ${name}: ${summary}`),
-    problems.length > 0 ? make("ul", null, ...problems.map((problem) => make("li", null, problem))) : "",
+    make("p", null, make("b", { class: "mark", "aria-hidden": "true" }, mark), ...withCode(` ${name}: ${summary}`)),
+    problems.length > 0 ? make("ul", null, ...problems.map((problem) => make("li", null, ...withCode(problem)))) : "",
   ]);
   document.title = `Flotilla: ${name}`;
   announce([`${name}: ${summary}`, ...problems]);
@@ -251,7 +269,7 @@ let announced = "";
 
 /** Announces the health to screen readers if it changes, apart from durations. */
 function announce(words) {
-  const text = words.join(". ");
+  const text = words.join(". ").replaceAll("`", "");
   const lasting = text.replace(/ for \d+ (s|min|h|days)/g, "");
   if (lasting === announced) return;
   announced = lasting;
@@ -289,7 +307,8 @@ const known = (value, format) => (value === undefined || value === null ? "–" 
 function nodeRow(node, hasOtherVersions) {
   const { figures } = node;
   const number = (value, format = formatRate) => make("td", { class: "number" }, known(value, format));
-  const notes = [state.here === node.name ? "this node" : null, state.cluster.control.leader === node.name ? "control leader" : null];
+  const redis = node.resp ? `Redis ${node.resp}` : null;
+  const notes = [redis, state.here === node.name ? "this node" : null, state.cluster.control.leader === node.name ? "control leader" : null];
   return make("tr", { class: `node ${node.state}` },
     make("th", { scope: "row" },
       make("span", { class: `swatch ${colorOf(node.name)}`, "aria-hidden": "true" }), node.name, " ",
@@ -834,7 +853,8 @@ function showItems(items) {
   byId("item-rows").replaceChildren(...items.map((item, at) => itemRow(at, scan.keys[at], item)));
   byId("items").hidden = items.length === 0;
   const page = scan.cursors.length + 1;
-  byId("scan-result").textContent = items.length === 0 ? "no keys" : `page ${page}, ${count(items.length, "key")}${scan.next ? "" : ", the last page"}`;
+  const none = scan.prefix.endsWith("*") ? "no keys: a prefix is not a pattern, so try it without the *" : "no keys";
+  byId("scan-result").textContent = items.length === 0 ? none : `page ${page}, ${count(items.length, "key")}${scan.next ? "" : ", the last page"}`;
   byId("page-back").disabled = scan.cursors.length === 0;
   byId("page-next").disabled = scan.next === null;
 }
@@ -952,3 +972,4 @@ listenToDatabase();
 listenToScans();
 listenToWatches();
 repeat(pollCluster);
+repeat(pollCounts);
