@@ -8,7 +8,9 @@ use crate::fault_run::{self, Nodes};
 use crate::options::{Options, RunContext};
 use crate::report::Report;
 use crate::scenario::compare_types::{instructions, lasting, sizes};
-use crate::scenario::failover::{clock_jump, expiry_events, job_queues, locks, survivors};
+use crate::scenario::failover::{
+    clock_jump, expiry_events, job_queues, locks, sentinel, survivors,
+};
 use crate::scenario::limits::{backlogs, commands, linear};
 use crate::scenario::{
     apps, bulk, cold, compare_etcd, compare_redis, compare_types, dashboard, idle, large_set,
@@ -284,6 +286,12 @@ pub const RUNS: &[Run] = &[
         about: "real Redis libraries through a load balancer (apps/install)",
         options: "",
         kind: Custom(|context, report| Box::pin(apps::run(context, report))),
+    },
+    Run {
+        name: "sentinel",
+        about: "applications with Sentinel URLs while their own node fails (apps/install, gitea)",
+        options: "--rounds 2 --think-time 200ms",
+        kind: Custom(|context, report| Box::pin(sentinel::run(context, report))),
     },
     Run {
         name: "locks",

@@ -21,7 +21,13 @@ fn run(command: &str) -> Report {
     let is_alone = run.name.ends_with("pressure")
         || matches!(
             run.name,
-            "cold" | "job-queues" | "failover" | "large-commands" | "backlogs" | "linear-work"
+            "cold"
+                | "job-queues"
+                | "sentinel"
+                | "failover"
+                | "large-commands"
+                | "backlogs"
+                | "linear-work"
         );
     let _alone = is_alone.then(|| MACHINE.write());
     let _shared = (!is_alone).then(|| MACHINE.read());
@@ -237,6 +243,12 @@ fn many_keys() {
 #[ignore = "needs crates/harness/apps/install"]
 fn apps() {
     expect_no_faults("apps");
+}
+
+#[test]
+#[ignore = "needs gitea and crates/harness/apps/install"]
+fn sentinel() {
+    expect_no_faults("sentinel --rounds 1");
 }
 
 #[test]

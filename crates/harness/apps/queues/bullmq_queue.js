@@ -3,9 +3,9 @@
 import { existsSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Queue, Worker } from "bullmq";
+import { logError, produce } from "./producer.js";
 
 const connection = { url: process.env.REDIS_URL };
-const logError = (error) => console.error(error.message);
 const queue = new Queue("jobs", { connection }).on("error", logError);
 // A job whose worker got no reply has stalled. By default, its second stall fails it.
 const options = { lockDuration: 5000, stalledInterval: 2500, maxStalledCount: 100 };
@@ -17,11 +17,6 @@ for (let worker = 0; worker < 2; worker++) {
   new Worker("jobs", work, { ...options, connection, concurrency: 2 }).on("error", logError);
 }
 
-process.stdin.resume();
-for (let number = 0; !process.stdin.readableEnded; number++) {
-  await queue
-    .add("job", { number }, { delay: number % 10 === 0 ? 500 : 0, removeOnComplete: 1000 })
-    .then(() => console.log(`acknowledged ${number}`), logError);
-  await sleep(Number(process.argv[2]));
-}
-console.log("stopped");
+await produce((number) =>
+  queue.add("job", { number }, { delay: number % 10 === 0 ? 500 : 0, removeOnComplete: 1000 }),
+);

@@ -45,6 +45,11 @@ impl Jobs {
         self.completions.len()
     }
 
+    /// Whether the workers have reached the end of the queue.
+    pub fn has_completed_last(&self) -> bool {
+        self.acknowledged.last().is_some_and(|job| self.completions.contains_key(job))
+    }
+
     pub fn counts(&self) -> JobCounts {
         let lost = self.acknowledged.iter().filter(|job| !self.completions.contains_key(job));
         JobCounts {

@@ -4,9 +4,10 @@
 use super::browser::{Browser, find_chromium};
 use crate::node_client::NodeClient;
 use crate::options::RunContext;
+use crate::redis_client::RedisClient;
 use crate::report::Report;
 use anyhow::{Context, ensure};
-use flotilla_local_cluster::cluster::{Cluster, flags, loopback_specs};
+use flotilla_local_cluster::cluster::{Cluster, flags, redis_specs};
 use flotilla_local_cluster::{flotilla_command, spawn_bound};
 use serde_json::json;
 use std::fs;
@@ -35,7 +36,7 @@ const CONFIRM: &str = "document.getElementById('confirm').open";
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
     find_chromium()?;
-    let mut specs = loopback_specs(&context.directory, 3)?;
+    let mut specs = redis_specs(&context.directory, 3)?;
     for (spec, zone) in specs.iter_mut().zip(["north", "north", "south"]) {
         spec.flags = flags(&["--zone", zone]);
     }
@@ -61,6 +62,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let calls = "document.getElementById('calls').innerText";
     let has_figures = format!("{calls}.includes('scripts/s') && !{calls}.includes('–')");
     page.expect("figures of scripts", &has_figures, calls, UPDATE_TIME_MAX)?;
+    page.check_redis(&cluster).await?;
     let result = page.use_keyboard();
     page.report.case("arrow keys select a shard", result);
     page.use_keys(&cluster).await;
@@ -92,6 +94,9 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         "{NODES_UP} === 2 && /n3 has been down for \\d+ s: [^]*2 of 3 replicas/.test({HEALTH})"
     );
     page.expect("one node is killed", &is_shown, HEALTH, UPDATE_TIME_MAX)?;
+    let has_code =
+        format!("document.querySelector('#health code') !== null && !{HEALTH}.includes('`')");
+    page.expect("commands appear as code", &has_code, HEALTH, UPDATE_TIME_MAX)?;
     page.check_width("dark", screenshots)?;
     bench.kill()?;
     bench.wait()?;
@@ -145,6 +150,25 @@ impl Page<'_> {
             result.map(|()| text.clone()).with_context(|| format!("the page shows {text:?}")),
         );
         Ok(())
+    }
+
+    async fn check_redis(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
+        // Not the node of the page.
+        let address = cluster.redis_addresses()[1];
+        let mut client = RedisClient::new(address);
+        client.call(&["SET", "user:1", "x"]).await?;
+        let nodes = "document.getElementById('nodes').innerText";
+        let counts = "document.getElementById('counts').textContent";
+        let is_shown = format!(
+            "{nodes}.includes('Redis {address}') && {counts} === 'keys1Redis clients1blocked \
+             clients0'"
+        );
+        self.expect("Redis addresses and counts", &is_shown, counts, RECOVERY_TIME_MAX)?;
+        self.browser.type_into("prefix", "user:*")?;
+        self.browser.click("#scan-form button")?;
+        let result = "document.getElementById('scan-result').innerText";
+        let has_advice = format!("{result}.includes('not a pattern')");
+        self.expect("a pattern as a prefix", &has_advice, result, UPDATE_TIME_MAX)
     }
 
     fn use_keyboard(&mut self) -> anyhow::Result<String> {

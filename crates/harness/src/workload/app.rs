@@ -23,6 +23,16 @@ impl App {
     /// `line` is a file and its arguments. The program gets the servers in `REDIS_URL`, separated
     /// by commas, and the directory of the run in `RUN_DIRECTORY`.
     pub fn start(context: &RunContext, line: &str, servers: &[SocketAddr]) -> anyhow::Result<App> {
+        let urls: Vec<_> = servers.iter().map(|server| format!("redis://{server}")).collect();
+        App::start_with(context, line, &[("REDIS_URL", urls.join(","))])
+    }
+
+    /// The same with other variables instead of `REDIS_URL`.
+    pub fn start_with(
+        context: &RunContext,
+        line: &str,
+        variables: &[(&str, String)],
+    ) -> anyhow::Result<App> {
         let apps = match &context.options.apps {
             Some(directory) => std::path::absolute(directory)?,
             None => Path::new(env!("CARGO_MANIFEST_DIR")).join("apps"),
@@ -37,8 +47,7 @@ impl App {
         let name = line.replace(['/', ' '], "-");
         let output = context.directory.join(format!("{name}.output"));
         let errors = context.directory.join(format!("{name}.errors"));
-        let urls: Vec<_> = servers.iter().map(|server| format!("redis://{server}")).collect();
-        command.args(words).current_dir(apps).env("REDIS_URL", urls.join(","));
+        command.args(words).current_dir(apps).envs(variables.iter().cloned());
         command.env("RUN_DIRECTORY", std::path::absolute(&context.directory)?);
         command.stdin(Stdio::piped()).stdout(File::create(&output)?).stderr(File::create(&errors)?);
         let process = spawn_bound(&mut command).with_context(|| format!("starting {line}"))?;

@@ -34,12 +34,12 @@ const BACKLOG_JOBS: usize = 20;
 const KILL_DELAY_MS_MAX: u64 = 80;
 
 pub(super) struct Kind {
-    name: &'static str,
-    file: &'static str,
+    pub(super) name: &'static str,
+    pub(super) file: &'static str,
     /// Faults hit the leader of this key.
     pub(super) key: &'static str,
     /// A job from `BRPOP` is lost if the worker's connection breaks before the reply.
-    may_lose: bool,
+    pub(super) may_lose: bool,
 }
 
 const KINDS: &[Kind] = &[
@@ -53,7 +53,7 @@ pub(super) const PLAIN_CELERY: Kind =
     Kind { name: "celery", file: "queues/plain_celery.py", key: "celery", may_lose: false };
 
 pub(super) struct Queue {
-    kind: &'static Kind,
+    pub(super) kind: &'static Kind,
     pub(super) app: App,
 }
 

@@ -4,6 +4,7 @@ pub mod clock_jump;
 pub mod expiry_events;
 pub mod job_queues;
 pub mod locks;
+pub mod sentinel;
 pub mod survivors;
 
 use crate::options::Options;

@@ -1,0 +1,13 @@
+"""The Sentinels and credentials that the run `sentinel` gives to its programs."""
+
+import os
+from typing import Any
+
+MASTER = "mymaster"
+SENTINELS = os.environ["SENTINELS"].split(",")
+PASSWORD = os.environ.get("REDIS_PASSWORD", "")
+CA = os.environ.get("REDIS_CA")
+
+# Only a timeout shows that a node is frozen.
+TIMEOUTS: dict[str, Any] = {"socket_timeout": 2, "socket_connect_timeout": 2}
+TLS: dict[str, Any] = {"ssl": True, "ssl_ca_certs": CA} if CA else {}
