@@ -13,6 +13,7 @@
 //! | `blocking` | the keys and the timeout of a blocking command |
 //! | `context`, `limits` | rows, rights, time and limits, as a command sees them |
 //! | `pass`, `local_store` | runs calls, and turns their effects into transactions; its inputs |
+//! | `events` | the keyspace events of a commit |
 //! | `key_list` | the keys for `KEYS` and `SCAN` within a call |
 //! | `request` | a call and its reply between nodes |
 //! | `error_kind` | classifies error replies |
@@ -24,6 +25,7 @@ mod blocking;
 pub mod collections;
 mod context;
 mod error_kind;
+mod events;
 mod families;
 #[cfg(test)]
 mod golden;
@@ -44,6 +46,7 @@ pub use arguments::Limits;
 pub use blocking::{Awaited, Blocking};
 pub use context::{Context, Receipt, ReceiptId, Row, Stop, damage_text};
 pub use error_kind::ErrorKind;
+pub use events::{Event, EventRecord};
 pub use families::operator::{
     ClientAction, ClientFilter, ClientQuery, ClientType, OperatorCommand,
 };
@@ -51,6 +54,7 @@ pub use families::pubsub::{Message, PubSubCommand, SubscriptionKind};
 pub use families::script::Scripts;
 pub use families::script_cache::{ScriptId, ScriptUse};
 pub use families::stream;
+pub use families::tracking::{TrackingCommand, TrackingMode, TrackingOptions};
 pub use flotilla_lua::{parse_sha1, sha1, sha1_hex};
 pub use flotilla_types::{Lifetime, LocalRow};
 pub use invocation::Invocation;

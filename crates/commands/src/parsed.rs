@@ -1,6 +1,6 @@
 //! A parsed command.
 
-use crate::{Blocking, OperatorCommand, Plan, PubSubCommand, ScriptId};
+use crate::{Blocking, OperatorCommand, Plan, PubSubCommand, ScriptId, TrackingCommand};
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Protocol, Value};
 use flotilla_types::{Operation, Slot, Space, ValueType};
@@ -22,6 +22,7 @@ pub enum Parsed {
     Keyspace(KeyspaceCommand),
     PubSub(PubSubCommand),
     Connection(ConnectionCommand),
+    Tracking(TrackingCommand),
     Server(ServerCommand),
     Operator(OperatorCommand),
     ScriptCache(ScriptCacheCommand),

@@ -12,7 +12,9 @@ use flotilla_protocol::keyspace::{SlotMap, even_range};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::restore::{RestoreState, RestoreStep, ShardState};
 use flotilla_protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest};
-use flotilla_types::{Feature, Pages, Purpose, ShardId, Slots, VERSION_MARGIN, Version, planted_bug, FieldTimes};
+use flotilla_types::{
+    Feature, FieldTimes, Pages, Purpose, ShardId, Slots, VERSION_MARGIN, Version, planted_bug,
+};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;

@@ -35,6 +35,10 @@ impl Redis {
         }
     }
 
+    pub(crate) fn into_socket(self) -> TcpStream {
+        self.0
+    }
+
     pub(crate) fn commit(&mut self, lines: impl IntoIterator<Item = String>) {
         self.run("MULTI");
         for line in lines {

@@ -33,7 +33,7 @@ pub use unread_replies::{LARGE_CALL_BYTES, UnreadReplies};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Formats, Reply, Request};
 use flotilla_types::{
-    ClusterId, Feature, GroupId, Instant, NodeId, PlantedFault, ShardId, Timestamp,
+    ClusterId, EventClasses, Feature, GroupId, Instant, NodeId, PlantedFault, ShardId, Timestamp,
 };
 use std::pin::Pin;
 use std::sync::Arc;
@@ -84,6 +84,11 @@ pub trait Gateway {
     /// Whether that level has the feature.
     fn allows(&self, feature: Feature) -> bool {
         feature.is_allowed_at(self.format_level())
+    }
+
+    /// The setting `notify-keyspace-events`, as far as this node knows it.
+    fn keyspace_events(&self) -> Option<EventClasses> {
+        None
     }
 
     /// Whether a split or a merge is planned or in progress.

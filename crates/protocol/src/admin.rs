@@ -3,7 +3,7 @@
 use super::access::{Authority, Rights, TokenHash};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{ShardId, Timestamp};
+use flotilla_types::{EventClasses, ShardId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -101,6 +101,12 @@ pub enum AdminAction {
     /// Keep at least this many shards.
     RequestShards {
         total: u32,
+    },
+    /// Set `notify-keyspace-events`.
+    SetKeyspaceEvents {
+        classes: EventClasses,
+        /// Whether the present classes stay on.
+        only_adds: bool,
     },
 }
 

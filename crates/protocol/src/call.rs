@@ -110,6 +110,10 @@ pub enum Topic {
     Sentinels,
     /// Needs `Feature::Sentinels`.
     ClientCounts,
+    /// The node's copy of `notify-keyspace-events`.
+    KeyspaceEvents,
+    /// A flush begins, so caching clients must drop all keys.
+    Flush,
 }
 
 /// Has each member of the cluster once.

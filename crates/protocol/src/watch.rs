@@ -3,7 +3,9 @@
 use super::migration::Departure;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{GroupId, Key, KeyRange, Slot, Slots, Space, Tag, Timestamp, Version, wire};
+use flotilla_types::{
+    GroupId, Key, KeyRange, Purpose, Slot, Slots, Space, Tag, Timestamp, Version, wire,
+};
 use std::io;
 
 /// A point in the changes of a shard, the same on all replicas: twice the shard's version counter.
@@ -225,6 +227,11 @@ impl Filter {
             return false;
         }
         if self.is_exact { key == self.prefix } else { key.starts_with(&self.prefix) }
+    }
+
+    /// Whether the changes of a key include its value. Keyspace events are nothing without it.
+    pub fn has_value(&self, space: Space, key: &[u8]) -> bool {
+        !self.keys_only || (space.is_internal() && key.first() == Some(&(Purpose::Events as u8)))
     }
 
     /// The slot of all its keys, if they have only one.

@@ -63,11 +63,16 @@ async fn wait(
         return Ok(Some(service.failure_reply(failure)));
     };
     let is_pop = command.awaited.is_element();
+    // Invalidations leave while it waits, so each try tracks the keys again.
+    let tracked = session.tracking.is_on().then(|| invocation.clone());
     let mut waiter =
         service.shared.blocked().join(&*service.node, command, session.call_of(vec![invocation]));
     let mut counted = None;
     let presence = Rc::clone(&session.presence);
     loop {
+        if let Some(Invocation { command, words }) = &tracked {
+            session.tracking.begin_command(command, words);
+        }
         let began = service.node.now();
         let result = presence.poll_during(pin!(waiter.attempt(session)), transport).await;
         presence.note_run(service.node.now() - began, transport).await;

@@ -10,6 +10,7 @@ use flotilla_api::redis::{Frame, Reader, Value};
 use flotilla_commands::{Command, Flags, Parsed};
 use flotilla_types::{SMALL_BYTES_MAX, Timestamp};
 use std::future::poll_fn;
+use std::task::{Context, Waker};
 
 /// Within one read, a transaction may grow by this much before it is counted again.
 const HELD_STEP_BYTES: usize = 32 << 10;
@@ -108,6 +109,11 @@ impl<'a> Connection<'a> {
         self.pipeline.run(&mut self.session, transport).await?;
         self.running.release();
         self.count_held_bytes().await;
+        if self.session.tracking.is_direct() {
+            // The invalidation of its own write must reach the client together with the reply.
+            self.session
+                .append_pushes(&mut Context::from_waker(Waker::noop()), transport.replies());
+        }
         self.make_room(transport).await
     }
 
@@ -205,6 +211,7 @@ impl<'a> Connection<'a> {
                 self.session.tools.end(1);
                 self.session.publish_blocked();
                 Box::pin(blocking::run(*command, invocation, &mut self.session, transport)).await?;
+                self.session.tracking.end_command();
                 self.session.publish_status();
                 return Ok(());
             }

@@ -1,14 +1,14 @@
 //! Checks each command of a connection, and passes it to the module that runs it.
 
 use crate::multi::{Multi, set_if_absent};
-use crate::{Session, Transport, keyspace, pubsub, script_cache};
+use crate::{Session, Transport, keyspace, pubsub, script_cache, tracking};
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Protocol, Value};
 use flotilla_commands::{
     Blocking, Command, ConnectionCommand, Flags, Invocation, KeyspaceCommand, Parsed, Plan,
-    PubSubCommand,
+    PubSubCommand, TrackingCommand,
 };
-use flotilla_types::{Feature, Transaction};
+use flotilla_types::{Feature, Transaction, planted_bug};
 use std::pin::pin;
 use std::rc::Rc;
 
@@ -87,6 +87,9 @@ impl Session<'_> {
             parsed = pubsub::restrict(command, words, parsed)?;
         }
         self.count(command, &parsed);
+        if self.needs_record(&parsed) {
+            parsed = Parsed::NeedsExecutor;
+        }
         self.tools.accept(command, words, database);
         if !self.multi.is_open() || command.has(Flags::SKIPS_QUEUE) {
             if matches!(parsed, Parsed::NeedsExecutor)
@@ -94,10 +97,27 @@ impl Session<'_> {
             {
                 return Ok(Parsed::Block(Box::new(blocking)));
             }
+            if self.tracking.is_on() {
+                self.track(command, words, &parsed);
+            }
             return Ok(parsed);
         }
         self.multi.queue(command, words, parsed, self.service)?;
         Ok(Parsed::Reply(Value::Status("QUEUED")))
+    }
+
+    fn track(&mut self, command: &Command, words: &[Bytes], parsed: &Parsed) {
+        self.tracking.begin_command(command, words);
+        // As in Redis, `CLIENT CACHING` outlasts these commands.
+        let is_preparation = matches!(
+            parsed,
+            Parsed::Tracking(_)
+                | Parsed::Connection(ConnectionCommand::Multi | ConnectionCommand::Client(_))
+                | Parsed::Exec
+        );
+        if !is_preparation {
+            self.tracking.end_command();
+        }
     }
 
     fn check_format_level(&self, parsed: &Parsed) -> Result<(), Value> {
@@ -106,6 +126,7 @@ impl Session<'_> {
             Parsed::Connection(ConnectionCommand::Select(database)) if !database.is_default() => {
                 Feature::Spaces
             }
+            Parsed::Tracking(TrackingCommand::On(_)) => Feature::CommandEvents,
             _ => return Ok(()),
         };
         if self.service.node.allows(feature) {
@@ -126,6 +147,8 @@ impl Session<'_> {
 
     /// Runs a command that is not part of a pipeline, and appends its reply.
     pub(crate) async fn answer(&mut self, parsed: Parsed, transport: &mut dyn Transport) {
+        let is_exec = matches!(parsed, Parsed::Exec);
+        let has_untracked_reads = is_exec && self.track_transaction();
         let commands = match parsed {
             Parsed::Exec => match self.exec(transport).await {
                 Ok(Some(commands)) => {
@@ -152,6 +175,17 @@ impl Session<'_> {
             };
             replies.push(reply, self.protocol);
         }
+        if is_exec {
+            self.tracking.end_command();
+        }
+        if has_untracked_reads {
+            self.tracking.invalidate_all();
+        }
+    }
+
+    fn track_transaction(&mut self) -> bool {
+        planted_bug!(self.service.node, MultiNotTracked, return false);
+        self.tracking.begin_transaction(self.multi.queued())
     }
 
     async fn run(&mut self, parsed: Parsed) -> Result<Value, Value> {
@@ -171,6 +205,9 @@ impl Session<'_> {
             Parsed::Keyspace(call) => {
                 let is_flush =
                     matches!(call, KeyspaceCommand::FlushAll | KeyspaceCommand::FlushDatabase);
+                if is_flush {
+                    tracking::announce_flush(service).await;
+                }
                 let reply = keyspace::run(call, self.database, service).await;
                 if is_flush {
                     // Alerts on the audit log know both commands by this name.
@@ -186,12 +223,22 @@ impl Session<'_> {
                 return reply;
             }
             Parsed::Server(call) => return Ok(self.tools.run_server(call, &mut *self.user).await),
+            Parsed::Tracking(call) => return self.run_tracking(call).await,
             Parsed::Reply(reply) => return Ok(reply),
             Parsed::Connection(_) if self.user.has_failed_too_often() => {
                 return Err(Value::error("too many wrong passwords"));
             }
             Parsed::Connection(call) => {
+                let shows_id_or_user = matches!(
+                    call,
+                    ConnectionCommand::Hello { .. }
+                        | ConnectionCommand::Auth(_)
+                        | ConnectionCommand::Client(_)
+                );
                 let reply = self.change(call);
+                if shows_id_or_user && reply.is_ok() {
+                    self.offer_as_redirect_target();
+                }
                 self.has_ended |= self.user.has_failed_too_often();
                 return reply;
             }

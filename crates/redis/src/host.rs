@@ -1,6 +1,6 @@
 //! What a connection needs from the server, or from the simulation.
 
-use crate::{Interruption, Replies, Session, UnreadProbe};
+use crate::{Interruption, Replies, Session, TrackingStatus, UnreadProbe};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{
@@ -176,4 +176,5 @@ pub struct Status {
     /// Channels, patterns and shard channels.
     pub subscriptions: [usize; 3],
     pub is_blocked: bool,
+    pub tracking: Option<TrackingStatus>,
 }

@@ -17,6 +17,7 @@
 //! | `multi` | `MULTI`, `EXEC` and `WATCH` |
 //! | `blocking`, `blocked` | `BLPOP` and its kind; the queues of all such commands |
 //! | `pubsub`, `subscribers` | the subscriptions of a connection; the messages for all of them |
+//! | `tracking`, `event_setting` | client-side caching; `notify-keyspace-events` |
 //! | `keyspace` | `SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL` |
 //! | `requests`, `error` | passes operations on strings to the node; turns failures into replies |
 //! | `calls`, `script_cache` | passes scripts and collection commands to executors; script texts |
@@ -28,6 +29,7 @@ mod command_memory;
 mod connection;
 mod dispatch;
 mod error;
+mod event_setting;
 mod get_batches;
 mod held_memory;
 mod host;
@@ -44,9 +46,11 @@ mod service;
 mod session;
 mod stats;
 mod subscribers;
+mod tracking;
 
 pub use blocked::{Blocked, Interruption};
 pub use connection::Connection;
+pub use event_setting::encode_event_setting;
 pub use host::{DEFAULT_USER, Node, Status, Tools, Transport, TransportError, Turn, User};
 pub use presence::TRUSTED_TIME;
 pub use replies::Replies;
@@ -55,6 +59,7 @@ pub use service::{Service, Settings, Shared};
 pub use session::{REDIS_VERSION, Session};
 pub use stats::Stats;
 pub use subscribers::{
-    Census, Closed, Delivery, Subscriber, Subscribers, Unread, UnreadProbe, channel_bytes,
-    gets_notifications,
+    Census, Closed, Delivery, Subscriber, Subscribers, TrackingCounts, Unread, UnreadProbe,
+    channel_bytes, gets_notifications,
 };
+pub use tracking::TrackingStatus;

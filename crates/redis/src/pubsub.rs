@@ -183,6 +183,7 @@ impl Session<'_> {
         names: Vec<Bytes>,
         replies: &mut Replies,
     ) -> Result<(), Value> {
+        self.offer_as_redirect_target();
         let service = self.service;
         let own = &mut self.subscriptions;
         let subscriber = own.subscriber.get_or_insert_with(|| service.shared.subscribers().add());

@@ -33,7 +33,11 @@ impl dyn User + '_ {
                 }
                 self.rights().is_some_and(|rights| allows_declared_keys(rights, command, words))
             }
-            Parsed::Reply(_) | Parsed::Exec | Parsed::Connection(_) | Parsed::Server(_) => true,
+            Parsed::Reply(_)
+            | Parsed::Exec
+            | Parsed::Tracking(_)
+            | Parsed::Connection(_)
+            | Parsed::Server(_) => true,
             Parsed::Keys(_) | Parsed::SetIfAbsent(_) | Parsed::Watch(_) => {
                 self.rights().is_some_and(|rights| {
                     parsed.operations().iter().all(|operation| rights.allows_operation(operation))

@@ -3,6 +3,7 @@
 use crate::multi::Multi;
 use crate::presence::Presence;
 use crate::pubsub::Subscriptions;
+use crate::tracking::Tracking;
 use crate::{Replies, Service, Status, Tools, User};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
@@ -21,6 +22,7 @@ pub struct Session<'a> {
     pub(crate) multi: Multi,
     pub(crate) presence: Rc<Presence>,
     pub(crate) subscriptions: Subscriptions,
+    pub(crate) tracking: Tracking,
     pub(crate) protocol: Protocol,
     pub(crate) database: Space,
     /// The connection closes after the replies so far.
@@ -42,6 +44,7 @@ impl<'a> Session<'a> {
             multi: Multi::default(),
             presence: Rc::new(Presence::new(Rc::clone(&service.node))),
             subscriptions: Subscriptions::default(),
+            tracking: Tracking::default(),
             protocol: Protocol::default(),
             database: Space::DEFAULT,
             has_ended: false,
@@ -56,7 +59,9 @@ impl<'a> Session<'a> {
 
     /// A call with the user, the database and the protocol of this connection.
     pub(crate) fn call_of(&mut self, commands: Vec<Invocation>) -> CallRequest {
-        CallRequest::new(self.user.caller(), self.database, self.protocol, commands)
+        let mut call = CallRequest::new(self.user.caller(), self.database, self.protocol, commands);
+        call.is_signed = self.tracking.skips_own_writes();
+        call
     }
 
     pub fn protocol(&self) -> Protocol {
@@ -100,6 +105,9 @@ impl<'a> Session<'a> {
         if let Poll::Ready(line) = self.tools.poll_push(cx, &mut *self.user) {
             return Poll::Ready(line);
         }
+        if let Poll::Ready(push) = self.poll_invalidation(cx) {
+            return Poll::Ready(push);
+        }
         self.subscriptions.poll_push(cx, &mut *self.user, self.service.unread())
     }
 
@@ -140,6 +148,7 @@ impl<'a> Session<'a> {
         self.multi = Multi::default();
         self.protocol = Protocol::default();
         self.database = Space::DEFAULT;
+        self.tracking.turn_off();
         self.tools.reset();
         self.user.log_out();
     }
@@ -170,6 +179,7 @@ impl<'a> Session<'a> {
             subscriptions: [Channel, Pattern, ShardChannel]
                 .map(|kind| self.subscriptions.count(kind)),
             is_blocked: false,
+            tracking: self.tracking.status(),
         }
     }
 }

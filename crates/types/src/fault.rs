@@ -156,6 +156,10 @@ crate::listed_enum! {
         DependentCallsDivided,
         /// A `MULTI` that runs as a call does not check its watched keys.
         WatchedKeysNotSent,
+        /// A node that has missed changes keeps the connections of caching clients.
+        TrackersNotClosed,
+        /// The keys that a caching client reads in `MULTI` are not tracked.
+        MultiNotTracked,
         /// A key that one commit creates and removes does not count as written.
         TransientKeyIgnored,
         /// A blocked client is served after it has disconnected.

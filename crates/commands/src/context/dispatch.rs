@@ -44,6 +44,7 @@ impl Context<'_> {
         self.started_commands += 1;
         let result = self.repeat_for_pages(Step::Command, |cx| {
             cx.hold(words.len() * WORD_BYTES)?;
+            cx.event_rule = command.event;
             cx.act(command, &arguments).inspect_err(|_| cx.overlay.undo_command())
         });
         self.source.end_command();

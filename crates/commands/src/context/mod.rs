@@ -1,6 +1,7 @@
 //! The world of a command within a call: rows, rights, time, random numbers and limits.
 
 mod dispatch;
+mod events;
 mod field_expiry;
 mod listing;
 mod memory;
@@ -17,6 +18,7 @@ pub use rows::Row;
 pub use stop::{Stop, damage_text};
 pub(crate) use timer::Timer;
 
+use crate::events::EventRule;
 use crate::pass::overlay::Overlay;
 use crate::tree::RemovalWork;
 use crate::{
@@ -47,6 +49,7 @@ pub struct Context<'a> {
     protocol: Protocol,
     /// The innermost running command.
     command: &'static Command,
+    event_rule: Option<EventRule>,
     /// The number of running commands: 2 in a command of a script.
     depth: u32,
     started_commands: u64,
@@ -81,6 +84,7 @@ impl<'a> Context<'a> {
             space: attempt.request.space,
             protocol: attempt.request.protocol,
             command: &Command::BLANK,
+            event_rule: None,
             depth: 0,
             started_commands: 0,
             notes: Vec::new(),

@@ -1,8 +1,8 @@
 //! Runs the operations of a [`Plan`] with the state machine's own `evaluate`. So a command on
 //! strings has one definition, inside and outside of calls.
 
-use super::{Context, Row, Stop};
-use crate::Plan;
+use super::{Context, Row, Stop, events};
+use crate::{Event, Plan};
 use flotilla_api::redis::Value;
 use flotilla_types::{
     Change, Edit, FieldTimes, Head, KeyHead, KeyUpdate, Mutation, MutationResult, Operation,
@@ -88,7 +88,12 @@ impl Context<'_> {
         let before = row.map(|row| unexpired(row, self.now()));
         let (result, update) = evaluate(mutation, before.as_ref(), self.now(), NO_VERSION);
         if let KeyUpdate::Set(after) = update {
+            let is_removed = after.is_none();
+            self.set_event(events::rule_of(mutation, is_removed));
             self.write(id, after.map(|Stored { head, value }| Row { tag: head.tag, value, ttl }))?;
+            if !is_removed && matches!(mutation.change, Change::Put { ttl: Some(_), .. }) {
+                self.notify(key, Event::EXPIRE)?;
+            }
         }
         Ok(result)
     }

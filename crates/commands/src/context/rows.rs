@@ -247,6 +247,7 @@ impl Context<'_> {
         if !self.is_expiring {
             self.note_own_write(row.as_ref());
         }
+        self.note_write(id, row.as_ref());
         self.overlay.write(id, row);
         self.check_room(0)
     }

@@ -5,6 +5,7 @@ use super::collection::scan::Scan;
 use super::collection::{bulk_or_null, bulks, check_sizes, count_true, number, pairs};
 use crate::arguments::{Arguments, integer, wrong_arity};
 use crate::collections::Hash;
+use crate::events::EventRule;
 use crate::plan::refusal_reply;
 use crate::table::{ONE, commands};
 use crate::tree::gather;
@@ -17,9 +18,11 @@ commands! {
         "hset", -4, ONE, [WRITE, DENY_OOM, FAST], "key field value...",
             "Sets fields, and counts the new ones", Run(set);
         "hmset", -4, ONE, [WRITE, DENY_OOM, FAST], "key field value...",
-            "Sets fields", Run(|cx, a| set(cx, a).map(|_| Value::OK));
+            "Sets fields", Run(|cx, a| set(cx, a).map(|_| Value::OK)),
+            event: EventRule::Edits("hset");
         "hsetnx", 4, ONE, [WRITE, DENY_OOM, FAST], "key field value",
-            "Sets a field if it is absent", Run(set_if_absent);
+            "Sets a field if it is absent", Run(set_if_absent),
+            event: EventRule::Edits("hset");
         "hget", 3, ONE, [READ_ONLY, FAST], "key field",
             "Returns the value of a field",
             Run(|cx, a| open_to_read(cx, a)?.get(cx, &a.words[1]).map(bulk_or_null));

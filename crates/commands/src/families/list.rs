@@ -7,11 +7,13 @@ use super::collection::{
 use crate::arguments::{Arguments, integer, is, syntax_error, wrong_arity};
 use crate::blocking::{Awaited, Timeout, Wait};
 use crate::collections::List;
+use crate::events::{Event, EventRule};
 use crate::table::{Keys, NONE, ONE, TWO, commands};
 use crate::tree::Direction;
 use crate::{Context, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
+use flotilla_types::ValueType;
 use std::ops::Range;
 
 const LEFT: Direction = Direction::Forward;
@@ -25,9 +27,11 @@ commands! {
         "rpush", -3, ONE, [WRITE, DENY_OOM, FAST], "key element...",
             "Adds elements at the end", Run(|cx, a| push(cx, a, RIGHT));
         "lpushx", -3, ONE, [WRITE, DENY_OOM, FAST], "key element...",
-            "LPUSH if the list exists", Run(|cx, a| push_if_present(cx, a, LEFT));
+            "LPUSH if the list exists", Run(|cx, a| push_if_present(cx, a, LEFT)),
+            event: EventRule::Edits("lpush");
         "rpushx", -3, ONE, [WRITE, DENY_OOM, FAST], "key element...",
-            "RPUSH if the list exists", Run(|cx, a| push_if_present(cx, a, RIGHT));
+            "RPUSH if the list exists", Run(|cx, a| push_if_present(cx, a, RIGHT)),
+            event: EventRule::Edits("rpush");
         "lpop", -2, ONE, [WRITE, FAST, POP], "key [count]",
             "Takes the first elements", Run(|cx, a| pop(cx, a, LEFT));
         "rpop", -2, ONE, [WRITE, FAST, POP], "key [count]",
@@ -103,6 +107,7 @@ fn pop_first(
         let mut list = List::open_or_new(cx, &arguments.key_of(name)?)?;
         if !list.is_empty() {
             let elements = list.pop(cx, pop.end, pop.count)?;
+            cx.set_event(EventRule::Edits(pop_event(pop.end)));
             list.save(cx)?;
             return Ok(Some((name.clone(), elements)));
         }
@@ -170,14 +175,22 @@ fn move_element(
         return Ok(Value::Null);
     }
     let mut elements = list.pop(cx, from, 1)?;
+    let push_event = if to == LEFT { "lpush" } else { "rpush" };
+    cx.notify(&destination, Event::of_type(ValueType::List, push_event))?;
+    cx.set_event(EventRule::Edits(pop_event(from)));
     // Saving a list that rotates could delete its key, and so its deadline.
     if arguments.words[0] != arguments.words[1] {
         list.save(cx)?;
+        cx.set_event(EventRule::Silent);
         list = List::open_or_new(cx, &destination)?;
     }
     list.push(cx, to, &elements)?;
     list.save(cx)?;
     Ok(bulk_or_null(elements.pop()))
+}
+
+fn pop_event(end: Direction) -> &'static str {
+    if end == LEFT { "lpop" } else { "rpop" }
 }
 
 /// The range of the element with this index, if there is one.

@@ -25,6 +25,7 @@ mod sort;
 mod sorted_set;
 pub mod stream;
 mod string;
+pub(crate) mod tracking;
 mod transaction;
 
 use crate::Command;
@@ -53,6 +54,7 @@ pub(crate) static FAMILIES: &[&[Command]] = &[
     script::COMMANDS,
     script_cache::COMMANDS,
     connection::COMMANDS,
+    tracking::COMMANDS,
     server::COMMANDS,
     operator::COMMANDS,
     cluster::COMMANDS,

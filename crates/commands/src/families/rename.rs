@@ -2,6 +2,7 @@
 //! collection, so they take the same time at any size.
 
 use crate::arguments::{Arguments, database, is, syntax_error};
+use crate::events::EventRule;
 use crate::table::{ONE, TWO, commands};
 use crate::{Context, Row, Stop, tree};
 use flotilla_api::redis::Value;
@@ -16,7 +17,8 @@ commands! {
         "move", 3, ONE, [WRITE, FAST], "key database",
             "Moves a key to another database if it is absent there", Run(move_to_database);
         "copy", -3, TWO, [WRITE, DENY_OOM], "source destination [DB database] [REPLACE]",
-            "Copies a value with its deadline", Run(copy);
+            "Copies a value with its deadline", Run(copy),
+            event: EventRule::Generic("copy_to");
     }
 }
 
@@ -79,7 +81,14 @@ fn read_source(cx: &mut Context, from: &Key, to: &Key) -> Result<Option<Row>, St
 
 fn relocate(cx: &mut Context, row: Row, from: &Key, to: &Key) -> Result<(), Stop> {
     let lifetime = row.lifetime();
+    let [departure, arrival] = if from.space() == to.space() {
+        ["rename_from", "rename_to"]
+    } else {
+        ["move_from", "move_to"]
+    };
+    cx.set_event(EventRule::Generic(departure));
     cx.delete(from)?;
+    cx.set_event(EventRule::Generic(arrival));
     cx.store(to, row.tag, row.value, lifetime)
 }
 

@@ -9,6 +9,7 @@ use super::collection::{
 use crate::arguments::{Arguments, is, syntax_error};
 use crate::collections::Combination::{self, Difference, Intersection, Union};
 use crate::collections::{Aggregate, Operand, Set, count_common, sort_integers};
+use crate::events::EventRule;
 use crate::table::{ALL, NONE, ONE, TWO, commands};
 use crate::tree::gather;
 use crate::{Context, Stop};
@@ -31,7 +32,8 @@ commands! {
         "smembers", 2, ONE, [READ_ONLY], "key",
             "Returns all members", Run(|cx, a| Ok(Value::Set(bulks(open(cx, a)?.members(cx)?))));
         "smove", 4, TWO, [WRITE, FAST, REMOVE], "source destination member",
-            "Moves a member to another set", Run(move_member);
+            "Moves a member to another set", Run(move_member),
+            event: EventRule::Edits("srem");
         "spop", -2, ONE, [WRITE, FAST, POP], "key [count]",
             "Takes random members", Run(pop);
         "srandmember", -2, ONE, [READ_ONLY], "key [count]",
@@ -45,11 +47,14 @@ commands! {
         "sdiff", -2, ALL, [READ_ONLY], "key...",
             "Returns the members that only the first set has", Run(|cx, a| show(cx, a, Difference));
         "sunionstore", -3, ALL, [WRITE, DENY_OOM], "destination key...",
-            "Stores the result of SUNION", Run(|cx, a| store(cx, a, Union));
+            "Stores the result of SUNION", Run(|cx, a| store(cx, a, Union)),
+            event: EventRule::Stores("sunionstore");
         "sinterstore", -3, ALL, [WRITE, DENY_OOM], "destination key...",
-            "Stores the result of SINTER", Run(|cx, a| store(cx, a, Intersection));
+            "Stores the result of SINTER", Run(|cx, a| store(cx, a, Intersection)),
+            event: EventRule::Stores("sinterstore");
         "sdiffstore", -3, ALL, [WRITE, DENY_OOM], "destination key...",
-            "Stores the result of SDIFF", Run(|cx, a| store(cx, a, Difference));
+            "Stores the result of SDIFF", Run(|cx, a| store(cx, a, Difference)),
+            event: EventRule::Stores("sdiffstore");
         "sintercard", -3, NONE.and_counted(1), [READ_ONLY], "numkeys key... [LIMIT limit]",
             "Counts the members of the intersection", Run(count_intersection);
     }
@@ -91,6 +96,7 @@ fn move_member(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     if is_moved {
         destination.add(cx, member)?;
         source.save(cx)?;
+        cx.set_event(EventRule::Edits("sadd"));
         destination.save(cx)?;
     }
     Ok(number(is_moved))

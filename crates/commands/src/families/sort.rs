@@ -4,6 +4,7 @@
 
 use crate::arguments::{Arguments, integer, is, syntax_error};
 use crate::collections::{Hash, List, Set, SortedSet, parse_score};
+use crate::events::EventRule;
 use crate::table::{ONE, commands};
 use crate::tree::{Batches, Best, Direction, gather};
 use crate::{Context, Stop};
@@ -18,7 +19,8 @@ commands! {
         "sort", -2, ONE.and_found(destination), [WRITE, DENY_OOM, OPTIONAL_STORE, KEY_PATTERNS],
             "key [BY pattern] [LIMIT offset count] [GET pattern]... [ASC|DESC] [ALPHA] \
              [STORE destination]",
-            "Sorts a list, set or sorted set", Run(sort);
+            "Sorts a list, set or sorted set", Run(sort),
+            event: EventRule::Stores("sortstore");
         "sort_ro", -2, ONE, [READ_ONLY, KEY_PATTERNS],
             "key [BY pattern] [LIMIT offset count] [GET pattern]... [ASC|DESC] [ALPHA]",
             "The same as SORT, without STORE", Run(sort);

@@ -3,8 +3,8 @@
 //! None of its operations can fail if its checks hold: the state machine would still apply the
 //! others.
 
-use super::overlay::{Base, Entry};
-use crate::{LocalStore, Row};
+use super::overlay::{Base, Entry, EntryId};
+use crate::{Event, EventRecord, LocalStore, Row};
 use bytes::Bytes;
 use flotilla_types::{
     Change, Check, Edit, Expected, Key, Lifetime, Mutation, MutationResult, Operation,
@@ -151,9 +151,30 @@ impl Commit {
         self.push(key, Change::Delete);
     }
 
-    fn push(&mut self, key: &Key, change: Change) {
+    pub(super) fn push(&mut self, key: &Key, change: Change) {
         self.transaction.then.push(Operation::Write(Mutation::new(key.clone(), change)));
     }
+}
+
+/// One record for each written key that has events, in the order of their first events.
+pub(super) fn records_of(
+    events: Vec<(EntryId, Event)>,
+    entries: &[Entry],
+) -> Vec<(&Entry, EventRecord)> {
+    let mut records = Vec::new();
+    let mut positions = BTreeMap::new();
+    for (id, event) in events.into_iter().filter(|(id, _)| entries[*id].writer.is_some()) {
+        let position = *positions.entry(id).or_insert_with(|| {
+            let entry = &entries[id];
+            let key = entry.key.clone();
+            records.push((entry, EventRecord { key, events: Vec::new(), signer: entry.signer }));
+            records.len() - 1
+        });
+        if event != Event::SIGNED {
+            records[position].1.events.push(event);
+        }
+    }
+    records
 }
 
 /// Like [`change`], but watches can tell if only the deadline is new. Such an edit deletes the key

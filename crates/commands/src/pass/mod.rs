@@ -18,7 +18,7 @@ use crate::error_kind::LIMIT_OF;
 use crate::{CallLimits, CallReply, CallRequest, Context, LocalStore, Scripts, Source, Stop};
 use commit::Heads;
 use flotilla_api::redis::Value;
-use flotilla_types::{Instant, Key, Timestamp};
+use flotilla_types::{Change, EventClasses, Instant, Key, Timestamp};
 use groups::{Groups, Load};
 use overlay::{Base, Entry, Overlay};
 use std::time::Duration;
@@ -101,6 +101,11 @@ impl<'a> Pass<'a> {
         self.memory_bytes_max = self.memory_bytes_max.min(bytes_max);
     }
 
+    /// Adds the keyspace events of this setting to the commits.
+    pub fn record_events(&mut self, setting: Option<EventClasses>) {
+        self.overlay.recorded = EventClasses::recorded(setting);
+    }
+
     /// Ends runs with [`Delay::TimeUp`] at this instant.
     pub fn stop_at(&mut self, instant: Instant) {
         self.latest_end = Some(instant);
@@ -138,7 +143,8 @@ impl<'a> Pass<'a> {
             Err(stop) => self.handle_stop(stop, attempt, wanted).map(Err),
         };
         if result.is_ok() && self.try_join_group(attempt) {
-            self.overlay.keep_call();
+            let request = attempt.request;
+            self.overlay.keep_call(request.is_signed.then_some(request.caller.client));
             return result;
         }
         self.overlay.undo_call();
@@ -203,7 +209,7 @@ impl<'a> Pass<'a> {
 
     pub fn finish(self) -> Commits {
         let local_store = self.environment.local_store;
-        let Overlay { mut entries, messages, .. } = self.overlay;
+        let Overlay { mut entries, messages, events, .. } = self.overlay;
         let (positions, loads) = self.groups.finish();
         let empty = |load: &Load| Commit {
             bytes: load.bytes,
@@ -214,6 +220,12 @@ impl<'a> Pass<'a> {
         let mut commits: Vec<Commit> = loads.iter().map(empty).collect();
         let group_of = |entry: &Entry| positions[entry.user.expect("undone calls leave no entry")];
         let heads = Heads::new(entries.iter().map(|entry| (group_of(entry), entry)));
+        let mut record_keys = Vec::new();
+        for (entry, record) in commit::records_of(events, &entries) {
+            let (group, key) = (group_of(entry), record.row_key());
+            commits[group].push(&key, Change::Put { value: record.encode(), ttl: None });
+            record_keys.push((group, key));
+        }
         for entry in entries.iter_mut().filter(|entry| !entry.is_page) {
             let group = group_of(entry);
             commits[group].add_check(entry, local_store);
@@ -229,6 +241,9 @@ impl<'a> Pass<'a> {
             if !heads.is_garbage(group, &entry) {
                 commits[group].add_writes(entry);
             }
+        }
+        for (group, key) in record_keys {
+            commits[group].push(&key, Change::Delete);
         }
         Commits { commits, positions }
     }

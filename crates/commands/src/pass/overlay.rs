@@ -4,9 +4,9 @@
 //! one earlier state of a row, so a long script does not pile up copies.
 
 use crate::limits::{KEY_BYTES, MESSAGE_BYTES_MAX, check_bytes};
-use crate::{Row, Stop};
+use crate::{Event, Row, Stop};
 use bytes::Bytes;
-use flotilla_types::{Edit, Key, Lifetime, Version};
+use flotilla_types::{Edit, EventClasses, Key, Lifetime, Version};
 use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound;
 
@@ -20,6 +20,9 @@ const ROW_BYTES: usize = 64;
 const INTERNAL_ROW_BYTES: usize = 320;
 /// The most that the check and the operation of a row add to a message, besides its data.
 const ENCODED_ROW_BYTES: usize = 64;
+
+/// The memory of a keyspace event, which also covers its encoding.
+const EVENT_BYTES: usize = 64;
 
 /// A row before the pass.
 #[derive(Debug)]
@@ -42,6 +45,8 @@ pub(crate) struct Entry {
     pub(super) earlier: Vec<Option<Row>>,
     /// The last call that wrote it.
     pub(super) writer: Option<CallNumber>,
+    /// See [`crate::EventRecord::signer`].
+    pub(super) signer: Option<u64>,
     /// The last completed call that used it.
     pub(super) user: Option<CallNumber>,
     is_touched: bool,
@@ -76,6 +81,7 @@ struct Undo {
 struct Mark {
     entries: usize,
     messages: usize,
+    events: usize,
     first_writes: usize,
     internal_rows: usize,
     rewritten_bytes: usize,
@@ -85,6 +91,9 @@ struct Mark {
 pub(crate) struct Overlay {
     pub(super) entries: Vec<Entry>,
     pub(super) messages: Vec<(EntryId, Bytes)>,
+    pub(super) events: Vec<(EntryId, Event)>,
+    /// The classes of the events that calls add.
+    pub(crate) recorded: EventClasses,
     index: BTreeMap<Key, EntryId>,
     /// The other fields describe this call.
     call: CallNumber,
@@ -187,6 +196,7 @@ impl Overlay {
             is_page: false,
             earlier: Vec::new(),
             writer: None,
+            signer: None,
             user: None,
             is_touched: false,
         });
@@ -236,6 +246,16 @@ impl Overlay {
         self.usage.internal_rows += 1;
         self.usage.rewritten_bytes += value.len();
         self.messages.push((id, value));
+    }
+
+    pub(crate) fn add_event(&mut self, id: EntryId, event: Event) {
+        let may_need_record = self.events.last().is_none_or(|(last, _)| *last != id);
+        if may_need_record {
+            self.usage.internal_rows += 1;
+            self.usage.rewritten_bytes += self.entries[id].key.as_bytes().len();
+        }
+        self.usage.rewritten_bytes += EVENT_BYTES;
+        self.events.push((id, event));
     }
 
     pub(crate) fn add_reply(&mut self, bytes: usize) {
@@ -310,6 +330,7 @@ impl Overlay {
         self.command_start = Mark {
             entries: self.entries.len(),
             messages: self.messages.len(),
+            events: self.events.len(),
             first_writes: self.first_writes.len(),
             internal_rows: self.usage.internal_rows,
             rewritten_bytes: self.usage.rewritten_bytes,
@@ -333,6 +354,7 @@ impl Overlay {
             self.entries[id].writer = writer;
         }
         self.messages.truncate(mark.messages);
+        self.events.truncate(mark.events);
         self.usage.internal_rows = mark.internal_rows;
         self.usage.rewritten_bytes = mark.rewritten_bytes;
     }
@@ -353,9 +375,10 @@ impl Overlay {
         self.start_call();
     }
 
-    pub(super) fn keep_call(&mut self) {
+    pub(super) fn keep_call(&mut self, signer: Option<u64>) {
         for undo in self.first_writes.drain(..) {
             let entry = &mut self.entries[undo.id];
+            entry.signer = signer.filter(|_| undo.writer.is_none() || entry.signer == signer);
             if entry.keeps(&undo) {
                 entry.earlier.push(undo.row);
             }

@@ -12,6 +12,8 @@ use std::sync::Arc;
 const FORMAT: u8 = 1;
 /// Begins a call with the fields of format level 3. These follow, and then a call of [`FORMAT`].
 const FORMAT_WITH_SPACE: u8 = 2;
+/// Begins a signed call. One of the other formats follows.
+const FORMAT_SIGNED: u8 = 4;
 /// Enough for a usual call without its words, and for a short reply.
 const FIXED_BYTES: usize = 96;
 
@@ -19,6 +21,9 @@ impl CallRequest {
     pub fn encode(&self) -> Bytes {
         let word_bytes: usize = self.words().map(|word| 8 + word.len()).sum();
         let mut out = BytesMut::with_capacity(FIXED_BYTES + word_bytes);
+        if self.is_signed {
+            out.put_u8(FORMAT_SIGNED);
+        }
         if self.reply_space.is_some() || !self.absent_since.is_empty() {
             out.write_value(&(FORMAT_WITH_SPACE, self.reply_space, &self.absent_since));
         }
@@ -42,6 +47,7 @@ impl CallRequest {
 
     pub fn decode(bytes: Bytes) -> Result<CallRequest, DecodeError> {
         let mut r = Reader::new(bytes);
+        let is_signed = r.skip_if(FORMAT_SIGNED);
         let (reply_space, absent_since) = if r.skip_if(FORMAT_WITH_SPACE) {
             r.value("space and absent keys")?
         } else {
@@ -49,6 +55,7 @@ impl CallRequest {
         };
         let mut r = open(r.rest())?;
         let request = CallRequest {
+            is_signed,
             absent_since,
             reply_space,
             caller: Arc::new(Caller {

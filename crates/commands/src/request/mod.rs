@@ -40,6 +40,8 @@ pub struct CallRequest {
     pub waited_ms: Option<u32>,
     /// Whether the error of one command refuses the whole call.
     pub is_all_or_nothing: bool,
+    /// Whether its commit names the connection, for `NOLOOP`. Needs `Feature::CommandEvents`.
+    pub is_signed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,6 +113,7 @@ impl CallRequest {
             receipt: None,
             waited_ms: None,
             is_all_or_nothing: false,
+            is_signed: false,
         }
     }
 

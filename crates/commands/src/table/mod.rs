@@ -15,6 +15,7 @@ pub(crate) use keys::*;
 
 use crate::arguments::{Arguments, ParseResult, shown, wrong_arity};
 use crate::blocking::Wait;
+use crate::events::EventRule;
 use crate::families::FAMILIES;
 use crate::{Context, Limits, Parsed, Stop};
 use bytes::Bytes;
@@ -37,6 +38,7 @@ pub struct Command {
     pub(crate) action: Action,
     /// Present if it has [`Flags::BLOCKING`].
     pub(crate) wait: Option<Wait>,
+    pub(crate) event: Option<EventRule>,
     /// The position of the first word that may be a password.
     pub(crate) secrets_from: Option<usize>,
 }
@@ -103,6 +105,7 @@ impl Command {
         summary: "",
         action: Action::Parse(|_| Err(Value::error("unknown command"))),
         wait: None,
+        event: None,
         secrets_from: None,
     };
 

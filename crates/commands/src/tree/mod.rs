@@ -28,7 +28,7 @@ pub(crate) use removal::RemovalWork;
 pub(crate) use rows::copy;
 pub(crate) use search::{Batches, Best};
 
-use crate::{Context, Lifetime, Row, Stop};
+use crate::{Context, Event, Lifetime, Row, Stop};
 use bytes::Bytes;
 use flotilla_types::{FieldTimes, Key, Tag, ValueType, planted_bug};
 use head::{Paging, Root, TREES_MAX};
@@ -166,6 +166,11 @@ impl Collection {
             );
         }
         cx.store(&self.key, tag, self.head.encode(), lifetime)
+    }
+
+    /// Adds a keyspace event before that of the command.
+    pub(crate) fn notify(&self, cx: &mut Context, event: &'static str) -> Result<(), Stop> {
+        cx.notify(&self.key, Event::of_type(self.value_type, event))
     }
 
     pub(crate) fn len(&self, tree: Tree) -> u64 {

@@ -44,6 +44,7 @@ impl Scheduler {
             limits: &limits,
             format_level: host.format_level(),
         });
+        pass.record_events(host.keyspace_events());
         pass.limit_memory(self.options.quick_bytes_max);
         if !self.has_room_for_large_batch() {
             pass.limit_memory(SMALL_COMMIT_BYTES_MAX);

@@ -16,7 +16,7 @@ use flotilla_commands::{
     Attempt, CallLimits, CallReply, CallRequest, Commits, Delay, Environment, KeyList, LocalStore,
     Pass, Scripts,
 };
-use flotilla_types::{Instant, Key, Timestamp};
+use flotilla_types::{EventClasses, Instant, Key, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +43,7 @@ pub struct SlowRun {
     lists: Vec<Arc<KeyList>>,
     limits: CallLimits,
     format_level: u32,
+    keyspace_events: Option<EventClasses>,
     now_micros: u64,
     node_time: Timestamp,
     seed: u64,
@@ -89,6 +90,7 @@ impl SlowRun {
             limits: &self.limits,
             format_level: self.format_level,
         });
+        pass.record_events(self.keyspace_events);
         pass.stop_at(self.waits.until);
         let cpu_time = || local_store.cpu_time().unwrap_or_default();
         let cpu_start = cpu_time();
@@ -165,6 +167,7 @@ impl Scheduler {
             lists: call.lists.clone(),
             limits: self.options.limits,
             format_level: host.format_level(),
+            keyspace_events: host.keyspace_events(),
             now_micros,
             node_time: host.time(),
             seed: call.seed,

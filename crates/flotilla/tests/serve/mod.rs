@@ -1,5 +1,6 @@
 //! `flotilla serve` in difficult surroundings: broken output, wrong settings, copied data.
 
+mod caching;
 mod cluster_secret;
 mod frozen_nodes;
 mod lost_writes;

@@ -10,7 +10,7 @@ use crate::protocol::request::NodeProfile;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
-use flotilla_types::{GroupId, NodeId, ReplicaId, ShardId, Timestamp};
+use flotilla_types::{EventClasses, GroupId, NodeId, ReplicaId, ShardId, Timestamp};
 
 const FORMAT: u8 = 3;
 
@@ -128,6 +128,11 @@ pub enum ControlCommand {
     RestartMigration {
         number: u64,
         expected_epochs: [u64; 2],
+    },
+    SetKeyspaceEvents {
+        classes: EventClasses,
+        /// Whether the present classes stay on.
+        only_adds: bool,
     },
 }
 

@@ -4,7 +4,7 @@
 
 use super::layout::Layout;
 use super::state::ControlState;
-use borsh::BorshDeserialize;
+use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
 use flotilla_types::{GroupId, NodeId, SLOT_COUNT};
@@ -33,6 +33,14 @@ pub(super) fn read_if_present<T: BorshDeserialize + Default>(
     } else {
         T::deserialize_reader(&mut Read::chain(&first[..], reader))
     }
+}
+
+/// Earlier releases can read the state as long as its last field is unset.
+pub(super) fn write_if_set<T: BorshSerialize>(
+    value: &Option<T>,
+    writer: &mut impl io::Write,
+) -> io::Result<()> {
+    if value.is_some() { value.serialize(writer) } else { Ok(()) }
 }
 
 impl RowKey {

@@ -19,7 +19,7 @@ use crate::protocol::access::Authority;
 use crate::protocol::request::NodeProfile;
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::{
-    ClusterId, Feature, GroupId, Member, NodeId, ReplicaId, ReplicaKey, Timestamp,
+    ClusterId, EventClasses, Feature, GroupId, Member, NodeId, ReplicaId, ReplicaKey, Timestamp,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,6 +64,12 @@ pub struct ControlState {
     pub last_backup: Timestamp,
     #[borsh(deserialize_with = "super::row::read_if_present")]
     pub layout: Layout,
+    /// The setting `notify-keyspace-events`. Needs `Feature::CommandEvents`.
+    #[borsh(
+        serialize_with = "super::row::write_if_set",
+        deserialize_with = "super::row::read_if_present"
+    )]
+    pub keyspace_events: Option<EventClasses>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -170,6 +176,7 @@ impl ControlState {
             rebalancing: Rebalancing::On,
             move_bytes_per_second: MOVE_BYTES_PER_SECOND,
             last_backup: Timestamp(0),
+            keyspace_events: None,
             nodes: BTreeMap::from([(
                 node,
                 NodeRecord { epoch, profile, state: NodeState::Active },
@@ -236,6 +243,9 @@ impl ControlState {
                 self.last_backup = *point;
                 rows.push(RowKey::Header);
                 Ok(ControlAnswer::Accepted)
+            }
+            ControlCommand::SetKeyspaceEvents { classes, only_adds } => {
+                Ok(self.apply_keyspace_events(*classes, *only_adds, &mut rows))
             }
             ControlCommand::SetMoveRate { bytes_per_second } => {
                 Ok(self.apply_move_rate(*bytes_per_second, &mut rows))
@@ -522,6 +532,21 @@ impl ControlState {
             return ControlAnswer::Unchanged;
         }
         self.rebalancing = rebalancing;
+        rows.push(RowKey::Header);
+        ControlAnswer::Accepted
+    }
+
+    fn apply_keyspace_events(
+        &mut self,
+        classes: EventClasses,
+        only_adds: bool,
+        rows: &mut Vec<RowKey>,
+    ) -> ControlAnswer {
+        let setting = classes.applied_to(self.keyspace_events, only_adds);
+        if setting == self.keyspace_events {
+            return ControlAnswer::Unchanged;
+        }
+        self.keyspace_events = setting;
         rows.push(RowKey::Header);
         ControlAnswer::Accepted
     }

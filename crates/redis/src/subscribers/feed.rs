@@ -3,7 +3,7 @@
 //! A watch may lag, so each subscription reads the positions of the shards and skips the changes up
 //! to them. Versions would not do: a transaction reserves them long before it commits.
 
-use super::notification::messages_for;
+use super::notification::{Notice, OpenRecords};
 use super::registry::Origin;
 use super::{Closed, Subscribers};
 use flotilla_commands::Message;
@@ -11,7 +11,7 @@ use flotilla_feed::{FeedError, Watch, WatchEvent};
 use flotilla_gateway::{Gateway, yield_once};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::watch::{Filter, KeyChange, Position, Spaces};
-use flotilla_types::{Instant, Slot, Slots};
+use flotilla_types::{EventClasses, Instant, Slot, Slots, planted_bug};
 use futures_util::future::{Either, select};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -29,7 +29,7 @@ const TURN_WORK_MAX: usize = 16_384;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Feed {
     Messages,
-    /// For keyspace notifications.
+    /// For keyspace notifications and caching clients.
     Keys,
 }
 
@@ -50,7 +50,7 @@ impl Feed {
                 keys_only: false,
                 ..Filter::of_key(&Message::key_prefix())
             },
-            Feed::Keys => Filter { keys_only: true, ..Filter::all(Spaces::Databases) },
+            Feed::Keys => Filter { keys_only: true, ..Filter::all(Spaces::All) },
         }
     }
 }
@@ -80,6 +80,7 @@ pub(super) async fn run(feed: Feed, subscribers: &Subscribers, node: &Rc<dyn Gat
     loop {
         let id = poll_fn(|cx| subscribers.lock().poll_start(feed, cx)).await;
         if let Err(reason) = follow(feed, &id, subscribers, node).await {
+            planted_bug!(node, TrackersNotClosed, subscribers.lock().trackers.plant_forget_all());
             subscribers.lock().fail(feed, reason);
         }
     }
@@ -96,6 +97,7 @@ async fn follow(
     let mut watch = resumed.map_err(|_| Closed::Expired)?;
     // When each unavailable shard must be back.
     let mut deadlines = BTreeMap::new();
+    let mut records = OpenRecords::default();
     let mut work = 0;
     loop {
         let event = next_event(&mut watch, deadlines.values().min().copied(), node).await?;
@@ -103,7 +105,18 @@ async fn follow(
             return Ok(());
         }
         match event {
-            WatchEvent::Change(change) => work += deliver(feed, change, &watch, subscribers)?,
+            WatchEvent::Change(change) => {
+                let origin = origin_of(&change, feed, &watch)?;
+                let setting = node.keyspace_events();
+                work += 1;
+                if feed == Feed::Messages {
+                    work += deliver_message(change, origin, subscribers)?;
+                } else if let Some(notice) =
+                    records.read(change, setting.is_some()).map_err(|_| Closed::Expired)?
+                {
+                    work += deliver_notice(&notice, setting, origin, subscribers);
+                }
+            }
             WatchEvent::Progress { unavailable } => {
                 deadlines.retain(|shard, _| unavailable.contains(shard));
                 for shard in unavailable {
@@ -134,27 +147,42 @@ async fn next_event(
     event.map_err(|_| Closed::Expired)
 }
 
-/// Returns the work that it took. It queues copies, which do not keep the memory of a whole reply.
-fn deliver(
-    feed: Feed,
-    change: KeyChange,
-    watch: &Watch,
-    subscribers: &Subscribers,
-) -> Result<usize, Closed> {
+fn origin_of(change: &KeyChange, feed: Feed, watch: &Watch) -> Result<Origin, Closed> {
     let slot = change.key.slot();
     let cursor = watch.cursors().iter().find(|cursor| cursor.slots.contains(slot));
-    let origin = Origin { feed, slot, position: cursor.ok_or(Closed::Expired)?.position };
-    Ok(match feed {
-        Feed::Messages if change.kind.removes() => 0,
-        Feed::Messages => {
-            let message =
-                Message::decode(change.value.to_vec().into()).map_err(|_| Closed::Expired)?;
-            subscribers.deliver(message, None, origin)
+    Ok(Origin { feed, slot, position: cursor.ok_or(Closed::Expired)?.position })
+}
+
+/// Returns the work that it took. It queues a copy, which does not keep a whole reply in memory.
+fn deliver_message(
+    change: KeyChange,
+    origin: Origin,
+    subscribers: &Subscribers,
+) -> Result<usize, Closed> {
+    if change.kind.removes() {
+        return Ok(0);
+    }
+    let message = Message::decode(change.value.to_vec().into()).map_err(|_| Closed::Expired)?;
+    Ok(subscribers.deliver(message, None, origin))
+}
+
+/// Returns the work that it took.
+fn deliver_notice(
+    notice: &Notice,
+    setting: Option<EventClasses>,
+    origin: Origin,
+    subscribers: &Subscribers,
+) -> usize {
+    let mut registry = subscribers.lock();
+    let mut work = 0;
+    if notice.is_write {
+        work += registry.trackers.invalidate(notice.key.to_bytes(), notice.signer, origin);
+    }
+    if registry.has_subscriptions(Feed::Keys) {
+        drop(registry);
+        for message in notice.messages(setting.unwrap_or(EventClasses::UNSET)) {
+            work += subscribers.deliver(message, Some(notice.key.clone()), origin);
         }
-        Feed::Keys => {
-            let change = KeyChange { key: change.key.unshared(), ..change };
-            let deliver = |message| subscribers.deliver(message, Some(change.key.clone()), origin);
-            messages_for(&change).into_iter().flatten().map(deliver).sum()
-        }
-    })
+    }
+    work
 }

@@ -8,20 +8,28 @@
 //! | `feed` | the two watches |
 //! | `notification` | the events for a change of a key |
 //! | `registry` | subscriptions, queues, and their memory |
+//! | `trackers`, `tracker` | the keys that caching clients have read; one such client |
+//! | `inbox` | the invalidations that wait for a connection |
 //! | `patterns` | finds the patterns that match a channel |
 //! | `census` | counts the subscriptions of all nodes |
 
 mod census;
 mod feed;
+mod inbox;
 mod notification;
 mod patterns;
 mod registry;
 #[cfg(test)]
 mod tests;
+mod tracker;
+mod trackers;
 
 pub use census::Census;
+pub(crate) use inbox::{Inbox, Invalidation};
 pub use notification::gets_notifications;
 pub use registry::{Delivery, channel_bytes};
+pub(crate) use tracker::{RedirectTarget, Tracker};
+pub use trackers::TrackingCounts;
 
 use bytes::Bytes;
 use feed::{Feed, Start};
@@ -63,6 +71,7 @@ pub enum Closed {
     TooSlow,
     Expired,
     Unavailable,
+    UserDeleted,
 }
 
 impl Closed {
@@ -75,6 +84,7 @@ impl Closed {
                 "this node has missed messages: if this repeats, raise --watch-history-bytes"
             }
             Closed::Unavailable => "a shard has had no leader for 10 s",
+            Closed::UserDeleted => "its credentials are no longer valid",
         }
     }
 }

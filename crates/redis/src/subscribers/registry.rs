@@ -5,6 +5,7 @@
 
 use super::feed::{Feed, Start};
 use super::patterns::Patterns;
+use super::trackers::Trackers;
 use super::{Closed, Unread, gets_notifications};
 use bytes::Bytes;
 use flotilla_commands::{Message, SubscriptionKind};
@@ -44,6 +45,7 @@ pub(super) struct Registry {
     /// The names of the audiences of patterns, parsed.
     patterns: Patterns,
     feeds: [FeedState; 2],
+    pub(super) trackers: Trackers,
     subscriptions: Pool,
     messages: Pool,
 }
@@ -123,6 +125,7 @@ impl Registry {
             audiences: Default::default(),
             patterns: Patterns::default(),
             feeds: Default::default(),
+            trackers: Trackers::new(pools),
             subscriptions: pools[PoolId::Subscriptions].clone(),
             messages: pools[PoolId::Messages].clone(),
         }
@@ -165,7 +168,7 @@ impl Registry {
     ) -> Result<Vec<usize>, Failure> {
         self.check_space(id, kind, names, bytes_of_starts(&starts))?;
         for start in &mut starts {
-            self.feeds[start.feed as usize].begin(std::mem::take(&mut start.watch_id));
+            self.begin_feed(start);
         }
         let permit = self.subscriptions.charge(bytes_of_starts(&starts));
         let starts = Arc::new(Starts { by_feed: starts, _permit: permit });
@@ -367,6 +370,14 @@ impl Registry {
         }
     }
 
+    pub(super) fn begin_feed(&mut self, start: &mut Start) {
+        self.feeds[start.feed as usize].begin(std::mem::take(&mut start.watch_id));
+    }
+
+    pub(super) fn has_subscriptions(&self, feed: Feed) -> bool {
+        self.feeds[feed as usize].subscriptions > 0
+    }
+
     /// The id from which a stopped feed must start.
     pub(super) fn poll_start(&mut self, feed: Feed, cx: &Context<'_>) -> Poll<Vec<u8>> {
         let state = &mut self.feeds[feed as usize];
@@ -376,13 +387,17 @@ impl Registry {
 
     pub(super) fn stop_if_unused(&mut self, feed: Feed) -> bool {
         let state = &mut self.feeds[feed as usize];
-        state.is_running = state.subscriptions > 0;
+        let has_trackers = feed == Feed::Keys && !self.trackers.is_empty();
+        state.is_running = state.subscriptions > 0 || has_trackers;
         !state.is_running
     }
 
     /// Stops a feed, and closes the clients that need it.
     pub(super) fn fail(&mut self, feed: Feed, reason: Closed) {
         self.feeds[feed as usize].is_running = false;
+        if feed == Feed::Keys {
+            self.trackers.close_all(reason);
+        }
         let audiences = self.audiences.iter().flat_map(BTreeMap::values);
         let subscriptions = audiences.flat_map(|audience| &audience.subscriptions);
         let affected = subscriptions.filter(|subscription| subscription.needs(feed));
@@ -520,7 +535,7 @@ fn bytes_of(kind: SubscriptionKind, name: &[u8]) -> usize {
     SUBSCRIPTION_BYTES + factor * name.len()
 }
 
-fn bytes_of_start(shards: usize) -> usize {
+pub(super) fn bytes_of_start(shards: usize) -> usize {
     START_BYTES + shards * size_of::<(Slots, Position)>()
 }
 

@@ -147,6 +147,7 @@ fn decode_header(reader: &mut Reader) -> Result<ControlState, DecodeError> {
         authorities: Vec::new(),
         join_tokens: Vec::new(),
         last_backup: Timestamp(0),
+        keyspace_events: None,
     })
 }
 

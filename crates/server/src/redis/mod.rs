@@ -158,6 +158,11 @@ impl RedisShared {
         let counted = subscribers.clone();
         node.count_subscribers(move |channel, is_sharded| counted.count(channel, is_sharded));
         node.answer_questions(Topic::Subscribers, move |question| subscribers.answer(question));
+        let cached = shared.subscribers().clone();
+        node.answer_questions(Topic::Flush, move |_| {
+            cached.invalidate_all();
+            Bytes::new()
+        });
         let flushed = Arc::clone(&shared);
         node.answer_questions(Topic::Scripts, move |_| {
             flushed.scripts().clear();

@@ -320,7 +320,7 @@ impl<S: StateStore> Driver<S> {
         }
         self.readers.run_scans(scans);
         for job in questions {
-            self.runtime.inbox.push(self.shared.answerers.answer(job));
+            self.runtime.inbox.push(self.shared.answerers.answer(job, &self.published));
         }
         self.runtime.links.flush();
         for outbox in &mut self.outboxes {

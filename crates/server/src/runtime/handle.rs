@@ -17,7 +17,9 @@ use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{NodeProfile, Reply, Request};
 use flotilla_protocol::status::Figures;
-use flotilla_types::{ClusterId, GroupId, Instant, NodeId, Pools, ShardId, Timestamp};
+use flotilla_types::{
+    ClusterId, EventClasses, GroupId, Instant, NodeId, Pools, ShardId, Timestamp,
+};
 use std::cell::{RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -179,6 +181,10 @@ impl Gateway for NodeHandle {
 
     fn format_level(&self) -> u32 {
         NodeHandle::format_level(self)
+    }
+
+    fn keyspace_events(&self) -> Option<EventClasses> {
+        self.copy().keyspace_events
     }
 
     fn has_migrations(&self) -> bool {

@@ -1,9 +1,11 @@
 //! Answers the questions that a client sends to all nodes, such as `CLIENT LIST`.
 
 use super::handle::NodeHandle;
+use super::shared_node::NodeCopy;
 use bytes::Bytes;
 use flotilla_node::{Event, QuestionJob};
 use flotilla_protocol::call::Topic;
+use flotilla_redis::encode_event_setting;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
@@ -14,9 +16,13 @@ pub(super) struct Answerers(Mutex<BTreeMap<Topic, Answerer>>);
 
 impl Answerers {
     /// The answer is empty if no listener serves the topic.
-    pub(super) fn answer(&self, job: QuestionJob) -> Event {
+    pub(super) fn answer(&self, job: QuestionJob, node: &NodeCopy) -> Event {
         let QuestionJob { from, number, question } = job;
-        let body = self.lock().get(&question.topic).map(|answer| answer(question.body));
+        let body = match question.topic {
+            // Nodes without a Redis listener run calls too.
+            Topic::KeyspaceEvents => Some(encode_event_setting(node.keyspace_events)),
+            topic => self.lock().get(&topic).map(|answer| answer(question.body)),
+        };
         Event::Answered { to: from, number, body: body.unwrap_or_default() }
     }
 

@@ -7,7 +7,7 @@ use flotilla_node::Node;
 use flotilla_node::control::ControlState;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::keyspace::SlotMap;
-use flotilla_types::{Instant, Timestamp};
+use flotilla_types::{EventClasses, Instant, Timestamp};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -29,6 +29,7 @@ pub(super) struct NodeCopy {
     version: u64,
     pub(super) epoch: u64,
     pub(super) format_level: u32,
+    pub(super) keyspace_events: Option<EventClasses>,
     pub(super) slots: Arc<SlotMap>,
     /// By the hash of the token. Only valid tokens are added, which limits the size.
     users: BTreeMap<[u8; 32], KnownUser>,
@@ -72,8 +73,8 @@ impl SharedNode {
 impl NodeCopy {
     fn new(node: &Node, version: u64) -> NodeCopy {
         let slots = Arc::clone(node.slots());
-        let ControlState { epoch, format_level, .. } = *node.control();
-        NodeCopy { version, epoch, format_level, slots, users: BTreeMap::new() }
+        let ControlState { epoch, format_level, keyspace_events, .. } = *node.control();
+        NodeCopy { version, epoch, format_level, keyspace_events, slots, users: BTreeMap::new() }
     }
 
     pub(super) fn refresh(&mut self, node: &SharedNode) {

@@ -4,8 +4,10 @@
 mod absent_keys;
 mod applications;
 mod blocking;
+mod caching;
 mod calls;
 mod databases;
+mod events;
 mod figures;
 mod get_batches;
 mod many_keys;

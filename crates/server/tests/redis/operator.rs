@@ -160,7 +160,7 @@ fn info_and_config_describe_the_node() {
         assert_has(&info, &["keyspace_hits:2 ", "keyspace_misses:1 ", "used_memory_peak_human:"]);
         assert_has(&info, &["used_memory_human:", "instantaneous_ops_per_sec:"]);
         assert!(!client.ask("INFO").await.contains("cmdstat"));
-        assert_has(&client.ask("CONFIG SET notify-keyspace-events KEA").await, &["-ERR", "g$xKE"]);
+        assert_has(&client.ask("CONFIG SET notify-keyspace-events KE?").await, &["-ERR", "Ag$"]);
         let script = "CONFIG GET notify* -> *2 $22 notify-keyspace-events $5 g$xKE
             CONFIG SET maxmemory-policy noeviction -> +OK
             CONFIG SET slowlog-max-len 5 appendfsync no -> -ERR CONFIG SET failed

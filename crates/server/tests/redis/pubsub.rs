@@ -17,13 +17,13 @@ impl Client {
         reply.lines().filter(|line| !is_length(line)).collect::<Vec<_>>().join(" ")
     }
 
-    async fn receives(&mut self, messages: &[&str]) {
+    pub(super) async fn receives(&mut self, messages: &[&str]) {
         for message in messages {
             assert_eq!(self.receive().await, *message);
         }
     }
 
-    async fn gets(&mut self, command: &str, replies: &[&str]) {
+    pub(super) async fn gets(&mut self, command: &str, replies: &[&str]) {
         self.0
             .send(&encode_command(&Vec::from_iter(command.split(' '))))
             .await

@@ -29,7 +29,7 @@ use clients::ledger::Ledger;
 use clients::messages::Subscription;
 use flotilla_node::LocalRows;
 use flotilla_types::{GroupId, Transaction};
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const SCRIPTS: &str = "scripts";
@@ -43,8 +43,12 @@ pub(crate) const PROGRESS: &str = "progress";
 pub(crate) const PIPELINES: &str = "pipelines";
 pub(crate) const WATCHED_KEYS: &str = "watched keys";
 pub(crate) const DISCONNECTS: &str = "disconnects";
+pub(crate) const CACHES: &str = "caches";
+const EVENTS: &str = "keyspace events";
 /// A run of this family can continue after a violation of these properties.
-pub(crate) const PROPERTIES: [&str; 13] = [
+pub(crate) const PROPERTIES: &[&str] = &[
+    CACHES,
+    EVENTS,
     COUNTERS,
     SCRIPTS,
     PAGES,
@@ -67,6 +71,9 @@ pub(crate) struct Calls {
     is_healed: Cell<bool>,
     /// Clients begin no new work.
     is_ending: Cell<bool>,
+    has_events: OnceCell<bool>,
+    /// The highest acknowledged value of each key that clients cache.
+    cached_counts: RefCell<BTreeMap<String, i64>>,
     ledger: RefCell<Ledger>,
     jobs: RefCell<Jobs>,
     subscriptions: RefCell<Vec<Subscription>>,

@@ -13,8 +13,8 @@ use flotilla_gateway::{Gateway, Pending};
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::{Failure, FailureReason, LocalRows, Node, Reply, Request, RowSource};
 use flotilla_types::{
-    ClusterId, Feature, GroupId, Instant, Key, NodeId, PlantedFault, Purpose, Rng, ShardId, Slots,
-    Stored, Timestamp, Transaction,
+    ClusterId, EventClasses, Feature, GroupId, Instant, Key, NodeId, PlantedFault, Purpose, Rng,
+    ShardId, Slots, Stored, Timestamp, Transaction,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -272,6 +272,14 @@ impl Gateway for Port {
 
     fn format_level(&self) -> u32 {
         self.view.borrow().format_level
+    }
+
+    /// Half of the runs have all events from their start.
+    fn keyspace_events(&self) -> Option<EventClasses> {
+        let has_events = *self.calls.has_events.get_or_init(|| self.below(2) == 0);
+        EventClasses::parse(b"KA")
+            .ok()
+            .filter(|_| has_events && self.allows(Feature::CommandEvents))
     }
 
     fn cluster(&self) -> ClusterId {

@@ -137,7 +137,8 @@ impl User for Admin {
 
 impl Tools for NoTools {
     fn run_client(&mut self, call: ClientCommand) -> Value {
-        unreachable!("no client sends {call:?}")
+        assert_eq!(call, ClientCommand::Id, "only HELLO needs the tools");
+        Value::Integer(1)
     }
 
     fn run_server<'a>(

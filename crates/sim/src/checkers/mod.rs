@@ -103,6 +103,7 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         | ForgottenRemovalsIgnored
         | VersionOfRemovalNoted => (Family::Calls, calls::WATCHED_KEYS),
         DisconnectIgnored | AbandonedPopSent => (Family::Calls, calls::DISCONNECTS),
+        TrackersNotClosed | MultiNotTracked => (Family::Calls, calls::CACHES),
         ReceiptNotChecked => (Family::Calls, calls::JOBS),
         CancelledTicketAccepted | PreparedTicketIgnored | ResultsForgottenSilently | RunIgnored => {
             (Family::Calls, calls::COUNTERS)

@@ -17,7 +17,7 @@ use flotilla_gateway::Gateway;
 use flotilla_node::protocol::keyspace::shard_of;
 use flotilla_node::protocol::watch::Position;
 use flotilla_node::{Reply, Request};
-use flotilla_types::{Key, Mutation, Pages, Purpose, Transaction, KeyHead};
+use flotilla_types::{Key, KeyHead, Mutation, Pages, Purpose, Transaction};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;

@@ -4,6 +4,7 @@ mod field;
 
 use crate::arguments::{Arguments, integer, is, syntax_error};
 use crate::error_kind::THE_LIMIT_IS;
+use crate::events::EventRule;
 use crate::table::{Keys, ONE, commands};
 use crate::{Context, Lifetime, Stop};
 use bytes::Bytes;
@@ -27,10 +28,12 @@ commands! {
         "bitpos", -3, ONE, [READ_ONLY], "key 0|1 [start [end [BYTE|BIT]]]",
             "Finds the first bit that is clear or set", Run(bitpos);
         "bitop", -4, Keys::range(2, -1, 1), [WRITE, DENY_OOM], "AND|OR|XOR|NOT destination key...",
-            "Combines strings bit by bit", Run(bitop);
+            "Combines strings bit by bit", Run(bitop),
+            event: EventRule::Stores("set");
         "bitfield", -2, ONE, [WRITE, DENY_OOM],
             "key [GET type offset] [SET|INCRBY type offset number] [OVERFLOW WRAP|SAT|FAIL]...",
-            "Reads and changes integers of any width", Run(field::bitfield);
+            "Reads and changes integers of any width", Run(field::bitfield),
+            event: EventRule::Edits("setbit");
         "bitfield_ro", -2, ONE, [READ_ONLY, FAST], "key [GET type offset]...",
             "Reads integers of any width", Run(field::bitfield);
     }

@@ -6,6 +6,7 @@ mod search;
 
 use crate::arguments::{Arguments, is, syntax_error};
 use crate::collections::{SortedSet, parse_score};
+use crate::events::EventRule;
 use crate::table::{ONE, TWO, commands};
 use crate::tree::gather;
 use crate::{Context, Stop};
@@ -27,7 +28,8 @@ macro_rules! with_options {
 commands! {
     "geo" {
         "geoadd", -5, ONE, [WRITE, DENY_OOM], "key [NX|XX] [CH] longitude latitude member...",
-            "Adds or moves places", Run(geoadd);
+            "Adds or moves places", Run(geoadd),
+            event: EventRule::Edits("zadd");
         "geopos", -2, ONE, [READ_ONLY], "key [member...]",
             "Returns the positions of places", Run(geopos);
         "geohash", -2, ONE, [READ_ONLY], "key [member...]",
@@ -41,17 +43,20 @@ commands! {
         "geosearchstore", -8, TWO, [WRITE, DENY_OOM],
             "destination key FROMMEMBER member|FROMLONLAT longitude latitude \
              BYRADIUS radius|BYBOX width height unit [ASC|DESC] [COUNT count [ANY]] [STOREDIST]",
-            "Stores the places in a circle or box", Run(search);
+            "Stores the places in a circle or box", Run(search),
+            event: EventRule::Stores("geosearchstore");
         "georadius", -6, ONE.and_found(|words| destination(words, 6)),
             [WRITE, DENY_OOM, OPTIONAL_STORE],
             with_options!("key longitude latitude radius unit [STORE|STOREDIST destination]"),
-            "Returns or stores the places around a position", Run(search);
+            "Returns or stores the places around a position", Run(search),
+            event: EventRule::Stores("georadiusstore");
         "georadius_ro", -6, ONE, [READ_ONLY], with_options!("key longitude latitude radius unit"),
             "Returns the places around a position", Run(search);
         "georadiusbymember", -5, ONE.and_found(|words| destination(words, 5)),
             [WRITE, DENY_OOM, OPTIONAL_STORE],
             with_options!("key member radius unit [STORE|STOREDIST destination]"),
-            "Returns or stores the places around a place", Run(search);
+            "Returns or stores the places around a place", Run(search),
+            event: EventRule::Stores("georadiusstore");
         "georadiusbymember_ro", -5, ONE, [READ_ONLY], with_options!("key member radius unit"),
             "Returns the places around a place", Run(search);
     }

@@ -4,6 +4,7 @@ mod sketch;
 
 use crate::arguments::Arguments;
 use crate::error_kind::WRONG_TYPE;
+use crate::events::EventRule;
 use crate::table::{ALL, ONE, commands};
 use crate::{Context, Lifetime, Stop};
 use flotilla_api::redis::Value;
@@ -17,7 +18,8 @@ commands! {
         "pfcount", -2, ALL, [READ_ONLY], "key...",
             "Estimates the number of distinct elements", Run(pfcount);
         "pfmerge", -2, ALL, [WRITE, DENY_OOM], "destination [source...]",
-            "Adds other HyperLogLogs to one", Run(pfmerge);
+            "Adds other HyperLogLogs to one", Run(pfmerge),
+            event: EventRule::Edits("pfadd");
     }
 }
 

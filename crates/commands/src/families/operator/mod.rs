@@ -37,7 +37,7 @@ commands! {
     }
     "server" {
         "config|set", -4, NONE, [NO_SCRIPT, VERBOSE], "name value...",
-            "Changes the settings of the slow log", Parse(configure),
+            "Configures keyspace events and the slow log", Parse(configure),
             secrets_from: 3;
         "config|resetstat", 2, NONE, [ADMIN, NO_SCRIPT, VERBOSE], "",
             "Resets the counters of INFO", Parse(|_| call(OperatorCommand::ResetStatistics));
@@ -85,7 +85,7 @@ impl OperatorCommand {
         match self {
             OperatorCommand::WhoAmI => false,
             OperatorCommand::Clients(query) => matches!(query.action, ClientAction::Unblock { .. }),
-            // Applications set this when they start. It changes nothing.
+            // Applications set this when they start. A confined user can only add events.
             OperatorCommand::Configure(settings) => {
                 settings.iter().any(|(name, _)| name != "notify-keyspace-events")
             }

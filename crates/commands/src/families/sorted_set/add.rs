@@ -3,6 +3,7 @@
 use super::{open, score_or_null};
 use crate::arguments::{Arguments, is, syntax_error};
 use crate::collections::parse_score;
+use crate::events::EventRule;
 use crate::tree::gather;
 use crate::{Context, Stop};
 use bytes::Bytes;
@@ -91,6 +92,7 @@ fn run(cx: &mut Context, arguments: &Arguments, mut options: Options) -> Result<
         }
         set.update(cx, &member, old, new)
     })?;
+    cx.set_event(EventRule::Edits(if options.is_increment { "zincr" } else { "zadd" }));
     set.save(cx)?;
     Ok(if options.is_increment { score_or_null(last_score) } else { Value::Integer(count) })
 }

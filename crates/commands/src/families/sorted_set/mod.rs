@@ -12,6 +12,7 @@ use crate::arguments::{Arguments, is, syntax_error, wrong_arity};
 use crate::blocking::{Awaited, Timeout, Wait};
 use crate::collections::Combination::{Difference, Intersection, Union};
 use crate::collections::{Scored, SortedSet};
+use crate::events::EventRule;
 use crate::table::{Keys, NONE, ONE, TWO, commands};
 use crate::tree::Direction::{self, Backward, Forward};
 use crate::tree::gather;
@@ -47,7 +48,8 @@ commands! {
             "Returns a range of members", Run(range::show);
         "zrangestore", -5, TWO, [WRITE, DENY_OOM],
             "destination source start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
-            "Stores the result of ZRANGE", Run(range::store);
+            "Stores the result of ZRANGE", Run(range::store),
+            event: EventRule::Stores("zrangestore");
         "zrevrange", -4, ONE, [READ_ONLY], "key start stop [WITHSCORES]",
             "ZRANGE with REV", Run(|cx, a| range::show_by(cx, a, By::Rank, Backward));
         "zrangebyscore", -4, ONE, [READ_ONLY], "key min max [WITHSCORES] [LIMIT offset count]",
@@ -95,12 +97,15 @@ commands! {
             Run(|cx, a| combine::show(cx, a, Difference));
         "zunionstore", -4, ONE.and_counted(2), [WRITE, DENY_OOM],
             "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
-            "Stores the result of ZUNION", Run(|cx, a| combine::store(cx, a, Union));
+            "Stores the result of ZUNION", Run(|cx, a| combine::store(cx, a, Union)),
+            event: EventRule::Stores("zunionstore");
         "zinterstore", -4, ONE.and_counted(2), [WRITE, DENY_OOM],
             "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
-            "Stores the result of ZINTER", Run(|cx, a| combine::store(cx, a, Intersection));
+            "Stores the result of ZINTER", Run(|cx, a| combine::store(cx, a, Intersection)),
+            event: EventRule::Stores("zinterstore");
         "zdiffstore", -4, ONE.and_counted(2), [WRITE, DENY_OOM], "destination numkeys key...",
-            "Stores the result of ZDIFF", Run(|cx, a| combine::store(cx, a, Difference));
+            "Stores the result of ZDIFF", Run(|cx, a| combine::store(cx, a, Difference)),
+            event: EventRule::Stores("zdiffstore");
         "zintercard", -3, NONE.and_counted(1), [READ_ONLY], "numkeys key... [LIMIT limit]",
             "Counts the members of the intersection", Run(combine::count_intersection);
     }

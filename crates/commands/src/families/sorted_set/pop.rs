@@ -3,6 +3,7 @@
 use super::pair;
 use crate::arguments::Arguments;
 use crate::collections::{Scored, SortedSet};
+use crate::events::EventRule;
 use crate::families::collection::pairs;
 use crate::families::collection::pop::{Ends, MultiPop, parse_timeout, pop_count};
 use crate::tree::Direction;
@@ -63,6 +64,8 @@ fn pop_first(
         let mut set = SortedSet::open_or_new(cx, &arguments.key_of(name)?)?;
         if !set.is_empty() {
             let members = set.pop(cx, pop.end, pop.count)?;
+            let event = if pop.end == Direction::Forward { "zpopmin" } else { "zpopmax" };
+            cx.set_event(EventRule::Edits(event));
             set.save(cx)?;
             return Ok(Some(Popped { key: name.clone(), members }));
         }

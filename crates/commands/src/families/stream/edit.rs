@@ -4,9 +4,10 @@ use super::id::NewId;
 use super::{ENTRIES, Stream, StreamId, number, unsigned};
 use crate::arguments::{Arguments, is, syntax_error, wrong_arity};
 use crate::tree::gather;
-use crate::{Context, Stop};
+use crate::{Context, Event, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
+use flotilla_types::ValueType;
 
 /// `~` trims in steps of this many entries or bytes, the sizes of a node in Redis. So most appends
 /// to a capped stream do not rewrite its first pages.
@@ -123,8 +124,11 @@ pub(super) fn xadd(cx: &mut Context, arguments: &Arguments) -> Result<Value, Sto
         None => return Ok(Value::Null),
     };
     let id = stream.append(cx, id, &words[1..])?;
-    trim.apply(cx, &mut stream)?;
+    let removed = trim.apply(cx, &mut stream)?;
     stream.save(cx)?;
+    if removed > 0 {
+        cx.notify(&key, Event::of_type(ValueType::Stream, "xtrim"))?;
+    }
     Ok(Value::bulk(id))
 }
 

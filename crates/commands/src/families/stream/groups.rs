@@ -183,6 +183,7 @@ impl Stream {
         let number = self.number_for(name)?;
         let consumer =
             Consumer { name: name.clone(), number, seen_ms: now_ms(cx), active_ms: None };
+        self.trees.notify(cx, "xgroup-createconsumer")?;
         self.put_consumer(cx, group, &consumer)?;
         Ok(consumer)
     }

@@ -2,6 +2,7 @@
 
 use super::{StreamRead, edit, group_admin, info, pending, read, restore};
 use crate::blocking::{Awaited, Timeout, Wait};
+use crate::events::EventRule;
 use crate::table::describe::help;
 use crate::table::{Keys, NONE, ONE, commands};
 use crate::tree::Direction::{Backward, Forward};
@@ -35,34 +36,44 @@ commands! {
             [WRITE, BLOCKING, MOVE],
             "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key... id...",
             "Delivers new or pending entries to a consumer", Run(read::xread),
-            wait: Wait::on_any_key(Awaited::StreamGroup, Timeout::BlockOption);
+            wait: Wait::on_any_key(Awaited::StreamGroup, Timeout::BlockOption),
+            event: EventRule::Silent;
         "xack", -4, ONE, [WRITE, FAST, REMOVE], "key group id...",
-            "Acknowledges pending entries", Run(pending::xack);
+            "Acknowledges pending entries", Run(pending::xack),
+            event: EventRule::Silent;
         "xpending", -3, ONE, [READ_ONLY],
             "key group [[IDLE milliseconds] start end count [consumer]]",
             "Counts or lists pending entries", Run(pending::xpending);
         "xclaim", -6, ONE, [WRITE, FAST, REMOVE],
             "key group consumer min-idle id... [IDLE|TIME milliseconds] [RETRYCOUNT count] [FORCE] \
              [JUSTID] [LASTID id]",
-            "Moves pending entries to a consumer", Run(pending::xclaim);
+            "Moves pending entries to a consumer", Run(pending::xclaim),
+            event: EventRule::Silent;
         "xautoclaim", -6, ONE, [WRITE, FAST, REMOVE],
             "key group consumer min-idle start [COUNT count] [JUSTID]",
-            "Finds idle entries and moves them to a consumer", Run(pending::xautoclaim);
+            "Finds idle entries and moves them to a consumer", Run(pending::xautoclaim),
+            event: EventRule::Silent;
         "xrestore", -2, ONE, [WRITE, DENY_OOM], "key [item...]",
-            "Adds exported items to a stream; not in Redis", Run(restore::xrestore);
+            "Adds exported items to a stream; not in Redis", Run(restore::xrestore),
+            event: EventRule::Generic("restore");
         "xgroup", -2, NONE, [CONTAINER], "",
             "Commands for consumer groups", Parse(help);
         "xgroup|create", -5, SECOND, [WRITE, DENY_OOM],
             "key group id|$ [MKSTREAM] [ENTRIESREAD count]",
-            "Creates a group", Run(group_admin::create);
+            "Creates a group", Run(group_admin::create),
+            event: EventRule::Edits("xgroup-create");
         "xgroup|setid", -5, SECOND, [WRITE], "key group id|$ [ENTRIESREAD count]",
-            "Sets the last delivered id of a group", Run(group_admin::set_id);
+            "Sets the last delivered id of a group", Run(group_admin::set_id),
+            event: EventRule::Edits("xgroup-setid");
         "xgroup|destroy", 4, SECOND, [WRITE, REMOVE], "key group",
-            "Removes a group", Run(group_admin::destroy);
+            "Removes a group", Run(group_admin::destroy),
+            event: EventRule::Edits("xgroup-destroy");
         "xgroup|createconsumer", 5, SECOND, [WRITE, DENY_OOM], "key group consumer",
-            "Creates a consumer", Run(group_admin::create_consumer);
+            "Creates a consumer", Run(group_admin::create_consumer),
+            event: EventRule::Silent;
         "xgroup|delconsumer", 5, SECOND, [WRITE, REMOVE], "key group consumer",
-            "Removes a consumer and its pending entries", Run(group_admin::delete_consumer);
+            "Removes a consumer and its pending entries", Run(group_admin::delete_consumer),
+            event: EventRule::Edits("xgroup-delconsumer");
         "xgroup|help", 2, NONE, [HELP], "",
             "Lists the subcommands", Parse(help);
         "xinfo", -2, NONE, [CONTAINER], "",

@@ -6,7 +6,7 @@ use crate::control::{Change, ControlCommand, NodeState, Observed};
 use crate::protocol::admin::{AdminAction, AdminReply, AdminStatus, NodeTask, PlannedChange};
 use crate::turn::Context;
 use bytes::Bytes;
-use flotilla_types::{GroupId, NodeId, ShardId, Timestamp};
+use flotilla_types::{EventClasses, GroupId, NodeId, ShardId, Timestamp};
 use serde::Serialize;
 
 pub(super) enum Decision {
@@ -58,6 +58,9 @@ impl<'a> Review<'a> {
                 Ok(self.decide_rebalancing(*paused, *bytes_per_second))
             }
             AdminAction::NoteBackup { point } => Ok(self.decide_backup_note(*point)),
+            &AdminAction::SetKeyspaceEvents { classes, only_adds } => {
+                Ok(self.decide_keyspace_events(classes, only_adds))
+            }
             AdminAction::Split { shard, slot } => self.decide_split(ShardId(*shard), *slot),
             AdminAction::Merge { shards } => self.decide_merge(shards.map(ShardId)),
             AdminAction::RequestShards { total } => self.decide_request_shards(*total),
@@ -82,6 +85,14 @@ impl<'a> Review<'a> {
             }
         };
         decided.unwrap_or_else(Decision::Answer)
+    }
+
+    fn decide_keyspace_events(&self, classes: EventClasses, only_adds: bool) -> Decision {
+        let setting = self.cx.control.keyspace_events;
+        if classes.applied_to(setting, only_adds) == setting {
+            return Decision::Answer(reply(AdminStatus::Done, "{}"));
+        }
+        Decision::Propose(ControlCommand::SetKeyspaceEvents { classes, only_adds }, Vec::new())
     }
 
     /// An older backup replaces the recorded one only if a wrong clock put that one in the future.
@@ -154,6 +165,7 @@ impl<'a> Review<'a> {
             | AdminAction::RetireAuthority => Ok(nothing()),
             AdminAction::FinishUpgrade { .. }
             | AdminAction::NoteBackup { .. }
+            | AdminAction::SetKeyspaceEvents { .. }
             | AdminAction::Recover { .. } => Ok(nothing()),
         };
         described.unwrap_or_else(|refused| refused)

@@ -124,7 +124,8 @@ impl History {
                 if filter.matches(recorded.space, recorded.key)
                     && slots.contains(Slot::in_space(recorded.space, recorded.key))
                 {
-                    let change = run.expand(&recorded, filter.keys_only);
+                    let has_value = filter.has_value(recorded.space, recorded.key);
+                    let change = run.expand(&recorded, !has_value);
                     budget.bytes = budget.bytes.saturating_sub(change.bytes());
                     changes.push((end, change));
                 }

@@ -286,6 +286,7 @@ impl Entry {
         let age = since.elapsed().as_secs();
         let idle = details.last_active.unwrap_or(*since).elapsed().as_secs();
         let flags = details.flags();
+        let redirect = status.tracking.map_or(-1, |own| own.redirect.unwrap_or(0) as i64);
         let multi = status.queued.map_or(-1, |count| count as i64);
         let user = details.user_name();
         let protocol = status.protocol as u8;
@@ -294,7 +295,7 @@ impl Entry {
         format!(
             "id={id} addr={client} laddr={listener} fd={descriptor} name={name} age={age} \
              idle={idle} flags={flags} db={database} sub={sub} psub={psub} ssub={ssub} \
-             multi={multi} {buffers} cmd={command} user={user} redir=-1 resp={protocol} \
+             multi={multi} {buffers} cmd={command} user={user} redir={redirect} resp={protocol} \
              lib-name={library} lib-ver={library_version}\n"
         )
     }
@@ -319,6 +320,9 @@ impl Details {
             ('P', self.client_type() == ClientType::Subscriber),
             ('x', self.status.queued.is_some()),
             ('b', self.status.is_blocked),
+            ('t', self.status.tracking.is_some()),
+            ('R', self.status.tracking.is_some_and(|own| own.is_redirect_broken)),
+            ('B', self.status.tracking.is_some_and(|own| own.is_broadcast)),
         ];
         let set: String =
             flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).collect();

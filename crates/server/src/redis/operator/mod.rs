@@ -94,7 +94,7 @@ async fn run(
             "monitor"
         }
         OperatorCommand::Configure(ref changes) => {
-            settings::set(changes, server)?;
+            settings::set(changes, &user.caller().rights, server).await?;
             "config|set"
         }
         OperatorCommand::ResetStatistics => {
@@ -104,9 +104,7 @@ async fn run(
             "config|resetstat"
         }
     };
-    if call.needs_admin() {
-        user.audit(audited, 200);
-    }
+    user.audit(audited, 200);
     Ok(Value::OK)
 }
 

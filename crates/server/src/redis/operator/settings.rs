@@ -1,13 +1,16 @@
-//! `CONFIG GET` and `CONFIG SET`. Only the settings of the slow log can change.
+//! `CONFIG GET` and `CONFIG SET`. Only keyspace events and the settings of the slow log can change.
 
 use crate::redis::RedisServer;
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Value};
-use flotilla_types::parse_integer;
+use flotilla_gateway::Gateway;
+use flotilla_types::{EventClasses, Rights, parse_integer};
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
-/// The keyspace notifications that exist. They are always on.
-const EVENT_CLASSES: &str = "g$xKE";
+enum Change<'a> {
+    Number(&'a AtomicI64, i64),
+    Events(EventClasses),
+}
 
 enum Setting<'a> {
     Fixed(String),
@@ -45,46 +48,56 @@ pub(in crate::redis) fn get(patterns: &[Pattern], server: &RedisServer) -> Value
     let show = |setting| match setting {
         Setting::Fixed(value) => Value::bulk(value),
         Setting::Number { value, .. } => Value::bulk(value.load(Relaxed)),
-        Setting::Events => Value::bulk(EVENT_CLASSES),
+        Setting::Events => {
+            Value::bulk(server.node.keyspace_events().unwrap_or(EventClasses::UNSET))
+        }
     };
     Value::Map(settings.into_iter().map(|(name, setting)| (name, show(setting))).collect())
 }
 
 /// Makes all changes, or none.
-pub(super) fn set(changes: &[(String, Bytes)], server: &RedisServer) -> Result<(), Value> {
+pub(super) async fn set(
+    changes: &[(String, Bytes)],
+    rights: &Rights,
+    server: &RedisServer,
+) -> Result<(), Value> {
     let settings = all(server);
-    let mut numbers = Vec::new();
+    let mut checked = Vec::new();
     for (name, word) in changes {
         let Some((_, setting)) = settings.iter().find(|(own, _)| own == name) else {
             return Err(Value::error(format_args!(
                 "Unknown option or number of arguments for CONFIG SET - '{name}'"
             )));
         };
-        numbers.extend(setting.check(word).map_err(|reason| {
+        checked.extend(setting.check(word).map_err(|reason| {
             Value::error(format_args!(
                 "CONFIG SET failed (possibly related to argument '{name}') - {reason}"
             ))
         })?);
     }
-    for (value, number) in numbers {
-        value.store(number, Relaxed);
+    // Only this step can still fail.
+    if let Some(Change::Events(classes)) =
+        checked.iter().rfind(|change| matches!(change, Change::Events(_)))
+    {
+        server.service.set_keyspace_events(*classes, rights).await?;
+    }
+    for change in checked {
+        if let Change::Number(value, number) = change {
+            value.store(number, Relaxed);
+        }
     }
     Ok(())
 }
 
 impl Setting<'_> {
     /// Returns the change that `word` needs, if any.
-    fn check(&self, word: &[u8]) -> Result<Option<(&AtomicI64, i64)>, String> {
-        let is_class = |class| EVENT_CLASSES.as_bytes().contains(class);
+    fn check(&self, word: &[u8]) -> Result<Option<Change<'_>>, String> {
         match self {
             Setting::Fixed(value) if word.eq_ignore_ascii_case(value.as_bytes()) => Ok(None),
             Setting::Fixed(_) => Err("can't set immutable config".to_owned()),
-            Setting::Events if word.iter().all(is_class) => Ok(None),
-            Setting::Events => {
-                Err(format!("Invalid event class character. Use '{EVENT_CLASSES}'."))
-            }
+            Setting::Events => Ok(Some(Change::Events(EventClasses::parse(word)?))),
             Setting::Number { value, min } => match parse_integer(word) {
-                Some(number) if number >= *min => Ok(Some((value, number))),
+                Some(number) if number >= *min => Ok(Some(Change::Number(value, number))),
                 Some(_) => {
                     Err(format!("argument must be between {min} and {} inclusive", i64::MAX))
                 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Command, SubscriptionKind};
 use flotilla_protocol::counts::DatabaseCounts;
-use flotilla_redis::REDIS_VERSION;
+use flotilla_redis::{REDIS_VERSION, TrackingCounts};
 use std::cell::Cell;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -113,7 +113,11 @@ fn clients(metrics: &RedisMetrics, server: &RedisServer) -> String {
     let connected = metrics.connections.get();
     let limit = server.options.connections_max;
     let blocked = metrics.stats.blocked.get();
-    format!("connected_clients:{connected} maxclients:{limit} blocked_clients:{blocked}")
+    let tracking = server.service.shared().subscribers().tracking_counts().clients;
+    format!(
+        "connected_clients:{connected} maxclients:{limit} blocked_clients:{blocked} \
+         tracking_clients:{tracking}"
+    )
 }
 
 /// `maxmemory` limits the data in Redis. Here, only the disk does.
@@ -163,7 +167,12 @@ fn subscriptions(server: &RedisServer) -> String {
     let channels = server.service.shared().subscribers().name_count(SubscriptionKind::Channel);
     let patterns = server.service.shared().subscribers().name_count(SubscriptionKind::Pattern);
     let sharded = server.service.shared().subscribers().name_count(SubscriptionKind::ShardChannel);
-    format!("pubsub_channels:{channels} pubsub_patterns:{patterns} pubsubshard_channels:{sharded}")
+    let TrackingCounts { keys, prefixes, .. } =
+        server.service.shared().subscribers().tracking_counts();
+    format!(
+        "pubsub_channels:{channels} pubsub_patterns:{patterns} pubsubshard_channels:{sharded} \
+         tracking_total_items:{keys} tracking_total_prefixes:{prefixes}"
+    )
 }
 
 fn cpu() -> String {

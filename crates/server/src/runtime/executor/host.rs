@@ -9,7 +9,9 @@ use flotilla_gateway::{Gateway, Pending};
 use flotilla_node::{Event, RowSource};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, Reply, Request};
-use flotilla_types::{ClusterId, GroupId, Instant, NodeId, ShardId, Slots, Timestamp};
+use flotilla_types::{
+    ClusterId, EventClasses, GroupId, Instant, NodeId, ShardId, Slots, Timestamp,
+};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -171,5 +173,9 @@ impl Gateway for ExecutorHost {
 
     fn format_level(&self) -> u32 {
         self.node.format_level()
+    }
+
+    fn keyspace_events(&self) -> Option<EventClasses> {
+        self.node.keyspace_events()
     }
 }

@@ -8,14 +8,18 @@ use crate::calls::{PAGES, PIPELINES, SCRIPTS};
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::ErrorKind;
 use flotilla_gateway::Gateway;
+use flotilla_redis::Transport;
 use flotilla_types::Outcome;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Context, Waker};
 
 pub(super) struct Connection<'a> {
     client: &'a Client,
     served: flotilla_redis::Connection<'a>,
     socket: Socket,
+    /// In RESP3, they arrive between the replies.
+    pushes: Vec<Value>,
 }
 
 impl Client {
@@ -23,7 +27,12 @@ impl Client {
     pub(super) fn open(&self) -> Connection<'_> {
         let user = Box::new(Admin(Arc::clone(&self.caller)));
         let served = flotilla_redis::Connection::new(&self.service, user, Box::new(NoTools));
-        Connection { client: self, served, socket: Socket::new(self.service.unread().clone()) }
+        Connection {
+            client: self,
+            served,
+            pushes: Vec::new(),
+            socket: Socket::new(self.service.unread().clone()),
+        }
     }
 }
 
@@ -59,7 +68,8 @@ impl Connection<'_> {
         let failures_before = service.stats().failures.get();
         calls.sent.update(|sent| sent + 1);
         self.send(commands).await;
-        let replies = self.socket.read_replies();
+        let mut replies = self.socket.read_replies();
+        self.pushes.extend(replies.extract_if(.., |reply| matches!(reply, Value::Push(_))));
         assert!(
             replies.len() == count || self.served.has_ended(),
             "{count} commands got {replies:?}"
@@ -81,6 +91,14 @@ impl Connection<'_> {
             reply => self.client.check_reply(reply),
         };
         replies.into_iter().map(result_of).collect()
+    }
+
+    /// The messages since the last call. `None` if the node has closed the connection.
+    pub(super) fn take_pushes(&mut self) -> Option<Vec<Value>> {
+        let mut cx = Context::from_waker(Waker::noop());
+        self.served.session().append_pushes(&mut cx, self.socket.replies());
+        self.pushes.extend(self.socket.read_replies());
+        (!self.served.has_ended()).then(|| std::mem::take(&mut self.pushes))
     }
 
     /// The bytes sometimes arrive in two pieces.

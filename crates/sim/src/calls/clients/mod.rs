@@ -1,9 +1,11 @@
 //! The clients of a process. Each module but `connection` is a workload with its checks.
 
+mod caches;
 mod connection;
 mod counters;
 mod disconnects;
 pub(super) mod documents;
+mod events;
 #[cfg(test)]
 mod failover_tests;
 pub(super) mod fields;
@@ -128,8 +130,11 @@ impl Listener {
         }
     }
 
-    pub(super) fn usual_clients(self: &Rc<Self>) -> [Pending<()>; 10] {
-        [
+    pub(super) fn usual_clients(self: &Rc<Self>) -> Vec<Pending<()>> {
+        vec![
+            Box::pin(self.connect().repeat(caches::read)),
+            Box::pin(self.connect().repeat(caches::write)),
+            Box::pin(self.connect().repeat(events::step)),
             Box::pin(self.connect().repeat(ledger::step)),
             Box::pin(self.connect().repeat(documents::step)),
             Box::pin(self.connect().repeat(fields::step)),

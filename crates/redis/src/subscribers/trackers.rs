@@ -1,0 +1,282 @@
+//! The keys and prefixes that the caching clients of a node track (decision 75).
+//!
+//! They use at most half of the memory of subscriptions. Beyond that, a new key displaces another
+//! one, whose client gets an invalidation.
+
+use super::Closed;
+use super::feed::Start;
+use super::inbox::{Inbox, Invalidation};
+use super::registry::{Origin, bytes_of_start};
+use bytes::Bytes;
+use flotilla_types::{Permit, Pool, PoolId, Pools};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Weak};
+
+/// The memory of a tracked key or prefix, besides its name.
+const NAME_BYTES: usize = 192;
+
+/// A key or a prefix, and the number of a client that tracks it.
+type Tracked = (Bytes, u64);
+
+/// Invariant: a client has a key or a prefix exactly if `keys` or `prefixes` has that pair.
+pub(super) struct Trackers {
+    clients: BTreeMap<u64, Client>,
+    next_number: u64,
+    keys: BTreeSet<Tracked>,
+    /// By their length.
+    prefixes: BTreeMap<usize, BTreeMap<Tracked, Arc<Start>>>,
+    /// The key that was displaced last. All keys take turns.
+    displaced: Tracked,
+    /// The connections to which others may redirect, by their ids, with their users.
+    pub(super) targets: BTreeMap<u64, (Bytes, Weak<Inbox>)>,
+    permit: Permit,
+    pool: Pool,
+    messages: Pool,
+}
+
+struct Client {
+    inbox: Arc<Inbox>,
+    keys: BTreeSet<Bytes>,
+    prefixes: Vec<Bytes>,
+    /// It is not told of the writes of this connection.
+    ignored_signer: Option<u64>,
+}
+
+/// For `INFO`. A name counts once for each client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TrackingCounts {
+    pub clients: usize,
+    pub keys: usize,
+    pub prefixes: usize,
+}
+
+impl Trackers {
+    pub(super) fn new(pools: &Pools) -> Trackers {
+        let pool = pools[PoolId::Subscriptions].clone();
+        Trackers {
+            clients: BTreeMap::new(),
+            next_number: 0,
+            keys: BTreeSet::new(),
+            prefixes: BTreeMap::new(),
+            displaced: Tracked::default(),
+            targets: BTreeMap::new(),
+            permit: pool.charge(0),
+            pool,
+            messages: pools[PoolId::Messages].clone(),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.clients.is_empty()
+    }
+
+    pub(super) fn counts(&self) -> TrackingCounts {
+        let prefixes = self.prefixes.values().map(BTreeMap::len).sum();
+        TrackingCounts { clients: self.clients.len(), keys: self.keys.len(), prefixes }
+    }
+
+    pub(super) fn new_inbox(&self) -> Arc<Inbox> {
+        Arc::new(Inbox::new(self.messages.clone()))
+    }
+
+    /// The watch of keys must be running. Returns the client's number. Once the client is closed,
+    /// calls with that number do nothing.
+    pub(super) fn add(&mut self, inbox: Arc<Inbox>) -> u64 {
+        self.next_number += 1;
+        let client =
+            Client { inbox, keys: BTreeSet::new(), prefixes: Vec::new(), ignored_signer: None };
+        self.clients.insert(self.next_number, client);
+        self.next_number
+    }
+
+    pub(super) fn remove(&mut self, number: u64) {
+        self.forget_keys(number);
+        let Some(client) = self.clients.remove(&number) else { return };
+        for prefix in client.prefixes {
+            let of_length = self.prefixes.entry(prefix.len()).or_default();
+            let start = of_length.remove(&(prefix.clone(), number)).expect("it has the prefix");
+            if of_length.is_empty() {
+                self.prefixes.remove(&prefix.len());
+            }
+            self.release(prefix_bytes(&prefix, &start));
+        }
+    }
+
+    pub(super) fn close_all(&mut self, reason: Closed) {
+        while let Some((&number, client)) = self.clients.first_key_value() {
+            client.inbox.close(reason);
+            self.remove(number);
+        }
+    }
+
+    /// For the planted bug `TrackersNotClosed`.
+    pub(super) fn plant_forget_all(&mut self) {
+        while let Some(&number) = self.clients.keys().next() {
+            self.remove(number);
+        }
+    }
+
+    pub(super) fn ignore_signer(&mut self, number: u64, signer: Option<u64>) {
+        if let Some(client) = self.clients.get_mut(&number) {
+            client.ignored_signer = signer;
+        }
+    }
+
+    /// The prefixes must be new to the client. Returns false if they do not fit.
+    pub(super) fn add_prefixes(&mut self, number: u64, prefixes: &[Bytes], start: Start) -> bool {
+        if !self.clients.contains_key(&number) {
+            return true;
+        }
+        if !self.reserve(prefixes.iter().map(|prefix| prefix_bytes(prefix, &start)).sum()) {
+            return false;
+        }
+        let start = Arc::new(start);
+        for prefix in prefixes {
+            let of_length = self.prefixes.entry(prefix.len()).or_default();
+            let earlier = of_length.insert((prefix.clone(), number), Arc::clone(&start));
+            assert!(earlier.is_none(), "a client has each prefix once");
+        }
+        self.client(number).prefixes.extend_from_slice(prefixes);
+        true
+    }
+
+    /// Call this before the key is read.
+    pub(super) fn track(&mut self, number: u64, key: &[u8]) {
+        if self.clients.get(&number).is_none_or(|client| client.keys.contains(key)) {
+            return;
+        }
+        // A copy, because the key shares the memory of its command.
+        let key = Bytes::copy_from_slice(key);
+        if !self.reserve(NAME_BYTES + key.len()) {
+            return self.client(number).inbox.push(Invalidation::Key(key));
+        }
+        self.client(number).keys.insert(key.clone());
+        self.keys.insert((key, number));
+    }
+
+    /// Tells the clients of a key that it has changed. Returns their number.
+    pub(super) fn invalidate(&mut self, key: Bytes, signer: Option<u64>, origin: Origin) -> usize {
+        let is_told =
+            |number: &u64| signer.is_none() || self.clients[number].ignored_signer != signer;
+        let mut count = 0;
+        for (length, prefixes) in self.prefixes.range(..=key.len()) {
+            for ((_, number), start) in prefixes.range(all_clients_of(key.slice(..length))) {
+                if is_told(number) && start.precedes(origin.slot, origin.position) {
+                    self.clients[number].inbox.push(Invalidation::Key(key.clone()));
+                    count += 1;
+                }
+            }
+        }
+        let readers = self.keys.range(all_clients_of(key.clone())).map(|(_, number)| *number);
+        for number in readers.filter(is_told).collect::<Vec<_>>() {
+            self.invalidate_for(number, &key);
+            count += 1;
+        }
+        count
+    }
+
+    /// Tells one client, if it tracks the key. It then no longer does.
+    pub(super) fn invalidate_for(&mut self, number: u64, key: &[u8]) {
+        let Some(client) = self.clients.get_mut(&number) else { return };
+        let Some(key) = client.keys.take(key) else { return };
+        client.inbox.push(Invalidation::Key(key.clone()));
+        self.forget((key, number));
+    }
+
+    pub(super) fn invalidate_all(&mut self) {
+        for number in self.clients.keys().copied().collect::<Vec<_>>() {
+            self.forget_keys(number);
+            self.client(number).inbox.push(Invalidation::All);
+        }
+    }
+
+    fn forget_keys(&mut self, number: u64) {
+        let Some(client) = self.clients.get_mut(&number) else { return };
+        for key in std::mem::take(&mut client.keys) {
+            self.forget((key, number));
+        }
+    }
+
+    fn forget(&mut self, tracked: Tracked) {
+        assert!(self.keys.remove(&tracked), "the key of a client is in the index");
+        self.release(NAME_BYTES + tracked.0.len());
+    }
+
+    /// Displaces keys until the bytes fit. Returns false if they cannot.
+    fn reserve(&mut self, bytes: usize) -> bool {
+        let Some(others_max) = (self.pool.bytes_max() / 2).checked_sub(bytes) else { return false };
+        while self.permit.bytes() > others_max || self.pool.available() < bytes {
+            let next = self.keys.range((Excluded(&self.displaced), Unbounded)).next();
+            let Some((key, number)) = next.or(self.keys.first()).cloned() else { return false };
+            self.invalidate_for(number, &key);
+            self.displaced = (key, number);
+        }
+        self.permit.resize(self.permit.bytes() + bytes)
+    }
+
+    fn release(&mut self, bytes: usize) {
+        self.permit.resize(self.permit.bytes() - bytes);
+    }
+
+    fn client(&mut self, number: u64) -> &mut Client {
+        self.clients.get_mut(&number).expect("the caller has found the client")
+    }
+}
+
+fn all_clients_of(name: Bytes) -> RangeInclusive<Tracked> {
+    (name.clone(), 0)..=(name, u64::MAX)
+}
+
+fn prefix_bytes(prefix: &[u8], start: &Start) -> usize {
+    NAME_BYTES + prefix.len() + bytes_of_start(start.positions.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::task::{Context, Poll, Waker};
+
+    const POOL_BYTES: usize = 64 << 10;
+
+    fn next(inbox: &Inbox) -> Poll<Result<Invalidation, Closed>> {
+        inbox.poll_next(&Context::from_waker(Waker::noop()))
+    }
+
+    #[test]
+    fn each_displaced_key_is_invalidated_and_memory_returns() {
+        let pools = Pools::uniform(POOL_BYTES);
+        let mut trackers = Trackers::new(&pools);
+        let inbox = trackers.new_inbox();
+        let number = trackers.add(Arc::clone(&inbox));
+        let mut cached = BTreeSet::new();
+        for name in 0..10_000 {
+            let key = Bytes::from(name.to_string());
+            trackers.track(number, &key);
+            cached.insert(key);
+            while let Poll::Ready(Ok(Invalidation::Key(key))) = next(&inbox) {
+                assert!(cached.remove(&key));
+            }
+            assert!(pools[PoolId::Subscriptions].used() <= POOL_BYTES / 2);
+        }
+        assert!(cached.len() > 100 && cached == trackers.client(number).keys);
+        trackers.close_all(Closed::Expired);
+        assert_eq!(next(&inbox), Poll::Ready(Err(Closed::Expired)));
+        assert_eq!(pools[PoolId::Subscriptions].used() + pools[PoolId::Messages].used(), 0);
+    }
+
+    #[test]
+    fn client_that_does_not_read_gets_one_invalidation_of_all_keys() {
+        let pools = Pools::uniform(POOL_BYTES);
+        let inbox = Trackers::new(&pools).new_inbox();
+        for _ in 0..10_000 {
+            inbox.push(Invalidation::Key("key".into()));
+            assert!(pools[PoolId::Messages].used() < POOL_BYTES);
+        }
+        assert_eq!(
+            [next(&inbox), next(&inbox)],
+            [Poll::Ready(Ok(Invalidation::All)), Poll::Pending]
+        );
+    }
+}

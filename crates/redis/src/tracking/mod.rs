@@ -1,0 +1,216 @@
+//! Client-side caching on one connection (decision 75).
+//!
+//! A key is tracked before it is read, and invalidations leave only between commands. So each one
+//! follows the replies that it concerns, also if another connection gets it.
+
+mod commands;
+
+use crate::multi::Queued;
+use crate::subscribers::{Inbox, Invalidation, RedirectTarget, Tracker};
+use crate::{Closed, Service, Session};
+use bytes::Bytes;
+use flotilla_api::redis::{Protocol, Value};
+use flotilla_commands::{Command, Flags, Parsed, TrackingCommand, TrackingMode, TrackingOptions};
+use flotilla_gateway::requests;
+use flotilla_protocol::call::{Question, Topic};
+use flotilla_types::{Feature, KEY_BYTES_MAX, KeyAccess};
+use std::sync::Weak;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+/// Subscribers get invalidations on this channel, in RESP2.
+const CHANNEL: &str = "__redis__:invalidate";
+/// A node that does not answer in time invalidates the keys one by one.
+const FLUSH_NOTICE_TIME: Duration = Duration::from_millis(200);
+
+#[derive(Default)]
+pub(crate) struct Tracking {
+    on: Option<Box<Enabled>>,
+    /// `None` until the connection could get invalidations, or tells its id.
+    target: Option<RedirectTarget>,
+}
+
+struct Enabled {
+    tracker: Tracker,
+    options: TrackingOptions,
+    redirect: Option<Weak<Inbox>>,
+    is_redirect_broken: bool,
+    /// `CLIENT CACHING` has reversed the default of the mode, for the next command or transaction.
+    is_reversed: bool,
+}
+
+/// For `CLIENT LIST`.
+#[derive(Clone, Copy)]
+pub struct TrackingStatus {
+    pub redirect: Option<u64>,
+    pub is_redirect_broken: bool,
+    pub is_broadcast: bool,
+}
+
+impl Tracking {
+    #[inline]
+    pub(crate) fn is_on(&self) -> bool {
+        self.on.is_some()
+    }
+
+    pub(crate) fn turn_off(&mut self) {
+        self.on = None;
+    }
+
+    /// Whether the connection itself gets its invalidations.
+    #[inline]
+    pub(crate) fn is_direct(&self) -> bool {
+        self.on.as_ref().is_some_and(|on| on.redirect.is_none())
+    }
+
+    #[inline]
+    pub(crate) fn skips_own_writes(&self) -> bool {
+        self.on.as_ref().is_some_and(|on| on.options.skips_own_writes)
+    }
+
+    pub(crate) fn status(&self) -> Option<TrackingStatus> {
+        self.on.as_ref().map(|on| TrackingStatus {
+            redirect: on.options.redirect,
+            is_redirect_broken: on.is_redirect_broken,
+            is_broadcast: on.options.mode == TrackingMode::Broadcast,
+        })
+    }
+
+    /// Call this before each run of a command.
+    pub(crate) fn begin_command(&self, command: &Command, words: &[Bytes]) {
+        let Some(on) = &self.on else { return };
+        let is_cached = match on.options.mode {
+            TrackingMode::AllReads => true,
+            TrackingMode::OptIn => on.is_reversed,
+            TrackingMode::OptOut => !on.is_reversed,
+            TrackingMode::Broadcast => return,
+        };
+        let keys = command.keys(words).filter(|key| key.len() <= KEY_BYTES_MAX);
+        if command.has(Flags::WRITE) && !on.options.skips_own_writes {
+            // The watch may lag, and the client must not read its old copy after its own write.
+            keys.for_each(|key| on.tracker.invalidate(key));
+        } else if is_cached && may_read(command) {
+            keys.for_each(|key| on.tracker.track(key));
+        }
+    }
+
+    /// Ends the effect of `CLIENT CACHING`.
+    pub(crate) fn end_command(&mut self) {
+        if let Some(on) = &mut self.on {
+            on.is_reversed = false;
+        }
+    }
+
+    /// Call this before `EXEC`. Commands of tracking run after those with keys, so this returns
+    /// whether the client may cache keys that are not tracked.
+    pub(crate) fn begin_transaction(&mut self, queue: &[Queued]) -> bool {
+        let mut has_new_options = false;
+        let mut has_untracked_reads = false;
+        for Queued { command, words, parsed } in queue {
+            match parsed {
+                Parsed::Tracking(TrackingCommand::On(_)) => has_new_options = true,
+                Parsed::Tracking(TrackingCommand::Caching(mode)) => drop(self.reverse(*mode)),
+                _ => self.begin_command(command, words),
+            }
+            has_untracked_reads |= has_new_options && may_read(command);
+        }
+        has_untracked_reads
+    }
+
+    pub(crate) fn invalidate_all(&self) {
+        if let Some(on) = &self.on {
+            on.tracker.inbox.push(Invalidation::All);
+        }
+    }
+}
+
+impl Session<'_> {
+    pub(crate) fn offer_as_redirect_target(&mut self) {
+        let subscribers = self.service.shared.subscribers();
+        subscribers.offer_target(&mut self.tracking.target, &self.user.caller());
+    }
+
+    /// `None` ends the connection.
+    #[inline]
+    pub(crate) fn poll_invalidation(&mut self, cx: &Context<'_>) -> Poll<Option<Value>> {
+        if self.tracking.on.is_none() && self.tracking.target.is_none() {
+            return Poll::Pending;
+        }
+        self.poll_inboxes(cx).map(|result| result.inspect_err(|closed| self.close(*closed)).ok())
+    }
+
+    fn poll_inboxes(&mut self, cx: &Context<'_>) -> Poll<Result<Value, Closed>> {
+        while let Some(on) = &mut self.tracking.on
+            && let Poll::Ready(invalidation) = on.tracker.inbox.poll_next(cx)?
+        {
+            if let Invalidation::Key(key) = &invalidation
+                && on.options.mode == TrackingMode::Broadcast
+                && !self.user.rights().ok_or(Closed::UserDeleted)?.allows_key(KeyAccess::Read, key)
+            {
+                continue;
+            }
+            let push = match on.redirect.as_ref().map(Weak::upgrade) {
+                None => self.push_for(invalidation),
+                Some(Some(inbox)) => {
+                    inbox.push(invalidation);
+                    None
+                }
+                Some(None) => on.note_broken_redirect(self.protocol),
+            };
+            if let Some(push) = push {
+                return Poll::Ready(Ok(push));
+            }
+        }
+        while let Some(target) = &self.tracking.target
+            && let Poll::Ready(invalidation) = target.inbox.poll_next(cx)?
+        {
+            if let Some(push) = self.push_for(invalidation) {
+                return Poll::Ready(Ok(push));
+            }
+        }
+        Poll::Pending
+    }
+
+    /// A client that redirects may watch only the other connection, so that one ends too.
+    fn close(&self, closed: Closed) {
+        let redirect = self.tracking.on.as_ref().and_then(|on| on.redirect.as_ref());
+        if let Some(inbox) = redirect.and_then(Weak::upgrade) {
+            inbox.close(closed);
+        }
+        tracing::warn!(user = self.user.name(), "closing a caching client: {}", closed.reason());
+    }
+
+    /// `None` if the client could not tell it from a reply.
+    fn push_for(&self, invalidation: Invalidation) -> Option<Value> {
+        let keys = match invalidation {
+            Invalidation::Key(key) => Value::Array(vec![Value::Bulk(key)]),
+            Invalidation::All => Value::Null,
+        };
+        Some(Value::Push(match self.protocol {
+            Protocol::Resp3 => vec![Value::bulk("invalidate"), keys],
+            Protocol::Resp2 if self.subscriptions.is_empty() => return None,
+            Protocol::Resp2 => vec![Value::bulk("message"), Value::bulk(CHANNEL), keys],
+        }))
+    }
+}
+
+impl Enabled {
+    fn note_broken_redirect(&mut self, protocol: Protocol) -> Option<Value> {
+        self.is_redirect_broken = true;
+        let id = self.options.redirect.filter(|_| protocol == Protocol::Resp3)?;
+        Some(Value::Push(vec![Value::bulk("tracking-redir-broken"), Value::Integer(id as i64)]))
+    }
+}
+
+/// Lets the caching clients of all nodes drop their keys at once. Those that they read again
+/// during the flush are invalidated as usual.
+pub(crate) async fn announce_flush(service: &Service) {
+    if service.node.allows(Feature::CommandEvents) {
+        let question = Question { topic: Topic::Flush, body: Bytes::new() };
+        let _ = requests::ask_all_nodes(question).send(&*service.node, FLUSH_NOTICE_TIME).await;
+    }
+}
+
+fn may_read(command: &Command) -> bool {
+    command.has(Flags::READ_ONLY | Flags::RUNS_SCRIPT)
+}
