@@ -29,10 +29,7 @@ pub(crate) fn install(lua: &mut Lua) -> Result<()> {
     lua.get_field(globals, "redis")?;
     lua.set_field(globals, "server")?;
 
-    let metatable = lua.push_table(0)?;
-    lua.push_function(missing_global)?;
-    lua.set_field(metatable, "__index")?;
-    lua.set_metatable(globals);
+    refuse_missing(lua, globals)?;
 
     push_view(lua, globals)?;
     lua.push_again(TOP)?;
@@ -42,16 +39,38 @@ pub(crate) fn install(lua: &mut Lua) -> Result<()> {
     Ok(())
 }
 
+/// As in Redis, the code outside of a library's functions has only a small `redis`.
+pub(crate) fn install_for_loading(lua: &mut Lua) -> Result<()> {
+    let globals = lua.push_table(0)?;
+    refuse_missing(lua, globals)?;
+    let content = library::push(lua, &library::members_for_loading(), globals)?;
+    refuse_missing(lua, content)?;
+    push_view(lua, content)?;
+    for name in ["redis", "server"] {
+        lua.push_again(TOP)?;
+        lua.set_field(globals, name)?;
+    }
+    lua.truncate(globals);
+    lua.store(Register::LoadGlobals);
+    Ok(())
+}
+
+/// From now on, all code reads its globals from this table.
+pub(crate) fn switch_to(lua: &mut Lua, globals: Register) -> Result<()> {
+    lua.load(Register::Globals)?;
+    lua.get_field(TOP, "_G")?;
+    let is_view = lua.push_metatable(TOP)?;
+    assert!(is_view, "no script can replace _G");
+    lua.load(globals)?;
+    lua.set_field(-2, "__index")?;
+    lua.pop(3);
+    Ok(())
+}
+
 pub(crate) fn begin_run(lua: &mut Lua, keys: &[Bytes], arguments: &[Bytes]) -> Result<()> {
-    lua.push_nil()?;
-    lua.store(Register::Names);
     lua.load(Register::Globals)?;
     for (name, words) in [("KEYS", keys), ("ARGV", arguments)] {
-        let table = lua.push_table(words.len())?;
-        for (position, word) in (1..).zip(words) {
-            lua.push_string(word)?;
-            lua.set_element(table, position)?;
-        }
+        lua.push_words(words)?;
         lua.set_field(-2, name)?;
     }
     Ok(())
@@ -124,6 +143,14 @@ fn set_string_methods(lua: &mut Lua, methods: Index) -> Result<()> {
     lua.set_field(metatable, "__metatable")?;
     lua.set_metatable(-2);
     lua.truncate(view);
+    Ok(())
+}
+
+fn refuse_missing(lua: &mut Lua, table: Index) -> Result<()> {
+    let metatable = lua.push_table(0)?;
+    lua.push_function(missing_global)?;
+    lua.set_field(metatable, "__index")?;
+    lua.set_metatable(table);
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! Compiles and runs a script.
 
 use crate::vm::{Error, Item, Lua, Register, Result, State, TOP};
-use crate::{Host, Mode, globals, replies, source};
+use crate::{Function, Host, Mode, globals, replies, source};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 
@@ -21,10 +21,13 @@ pub enum Failure {
     OutOfMemory,
 }
 
+/// A compiled script, or a compiled library of functions.
 pub struct Script {
     state: State,
     mode: Mode,
     compiled_bytes: usize,
+    functions: Vec<Function>,
+    function_bytes: usize,
 }
 
 impl Script {
@@ -32,7 +35,7 @@ impl Script {
     pub fn compile(text: &[u8], bytes_max: usize, host: &mut dyn Host) -> Result<Script, Failure> {
         let invalid = |message| Failure::Invalid(Value::error(message));
         let (mode, code) = source::split(text).map_err(invalid)?;
-        let mut state = State::new(bytes_max);
+        let mut state = State::new("user_script", bytes_max);
         let result = state.enter(host, |lua| {
             globals::install(lua)?;
             lua.compile(code)?;
@@ -42,8 +45,19 @@ impl Script {
         if let Err(Error::Message(message)) = result {
             return Err(invalid(format!("{COMPILE_ERROR} script (new function): {message}")));
         }
+        Ok(Script::new(state, mode, Vec::new()))
+    }
+
+    pub(crate) fn new(mut state: State, mode: Mode, functions: Vec<Function>) -> Script {
         state.collect_garbage();
-        Ok(Script { compiled_bytes: state.bytes(), state, mode })
+        let function_bytes = functions.iter().map(Function::bytes).sum();
+        let compiled_bytes = state.bytes() + function_bytes;
+        Script { state, mode, compiled_bytes, functions, function_bytes }
+    }
+
+    /// Empty unless this is a library.
+    pub fn functions(&self) -> &[Function] {
+        &self.functions
     }
 
     pub fn mode(&self) -> Mode {
@@ -52,7 +66,7 @@ impl Script {
 
     /// The memory of the state.
     pub fn bytes(&self) -> usize {
-        self.state.bytes()
+        self.state.bytes() + self.function_bytes
     }
 
     /// Returns the reply, which is [`Value::Error`] if the script has raised an error.
@@ -62,15 +76,25 @@ impl Script {
         keys: &[Bytes],
         arguments: &[Bytes],
     ) -> Result<Value, Failure> {
-        let result = self.state.enter(host, |lua| {
+        assert!(self.functions.is_empty(), "a library is not a script");
+        self.enter(host, |lua| {
             globals::begin_run(lua, keys, arguments)?;
-            let reply = match lua.call_script() {
-                Ok(()) => replies::pop(lua)?,
-                Err(Error::Raised) => error_reply(lua)?,
-                Err(error) => return Err(error),
-            };
+            let result = lua.call_stored(Register::Script, &[]);
+            let reply = reply_of(lua, result)?;
             globals::end_run(lua)?;
             Ok(reply)
+        })
+    }
+
+    pub(crate) fn enter(
+        &mut self,
+        host: &mut dyn Host,
+        body: impl FnOnce(&mut Lua) -> Result<Value>,
+    ) -> Result<Value, Failure> {
+        let result = self.state.enter(host, |lua| {
+            lua.push_nil()?;
+            lua.store(Register::Names);
+            body(lua)
         });
         let has_garbage = self.bytes() > 2 * self.compiled_bytes + GARBAGE_BYTES_MAX;
         if has_garbage && !matches!(result, Err(Failure::OutOfMemory)) {
@@ -81,13 +105,28 @@ impl Script {
     }
 }
 
-/// The reply for the error at the top of the stack.
-fn error_reply(lua: &mut Lua) -> Result<Value> {
+/// The reply for a call that has left its result or its error at the top of the stack.
+pub(crate) fn reply_of(lua: &mut Lua, result: Result<()>) -> Result<Value> {
+    match result {
+        Ok(()) => replies::pop(lua),
+        Err(Error::Raised) => {
+            let mut text = error_message(lua)?;
+            if let Some(line) = lua.error_line() {
+                text += &format!(" script: on @{}:{line}.", lua.chunk());
+            }
+            Ok(Value::Error(text))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// The error at the top of the stack, with its code.
+pub(crate) fn error_message(lua: &mut Lua) -> Result<String> {
     let is_table = lua.item(TOP) == Item::Table;
     if is_table {
         lua.get_field(TOP, "err")?;
     }
-    let mut text = match (lua.text(TOP).map(replies::error_text), is_table) {
+    let text = match (lua.text(TOP).map(replies::error_text), is_table) {
         (Some(text), true) => text,
         (None, true) => "ERR unknown error".into(),
         (Some(text), false) => format!("ERR {text}"),
@@ -96,8 +135,5 @@ fn error_reply(lua: &mut Lua) -> Result<Value> {
             other => format!("ERR {}", other.type_name()),
         },
     };
-    if let Some(line) = lua.error_line() {
-        text += &format!(" script: on @user_script:{line}.");
-    }
-    Ok(Value::Error(text))
+    Ok(text)
 }

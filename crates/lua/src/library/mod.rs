@@ -10,9 +10,12 @@ mod cmsgpack;
 mod math;
 mod pattern;
 mod redis;
+mod registration;
 mod string;
 mod structs;
 mod table;
+
+pub(crate) use registration::{Registration, members_for_loading};
 
 use crate::vm::{Index, Lua, Native, Result};
 use flotilla_api::redis::Protocol;
@@ -53,6 +56,7 @@ pub(crate) enum Member {
 pub(crate) struct Settings {
     /// Of `redis.setresp`.
     pub(crate) protocol: Protocol,
+    pub(crate) registration: Registration,
     random: Option<math::Random>,
     /// The number of tables and functions that `tostring` has named.
     names: u32,

@@ -31,14 +31,14 @@ pub(super) const MEMBERS: &[Member] = &[
     Number("REPL_REPLICA", 2.0),
     Number("REPL_SLAVE", 2.0),
     Number("REPL_ALL", 3.0),
-    Text("REDIS_VERSION", "7.2.0"),
-    Number("REDIS_VERSION_NUM", 0x07_02_00 as f64),
+    Text("REDIS_VERSION", "7.4.0"),
+    Number("REDIS_VERSION_NUM", 0x07_04_00 as f64),
 ];
 
 const WRONG_ARGUMENTS: &[u8] = b"ERR wrong number or type of arguments";
 
 /// Raises `{err = "ERR message"}`.
-fn raise(lua: &mut Lua, message: &str) -> Error {
+pub(super) fn raise(lua: &mut Lua, message: &str) -> Error {
     push_wrapped(lua, "err", format!("ERR {message}").as_bytes()).err().unwrap_or(Error::Raised)
 }
 
@@ -110,7 +110,7 @@ fn status_reply(lua: &mut Lua) -> Result<usize> {
     })
 }
 
-fn log(lua: &mut Lua) -> Result<usize> {
+pub(super) fn log(lua: &mut Lua) -> Result<usize> {
     if lua.argument_count() < 2 {
         return Err(raise(lua, "server.log() requires two arguments or more."));
     }

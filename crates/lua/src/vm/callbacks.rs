@@ -47,7 +47,7 @@ fn push_error(lua: &mut Lua, error: Error) {
     }
     lua.truncate(lua.arguments);
     if let Error::Message(message) = error {
-        let position = lua.line(1).map(|line| format!("user_script:{line}: "));
+        let position = lua.line(1).map(|line| format!("{}:{line}: ", lua.chunk()));
         if lua.push_string(position.unwrap_or_default() + &message).is_ok() {
             return;
         }

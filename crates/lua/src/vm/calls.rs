@@ -3,8 +3,9 @@
 
 use super::callbacks::{self, Source};
 use super::{Error, Index, Lua, Native, Register, Result, TOP};
+use bytes::Bytes;
 use mlua::ffi;
-use std::ffi::{CStr, c_void};
+use std::ffi::{CStr, CString, c_void};
 use std::{mem, ptr};
 
 /// The first byte of precompiled code, which Lua does not verify.
@@ -26,11 +27,13 @@ impl Lua<'_> {
 
     /// Pushes the function of a source text.
     pub(crate) fn compile(&mut self, code: &[u8]) -> Result<()> {
+        let chunk = self.chunk();
         if code.first() == Some(&BYTECODE_MARK) {
-            return Err(Error::new("user_script:1: unexpected symbol near 'char(27)'"));
+            return Err(Error::new(format!("{chunk}:1: unexpected symbol near 'char(27)'")));
         }
         self.push_c_function(callbacks::record_line)?;
         self.store(Register::ErrorHandler);
+        let name = CString::new(format!("@{chunk}")).expect("the name has no zero byte");
         let mut source = Source { lua: self, rest: code };
         let source = ptr::from_mut(&mut source).cast();
         // SAFETY: there is a free slot, and `lua_load` is protected. The collector is stopped,
@@ -38,8 +41,7 @@ impl Lua<'_> {
         let status = unsafe {
             ffi::lua_gc(self.state, ffi::LUA_GCSTOP, 0);
             self.heap.may_refuse.set(true);
-            let status =
-                ffi::lua_load(self.state, callbacks::read, source, c"@user_script".as_ptr());
+            let status = ffi::lua_load(self.state, callbacks::read, source, name.as_ptr());
             self.heap.may_refuse.set(false);
             ffi::lua_gc(self.state, ffi::LUA_GCRESTART, 0);
             status
@@ -115,12 +117,20 @@ impl Lua<'_> {
         self.call_with_handler(arguments, results, 0)
     }
 
-    /// Pushes the result of the script.
-    pub(crate) fn call_script(&mut self) -> Result<()> {
+    /// Calls the function in a register with a table for each list of words. Pushes its result.
+    pub(crate) fn call_stored(&mut self, function: Register, lists: &[&[Bytes]]) -> Result<()> {
         self.load(Register::ErrorHandler)?;
         let handler = self.height();
-        self.load(Register::Script)?;
-        self.call_with_handler(0, Some(1), handler).map(drop)
+        self.load(function)?;
+        for words in lists {
+            self.push_words(words)?;
+        }
+        self.call_with_handler(lists.len() as Index, Some(1), handler).map(drop)
+    }
+
+    /// The name of the code in error messages.
+    pub(crate) fn chunk(&self) -> &'static str {
+        self.run.chunk
     }
 
     fn call_with_handler(

@@ -46,6 +46,10 @@ pub(crate) enum Register {
     Views,
     /// The numbers that `tostring` has given to tables and functions.
     Names,
+    /// The globals of a library while it registers its functions.
+    LoadGlobals,
+    /// The function of a library that this run calls.
+    Callback,
 }
 
 impl Item<'_> {

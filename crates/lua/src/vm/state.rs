@@ -13,10 +13,13 @@ use std::rc::Rc;
 pub(crate) struct State {
     /// Shared with the interpreter, which keeps its address.
     heap: Rc<Heap>,
+    /// The name of its code in error messages.
+    chunk: &'static str,
 }
 
 /// Everything that lasts for one run.
 pub(super) struct Run<'a> {
+    pub(super) chunk: &'static str,
     pub(super) host: RefCell<&'a mut dyn Host>,
     pub(super) settings: RefCell<Settings>,
     pub(super) units: Cell<usize>,
@@ -27,12 +30,12 @@ pub(super) struct Run<'a> {
 }
 
 impl State {
-    pub(crate) fn new(bytes_max: usize) -> State {
+    pub(crate) fn new(chunk: &'static str, bytes_max: usize) -> State {
         let heap = Rc::new(Heap::new(bytes_max));
         let address = Rc::as_ptr(&heap).cast_mut().cast();
         // SAFETY: the heap outlives the state. It refuses nothing yet, so the state is not null.
         heap.state.set(unsafe { ffi::lua_newstate(heap::allocate, address) });
-        State { heap }
+        State { heap, chunk }
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -58,6 +61,7 @@ impl State {
             return Err(Failure::OutOfMemory);
         }
         let run = Run {
+            chunk: self.chunk,
             host: RefCell::new(host),
             settings: RefCell::default(),
             units: Cell::new(0),

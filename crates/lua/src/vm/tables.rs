@@ -2,6 +2,7 @@
 #![expect(unsafe_code, reason = "the interpreter is a C library")]
 
 use super::{Error, Index, Item, Lua, Result, TOP, callbacks};
+use bytes::Bytes;
 use mlua::ffi;
 
 const TABLE_BYTES: usize = 64;
@@ -24,6 +25,16 @@ impl Lua<'_> {
         // SAFETY: there is a free slot, and the size is within the limit.
         unsafe { ffi::lua_createtable(self.state, elements as i32, 0) };
         Ok(self.height())
+    }
+
+    /// Pushes an array of strings.
+    pub(crate) fn push_words(&mut self, words: &[Bytes]) -> Result<()> {
+        let table = self.push_table(words.len())?;
+        for (position, word) in (1..).zip(words) {
+            self.push_string(word)?;
+            self.set_element(table, position)?;
+        }
+        Ok(())
     }
 
     /// No table within the memory limit has more elements.
