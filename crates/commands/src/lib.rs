@@ -51,7 +51,7 @@ pub use families::operator::{
     ClientAction, ClientFilter, ClientQuery, ClientType, OperatorCommand,
 };
 pub use families::pubsub::{Message, PubSubCommand, SubscriptionKind};
-pub use families::script::Scripts;
+pub use families::script::{Scripts, functions};
 pub use families::script_cache::{ScriptId, ScriptUse};
 pub use families::stream;
 pub use families::tracking::{TrackingCommand, TrackingMode, TrackingOptions};

@@ -197,6 +197,10 @@ impl Restore {
         if !self.node.allows(Feature::FieldDeadlines) && block.changes.iter().any(has_deadlines) {
             return Err(FeedError::Invalid(Feature::FieldDeadlines.refusal("this backup")));
         }
+        let is_library = |row: &KeyChange| row.key.internal_name(Purpose::Function).is_some();
+        if !self.node.allows(Feature::Functions) && block.changes.iter().any(is_library) {
+            return Err(FeedError::Invalid(Feature::Functions.refusal("this backup")));
+        }
         let number = block.number;
         let mut parts = BTreeMap::<ShardId, Vec<KeyChange>>::new();
         for range in block.discarded {

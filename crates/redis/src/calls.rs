@@ -3,7 +3,7 @@
 use crate::error::BatchError;
 use crate::requests::{CROWDED_REPLY_BYTES_MAX, MEMORY_WAIT_MAX};
 use crate::script_cache::CallScripts;
-use crate::{Service, Session};
+use crate::{Service, Session, functions};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallReply, CallRequest, Note, reply_bytes};
@@ -37,6 +37,9 @@ pub(crate) async fn run(
 ) -> Result<Vec<Value>, BatchError> {
     let service = session.service;
     let _permit = service.admit(request.words().map(Bytes::len).sum())?;
+    if functions::can_resolve(request) {
+        request.functions = Box::pin(functions::resolve(request, service)).await?;
+    }
     let mut scripts = CallScripts::resolve(&request.commands, service).await?;
     scripts.take_unknown(&mut request.commands);
     let result = send_with_scripts(request, origin, &scripts, session).await;

@@ -82,7 +82,7 @@ impl Session<'_> {
             self.multi.note_failed_watch();
         }
         self.user.check_rights(command.name, command, words, &parsed)?;
-        self.check_format_level(&parsed)?;
+        self.check_format_level(command, &parsed)?;
         if self.protocol == Protocol::Resp2 && !self.subscriptions.is_empty() {
             parsed = pubsub::restrict(command, words, parsed)?;
         }
@@ -120,8 +120,9 @@ impl Session<'_> {
         }
     }
 
-    fn check_format_level(&self, parsed: &Parsed) -> Result<(), Value> {
+    fn check_format_level(&self, command: &Command, parsed: &Parsed) -> Result<(), Value> {
         let feature = match parsed {
+            _ if command.has(Flags::FUNCTIONS) => Feature::Functions,
             Parsed::NeedsExecutor | Parsed::ScriptCache(_) | Parsed::PubSub(_) => Feature::Calls,
             Parsed::Connection(ConnectionCommand::Select(database)) if !database.is_default() => {
                 Feature::Spaces

@@ -21,6 +21,7 @@
 //! | `keyspace` | `SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL` |
 //! | `requests`, `error` | passes operations on strings to the node; turns failures into replies |
 //! | `calls`, `script_cache` | passes scripts and collection commands to executors; script texts |
+//! | `functions` | finds the libraries of the functions in a call |
 
 mod blocked;
 mod blocking;
@@ -30,6 +31,7 @@ mod connection;
 mod dispatch;
 mod error;
 mod event_setting;
+mod functions;
 mod get_batches;
 mod held_memory;
 mod host;

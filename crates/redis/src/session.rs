@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 /// Clients choose their features by it.
-pub const REDIS_VERSION: &str = "7.2.0";
+pub const REDIS_VERSION: &str = "7.4.0";
 
 pub struct Session<'a> {
     pub(crate) user: Box<dyn User + 'a>,

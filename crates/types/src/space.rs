@@ -24,6 +24,8 @@ pub enum Purpose {
     /// A marker for the pages that a range removal has detached from a collection. Earlier
     /// releases would take a garbage marker for the end of the whole collection.
     Detached = 6,
+    /// A library of functions, or a row that lists them. Needs `Feature::Functions`.
+    Function = 8,
     /// The keyspace events of a key in one commit.
     Events = 9,
 }

@@ -3,6 +3,7 @@
 mod dispatch;
 mod events;
 mod field_expiry;
+mod internal_rows;
 mod listing;
 mod memory;
 mod operations;

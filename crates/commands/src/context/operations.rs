@@ -15,7 +15,7 @@ const NO_VERSION: Version = Version(0);
 const FLOAT_UNITS: usize = 200;
 
 impl Context<'_> {
-    pub(super) fn run_plan(&mut self, Plan { operations, shape }: Plan) -> Result<Value, Stop> {
+    pub(crate) fn run_plan(&mut self, Plan { operations, shape }: Plan) -> Result<Value, Stop> {
         self.require_operations(&operations)?;
         let reply = match &operations[..] {
             [only] => shape.reply(&[self.operate(only)?]),

@@ -53,6 +53,7 @@ pub(crate) static FAMILIES: &[&[Command]] = &[
     transaction::COMMANDS,
     script::COMMANDS,
     script_cache::COMMANDS,
+    script::functions::COMMANDS,
     connection::COMMANDS,
     tracking::COMMANDS,
     server::COMMANDS,

@@ -44,6 +44,9 @@ commands! {
 impl ScriptUse {
     /// `None` for other commands, and for arguments that the command will refuse.
     pub fn of(Invocation { command, words }: &Invocation) -> Option<ScriptUse> {
+        if command.has(Flags::FUNCTIONS) {
+            return None;
+        }
         let [_, first, second, rest @ ..] = &words[..] else { return None };
         let has_keys =
             || parse_integer(second).is_some_and(|count| (0..=rest.len() as i64).contains(&count));
@@ -82,6 +85,6 @@ fn flush(Arguments { words, .. }: &Arguments) -> ParseResult {
     Ok(Parsed::ScriptCache(ScriptCacheCommand::Flush))
 }
 
-fn kill(_: &Arguments) -> ParseResult {
+pub(super) fn kill(_: &Arguments) -> ParseResult {
     Err(Value::Error("NOTBUSY No scripts in execution right now.".to_owned()))
 }

@@ -3,10 +3,10 @@
 use super::expiry::Unit::{Millis, Seconds};
 use super::expiry::{Unit, persist, set_deadline};
 use crate::Parsed::SetIfAbsent;
-use crate::Shape;
 use crate::arguments::{Arguments, ParseResult, integer, is, plan, syntax_error};
 use crate::plan::refusal_reply;
 use crate::table::{ALL, ONE, PAIRS, commands};
+use crate::{Context, Parsed, Shape, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_types::Operation::{Get, Head, Write};
@@ -16,8 +16,9 @@ commands! {
     "string" {
         "get", 2, ONE, [READ_ONLY, FAST], "key",
             "Returns the value", Parse(|a| a.each(Get, Shape::Value));
-        "set", -3, ONE, [WRITE, DENY_OOM], "key value [NX|XX] [GET] [EX|PX|EXAT|PXAT time|KEEPTTL]",
-            "Sets the value", Parse(set);
+        "set", -3, ONE, [WRITE, DENY_OOM],
+            "key value [NX|XX|IFEQ old] [GET] [EX|PX|EXAT|PXAT time|KEEPTTL]",
+            "Sets the value", Both(set, set_in_call);
         "setnx", 3, ONE, [WRITE, DENY_OOM, FAST], "key value",
             "Sets the value if the key is absent", Parse(setnx);
         "setex", 4, ONE, [WRITE, DENY_OOM], "key seconds value",
@@ -29,6 +30,8 @@ commands! {
         "getdel", 2, ONE, [WRITE, FAST], "key",
             "Deletes the key and returns its value",
             Parse(|a| get_then(delete(a.key()?)));
+        "delifeq", 3, ONE, [WRITE, FAST], "key value",
+            "Deletes the key if it has this value", Run(delete_if_equal);
         "getex", -2, ONE, [WRITE, FAST], "key [EX|PX|EXAT|PXAT time|PERSIST]",
             "Returns the value and changes the time to live", Parse(getex);
         "mget", -2, ALL, [READ_ONLY, FAST], "key...",
@@ -64,6 +67,8 @@ commands! {
 #[derive(Default)]
 struct Options<'a> {
     condition: Condition,
+    /// The value after `IFEQ`.
+    expected: Option<&'a Bytes>,
     returns_old: bool,
     /// `KEEPTTL` or `PERSIST`.
     has_ttl_flag: bool,
@@ -89,9 +94,15 @@ impl<'a> Options<'a> {
                 _ if is(word, "xx") && options.condition != Condition::IF_ABSENT => {
                     options.condition = Condition::IF_PRESENT
                 }
+                _ if is(word, "ifeq") && options.expected.is_none() => {
+                    options.expected = Some(words.next().ok_or_else(syntax_error)?);
+                }
                 _ if is(word, "get") => options.returns_old = true,
                 _ => return Err(syntax_error()),
             }
+        }
+        if options.expected.is_some() && !options.condition.is_always() {
+            return Err(syntax_error());
         }
         Ok(options)
     }
@@ -118,12 +129,37 @@ fn put(arguments: &Arguments, value: &Bytes, options: Options, shape: Shape) -> 
 }
 
 fn set(arguments: &Arguments) -> ParseResult {
-    put(
-        arguments,
-        &arguments.words[1],
-        Options::parse(&arguments.words[2..], "keepttl")?,
-        Shape::Stored,
-    )
+    let options = Options::parse(&arguments.words[2..], "keepttl")?;
+    if options.expected.is_some() {
+        // The condition of a mutation compares only versions.
+        return Ok(Parsed::NeedsExecutor);
+    }
+    put(arguments, &arguments.words[1], options, Shape::Stored)
+}
+
+fn set_in_call(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
+    let options = Options::parse(&arguments.words[2..], "keepttl")?;
+    let Options { expected, returns_old, .. } = options;
+    let Parsed::Keys(plan) = put(arguments, &arguments.words[1], options, Shape::Stored)? else {
+        unreachable!("a put is a plan")
+    };
+    if let Some(expected) = expected {
+        match cx.string(&arguments.key()?)? {
+            Some(old) if old == expected => {}
+            Some(old) if returns_old => return Ok(Value::Bulk(old)),
+            _ => return Ok(Value::Null),
+        }
+    }
+    cx.run_plan(plan)
+}
+
+fn delete_if_equal(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
+    let key = arguments.key()?;
+    let is_equal = cx.string(&key)?.is_some_and(|value| value == arguments.words[1]);
+    if is_equal {
+        cx.delete(&key)?;
+    }
+    Ok(Value::Integer(is_equal.into()))
 }
 
 fn setnx(arguments: &Arguments) -> ParseResult {
@@ -155,7 +191,7 @@ fn getset(arguments: &Arguments) -> ParseResult {
 
 fn getex(arguments: &Arguments) -> ParseResult {
     let options = Options::parse(&arguments.words[1..], "persist")?;
-    if options.returns_old || !options.condition.is_always() {
+    if options.returns_old || options.expected.is_some() || !options.condition.is_always() {
         return Err(syntax_error());
     }
     let key = arguments.key()?;

@@ -7,6 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_api::redis::Protocol;
 use flotilla_types::Space;
 use flotilla_types::wire::{DecodeError, Reader, Write};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const FORMAT: u8 = 1;
@@ -14,6 +15,8 @@ const FORMAT: u8 = 1;
 const FORMAT_WITH_SPACE: u8 = 2;
 /// Begins a signed call. One of the other formats follows.
 const FORMAT_SIGNED: u8 = 4;
+/// Begins a call with functions. These follow, and then a call of a lower format.
+const FORMAT_WITH_FUNCTIONS: u8 = 3;
 /// Enough for a usual call without its words, and for a short reply.
 const FIXED_BYTES: usize = 96;
 
@@ -23,6 +26,9 @@ impl CallRequest {
         let mut out = BytesMut::with_capacity(FIXED_BYTES + word_bytes);
         if self.is_signed {
             out.put_u8(FORMAT_SIGNED);
+        }
+        if !self.functions.is_empty() {
+            out.write_value(&(FORMAT_WITH_FUNCTIONS, &self.functions));
         }
         if self.reply_space.is_some() || !self.absent_since.is_empty() {
             out.write_value(&(FORMAT_WITH_SPACE, self.reply_space, &self.absent_since));
@@ -48,6 +54,8 @@ impl CallRequest {
     pub fn decode(bytes: Bytes) -> Result<CallRequest, DecodeError> {
         let mut r = Reader::new(bytes);
         let is_signed = r.skip_if(FORMAT_SIGNED);
+        let functions =
+            if r.skip_if(FORMAT_WITH_FUNCTIONS) { r.value("functions")? } else { BTreeMap::new() };
         let (reply_space, absent_since) = if r.skip_if(FORMAT_WITH_SPACE) {
             r.value("space and absent keys")?
         } else {
@@ -68,6 +76,7 @@ impl CallRequest {
             commands: decode_list(&mut r, decode_invocation)?,
             watched: r.value("watched keys")?,
             scripts: r.value("scripts")?,
+            functions,
             receipt: r.value("receipt")?,
             waited_ms: r.value("waiting time")?,
             is_all_or_nothing: r.bool("all or nothing")?,

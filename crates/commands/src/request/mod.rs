@@ -14,6 +14,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_types::{Key, Rights, Space, Version};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Commands that take effect at one moment.
@@ -34,6 +35,9 @@ pub struct CallRequest {
     pub reply_space: Option<u32>,
     /// Texts of scripts, by their SHA-1.
     pub scripts: Vec<([u8; 20], Bytes)>,
+    /// The SHA-1 of the library of each function, as the client's node has just read it. Needs
+    /// `Feature::Functions`.
+    pub functions: BTreeMap<Bytes, [u8; 20]>,
     /// If the call writes, it also stores its reply under this key. The key must be absent.
     pub receipt: Option<Key>,
     /// How long its client has been blocked. The longest waiting client is served first.
@@ -110,6 +114,7 @@ impl CallRequest {
             absent_since: Vec::new(),
             reply_space: None,
             scripts: Vec::new(),
+            functions: BTreeMap::new(),
             receipt: None,
             waited_ms: None,
             is_all_or_nothing: false,
@@ -159,7 +164,7 @@ impl CallRequest {
     }
 
     pub fn has_script(&self) -> bool {
-        self.rows().any(|command| command.has(Flags::RUNS_SCRIPT))
+        self.rows().any(|command| command.has(Flags::RUNS_SCRIPT | Flags::FUNCTIONS))
     }
 
     /// Whether it pops or moves items outside of a script.

@@ -64,7 +64,9 @@ bitflags::bitflags! {
         const VERBOSE = 1 << 28;
         /// It runs or manages scripts. A script may not run it.
         const SCRIPTING = 1 << 29;
-        /// It runs the script in its first argument.
+        /// It runs or manages functions.
+        const FUNCTIONS = 1 << 33;
+        /// It runs the script or function in its first argument.
         const RUNS_SCRIPT = 1 << 30;
         /// It names its script by the SHA-1 instead of bringing the text.
         const BY_SHA = 1 << 31;

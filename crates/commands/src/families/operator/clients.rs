@@ -9,6 +9,8 @@ use flotilla_types::parse_integer;
 use std::collections::BTreeSet;
 
 const FORMAT: u8 = 1;
+/// Ends with the age of `MAXAGE`. Needs format level 3.
+const FORMAT_WITH_AGE: u8 = 2;
 const IDS_MAX: usize = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -41,6 +43,9 @@ pub struct ClientFilter {
     pub address: Option<String>,
     pub listener: Option<String>,
     pub skips_asker: bool,
+    /// From `MAXAGE`, which selects the connections that have reached this age.
+    #[borsh(skip)]
+    pub age_seconds_min: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -53,11 +58,20 @@ pub enum ClientType {
 
 impl ClientQuery {
     pub fn encode(&self) -> Bytes {
-        borsh::to_vec(&(FORMAT, self)).expect("a vector accepts all bytes").into()
+        let bytes = match self.filter.age_seconds_min {
+            None => borsh::to_vec(&(FORMAT, self)),
+            Some(age) => borsh::to_vec(&(FORMAT_WITH_AGE, self, age)),
+        };
+        bytes.expect("a vector accepts all bytes").into()
     }
 
     pub fn decode(bytes: &[u8]) -> Option<ClientQuery> {
-        borsh::from_slice(bytes.strip_prefix(&[FORMAT])?).ok()
+        let Some(fields) = bytes.strip_prefix(&[FORMAT_WITH_AGE]) else {
+            return borsh::from_slice(bytes.strip_prefix(&[FORMAT])?).ok();
+        };
+        let (mut query, age): (ClientQuery, u64) = borsh::from_slice(fields).ok()?;
+        query.filter.age_seconds_min = Some(age);
+        Some(query)
     }
 }
 
@@ -104,6 +118,7 @@ fn parse_filter(words: &[Bytes], mut filter: ClientFilter) -> Result<ClientFilte
             "user" => filter.user = Some(shown(value).into()),
             "addr" => filter.address = Some(shown(value).into()),
             "laddr" => filter.listener = Some(shown(value).into()),
+            "maxage" => filter.age_seconds_min = Some(parse_age(value)?),
             "skipme" if is(value, "yes") => filter.skips_asker = true,
             "skipme" if is(value, "no") => filter.skips_asker = false,
             _ => return Err(syntax_error()),
@@ -121,6 +136,14 @@ fn add_id(filter: &mut ClientFilter, word: &[u8]) -> Result<(), Value> {
         return Err(Value::error(format_args!("a filter may have at most {IDS_MAX} ids")));
     }
     Ok(())
+}
+
+fn parse_age(word: &[u8]) -> Result<u64, Value> {
+    match parse_integer(word) {
+        Some(seconds @ 1..) => Ok(seconds as u64),
+        Some(_) => Err(Value::error("maxage should be greater than 0")),
+        None => Err(Value::error("maxage is not an integer or out of range")),
+    }
 }
 
 fn client_type(word: &[u8]) -> Result<ClientType, Value> {
@@ -146,6 +169,12 @@ mod tests {
         let bytes = b"\x01\x01\x01\0\0\0\x07\0\0\0\0\0\0\0\x01\x01\0\x01\x01\0\0\0a\0\x01\
             \x09\0\0\0\0\0\0\0\x01\x01\0\0\0u";
         assert_eq!(query.encode(), &bytes[..]);
-        assert_eq!(ClientQuery::decode(bytes), Some(query));
+        assert_eq!(ClientQuery::decode(bytes), Some(query.clone()));
+
+        let filter = parse_filter(&MemoryStore::words("MAXAGE 5"), query.filter).expect("valid");
+        let query = ClientQuery { filter, ..query };
+        let bytes = [&[2], &bytes[1..], &5_u64.to_le_bytes()].concat();
+        assert_eq!(query.encode(), bytes);
+        assert_eq!(ClientQuery::decode(&bytes), Some(query));
     }
 }

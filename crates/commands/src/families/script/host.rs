@@ -3,14 +3,14 @@
 use crate::{Command, Context, Flags, Limits, LookupError, Note, Parsed, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
-use flotilla_lua::{Failure, Host, Stopped};
+use flotilla_lua::{Failure, Host, Mode, Stopped};
 use flotilla_types::KeyAccess;
 
 const LOG_BYTES_MAX: usize = 1 << 10;
 
 pub(super) struct CallHost<'c, 'a> {
     pub(super) cx: &'c mut Context<'a>,
-    pub(super) is_read_only: bool,
+    is_read_only: bool,
     /// The reason for [`Stopped`].
     stop: Option<Stop>,
     /// The reply of the last command, while the script copies it.
@@ -20,6 +20,16 @@ pub(super) struct CallHost<'c, 'a> {
 impl<'c, 'a> CallHost<'c, 'a> {
     pub(super) fn new(cx: &'c mut Context<'a>) -> Self {
         CallHost { cx, is_read_only: false, stop: None, reply_bytes: 0 }
+    }
+
+    /// Decides whether the run may write. `command` is the name of `EVAL`, `FCALL` or a variant.
+    pub(super) fn set_mode(&mut self, mode: Mode, command: &str) -> Result<(), Failure> {
+        self.is_read_only = command.ends_with("_ro") || mode == Mode::NoWrites;
+        if self.is_read_only && mode == Mode::Writes {
+            let text = "Can not execute a script with write flag using *_ro command.";
+            return Err(Failure::Invalid(Value::error(text)));
+        }
+        Ok(())
     }
 
     pub(super) fn explain(&mut self, failure: Failure) -> Stop {

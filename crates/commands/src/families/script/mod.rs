@@ -1,5 +1,6 @@
 //! `EVAL` and its variants (docs/scripts.md).
 
+pub mod functions;
 mod host;
 mod states;
 #[cfg(test)]
@@ -12,8 +13,9 @@ use crate::table::{NONE, commands};
 use crate::{Context, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_lua::{Mode, parse_sha1, sha1};
+use flotilla_lua::{Failure, Script, parse_sha1, sha1};
 use host::CallHost;
+use states::Code;
 
 commands! { "scripting" {
     "eval", -3, NONE.and_counted(2),
@@ -33,7 +35,7 @@ commands! { "scripting" {
 /// Compiles a text, and fails if it is not a script.
 pub(crate) fn check(cx: &mut Context, text: &Bytes) -> Result<(), Stop> {
     let sha = name_of(cx, text)?;
-    cx.scripts().with(&mut CallHost::new(cx), sha, Some(text), |_, _| Ok(()))
+    cx.scripts().with(&mut CallHost::new(cx), Code::Script(sha), Some(text), |_, _| Ok(()))
 }
 
 fn name_of(cx: &mut Context, text: &[u8]) -> Result<[u8; 20], Stop> {
@@ -61,24 +63,34 @@ fn run(
     sha: [u8; 20],
     text: Option<&Bytes>,
 ) -> Result<Value, Stop> {
-    let Ok(key_count) = usize::try_from(integer(&arguments.words[1])?) else {
+    let (keys, others) = split_keys(arguments, integer(&arguments.words[1])?)?;
+    enter(cx, Code::Script(sha), text, |script, host| {
+        host.set_mode(script.mode(), arguments.name)?;
+        script.run(host, keys, others)
+    })
+}
+
+/// The keys and the other arguments of a script or function.
+fn split_keys<'a>(
+    arguments: &Arguments<'a>,
+    key_count: i64,
+) -> Result<(&'a [Bytes], &'a [Bytes]), Stop> {
+    let Ok(key_count) = usize::try_from(key_count) else {
         return Err(Stop::error("Number of keys can't be negative"));
     };
-    let Some((keys, others)) = arguments.words[2..].split_at_checked(key_count) else {
-        return Err(Stop::error("Number of keys can't be greater than number of args"));
-    };
-    let is_read_only = arguments.name.ends_with("_ro");
+    let parts = arguments.words[2..].split_at_checked(key_count);
+    parts.ok_or_else(|| Stop::error("Number of keys can't be greater than number of args"))
+}
+
+fn enter<T>(
+    cx: &mut Context,
+    code: Code,
+    text: Option<&Bytes>,
+    body: impl FnOnce(&mut Script, &mut CallHost) -> Result<T, Failure>,
+) -> Result<T, Stop> {
     let space = cx.space();
     let protocol = cx.protocol();
-    let result = cx.scripts().with(&mut CallHost::new(cx), sha, text, |script, host| {
-        if is_read_only && script.mode() == Mode::Writes {
-            return Ok(Value::error(
-                "Can not execute a script with write flag using *_ro command.",
-            ));
-        }
-        host.is_read_only = is_read_only || script.mode() == Mode::NoWrites;
-        script.run(host, keys, others)
-    });
+    let result = cx.scripts().with(&mut CallHost::new(cx), code, text, body);
     // `SELECT` and `redis.setresp` last until the end of the script.
     cx.set_space(space);
     cx.set_protocol(protocol);

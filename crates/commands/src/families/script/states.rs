@@ -1,7 +1,7 @@
 //! Keeps compiled scripts. Each user and script has a Lua state of its own.
 
 use super::host::CallHost;
-use crate::Stop;
+use crate::{ScriptId, Stop};
 use bytes::Bytes;
 use flotilla_lua::{Failure, Script};
 use std::cell::RefCell;
@@ -20,8 +20,15 @@ struct States {
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Name {
-    sha: [u8; 20],
+    code: Code,
     user: Bytes,
+}
+
+/// The same text is not valid as both kinds, so `EVAL` must not find the state of a library.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Code {
+    Script(ScriptId),
+    Library(ScriptId),
 }
 
 struct Entry {
@@ -38,24 +45,34 @@ impl Scripts {
         self.0.borrow().bytes
     }
 
+    pub(super) fn contains(&self, code: Code, user: &Bytes) -> bool {
+        self.0.borrow().entries.contains_key(&Name { code, user: user.clone() })
+    }
+
     /// Lends the caller's state of a script to `body`. Compiles `text` if there is none.
     pub(super) fn with<T>(
         &self,
         host: &mut CallHost,
-        sha: [u8; 20],
+        code: Code,
         text: Option<&Bytes>,
         body: impl FnOnce(&mut Script, &mut CallHost) -> Result<T, Failure>,
     ) -> Result<T, Stop> {
         let user = &host.cx.caller().user;
-        let cached = self.0.borrow_mut().take(&Name { sha, user: user.clone() });
+        let cached = self.0.borrow_mut().take(&Name { code, user: user.clone() });
         let (name, mut script) = match cached {
             Some(cached) => cached,
             None => {
+                let (Code::Script(sha) | Code::Library(sha)) = code;
                 let text = text.ok_or(Stop::NeedsScript(sha))?;
                 self.0.borrow_mut().make_room(0);
-                let compiled = Script::compile(text, host.cx.limits().memory_bytes_max, host);
+                let bytes_max = host.cx.limits().memory_bytes_max;
+                let compiled = match code {
+                    Code::Script(_) => Script::compile(text, bytes_max, host),
+                    Code::Library(_) => Script::compile_library(text, bytes_max, host),
+                };
+                host.cx.resize_script(0);
                 // A slice would keep the whole request.
-                let name = Name { sha, user: Bytes::copy_from_slice(user) };
+                let name = Name { code, user: Bytes::copy_from_slice(user) };
                 (name, compiled.map_err(|failure| host.explain(failure))?)
             }
         };

@@ -78,7 +78,9 @@ fn least_recently_used_states_are_dropped() {
     let scripts = Scripts::new(200_000);
     let mut store = MemoryStore::default();
     let mut touch = |name: u8, text: Option<&Bytes>| {
-        store.with(|cx| scripts.with(&mut CallHost::new(cx), [name; 20], text, |_, _| Ok(())))
+        store.with(|cx| {
+            scripts.with(&mut CallHost::new(cx), Code::Script([name; 20]), text, |_, _| Ok(()))
+        })
     };
     for name in 0..30 {
         touch(name, Some(&"return 1".into())).unwrap();

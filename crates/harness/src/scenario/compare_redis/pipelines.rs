@@ -66,7 +66,7 @@ impl Pipelines {
             0 => words.push("x".to_owned()),
             1 if length > 1 => words.truncate(length - 1),
             2 if length > 2 => words[rng.between(2, length as u64 - 1) as usize] = "x".to_owned(),
-            3..9 if family != "script" => {
+            3..9 if !matches!(family, "script" | "function") => {
                 // A map loses its order in a Lua table.
                 let has_map = words[0] == "lcs" || words[0].starts_with("xread");
                 let wrappers = if has_map { &WRAPPERS[..2] } else { WRAPPERS };

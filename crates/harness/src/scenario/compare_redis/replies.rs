@@ -26,6 +26,8 @@ enum Rule {
     Times,
     StreamInfo,
     PendingList,
+    /// Libraries and their functions have no order.
+    Libraries,
     /// In RESP3, a coordinate may have other digits for the same number.
     Coordinates,
 }
@@ -47,6 +49,7 @@ impl Rule {
             "hello" | "spop" | "srandmember" | "hrandfield" | "zrandmember" => Rule::Shape,
             "ttl" | "pttl" | "expiretime" | "pexpiretime" => Rule::Times,
             "xadd" if has("*") => Rule::Shape,
+            "function" if has("list") => Rule::Libraries,
             "xinfo" => Rule::StreamInfo,
             "xpending" => Rule::PendingList,
             "geopos" => Rule::Coordinates,
@@ -85,6 +88,19 @@ impl Rule {
             (Rule::StreamInfo, Value::Pairs(pairs)) => {
                 for (name, value) in pairs {
                     clear_open_field(name, value);
+                    self.normalize(value);
+                }
+            }
+            (Rule::Libraries, Value::Array(items)) => {
+                for item in items.iter_mut() {
+                    self.normalize(item);
+                }
+                if matches!(items.first(), Some(Value::Array(_) | Value::Pairs(_))) {
+                    items.sort_by_cached_key(encode);
+                }
+            }
+            (Rule::Libraries, Value::Pairs(pairs)) => {
+                for (_, value) in pairs {
                     self.normalize(value);
                 }
             }

@@ -7,7 +7,7 @@
 //! | `@` | the number of the step, in six digits |
 //! | `<500>`, `<500?>` | at the end of a word: 500 equal bytes, or 500 random ones |
 //! | `;` | the end of a command |
-//! | `"a b"` | one word, unchanged |
+//! | `"a b"` | one word, in which `\n` is a line break |
 
 use flotilla_client::encode_command;
 use flotilla_types::Rng;
@@ -60,7 +60,7 @@ fn tokens(mut line: &str) -> Vec<&str> {
 
 fn word(token: &str, step: u64, repetition: u64) -> Vec<u8> {
     if token.starts_with('"') {
-        return token.trim_matches('"').into();
+        return token.trim_matches('"').replace("\\n", "\n").into();
     }
     let (text, filler) = token.split_once('<').unwrap_or((token, "0>"));
     let mut word = Vec::new();

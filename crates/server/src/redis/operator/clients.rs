@@ -82,6 +82,9 @@ pub(super) async fn ask_all_nodes(
     observer: &mut Observer<'_>,
     user: &mut dyn User,
 ) -> Result<Value, Value> {
+    if query.filter.age_seconds_min.is_some() && !observer.server.node.allows(Feature::Functions) {
+        return Err(Value::error(Feature::Functions.refusal("MAXAGE")));
+    }
     query.asker = observer.listed.id();
     if !user.rights().is_some_and(|rights| rights.is_admin) {
         query.owner = Some(user.known_name().unwrap_or_default().to_owned());
@@ -262,7 +265,11 @@ impl Drop for Listed<'_> {
 
 impl Entry {
     fn matches(&self, query: &ClientQuery) -> bool {
-        let ClientFilter { ids, client_type, user, address, listener, skips_asker } = &query.filter;
+        if query.filter.age_seconds_min.is_some_and(|age| self.since.elapsed().as_secs() < age) {
+            return false;
+        }
+        let ClientFilter { ids, client_type, user, address, listener, skips_asker, .. } =
+            &query.filter;
         let details = lock(&self.details);
         let is_skipped = *skips_asker && self.id == query.asker;
         !is_skipped
