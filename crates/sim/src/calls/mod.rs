@@ -24,6 +24,7 @@ use crate::clients::history::Moment;
 use crate::coverage::Capability;
 use crate::feeds::{BACKUP, WATCH};
 use crate::machine::network::HostNumber;
+use clients::functions::Loads;
 use clients::jobs::Jobs;
 use clients::ledger::Ledger;
 use clients::messages::Subscription;
@@ -76,6 +77,7 @@ pub(crate) struct Calls {
     cached_counts: RefCell<BTreeMap<String, i64>>,
     ledger: RefCell<Ledger>,
     jobs: RefCell<Jobs>,
+    loads: RefCell<Loads>,
     subscriptions: RefCell<Vec<Subscription>>,
     /// The capabilities that clients have used in this poll.
     used: RefCell<Vec<Capability>>,

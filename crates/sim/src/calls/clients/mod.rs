@@ -9,6 +9,7 @@ mod events;
 #[cfg(test)]
 mod failover_tests;
 pub(super) mod fields;
+pub(super) mod functions;
 pub(super) mod jobs;
 pub(super) mod ledger;
 pub(super) mod messages;
@@ -140,6 +141,7 @@ impl Listener {
             Box::pin(self.connect().repeat(fields::step)),
             Box::pin(self.connect().repeat(jobs::produce)),
             Box::pin(self.connect().repeat(jobs::work)),
+            Box::pin(self.connect().repeat(functions::step)),
             Box::pin(self.connect().repeat(pipelines::step)),
             Box::pin(self.connect().repeat(watched_keys::step)),
             Box::pin(self.connect().repeat(disconnects::step)),
