@@ -77,6 +77,7 @@ error_codes! {
     NodeAbsent = "node_absent", 404, exit 1, "fix", "No such node";
     ShardAbsent = "shard_absent", 404, exit 1, "fix", "No such shard";
     UserAbsent = "user_absent", 404, exit 1, "fix", "No such user";
+    LibraryAbsent = "library_absent", 404, exit 1, "fix", "No such library";
     /// The `Allow` header lists the methods of the path.
     MethodNotAllowed = "method_not_allowed", 405, exit 2, "fix", "Method not allowed";
     /// The rest of the request did not arrive in time.

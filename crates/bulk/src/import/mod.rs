@@ -6,6 +6,7 @@
 
 mod batch;
 mod delivery;
+mod libraries;
 mod parts;
 mod sorter;
 #[cfg(test)]
@@ -63,6 +64,8 @@ pub enum Kind {
     String,
     /// The value is a JSON list. The parts of a key follow each other directly.
     Items(Part),
+    /// The key names a library of functions, and the value is its code.
+    Library,
     Delete,
 }
 
@@ -115,6 +118,7 @@ impl Put {
                 Content::Items { value_type, json: &self.value, is_append: number > 1 }
             }
             Kind::Delete => Content::Absent,
+            Kind::Library => unreachable!("a library is not part of a batch"),
         };
         let expires_at_ms = if self.kind == Kind::Delete { None } else { self.expires_at_ms };
         PutOp { key: &self.key, content, if_version: None, expires_at_ms }
@@ -173,6 +177,9 @@ impl Import {
     /// # Errors
     /// If any batch failed permanently.
     pub async fn write(&mut self, put: Put) -> anyhow::Result<()> {
+        if put.kind == Kind::Library {
+            return self.write_library(put).await;
+        }
         if let Kind::Items(part) = put.kind
             && !part.is_whole()
         {

@@ -125,7 +125,9 @@ impl Records {
             );
         }
         order.check(record.as_ref())?;
-        if let (Some(record), Some(target)) = (&mut record, *target) {
+        if let (Some(record), Some(target)) = (&mut record, *target)
+            && !record.is_library
+        {
             if *source.get_or_insert(record.space) != record.space {
                 bail!("line {}: --db would merge several databases: export only one", record.line);
             }

@@ -3,8 +3,9 @@
 use super::collection::{CollectionFields, parse_db};
 use super::record::{Draft, Field, Record, excerpt, is_same_name};
 use super::{InputOptions, Warnings};
-use anyhow::{anyhow, bail};
+use anyhow::{anyhow, bail, ensure};
 use flotilla_api::http::Text;
+use flotilla_commands::functions::library_name;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use std::fmt;
@@ -74,6 +75,9 @@ impl Object<'_> {
         options: &InputOptions,
         warnings: &mut Warnings,
     ) -> anyhow::Result<Record> {
+        if self.is_library(options) {
+            return self.to_library(line, options);
+        }
         let mut draft = Draft::default();
         let mut has_null_value = false;
         let mut collection = CollectionFields::default();
@@ -111,6 +115,36 @@ impl Object<'_> {
             draft.value = Some(value_text("value", RawValue::NULL, options)?.into_bytes());
         }
         draft.finish(line)
+    }
+
+    /// A user's records may have the same fields, but then the options name them.
+    fn is_library(&self, options: &InputOptions) -> bool {
+        let [(first, _), (second, _)] = &self.0[..] else { return false };
+        let mut names = [&*first.0, &*second.0];
+        names.sort_unstable();
+        matches!(names, ["code" | "code_b64", "library"])
+            && names.iter().all(|name| Field::named(name, options).is_none())
+    }
+
+    fn to_library(&self, line: u64, options: &InputOptions) -> anyhow::Result<Record> {
+        let mut draft = Draft::default();
+        for (name, json) in self.fields() {
+            let field = match name {
+                "library" => Field::Key,
+                "code" => Field::Value,
+                _ => Field::ValueBase64,
+            };
+            Dialect::Plain.set(&mut draft, field, name, json, options)?;
+        }
+        let record = draft.finish(line)?;
+        let declared = library_name(&record.value)
+            .map_err(|error| anyhow!("invalid `code` of a library of functions: {error}"))?;
+        ensure!(
+            record.key.split(|byte| *byte == b'@').next() == Some(declared.as_bytes()),
+            "`library` differs from the name `{}` in the first line of its code",
+            excerpt(&declared)
+        );
+        Ok(Record { is_library: true, ..record })
     }
 
     fn is_collection(&self, options: &InputOptions) -> bool {

@@ -19,6 +19,8 @@ pub struct Record {
     pub key: Vec<u8>,
     /// With a part, `value` is a JSON list of items.
     pub part: Option<Part>,
+    /// If so, `key` names a library of functions, and `value` is its code.
+    pub is_library: bool,
     pub value: Vec<u8>,
     /// In milliseconds since 1970.
     pub expires_at_ms: Option<u64>,
@@ -138,6 +140,7 @@ impl Draft {
             space: self.space,
             key,
             part: self.part,
+            is_library: false,
             value,
             expires_at_ms: self.expires_at_ms,
         })

@@ -9,6 +9,7 @@ mod commands;
 mod doctor;
 mod expiry;
 mod field_deadlines;
+mod functions;
 mod health;
 mod hot_keys;
 mod input;

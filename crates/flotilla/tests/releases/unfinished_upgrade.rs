@@ -8,7 +8,7 @@ const STRING_AND_LIST: &str = r#"{"ops": [
     {"put": {"key": "string", "value": "a"}},
     {"put": {"key": "list", "type": "list", "items": [{"value": "a"}]}}
 ]}"#;
-const REQUESTS: [(&str, &str); 7] = [
+const REQUESTS: [(&str, &str); 8] = [
     ("PUT /v1/kv/k?db=1", "1"),
     ("GET /v1/kv/k?db=1", ""),
     ("POST /v1/kv/k/incr?db=1", ""),
@@ -16,6 +16,7 @@ const REQUESTS: [(&str, &str); 7] = [
     ("DELETE /v1/kv/k?db=1", ""),
     ("POST /v1/txn?db=15", r#"{"then": [{"put": {"key": "k", "value": "a"}}]}"#),
     ("POST /v1/batch", STRING_AND_LIST),
+    ("PUT /v1/functions/l", "#!lua name=l\nredis.register_function('f', function() end)"),
 ];
 
 #[test]

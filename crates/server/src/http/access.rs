@@ -213,6 +213,10 @@ pub(super) fn check_access(
         Route::WrongMethod(_) | Route::Unknown => Ok(()),
         Route::Cluster | Route::Locate(_) | Route::Stats | Route::Metrics => require(&|_| true),
         Route::Batch | Route::Transaction => require(&|rights| *rights != Rights::default()),
+        Route::Libraries | Route::LibraryGet(_) => require(&|rights| *rights != Rights::default()),
+        Route::LibraryPut(_) | Route::LibraryDelete(_) => {
+            require(&|rights| !rights.write.is_empty())
+        }
         Route::KvGet(key) => {
             let key = decode_key(key)?;
             require(&|rights| rights.allows_key(KeyAccess::Read, key.as_bytes()))

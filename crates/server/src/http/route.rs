@@ -23,6 +23,14 @@ pub(super) enum Route<'a> {
     Batch,
     /// `POST /v1/txn`
     Transaction,
+    /// `GET /v1/functions`
+    Libraries,
+    /// `GET /v1/functions/{library}`
+    LibraryGet(&'a str),
+    /// `PUT /v1/functions/{library}`
+    LibraryPut(&'a str),
+    /// `DELETE /v1/functions/{library}`
+    LibraryDelete(&'a str),
     /// `GET /v1/watch`
     Watch,
     /// `GET /v1/backup`
@@ -161,6 +169,14 @@ impl<'a> Route<'a> {
                 _ => Route::WrongMethod("GET, HEAD, PUT, DELETE"),
             };
         }
+        if let Some(name) = path.strip_prefix("/v1/functions/") {
+            return match *method {
+                Method::GET | Method::HEAD => Route::LibraryGet(name),
+                Method::PUT => Route::LibraryPut(name),
+                Method::DELETE => Route::LibraryDelete(name),
+                _ => Route::WrongMethod("GET, HEAD, PUT, DELETE"),
+            };
+        }
         if let Some(key) = path.strip_prefix("/v1/locate/") {
             return if read { Route::Locate(key) } else { Route::WrongMethod("GET, HEAD") };
         }
@@ -184,6 +200,7 @@ impl<'a> Route<'a> {
             "/" => (Route::Dashboard(DashboardFile::Page), read, "GET, HEAD"),
             "/dashboard.js" => (Route::Dashboard(DashboardFile::Script), read, "GET, HEAD"),
             "/style.css" => (Route::Dashboard(DashboardFile::Style), read, "GET, HEAD"),
+            "/v1/functions" => (Route::Libraries, read, "GET, HEAD"),
             "/v1/stats" => (Route::Stats, read, "GET, HEAD"),
             "/v1/kv" if method == Method::DELETE => (Route::DeleteRange, true, ""),
             "/v1/kv" => (Route::Scan, read, "GET, HEAD, DELETE"),
@@ -254,6 +271,8 @@ impl<'a> Route<'a> {
             Route::KvIncrement(_) => RouteKind::KvIncrement,
             Route::Scan => RouteKind::Scan,
             Route::DeleteRange => RouteKind::DeleteRange,
+            Route::Libraries | Route::LibraryGet(_) => RouteKind::Other,
+            Route::LibraryPut(_) | Route::LibraryDelete(_) => RouteKind::Admin,
             Route::Batch => RouteKind::Batch,
             Route::Transaction => RouteKind::Transaction,
             Route::Watch => RouteKind::Watch,
@@ -300,6 +319,8 @@ impl<'a> Route<'a> {
             Route::KvPut(_) => Some(&["timeout", "ttl", "db"]),
             Route::KvIncrement(_) => Some(&["timeout", "by", "db"]),
             Route::Scan => Some(SCAN_PARAMETERS),
+            Route::Libraries | Route::LibraryGet(_) | Route::LibraryDelete(_) => Some(&["timeout"]),
+            Route::LibraryPut(_) => Some(&["timeout", "replace"]),
             Route::DeleteRange => Some(DELETE_RANGE_PARAMETERS),
             Route::Batch | Route::Transaction => Some(BATCH_PARAMETERS),
             Route::NodeRemove(_) => Some(&["timeout", "force", "allow_degraded", "dry_run"]),

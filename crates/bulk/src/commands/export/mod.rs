@@ -6,6 +6,7 @@
 
 mod collection;
 mod gaps;
+mod libraries;
 mod page_file;
 mod rows;
 
@@ -74,6 +75,13 @@ struct ExportFields {
     more: bool,
 }
 
+/// The parts of the cluster that are still to be written.
+#[derive(Clone)]
+struct Selection {
+    scans: Vec<ScanRequest>,
+    has_libraries: bool,
+}
+
 struct Progress {
     bar: ProgressBar,
     start: Instant,
@@ -92,19 +100,21 @@ impl ExportArgs {
         let request = ScanRequest { skips_damaged: skip_damaged, ..range.request() };
         let spaces = Space::databases().filter(|space| db.is_none_or(|db| db == *space));
         let scans: Vec<_> = spaces.map(|space| ScanRequest { space, ..request.clone() }).collect();
+        let has_all_keys = [request.prefix, request.start, request.end].iter().all(Vec::is_empty);
+        let selection = Selection { scans, has_libraries: has_all_keys && db.is_none() };
         let client = target.client();
         match file.filter(|file| file != Path::new("-")) {
-            None => write_stream(&client, &scans, std::io::stdout().lock()).await?,
+            None => write_stream(&client, &selection, std::io::stdout().lock()).await?,
             // A pipe or a device must not be replaced.
             Some(path) if is_stream(&path) => {
                 let stream = File::options().append(true).open(&path);
                 let stream = stream.with_context(|| format!("cannot write {}", path.display()))?;
-                write_stream(&client, &scans, stream).await?;
+                write_stream(&client, &selection, stream).await?;
             }
-            Some(path) => write_file(&path, &target, db, scans.clone()).await?,
+            Some(path) => write_file(&path, &target, db, selection.clone()).await?,
         }
         if skip_damaged {
-            report_gaps(&client, scans).await?;
+            report_gaps(&client, selection.scans).await?;
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -151,10 +161,10 @@ async fn write_file(
     path: &Path,
     target: &Target,
     db: Option<Space>,
-    mut scans: Vec<ScanRequest>,
+    mut selection: Selection,
 ) -> anyhow::Result<()> {
     let client = target.client();
-    let request = &scans[0];
+    let request = &selection.scans[0];
     let partial = with_suffix(path, ".partial");
     let state_path = with_suffix(&partial, ".export");
     let cluster_id = target.cluster_id().await?;
@@ -165,12 +175,12 @@ async fn write_file(
         end: request.end.clone(),
         db: db.map(Space::number),
     };
-    let file = open_partial(&partial, &state_path, &state, &mut scans)?;
+    let file = open_partial(&partial, &state_path, &state, &mut selection.scans)?;
     let interruption = interruption()?;
     let written = tokio::select! {
         biased;
         () = interruption.notified() => Err(anyhow!("interrupted")),
-        written = write(&client, &scans, &file, true) => written,
+        written = write(&client, &selection, &file, true) => written,
     };
     written.with_context(|| {
         let partial = partial.display();
@@ -205,13 +215,17 @@ fn open_partial(
             let mut file =
                 File::options().read(true).write(true).open(partial).with_context(context)?;
             while let Some(line) = truncate_after_last_line(&mut file).with_context(context)? {
+                let line_start = file.stream_position()? - line.len() as u64 - 1;
+                if line.starts_with(libraries::LINE_START) {
+                    file.set_len(line_start).with_context(context)?;
+                    continue;
+                }
                 let damaged = "its last line is damaged: delete the file to start again";
                 let last = Item::parse(line).context(damaged).with_context(context)?;
                 let fields: ExportFields =
                     serde_json::from_slice(&last.line).context(damaged).with_context(context)?;
                 if fields.more {
-                    let end = file.stream_position()? - last.line.len() as u64 - 1;
-                    file.set_len(end).with_context(context)?;
+                    file.set_len(line_start).with_context(context)?;
                     continue;
                 }
                 scans.retain(|scan| scan.space.number() >= fields.db);
@@ -262,7 +276,7 @@ fn truncate_after_last_line(file: &mut File) -> anyhow::Result<Option<Vec<u8>>> 
 
 async fn write(
     client: &Client,
-    scans: &[ScanRequest],
+    selection: &Selection,
     out: impl Write,
     shows_progress: bool,
 ) -> anyhow::Result<()> {
@@ -271,10 +285,19 @@ async fn write(
     let now = Instant::now();
     let bar = if shows_progress { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
     let mut progress = Progress { bar, start: now, shown_at: now, keys: 0, bytes: 0 };
-    for request in scans {
+    for request in &selection.scans {
         match write_database(client, request, &mut out, &mut progress).await {
             Err(error) if lacks_database(request.space, &error) => break,
             written => written?,
+        }
+    }
+    if selection.has_libraries {
+        let may_skip = selection.scans.iter().any(|scan| scan.skips_damaged);
+        match libraries::write(client, &mut out).await {
+            Err(error) if may_skip && damage_of(&error).is_some() => {
+                warn(format!("left out libraries of functions: {error:#}"))
+            }
+            written => written.context("cannot export the libraries of functions")?,
         }
     }
     out.flush().context("cannot write")?;
@@ -349,12 +372,12 @@ impl Progress {
 /// A terminal gets neither control characters nor a progress bar.
 async fn write_stream(
     client: &Client,
-    scans: &[ScanRequest],
+    selection: &Selection,
     mut out: impl Write + IsTerminal,
 ) -> anyhow::Result<()> {
     let is_terminal = out.is_terminal();
     let out: &mut dyn Write = if is_terminal { &mut EscapedJson::new(out) } else { &mut out };
-    write(client, scans, out, !is_terminal).await
+    write(client, selection, out, !is_terminal).await
 }
 
 #[cfg(test)]
@@ -405,6 +428,9 @@ mod tests {
         std::fs::write(&partial, [whole, unfinished, unfinished].concat()).expect("written");
         let (_, next) = open("").expect("the export continues");
         assert_eq!((next.space.number(), &*next.start), (3, &b"a\0"[..]));
+        assert_eq!(std::fs::read_to_string(&partial).expect("the file"), whole);
+        std::fs::write(&partial, [whole, "{\"library\":\"l\"}\n"].concat()).expect("written");
+        assert_eq!(open("").expect("the export continues").1.start, b"a\0");
         assert_eq!(std::fs::read_to_string(&partial).expect("the file"), whole);
         assert!(open("x").expect_err("other keys").to_string().contains("other keys"));
         std::fs::write(&partial, "\0\0\n").expect("written");

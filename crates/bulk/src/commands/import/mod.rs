@@ -289,8 +289,9 @@ impl Transfer {
             if let Some(state_file) = &mut self.state_file {
                 state_file.add(&record);
             }
-            let Record { line, space, key, part, value, expires_at_ms } = record;
-            let kind = part.map_or(Kind::String, Kind::Items);
+            let Record { line, space, key, part, is_library, value, expires_at_ms } = record;
+            let whole = if is_library { Kind::Library } else { Kind::String };
+            let kind = part.map_or(whole, Kind::Items);
             let put = Put { offset: self.count, line, space, key, kind, value, expires_at_ms };
             self.count += 1;
             self.import.put(put, self.count).await?;

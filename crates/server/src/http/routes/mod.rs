@@ -7,6 +7,7 @@ mod cluster;
 mod collection;
 mod dashboard;
 mod delete_range;
+mod functions;
 pub mod join;
 mod join_tokens;
 mod monitoring;
@@ -50,6 +51,10 @@ pub(super) async fn respond(
         Route::KvIncrement(key) => write::increment(request, key, body).await,
         Route::Scan => Box::pin(scan::scan(request)).await,
         Route::DeleteRange => Box::pin(delete_range::delete_range(request)).await,
+        Route::Libraries => Box::pin(functions::list(request)).await,
+        Route::LibraryGet(name) => Box::pin(functions::get(request, name)).await,
+        Route::LibraryPut(name) => Box::pin(functions::put(request, name, body)).await,
+        Route::LibraryDelete(name) => Box::pin(functions::delete(request, name)).await,
         Route::Batch => Box::pin(batch::batch(request, body)).await,
         Route::Transaction => Box::pin(transaction::transaction(request, body)).await,
         Route::Watch => Box::pin(watch::watch(request)).await,

@@ -1,0 +1,49 @@
+//! The libraries of functions, which follow the keys in an export of the whole cluster.
+
+use super::RETRY_FOR;
+use anyhow::Context;
+use flotilla_api::ErrorCode;
+use flotilla_api::http::{encode_segment, write_bytes_field, write_json_string};
+use flotilla_client::{Client, Method, Request, Response, Retry};
+use serde::Deserialize;
+use std::io::Write;
+
+pub(super) const LINE_START: &[u8] = b"{\"library\":";
+
+#[derive(Deserialize)]
+struct List {
+    libraries: Vec<Listed>,
+}
+
+#[derive(Deserialize)]
+struct Listed {
+    name: String,
+}
+
+pub(super) async fn write(client: &Client, out: &mut impl Write) -> anyhow::Result<()> {
+    // Earlier releases have neither functions nor this route.
+    let Some(response) = get(client, "/v1/functions", ErrorCode::NoRoute).await? else {
+        return Ok(());
+    };
+    let list: List = serde_json::from_slice(&response.body).context("invalid response")?;
+    for Listed { name } in list.libraries {
+        let path = format!("/v1/functions/{}", encode_segment(name.as_bytes()));
+        let Some(code) = get(client, &path, ErrorCode::LibraryAbsent).await? else { continue };
+        let mut line = LINE_START.to_vec();
+        write_json_string(&mut line, &name);
+        line.push(b',');
+        write_bytes_field(&mut line, "code", &code.body);
+        line.extend_from_slice(b"}\n");
+        out.write_all(&line).context("cannot write")?;
+    }
+    Ok(())
+}
+
+/// `None` if the cluster responds with the code `absent`.
+async fn get(client: &Client, path: &str, absent: ErrorCode) -> anyhow::Result<Option<Response>> {
+    let response = Retry::new(RETRY_FOR).send(client, &Request::new(Method::GET, path)).await?;
+    if response.problem().is_some_and(|problem| problem.code == absent.as_str()) {
+        return Ok(None);
+    }
+    Ok(Some(response.into_success()?))
+}
