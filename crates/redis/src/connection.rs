@@ -10,7 +10,6 @@ use flotilla_api::redis::{Frame, Reader, Value};
 use flotilla_commands::{Command, Flags, Parsed};
 use flotilla_types::{SMALL_BYTES_MAX, Timestamp};
 use std::future::poll_fn;
-use std::task::{Context, Waker};
 
 /// Within one read, a transaction may grow by this much before it is counted again.
 const HELD_STEP_BYTES: usize = 32 << 10;
@@ -109,11 +108,7 @@ impl<'a> Connection<'a> {
         self.pipeline.run(&mut self.session, transport).await?;
         self.running.release();
         self.count_held_bytes().await;
-        if self.session.tracking.is_direct() {
-            // The invalidation of its own write must reach the client together with the reply.
-            self.session
-                .append_pushes(&mut Context::from_waker(Waker::noop()), transport.replies());
-        }
+        self.session.append_invalidations(transport.replies());
         self.make_room(transport).await
     }
 

@@ -26,6 +26,9 @@ impl EventClasses {
     pub const KEYSPACE: EventClasses = EventClasses(1 << 11);
     /// The channels that are named after events.
     pub const KEYEVENT: EventClasses = EventClasses(1 << 12);
+    /// It has no letter. Only confined users have set classes, so the events of [`Self::UNSET`] go
+    /// on as before, such as `set` for an increment.
+    pub const EXTENDS_UNSET: EventClasses = EventClasses(1 << 13);
     /// The events of a cluster without the setting.
     pub const UNSET: EventClasses = Self::GENERIC
         .union(Self::STRING)
@@ -79,7 +82,7 @@ impl EventClasses {
         if !only_adds {
             return Some(self);
         }
-        let present = setting.unwrap_or(Self::UNSET);
+        let present = setting.unwrap_or(Self::UNSET | Self::EXTENDS_UNSET);
         if present.contains(self) { setting } else { Some(present | self) }
     }
 }

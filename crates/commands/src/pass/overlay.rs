@@ -21,8 +21,8 @@ const INTERNAL_ROW_BYTES: usize = 320;
 /// The most that the check and the operation of a row add to a message, besides its data.
 const ENCODED_ROW_BYTES: usize = 64;
 
-/// The memory of a keyspace event, which also covers its encoding.
-const EVENT_BYTES: usize = 64;
+/// An encoded keyspace event, besides its name.
+const ENCODED_EVENT_BYTES: usize = 6;
 
 /// A row before the pass.
 #[derive(Debug)]
@@ -50,6 +50,8 @@ pub(crate) struct Entry {
     /// The last completed call that used it.
     pub(super) user: Option<CallNumber>,
     is_touched: bool,
+    /// The last call that has counted the record of its events.
+    recorder: Option<CallNumber>,
 }
 
 /// The resources of the current call.
@@ -57,6 +59,7 @@ pub(crate) struct Entry {
 pub(crate) struct Usage {
     keys: usize,
     pub(crate) key_bytes: usize,
+    events: usize,
     /// The pages and messages that it writes.
     internal_rows: usize,
     pub(crate) read_bytes: usize,
@@ -140,7 +143,8 @@ impl Usage {
     /// The memory of its rows.
     pub(crate) fn bytes(&self) -> usize {
         let overhead = self.keys * KEY_BYTES + self.internal_rows * INTERNAL_ROW_BYTES;
-        overhead + self.key_bytes + self.read_bytes + self.rewritten_bytes
+        let event_bytes = self.events * size_of::<(EntryId, Event)>();
+        overhead + self.key_bytes + event_bytes + self.read_bytes + self.rewritten_bytes
     }
 }
 
@@ -199,6 +203,7 @@ impl Overlay {
             signer: None,
             user: None,
             is_touched: false,
+            recorder: None,
         });
         *vacancy.insert(self.entries.len() - 1)
     }
@@ -249,12 +254,12 @@ impl Overlay {
     }
 
     pub(crate) fn add_event(&mut self, id: EntryId, event: Event) {
-        let may_need_record = self.events.last().is_none_or(|(last, _)| *last != id);
-        if may_need_record {
+        if self.entries[id].recorder.replace(self.call) != Some(self.call) {
             self.usage.internal_rows += 1;
             self.usage.rewritten_bytes += self.entries[id].key.as_bytes().len();
         }
-        self.usage.rewritten_bytes += EVENT_BYTES;
+        self.usage.rewritten_bytes += ENCODED_EVENT_BYTES + event.name.len();
+        self.usage.events += 1;
         self.events.push((id, event));
     }
 

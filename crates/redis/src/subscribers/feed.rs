@@ -112,7 +112,7 @@ async fn follow(
                 if feed == Feed::Messages {
                     work += deliver_message(change, origin, subscribers)?;
                 } else if let Some(notice) =
-                    records.read(change, setting.is_some()).map_err(|_| Closed::Expired)?
+                    records.read(change, setting).map_err(|_| Closed::Expired)?
                 {
                     work += deliver_notice(&notice, setting, origin, subscribers);
                 }

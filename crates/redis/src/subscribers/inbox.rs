@@ -5,7 +5,7 @@ use super::Closed;
 use bytes::Bytes;
 use flotilla_types::{Permit, Pool};
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, Waker};
 
 const BYTES_MAX: usize = 4 << 20;
@@ -33,6 +33,11 @@ struct State {
     queue: VecDeque<(Invalidation, Permit)>,
     bytes: usize,
     closed: Option<Closed>,
+    /// It gets each invalidation at once, even if this connection is stalled.
+    redirect: Weak<Inbox>,
+    /// The connection has begun a read since it was last idle. A redirected invalidation may overtake
+    /// that reply, so it also waits here, and is repeated.
+    is_reading: bool,
     waker: Option<Waker>,
 }
 
@@ -41,8 +46,23 @@ impl Inbox {
         Inbox { state: Mutex::default(), pool }
     }
 
+    /// The target has no redirection of its own, so the two locks have a fixed order.
+    pub(crate) fn redirect_to(&self, target: Weak<Inbox>) {
+        self.lock().redirect = target;
+    }
+
+    pub(super) fn note_read(&self) {
+        self.lock().is_reading = true;
+    }
+
     pub(crate) fn push(&self, invalidation: Invalidation) {
         let mut state = self.lock();
+        if let Some(target) = state.redirect.upgrade() {
+            target.push(invalidation.clone());
+            if !state.is_reading {
+                return;
+            }
+        }
         if matches!(state.queue.back(), Some((Invalidation::All, _))) {
             return;
         }
@@ -64,6 +84,10 @@ impl Inbox {
     /// The client may have missed an invalidation.
     pub(crate) fn close(&self, reason: Closed) {
         let mut state = self.lock();
+        // The client may watch only the other connection.
+        if let Some(target) = state.redirect.upgrade() {
+            target.close(reason);
+        }
         state.closed = Some(reason);
         state.wake();
     }
@@ -78,6 +102,7 @@ impl Inbox {
             state.bytes -= permit.bytes();
             return Poll::Ready(Ok(invalidation));
         }
+        state.is_reading = false;
         state.queue.shrink_to(KEPT_ENTRIES);
         if !state.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
             state.waker = Some(cx.waker().clone());

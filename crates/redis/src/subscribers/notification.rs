@@ -34,14 +34,13 @@ pub fn gets_notifications(kind: SubscriptionKind, name: &[u8]) -> bool {
 }
 
 impl OpenRecords {
-    /// `is_configured`: the cluster has the setting `notify-keyspace-events`.
     pub(super) fn read(
         &mut self,
         change: KeyChange,
-        is_configured: bool,
+        setting: Option<EventClasses>,
     ) -> Result<Option<Notice>, DecodeError> {
         if !change.key.space().is_internal() {
-            return Ok(Some(self.read_write(&change, is_configured)));
+            return Ok(Some(self.read_write(&change, setting)));
         }
         if change.key.internal_name(Purpose::Events).is_none() {
             return Ok(None);
@@ -53,7 +52,7 @@ impl OpenRecords {
             return Ok(None);
         }
         let record = self.subjects.remove(&change.key).and_then(|key| self.by_subject.remove(&key));
-        Ok(record.filter(|_| is_configured).map(|EventRecord { key, events, signer }| Notice {
+        Ok(record.filter(|_| setting.is_some()).map(|EventRecord { key, events, signer }| Notice {
             key,
             events,
             is_write: false,
@@ -61,29 +60,41 @@ impl OpenRecords {
         }))
     }
 
-    fn read_write(&self, change: &KeyChange, is_configured: bool) -> Notice {
+    fn read_write(&mut self, change: &KeyChange, setting: Option<EventClasses>) -> Notice {
         // A commit may replace an expired row, of which its calls know nothing.
-        let record = self.by_subject.get(&change.key).filter(|_| change.kind != ChangeKind::Expire);
+        let record =
+            self.by_subject.get_mut(&change.key).filter(|_| change.kind != ChangeKind::Expire);
         let mut events = Vec::new();
         if change.kind == ChangeKind::Create {
             events.push(Event::NEW_KEY);
         }
-        match change.kind {
-            _ if is_configured && record.is_some() => {}
-            ChangeKind::Create | ChangeKind::Update if !change.tag.is_string() => {}
-            ChangeKind::Create | ChangeKind::Update => {
-                events.push(Event::SET);
-                events
-                    .extend((is_configured && change.deadline.is_some()).then_some(Event::EXPIRE));
+        let signer = record.as_ref().and_then(|record| record.signer);
+        let derived = derived_event(change);
+        match (setting, record) {
+            (Some(classes), Some(record)) => {
+                let is_kept = |event: &Event| {
+                    classes.contains(EventClasses::EXTENDS_UNSET) && !record.events.contains(event)
+                };
+                record.events.extend(derived.filter(is_kept));
             }
-            ChangeKind::Deadline if change.deadline.is_some() => events.push(Event::EXPIRE),
-            ChangeKind::Deadline => events.push(Event::PERSIST),
-            ChangeKind::Delete => events.push(Event::DEL),
-            ChangeKind::Expire => events.push(Event::EXPIRED),
+            (Some(_), None) if derived == Some(Event::SET) && change.deadline.is_some() => {
+                events.extend([Event::SET, Event::EXPIRE])
+            }
+            _ => events.extend(derived),
         }
-        let signer = record.and_then(|record| record.signer);
         Notice { key: change.key.unshared(), events, is_write: true, signer }
     }
+}
+
+fn derived_event(change: &KeyChange) -> Option<Event> {
+    Some(match change.kind {
+        ChangeKind::Create | ChangeKind::Update if !change.tag.is_string() => return None,
+        ChangeKind::Create | ChangeKind::Update => Event::SET,
+        ChangeKind::Deadline if change.deadline.is_some() => Event::EXPIRE,
+        ChangeKind::Deadline => Event::PERSIST,
+        ChangeKind::Delete => Event::DEL,
+        ChangeKind::Expire => Event::EXPIRED,
+    })
 }
 
 impl Notice {

@@ -101,6 +101,7 @@ impl Tracker {
 
     /// Call this before the key is read.
     pub(crate) fn track(&self, key: &[u8]) {
+        self.inbox.note_read();
         self.all.lock().trackers.track(self.number, key);
     }
 

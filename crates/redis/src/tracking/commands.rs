@@ -47,6 +47,7 @@ impl Session<'_> {
             self.add_prefixes(&tracker, &options.prefixes).await?;
             tracker
         };
+        tracker.inbox.redirect_to(redirect.clone().unwrap_or_default());
         tracker.ignore_signer(options.skips_own_writes.then_some(caller.client));
         options.prefixes.sort();
         let enabled =

@@ -7,7 +7,7 @@ mod commands;
 
 use crate::multi::Queued;
 use crate::subscribers::{Inbox, Invalidation, RedirectTarget, Tracker};
-use crate::{Closed, Service, Session};
+use crate::{Closed, Replies, Service, Session, User};
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{Command, Flags, Parsed, TrackingCommand, TrackingMode, TrackingOptions};
@@ -15,7 +15,7 @@ use flotilla_gateway::requests;
 use flotilla_protocol::call::{Question, Topic};
 use flotilla_types::{Feature, KEY_BYTES_MAX, KeyAccess};
 use std::sync::Weak;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 /// Subscribers get invalidations on this channel, in RESP2.
@@ -57,12 +57,6 @@ impl Tracking {
         self.on = None;
     }
 
-    /// Whether the connection itself gets its invalidations.
-    #[inline]
-    pub(crate) fn is_direct(&self) -> bool {
-        self.on.as_ref().is_some_and(|on| on.redirect.is_none())
-    }
-
     #[inline]
     pub(crate) fn skips_own_writes(&self) -> bool {
         self.on.as_ref().is_some_and(|on| on.options.skips_own_writes)
@@ -85,12 +79,15 @@ impl Tracking {
             TrackingMode::OptOut => !on.is_reversed,
             TrackingMode::Broadcast => return,
         };
-        let keys = command.keys(words).filter(|key| key.len() <= KEY_BYTES_MAX);
-        if command.has(Flags::WRITE) && !on.options.skips_own_writes {
-            // The watch may lag, and the client must not read its old copy after its own write.
-            keys.for_each(|key| on.tracker.invalidate(key));
-        } else if is_cached && may_read(command) {
-            keys.for_each(|key| on.tracker.track(key));
+        let may_write = command.has(Flags::WRITE | Flags::RUNS_SCRIPT) && !command.is_read_only();
+        for key in command.keys(words).filter(|key| key.len() <= KEY_BYTES_MAX) {
+            if may_write && !on.options.skips_own_writes {
+                // The watch may lag, and the client must not read its old copy after its write.
+                on.tracker.invalidate(key);
+            }
+            if is_cached && may_read(command) {
+                on.tracker.track(key);
+            }
         }
     }
 
@@ -130,22 +127,39 @@ impl Session<'_> {
         subscribers.offer_target(&mut self.tracking.target, &self.user.caller());
     }
 
+    /// Appends the invalidations to the replies so far, however many are unsent. Otherwise a busy
+    /// connection would never get any.
+    #[inline]
+    pub(crate) fn append_invalidations(&mut self, replies: &mut Replies) {
+        if self.tracking.on.as_ref().is_some_and(|on| on.redirect.is_some()) {
+            return;
+        }
+        while !self.has_ended
+            && let Poll::Ready(push) = self.poll_invalidation(&Context::from_waker(Waker::noop()))
+        {
+            match push {
+                Some(push) => replies.push(push, self.protocol),
+                None => self.has_ended = true,
+            }
+        }
+    }
+
     /// `None` ends the connection.
     #[inline]
     pub(crate) fn poll_invalidation(&mut self, cx: &Context<'_>) -> Poll<Option<Value>> {
         if self.tracking.on.is_none() && self.tracking.target.is_none() {
             return Poll::Pending;
         }
-        self.poll_inboxes(cx).map(|result| result.inspect_err(|closed| self.close(*closed)).ok())
+        self.poll_inboxes(cx)
+            .map(|result| result.inspect_err(|closed| self.log_close(*closed)).ok())
     }
 
     fn poll_inboxes(&mut self, cx: &Context<'_>) -> Poll<Result<Value, Closed>> {
         while let Some(on) = &mut self.tracking.on
             && let Poll::Ready(invalidation) = on.tracker.inbox.poll_next(cx)?
         {
-            if let Invalidation::Key(key) = &invalidation
-                && on.options.mode == TrackingMode::Broadcast
-                && !self.user.rights().ok_or(Closed::UserDeleted)?.allows_key(KeyAccess::Read, key)
+            if on.options.mode == TrackingMode::Broadcast
+                && !may_see(&mut *self.user, &invalidation)?
             {
                 continue;
             }
@@ -164,19 +178,16 @@ impl Session<'_> {
         while let Some(target) = &self.tracking.target
             && let Poll::Ready(invalidation) = target.inbox.poll_next(cx)?
         {
-            if let Some(push) = self.push_for(invalidation) {
+            if may_see(&mut *self.user, &invalidation)?
+                && let Some(push) = self.push_for(invalidation)
+            {
                 return Poll::Ready(Ok(push));
             }
         }
         Poll::Pending
     }
 
-    /// A client that redirects may watch only the other connection, so that one ends too.
-    fn close(&self, closed: Closed) {
-        let redirect = self.tracking.on.as_ref().and_then(|on| on.redirect.as_ref());
-        if let Some(inbox) = redirect.and_then(Weak::upgrade) {
-            inbox.close(closed);
-        }
+    fn log_close(&self, closed: Closed) {
         tracing::warn!(user = self.user.name(), "closing a caching client: {}", closed.reason());
     }
 
@@ -213,4 +224,9 @@ pub(crate) async fn announce_flush(service: &Service) {
 
 fn may_read(command: &Command) -> bool {
     command.has(Flags::READ_ONLY | Flags::RUNS_SCRIPT)
+}
+
+fn may_see(user: &mut dyn User, invalidation: &Invalidation) -> Result<bool, Closed> {
+    let Invalidation::Key(key) = invalidation else { return Ok(true) };
+    Ok(user.rights().ok_or(Closed::UserDeleted)?.allows_key(KeyAccess::Read, key))
 }

@@ -90,3 +90,32 @@ fn invalidations_go_to_a_subscriber_until_it_leaves() {
         server.stop().await;
     });
 }
+
+#[test]
+fn unsent_replies_do_not_hold_back_invalidations() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut writer = Client::open(address).await;
+        writer.expect("SETRANGE large 1000000 x -> :").await;
+        let mut busy = tracking(address, "").await;
+        let id = busy.ask("CLIENT ID").await.split_off(1);
+        let mut stalled = tracking(address, &format!("REDIRECT {id}")).await;
+        let window = ["GET large"; 20].join(";");
+        for (client, key) in [(&mut busy, "own"), (&mut stalled, "redirected")] {
+            client.ask(&format!("GET {key}")).await;
+            client.send(&window).await;
+        }
+        writer.expect("MSET own 1 redirected 1 -> +OK").await;
+        let mut pushes = 0;
+        for _ in 0..200 {
+            pushes += usize::from(busy.reply().await.starts_with('>'));
+            if pushes == 2 {
+                break;
+            }
+            busy.send("GET large").await;
+        }
+        assert_eq!(pushes, 2);
+        drop((busy, stalled));
+        server.stop().await;
+    });
+}

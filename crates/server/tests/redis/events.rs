@@ -65,3 +65,17 @@ fn setting_is_obeyed_after_a_restart_and_confined_users_only_add_to_it() {
         server.stop().await;
     });
 }
+
+#[test]
+fn confined_user_does_not_end_the_events_of_an_unset_cluster() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut client = Client::open(address).await;
+        let mut reader = Client::open(address).await;
+        reader.expect("SUBSCRIBE __keyevent@0__:set -> *3").await;
+        client.ask(&format!("AUTH {}", server.create_user("shop").await)).await;
+        client.expect("CONFIG SET notify-keyspace-events Kh -> +OK\nINCR rw/n -> :1").await;
+        reader.receives(&["message __keyevent@0__:set rw/n"]).await;
+        server.stop().await;
+    });
+}
