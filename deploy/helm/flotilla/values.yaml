@@ -1,0 +1,84 @@
+# docs/kubernetes.md explains these values.
+
+image:
+  repository: flotilla
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Such as [{name: registry-login}].
+  pullSecrets: []
+
+# Number of nodes. A new cluster forms when all of them run.
+size: 3
+# Confirms a lower size, after `flotilla cluster remove` for the pods that it deletes.
+allowShrink: false
+# These two apply only to a new cluster. With 5 replicas of each shard, it can lose 2 nodes.
+shards: 6
+replicasPerShard: 3
+
+# The volume of each node. Kubernetes does not let an upgrade change these.
+storage:
+  size: 20Gi
+  # The default is the default class of the Kubernetes cluster.
+  className: ""
+
+# A node sizes its caches and queues by the memory limit.
+resources:
+  requests: {cpu: 500m, memory: 1Gi}
+  limits: {memory: 1Gi}
+
+# "preferred" or "required": an even spread of the pods over zones, and one pod per machine.
+spread:
+  zones: preferred
+  machines: preferred
+
+disruptionBudget:
+  enabled: true
+  maxUnavailable: 1
+
+redis:
+  # true for Redis Cluster clients. Otherwise each node presents itself as a single server.
+  cluster: false
+  sentinelMasterName: mymaster
+
+auth:
+  # A Secret with the keys cluster-secret, admin-token, app-token and metrics-token.
+  # By default, the chart generates one.
+  existingSecret: ""
+  # The role of the user `app` in a new cluster: "data", or "admin" if it needs FLUSHDB.
+  appRole: data
+
+tls:
+  # false lets clients send their tokens and data unencrypted. Nodes always use TLS between them.
+  enabled: true
+  # A Secret with the keys tls.crt, tls.key and ca.crt. By default, the chart generates one.
+  existingSecret: ""
+
+# More names under which clients reach the nodes.
+hostNames: []
+clusterDomain: cluster.local
+# Listen on IPv6 too.
+ipv6: false
+
+metrics:
+  # It needs the Prometheus Operator.
+  serviceMonitor:
+    enabled: false
+    # The alert rules in deploy/prometheus need this interval.
+    interval: 5s
+    labels: {}
+
+# More flags of `flotilla serve`, such as [--log-format=json].
+extraArgs: []
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
