@@ -25,6 +25,7 @@ spec:
                 - {name: FLOTILLA_ENDPOINT, value: "https://flotilla:7070"}
                 - {name: FLOTILLA_CA, value: /secret/ca.pem}
                 - {name: FLOTILLA_TOKEN, valueFrom: {secretKeyRef: {name: flotilla-backup, key: token}}}
+              securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
               volumeMounts:
                 - {name: backups, mountPath: /backups}
                 - {name: secret, mountPath: /secret, readOnly: true}

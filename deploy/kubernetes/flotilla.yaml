@@ -1,4 +1,4 @@
-# A Flotilla cluster. docs/operations.md, "Kubernetes", has the commands.
+# A Flotilla cluster. docs/kubernetes.md, "Without Helm", has the commands.
 apiVersion: v1
 kind: Service
 metadata: {name: flotilla, labels: {app: flotilla}}
@@ -11,6 +11,16 @@ spec:
   ports:
     - {name: http, port: 7070}
     - {name: peer, port: 7071}
+---
+# For applications, with only the ready pods: rediss://USER:TOKEN@flotilla-redis:6380
+apiVersion: v1
+kind: Service
+metadata: {name: flotilla-redis, labels: {app: flotilla}}
+spec:
+  selector: {app: flotilla}
+  ports:
+    - {name: redis, port: 6380}
+    - {name: sentinel, port: 26379}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -32,6 +42,7 @@ spec:
     metadata: {labels: {app: flotilla}}
     spec:
       terminationGracePeriodSeconds: 30
+      enableServiceLinks: false
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
       affinity:
         podAntiAffinity:
@@ -44,10 +55,17 @@ spec:
           # A pod with an empty volume replaces the dead node of its name.
           args: [serve, --replace]
           env:
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: FLOTILLA_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: FLOTILLA_ADVERTISE_HTTP, value: "$(FLOTILLA_NAME).flotilla:7070"}
             - {name: FLOTILLA_ADVERTISE_PEER, value: "$(FLOTILLA_NAME).flotilla:7071"}
-            - {name: FLOTILLA_HOST_NAMES, value: "flotilla,flotilla.default.svc,flotilla.default.svc.cluster.local"}
+            - {name: FLOTILLA_RESP_ADDR, value: "0.0.0.0:6380"}
+            - {name: FLOTILLA_ADVERTISE_RESP, value: "$(FLOTILLA_NAME).flotilla.$(NAMESPACE).svc:6380"}
+            - {name: FLOTILLA_SENTINEL_ADDR, value: "0.0.0.0:26379"}
+            - {name: FLOTILLA_ADVERTISE_SENTINEL, value: "$(FLOTILLA_NAME).flotilla.$(NAMESPACE).svc:26379"}
+            - {name: HTTP_NAMES, value: "flotilla,flotilla.$(NAMESPACE).svc,flotilla.$(NAMESPACE).svc.cluster.local"}
+            - {name: REDIS_NAMES, value: "flotilla-redis,flotilla-redis.$(NAMESPACE).svc,flotilla-redis.$(NAMESPACE).svc.cluster.local"}
+            - {name: FLOTILLA_HOST_NAMES, value: "$(HTTP_NAMES),$(REDIS_NAMES)"}
             - {name: FLOTILLA_FIRST_NODE, value: flotilla-0}
             # With this secret, each new pod joins. Without it, flotilla-0 creates the cluster, and
             # the other pods exit and are restarted.
@@ -56,6 +74,8 @@ spec:
           ports:
             - {name: http, containerPort: 7070}
             - {name: peer, containerPort: 7071}
+            - {name: redis, containerPort: 6380}
+            - {name: sentinel, containerPort: 26379}
           # Recovery can take longer than a liveness probe allows.
           startupProbe: {httpGet: {path: /livez, port: http, scheme: HTTPS}, periodSeconds: 2, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /livez, port: http, scheme: HTTPS}, periodSeconds: 10, failureThreshold: 6}
