@@ -2,6 +2,8 @@
 //! network namespace.
 #![allow(clippy::disallowed_methods, reason = "real processes and files")]
 
+mod docker;
+mod kubernetes;
 mod name_server;
 mod names;
 
@@ -16,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy");
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Machines with a working directory each, where `flotilla` is a program in the path.

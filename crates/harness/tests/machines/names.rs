@@ -1,4 +1,4 @@
-//! Nodes and commands that use names: those of Kubernetes, slow ones, and `localhost`.
+//! Nodes and commands that use names: slow ones, missing ones, and `localhost`.
 
 use super::{Machines, WAIT_MAX, block_on, name_server, read};
 use flotilla_harness::networks::{Cut, Direction};
@@ -6,13 +6,12 @@ use flotilla_local_cluster::wait_settled;
 use std::fs;
 use std::time::{Duration, Instant};
 
-const MANIFEST: &str = include_str!("../../../../deploy/kubernetes/flotilla.yaml");
 /// The variables of the container image.
-const IMAGE: &str = "FLOTILLA_HTTP_ADDR=0.0.0.0:7070 FLOTILLA_PEER_ADDR=0.0.0.0:7071";
+pub(super) const IMAGE: &str = "FLOTILLA_HTTP_ADDR=0.0.0.0:7070 FLOTILLA_PEER_ADDR=0.0.0.0:7071";
 
 impl Machines {
     /// Sets the names for [`with_names`]. Machine 0 is the DNS server for all other names.
-    fn set_hosts(&self, hosts: &str) {
+    pub(super) fn set_hosts(&self, hosts: &str) {
         let server = self.networks.address(0);
         let resolver = format!("nameserver {server}\noptions timeout:30 attempts:5\n");
         for (name, text) in
@@ -23,19 +22,27 @@ impl Machines {
     }
 
     /// Runs a command to its end. Returns its exit code and output.
-    fn command(&self, machine: usize, line: &str) -> (Option<i32>, String) {
+    pub(super) fn command(&self, machine: usize, line: &str) -> (Option<i32>, String) {
         let line = with_names(&format!("timeout {} {line} >result 2>&1", WAIT_MAX.as_secs()));
         let status = self.run(machine, &line).0.wait().expect("our child");
         (status.code(), read(&self.directory(machine).join("result")))
     }
 
-    /// Repeats a command until it prints `word`.
-    fn repeat(&self, machine: usize, line: &str, word: &str) {
+    /// Runs a command that must succeed, and returns its output.
+    #[track_caller]
+    pub(super) fn output(&self, machine: usize, line: &str) -> String {
+        let (code, output) = self.command(machine, line);
+        assert_eq!(code, Some(0), "{line}: {output}");
+        output
+    }
+
+    /// Repeats a command until it prints `word`. Returns that output.
+    pub(super) fn repeat(&self, machine: usize, line: &str, word: &str) -> String {
         let deadline = Instant::now() + WAIT_MAX;
         loop {
             let (_, output) = self.command(machine, line);
             if output.contains(word) {
-                return;
+                return output;
             }
             assert!(Instant::now() < deadline, "{line}: {output}");
             std::thread::sleep(Duration::from_millis(200));
@@ -43,61 +50,14 @@ impl Machines {
     }
 }
 
-/// Runs a command in a private mount namespace, with the files of [`Machines::set_hosts`].
-fn with_names(line: &str) -> String {
+/// Runs a command in a private mount namespace, with the files of [`Machines::set_hosts`]. It does
+/// not see the nodes of other tests in `/run/flotilla`.
+pub(super) fn with_names(line: &str) -> String {
     format!(
         "unshare --mount sh -ec 'for file in hosts resolv.conf nsswitch.conf; do mount --bind \
-         ../$file /etc/$file; done; exec env RESOLV_MULTI=on {line}'"
+         ../$file /etc/$file; done; mkdir -p /run/flotilla; mount -t tmpfs tmpfs /run/flotilla; \
+         exec env RESOLV_MULTI=on {line}'"
     )
-}
-
-/// The command of a pod, with the arguments and variables of the manifest.
-fn pod(number: usize, secret: &str) -> String {
-    let name = format!("flotilla-{number}");
-    let mut variables = format!("{IMAGE} FLOTILLA_NAME={name} {secret}");
-    for entry in MANIFEST.lines().filter_map(|line| line.trim().strip_prefix("- {name: ")) {
-        if let Some((variable, value)) = entry.split_once(", value: ") {
-            let value = value.trim_matches(['"', '}']).replace("$(FLOTILLA_NAME)", &name);
-            variables += &format!(" {variable}={value}");
-        }
-    }
-    let arguments = MANIFEST.lines().find_map(|line| line.trim().strip_prefix("args: "));
-    let arguments = arguments.expect("arguments").replace(['[', ',', ']'], "");
-    format!("env {variables} flotilla {arguments}")
-}
-
-#[test]
-#[ignore = "needs root and iproute2"]
-fn pods_of_the_manifest_form_one_cluster() {
-    let mut machines = Machines::create(4);
-    // The last pod never starts, and the first one has the last address.
-    let entry =
-        |pod| format!("{} flotilla flotilla-{pod}.flotilla\n", machines.networks.address(pod));
-    machines.set_hosts(&[3, 2, 1, 0].map(entry).concat());
-    machines.start(0, &with_names(&pod(0, "")), "has created cluster");
-    let create_token = "flotilla cluster join-token --expires never";
-    machines.repeat(0, create_token, "fj_");
-    let (_, printed) = machines.command(0, create_token);
-    let token = printed.split_whitespace().find(|word| word.starts_with("fj_")).expect("a token");
-    let secret = format!("FLOTILLA_JOIN=https://flotilla:7070 FLOTILLA_JOIN_TOKEN={token}");
-    for number in 1..3 {
-        let (process, _) = machines.run(number, &with_names(&pod(number, &secret)));
-        machines.processes.push(process);
-    }
-    machines.repeat(0, "flotilla cluster status", "can lose any 1 node");
-
-    machines.stop(1);
-    machines.start(1, &with_names(&pod(1, "")), "has restarted");
-}
-
-#[test]
-#[ignore = "needs root and iproute2"]
-fn only_the_first_pod_creates_a_cluster() {
-    let machines = Machines::create(1);
-    machines.set_hosts("");
-    let (code, error) = machines.command(0, &pod(1, ""));
-    assert!(code == Some(2) && error.contains("only flotilla-0 may create"), "{error}");
-    assert!(!machines.directory(0).join("data").exists());
 }
 
 #[test]

@@ -1,0 +1,200 @@
+//! The Helm chart and the plain manifests: an API server accepts them, and their pods form a
+//! cluster.
+
+mod api_server;
+mod pods;
+
+use crate::{DEPLOY, Machines, read};
+use api_server::ApiServer;
+use pods::{POD, decode};
+use serde_json::Value;
+use std::fs;
+
+const NODES: &str = "statefulset/kv-flotilla";
+const APP_SECRET: &str = "secret/kv-flotilla-app";
+/// The machine of the application.
+const CLIENT: usize = 3;
+
+fn helm(action: &str, flags: &str) -> String {
+    format!("helm {action} kv {DEPLOY}/helm/flotilla {flags}")
+}
+
+/// Installs the chart, and prepares its three pods.
+fn install(api: &ApiServer, flags: &str) -> Machines {
+    api.run(&helm("install", flags));
+    let set = api.get(NODES);
+    assert_eq!(set["spec"]["replicas"], 3);
+    api.assert_admits(&set["spec"]);
+    let machines = Machines::create(4);
+    machines.publish_pods(&set, 3, "kv-flotilla");
+    for pod in 0..3 {
+        machines.prepare_pod(pod, api, &set);
+    }
+    machines
+}
+
+impl Machines {
+    fn wait_for_failover(&self) {
+        self.repeat(1, "flotilla cluster status", "can lose any 1 node");
+    }
+
+    fn trust(&self, authority: &str) {
+        fs::create_dir_all(self.directory(CLIENT)).expect("created");
+        fs::write(self.directory(CLIENT).join("ca.crt"), authority).expect("written");
+    }
+
+    /// `redis-cli` does not check the name in a certificate.
+    fn assert_certified(&self, address: &str) {
+        let (host, _) = address.split_once(':').expect("a port");
+        let checks = format!("-CAfile ca.crt -verify_return_error -verify_hostname {host}");
+        self.output(CLIENT, &format!("openssl s_client -x509_strict -connect {address} {checks}"));
+    }
+
+    /// Follows the answer of a Sentinel, and reads the key `k` there.
+    fn assert_sentinel_works(&self, sentinel: &str, token: &str) {
+        let cli = |address: &str| {
+            self.assert_certified(address);
+            format!("redis-cli --no-auth-warning --cacert ca.crt -u rediss://app:{token}@{address}")
+        };
+        let question = format!("{} sentinel get-master-addr-by-name mymaster", cli(sentinel));
+        let master = self.repeat(CLIENT, &question, "6380").trim().replace('\n', ":");
+        self.repeat(CLIENT, &format!("{} get k", cli(&master)), "kept");
+    }
+}
+
+#[test]
+#[ignore = "needs root, iproute2, redis-tools, openssl, Helm, Kubernetes and etcd"]
+fn chart_serves_applications_also_after_the_first_pod_loses_its_volume() {
+    let api = ApiServer::start();
+    let mut machines = install(&api, "");
+    for pod in [2, 0, 1] {
+        machines.start_pod(pod);
+    }
+    machines.wait_for_failover();
+    let app = api.get(APP_SECRET);
+    machines.trust(&decode(&app, "ca.crt"));
+    machines.assert_certified(&format!("{}:{}", decode(&app, "host"), decode(&app, "port")));
+    let cli = format!("redis-cli --cacert ca.crt -u {}", decode(&app, "url"));
+    machines.repeat(CLIENT, &format!("{cli} set k kept"), "OK");
+    machines.repeat(CLIENT, &format!("{cli} cluster info"), "cluster support disabled");
+
+    machines.kill_pods();
+    machines.lose_volume(0);
+    machines.start_pod(0);
+    machines.repeat(0, "cat output", "waiting until a node of --join has a cluster");
+    let probe = |path| format!("curl -ski --noproxy 127.0.0.1 https://127.0.0.1:7070/{path}");
+    machines.repeat(0, &probe("livez"), "200 OK");
+    machines.repeat(0, &probe("readyz"), "503 Service");
+    machines.start_pod(1);
+    machines.start_pod(2);
+    machines.repeat(0, "cat output", "has joined cluster");
+    machines.wait_for_failover();
+    for sentinel in decode(&app, "sentinels").split(',') {
+        machines.assert_sentinel_works(sentinel, &decode(&app, "password"));
+    }
+    machines.repeat(0, "flotilla doctor", "all running nodes are connected");
+}
+
+#[test]
+#[ignore = "needs root, iproute2, redis-tools, openssl, Helm, Kubernetes and etcd"]
+fn chart_without_tls_forms_one_cluster_in_any_order_and_requires_a_token() {
+    let api = ApiServer::start();
+    let mut machines = install(&api, "--set tls.enabled=false,shards=1");
+    let url = decode(&api.get(APP_SECRET), "url");
+    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        for pod in order {
+            machines.start_pod(pod);
+        }
+        for (pod, how) in ["has created", "has joined", "has joined"].into_iter().enumerate() {
+            machines.repeat(pod, "cat output", how);
+        }
+        machines.repeat(CLIENT, &format!("redis-cli -u {url} set k v"), "OK");
+        machines.repeat(CLIENT, "redis-cli -h kv-flotilla -p 6380 get k", "NOAUTH");
+        machines.kill_pods();
+        for pod in order {
+            machines.lose_volume(pod);
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs root, iproute2, openssl, Helm, Kubernetes and etcd"]
+fn upgrades_of_the_chart_keep_secrets_and_pods() {
+    let api = ApiServer::start();
+    let data = |kind: &str| api.get(&format!("secret/kv-flotilla-{kind}"))["data"].take();
+    let template = || -> Value { api.get(NODES)["spec"]["template"].take() };
+    api.run(&format!(
+        "helm lint --strict {DEPLOY}/helm/flotilla --set metrics.serviceMonitor.enabled=true"
+    ));
+    api.assert_refuses(&helm("install", "--set replicaCount=5"), "replicaCount");
+    api.run(&helm("install", ""));
+    let [auth, tls, app] = ["auth", "tls", "app"].map(data);
+    let pods = template();
+    let image = concat!("flotilla:", env!("CARGO_PKG_VERSION"));
+    assert_eq!(pods["spec"]["containers"][0]["image"], image);
+
+    api.run(&helm("upgrade", "--set size=5"));
+    assert_eq!([&data("auth"), &data("tls"), &template()], [&auth, &tls, &pods]);
+    api.assert_refuses(&helm("upgrade", "--set size=3"), "flotilla cluster remove");
+    api.run(&helm("upgrade", "--set size=3,allowShrink=true,hostNames={kv.test}"));
+    assert_ne!(data("tls")["tls.crt"], tls["tls.crt"]);
+    assert_eq!(data("app"), app);
+
+    for flags in [
+        "--set spread.zones=required,spread.machines=required,storage.className=fast,ipv6=true",
+        "--set auth.existingSecret=kv-flotilla-auth,tls.existingSecret=kv-flotilla-tls",
+    ] {
+        api.run("helm uninstall kv");
+        api.run(&helm("install", flags));
+        api.assert_admits(&api.get(NODES)["spec"]);
+        assert_eq!(data("app"), app, "{flags}");
+    }
+}
+
+#[test]
+#[ignore = "needs root, iproute2, redis-tools, openssl, Kubernetes and etcd"]
+fn pods_of_the_manifest_form_one_cluster() {
+    let api = ApiServer::start();
+    api.assert_refuses("kubectl run unrestricted --image flotilla", "violates PodSecurity");
+    api.run(&format!("kubectl apply -f {DEPLOY}/kubernetes -f {DEPLOY}/backup/cronjob.yaml"));
+    api.assert_admits(&api.get("cronjob/flotilla-backup")["spec"]["jobTemplate"]["spec"]);
+    let set = api.get("statefulset/flotilla");
+    api.assert_admits(&set["spec"]);
+    let mut machines = Machines::create(4);
+    // The last pod never starts.
+    machines.publish_pods(&set, 4, "flotilla-redis");
+
+    machines.prepare_pod(1, &api, &set);
+    let without_secret = read(&machines.directory(1).join("pod"));
+    let (code, error) = machines.command(1, POD);
+    assert!(code == Some(2) && error.contains("only flotilla-0 may create"), "{error}");
+    assert!(!machines.directory(1).join("data").exists());
+
+    machines.prepare_pod(0, &api, &set);
+    machines.start_pod(0);
+    api.run(&format!(
+        "kubectl create secret generic flotilla-join \
+         --from-literal=FLOTILLA_JOIN=https://flotilla:7070 --from-literal=FLOTILLA_JOIN_TOKEN={}",
+        create_token(&machines, "flotilla cluster join-token --expires never", "fj_")
+    ));
+    for pod in 1..3 {
+        machines.prepare_pod(pod, &api, &set);
+        machines.start_pod(pod);
+    }
+    machines.wait_for_failover();
+    let token = create_token(&machines, "flotilla user create app --admin", "ft_");
+    machines.trust(&machines.output(0, "flotilla cluster ca"));
+    machines.output(0, "flotilla put k kept");
+    machines.assert_certified("flotilla-redis:6380");
+    machines.assert_sentinel_works("flotilla-redis:26379", &token);
+
+    machines.stop(1);
+    fs::write(machines.directory(1).join("pod"), without_secret).expect("written");
+    machines.start_pod(1);
+    machines.repeat(1, "cat output", "has restarted");
+}
+
+fn create_token(machines: &Machines, line: &str, prefix: &str) -> String {
+    let printed = machines.repeat(0, line, prefix);
+    printed.split_whitespace().find(|word| word.starts_with(prefix)).expect("a token").to_owned()
+}
