@@ -2,11 +2,11 @@
 
 mod founding;
 mod round;
+mod transient;
 
 use crate::config::{ClusterSecret, ServerConfig};
 use crate::error::chain;
 use crate::http::join::{decode_answer, encode_request};
-use crate::startup::loopback::is_loopback;
 use crate::startup::progress::StartProgress;
 use crate::tls::{NodeKey, to_pem};
 use bytes::Bytes;
@@ -26,15 +26,13 @@ use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
+use transient::TransientRefusals;
 
 /// After this time without a join, the start fails.
 pub const JOIN_TIME_MAX: Duration = Duration::from_secs(60);
 /// Limit of one join request: more than its own timeout of 10 s.
 const JOIN_REQUEST_TIME_MAX: Duration = Duration::from_secs(12);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// With `--replace`, the old node may have stopped only a moment ago. The cluster has this time to
-/// notice it.
-const REPLACE_WAIT_MAX: Duration = Duration::from_secs(15);
 /// Limit of all requests of a node that already has data, without the lookups of names.
 const FIND_TIME_MAX: Duration = Duration::from_secs(2);
 /// After this time, the status shows the effects of a lost node.
@@ -203,12 +201,11 @@ pub async fn join(
     };
     report(format!("waiting for {} to answer", targets.join(" or ")));
     let message = post(request, "10s");
-    let start = Instant::now();
+    let mut transient = TransientRefusals::of(request);
     let deadline = Instant::now() + limit;
     let mut last = format!("no answer from {}", targets.join(" or "));
     loop {
-        let transient = transient_codes(request, start.elapsed());
-        let asking = ask_all(seeds, &message, &transient);
+        let asking = ask_all(seeds, &message, &mut transient);
         match timeout_at(deadline, asking).await {
             Ok(ControlFlow::Break(result)) => {
                 // From now on, this node must not report that it has no cluster.
@@ -228,25 +225,11 @@ pub async fn join(
     }
 }
 
-/// The refusals that may end without an operator.
-fn transient_codes(request: &JoinRequest, elapsed: Duration) -> Vec<ErrorCode> {
-    let mut codes = Vec::new();
-    if request.replace && elapsed < REPLACE_WAIT_MAX {
-        codes.push(ErrorCode::NameTaken);
-    }
-    // The name of a new container is often published only after it has started.
-    let is_name = |address: &str| address.parse::<SocketAddr>().is_err() && !is_loopback(address);
-    if is_name(&request.profile.peer) || is_name(&request.profile.http) {
-        codes.push(ErrorCode::AddressUnreachable);
-    }
-    codes
-}
-
 /// Asks each seed once. If another round may succeed, continues with the reason of this failure.
 async fn ask_all(
     seeds: &Seeds,
     message: &Request,
-    transient: &[ErrorCode],
+    transient: &mut TransientRefusals,
 ) -> ControlFlow<Result<ControlState, JoinError>, String> {
     let mut refusal = None;
     let mut answers = Vec::new();
@@ -287,7 +270,7 @@ async fn join_through(
     target: &Seed,
     request: &Request,
     time: Duration,
-    transient: &[ErrorCode],
+    transient: &mut TransientRefusals,
 ) -> Result<ControlState, Failure> {
     let response = seeds.send(target, request, time).await?;
     if response.status == 200 {
@@ -311,7 +294,7 @@ async fn join_through(
     }
     // The cluster has no leader, or the node is overloaded or shuts down.
     let is_temporary = response.status >= 500 || matches!(response.status, 408 | 429);
-    if is_temporary || transient.iter().any(|code| problem.code == code.as_str()) {
+    if is_temporary || transient.allow_retry(&problem.code, Instant::now()) {
         return Err(Failure::Temporary(format!("{target}: {}", problem.reason())));
     }
     Err(Failure::Refused(problem.reason()))
@@ -332,7 +315,8 @@ impl Seeds {
         let mut states = Vec::new();
         let mut round = self.round();
         while let Some(seed) = round.next_usable().await {
-            match join_through(self, &seed, &message, FIND_TIME_MAX, &[]).await {
+            let transient = &mut TransientRefusals::default();
+            match join_through(self, &seed, &message, FIND_TIME_MAX, transient).await {
                 Ok(state) => states.push(state),
                 Err(
                     Failure::Temporary(reason)
