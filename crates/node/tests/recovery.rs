@@ -277,8 +277,8 @@ fn profile(name: &str) -> NodeProfile {
 /// The node crashed after the store created the new replica, but before the log did.
 #[test]
 fn restart_completes_recovery_after_crash() {
-    let (identity, _) =
-        boot::genesis(Identity::new(NODE, "n9".to_owned()), ClusterId(1), profile("n9"), 1, 3);
+    let control = ControlState::genesis(ClusterId(1), NODE, profile("n9"), 1, 3);
+    let (identity, _) = boot::genesis(Identity::new(NODE, "n9".to_owned()), control);
     let (old, new) = (replica(1, 2), replica(1, 1 << 20));
     let mut applier = applied(old, 6);
     let state = applier.recover(job(Some(old), new, vec![put(7)])).unwrap().unwrap();
