@@ -320,8 +320,8 @@ groups:
             http-connections-max (docs/operations.md, "Memory").
 
       - alert: FlotillaBackupOld
-        # 26 hours, for daily backups. It also fires if there never was one.
-        expr: time() - max by (job) (flotilla_last_backup_timestamp_seconds{job="flotilla"}) > 93600
+        # 26 hours, for daily backups. It also fires if there never was one. A standby needs none.
+        expr: time() - max by (job) (flotilla_last_backup_timestamp_seconds{job="flotilla"}) > 93600 unless max by (job) (flotilla_standby_point_timestamp_seconds{job="flotilla"}) > 0
         for: 1h
         labels:
           severity: warning
@@ -329,3 +329,25 @@ groups:
           summary: 'The cluster has no backup from the last 26 hours'
           description: >-
             Check the job that runs flotilla backup, or set one up (docs/operations.md, "Backups").
+
+      - alert: FlotillaContinuousBackupLate
+        expr: time() - max by (job) (flotilla_continuous_backup_late_timestamp_seconds{job="flotilla"} > 0) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The continuous backup stores no restore points'
+          description: >-
+            Check flotilla backup --follow and its target. If you have ended it, run flotilla backup --unfollow
+            (docs/operations.md, "Backups").
+
+      - alert: FlotillaStandbyLate
+        expr: time() - max by (job) (flotilla_standby_late_timestamp_seconds{job="flotilla"} > 0) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The standby is behind'
+          description: >-
+            Check flotilla restore --follow, and the continuous backup of the primary
+            (docs/operations.md, "Backups").

@@ -150,3 +150,35 @@ tests:
         eval_time: 29h
         exp_samples:
           - { labels: '{alertname="FlotillaBackupOld"}', value: 1 }
+
+  - name: a continuous backup starts and is late
+    interval: 1m
+    input_series:
+      - { series: 'flotilla_continuous_backup_late_timestamp_seconds{job="flotilla", instance="a"}', values: 0x5 600x20 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="FlotillaContinuousBackupLate"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: count(ALERTS{alertname="FlotillaContinuousBackupLate"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertname="FlotillaContinuousBackupLate", alertstate="firing"})
+        eval_time: 13m
+        exp_samples:
+          - { labels: '{alertname="FlotillaContinuousBackupLate"}', value: 1 }
+
+  - name: a standby starts and is late
+    interval: 1m
+    input_series:
+      - { series: 'flotilla_standby_late_timestamp_seconds{job="flotilla", instance="a"}', values: 0x5 600x20 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="FlotillaStandbyLate"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: count(ALERTS{alertname="FlotillaStandbyLate"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertname="FlotillaStandbyLate", alertstate="firing"})
+        eval_time: 13m
+        exp_samples:
+          - { labels: '{alertname="FlotillaStandbyLate"}', value: 1 }

@@ -1,6 +1,7 @@
 //! Requests of operators and their results.
 
 use super::access::{Authority, Rights, TokenHash};
+use super::status::{ArchiveRole, PointStatus};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::{EventClasses, ShardId, Timestamp};
@@ -107,6 +108,11 @@ pub enum AdminAction {
         classes: EventClasses,
         /// Whether the present classes stay on.
         only_adds: bool,
+    },
+    /// Record the last point of a continuous backup or a standby; `None`: it has ended.
+    NotePoint {
+        role: ArchiveRole,
+        point: Option<PointStatus>,
     },
 }
 

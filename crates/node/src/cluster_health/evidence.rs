@@ -3,7 +3,8 @@
 
 use super::{JOIN_TIME, SUSPECT_TIME};
 use crate::protocol::message::DegradedReason;
-use flotilla_types::{GroupId, Membership, NodeId, ReplicaId};
+use crate::protocol::status::ArchivePoints;
+use flotilla_types::{GroupId, Membership, NodeId, ReplicaId, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -17,6 +18,8 @@ pub struct Evidence {
     pub replicas_desired: usize,
     /// Whether nodes were removed: the cluster may have had more than now.
     pub has_shrunk: bool,
+    pub time: Timestamp,
+    pub archive_points: ArchivePoints,
     pub nodes: BTreeMap<NodeId, NodeEvidence>,
     pub groups: BTreeMap<GroupId, GroupEvidence>,
 }

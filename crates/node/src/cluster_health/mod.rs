@@ -8,6 +8,7 @@
 //! level is not `ok`. Elections and configuration changes take less than [`TRANSITION_TIME`] and
 //! are not reported as problems.
 
+mod archive;
 mod evidence;
 mod problems;
 mod tolerance;
@@ -78,6 +79,11 @@ pub fn assess(evidence: &Evidence) -> Health {
             shards.add(*group, state, &health, evidence);
         }
     }
+    let is_standby = archive::is_standby(evidence);
+    if is_standby {
+        // Its shards are closed on purpose.
+        shards.restoring = 0;
+    }
     let unreachable = broken_links(evidence);
     let mut problems = node_problems(evidence, shards.down.is_empty());
     problems.extend(link_problem(&unreachable));
@@ -85,6 +91,7 @@ pub fn assess(evidence: &Evidence) -> Health {
     problems.extend(damage_problems(evidence, &shards.down));
     problems.extend(unsure_problems(evidence, &shards.down));
     problems.extend(size_problem(evidence));
+    problems.extend(archive::problems(evidence));
     if control_is_down {
         let name = evidence.name(evidence.seen_by);
         problems.push(format!(
@@ -103,7 +110,10 @@ pub fn assess(evidence: &Evidence) -> Health {
     } else {
         HealthLevel::Degraded
     };
-    let summary = summary(evidence, &shards, level, can_lose_nodes);
+    let mut summary = summary(evidence, &shards, level, can_lose_nodes);
+    if is_standby {
+        summary.insert_str(0, "standby of ");
+    }
     Health {
         level,
         can_lose_nodes,

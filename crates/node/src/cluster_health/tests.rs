@@ -3,7 +3,8 @@
 
 use super::*;
 use crate::protocol::message::DegradedReason;
-use flotilla_types::{Member, ShardId};
+use crate::protocol::status::PointStatus;
+use flotilla_types::{Member, ShardId, Timestamp};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -45,6 +46,8 @@ fn cluster(count: u64, groups: &[&[u64]]) -> Evidence {
         control_has_leader: true,
         replicas_desired: 3,
         has_shrunk: false,
+        time: Timestamp(0),
+        archive_points: Default::default(),
         nodes: (1..=count).map(node).collect(),
         groups: (0..).map(GroupId).zip(groups.iter().map(|group| voters(group))).collect(),
     }
@@ -385,4 +388,22 @@ proptest! {
     fn can_lose_as_many_nodes_as_the_model(evidence in any_cluster()) {
         prop_assert_eq!(assess(&evidence).can_lose_nodes, model(&evidence));
     }
+}
+
+#[test]
+fn standby_and_continuous_backup_are_healthy_until_they_are_late() {
+    let point = Some(PointStatus { point_ms: 0, late_after_ms: 30_000 });
+    let mut primary = cluster(3, THREE);
+    primary.archive_points.backup = point;
+    expect(&primary, HealthLevel::Ok, 1, &[]);
+    primary.time = Timestamp(40_000);
+    expect(&primary, HealthLevel::Degraded, 1, &["no restore point for the last 40 s"]);
+
+    let mut standby = cluster(3, THREE);
+    standby.groups.get_mut(&GroupId(1)).unwrap().is_restoring = true;
+    expect(&standby, HealthLevel::Down, 1, &["a restore is incomplete"]);
+    standby.archive_points.standby = point;
+    expect(&standby, HealthLevel::Ok, 1, &["standby of 3 nodes"]);
+    standby.time = Timestamp(40_000);
+    expect(&standby, HealthLevel::Degraded, 1, &["the standby is 40 s behind"]);
 }

@@ -7,6 +7,7 @@ use super::upgrade::Upgrade;
 use super::user::{JoinToken, User};
 use crate::protocol::access::Authority;
 use crate::protocol::request::NodeProfile;
+use crate::protocol::status::{ArchiveRole, PointStatus};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
@@ -133,6 +134,11 @@ pub enum ControlCommand {
         classes: EventClasses,
         /// Whether the present classes stay on.
         only_adds: bool,
+    },
+    /// Records the last point of a continuous backup or a standby; `None`: it has ended.
+    NotePoint {
+        role: ArchiveRole,
+        point: Option<PointStatus>,
     },
 }
 

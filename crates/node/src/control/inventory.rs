@@ -10,6 +10,8 @@ use flotilla_types::{GroupId, LogIndex, Membership, NodeId, ReplicaKey, Term};
 const FORMAT: u8 = 2;
 /// The same, followed by the keys of the unsure replicas. From format level 3.
 const FORMAT_WITH_UNSURE: u8 = 3;
+/// The same, and then the extras of the control state.
+const FORMAT_WITH_EXTRAS: u8 = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Inventory {
@@ -54,6 +56,9 @@ impl Inventory {
     pub fn encode(&self) -> Bytes {
         let unsure = self.replicas.iter().filter(|replica| replica.is_unsure);
         let unsure: Vec<ReplicaKey> = unsure.map(|replica| replica.key).collect();
+        if let Some(extras) = self.control.extras() {
+            return encode_with_format(FORMAT_WITH_EXTRAS, &(self, unsure, extras));
+        }
         if unsure.is_empty() {
             return encode_with_format(FORMAT, self);
         }
@@ -62,6 +67,11 @@ impl Inventory {
 
     pub fn decode(bytes: Bytes) -> Result<Inventory, DecodeError> {
         let (mut inventory, unsure): (Inventory, Vec<ReplicaKey>) = match bytes.first() {
+            Some(&FORMAT_WITH_EXTRAS) => {
+                let (plain, unsure, extras): (Inventory, _, _) =
+                    decode_with_format(FORMAT_WITH_EXTRAS, "inventory", bytes)?;
+                (Inventory { control: plain.control.with_extras(extras), ..plain }, unsure)
+            }
             Some(&FORMAT_WITH_UNSURE) => {
                 decode_with_format(FORMAT_WITH_UNSURE, "inventory", bytes)?
             }
@@ -78,6 +88,7 @@ impl Inventory {
 mod tests {
     use super::*;
     use crate::fixtures::control;
+    use crate::protocol::status::PointStatus;
     use flotilla_types::ReplicaId;
 
     fn inventory(is_unsure: bool) -> Inventory {
@@ -108,5 +119,18 @@ mod tests {
         let expected = Bytes::from([&[3][..], &usual[1..], keys].concat());
         assert_eq!(inventory(true).encode(), expected);
         assert_eq!(Inventory::decode(expected), Ok(inventory(true)));
+    }
+
+    #[test]
+    fn extras_of_the_control_state_are_in_all_its_encodings() {
+        let mut inventory = inventory(true);
+        assert_eq!(inventory.control.encode()[0], 4);
+        inventory.control.archive_points.standby =
+            Some(PointStatus { point_ms: 1, late_after_ms: 2 });
+        let state = &inventory.control;
+        let rows = state.row_keys().map(|key| (key, state.encode_row(key).unwrap()));
+        assert_eq!(ControlState::from_rows(rows).as_ref(), Ok(state));
+        assert_eq!(ControlState::decode(state.encode()).as_ref(), Ok(state));
+        assert_eq!(Inventory::decode(inventory.encode()), Ok(inventory));
     }
 }

@@ -4,10 +4,11 @@
 
 use super::layout::Layout;
 use super::state::ControlState;
+use crate::protocol::status::ArchivePoints;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
-use flotilla_types::{GroupId, NodeId, SLOT_COUNT};
+use flotilla_types::{EventClasses, GroupId, NodeId, SLOT_COUNT};
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
@@ -22,6 +23,15 @@ pub enum RowKey {
 
 /// The format of the rows and of the whole state.
 const FORMAT: u8 = 4;
+/// The header or the whole state, and then its [`Extras`].
+const FORMAT_WITH_EXTRAS: u8 = 5;
+
+/// The fields of format level 3. Until one is set, the state keeps its earlier encoding.
+#[derive(Default, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct Extras {
+    keyspace_events: Option<EventClasses>,
+    archive_points: ArchivePoints,
+}
 
 /// Earlier builds wrote the state without its last fields.
 pub(super) fn read_if_present<T: BorshDeserialize + Default>(
@@ -33,14 +43,6 @@ pub(super) fn read_if_present<T: BorshDeserialize + Default>(
     } else {
         T::deserialize_reader(&mut Read::chain(&first[..], reader))
     }
-}
-
-/// Earlier releases can read the state as long as its last field is unset.
-pub(super) fn write_if_set<T: BorshSerialize>(
-    value: &Option<T>,
-    writer: &mut impl io::Write,
-) -> io::Result<()> {
-    if value.is_some() { value.serialize(writer) } else { Ok(()) }
 }
 
 impl RowKey {
@@ -84,7 +86,7 @@ impl ControlState {
     /// The value of a row; `None` if the row does not exist.
     pub fn encode_row(&self, key: RowKey) -> Option<Bytes> {
         Some(match key {
-            RowKey::Header => encode_with_format(FORMAT, &self.header()),
+            RowKey::Header => self.header().encode(),
             RowKey::Node(node) => encode_with_format(FORMAT, self.nodes.get(&node)?),
             RowKey::Group(group) => encode_with_format(FORMAT, self.groups.get(&group)?),
             RowKey::Users => encode_with_format(FORMAT, &self.users),
@@ -122,7 +124,7 @@ impl ControlState {
         for (key, value) in rows {
             match key {
                 RowKey::Header => {
-                    header = Some(decode_with_format(FORMAT, "control header", value)?)
+                    header = Some(ControlState::decode_part("control header", value)?)
                 }
                 RowKey::Node(node) => {
                     nodes.insert(node, decode_with_format(FORMAT, "node record", value)?);
@@ -139,11 +141,33 @@ impl ControlState {
 
     /// Encodes the whole state, for other nodes and for the identity.
     pub fn encode(&self) -> Bytes {
-        encode_with_format(FORMAT, self)
+        match self.extras() {
+            None => encode_with_format(FORMAT, self),
+            Some(extras) => encode_with_format(FORMAT_WITH_EXTRAS, &(self, extras)),
+        }
     }
 
     pub fn decode(bytes: Bytes) -> Result<ControlState, DecodeError> {
-        decode_with_format::<ControlState>(FORMAT, "control state", bytes)?.check_complete()
+        ControlState::decode_part("control state", bytes)?.check_complete()
+    }
+
+    fn decode_part(what: &'static str, bytes: Bytes) -> Result<ControlState, DecodeError> {
+        if bytes.first() != Some(&FORMAT_WITH_EXTRAS) {
+            return decode_with_format(FORMAT, what, bytes);
+        }
+        let (state, extras) = decode_with_format(FORMAT_WITH_EXTRAS, what, bytes)?;
+        Ok(ControlState::with_extras(state, extras))
+    }
+
+    pub(super) fn extras(&self) -> Option<Extras> {
+        let extras =
+            Extras { keyspace_events: self.keyspace_events, archive_points: self.archive_points };
+        (extras != Extras::default()).then_some(extras)
+    }
+
+    pub(super) fn with_extras(self, extras: Extras) -> ControlState {
+        let Extras { keyspace_events, archive_points } = extras;
+        ControlState { keyspace_events, archive_points, ..self }
     }
 
     pub(super) fn check_complete(mut self) -> Result<ControlState, DecodeError> {

@@ -17,6 +17,7 @@ use super::user::{JoinToken, User};
 use crate::placement::NodeWeight;
 use crate::protocol::access::Authority;
 use crate::protocol::request::NodeProfile;
+use crate::protocol::status::{ArchivePoints, ArchiveRole, PointStatus};
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::{
     ClusterId, EventClasses, Feature, GroupId, Member, NodeId, ReplicaId, ReplicaKey, Timestamp,
@@ -65,11 +66,11 @@ pub struct ControlState {
     #[borsh(deserialize_with = "super::row::read_if_present")]
     pub layout: Layout,
     /// The setting `notify-keyspace-events`. Needs `Feature::CommandEvents`.
-    #[borsh(
-        serialize_with = "super::row::write_if_set",
-        deserialize_with = "super::row::read_if_present"
-    )]
+    #[borsh(skip)]
     pub keyspace_events: Option<EventClasses>,
+    /// Like all skipped fields, it is encoded in `Extras`.
+    #[borsh(skip)]
+    pub archive_points: ArchivePoints,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -177,6 +178,7 @@ impl ControlState {
             move_bytes_per_second: MOVE_BYTES_PER_SECOND,
             last_backup: Timestamp(0),
             keyspace_events: None,
+            archive_points: ArchivePoints::default(),
             nodes: BTreeMap::from([(
                 node,
                 NodeRecord { epoch, profile, state: NodeState::Active },
@@ -247,6 +249,11 @@ impl ControlState {
             ControlCommand::SetKeyspaceEvents { classes, only_adds } => {
                 Ok(self.apply_keyspace_events(*classes, *only_adds, &mut rows))
             }
+            ControlCommand::NotePoint { role, point } => {
+                self.apply_point(*role, *point);
+                rows.push(RowKey::Header);
+                Ok(ControlAnswer::Accepted)
+            }
             ControlCommand::SetMoveRate { bytes_per_second } => {
                 Ok(self.apply_move_rate(*bytes_per_second, &mut rows))
             }
@@ -290,6 +297,18 @@ impl ControlState {
             }
         }
         Applied { answer, rows }
+    }
+
+    fn apply_point(&mut self, role: ArchiveRole, point: Option<PointStatus>) {
+        match role {
+            ArchiveRole::Standby => self.archive_points.standby = point,
+            ArchiveRole::Backup => {
+                self.archive_points.backup = point;
+                if let Some(point) = point {
+                    self.last_backup = Timestamp(point.point_ms);
+                }
+            }
+        }
     }
 
     fn stamp(&mut self, row: RowKey) {

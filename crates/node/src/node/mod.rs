@@ -328,6 +328,7 @@ impl Node {
         stats.time_ahead_ms = time.0.saturating_sub(self.cx.now.wall.0);
         stats.shard_clock_ahead_ms = self.shards.clock_ahead_ms(time, &self.cx);
         stats.last_backup_ms = self.cx.control.last_backup.0;
+        stats.archive_points = self.cx.control.archive_points;
         stats.shards = self.cx.slots.shard_count().into();
         stats.migrations = self.cx.control.layout.ended;
         stats.scan_bytes = self.router.scan_bytes() as u64;

@@ -1,12 +1,14 @@
 //! The status of the cluster, as the HTTP API, the command line and the dashboard show it. `view`
 //! builds it from the parts of the node.
 
+mod archive;
 mod hot_keys;
 mod json;
 
 pub use crate::admin::MigrationStatus;
 use crate::health::Health;
 pub use crate::report::Figures;
+pub use archive::{ArchivePoints, ArchiveRole, PointStatus};
 use bytes::Bytes;
 use flotilla_types::{ClusterId, NodeId, ShardId};
 pub use hot_keys::{HotKeyStatus, without_hot_keys};
@@ -34,6 +36,12 @@ pub struct ClusterStatus {
     /// The restore point of the last complete backup, in Unix time.
     #[serde(default)]
     pub last_backup_ms: Option<u64>,
+    /// The last point that `backup --follow` has stored.
+    #[serde(default)]
+    pub continuous_backup: Option<PointStatus>,
+    /// The last point that `restore --follow` has loaded.
+    #[serde(default)]
+    pub standby: Option<PointStatus>,
     pub control: ControlStatus,
     /// Members, by name.
     pub nodes: Vec<NodeStatus>,

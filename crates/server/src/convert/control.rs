@@ -148,6 +148,7 @@ fn decode_header(reader: &mut Reader) -> Result<ControlState, DecodeError> {
         join_tokens: Vec::new(),
         last_backup: Timestamp(0),
         keyspace_events: None,
+        archive_points: Default::default(),
     })
 }
 

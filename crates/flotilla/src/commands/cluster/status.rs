@@ -84,7 +84,11 @@ fn text(status: &ClusterStatus) -> String {
         ));
     }
     lines.extend(status.upgrade.as_ref().map(upgrade_line));
-    lines.extend(status.last_backup_ms.map(backup_line));
+    match status.continuous_backup {
+        Some(last) => lines.push(format!("continuous backup: last point {}", age(last.point_ms))),
+        None => lines.extend(status.last_backup_ms.map(backup_line)),
+    }
+    lines.extend(status.standby.map(|last| format!("standby: last point {}", age(last.point_ms))));
     if status.rotating_ca {
         lines.push(
             "the old certificate authority is still valid: retire it with `flotilla cluster \
@@ -133,11 +137,15 @@ fn now() -> Duration {
 }
 
 fn backup_line(point_ms: u64) -> String {
+    format!("last backup: {}", age(point_ms))
+}
+
+fn age(point_ms: u64) -> String {
     if let Some(ahead) = time_ahead(point_ms) {
-        return format!("last backup: age unknown, because it is dated {ahead} in the future");
+        return format!("age unknown, because it is dated {ahead} in the future");
     }
     let age = now().saturating_sub(Duration::from_millis(point_ms));
-    format!("last backup: {} ago", HumanDuration(age))
+    format!("{} ago", HumanDuration(age))
 }
 
 fn upgrade_line(upgrade: &UpgradeStatus) -> String {

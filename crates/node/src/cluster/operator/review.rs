@@ -4,6 +4,7 @@
 use crate::cluster::reports::Reports;
 use crate::control::{Change, ControlCommand, NodeState, Observed};
 use crate::protocol::admin::{AdminAction, AdminReply, AdminStatus, NodeTask, PlannedChange};
+use crate::protocol::status::{ArchiveRole, PointStatus};
 use crate::turn::Context;
 use bytes::Bytes;
 use flotilla_types::{EventClasses, GroupId, NodeId, ShardId, Timestamp};
@@ -61,6 +62,7 @@ impl<'a> Review<'a> {
             &AdminAction::SetKeyspaceEvents { classes, only_adds } => {
                 Ok(self.decide_keyspace_events(classes, only_adds))
             }
+            AdminAction::NotePoint { role, point } => Ok(self.decide_point_note(*role, *point)),
             AdminAction::Split { shard, slot } => self.decide_split(ShardId(*shard), *slot),
             AdminAction::Merge { shards } => self.decide_merge(shards.map(ShardId)),
             AdminAction::RequestShards { total } => self.decide_request_shards(*total),
@@ -102,6 +104,18 @@ impl<'a> Review<'a> {
             return Decision::Answer(reply(AdminStatus::Done, "{}"));
         }
         Decision::Propose(ControlCommand::NoteBackup { point }, Vec::new())
+    }
+
+    /// Like [`Review::decide_backup_note`].
+    fn decide_point_note(&self, role: ArchiveRole, point: Option<PointStatus>) -> Decision {
+        let recorded = self.cx.control.archive_points.of(role);
+        let is_outdated = point.zip(recorded).is_some_and(|(point, recorded)| {
+            point.point_ms < recorded.point_ms && recorded.point_ms <= self.cx.time().0
+        });
+        if point == recorded || is_outdated {
+            return Decision::Answer(reply(AdminStatus::Done, "{}"));
+        }
+        Decision::Propose(ControlCommand::NotePoint { role, point }, Vec::new())
     }
 
     pub(super) fn find_member(&self, name: &str) -> Result<(NodeId, NodeState), Refused> {
@@ -166,6 +180,7 @@ impl<'a> Review<'a> {
             AdminAction::FinishUpgrade { .. }
             | AdminAction::NoteBackup { .. }
             | AdminAction::SetKeyspaceEvents { .. }
+            | AdminAction::NotePoint { .. }
             | AdminAction::Recover { .. } => Ok(nothing()),
         };
         described.unwrap_or_else(|refused| refused)

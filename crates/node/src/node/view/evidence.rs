@@ -85,6 +85,8 @@ impl View<'_> {
         let control_leader = self.leader_of(GroupId::CONTROL);
         Evidence {
             seen_by: cx.me,
+            time: cx.time(),
+            archive_points: cx.control.archive_points,
             control_has_leader: has_answered
                 && control_leader.is_some_and(|node| {
                     nodes.get(&node).is_some_and(|node| node.unreachable_for.is_none())

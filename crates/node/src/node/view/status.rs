@@ -58,6 +58,8 @@ impl View<'_> {
             hot_slots,
             upgrade: control.upgrade_status(self.cx.time()),
             last_backup_ms: Some(control.last_backup.0).filter(|ms| *ms > 0),
+            continuous_backup: control.archive_points.backup,
+            standby: control.archive_points.standby,
             rotating_ca: control.authorities.len() > 1,
             control: self.control_status(&observed),
             nodes: self.nodes_by_name(&observed, &evidence),

@@ -184,6 +184,21 @@ fn write_requests(
             node.last_backup_ms / 1_000,
         ),
         Sample::gauge(
+            "flotilla_continuous_backup_late_timestamp_seconds",
+            "When the continuous backup is late unless it stores another point, or 0.",
+            node.archive_points.backup.map_or(0, |last| last.late_after_ms / 1_000),
+        ),
+        Sample::gauge(
+            "flotilla_standby_point_timestamp_seconds",
+            "Last restore point that this standby has loaded, or 0.",
+            node.archive_points.standby.map_or(0, |last| last.point_ms / 1_000),
+        ),
+        Sample::gauge(
+            "flotilla_standby_late_timestamp_seconds",
+            "When this standby is late unless it loads another point, or 0.",
+            node.archive_points.standby.map_or(0, |last| last.late_after_ms / 1_000),
+        ),
+        Sample::gauge(
             "flotilla_requests_in_flight",
             "Client requests in progress.",
             admission.requests() as u64,

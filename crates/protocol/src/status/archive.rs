@@ -1,0 +1,49 @@
+//! The last restore points of a continuous backup and of a standby.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use serde::{Deserialize, Serialize};
+
+/// What a cluster does with an archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum ArchiveRole {
+    Backup,
+    Standby,
+}
+
+/// Both times are in Unix time.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize,
+)]
+pub struct PointStatus {
+    pub point_ms: u64,
+    /// Without a newer point, the cluster reports a problem after this time.
+    pub late_after_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct ArchivePoints {
+    /// The last point that is stored in the archive.
+    pub backup: Option<PointStatus>,
+    /// The last point that is loaded from it.
+    pub standby: Option<PointStatus>,
+}
+
+impl ArchiveRole {
+    pub const ALL: [ArchiveRole; 2] = [ArchiveRole::Backup, ArchiveRole::Standby];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            ArchiveRole::Backup => "backup",
+            ArchiveRole::Standby => "standby",
+        }
+    }
+}
+
+impl ArchivePoints {
+    pub fn of(self, role: ArchiveRole) -> Option<PointStatus> {
+        match role {
+            ArchiveRole::Backup => self.backup,
+            ArchiveRole::Standby => self.standby,
+        }
+    }
+}
