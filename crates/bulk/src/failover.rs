@@ -3,7 +3,7 @@
 use crate::Target;
 use crate::output::warn;
 use anyhow::bail;
-use flotilla_client::{Client, ClientError, Endpoint, Retry};
+use flotilla_client::{Client, ClientError, Endpoint, Request, Response, Retry};
 use flotilla_node::protocol::status::ClusterStatus;
 use std::time::Duration;
 
@@ -49,6 +49,22 @@ impl Failover {
             retry_for,
             retry: None,
         })
+    }
+
+    /// The same nodes, for another task.
+    pub(crate) fn fork(&self) -> Failover {
+        Failover { clients: self.clients.clone(), retry_for: self.retry_for, retry: None }
+    }
+
+    /// Repeats a request that is safe to repeat, until it succeeds.
+    pub(crate) async fn send(&mut self, request: &Request) -> anyhow::Result<Response> {
+        loop {
+            let client = self.client().with_timeout(SILENCE_MAX);
+            match client.send(request).await.and_then(Response::into_success) {
+                Ok(response) => return Ok(response),
+                Err(error) => self.handle(error.into()).await?,
+            }
+        }
     }
 
     pub fn client(&self) -> &Client {

@@ -17,6 +17,7 @@ pub mod process_cpu;
 pub mod redis_source;
 pub mod resume;
 pub mod scan;
+mod store;
 mod target;
 
 pub use error::CommandError;

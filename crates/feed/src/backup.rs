@@ -3,6 +3,8 @@
 //! Positions never fall. So if two readings of all shards are equal, each shard had that state at
 //! the moment between them. If the second one finds no locks, no transaction was half done. A pause
 //! of writes makes this likely, but correctness does not depend on it.
+//!
+//! A continuous backup does not end there, and finds another point after each interval.
 
 use crate::block::{BackupFormat, Block, End, Sequel};
 use crate::reader::{Item, Reader};
@@ -14,6 +16,7 @@ use flotilla_protocol::keyspace::{SlotMap, even_range, shard_of};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::restore::ShardState;
 use flotilla_types::{Instant, SLOT_COUNT, ShardId, Slots, Timestamp, planted_bug};
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -36,6 +39,8 @@ pub struct Backup {
     pause: Duration,
     first_try: Option<Instant>,
     next_try: Instant,
+    /// Between the points of a continuous backup.
+    interval: Option<Duration>,
 }
 
 /// With this and the reader's id, another node can continue the backup.
@@ -59,6 +64,10 @@ fn failed(reason: FailureReason, detail: String) -> FeedError {
 }
 
 impl Backup {
+    /// The allowed times between the points of a continuous backup.
+    pub const INTERVALS: RangeInclusive<Duration> =
+        Duration::from_millis(100)..=Duration::from_hours(1);
+
     /// Continues after the block with this id, or begins a backup with the number `random` and
     /// this format.
     ///
@@ -105,7 +114,37 @@ impl Backup {
             pause: FIRST_PAUSE,
             first_try: None,
             next_try: Instant::ZERO,
+            interval: None,
         })
+    }
+
+    /// Like [`Backup::open`], for a backup with a restore point after each `interval`.
+    ///
+    /// # Errors
+    /// If the id is invalid, or the cluster is being restored.
+    pub async fn open_continuous(
+        node: Rc<dyn Gateway>,
+        random: u64,
+        interval: Duration,
+        id: Option<&[u8]>,
+    ) -> Result<Backup, FeedError> {
+        let mut backup = Backup::open(node, random, BackupFormat::Spaces, id).await?;
+        if backup.format != BackupFormat::Spaces {
+            return Err(FeedError::Expired);
+        }
+        backup.format = BackupFormat::Continuous;
+        backup.interval = Some(interval);
+        backup.seek_next_point();
+        Ok(backup)
+    }
+
+    fn seek_next_point(&mut self) {
+        self.point = None;
+        self.first_try = None;
+        self.reader.ends = None;
+        for range in &mut self.progress.ranges {
+            range.repeats = 0;
+        }
     }
 
     /// # Errors
@@ -150,6 +189,9 @@ impl Backup {
                 None if self.needs_point() && self.next_try <= node.now() => {
                     self.try_point().await?
                 }
+                None if self.interval.is_some() && self.needs_point() => {
+                    self.reader.fetch(false, deadline.min(self.next_try)).await
+                }
                 None => self.reader.fetch(false, deadline).await,
             }
         };
@@ -162,7 +204,14 @@ impl Backup {
         self.progress.blocks = self.progress.blocks.wrapping_add(1);
         let id =
             borsh::to_vec(&(&self.progress, self.reader.id())).expect("lengths are below 4 GiB");
-        let sequel = end.map_or(Sequel::More { id, keys: self.keys().databases }, Sequel::End);
+        let sequel = match end {
+            None => Sequel::More { id, keys: self.keys().databases },
+            Some(end) if self.interval.is_none() => Sequel::End(end),
+            Some(end) => {
+                self.seek_next_point();
+                Sequel::Point { id, end }
+            }
+        };
         Ok(Block {
             format: self.format,
             backup: self.progress.backup,
@@ -202,13 +251,27 @@ impl Backup {
     /// The end, if all shards have reached the restore point.
     fn end(&self) -> Result<Option<End>, FeedError> {
         let Some((point, states)) = &self.point else { return Ok(None) };
+        let keys = self.keys();
+        let end = || End {
+            point: *point,
+            keys,
+            positions: states.iter().map(|state| state.position).collect(),
+        };
+        planted_bug!(
+            self.reader.node,
+            PointBeforeChanges,
+            if self.interval.is_some() {
+                return Ok(Some(end()));
+            }
+        );
         let ends = self.reader.ends.iter().flatten();
         if self.cursors().iter().zip(ends).any(|(cursor, end)| cursor.position < *end) {
             return Ok(None);
         }
         let counted: KeyCount = states.iter().map(|state| state.keys).sum();
-        let keys = self.keys();
-        if counted != keys && self.format != BackupFormat::of(&*self.reader.node) {
+        let omits_spaces = self.format == BackupFormat::Strings
+            && self.format != BackupFormat::of(&*self.reader.node);
+        if counted != keys && omits_spaces {
             return Err(FeedError::Invalid(NEWER_DATA.to_owned()));
         }
         if counted != keys && states.iter().all(|state| !state.is_uncounted) {
@@ -216,11 +279,7 @@ impl Backup {
                 "the shards count {counted}, but {keys} were read: run `flotilla doctor`"
             )));
         }
-        Ok(Some(End {
-            point: *point,
-            keys,
-            positions: states.iter().map(|state| state.position).collect(),
-        }))
+        Ok(Some(end()))
     }
 
     pub fn cursors(&self) -> &[ShardCursor] {
@@ -240,18 +299,14 @@ impl Backup {
         };
         // While a shard is down, a pause would be in vain.
         let found = match self.read_states(&map).await {
-            Ok(states) => {
-                let _ = requests::pause(self.pause).send(&*node, PAUSE_MAX).await;
-                let found = self.read_until_equal(&map, states).await;
-                let _ = requests::pause(Duration::ZERO).send(&*node, PAUSE_MAX).await;
-                if found.is_err() {
-                    self.pause = PAUSE_MAX.min(2 * self.pause);
-                }
-                found
-            }
+            Ok(states) => self.find_point(&map, states).await,
             Err(error) => Err(error),
         };
-        self.next_try = node.now() + 5 * self.pause;
+        self.next_try = node.now() + self.interval.unwrap_or(5 * self.pause);
+        if found.is_err() {
+            // Even with a short interval, writes must run most of the time.
+            self.next_try = self.next_try.max(node.now() + 5 * self.pause);
+        }
         match found {
             Ok((time, states)) => {
                 self.reader.ends = Some(owners.iter().map(|at| states[*at].position).collect());
@@ -263,6 +318,27 @@ impl Backup {
         Ok(())
     }
 
+    /// A continuous backup pauses writes only if it must, and never lengthens the pause.
+    async fn find_point(
+        &mut self,
+        map: &SlotMap,
+        states: Vec<ShardState>,
+    ) -> Result<(Timestamp, Vec<ShardState>), FeedError> {
+        let node = Rc::clone(&self.reader.node);
+        if self.interval.is_some()
+            && let Ok(found) = self.read_until_equal(map, states.clone(), Duration::ZERO).await
+        {
+            return Ok(found);
+        }
+        let _ = requests::pause(self.pause).send(&*node, PAUSE_MAX).await;
+        let found = self.read_until_equal(map, states, self.pause).await;
+        let _ = requests::pause(Duration::ZERO).send(&*node, PAUSE_MAX).await;
+        if found.is_err() && self.interval.is_none() {
+            self.pause = PAUSE_MAX.min(2 * self.pause);
+        }
+        found
+    }
+
     async fn read_states(&self, map: &SlotMap) -> Result<Vec<ShardState>, FeedError> {
         let states = states(&*self.reader.node, map.iter(), PAUSE_MAX).await;
         Ok(states.into_iter().collect::<Result<_, _>>()?)
@@ -272,9 +348,10 @@ impl Backup {
         &self,
         map: &SlotMap,
         mut before: Vec<ShardState>,
+        time_max: Duration,
     ) -> Result<(Timestamp, Vec<ShardState>), FeedError> {
         let node = &self.reader.node;
-        let deadline = node.now() + self.pause;
+        let deadline = node.now() + time_max;
         let is_busy = |(before, after): (&ShardState, &ShardState)| {
             planted_bug!(node, OneReading, return after.has_locks);
             planted_bug!(node, PreparedIgnored, return before.position != after.position);

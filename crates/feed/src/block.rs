@@ -12,11 +12,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub const MAGIC: [u8; 7] = *b"FLOTBAK";
 const STRINGS_MAGIC: [u8; 8] = *b"FLOTBAK1";
 const SPACES_MAGIC: [u8; 8] = *b"FLOTBAK2";
+const CONTINUOUS_MAGIC: [u8; 8] = *b"FLOTBAK3";
 /// Instead of a block, the reason why the backup failed.
 const ERROR_MAGIC: [u8; 8] = *b"FLOTFAIL";
 const HEADER_BYTES: usize = 20;
 /// Has space for the largest value.
-const BLOCK_BYTES_MAX: usize = 80 << 20;
+pub(crate) const BLOCK_BYTES_MAX: usize = 80 << 20;
 /// Leaves enough versions below 2^53.
 pub(crate) const VERSION_MAX: Version = Version(15 << 49);
 
@@ -28,6 +29,8 @@ pub enum BackupFormat {
     Strings,
     /// The rows of all spaces.
     Spaces,
+    /// The same, with many restore points instead of an end.
+    Continuous,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -54,6 +57,11 @@ pub enum Sequel {
         keys: u64,
     },
     End(End),
+    /// The blocks up to this one are a complete backup, and more follow.
+    Point {
+        id: Vec<u8>,
+        end: End,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -86,6 +94,7 @@ pub struct BlockReader {
     backup: Option<u64>,
     blocks: u64,
     end: Option<End>,
+    begins_anywhere: bool,
 }
 
 /// Fills the space before the body.
@@ -111,7 +120,7 @@ impl BackupFormat {
     pub(crate) fn filter(self) -> Filter {
         match self {
             BackupFormat::Strings => Filter::default(),
-            BackupFormat::Spaces => Filter::all(Spaces::All),
+            BackupFormat::Spaces | BackupFormat::Continuous => Filter::all(Spaces::All),
         }
     }
 }
@@ -126,6 +135,7 @@ impl Block {
         let magic = match self.format {
             BackupFormat::Strings => STRINGS_MAGIC,
             BackupFormat::Spaces => SPACES_MAGIC,
+            BackupFormat::Continuous => CONTINUOUS_MAGIC,
         };
         write_header(magic, &mut bytes);
         bytes
@@ -133,12 +143,28 @@ impl Block {
 
     fn is_plausible(&self) -> bool {
         (1..=SLOT_COUNT).contains(&self.ranges_total)
+            && self.number < u64::MAX
             && self.discarded.iter().all(|range| *range < self.ranges_total)
             && self.changes.iter().all(|change| change.version <= VERSION_MAX)
     }
 }
 
+impl Sequel {
+    /// The id from which any node can continue.
+    pub fn id(&self) -> Option<&[u8]> {
+        match self {
+            Sequel::More { id, .. } | Sequel::Point { id, .. } => Some(id),
+            Sequel::End(_) => None,
+        }
+    }
+}
+
 impl BlockReader {
+    /// For a part of a continuous backup, whose first block can have any number.
+    pub fn for_part() -> BlockReader {
+        BlockReader { begins_anywhere: true, ..BlockReader::default() }
+    }
+
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
@@ -158,7 +184,9 @@ impl BlockReader {
         let length = header.get_u32_le() as usize;
         let checksum = header.get_u64_le();
         let damaged = BlockError::Damaged(self.blocks + 1);
-        if ![STRINGS_MAGIC, SPACES_MAGIC, ERROR_MAGIC].contains(&magic.to_le_bytes()) {
+        if ![STRINGS_MAGIC, SPACES_MAGIC, CONTINUOUS_MAGIC, ERROR_MAGIC]
+            .contains(&magic.to_le_bytes())
+        {
             return Err(if self.blocks == 0 { BlockError::Foreign } else { damaged });
         }
         if length > BLOCK_BYTES_MAX || self.end.is_some() {
@@ -176,8 +204,13 @@ impl BlockReader {
             return Err(BlockError::Failed(String::from_utf8_lossy(body).into_owned()));
         }
         let Ok(mut block) = borsh::from_slice::<Block>(body) else { return Err(damaged) };
-        if magic.to_le_bytes() == SPACES_MAGIC {
-            block.format = BackupFormat::Spaces;
+        block.format = match magic.to_le_bytes() {
+            SPACES_MAGIC => BackupFormat::Spaces,
+            CONTINUOUS_MAGIC => BackupFormat::Continuous,
+            _ => BackupFormat::Strings,
+        };
+        if self.begins_anywhere && self.backup.is_none() {
+            self.blocks = block.number.saturating_sub(1);
         }
         let is_same_backup = self.backup.is_none_or(|backup| backup == block.backup);
         if !is_same_backup || block.number != self.blocks + 1 || !block.is_plausible() {

@@ -10,9 +10,11 @@
 //! | `bookmark` | how far a reader has come |
 //! | `watch` | the events of a watch |
 //! | `backup`, `block`, `restore` | a watch of all keys that ends; its file; the way back |
+//! | [`archive`] | the files of a backup that does not end |
 //! | `histories` | whether keys were created since some moment, for `WATCH` |
 //! | `collection_copy` | the rows of one collection, for exports |
 
+pub mod archive;
 mod backup;
 mod block;
 mod bookmark;
@@ -29,7 +31,7 @@ pub use block::{BackupFormat, Block, BlockError, BlockReader, End, MAGIC, Sequel
 pub use bookmark::ShardCursor;
 pub use collection_copy::CollectionCopy;
 pub use histories::Histories;
-pub use restore::Restore;
+pub use restore::{FileLoad, FileStep, Phase, Progress, Restore};
 pub use watch::{Watch, WatchEvent};
 
 use flotilla_gateway::{Gateway, requests};

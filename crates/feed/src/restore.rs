@@ -4,6 +4,10 @@
 //! Each shard stores its last block. A second attempt reads the backup from its start, and skips
 //! what a shard already has.
 
+mod files;
+
+pub use files::{FileLoad, FileStep, Phase, Progress};
+
 use crate::block::{BackupFormat, Block, End, VERSION_MAX};
 use crate::{FeedError, is_closed};
 use flotilla_gateway::{Gateway, Retry, TypedRequest, requests};
@@ -88,13 +92,17 @@ impl Restore {
         false
     }
 
-    async fn try_begin(node: Rc<dyn Gateway>, backup: u64) -> Result<Restore, FeedError> {
-        let mut restore = Restore {
+    fn new(node: Rc<dyn Gateway>, backup: u64) -> Restore {
+        Restore {
             map: node.slots(),
             start: RestoreState { backup, began: node.time(), block: 0, point: None },
             node,
             blocks: BTreeMap::new(),
-        };
+        }
+    }
+
+    async fn try_begin(node: Rc<dyn Gateway>, backup: u64) -> Result<Restore, FeedError> {
+        let mut restore = Restore::new(node, backup);
         let mut states = restore.states().await?;
         if restore.node.has_migrations()
             && states.iter().all(|state| state.keys.databases == 0 && state.restore.is_none())
@@ -214,6 +222,14 @@ impl Restore {
         for change in block.changes {
             parts.entry(self.map.shard_of(&change.key)).or_default().push(change);
         }
+        self.load_parts(number, parts).await
+    }
+
+    async fn load_parts(
+        &mut self,
+        number: u64,
+        parts: BTreeMap<ShardId, Vec<KeyChange>>,
+    ) -> Result<(), FeedError> {
         let mut requests = Vec::new();
         for (shard, changes) in parts {
             let expected = self.expected(shard);
@@ -262,7 +278,10 @@ impl Restore {
                 RestoreStep::Finish { expected: self.expected(shard), point, version },
             )
         };
-        self.apply(self.shards().map(finish).collect(), |state| !state.is_closed()).await
+        // The first shard decides between this end and a standby that loads another file.
+        let is_open = |state: RestoreState| !state.is_closed();
+        self.apply(self.shards().take(1).map(finish).collect(), is_open).await?;
+        self.apply(self.shards().skip(1).map(finish).collect(), is_open).await
     }
 
     /// Continues an incomplete restore of the same backup.

@@ -96,6 +96,10 @@ crate::listed_enum! {
         ExpiredKeysKept,
         /// A backup has changes from after its restore point.
         ChangesAfterPoint,
+        /// A continuous backup writes a point before all changes up to it.
+        PointBeforeChanges,
+        /// A standby loads files after the last stored point.
+        LoadsPastPoint,
         /// A shard loads the blocks of a restore in any order.
         BlocksNotChecked,
         /// A shard accepts writes while it is restored.

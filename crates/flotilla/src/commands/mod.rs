@@ -68,10 +68,14 @@ If the lock is lost, the command is stopped and the exit code is 1.")]
     /// Save all keys as of one moment, while the cluster runs.
     #[command(after_help = "Examples:
   flotilla backup monday.backup
-  flotilla backup --no-record - | zstd > monday.zst")]
+  flotilla backup --no-record - | zstd > monday.zst
+  flotilla backup --follow s3://backups/prod --keep 14d")]
     Backup(backup::BackupArgs),
     /// Load a backup into an empty cluster.
-    #[command(after_help = "Example: flotilla restore monday.backup
+    #[command(after_help = "Examples:
+  flotilla restore monday.backup
+  flotilla restore s3://backups/prod --at '10m ago'
+  flotilla restore --follow s3://backups/prod
 If it is interrupted, the same command continues.")]
     Restore(restore::RestoreArgs),
     /// Write keys and values to a file, one JSON object per line.

@@ -249,6 +249,7 @@ pub(super) fn check_access(
         Route::Backup
         | Route::BackupRecord
         | Route::Restore
+        | Route::RestoreProgress
         | Route::NodeRemove(_)
         | Route::NodeDrain(_)
         | Route::ShardLeader(_)

@@ -28,7 +28,7 @@ mod stream;
 mod surplus;
 
 pub(crate) use api_01::Api01;
-pub use routes::{join, join_tokens_json, users_json};
+pub use routes::{join, join_tokens_json};
 
 use crate::host::clock::Clock;
 use crate::listener::accept::AcceptLoop;

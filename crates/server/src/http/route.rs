@@ -37,6 +37,8 @@ pub(super) enum Route<'a> {
     Backup,
     /// `POST /v1/backup`
     BackupRecord,
+    /// `GET /v1/restore`
+    RestoreProgress,
     /// `POST /v1/restore`
     Restore,
     /// `GET /v1/cluster`
@@ -208,7 +210,8 @@ impl<'a> Route<'a> {
             "/v1/users" => (Route::UserCreate, method == Method::POST, "GET, HEAD, POST"),
             "/v1/batch" => (Route::Batch, method == Method::POST, "POST"),
             "/v1/txn" => (Route::Transaction, method == Method::POST, "POST"),
-            "/v1/restore" => (Route::Restore, method == Method::POST, "POST"),
+            "/v1/restore" if read => (Route::RestoreProgress, true, ""),
+            "/v1/restore" => (Route::Restore, method == Method::POST, "GET, HEAD, POST"),
             "/v1/watch" => (Route::Watch, read, "GET, HEAD"),
             "/v1/backup" if read => (Route::Backup, true, ""),
             "/v1/backup" => (Route::BackupRecord, method == Method::POST, "GET, HEAD, POST"),
@@ -259,7 +262,8 @@ impl<'a> Route<'a> {
 
     /// Whether the request changes the cluster.
     pub(super) fn is_administrative(self) -> bool {
-        self.kind() == RouteKind::Admin && !matches!(self, Route::JoinTokens | Route::Users)
+        self.kind() == RouteKind::Admin
+            && !matches!(self, Route::JoinTokens | Route::Users | Route::RestoreProgress)
             || self == Route::Join
     }
 
@@ -276,7 +280,9 @@ impl<'a> Route<'a> {
             Route::Batch => RouteKind::Batch,
             Route::Transaction => RouteKind::Transaction,
             Route::Watch => RouteKind::Watch,
-            Route::Backup | Route::BackupRecord | Route::Restore => RouteKind::Admin,
+            Route::Backup | Route::BackupRecord | Route::RestoreProgress | Route::Restore => {
+                RouteKind::Admin
+            }
             Route::Cluster | Route::Join | Route::Locate(_) | Route::Stats => RouteKind::Cluster,
             Route::NodeRemove(_)
             | Route::NodeDrain(_)
@@ -313,9 +319,10 @@ impl<'a> Route<'a> {
             Route::Watch => {
                 Some(&["timeout", "key", "prefix", "initial", "keys_only", "from", "db"])
             }
-            Route::Backup => Some(&["timeout", "bytes_per_second", "from", "record"]),
-            Route::BackupRecord => Some(&["timeout", "restore_point_ms"]),
-            Route::Restore => Some(&["timeout"]),
+            Route::Backup => Some(&["timeout", "bytes_per_second", "from", "record", "interval"]),
+            Route::BackupRecord => Some(&["timeout", "restore_point_ms", "role", "late_after_ms"]),
+            Route::Restore => Some(&["timeout", "restore", "file", "previous", "blocks", "last"]),
+            Route::Users => Some(&["timeout", "hashes"]),
             Route::KvPut(_) => Some(&["timeout", "ttl", "db"]),
             Route::KvIncrement(_) => Some(&["timeout", "by", "db"]),
             Route::Scan => Some(SCAN_PARAMETERS),
@@ -339,9 +346,10 @@ impl<'a> Route<'a> {
             Route::KvDelete(_) | Route::Locate(_) => Some(&["timeout", "db"]),
             Route::Join => Some(&["timeout"]),
             Route::Stats => Some(&["timeout", "counts"]),
-            Route::JoinTokens | Route::Users | Route::UserCreate | Route::UserDelete(_) => {
-                Some(&["timeout"])
-            }
+            Route::JoinTokens
+            | Route::RestoreProgress
+            | Route::UserCreate
+            | Route::UserDelete(_) => Some(&["timeout"]),
             Route::Livez
             | Route::Readyz
             | Route::Metrics

@@ -8,11 +8,13 @@ use bytes::Bytes;
 use flotilla_api::{Problem, Token};
 use flotilla_gateway::Gateway;
 use flotilla_node::Location;
+use flotilla_node::control::User;
 use flotilla_protocol::access::{Authority, TokenHash};
 use flotilla_protocol::request::{Failure, JoinRequest};
 use flotilla_protocol::status::Figures;
 use flotilla_types::{Key, NodeId};
 use futures_util::future::LocalBoxFuture;
+use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 
@@ -54,8 +56,8 @@ pub trait Backend: Users + 'static {
     /// If there are no random numbers.
     fn new_authority(&self) -> Result<Authority, String>;
 
-    /// The users and their rights, as JSON.
-    fn users(&self) -> Bytes;
+    /// The users by name.
+    fn users(&self) -> BTreeMap<String, User>;
 
     /// Why a put of the key would fail now, if this is known without its value. Clients with
     /// `Expect: 100-continue` then do not send the value.

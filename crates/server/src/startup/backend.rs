@@ -1,7 +1,7 @@
 //! Connects the HTTP server of one thread with the node, also while the node starts.
 
 use crate::host::process::resident_bytes;
-use crate::http::{join_tokens_json, users_json};
+use crate::http::join_tokens_json;
 use crate::listener::{Backend, Users};
 use crate::runtime::handle::NodeHandle;
 use crate::startup::first_access::new_join_token;
@@ -12,13 +12,14 @@ use bytes::Bytes;
 use flotilla_api::{ErrorCode, Problem, Token};
 use flotilla_gateway::Gateway;
 use flotilla_node::Location;
-use flotilla_node::control::NodeRecord;
+use flotilla_node::control::{NodeRecord, User};
 use flotilla_protocol::access::{Authority, Rights, TokenHash};
 use flotilla_protocol::request::{Failure, JoinRequest};
 use flotilla_protocol::status::Figures;
 use flotilla_types::{Key, NodeId, Timestamp};
 use futures_util::future::LocalBoxFuture;
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 
@@ -119,8 +120,8 @@ impl Backend for NodeBackend {
             .map_err(|error| error.to_string())
     }
 
-    fn users(&self) -> Bytes {
-        self.node().read_control(|control| users_json(&control.users))
+    fn users(&self) -> BTreeMap<String, User> {
+        self.node().read_control(|control| control.users.clone())
     }
 
     fn refusal_of_put(&self, key: &Key) -> Option<Failure> {

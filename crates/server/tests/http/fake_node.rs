@@ -4,6 +4,7 @@ use bytes::Bytes;
 use flotilla_api::Token;
 use flotilla_gateway::{Gateway, Pending};
 use flotilla_node::Location;
+use flotilla_node::control::User;
 use flotilla_protocol::access::{Authority, Rights, TokenHash};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request};
@@ -95,8 +96,8 @@ impl Backend for FakeNode {
         Err("this node has no TLS".to_owned())
     }
 
-    fn users(&self) -> Bytes {
-        Bytes::from_static(b"[]")
+    fn users(&self) -> BTreeMap<String, User> {
+        BTreeMap::new()
     }
 
     fn set_figures(&self, _figures: Figures) {}

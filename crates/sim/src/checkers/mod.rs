@@ -81,8 +81,10 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         UnorderedWaits => (Family::Transactions, crate::clients::tellers::LOCKS),
         WaitWithoutCheck | StartNotConfirmed | ListedChangesSkipped | PageBeforeChanges
         | HistoryClaimsMore | IdAheadOfEvents => (Family::Feeds, crate::feeds::WATCH),
-        OneReading | PreparedIgnored | ExpiredKeysKept | ChangesAfterPoint | BlocksNotChecked
-        | WriteDuringRestore | VersionNotRaised => (Family::Feeds, crate::feeds::BACKUP),
+        OneReading | PreparedIgnored | ExpiredKeysKept | ChangesAfterPoint | PointBeforeChanges
+        | LoadsPastPoint | BlocksNotChecked | WriteDuringRestore | VersionNotRaised => {
+            (Family::Feeds, crate::feeds::BACKUP)
+        }
         OpenWithoutRelease | OpenWithFewerVoters => (Family::Split, crate::families::splits::SLOTS),
         VersionNotCopied | OldRowsKept | SlotsNotChecked | ReleaseIgnoresLocks
         | WatchSkipsToTarget => (Family::Split, crate::feeds::WATCH),

@@ -55,7 +55,7 @@ async fn take(port: &Rc<Port>) -> Result<Option<(Vec<Block>, End, Vec<ShardCurso
             let mut backup = Backup::open(port.clone(), 1, format, from.as_deref()).await?;
             loop {
                 match blocks.push_mut(backup.next_block().await?).sequel.clone() {
-                    Sequel::More { id, .. } => from = Some(id),
+                    Sequel::More { id, .. } | Sequel::Point { id, .. } => from = Some(id),
                     Sequel::End(end) => return Ok((end, backup.cursors().to_vec())),
                 }
             }
@@ -81,7 +81,12 @@ fn keys_of(blocks: &[Block]) -> Result<Keys, String> {
     Ok(keys)
 }
 
-fn check(keys: &Keys, end: &End, places: &[ShardCursor], truth: &Truth) -> Result<(), String> {
+pub(super) fn check(
+    keys: &Keys,
+    end: &End,
+    places: &[ShardCursor],
+    truth: &Truth,
+) -> Result<(), String> {
     let shards = || places.iter().map(|place| (place.slots, place.position));
     compare(
         keys,
@@ -164,12 +169,21 @@ async fn restore(
         }
     }
     repeat_sweeps(&port, &keys_of(&blocks)?, sweeps).await;
+    check_restored(&port, keys_of(&blocks)?, &end).await
+}
+
+/// Compares the open cluster with the keys of its restore point.
+pub(super) async fn check_restored(
+    port: &Rc<Port>,
+    mut expected: Keys,
+    end: &End,
+) -> Result<(), String> {
     let (copy, new_end, _) = loop {
-        if let Some(backup) = take(&port).await? {
+        if let Some(backup) = take(port).await? {
             break backup;
         }
     };
-    let (mut found, mut expected) = (keys_of(&copy)?, keys_of(&blocks)?);
+    let mut found = keys_of(&copy)?;
     // The write of an interrupted check may arrive late, and keys may have expired.
     found.remove(&intruder());
     found.retain(|key, _| {
@@ -207,7 +221,17 @@ async fn expect_closed(port: &Port) -> Result<(), FeedError> {
 
 impl World {
     pub(super) fn restore_elsewhere(&mut self) -> Result<(), Violation> {
-        let (seed, blocks) = (self.rng.faults.next_u64(), self.feeds.backup.take());
+        let blocks = self.feeds.backup.take();
+        let sweeps = self.calls.as_ref().map(|calls| calls.sweeps.take()).unwrap_or_default();
+        self.run_other_cluster(|world| world.spawn(BACKUP, |port| restore(port, blocks, sweeps)))
+    }
+
+    /// Runs tasks in an empty cluster with faults.
+    pub(super) fn run_other_cluster(
+        &mut self,
+        start: impl FnOnce(&mut World),
+    ) -> Result<(), Violation> {
+        let seed = self.rng.faults.next_u64();
         let mut scenario = Scenario::draw(seed, self.scenario.plant, Some(self.scenario.family));
         scenario.workload.clients = 0;
         scenario.tellers = 0;
@@ -219,8 +243,7 @@ impl World {
         if self.scenario.family == Family::Split {
             world.schedule(Duration::from_millis(700), SimEvent::Reshard);
         }
-        let sweeps = self.calls.as_ref().map(|calls| calls.sweeps.take()).unwrap_or_default();
-        world.spawn(BACKUP, |port| restore(port, blocks, sweeps));
+        start(&mut world);
         world.run_until(Moment(0) + RESTORE_FAULT_TIME);
         world.heal();
         world.finish_tasks();

@@ -1,7 +1,9 @@
 //! Watches, backups and restores. Their clients are tasks, which the world polls when a reply or a
 //! timer is due.
 
+mod archives;
 mod backups;
+mod standby;
 mod truth;
 mod watchers;
 
@@ -38,6 +40,7 @@ pub(crate) struct Feeds {
     is_ending: Rc<Cell<bool>>,
     /// The longest complete backup.
     backup: Rc<RefCell<Vec<Block>>>,
+    archive: Rc<RefCell<Vec<archives::StoredFile>>>,
 }
 
 struct Task {
@@ -177,6 +180,10 @@ impl World {
         // Sweeps must follow the backup that is restored.
         let latest = self.calls.as_ref().map(|_| Moment(0) + self.scenario.fault_time * 2 / 3);
         self.spawn(BACKUP, |port| backups::back_up(port, longest, latest));
+        if archives::is_in(&self.scenario) {
+            let stored = Rc::clone(&self.feeds.archive);
+            self.spawn(BACKUP, |port| archives::follow(port, stored));
+        }
     }
 
     fn spawn<F: Future<Output = Result<(), String>> + 'static>(
@@ -306,6 +313,10 @@ impl World {
         self.check_truth().map_err(|detail| Violation::new(WATCH, detail))?;
         // It takes as long as the run itself.
         let may_skip = self.scenario.family.reshards() && !self.scenario.must_restore;
-        if may_skip && self.rng.faults.chance(3, 4) { Ok(()) } else { self.restore_elsewhere() }
+        if may_skip && self.rng.faults.chance(3, 4) {
+            return Ok(());
+        }
+        self.restore_elsewhere()?;
+        self.promote_elsewhere()
     }
 }

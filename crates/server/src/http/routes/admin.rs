@@ -83,6 +83,9 @@ pub(super) fn rate_of(request: &HttpRequest<'_>) -> Result<Option<ByteSize>, Pro
 /// `POST /v1/backup`
 pub(super) async fn record_backup(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     let point: u64 = parse_number("restore_point_ms", required(request, "restore_point_ms")?)?;
+    if let Some(action) = super::archive::point_note(request, point)? {
+        return run(request, action).await;
+    }
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
     // Other clocks may be a little ahead.
     if point > now + 600_000 {
@@ -126,7 +129,7 @@ fn parse_shard(id: &str) -> Result<u32, Problem> {
     Err(Problem::new(ErrorCode::ShardAbsent, format!("invalid shard {id:?}: expected its number")))
 }
 
-fn parse_number<T: FromStr>(parameter: &str, text: &str) -> Result<T, Problem> {
+pub(super) fn parse_number<T: FromStr>(parameter: &str, text: &str) -> Result<T, Problem> {
     text.parse().map_err(|_| {
         Problem::new(
             ErrorCode::BadParameter,
@@ -135,13 +138,16 @@ fn parse_number<T: FromStr>(parameter: &str, text: &str) -> Result<T, Problem> {
     })
 }
 
-fn required<'a>(request: &'a HttpRequest<'_>, parameter: &str) -> Result<&'a str, Problem> {
+pub(super) fn required<'a>(
+    request: &'a HttpRequest<'_>,
+    parameter: &str,
+) -> Result<&'a str, Problem> {
     request.query.text(parameter)?.ok_or_else(|| {
         Problem::new(ErrorCode::BadParameter, format!("the parameter {parameter} is missing"))
     })
 }
 
-fn is_set(request: &HttpRequest<'_>, parameter: &str) -> Result<bool, Problem> {
+pub(super) fn is_set(request: &HttpRequest<'_>, parameter: &str) -> Result<bool, Problem> {
     Ok(request.query.switch(parameter)?.unwrap_or(false))
 }
 

@@ -1,7 +1,7 @@
 //! `GET /v1/backup` and `POST /v1/restore`: the blocks of a backup as a stream.
 
 use super::admin::rate_of;
-use super::feed_problem;
+use super::{archive, feed_problem};
 use crate::host::random::random_bytes;
 use crate::http::HttpServer;
 use crate::http::access::{Caller, forbidden};
@@ -13,7 +13,8 @@ use bytes::Bytes;
 use flotilla_api::http::{RESTORED_HEADER, TIMEOUT_DEFAULT};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::{
-    Backup, BackupFormat, BlockError, BlockReader, End, FeedError, Restore, Sequel, error_block,
+    Backup, BackupFormat, Block, BlockError, BlockReader, End, FeedError, Restore, Sequel,
+    error_block,
 };
 use flotilla_gateway::requests;
 use flotilla_protocol::admin::{AdminAction, AdminRequest};
@@ -49,9 +50,12 @@ pub(super) async fn backup(request: &HttpRequest<'_>) -> Result<Response, Proble
     let is_earlier_client = request.has_empty_resume_header();
     let format = if is_earlier_client { BackupFormat::Strings } else { BackupFormat::of(&*node) };
     let id = request.resume_id();
-    let backup = Backup::open(node, u64::from_le_bytes(random), format, id.as_deref())
-        .await
-        .map_err(feed_problem)?;
+    let random = u64::from_le_bytes(random);
+    let backup = match archive::interval_of(request)? {
+        Some(interval) => Backup::open_continuous(node, random, interval, id.as_deref()).await,
+        None => Backup::open(node, random, format, id.as_deref()).await,
+    };
+    let backup = backup.map_err(feed_problem)?;
     let server = Rc::clone(request.server);
     let caller = request.caller.clone().ok_or_else(forbidden)?;
     let deadline = request.deadline();
@@ -155,62 +159,93 @@ pub(super) async fn restore(
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
     let mut outcome = Outcome::NotApplied;
-    let loading = load(request, body, &mut outcome);
-    let loaded = request.server.until(request.deadline(), loading).await.flatten();
-    Ok(match loaded {
-        Ok(None) => Response {
-            headers: &[(RESTORED_HEADER, "true")],
-            ..Response::problem(&feed_problem(FeedError::AlreadyRestored))
-        },
-        Ok(Some(End { keys, point, .. })) => Response::json(
-            StatusCode::OK,
-            format!("{{\"keys\":{},\"restore_point_ms\":{}}}\n", keys.databases, point.0),
-        ),
+    let loading = async {
+        match archive::step_of(request)? {
+            Some(step) => archive::load_file(request, body, step, &mut outcome).await,
+            None => load(request, body, &mut outcome).await,
+        }
+    };
+    Ok(match request.server.until(request.deadline(), loading).await.flatten() {
+        Ok(response) => response,
         Err(problem) if problem.code == ErrorCode::NotEmpty => Response::problem(&problem),
         Err(problem) => Response { outcome: Some(outcome), ..Response::problem(&problem) },
     })
 }
 
-/// `None` if the cluster has restored this backup before.
 async fn load(
     request: &HttpRequest<'_>,
     body: &mut RequestBody,
     outcome: &mut Outcome,
-) -> Result<Option<End>, Problem> {
-    let server = request.server;
-    let mut reader = BlockReader::default();
+) -> Result<Response, Problem> {
+    let mut upload = Upload::new(request, BlockReader::default());
     let mut restore = None;
-    let caller = request.caller.as_ref().ok_or_else(forbidden)?;
-    let invalid = |error: BlockError| Problem::new(ErrorCode::BadBackup, error.to_string());
-    let mut space = server.unread.blocks.charge(0);
-    let mut buffered_bytes = 0;
-    while let Some(piece) =
-        body.read_piece(request.connection, server.connections.now_ms.get()).await?
-    {
-        server.metrics.count_bytes_in(piece.len() as u64);
-        buffered_bytes += piece.len();
-        // The reader keeps its largest buffer.
-        if !space.resize(space.bytes().max(RESTORE_COPIES * buffered_bytes)) {
-            return Err(too_many_blocks());
+    while let Some(block) = upload.next_block(request, body).await? {
+        if block.format == BackupFormat::Continuous {
+            let detail = "a continuous backup has no end: restore its archive";
+            return Err(Problem::new(ErrorCode::BadBackup, detail));
         }
-        reader.push(&piece);
-        while let Some((block, bytes)) = reader.next_block().map_err(invalid)? {
-            buffered_bytes -= bytes.len();
-            if !caller.is_still_admin(&*server.backend) {
-                return Err(forbidden());
+        *outcome = Outcome::Unknown;
+        let restore = match &mut restore {
+            Some(restore) => restore,
+            None => match Restore::begin(request.gateway(), block.backup, block.format).await {
+                Err(error @ FeedError::AlreadyRestored) => {
+                    let refusal = Response::problem(&feed_problem(error));
+                    return Ok(Response { headers: &[(RESTORED_HEADER, "true")], ..refusal });
+                }
+                begun => restore.insert(begun.map_err(feed_problem)?),
+            },
+        };
+        restore.load(block).await.map_err(feed_problem)?;
+    }
+    let end = upload.reader.finish().map_err(block_problem)?;
+    restore.expect("the end is in a block").finish(&end).await.map_err(feed_problem)?;
+    let End { keys, point, .. } = end;
+    let result = format!("{{\"keys\":{},\"restore_point_ms\":{}}}\n", keys.databases, point.0);
+    Ok(Response::json(StatusCode::OK, result))
+}
+
+fn block_problem(error: BlockError) -> Problem {
+    Problem::new(ErrorCode::BadBackup, error.to_string())
+}
+
+/// The blocks in the body of a request, and the memory for loading them.
+pub(super) struct Upload {
+    reader: BlockReader,
+    space: Permit,
+    buffered_bytes: usize,
+}
+
+impl Upload {
+    pub(super) fn new(request: &HttpRequest<'_>, reader: BlockReader) -> Upload {
+        Upload { reader, space: request.server.unread.blocks.charge(0), buffered_bytes: 0 }
+    }
+
+    pub(super) async fn next_block(
+        &mut self,
+        request: &HttpRequest<'_>,
+        body: &mut RequestBody,
+    ) -> Result<Option<Block>, Problem> {
+        let server = request.server;
+        let caller = request.caller.as_ref().ok_or_else(forbidden)?;
+        loop {
+            if let Some((block, bytes)) = self.reader.next_block().map_err(block_problem)? {
+                self.buffered_bytes -= bytes.len();
+                if !caller.is_still_admin(&*server.backend) {
+                    return Err(forbidden());
+                }
+                return Ok(Some(block));
             }
-            *outcome = Outcome::Unknown;
-            let restore = match &mut restore {
-                Some(restore) => restore,
-                None => match Restore::begin(request.gateway(), block.backup, block.format).await {
-                    Err(FeedError::AlreadyRestored) => return Ok(None),
-                    begun => restore.insert(begun.map_err(feed_problem)?),
-                },
+            let now_ms = server.connections.now_ms.get();
+            let Some(piece) = body.read_piece(request.connection, now_ms).await? else {
+                return Ok(None);
             };
-            restore.load(block).await.map_err(feed_problem)?;
+            server.metrics.count_bytes_in(piece.len() as u64);
+            self.buffered_bytes += piece.len();
+            // The reader keeps its largest buffer.
+            if !self.space.resize(self.space.bytes().max(RESTORE_COPIES * self.buffered_bytes)) {
+                return Err(too_many_blocks());
+            }
+            self.reader.push(&piece);
         }
     }
-    let end = reader.finish().map_err(invalid)?;
-    restore.expect("the end is in a block").finish(&end).await.map_err(feed_problem)?;
-    Ok(Some(end))
 }

@@ -1,6 +1,7 @@
 //! One function per route. It parses the request, executes it and builds the response.
 
 mod admin;
+mod archive;
 mod backup;
 mod batch;
 mod cluster;
@@ -23,7 +24,7 @@ mod write;
 
 pub(super) use dashboard::DashboardFile;
 pub use join_tokens::join_tokens_json;
-pub use users::users_json;
+
 pub(super) use watch::parse_filter;
 
 use super::request::HttpRequest;
@@ -60,6 +61,7 @@ pub(super) async fn respond(
         Route::Watch => Box::pin(watch::watch(request)).await,
         Route::Backup => Box::pin(backup::backup(request)).await,
         Route::BackupRecord => Box::pin(admin::record_backup(request)).await,
+        Route::RestoreProgress => Box::pin(archive::progress(request)).await,
         Route::Restore => Box::pin(backup::restore(request, body)).await,
         Route::Cluster => Box::pin(cluster::status(request)).await,
         Route::Locate(key) => cluster::locate(request, key),
@@ -76,7 +78,7 @@ pub(super) async fn respond(
         Route::Recover => Box::pin(admin::recover(request)).await,
         Route::AuthorityRotate => Box::pin(admin::rotate_authority(request)).await,
         Route::Upgrade => Box::pin(admin::finish_upgrade(request)).await,
-        Route::Users => Ok(users::list(request)),
+        Route::Users => users::list(request),
         Route::UserCreate => Box::pin(users::create(request, body)).await,
         Route::UserRotate(name) => Box::pin(users::rotate(request, name, body)).await,
         Route::UserDelete(name) => Box::pin(users::delete(request, name)).await,

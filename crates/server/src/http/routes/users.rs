@@ -6,6 +6,8 @@ use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
 use crate::tls::client_key;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use flotilla_api::http::{JsonBody, decode_segment};
 use flotilla_api::{ErrorCode, Problem, Token};
@@ -17,7 +19,6 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use std::collections::BTreeMap;
 
 const BODY_BYTES_MAX: usize = 128 << 10;
 const NAME_BYTES_MAX: usize = 63;
@@ -39,6 +40,12 @@ struct UserDocument {
     certificate: Option<String>,
     #[serde(skip_deserializing, skip_serializing_if = "std::ops::Not::not")]
     has_certificate: bool,
+    /// The hash of its token, as an archive stores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    token_hash: Option<String>,
+    /// The same for the key of its certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    certificate_hash: Option<String>,
 }
 
 /// The body of a rotation, which may be empty.
@@ -49,8 +56,22 @@ struct RotationDocument {
 }
 
 /// `GET /v1/users`
-pub(super) fn list(request: &HttpRequest<'_>) -> Response {
-    Response::json(StatusCode::OK, request.server.backend.users())
+pub(super) fn list(request: &HttpRequest<'_>) -> Result<Response, Problem> {
+    let shows_hashes = admin::is_set(request, "hashes")?;
+    let document = |(name, user): (String, User)| {
+        let mut document = document_of(name, &user);
+        if shows_hashes {
+            let hash = Some(BASE64_STANDARD.encode(user.token.0));
+            if user.has_certificate {
+                document.certificate_hash = hash;
+            } else {
+                document.token_hash = hash;
+            }
+        }
+        document
+    };
+    let documents = Vec::from_iter(request.server.backend.users().into_iter().map(document));
+    Ok(Response::json(StatusCode::OK, serde_json::to_vec(&documents).expect("text is JSON")))
 }
 
 /// `POST /v1/users`
@@ -81,7 +102,15 @@ pub(super) async fn create(
     let rights =
         Rights { is_admin: user.admin, read: prefixes(user.read), write: prefixes(user.write) };
     let name = user.name;
-    let (credentials, token) = new_credentials(user.certificate.as_deref())?;
+    let (credentials, token) = match (user.certificate, user.token_hash, user.certificate_hash) {
+        (certificate, None, None) => new_credentials(certificate.as_deref())?,
+        (None, Some(hash), None) => (Credentials::Token(parse_hash(&hash)?), None),
+        (None, None, Some(hash)) => (Credentials::Certificate(parse_hash(&hash)?), None),
+        _ => {
+            let detail = "give only one of certificate, token_hash and certificate_hash";
+            return Err(invalid(detail.to_owned()));
+        }
+    };
     let action = AdminAction::CreateUser { name: name.clone(), rights, credentials };
     with_token(admin::run(request, action).await?, &name, token.as_ref())
 }
@@ -108,6 +137,13 @@ pub(super) async fn rotate(
 /// `DELETE /v1/users/{name}`
 pub(super) async fn delete(request: &HttpRequest<'_>, name: &str) -> Result<Response, Problem> {
     admin::run(request, AdminAction::DeleteUser { name: decode_segment(name)? }).await
+}
+
+fn parse_hash(text: &str) -> Result<TokenHash, Problem> {
+    let hash = BASE64_STANDARD.decode(text).ok().and_then(|bytes| bytes.try_into().ok());
+    hash.map(TokenHash).ok_or_else(|| {
+        Problem::new(ErrorCode::BadBody, "invalid hash: expected a SHA-256 in Base64")
+    })
 }
 
 /// The credentials of a client certificate in PEM, or a new token.
@@ -144,18 +180,18 @@ fn with_token(response: Response, name: &str, token: Option<&Token>) -> Result<R
     })
 }
 
-pub fn users_json(users: &BTreeMap<String, User>) -> Bytes {
+fn document_of(name: String, User { rights, has_certificate, .. }: &User) -> UserDocument {
     let texts = |prefixes: &[Bytes]| {
         prefixes.iter().map(|prefix| String::from_utf8_lossy(prefix).into_owned()).collect()
     };
-    let document = |(name, User { rights, has_certificate, .. }): (&String, &User)| UserDocument {
-        name: name.clone(),
+    UserDocument {
+        name,
         admin: rights.is_admin,
         read: texts(&rights.read),
         write: texts(&rights.write),
         certificate: None,
         has_certificate: *has_certificate,
-    };
-    let documents: Vec<UserDocument> = users.iter().map(document).collect();
-    serde_json::to_vec(&documents).expect("text is JSON").into()
+        token_hash: None,
+        certificate_hash: None,
+    }
 }

@@ -1,18 +1,25 @@
 //! `flotilla backup`: writes only verified blocks, so that another node can continue after the last
 //! one.
 
+mod blocks;
+mod follow;
+pub(super) mod points;
+mod spool;
+
 use super::block_on;
 use crate::failover::{Failover, SILENCE_MAX};
 use crate::output::{print_line, warn};
 use crate::resume::interruption;
+use crate::store::{S3, create_partial, s3_path};
 use crate::{CommandError, Target};
-use anyhow::{Context, anyhow};
-use base64::Engine;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use anyhow::{Context, anyhow, ensure};
+use blocks::Blocks;
+use bytes::Bytes;
 use clap::Args;
 use flotilla_api::http::{parse_duration, parse_move_rate};
-use flotilla_client::{ClientError, Method, Request};
-use flotilla_feed::{BlockReader, End, Sequel};
+use flotilla_client::{Method, Request};
+use flotilla_feed::{End, Sequel};
+use follow::FollowOptions;
 use indicatif::{
     HumanBytes, HumanCount, HumanDuration, ProgressBar, ProgressFinish, ProgressStyle,
 };
@@ -21,25 +28,26 @@ use std::io::{IsTerminal, Write, stdout};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use tempfile::NamedTempFile;
 use tokio::time::timeout;
 
 /// A node that waits sends an empty block each second.
 const EMPTY_BLOCKS_MAX: u32 = 5;
 /// Correct clocks differ by less.
 const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(5);
-const PARTIAL_PREFIX: &str = "flotilla-";
-const PARTIAL_SUFFIX: &str = ".partial";
+
+const INTERRUPTED: &str = "interrupted: no backup was written";
 
 #[derive(Args, Debug)]
 pub struct BackupArgs {
-    /// The file, or - for standard output. It gets its name only when it is complete.
-    file: PathBuf,
+    /// The file, s3://BUCKET/NAME, or - for standard output. It gets its name only when it is
+    /// complete. With --follow: a directory, or s3://BUCKET/PREFIX.
+    #[arg(required_unless_present = "unfollow")]
+    file: Option<PathBuf>,
     /// Limit the speed. Must be above the cluster's write rate.
     #[arg(long, value_name = "SIZE", default_value = "64MiB")]
     #[arg(value_parser = |text: &str| parse_move_rate(text).map(|_| text.to_owned()))]
     bytes_per_second: String,
-    /// How long to retry after losing the node.
+    /// How long to retry after losing the node. With --follow, there is no limit.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     retry_for: Duration,
     /// Do not count it as the cluster's last backup. Use this if a later step can fail, such as an
@@ -51,6 +59,8 @@ pub struct BackupArgs {
     json: bool,
     #[command(flatten)]
     target: Target,
+    #[command(flatten)]
+    following: FollowOptions,
 }
 
 /// Counts bytes, on a terminal only.
@@ -101,34 +111,24 @@ pub(super) fn warn_if_ahead(end: &End) {
     }
 }
 
-/// Creates a locked file for an incomplete backup, and deletes those of killed commands.
-fn create_partial(directory: &Path) -> std::io::Result<NamedTempFile> {
-    let is_partial =
-        |name: &str| name.starts_with(PARTIAL_PREFIX) && name.ends_with(PARTIAL_SUFFIX);
-    for entry in directory.read_dir().into_iter().flatten().flatten() {
-        // An empty one may not be locked yet.
-        if entry.file_name().to_str().is_some_and(is_partial)
-            && entry.metadata().is_ok_and(|metadata| metadata.len() > 0)
-            && File::open(entry.path()).is_ok_and(|file| file.try_lock().is_ok())
-        {
-            let _ = std::fs::remove_file(entry.path());
-        }
-    }
-    let partial = tempfile::Builder::new()
-        .prefix(PARTIAL_PREFIX)
-        .suffix(PARTIAL_SUFFIX)
-        .tempfile_in(directory)?;
-    // Without locks on this file system, no other command deletes it either.
-    let _ = partial.as_file().try_lock();
-    Ok(partial)
-}
-
 async fn record(nodes: &mut Failover, end: &End) -> anyhow::Result<()> {
     let request =
         Request::new(Method::POST, format!("/v1/backup?restore_point_ms={}", end.point.0));
-    while let Err(error) = nodes.client().stream(&request).await {
-        nodes.handle(error.into()).await?;
-    }
+    nodes.send(&request).await.map(drop)
+}
+
+/// Typing `backup` instead of `restore` must not destroy the last copy of the data.
+fn check_replacement(
+    path: &Path,
+    old_bytes: Option<u64>,
+    end: &End,
+    bytes: u64,
+) -> anyhow::Result<()> {
+    ensure!(
+        end.keys.databases > 0 || old_bytes <= Some(bytes),
+        "the cluster is empty, so {} was not replaced: delete it first, or did you mean `restore`?",
+        path.display()
+    );
     Ok(())
 }
 
@@ -138,31 +138,38 @@ impl BackupArgs {
     }
 
     async fn execute(self) -> Result<ExitCode, CommandError> {
-        let context = || format!("cannot write {}", self.file.display());
-        let is_stdout = self.file == Path::new("-");
+        let Some(file) = self.file.as_deref() else { return follow::unfollow(&self).await };
+        if self.following.follow {
+            return follow::run(&self, file).await;
+        }
+        let object = s3_path(file)?.map(S3::open).transpose()?;
+        let context = || format!("cannot write {}", file.display());
+        let is_stdout = file == Path::new("-");
         if is_stdout && stdout().is_terminal() {
             return Err(CommandError::Usage(
                 "a backup is binary: name a file, or pipe it to another program".to_owned(),
             ));
         }
-        if self.file.as_os_str().as_encoded_bytes().ends_with(b"/") {
+        if file.as_os_str().as_encoded_bytes().ends_with(b"/") {
             return Err(CommandError::Usage(format!(
                 "{} is a directory: name a file",
-                self.file.display()
+                file.display()
             )));
         }
         let mut nodes = Failover::new(&self.target, SILENCE_MAX, self.retry_for).await?;
-        let is_stream = is_stdout || (self.file.exists() && !self.file.is_file());
-        let saved = if is_stdout {
+        let is_stream = is_stdout || (file.exists() && !file.is_file());
+        let saved = if let Some(object) = object {
+            self.upload(&mut nodes, &object, file).await.with_context(context)?
+        } else if is_stdout {
             self.write(&mut nodes, stdout().lock()).await?
         } else if is_stream {
             // A named pipe or a device must not be replaced.
-            self.write(&mut nodes, File::create(&self.file).with_context(context)?).await?
+            self.write(&mut nodes, File::create(file).with_context(context)?).await?
         } else {
-            let path = if self.file.is_symlink() {
-                self.file.canonicalize().with_context(context)?
+            let path = if file.is_symlink() {
+                file.canonicalize().with_context(context)?
             } else {
-                self.file.clone()
+                file.to_owned()
             };
             let directory = path
                 .parent()
@@ -172,19 +179,11 @@ impl BackupArgs {
             let interruption = interruption()?;
             let (end, bytes) = tokio::select! {
                 () = interruption.notified() => {
-                    return Err(anyhow!("interrupted: no backup was written").into());
+                    return Err(anyhow!(INTERRUPTED).into());
                 }
                 written = self.write(&mut nodes, &partial) => written?,
             };
-            // Typing `backup` instead of `restore` must not destroy the last copy of the data.
-            if end.keys.databases == 0 && path.metadata().is_ok_and(|old| old.len() > bytes) {
-                return Err(anyhow!(
-                    "the cluster is empty, so {} was not replaced: delete it first, or did you \
-                     mean `restore`?",
-                    path.display()
-                )
-                .into());
-            }
+            check_replacement(&path, path.metadata().ok().map(|old| old.len()), &end, bytes)?;
             partial.as_file().sync_all().with_context(context)?;
             partial.persist(&path).with_context(context)?;
             File::open(directory)
@@ -209,56 +208,65 @@ impl BackupArgs {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Returns the end of the backup, and its size.
+    async fn upload(
+        &self,
+        nodes: &mut Failover,
+        object: &S3,
+        name: &Path,
+    ) -> anyhow::Result<(End, u64)> {
+        let mut upload = object.upload().await?;
+        let interruption = interruption()?;
+        let saving = async {
+            let (end, bytes) = self.copy(nodes, async |block| upload.write(block).await).await?;
+            check_replacement(name, object.size().await?, &end, bytes)?;
+            upload.complete().await?;
+            Ok((end, bytes))
+        };
+        let result = tokio::select! {
+            () = interruption.notified() => Err(anyhow!(INTERRUPTED)),
+            result = saving => result,
+        };
+        if result.is_err() {
+            upload.abort().await;
+        }
+        result
+    }
+
     async fn write(&self, nodes: &mut Failover, mut out: impl Write) -> anyhow::Result<(End, u64)> {
-        let mut reader = BlockReader::default();
-        let mut from: Option<String> = None;
+        let write = async |block: Bytes| {
+            out.write_all(&block).and_then(|()| out.flush()).context("cannot write the backup")
+        };
+        self.copy(nodes, write).await
+    }
+
+    fn request_path(&self) -> String {
+        format!("/v1/backup?record=false&bytes_per_second={}", self.bytes_per_second)
+    }
+
+    /// Returns the end of the backup, and its size.
+    async fn copy(
+        &self,
+        nodes: &mut Failover,
+        mut write: impl AsyncFnMut(Bytes) -> anyhow::Result<()>,
+    ) -> anyhow::Result<(End, u64)> {
+        let mut blocks = Blocks::new(self.request_path(), None);
         let bar = progress_bar(None, "starting");
         let mut empty_blocks = 0;
         loop {
-            let mut request = Request::new(
-                Method::GET,
-                format!("/v1/backup?record=false&bytes_per_second={}", self.bytes_per_second),
-            )
-            .endless();
-            // An empty id would ask for the format of 0.2.0.
-            if let Some(id) = &from {
-                request = request.header("last-event-id", id);
+            let (block, bytes) = blocks.next(nodes).await?;
+            bar.inc(bytes.len() as u64);
+            write(bytes).await?;
+            empty_blocks = if block.changes.is_empty() { empty_blocks + 1 } else { 0 };
+            if empty_blocks == EMPTY_BLOCKS_MAX {
+                bar.suspend(|| {
+                    warn("the backup is waiting for a shard: see `flotilla cluster status`")
+                });
             }
-            let copy = async {
-                let mut stream = nodes.client().stream(&request).await?;
-                while let Some(part) = stream.next().await? {
-                    reader.push(&part);
-                    while let Some((block, bytes)) = reader.next_block()? {
-                        out.write_all(&bytes)
-                            .and_then(|()| out.flush())
-                            .context("cannot write the backup")?;
-                        nodes.note_progress();
-                        bar.inc(bytes.len() as u64);
-                        empty_blocks = if block.changes.is_empty() { empty_blocks + 1 } else { 0 };
-                        if empty_blocks == EMPTY_BLOCKS_MAX {
-                            bar.suspend(|| {
-                                warn(
-                                    "the backup is waiting for a shard: see `flotilla cluster \
-                                     status`",
-                                )
-                            });
-                        }
-                        if let Sequel::More { id, keys } = block.sequel {
-                            from = Some(BASE64_URL_SAFE_NO_PAD.encode(id));
-                            bar.set_message(format!("{} keys", HumanCount(keys)));
-                        }
-                    }
-                }
-                anyhow::Ok(())
-            };
-            match (copy.await, reader.finish()) {
-                (Err(error), _) if !error.is::<ClientError>() => return Err(error),
-                (_, Ok(end)) => return Ok((end, bar.position())),
-                (Err(error), _) => nodes.handle(error).await?,
-                (Ok(()), _) => nodes.change_node().await,
+            match block.sequel {
+                Sequel::More { keys, .. } => bar.set_message(format!("{} keys", HumanCount(keys))),
+                Sequel::Point { .. } => {}
+                Sequel::End(end) => return Ok((end, bar.position())),
             }
-            reader.drop_rest();
         }
     }
 }

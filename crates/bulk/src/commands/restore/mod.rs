@@ -1,13 +1,20 @@
 //! `flotilla restore`: verifies a backup and sends it. The cluster remembers how far it has come.
 
+mod archive;
+mod inspection;
+mod loader;
+mod standby;
+
 use super::backup::{describe, progress_bar, warn_if_ahead};
 use super::block_on;
 use crate::failover::Failover;
 use crate::input::decompress;
 use crate::output::print_line;
 use crate::resume::interruption;
+use crate::store::{S3, s3_path};
 use crate::{CommandError, Target};
 use anyhow::{Context, anyhow};
+use archive::ArchiveOptions;
 use bytes::Bytes;
 use clap::Args;
 use flotilla_api::ErrorCode;
@@ -30,9 +37,9 @@ const STALL_TIME_MAX: Duration = Duration::from_secs(70);
 
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
-    /// The file, or - for standard input.
+    /// The file, s3://BUCKET/NAME, or - for standard input. Or an archive of `backup --follow`.
     file: PathBuf,
-    /// Only verify the backup. This needs no cluster.
+    /// Only verify the backup, and list the points of an archive. This needs no cluster.
     #[arg(long)]
     dry_run: bool,
     /// How long to retry without progress. A pipe cannot be retried.
@@ -43,6 +50,8 @@ pub struct RestoreArgs {
     json: bool,
     #[command(flatten)]
     target: Target,
+    #[command(flatten)]
+    archive: ArchiveOptions,
 }
 
 /// Reads and verifies a backup.
@@ -58,13 +67,17 @@ impl RestoreArgs {
     }
 
     async fn execute(self) -> Result<ExitCode, CommandError> {
+        let object = s3_path(&self.file)?;
+        if self.is_archive(object).await? {
+            return archive::run(&self).await;
+        }
         if self.dry_run {
             let verified = self.open("verifying")?.verify()?;
             warn_if_ahead(&verified.0);
             print_line(&describe("the backup is intact:", &verified, self.json))?;
             return Ok(ExitCode::SUCCESS);
         }
-        let can_repeat = self.file != Path::new("-") && self.file.is_file();
+        let can_repeat = object.is_some() || self.file != Path::new("-") && self.file.is_file();
         if can_repeat {
             self.open("verifying")?.verify()?;
         }
@@ -85,8 +98,24 @@ impl RestoreArgs {
                  the same backup"
             ),
         })?;
+        self.print_result(&restored)
+    }
+
+    async fn is_archive(&self, object: Option<&str>) -> anyhow::Result<bool> {
+        match object {
+            _ if self.archive.is_used() => Ok(true),
+            // Some stores show a prefix as an empty object.
+            Some(path) => {
+                let size = S3::open(path)?.size().await;
+                Ok(size.with_context(|| format!("cannot read s3://{path}"))?.unwrap_or(0) == 0)
+            }
+            None => Ok(self.file != Path::new("-") && self.file.is_dir()),
+        }
+    }
+
+    fn print_result(&self, restored: &(End, u64)) -> Result<ExitCode, CommandError> {
         warn_if_ahead(&restored.0);
-        print_line(&describe("restored", &restored, self.json))?;
+        print_line(&describe("restored", restored, self.json))?;
         if !self.json {
             print_line(
                 "Requests with an Idempotency-Key are refused until 15 minutes after that time.",
@@ -133,6 +162,10 @@ impl RestoreArgs {
     }
 
     fn open(&self, message: &'static str) -> anyhow::Result<Source> {
+        if let Ok(Some(path)) = s3_path(&self.file) {
+            let (object, length) = S3::download(path)?;
+            return Source::new(object, progress_bar(Some(length), message));
+        }
         let file = if self.file == Path::new("-") {
             stdin().as_fd().try_clone_to_owned().map(File::from)
         } else {
@@ -144,9 +177,7 @@ impl RestoreArgs {
             .ok()
             .filter(|metadata| metadata.is_file())
             .map(|metadata| metadata.len());
-        let bar = progress_bar(length, message);
-        let bytes = decompress(Box::new(bar.wrap_read(file))).context("cannot read the backup")?;
-        Ok(Source { bytes, reader: BlockReader::default(), bar })
+        Source::new(file, progress_bar(length, message))
     }
 }
 
@@ -187,6 +218,11 @@ fn is_already_restored(error: &anyhow::Error) -> bool {
 }
 
 impl Source {
+    fn new(input: impl Read + Send + 'static, bar: ProgressBar) -> anyhow::Result<Source> {
+        let bytes = decompress(Box::new(bar.wrap_read(input))).context("cannot read the backup")?;
+        Ok(Source { bytes, reader: BlockReader::default(), bar })
+    }
+
     fn next_piece(&mut self) -> anyhow::Result<Option<Bytes>> {
         let mut piece = Vec::with_capacity(PIECE_BYTES as usize);
         if self

@@ -1,0 +1,192 @@
+//! `flotilla restore` of one point of an archive. A promotion is the same: it only begins with a
+//! cluster that has most of the files.
+
+use super::loader::{Loader, is_conflict, verify};
+use super::{RestoreArgs, STALL_TIME_MAX, inspection, standby};
+use crate::CommandError;
+use crate::commands::backup::points::{clear_record, format_time, parse_time};
+use crate::commands::backup::{describe, progress_bar};
+use crate::failover::Failover;
+use crate::output::{print_line, warn};
+use crate::resume::interruption;
+use crate::store::{Outage, Store};
+use anyhow::{Context, anyhow, ensure};
+use clap::Args;
+use flotilla_api::http::parse_duration;
+use flotilla_feed::archive::{Archive, ArchiveError, Point};
+use flotilla_feed::{End, Phase, Progress};
+use flotilla_node::protocol::counts::KeyCount;
+use flotilla_node::protocol::status::ArchiveRole;
+use flotilla_types::Timestamp;
+use indicatif::ProgressBar;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// A standby that still gets new points may overtake a promotion this often.
+const CONFLICTS_MAX: u32 = 20;
+
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Archives")]
+pub(super) struct ArchiveOptions {
+    /// Use the last point at or before this time: 2026-12-29T14:05:00Z, "10m ago", or Unix time in
+    /// milliseconds [default: the last point].
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    at: Option<Timestamp>,
+    /// Also create the users of that point, with their tokens.
+    #[arg(long, conflicts_with = "dry_run")]
+    users: bool,
+    /// Make the cluster a standby: keep running, and load each new point.
+    #[arg(long, conflicts_with_all = ["at", "users", "promote", "dry_run"])]
+    follow: bool,
+    /// Load only points of at least this age.
+    #[arg(long, requires = "follow", value_name = "TIME", value_parser = parse_duration)]
+    pub(super) delay: Option<Duration>,
+    /// The standby reports a problem if a point is overdue by this much.
+    #[arg(long, requires = "follow", value_name = "TIME", default_value = "2m")]
+    #[arg(value_parser = parse_duration)]
+    pub(super) alert_after: Duration,
+    /// Load the remaining files into a standby, and open it to clients. Stop the primary first.
+    #[arg(long, conflicts_with = "dry_run")]
+    promote: bool,
+}
+
+impl ArchiveOptions {
+    pub(super) fn is_used(&self) -> bool {
+        self.at.is_some() || self.users || self.follow || self.promote
+    }
+}
+
+pub(super) async fn run(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
+    let options = &args.archive;
+    let archive = Archive(Store::open(&args.file)?);
+    if args.dry_run && options.at.is_none() {
+        return inspection::run(&archive, args.json).await;
+    }
+    if args.dry_run {
+        let point = find(&archive, options.at).await?;
+        let bytes = verify(&archive, &archive.plan(None, point).await?).await?;
+        print_line(&describe("the point is intact:", &(end_of(point), bytes), args.json))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let retry_for = if options.follow { Duration::MAX } else { args.retry_for };
+    let nodes = Failover::new(&args.target, STALL_TIME_MAX, retry_for).await?;
+    let mut loader = Loader { archive, nodes };
+    let interruption = interruption()?;
+    if options.follow {
+        return tokio::select! {
+            () = interruption.notified() => Ok(ExitCode::SUCCESS),
+            result = standby::run(args, loader) => result,
+        };
+    }
+    let (point, bytes) = tokio::select! {
+        () = interruption.notified() => Err(anyhow!(
+            "interrupted; if the restore has begun, clients get 503 until you run it again"
+        )),
+        result = restore(args, &mut loader) => result.map_err(add_advice),
+    }?;
+    if let Err(error) = clear_record(&mut loader.nodes, ArchiveRole::Standby).await {
+        warn(format!("the cluster is open, but its status may show a standby: {error:#}"));
+    }
+    args.print_result(&(end_of(point), bytes))
+}
+
+fn end_of(point: Point) -> End {
+    End {
+        point: point.time,
+        keys: KeyCount { databases: point.keys, internal: 0 },
+        positions: Vec::new(),
+    }
+}
+
+pub(super) fn add_advice(error: anyhow::Error) -> anyhow::Error {
+    use ArchiveError::{Damaged, Forked, Missing, UnknownFormat};
+    match error.downcast_ref() {
+        Some(Missing(_) | Damaged(_) | UnknownFormat(_) | Forked(_)) => {
+            anyhow!("{error}; --dry-run lists the points that can be restored")
+        }
+        _ => error,
+    }
+}
+
+async fn find(archive: &Archive<Store>, at: Option<Timestamp>) -> anyhow::Result<Point> {
+    let point = archive.find_point(at.unwrap_or(Timestamp(u64::MAX))).await?;
+    let name = &archive.0.name;
+    point.with_context(|| match at.map(format_time) {
+        Some(at) => format!("{name} has no restore point at or before {at}: see --dry-run"),
+        None => format!("{name} is not a backup, and has no restore point"),
+    })
+}
+
+/// Returns the point, and the size of the files that were loaded.
+async fn restore(args: &RestoreArgs, loader: &mut Loader) -> anyhow::Result<(Point, u64)> {
+    let mut progress = loader.progress().await?;
+    // Only then does an open cluster mean that the work is done.
+    let mut has_begun = args.archive.promote;
+    let mut last_change = Instant::now();
+    let mut outage = Outage::default();
+    let mut conflicts = 0;
+    loop {
+        let error = match attempt(&args.archive, loader, progress, has_begun).await {
+            Ok(restored) => return Ok(restored),
+            Err(error) => error,
+        };
+        let is_outage = matches!(error.downcast_ref(), Some(ArchiveError::Unavailable(_)));
+        if !is_outage && !is_conflict(&error) {
+            return Err(error);
+        }
+        let before = std::mem::replace(&mut progress, loader.progress().await?);
+        if progress != before {
+            has_begun = true;
+            last_change = Instant::now();
+        }
+        if is_outage && has_begun && last_change.elapsed() < args.retry_for {
+            outage.wait(&error).await;
+        } else if progress != before && conflicts < CONFLICTS_MAX {
+            conflicts += 1;
+        } else {
+            return Err(error);
+        }
+    }
+}
+
+async fn attempt(
+    options: &ArchiveOptions,
+    loader: &mut Loader,
+    progress: Option<Progress>,
+    has_begun: bool,
+) -> anyhow::Result<(Point, u64)> {
+    let archive = &loader.archive;
+    let mut point = find(archive, options.at).await?;
+    let own = match progress {
+        Some(own) if archive.is_source_of(own, point).await? => Some(own),
+        _ => None,
+    };
+    ensure!(
+        own.is_some() || !options.promote,
+        "the cluster is not a standby of {}: check --endpoint, or restore without --promote",
+        archive.0.name
+    );
+    if let Some(own) = own
+        && (own.phase == Phase::Opening || own.phase == Phase::Done && has_begun)
+    {
+        let chosen = archive.final_point(own).await?;
+        ensure!(chosen.file <= point.file, ArchiveError::Passed);
+        point = chosen;
+        if own.phase == Phase::Done {
+            if options.users {
+                loader.create_users(point).await?;
+            }
+            warn("an earlier attempt has already opened the cluster");
+            return Ok((point, 0));
+        }
+    }
+    let plan = archive.plan(progress, point).await?;
+    let bytes = verify(archive, &plan).await?;
+    loader.load(&plan, Phase::Loading, &progress_bar(Some(bytes), "restoring")).await?;
+    // Not earlier, because a cluster that refuses the restore must not change.
+    if options.users {
+        loader.create_users(point).await?;
+    }
+    loader.load(&plan.rest(), Phase::Done, &ProgressBar::hidden()).await?;
+    Ok((point, bytes))
+}

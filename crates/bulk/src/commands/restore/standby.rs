@@ -1,0 +1,144 @@
+//! `flotilla restore --follow`. It loads files only up to a stored point, so that the cluster can
+//! always be promoted.
+
+use super::RestoreArgs;
+use super::archive::add_advice;
+use super::loader::{Loader, is_conflict, verify};
+use crate::CommandError;
+use crate::commands::backup::points::{
+    RECORD_INTERVAL, ago, clear_record, format_time, point_event, record_request,
+};
+use crate::commands::backup::progress_bar;
+use crate::output::{print_line, warn};
+use crate::store::Outage;
+use flotilla_feed::archive::{ArchiveError, FileName, Point};
+use flotilla_feed::{Phase, Progress};
+use flotilla_node::protocol::status::ArchiveRole;
+use flotilla_types::Timestamp;
+use indicatif::ProgressBar;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// After this time without a next point, the archive is listed: a file may be missing.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
+
+struct Standby<'a> {
+    args: &'a RestoreArgs,
+    loader: Loader,
+    loaded: Option<Point>,
+    recorded: Option<Point>,
+    next_record: Instant,
+    next_search: Instant,
+}
+
+enum Turn {
+    Loaded(Point),
+    Idle,
+    Promoted,
+}
+
+pub(super) async fn run(args: &RestoreArgs, loader: Loader) -> Result<ExitCode, CommandError> {
+    let now = Instant::now();
+    let mut standby =
+        Standby { args, loader, loaded: None, recorded: None, next_record: now, next_search: now };
+    let mut outage = Outage::default();
+    let mut has_waited = false;
+    loop {
+        let progress = standby.loader.progress().await?;
+        match standby.turn(progress).await {
+            Ok(Turn::Loaded(point)) => standby.report(point)?,
+            Ok(Turn::Idle) => {
+                if standby.loaded.is_none() && !has_waited {
+                    let name = &standby.loader.archive.0.name;
+                    warn(format!("waiting until {name} has a restore point to load"));
+                }
+                has_waited = true;
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            Ok(Turn::Promoted) => break,
+            Err(error) if let Some(ArchiveError::Unavailable(_)) = error.downcast_ref() => {
+                outage.wait(&error).await
+            }
+            Err(error) if is_conflict(&error) && standby.loader.progress().await? != progress => {}
+            Err(error) => return Err(add_advice(error).into()),
+        }
+    }
+    // Its last record may have arrived after the promotion.
+    clear_record(&mut standby.loader.nodes, ArchiveRole::Standby).await?;
+    print_line(if args.json { r#"{"event":"promoted"}"# } else { "the cluster was promoted" })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Standby<'_> {
+    async fn turn(&mut self, progress: Option<Progress>) -> anyhow::Result<Turn> {
+        let archive = &self.loader.archive;
+        if let Some(progress) = progress
+            && progress.phase != Phase::Loading
+            && let Some(last) = archive.find_point(Timestamp(u64::MAX)).await?
+            && archive.is_source_of(progress, last).await?
+        {
+            return Ok(if progress.phase == Phase::Done { Turn::Promoted } else { Turn::Idle });
+        }
+        self.record().await?;
+        let Some(point) = self.choose_point().await? else { return Ok(Turn::Idle) };
+        let archive = &self.loader.archive;
+        let plan = match archive.plan(progress, point).await {
+            // A promotion is ahead, or the delay was shorter before.
+            Err(ArchiveError::Passed) => return Ok(Turn::Idle),
+            result => result?,
+        };
+        // A single file is verified when it is read.
+        let bar = match plan.files.len() {
+            1 => ProgressBar::hidden(),
+            _ => progress_bar(Some(verify(archive, &plan).await?), "loading"),
+        };
+        self.loader.load(&plan, Phase::Loading, &bar).await?;
+        Ok(Turn::Loaded(point))
+    }
+
+    async fn choose_point(&mut self) -> Result<Option<Point>, ArchiveError> {
+        let latest = self.args.archive.delay.map_or(Timestamp(u64::MAX), ago);
+        let archive = &self.loader.archive;
+        let point = match self.loaded {
+            Some(loaded) if Instant::now() < self.next_search => archive.next_point(loaded).await?,
+            _ => {
+                self.next_search = Instant::now() + SEARCH_INTERVAL;
+                archive.find_point(latest).await?
+            }
+        };
+        Ok(point.filter(|point| point.time <= latest && Some(*point) != self.loaded))
+    }
+
+    fn report(&mut self, point: Point) -> Result<(), CommandError> {
+        self.next_search = Instant::now() + SEARCH_INTERVAL;
+        let is_first = self.loaded.replace(point).is_none();
+        if self.args.json {
+            print_line(&point_event(&point))?;
+        } else if is_first {
+            let time = format_time(point.time);
+            print_line(&format!("the standby has the point {time}, and follows the archive"))?;
+        }
+        Ok(())
+    }
+
+    /// Makes one attempt, because the shards can load files while the control group is down.
+    async fn record(&mut self) -> Result<(), ArchiveError> {
+        let Some(point) = self.loaded else { return Ok(()) };
+        if self.recorded == self.loaded || Instant::now() < self.next_record {
+            return Ok(());
+        }
+        let header = self.loader.archive.header(FileName::Log(point.file)).await?;
+        let options = &self.args.archive;
+        let age_max = Duration::from_millis(header.interval_ms)
+            + options.delay.unwrap_or_default()
+            + options.alert_after;
+        let client = self.loader.nodes.client().with_timeout(self.args.target.timeout);
+        match client.stream(&record_request(ArchiveRole::Standby, point.time, age_max)).await {
+            Ok(_) => self.recorded = self.loaded,
+            Err(error) => warn(format!("the cluster's status lacks a loaded point: {error}")),
+        }
+        self.next_record = Instant::now() + RECORD_INTERVAL;
+        Ok(())
+    }
+}

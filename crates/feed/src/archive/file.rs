@@ -1,0 +1,194 @@
+//! One file of an archive: a header, compressed blocks, and the users (docs/formats.md,
+//! "Archives").
+
+use super::{ArchiveError, FileName};
+use crate::block::{BLOCK_BYTES_MAX, Block, BlockReader};
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::{Buf, BufMut, Bytes};
+use flotilla_types::Timestamp;
+use xxhash_rust::xxh3::xxh3_64;
+
+const MAGIC: &[u8] = b"FLOTARC1";
+pub(super) const HEADER_BYTES_MAX: u64 = 256;
+/// Limits the plan of a restore. Such a base has 16 TiB.
+const PARTS_MAX: u64 = 1 << 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Header {
+    pub name: FileName,
+    /// The same random number in all files of an archive.
+    pub archive: u64,
+    /// The checksum of the previous file's body; 0 in the first file.
+    pub(super) previous: u64,
+    /// The last point in this file or an earlier one.
+    pub point: Option<Point>,
+    /// From this file on, no point is older than the one before it.
+    pub(super) ordered_since: u64,
+    /// The desired time between points.
+    pub interval_ms: u64,
+    pub(super) checksum: u64,
+}
+
+/// A restore point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Point {
+    /// The file that ends with it.
+    pub file: u64,
+    pub time: Timestamp,
+    pub keys: u64,
+    /// The last base that was complete before this point was taken.
+    pub base: Base,
+}
+
+/// A backup that replaces the start of the log. The first base has no parts and replaces nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Base {
+    /// It replaces the log up to this file, whose point was taken before the base began.
+    pub after: u64,
+    /// Random, so that an attempt never uses the parts of an interrupted one.
+    pub id: u64,
+    pub parts: u64,
+    /// The file and the time of the first point that it serves.
+    pub first_point: u64,
+    pub time: Timestamp,
+}
+
+/// A file whose checksums are verified.
+pub struct ArchiveFile {
+    pub header: Header,
+    /// Its stored size.
+    pub bytes: u64,
+    blocks: Vec<Bytes>,
+    users: Bytes,
+}
+
+pub(super) fn put_section(out: &mut Vec<u8>, section: &[u8]) {
+    out.put_u32_le(section.len().try_into().expect("lengths are below 4 GiB"));
+    out.put_slice(section);
+}
+
+fn take_section(bytes: &mut Bytes) -> Option<Bytes> {
+    let length = bytes.try_get_u32_le().ok()? as usize;
+    (length <= bytes.len()).then(|| bytes.split_to(length))
+}
+
+impl Base {
+    pub(super) fn part(self, part: u64) -> FileName {
+        FileName::Base { after: self.after, id: self.id, part }
+    }
+
+    pub(super) fn names(self) -> impl Iterator<Item = FileName> {
+        (1..=self.parts).map(move |part| self.part(part))
+    }
+}
+
+impl Header {
+    /// The point at which this file ends.
+    pub fn own_point(&self) -> Option<Point> {
+        self.point.filter(|point| point.file == self.name.number())
+    }
+
+    pub(super) fn is_after(&self, time: Timestamp) -> bool {
+        self.point.is_some_and(|point| point.time > time)
+    }
+
+    /// For two neighbors in the log.
+    pub(super) fn check_follows(&self, previous: &Header) -> Result<(), ArchiveError> {
+        assert_eq!(previous.name.next(), self.name, "the files must be neighbors");
+        if self.previous == previous.checksum {
+            Ok(())
+        } else {
+            Err(ArchiveError::Forked(self.name.number()))
+        }
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let fields = borsh::to_vec(self).expect("a header has only numbers");
+        let mut out = MAGIC.to_vec();
+        put_section(&mut out, &fields);
+        out.put_u64_le(xxh3_64(&fields));
+        assert!(out.len() as u64 <= HEADER_BYTES_MAX, "readers fetch only this much");
+        out
+    }
+
+    /// Leaves the body in `bytes`.
+    pub(super) fn decode(name: FileName, bytes: &mut Bytes) -> Result<Header, ArchiveError> {
+        if !bytes.starts_with(MAGIC) {
+            return Err(ArchiveError::UnknownFormat(name));
+        }
+        bytes.advance(MAGIC.len());
+        take_section(bytes)
+            .filter(|fields| bytes.try_get_u64_le() == Ok(xxh3_64(fields)))
+            .and_then(|fields| borsh::from_slice::<Header>(&fields).ok())
+            .filter(|header| header.name == name && header.is_plausible())
+            .ok_or(ArchiveError::Damaged(name))
+    }
+
+    fn is_plausible(&self) -> bool {
+        self.point.is_none_or(|Point { file, base, .. }| {
+            base.after < base.first_point
+                && base.first_point <= file
+                && file <= self.name.number()
+                && base.parts <= PARTS_MAX
+        })
+    }
+}
+
+impl ArchiveFile {
+    pub(super) fn decode(name: FileName, mut rest: Bytes) -> Result<ArchiveFile, ArchiveError> {
+        let bytes = rest.len() as u64;
+        let header = Header::decode(name, &mut rest)?;
+        let is_intact = xxh3_64(&rest) == header.checksum;
+        let sections = std::iter::from_fn(|| take_section(&mut rest));
+        let mut blocks = if is_intact { sections.collect() } else { Vec::new() };
+        match blocks.pop() {
+            Some(users) if !blocks.is_empty() && rest.is_empty() => {
+                Ok(ArchiveFile { header, bytes, blocks, users })
+            }
+            _ => Err(ArchiveError::Damaged(name)),
+        }
+    }
+
+    /// The blocks as a node has sent them.
+    pub fn encoded_blocks(&self) -> impl ExactSizeIterator<Item = Result<Bytes, ArchiveError>> {
+        self.blocks.iter().map(|section| self.decompress(section))
+    }
+
+    pub fn blocks(&self) -> impl Iterator<Item = Result<Block, ArchiveError>> {
+        let mut reader = BlockReader::for_part();
+        self.encoded_blocks().map(move |bytes| {
+            reader.push(&bytes?);
+            match reader.next_block() {
+                Ok(Some((block, _))) => Ok(block),
+                _ => Err(ArchiveError::Damaged(self.header.name)),
+            }
+        })
+    }
+
+    /// The id from which the backup continues after this file.
+    ///
+    /// # Errors
+    /// If its last block is invalid.
+    pub fn next_id(&self) -> Result<Vec<u8>, ArchiveError> {
+        let last = self.blocks().last().expect("a file has a block")?;
+        last.sequel.id().map(<[u8]>::to_vec).ok_or(ArchiveError::Damaged(self.header.name))
+    }
+
+    /// The users as JSON, in a file of the log.
+    ///
+    /// # Errors
+    /// If they cannot be decompressed.
+    pub fn users(&self) -> Result<Bytes, ArchiveError> {
+        self.decompress(&self.users)
+    }
+
+    fn decompress(&self, mut section: &[u8]) -> Result<Bytes, ArchiveError> {
+        if let Ok(length) = section.try_get_u32_le()
+            && length as usize <= BLOCK_BYTES_MAX
+            && let Ok(bytes) = lz4_flex::decompress(section, length as usize)
+        {
+            return Ok(bytes.into());
+        }
+        Err(ArchiveError::Damaged(self.header.name))
+    }
+}
