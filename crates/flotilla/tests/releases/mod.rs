@@ -7,6 +7,7 @@ mod cluster;
 mod collections;
 mod compression;
 mod content;
+mod continuous_backup;
 mod earlier_binaries;
 mod names;
 mod refusals;

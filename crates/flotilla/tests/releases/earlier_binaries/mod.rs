@@ -1,6 +1,7 @@
 //! Long proofs with the binaries of earlier releases. `cargo xtask releases` builds and runs them.
 
 mod all_types;
+mod archive_recording;
 mod queue_client;
 mod recording;
 mod rolling_upgrade;

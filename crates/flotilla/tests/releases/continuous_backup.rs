@@ -1,0 +1,39 @@
+//! A recorded archive, and the data directory of its standby.
+
+use super::collections::start_with;
+use super::current_binary;
+use crate::cluster::TestCluster;
+use crate::redis::Redis;
+use std::fs;
+
+pub(super) const LATER_WRITE: &str = "SET after-the-standby 1";
+
+pub(super) fn start_with_all_types(cluster: &mut TestCluster) -> Redis {
+    let mut redis = start_with(cluster, current_binary());
+    let types = TestCluster::unpack("level-3", "one-types");
+    for line in fs::read_to_string(types.path("commands.txt")).expect("text").lines() {
+        redis.run(line);
+    }
+    redis
+}
+
+#[test]
+fn archive_is_restored_and_its_standby_is_promoted() {
+    let mut primary = TestCluster::new(1);
+    let mut expected = start_with_all_types(&mut primary);
+    expected.run(LATER_WRITE);
+
+    let mut standby = TestCluster::unpack("level-3", "one-archive");
+    let restore = format!("restore {} --users", standby.path("archive").display());
+    let mut promoted = start_with(&mut standby, current_binary());
+    assert!(standby.json("/v1/cluster")["standby"]["point_ms"].is_u64());
+    standby.command_of(current_binary(), &format!("{restore} --promote"));
+    promoted.assert_equals(&mut expected);
+
+    let mut empty = TestCluster::new(1);
+    let mut restored = start_with(&mut empty, current_binary());
+    empty.command_of(current_binary(), &restore);
+    restored.assert_equals(&mut expected);
+    let users = fs::read_to_string(standby.path("users.json")).expect("text");
+    assert_eq!(empty.json("/v1/users?hashes=true").to_string(), users);
+}

@@ -1,0 +1,47 @@
+//! Records the fixture of a continuous backup and its standby.
+
+use crate::cluster::TestCluster;
+use crate::releases::collections::start_with;
+use crate::releases::continuous_backup::{LATER_WRITE, start_with_all_types};
+use crate::releases::{archive, current_binary, fixtures};
+use flotilla_local_cluster::spawn_bound;
+use std::fs;
+use std::process::{Command, Stdio};
+
+/// Runs a command until the status has a new point in this field, and the condition holds.
+fn follow(cluster: &TestCluster, line: &str, field: &str, condition: impl Fn() -> bool) {
+    let point = || cluster.json("/v1/cluster")[field].clone();
+    let before = point();
+    let mut command = Command::new(current_binary());
+    command.args(line.split(' ')).args(["--endpoint", &cluster.endpoints()]).stdout(Stdio::null());
+    let mut process = spawn_bound(&mut command).expect("the binary runs");
+    cluster.wait_for(line, || (point() != before && condition()).then_some(()));
+    process.kill().and_then(|()| process.wait()).expect("our child");
+}
+
+#[test]
+#[ignore = "writes to the source tree"]
+fn record_archive() {
+    let mut primary = TestCluster::new(1);
+    let mut redis = start_with_all_types(&mut primary);
+    primary.ask("POST /v1/users", "", br#"{"name": "shop", "read": ["shop/"]}"#);
+    let mut standby = TestCluster::new(1);
+    start_with(&mut standby, current_binary());
+    let users = primary.json("/v1/users?hashes=true").to_string();
+    fs::write(standby.path("users.json"), users).expect("space");
+    let path = standby.path("archive");
+    let backup = format!("backup --follow {} --interval 1s", path.display());
+
+    let has_expired = || !path.join("log/000000000001.flotilla").exists();
+    follow(
+        &primary,
+        &format!("{backup} --base-every 2s --keep 1s"),
+        "continuous_backup",
+        has_expired,
+    );
+    follow(&standby, &format!("restore --follow {}", path.display()), "standby", || true);
+    standby.kill_all();
+    redis.run(LATER_WRITE);
+    follow(&primary, &backup, "continuous_backup", || true);
+    archive::pack(standby.dir.path(), &fixtures("level-3").join("one-archive.zip"));
+}
