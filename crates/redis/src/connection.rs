@@ -4,6 +4,7 @@ use crate::command_memory::{CommandMemory, Cost, too_large};
 use crate::dispatch::Accepted;
 use crate::held_memory::{Held, HeldMemory};
 use crate::pipeline::Pipeline;
+use crate::tracking::Tracking;
 use crate::{Service, Session, Tools, Transport, TransportError, User, blocking};
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Reader, Value};
@@ -56,6 +57,7 @@ impl<'a> Connection<'a> {
     /// Call this when no more input follows. Sending the last replies may take long.
     pub fn free_input(&mut self) {
         self.reader = Reader::default();
+        self.session.tracking = Tracking::default();
         self.held = HeldMemory::default();
         self.running.release();
     }

@@ -83,8 +83,7 @@ fn invalidations_go_to_a_subscriber_until_it_leaves() {
         cache.expect(&format!("CLIENT GETREDIR -> :{id}\nMGET rw/a rw/b -> *2")).await;
         other.ask("SET rw/a 1").await;
         target.receives(&["message __redis__:invalidate rw/a"]).await;
-        drop(target);
-        cache.ask_while("CLIENT LIST", |list| list.contains(&format!("id={id} "))).await;
+        target.gets("QUIT", &["+OK", "closed"]).await;
         other.ask("SET rw/b 1").await;
         cache.receives(&[&format!(">2 tracking-redir-broken :{id}")]).await;
         server.stop().await;
