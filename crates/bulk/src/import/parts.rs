@@ -29,6 +29,9 @@ pub(super) struct Upload {
     length: u64,
     /// The key exists, and must not be changed.
     is_skipped: bool,
+    /// The version and the length of such a hash change between its parts. It needs no condition,
+    /// because a repeated part changes nothing.
+    has_expiring_fields: bool,
     sorter: Option<Sorter>,
     bar: ProgressBar,
 }
@@ -42,7 +45,15 @@ struct Present {
 impl Upload {
     pub(super) fn new(plan: ImportPlan, bar: ProgressBar) -> Upload {
         let if_version = plan.only_absent.then_some(0);
-        Upload { plan, if_version, length: 0, is_skipped: false, sorter: None, bar }
+        Upload {
+            plan,
+            if_version,
+            length: 0,
+            is_skipped: false,
+            has_expiring_fields: false,
+            sorter: None,
+            bar,
+        }
     }
 
     pub(super) async fn add(
@@ -83,8 +94,12 @@ impl Upload {
         let items = items_of(put, part)?;
         let added = items.iter().filter(|item| item.adds_to_length()).count() as u64;
         self.length += added;
+        self.has_expiring_fields |= items.iter().any(Item::has_deadline);
         if !self.is_skipped {
             self.write(put, part, added, count).await?;
+        }
+        if self.has_expiring_fields {
+            self.if_version = None;
         }
         if self.is_skipped && part.is_last {
             count.skipped += 1;
@@ -115,7 +130,7 @@ impl Upload {
             match self.send(put, part).await {
                 Ok(result) if result.status != 412 => {
                     self.if_version = Some(result.version.unwrap_or(0));
-                    count.expired += u64::from(result.expired);
+                    count.expired += u64::from(part.is_last && result.expired);
                     count.written += u64::from(part.is_last && !result.expired);
                     return Ok(());
                 }

@@ -14,7 +14,7 @@ use crate::import::{Import, Kind, Put, describe_key};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::transfer::StreamCursor;
-use flotilla_types::{Key, Space};
+use flotilla_types::{Key, Space, ValueType};
 use indicatif::ProgressBar;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -183,8 +183,24 @@ impl Copier {
         }
         let asked_ms = now_ms();
         let mut incomplete = Vec::new();
+        let mut hashes = Vec::new();
         for (key, value_type) in typed {
-            match self.source.reader(at).first_page(value_type, asked_ms).await? {
+            let mut reader = self.source.reader(at);
+            match reader.first_page(value_type, asked_ms).await? {
+                Err(Miss::Incomplete) => incomplete.push(key),
+                Ok(Entry { content: Content::Items(_, items), expires_at_ms })
+                    if reader.needs_field_deadlines(&items) =>
+                {
+                    reader.ask_field_deadlines(key, &items);
+                    hashes.push((key, items, expires_at_ms));
+                }
+                found => self.store(batch, at, key, found).await?,
+            }
+        }
+        for (key, items, expires_at_ms) in hashes {
+            let items = self.source.reader(at).with_field_deadlines(items).await?;
+            let content = items.map(|items| Content::Items(ValueType::Hash, items));
+            match content.map(|content| Entry { content, expires_at_ms }) {
                 Err(Miss::Incomplete) => incomplete.push(key),
                 found => self.store(batch, at, key, found).await?,
             }
@@ -201,7 +217,12 @@ impl Copier {
     ) -> anyhow::Result<()> {
         let name = (batch.route, key.clone());
         self.left_out.remove(&name);
-        self.special.remove(&name);
+        if found.is_ok() && self.has_expiring_fields(batch.route, key) {
+            // Even if no deadline remains, Redis may report the last expiry later.
+            self.special.insert(name.clone(), Special::SomeFieldsExpire);
+        } else {
+            self.special.remove(&name);
+        }
         batch.pending.remove(key);
         match found {
             Ok(entry) => self.write_entry(batch.route, key, entry).await?,

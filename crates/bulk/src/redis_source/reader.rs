@@ -98,6 +98,8 @@ impl Reader<'_> {
             (None, Value::Null) => Err(Miss::Absent),
             (None, _) => bail!("unexpected reply to GET"),
             (Some(cursor), reply) => match cursor.advance(&reply, FIRST_PAGE_ITEMS, now_ms())? {
+                // The hashes of a batch stay in memory until the deadlines of their fields arrive.
+                (items, None) if hash_bytes(&items) > PAGE_BYTES => Err(Miss::Incomplete),
                 (items, None) => Ok(Content::Items(value_type, items)),
                 (_, Some(_)) => Err(Miss::Incomplete),
             },
@@ -157,12 +159,54 @@ impl Reader<'_> {
                 Value::Error(error) => return Ok(Err(Miss::of(error))),
                 reply => cursor.advance(&reply, count, now_ms())?,
             };
+            let items = if self.needs_field_deadlines(&items) {
+                self.ask_field_deadlines(key, &items);
+                match self.with_field_deadlines(items).await? {
+                    Ok(items) => items,
+                    Err(miss) => return Ok(Err(miss)),
+                }
+            } else {
+                items
+            };
             if let Some(fitting) = (PAGE_BYTES * items.len()).checked_div(spool.add(&items)?) {
                 count = fitting.clamp(1, PAGE_ITEMS_MAX);
             }
             next = rest;
         }
         Ok(Ok(Content::Spooled(spool)))
+    }
+
+    pub(super) fn needs_field_deadlines(&self, items: &[Item]) -> bool {
+        self.abilities.has_field_deadlines && fields(items).next().is_some()
+    }
+
+    pub(super) fn ask_field_deadlines(&mut self, key: &[u8], items: &[Item]) {
+        let count = items.len().to_string();
+        let mut words: Vec<&[u8]> = vec![b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()];
+        words.extend(fields(items).map(|(field, _)| &field[..]));
+        self.queue(&words);
+    }
+
+    /// Drops the fields that have expired since they were read.
+    pub(super) async fn with_field_deadlines(&mut self, items: Vec<Item>) -> Read<Vec<Item>> {
+        let deadlines = match self.redis.reply().await? {
+            Value::Array(deadlines) if deadlines.len() == items.len() => deadlines,
+            Value::Error(error) => return Ok(Err(Miss::of(error))),
+            _ => bail!("unexpected reply to HPEXPIRETIME"),
+        };
+        let mut remaining = Vec::new();
+        for (mut item, deadline) in items.into_iter().zip(deadlines) {
+            match (&mut item, deadline) {
+                (_, Value::Integer(-2)) => continue,
+                (_, Value::Integer(-1)) => {}
+                (Item::Hash { expires_at_ms, .. }, Value::Integer(ms @ 0..)) => {
+                    *expires_at_ms = Some(EXPIRES_AT_MS_MAX.min(ms as u64));
+                }
+                _ => bail!("unexpected reply to HPEXPIRETIME"),
+            }
+            remaining.push(item);
+        }
+        Ok(Ok(remaining))
     }
 
     fn ask_deadline(&mut self, key: &[u8]) {
@@ -200,4 +244,16 @@ impl Miss {
 
 pub(super) fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
+
+/// The fields of a hash, with their values.
+fn fields(items: &[Item]) -> impl Iterator<Item = (&Bytes, &Bytes)> {
+    items.iter().map_while(|item| match item {
+        Item::Hash { field, value, .. } => Some((field, value)),
+        _ => None,
+    })
+}
+
+fn hash_bytes(items: &[Item]) -> usize {
+    fields(items).map(|(field, value)| field.len() + value.len()).sum()
 }

@@ -70,6 +70,7 @@ impl Spool {
                 _ => {}
             }
             self.items += 1;
+            self.expiring_items += u64::from(item.has_deadline());
             json.clear();
             write_items(&mut json, std::slice::from_ref(item));
             bytes += json.len();

@@ -58,6 +58,9 @@ pub struct ImportArgs {
     #[arg(long, value_name = "PASSWORD")]
     #[arg(env = "FLOTILLA_FROM_SENTINEL_PASSWORD", hide_env_values = true)]
     from_sentinel_password: Option<String>,
+    /// With --from: do not copy the libraries of functions.
+    #[arg(long, requires = "from")]
+    skip_functions: bool,
     /// Write to this database, from 0 to 15 [default: the one that each key comes from].
     #[arg(long, value_name = "NUMBER", value_parser = parse_database)]
     db: Option<Space>,

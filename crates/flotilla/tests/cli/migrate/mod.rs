@@ -2,6 +2,8 @@
 
 mod completeness;
 mod connections;
+mod field_deadlines;
+mod functions;
 mod large_keys;
 mod redis_cluster;
 mod relay;

@@ -79,6 +79,7 @@ impl Migration<'_> {
         self.copy_changed(&changes.take().await, changes, spinner).await?;
         spinner.set_message("comparing streams");
         self.copier.copy_streams().await?;
+        self.copy_libraries().await?;
         self.copier.flush().await?;
         let counts = self.count_in_redis().await?;
         let late = changes.take().await;

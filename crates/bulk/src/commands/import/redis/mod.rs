@@ -3,13 +3,14 @@
 //! Success means that everything has arrived. In doubt, the import fails (decision 78).
 
 mod follow;
+mod libraries;
 mod options;
 
 use super::{ImportArgs, progress_bar};
 use crate::CommandError;
 use crate::import::{Import, ImportCount};
 use crate::output::warn;
-use crate::redis_source::{Activity, Copier, Mode, Route, Source};
+use crate::redis_source::{Activity, Copier, Libraries, Mode, Route, Source};
 use crate::resume::interruption;
 use crate::scan::{Scan, ScanRequest};
 use anyhow::{Context, anyhow, bail, ensure};
@@ -26,6 +27,8 @@ struct Migration<'a> {
     args: &'a ImportArgs,
     copier: Copier,
     at_start: Activity,
+    /// As they were last copied.
+    libraries: Libraries,
     /// The databases that have had keys since the start.
     routes: BTreeSet<Route>,
     /// Those that the cluster does not have.
@@ -42,6 +45,7 @@ pub(super) async fn run(args: &ImportArgs, url: &str) -> Result<(), CommandError
         args,
         at_start: source.activity().await?,
         copier: Copier::new(source, Import::new(args.plan(), 0)),
+        libraries: Libraries::new(),
         routes: BTreeSet::new(),
         other_databases: BTreeSet::new(),
     };
@@ -58,6 +62,7 @@ impl Migration<'_> {
         } else {
             let copy = async {
                 self.copy_all(&interruption).await?;
+                self.copy_libraries().await?;
                 self.check_source().await
             };
             copy.await.context("the copy is incomplete; the keys written so far are kept")?;
@@ -107,6 +112,7 @@ impl Migration<'_> {
     }
 
     async fn copy_all(&mut self, interruption: &Notify) -> anyhow::Result<()> {
+        self.copy_libraries().await?;
         let bar = progress_bar("copying", Some(self.find_databases().await?), 0);
         bar.enable_steady_tick(TICK_INTERVAL);
         self.copier.import.show_large_keys_on(&bar);
