@@ -377,12 +377,14 @@ impl Put<'_> {
             return Err(bad("a put has either a value, or type and items"));
         };
         let is_append = self.append.unwrap_or(false);
-        if is_append && self.if_version.is_none() {
+        let value_type = parse_collection_type(&name).map_err(bad)?;
+        // The version of a hash changes whenever a field expires, and a field cannot be doubled.
+        if is_append && self.if_version.is_none() && value_type != ValueType::Hash {
             return Err(bad("append needs if_version, so that a retry cannot add items twice"));
         }
         Ok(CollectionPut {
             key: key_of(space, required("key", self.key, self.key_b64)?)?,
-            value_type: parse_collection_type(&name).map_err(bad)?,
+            value_type,
             items_json: items.get().to_owned(),
             is_append,
             if_version: self.if_version,

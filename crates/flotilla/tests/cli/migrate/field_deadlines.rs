@@ -5,6 +5,8 @@ use super::source::{Source, free_address};
 use super::{assert_outcome, import, interrupt};
 use crate::cluster::TestCluster;
 use crate::redis::Redis;
+use flotilla_api::redis::Value;
+use serde_json::json;
 
 fn valkey(cluster: &TestCluster) -> Source {
     Source::start_at(cluster, free_address(), "valkey-server")
@@ -32,11 +34,12 @@ fn deadlines_of_small_and_large_hashes_are_copied() {
         source.redis.commit((0..fields).step_by(2).map(expire));
     }
     assert_outcome(import(&cluster, &source.url()), 0, "");
-    source.assert_copied(&cluster);
+
     let all: String = (0..1_500).map(|field| format!(" {field}")).collect();
     for key in ["small", "large"] {
         assert_same_reply(&mut source, &cluster, &format!("HPEXPIRETIME {key} FIELDS 1500{all}"));
     }
+    source.assert_copied(&cluster);
 }
 
 #[test]
@@ -66,4 +69,18 @@ fn deadline_that_cannot_be_read_is_a_failure() {
     source.redis.run("HSETEX key EX 1000 FIELDS 1 field value");
     assert_outcome(interrupt(follower), 1, "refuses HPEXPIRETIME");
     assert_outcome(import(&cluster, &url), 1, "refuses HPEXPIRETIME");
+}
+
+#[test]
+fn hash_may_vanish_between_the_parts_of_a_file() {
+    let cluster = TestCluster::small();
+    let lines = [1_u64, 4102444800123, 2].into_iter().zip(1..).map(|(deadline, part)| {
+        let items = json!([{"field": format!("f{part}"), "value": "v", "expires_at_ms": deadline}]);
+        let line = json!({"key":"h", "type":"hash", "part":part, "more":part < 3, "items":items});
+        format!("{line}\n")
+    });
+    std::fs::write(cluster.path("file"), String::from_iter(lines)).expect("written");
+    cluster.succeed(&["import", "file"]);
+    let deadlines = Redis::at(cluster.redis_address()).run("HPEXPIRETIME h FIELDS 3 f1 f2 f3");
+    assert_eq!(deadlines, Value::Array([-2, 4102444800123, -2].map(Value::Integer).into()));
 }
