@@ -3,6 +3,7 @@
 //! `commands.txt` describes the commands of all families. A test checks it against the table of
 //! commands.
 
+mod events;
 mod grammar;
 mod pipelines;
 mod replies;
@@ -10,6 +11,7 @@ mod replies;
 use crate::options::RunContext;
 use crate::report::Report;
 use anyhow::{Context, bail};
+use events::Events;
 use flotilla_client::{Connection, encode_command};
 use flotilla_local_cluster::cluster::{Cluster, START_TIME_MAX, redis_specs};
 use flotilla_local_cluster::polling::wait_for;
@@ -24,6 +26,13 @@ const RULES: &str = include_str!("commands.txt");
 const ROUNDS_PER_START: usize = 100;
 const REPLY_TIME_MAX: Duration = Duration::from_secs(60);
 
+/// With keyspace events, some commands take another path, so the replies are compared again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Replies,
+    Events,
+}
+
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
     let specs = redis_specs(&context.directory, context.options.nodes)?;
     let mut cluster = Cluster::start(&context.binary, specs).await?;
@@ -35,7 +44,8 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     command.args(["--hz", "500"]).env("LC_ALL", "C");
     let mut valkey = spawn_bound(command.current_dir(&context.directory).stdout(Stdio::null()))
         .context("starting valkey-server")?;
-    report.case("replies", compare(ours, theirs, context).await);
+    report.case("replies", compare(ours, theirs, Scope::Replies, context).await);
+    report.case("events", compare(ours, theirs, Scope::Events, context).await);
     valkey.kill()?;
     valkey.wait()?;
     report.add_faults(cluster.stop());
@@ -45,10 +55,15 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
 async fn compare(
     ours: SocketAddr,
     theirs: SocketAddr,
+    scope: Scope,
     context: &RunContext,
 ) -> anyhow::Result<String> {
     wait_for("valkey-server", START_TIME_MAX, async || Connection::open(theirs).await.is_ok())
         .await?;
+    let mut events = match scope {
+        Scope::Replies => None,
+        Scope::Events => Some(Events::subscribe(ours, theirs).await?),
+    };
     let mut ours = Connection::open(ours).await?;
     let mut theirs = Connection::open(theirs).await?;
     let seed = context.options.seed;
@@ -77,6 +92,12 @@ async fn compare(
                 bail!("seed {seed}, round {round}: {difference}\n  after {earlier:?}");
             }
         }
+        if let Some(events) = &mut events {
+            events
+                .compare(&commands)
+                .await
+                .with_context(|| format!("seed {seed}, round {round}"))?;
+        }
         count += commands.len();
         errors += our_replies.iter().filter(|reply| reply.starts_with(b"-")).count();
     }
@@ -101,7 +122,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Their replies describe the storage or are random, or Valkey lacks them.
-    const SKIPPED: &[&str] = &["object", "memory", "randomkey", "xrestore"];
+    const SKIPPED: &[&str] = &["object", "memory", "randomkey", "xrestore", "hpurge"];
 
     #[test]
     fn rules_cover_all_commands_on_data() {

@@ -44,10 +44,12 @@ impl Rule {
                 Rule::Unordered { width: 1 }
             }
             "hgetall" => Rule::Unordered { width: 2 },
+            "hscan" if has("novalues") => Rule::Scan { width: 1 },
             "scan" | "sscan" => Rule::Scan { width: 1 },
             "hscan" | "zscan" => Rule::Scan { width: 2 },
             "hello" | "spop" | "srandmember" | "hrandfield" | "zrandmember" => Rule::Shape,
             "ttl" | "pttl" | "expiretime" | "pexpiretime" => Rule::Times,
+            "httl" | "hpttl" | "hexpiretime" | "hpexpiretime" => Rule::Times,
             "xadd" if has("*") => Rule::Shape,
             "function" if has("list") => Rule::Libraries,
             "xinfo" => Rule::StreamInfo,
