@@ -123,6 +123,7 @@ impl Session<'_> {
     fn check_format_level(&self, command: &Command, parsed: &Parsed) -> Result<(), Value> {
         let feature = match parsed {
             _ if command.has(Flags::FUNCTIONS) => Feature::Functions,
+            Parsed::NeedsExecutor if command.has(Flags::COMPARES) => Feature::Functions,
             Parsed::NeedsExecutor | Parsed::ScriptCache(_) | Parsed::PubSub(_) => Feature::Calls,
             Parsed::Connection(ConnectionCommand::Select(database)) if !database.is_default() => {
                 Feature::Spaces

@@ -10,7 +10,7 @@ use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{
     CallRequest, ClientCommand, Command, ConnectionCommand, Invocation, Limits, SubscriptionKind,
 };
-use flotilla_types::{Space, Timestamp};
+use flotilla_types::{Feature, Space, Timestamp};
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
@@ -123,7 +123,8 @@ impl<'a> Session<'a> {
                 if let Some(name) = name {
                     self.tools.run_client(ClientCommand::SetName(name));
                 }
-                return Ok(hello(self.protocol, self.tools.run_client(ClientCommand::Id)));
+                let id = self.tools.run_client(ClientCommand::Id);
+                return Ok(hello(self.protocol, id, self.service.redis_version()));
             }
             ConnectionCommand::Auth(credentials) => self.user.log_in(&credentials)?,
             ConnectionCommand::Select(database) => self.database = database,
@@ -184,10 +185,17 @@ impl<'a> Session<'a> {
     }
 }
 
-fn hello(protocol: Protocol, id: Value) -> Value {
+impl Service {
+    /// Clients must not choose the commands of 7.4 before an upgrade has finished.
+    pub fn redis_version(&self) -> &'static str {
+        if self.node.allows(Feature::Functions) { REDIS_VERSION } else { "7.2.0" }
+    }
+}
+
+fn hello(protocol: Protocol, id: Value, version: &str) -> Value {
     Value::Map(vec![
         ("server", Value::bulk("redis")),
-        ("version", Value::bulk(REDIS_VERSION)),
+        ("version", Value::bulk(version)),
         ("proto", Value::Integer(protocol as i64)),
         ("id", id),
         ("mode", Value::bulk("standalone")),
@@ -202,7 +210,7 @@ mod tests {
 
     #[test]
     fn hello_has_the_fields_of_redis() {
-        let Value::Map(fields) = hello(Protocol::Resp3, Value::Integer(1)) else {
+        let Value::Map(fields) = hello(Protocol::Resp3, Value::Integer(1), REDIS_VERSION) else {
             panic!("HELLO returns a map")
         };
         let names: Vec<&str> = fields.iter().map(|(name, _)| *name).collect();

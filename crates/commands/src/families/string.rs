@@ -4,19 +4,20 @@ use super::expiry::Unit::{Millis, Seconds};
 use super::expiry::{Unit, persist, set_deadline};
 use crate::Parsed::SetIfAbsent;
 use crate::arguments::{Arguments, ParseResult, integer, is, plan, syntax_error};
+use crate::events::EventRule;
 use crate::plan::refusal_reply;
 use crate::table::{ALL, ONE, PAIRS, commands};
 use crate::{Context, Parsed, Shape, Stop};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_types::Operation::{Get, Head, Write};
-use flotilla_types::{Change, Condition, Edit, Key, Mutation, Operation, WriteRefusal};
+use flotilla_types::{Change, Condition, Edit, Feature, Key, Mutation, Operation, WriteRefusal};
 
 commands! {
     "string" {
         "get", 2, ONE, [READ_ONLY, FAST], "key",
             "Returns the value", Parse(|a| a.each(Get, Shape::Value));
-        "set", -3, ONE, [WRITE, DENY_OOM],
+        "set", -3, ONE, [WRITE, DENY_OOM, COMPARES],
             "key value [NX|XX|IFEQ old] [GET] [EX|PX|EXAT|PXAT time|KEEPTTL]",
             "Sets the value", Both(set, set_in_call);
         "setnx", 3, ONE, [WRITE, DENY_OOM, FAST], "key value",
@@ -30,8 +31,9 @@ commands! {
         "getdel", 2, ONE, [WRITE, FAST], "key",
             "Deletes the key and returns its value",
             Parse(|a| get_then(delete(a.key()?)));
-        "delifeq", 3, ONE, [WRITE, FAST], "key value",
-            "Deletes the key if it has this value", Run(delete_if_equal);
+        "delifeq", 3, ONE, [WRITE, FAST, COMPARES], "key value",
+            "Deletes the key if it has this value", Run(delete_if_equal),
+            event: EventRule::Generic("del");
         "getex", -2, ONE, [WRITE, FAST], "key [EX|PX|EXAT|PXAT time|PERSIST]",
             "Returns the value and changes the time to live", Parse(getex);
         "mget", -2, ALL, [READ_ONLY, FAST], "key...",
@@ -144,7 +146,7 @@ fn set_in_call(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
         unreachable!("a put is a plan")
     };
     if let Some(expected) = expected {
-        match cx.string(&arguments.key()?)? {
+        match compared_value(cx, &arguments.key()?)? {
             Some(old) if old == expected => {}
             Some(old) if returns_old => return Ok(Value::Bulk(old)),
             _ => return Ok(Value::Null),
@@ -155,11 +157,20 @@ fn set_in_call(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
 
 fn delete_if_equal(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let key = arguments.key()?;
-    let is_equal = cx.string(&key)?.is_some_and(|value| value == arguments.words[1]);
+    let is_equal = compared_value(cx, &key)?.is_some_and(|value| value == arguments.words[1]);
     if is_equal {
         cx.delete(&key)?;
     }
     Ok(Value::Integer(is_equal.into()))
+}
+
+/// A script must not work or fail by the release of its key's leader. Outside of scripts, the
+/// client's node has checked that.
+fn compared_value(cx: &mut Context, key: &Key) -> Result<Option<Bytes>, Stop> {
+    if cx.is_nested() && !cx.allows(Feature::Functions) {
+        return Err(Stop::error(Feature::Functions.refusal("this command")));
+    }
+    cx.string(key)
 }
 
 fn setnx(arguments: &Arguments) -> ParseResult {

@@ -66,6 +66,8 @@ bitflags::bitflags! {
         const SCRIPTING = 1 << 29;
         /// It runs or manages functions.
         const FUNCTIONS = 1 << 33;
+        /// If it needs an executor, it compares a value, which release 0.3 cannot do.
+        const COMPARES = 1 << 34;
         /// It runs the script or function in its first argument.
         const RUNS_SCRIPT = 1 << 30;
         /// It names its script by the SHA-1 instead of bringing the text.

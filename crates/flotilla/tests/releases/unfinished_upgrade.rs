@@ -1,8 +1,11 @@
-//! The HTTP API refuses new formats while a cluster can return to release 0.2.0.
+//! Both APIs refuse new formats while a cluster can return to release 0.2.0.
 
+use super::collections::start_with;
 use super::content::{Content, Preserved};
-use super::{RELEASE_02, current_binary};
+use super::{RELEASE_02, RELEASE_03, current_binary};
 use crate::cluster::TestCluster;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 
 const STRING_AND_LIST: &str = r#"{"ops": [
     {"put": {"key": "string", "value": "a"}},
@@ -42,4 +45,32 @@ fn databases_and_collections_get_upgrade_unfinished_until_the_upgrade_ends() {
         cluster.ask(line, "", body.as_bytes());
     }
     assert_eq!(cluster.json("/v1/kv/list")["length"], 1);
+}
+
+#[test]
+fn redis_7_4_is_announced_and_accepted_only_after_the_upgrade() {
+    let mut cluster = TestCluster::unpack(RELEASE_03, "one-killed");
+    let mut redis = start_with(&mut cluster, current_binary());
+    for (version, is_refused) in [("7.2.0", true), ("7.4.0", false)] {
+        if !is_refused {
+            cluster.finish_upgrade();
+        }
+        for line in ["HELLO 2", "INFO server"] {
+            assert!(format!("{:?}", redis.run(line)).contains(version), "{line}");
+        }
+        let address = cluster.spec(0).resp.expect("a Redis port");
+        let mut stream = BufReader::new(TcpStream::connect(address).expect("a connection"));
+        for line in [
+            "SET k b IFEQ a",
+            "DELIFEQ k a",
+            "EVAL \"redis.call('DELIFEQ', 'k', 'a')\" 0",
+            "FUNCTION FLUSH",
+            "CLIENT KILL MAXAGE 86400",
+        ] {
+            writeln!(stream.get_mut(), "{line}").expect("sent");
+            let mut reply = String::new();
+            stream.read_line(&mut reply).expect("a reply");
+            assert_eq!(reply.contains("finish-upgrade"), is_refused, "{line}: {reply}");
+        }
+    }
 }

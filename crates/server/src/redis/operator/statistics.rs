@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Command, SubscriptionKind};
 use flotilla_protocol::counts::DatabaseCounts;
-use flotilla_redis::{REDIS_VERSION, TrackingCounts};
+use flotilla_redis::TrackingCounts;
 use std::cell::Cell;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -102,8 +102,9 @@ fn identity(server: &RedisServer) -> String {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
     let uptime = server.shared.since.elapsed().as_secs();
     let days = uptime / 86_400;
+    let redis_version = server.service.redis_version();
     format!(
-        "redis_version:{REDIS_VERSION} flotilla_version:{version} redis_mode:standalone os:{os} \
+        "redis_version:{redis_version} flotilla_version:{version} redis_mode:standalone os:{os} \
          arch_bits:{bits} process_id:{process} run_id:{run_id} tcp_port:{port} \
          server_time_usec:{now} uptime_in_seconds:{uptime} uptime_in_days:{days}"
     )
