@@ -83,9 +83,11 @@ fn exports_and_backups_keep_libraries_with_their_owners() {
     source.succeed(&["import", "export", "--only-absent"]);
     assert_eq!(redis.run("FCALL f 0"), Value::Integer(3));
 
-    for (name, code, named) in
-        [("other", &*library(1), "differs"), ("l", "#!lua name=l\nx", "compiling")]
-    {
+    for (name, code, named) in [
+        ("other", &*library(1), "differs"),
+        ("m", &library(1).replace("=l", "=m"), "in another library"),
+        ("l", "#!lua name=l\nx", "compiling"),
+    ] {
         let line = json!({"library": name, "code": code}).to_string();
         std::fs::write(source.path(name), line).expect("written");
         let (code, _, error) = source.run(&["import", name]);
@@ -114,7 +116,9 @@ fn confined_user_reaches_only_its_own_libraries_over_http() {
         assert_eq!(send(&cluster, token, method.clone(), path, body), status, "{method} {path}");
     }
     let strict = TestCluster::start_with(1, &["--shards", "2", "--scripts", "admin"]);
-    assert_eq!(send(&strict, &create_user(&strict, "shop"), Method::PUT, "l", code), 403);
+    let token = create_user(&strict, "shop");
+    assert_eq!(send(&strict, &token, Method::PUT, "l", code), 403);
+    assert_eq!(send(&strict, &token, Method::DELETE, "l", ""), 403);
 }
 
 #[test]

@@ -117,6 +117,10 @@ pub(super) async fn put(
 /// `DELETE /v1/functions/{library}`
 pub(super) async fn delete(request: &HttpRequest<'_>, path: &str) -> Result<Response, Problem> {
     let (name, owner) = parse_path(path)?;
+    // Even with `--scripts off`, an administrator can clean up.
+    if !caller_of(request)?.rights.is_admin {
+        check_scripts(request)?;
+    }
     let words = vec!["FUNCTION".into(), "DELETE".into(), name.clone().into()];
     change(request, &name, owner, words).await
 }
@@ -155,6 +159,10 @@ async fn change(
                 _ if detail == NOT_FOUND || code == "NOPERM" => not_found(),
                 Some(ErrorKind::Limit) => Problem::new(ErrorCode::TooLarge, detail),
                 Some(ErrorKind::Damaged) => damaged(),
+                _ if detail.ends_with("already exists") => {
+                    let advice = "in another library: delete or replace that one first";
+                    Problem::new(ErrorCode::BadBody, format!("{detail} {advice}"))
+                }
                 _ => Problem::new(ErrorCode::BadBody, detail),
             })
         }
@@ -168,7 +176,7 @@ fn check_scripts(request: &HttpRequest<'_>) -> Result<(), Problem> {
     let detail = match request.server.options.scripts {
         Scripts::All => return Ok(()),
         Scripts::Admin if caller_of(request)?.rights.is_admin => return Ok(()),
-        Scripts::Admin => "only administrators may load functions here (--scripts admin)",
+        Scripts::Admin => "only administrators may change functions here (--scripts admin)",
         Scripts::Off => "functions are switched off here (--scripts off)",
     };
     Err(Problem::new(ErrorCode::Forbidden, detail))

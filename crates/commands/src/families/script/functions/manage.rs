@@ -9,6 +9,7 @@ use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Value};
 use flotilla_lua::{FUNCTION_FLAGS, library_name};
 use flotilla_types::Key;
+use std::collections::BTreeSet;
 
 pub(super) fn load(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let (code, options) = arguments.words.split_last().expect("the arity is checked");
@@ -157,14 +158,19 @@ fn open_visible(cx: &mut Context) -> Result<Vec<Catalog>, Stop> {
     Owner::visible_to(cx.caller()).into_iter().map(|owner| Catalog::open(cx, owner)).collect()
 }
 
-/// A user's library hides a shared one with the same name.
+/// A user's library hides a shared one with the same name, if it has all its functions.
 fn unhidden(catalogs: &[Catalog]) -> Vec<(&Owner, &Library)> {
     let mut libraries = Vec::new();
     for catalog in catalogs {
         libraries.extend(catalog.libraries().iter().map(|library| (catalog.owner(), library)));
     }
     libraries.sort_by_key(|&(_, library)| &library.name);
-    libraries.dedup_by_key(|&mut (_, library)| &library.name);
+    let names = |library: &Library| -> BTreeSet<String> {
+        library.functions.iter().map(|function| function.name.to_ascii_lowercase()).collect()
+    };
+    libraries.dedup_by(|(_, shared), (_, own)| {
+        shared.name == own.name && names(shared).is_subset(&names(own))
+    });
     libraries
 }
 

@@ -43,6 +43,8 @@ fn confined_user_provides_no_code_to_others() {
         load(&mut store, "", "return 7");
         assert_eq!(call(&mut store), "7");
         assert!(!send(&mut store, "FUNCTION LIST", "WITHCODE").contains("secret"));
+        send(&mut store, "FUNCTION LOAD REPLACE", library("", "").replace("'f'", "'g'"));
+        assert!(send(&mut store, "FUNCTION LIST", "WITHCODE").contains("secret"), "f is callable");
     }
     store.caller = user("reader", "", &[]);
     assert!(send(&mut store, "FUNCTION LOAD", library("", "")).starts_with("-NOPERM"));
