@@ -84,6 +84,9 @@ impl Context<'_> {
             }
             // No replica has the writes of a running script.
             Parsed::Server(ServerCommand::Wait) if self.is_nested() => Ok(Value::Integer(0)),
+            Parsed::Server(ServerCommand::WaitForSync) if self.is_nested() => {
+                Ok(Value::Array(vec![Value::Integer(0); 2]))
+            }
             // The connection runs it too, and has the real reply.
             Parsed::Connection(ConnectionCommand::Hello { protocol, .. }) if !self.is_nested() => {
                 self.protocol = protocol.unwrap_or(self.protocol);

@@ -13,7 +13,7 @@ commands! {
         "wait", 3, NONE, [], "replicas timeout",
             "Returns at once: acknowledged writes are on a majority",
             Parse(|a| wait(a, ServerCommand::Wait));
-        "waitaof", 4, NONE, [NO_SCRIPT], "local replicas timeout",
+        "waitaof", 4, NONE, [], "local replicas timeout",
             "Returns at once: acknowledged writes are synced on a majority",
             Parse(wait_for_sync);
     }
