@@ -56,7 +56,11 @@ mod tests {
             Route::Scan => Route::DeleteRange,
             Route::DeleteRange => Route::Batch,
             Route::Batch => Route::Transaction,
-            Route::Transaction => Route::Watch,
+            Route::Transaction => Route::Libraries,
+            Route::Libraries => Route::LibraryGet("x"),
+            Route::LibraryGet(_) => Route::LibraryPut("x"),
+            Route::LibraryPut(_) => Route::LibraryDelete("x"),
+            Route::LibraryDelete(_) => Route::Watch,
             Route::Watch => Route::Backup,
             Route::Backup => Route::BackupRecord,
             Route::BackupRecord => Route::Restore,
@@ -103,6 +107,7 @@ mod tests {
                 .replace("{key}", "x")
                 .replace("{name}", "x")
                 .replace("{shard}", "x")
+                .replace("{library}", "x")
                 .replace("{user}", "x");
             let methods: BTreeSet<&str> =
                 METHODS.into_iter().filter(|method| item.get(method).is_some()).collect();
@@ -150,6 +155,7 @@ mod tests {
                 .replace("{key}", "x")
                 .replace("{name}", "x")
                 .replace("{shard}", "x")
+                .replace("{library}", "x")
                 .replace("{user}", "x");
             for method in METHODS {
                 let Some(operation) = item.get(method) else { continue };
