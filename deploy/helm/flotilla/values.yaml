@@ -68,6 +68,24 @@ metrics:
     interval: 5s
     labels: {}
 
+# A continuous backup runs if one of the first two values is set.
+backup:
+  # s3://BUCKET/PREFIX
+  s3Url: ""
+  # A PersistentVolumeClaim that outlives the cluster.
+  existingClaim: ""
+  # With "", nothing is deleted.
+  keep: 14d
+  # A Secret with the AWS_* variables.
+  envSecret: ""
+  # For web identity, in place of keys.
+  serviceAccountName: ""
+  # More flags of `flotilla backup --follow`, such as [--interval=1m].
+  extraArgs: []
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+    limits: {memory: 512Mi}
+
 # More flags of `flotilla serve`, such as [--log-format=json].
 extraArgs: []
 podAnnotations: {}

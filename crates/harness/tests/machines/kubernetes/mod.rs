@@ -4,6 +4,7 @@
 mod api_server;
 mod pods;
 
+use crate::names::with_names;
 use crate::{DEPLOY, Machines, read};
 use api_server::ApiServer;
 use pods::{POD, decode};
@@ -192,6 +193,29 @@ fn pods_of_the_manifest_form_one_cluster() {
     fs::write(machines.directory(1).join("pod"), without_secret).expect("written");
     machines.start_pod(1);
     machines.repeat(1, "cat output", "has restarted");
+}
+
+#[test]
+#[ignore = "needs root, iproute2, openssl, Helm, Kubernetes and etcd"]
+fn backup_pod_of_the_chart_stores_restore_points() {
+    let api = ApiServer::start();
+    let mut machines = install(&api, "--set backup.existingClaim=backups,shards=1");
+    for pod in 0..3 {
+        machines.start_pod(pod);
+    }
+    let backup = api.get("deployment/kv-flotilla-backup");
+    api.assert_admits(&backup["spec"]);
+    machines.prepare_pod(CLIENT, &api, &backup);
+    machines.wait_for_failover();
+    machines.output(0, "flotilla put k kept");
+    let (process, _) = machines.run(CLIENT, &with_names(POD));
+    machines.processes.push(process);
+    machines.repeat(CLIENT, "flotilla restore backups/archive --dry-run --json", r#""keys":1"#);
+
+    let to_s3 = "--set backup.s3Url=s3://bucket/kv,backup.envSecret=s3";
+    api.assert_refuses(&helm("upgrade --reuse-values", to_s3), "two targets");
+    api.run(&helm("upgrade", to_s3));
+    api.assert_admits(&api.get("deployment/kv-flotilla-backup")["spec"]);
 }
 
 fn create_token(machines: &Machines, line: &str, prefix: &str) -> String {
