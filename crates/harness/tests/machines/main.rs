@@ -6,6 +6,7 @@ mod docker;
 mod kubernetes;
 mod name_server;
 mod names;
+mod units;
 
 use flotilla_api::Token;
 use flotilla_client::{Authorities, Client, Endpoint, Method, Request};
