@@ -113,18 +113,24 @@ fn node_with_another_secret_is_refused_and_prevents_a_new_cluster() {
 }
 
 #[test]
-fn first_users_have_the_rights_of_their_roles_after_a_crash() {
+fn first_users_keep_their_roles_and_only_a_new_cluster_needs_their_files() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let [mut node] = specs(dir.path());
     drop(start_ready(&node));
     node.flags.pop().expect("--first-users");
-    let _process = start_ready(&node);
+    node.flags.push("--first-users=admin:admin:@deleted-file".into());
+    let process = start_ready(&node);
     let paths = ["/metrics", "/v1/kv/absent", "/v1/users"];
     let statuses = |user| paths.map(|path| status_of(&node, user, Method::GET, path));
     assert_eq!(statuses("admin"), [200, 404, 200]);
     assert_eq!(statuses("data"), [200, 404, 403]);
     assert_eq!(statuses("metrics"), [200, 403, 403]);
     assert_eq!(statuses("unknown"), [401, 401, 401]);
+
+    drop(process);
+    wipe(&node);
+    assert_eq!(exit_code(&mut start(&node)), Some(2));
+    assert!(node.output_tail().contains("entry 1: cannot read"), "{}", node.output_tail());
 }
 
 #[test]

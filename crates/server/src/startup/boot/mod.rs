@@ -23,6 +23,7 @@ use flotilla_storage::log::{ClosedLog, RaftLog, Recovered};
 use flotilla_storage::store::{EngineStore, RecentStore, StoreError};
 use flotilla_types::{ClusterId, NodeId, Rng};
 use inspection::Inspection;
+use std::collections::BTreeMap;
 use storage::{open_log, open_store, purge_left_out, write};
 use tokio::net::TcpListener;
 
@@ -58,6 +59,8 @@ pub(crate) async fn start_up(
         creates = !seeds.have_cluster(&profile.http, progress).await;
     }
     let is_new_cluster = creates && inspection.member.is_none() && !data_dir.store().exists();
+    let first_users =
+        if is_new_cluster { config.first_users.for_new_cluster()? } else { BTreeMap::new() };
 
     let read = accept(inspection, config, data_dir, progress).await?;
     if is_new_cluster {
@@ -73,8 +76,8 @@ pub(crate) async fn start_up(
     profile.data_format = data_dir.format();
     let (mut log, mut recovered) = open_log(read, &config.limits, data_dir, progress).await?;
     let options = boot_options(config, creates, profile, rng);
-    let mut boot = Boot::new(options, recovered, data_dir.store().exists())
-        .with_first_users(config.first_users.clone());
+    let mut boot =
+        Boot::new(options, recovered, data_dir.store().exists()).with_first_users(first_users);
     let mut store = None;
     let mut is_store_intact = true;
     let data = loop {
