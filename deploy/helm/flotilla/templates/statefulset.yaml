@@ -4,9 +4,12 @@
 {{- $scheme := include "flotilla.scheme" . | upper }}
 {{- $whenUneven := dict "preferred" "ScheduleAnyway" "required" "DoNotSchedule" }}
 {{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 }}
-{{- if and (lt (int .Values.size) (int $current)) (not .Values.allowShrink) }}
-{{- $advice := "first run `flotilla cluster remove` for them, then set allowShrink=true" }}
-{{- fail (printf "size %v would delete some of the %v pods: %s" .Values.size $current $advice) }}
+{{- /* After `helm uninstall`, only the volumes show the size. */}}
+{{- $nextPod := printf "%s-%d" $name (int .Values.size) }}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s" $nextPod) }}
+{{- if and (or $claim (lt (int .Values.size) (int $current))) (not .Values.allowShrink) }}
+{{- $advice := "raise it, or run `flotilla cluster remove` first and set allowShrink=true" }}
+{{- fail (printf "size %v leaves out the data of %s: %s" .Values.size $nextPod $advice) }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet

@@ -79,7 +79,7 @@ impl ApiServer {
         self.run("kubectl create --dry-run=server -f pod.json");
     }
 
-    fn write(&self, file: &str, text: &str) {
+    pub(super) fn write(&self, file: &str, text: &str) {
         fs::write(self.0.directory(0).join(file), text).expect("written");
     }
 }

@@ -8,7 +8,7 @@ use crate::names::with_names;
 use crate::{DEPLOY, Machines, read};
 use api_server::ApiServer;
 use pods::{POD, decode};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::fs;
 
 const NODES: &str = "statefulset/kv-flotilla";
@@ -150,6 +150,17 @@ fn upgrades_of_the_chart_keep_secrets_and_pods() {
         api.assert_admits(&api.get(NODES)["spec"]);
         assert_eq!(data("app"), app, "{flags}");
     }
+
+    api.run("helm uninstall kv");
+    let claim = json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolumeClaim",
+        "metadata": {"name": "data-kv-flotilla-3"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
+    });
+    api.write("claim.json", &claim.to_string());
+    api.run("kubectl create -f claim.json");
+    api.assert_refuses(&helm("install", ""), "leaves out the data of kv-flotilla-3");
 }
 
 #[test]
