@@ -4,7 +4,7 @@ use super::{ImportCount, ImportPlan, Kind, Put, delivery};
 use anyhow::anyhow;
 use flotilla_api::http::PutOp;
 use flotilla_client::{Client, ClientError, Request, Response, Retry, is_temporary};
-use flotilla_types::{Outcome, Space};
+use flotilla_types::{Key, Outcome, Space};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +20,7 @@ pub(super) struct BatchResult {
     pub(super) expired: bool,
     pub(super) version: Option<u64>,
     detail: Option<String>,
+    outcome: Option<String>,
 }
 
 impl BatchResult {
@@ -111,7 +112,11 @@ impl ImportPlan {
         }
         body.extend_from_slice(b"]}\n");
         let batch = delivery::batch_request().in_database(space).body(body);
+        let key_of = |put: &PutOp<'_>| Key::in_space(space, put.key.to_vec()).ok();
         let response = self.deliver(&batch).await.map_err(|error| {
+            if error.outcome() == Outcome::Unknown {
+                self.deliveries.in_doubt().extend(puts.iter().filter_map(key_of));
+            }
             if error.is_temporary() {
                 BatchError::Temporary(error.into())
             } else {
@@ -126,6 +131,11 @@ impl ImportPlan {
                 response.results.len(),
                 puts.len()
             )));
+        }
+        for (put, result) in puts.iter().zip(&response.results) {
+            if result.outcome.as_deref() == Some("unknown") {
+                self.deliveries.in_doubt().extend(key_of(put));
+            }
         }
         Ok(response.results)
     }

@@ -5,7 +5,8 @@
 
 use flotilla_api::ErrorCode;
 use flotilla_client::{Client, ClientError, Endpoint, Method, Request, Response};
-use std::collections::BTreeMap;
+use flotilla_types::Key;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -15,9 +16,13 @@ const WAITS: [Duration; 3] =
 /// The body may have caused a `100 Continue` that follows it within this time.
 const ECHO_TIME: Duration = Duration::from_secs(1);
 
-/// How each endpoint takes batches, as far as it is known. Clones share their knowledge.
+/// What is known about the batches so far. Clones share their knowledge.
 #[derive(Clone, Debug, Default)]
-pub struct Deliveries(Arc<Mutex<BTreeMap<String, Delivery>>>);
+pub struct Deliveries {
+    /// How each endpoint takes batches.
+    known: Arc<Mutex<BTreeMap<String, Delivery>>>,
+    in_doubt: Arc<Mutex<BTreeSet<Key>>>,
+}
 
 #[derive(Clone, Copy, Debug)]
 enum Delivery {
@@ -51,8 +56,13 @@ impl Deliveries {
         client.send(&batch).await?.into_success()
     }
 
+    /// The keys of writes with an unknown outcome, which may still take effect.
+    pub(super) fn in_doubt(&self) -> MutexGuard<'_, BTreeSet<Key>> {
+        self.in_doubt.lock().expect("no holder panics")
+    }
+
     fn known(&self) -> MutexGuard<'_, BTreeMap<String, Delivery>> {
-        self.0.lock().expect("no holder panics")
+        self.known.lock().expect("no holder panics")
     }
 }
 

@@ -19,7 +19,7 @@ use anyhow::Context;
 use flotilla_api::http::{Content, PutOp};
 use flotilla_api::printable::escape;
 use flotilla_client::{Authorities, Endpoint};
-use flotilla_types::Space;
+use flotilla_types::{Key, Space};
 use indicatif::ProgressBar;
 use parts::Upload;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -251,6 +251,11 @@ impl Import {
             .iter()
             .flat_map(|lane| [lane.in_flight_from, lane.pending.first().map(|put| put.offset)]);
         unacknowledged.flatten().min().unwrap_or(self.end_offset)
+    }
+
+    /// The keys for which an abandoned attempt may overwrite a later write.
+    pub fn keys_in_doubt(&self) -> Vec<Key> {
+        self.plan.deliveries.in_doubt().iter().cloned().collect()
     }
 
     pub fn count(&self) -> ImportCount {

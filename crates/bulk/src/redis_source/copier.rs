@@ -113,6 +113,25 @@ impl Copier {
         Ok(())
     }
 
+    /// The positions and pending counts of all consumer groups that were copied.
+    ///
+    /// # Errors
+    /// If Redis fails.
+    pub async fn read_groups(&mut self) -> anyhow::Result<BTreeMap<(Route, Bytes), Value>> {
+        let mut groups = BTreeMap::new();
+        for ((route, key), special) in &self.special {
+            if *special == Special::StreamWithGroups {
+                let command = ["XINFO".into(), "GROUPS".into(), key.clone()];
+                if let reply @ Value::Array(_) =
+                    self.source.read(route.source, key, &command).await?
+                {
+                    groups.insert((*route, key.clone()), reply);
+                }
+            }
+        }
+        Ok(groups)
+    }
+
     /// Waits until the cluster has all keys so far.
     ///
     /// # Errors

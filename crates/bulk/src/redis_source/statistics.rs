@@ -31,6 +31,8 @@ pub struct Activity {
     moves: u64,
     /// Neither a scan nor tracking notices `SWAPDB`.
     pub swaps: u64,
+    /// Commands that take data away from a scan that has not reached it yet.
+    pub flushes_and_renames: u64,
     pub hash_writes: u64,
     /// Since the last snapshot of Redis.
     pub changes: u64,
@@ -61,6 +63,7 @@ impl Source {
             slots: self.primaries().values().cloned().collect(),
             moves: if self.is_cluster() { calls(&MOVES) } else { 0 },
             swaps: calls(&["swapdb"]),
+            flushes_and_renames: calls(&["flushall", "flushdb", "rename", "renamenx", "move"]),
             hash_writes: calls(&HASH_WRITES),
             changes: self.infos("persistence").await?.iter().filter_map(changes_of).sum(),
         })

@@ -1,6 +1,6 @@
 //! Servers that answer, but hide their data or do not have it.
 
-use super::relay::{import_around, rewriting};
+use super::relay::{import_around, rewriting, swallowing_first_write};
 use super::source::Source;
 use super::{assert_outcome, finish, import, interrupt, key_count, spawn};
 use crate::cluster::TestCluster;
@@ -91,14 +91,49 @@ fn replica_is_copied_only_if_it_is_in_sync() {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn swapdb_during_a_copy_is_a_failure() {
+fn changes_during_a_copy_are_reported() {
+    let cluster = TestCluster::small();
+    for (line, code, message) in [
+        ("RENAME key1 other", 1, "renamed"),
+        ("FLUSHALL", 1, "flushed"),
+        ("SWAPDB 0 1", 1, "SWAPDB"),
+        ("SET key1 new", 0, "had writes"),
+    ] {
+        let mut source = Source::start(&cluster, "");
+        source.add_strings("key", 10);
+        let outcome = import_around(&cluster, &source.url(), || {
+            source.redis.run(line);
+        });
+        assert_outcome(outcome, code, message);
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn follow_fails_while_a_consumer_still_works() {
     let cluster = TestCluster::small();
     let mut source = Source::start(&cluster, "");
-    source.add_strings("key", 4_000);
-    let outcome = import_around(&cluster, &source.url(), || {
-        source.redis.run("SWAPDB 0 1");
-    });
-    assert_outcome(outcome, 1, "SWAPDB");
+    source.redis.run("XGROUP CREATE stream group 0 MKSTREAM");
+    let follower = source.follow(&cluster, |_| ());
+    let ending = std::thread::spawn(|| interrupt(follower));
+    for position in (1..2_000_000).take_while(|_| !ending.is_finished()) {
+        source.redis.run(&format!("XGROUP SETID stream group {position}"));
+    }
+    assert_outcome(ending.join().expect("no panic"), 1, "still has workers");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn follow_repairs_the_late_effect_of_an_unanswered_write() {
+    let cluster = TestCluster::small();
+    let mut source = Source::start(&cluster, "");
+    source.redis.run("SET key new");
+    let endpoint = swallowing_first_write(&cluster);
+    let line = format!("{} --endpoint {endpoint} --jobs 1", source.url());
+    let follower = source.follow_through(&cluster, &line, |_| ());
+    Redis::at(cluster.redis_address()).run("SET key old");
+    assert_outcome(interrupt(follower), 0, "unanswered");
+    source.assert_copied(&cluster);
 }
 
 #[test]

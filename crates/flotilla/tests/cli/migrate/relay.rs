@@ -8,12 +8,18 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 
+enum Verdict {
+    Forward,
+    Disconnect,
+}
+
 /// The URL of a Redis that gets `new` for each `old`, which has the same length.
 pub(super) fn rewriting(redis: SocketAddr, old: &'static str, new: &'static str) -> String {
     let address = relay(redis, move |bytes| {
         while let Some(start) = find(bytes, old) {
             bytes[start..start + old.len()].copy_from_slice(new.as_bytes());
         }
+        Verdict::Forward
     });
     format!("redis://{address}")
 }
@@ -31,6 +37,7 @@ pub(super) fn import_around(cluster: &TestCluster, url: &str, event: impl FnOnce
                 let _ = reached.set(());
                 released.wait();
             }
+            Verdict::Forward
         }
     });
     let line = format!("{url} --endpoint http://{gate} --jobs 1 --timeout 60s");
@@ -43,25 +50,43 @@ pub(super) fn import_around(cluster: &TestCluster, url: &str, event: impl FnOnce
     finish(import)
 }
 
-fn relay(server: SocketAddr, edit: impl Fn(&mut [u8]) + Clone + Send + 'static) -> SocketAddr {
+/// An endpoint of the cluster that never answers the first write.
+pub(super) fn swallowing_first_write(cluster: &TestCluster) -> String {
+    let swallowed = Arc::new(OnceLock::new());
+    let address = relay(cluster.spec(0).http, move |bytes| {
+        if find(bytes, "\"put\"").is_some() && swallowed.set(()).is_ok() {
+            return Verdict::Disconnect;
+        }
+        Verdict::Forward
+    });
+    format!("http://{address}")
+}
+
+fn relay(
+    server: SocketAddr,
+    edit: impl Fn(&mut [u8]) -> Verdict + Clone + Send + 'static,
+) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("bound");
     thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
             let Ok(server) = TcpStream::connect(server) else { return };
             forward(&client, &server, edit.clone());
-            forward(&server, &client, |_| ());
+            forward(&server, &client, |_| Verdict::Forward);
         }
     });
     address
 }
 
-fn forward(from: &TcpStream, to: &TcpStream, edit: impl Fn(&mut [u8]) + Send + 'static) {
+fn forward(from: &TcpStream, to: &TcpStream, edit: impl Fn(&mut [u8]) -> Verdict + Send + 'static) {
     let [mut from, mut to] = [from, to].map(|stream| stream.try_clone().expect("a socket"));
     thread::spawn(move || {
         let mut buffer = vec![0; 1 << 16];
         while let Ok(count @ 1..) = from.read(&mut buffer) {
-            edit(&mut buffer[..count]);
+            if let Verdict::Disconnect = edit(&mut buffer[..count]) {
+                let _ = from.shutdown(Shutdown::Both);
+                break;
+            }
             if to.write_all(&buffer[..count]).is_err() {
                 break;
             }

@@ -6,6 +6,7 @@ use crate::output::warn;
 use crate::redis_source::{BATCH_KEYS, Changes, Route};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
+use flotilla_types::Key;
 use indicatif::{HumanCount, ProgressBar, ProgressFinish, ProgressStyle};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,6 +34,12 @@ impl Migration<'_> {
         let counts = followed.context(
             "the copy is incomplete; delete the copied keys from Flotilla before you start again",
         )?;
+        if !self.copier.import.keys_in_doubt().is_empty() {
+            warn(
+                "a node left writes unanswered, so their keys were copied again; if that node \
+                 still hangs or is cut off, restart it before you switch",
+            );
+        }
         self.report_left_out()?;
         for count in counts {
             self.compare(count).await?;
@@ -76,10 +83,12 @@ impl Migration<'_> {
         spinner: &ProgressBar,
     ) -> anyhow::Result<Option<Vec<FinalCount>>> {
         let before = self.copier.source.activity().await?;
+        let groups_before = self.copier.read_groups().await?;
         self.copy_changed(&changes.take().await, changes, spinner).await?;
+        let in_doubt = Vec::from_iter(self.copier.import.keys_in_doubt().iter().map(Key::to_bytes));
+        self.copy_changed(&in_doubt, changes, spinner).await?;
         spinner.set_message("comparing streams");
         self.copier.copy_streams().await?;
-        self.copy_libraries().await?;
         self.copier.flush().await?;
         let counts = self.count_in_redis().await?;
         let late = changes.take().await;
@@ -90,6 +99,15 @@ impl Migration<'_> {
             return Ok(None);
         }
         changes.check_coverage(&mut self.copier.source)?;
+        for (name, groups) in self.copier.read_groups().await? {
+            let (route, key) = &name;
+            ensure!(
+                groups_before.get(&name).is_none_or(|before| *before == groups),
+                "a consumer group of {} has changed since Ctrl-C, so Redis still has workers",
+                describe_key(route.target, key)
+            );
+        }
+        self.copy_libraries().await?;
         self.find_databases().await?;
         // Keys and fields keep expiring without writers.
         let has_no_hash_writes = after.hash_writes == before.hash_writes;

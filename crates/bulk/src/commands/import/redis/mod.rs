@@ -63,7 +63,8 @@ impl Migration<'_> {
             let copy = async {
                 self.copy_all(&interruption).await?;
                 self.copy_libraries().await?;
-                self.check_source().await
+                self.check_source().await?;
+                self.check_writes().await
             };
             copy.await.context("the copy is incomplete; the keys written so far are kept")?;
             self.report_left_out()?;
@@ -159,6 +160,19 @@ impl Migration<'_> {
         ensure!(swaps == self.at_start.swaps, "Redis has run SWAPDB during the copy");
         source.check_roles().await?;
         source.check_field_deadlines().await
+    }
+
+    /// Without `--follow`, nothing reports which keys have changed.
+    async fn check_writes(&mut self) -> anyhow::Result<()> {
+        let at_end = self.copier.source.activity().await?;
+        ensure!(
+            at_end.flushes_and_renames <= self.at_start.flushes_and_renames,
+            "Redis has flushed, renamed or moved keys meanwhile: stop its writers, or use --follow"
+        );
+        if at_end.changes > self.at_start.changes {
+            warn("Redis had writes during the copy, which may be missing: --follow copies them");
+        }
+        Ok(())
     }
 
     fn report_left_out(&self) -> anyhow::Result<()> {
