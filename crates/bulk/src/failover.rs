@@ -3,8 +3,10 @@
 use crate::Target;
 use crate::output::warn;
 use anyhow::bail;
+use flotilla_api::http::CLUSTER_HEADER;
 use flotilla_client::{Client, ClientError, Endpoint, Request, Response, Retry};
 use flotilla_node::protocol::status::ClusterStatus;
+use flotilla_types::ClusterId;
 use std::time::Duration;
 
 /// Watches and backups send something more often.
@@ -15,6 +17,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 pub struct Failover {
     /// The first one is in use.
     clients: Vec<Client>,
+    cluster: ClusterId,
     retry_for: Duration,
     /// Starts at the first failure after progress.
     retry: Option<Retry>,
@@ -46,6 +49,7 @@ impl Failover {
         };
         Ok(Failover {
             clients: all.endpoints().into_iter().map(client).collect(),
+            cluster: status.cluster_id,
             retry_for,
             retry: None,
         })
@@ -53,14 +57,24 @@ impl Failover {
 
     /// The same nodes, for another task.
     pub(crate) fn fork(&self) -> Failover {
-        Failover { clients: self.clients.clone(), retry_for: self.retry_for, retry: None }
+        Failover { clients: self.clients.clone(), retry: None, ..*self }
+    }
+
+    /// An address can come to belong to another cluster. Its nodes then refuse this request, if it
+    /// is for a backup, a restore or users.
+    pub(crate) fn pin(&self, request: Request) -> Request {
+        request.header(CLUSTER_HEADER, self.cluster.to_string())
+    }
+
+    pub(crate) async fn send_once(&self, request: &Request) -> Result<Response, ClientError> {
+        let client = self.client().with_timeout(SILENCE_MAX);
+        client.send(&self.pin(request.clone())).await?.into_success()
     }
 
     /// Repeats a request that is safe to repeat, until it succeeds.
     pub(crate) async fn send(&mut self, request: &Request) -> anyhow::Result<Response> {
         loop {
-            let client = self.client().with_timeout(SILENCE_MAX);
-            match client.send(request).await.and_then(Response::into_success) {
+            match self.send_once(request).await {
                 Ok(response) => return Ok(response),
                 Err(error) => self.handle(error.into()).await?,
             }

@@ -43,3 +43,5 @@ pub use transaction::{parse_transaction, transaction_response};
 
 /// On the refusal of a restore: the keys of the cluster come from the same backup.
 pub const RESTORED_HEADER: &str = "flotilla-already-restored";
+/// On a request of a backup or a restore: nodes of any other cluster must refuse it.
+pub const CLUSTER_HEADER: &str = "flotilla-expected-cluster";

@@ -2,7 +2,7 @@
 //! "Archives").
 
 use super::{ArchiveError, FileName};
-use crate::block::{BLOCK_BYTES_MAX, Block, BlockReader};
+use crate::block::{BLOCK_BYTES_MAX, Block, BlockReader, Sequel};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Buf, BufMut, Bytes};
 use flotilla_types::Timestamp;
@@ -155,14 +155,16 @@ impl ArchiveFile {
     }
 
     pub fn blocks(&self) -> impl Iterator<Item = Result<Block, ArchiveError>> {
+        self.blocks.iter().map(|section| self.decode_block(section))
+    }
+
+    fn decode_block(&self, section: &[u8]) -> Result<Block, ArchiveError> {
         let mut reader = BlockReader::for_part();
-        self.encoded_blocks().map(move |bytes| {
-            reader.push(&bytes?);
-            match reader.next_block() {
-                Ok(Some((block, _))) => Ok(block),
-                _ => Err(ArchiveError::Damaged(self.header.name)),
-            }
-        })
+        reader.push(&self.decompress(section)?);
+        match reader.next_block() {
+            Ok(Some((block, _))) => Ok(block),
+            _ => Err(ArchiveError::Damaged(self.header.name)),
+        }
     }
 
     /// The id from which the backup continues after this file.
@@ -170,8 +172,14 @@ impl ArchiveFile {
     /// # Errors
     /// If its last block is invalid.
     pub fn next_id(&self) -> Result<Vec<u8>, ArchiveError> {
-        let last = self.blocks().last().expect("a file has a block")?;
-        last.sequel.id().map(<[u8]>::to_vec).ok_or(ArchiveError::Damaged(self.header.name))
+        self.sequel()?.id().map(<[u8]>::to_vec).ok_or(ArchiveError::Damaged(self.header.name))
+    }
+
+    /// # Errors
+    /// If its last block is invalid.
+    pub fn sequel(&self) -> Result<Sequel, ArchiveError> {
+        let last = self.blocks.last().expect("a file has a block");
+        Ok(self.decode_block(last)?.sequel)
     }
 
     /// The users as JSON, in a file of the log.

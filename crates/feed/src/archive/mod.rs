@@ -43,6 +43,8 @@ pub enum ArchiveError {
     OtherRestore,
     #[error("the cluster is already past this point: choose a later one, or use a new cluster")]
     Passed,
+    #[error("the archive has lost files that the cluster has loaded: use a new cluster")]
+    Rewritten,
     /// The store has failed. Another attempt may succeed.
     #[error("{0}")]
     Unavailable(String),

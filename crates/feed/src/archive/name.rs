@@ -6,8 +6,8 @@ use std::fmt;
 pub const LOG_DIRECTORY: &str = "log";
 pub const BASE_DIRECTORY: &str = "base";
 const SUFFIX: &str = ".flotilla";
-/// The numbers of files and parts are lower. Ten files per second last for 200 years.
-pub(super) const NUMBER_END: u64 = 1 << 36;
+/// The numbers of files and parts are lower. Ten files per second last for 13 years.
+pub(super) const NUMBER_END: u64 = 1 << 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum FileName {
@@ -40,7 +40,7 @@ impl FileName {
     }
 
     /// Its place in a restore: the parts of a base come before all files of the log.
-    pub(super) fn ordinal(self) -> u64 {
+    pub fn ordinal(self) -> u64 {
         match self {
             FileName::Log(number) => NUMBER_END + number,
             FileName::Base { part, .. } => part,

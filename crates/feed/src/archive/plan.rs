@@ -25,14 +25,20 @@ impl Plan {
         Plan { restore: self.restore, loaded: last.ordinal(), files: vec![last] }
     }
 
-    /// One step for each file. If `phase` is `Done`, the last one opens the shards.
-    pub fn steps(&self, phase: Phase) -> impl Iterator<Item = FileStep> {
-        self.files.iter().enumerate().map(move |(at, name)| FileStep {
+    /// The step for one of its files. If `phase` is `Done`, the last one opens the shards.
+    pub fn step(&self, header: &Header, phase: Phase) -> FileStep {
+        let file = header.name.ordinal();
+        let at = self
+            .files
+            .binary_search_by_key(&file, |name| name.ordinal())
+            .expect("a file of the plan");
+        FileStep {
             restore: self.restore,
             after: self.files[..at].last().map_or(self.loaded, |name| name.ordinal()),
-            file: name.ordinal(),
+            file,
+            checksum: header.checksum,
             is_last: phase == Phase::Done && at + 1 == self.files.len(),
-        })
+        }
     }
 }
 
@@ -78,11 +84,15 @@ impl<F: Files> Archive<F> {
                 restore: archive.wrapping_add(point.base.first_point),
                 loaded: 0,
                 touched: 0,
+                checksum: 0,
                 phase: Phase::Loading,
             });
         let first_point = progress.first_point(archive).ok_or(ArchiveError::OtherRestore)?;
         if point.file < first_point || last.ordinal() < progress.touched {
             return Err(ArchiveError::Passed);
+        }
+        if progress.touched > 0 {
+            self.check_loaded(progress, first_point, last).await?;
         }
         let mut files = Vec::new();
         let after = match progress.loaded.checked_sub(NUMBER_END) {
@@ -96,6 +106,25 @@ impl<F: Files> Archive<F> {
         files.extend((after + 1..point.file).map(FileName::Log));
         files.push(last);
         Ok(Plan { restore: progress.restore, loaded: progress.loaded, files })
+    }
+
+    /// If the newest files are lost, the writer creates different ones with the same names.
+    async fn check_loaded(
+        &self,
+        progress: Progress,
+        first_point: u64,
+        last: FileName,
+    ) -> Result<(), ArchiveError> {
+        let checksum = match progress.touched.checked_sub(NUMBER_END).map(FileName::Log) {
+            // Retention may have deleted the loaded file.
+            Some(touched) if touched < last => self.header(touched.next()).await?.previous,
+            Some(touched) => self.header(touched).await?.checksum,
+            None => {
+                let base = self.point_in(first_point).await?.base;
+                self.header(base.part(progress.touched)).await?.checksum
+            }
+        };
+        if progress.has_checksum(checksum) { Ok(()) } else { Err(ArchiveError::Rewritten) }
     }
 
     /// Reads all files of the plan, and reports the size of each. A cluster that began with an

@@ -1,7 +1,7 @@
 use super::ArchiveError::{Damaged, Forked, Missing};
 use super::FileName::Log;
 use super::*;
-use crate::{BackupFormat, Block, End, Phase, Progress, Sequel};
+use crate::{BackupFormat, Block, End, FileStep, Phase, Progress, Sequel};
 use futures_util::FutureExt;
 use std::time::Duration;
 
@@ -139,13 +139,17 @@ fn base_serves_only_points_after_its_end() {
 #[test]
 fn restore_keeps_its_base_and_never_goes_back() {
     let rig = Rig::with_bases();
-    let steps = Vec::from_iter(rig.plan(None, 60).unwrap().steps(Phase::Loading));
+    let plan = rig.plan(None, 60).unwrap();
+    let step =
+        |name: &FileName| plan.step(&run(rig.archive.header(*name)).unwrap(), Phase::Loading);
+    let steps = Vec::from_iter(plan.files.iter().map(step));
     let within = |at: usize| {
         let step = steps[at];
         Some(Progress {
             restore: step.restore,
             loaded: step.after,
             touched: step.file,
+            checksum: step.checksum,
             phase: Phase::Loading,
         })
     };
@@ -215,4 +219,18 @@ fn only_the_unfinished_base_is_deleted() {
     let rig = Rig::with_bases().base(80);
     assert_eq!(run(rig.archive.delete_unfinished(&rig.last.unwrap())), Ok(2));
     assert_eq!(rig.inspect(), (Vec::from_iter(1..=8), vec![]));
+}
+
+#[test]
+fn restore_does_not_cross_a_file_that_was_written_again() {
+    let rig = Rig::new(1).points(&[10, 20]);
+    let FileStep { restore, file, checksum, .. } =
+        rig.plan(None, 20).unwrap().step(&rig.last.unwrap(), Phase::Loading);
+    let progress =
+        Some(Progress { restore, loaded: file, touched: file, checksum, phase: Phase::Loading });
+    assert_eq!(rig.points(&[30]).plan(progress, 30).unwrap().files, [Log(3)]);
+    let rewritten = Rig::new(1).points(&[10, 21, 30]);
+    for time in [21, 30] {
+        assert_eq!(rewritten.plan(progress, time).err(), Some(ArchiveError::Rewritten));
+    }
 }

@@ -3,6 +3,7 @@
 use super::file::put_section;
 use super::{Base, FileName, Header, Point};
 use crate::block::{Block, Sequel};
+use crate::restore::FileLoad;
 use bytes::Bytes;
 use lz4_flex::compress_prepend_size;
 use std::time::Duration;
@@ -15,6 +16,7 @@ pub struct FileWriter {
     body: Vec<u8>,
     /// Before compression.
     block_bytes: usize,
+    blocks: u64,
     new_base: Option<Base>,
 }
 
@@ -48,7 +50,7 @@ impl FileWriter {
             interval_ms: 0,
             checksum: 0,
         };
-        FileWriter { header, body: Vec::new(), block_bytes: 0, new_base: None }
+        FileWriter { header, body: Vec::new(), block_bytes: 0, blocks: 0, new_base: None }
     }
 
     fn continue_after(&mut self, last: Header) {
@@ -72,6 +74,7 @@ impl FileWriter {
         }
         put_section(&mut self.body, &compress_prepend_size(encoded));
         self.block_bytes += encoded.len();
+        self.blocks += 1;
         let Sequel::Point { end, .. } = &block.sequel else { return };
         let file = self.header.name.number();
         let time = end.point;
@@ -87,7 +90,9 @@ impl FileWriter {
 
     /// Whether the file has reached a point, or this size before compression.
     pub fn is_due(&self, bytes_max: usize) -> bool {
-        self.header.own_point().is_some() || self.block_bytes >= bytes_max
+        self.header.own_point().is_some()
+            || self.block_bytes >= bytes_max
+            || self.blocks == FileLoad::BLOCKS_MAX
     }
 
     /// Returns the file, and begins the next one.
@@ -98,6 +103,7 @@ impl FileWriter {
         let header = Header { checksum: xxh3_64(&bytes), ..self.header };
         bytes.splice(..0, header.encode());
         self.block_bytes = 0;
+        self.blocks = 0;
         self.continue_after(header);
         (header, bytes.into())
     }

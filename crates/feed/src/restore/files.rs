@@ -1,8 +1,8 @@
 //! Loads an archive file by file. The shards store how far it has come, so the sender needs no
 //! state and never reads earlier files again.
 //!
-//! The number that a shard stores is the ordinal of a file and the index of a block in it. Two
-//! empty blocks surround each file:
+//! The number that a shard stores has the ordinal of a file, some bits of its checksum, and the
+//! index of a block in it. Two empty blocks surround each file:
 //! - The first goes to the first shard before any other shard changes. A promotion opens that shard
 //!   first. So if a standby and a promotion race, exactly one of them proceeds.
 //! - The last goes to all shards. So a shard that has lost a file refuses the next one.
@@ -14,9 +14,11 @@ use flotilla_gateway::Gateway;
 use flotilla_protocol::restore::RestoreState;
 use std::rc::Rc;
 
-const INDEX_BITS: u32 = 24;
+const INDEX_BITS: u32 = 12;
+const CHECKSUM_BITS: u32 = 19;
+const ORDINAL_SHIFT: u32 = CHECKSUM_BITS + INDEX_BITS;
 const LAST_INDEX: u64 = (1 << INDEX_BITS) - 1;
-const ORDINAL_END: u64 = u64::MAX >> INDEX_BITS;
+const ORDINAL_END: u64 = u64::MAX >> ORDINAL_SHIFT;
 
 /// How far the last restore of an archive has come. Files are given by their ordinals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +28,8 @@ pub struct Progress {
     pub loaded: u64,
     /// No shard has a part of a later file.
     pub touched: u64,
+    /// The low bits of that file's checksum.
+    pub checksum: u64,
     pub phase: Phase,
 }
 
@@ -44,6 +48,8 @@ pub struct FileStep {
     /// The ordinal of the previous file. With 0, the restore may begin.
     pub after: u64,
     pub file: u64,
+    /// Only its low bits count.
+    pub checksum: u64,
     /// Whether the shards open after this file.
     pub is_last: bool,
 }
@@ -57,9 +63,20 @@ pub struct FileLoad {
     point: Option<End>,
 }
 
-/// The number that the shards store after a file.
-fn end_of(file: u64) -> u64 {
-    if file == 0 { 0 } else { file << INDEX_BITS | LAST_INDEX }
+fn short_checksum(checksum: u64) -> u64 {
+    checksum % (1 << CHECKSUM_BITS)
+}
+
+/// The last file that a shard with this number has completely.
+fn last_complete(number: u64) -> u64 {
+    let file = number >> ORDINAL_SHIFT;
+    if number & LAST_INDEX == LAST_INDEX { file } else { file.saturating_sub(1) }
+}
+
+impl FileStep {
+    fn number(self, index: u64) -> u64 {
+        self.file << ORDINAL_SHIFT | short_checksum(self.checksum) << INDEX_BITS | index
+    }
 }
 
 fn invalid(detail: &str) -> FeedError {
@@ -79,6 +96,10 @@ impl Phase {
 }
 
 impl Progress {
+    pub(crate) fn has_checksum(self, checksum: u64) -> bool {
+        short_checksum(self.checksum) == short_checksum(checksum)
+    }
+
     /// `None` if the cluster was never restored.
     ///
     /// # Errors
@@ -94,6 +115,7 @@ impl Progress {
         let own = states.iter().map(|state| restore.own(state.restore));
         let numbers = own.clone().map(|state| state.map_or(0, |state| state.block));
         let lowest = numbers.clone().min().unwrap_or(0);
+        let highest = numbers.max().unwrap_or(0);
         let phase = if !last.is_closed() {
             Phase::Done
         } else if own.flatten().all(RestoreState::is_closed) {
@@ -103,14 +125,17 @@ impl Progress {
         };
         Ok(Some(Progress {
             restore: last.backup,
-            loaded: lowest.saturating_sub(LAST_INDEX) >> INDEX_BITS,
-            touched: numbers.max().unwrap_or(0) >> INDEX_BITS,
+            loaded: last_complete(lowest),
+            touched: highest >> ORDINAL_SHIFT,
+            checksum: short_checksum(highest >> INDEX_BITS),
             phase,
         }))
     }
 }
 
 impl FileLoad {
+    pub(crate) const BLOCKS_MAX: u64 = LAST_INDEX - 1;
+
     /// # Errors
     /// If the shards do not have the previous file, or do not answer.
     pub async fn begin(
@@ -119,7 +144,7 @@ impl FileLoad {
         blocks_total: u64,
     ) -> Result<FileLoad, FeedError> {
         let is_in_order = (step.after.max(1)..ORDINAL_END).contains(&step.file);
-        if !is_in_order || !(1..LAST_INDEX).contains(&blocks_total) {
+        if !is_in_order || !(1..=FileLoad::BLOCKS_MAX).contains(&blocks_total) {
             return Err(invalid("the ordinal of a file or its number of blocks is out of range"));
         }
         let mut restore = if step.after == 0 {
@@ -128,15 +153,17 @@ impl FileLoad {
             Restore::resume(node, step.restore).await?
         };
         let is_opening = restore.blocks.values().any(|shard| shard.loaded == u64::MAX);
-        let needed = end_of(if is_opening { step.file } else { step.after });
+        let needed = if is_opening { step.file } else { step.after };
         for shard in restore.blocks.values_mut() {
-            if shard.loaded < needed {
+            let has_other_version = shard.loaded >> ORDINAL_SHIFT == step.file
+                && shard.loaded & !LAST_INDEX != step.number(0);
+            if last_complete(shard.loaded) < needed || has_other_version {
                 return Err(invalid(WAS_CHANGED));
             }
-            shard.last = end_of(step.after);
+            shard.last = shard.loaded;
         }
         let first = restore.shards().take(1).map(|shard| (shard, Vec::new())).collect();
-        restore.load_parts(step.file << INDEX_BITS, first).await?;
+        restore.load_parts(step.number(0), first).await?;
         Ok(FileLoad { restore, step, blocks_total, blocks: 0, point: None })
     }
 
@@ -153,7 +180,7 @@ impl FileLoad {
             Sequel::Point { end, .. } => Some(end.clone()),
             Sequel::More { .. } | Sequel::End(_) => None,
         };
-        let number = self.step.file << INDEX_BITS | self.blocks;
+        let number = self.step.number(self.blocks);
         self.restore.load(Block { number, ..block }).await
     }
 
@@ -164,7 +191,7 @@ impl FileLoad {
             return Err(invalid("the file has fewer blocks than announced"));
         }
         let all = self.restore.shards().map(|shard| (shard, Vec::new())).collect();
-        self.restore.load_parts(end_of(self.step.file), all).await?;
+        self.restore.load_parts(self.step.number(LAST_INDEX), all).await?;
         if !self.step.is_last {
             return Ok(());
         }

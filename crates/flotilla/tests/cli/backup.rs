@@ -1,5 +1,7 @@
 //! `watch`, `backup` and `restore`, while their node dies.
 
+mod replaced_node;
+
 use super::{TestCluster, binary, flotilla, outcome};
 use flotilla_local_cluster::spawn_bound;
 use std::io::{BufRead, BufReader, Read};

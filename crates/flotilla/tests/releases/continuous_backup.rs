@@ -4,6 +4,7 @@ use super::collections::start_with;
 use super::current_binary;
 use crate::cluster::TestCluster;
 use crate::redis::Redis;
+use flotilla_api::redis::Value;
 use std::fs;
 
 pub(super) const LATER_WRITE: &str = "SET after-the-standby 1";
@@ -36,4 +37,22 @@ fn archive_is_restored_and_its_standby_is_promoted() {
     restored.assert_equals(&mut expected);
     let users = fs::read_to_string(standby.path("users.json")).expect("text");
     assert_eq!(empty.json("/v1/users?hashes=true").to_string(), users);
+}
+
+#[test]
+fn standby_opens_without_its_archive_and_is_no_standby_afterwards() {
+    let mut standby = TestCluster::unpack("level-3", "one-archive");
+    let mut redis = start_with(&mut standby, current_binary());
+    standby.command_of(current_binary(), "restore lost --promote --without-archive");
+    assert_eq!(redis.run("DBSIZE"), Value::Integer(11));
+
+    redis.run("FLUSHALL");
+    for (line, expected) in [
+        ("restore archive --promote --users", "is not a standby"),
+        ("restore archive --follow", "needs new data directories"),
+    ] {
+        let (code, output) = standby.try_command(current_binary(), line);
+        assert!(code == 1 && output.contains(expected), "{line}: {output}");
+    }
+    assert_eq!(standby.json("/v1/users").to_string(), "[]");
 }

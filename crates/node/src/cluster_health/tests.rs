@@ -392,7 +392,7 @@ proptest! {
 
 #[test]
 fn standby_and_continuous_backup_are_healthy_until_they_are_late() {
-    let point = Some(PointStatus { point_ms: 0, late_after_ms: 30_000 });
+    let point = Some(PointStatus { point_ms: 0, late_after_ms: 30_000, loaded: None });
     let mut primary = cluster(3, THREE);
     primary.archive_points.backup = point;
     expect(&primary, HealthLevel::Ok, 1, &[]);

@@ -126,7 +126,7 @@ mod tests {
         let mut inventory = inventory(true);
         assert_eq!(inventory.control.encode()[0], 4);
         inventory.control.archive_points.standby =
-            Some(PointStatus { point_ms: 1, late_after_ms: 2 });
+            Some(PointStatus { point_ms: 1, late_after_ms: 2, loaded: None });
         let state = &inventory.control;
         let rows = state.row_keys().map(|key| (key, state.encode_row(key).unwrap()));
         assert_eq!(ControlState::from_rows(rows).as_ref(), Ok(state));

@@ -18,6 +18,21 @@ pub struct PointStatus {
     pub point_ms: u64,
     /// Without a newer point, the cluster reports a problem after this time.
     pub late_after_ms: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loaded: Option<LoadedPoint>,
+}
+
+/// With this, a standby can be promoted even if its archive is lost.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize,
+)]
+pub struct LoadedPoint {
+    /// The ordinal of its file.
+    pub file: u64,
+    pub keys: u64,
+    pub internal_keys: u64,
+    /// The highest one of the primary's shards.
+    pub position: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

@@ -8,7 +8,7 @@ mod json;
 pub use crate::admin::MigrationStatus;
 use crate::health::Health;
 pub use crate::report::Figures;
-pub use archive::{ArchivePoints, ArchiveRole, PointStatus};
+pub use archive::{ArchivePoints, ArchiveRole, LoadedPoint, PointStatus};
 use bytes::Bytes;
 use flotilla_types::{ClusterId, NodeId, ShardId};
 pub use hot_keys::{HotKeyStatus, without_hot_keys};

@@ -260,7 +260,7 @@ impl<'a> HttpRequest<'a> {
         ))
     }
 
-    fn header(&self, name: HeaderName) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn header(&self, name: HeaderName) -> impl Iterator<Item = &[u8]> {
         self.parts.headers.get_all(name).into_iter().map(HeaderValue::as_bytes)
     }
 }

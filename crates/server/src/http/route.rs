@@ -320,8 +320,19 @@ impl<'a> Route<'a> {
                 Some(&["timeout", "key", "prefix", "initial", "keys_only", "from", "db"])
             }
             Route::Backup => Some(&["timeout", "bytes_per_second", "from", "record", "interval"]),
-            Route::BackupRecord => Some(&["timeout", "restore_point_ms", "role", "late_after_ms"]),
-            Route::Restore => Some(&["timeout", "restore", "file", "previous", "blocks", "last"]),
+            Route::BackupRecord => Some(&[
+                "timeout",
+                "restore_point_ms",
+                "role",
+                "late_after_ms",
+                "file",
+                "keys",
+                "internal_keys",
+                "position",
+            ]),
+            Route::Restore => {
+                Some(&["timeout", "restore", "file", "previous", "checksum", "blocks", "last"])
+            }
             Route::Users => Some(&["timeout", "hashes"]),
             Route::KvPut(_) => Some(&["timeout", "ttl", "db"]),
             Route::KvIncrement(_) => Some(&["timeout", "by", "db"]),

@@ -66,8 +66,10 @@ async fn repeat<T>(port: &Port, command: impl AsyncFn() -> Result<T, Stop>) -> R
 }
 
 async fn load(port: &Rc<Port>, archive: &Shared, plan: &Plan, phase: Phase) -> Result<(), Stop> {
-    for (name, step) in plan.files.iter().zip(plan.steps(phase)) {
-        let blocks: Vec<_> = archive.read(*name).await?.blocks().collect();
+    for name in &plan.files {
+        let stored = archive.read(*name).await?;
+        let step = plan.step(&stored.header, phase);
+        let blocks: Vec<_> = stored.blocks().collect();
         let mut file = FileLoad::begin(port.clone(), step, blocks.len() as u64).await?;
         for block in blocks {
             file.load(block?).await?;

@@ -30,6 +30,8 @@ use tokio::time::{sleep, timeout};
 
 /// Before compression. Readers and writers have a few files in memory.
 const FILE_BYTES: usize = 16 << 20;
+/// Bases that are more frequent may simply take longer than their interval.
+const OVERDUE_MS_MIN: u64 = 3_600_000;
 const USERS_PATH: &str = "/v1/users?hashes=true";
 /// After the cluster has given up, for example because the backup cannot keep up.
 const FAILURE_PAUSE: Duration = Duration::from_secs(30);
@@ -203,7 +205,10 @@ impl Follower<'_> {
             writer.push(&block, &bytes);
             if writer.is_due(FILE_BYTES) {
                 // If the node has just failed, the users of the last point are better than a delay.
-                users = nodes.client().get(USERS_PATH).await.unwrap_or(users);
+                if let Ok(response) = nodes.send_once(&Request::new(Method::GET, USERS_PATH)).await
+                {
+                    users = response.body;
+                }
                 let (header, file) = writer.finish(&users);
                 self.spool.push(header, file).await;
             }
@@ -246,7 +251,7 @@ impl Follower<'_> {
             stored.changed().await?;
             let point = stored.borrow_and_update().and_then(|header| header.point);
             let time = point.expect("a point was stored").time;
-            match nodes.send(&record_request(ArchiveRole::Backup, time, age_max)).await {
+            match nodes.send(&record_request(ArchiveRole::Backup, time, age_max, None)).await {
                 Ok(_) => nodes.note_progress(),
                 Err(error) => warn(format!("the cluster's status lacks a stored point: {error:#}")),
             }
@@ -269,6 +274,11 @@ impl Follower<'_> {
             // A base from the future must not delay the next one.
             let is_due = |point: Point| point.time.0.abs_diff(point.base.time.0) >= every_ms;
             let before = self.wait_for_point(is_due).await?;
+            let Point { time, base, .. } = before.point.expect("a point was stored");
+            if time.0.saturating_sub(base.time.0) / 2 > every_ms.max(OVERDUE_MS_MIN) {
+                let time = format_time(base.time);
+                warn(format!("the last base is from {time}: let this command complete the next"));
+            }
             self.report_deletion(self.archive.delete_unfinished(&before).await)?;
             let last_part = self.write_base(&before).await?;
             self.new_base.set(Some(last_part));

@@ -5,7 +5,7 @@ use chrono::{DateTime, SecondsFormat};
 use flotilla_api::http::parse_duration;
 use flotilla_client::{Method, Request};
 use flotilla_feed::archive::Point;
-use flotilla_node::protocol::status::ArchiveRole;
+use flotilla_node::protocol::status::{ArchiveRole, LoadedPoint};
 use flotilla_types::Timestamp;
 use serde_json::{Value, json};
 use std::time::{Duration, UNIX_EPOCH};
@@ -51,19 +51,28 @@ pub(crate) fn point_event(point: &Point) -> String {
 }
 
 /// The cluster reports a problem once this point is older than `age_max`.
-pub(crate) fn record_request(role: ArchiveRole, point: Timestamp, age_max: Duration) -> Request {
+pub(crate) fn record_request(
+    role: ArchiveRole,
+    point: Timestamp,
+    age_max: Duration,
+    loaded: Option<LoadedPoint>,
+) -> Request {
     let late_after_ms = point.0.saturating_add(age_max.as_millis().try_into().unwrap_or(u64::MAX));
-    let path = format!(
+    let mut path = format!(
         "/v1/backup?role={}&restore_point_ms={}&late_after_ms={late_after_ms}",
         role.as_str(),
         point.0
     );
+    if let Some(LoadedPoint { file, keys, internal_keys, position }) = loaded {
+        path +=
+            &format!("&file={file}&keys={keys}&internal_keys={internal_keys}&position={position}");
+    }
     Request::new(Method::POST, path)
 }
 
 /// The cluster expects no more points.
 pub(crate) async fn clear_record(nodes: &mut Failover, role: ArchiveRole) -> anyhow::Result<()> {
-    nodes.send(&record_request(role, Timestamp(0), Duration::ZERO)).await.map(drop)
+    nodes.send(&record_request(role, Timestamp(0), Duration::ZERO, None)).await.map(drop)
 }
 
 #[cfg(test)]

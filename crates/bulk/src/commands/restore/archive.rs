@@ -2,7 +2,7 @@
 //! cluster that has most of the files.
 
 use super::loader::{Loader, is_conflict, verify};
-use super::{RestoreArgs, STALL_TIME_MAX, inspection, standby};
+use super::{RestoreArgs, STALL_TIME_MAX, inspection, standby, without_archive};
 use crate::CommandError;
 use crate::commands::backup::points::{clear_record, format_time, parse_time};
 use crate::commands::backup::{describe, progress_bar};
@@ -48,6 +48,9 @@ pub(super) struct ArchiveOptions {
     /// Load the remaining files into a standby, and open it to clients. Stop the primary first.
     #[arg(long, conflicts_with = "dry_run")]
     promote: bool,
+    /// If the archive is lost: do not read it, and open the standby at the point that it has.
+    #[arg(long, requires = "promote", conflicts_with_all = ["at", "users", "follow", "dry_run"])]
+    without_archive: bool,
 }
 
 impl ArchiveOptions {
@@ -58,6 +61,11 @@ impl ArchiveOptions {
 
 pub(super) async fn run(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
     let options = &args.archive;
+    if options.without_archive {
+        let mut nodes = Failover::new(&args.target, STALL_TIME_MAX, args.retry_for).await?;
+        let end = without_archive::promote(&mut nodes).await?;
+        return conclude(args, &mut nodes, (end, 0)).await;
+    }
     let archive = Archive(Store::open(&args.file)?);
     if args.dry_run && options.at.is_none() {
         return inspection::run(&archive, args.json).await;
@@ -84,10 +92,18 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
         )),
         result = restore(args, &mut loader) => result.map_err(add_advice),
     }?;
-    if let Err(error) = clear_record(&mut loader.nodes, ArchiveRole::Standby).await {
+    conclude(args, &mut loader.nodes, (end_of(point), bytes)).await
+}
+
+async fn conclude(
+    args: &RestoreArgs,
+    nodes: &mut Failover,
+    restored: (End, u64),
+) -> Result<ExitCode, CommandError> {
+    if let Err(error) = clear_record(nodes, ArchiveRole::Standby).await {
         warn(format!("the cluster is open, but its status may show a standby: {error:#}"));
     }
-    args.print_result(&(end_of(point), bytes))
+    args.print_result(&restored)
 }
 
 fn end_of(point: Point) -> End {
@@ -121,7 +137,7 @@ async fn find(archive: &Archive<Store>, at: Option<Timestamp>) -> anyhow::Result
 async fn restore(args: &RestoreArgs, loader: &mut Loader) -> anyhow::Result<(Point, u64)> {
     let mut progress = loader.progress().await?;
     // Only then does an open cluster mean that the work is done.
-    let mut has_begun = args.archive.promote;
+    let mut has_begun = progress.is_some_and(|progress| progress.phase != Phase::Done);
     let mut last_change = Instant::now();
     let mut outage = Outage::default();
     let mut conflicts = 0;
@@ -167,9 +183,15 @@ async fn attempt(
         archive.0.name
     );
     if let Some(own) = own
-        && (own.phase == Phase::Opening || own.phase == Phase::Done && has_begun)
+        && (own.phase == Phase::Opening
+            || own.phase == Phase::Done && (has_begun || options.promote))
     {
         let chosen = archive.final_point(own).await?;
+        ensure!(
+            has_begun || chosen == point,
+            "the cluster is not a standby: it was already opened at the point {}",
+            format_time(chosen.time)
+        );
         ensure!(chosen.file <= point.file, ArchiveError::Passed);
         point = chosen;
         if own.phase == Phase::Done {

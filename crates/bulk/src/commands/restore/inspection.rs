@@ -36,13 +36,29 @@ fn to_json(found: &Inspection) -> String {
     document.to_string()
 }
 
-/// A day has thousands of points, so a line shows a range of them. A range also ends where most
-/// keys vanish: the reader is probably looking for that moment.
+/// The files of the last points before most keys vanish: the reader is probably looking for one of
+/// these. `FLUSHALL` is not atomic, so the decline can take several points.
+fn peaks(points: &[Point]) -> Vec<u64> {
+    let declines = points.chunk_by(|before, after| after.keys <= before.keys);
+    let peak_of = |decline: &[Point]| {
+        let keys = decline[0].keys;
+        if decline.last()?.keys >= keys.div_ceil(2) {
+            return None;
+        }
+        decline.iter().rfind(|point| point.keys == keys).map(|point| point.file)
+    };
+    declines.filter_map(peak_of).collect()
+}
+
+/// A day has thousands of points, so a line shows a range of them.
 fn to_text(found: &Inspection) -> String {
     let is_gap = |before: &Point, after: &Point| found.gaps.contains(&[before.time, after.time]);
-    let ranges = found
-        .points
-        .chunk_by(|before, after| !is_gap(before, after) && after.keys >= before.keys.div_ceil(2));
+    let peaks = peaks(&found.points);
+    let ranges = found.points.chunk_by(|before, after| {
+        !is_gap(before, after)
+            && !peaks.contains(&before.file)
+            && after.keys >= before.keys.div_ceil(2)
+    });
     let mut lines = vec![format!("{:24}  {:24}  {:>7}  KEYS AT THE END", "FROM", "TO", "POINTS")];
     let mut previous = None;
     for range in ranges {
@@ -60,4 +76,18 @@ fn to_text(found: &Inspection) -> String {
     lines.extend(found.problems.iter().map(ToString::to_string));
     lines.push(format!("intact files: {} ({})", HumanCount(found.files), HumanBytes(found.bytes)));
     lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn range_ends_before_a_slow_flush_begins() {
+        let point =
+            |(file, keys)| Point { file, keys, time: Default::default(), base: Default::default() };
+        let points = (1..).zip([90, 85, 100, 100, 80, 80, 60, 40, 0, 5]).map(point).collect();
+        let text = to_text(&Inspection { points, ..Inspection::default() });
+        assert!(text.lines().nth(1).unwrap().ends_with(" 4  100"), "{text}");
+    }
 }

@@ -35,50 +35,58 @@ fn parse_progress(document: &Value) -> Option<Progress> {
         restore: document["restore"].as_str()?.parse().ok()?,
         loaded: document["loaded"].as_u64()?,
         touched: document["touched"].as_u64()?,
+        checksum: document["checksum"].as_u64()?,
         phase: Phase::ALL.into_iter().find(|phase| document["phase"] == phase.as_str())?,
     })
 }
 
+pub(super) fn step_request(step: FileStep, blocks: usize) -> Request {
+    let FileStep { restore, after, file, checksum, is_last } = step;
+    let path = format!(
+        "/v1/restore?restore={restore}&previous={after}&file={file}&checksum={checksum}\
+         &last={is_last}&blocks={blocks}"
+    );
+    Request::new(Method::POST, path).endless()
+}
+
+pub(super) async fn read_progress(nodes: &mut Failover) -> anyhow::Result<Option<Progress>> {
+    let response = nodes.send(&Request::new(Method::GET, "/v1/restore")).await?;
+    let document: Option<Value> = serde_json::from_slice(&response.body)?;
+    document.map(|document| parse_progress(&document).context("invalid response")).transpose()
+}
+
 impl Loader {
     pub(super) async fn progress(&mut self) -> anyhow::Result<Option<Progress>> {
-        let response = self.nodes.send(&Request::new(Method::GET, "/v1/restore")).await?;
-        let document: Option<Value> = serde_json::from_slice(&response.body)?;
-        document.map(|document| parse_progress(&document).context("invalid response")).transpose()
+        read_progress(&mut self.nodes).await
     }
 
-    /// Leaves the cluster in this phase.
+    /// Leaves the cluster in this phase. Returns the last file.
     pub(super) async fn load(
         &mut self,
         plan: &Plan,
         phase: Phase,
         bar: &ProgressBar,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<ArchiveFile> {
         let mut files = self.archive.read_all(&plan.files);
-        for step in plan.steps(phase) {
-            let file = files.try_next().await?.expect("each step has a file");
+        let mut last = None;
+        while let Some(file) = files.try_next().await? {
+            let step = plan.step(&file.header, phase);
             while let Err(error) = self.send(&file, step).await {
                 self.nodes.handle(error).await?;
             }
             self.nodes.note_progress();
             bar.inc(file.bytes);
+            last = Some(file);
         }
-        Ok(())
+        Ok(last.expect("a plan has a file"))
     }
 
     async fn send(&self, file: &ArchiveFile, step: FileStep) -> anyhow::Result<()> {
         let mut blocks = file.encoded_blocks();
-        let path = format!(
-            "/v1/restore?restore={}&previous={}&file={}&last={}&blocks={}",
-            step.restore,
-            step.after,
-            step.file,
-            step.is_last,
-            blocks.len()
-        );
+        let request = self.nodes.pin(step_request(step, blocks.len()));
         let mut failure = None;
         let next = async || blocks.next()?.map_err(|error| failure = Some(error)).ok();
-        let response =
-            self.nodes.client().upload(&Request::new(Method::POST, path).endless(), next).await;
+        let response = self.nodes.client().upload(&request, next).await;
         match failure {
             Some(error) => Err(error.into()),
             None => Ok(response.map(drop)?),

@@ -4,6 +4,7 @@ mod archive;
 mod inspection;
 mod loader;
 mod standby;
+mod without_archive;
 
 use super::backup::{describe, progress_bar, warn_if_ahead};
 use super::block_on;

@@ -1,9 +1,9 @@
 //! `flotilla restore --follow`. It loads files only up to a stored point, so that the cluster can
 //! always be promoted.
 
-use super::RestoreArgs;
 use super::archive::add_advice;
 use super::loader::{Loader, is_conflict, verify};
+use super::{RestoreArgs, serves_no_keys};
 use crate::CommandError;
 use crate::commands::backup::points::{
     RECORD_INTERVAL, ago, clear_record, format_time, point_event, record_request,
@@ -11,9 +11,11 @@ use crate::commands::backup::points::{
 use crate::commands::backup::progress_bar;
 use crate::output::{print_line, warn};
 use crate::store::Outage;
-use flotilla_feed::archive::{ArchiveError, FileName, Point};
-use flotilla_feed::{Phase, Progress};
-use flotilla_node::protocol::status::ArchiveRole;
+use anyhow::anyhow;
+use flotilla_client::Request;
+use flotilla_feed::archive::{ArchiveError, ArchiveFile, Point};
+use flotilla_feed::{Phase, Progress, Sequel};
+use flotilla_node::protocol::status::{ArchiveRole, LoadedPoint};
 use flotilla_types::Timestamp;
 use indicatif::ProgressBar;
 use std::process::ExitCode;
@@ -27,7 +29,8 @@ struct Standby<'a> {
     args: &'a RestoreArgs,
     loader: Loader,
     loaded: Option<Point>,
-    recorded: Option<Point>,
+    /// The record of that point, until the cluster has it.
+    unrecorded: Option<Request>,
     next_record: Instant,
     next_search: Instant,
 }
@@ -40,8 +43,14 @@ enum Turn {
 
 pub(super) async fn run(args: &RestoreArgs, loader: Loader) -> Result<ExitCode, CommandError> {
     let now = Instant::now();
-    let mut standby =
-        Standby { args, loader, loaded: None, recorded: None, next_record: now, next_search: now };
+    let mut standby = Standby {
+        args,
+        loader,
+        loaded: None,
+        unrecorded: None,
+        next_record: now,
+        next_search: now,
+    };
     let mut outage = Outage::default();
     let mut has_waited = false;
     loop {
@@ -56,12 +65,23 @@ pub(super) async fn run(args: &RestoreArgs, loader: Loader) -> Result<ExitCode, 
                 has_waited = true;
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
+            Ok(Turn::Promoted)
+                if standby.loaded.is_none() && serves_no_keys(&args.target.client()).await =>
+            {
+                let error = "this cluster has served clients: a standby needs new data directories";
+                return Err(anyhow!(error).into());
+            }
             Ok(Turn::Promoted) => break,
             Err(error) if let Some(ArchiveError::Unavailable(_)) = error.downcast_ref() => {
                 outage.wait(&error).await
             }
             Err(error) if is_conflict(&error) && standby.loader.progress().await? != progress => {}
-            Err(error) => return Err(add_advice(error).into()),
+            Err(error) => {
+                // `--promote --without-archive` needs the record.
+                standby.next_record = Instant::now();
+                standby.record().await;
+                return Err(add_advice(error).into());
+            }
         }
     }
     // Its last record may have arrived after the promotion.
@@ -80,7 +100,7 @@ impl Standby<'_> {
         {
             return Ok(if progress.phase == Phase::Done { Turn::Promoted } else { Turn::Idle });
         }
-        self.record().await?;
+        self.record().await;
         let Some(point) = self.choose_point().await? else { return Ok(Turn::Idle) };
         let archive = &self.loader.archive;
         let plan = match archive.plan(progress, point).await {
@@ -93,7 +113,8 @@ impl Standby<'_> {
             1 => ProgressBar::hidden(),
             _ => progress_bar(Some(verify(archive, &plan).await?), "loading"),
         };
-        self.loader.load(&plan, Phase::Loading, &bar).await?;
+        let file = self.loader.load(&plan, Phase::Loading, &bar).await?;
+        self.unrecorded = Some(self.record_of(&file)?);
         Ok(Turn::Loaded(point))
     }
 
@@ -122,23 +143,34 @@ impl Standby<'_> {
         Ok(())
     }
 
-    /// Makes one attempt, because the shards can load files while the control group is down.
-    async fn record(&mut self) -> Result<(), ArchiveError> {
-        let Some(point) = self.loaded else { return Ok(()) };
-        if self.recorded == self.loaded || Instant::now() < self.next_record {
-            return Ok(());
-        }
-        let header = self.loader.archive.header(FileName::Log(point.file)).await?;
+    fn record_of(&self, file: &ArchiveFile) -> Result<Request, ArchiveError> {
+        let header = file.header;
+        let Sequel::Point { end, .. } = file.sequel()? else {
+            return Err(ArchiveError::Damaged(header.name));
+        };
+        let loaded = LoadedPoint {
+            file: header.name.ordinal(),
+            keys: end.keys.databases,
+            internal_keys: end.keys.internal,
+            position: end.positions.iter().max().map_or(0, |position| position.0),
+        };
         let options = &self.args.archive;
         let age_max = Duration::from_millis(header.interval_ms)
             + options.delay.unwrap_or_default()
             + options.alert_after;
-        let client = self.loader.nodes.client().with_timeout(self.args.target.timeout);
-        match client.stream(&record_request(ArchiveRole::Standby, point.time, age_max)).await {
-            Ok(_) => self.recorded = self.loaded,
+        Ok(record_request(ArchiveRole::Standby, end.point, age_max, Some(loaded)))
+    }
+
+    /// Makes one attempt, because the shards can load files while the control group is down.
+    async fn record(&mut self) {
+        let Some(request) = &self.unrecorded else { return };
+        if Instant::now() < self.next_record {
+            return;
+        }
+        match self.loader.nodes.send_once(request).await {
+            Ok(_) => self.unrecorded = None,
             Err(error) => warn(format!("the cluster's status lacks a loaded point: {error}")),
         }
         self.next_record = Instant::now() + RECORD_INTERVAL;
-        Ok(())
     }
 }

@@ -6,13 +6,14 @@ use super::feed_problem;
 use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
-use flotilla_api::http::parse_duration;
+use flotilla_api::http::{CLUSTER_HEADER, parse_duration};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::{Backup, BlockReader, FileLoad, FileStep, Progress};
 use flotilla_protocol::admin::AdminAction;
-use flotilla_protocol::status::{ArchiveRole, PointStatus};
+use flotilla_protocol::status::{ArchiveRole, LoadedPoint, PointStatus};
 use flotilla_types::{Feature, Outcome};
 use hyper::StatusCode;
+use hyper::header::HeaderName;
 use serde_json::json;
 use std::time::Duration;
 
@@ -21,6 +22,15 @@ fn check_level(request: &HttpRequest<'_>) -> Result<(), Problem> {
         return Ok(());
     }
     Err(Problem::new(ErrorCode::UpgradeUnfinished, Feature::Archives.refusal("an archive")))
+}
+
+/// The refusal is temporary, because the client's next address may lead to its cluster.
+pub(super) fn check_cluster(request: &HttpRequest<'_>) -> Result<(), Problem> {
+    let is_own = |id: &[u8]| id == request.gateway().cluster().to_string().as_bytes();
+    if request.header(HeaderName::from_static(CLUSTER_HEADER)).all(is_own) {
+        return Ok(());
+    }
+    Err(Problem::new(ErrorCode::NotReady, "this address now belongs to another cluster"))
 }
 
 fn number(request: &HttpRequest<'_>, parameter: &str) -> Result<u64, Problem> {
@@ -50,9 +60,25 @@ pub(super) fn point_note(
     })?;
     let point = match point_ms {
         0 => None,
-        _ => Some(PointStatus { point_ms, late_after_ms: number(request, "late_after_ms")? }),
+        _ => Some(PointStatus {
+            point_ms,
+            late_after_ms: number(request, "late_after_ms")?,
+            loaded: loaded_point(request)?,
+        }),
     };
     Ok(Some(AdminAction::NotePoint { role, point }))
+}
+
+fn loaded_point(request: &HttpRequest<'_>) -> Result<Option<LoadedPoint>, Problem> {
+    if request.query.text("file")?.is_none() {
+        return Ok(None);
+    }
+    Ok(Some(LoadedPoint {
+        file: number(request, "file")?,
+        keys: number(request, "keys")?,
+        internal_keys: number(request, "internal_keys")?,
+        position: number(request, "position")?,
+    }))
 }
 
 /// `GET /v1/restore`
@@ -60,10 +86,13 @@ pub(super) async fn progress(request: &HttpRequest<'_>) -> Result<Response, Prob
     let reading = Progress::read(request.gateway());
     let progress =
         request.server.until(request.deadline(), reading).await?.map_err(feed_problem)?;
-    let document = progress.map(|Progress { restore, loaded, touched, phase }| {
+    let document = progress.map(|Progress { restore, loaded, touched, checksum, phase }| {
         // The number of a restore is too large for many readers of JSON.
         let restore = restore.to_string();
-        json!({"restore": restore, "loaded": loaded, "touched": touched, "phase": phase.as_str()})
+        json!({
+            "restore": restore, "loaded": loaded, "touched": touched, "checksum": checksum,
+            "phase": phase.as_str(),
+        })
     });
     Ok(Response::json(StatusCode::OK, format!("{}\n", json!(document))))
 }
@@ -78,6 +107,7 @@ pub(super) fn step_of(request: &HttpRequest<'_>) -> Result<Option<FileStep>, Pro
         restore: number(request, "restore")?,
         after: number(request, "previous")?,
         file: number(request, "file")?,
+        checksum: number(request, "checksum")?,
         is_last: is_set(request, "last")?,
     }))
 }

@@ -59,6 +59,16 @@ pub(super) async fn respond(
         Route::Batch => Box::pin(batch::batch(request, body)).await,
         Route::Transaction => Box::pin(transaction::transaction(request, body)).await,
         Route::Watch => Box::pin(watch::watch(request)).await,
+        Route::Backup
+        | Route::BackupRecord
+        | Route::Restore
+        | Route::RestoreProgress
+        | Route::Users
+        | Route::UserCreate
+            if let Err(problem) = archive::check_cluster(request) =>
+        {
+            Err(problem)
+        }
         Route::Backup => Box::pin(backup::backup(request)).await,
         Route::BackupRecord => Box::pin(admin::record_backup(request)).await,
         Route::RestoreProgress => Box::pin(archive::progress(request)).await,
