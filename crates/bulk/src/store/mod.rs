@@ -1,7 +1,6 @@
 //! Where backups are stored: in a directory, or in a bucket of S3.
 
 mod directory;
-#[cfg_attr(not(feature = "s3"), path = "without_s3.rs")]
 mod s3;
 
 pub(crate) use directory::create_partial;
