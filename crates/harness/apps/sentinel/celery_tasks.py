@@ -15,11 +15,18 @@ app.conf.broker_transport_options = {
     "master_name": MASTER,
     "sentinel_kwargs": {**TIMEOUTS, **TLS, "retry": None, "password": PASSWORD},
     **TIMEOUTS,
+    # The timeouts do not apply to the worker's BRPOP.
+    "health_check_interval": 2,
+    # By default, jobs that the worker had fetched return to the queue after an hour.
+    "visibility_timeout": 5,
+    "unacked_restore_interval": 1,
+    "unacked_restore_throttle": 1,
 }
+app.conf.worker_prefetch_multiplier = 1
 work = app.task(complete, name="work")
 
 if __name__ == "__main__":
-    arguments = ["--app", "celery_tasks", "--quiet", "worker", "--concurrency", "1"]
-    worker = subprocess.Popen([sys.executable, "-m", "celery", *arguments])
+    arguments = "--app celery_tasks --quiet worker -c1 --without-mingle --without-gossip"
+    worker = subprocess.Popen([sys.executable, "-m", "celery", *arguments.split()])
     produce(work.delay, OperationalError)
     sys.exit(worker.wait())

@@ -6,6 +6,7 @@ mod docker;
 mod kubernetes;
 mod name_server;
 mod names;
+mod redis;
 mod units;
 
 use flotilla_api::Token;
@@ -169,14 +170,12 @@ fn readme_commands(section: &str) -> Vec<String> {
 #[ignore = "needs root, iproute2, curl and redis-tools"]
 fn first_five_minutes_of_the_readme_work() {
     let mut machines = Machines::create(1);
-    let printed = machines.start(0, r#"env TMPDIR="$PWD" flotilla demo"#, "Ctrl-C");
-    let kill = printed.lines().find(|line| line.contains("kill -9")).expect("a node to kill");
+    machines.start(0, r#"env TMPDIR="$PWD" flotilla demo"#, "Ctrl-C");
     for line in readme_commands("First five minutes") {
         let (command, comment) = line.split_once("  # ").unwrap_or((&line, ""));
         let (command, code) = match command.split_whitespace().take(2).collect::<Vec<_>>()[..] {
             // The path is set, and Python needs a library.
             ["export" | "python3", _] => continue,
-            ["kill", _] => (format!("sh -c '{kill}'"), 0),
             [_, "watch"] => (format!("timeout 1 {command}"), 124),
             [_, "bench"] => (format!("{command} --duration 3s --warmup 0s"), 0),
             ["curl", _] if comment.is_empty() => (format!("{command} --fail --retry 3"), 0),
