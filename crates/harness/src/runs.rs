@@ -290,7 +290,7 @@ pub const RUNS: &[Run] = &[
     Run {
         name: "sentinel",
         about: "applications with Sentinel URLs while their own node fails (apps/install, gitea)",
-        options: "--rounds 2 --think-time 200ms",
+        options: "--rounds 2 --freezes 3 --think-time 200ms",
         kind: Custom(|context, report| Box::pin(sentinel::run(context, report))),
     },
     Run {

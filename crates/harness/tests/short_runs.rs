@@ -248,7 +248,7 @@ fn apps() {
 #[test]
 #[ignore = "needs gitea and crates/harness/apps/install"]
 fn sentinel() {
-    expect_no_faults("sentinel --rounds 1");
+    expect_no_faults("sentinel --rounds 1 --freezes 1");
 }
 
 #[test]

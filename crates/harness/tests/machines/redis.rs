@@ -38,7 +38,9 @@ fn password_works_without_tls_and_doctor_names_the_risk() {
     let set = format!("redis-cli -h {host} -p 6380 set a 1");
     assert!(output_of(&machines, &set).starts_with("NOAUTH"));
     assert_eq!(output_of(&machines, &format!("env REDISCLI_AUTH={token} {set}")), "OK");
-    assert!(output_of(&machines, &format!("redis-cli -h {host} -p 26379 role")).contains("mymaster"));
+    assert!(
+        output_of(&machines, &format!("redis-cli -h {host} -p 26379 role")).contains("mymaster")
+    );
     // It fails because a single node has no failover.
     let report = output_of(&machines, "sh -c 'flotilla doctor || true'");
     assert!(report.contains("clients may connect to n1 without TLS"), "{report}");

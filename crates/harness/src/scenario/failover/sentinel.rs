@@ -91,11 +91,14 @@ impl<'a> Round<'a> {
     async fn inject(&mut self) -> anyhow::Result<()> {
         self.wait_for_progress("the start").await?;
 
-        let node = named_node(&self.cluster).await?;
-        self.cluster.signal(node, libc::SIGSTOP);
-        self.wait_for_progress("a freeze").await?;
-        self.cluster.signal(node, libc::SIGCONT);
-        self.cluster.wait_settled().await?;
+        // A later freeze finds the programs with the Sentinels that they chose during a failover.
+        for number in 1..=self.options.freezes {
+            let node = named_node(&self.cluster).await?;
+            self.cluster.signal(node, libc::SIGSTOP);
+            self.wait_for_progress(&format!("freeze {number}")).await?;
+            self.cluster.signal(node, libc::SIGCONT);
+            self.cluster.wait_settled().await?;
+        }
 
         let node = named_node(&self.cluster).await?;
         self.cluster.kill(&[node]);
@@ -158,7 +161,7 @@ impl<'a> Round<'a> {
             Ok(output.contains("stopped") && jobs.has_completed_last() && is_complete)
         };
         // Each program has one worker, which can lose the job on its way in each fault.
-        let faults = 2 + self.cluster.size();
+        let faults = self.options.freezes + 1 + self.cluster.size();
         for mut queue in self.queues {
             queue.wait_for("all acknowledged jobs", self.options, is_drained).await?;
             let name = format!("{}, {}", self.name, queue.kind.name);

@@ -10,6 +10,7 @@
 //! | `monitor` | keeps the directory up to date, and announces it |
 //! | `connection`, `session` | the socket of a client; its commands |
 //! | `queries`, `events` | `SENTINEL` and `INFO`; subscriptions and their messages |
+//! | `steering` | makes go-redis listen to a Sentinel on another node than its own |
 
 mod connection;
 mod directory;
@@ -17,6 +18,7 @@ mod events;
 mod monitor;
 mod queries;
 mod session;
+mod steering;
 
 use super::RedisShared;
 use crate::listener::ListenerOptions;

@@ -42,6 +42,12 @@ impl<'a> View<'a> {
         &self.directory.own().master_name
     }
 
+    /// Whether this Sentinel would fail together with the client's node, while another would not.
+    pub(super) fn shares_fate_of_master(&self) -> bool {
+        self.master.is_some_and(|master| master.choice.node == self.directory.own().node)
+            && self.directory.live_peers().any(|peer| peer.is_serving)
+    }
+
     /// `words` follow `SENTINEL`. The subcommands with "primary" are those of Valkey.
     pub(super) fn answer(&self, words: &[Bytes]) -> Result<Value, Value> {
         let Some((subcommand, arguments)) = words.split_first() else {

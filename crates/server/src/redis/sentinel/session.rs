@@ -4,6 +4,7 @@ use super::SentinelServer;
 use super::directory::{Master, bucket_of};
 use super::events::Subscriber;
 use super::queries::{View, no_master};
+use super::steering::Steering;
 use crate::listener::access::{Identity, identify};
 use crate::listener::clients::Client;
 use bytes::Bytes;
@@ -47,6 +48,7 @@ pub(super) struct Session<'a> {
     protocol: Protocol,
     name: String,
     subscriber: Subscriber,
+    steering: Option<Steering>,
     output: Vec<u8>,
     has_ended: bool,
 }
@@ -60,6 +62,7 @@ impl<'a> Session<'a> {
             protocol: Protocol::default(),
             name: String::new(),
             subscriber: Subscriber::default(),
+            steering: None,
             output: Vec::new(),
             has_ended: false,
         }
@@ -83,6 +86,9 @@ impl<'a> Session<'a> {
     }
 
     pub(super) async fn handle_command(&mut self, words: &[Bytes]) {
+        if let Err(error) = self.steer(words).await {
+            return self.append(vec![error]);
+        }
         let master = self.handle_change().await;
         let replies = self.run(words, master.as_ref()).unwrap_or_else(|error| vec![error]);
         self.append(replies);
@@ -97,6 +103,23 @@ impl<'a> Session<'a> {
         let messages = self.subscriber.catch_up(&View::new(sentinel, master.as_ref()));
         self.append(messages);
         master
+    }
+
+    /// Delays or refuses a question that another Sentinel should answer.
+    async fn steer(&mut self, words: &[Bytes]) -> Result<(), Value> {
+        let Some(steering) = &mut self.steering else { return Ok(()) };
+        if !matches!(words, [_, word, _] if word.eq_ignore_ascii_case(b"get-master-addr-by-name")) {
+            return Ok(());
+        }
+        let SentinelServer { sentinel, node, .. } = self.server;
+        let master = sentinel.find_master(self.bucket, node).await;
+        let shares_fate = View::new(sentinel, master.as_ref()).shares_fate_of_master();
+        if !shares_fate {
+            *steering = Steering::OtherNode;
+        } else if let Some(delay) = steering.handle_own_node(node.clock().instant())? {
+            tokio::time::sleep(delay).await;
+        }
+        Ok(())
     }
 
     fn append(&mut self, values: Vec<Value>) {
@@ -166,7 +189,10 @@ impl<'a> Session<'a> {
                     Value::bulk(&self.name)
                 });
             }
-            // Nothing shows the library of `CLIENT SETINFO` here.
+            ConnectionCommand::Client(ClientCommand::SetLibrary(name)) => {
+                self.steering = Steering::for_library(&name);
+            }
+            // Nothing shows the version of the library here.
             _ => {}
         }
         Ok(Value::OK)
