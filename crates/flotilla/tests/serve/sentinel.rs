@@ -117,6 +117,7 @@ fn node_that_is_cut_off_names_no_master_and_disconnects_its_clients() {
     signal_others(libc::SIGSTOP);
     subscriber.read_until_closed();
     assert_eq!(client.read_until_closed(), "");
+    Client::subscribe(&cluster, 0).read_until_closed();
     assert!(ask(&cluster, 0, ASK).starts_with("*-1"));
     for line in ["HELLO 3", "PING", "SENTINEL MASTERS", "SENTINEL MASTER mymaster"] {
         assert!(ask(&cluster, 0, line).contains("cut off"), "{line}");

@@ -22,7 +22,6 @@ app.conf.broker_transport_options = {
     "unacked_restore_interval": 1,
     "unacked_restore_throttle": 1,
 }
-app.conf.worker_prefetch_multiplier = 1
 work = app.task(complete, name="work")
 
 if __name__ == "__main__":

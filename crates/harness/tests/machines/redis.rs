@@ -8,7 +8,7 @@ const APPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/apps");
 fn output_of(machines: &Machines, line: &str) -> String {
     let status = machines.run(0, &format!("timeout 120 {line} >result 2>&1")).0.wait();
     let output = read(&machines.directory(0).join("result"));
-    assert!(status.expect("our child").success(), "{output}");
+    assert!(status.expect("our child").success(), "{line}: {output}");
     output.trim().to_owned()
 }
 
@@ -34,7 +34,7 @@ fn password_works_without_tls_and_doctor_names_the_risk() {
          --resp-addr {host}:6380 --sentinel-addr {host}:26379"
     );
     machines.start(0, &serve, "has created cluster");
-    let token = output_of(&machines, "sh -c \"flotilla user create app --write '' 2>notes\"");
+    let token = output_of(&machines, "flotilla user create app --write ''");
     let set = format!("redis-cli -h {host} -p 6380 set a 1");
     assert!(output_of(&machines, &set).starts_with("NOAUTH"));
     assert_eq!(output_of(&machines, &format!("env REDISCLI_AUTH={token} {set}")), "OK");

@@ -25,11 +25,6 @@ impl Subscriber {
         !self.subscriptions.is_empty()
     }
 
-    /// Whether the client has a node, and relies on this connection to learn of its failure.
-    pub(super) fn awaits_failover(&self) -> bool {
-        self.is_subscribed() && self.master.is_some()
-    }
-
     pub(super) fn subscribe(
         &mut self,
         kind: SubscriptionKind,

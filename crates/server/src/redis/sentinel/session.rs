@@ -92,14 +92,14 @@ impl<'a> Session<'a> {
         let master = self.handle_change().await;
         let replies = self.run(words, master.as_ref()).unwrap_or_else(|error| vec![error]);
         self.append(replies);
+        self.dismiss_subscriber_without(master.as_ref());
     }
 
     /// Sends a subscriber what has changed. Returns the client's node.
     pub(super) async fn handle_change(&mut self) -> Option<Master> {
         let SentinelServer { sentinel, node, .. } = self.server;
         let master = sentinel.find_master(self.bucket, node).await;
-        // It would wait in vain here, while another Sentinel may know a node.
-        self.has_ended |= master.is_none() && self.subscriber.awaits_failover();
+        self.dismiss_subscriber_without(master.as_ref());
         let messages = self.subscriber.catch_up(&View::new(sentinel, master.as_ref()));
         self.append(messages);
         master
@@ -120,6 +120,12 @@ impl<'a> Session<'a> {
             tokio::time::sleep(delay).await;
         }
         Ok(())
+    }
+
+    /// It would wait in vain here, while another Sentinel may know a node. Its subscription is not
+    /// refused, because libraries renew subscriptions without expecting an error.
+    fn dismiss_subscriber_without(&mut self, master: Option<&Master>) {
+        self.has_ended |= master.is_none() && self.is_subscribed();
     }
 
     fn append(&mut self, values: Vec<Value>) {

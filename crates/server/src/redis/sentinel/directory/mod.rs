@@ -115,7 +115,7 @@ impl Directory {
 
     /// Whether the node is cut off, and may have clients that a Sentinel has sent to it.
     pub(super) fn strands_clients(&self) -> bool {
-        self.phase == Phase::CutOff && self.was_ready
+        self.phase == Phase::CutOff && !self.own.choices.is_empty()
     }
 
     /// Changes whenever subscribers or other Sentinels must be notified.

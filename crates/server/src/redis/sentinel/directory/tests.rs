@@ -165,3 +165,17 @@ fn sentinel_with_another_master_name_is_ignored() {
     assert_eq!(network.ask(0), [0; BUCKETS as usize]);
     assert_eq!(BTreeSet::from_iter(network.ask(1)), [1, 2].into());
 }
+
+#[test]
+fn node_disconnects_clients_only_if_one_has_used_a_sentinel() {
+    let mut network = Network::new(3);
+    network.directories = (0..3).map(started).collect();
+    for was_asked in [false, true] {
+        network.run(20);
+        network.broken_links = [[0, 1], [0, 2]].into();
+        network.run(5);
+        assert_eq!(network.directories[0].strands_clients(), was_asked);
+        network.broken_links.clear();
+        network.ask(1);
+    }
+}
