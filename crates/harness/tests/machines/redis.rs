@@ -34,15 +34,17 @@ fn password_works_without_tls_and_doctor_names_the_risk() {
          --resp-addr {host}:6380 --sentinel-addr {host}:26379"
     );
     machines.start(0, &serve, "has created cluster");
-    let token = output_of(&machines, "flotilla user create app --write ''");
+    // Commands also see the nodes of other tests.
+    let endpoint = format!("--endpoint http://{host}:7070");
+    let token = output_of(&machines, &format!("flotilla user create app --write '' {endpoint}"));
     let set = format!("redis-cli -h {host} -p 6380 set a 1");
     assert!(output_of(&machines, &set).starts_with("NOAUTH"));
     assert_eq!(output_of(&machines, &format!("env REDISCLI_AUTH={token} {set}")), "OK");
     assert!(
         output_of(&machines, &format!("redis-cli -h {host} -p 26379 role")).contains("mymaster")
     );
-    // It fails because a single node has no failover.
-    let report = output_of(&machines, "sh -c 'flotilla doctor || true'");
+    // Its exit code also depends on the disk and the load of this machine.
+    let report = output_of(&machines, &format!("sh -c 'flotilla doctor {endpoint} || true'"));
     assert!(report.contains("clients may connect to n1 without TLS"), "{report}");
     assert!(!report.contains("no node is open"), "{report}");
 }
@@ -57,7 +59,10 @@ fn certificate_has_the_advertised_names_of_redis_and_sentinel() {
          redis.test:6380 --sentinel-addr 0.0.0.0:26379 --advertise-sentinel sentinel.test:26379"
     );
     machines.start(0, &serve, "its Sentinel is at sentinel.test:26379");
-    output_of(&machines, "sh -c 'flotilla cluster ca >ca.pem'");
+    output_of(
+        &machines,
+        &format!("sh -c 'flotilla cluster ca --endpoint https://{host}:7070 >ca.pem'"),
+    );
     // All ports have the same certificate, and curl checks names, unlike redis-cli.
     for name in ["redis.test", "sentinel.test"] {
         let options = format!("--noproxy '*' --cacert ca.pem --resolve {name}:7070:{host}");
