@@ -37,7 +37,11 @@ pub enum ArchiveError {
     Damaged(FileName),
     #[error("{0} is damaged, or was written by a newer release")]
     UnknownFormat(FileName),
-    #[error("{} does not continue {}: one is from another writer", FileName::Log(*.0), FileName::Log(.0 - 1))]
+    #[error(
+        "{} does not continue {}: one is from another writer",
+        FileName::Log(*.0),
+        FileName::Log(.0 - 1)
+    )]
     Forked(u64),
     #[error("the cluster is restoring another backup: complete that one, or use a new cluster")]
     OtherRestore,
