@@ -33,8 +33,9 @@ impl Events {
 
     /// Call this after both servers have answered. A surplus event may show only in the next call.
     pub(super) async fn compare(&mut self, commands: &[Words]) -> anyhow::Result<()> {
-        // Only Flotilla reports the keys of a flush.
-        if commands.iter().any(|words| words[0].starts_with("flush")) {
+        // Only Flotilla reports the keys of a flush, and a value that a failed `BITFIELD` has
+        // padded.
+        if commands.iter().flatten().any(|word| word.starts_with("flush") || word == "fail") {
             return self.restart().await;
         }
         let theirs = self.theirs.read_sent().await?;

@@ -14,7 +14,8 @@ use std::collections::BTreeSet;
 pub(super) fn load(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let (code, options) = arguments.words.split_last().expect("the arity is checked");
     if let Some(unknown) = options.iter().find(|option| !is(option, "replace")) {
-        return Err(Stop::error(format_args!("Unknown option given: {}", shown(unknown))));
+        let option = shown(unknown.trim_ascii_end());
+        return Err(Stop::error(format_args!("Unknown option given: {option}")));
     }
     let name = library_name(code).map_err(Stop::error)?;
     let sha = name_of(cx, code)?;
