@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and processes")]
 
 pub mod cluster;
+pub mod follower;
 pub mod operator;
 pub mod polling;
 mod process;

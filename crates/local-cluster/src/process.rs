@@ -46,7 +46,7 @@ pub struct NodeSpec {
 /// A running node. Dropping it kills the process.
 #[derive(Debug)]
 pub struct NodeProcess {
-    child: Child,
+    pub(crate) child: Child,
 }
 
 /// A node did not become ready.

@@ -1,0 +1,15 @@
+//! Continuous backups and standbys, in directories and in S3.
+
+mod credentials;
+mod damage;
+mod drills;
+mod mock_s3;
+mod outages;
+mod retention;
+mod s3;
+mod seaweedfs;
+mod site;
+mod standby;
+
+/// The archive of most tests with S3.
+const PROD: &str = "s3://backups/prod";
