@@ -30,7 +30,7 @@ pub struct Options {
     /// The binary to test. The default is $FLOTILLA_BINARY, or a build in the harness's profile.
     #[arg(long, value_name = "FILE")]
     pub binary: Option<PathBuf>,
-    /// Leaders that get SIGKILL (`failover`).
+    /// Nodes that get SIGKILL (`failover`, `restore-points`).
     #[arg(long, default_value_t = 20)]
     pub kills: usize,
     /// Leaders that get SIGSTOP (`failover`).
@@ -60,11 +60,12 @@ pub struct Options {
     /// Threads for connections of each node, in runs with faults, `pairs`, `cold` and `many-keys`.
     #[arg(long)]
     pub threads: Option<usize>,
-    /// Memory budget (`many-keys`, `large-set`, `pairs`), or limit of each cgroup in other runs.
+    /// Memory budget (`many-keys`, `large-set`, `pairs`, `backup-memory`), or limit of each cgroup
+    /// in other runs.
     #[arg(long, default_value_t = 256)]
     pub memory_mib: u64,
-    /// Size of all keys and values (`cold`). The default is four times `--memory-mib`. For
-    /// `large-commands`, the size of each large section, by default 320.
+    /// Size of all keys and values. The default is four times `--memory-mib` (`cold`), or ten times
+    /// (`backup-memory`). For `large-commands`, the size of each large section, by default 320.
     #[arg(long)]
     pub data_mib: Option<u64>,
     /// Length of keys (`cold`, `many-keys`).
@@ -98,7 +99,7 @@ pub struct Options {
     /// Clients at the same time.
     #[arg(long, default_value_t = 64)]
     pub clients: usize,
-    /// Clients that send transactions on ten accounts.
+    /// Clients that send transactions between accounts.
     #[arg(long, default_value_t = 4)]
     pub tellers: usize,
     /// Keys of the clients. 0: each write has its own key.

@@ -1,22 +1,47 @@
 //! A Redis client that connects again after a failure. It never repeats a command.
 
 use anyhow::{Context, bail};
+use flotilla_api::Token;
 use flotilla_api::redis::Value;
-use flotilla_client::{Connection, encode_command};
+use flotilla_client::{Authorities, Connection, Stream, encode_command};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Longer than a node tries to find the outcome of a pop.
 pub const REPLY_TIME_MAX: Duration = Duration::from_secs(60);
 
+/// For nodes with TLS and users.
+#[derive(Clone)]
+pub struct Credentials {
+    pub authorities: Authorities,
+    pub token: Token,
+}
+
 pub struct RedisClient {
     address: SocketAddr,
-    connection: Option<Connection>,
+    credentials: Option<Credentials>,
+    connection: Option<Connection<Box<dyn Stream>>>,
 }
 
 impl RedisClient {
     pub fn new(address: SocketAddr) -> RedisClient {
-        RedisClient { address, connection: None }
+        RedisClient { address, credentials: None, connection: None }
+    }
+
+    pub fn with_credentials(self, credentials: Option<Credentials>) -> RedisClient {
+        RedisClient { credentials, ..self }
+    }
+
+    async fn connect(&self) -> anyhow::Result<Connection<Box<dyn Stream>>> {
+        let authorities = self.credentials.as_ref().map(|credentials| &credentials.authorities);
+        let mut connection = Connection::open_with(self.address, authorities).await?;
+        if let Some(Credentials { token, .. }) = &self.credentials {
+            connection.send(&encode_command(&["AUTH", token.as_str()])).await?;
+            if let Value::Error(error) = Value::parse(connection.read_redis_reply().await?)? {
+                bail!(error);
+            }
+        }
+        Ok(connection)
     }
 
     /// An error reply is an error.
@@ -31,11 +56,17 @@ impl RedisClient {
         }
     }
 
+    /// For a command that returns an array. A null becomes an empty string.
+    pub async fn texts(&mut self, words: &[impl AsRef<[u8]>]) -> anyhow::Result<Vec<String>> {
+        let Value::Array(items) = self.call(words).await? else { bail!("expected an array") };
+        Ok(items.iter().map(|item| last_text(item).unwrap_or_default().to_owned()).collect())
+    }
+
     /// Sends encoded commands together. Returns the first error, or the last reply.
     pub async fn pipeline(&mut self, commands: &[Vec<u8>]) -> anyhow::Result<Value> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => Connection::open(self.address).await?,
+            None => tokio::time::timeout(REPLY_TIME_MAX, self.connect()).await??,
         };
         connection.send(&commands.concat()).await?;
         let mut last = Value::Null;

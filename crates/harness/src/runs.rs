@@ -7,6 +7,7 @@ use crate::fault::{
 use crate::fault_run::{self, Nodes};
 use crate::options::{Options, RunContext};
 use crate::report::Report;
+use crate::scenario::archive::{cost, memory, points, standby};
 use crate::scenario::compare_types::{instructions, lasting, sizes};
 use crate::scenario::failover::{
     clock_jump, expiry_events, job_queues, locks, sentinel, survivors,
@@ -175,6 +176,32 @@ pub const RUNS: &[Run] = &[
         about: "interrupted import and export of real data (apt)",
         options: "",
         kind: Custom(|context, report| Box::pin(bulk::run(context, report))),
+    },
+    Run {
+        name: "restore-points",
+        about: "random points of a continuous backup after kills, a split and a merge \
+                (apps/install)",
+        options: "--rounds 30 --kills 6 --pause 2s --tellers 8",
+        kind: Custom(|context, report| Box::pin(points::run(context, report))),
+    },
+    Run {
+        name: "standby",
+        about: "SIGKILL to the backup, the standby and the whole primary; then a promotion",
+        options: "--rounds 20 --pause 1s --tellers 8 --ballast-keys 2000",
+        kind: Custom(|context, report| Box::pin(standby::run(context, report))),
+    },
+    Run {
+        name: "backup-cost",
+        about: "puts with and without a continuous backup, in turns; the lag of a standby",
+        options: "--rounds 3 --duration 11s --keys 100000 --value-bytes 256",
+        kind: Custom(|context, report| Box::pin(cost::run(context, report))),
+    },
+    Run {
+        name: "backup-memory",
+        about: "a continuous backup and a standby with ten times more data than memory",
+        options: "--nodes 1 --memory-mib 128 --value-bytes 4000 --clients 16 --duration 5s \
+                  --settle-time-max 10m",
+        kind: Custom(|context, report| Box::pin(memory::run(context, report))),
     },
     Run {
         name: "starts",

@@ -57,6 +57,26 @@ fn figures(command: &str) -> serde_json::Value {
 }
 
 #[test]
+#[ignore = "needs apps/install"]
+fn restore_points() {
+    expect_no_faults("restore-points --rounds 3 --kills 1 --pause 500ms --tellers 3 --shards 3");
+}
+
+#[test]
+#[ignore = "long"]
+fn standby() {
+    expect_no_faults("standby --rounds 2 --tellers 3 --shards 3 --ballast-keys 100");
+}
+
+#[test]
+#[ignore = "long"]
+fn backup_measurements() {
+    let small = "--nodes 1 --shards 2 --clients 4 --duration 500ms";
+    expect_no_faults(&format!("backup-cost {small} --rounds 1 --keys 100"));
+    expect_no_faults(&format!("backup-memory {small} --data-mib 2"));
+}
+
+#[test]
 #[ignore = "long"]
 fn kill() {
     expect_no_faults("kill --threads 4 --rounds 1 --pause 2s --think-time 50ms");

@@ -1,6 +1,7 @@
 //! Runs that do not combine clients with a fault.
 
 pub mod apps;
+pub mod archive;
 pub mod browser;
 pub mod bulk;
 pub mod cold;

@@ -8,6 +8,7 @@ pub mod packages;
 pub mod ranking;
 pub mod recorders;
 pub mod tellers;
+pub mod transfers;
 pub mod witness;
 pub mod writers;
 
