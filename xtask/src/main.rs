@@ -1,4 +1,4 @@
-//! Development tasks: `cargo xtask ci|long-tests|tidy|golden|sim|fuzz|releases|dist|image`.
+//! Development tasks: `cargo xtask ci|long-tests|tidy|golden|sim|soak|fuzz|releases|dist|image`.
 
 mod dist;
 mod fuzz;
@@ -16,10 +16,13 @@ const HELP: &str = "usage: cargo xtask TASK
   tidy           check dependencies between crates, the deterministic core and module docs
   golden         rewrite the outputs of golden scripts (review the diff like code)
   sim [ARGS]     run the simulation: --seed N, --seeds A..B, --plant FAULT, ...
+  soak [ARGS]    run applications under faults, as root: --duration 90m, --plot FILE, ...
   fuzz [TARGET]  fuzz all decoders, or one: --short, --minutes N, --stable
   releases       build the earlier releases, and test upgrades from their binaries
   dist           build the archive, the Debian package, the container image and checksums
   image BIN TAR  pack an existing binary as a container image";
+
+const SOAK_PLOT: &str = concat!("--plot=", env!("CARGO_MANIFEST_DIR"), "/../target/soak.svg");
 
 fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
@@ -34,12 +37,8 @@ fn main() -> Result<()> {
         Some("image") => dist::run_image(&rest),
         Some("fuzz") => fuzz::run(&rest),
         Some("releases") => releases::run(rest.first().map_or("", String::as_str)),
-        Some("sim") => {
-            let mut command =
-                vec!["run", "--release", "--quiet", "--package", "flotilla-sim", "--"];
-            command.extend(rest.iter().map(String::as_str));
-            cargo(&command)
-        }
+        Some("sim") => run_optimized("flotilla-sim", &[], &rest),
+        Some("soak") => run_optimized("flotilla-harness", &["soak", SOAK_PLOT], &rest),
         _ => {
             eprintln!("{HELP}");
             std::process::exit(2);
@@ -82,6 +81,13 @@ fn golden() -> Result<()> {
         }
     }
     if command.status()?.success() { Ok(()) } else { bail!("a golden script failed") }
+}
+
+fn run_optimized(package: &str, defaults: &[&str], arguments: &[String]) -> Result<()> {
+    let mut command = vec!["run", "--release", "--quiet", "--package", package, "--"];
+    command.extend(defaults);
+    command.extend(arguments.iter().map(String::as_str));
+    cargo(&command)
 }
 
 fn cargo(arguments: &[&str]) -> Result<()> {

@@ -10,7 +10,7 @@ use crate::report::Report;
 use crate::scenario::archive::{cost, memory, points, standby};
 use crate::scenario::compare_types::{instructions, lasting, sizes};
 use crate::scenario::failover::{
-    clock_jump, expiry_events, job_queues, locks, sentinel, survivors,
+    clock_jump, expiry_events, job_queues, locks, sentinel, soak, survivors,
 };
 use crate::scenario::limits::{backlogs, commands, linear};
 use crate::scenario::{
@@ -349,6 +349,14 @@ pub const RUNS: &[Run] = &[
         about: "BullMQ, Celery and a consumer group under faults (root, apps/install)",
         options: "--duration 20m --pause 8s --think-time 100ms",
         kind: Custom(|context, report| Box::pin(job_queues::run(context, report))),
+    },
+    Run {
+        name: "soak",
+        about: "applications, a backup and a standby while nodes fail, join and leave (root, \
+                apps/install)",
+        options: "--duration 90m --nodes 5 --pause 10s --tellers 16 --think-time 50ms \
+                  --ballast-keys 20000",
+        kind: Custom(|context, report| Box::pin(soak::run(context, report))),
     },
 ];
 

@@ -1,9 +1,19 @@
 // Adds jobs and reports them. The program's argument is the pause between jobs, in ms.
 
+import { existsSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 
 /** @param {unknown} error */
 export const logError = (error) => console.error(String(error));
+
+/**
+ * Waits while the harness holds the workers back.
+ * @param {number} number
+ */
+export async function complete(number) {
+  while (existsSync(`${process.env.RUN_DIRECTORY}/hold`)) await sleep(20);
+  console.log(`completed ${number}`);
+}
 
 /**
  * Calls `add` with rising numbers until the input is closed.

@@ -1,7 +1,7 @@
 // A producer and a worker of BullMQ, through ioredis. It sends the Sentinels no password.
 
 import { Queue, Worker } from "bullmq";
-import { logError, produce } from "../queues/producer.js";
+import { complete, logError, produce } from "../queues/producer.js";
 import { TIMEOUT_MS, ca, name, password, sentinels } from "./settings.js";
 
 const tls = ca && { tls: { ca }, sentinelTLS: { ca }, enableTLSForSentinelMode: true };
@@ -9,7 +9,7 @@ const timeouts = { connectTimeout: TIMEOUT_MS, sentinelCommandTimeout: TIMEOUT_M
 const connection = { name, sentinels, password, failoverDetector: true, ...timeouts, ...tls };
 
 /** @param {import("bullmq").Job<number>} job */
-const work = async (job) => console.log(`completed ${job.data}`);
+const work = (job) => complete(job.data);
 // A job whose worker got no reply has stalled. By default, its second stall fails it.
 const options = { lockDuration: 5000, stalledInterval: 2500, maxStalledCount: 100 };
 new Worker("jobs", work, { ...options, connection }).on("error", logError);

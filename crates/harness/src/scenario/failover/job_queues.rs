@@ -27,7 +27,7 @@ use tokio::time::sleep;
 /// A queue that may lose jobs has finished when it completes none for this long.
 const QUIET_TIME: Duration = Duration::from_secs(15);
 /// Workers complete no job while this file exists in the directory of the run.
-const HOLD_FILE: &str = "hold";
+pub(super) const HOLD_FILE: &str = "hold";
 /// More than the workers of a queue fetch in advance.
 const BACKLOG_JOBS: usize = 20;
 /// A kill follows the release of the workers by up to this time, so it interrupts their commands.

@@ -5,6 +5,7 @@ pub mod expiry_events;
 pub mod job_queues;
 pub mod locks;
 pub mod sentinel;
+pub mod soak;
 pub mod survivors;
 
 use crate::options::Options;

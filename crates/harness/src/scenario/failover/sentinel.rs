@@ -21,7 +21,7 @@ use std::time::Instant;
 /// More jobs than a program has in flight.
 const PROGRESS_JOBS: usize = 3;
 
-const KINDS: &[Kind] = &[
+pub(super) const KINDS: &[Kind] = &[
     Kind { name: "gitea", file: "sentinel/gitea_issues.py", key: "webhook_sender", may_lose: true },
     Kind {
         name: "sidekiq",

@@ -1,0 +1,185 @@
+//! The life of an application, for `cargo xtask soak`. Job queues find their node through Sentinel,
+//! clients transfer money and leave receipts that expire, and a continuous backup feeds a standby.
+//! One node at a time fails, joins or leaves, so each shard always has a majority. In the end the
+//! whole site is lost, and the standby is promoted.
+
+mod outages;
+mod site;
+mod trends;
+
+use super::job_queues::{HOLD_FILE, Queue};
+use super::sentinel::KINDS;
+use crate::check::ledger::Ledger;
+use crate::options::{Options, RunContext};
+use crate::progress::log;
+use crate::redis_client::RedisClient;
+use crate::report::Report;
+use crate::scenario::archive::Archive;
+use crate::workload::app::App;
+use crate::workload::ballast;
+use crate::workload::transfers::{RECEIPTS, Transfers};
+use anyhow::ensure;
+use flotilla_local_cluster::cluster::{Cluster, redis_specs};
+use flotilla_local_cluster::follower::{Follower, now_ms};
+use flotilla_local_cluster::operator::POLL_INTERVAL;
+use flotilla_local_cluster::polling::poll;
+use site::{Fault, Site};
+use std::fs;
+use std::time::Instant;
+use trends::Trends;
+
+/// Not a divisor of the number of faults, so that each kind of fault meets a backlog.
+const BACKLOG_EVERY: usize = 3;
+
+struct Soak<'a> {
+    context: &'a RunContext,
+    queues: Vec<Queue>,
+    transfers: Transfers,
+    backup: Follower,
+    loader: Follower,
+    archive: Archive,
+    standby: Cluster,
+    site: Site<'a>,
+    faults: usize,
+}
+
+pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
+    let mut soak = Soak::start(context, report).await?;
+    let mut trends = Trends::new(&soak);
+    tokio::select! {
+        result = soak.inject() => report.case("faults", result),
+        Err(error) = trends.record() => return Err(error),
+    }
+    // The figures of a long run matter most if it fails.
+    if let Err(error) = soak.finish(trends, report).await {
+        report.faults.push(format!("{error:#}"));
+    }
+    Ok(())
+}
+
+impl<'a> Soak<'a> {
+    async fn start(context: &'a RunContext, report: &mut Report) -> anyhow::Result<Soak<'a>> {
+        let options = &context.options;
+        log("starting the nodes");
+        let site = Site::start(context).await?;
+        let cluster = &site.cluster;
+        ballast::write(cluster, options.ballast_keys, options.ballast_value_bytes, report).await?;
+        let mut specs = redis_specs(&context.subdirectory("standby")?.directory, 1)?;
+        specs[0].flags.push(format!("--memory-bytes={}MiB", options.memory_mib).into());
+        let standby = Cluster::start(&context.binary, specs).await?;
+
+        // In a long run, the archive stops growing within the first third.
+        let base_s = (options.duration.as_secs() / 18).max(20);
+        let flags = format!("--interval 2s --base-every {base_s}s --keep {}s", 3 * base_s);
+        let archive = Archive::new(context);
+        let backup = archive.start_backup(cluster, &flags)?;
+        let mut loader = archive.start_standby(&standby)?;
+        let mut queues = Vec::new();
+        for kind in options.select_or(&["bullmq", "celery"], KINDS, |kind| kind.name)? {
+            let line = format!("{} {}", kind.file, options.think_time.as_millis());
+            queues.push(Queue { kind, app: App::start_with(context, &line, &site.variables()?)? });
+        }
+        loader.catch_up(options.settle_time_max).await?;
+        wait_for_jobs(&mut queues, options).await?;
+        let credentials = Some(site.credentials.clone());
+        let transfers =
+            Transfers::start(Ledger::default(), cluster.redis_addresses(), credentials, options);
+        Ok(Soak { context, queues, transfers, backup, loader, archive, standby, site, faults: 0 })
+    }
+
+    /// Even a short run has each kind of fault.
+    async fn inject(&mut self) -> anyhow::Result<String> {
+        let options = &self.context.options;
+        let hold = self.context.directory.join(HOLD_FILE);
+        let began = Instant::now();
+        while self.faults < Fault::ALL.len() || began.elapsed() < options.duration {
+            let has_backlog = self.faults.is_multiple_of(BACKLOG_EVERY);
+            if has_backlog {
+                fs::write(&hold, "")?;
+            }
+            tokio::time::sleep(2 * options.pause).await;
+            if has_backlog {
+                fs::remove_file(&hold)?;
+            }
+            self.site.inject(Fault::ALL[self.faults % Fault::ALL.len()], &self.transfers).await?;
+            self.faults += 1;
+            wait_for_jobs(&mut self.queues, options).await?;
+            self.backup.check_running()?;
+            self.loader.check_running()?;
+        }
+        Ok(format!("{} in {:.0?}, in turn {:?}", self.faults, began.elapsed(), Fault::ALL))
+    }
+
+    async fn drain_queues(&mut self, report: &mut Report) -> anyhow::Result<()> {
+        for queue in &mut self.queues {
+            queue.app.close_input();
+        }
+        for mut queue in self.queues.drain(..) {
+            if let Err(error) = queue.drain(&self.context.options).await {
+                report.faults.push(format!("{error:#}"));
+            }
+            let name = queue.kind.name;
+            let counts = queue.counts()?;
+            // A worker that uses `BRPOP` can lose the job on its way in each fault.
+            report.require(counts.lost <= self.faults, format!("{name} lost {} jobs", counts.lost));
+            report.figure(name, counts);
+        }
+        Ok(())
+    }
+
+    async fn finish(mut self, trends: Trends, report: &mut Report) -> anyhow::Result<()> {
+        let options = &self.context.options;
+        self.drain_queues(report).await?;
+        let caught_up = self.loader.catch_up(options.settle_time_max).await;
+        report.case("standby", caught_up.map(|_| "it has caught up".to_owned()));
+        log("losing the site");
+        self.site.lose();
+        let ledger = self.transfers.stop().await;
+        self.site.outages.report_errors(&ledger, report);
+        trends.report(&ledger, &self.site.outages, options, report)?;
+        report.require(self.site.memory_kills()? == 0, "a node was killed for lack of memory");
+        self.backup.kill()?;
+        let points = self.backup.points()?;
+        let distances = points.windows(2).map(|pair| pair[1].saturating_sub(pair[0]));
+        report.figure("longest time without a restore point, ms", distances.max());
+
+        let point = self.archive.promote(&self.standby, &mut self.loader).await?;
+        report.case("promoted standby", check(&self.standby, &ledger, point, options).await);
+        self.site.cluster.launch_missing().await?;
+        report.case("primary", check(&self.site.cluster, &ledger, now_ms(), options).await);
+        report.add_faults([self.site.cluster.stop(), self.standby.stop()].concat());
+        Ok(())
+    }
+}
+
+async fn wait_for_jobs(queues: &mut [Queue], options: &Options) -> anyhow::Result<()> {
+    for queue in queues {
+        let before = queue.counts()?.completed;
+        queue.wait_for("a job", options, |queue| Ok(queue.counts()?.completed > before)).await?;
+    }
+    Ok(())
+}
+
+async fn check(
+    cluster: &Cluster,
+    ledger: &Ledger,
+    point_ms: u64,
+    options: &Options,
+) -> anyhow::Result<String> {
+    let connect = async || {
+        let mut client = RedisClient::new(cluster.redis_addresses()[0]);
+        if let Some(token) = &cluster.token {
+            client.call(&["AUTH", token.as_str()]).await?;
+        }
+        anyhow::Ok(client)
+    };
+    let have_expired = async || {
+        let receipts = connect().await?.texts(&["KEYS", &format!("{RECEIPTS}*")]).await?;
+        ensure!(receipts.is_empty(), "{} receipts have not expired", receipts.len());
+        Ok(())
+    };
+    poll(options.settle_time_max, POLL_INTERVAL, have_expired).await?;
+    ballast::verify(cluster, options.ballast_keys, options.ballast_value_bytes).await?;
+    let transfers = ledger.check(&mut connect().await?, point_ms).await?;
+    Ok(format!("one moment, with {transfers} transfers; all receipts have expired"))
+}
