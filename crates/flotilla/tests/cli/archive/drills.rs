@@ -18,6 +18,22 @@ fn commands<const COUNT: usize>(heading: &str) -> [&'static str; COUNT] {
     Vec::from_iter(commands).try_into().expect("the test runs each command of the section")
 }
 
+/// A key of each type, in two databases.
+fn fill(site: &Site) {
+    let mut redis = site.redis();
+    for line in [
+        "SET string v PXAT 4102444800123",
+        "HSET hash f v",
+        "RPUSH list a b",
+        "SELECT 3",
+        "SADD set a b",
+        "ZADD zset 1 a",
+        "XADD stream 1-1 f v",
+    ] {
+        redis.run(line);
+    }
+}
+
 fn start_backup(site: &Site, command: &str) -> Follower {
     let mut backup = site.follow(&format!("{command} {INTERVAL}"));
     catch_up(&mut backup);
@@ -31,8 +47,8 @@ fn undo_a_flushall() {
     let site = Site::small().with_s3(MockS3::start().address);
     let mut backup = start_backup(&site, back_up);
     let expected = Site::small();
-    expected.redis().fill();
-    site.redis().fill();
+    fill(&expected);
+    fill(&site);
     catch_up(&mut backup);
     site.redis().run("FLUSHALL");
     site.succeed("put after mistake");
@@ -73,8 +89,8 @@ pub(super) fn switch_sites(s3: SocketAddr) {
     let mut standby = b.follow(follow);
     catch_up(&mut standby);
     let expected = Site::small();
-    expected.redis().fill();
-    a.redis().fill();
+    fill(&expected);
+    fill(&a);
     catch_up(&mut backup);
     b.fail("put early 1", "restor");
     a.cluster.kill_all();
