@@ -35,8 +35,8 @@ struct State {
     closed: Option<Closed>,
     /// It gets each invalidation at once, even if this connection is stalled.
     redirect: Weak<Inbox>,
-    /// The connection has begun a read since it was last idle. A redirected invalidation may overtake
-    /// that reply, so it also waits here, and is repeated.
+    /// The connection has begun a read since it was last idle. A redirected invalidation may
+    /// overtake that reply, so it also waits here, and is repeated.
     is_reading: bool,
     waker: Option<Waker>,
 }
