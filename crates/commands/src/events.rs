@@ -47,6 +47,9 @@ impl Event {
     pub const PERSIST: Event = Event::new(EventClasses::GENERIC, "persist");
     pub const SET: Event = Event::new(EventClasses::STRING, "set");
     pub const EXPIRED: Event = Event::new(EventClasses::EXPIRED, "expired");
+    /// Redis has it in the class `h`, and Valkey in `x`.
+    pub const FIELDS_EXPIRED: Event =
+        Event::new(EventClasses::HASH.union(EventClasses::EXPIRED), "hexpired");
     pub const NEW_KEY: Event = Event::new(EventClasses::NEW_KEY, "new");
     /// No subscriber gets it. It only ensures that a key has a record.
     pub(crate) const SIGNED: Event = Event::new(EventClasses::NONE, "");

@@ -124,6 +124,7 @@ impl Session<'_> {
         let feature = match parsed {
             _ if command.has(Flags::FUNCTIONS) => Feature::Functions,
             Parsed::NeedsExecutor if command.has(Flags::COMPARES) => Feature::Functions,
+            _ if command.has(Flags::FIELD_DEADLINES) => Feature::FieldDeadlines,
             Parsed::NeedsExecutor | Parsed::ScriptCache(_) | Parsed::PubSub(_) => Feature::Calls,
             Parsed::Connection(ConnectionCommand::Select(database)) if !database.is_default() => {
                 Feature::Spaces

@@ -1,6 +1,7 @@
 //! The time of hash fields, and the writes that remove expired ones (decision 73).
 
 use super::{Context, Stop};
+use crate::events::EventRule;
 use flotilla_types::{Feature, Key, Timestamp, Ttl};
 
 impl Context<'_> {
@@ -41,9 +42,12 @@ impl Context<'_> {
         if !self.source.can_commit() {
             return Err(Stop::Busy);
         }
+        self.overlay.note_expired_fields();
+        let event_rule = self.event_rule.replace(EventRule::Silent);
         self.is_expiring = true;
         let result = self.step(body);
         self.is_expiring = false;
+        self.event_rule = event_rule;
         result
     }
 }

@@ -68,6 +68,7 @@ pub(crate) struct Usage {
     /// See [`super::Commit::takes_data`].
     pub(crate) takes_data: bool,
     removes_data: bool,
+    has_expired_fields: bool,
     rewritten_bytes: usize,
     reply_bytes: usize,
 }
@@ -232,6 +233,10 @@ impl Overlay {
         }
     }
 
+    pub(crate) fn note_expired_fields(&mut self) {
+        self.usage.has_expired_fields = true;
+    }
+
     pub(crate) fn note_added_data(&mut self) {
         self.usage.adds_data = true;
     }
@@ -381,6 +386,8 @@ impl Overlay {
     }
 
     pub(super) fn keep_call(&mut self, signer: Option<u64>) {
+        // Its client does not know of an expiry, so that must invalidate its cache too.
+        let signer = signer.filter(|_| !self.usage.has_expired_fields);
         for undo in self.first_writes.drain(..) {
             let entry = &mut self.entries[undo.id];
             entry.signer = signer.filter(|_| undo.writer.is_none() || entry.signer == signer);

@@ -74,6 +74,8 @@ bitflags::bitflags! {
         const BY_SHA = 1 << 31;
         /// It stores the script in its argument.
         const LOADS_SCRIPT = 1 << 32;
+        /// It needs `Feature::FieldDeadlines`, because earlier executors lack it.
+        const FIELD_DEADLINES = 1 << 40;
     }
 }
 

@@ -50,7 +50,7 @@ impl Item {
         self.expires_at_ms().is_some()
     }
 
-    fn expires_at_ms(&self) -> Option<u64> {
+    pub fn expires_at_ms(&self) -> Option<u64> {
         if let Item::Hash { expires_at_ms, .. } = self { *expires_at_ms } else { None }
     }
 

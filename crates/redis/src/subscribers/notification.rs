@@ -68,6 +68,9 @@ impl OpenRecords {
         if change.kind == ChangeKind::Create {
             events.push(Event::NEW_KEY);
         }
+        if change.is_expiry_of_fields() && setting.is_some() {
+            events.push(Event::FIELDS_EXPIRED);
+        }
         let signer = record.as_ref().and_then(|record| record.signer);
         let derived = derived_event(change);
         match (setting, record) {
@@ -93,6 +96,7 @@ fn derived_event(change: &KeyChange) -> Option<Event> {
         ChangeKind::Deadline if change.deadline.is_some() => Event::EXPIRE,
         ChangeKind::Deadline => Event::PERSIST,
         ChangeKind::Delete => Event::DEL,
+        ChangeKind::Expire if change.is_expiry_of_fields() => Event::DEL,
         ChangeKind::Expire => Event::EXPIRED,
     })
 }

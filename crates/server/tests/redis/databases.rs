@@ -72,6 +72,8 @@ fn new_commands_name_the_unfinished_upgrade() {
             let reply = client.ask(command).await;
             assert!(reply.contains("flotilla cluster finish-upgrade"), "{command}: {reply}");
         }
+        let replies = client.pipeline("MULTI; HTTL h FIELDS 1 f; EXEC").await;
+        assert!(replies.contains("format level 3") && replies.contains("EXECABORT"), "{replies}");
         let replies = client.pipeline("SELECT 0; GETSET k 1; DBSIZE; FLUSHALL; GETDEL k").await;
         assert_eq!(replies, "+OK; $-1; :1; +OK; $-1");
         server.stop().await;

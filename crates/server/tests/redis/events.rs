@@ -6,6 +6,11 @@ use crate::servers::on_one_thread;
 /// Commands, and the events of the key `k`, as in Valkey 9.1.
 const EVENTS: &str = "HMSET k a 1 b 2; HSETNX k a 2; HINCRBY k a 1; HDEL k c -> hset hincrby
     HSET k b 2; HDEL k a b -> hset hdel del
+    HSETEX k EX 99 FIELDS 2 a 1 b 2; HGETEX k PERSIST FIELDS 1 a -> hset hexpire hpersist
+    HPEXPIRE k 20 FIELDS 1 b -> hexpire hexpired
+    HGETEX k PX 20 FIELDS 1 a -> hexpire hexpired del
+    HSETEX k FIELDS 3 a 1 b 2 c 3; HEXPIRE k 0 FIELDS 1 a; HPURGE k -> hset hexpired
+    HGETDEL k FIELDS 1 b; HSETEX k EX 0 FIELDS 1 c 1 -> hdel hset hexpire hexpired del
     MULTI; SADD k a; SADD k a; SPOP k; EXEC -> sadd spop del
     RPUSH k a b c; LPUSHX k d; LMOVE k k LEFT RIGHT; LTRIM k 0 2 -> rpush lpush rpush lpop ltrim
     RPOPLPUSH k o; BLPOP k 0; LMPOP 1 k RIGHT COUNT 9 -> rpop lpop rpop del

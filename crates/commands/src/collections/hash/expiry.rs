@@ -6,7 +6,7 @@
 use super::deadlines::{self, BY_DEADLINE, INDEX};
 use super::{FIELDS, Hash};
 use crate::tree::gather;
-use crate::{Context, Stop};
+use crate::{Context, Event, Stop};
 use bytes::Bytes;
 use flotilla_types::{FieldTimes, Key, Timestamp};
 
@@ -72,7 +72,9 @@ impl Hash {
         let later = deadlines::encode(Timestamp(cx.time_of(&key).0 + 1));
         cx.expiring(|cx| {
             let count = self.0.rank(cx, BY_DEADLINE, &later)?;
+            cx.notify(&key, Event::FIELDS_EXPIRED)?;
             if count == self.len() {
+                cx.notify(&key, Event::DEL)?;
                 return cx.delete(&key).map(drop);
             }
             self.remove_earliest(cx, count)?;

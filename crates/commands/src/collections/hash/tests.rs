@@ -3,11 +3,15 @@
 use crate::collections::tests::{fill, row, run_remotely, scan, texts};
 use crate::golden::show;
 use crate::tree::tests::{check_rows, tiny_store};
-use crate::{CallReply, Caller, MemoryStore};
+use crate::{
+    Attempt, CallReply, CallRequest, Caller, Environment, Event, EventRecord, LocalRow, LocalStore,
+    MemoryStore, NoReplicas, Pass, Scripts, Stop,
+};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_types::{
-    Edit, FieldTimes, Key, Lifetime, Mutation, Pages, Rights, Rng, Space, Tag, ValueType,
+    Change, Edit, EventClasses, FieldTimes, Instant, Key, Lifetime, Mutation, Pages, Purpose,
+    Rights, Rng, Space, Tag, Timestamp, Ttl, ValueType,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -230,6 +234,90 @@ fn reader_commits_the_expiry_that_it_shows_without_a_right_to_write() {
     let CallReply::Done(answer) = reply else { panic!("{reply:?}") };
     assert_eq!((answer.values, answer.has_written), (vec![Value::Null], false));
     assert_eq!(row(&store, "k").value, plain);
+}
+
+/// Runs a pass on a node with these replicas, and commits nothing.
+fn in_own_pass<T>(
+    store: &MemoryStore,
+    local_store: &dyn LocalStore,
+    request: &CallRequest,
+    run: impl FnOnce(Pass, Attempt) -> T,
+) -> T {
+    let scripts = &Scripts::new(0);
+    let limits = &store.limits;
+    let attempt = Attempt {
+        request,
+        source: store,
+        now_micros: store.now().0 * 1000,
+        node_time: store.now(),
+        seed: 0,
+        time_max: limits.time_max,
+        is_repeated: false,
+    };
+    run(Pass::new(Environment { local_store, scripts, limits, format_level: 3 }), attempt)
+}
+
+#[test]
+fn expiry_in_a_signed_call_has_its_own_event_and_no_signer() {
+    let mut store = MemoryStore::default();
+    store.run("HSET k a 1");
+    store.run("HSETEX k PX 5 FIELDS 1 b 2");
+    advance(&mut store, 5);
+    let request =
+        CallRequest { is_signed: true, ..store.request(vec![MemoryStore::words("HSET k a 2")]) };
+    let commits = in_own_pass(&store, &NoReplicas, &request, |mut pass, attempt| {
+        pass.record_events(Some(EventClasses::HASH | EventClasses::KEYSPACE));
+        pass.run(&attempt).unwrap();
+        pass.finish().commits
+    });
+    let mut writes = commits[0].transaction.mutations();
+    let record = writes.find(|write| write.key.internal_name(Purpose::Events).is_some()).unwrap();
+    let Change::Put { value, .. } = &record.change else { panic!("{record:?}") };
+    let EventRecord { events, signer, .. } = EventRecord::decode(value.clone()).unwrap();
+    assert_eq!(events, [Event::FIELDS_EXPIRED, Event::of_type(ValueType::Hash, "hset")]);
+    assert_eq!(signer, None);
+}
+
+/// Only the shard of the key `ahead` has this clock.
+struct AheadShard(Timestamp);
+
+impl LocalStore for AheadShard {
+    fn row(&self, _: &Key) -> Option<LocalRow> {
+        None
+    }
+
+    fn clock(&self, key: &Key) -> Option<Timestamp> {
+        (key.as_bytes() == b"ahead").then_some(self.0)
+    }
+
+    fn now(&self) -> Instant {
+        Instant::ZERO
+    }
+
+    fn cpu_time(&self) -> Option<Duration> {
+        None
+    }
+}
+
+#[test]
+fn deadline_is_in_the_time_of_its_own_shard() {
+    let store = MemoryStore::default();
+    let now = store.now();
+    let shard = AheadShard(Timestamp(now.0 + 60_000));
+    let deadline = |name: &'static str, ttl, node_time| {
+        in_own_pass(&store, &shard, &store.request(Vec::new()), |mut pass, attempt| {
+            let attempt = Attempt { now_micros: shard.0.0 * 1000, node_time, ..attempt };
+            pass.run_with(&attempt, |cx| Ok(cx.field_deadline(&Key::new(name).unwrap(), ttl)))
+                .unwrap()
+                .unwrap()
+        })
+    };
+    let relative = Ttl::For(Duration::from_millis(5));
+    for ttl in [relative, Ttl::Until(Timestamp(now.0 + 5))] {
+        assert_eq!(deadline("ahead", ttl, now), Ok(Timestamp(now.0 + 60_005)));
+        assert_eq!(deadline("other", ttl, now), Ok(Timestamp(now.0 + 5)));
+    }
+    assert!(matches!(deadline("other", relative, Timestamp(0)), Err(Stop::Limit(_))));
 }
 
 #[test]

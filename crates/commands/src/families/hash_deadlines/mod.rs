@@ -7,46 +7,48 @@ use super::expiry::Unit::{self, Millis, Seconds, UnixMillis, UnixSeconds};
 use super::expiry::parse_rules;
 use crate::arguments::{Arguments, syntax_error};
 use crate::collections::Hash;
+use crate::events::{Event, EventRule};
 use crate::table::{ONE, commands};
 use crate::tree::gather;
 use crate::{Context, Stop};
 use flotilla_api::redis::Value;
-use flotilla_types::{KeyAccess, Timestamp};
+use flotilla_types::{KeyAccess, Timestamp, ValueType};
 use options::{Effect, Options, counted, split_at_fields, wrong_count};
 
 commands! {
     "hash" {
-        "hexpire", -6, ONE, [WRITE, FAST],
+        "hexpire", -6, ONE, [WRITE, FAST, FIELD_DEADLINES],
             "key seconds [NX|XX|GT|LT] FIELDS count field...",
             "Sets the time to live of fields", Run(|cx, a| expire(cx, a, Seconds));
-        "hpexpire", -6, ONE, [WRITE, FAST],
+        "hpexpire", -6, ONE, [WRITE, FAST, FIELD_DEADLINES],
             "key milliseconds [NX|XX|GT|LT] FIELDS count field...",
             "Sets the time to live of fields", Run(|cx, a| expire(cx, a, Millis));
-        "hexpireat", -6, ONE, [WRITE, FAST],
+        "hexpireat", -6, ONE, [WRITE, FAST, FIELD_DEADLINES],
             "key unix-seconds [NX|XX|GT|LT] FIELDS count field...",
             "Sets the deadline of fields", Run(|cx, a| expire(cx, a, UnixSeconds));
-        "hpexpireat", -6, ONE, [WRITE, FAST],
+        "hpexpireat", -6, ONE, [WRITE, FAST, FIELD_DEADLINES],
             "key unix-milliseconds [NX|XX|GT|LT] FIELDS count field...",
             "Sets the deadline of fields", Run(|cx, a| expire(cx, a, UnixMillis));
-        "httl", -5, ONE, [READ_ONLY, FAST], "key FIELDS count field...",
+        "httl", -5, ONE, [READ_ONLY, FAST, FIELD_DEADLINES], "key FIELDS count field...",
             "Returns the time to live of fields in seconds", Run(|cx, a| times(cx, a, Seconds));
-        "hpttl", -5, ONE, [READ_ONLY, FAST], "key FIELDS count field...",
+        "hpttl", -5, ONE, [READ_ONLY, FAST, FIELD_DEADLINES], "key FIELDS count field...",
             "Returns the time to live of fields in milliseconds", Run(|cx, a| times(cx, a, Millis));
-        "hexpiretime", -5, ONE, [READ_ONLY, FAST], "key FIELDS count field...",
+        "hexpiretime", -5, ONE, [READ_ONLY, FAST, FIELD_DEADLINES], "key FIELDS count field...",
             "Returns the deadline of fields in seconds", Run(|cx, a| times(cx, a, UnixSeconds));
-        "hpexpiretime", -5, ONE, [READ_ONLY, FAST], "key FIELDS count field...",
+        "hpexpiretime", -5, ONE, [READ_ONLY, FAST, FIELD_DEADLINES], "key FIELDS count field...",
             "Returns the deadline of fields in milliseconds", Run(|cx, a| times(cx, a, UnixMillis));
-        "hpersist", -5, ONE, [WRITE, FAST], "key FIELDS count field...",
+        "hpersist", -5, ONE, [WRITE, FAST, FIELD_DEADLINES], "key FIELDS count field...",
             "Removes the deadline of fields", Run(persist);
-        "hsetex", -6, ONE, [WRITE, DENY_OOM, FAST],
+        "hsetex", -6, ONE, [WRITE, DENY_OOM, FAST, FIELD_DEADLINES],
             "key [NX|XX] [FNX|FXX] [EX|PX|EXAT|PXAT time|KEEPTTL] FIELDS count field value...",
             "Sets fields with their deadline", Run(set);
-        "hgetex", -5, ONE, [WRITE, FAST],
+        "hgetex", -5, ONE, [WRITE, FAST, FIELD_DEADLINES],
             "key [EX|PX|EXAT|PXAT time|PERSIST] FIELDS count field...",
             "Returns values, and changes their deadline", Run(get_and_expire);
-        "hgetdel", -5, ONE, [WRITE, FAST, POP], "key FIELDS count field...",
-            "Returns values, and removes their fields", Run(get_and_remove);
-        "hpurge", 2, ONE, [WRITE, REMOVE], "key",
+        "hgetdel", -5, ONE, [WRITE, FAST, POP, FIELD_DEADLINES], "key FIELDS count field...",
+            "Returns values, and removes their fields", Run(get_and_remove),
+            event: EventRule::Edits("hdel");
+        "hpurge", 2, ONE, [WRITE, REMOVE, FIELD_DEADLINES], "key",
             "Frees the space of expired fields, as nodes do automatically; not in Redis",
             Run(purge);
     }
@@ -66,6 +68,7 @@ fn expire(cx: &mut Context, arguments: &Arguments, unit: Unit) -> Result<Value, 
     let key = arguments.key()?;
     let deadline = cx.field_deadline(&key, arguments.ttl(&arguments.words[1], unit, 0)?)?;
     let has_passed = deadline <= cx.time_of(&key);
+    cx.set_event(if has_passed { Effect::Remove } else { Effect::Expire(deadline) }.event());
     let mut hash = Hash::open_or_new(cx, &key)?;
     let replies = gather(fields, |field| {
         if !hash.contains(cx, field)? {
@@ -127,6 +130,7 @@ fn set(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     {
         return Ok(REFUSED);
     }
+    let length_before = hash.len();
     gather(pairs, |[field, value]| {
         let deadline = match effect {
             Effect::Keep => hash.deadline(cx, field)?,
@@ -136,6 +140,18 @@ fn set(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
         };
         hash.set(cx, field, value, deadline)
     })?;
+    let events: &[&str] = match effect {
+        Effect::Keep | Effect::Persist => &["hset"],
+        Effect::Expire(_) => &["hset", "hexpire"],
+        Effect::Remove if hash.len() == length_before => &[],
+        Effect::Remove => &["hset", "hexpire", "hexpired"],
+    };
+    if let [earlier @ .., last] = events {
+        for name in earlier {
+            cx.notify(&arguments.key()?, Event::of_type(ValueType::Hash, name))?;
+        }
+        cx.set_event(EventRule::Edits(last));
+    }
     hash.save(cx)?;
     Ok(CHANGED)
 }
@@ -146,6 +162,7 @@ fn get_and_expire(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop
     let fields = counted(list, 1)?.ok_or_else(wrong_count)?;
     let mut hash = Hash::open_or_new(cx, &arguments.key()?)?;
     let effect = options.effect(cx, arguments)?.unwrap_or(Effect::Keep);
+    cx.set_event(effect.event());
     let values = gather(fields, |field| {
         let Some(value) = hash.get(cx, field)? else { return Ok(Value::Null) };
         match effect {

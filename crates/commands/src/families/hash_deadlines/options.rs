@@ -2,6 +2,7 @@
 //! command at different moments, so each has its own function.
 
 use crate::arguments::{Arguments, integer, is, syntax_error};
+use crate::events::EventRule;
 use crate::families::expiry::Unit;
 use crate::{Context, Stop};
 use bytes::Bytes;
@@ -34,6 +35,17 @@ pub(super) enum Effect {
     Expire(Timestamp),
     /// The new deadline has passed.
     Remove,
+}
+
+impl Effect {
+    pub(super) fn event(self) -> EventRule {
+        match self {
+            Effect::Keep => EventRule::Silent,
+            Effect::Persist => EventRule::Edits("hpersist"),
+            Effect::Expire(_) => EventRule::Edits("hexpire"),
+            Effect::Remove => EventRule::Edits("hexpired"),
+        }
+    }
 }
 
 impl<'a> Options<'a> {
