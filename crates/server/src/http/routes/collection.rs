@@ -16,7 +16,7 @@ use flotilla_executor::{purge, read_with};
 use flotilla_gateway::requests;
 use flotilla_gateway::requests::{Found, Row};
 use flotilla_protocol::request::{Failure, FailureReason};
-use flotilla_types::{Condition, FieldTimes, Key, KeyHead, Permit, Stored, Tag};
+use flotilla_types::{Condition, FieldTimes, Key, KeyHead, Permit, Stored, Tag, Timestamp};
 use hyper::StatusCode;
 use tokio::time::{Instant, timeout_at};
 
@@ -68,8 +68,9 @@ pub(super) async fn response(
         let time_left = deadline.saturating_duration_since(Instant::now());
         request.server.request(requests::get(key.clone()), time_left).await.map_err(problem_of)
     };
-    // Later pages and stale gets show the version that they find.
-    if parameters.cursor.is_none() && found.lag_ms.is_none() && needs_purge(request, &found) {
+    let time = request.gateway().time();
+    // Later pages and stale gets keep the version that they find.
+    if parameters.cursor.is_none() && found.lag_ms.is_none() && needs_purge(&found, time) {
         let _ = timeout_at(deadline, purge(&*request.gateway(), key.clone())).await;
         found = get_again().await?;
     }
@@ -88,7 +89,7 @@ pub(super) async fn response(
             return Ok(rows::response(request, key, head)?.with_etag(response.etag));
         }
         let (Some(head), StatusCode::OK) = (head, response.status) else { return Ok(response) };
-        let reader = Reader { request, key: &key, head: &head, deadline };
+        let reader = Reader { request, key: &key, head: &head, deadline, time };
         let body = timeout_at(deadline, reader.read_page(&parameters)).await;
         let body = body.map_err(|_| {
             Problem::new(ErrorCode::Timeout, "the items of the key were not read in time")
@@ -107,9 +108,9 @@ pub(super) async fn response(
     Err(Problem::new(ErrorCode::ConditionFailed, detail))
 }
 
-fn needs_purge(request: &HttpRequest<'_>, found: &Found) -> bool {
+fn needs_purge(found: &Found, time: Timestamp) -> bool {
     let due = found.row.as_ref().and_then(|row| FieldTimes::of(row.tag, &row.value).due());
-    due.is_some_and(|due| due <= request.gateway().time())
+    due.is_some_and(|due| due <= time)
 }
 
 struct Reader<'a> {
@@ -117,6 +118,8 @@ struct Reader<'a> {
     key: &'a Key,
     head: &'a Stored,
     deadline: Instant,
+    /// Fields that had expired by then are left out, also if a full disk has refused the purge.
+    time: Timestamp,
 }
 
 enum Step {
@@ -145,7 +148,7 @@ impl Reader<'_> {
         let mut count = STEP_ITEMS_MAX;
         while let Some(cursor) = &next {
             count = count.min(items_left);
-            let (items, rest) = match self.read_step(cursor, count).await? {
+            let (mut items, rest) = match self.read_step(cursor, count).await? {
                 Step::Items(items, rest) => (items, rest),
                 Step::TooLarge => {
                     count = count.div_ceil(8);
@@ -153,6 +156,7 @@ impl Reader<'_> {
                 }
                 Step::Changed => return Ok(None),
             };
+            items.retain(|item| item.expires_at_ms().is_none_or(|ms| ms > self.time.0));
             let bytes_before = json.len();
             write_items(&mut json, &items);
             if json.len() - bytes_before < STEP_BYTES_MAX / 4 {
