@@ -1,4 +1,4 @@
-# A Flotilla cluster. docs/kubernetes.md, "Without Helm", has the commands.
+# A Flotilla cluster. docs/operations/kubernetes.md, "Without Helm", has the commands.
 apiVersion: v1
 kind: Service
 metadata: {name: flotilla, labels: {app: flotilla}}

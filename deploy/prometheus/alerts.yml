@@ -17,10 +17,10 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} is down
           description: >-
-            Prometheus could not scrape {{ $labels.instance }} for 30 seconds. With 3 replicas, the other nodes serve all
-            shards as long as no second node fails. The last line on the node's standard error says why it exited. Restart it
-            with the same flags (docs/operations.md, "Restart a node"). If its disk is lost, replace the node
-            (docs/operations.md, "Replace a node").
+            Prometheus could not scrape {{ $labels.instance }} for 30 seconds. With 3 replicas, the
+            other nodes serve all shards as long as no second node fails. The last line on the
+            node's standard error says why it exited. Restart it with the same flags. If its disk is
+            lost, replace the node (docs/operations/troubleshooting.md, "A node is down").
 
       - alert: FlotillaNotScraped
         expr: absent(up{job="flotilla"})
@@ -31,7 +31,7 @@ groups:
           summary: Prometheus has no Flotilla targets
           description: >-
             No target has job="flotilla", so no other alert can fire. Compare the scrape configuration with deploy/README.md
-            (docs/operations.md, "Monitoring").
+            (docs/operations/monitoring.md, "Health checks and metrics").
 
       - alert: FlotillaDown
         # Only the leader of the control group has this metric.
@@ -42,7 +42,8 @@ groups:
         annotations:
           summary: Some shards of {{ $labels.job }} do not serve
           description: >-
-            `flotilla cluster status` names the shards, the cause and the next step (docs/operations.md, "Monitoring").
+            `flotilla cluster status` names the shards, the cause and the next step
+            (docs/operations/troubleshooting.md, "Diagnosis").
 
       - alert: FlotillaDegraded
         expr: max by (job) (flotilla_cluster_health_level) == 1
@@ -52,9 +53,9 @@ groups:
         annotations:
           summary: '{{ $labels.job }} is degraded'
           description: >-
-            A node is down, two nodes cannot connect to each other, or replicas are missing. All shards serve, but another
-            failure may stop some. `flotilla cluster status` names the cause and the next step (docs/operations.md,
-            "Monitoring").
+            A node is down, two nodes cannot connect to each other, or replicas are missing. All
+            shards serve, but another failure may stop some. `flotilla cluster status` names the
+            cause and the next step (docs/operations/troubleshooting.md, "Diagnosis").
 
       - alert: FlotillaShardsWithoutLeader
         expr: flotilla_leaderless_replicas > 0
@@ -66,7 +67,7 @@ groups:
           description: >-
             Requests to their shards fail. Start the nodes that are down: a shard needs a majority of its replicas. If
             all nodes are up, check the network of {{ $labels.instance }}. `flotilla cluster status` lists the shards and
-            nodes (docs/operations.md, "Monitoring").
+            nodes (docs/operations/troubleshooting.md, "Lost quorum").
 
       - alert: FlotillaLeaderChanges
         # A start causes one change per replica, a rolling restart of three nodes about three.
@@ -76,9 +77,9 @@ groups:
         annotations:
           summary: Leaders change too often on {{ $labels.instance }}
           description: >-
-            {{ $value | humanize }} changes in 15 minutes, more than 4 per replica. Look for a node that restarts, an
-            unstable network or a slow disk: compare log sync times and connections in Grafana (docs/operations.md, "Slow
-            writes").
+            {{ $value | humanize }} changes in 15 minutes, more than 4 per replica. Look for a node
+            that restarts, an unstable network or a slow disk: compare log sync times and
+            connections in Grafana (docs/operations/troubleshooting.md, "Slow writes").
 
       - alert: FlotillaNodeRestarts
         expr: changes(process_start_time_seconds{job="flotilla"}[30m]) > 2
@@ -87,8 +88,10 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} keeps restarting
           description: >-
-            It started {{ $value }} times in 30 minutes. The last line on its standard error says why. If it reports a disk
-            error or damaged data, stop the restarts (docs/operations.md, "Damaged data", and docs/operations.md, "Full disk").
+            It started {{ $value }} times in 30 minutes. The last line on its standard error says
+            why. If it reports a disk error or damaged data, stop the restarts
+            (docs/operations/troubleshooting.md, "Damaged data", and
+            docs/operations/troubleshooting.md, "Full disk").
 
       - alert: FlotillaLinkDown
         # Only if all nodes are up: FlotillaNodeDown reports the others.
@@ -99,8 +102,9 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot connect to {{ $labels.peer }}'
           description: >-
-            Both nodes are up, but the connections between their peer ports are not. Check firewalls, routes and
-            --advertise-peer. With --log-level info both nodes log the reason (docs/operations.md, "Logs").
+            Both nodes are up, but the connections between their peer ports are not. Check
+            firewalls, routes and --advertise-peer. With --log-level info both nodes log the reason
+            (docs/operations/monitoring.md, "Logs").
 
   - name: flotilla-requests
     rules:
@@ -115,8 +119,9 @@ groups:
         annotations:
           summary: '{{ $value | humanizePercentage }} of the requests to {{ $labels.instance }} fail'
           description: >-
-            More than 1 % of the requests got a 5xx status for five minutes. The response bodies contain the reason, and
-            Grafana shows the affected routes. Check the other alerts first (docs/operations.md, "Monitoring").
+            More than 1 % of the requests got a 5xx status for five minutes. The response bodies
+            contain the reason, and Grafana shows the affected routes. Check the other alerts first
+            (docs/operations/troubleshooting.md, "Diagnosis").
 
       - alert: FlotillaUnknownOutcomes
         expr: sum by (job, instance) (increase(flotilla_http_requests_total{outcome="unknown"}[10m])) > 0
@@ -127,7 +132,7 @@ groups:
           description: >-
             About {{ $value | humanize }} writes in 10 minutes may or may not have been applied. A few are normal when a
             leader fails. Clients that sent an Idempotency-Key can retry; others must read first. If it continues, look for
-            leader changes and slow disks (docs/operations.md, "Slow writes").
+            leader changes and slow disks (docs/operations/troubleshooting.md, "Slow writes").
 
       - alert: FlotillaRequestsRefused
         expr: rate(flotilla_requests_refused_total[5m]) > 1
@@ -137,8 +142,9 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} refuses {{ $value | humanize }} requests per second'
           description: >-
-            The node is over its limits for requests or memory, or its disk is almost full. Spread clients over all nodes,
-            reduce the load or add nodes. Raise the limits only if memory is available (docs/operations.md, "Memory").
+            The node is over its limits for requests or memory, or its disk is almost full. Spread
+            clients over all nodes, reduce the load or add nodes. Raise the limits only if memory is
+            available (docs/operations/sizing.md, "Memory").
 
       - alert: FlotillaConnectionsRefused
         expr: rate(flotilla_http_connections_refused_total[5m]) > 0
@@ -149,7 +155,7 @@ groups:
           summary: '{{ $labels.instance }} refuses HTTP connections'
           description: >-
             The number of connections reached http-connections-max or the limit of open files. Reuse connections in the
-            clients, or raise both limits (docs/operations.md, "Memory").
+            clients, or raise both limits (docs/operations/sizing.md, "Memory").
 
   - name: flotilla-disks
     rules:
@@ -163,7 +169,7 @@ groups:
           description: >-
             The node transfers its leaderships to other nodes, or refuses puts with 507 if they have no space either. Free
             space or enlarge the file system of its data directory; it then accepts puts again automatically
-            (docs/operations.md, "Full disk").
+            (docs/operations/troubleshooting.md, "Full disk").
 
       - alert: FlotillaDiskFilling
         expr: flotilla_disk_free_bytes < 0.15 * flotilla_disk_total_bytes
@@ -173,8 +179,9 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} has only {{ $value | humanize1024 }}B free
           description: >-
-            Less than 15 % of the data directory's file system is free. Below 256 MiB, or 1/8 of a smaller file system, puts
-            are refused. Free space, or add disks or nodes (docs/operations.md, "Full disk").
+            Less than 15 % of the data directory's file system is free. Below 256 MiB, or 1/8 of a
+            smaller file system, puts are refused. Free space, or add disks or nodes
+            (docs/operations/troubleshooting.md, "Full disk").
 
       - alert: FlotillaDiskFullSoon
         expr: >-
@@ -187,7 +194,7 @@ groups:
           summary: The disk of {{ $labels.instance }} will be full within a day
           description: >-
             At the rate of the last six hours, puts are refused within 24 hours. Free space, or add disks or nodes
-            (docs/operations.md, "Full disk").
+            (docs/operations/troubleshooting.md, "Full disk").
 
       - alert: FlotillaLogSyncSlow
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(flotilla_log_sync_duration_seconds_bucket[5m]))) > 0.1
@@ -197,8 +204,9 @@ groups:
         annotations:
           summary: Log syncs on {{ $labels.instance }} take up to {{ $value | humanizeDuration }}
           description: >-
-            1 % of the syncs take more than 100 ms, and every write waits for syncs on a majority of replicas. Look for other
-            programs that use this disk, or a failing disk (docs/operations.md, "Slow writes").
+            1 % of the syncs take more than 100 ms, and every write waits for syncs on a majority of
+            replicas. Look for other programs that use this disk, or a failing disk
+            (docs/operations/troubleshooting.md, "Slow writes").
 
       - alert: FlotillaStoreStalls
         expr: increase(flotilla_store_stalls_total[10m]) > 30
@@ -208,7 +216,7 @@ groups:
           summary: The store of {{ $labels.instance }} stalls
           description: >-
             {{ $value | humanize }} jobs took more than 100 ms in 10 minutes. The disk cannot keep up with writes and
-            compaction (docs/operations.md, "Slow writes").
+            compaction (docs/operations/troubleshooting.md, "Slow writes").
 
   - name: flotilla-replication
     rules:
@@ -220,8 +228,9 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has {{ $value | humanize1024 }}B of committed writes to apply'
           description: >-
-            That is more than half of unapplied-bytes-max. Large writes are refused now, and all writes at the limit. The
-            store is too slow: check its apply time and stalls in Grafana (docs/operations.md, "Slow writes").
+            That is more than half of unapplied-bytes-max. Large writes are refused now, and all
+            writes at the limit. The store is too slow: check its apply time and stalls in Grafana
+            (docs/operations/troubleshooting.md, "Slow writes").
 
       - alert: FlotillaReplicaBehind
         expr: flotilla_unapplied_entries_max > 10000
@@ -232,7 +241,7 @@ groups:
           summary: A replica on {{ $labels.instance }} is {{ $value }} entries behind
           description: >-
             It has not applied committed entries for five minutes. Reads from it are slow or stale. The store is too slow, or
-            one shard gets most of the writes (docs/operations.md, "Slow writes").
+            one shard gets most of the writes (docs/operations/troubleshooting.md, "Slow writes").
 
       - alert: FlotillaLinkFull
         # Messages to a node that is down are always dropped.
@@ -245,8 +254,9 @@ groups:
         annotations:
           summary: The connection from {{ $labels.instance }} to {{ $labels.peer }} is too slow
           description: >-
-            Messages are queued or dropped. Either the network is too slow for the write load, or {{ $labels.peer }} does not
-            keep up: check its CPU, disk and logs (docs/operations.md, "Slow writes").
+            Messages are queued or dropped. Either the network is too slow for the write load, or
+            {{ $labels.peer }} does not keep up: check its CPU, disk and logs
+            (docs/operations/troubleshooting.md, "Slow writes").
 
       - alert: FlotillaSnapshotsRepeat
         # Each new node needs one snapshot per shard.
@@ -256,9 +266,10 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} sends too many snapshots'
           description: >-
-            {{ $value | humanize }} snapshots in 30 minutes, more than 3 per replica. A slow node falls behind again and
-            again, or shards move repeatedly. `flotilla cluster status` shows the moves (docs/operations.md, "Monitoring");
-            then look for a slow node (docs/operations.md, "Slow writes").
+            {{ $value | humanize }} snapshots in 30 minutes, more than 3 per replica. A slow node
+            falls behind again and again, or shards move repeatedly. `flotilla cluster status` shows
+            the moves (docs/operations/monitoring.md, "Health checks and metrics"); then look for a
+            slow node (docs/operations/troubleshooting.md, "Slow writes").
 
   - name: flotilla-scrubs
     rules:
@@ -271,7 +282,7 @@ groups:
           description: >-
             The log (ERROR) names the shard and the replica. A replica that differs from the majority is replaced
             automatically. If there is no majority, the shard refuses writes until an operator decides. If it happens again
-            on one node, replace its disk or memory (docs/operations.md, "Scrubs").
+            on one node, replace its disk or memory (docs/operations/monitoring.md, "Scrubs").
 
       - alert: FlotillaScrubDamage
         expr: increase(flotilla_scrub_damage_total[1h]) > 0
@@ -280,9 +291,9 @@ groups:
         annotations:
           summary: A scrub found damaged data on {{ $labels.instance }}
           description: >-
-            The log (ERROR) names the replica. Damaged data is not served, and the replica is copied again from other nodes.
-            Check the disk's SMART data. `flotilla check` verifies all data of a stopped node (docs/operations.md, "Damaged
-            data").
+            The log (ERROR) names the replica. Damaged data is not served, and the replica is copied
+            again from other nodes. Check the disk's SMART data. `flotilla check` verifies all data
+            of a stopped node (docs/operations/troubleshooting.md, "Damaged data").
 
   - name: flotilla-processes
     rules:
@@ -295,7 +306,7 @@ groups:
           summary: The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
           description: >-
             After that, clients refuse to connect. Replace the files of --tls-cert and --tls-key. The node reads them again, without a
-            restart (docs/operations.md, "TLS").
+            restart (docs/operations/security.md, "TLS").
 
       - alert: FlotillaMemoryHigh
         expr: flotilla_memory_heap_bytes > 1.25 * flotilla_memory_budget_bytes
@@ -306,7 +317,7 @@ groups:
           summary: '{{ $labels.instance }} uses {{ $value | humanize1024 }}B of memory'
           description: >-
             That is well above its budget. The dashboard shows memory by part. Remove settings such as store-cache-bytes,
-            or raise memory-bytes (docs/operations.md, "Memory").
+            or raise memory-bytes (docs/operations/sizing.md, "Memory").
 
       - alert: FlotillaFilesNearBound
         expr: process_open_fds{job="flotilla"} > 0.9 * process_max_fds{job="flotilla"}
@@ -317,7 +328,7 @@ groups:
           summary: '{{ $labels.instance }} has {{ $value }} open files, close to the limit'
           description: >-
             A node that cannot open its own files exits. Raise the limit of open files (ulimit -n, LimitNOFILE), or lower
-            http-connections-max (docs/operations.md, "Memory").
+            http-connections-max (docs/operations/sizing.md, "Memory").
 
       - alert: FlotillaBackupOld
         # 26 hours, for daily backups. It also fires if there never was one. A standby needs none.
@@ -328,7 +339,8 @@ groups:
         annotations:
           summary: 'The cluster has no backup from the last 26 hours'
           description: >-
-            Check the job that runs flotilla backup, or set one up (docs/operations.md, "Backups").
+            Check the job that runs flotilla backup, or set one up (docs/operations/backup.md,
+            "Take backups").
 
       - alert: FlotillaContinuousBackupLate
         expr: time() - max by (job) (flotilla_continuous_backup_late_timestamp_seconds{job="flotilla"} > 0) > 0
@@ -339,7 +351,7 @@ groups:
           summary: 'The continuous backup stores no restore points'
           description: >-
             Check flotilla backup --follow and its target. If you have ended it, run flotilla backup --unfollow
-            (docs/operations.md, "Backups").
+            (docs/operations/backup.md, "When the target fails").
 
       - alert: FlotillaStandbyLate
         expr: time() - max by (job) (flotilla_standby_late_timestamp_seconds{job="flotilla"} > 0) > 0
@@ -350,4 +362,4 @@ groups:
           summary: 'The standby is behind'
           description: >-
             Check flotilla restore --follow, and the continuous backup of the primary
-            (docs/operations.md, "Backups").
+            (docs/operations/backup.md, "A standby cluster").

@@ -145,7 +145,7 @@ impl ErrorCode {
         }
     }
 
-    /// The table in `docs/api.md`.
+    /// The table in `docs/reference/http-api.md`.
     pub fn markdown_table() -> String {
         let mut table =
             String::from("| code | status | exit | advice | meaning |\n|---|---|---|---|---|\n");
@@ -178,8 +178,8 @@ mod tests {
 
     #[test]
     fn documented_table_matches() {
-        let document = include_str!("../../../docs/api.md");
+        let document = include_str!("../../../docs/reference/http-api.md");
         let table = ErrorCode::markdown_table();
-        assert!(document.contains(&table), "docs/api.md must contain:\n{table}");
+        assert!(document.contains(&table), "docs/reference/http-api.md must contain:\n{table}");
     }
 }

@@ -19,7 +19,7 @@ pub struct NodeClient {
     timeout: Duration,
     token: Option<Token>,
     connection: Option<Connection>,
-    /// Error responses without the headers that docs/api.md promises.
+    /// Error responses without the headers that docs/reference/http-api.md promises.
     pub incomplete_errors: u64,
 }
 
@@ -143,8 +143,8 @@ fn value(response: Response) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// Whether an error lacks a header that docs/api.md promises: a failed write has its outcome, a
-/// refusal because of overload has the time of a retry.
+/// Whether an error lacks a header that docs/reference/http-api.md promises: a failed write has its
+/// outcome, a refusal because of overload has the time of a retry.
 pub fn lacks_headers(response: &RawResponse<'_>, is_write: bool) -> bool {
     let is_refusal = matches!(response.status, 429 | 503);
     let outcome = response.header("flotilla-outcome");

@@ -1,4 +1,4 @@
-//! The Redis commands (docs/redis.md). This crate has no I/O and no clock.
+//! The Redis commands (docs/reference/redis-commands.md). This crate has no I/O and no clock.
 //!
 //! [`Command::find`] looks words up in the table, and [`Command::parse`] returns a [`Parsed`]. For
 //! strings, that is a [`Plan`]: operations of a transaction, and the reply to their results.

@@ -1,4 +1,5 @@
-//! A Raft message between replicas of a group, and its encoding (docs/formats.md, "Raft messages").
+//! A Raft message between replicas of a group, and its encoding (docs/internals/formats.md,
+//! "Raft messages").
 //!
 //! The library's protobuf is not used: its old parser must not get bytes from a peer. Each kind of
 //! message has only the fields that it uses. Large entries stay slices of the received frame. The

@@ -405,7 +405,7 @@ impl ReadConfirm {
         ReadConfirmed { check: self.check, confirmed: confirmed.into() }
     }
 
-    /// Appends the encoding (docs/formats.md, "Raft messages").
+    /// Appends the encoding (docs/internals/formats.md, "Raft messages").
     pub fn encode(&self, out: &mut BytesMut) {
         out.put_u64_le(self.check);
         out.put_u32_le(self.groups.len() as u32);
@@ -431,7 +431,7 @@ impl ReadConfirmed {
         self.confirmed.get(place / 8).is_some_and(|byte| byte >> (place % 8) & 1 == 1)
     }
 
-    /// Appends the encoding (docs/formats.md, "Raft messages").
+    /// Appends the encoding (docs/internals/formats.md, "Raft messages").
     pub fn encode(&self, out: &mut BytesMut) {
         out.put_u64_le(self.check);
         out.write_bytes(&self.confirmed);

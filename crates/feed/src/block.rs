@@ -1,4 +1,4 @@
-//! The file of a backup: numbered blocks with checksums (docs/formats.md, "Backups").
+//! The file of a backup: numbered blocks with checksums (docs/internals/formats.md, "Backups").
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -1,5 +1,5 @@
 //! How far a reader has come in each range of slots, and the id from which any node can continue
-//! (docs/formats.md, "Watch ids").
+//! (docs/internals/formats.md, "Watch ids").
 
 use flotilla_protocol::restore::ShardState;
 use flotilla_protocol::watch::{Listed, Mark, Position};

@@ -83,7 +83,7 @@ pub fn version(program: &str) -> anyhow::Result<String> {
     let output = Command::new(program)
         .arg("--version")
         .output()
-        .with_context(|| format!("running {program} (see docs/benchmarks.md)"))?;
+        .with_context(|| format!("running {program} (see docs/concepts/benchmarks.md)"))?;
     Ok(String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or_default().to_owned())
 }
 

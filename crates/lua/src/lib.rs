@@ -1,4 +1,4 @@
-//! The Lua sandbox of Flotilla (docs/scripts.md).
+//! The Lua sandbox of Flotilla (docs/reference/scripts.md).
 //!
 //! A [`Script`] is compiled text in a Lua 5.1 state of its own. A run gets its commands, its time
 //! and its seed from a [`Host`], and leaves nothing that a later run can see.

@@ -14,7 +14,7 @@ use flotilla_types::{
     ReplicaKey, Term, Timestamp,
 };
 
-/// The scrub mark in docs/formats.md.
+/// The scrub mark in docs/internals/formats.md.
 const MARK: &[u8] = &[0x80, 1];
 
 fn replica(group: u32, id: u64) -> ReplicaKey {

@@ -232,7 +232,8 @@ pub struct ReshardTask {
     pub migrations: Vec<MigrationStatus>,
 }
 
-/// The plan and the progress of a recovery (docs/api.md, "POST /v1/cluster/recover").
+/// The plan and the progress of a recovery (docs/reference/http-api.md,
+/// "POST /v1/cluster/recover").
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RecoveryTask {
     /// The id that the operator passes to carry the plan out.

@@ -67,7 +67,7 @@ impl PartialEq for Recipient {
 impl Eq for Recipient {}
 
 /// The encoded reply to a call that has written begins with its format, the kind "done" and this
-/// flag. An optional version follows (docs/formats.md, "Calls").
+/// flag. An optional version follows (docs/internals/formats.md, "Calls").
 const WRITTEN: [u8; 3] = [1, 0, 1];
 
 pub fn has_written(reply: &[u8]) -> bool {

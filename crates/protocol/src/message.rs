@@ -1,4 +1,4 @@
-//! Messages between nodes and their encoding (docs/formats.md, "Messages between nodes").
+//! Messages between nodes and their encoding (docs/internals/formats.md, "Messages between nodes").
 //!
 //! Keys, values and large Raft entries are decoded as slices of the received frame, without a copy.
 

@@ -247,7 +247,7 @@ impl World {
             return self.flip_row(host, down);
         }
         // With a damaged row on another machine, a group of three could lose its quorum: see the
-        // limits in docs/reliability.md.
+        // limits in docs/concepts/guarantees.md.
         let is_second =
             (0..self.hosts.len()).any(|other| other != host && self.has_flipped_row(other));
         if !is_complete || (is_second && self.has_group_with_voters(1..5)) {

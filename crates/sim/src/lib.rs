@@ -1,5 +1,5 @@
 //! Runs whole nodes in one thread, with simulated disks, stores, clocks and connections
-//! (docs/simulation.md).
+//! (docs/internals/simulation.md).
 //!
 //! The seed decides everything: nodes, settings, load, faults and latencies. The same seed gives
 //! the same run, so each failure can be repeated.

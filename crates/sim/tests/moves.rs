@@ -1,4 +1,4 @@
-//! Short versions of `flotilla-sim moves` and `flotilla-sim fleet` (docs/simulation.md).
+//! Short versions of `flotilla-sim moves` and `flotilla-sim fleet` (docs/internals/simulation.md).
 
 use flotilla_sim::campaign::catch_panics;
 use flotilla_sim::checkers::is_found;

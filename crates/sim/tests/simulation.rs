@@ -1,6 +1,6 @@
 //! Tests of the simulation: it is deterministic, ordinary seeds pass and cover each fault and
 //! capability, and each planted bug is found by its checker. Campaigns of thousands of seeds run
-//! separately (docs/simulation.md).
+//! separately (docs/internals/simulation.md).
 
 use flotilla_sim::campaign::{Outcome, Variant, catch_panics, run_seed};
 use flotilla_sim::checkers::{self, is_found};

@@ -1,6 +1,6 @@
 //! Ids, keys, mutations, log entries, memberships, time, sizes and the seeded random generator.
 //! Plain values with their encodings, and the effect of a mutation on its key: no I/O or clocks.
-//! `docs/glossary.md` defines the terms.
+//! `docs/reference/glossary.md` defines the terms.
 
 mod counter;
 mod edit;

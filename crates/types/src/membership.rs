@@ -163,7 +163,7 @@ impl Membership {
             && (self.outgoing.is_empty() || majority(&self.outgoing))
     }
 
-    /// Appends the encoding (docs/formats.md, "Membership").
+    /// Appends the encoding (docs/internals/formats.md, "Membership").
     pub fn encode(&self, out: &mut BytesMut) {
         out.write_value(self);
     }

@@ -1,7 +1,7 @@
 //! A write of one key and its result.
 //!
 //! Listeners build a [`Mutation`]. Forwarded requests and log entries contain the same type in the
-//! same encoding (docs/formats.md, "Entries and mutations").
+//! same encoding (docs/internals/formats.md, "Entries and mutations").
 
 use crate::id::display_as;
 use crate::wire::{DecodeError, Reader, Write};

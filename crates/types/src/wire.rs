@@ -1,4 +1,4 @@
-//! Reads and writes the primitives of our binary formats (docs/formats.md): fixed-width
+//! Reads and writes the primitives of our binary formats (docs/internals/formats.md): fixed-width
 //! little-endian integers, and byte strings with a u32 length prefix.
 //!
 //! Input from a disk or a peer may be invalid. So reading never panics, nor allocates by an

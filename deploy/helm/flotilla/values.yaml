@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains these values.
+# docs/operations/kubernetes.md explains these values.
 
 image:
   repository: flotilla

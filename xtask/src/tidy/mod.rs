@@ -1,7 +1,8 @@
 //! Checks rules that the compiler cannot check: the direction of imports, the deterministic core,
-//! the width of lines, module docs, and links from the docs to functions.
+//! the width of lines, module docs, and the links of the docs.
 
 mod imports;
+mod links;
 
 use anyhow::{Context, Result, bail};
 use std::fs;
@@ -62,13 +63,11 @@ pub(crate) fn run() -> Result<()> {
         Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask is in the workspace")?;
     let mut errors = Vec::new();
     imports::check(root, &mut errors)?;
-    for page in ["code-tour.md", "reliability.md", "testing.md"] {
-        check_links(&root.join("docs").join(page), &mut errors)?;
-    }
+    links::check(root, &mut errors)?;
     check_tests(&root.join("crates"), &mut errors)?;
     let mut files = Vec::new();
-    collect(&root.join("crates"), &mut files)?;
-    collect(&root.join("xtask"), &mut files)?;
+    collect(&root.join("crates"), "rs", &mut files)?;
+    collect(&root.join("xtask"), "rs", &mut files)?;
     for path in files {
         let relative = path.strip_prefix(root)?.to_string_lossy().replace('\\', "/");
         let text = fs::read_to_string(&path)?;
@@ -81,23 +80,6 @@ pub(crate) fn run() -> Result<()> {
         eprintln!("tidy: {error}");
     }
     bail!("{} errors", errors.len())
-}
-
-/// Checks that each linked function exists in the linked file.
-fn check_links(page: &Path, errors: &mut Vec<String>) -> Result<()> {
-    let text = fs::read_to_string(page)?;
-    for link in text.split("[`").skip(1) {
-        let (name, rest) = link
-            .split_once("`](")
-            .with_context(|| format!("invalid link in {}: {link}", page.display()))?;
-        let path = rest.split(')').next().unwrap_or_default();
-        let source = fs::read_to_string(page.with_file_name(path)).unwrap_or_default();
-        let function = name.rsplit("::").next().unwrap_or(name);
-        if !["(", "<"].iter().any(|end| source.contains(&format!("fn {function}{end}"))) {
-            errors.push(format!("{}: {path} has no function {function}", page.display()));
-        }
-    }
-    Ok(())
 }
 
 /// Checks that `tests/all.rs` contains each test file of its crate. Otherwise cargo would ignore
@@ -171,15 +153,15 @@ fn code_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
         .map(|(number, line)| (number + 1, line.split("//").next().unwrap_or_default()))
 }
 
-/// Adds all Rust files in `directory` to `files`.
-fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+/// Adds all files in `directory` with this extension to `files`.
+fn collect(directory: &Path, extension: &str, files: &mut Vec<PathBuf>) -> Result<()> {
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.is_dir() {
             if !FOREIGN_DIRECTORIES.iter().any(|name| path.ends_with(name)) {
-                collect(&path, files)?;
+                collect(&path, extension, files)?;
             }
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
+        } else if path.extension().is_some_and(|found| found == extension) {
             files.push(path);
         }
     }

@@ -1,4 +1,4 @@
-//! The Redis protocol, RESP2 and RESP3 (docs/redis.md).
+//! The Redis protocol, RESP2 and RESP3 (docs/guides/redis-clients.md).
 //!
 //! [`Reader`] turns bytes into the words of commands, and a [`Value`] is a reply. The commands
 //! themselves are in `flotilla_commands`.

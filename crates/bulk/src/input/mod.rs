@@ -1,4 +1,5 @@
-//! Reads keys and values from the files that people have. `docs/import.md` lists the formats.
+//! Reads keys and values from the files that people have. `docs/guides/import.md` lists the
+//! formats.
 //!
 //! A [`Source`] gives bytes, `decompress` unpacks them, `text` converts them to UTF-8, and `json`
 //! or `table` finds the records. Each step recognizes its input by the content, and streams it.

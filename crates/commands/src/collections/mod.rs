@@ -1,4 +1,5 @@
-//! How hashes, lists, sets and sorted sets arrange their items in trees (docs/formats.md).
+//! How hashes, lists, sets and sorted sets arrange their items in trees
+//! (docs/internals/formats.md).
 //!
 //! An absent key is an empty collection, and saving an empty collection deletes its key.
 

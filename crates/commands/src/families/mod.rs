@@ -30,7 +30,7 @@ mod transaction;
 
 use crate::Command;
 
-/// In the order of docs/redis.md.
+/// In the order of docs/reference/redis-commands.md.
 pub(crate) static FAMILIES: &[&[Command]] = &[
     string::COMMANDS,
     lcs::COMMANDS,

@@ -1,4 +1,4 @@
-//! The commands of client-side caching (docs/caching.md).
+//! The commands of client-side caching (docs/guides/caching.md).
 
 use crate::Parsed;
 use crate::arguments::{Arguments, ParseResult, integer, is, syntax_error};

@@ -1,4 +1,4 @@
-//! A call as it travels to its executor, and the reply (docs/formats.md, "Calls").
+//! A call as it travels to its executor, and the reply (docs/internals/formats.md, "Calls").
 
 mod encoding;
 #[cfg(test)]

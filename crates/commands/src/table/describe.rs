@@ -1,4 +1,5 @@
-//! Describes commands: `COMMAND`, the help of containers, and the table in docs/redis.md.
+//! Describes commands: `COMMAND`, the help of containers, and the table in
+//! docs/reference/redis-commands.md.
 
 use super::{Command, NONE, commands};
 use crate::arguments::{Arguments, NAMES_MAX, ParseResult, is, shown, syntax_error};
@@ -25,7 +26,7 @@ commands! {
 }
 
 impl Command {
-    /// The table in docs/redis.md.
+    /// The table in docs/reference/redis-commands.md.
     pub fn markdown_table() -> String {
         let commands =
             Command::all().filter(|command| !command.has(Flags::CONTAINER | Flags::HELP));
@@ -175,8 +176,8 @@ mod tests {
     fn docs_list_all_commands() {
         let table = super::Command::markdown_table();
         assert!(
-            include_str!("../../../../docs/redis.md").contains(&table),
-            "docs/redis.md needs this table:\n{table}"
+            include_str!("../../../../docs/reference/redis-commands.md").contains(&table),
+            "docs/reference/redis-commands.md needs this table:\n{table}"
         );
     }
 }

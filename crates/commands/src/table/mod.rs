@@ -1,5 +1,6 @@
-//! The table of commands. Checks of arguments, `COMMAND`, the help, docs/redis.md and the tests use
-//! it. Each module of `families` has its own rows.
+//! The table of commands. Checks of arguments, `COMMAND`, the help,
+//! docs/reference/redis-commands.md and the tests use it. Each module of `families` has its own
+//! rows.
 //!
 //! The rights that a command needs follow from the keys that it reads and writes.
 

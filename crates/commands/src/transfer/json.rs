@@ -1,4 +1,4 @@
-//! Items as JSON objects. `docs/api.md` lists their fields.
+//! Items as JSON objects. `docs/reference/http-api.md` lists their fields.
 
 use super::Item;
 use crate::stream::{StreamId, StreamItem};

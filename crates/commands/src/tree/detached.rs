@@ -1,8 +1,8 @@
 //! Subtrees that a range removal has cut out of a tree, and the order in which they are deleted.
 //!
-//! A marker names their top pages (docs/formats.md). Neither the marker nor the pages ever change.
-//! A page is deleted after all pages below it, and the marker last. So a missing page stands for a
-//! finished subtree, and any leader can continue from the marker alone.
+//! A marker names their top pages (docs/internals/formats.md). Neither the marker nor the pages
+//! ever change. A page is deleted after all pages below it, and the marker last. So a missing page
+//! stands for a finished subtree, and any leader can continue from the marker alone.
 
 use super::page::{Child, entries};
 use bytes::{BufMut, Bytes};

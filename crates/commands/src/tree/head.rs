@@ -1,4 +1,4 @@
-//! The format of a head: the value in the row of a collection's key (docs/formats.md).
+//! The format of a head: the value in the row of a collection's key (docs/internals/formats.md).
 
 use super::index::Stale;
 use super::page::{END, LEAF, items, read_bytes, totals, write_bytes};

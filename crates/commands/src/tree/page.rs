@@ -1,4 +1,4 @@
-//! The format of a page: entries, one after the other (docs/formats.md).
+//! The format of a page: entries, one after the other (docs/internals/formats.md).
 //!
 //! A page has no header and no table of offsets. So a change of one entry leaves all bytes before
 //! and after it equal, and the Raft log gets only that entry.

@@ -1,4 +1,4 @@
-//! One file of an archive: a header, compressed blocks, and the users (docs/formats.md,
+//! One file of an archive: a header, compressed blocks, and the users (docs/internals/formats.md,
 //! "Archives").
 
 use super::{ArchiveError, FileName};

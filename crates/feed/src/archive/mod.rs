@@ -1,4 +1,4 @@
-//! The files of a continuous backup (decision 80; docs/formats.md, "Archives").
+//! The files of a continuous backup (decision 80; docs/internals/formats.md, "Archives").
 //!
 //! The *log* is one backup that never ends, cut into numbered files. Each prefix of it that ends at
 //! a restore point is a complete backup. A *base* is another backup that replaces the start of the

@@ -1,9 +1,9 @@
-//! Runs the shell functions of `docs/recipes.md`.
+//! Runs the shell functions of `docs/guides/locks-and-elections.md`.
 
 use super::{TestCluster, binary, outcome};
 use std::process::Command;
 
-const RECIPES: &str = include_str!("../../../../docs/recipes.md");
+const RECIPES: &str = include_str!("../../../../docs/guides/locks-and-elections.md");
 const SCENARIO: &str = r#"
 set -ex
 fails() { ! "$@"; }

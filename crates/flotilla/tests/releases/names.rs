@@ -51,7 +51,9 @@ pub(crate) fn collect(binary: &Path, source: &Path) -> Names {
         let key = line.trim_start_matches(['#', ' ']).split_once(" = ").map(|(key, _)| key);
         names.extend(key.filter(|key| !key.contains(' ')).map(|key| format!("setting {key}")));
     }
-    for row in read("docs/metrics.md").lines().filter(|line| line.starts_with("| `")) {
+    // Releases up to 0.3.0 have the page at the second path.
+    let page = ["docs/reference/metrics.md", "docs/metrics.md"].map(read).concat();
+    for row in page.lines().filter(|line| line.starts_with("| `")) {
         let metrics = words(row).filter(|word| word.starts_with("flotilla_"));
         names.extend(metrics.map(|metric| format!("metric {metric}")));
     }

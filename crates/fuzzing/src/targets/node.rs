@@ -345,7 +345,8 @@ const RAFT: u8 = 1;
 pub(super) fn peer_message_seeds() -> Vec<Vec<u8>> {
     let mut seeds: Vec<Vec<u8>> =
         messages().iter().map(|message| encoded(message).to_vec()).collect();
-    // Raft messages (docs/formats.md): kind, receiver, sender, term, and the fields of the kind.
+    // Raft messages (docs/internals/formats.md): kind, receiver, sender, term, and the fields of
+    // the kind.
     let numbers = |count: u64| (1..=count).flat_map(u64::to_le_bytes).collect::<Vec<u8>>();
     let entry = [&numbers(1)[..], &[0, 4, 0, 0, 0], b"data"].concat();
     let membership = [&[1, 0, 0, 0][..], &numbers(2), &[0; 12]].concat();

@@ -30,7 +30,7 @@ impl Identity {
         Identity { node, name, cluster: None, control: Bytes::new() }
     }
 
-    /// Encodes the identity (docs/formats.md, "Identity").
+    /// Encodes the identity (docs/internals/formats.md, "Identity").
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u32_le(FORMAT);

@@ -1,5 +1,5 @@
 //! Applied commands, in the form in which nodes pass them on to update their copies of the control
-//! state (docs/formats.md, "Control commands and control rows").
+//! state (docs/internals/formats.md, "Control commands and control rows").
 
 use super::command::ControlCommand;
 use super::row::RowKey;

@@ -1,4 +1,4 @@
-//! The replicas on one node, and the encoding for other nodes (docs/formats.md, "Derived
+//! The replicas on one node, and the encoding for other nodes (docs/internals/formats.md, "Derived
 //! encodings"). A recovery is planned by them.
 
 use super::ControlState;

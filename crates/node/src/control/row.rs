@@ -1,6 +1,6 @@
 //! Stores the control state as rows: a header, one row for each node and group, and one for all
-//! users. A command only writes the rows that it changes (docs/formats.md, "Control commands and
-//! control rows").
+//! users. A command only writes the rows that it changes (docs/internals/formats.md,
+//! "Control commands and control rows").
 
 use super::layout::Layout;
 use super::state::ControlState;

@@ -1,4 +1,4 @@
-//! Generates the tables of docs/limits.md. `UPDATE_GOLDENFILES=1` rewrites them.
+//! Generates the tables of docs/reference/limits.md. `UPDATE_GOLDENFILES=1` rewrites them.
 
 #![allow(clippy::disallowed_methods, reason = "it reads and rewrites a file")]
 
@@ -12,7 +12,7 @@ use flotilla_node::memory::{MemoryBudget, PoolLimit};
 use flotilla_redis::channel_bytes;
 use flotilla_types::{KEY_BYTES_MAX, PoolId, Transaction};
 
-const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/limits.md");
+const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/limits.md");
 const CONTAINERS_MIB: [u64; 3] = [256, 1 << 10, 8 << 10];
 const MEMORY: &str = "`--memory-bytes`";
 const REQUESTS: &str = "`--request-bytes-max`";

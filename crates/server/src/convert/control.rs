@@ -1,4 +1,5 @@
-//! Decodes the control states and commands of release 0.1 (docs/formats.md, "Release 0.1").
+//! Decodes the control states and commands of release 0.1 (docs/internals/formats.md,
+//! "Release 0.1").
 //!
 //! Nodes convert alone, and perhaps with different releases. So the results depend only on the old
 //! bytes, and must never change.

@@ -1,4 +1,5 @@
-//! The API of release 0.1, where it contradicts today's (docs/upgrade.md, "The API of 0.1").
+//! The API of release 0.1, where it contradicts today's (docs/operations/upgrade.md,
+//! "The API of 0.1").
 //!
 //! An upgrade must not cut off a cluster's clients to close a risk that the cluster already had. So
 //! a converted node keeps the old behavior, with a warning, until its operator ends that.

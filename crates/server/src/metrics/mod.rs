@@ -4,7 +4,7 @@
 //! - `process`: the metrics of the process; `runtime::metrics` has those of the node
 //!
 //! Only one thread changes a counter, so counting needs no lock and no atomic addition.
-//! docs/metrics.md lists all metrics, and a test compares it with `/metrics`.
+//! docs/reference/metrics.md lists all metrics, and a test compares it with `/metrics`.
 
 pub mod exposition;
 pub(crate) mod process;

@@ -1,4 +1,4 @@
-//! Encodes messages into frames (docs/formats.md, "Links and frames").
+//! Encodes messages into frames (docs/internals/formats.md, "Links and frames").
 //!
 //! A frame contains several small messages, or a part of a large one. Small messages are sent
 //! between the parts, so that heartbeats do not wait. Messages with entries or rows keep their

@@ -1,5 +1,5 @@
-//! The first bytes of a connection (docs/formats.md, "Links and frames"). Both sides check the
-//! nodes, the cluster and the formats.
+//! The first bytes of a connection (docs/internals/formats.md, "Links and frames"). Both sides
+//! check the nodes, the cluster and the formats.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_protocol::message::Channel;

@@ -1,4 +1,5 @@
-//! Runs the curl commands of `docs/api.md`, and compares all responses with the OpenAPI document.
+//! Runs the curl commands of `docs/reference/http-api.md`, and compares all responses with the
+//! OpenAPI document.
 
 use super::curl::{CurlCommand, curl_commands};
 use super::schema::Document;
@@ -57,7 +58,7 @@ fn curl_commands_have_documented_status() {
     with_server(async |server| {
         let document = document(server).await;
         let mut shown = BTreeSet::new();
-        for mut command in curl_commands(include_str!("../../../../docs/api.md")) {
+        for mut command in curl_commands(include_str!("../../../../docs/reference/http-api.md")) {
             insert_version(server, &mut command).await;
             let headers: Vec<&str> = command.headers.iter().map(String::as_str).collect();
             let response =
@@ -90,7 +91,7 @@ fn curl_commands_have_documented_status() {
                     let operation = format!("{} {template}", method.to_uppercase());
                     assert!(
                         shown.contains(&operation),
-                        "docs/api.md has no curl command for {operation}"
+                        "docs/reference/http-api.md has no curl command for {operation}"
                     );
                 }
             }

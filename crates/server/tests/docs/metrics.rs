@@ -1,5 +1,5 @@
-//! Checks the format of `/metrics`, and compares it with docs/metrics.md and with the queries in
-//! deploy/.
+//! Checks the format of `/metrics`, and compares it with docs/reference/metrics.md and with the
+//! queries in deploy/.
 
 use super::promql::{read_expression, read_rules};
 use crate::servers::{config, on_one_thread, start};
@@ -161,7 +161,7 @@ fn check_histogram(name: &str, samples: &[(String, Labels, f64)]) {
     }
 }
 
-/// The expected row in docs/metrics.md.
+/// The expected row in docs/reference/metrics.md.
 fn row(name: &str, family: &Family) -> String {
     let labels: BTreeSet<&str> = family
         .samples
@@ -230,7 +230,7 @@ fn metrics_are_valid_and_documented() {
         ] {
             assert!(value(&families, name, &[("peer", "n2")]) > 0.0, "{name}");
         }
-        let page = file("docs/metrics.md");
+        let page = file("docs/reference/metrics.md");
         let documented: BTreeSet<&str> =
             page.lines().filter(|line| line.starts_with("| `")).collect();
         let expected: BTreeSet<String> =
@@ -240,7 +240,7 @@ fn metrics_are_valid_and_documented() {
         let stale: Vec<&&str> = documented.iter().filter(|row| !expected.contains(**row)).collect();
         assert!(
             missing.is_empty() && stale.is_empty(),
-            "docs/metrics.md lacks\n{}\nand has outdated rows\n{stale:#?}",
+            "docs/reference/metrics.md lacks\n{}\nand has outdated rows\n{stale:#?}",
             missing.join("\n")
         );
     });
@@ -378,7 +378,7 @@ fn check_dashboard(families: &BTreeMap<String, Family>, dashboard: &Value) {
     }
 }
 
-fn check_rules(families: &BTreeMap<String, Family>, rules: &str, operations: &str) {
+fn check_rules(families: &BTreeMap<String, Family>, rules: &str) {
     let (count, rules) = (rules.matches("- alert:").count(), read_rules(rules));
     assert_eq!(rules.len(), count, "some rules were not parsed");
     assert!(count > 0, "no rules");
@@ -397,12 +397,14 @@ fn check_rules(families: &BTreeMap<String, Family>, rules: &str, operations: &st
             "the summary of {name} must be a heading"
         );
         assert!(description.ends_with('.'), "the description of {name} must be sentences");
-        let sections: Vec<&str> = description.split("docs/operations.md, \"").skip(1).collect();
-        assert!(!sections.is_empty(), "{name} has no link to docs/operations.md");
-        for section in sections {
-            let section = section.split('"').next().unwrap_or_default();
+        let links: Vec<&str> = description.split("docs/").skip(1).collect();
+        assert!(!links.is_empty(), "{name} has no link to the manual");
+        for link in links {
+            let (page, rest) = link.split_once(", \"").expect("a page and a section");
+            let section = rest.split('"').next().unwrap_or_default();
+            let text = file(&format!("docs/{page}"));
             assert!(
-                operations.lines().any(|line| line.ends_with(&format!("## {section}"))),
+                text.lines().any(|line| line.ends_with(&format!("## {section}"))),
                 "{name}: no section {section}"
             );
         }
@@ -413,7 +415,7 @@ fn check_rules(families: &BTreeMap<String, Family>, rules: &str, operations: &st
 fn queries_of_dashboard_and_alerts_use_existing_metrics() {
     on_one_thread(async |directory| {
         let families = metrics_of_cluster(directory.path()).await;
-        check_rules(&families, &file("deploy/prometheus/alerts.yml"), &file("docs/operations.md"));
+        check_rules(&families, &file("deploy/prometheus/alerts.yml"));
         let dashboard: Value =
             serde_json::from_str(&file("deploy/grafana/flotilla.json")).expect("JSON");
         check_dashboard(&families, &dashboard);

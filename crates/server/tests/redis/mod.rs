@@ -383,7 +383,7 @@ fn pipelined_rewrites_succeed_although_one_transaction_may_not_copy_them() {
 
 #[test]
 fn commands_that_the_docs_leave_out_are_unknown() {
-    let docs = include_str!("../../../../docs/redis.md");
+    let docs = include_str!("../../../../docs/reference/redis-commands.md");
     let (_, section) = docs.split_once("## Commands that stay out").expect("the section");
     let cells = section.lines().filter_map(|row| row.split('|').nth(2));
     let names = Vec::from_iter(cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)));

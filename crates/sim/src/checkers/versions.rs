@@ -6,7 +6,7 @@ use crate::clients::history::{Answer, Call, KeyNumber, Operation, ValueNumber};
 use std::collections::BTreeMap;
 
 const PROPERTY: &str = "versions";
-/// Clients may store versions as floating-point numbers (docs/formats.md).
+/// Clients may store versions as floating-point numbers (docs/internals/formats.md).
 const VERSION_END: u64 = 1 << 53;
 
 /// Checks the versions in all answers.

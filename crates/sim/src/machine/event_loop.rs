@@ -193,7 +193,7 @@ impl World {
     }
 
     /// Wrong clocks may set a node's time only if they are half of all. That is a limit in
-    /// docs/reliability.md.
+    /// docs/concepts/guarantees.md.
     fn note_wrong_clocks(&mut self, number: HostNumber) {
         let wrong = self.hosts.iter().filter(|host| host.clock.is_wrong()).count();
         if wrong == 0 || self.time_lost.is_some() {

@@ -1,4 +1,4 @@
-//! The Raft log of a node, shared by all its replicas (docs/formats.md, "The Raft log").
+//! The Raft log of a node, shared by all its replicas (docs/internals/formats.md, "The Raft log").
 //!
 //! **Writing.** [`RaftLog::append`] writes a batch of records with one write. [`RaftLog::sync`]
 //! makes all appended batches durable with one fdatasync. Segments are allocated at full size

@@ -1,4 +1,4 @@
-//! Records of the log and their encoding (docs/formats.md, "The Raft log").
+//! Records of the log and their encoding (docs/internals/formats.md, "The Raft log").
 //!
 //! The records of each replica have consecutive sequence numbers. They show which replicas lost
 //! records in a damaged range: a replica whose next record has the next number lost none.

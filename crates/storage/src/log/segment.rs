@@ -1,4 +1,5 @@
-//! Names and headers of segment files, and headers of batches (docs/formats.md, "The Raft log").
+//! Names and headers of segment files, and headers of batches (docs/internals/formats.md,
+//! "The Raft log").
 //!
 //! Each batch has the number of its segment, its offset, and the run that wrote it. So leftovers
 //! from earlier use of the file, and batches that were truncated when the log was opened, are never

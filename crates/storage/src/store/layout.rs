@@ -1,4 +1,4 @@
-//! Keys and checksums of rows (docs/formats.md, "The state store").
+//! Keys and checksums of rows (docs/internals/formats.md, "The state store").
 //!
 //! ```text
 //! [0x00][group][replica]                                 state of a replica

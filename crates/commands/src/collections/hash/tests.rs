@@ -163,7 +163,7 @@ fn hashes_match_model() {
 }
 
 /// A hash with `count` fields that expire within a second, one that expires much later, and one
-/// without a deadline. The counts are printed for docs/field-deadlines.md.
+/// without a deadline. The counts are printed for docs/guides/field-deadlines.md.
 fn check_cost_and_space(count: usize, freed_items_max: u64) {
     const BATCH: usize = 1000;
     let mut store = MemoryStore::default();

@@ -1,4 +1,4 @@
-//! `CLIENT LIST`, `KILL` and `UNBLOCK`, as a question to all nodes (docs/formats.md).
+//! `CLIENT LIST`, `KILL` and `UNBLOCK`, as a question to all nodes (docs/internals/formats.md).
 
 use super::{OperatorCommand, call};
 use crate::arguments::{Arguments, ParseResult, integer, is, shown, syntax_error};

@@ -1,4 +1,5 @@
-//! The commands with which operators inspect a node and its clients (docs/redis-tools.md).
+//! The commands with which operators inspect a node and its clients
+//! (docs/operations/redis-tools.md).
 
 mod clients;
 

@@ -1,4 +1,4 @@
-//! `EVAL` and its variants (docs/scripts.md).
+//! `EVAL` and its variants (docs/reference/scripts.md).
 
 pub mod functions;
 mod host;

@@ -2,7 +2,7 @@
 //!
 //! A stream is a collection with five trees: the entries by id, and four for its groups (see
 //! `groups`). Its [`State`] is in the head. So each part may be larger than memory, and each count
-//! is a difference of two ranks. docs/formats.md has the bytes.
+//! is a difference of two ranks. docs/internals/formats.md has the bytes.
 
 mod edit;
 mod group_admin;

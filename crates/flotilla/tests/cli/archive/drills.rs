@@ -1,4 +1,4 @@
-//! Runs the commands of the drills in `docs/backup.md`. Only the interval is shorter.
+//! Runs the commands of the drills in `docs/operations/backup.md`. Only the interval is shorter.
 
 use super::mock_s3::MockS3;
 use super::site::{INTERVAL, Site, catch_up, stop};
@@ -7,7 +7,7 @@ use crate::{block_on, wait_for};
 use flotilla_local_cluster::follower::{Follower, now_ms};
 use std::net::SocketAddr;
 
-const GUIDE: &str = include_str!("../../../../../docs/backup.md");
+const GUIDE: &str = include_str!("../../../../../docs/operations/backup.md");
 
 /// All commands below a heading, without the name of the program.
 fn commands<const COUNT: usize>(heading: &str) -> [&'static str; COUNT] {

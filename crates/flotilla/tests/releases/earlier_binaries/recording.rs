@@ -60,8 +60,10 @@ fn record_api_examples() {
     if file.exists() {
         return;
     }
-    let page = fs::read_to_string(current_source().join("docs/api.md")).expect("the page");
-    let mut text = format!("The examples of docs/api.md in {THIS_RELEASE}. Never change them.\n\n");
+    let page =
+        fs::read_to_string(current_source().join("docs/reference/http-api.md")).expect("the page");
+    let mut text =
+        format!("The examples of the HTTP API in {THIS_RELEASE}. Never change them.\n\n");
     for line in page.split_inclusive('\n') {
         let is_inside_quotes = text.matches('\'').count() % 2 == 1;
         if is_inside_quotes || line.starts_with("    curl ") {

@@ -1,5 +1,5 @@
 //! Two events at the same time, on a cluster with TLS and users, while a witness uses all features
-//! of clients (docs/testing.md).
+//! of clients (docs/internals/testing.md).
 //!
 //! Each pair gets a new cluster. The first event begins, the second one begins, and they end in
 //! reverse order.

@@ -1,5 +1,5 @@
-//! Decides when shards split and merge (docs/sharding.md), and takes migrations from one stage to
-//! the next.
+//! Decides when shards split and merge (docs/operations/sharding.md), and takes migrations from one
+//! stage to the next.
 
 mod plans;
 mod rules;

@@ -1,5 +1,5 @@
 //! The data of a shard's log entry: the leader's clock and a batch of mutations and steps of
-//! transactions (docs/formats.md, "Entries and mutations").
+//! transactions (docs/internals/formats.md, "Entries and mutations").
 //!
 //! A replica stops at an unknown mutation. If it skipped the mutation, it would differ from the
 //! others.

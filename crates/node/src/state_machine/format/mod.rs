@@ -1,4 +1,4 @@
-//! The bytes of entries, rows and snapshots (docs/formats.md).
+//! The bytes of entries, rows and snapshots (docs/internals/formats.md).
 
 pub(crate) mod entry;
 pub(crate) mod row_queue;

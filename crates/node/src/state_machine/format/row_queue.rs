@@ -1,4 +1,5 @@
-//! A queue of bytes that lives in memory and in rows (docs/formats.md, "Sessions and removals").
+//! A queue of bytes that lives in memory and in rows (docs/internals/formats.md,
+//! "Sessions and removals").
 //!
 //! The bytes are cut into pieces. A full piece has its own row, which never changes. The rest is in
 //! the head row. So a batch of the store usually writes one short row, however long the queue is.

@@ -1,4 +1,5 @@
-//! Converts the rows of a replica to chunks, and back (docs/formats.md, "Snapshot chunks").
+//! Converts the rows of a replica to chunks, and back (docs/internals/formats.md,
+//! "Snapshot chunks").
 //!
 //! A [`SnapshotReader`] reads the rows from a view, so its memory is limited to one chunk. Rows
 //! keep their checksums, which are verified at both ends. The receiver accepts each chunk once and

@@ -95,7 +95,7 @@ impl ReplicaState {
         RowPrefix { under, generation: self.generation }
     }
 
-    /// Without the control state (docs/formats.md, "The state store").
+    /// Without the control state (docs/internals/formats.md, "The state store").
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(192);
         self.encode_into(&mut out);

@@ -1,5 +1,5 @@
 //! The transactions that a shard has prepared or committed and not forgotten, and their rows
-//! (docs/formats.md, "Transactions").
+//! (docs/internals/formats.md, "Transactions").
 
 use super::draft::Start;
 use crate::protocol::transaction::{Prepare, TransactionId};

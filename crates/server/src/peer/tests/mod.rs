@@ -160,8 +160,8 @@ fn chunk(number: u32) -> PeerMessage {
 
 /// An append of one entry with `length` bytes, to replica 2 of a group.
 fn append(group: u32, length: usize) -> PeerMessage {
-    // docs/formats.md, "Raft messages": receiver, sender, term; term, index and commit before the
-    // entries.
+    // docs/internals/formats.md, "Raft messages": receiver, sender, term; term, index and commit
+    // before the entries.
     let mut bytes = BytesMut::new();
     bytes.put_u8(1);
     bytes.put_u32_le(group);

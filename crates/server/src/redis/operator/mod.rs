@@ -1,4 +1,4 @@
-//! The tools of operators (docs/redis-tools.md).
+//! The tools of operators (docs/operations/redis-tools.md).
 //!
 //! | Module | Content |
 //! |---|---|

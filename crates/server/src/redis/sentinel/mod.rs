@@ -1,4 +1,5 @@
-//! The Sentinel listener: it tells Redis clients the address of a live node (docs/sentinel.md).
+//! The Sentinel listener: it tells Redis clients the address of a live node
+//! (docs/guides/sentinel.md).
 //!
 //! Every node serves every key, so a "master" is only advice, and Sentinels that disagree cannot
 //! harm the data. Still, clients compare answers and reconnect when one changes. So the Sentinels

@@ -1,5 +1,5 @@
 //! The client's side of a Redis connection. It learns an outcome only from the reply, by the rules
-//! of docs/redis.md.
+//! of docs/guides/redis-clients.md.
 
 use super::pipelines::BATCH_REFUSAL;
 use super::{Client, Words, documents, words};

@@ -1,4 +1,4 @@
-//! The list of one owner's libraries (docs/formats.md, "Functions").
+//! The list of one owner's libraries (docs/internals/formats.md, "Functions").
 
 use super::Owner;
 use crate::error_kind::{DAMAGED, LIMIT_OF};

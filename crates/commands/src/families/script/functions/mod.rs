@@ -1,4 +1,4 @@
-//! `FCALL` and `FUNCTION` (docs/functions.md, decision 74).
+//! `FCALL` and `FUNCTION` (docs/guides/functions.md, decision 74).
 //!
 //! Libraries are internal rows, so calls change them like any other key. `owner` names these rows,
 //! `catalog` keeps them consistent, `manage` has the subcommands, and `dump` the payload of Redis.

@@ -1,0 +1,45 @@
+//! Generates docs/reference/cli.md from the help. `UPDATE_GOLDENFILES=1` rewrites it.
+
+use super::outcome;
+use crate::binary;
+use std::process::Command;
+
+const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/cli.md");
+/// The rest of the page is generated.
+const MARKER: &str = "<!-- generated: help -->\n";
+
+/// Adds a section for the command, and one for each of its subcommands.
+fn add_sections(command: &str, sections: &mut Vec<String>) {
+    let arguments = Vec::from_iter(command.split(' ').skip(1));
+    // The help shows the values of variables, and `COLUMNS` sets its width.
+    let output = Command::new(binary()).args(&arguments).arg("--help").env_clear().output();
+    let (code, help, error) = outcome(output.expect("the binary runs"));
+    assert_eq!(code, 0, "{command}: {error}");
+
+    let heading = if arguments.len() > 1 { "###" } else { "##" };
+    let text = Vec::from_iter(help.lines().map(str::trim_end)).join("\n");
+    sections.push(format!("{heading} {command}\n```text\n{text}\n```\n"));
+
+    let list = help.lines().skip_while(|line| *line != "Commands:").skip(1);
+    for line in list.map_while(|line| line.strip_prefix("  ")) {
+        // A wrapped description starts with a blank.
+        if let Some(name) = line.split(' ').next().filter(|name| !name.is_empty()) {
+            add_sections(&format!("{command} {name}"), sections);
+        }
+    }
+}
+
+#[test]
+fn page_has_the_help_of_every_command() {
+    let stored = std::fs::read_to_string(PATH).expect("the page");
+    let (introduction, _) = stored.split_once(MARKER).expect("the marker");
+    let mut sections = Vec::new();
+    add_sections("flotilla", &mut sections);
+    let page = format!("{introduction}{MARKER}{}", sections.join("\n"));
+    assert!(page.contains("### flotilla cluster rebalance pause\n"), "subcommands are missing");
+    if std::env::var("UPDATE_GOLDENFILES").is_ok() {
+        std::fs::write(PATH, page).expect("a writable page");
+    } else {
+        assert!(page == stored, "{PATH} is outdated: run this test with UPDATE_GOLDENFILES=1");
+    }
+}
