@@ -54,7 +54,8 @@ const CAUSES: [Check; 8] = [
     ("disk latency", disk_latency),
     ("disk space", disk_space),
 ];
-const OTHERS: [Check; 7] = [
+const OTHERS: [Check; 8] = [
+    ("restore points", restore_points),
     ("open files", open_files),
     ("memory", memory),
     ("versions", versions),
@@ -344,13 +345,25 @@ fn fix_without_leader(facts: &Facts) -> &'static str {
 fn replicas(facts: &Facts) -> Judgement {
     let health = &facts.status.health;
     let problems = if health.level == HealthLevel::Ok { [].iter() } else { health.problems.iter() };
-    let split = |problem: &String| {
-        let (text, fix) = problem
-            .split_once(": ")
-            .unwrap_or((problem, "run `flotilla doctor` again in a few seconds"));
-        (text.to_owned(), fix.to_owned())
-    };
-    (problems.map(split).collect(), Some(health.summary.clone()))
+    let own = problems.filter(|problem| !is_late_point(problem));
+    (own.map(|problem| split_problem(problem)).collect(), Some(health.summary.clone()))
+}
+
+fn restore_points(facts: &Facts) -> Judgement {
+    let late = facts.status.health.problems.iter().filter(|problem| is_late_point(problem));
+    (late.map(|problem| split_problem(problem)).collect(), None)
+}
+
+fn is_late_point(problem: &str) -> bool {
+    problem.starts_with("the continuous backup ") || problem.starts_with("the standby ")
+}
+
+/// Separates a problem of the status from its fix.
+fn split_problem(problem: &str) -> (String, String) {
+    let (text, fix) = problem
+        .split_once(": ")
+        .unwrap_or((problem, "run `flotilla doctor` again in a few seconds"));
+    (text.to_owned(), fix.to_owned())
 }
 
 fn clocks(facts: &Facts) -> Judgement {

@@ -380,3 +380,15 @@ fn container_is_judged_by_its_limit_and_budget() {
         "n1 uses 200.00 MiB of its budget of 150.00 MiB (recent rows 30.00 MiB, caches 20.00 MiB)"
     );
 }
+
+#[test]
+fn slow_disk_does_not_hide_a_late_standby() {
+    let mut facts = healthy();
+    facts.set("n1", "flotilla_log_sync_recent_seconds", 5.0);
+    facts.status.health.problems.push("the standby is 5 minutes behind: check it".to_owned());
+    let problems = findings(&facts).into_iter().filter(|finding| finding.fix.is_some());
+    assert_eq!(
+        Vec::from_iter(problems.map(|finding| finding.check)),
+        ["disk latency", "restore points"]
+    );
+}
