@@ -16,6 +16,7 @@ use std::time::Duration;
 /// For one request with its body. A full file needs 140 kB/s.
 const TIMEOUT: &str = "120s";
 const RETRY_TIME_MAX: Duration = Duration::from_secs(20);
+const LIST_TRIES_MAX: usize = 5;
 const SECRETS: [&str; 2] = ["AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 
 /// An object, or the prefix of an archive.
@@ -53,8 +54,20 @@ impl S3 {
         self.key.parts().chain(path.split('/').map(Into::into)).collect()
     }
 
-    /// Returns the rest of each key. A page has up to 1,000.
+    /// Returns the rest of each key.
     pub(super) async fn list(&self, directory: &str) -> anyhow::Result<Vec<String>> {
+        // The library repeats a failed request, but not one whose response breaks off.
+        for _ in 1..LIST_TRIES_MAX {
+            match self.list_once(directory).await {
+                Err(error) if error.to_string().contains("list response body") => {}
+                result => return result,
+            }
+        }
+        self.list_once(directory).await
+    }
+
+    /// A page has up to 1,000 keys.
+    async fn list_once(&self, directory: &str) -> anyhow::Result<Vec<String>> {
         let directory = self.key_of(directory);
         let prefix = format!("{directory}/");
         let mut objects = self.client.list(Some(&directory));

@@ -72,12 +72,7 @@ fn restore_repeats_failed_reads() {
     site.succeed("put k v");
     stop(&mut site.back_up(PROD));
     for faults in [&[Action::Refuse(503, "SlowDown")], &[Action::Disconnect], &[Action::CutReply]] {
-        let mut fail = fail_once(faults);
-        s3.set_rule(move |request| match fail(request) {
-            // A cut listing ends a restore that has not begun, with an error that says so.
-            Action::CutReply if request.query.contains_key("prefix") => Action::Serve,
-            action => action,
-        });
+        s3.set_rule(fail_once(faults));
         site.assert_restored_by(PROD);
     }
 }
