@@ -51,7 +51,7 @@ impl Inbox {
         self.lock().redirect = target;
     }
 
-    pub(super) fn note_read(&self) {
+    pub(crate) fn note_read(&self) {
         self.lock().is_reading = true;
     }
 

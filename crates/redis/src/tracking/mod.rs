@@ -77,6 +77,7 @@ impl Tracking {
             TrackingMode::AllReads => true,
             TrackingMode::OptIn => on.is_reversed,
             TrackingMode::OptOut => !on.is_reversed,
+            TrackingMode::Broadcast if may_read(command) => return on.tracker.inbox.note_read(),
             TrackingMode::Broadcast => return,
         };
         let may_write = command.has(Flags::WRITE | Flags::RUNS_SCRIPT) && !command.is_read_only();
@@ -116,6 +117,7 @@ impl Tracking {
 
     pub(crate) fn invalidate_all(&self) {
         if let Some(on) = &self.on {
+            on.tracker.inbox.note_read();
             on.tracker.inbox.push(Invalidation::All);
         }
     }

@@ -118,3 +118,23 @@ fn unsent_replies_do_not_hold_back_invalidations() {
         server.stop().await;
     });
 }
+
+#[test]
+fn broadcast_that_may_overtake_a_reply_is_repeated() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut target = Client::open(address).await;
+        let id = target.ask("CLIENT ID").await.split_off(1);
+        target.expect("SETRANGE large 4000000 x -> :\nHELLO 3 -> %").await;
+        let mut cache = tracking(address, &format!("BCAST PREFIX k REDIRECT {id}")).await;
+        cache.send(&["MGET k large"; 10].join(";")).await;
+        cache.reply().await;
+        Client::open(address).await.ask("SET k new").await;
+        target.receives(&[">2 invalidate k"]).await;
+        for _ in 1..10 {
+            cache.reply().await;
+        }
+        target.receives(&[">2 invalidate k"]).await;
+        server.stop().await;
+    });
+}
