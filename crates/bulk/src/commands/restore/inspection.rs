@@ -47,7 +47,17 @@ fn peaks(points: &[Point]) -> Vec<u64> {
         }
         decline.iter().rfind(|point| point.keys == keys).map(|point| point.file)
     };
-    declines.filter_map(peak_of).collect()
+    let mut files: Vec<u64> = declines.filter_map(peak_of).collect();
+    // Writers can interrupt the decline, so the highest point before it counts too.
+    let Some(mut top) = points.first() else { return files };
+    for point in points {
+        let has_halved = point.keys < top.keys.div_ceil(2);
+        files.extend(has_halved.then_some(top.file));
+        if has_halved || point.keys >= top.keys {
+            top = point;
+        }
+    }
+    files
 }
 
 /// A day has thousands of points, so a line shows a range of them.
@@ -86,7 +96,7 @@ mod tests {
     fn range_ends_before_a_slow_flush_begins() {
         let point =
             |(file, keys)| Point { file, keys, time: Default::default(), base: Default::default() };
-        let points = (1..).zip([90, 85, 100, 100, 80, 80, 60, 40, 0, 5]).map(point).collect();
+        let points = (1..).zip([90, 85, 100, 100, 80, 81, 60, 40, 0, 5]).map(point).collect();
         let text = to_text(&Inspection { points, ..Inspection::default() });
         assert!(text.lines().nth(1).unwrap().ends_with(" 4  100"), "{text}");
     }

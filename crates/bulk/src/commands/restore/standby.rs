@@ -115,6 +115,7 @@ impl Standby<'_> {
         };
         let file = self.loader.load(&plan, Phase::Loading, &bar).await?;
         self.unrecorded = Some(self.record_of(&file)?);
+        self.record().await;
         Ok(Turn::Loaded(point))
     }
 
@@ -169,8 +170,10 @@ impl Standby<'_> {
         }
         match self.loader.nodes.send_once(request).await {
             Ok(_) => self.unrecorded = None,
-            Err(error) => warn(format!("the cluster's status lacks a loaded point: {error}")),
+            Err(error) => {
+                warn(format!("the cluster's status lacks a loaded point: {error}"));
+                self.next_record = Instant::now() + RECORD_INTERVAL;
+            }
         }
-        self.next_record = Instant::now() + RECORD_INTERVAL;
     }
 }

@@ -59,7 +59,7 @@ impl S3 {
         // The library repeats a failed request, but not one whose response breaks off.
         for _ in 1..LIST_TRIES_MAX {
             match self.list_once(directory).await {
-                Err(error) if error.to_string().contains("list response body") => {}
+                Err(error) if error.to_string().contains("list response") => {}
                 result => return result,
             }
         }
