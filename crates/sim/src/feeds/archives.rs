@@ -4,7 +4,7 @@
 use super::Port;
 use super::backups::check;
 use super::truth::Keys;
-use crate::scenario::{Family, Scenario};
+use crate::scenario::Scenario;
 use bytes::Bytes;
 use flotilla_feed::archive::{Archive, ArchiveError, FileWriter, Header, MemoryFiles, Point};
 use flotilla_feed::{Backup, End, FeedError, Sequel};
@@ -47,7 +47,7 @@ struct Writer {
 /// The search for other planted bugs is faster without it.
 pub(super) fn is_in(scenario: &Scenario) -> bool {
     use PlantedFault::{LoadsPastPoint, PointBeforeChanges};
-    matches!(scenario.family, Family::Feeds | Family::Split)
+    scenario.family.has_feeds()
         && Feature::Archives.is_allowed_at(scenario.formats.max)
         && matches!(scenario.plant, None | Some(LoadsPastPoint | PointBeforeChanges))
 }
