@@ -8,6 +8,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 
 const REQUESTS_MAX: usize = 100;
+const NO_ROUTE: &str = r#"{"code":"no_route"}"#;
 const PLAN: &str = r#"{"plan":"00ff","gone":["n2"],"absent":[],"whole":0,"under_way":[],
     "lost":[{"shard":0,"node":"n1","keeps":null,"gone":["n2"]}]}"#;
 
@@ -34,6 +35,7 @@ fn serve(mut status: Value) -> String {
             let head: String = lines.take_while(|line| !line.is_empty()).collect();
             let routes = [
                 ("GET /v1/cluster", status.as_str()),
+                ("GET /v1/functions", NO_ROUTE),
                 ("GET /metrics", "flotilla_build_info{version=\"0.2.0\"} 1\n"),
                 ("POST /v1/cluster/recover?dry_run=true", PLAN),
                 ("POST /v1/cluster/recover?plan=00ff", "\"carried out\""),
@@ -41,7 +43,8 @@ fn serve(mut status: Value) -> String {
             let route = routes.iter().find(|(start, _)| head.starts_with(start));
             let body = route.map_or("", |(_, body)| body);
             let length = body.len();
-            let _ = write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}");
+            let code = if body == NO_ROUTE { "404 Not Found" } else { "200 OK" };
+            let _ = write!(stream, "HTTP/1.1 {code}\r\ncontent-length: {length}\r\n\r\n{body}");
         }
     });
     format!("--endpoint={address}")

@@ -49,10 +49,10 @@ fn key_browsers_get_sizes_and_no_modules() {
 }
 
 #[test]
-fn hello_checks_the_name_first_and_switches_inside_a_transaction() {
+fn hello_checks_the_password_first_and_switches_inside_a_transaction() {
     with_client(async |client| {
         client.0.send(b"HELLO 3 AUTH nobody x SETNAME \"two words\"\r\n").await.expect("open");
-        assert!(client.reply().await.starts_with("-ERR Client names cannot contain spaces"));
+        assert!(client.reply().await.starts_with("-WRONGPASS"));
         let replies = client.pipeline("MULTI; HELLO 3; HELLO 2; EXEC").await;
         assert!(replies.contains("; *2 %7 ") && replies.contains(" *14 "), "{replies}");
     });

@@ -162,7 +162,8 @@ fn users_need_tls_a_token_and_rights() {
             }
             let words = String::from_utf8(words.join(&b' ')).expect("text");
             assert!(anonymous.ask(&words).await.contains("NOAUTH"), "{words}");
-            if command.has(Flags::READ_ONLY) || command.has(Flags::WRITE) {
+            // A confined user has its own libraries.
+            if command.has(Flags::READ_ONLY | Flags::WRITE) && !words.starts_with("function") {
                 user.expect(&format!("{words} -> -NOPERM")).await;
             }
         }
