@@ -191,7 +191,8 @@ impl Failure {
     pub fn restoring() -> Failure {
         Failure::not_applied(
             FailureReason::Restoring,
-            "a restore is in progress: wait, or run `flotilla restore` again if it was interrupted",
+            "a restore is in progress: wait, or run `flotilla restore` again if it was \
+             interrupted; a standby serves only after `flotilla restore --promote`",
         )
     }
 

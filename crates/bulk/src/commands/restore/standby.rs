@@ -71,6 +71,12 @@ pub(super) async fn run(args: &RestoreArgs, loader: Loader) -> Result<ExitCode, 
                 let error = "this cluster has served clients: a standby needs new data directories";
                 return Err(anyhow!(error).into());
             }
+            Ok(Turn::Promoted) if standby.loaded.is_none() => {
+                warn(
+                    "this cluster already serves clients, so nothing was loaded: check --endpoint",
+                );
+                break;
+            }
             Ok(Turn::Promoted) => break,
             Err(error) if let Some(ArchiveError::Unavailable(_)) = error.downcast_ref() => {
                 outage.wait(&error).await

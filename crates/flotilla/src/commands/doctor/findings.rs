@@ -220,8 +220,10 @@ fn nodes(facts: &Facts) -> Judgement {
                 || "is down".to_owned(),
                 |time| format!("has been down for {}", HumanDuration(time)),
             );
-            let removal =
-                format!("; if its data is lost, run `flotilla cluster remove {name} --force`");
+            let removal = format!(
+                "; if its data is lost, add --join and --replace, or run `flotilla cluster remove \
+                 {name} --force`"
+            );
             let removal = if facts.has_all_leaders() { removal } else { String::new() };
             Some((
                 format!("{name} {state}: {error}"),

@@ -198,8 +198,8 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
             |facts| facts.lose("n3", refused),
             &[(
                 "n3 is down: cannot connect to http://10.0.0.3:7070",
-                "start it again with the same flags; if its data is lost, run `flotilla cluster \
-                 remove n3 --force`",
+                "start it again with the same flags; if its data is lost, add --join and \
+                 --replace, or run `flotilla cluster remove n3 --force`",
             )],
         ),
         (
