@@ -108,7 +108,7 @@ impl Scheduler {
             request: &call.request,
             source: &Rows::new(&self.cache, local_store, &call.lists, is_busy),
             now_micros,
-            node_time: self.host.time(),
+            node_time: self.host.agreed_time(),
             seed: call.seed,
             time_max: QUICK_TIME,
             is_repeated: call.has_run,

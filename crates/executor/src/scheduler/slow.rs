@@ -169,7 +169,7 @@ impl Scheduler {
             format_level: host.format_level(),
             keyspace_events: host.keyspace_events(),
             now_micros,
-            node_time: host.time(),
+            node_time: host.agreed_time(),
             seed: call.seed,
             time_max: QUICK_TIME * 10u32.saturating_pow(call.overruns),
             waits: WaitLimits {

@@ -1,8 +1,8 @@
 //! The questions that listeners and start-up may ask the node. The answers come from this node's
 //! own data, as of its last turn.
 //!
-//! `epoch`, `format_level`, `slots` and `user_of` use the copy of the calling thread. All others
-//! wait until the current turn has ended, so keep them off the path of gets and puts.
+//! `epoch`, `format_level`, `slots`, `user_of` and `cluster_time` use copies. All others wait until
+//! the current turn has ended, so keep them off the path of gets and puts.
 
 use super::handle::NodeHandle;
 use flotilla_node::Location;
@@ -43,7 +43,7 @@ impl NodeHandle {
 
     /// The time by the clocks of the nodes; 0 while it is not known.
     pub fn cluster_time(&self) -> Timestamp {
-        self.with_node(|node| node.view().time())
+        self.shared().node.agreed_time()
     }
 
     /// The name and the rights of the user with this token.

@@ -22,6 +22,8 @@ pub(super) struct SharedNode {
     version: AtomicU64,
     /// [`Node::time`] after the last turn. Each run of a call needs it.
     time: AtomicU64,
+    /// The same, but 0 until enough clocks agree.
+    agreed_time: AtomicU64,
 }
 
 /// The facts that a thread knows without the lock.
@@ -43,11 +45,16 @@ struct KnownUser {
 impl SharedNode {
     pub(super) fn new(node: Node) -> SharedNode {
         let time = AtomicU64::new(node.time().0);
-        SharedNode { node: Mutex::new(node), version: AtomicU64::new(0), time }
+        let agreed_time = AtomicU64::new(node.view().time().0);
+        SharedNode { node: Mutex::new(node), agreed_time, version: AtomicU64::new(0), time }
     }
 
     pub(super) fn time(&self) -> Timestamp {
         Timestamp(self.time.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn agreed_time(&self) -> Timestamp {
+        Timestamp(self.agreed_time.load(Ordering::Relaxed))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Node> {
@@ -62,6 +69,7 @@ impl SharedNode {
     /// the replies of a turn. So once a client learns that a token is revoked, no thread accepts
     /// it.
     pub(super) fn publish(&self, node: &MutexGuard<'_, Node>, last: &mut NodeCopy) {
+        self.agreed_time.store(node.view().time().0, Ordering::Relaxed);
         self.time.store(node.time().0, Ordering::Relaxed);
         if last.epoch != node.control().epoch || !Arc::ptr_eq(&last.slots, node.slots()) {
             *last = NodeCopy::new(node, last.version + 1);

@@ -33,7 +33,8 @@ impl World {
             messages::find_late(world.calls.as_ref()?, &world.feeds.truth.borrow())
         });
         self.wait_for(FIELDS, SWEEP_TIME_MAX, |world| {
-            fields::find_unpurged(&world.feeds.truth.borrow().keys())
+            let now = world.hosts[0].clock.now(world.now).wall;
+            fields::find_unpurged(&world.feeds.truth.borrow().keys(), now)
         });
         self.wait_for(PAGES, SWEEP_TIME_MAX, |world| {
             documents::find_garbage(&world.feeds.truth.borrow().keys())

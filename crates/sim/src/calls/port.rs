@@ -59,6 +59,7 @@ pub(super) struct View {
     now: Instant,
     format_level: u32,
     time: Timestamp,
+    agreed_time: Timestamp,
     slots: Arc<SlotMap>,
     routes: Vec<Option<NodeId>>,
     dropped: Vec<ShardId>,
@@ -100,6 +101,7 @@ impl View {
         View {
             now,
             time: node.time(),
+            agreed_time: node.view().time(),
             format_level: node.control().format_level,
             slots: Arc::clone(node.slots()),
             routes: shards.clone().map(|shard| node.route_of(shard.group())).collect(),
@@ -300,6 +302,10 @@ impl Gateway for Port {
 }
 
 impl Host for Port {
+    fn agreed_time(&self) -> Timestamp {
+        self.view.borrow().agreed_time
+    }
+
     fn answer(&self, id: u64, reply: Result<Bytes, Failure>) {
         self.outbox.borrow_mut().push(Output::Answer(id, reply));
     }

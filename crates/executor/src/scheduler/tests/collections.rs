@@ -5,7 +5,7 @@ use super::node::{Replica, Rig, key, last_value, request};
 use crate::{NoReplicas, read};
 use flotilla_api::redis::Value;
 use flotilla_protocol::request::{Failure, FailureReason, Request};
-use flotilla_types::{Key, Mutation, Purpose};
+use flotilla_types::{Key, Mutation, Purpose, Timestamp};
 use futures_util::FutureExt;
 
 /// The list `a` has the numbers below 100, and the cache is empty.
@@ -160,4 +160,14 @@ fn late_sweep_of_detached_pages_needs_its_marker() {
     let restored = rig.state().rows.len();
     rig.settle();
     assert_eq!(rig.state().rows.len(), restored);
+}
+
+#[test]
+fn node_that_starts_with_a_wrong_clock_expires_no_field() {
+    let mut rig = Rig::new();
+    rig.run("HSETEX a EX 60 FIELDS 1 session 1");
+    rig.state().lone_time = Some(Timestamp(1 << 42));
+    rig.run("HSET a other 1");
+    rig.state().lone_time = None;
+    assert_eq!(rig.run("HLEN a"), Value::Integer(2));
 }

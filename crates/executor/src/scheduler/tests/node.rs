@@ -67,6 +67,8 @@ pub(super) struct State {
     pub(super) reserved: BTreeSet<Key>,
     pub(super) cursors: Vec<Key>,
     pub(super) format_level: Option<u32>,
+    /// The time by its own clock, until other nodes correct it.
+    pub(super) lone_time: Option<Timestamp>,
     replies: BTreeMap<u64, Reply>,
     answers: BTreeMap<u64, Result<Bytes, Failure>>,
     last_id: u64,
@@ -420,7 +422,7 @@ impl Gateway for Node {
     }
 
     fn time(&self) -> Timestamp {
-        Timestamp(TIME.0 - self.0.borrow().ahead_ms)
+        self.0.borrow().lone_time.unwrap_or(Timestamp(TIME.0 - self.0.borrow().ahead_ms))
     }
 
     fn route_of(&self, group: GroupId) -> Option<NodeId> {
@@ -446,6 +448,10 @@ impl Gateway for Node {
 }
 
 impl Host for Node {
+    fn agreed_time(&self) -> Timestamp {
+        if self.0.borrow().lone_time.is_some() { Timestamp(0) } else { self.time() }
+    }
+
     fn answer(&self, id: u64, reply: Result<Bytes, Failure>) {
         assert!(self.0.borrow_mut().answers.insert(id, reply).is_none(), "a second answer");
     }

@@ -88,6 +88,10 @@ impl ExecutorHost {
 }
 
 impl Host for ExecutorHost {
+    fn agreed_time(&self) -> Timestamp {
+        self.node.cluster_time()
+    }
+
     fn answer(&self, id: u64, reply: Result<Bytes, Failure>) {
         self.node.push(Event::CallEnded { id, reply });
     }

@@ -6,7 +6,7 @@ use crate::calls::FIELDS;
 use flotilla_api::redis::Value;
 use flotilla_gateway::Gateway;
 use flotilla_node::protocol::watch::KeyChange;
-use flotilla_types::{Feature, FieldTimes, Key};
+use flotilla_types::{Feature, FieldTimes, Key, Timestamp};
 use futures_util::future::join;
 use std::collections::BTreeMap;
 
@@ -88,10 +88,14 @@ async fn persist_at_deadline(client: &Client) {
     }
 }
 
-/// All deadlines of the workload are short, so none may stay.
-pub(in crate::calls) fn find_unpurged(rows: &BTreeMap<Key, KeyChange>) -> Option<String> {
+/// All deadlines of the workload are short, unless they come from a clock that was ahead.
+pub(in crate::calls) fn find_unpurged(
+    rows: &BTreeMap<Key, KeyChange>,
+    now: Timestamp,
+) -> Option<String> {
+    let soon = Timestamp(now.0 + 5_000);
     rows.values().find_map(|row| {
-        let due = FieldTimes::of(row.tag, &row.value).due()?;
+        let due = FieldTimes::of(row.tag, &row.value).due().filter(|due| *due <= soon)?;
         Some(format!("{} is not purged, although it was due at {due:?}", row.key))
     })
 }
