@@ -142,7 +142,7 @@ fn check_crates(root: &Path, errors: &mut Vec<String>) {
 
 fn check_modules(source: &Path, layers: Layers, errors: &mut Vec<String>) -> Result<()> {
     let mut files = Vec::new();
-    collect(source, &mut files)?;
+    collect(source, "rs", &mut files)?;
     for path in files {
         let relative = path.strip_prefix(source)?.to_string_lossy();
         if relative == "lib.rs" || relative.contains("tests") {
