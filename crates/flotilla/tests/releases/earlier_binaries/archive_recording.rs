@@ -1,9 +1,9 @@
-//! Records the fixture of a continuous backup and its standby.
+//! Records the fixtures of a continuous backup with its standby, and of the data of Redis 7.4.
 
 use crate::cluster::TestCluster;
 use crate::releases::collections::start_with;
 use crate::releases::continuous_backup::{LATER_WRITE, start_with_all_types};
-use crate::releases::{archive, current_binary, fixtures};
+use crate::releases::{archive, current_binary, fixtures, redis_7_4};
 use flotilla_local_cluster::spawn_bound;
 use std::fs;
 use std::process::{Command, Stdio};
@@ -44,4 +44,15 @@ fn record_archive() {
     redis.run(LATER_WRITE);
     follow(&primary, &backup, "continuous_backup", || true);
     archive::pack(standby.dir.path(), &fixtures("level-3").join("one-archive.zip"));
+}
+
+#[test]
+#[ignore = "writes to the source tree"]
+fn record_redis_7_4() {
+    let mut cluster = TestCluster::new(1);
+    redis_7_4::fill(&mut start_with(&mut cluster, current_binary()));
+    cluster.command_of(current_binary(), "backup backup");
+    cluster.command_of(current_binary(), "export export");
+    cluster.kill_all();
+    archive::pack(cluster.dir.path(), &fixtures("level-3").join("one-redis-7-4.zip"));
 }
