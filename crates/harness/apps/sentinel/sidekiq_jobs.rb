@@ -37,7 +37,7 @@ worker = spawn(*%w[sidekiq -c 1 -r], File.expand_path(__FILE__))
 
   Job.perform_async(number)
   $stdout.write("acknowledged #{number}\n")
-rescue Redis::BaseError, OpenSSL::SSL::SSLError => e
+rescue Redis::BaseError, OpenSSL::SSL::SSLError, SystemCallError => e
   warn "producer: #{e}"
 end
 $stdout.write("stopped\n")
