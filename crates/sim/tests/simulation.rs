@@ -94,6 +94,13 @@ fn node_starts_without_the_record_of_a_removal() {
     pass(237, Variant::default());
 }
 
+/// A delayed page of a split takes the place of a later one. A backup then checks the key counts.
+#[test]
+#[ignore = "long"]
+fn source_of_a_split_counts_its_keys_after_a_delayed_page() {
+    pass(577, Variant { family: Some(Family::Calls), ..Variant::default() });
+}
+
 fn pass(seed: u64, variant: Variant) -> Outcome {
     let outcome = run_seed(seed, variant, Lines::Dropped);
     assert_eq!(outcome.violation, None, "seed {seed} of {}, {variant:?}", outcome.family.name());

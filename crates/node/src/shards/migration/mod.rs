@@ -16,6 +16,7 @@ use crate::protocol::migration::{
 use crate::protocol::report::SlotReport;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
+use crate::protocol::watch::Position;
 use crate::shards::replica::table::Replicas;
 use crate::shards::replication::disk::Disk;
 use crate::state_machine::unused_version;
@@ -54,6 +55,8 @@ struct Migrator {
     asked_at: Instant,
     /// Of the last page, with the serial that the shard has after it.
     pace: Option<(u64, Pace)>,
+    /// The end of that page. A delayed page with the same serial may have been applied in its place.
+    page_position: Position,
     release_asked_at: Option<Instant>,
     /// The request of the last release.
     release_task: u64,
@@ -115,7 +118,8 @@ impl Migrator {
                 let abort = MigrationStep::Abort { migration, position };
                 return self.send(step(group, abort), cx, turn);
             }
-            PageEnd::Copied(_, pace) => {
+            PageEnd::Copied(ref copied, pace) => {
+                self.page_position = copied.position;
                 let sizes =
                     page.changes.iter().map(|row| row.key.as_bytes().len() + row.value.len());
                 let bytes = sizes.sum::<usize>() as u64;
@@ -138,9 +142,10 @@ impl Migrator {
     fn release(&mut self, replica: &mut Replica, cx: &Context) -> Option<Request> {
         let own = replica.ownership();
         let now = cx.now.instant;
-        let Phase::Receiving(migration, _) = &own.phase else { return None };
+        let Phase::Receiving(migration, copied) = &own.phase else { return None };
         let (serial, Pace::CaughtUp { growth, voters }) = self.pace? else { return None };
-        if serial != own.serial || !has_voters(replica, voters, cx) || now < self.next_release_at {
+        let is_applied = serial == own.serial && self.page_position == copied.position;
+        if !is_applied || !has_voters(replica, voters, cx) || now < self.next_release_at {
             return None;
         }
         self.pace = Some((serial, Pace::Urgent));
