@@ -67,7 +67,8 @@ impl Events {
 impl Subscriber {
     async fn open(address: SocketAddr) -> anyhow::Result<Subscriber> {
         let mut connection = Connection::open(address).await?;
-        let lines = ["config set notify-keyspace-events KA", "psubscribe __keyspace@*"];
+        // `KEYS` waits for the commits of answered transactions, whose events must not follow.
+        let lines = ["config set notify-keyspace-events KA", "keys *", "psubscribe __keyspace@*"];
         let commands = lines.map(|line| line.split(' ').map(str::to_owned).collect());
         for reply in exchange(&mut connection, &commands).await? {
             ensure!(!reply.starts_with(b"-"), "cannot subscribe: {}", reply.escape_ascii());
