@@ -11,10 +11,14 @@ use flotilla_lua::{FUNCTION_FLAGS, library_name};
 use flotilla_types::Key;
 use std::collections::BTreeSet;
 
+/// An unknown option is usually the code in the wrong place, which Redis quotes whole.
+const QUOTED_BYTES_MAX: usize = 4 << 10;
+
 pub(super) fn load(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let (code, options) = arguments.words.split_last().expect("the arity is checked");
     if let Some(unknown) = options.iter().find(|option| !is(option, "replace")) {
-        let option = shown(unknown.trim_ascii_end());
+        let quoted = &unknown[..unknown.len().min(QUOTED_BYTES_MAX)];
+        let option = String::from_utf8_lossy(quoted.trim_ascii_end());
         return Err(Stop::error(format_args!("Unknown option given: {option}")));
     }
     let name = library_name(code).map_err(Stop::error)?;
