@@ -55,7 +55,7 @@ struct Migrator {
     asked_at: Instant,
     /// Of the last page, with the serial that the shard has after it.
     pace: Option<(u64, Pace)>,
-    /// The end of that page. A delayed page with the same serial may have been applied in its place.
+    /// The end of that page. A delayed page with the same serial may have taken its place.
     page_position: Position,
     release_asked_at: Option<Instant>,
     /// The request of the last release.
