@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and processes")]
 
 pub mod chaos_clients;
+mod clock;
 pub mod collection;
 pub mod commands;
 mod error;

@@ -193,23 +193,25 @@ impl Restore {
         }
     }
 
+    fn check_features(&self, block: &Block) -> Result<(), FeedError> {
+        for (feature, is_needed) in [
+            (Feature::DeferredRemovals, is_deferred_removal as fn(&KeyChange) -> bool),
+            (Feature::FieldDeadlines, has_field_deadlines),
+            (Feature::Functions, is_library),
+        ] {
+            if !self.node.allows(feature) && block.changes.iter().any(is_needed) {
+                return Err(FeedError::Invalid(feature.refusal("this backup")));
+            }
+        }
+        Ok(())
+    }
+
     /// Call this for each block, in order.
     ///
     /// # Errors
     /// If a shard does not take it. Then a new attempt must begin.
     pub async fn load(&mut self, block: Block) -> Result<(), FeedError> {
-        let feature = Feature::DeferredRemovals;
-        if !self.node.allows(feature) && block.changes.iter().any(is_deferred_removal) {
-            return Err(FeedError::Invalid(feature.refusal("this backup")));
-        }
-        let has_deadlines = |row: &KeyChange| FieldTimes::of(row.tag, &row.value).due().is_some();
-        if !self.node.allows(Feature::FieldDeadlines) && block.changes.iter().any(has_deadlines) {
-            return Err(FeedError::Invalid(Feature::FieldDeadlines.refusal("this backup")));
-        }
-        let is_library = |row: &KeyChange| row.key.internal_name(Purpose::Function).is_some();
-        if !self.node.allows(Feature::Functions) && block.changes.iter().any(is_library) {
-            return Err(FeedError::Invalid(Feature::Functions.refusal("this backup")));
-        }
+        self.check_features(&block)?;
         let number = block.number;
         let mut parts = BTreeMap::<ShardId, Vec<KeyChange>>::new();
         for range in block.discarded {
@@ -371,6 +373,14 @@ fn is_deferred_removal(row: &KeyChange) -> bool {
     let has_stale_entries =
         row.tag.has_pages && row.value.get(Pages::BYTES) == Some(&Pages::STALE_HEAD_FORMAT);
     has_stale_entries || row.key.internal_name(Purpose::Detached).is_some()
+}
+
+fn has_field_deadlines(row: &KeyChange) -> bool {
+    FieldTimes::of(row.tag, &row.value).due().is_some()
+}
+
+fn is_library(row: &KeyChange) -> bool {
+    row.key.internal_name(Purpose::Function).is_some()
 }
 
 fn is_temporary(failure: &Failure) -> bool {

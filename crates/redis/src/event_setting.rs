@@ -7,9 +7,7 @@ use flotilla_commands::Parsed;
 use flotilla_gateway::{Retry, requests};
 use flotilla_protocol::admin::{AdminAction, AdminRequest, AdminStatus};
 use flotilla_protocol::call::{Question, Topic};
-use flotilla_types::{
-    Change, Edit, EventClasses, Feature, KeyAccess, KeyRange, Mutation, Operation, Rights,
-};
+use flotilla_types::{Change, Edit, EventClasses, Feature, KeyAccess, Mutation, Operation, Rights};
 use std::time::Duration;
 
 /// How long `CONFIG SET` waits until all nodes obey it.
@@ -30,7 +28,7 @@ impl Service {
             }
             return Err(Value::error(Feature::CommandEvents.refusal("this class of events")));
         }
-        let only_adds = !rights.allows_range(KeyAccess::Write, &KeyRange::default());
+        let only_adds = !rights.allows_all_keys(KeyAccess::Write);
         let action = AdminAction::SetKeyspaceEvents { classes, only_adds };
         let request = AdminRequest { action, dry_run: false, token: None };
         let reply = self.request(requests::admin(request)).await?;

@@ -57,6 +57,10 @@ impl Rights {
         self.is_admin || self.prefixes(access).iter().any(covers)
     }
 
+    pub fn allows_all_keys(&self, access: KeyAccess) -> bool {
+        self.allows_range(access, &KeyRange::default())
+    }
+
     fn prefixes(&self, access: KeyAccess) -> &[Bytes] {
         match access {
             KeyAccess::Read => &self.read,

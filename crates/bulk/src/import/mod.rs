@@ -14,6 +14,7 @@ mod tests;
 
 pub use delivery::Deliveries;
 
+use crate::clock;
 use crate::part::Part;
 use anyhow::Context;
 use flotilla_api::http::{Content, PutOp};
@@ -22,7 +23,7 @@ use flotilla_client::{Authorities, Endpoint};
 use flotilla_types::{Key, Space};
 use indicatif::ProgressBar;
 use parts::Upload;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use tokio::task::{JoinError, JoinSet};
 
 const BATCH_BYTES_MAX: usize = 512 << 10;
@@ -157,9 +158,7 @@ impl Import {
     /// # Errors
     /// If any batch failed permanently.
     pub async fn put(&mut self, put: Put, end_offset: u64) -> anyhow::Result<()> {
-        let unix_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let has_expired =
-            put.expires_at_ms.is_some_and(|expiry| u128::from(expiry) <= unix_time.as_millis());
+        let has_expired = put.expires_at_ms.is_some_and(|expiry| expiry <= clock::now().0);
         let ends_key = !matches!(put.kind, Kind::Items(Part { is_last: false, .. }));
         if has_expired && self.upload.is_none() {
             self.count.expired += u64::from(ends_key);

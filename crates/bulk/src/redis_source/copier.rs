@@ -6,10 +6,11 @@
 use super::cluster_nodes::{Redirect, ServerId};
 use super::connection::Unavailable;
 use super::key_scan::KeyScan;
-use super::reader::{Content, Entry, Found, Miss, now_ms};
+use super::reader::{Content, Entry, Found, Miss};
 use super::source::{Attempts, Location};
 use super::spool::{Special, Spool};
 use super::{Mode, Source};
+use crate::clock;
 use crate::import::{Import, Kind, Put, describe_key};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -101,7 +102,7 @@ impl Copier {
                 Special::StreamWithoutGroups { state } => {
                     let command = StreamCursor::GROUPS.command(&key, 1);
                     let reply = self.source.read(route.source, &key, &command).await?;
-                    let present = StreamCursor::GROUPS.advance(&reply, now_ms());
+                    let present = StreamCursor::GROUPS.advance(&reply, clock::now().0);
                     !present.is_ok_and(|(items, _)| items == [*state])
                 }
                 Special::SomeFieldsExpire | Special::AllFieldsExpire => false,
@@ -200,7 +201,7 @@ impl Copier {
         for (key, value_type) in &typed {
             self.source.reader(at).ask_first_page(key, *value_type);
         }
-        let asked_ms = now_ms();
+        let asked_ms = clock::now().0;
         let mut incomplete = Vec::new();
         let mut hashes = Vec::new();
         for (key, value_type) in typed {

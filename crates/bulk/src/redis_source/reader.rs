@@ -5,13 +5,13 @@ use super::cluster_nodes::Redirect;
 use super::connection::Connection;
 use super::probe::Abilities;
 use super::spool::Spool;
+use crate::clock;
 use anyhow::bail;
 use bytes::Bytes;
 use flotilla_api::http::EXPIRES_AT_MS_MAX;
 use flotilla_api::redis::Value;
 use flotilla_commands::transfer::{Cursor, Item};
 use flotilla_types::{Key, ValueType};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 const FIRST_PAGE_ITEMS: usize = 128;
 const PAGE_ITEMS_MAX: usize = 2_000;
@@ -97,12 +97,14 @@ impl Reader<'_> {
             (None, Value::Bulk(value)) => Ok(Content::String(value)),
             (None, Value::Null) => Err(Miss::Absent),
             (None, _) => bail!("unexpected reply to GET"),
-            (Some(cursor), reply) => match cursor.advance(&reply, FIRST_PAGE_ITEMS, now_ms())? {
-                // The hashes of a batch stay in memory until the deadlines of their fields arrive.
-                (items, None) if hash_bytes(&items) > PAGE_BYTES => Err(Miss::Incomplete),
-                (items, None) => Ok(Content::Items(value_type, items)),
-                (_, Some(_)) => Err(Miss::Incomplete),
-            },
+            (Some(cursor), reply) => {
+                match cursor.advance(&reply, FIRST_PAGE_ITEMS, clock::now().0)? {
+                    // The hashes of a batch stay in memory until the deadlines of their fields arrive.
+                    (items, None) if hash_bytes(&items) > PAGE_BYTES => Err(Miss::Incomplete),
+                    (items, None) => Ok(Content::Items(value_type, items)),
+                    (_, Some(_)) => Err(Miss::Incomplete),
+                }
+            }
         };
         self.with_deadline(content, asked_ms).await
     }
@@ -124,7 +126,7 @@ impl Reader<'_> {
             Err(miss) => return Ok(Err(miss)),
             Ok(ValueType::String) => {
                 self.ask_first_page(key, ValueType::String);
-                return self.first_page(ValueType::String, now_ms()).await;
+                return self.first_page(ValueType::String, clock::now().0).await;
             }
             // A write shifts the ranks, so pages could miss items that it has not touched.
             Ok(ranked @ (ValueType::List | ValueType::SortedSet)) if self.mode == Mode::Once => {
@@ -133,7 +135,7 @@ impl Reader<'_> {
             Ok(value_type) => self.read_pages(key, value_type).await?,
         };
         self.ask_deadline(key);
-        self.with_deadline(content, now_ms()).await
+        self.with_deadline(content, clock::now().0).await
     }
 
     async fn read_unchanged(&mut self, key: &Bytes, value_type: ValueType) -> Read<Content> {
@@ -157,7 +159,7 @@ impl Reader<'_> {
         while let Some(cursor) = next {
             let (items, rest) = match self.run(&cursor.command(key, count)).await? {
                 Value::Error(error) => return Ok(Err(Miss::of(error))),
-                reply => cursor.advance(&reply, count, now_ms())?,
+                reply => cursor.advance(&reply, count, clock::now().0)?,
             };
             let items = if self.needs_field_deadlines(&items) {
                 self.ask_field_deadlines(key, &items);
@@ -240,10 +242,6 @@ impl Miss {
         }
         Redirect::of(&error).map_or(Miss::Unreadable(error), Miss::Redirected)
     }
-}
-
-pub(super) fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
 /// The fields of a hash, with their values.

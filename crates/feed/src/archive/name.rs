@@ -47,6 +47,11 @@ impl FileName {
         }
     }
 
+    /// The number of the log file with this ordinal; `None` for a part of a base.
+    pub(super) fn log_number(ordinal: u64) -> Option<u64> {
+        ordinal.checked_sub(NUMBER_END)
+    }
+
     pub(super) fn next(self) -> FileName {
         match self {
             FileName::Log(number) => FileName::Log(number + 1),

@@ -68,7 +68,7 @@ impl<F: Files> Archive<F> {
     /// The point at which a restore of this archive has opened shards.
     pub async fn final_point(&self, progress: Progress) -> Result<Point, ArchiveError> {
         assert_ne!(progress.phase, Phase::Loading, "the point is not chosen yet");
-        self.point_in(progress.touched.saturating_sub(NUMBER_END)).await
+        self.point_in(FileName::log_number(progress.touched).unwrap_or(0)).await
     }
 
     /// Continues an unfinished restore, or begins one with the base of the point.
@@ -95,7 +95,7 @@ impl<F: Files> Archive<F> {
             self.check_loaded(progress, first_point, last).await?;
         }
         let mut files = Vec::new();
-        let after = match progress.loaded.checked_sub(NUMBER_END) {
+        let after = match FileName::log_number(progress.loaded) {
             Some(file) => file,
             None => {
                 let base = self.point_in(first_point).await?.base;
@@ -115,7 +115,7 @@ impl<F: Files> Archive<F> {
         first_point: u64,
         last: FileName,
     ) -> Result<(), ArchiveError> {
-        let checksum = match progress.touched.checked_sub(NUMBER_END).map(FileName::Log) {
+        let checksum = match FileName::log_number(progress.touched).map(FileName::Log) {
             // Retention may have deleted the loaded file.
             Some(touched) if touched < last => self.header(touched.next()).await?.previous,
             Some(touched) => self.header(touched).await?.checksum,

@@ -40,7 +40,7 @@ struct Client {
     inbox: Arc<Inbox>,
     keys: BTreeSet<Bytes>,
     prefixes: Vec<Bytes>,
-    /// It is not told of the writes of this connection.
+    /// It is not notified of the writes of this connection.
     ignored_signer: Option<u64>,
 }
 
@@ -158,19 +158,19 @@ impl Trackers {
 
     /// Tells the clients of a key that it has changed. Returns their number.
     pub(super) fn invalidate(&mut self, key: Bytes, signer: Option<u64>, origin: Origin) -> usize {
-        let is_told =
+        let is_notified =
             |number: &u64| signer.is_none() || self.clients[number].ignored_signer != signer;
         let mut count = 0;
         for (length, prefixes) in self.prefixes.range(..=key.len()) {
             for ((_, number), start) in prefixes.range(all_clients_of(key.slice(..length))) {
-                if is_told(number) && start.precedes(origin.slot, origin.position) {
+                if is_notified(number) && start.precedes(origin.slot, origin.position) {
                     self.clients[number].inbox.push(Invalidation::Key(key.clone()));
                     count += 1;
                 }
             }
         }
         let readers = self.keys.range(all_clients_of(key.clone())).map(|(_, number)| *number);
-        for number in readers.filter(is_told).collect::<Vec<_>>() {
+        for number in readers.filter(is_notified).collect::<Vec<_>>() {
             self.invalidate_for(number, &key);
             count += 1;
         }

@@ -73,20 +73,20 @@ impl Tracking {
     /// Call this before each run of a command.
     pub(crate) fn begin_command(&self, command: &Command, words: &[Bytes]) {
         let Some(on) = &self.on else { return };
-        let is_cached = match on.options.mode {
-            TrackingMode::AllReads => true,
-            TrackingMode::OptIn => on.is_reversed,
-            TrackingMode::OptOut => !on.is_reversed,
-            TrackingMode::Broadcast if may_read(command) => return on.tracker.inbox.note_read(),
-            TrackingMode::Broadcast => return,
-        };
+        if on.options.mode == TrackingMode::Broadcast {
+            if may_read(command) {
+                on.tracker.inbox.note_read();
+            }
+            return;
+        }
+        let tracks_keys = on.tracks_next_read() && may_read(command);
         let may_write = command.has(Flags::WRITE | Flags::RUNS_SCRIPT) && !command.is_read_only();
         for key in command.keys(words).filter(|key| key.len() <= KEY_BYTES_MAX) {
             if may_write && !on.options.skips_own_writes {
                 // The watch may lag, and the client must not read its old copy after its write.
                 on.tracker.invalidate(key);
             }
-            if is_cached && may_read(command) {
+            if tracks_keys {
                 on.tracker.track(key);
             }
         }
@@ -208,9 +208,21 @@ impl Session<'_> {
 }
 
 impl Enabled {
+    fn tracks_next_read(&self) -> bool {
+        match self.options.mode {
+            TrackingMode::AllReads => true,
+            TrackingMode::OptIn => self.is_reversed,
+            TrackingMode::OptOut => !self.is_reversed,
+            TrackingMode::Broadcast => false,
+        }
+    }
+
     fn note_broken_redirect(&mut self, protocol: Protocol) -> Option<Value> {
         self.is_redirect_broken = true;
-        let id = self.options.redirect.filter(|_| protocol == Protocol::Resp3)?;
+        if protocol != Protocol::Resp3 {
+            return None;
+        }
+        let id = self.options.redirect?;
         Some(Value::Push(vec![Value::bulk("tracking-redir-broken"), Value::Integer(id as i64)]))
     }
 }

@@ -111,7 +111,7 @@ impl<'a> HttpRequest<'a> {
             permit: Cell::new(None),
         };
         if !space.is_default() {
-            request.require_upgrade("a database other than 0")?;
+            request.require_feature(Feature::Calls, "a database other than 0")?;
         }
         Ok(request)
     }
@@ -121,12 +121,12 @@ impl<'a> HttpRequest<'a> {
         decode_key_in(self.space, path)
     }
 
-    pub(super) fn require_upgrade(&self, subject: &str) -> Result<(), Problem> {
-        if self.gateway().allows(Feature::Calls) {
+    /// Fails until the upgrade that brings the feature has ended.
+    pub(super) fn require_feature(&self, feature: Feature, subject: &str) -> Result<(), Problem> {
+        if self.gateway().allows(feature) {
             return Ok(());
         }
-        let detail = Feature::Calls.refusal(subject);
-        Err(Problem::new(ErrorCode::UpgradeUnfinished, detail))
+        Err(Problem::new(ErrorCode::UpgradeUnfinished, feature.refusal(subject)))
     }
 
     /// Passes a request to the node, with the remaining time. Not `async`, because the future would

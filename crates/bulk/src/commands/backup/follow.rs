@@ -3,10 +3,11 @@
 //! expired files.
 
 use super::blocks::Blocks;
-use super::points::{RECORD_INTERVAL, ago, clear_record, format_time, point_event, record_request};
+use super::points::{RECORD_INTERVAL, clear_record, format_time, point_event, record_request};
 use super::spool::Spool;
 use super::{BackupArgs, progress_bar};
 use crate::CommandError;
+use crate::clock;
 use crate::failover::{Failover, SILENCE_MAX};
 use crate::output::{print_line, warn};
 use crate::resume::interruption;
@@ -94,13 +95,20 @@ fn parse_positive(text: &str) -> Result<Duration, String> {
     Ok(time)
 }
 
+#[derive(Clone, Copy)]
+struct StoredPoint {
+    point: Point,
+    /// Of the file that ends with it.
+    header: Header,
+}
+
 struct Follower<'a> {
     args: &'a BackupArgs,
     nodes: Failover,
     archive: Archive<Store>,
     spool: Spool<Header>,
-    /// The last file with a point that this process has stored.
-    stored: watch::Sender<Option<Header>>,
+    /// The last point that this process has stored.
+    stored: watch::Sender<Option<StoredPoint>>,
     /// The last part of a stored base that the log does not use yet.
     new_base: Cell<Option<FileName>>,
 }
@@ -230,7 +238,7 @@ impl Follower<'_> {
             self.spool.remove_first();
             let Some(point) = header.own_point() else { continue };
             let time = format_time(point.time);
-            let is_first = self.stored.send_replace(Some(header)).is_none();
+            let is_first = self.stored.send_replace(Some(StoredPoint { point, header })).is_none();
             bar.finish_and_clear();
             if self.args.json {
                 print_line(&point_event(&point))?;
@@ -249,8 +257,7 @@ impl Follower<'_> {
         let age_max = self.args.following.interval + self.args.following.alert_after;
         loop {
             stored.changed().await?;
-            let point = stored.borrow_and_update().and_then(|header| header.point);
-            let time = point.expect("a point was stored").time;
+            let time = stored.borrow_and_update().expect("a point was stored").point.time;
             match nodes.send(&record_request(ArchiveRole::Backup, time, age_max, None)).await {
                 Ok(_) => nodes.note_progress(),
                 Err(error) => warn(format!("the cluster's status lacks a stored point: {error:#}")),
@@ -259,11 +266,12 @@ impl Follower<'_> {
         }
     }
 
-    async fn wait_for_point(&self, condition: impl Fn(Point) -> bool) -> anyhow::Result<Header> {
+    async fn wait_for_point(
+        &self,
+        condition: impl Fn(Point) -> bool,
+    ) -> anyhow::Result<StoredPoint> {
         let mut stored = self.stored.subscribe();
-        let is_met = |header: &Option<Header>| {
-            header.and_then(|header| header.point).is_some_and(&condition)
-        };
+        let is_met = |last: &Option<StoredPoint>| last.is_some_and(|last| condition(last.point));
         Ok(stored.wait_for(is_met).await?.expect("a point was stored"))
     }
 
@@ -273,8 +281,8 @@ impl Follower<'_> {
         loop {
             // A base from the future must not delay the next one.
             let is_due = |point: Point| point.time.0.abs_diff(point.base.time.0) >= every_ms;
-            let before = self.wait_for_point(is_due).await?;
-            let Point { time, base, .. } = before.point.expect("a point was stored");
+            let StoredPoint { point, header: before } = self.wait_for_point(is_due).await?;
+            let Point { time, base, .. } = point;
             if time.0.saturating_sub(base.time.0) / 2 > every_ms.max(OVERDUE_MS_MIN) {
                 let time = format_time(base.time);
                 warn(format!("the last base is from {time}: let this command complete the next"));
@@ -287,10 +295,11 @@ impl Follower<'_> {
             self.report("base", "stored a new base", last_part.number())?;
             if let Some(keep) = self.args.following.keep {
                 // A file expires only if both this machine's clock and the cluster's say so.
-                let clocks = [ago(Duration::ZERO), stored.point.expect("a point was stored").time];
-                let oldest = clocks[0].min(clocks[1]).0.saturating_sub(keep.as_millis() as u64);
-                let kept = Timestamp(oldest)..=clocks[0].max(clocks[1]);
-                self.report_deletion(self.archive.delete_expired(&stored, kept).await)?;
+                let local_time = clock::now();
+                let cluster_time = stored.point.time;
+                let oldest = local_time.min(cluster_time).0.saturating_sub(keep.as_millis() as u64);
+                let kept = Timestamp(oldest)..=local_time.max(cluster_time);
+                self.report_deletion(self.archive.delete_expired(&stored.header, kept).await)?;
             }
         }
     }
@@ -334,8 +343,7 @@ impl Follower<'_> {
 /// If the writer of the last file still runs, it gets this long to store the next one. Then the
 /// newcomer is the one that fails.
 fn head_start(last: &Header) -> Duration {
-    let age_ms =
-        last.own_point().map_or(0, |point| ago(Duration::ZERO).0.saturating_sub(point.time.0));
+    let age_ms = last.own_point().map_or(0, |point| clock::now().0.saturating_sub(point.time.0));
     let time = 2 * Duration::from_millis(last.interval_ms) + UPLOAD_TIME;
     time.min(HEAD_START_MAX).saturating_sub(Duration::from_millis(age_ms))
 }

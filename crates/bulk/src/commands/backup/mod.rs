@@ -7,6 +7,7 @@ pub(super) mod points;
 mod spool;
 
 use super::block_on;
+use crate::clock;
 use crate::failover::{Failover, SILENCE_MAX};
 use crate::output::{print_line, warn};
 use crate::resume::interruption;
@@ -27,7 +28,7 @@ use std::fs::File;
 use std::io::{IsTerminal, Write, stdout};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::timeout;
 
 /// A node that waits sends an empty block each second.
@@ -97,8 +98,7 @@ pub(super) fn describe(what: &str, (end, bytes): &(End, u64), json: bool) -> Str
 
 /// How far a restore point is in the future, by the clock of this machine.
 pub fn time_ahead(point_ms: u64) -> Option<HumanDuration> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let ahead = Duration::from_millis(point_ms).saturating_sub(now);
+    let ahead = Duration::from_millis(point_ms.saturating_sub(clock::now().0));
     (ahead > CLOCK_DIFFERENCE_MAX).then_some(HumanDuration(ahead))
 }
 

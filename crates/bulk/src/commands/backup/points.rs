@@ -1,5 +1,6 @@
 //! Restore points as people write and read them, and their record in the cluster's status.
 
+use crate::clock::ago;
 use crate::failover::Failover;
 use chrono::{DateTime, SecondsFormat};
 use flotilla_api::http::parse_duration;
@@ -8,16 +9,12 @@ use flotilla_feed::archive::Point;
 use flotilla_node::protocol::status::{ArchiveRole, LoadedPoint};
 use flotilla_types::Timestamp;
 use serde_json::{Value, json};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 /// Each record is a write of the control group.
 pub(crate) const RECORD_INTERVAL: Duration = Duration::from_secs(1);
 /// A lower number is probably in seconds.
 const UNIX_MS_MIN: u64 = 100_000_000_000;
-
-pub(crate) fn ago(time: Duration) -> Timestamp {
-    Timestamp(UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(time).as_millis() as u64)
-}
 
 pub(crate) fn parse_time(text: &str) -> Result<Timestamp, String> {
     if let Some(age) = text.strip_suffix("ago") {

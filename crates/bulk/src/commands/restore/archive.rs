@@ -182,10 +182,13 @@ async fn attempt(
         "the cluster is not a standby of {}: check --endpoint, or restore without --promote",
         archive.0.name
     );
-    if let Some(own) = own
-        && (own.phase == Phase::Opening
-            || own.phase == Phase::Done && (has_begun || options.promote))
-    {
+    // Once a shard has opened, the restore must end at that shard's point.
+    let has_final_point = |progress: &Progress| match progress.phase {
+        Phase::Loading => false,
+        Phase::Opening => true,
+        Phase::Done => has_begun || options.promote,
+    };
+    if let Some(own) = own.filter(has_final_point) {
         let chosen = archive.final_point(own).await?;
         ensure!(
             has_begun || chosen == point,

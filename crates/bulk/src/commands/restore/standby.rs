@@ -5,8 +5,9 @@ use super::archive::add_advice;
 use super::loader::{Loader, is_conflict, verify};
 use super::{RestoreArgs, serves_no_keys};
 use crate::CommandError;
+use crate::clock::ago;
 use crate::commands::backup::points::{
-    RECORD_INTERVAL, ago, clear_record, format_time, point_event, record_request,
+    RECORD_INTERVAL, clear_record, format_time, point_event, record_request,
 };
 use crate::commands::backup::progress_bar;
 use crate::output::{print_line, warn};

@@ -18,10 +18,7 @@ use serde_json::json;
 use std::time::Duration;
 
 fn check_level(request: &HttpRequest<'_>) -> Result<(), Problem> {
-    if request.gateway().allows(Feature::Archives) {
-        return Ok(());
-    }
-    Err(Problem::new(ErrorCode::UpgradeUnfinished, Feature::Archives.refusal("an archive")))
+    request.require_feature(Feature::Archives, "an archive")
 }
 
 /// The refusal is temporary, because the client's next address may lead to its cluster.

@@ -19,7 +19,7 @@ use flotilla_executor::{reply_of, request_of};
 use flotilla_gateway::requests;
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::scan::{PageFill, ScanRequest};
-use flotilla_types::{Feature, Key, KeyAccess, KeyRange, Outcome, Space};
+use flotilla_types::{Feature, Key, KeyAccess, Outcome, Space};
 use hyper::StatusCode;
 use serde_json::json;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ pub(super) async fn list(request: &HttpRequest<'_>) -> Result<Response, Problem>
         for item in page.items {
             let owner = Owner::of_catalog(&item.key).ok_or_else(damaged)?;
             if may_read(&caller, &owner) {
-                let catalog = Catalog::decode(owner, item.value.as_deref()).ok_or_else(damaged)?;
+                let catalog = Catalog::decode(owner, item.value.clone()).ok_or_else(damaged)?;
                 libraries.extend(describe(&catalog));
             }
         }
@@ -83,7 +83,7 @@ async fn read_code(
 ) -> Result<Option<Bytes>, Problem> {
     for _ in 0..ATTEMPTS_MAX {
         let row = read(request, owner.catalog_key()).await?;
-        let catalog = Catalog::decode(owner.clone(), row.as_deref()).ok_or_else(damaged)?;
+        let catalog = Catalog::decode(owner.clone(), row).ok_or_else(damaged)?;
         let Some(library) = catalog.find(name.as_bytes()) else { return Ok(None) };
         if let Some(code) = read(request, owner.code_key(&library.sha)).await? {
             return Ok(Some(code));
@@ -137,10 +137,7 @@ async fn change(
     if own != Owner::Shared && own != owner {
         return Err(forbidden());
     }
-    if !request.gateway().allows(Feature::Functions) {
-        let detail = Feature::Functions.refusal("a library of functions");
-        return Err(Problem::new(ErrorCode::UpgradeUnfinished, detail));
-    }
+    request.require_feature(Feature::Functions, "a library of functions")?;
     let manager = Arc::new(owner.manager());
     let mut call = CallRequest::from_words(manager, Space::DEFAULT, Protocol::Resp2, vec![words]);
     call.is_all_or_nothing = true;
@@ -190,8 +187,7 @@ fn caller_of(request: &HttpRequest<'_>) -> Result<Caller, Problem> {
 
 /// A user who may export all keys also gets all libraries.
 fn may_read(caller: &Caller, owner: &Owner) -> bool {
-    caller.rights.allows_range(KeyAccess::Read, &KeyRange::default())
-        || Owner::visible_to(caller).contains(owner)
+    caller.rights.allows_all_keys(KeyAccess::Read) || Owner::visible_to(caller).contains(owner)
 }
 
 /// The user need not exist: an import may come before the users of a new cluster.

@@ -5,7 +5,7 @@ use crate::http::request::HttpRequest;
 use crate::http::response::Response;
 use crate::listener::counts::{count_clients, count_keys};
 use flotilla_api::Problem;
-use flotilla_types::{KeyAccess, KeyRange};
+use flotilla_types::KeyAccess;
 use hyper::StatusCode;
 use std::time::Duration;
 
@@ -30,8 +30,7 @@ async fn count(request: &HttpRequest<'_>) -> Result<ClusterCounts, Problem> {
     let node = request.gateway();
     let time_max = request.time_left()?.min(COUNT_TIME_MAX);
     let rights = request.caller.as_ref().map(|caller| &caller.rights);
-    let may_read_all =
-        rights.is_some_and(|rights| rights.allows_range(KeyAccess::Read, &KeyRange::default()));
+    let may_read_all = rights.is_some_and(|rights| rights.allows_all_keys(KeyAccess::Read));
     let keys = if may_read_all { count_keys(&*node, time_max).await } else { None };
     let clients = count_clients(&*node, time_max).await;
     Ok(ClusterCounts {

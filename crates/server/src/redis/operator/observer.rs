@@ -13,7 +13,7 @@ use flotilla_commands::{
     ClientCommand, Command, Flags, LookupError, OperatorCommand, ServerCommand,
 };
 use flotilla_redis::{Status, Tools, UnreadProbe, User};
-use flotilla_types::{KeyAccess, KeyRange, Rights, Space};
+use flotilla_types::{KeyAccess, Rights, Space};
 use futures_util::future::LocalBoxFuture;
 use std::cell::Cell;
 use std::task::{Context, Poll, ready};
@@ -79,8 +79,7 @@ impl Tools for Observer<'_> {
         call: ServerCommand,
         user: &'a mut dyn User,
     ) -> LocalBoxFuture<'a, Value> {
-        let may_read_all =
-            |rights: &Rights| rights.allows_range(KeyAccess::Read, &KeyRange::default());
+        let may_read_all = |rights: &Rights| rights.allows_all_keys(KeyAccess::Read);
         Box::pin(info::run(call, user.rights().is_some_and(may_read_all), self.server))
     }
 

@@ -8,6 +8,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_lua::Function;
+use flotilla_types::wire::{decode_with_format, encode_with_format};
 use std::collections::BTreeSet;
 
 const FORMAT: u8 = 1;
@@ -54,9 +55,9 @@ pub(super) fn damaged() -> Stop {
 
 impl Catalog {
     /// `None` if the row is invalid.
-    pub fn decode(owner: Owner, row: Option<&[u8]>) -> Option<Catalog> {
+    pub fn decode(owner: Owner, row: Option<Bytes>) -> Option<Catalog> {
         let libraries = match row {
-            Some(row) => borsh::from_slice(row.strip_prefix(&[FORMAT])?).ok()?,
+            Some(row) => decode_with_format(FORMAT, "a catalog of functions", row).ok()?,
             None => Vec::new(),
         };
         Some(Catalog { owner, libraries })
@@ -80,7 +81,7 @@ impl Catalog {
         cx.charge(bytes)?;
         // A decoded function and its reply are much larger than its bytes.
         cx.hold(16 * bytes)?;
-        Catalog::decode(owner, row.as_deref()).ok_or_else(damaged)
+        Catalog::decode(owner, row).ok_or_else(damaged)
     }
 
     /// Compiles a library, and writes its rows. No library may have its name.
@@ -136,7 +137,7 @@ impl Catalog {
     }
 
     fn encode(&self) -> Bytes {
-        borsh::to_vec(&(FORMAT, &self.libraries)).expect("a vector accepts all bytes").into()
+        encode_with_format(FORMAT, &self.libraries)
     }
 
     fn position(&self, name: &[u8]) -> Result<usize, usize> {

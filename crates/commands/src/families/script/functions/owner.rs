@@ -21,7 +21,7 @@ pub enum Owner {
 impl Owner {
     /// The owner of the libraries that this user loads.
     pub fn of(caller: &Caller) -> Owner {
-        let has_all_keys = |access| caller.rights.allows_range(access, &KeyRange::default());
+        let has_all_keys = |access| caller.rights.allows_all_keys(access);
         if has_all_keys(KeyAccess::Read) && has_all_keys(KeyAccess::Write) {
             Owner::Shared
         } else {
