@@ -22,7 +22,7 @@ const HELP: &str = "usage: cargo xtask TASK
   dist           build the archive, the Debian package, the container image and checksums
   image BIN TAR  pack an existing binary as a container image";
 
-const SOAK_PLOT: &str = concat!("--plot=", env!("CARGO_MANIFEST_DIR"), "/../target/soak.svg");
+const SOAK_DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/soak");
 
 fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
@@ -38,7 +38,7 @@ fn main() -> Result<()> {
         Some("fuzz") => fuzz::run(&rest),
         Some("releases") => releases::run(rest.first().map_or("", String::as_str)),
         Some("sim") => run_optimized("flotilla-sim", &[], &rest),
-        Some("soak") => run_optimized("flotilla-harness", &["soak", SOAK_PLOT], &rest),
+        Some("soak") => soak(&rest),
         _ => {
             eprintln!("{HELP}");
             std::process::exit(2);
@@ -81,6 +81,16 @@ fn golden() -> Result<()> {
         }
     }
     if command.status()?.success() { Ok(()) } else { bail!("a golden script failed") }
+}
+
+/// The logs and the data stay until the next run, because a failure may be hard to repeat.
+fn soak(arguments: &[String]) -> Result<()> {
+    if Path::new(SOAK_DIRECTORY).exists() {
+        std::fs::remove_dir_all(SOAK_DIRECTORY).context("deleting the last run")?;
+    }
+    let plot = format!("{SOAK_DIRECTORY}.svg");
+    let defaults = ["soak", "--dir", SOAK_DIRECTORY, "--plot", &plot];
+    run_optimized("flotilla-harness", &defaults, arguments)
 }
 
 fn run_optimized(package: &str, defaults: &[&str], arguments: &[String]) -> Result<()> {

@@ -24,6 +24,7 @@ fn run(command: &str) -> Report {
             "cold"
                 | "job-queues"
                 | "sentinel"
+                | "soak"
                 | "failover"
                 | "large-commands"
                 | "backlogs"
@@ -269,6 +270,16 @@ fn apps() {
 #[ignore = "needs gitea and crates/harness/apps/install"]
 fn sentinel() {
     expect_no_faults("sentinel --rounds 1 --freezes 1");
+}
+
+/// Each kind of fault once.
+#[test]
+#[ignore = "needs root, iptables, a memory cgroup and crates/harness/apps/install"]
+fn soak() {
+    expect_no_faults(
+        "soak --duration 1s --nodes 3 --shards 2 --pause 1s --tellers 2 --think-time 200ms \
+         --ballast-keys 100 --only bullmq",
+    );
 }
 
 #[test]

@@ -274,23 +274,27 @@ impl Cluster {
         }
     }
 
+    /// Stops one node. Unless it exits with 0, [`Cluster::stop`] reports it.
+    pub fn stop_cleanly(&mut self, node: usize) {
+        let (spec, process) = &mut self.nodes[node];
+        let Some(mut process) = process.take() else { return };
+        process.stop();
+        let status = process.ended();
+        if !matches!(status, Ok(Some(status)) if status.success()) {
+            self.unexpected_ends.push(format!(
+                "{} did not stop with exit code 0 ({status:?}): {}",
+                spec.name,
+                spec.output_tail()
+            ));
+        }
+    }
+
     /// Stops all nodes. Returns those that ended without a signal since the start, or that did not
     /// stop with exit code 0.
     pub fn stop(&mut self) -> Vec<String> {
         (0..self.size()).for_each(|node| self.record_end(node));
         (0..self.size()).for_each(|node| self.signal(node, libc::SIGTERM));
-        for (spec, process) in &mut self.nodes {
-            let Some(mut process) = process.take() else { continue };
-            process.stop();
-            let status = process.ended();
-            if !matches!(status, Ok(Some(status)) if status.success()) {
-                self.unexpected_ends.push(format!(
-                    "{} did not stop with exit code 0 ({status:?}): {}",
-                    spec.name,
-                    spec.output_tail()
-                ));
-            }
-        }
+        (0..self.size()).for_each(|node| self.stop_cleanly(node));
         self.unexpected_ends.clone()
     }
 

@@ -2,14 +2,17 @@
 //!
 //! A *session* is a series of transfers on one connection, and ends at its first error. Each
 //! transfer also increments the counter of its session. So the counters say exactly which transfers
-//! a cluster contains, and the balances must follow from those.
+//! a cluster contains, and the balances must follow from those. So must the hash [`PAID`].
 
 use crate::redis_client::RedisClient;
 use anyhow::{Context, ensure};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 /// Enough to reach every shard of a small cluster. Each begins with a balance of zero.
 pub const ACCOUNTS: usize = 256;
+/// For each account, the sum of its transfers with a receipt. The hash is large enough for pages.
+pub const PAID: &str = "paid";
 /// A node reads its clock, and then has this long to confirm the point.
 const POINT_DELAY_MS_MAX: u64 = 2_000;
 const KEYS_PER_READ: usize = 100;
@@ -30,6 +33,7 @@ pub struct Transfer {
     pub from: usize,
     pub to: usize,
     pub amount: i64,
+    pub has_receipt: bool,
     /// Unix time.
     pub sent_ms: u64,
     pub ended_ms: u64,
@@ -55,7 +59,28 @@ impl Ledger {
     pub async fn check(&self, client: &mut RedisClient, point_ms: u64) -> anyhow::Result<usize> {
         let counters = read(client, (0..self.sessions.len()).map(session_key).collect()).await?;
         let balances = read(client, (0..ACCOUNTS).map(account_key).collect()).await?;
-        self.compare(&counters, &balances, point_ms).with_context(|| format!("point {point_ms}"))
+        let paid = client.texts(&["HGETALL", PAID]).await?;
+        let transfers = self.compare(&counters, &balances, point_ms);
+        let transfers = transfers.with_context(|| format!("point {point_ms}"))?;
+        self.compare_paid(&counters, &paid).with_context(|| format!("point {point_ms}"))?;
+        Ok(transfers)
+    }
+
+    /// `words` are the fields and values of [`PAID`].
+    fn compare_paid(&self, counters: &[i64], words: &[String]) -> anyhow::Result<()> {
+        let mut expected = BTreeMap::<usize, i64>::new();
+        for (session, counter) in self.sessions.iter().zip(counters) {
+            let present = &session.transfers[..*counter as usize];
+            for transfer in present.iter().filter(|transfer| transfer.has_receipt) {
+                *expected.entry(transfer.from).or_default() += transfer.amount;
+            }
+        }
+        let mut found = BTreeMap::new();
+        for [account, sum] in words.as_chunks().0 {
+            found.insert(account.parse()?, sum.parse()?);
+        }
+        ensure!(found == expected, "the hash {PAID} has {found:?}, not {expected:?}");
+        Ok(())
     }
 
     fn compare(&self, counters: &[i64], balances: &[i64], point_ms: u64) -> anyhow::Result<usize> {
@@ -111,8 +136,9 @@ mod tests {
         let session = |amount: i64| {
             let sent_ms = 5_000 + 10 * amount as u64;
             let error = (amount == 1).then(String::new);
+            let ended_ms = sent_ms + 5;
             let transfer =
-                Transfer { from: 0, to: 1, amount, sent_ms, ended_ms: sent_ms + 5, error };
+                Transfer { from: 0, to: 1, amount, has_receipt: true, sent_ms, ended_ms, error };
             Session { node: ([127, 0, 0, 1], 0).into(), transfers: vec![transfer] }
         };
         Ledger { sessions: [1, 2, 4].map(session).into() }
@@ -122,6 +148,14 @@ mod tests {
     fn failed_transfer_may_be_present_or_absent() {
         assert_eq!(ledger().compare(&[0, 1, 0], &[-2, 2], 5_030).unwrap(), 1);
         assert_eq!(ledger().compare(&[1, 1, 0], &[-3, 3], 5_030).unwrap(), 2);
+    }
+
+    #[test]
+    fn hash_must_have_the_sums_of_the_present_transfers() {
+        for (sum, is_right) in [("6", true), ("7", false), ("2", false)] {
+            let words = ["0".to_owned(), sum.to_owned()];
+            assert_eq!(ledger().compare_paid(&[0, 1, 1], &words).is_ok(), is_right, "{sum}");
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Redis clients that move money between shards, and record it in a [`Ledger`]. Unlike the history
 //! of `tellers`, a ledger can be checked at any earlier moment.
 
-use crate::check::ledger::{ACCOUNTS, Ledger, Session, Transfer, account_key, session_key};
+use crate::check::ledger::{ACCOUNTS, Ledger, PAID, Session, Transfer, account_key, session_key};
 use crate::options::Options;
 use crate::redis_client::{Credentials, RedisClient};
 use anyhow::bail;
@@ -79,9 +79,9 @@ impl Transfers {
         wait_for("transfers", time_max, async || self.shared.acknowledged.get() > goal).await
     }
 
-    pub async fn stop(self) -> Ledger {
+    pub async fn stop(&mut self) -> Ledger {
         self.shared.stop.set(true);
-        self.tasks.join_all().await;
+        std::mem::take(&mut self.tasks).join_all().await;
         self.shared.ledger.take()
     }
 }
@@ -97,6 +97,7 @@ impl Shared {
                 from: rng.below(ACCOUNTS as u64) as usize,
                 to: rng.below(ACCOUNTS as u64) as usize,
                 amount: rng.between(1, 1_000_000) as i64,
+                has_receipt: number.is_multiple_of(4),
                 sent_ms: now_ms(),
                 ..Transfer::default()
             };
@@ -115,7 +116,7 @@ impl Shared {
 
 async fn send(
     client: &mut RedisClient,
-    &Transfer { from, to, amount, .. }: &Transfer,
+    &Transfer { from, to, amount, has_receipt, .. }: &Transfer,
     session: usize,
     number: usize,
 ) -> anyhow::Result<()> {
@@ -125,9 +126,10 @@ async fn send(
         format!("DECRBY {} {amount}", account_key(from)),
         format!("INCRBY {} {amount}", account_key(to)),
     ];
-    if number.is_multiple_of(4) {
+    if has_receipt {
         let id = format!("{session}-{number}");
-        lines.push(format!("SET {RECEIPTS}{id} {amount:01000} PX {RECEIPT_TTL_MS}"));
+        lines.push(format!("HINCRBY {PAID} {from} {amount}"));
+        lines.push(format!("SET {RECEIPTS}{id} {} PX {RECEIPT_TTL_MS}", receipt(amount)));
         lines.push(format!("HSET {RECEIPTS}{from} {id} {amount}"));
         lines.push(format!("HPEXPIRE {RECEIPTS}{from} {RECEIPT_TTL_MS} FIELDS 1 {id}"));
     }
@@ -138,4 +140,10 @@ async fn send(
         Value::Array(replies) if !replies.iter().any(is_error) => Ok(()),
         reply => bail!("EXEC returned {reply:?}"),
     }
+}
+
+/// About 1 KB that LZ4 cannot compress, so that a leak shows on the disk.
+fn receipt(amount: i64) -> String {
+    let mut rng = Rng::new(amount as u64);
+    (0..64).map(|_| format!("{:016x}", rng.below(u64::MAX))).collect()
 }

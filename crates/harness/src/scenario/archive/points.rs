@@ -70,7 +70,8 @@ async fn record(
     let has_run = async || queue.output().is_ok_and(|text| text.contains("completed"));
     let started = wait_for("the first job", options.settle_time_max, has_run).await;
     started.with_context(|| queue.last_errors())?;
-    let transfers = Transfers::start(Ledger::default(), cluster.redis_addresses(), None, options);
+    let mut transfers =
+        Transfers::start(Ledger::default(), cluster.redis_addresses(), None, options);
     let mut backup = archive.start_backup(&cluster, "--interval 300ms --base-every 8s")?;
 
     let mut jobs_ms = Vec::new();

@@ -62,7 +62,7 @@ impl Primary<'_> {
         let options = &self.context.options;
         let time_max = options.settle_time_max;
         let ledger = std::mem::take(&mut self.ledger);
-        let transfers = Transfers::start(ledger, self.cluster.redis_addresses(), None, options);
+        let mut transfers = Transfers::start(ledger, self.cluster.redis_addresses(), None, options);
         let mut standby = start_cluster(self.context, &format!("standby-{round}")).await?;
         transfers.wait_for_progress(time_max).await?;
 

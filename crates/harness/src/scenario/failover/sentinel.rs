@@ -110,7 +110,7 @@ impl<'a> Round<'a> {
         while !remaining.is_empty() {
             let named = named_node(&self.cluster).await?;
             let node = remaining.remove(remaining.binary_search(&named).unwrap_or(0));
-            self.cluster.stop_one(node);
+            self.cluster.stop_cleanly(node);
             let whose = if node == named { "their" } else { "another" };
             let event = format!("a stop of {whose} node, {}", self.cluster.name(node));
             self.wait_for_progress(&event).await?;

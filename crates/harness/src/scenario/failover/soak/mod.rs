@@ -105,9 +105,15 @@ impl<'a> Soak<'a> {
             self.faults += 1;
             wait_for_jobs(&mut self.queues, options).await?;
             self.backup.check_running()?;
-            self.loader.check_running()?;
+            self.loader.catch_up(options.settle_time_max).await?;
         }
-        Ok(format!("{} in {:.0?}, in turn {:?}", self.faults, began.elapsed(), Fault::ALL))
+        Ok(format!(
+            "{} in {:.0?}, in turn {:?}; {} hit the node of the job queues",
+            self.faults,
+            began.elapsed(),
+            Fault::ALL,
+            self.site.faults_of_named_node
+        ))
     }
 
     async fn drain_queues(&mut self, report: &mut Report) -> anyhow::Result<()> {
@@ -120,8 +126,9 @@ impl<'a> Soak<'a> {
             }
             let name = queue.kind.name;
             let counts = queue.counts()?;
-            // A worker that uses `BRPOP` can lose the job on its way in each fault.
-            report.require(counts.lost <= self.faults, format!("{name} lost {} jobs", counts.lost));
+            // A worker that uses `BRPOP` can lose the job on its way if its own node fails.
+            let lost_max = if queue.kind.may_lose { self.site.faults_of_named_node } else { 0 };
+            report.require(counts.lost <= lost_max, format!("{name} lost {} jobs", counts.lost));
             report.figure(name, counts);
         }
         Ok(())
@@ -136,26 +143,34 @@ impl<'a> Soak<'a> {
         self.site.lose();
         let ledger = self.transfers.stop().await;
         self.site.outages.report_errors(&ledger, report);
-        trends.report(&ledger, &self.site.outages, options, report)?;
+        if let Err(error) = trends.report(&ledger, &self.site.outages, options, report) {
+            report.faults.push(format!("{error:#}"));
+        }
         report.require(self.site.memory_kills()? == 0, "a node was killed for lack of memory");
-        self.backup.kill()?;
-        let points = self.backup.points()?;
-        let distances = points.windows(2).map(|pair| pair[1].saturating_sub(pair[0]));
-        report.figure("longest time without a restore point, ms", distances.max());
-
-        let point = self.archive.promote(&self.standby, &mut self.loader).await?;
-        report.case("promoted standby", check(&self.standby, &ledger, point, options).await);
+        let promoted = self.promote(&ledger, report).await;
+        report.case("promoted standby", promoted);
         self.site.cluster.launch_missing().await?;
         report.case("primary", check(&self.site.cluster, &ledger, now_ms(), options).await);
         report.add_faults([self.site.cluster.stop(), self.standby.stop()].concat());
         Ok(())
     }
+
+    async fn promote(&mut self, ledger: &Ledger, report: &mut Report) -> anyhow::Result<String> {
+        self.backup.kill()?;
+        let points = self.backup.points()?;
+        let distances = points.windows(2).map(|pair| pair[1].saturating_sub(pair[0]));
+        report.figure("longest time without a restore point, ms", distances.max());
+        let point = self.archive.promote(&self.standby, &mut self.loader).await?;
+        check(&self.standby, ledger, point, &self.context.options).await
+    }
 }
 
 async fn wait_for_jobs(queues: &mut [Queue], options: &Options) -> anyhow::Result<()> {
+    // `Queue::counts` would delay the transfers, which share this thread, more and more.
+    let completed = |queue: &Queue| anyhow::Ok(queue.app.output()?.matches("completed").count());
     for queue in queues {
-        let before = queue.counts()?.completed;
-        queue.wait_for("a job", options, |queue| Ok(queue.counts()?.completed > before)).await?;
+        let before = completed(queue)?;
+        queue.wait_for("a job", options, |queue| Ok(completed(queue)? > before)).await?;
     }
     Ok(())
 }

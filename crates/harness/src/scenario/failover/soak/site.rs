@@ -6,15 +6,16 @@ use crate::cgroup::{Cgroup, OwnCgroup};
 use crate::networks::Networks;
 use crate::options::RunContext;
 use crate::progress::log;
-use crate::redis_client::Credentials;
+use crate::redis_client::{Credentials, RedisClient};
 use crate::scenario::archive::{CA_FILE, kill_all};
 use crate::workload::transfers::Transfers;
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use flotilla_client::Authorities;
 use flotilla_local_cluster::NodeSpec;
 use flotilla_local_cluster::cluster::Cluster;
 use flotilla_local_cluster::follower::now_ms;
-use flotilla_local_cluster::polling::wait_for;
+use flotilla_local_cluster::operator::POLL_INTERVAL;
+use flotilla_local_cluster::polling::{poll, wait_for};
 use flotilla_types::Rng;
 use serde_json::json;
 use std::cell::RefCell;
@@ -42,6 +43,8 @@ pub(super) struct Site<'a> {
     pub(super) cluster: Cluster,
     pub(super) credentials: Credentials,
     pub(super) outages: Outages,
+    /// How many faults have hit the node that the Sentinels named to the applications.
+    pub(super) faults_of_named_node: usize,
     /// Those of the nodes after the last fault.
     pub(super) processes: Rc<RefCell<Vec<u32>>>,
     context: &'a RunContext,
@@ -85,6 +88,7 @@ impl<'a> Site<'a> {
             cluster,
             credentials: Credentials { authorities, token },
             outages: Outages::default(),
+            faults_of_named_node: 0,
             context,
             machines,
             vacant: options.nodes,
@@ -122,6 +126,9 @@ impl<'a> Site<'a> {
             self.add_node().await?;
             clients.set_addresses(self.cluster.redis_addresses());
         }
+        if self.named_host().await? == address.ip().to_string() {
+            self.faults_of_named_node += 1;
+        }
         self.outages.begin(address, now_ms());
         match fault {
             Fault::Kill => {
@@ -151,6 +158,18 @@ impl<'a> Site<'a> {
             self.outages.end(address, now_ms());
         }
         clients.wait_for_progress(options.settle_time_max).await
+    }
+
+    /// The applications have the address of the harness, so they get the same answer.
+    async fn named_host(&self) -> anyhow::Result<String> {
+        let ask = async || {
+            let sentinel = RedisClient::new(self.cluster.sentinel_addresses()[0]);
+            let mut sentinel = sentinel.with_credentials(Some(self.credentials.clone()));
+            let reply =
+                sentinel.texts(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"]).await?;
+            reply.into_iter().next().context("the Sentinel names no node")
+        };
+        poll(self.context.options.settle_time_max, POLL_INTERVAL, ask).await
     }
 
     async fn add_node(&mut self) -> anyhow::Result<()> {

@@ -17,13 +17,14 @@ use std::time::Duration;
 
 const GROWTH_MAX: f64 = 1.2;
 const PROCESSES: [&str; 4] = ["largest node", "standby", "backup --follow", "restore --follow"];
-const DIRECTORIES: [&str; 3] = ["all nodes", "standby", "archive"];
+/// Other nodes are replaced from time to time, which would hide a leak.
+const DIRECTORIES: [&str; 4] = ["all nodes", "first node", "standby", "archive"];
 
 pub(super) struct Trends {
     began_ms: u64,
     nodes: Rc<RefCell<Vec<u32>>>,
     other_processes: [u32; 3],
-    directories: [PathBuf; 3],
+    directories: [PathBuf; 4],
     /// For each second, in the order of [`PROCESSES`] and of [`DIRECTORIES`].
     memory_mib: Vec<Vec<f64>>,
     disk_mib: Vec<Vec<f64>>,
@@ -31,8 +32,13 @@ pub(super) struct Trends {
 
 impl Trends {
     pub(super) fn new(soak: &Soak) -> Trends {
-        let directories =
-            [soak.site.cluster.directory(), soak.standby.directory(), &soak.archive.directory];
+        let primary = &soak.site.cluster;
+        let directories = [
+            primary.directory(),
+            &primary.spec(0).data_dir,
+            soak.standby.directory(),
+            &soak.archive.directory,
+        ];
         Trends {
             began_ms: now_ms(),
             nodes: Rc::clone(&soak.site.processes),
@@ -80,7 +86,9 @@ impl Trends {
         }
         let p99 = |seconds: &[Vec<f64>]| Summary::of(seconds.concat()).p99;
         let name = "transfers at healthy nodes, p99, ms".to_owned();
-        let line = judge(name, &self.latencies_ms(ledger, outages), p99, report);
+        let latencies = self.latencies_ms(ledger, outages);
+        let line = judge(name, &latencies, p99, report);
+        report_stalls(&latencies, report);
         charts.push(("latency, ms".to_owned(), vec![line]));
         if let Some(file) = &options.plot {
             std::fs::write(file, plot::lines(&charts))?;
@@ -105,6 +113,21 @@ impl Trends {
     }
 }
 
+fn thirds<T>(seconds: &[T]) -> [&[T]; 3] {
+    let start = |third: usize| third * seconds.len() / 3;
+    [0, 1, 2].map(|third| &seconds[start(third)..start(third + 1)])
+}
+
+/// A stall delays only one transfer of each client, which is too few for the p99. But it lowers
+/// the rate.
+fn report_stalls(latencies_ms: &[Vec<f64>], report: &mut Report) {
+    let summaries = thirds(latencies_ms).map(|seconds| Summary::of(seconds.concat()));
+    let counts = summaries.map(|summary| summary.count);
+    report.figure("slowest transfer at a healthy node, ms, by third", summaries.map(|s| s.worst));
+    report.figure("transfers at healthy nodes, by third", counts);
+    report.ratio("time per transfer, growth", counts[1] as f64 / counts[2] as f64, ..=GROWTH_MAX);
+}
+
 /// Reports a figure for each third. Returns its line, with the middle third as the reference.
 fn judge<T>(
     name: String,
@@ -112,8 +135,7 @@ fn judge<T>(
     figure: impl Fn(&[T]) -> f64,
     report: &mut Report,
 ) -> Line {
-    let start = |third: usize| third * seconds.len() / 3;
-    let thirds = [0, 1, 2].map(|third| figure(&seconds[start(third)..start(third + 1)]));
+    let thirds = thirds(seconds).map(&figure);
     report.figure(format!("{name}, by third"), thirds.map(f64::round));
     report.ratio(&format!("{name}, growth"), thirds[2] / thirds[1], ..=GROWTH_MAX);
     Line { name, values: seconds.chunks(1).map(figure).collect(), reference: thirds[1] }
