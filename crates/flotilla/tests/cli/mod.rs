@@ -23,6 +23,7 @@ mod older_releases;
 mod operate;
 mod proxy;
 mod recipes;
+mod redis_examples;
 mod reference;
 mod sharding;
 mod shrink;
