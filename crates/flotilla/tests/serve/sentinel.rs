@@ -6,6 +6,7 @@ use flotilla_local_cluster::cluster::{Cluster, redis_specs, with_sentinels};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
+use std::sync::Barrier;
 
 const ASK: &str = "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster";
 
@@ -103,6 +104,44 @@ fn stopping_node_announces_its_successor() {
     let mut subscriber = Client::subscribe(&cluster, old);
     cluster.stop_one(old);
     subscriber.skip_to("+switch-master");
+}
+
+/// Celery's workers reconnect after a closed connection, but exit after an error reply.
+#[test]
+fn stopping_node_completes_the_commands_in_flight() {
+    const CLIENTS: usize = 4;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = start(dir.path(), 3);
+    let address = cluster.spec(0).resp;
+    let all_have_begun = Barrier::new(CLIENTS + 1);
+    let run_client = |number: usize| {
+        let multi = format!("MULTI\r\nZINCRBY a{number} 1 x\r\nHSET b{number} f v\r\nEXEC\r\n");
+        let pipeline = multi.repeat(3) + "PING\r\n";
+        let mut client = Client::send(address, "PING");
+        let mut socket = client.0.get_ref().try_clone().expect("a socket");
+        let mut rounds = 0;
+        let mut errors = Vec::new();
+        for line in (&mut client.0).lines().map_while(Result::ok) {
+            if line.starts_with('-') {
+                errors.push(line);
+            } else if line == "+PONG" {
+                let _ = socket.write_all(pipeline.as_bytes());
+                rounds += 1;
+                if rounds == 2 {
+                    all_have_begun.wait();
+                }
+            }
+        }
+        errors
+    };
+    std::thread::scope(|scope| {
+        let clients = Vec::from_iter((0..CLIENTS).map(|at| scope.spawn(move || run_client(at))));
+        all_have_begun.wait();
+        cluster.stop_one(0);
+        for client in clients {
+            assert_eq!(client.join().expect("no panic"), Vec::<String>::new());
+        }
+    });
 }
 
 #[test]

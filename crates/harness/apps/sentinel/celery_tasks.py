@@ -22,6 +22,7 @@ app.conf.broker_transport_options = {
     "unacked_restore_interval": 1,
     "unacked_restore_throttle": 1,
 }
+app.conf.broker_channel_error_retry = True
 work = app.task(complete, name="work")
 
 if __name__ == "__main__":

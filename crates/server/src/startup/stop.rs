@@ -8,8 +8,9 @@ use tokio::time::{Instant, sleep};
 
 /// Time for a stopping node to transfer its leaderships and answer the requests in flight.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
-/// The part of it in which membership changes can finish before leaderships are transferred.
-const CHANGE_TIME_MAX: Duration = Duration::from_secs(2);
+/// The part of it in which requests and membership changes can finish before leaderships are
+/// transferred.
+const SERVE_TIME_MAX: Duration = Duration::from_secs(2);
 /// Time after the transfers in which votes still reach the disk and the other nodes.
 const LAST_MESSAGES_TIME: Duration = Duration::from_millis(100);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -21,9 +22,11 @@ pub(super) async fn drain_and_stop(runtime: &Runtime, listeners: &mut Listeners)
     listeners.withdraw(node).await;
     let began = Instant::now();
     listeners.close();
-    // A group in a joint configuration may need this node's vote to leave it. Without the node it
-    // could not elect a leader.
-    wait_until(began + CHANGE_TIME_MAX, || !node.is_changing_members()).await;
+    // A command in flight may need further requests, which the node refuses after the next step.
+    // Some clients, such as Celery's workers, exit on that error. And a group in a joint
+    // configuration may need this node's vote to leave it, or it could not elect a leader.
+    let is_idle = || listeners.have_ended() && !node.is_changing_members();
+    wait_until(began + SERVE_TIME_MAX, is_idle).await;
     runtime.begin_shutdown();
     sleep(DRAIN_POLL_INTERVAL).await;
     let has_drained =

@@ -166,7 +166,10 @@ impl<'a> Round<'a> {
             queue.wait_for("all acknowledged jobs", self.options, is_drained).await?;
             let name = format!("{}, {}", self.name, queue.kind.name);
             let counts = queue.counts()?;
-            self.report.require(counts.lost <= faults, format!("{name} lost {} jobs", counts.lost));
+            // Gitea also reports success for an issue whose job it has failed to enqueue.
+            let lost_max = if queue.kind.name == "gitea" { 2 * faults } else { faults };
+            self.report
+                .require(counts.lost <= lost_max, format!("{name} lost {} jobs", counts.lost));
             self.report.figure(name, counts);
         }
         self.report.add_faults(self.cluster.stop());
