@@ -114,7 +114,7 @@ async fn follow(
                 } else if let Some(notice) =
                     records.read(change, setting).map_err(|_| Closed::Expired)?
                 {
-                    work += deliver_notice(&notice, setting, origin, subscribers);
+                    deliver_notice(&notice, setting, origin, subscribers, &mut work).await;
                 }
             }
             WatchEvent::Progress { unavailable } => {
@@ -125,10 +125,14 @@ async fn follow(
             }
             WatchEvent::Reset | WatchEvent::Synced => {}
         }
-        if work >= TURN_WORK_MAX {
-            work = 0;
-            yield_once().await;
-        }
+        yield_if_due(&mut work).await;
+    }
+}
+
+async fn yield_if_due(work: &mut usize) {
+    if *work >= TURN_WORK_MAX {
+        *work = 0;
+        yield_once().await;
     }
 }
 
@@ -166,23 +170,25 @@ fn deliver_message(
     Ok(subscribers.deliver(message, None, origin))
 }
 
-/// Returns the work that it took.
-fn deliver_notice(
+/// One commit can have thousands of events for a key, so other tasks run between them.
+async fn deliver_notice(
     notice: &Notice,
     setting: Option<EventClasses>,
     origin: Origin,
     subscribers: &Subscribers,
-) -> usize {
-    let mut registry = subscribers.lock();
-    let mut work = 0;
-    if notice.is_write {
-        work += registry.trackers.invalidate(notice.key.to_bytes(), notice.signer, origin);
-    }
-    if registry.has_subscriptions(Feed::Keys) {
-        drop(registry);
-        for message in notice.messages(setting.unwrap_or(EventClasses::UNSET)) {
-            work += subscribers.deliver(message, Some(notice.key.clone()), origin);
+    work: &mut usize,
+) {
+    {
+        let mut registry = subscribers.lock();
+        if notice.is_write {
+            *work += registry.trackers.invalidate(notice.key.to_bytes(), notice.signer, origin);
+        }
+        if !registry.has_subscriptions(Feed::Keys) {
+            return;
         }
     }
-    work
+    for message in notice.messages(setting.unwrap_or(EventClasses::UNSET)) {
+        *work += subscribers.deliver(message, Some(notice.key.clone()), origin);
+        yield_if_due(work).await;
+    }
 }

@@ -84,3 +84,31 @@ fn confined_user_does_not_end_the_events_of_an_unset_cluster() {
         server.stop().await;
     });
 }
+
+#[test]
+fn other_commands_run_between_the_events_of_one_commit() {
+    const EVENTS: usize = 3_000;
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut client = Client::open(address).await;
+        let mut idle = Client::open(address).await;
+        let mut reader = Client::open(address).await;
+        client.expect("CONFIG SET notify-keyspace-events KA -> +OK").await;
+        // They match nothing, but make each event expensive.
+        let patterns: String = (0..500).map(|n| format!(" __keyspace@0__:{n}:*")).collect();
+        idle.send(&format!("PSUBSCRIBE{patterns}")).await;
+        for _ in 0..500 {
+            idle.receive().await;
+        }
+        reader.expect("SUBSCRIBE __keyspace@0__:k -> *3").await;
+        client.send(&format!("MULTI;{}EXEC", "HINCRBY k n 1;".repeat(EVENTS))).await;
+        assert_eq!(reader.receive().await, "message __keyspace@0__:k hincrby");
+        reader.send("UNSUBSCRIBE").await;
+        let mut received = 1;
+        while reader.receive().await.starts_with("message") {
+            received += 1;
+        }
+        assert!(received < EVENTS, "all events were queued at once");
+        server.stop().await;
+    });
+}
