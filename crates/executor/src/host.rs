@@ -5,7 +5,7 @@ use bytes::Bytes;
 use flotilla_commands::{CallLimits, LocalStore};
 use flotilla_gateway::{Gateway, Pending};
 use flotilla_protocol::request::Failure;
-use flotilla_types::{ShardId, Slots, Timestamp};
+use flotilla_types::{ShardId, Slots};
 
 /// The node of an executor.
 pub trait Host: Gateway {
@@ -14,8 +14,6 @@ pub trait Host: Gateway {
     /// The local replicas, for one pass. Reads may wait for the disk.
     fn local_store(&self) -> Box<dyn LocalStore + '_>;
     fn leads(&self, shard: ShardId) -> bool;
-    /// Like [`Gateway::time`], but 0 while that is only this node's wall clock, which may be wrong.
-    fn agreed_time(&self) -> Timestamp;
     /// Calls [`SlowRun::run`] on another thread. At most one run is in flight.
     fn run_slowly(&self, run: SlowRun) -> Pending<SlowResult>;
     /// Waits until shards that this node leads may have garbage markers.

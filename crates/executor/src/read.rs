@@ -172,12 +172,11 @@ impl Snapshot<'_> {
             limits: self.limits,
             format_level: self.node.format_level(),
         };
-        let node_time = self.node.time();
         let attempt = Attempt {
             request: self.request,
             source: self,
-            now_micros: node_time.0.saturating_mul(1000),
-            node_time,
+            now_micros: self.node.time().0.saturating_mul(1000),
+            node_time: self.node.agreed_time(),
             seed: self.seed,
             time_max,
             is_repeated: false,

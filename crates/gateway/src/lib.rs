@@ -50,6 +50,11 @@ pub trait Gateway {
     fn now(&self) -> Instant;
     /// The cluster's time, as far as this node knows it.
     fn time(&self) -> Timestamp;
+    /// The same, but 0 while that is only this node's wall clock, which may be wrong. Use it for
+    /// decisions that last. The default is for a node whose clock is always right.
+    fn agreed_time(&self) -> Timestamp {
+        self.time()
+    }
     /// The node to which a request for the group would go.
     fn route_of(&self, group: GroupId) -> Option<NodeId>;
     fn cluster(&self) -> ClusterId;

@@ -5,7 +5,7 @@ use super::{Context, Row, Stop, events};
 use crate::{Event, Plan};
 use flotilla_api::redis::Value;
 use flotilla_types::{
-    Change, Edit, FieldTimes, Head, KeyHead, KeyUpdate, Mutation, MutationResult, Operation,
+    Change, Edit, FieldTimes, Head, Key, KeyHead, KeyUpdate, Mutation, MutationResult, Operation,
     OperationResult, Stored, Timestamp, Ttl, Version, evaluate,
 };
 
@@ -55,7 +55,8 @@ impl Context<'_> {
         let Some(Row { tag, value, ttl }) = self.overlay.entry(id).row.clone() else {
             return Ok(OperationResult::Absent);
         };
-        let expires_at = ttl.map(|ttl| ttl.deadline(self.now()));
+        let now = self.trusted_time(operation.key());
+        let expires_at = ttl.map(|ttl| ttl.deadline(now));
         if operation.is_get() {
             return Ok(OperationResult::Value { version: NO_VERSION, value, expires_at, tag });
         }
@@ -63,7 +64,7 @@ impl Context<'_> {
             version: NO_VERSION,
             value_bytes: value.len() as u32,
             expires_at,
-            read_at: self.now(),
+            read_at: now,
             tag,
         }))
     }
@@ -85,8 +86,9 @@ impl Context<'_> {
         if matches!(mutation.as_edit(), Some(Edit::AddFloat(_))) {
             self.charge(FLOAT_UNITS)?;
         }
-        let before = row.map(|row| unexpired(row, self.now()));
-        let (result, update) = evaluate(mutation, before.as_ref(), self.now(), NO_VERSION);
+        let now = self.trusted_time(key);
+        let before = row.map(|row| unexpired(row, now));
+        let (result, update) = evaluate(mutation, before.as_ref(), now, NO_VERSION);
         if let KeyUpdate::Set(after) = update {
             let is_removed = after.is_none();
             self.set_event(events::rule_of(mutation, is_removed));
@@ -96,6 +98,12 @@ impl Context<'_> {
             }
         }
         Ok(result)
+    }
+
+    /// Until the nodes agree on the time, this node's clock may be far ahead, and must not turn a
+    /// deadline into a delete. The shard's clock can only lag.
+    fn trusted_time(&self, key: &Key) -> Timestamp {
+        if self.node_time == Timestamp(0) { self.time_of(key) } else { self.now() }
     }
 
     /// A clock that is ahead would delete the key early. So a deadline becomes a TTL, as it does at

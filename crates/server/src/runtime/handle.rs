@@ -163,6 +163,10 @@ impl Gateway for NodeHandle {
         self.shared().node.time()
     }
 
+    fn agreed_time(&self) -> Timestamp {
+        self.cluster_time()
+    }
+
     fn route_of(&self, group: GroupId) -> Option<NodeId> {
         self.with_node(|node| node.route_of(group))
     }

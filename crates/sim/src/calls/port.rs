@@ -268,6 +268,10 @@ impl Gateway for Port {
         self.view.borrow().time
     }
 
+    fn agreed_time(&self) -> Timestamp {
+        self.view.borrow().agreed_time
+    }
+
     fn route_of(&self, group: GroupId) -> Option<NodeId> {
         *self.view.borrow().routes.get(group.shard()?.0 as usize)?
     }
@@ -302,10 +306,6 @@ impl Gateway for Port {
 }
 
 impl Host for Port {
-    fn agreed_time(&self) -> Timestamp {
-        self.view.borrow().agreed_time
-    }
-
     fn answer(&self, id: u64, reply: Result<Bytes, Failure>) {
         self.outbox.borrow_mut().push(Output::Answer(id, reply));
     }

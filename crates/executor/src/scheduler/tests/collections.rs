@@ -4,6 +4,7 @@ use super::count;
 use super::node::{Replica, Rig, key, last_value, request};
 use crate::{NoReplicas, read};
 use flotilla_api::redis::Value;
+use flotilla_gateway::Gateway;
 use flotilla_protocol::request::{Failure, FailureReason, Request};
 use flotilla_types::{Key, Mutation, Purpose, Timestamp};
 use futures_util::FutureExt;
@@ -170,4 +171,16 @@ fn node_that_starts_with_a_wrong_clock_expires_no_field() {
     rig.run("HSET a other 1");
     rig.state().lone_time = None;
     assert_eq!(rig.run("HLEN a"), Value::Integer(2));
+}
+
+#[test]
+fn node_that_starts_with_a_wrong_clock_turns_no_deadline_into_a_delete() {
+    let mut rig = Rig::new();
+    let deadline = rig.node.time().0 + 60_000;
+    rig.run("HSET a field 1");
+    rig.state().lone_time = Some(Timestamp(1 << 42));
+    rig.run(&format!("EVAL return(redis.call('PEXPIREAT','a',{deadline})) 0"));
+    assert_ne!(rig.run("EVAL return(redis.call('PTTL','a')) 0"), Value::Integer(0));
+    rig.state().lone_time = None;
+    assert_eq!(rig.run("HLEN a"), Value::Integer(1));
 }

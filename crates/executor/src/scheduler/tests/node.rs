@@ -425,6 +425,10 @@ impl Gateway for Node {
         self.0.borrow().lone_time.unwrap_or(Timestamp(TIME.0 - self.0.borrow().ahead_ms))
     }
 
+    fn agreed_time(&self) -> Timestamp {
+        if self.0.borrow().lone_time.is_some() { Timestamp(0) } else { self.time() }
+    }
+
     fn route_of(&self, group: GroupId) -> Option<NodeId> {
         let state = self.0.borrow();
         (state.has_stale_route || !state.is_down(group)).then_some(NodeId(1))
@@ -448,10 +452,6 @@ impl Gateway for Node {
 }
 
 impl Host for Node {
-    fn agreed_time(&self) -> Timestamp {
-        if self.0.borrow().lone_time.is_some() { Timestamp(0) } else { self.time() }
-    }
-
     fn answer(&self, id: u64, reply: Result<Bytes, Failure>) {
         assert!(self.0.borrow_mut().answers.insert(id, reply).is_none(), "a second answer");
     }

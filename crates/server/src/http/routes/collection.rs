@@ -68,7 +68,7 @@ pub(super) async fn response(
         let time_left = deadline.saturating_duration_since(Instant::now());
         request.server.request(requests::get(key.clone()), time_left).await.map_err(problem_of)
     };
-    let time = request.gateway().time();
+    let time = request.gateway().agreed_time();
     // Later pages and stale gets keep the version that they find.
     if parameters.cursor.is_none() && found.lag_ms.is_none() && needs_purge(&found, time) {
         let _ = timeout_at(deadline, purge(&*request.gateway(), key.clone())).await;

@@ -88,10 +88,6 @@ impl ExecutorHost {
 }
 
 impl Host for ExecutorHost {
-    fn agreed_time(&self) -> Timestamp {
-        self.node.cluster_time()
-    }
-
     fn answer(&self, id: u64, reply: Result<Bytes, Failure>) {
         self.node.push(Event::CallEnded { id, reply });
     }
@@ -152,6 +148,10 @@ impl Gateway for ExecutorHost {
 
     fn time(&self) -> Timestamp {
         self.node.time()
+    }
+
+    fn agreed_time(&self) -> Timestamp {
+        self.node.agreed_time()
     }
 
     fn route_of(&self, group: GroupId) -> Option<NodeId> {
