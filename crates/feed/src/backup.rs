@@ -93,7 +93,8 @@ impl Backup {
         let resume = |id: &[u8]| {
             [BackupFormat::Spaces, BackupFormat::Strings].into_iter().find_map(|format| {
                 let mut reader = reader_for(format);
-                reader.resume(id).then_some((format, reader))
+                // Only administrators take backups, and merges may have removed most shards since.
+                reader.resume(id, SLOT_COUNT).then_some((format, reader))
             })
         };
         let (format, reader, progress) = match id.map(borsh::from_slice::<(Progress, Vec<u8>)>) {
@@ -325,6 +326,12 @@ impl Backup {
         states: Vec<ShardState>,
     ) -> Result<(Timestamp, Vec<ShardState>), FeedError> {
         let node = Rc::clone(&self.reader.node);
+        // With a time from the past, `restore --at` would choose this point for an earlier moment.
+        if self.interval.is_some() && node.agreed_time() == Timestamp(0) {
+            let detail = "this node has not learned the time since its start: start the nodes \
+                          that are down, or correct the clocks";
+            return Err(failed(FailureReason::NoQuorum, detail.to_owned()));
+        }
         if self.interval.is_some()
             && let Ok(found) = self.read_until_equal(map, states.clone(), Duration::ZERO).await
         {

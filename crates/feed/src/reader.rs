@@ -248,11 +248,9 @@ impl Reader {
         bookmark::encode(&self.cursors, self.seed)
     }
 
-    /// For a new reader. Returns whether the id is valid.
-    pub(crate) fn resume(&mut self, id: &[u8]) -> bool {
-        let Some(cursors) =
-            bookmark::decode(id, self.slots, self.node.slots().shard_count(), self.seed)
-        else {
+    /// For a new reader. Returns whether the id is valid, and not for many more than `shards`.
+    pub(crate) fn resume(&mut self, id: &[u8], shards: u32) -> bool {
+        let Some(cursors) = bookmark::decode(id, self.slots, shards, self.seed) else {
             return false;
         };
         self.set_cursors(cursors);

@@ -4,7 +4,8 @@
 use crate::reader::Reader;
 use crate::{Backup, BackupFormat, CollectionCopy, Sequel, ShardCursor, Watch, WatchEvent};
 use flotilla_gateway::{Gateway, Pending};
-use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::counts::KeyCount;
+use flotilla_protocol::keyspace::{SlotMap, even_range};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::restore::ShardState;
 use flotilla_protocol::transaction::{ShardRead, ShardReply};
@@ -53,6 +54,7 @@ fn cursor(clock: u64) -> ShardCursor {
 struct RolledBack {
     slots: Slots,
     now: Rc<Cell<Instant>>,
+    knows_time: bool,
 }
 
 impl Gateway for RolledBack {
@@ -81,6 +83,10 @@ impl Gateway for RolledBack {
         Timestamp(2)
     }
 
+    fn agreed_time(&self) -> Timestamp {
+        if self.knows_time { self.time() } else { Timestamp(0) }
+    }
+
     fn route_of(&self, _group: GroupId) -> Option<NodeId> {
         Some(NodeId(1))
     }
@@ -100,7 +106,7 @@ impl Gateway for RolledBack {
 
 /// The node, and an id from before the rollback.
 fn roll_back(slots: Slots) -> (Rc<dyn Gateway>, Vec<u8>) {
-    let node: Rc<dyn Gateway> = Rc::new(RolledBack { slots, now: Rc::default() });
+    let node: Rc<dyn Gateway> = Rc::new(RolledBack { slots, now: Rc::default(), knows_time: true });
     let mut reader = Reader::new(Rc::clone(&node), Filter::default(), 1);
     reader.cursors = vec![cursor(1)];
     (node, reader.id())
@@ -131,6 +137,38 @@ fn backup_lists_again_instead_of_ending() {
     let block = run(run(Backup::open(node, 1, BackupFormat::Strings, Some(&id))).next_block());
     assert!(matches!(block.sequel, Sequel::More { .. }));
     assert_eq!(block.discarded, [0]);
+}
+
+/// The id of a backup in the current format, after its first block.
+fn backup_id(node: &Rc<dyn Gateway>, cursors: Vec<ShardCursor>) -> Vec<u8> {
+    let mut reader = Reader::new(Rc::clone(node), BackupFormat::Spaces.filter(), 1);
+    reader.cursors = cursors;
+    let range = (KeyCount::default(), 0u8);
+    borsh::to_vec(&((1u64, 1u64, vec![range]), reader.id())).expect("a short id")
+}
+
+#[test]
+fn backup_continues_after_most_shards_were_merged() {
+    let (node, _) = roll_back(Slots::ALL);
+    let cursors = (0..128).map(|shard| ShardCursor {
+        slots: even_range(shard, 128),
+        shard: ShardId(shard),
+        ..cursor(1)
+    });
+    let id = backup_id(&node, cursors.collect());
+    run(Backup::open_continuous(node, 1, Duration::from_secs(1), Some(&id)));
+}
+
+#[test]
+fn continuous_backup_takes_no_point_by_the_clock_of_one_node() {
+    for knows_time in [true, false] {
+        let node: Rc<dyn Gateway> =
+            Rc::new(RolledBack { slots: Slots::ALL, now: Rc::default(), knows_time });
+        let id = backup_id(&node, vec![cursor(0)]);
+        let mut backup = run(Backup::open_continuous(node, 1, Duration::from_secs(1), Some(&id)));
+        let block = run(backup.next_block());
+        assert_eq!(matches!(block.sequel, Sequel::Point { .. }), knows_time);
+    }
 }
 
 #[test]

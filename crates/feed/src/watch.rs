@@ -46,7 +46,8 @@ impl Watch {
     pub fn with_list(node: Rc<dyn Gateway>, filter: Filter, id: Option<&[u8]>) -> Watch {
         let page_bytes = node.page_bytes();
         let mut reader = Reader::new(node, filter, page_bytes);
-        let first = if id.is_some_and(|id| reader.resume(id)) {
+        let shards = reader.node.slots().shard_count();
+        let first = if id.is_some_and(|id| reader.resume(id, shards)) {
             WatchEvent::Progress { unavailable: Vec::new() }
         } else {
             WatchEvent::Reset

@@ -104,21 +104,24 @@ impl<F: Files> Archive<F> {
         Ok(self.names(LOG_DIRECTORY).await?.pop())
     }
 
-    /// The last point at or before `time`.
+    /// The last point at or before `time`. After a clock has jumped back, several runs of points
+    /// can cover that time. The newest run wins, unless another one has exactly that time.
     pub async fn find_point(&self, time: Timestamp) -> Result<Option<Point>, ArchiveError> {
         let names = self.names(LOG_DIRECTORY).await?;
         let mut rest = &names[..];
+        let is_exact = |header: &Header| header.point.is_some_and(|point| point.time == time);
+        let is_final = |header: &Header| is_exact(header) || time == Timestamp(u64::MAX);
         let mut found = None;
-        // A clock may have jumped back. So each run of rising times is searched, the newest first.
-        while found.is_none()
+        while !found.as_ref().is_some_and(is_final)
             && let Some((at, last)) = self.last_intact(rest).await?
         {
             let start = rest[..at].partition_point(|name| name.number() < last.ordered_since);
-            found = if last.is_after(time) {
+            let in_run = if last.is_after(time) {
                 self.bisect(&rest[start..at], time).await?
             } else {
                 Some(last)
             };
+            found = in_run.filter(is_exact).or(found).or(in_run);
             rest = &rest[..start];
         }
         // If the next file cannot be read, it may have had the point that was asked for.

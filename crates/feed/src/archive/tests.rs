@@ -113,7 +113,8 @@ fn search_finds_the_last_point_in_time_although_clocks_jump() {
     let times = [0, 10, 0, 20, 20, 90, 0, 30, 40, 15, 50, 0, 0, 60, 0];
     let rig = Rig::new(1).points(&times);
     for time in 0..100 {
-        let expected = times.iter().rposition(|own| (1..=time).contains(own));
+        let exact = times.iter().rposition(|own| *own == time && time > 0);
+        let expected = exact.or(times.iter().rposition(|own| (1..=time).contains(own)));
         assert_eq!(rig.find(time), Ok(expected.map(|at| at as u64 + 1)), "{time}");
     }
 }
