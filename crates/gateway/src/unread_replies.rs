@@ -35,8 +35,9 @@ pub struct UnreadReplies {
     pub responses: Pool,
     /// Encoded events of watches.
     pub events: Pool,
-    /// Blocks of backups and restores.
-    pub blocks: Pool,
+    pub backup_blocks: Pool,
+    /// A restore must be possible beside a continuous backup, which never ends.
+    pub restore_blocks: Pool,
     /// Encoded replies to Redis clients.
     pub redis_replies: Pool,
     /// Commands that wait behind these replies.
@@ -57,7 +58,8 @@ impl UnreadReplies {
             pages: pools[PoolId::Pages].clone(),
             responses: pools[PoolId::Responses].clone(),
             events: pools[PoolId::Events].clone(),
-            blocks: pools[PoolId::Blocks].clone(),
+            backup_blocks: pools[PoolId::BackupBlocks].clone(),
+            restore_blocks: pools[PoolId::RestoreBlocks].clone(),
             redis_replies: pools[PoolId::RedisReplies].clone(),
             redis_backlogs: pools[PoolId::RedisBacklogs].clone(),
             buffers: pools[PoolId::Buffers].clone(),

@@ -352,7 +352,7 @@ fn interrupted_restore_serves_no_client_and_continues_after_a_restart() {
 }
 
 #[test]
-fn backups_and_restores_share_a_limit_of_memory() {
+fn small_node_runs_two_backups_beside_a_restore() {
     on_one_thread(async |directory| {
         let mut config = config(directory.path(), |_| ());
         config.limits.memory.request_bytes = 17 << 20;
@@ -362,9 +362,11 @@ fn backups_and_restores_share_a_limit_of_memory() {
         let backup = server.send("GET", "/v1/backup", &[], "").await.body;
         let client = Client::new(vec![server.started.http.into()], Duration::from_secs(30));
         let request = Request::new(Method::GET, "/v1/backup?bytes_per_second=1000").endless();
-        let slow = client.stream(&request).await.expect("a stream");
+        let slow = [client.stream(&request).await, client.stream(&request).await];
+        assert!(slow.iter().all(Result::is_ok));
         assert_eq!(server.ask("HEAD", "/v1/backup", "").await.0, 503);
-        assert_eq!(server.send("POST", "/v1/restore", &[], &backup).await.status, 503);
+        // The block has its memory before the restore finds that the cluster is not empty.
+        assert_eq!(server.send("POST", "/v1/restore", &[], &backup).await.status, 409);
         assert_eq!(server.ask("GET", "/v1/kv", "").await.0, 200);
         drop((slow, client));
         server.ask_until(200, "HEAD", "/v1/backup", "").await;

@@ -137,7 +137,9 @@ impl MemoryBudget {
             shared(Pages, "listed keys", share / 2).with_overdraft(value),
             shared(Responses, "HTTP responses", share).or_single_item(results),
             shared(Events, "encoded events", share / 2).or_single_item(value),
-            shared(Blocks, "blocks of backups", share / 2).or_single_item(value),
+            // A continuous backup needs a second stream for its base.
+            shared(BackupBlocks, "blocks of backups", (share / 2).max(2 * (value + MIB))),
+            shared(RestoreBlocks, "blocks of restores", share / 2).or_single_item(value),
             shared(RedisReplies, "encoded Redis replies", share)
                 .with_overdraft(redis_replies - share),
             shared(RedisBacklogs, "commands behind unread replies", share),

@@ -1,13 +1,15 @@
 //! `--keep` deletes old files of its own archive, and nothing else.
 
 use super::site::{Site, catch_up, stop, wait_for_events};
+use crate::cluster::TestCluster;
 use flotilla_local_cluster::follower::now_ms;
 use std::fs;
 use std::path::Path;
 
 #[test]
 fn every_time_within_keep_can_be_restored() {
-    let site = Site::small();
+    // Even a small node must have the memory for a base beside the log.
+    let site = Site::of(TestCluster::start_with(1, &["--shards=2", "--memory-bytes=160MiB"]));
     let target = site.path("archive");
     site.succeed("put old 1");
     let mut backup = site.back_up(&format!("{target} --base-every 500ms --keep 3s"));

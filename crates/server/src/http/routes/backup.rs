@@ -44,7 +44,8 @@ pub(super) async fn backup(request: &HttpRequest<'_>) -> Result<Response, Proble
         Problem::new(ErrorCode::Internal, format!("no random numbers: {error}"))
     })?;
     let block_bytes = BLOCK_START_BYTES + request.server.options.value_bytes_max;
-    let space = request.server.unread.blocks.reserve(block_bytes).ok_or_else(too_many_blocks)?;
+    let pool = &request.server.unread.backup_blocks;
+    let space = pool.reserve(block_bytes).ok_or_else(too_many_blocks)?;
     let node = request.gateway();
     // `flotilla backup` of 0.2.0 begins with this header, and reads only its own format.
     let is_earlier_client = request.has_empty_resume_header();
@@ -217,7 +218,7 @@ pub(super) struct Upload {
 
 impl Upload {
     pub(super) fn new(request: &HttpRequest<'_>, reader: BlockReader) -> Upload {
-        Upload { reader, space: request.server.unread.blocks.charge(0), buffered_bytes: 0 }
+        Upload { reader, space: request.server.unread.restore_blocks.charge(0), buffered_bytes: 0 }
     }
 
     pub(super) async fn next_block(
