@@ -822,6 +822,31 @@ fn expired_keys_are_found_until_they_are_deleted() {
 }
 
 #[test]
+fn search_misses_no_deadline_while_short_and_long_ones_are_renewed() {
+    let a = replica(1, 1);
+    let mut applier = fresh(SimulatedStore::new(), a);
+    let mut rng = flotilla_types::Rng::new(1);
+    let mut deadlines = std::collections::BTreeMap::new();
+    for step in 1..2_000 {
+        let clock = 10 * step;
+        let number = rng.below(12) as u8;
+        let ttl_max = *rng.pick(&[20, 200, 2_000]).unwrap();
+        let ttl = rng.between(1, ttl_max);
+        apply_one(&mut applier, a, &[at(2 * step - 1, clock, [put_for(number, "v", ttl as u32)])]);
+        deadlines.insert(key(number), clock + ttl);
+
+        let found = applier.find_expired(a, Timestamp(clock)).unwrap().unwrap();
+        let due: Vec<_> = deadlines.extract_if(.., |_, deadline| *deadline <= clock).collect();
+        let mut keys = found.keys;
+        keys.sort();
+        assert_eq!(keys, Vec::from_iter(due.into_iter().map(|(key, _)| key)), "{step}");
+        assert_eq!(found.next.map(|next| next.0), deadlines.values().min().copied(), "{step}");
+        let expiries = keys.into_iter().map(|key| Mutation::new(key, Change::Expire));
+        apply_one(&mut applier, a, &[at(2 * step, clock, expiries)]);
+    }
+}
+
+#[test]
 fn read_only_shard_finds_only_keys_that_its_clock_has_not_passed() {
     let (shard, mut applier) = (replica(1, 1), fresh(SimulatedStore::new(), replica(1, 1)));
     apply_one(&mut applier, shard, &[at(1, 100, [put_for(1, "v", 10), put_for(2, "v", 20)])]);

@@ -11,6 +11,7 @@
 
 use super::entry_applier::EntryApplier;
 use super::field_expiry::FieldSweep;
+use super::index_gap::IndexGap;
 use super::{Applier, ApplyError, LoadedReplica};
 use crate::state_machine::format::rows::{name_of, parse_name};
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind};
@@ -38,6 +39,7 @@ pub(crate) type DeadlineEntry = (Timestamp, Key);
 pub(crate) struct ExpirySweep {
     /// For each of the [`INDEXES`].
     from: [Option<DeadlineEntry>; 2],
+    gaps: [IndexGap; 2],
     /// Found, but not deleted yet.
     found: BTreeSet<DeadlineEntry>,
     /// The earliest deadline that the current job has set.
@@ -88,7 +90,9 @@ impl ExpirySweep {
 
     fn note_added(&mut self, deadline: Timestamp, key: &Key) {
         let place = (deadline, key.clone());
-        let from = &mut self.from[index_of(key)];
+        let index = index_of(key);
+        let from = &mut self.from[index];
+        self.gaps[index].note_added(deadline, from.as_ref().map_or(Timestamp(0), |from| from.0));
         if from.as_ref().is_some_and(|from| place < *from) {
             *from = Some((deadline, key.unshared()));
         }
@@ -107,9 +111,10 @@ impl ExpirySweep {
         }
     }
 
-    /// Continues the search at `place`, unless it is already beyond it.
-    fn skip_to(&mut self, index: usize, place: DeadlineEntry) {
-        self.from[index] = self.from[index].take().max(Some(place));
+    /// Continues the search at this time, unless it is already beyond it.
+    fn skip_to(&mut self, index: usize, time: Timestamp) {
+        let first_key = Key::new(&b"\0"[..]).expect("one byte is a valid key");
+        self.from[index] = self.from[index].take().max(Some((time, first_key)));
     }
 }
 
@@ -156,9 +161,8 @@ impl<S: StateStore> Applier<S> {
             return;
         };
         expiry.found.retain(|(deadline, _)| *deadline > state.clock);
-        let first_key = Key::new(&b"\0"[..]).expect("one byte is a valid key");
         for index in 0..INDEXES.len() {
-            expiry.skip_to(index, (Timestamp(state.clock.0 + 1), first_key.clone()));
+            expiry.skip_to(index, Timestamp(state.clock.0 + 1));
         }
     }
 
@@ -228,13 +232,19 @@ impl LoadedReplica {
         let mut searched = Searched::default();
         let mut next = None;
         for index in order {
-            let unread = self.search_index(&view, *index, clock, &mut searched)?;
+            let mut unread = self.search_index(&view, *index, clock, &mut searched)?;
+            if unread.is_none()
+                && let Some(time) = self.expiry.gaps[*index].skip()
+            {
+                self.expiry.skip_to(*index, time);
+                unread = self.search_index(&view, *index, clock, &mut searched)?;
+            }
             next = next.into_iter().chain(unread).min();
         }
         Ok(next)
     }
 
-    /// Returns the first deadline that it has not added to the found ones.
+    /// Stops at the gap. Returns the first deadline that it has not added to the found ones.
     fn search_index(
         &mut self,
         view: &impl StoreView,
@@ -244,9 +254,12 @@ impl LoadedReplica {
     ) -> Result<Option<Timestamp>, StoreError> {
         let mut from = self.prefix.to_vec();
         from.push(INDEXES[index] as u8);
-        let end = layout::prefix_end(&from);
+        let end = self.expiry.gaps[index].end_of_scan(&from);
         if let Some((deadline, key)) = &self.expiry.from[index] {
             from.extend_from_slice(&index_rest(*deadline, key));
+        }
+        if from >= end {
+            return Ok(None);
         }
         let mut next = None;
         view.try_scan(&from, &end, &mut |key, value| {

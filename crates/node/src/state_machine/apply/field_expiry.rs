@@ -7,6 +7,7 @@
 use super::LoadedReplica;
 use super::entry_applier::EntryApplier;
 use super::expiry::DeadlineEntry;
+use super::index_gap::IndexGap;
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
@@ -26,6 +27,7 @@ const PAUSE_MS_MAX: u64 = 1_000;
 pub(super) struct FieldSweep {
     /// `None` at the end of the index.
     unread: Option<Bound>,
+    gap: IndexGap,
     found: BTreeMap<Key, Retry>,
     found_bytes: usize,
 }
@@ -41,7 +43,12 @@ struct Retry {
 
 impl Default for FieldSweep {
     fn default() -> FieldSweep {
-        FieldSweep { unread: Some((Timestamp(0), None)), found: BTreeMap::new(), found_bytes: 0 }
+        FieldSweep {
+            unread: Some((Timestamp(0), None)),
+            gap: IndexGap::default(),
+            found: BTreeMap::new(),
+            found_bytes: 0,
+        }
     }
 }
 
@@ -70,6 +77,8 @@ impl FieldSweep {
     }
 
     fn note_added(&mut self, time: Timestamp) {
+        let searched = self.unread.as_ref().map_or(Timestamp(u64::MAX), |(unread, _)| *unread);
+        self.gap.note_added(time, searched);
         if self.unread.as_ref().is_none_or(|(unread, _)| time <= *unread) {
             self.unread = Some((time, None));
         }
@@ -115,12 +124,29 @@ impl LoadedReplica {
         store: &S,
         clock: Timestamp,
     ) -> Result<(), StoreError> {
+        self.search_until_gap(store, clock)?;
+        let sweep = &mut self.expiry.fields;
+        if sweep.unread.is_none()
+            && let Some(time) = sweep.gap.skip()
+            && time < Timestamp(u64::MAX)
+        {
+            sweep.unread = Some((time, None));
+            self.search_until_gap(store, clock)?;
+        }
+        Ok(())
+    }
+
+    fn search_until_gap<S: StateStore>(
+        &mut self,
+        store: &S,
+        clock: Timestamp,
+    ) -> Result<(), StoreError> {
         let sweep = &mut self.expiry.fields;
         let Some((time, key)) = sweep.unread.as_ref().filter(|(time, _)| *time <= clock) else {
             return Ok(());
         };
         let mut from = [&self.prefix[..], &[RowKind::FieldExpiry as u8]].concat();
-        let end = layout::prefix_end(&from);
+        let end = sweep.gap.end_of_scan(&from);
         match key {
             Some(key) => from.extend(index_rest(*time, key)),
             None => from.extend(time.0.to_be_bytes()),

@@ -20,6 +20,7 @@ pub(super) mod field_expiry;
 mod garbage;
 mod group;
 pub(super) mod idempotency;
+mod index_gap;
 mod job;
 mod loaded_replica;
 pub(super) mod lookahead;
