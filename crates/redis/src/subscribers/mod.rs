@@ -107,7 +107,7 @@ impl Subscribers {
     /// The number of subscriptions that get a message of the channel.
     pub fn count(&self, channel: &[u8], is_sharded: bool) -> u64 {
         let patterns = self.lock().patterns();
-        let matched = patterns.matching(channel, is_sharded);
+        let matched = patterns.matching(channel, is_sharded, Feed::Messages);
         self.lock().count(channel, is_sharded, &matched)
     }
 
@@ -121,8 +121,8 @@ impl Subscribers {
     /// A pattern that is added meanwhile misses the message, which is older than its subscription.
     fn deliver(&self, message: Message, key: Option<Key>, origin: Origin) -> usize {
         let patterns = self.lock().patterns();
-        let matched = patterns.matching(&message.channel, message.is_sharded);
-        let work = patterns.work_for(&message.channel);
+        let matched = patterns.matching(&message.channel, message.is_sharded, origin.feed);
+        let work = patterns.work_for(&message.channel, origin.feed);
         work + self.lock().deliver(message, key, origin, &matched)
     }
 

@@ -9,6 +9,9 @@ use flotilla_types::wire::DecodeError;
 use flotilla_types::{EventClasses, Key, Purpose};
 use std::collections::BTreeMap;
 
+/// Only channels and patterns with this prefix get notifications.
+pub(super) const NOTIFICATION_PREFIX: &[u8] = b"__key";
+
 /// The records of the commits that the watch has read in part: at most one commit for each shard.
 #[derive(Default)]
 pub(super) struct OpenRecords {
@@ -30,7 +33,7 @@ pub(super) struct Notice {
 /// Whether a subscription gets notifications. Others, such as the pattern `*`, must not cost the
 /// node a watch of all keys.
 pub fn gets_notifications(kind: SubscriptionKind, name: &[u8]) -> bool {
-    kind != SubscriptionKind::ShardChannel && name.starts_with(b"__key")
+    kind != SubscriptionKind::ShardChannel && name.starts_with(NOTIFICATION_PREFIX)
 }
 
 impl OpenRecords {

@@ -84,10 +84,10 @@ fn pattern_matches_until_its_last_subscriber_leaves() {
 
     let during_match = all.lock().patterns();
     drop(last);
-    let matched = during_match.matching(b"c", false);
+    let matched = during_match.matching(b"c", false, Feed::Messages);
     assert_eq!(matched, ["c*"]);
     assert_eq!(all.lock().count(b"c", false, &matched), 0);
-    assert!(all.lock().patterns().matching(b"c", false).is_empty());
+    assert!(all.lock().patterns().matching(b"c", false, Feed::Messages).is_empty());
 }
 
 #[test]
