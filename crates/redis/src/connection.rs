@@ -99,6 +99,9 @@ impl<'a> Connection<'a> {
                 self.run_and_count_errors(command, transport).await?;
             }
             self.running.release();
+            if transport.is_draining() {
+                self.session.has_ended = true;
+            }
             if is_unauthenticated {
                 transport.flush().await?;
             } else {

@@ -45,6 +45,11 @@ pub trait Transport {
     /// Ready once the client has closed its side.
     fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 
+    /// Whether the node is stopping, so that no further command should begin.
+    fn is_draining(&self) -> bool {
+        false
+    }
+
     /// Pending if the connection has run for so long that others must go first.
     fn poll_proceed(&mut self, _cx: &mut Context<'_>) -> Poll<()> {
         Poll::Ready(())

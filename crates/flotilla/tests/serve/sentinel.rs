@@ -116,18 +116,22 @@ fn stopping_node_completes_the_commands_in_flight() {
     let all_have_begun = Barrier::new(CLIENTS + 1);
     let run_client = |number: usize| {
         let multi = format!("MULTI\r\nZINCRBY a{number} 1 x\r\nHSET b{number} f v\r\nEXEC\r\n");
-        let pipeline = multi.repeat(3) + "PING\r\n";
+        // The later pipelines take longer than a stopping node serves.
+        let pipeline = |round| multi.repeat(if round < 3 { 3 } else { 800 }) + "PING\r\n";
         let mut client = Client::send(address, "PING");
         let mut socket = client.0.get_ref().try_clone().expect("a socket");
         let mut rounds = 0;
+        let mut commits = 0;
         let mut errors = Vec::new();
         for line in (&mut client.0).lines().map_while(Result::ok) {
             if line.starts_with('-') {
                 errors.push(line);
             } else if line == "+PONG" {
-                let _ = socket.write_all(pipeline.as_bytes());
                 rounds += 1;
-                if rounds == 2 {
+                let _ = socket.write_all(pipeline(rounds).as_bytes());
+            } else if line == "*2" {
+                commits += 1;
+                if commits == 30 {
                     all_have_begun.wait();
                 }
             }

@@ -252,6 +252,10 @@ impl Transport for SocketTransport<'_> {
         Poll::Ready(())
     }
 
+    fn is_draining(&self) -> bool {
+        self.server.is_draining.get()
+    }
+
     fn poll_proceed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         pin!(consume_budget()).poll(cx)
     }
