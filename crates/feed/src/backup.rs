@@ -63,6 +63,15 @@ fn failed(reason: FailureReason, detail: String) -> FeedError {
     FeedError::Failed(Failure::not_applied(reason, detail))
 }
 
+/// A single backup must be possible before the node has learned the time. Its clock may then be
+/// behind, and a restored cluster would accept idempotency keys too early.
+fn point_time(node: &dyn Gateway, time: Timestamp, states: &[ShardState]) -> Timestamp {
+    if node.agreed_time() != Timestamp(0) {
+        return time;
+    }
+    states.iter().map(|state| state.clock).fold(time, Timestamp::max)
+}
+
 impl Backup {
     /// The allowed times between the points of a continuous backup.
     pub const INTERVALS: RangeInclusive<Duration> =
@@ -122,13 +131,19 @@ impl Backup {
     /// Like [`Backup::open`], for a backup with a restore point after each `interval`.
     ///
     /// # Errors
-    /// If the id is invalid, or the cluster is being restored.
+    /// If the id is invalid, the cluster is being restored, or the node does not know the time.
     pub async fn open_continuous(
         node: Rc<dyn Gateway>,
         random: u64,
         interval: Duration,
         id: Option<&[u8]>,
     ) -> Result<Backup, FeedError> {
+        // With a time from the past, `restore --at` would choose a point for an earlier moment.
+        if node.agreed_time() == Timestamp(0) {
+            let detail = "this node has not learned the time since its start: start the nodes \
+                          that are down, or correct the clocks";
+            return Err(failed(FailureReason::NoQuorum, detail.to_owned()));
+        }
         let mut backup = Backup::open(node, random, BackupFormat::Spaces, id).await?;
         if backup.format != BackupFormat::Spaces {
             return Err(FeedError::Expired);
@@ -326,12 +341,6 @@ impl Backup {
         states: Vec<ShardState>,
     ) -> Result<(Timestamp, Vec<ShardState>), FeedError> {
         let node = Rc::clone(&self.reader.node);
-        // With a time from the past, `restore --at` would choose this point for an earlier moment.
-        if self.interval.is_some() && node.agreed_time() == Timestamp(0) {
-            let detail = "this node has not learned the time since its start: start the nodes \
-                          that are down, or correct the clocks";
-            return Err(failed(FailureReason::NoQuorum, detail.to_owned()));
-        }
         if self.interval.is_some()
             && let Ok(found) = self.read_until_equal(map, states.clone(), Duration::ZERO).await
         {
@@ -370,7 +379,7 @@ impl Backup {
             let after = self.read_states(map).await?;
             let busy = before.iter().zip(&after).position(is_busy);
             let Some((ShardId(shard), _)) = busy.and_then(|at| map.iter().nth(at)) else {
-                return Ok((time, after));
+                return Ok((point_time(&**node, time, &after), after));
             };
             if now >= deadline {
                 let detail = format!(

@@ -16,6 +16,7 @@ use flotilla_types::{
     ClusterId, GroupId, Instant, Key, NodeId, Pages, ShardId, Slot, Slots, Tag, Timestamp,
     ValueType, Version,
 };
+use futures_util::FutureExt;
 use std::cell::Cell;
 use std::future::{pending, ready};
 use std::rc::Rc;
@@ -80,7 +81,7 @@ impl Gateway for RolledBack {
     }
 
     fn time(&self) -> Timestamp {
-        Timestamp(2)
+        Timestamp(if self.knows_time { 2 } else { 1 })
     }
 
     fn agreed_time(&self) -> Timestamp {
@@ -159,16 +160,23 @@ fn backup_continues_after_most_shards_were_merged() {
     run(Backup::open_continuous(node, 1, Duration::from_secs(1), Some(&id)));
 }
 
+fn node_without_the_time() -> Rc<dyn Gateway> {
+    Rc::new(RolledBack { slots: Slots::ALL, now: Rc::default(), knows_time: false })
+}
+
 #[test]
-fn continuous_backup_takes_no_point_by_the_clock_of_one_node() {
-    for knows_time in [true, false] {
-        let node: Rc<dyn Gateway> =
-            Rc::new(RolledBack { slots: Slots::ALL, now: Rc::default(), knows_time });
-        let id = backup_id(&node, vec![cursor(0)]);
-        let mut backup = run(Backup::open_continuous(node, 1, Duration::from_secs(1), Some(&id)));
-        let block = run(backup.next_block());
-        assert_eq!(matches!(block.sequel, Sequel::Point { .. }), knows_time);
-    }
+fn continuous_backup_refuses_a_node_without_the_time() {
+    let opened = Backup::open_continuous(node_without_the_time(), 1, Duration::from_secs(1), None);
+    let error = opened.now_or_never().expect("nothing waits").err().expect("a refusal");
+    assert!(error.to_string().contains("has not learned the time"), "{error}");
+}
+
+#[test]
+fn single_backup_is_not_dated_before_its_shards_by_a_lone_clock() {
+    let node = node_without_the_time();
+    let id = backup_id(&node, vec![cursor(0)]);
+    let block = run(run(Backup::open(node, 1, BackupFormat::Spaces, Some(&id))).next_block());
+    assert!(matches!(block.sequel, Sequel::End(end) if end.point == Timestamp(2)));
 }
 
 #[test]
