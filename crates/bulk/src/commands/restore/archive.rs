@@ -1,7 +1,7 @@
 //! `flotilla restore` of one point of an archive. A promotion is the same: it only begins with a
 //! cluster that has most of the files.
 
-use super::loader::{Loader, is_conflict, verify};
+use super::loader::{Loader, is_conflict, read_standby, verify};
 use super::{RestoreArgs, STALL_TIME_MAX, inspection, standby, without_archive};
 use crate::CommandError;
 use crate::commands::backup::points::{clear_record, format_time, parse_time};
@@ -136,6 +136,13 @@ async fn find(archive: &Archive<Store>, at: Option<Timestamp>) -> anyhow::Result
 /// Returns the point, and the size of the files that were loaded.
 async fn restore(args: &RestoreArgs, loader: &mut Loader) -> anyhow::Result<(Point, u64)> {
     let mut progress = loader.progress().await?;
+    let is_loading = progress.is_some_and(|progress| progress.phase == Phase::Loading);
+    if is_loading && !args.archive.promote {
+        ensure!(
+            read_standby(&mut loader.nodes).await?.is_none(),
+            "the cluster is a standby: use --follow to keep it one, or --promote to open it"
+        );
+    }
     // Only then does an open cluster mean that the work is done.
     let mut has_begun = progress.is_some_and(|progress| progress.phase != Phase::Done);
     let mut last_change = Instant::now();
@@ -192,7 +199,8 @@ async fn attempt(
         let chosen = archive.final_point(own).await?;
         ensure!(
             has_begun || chosen == point,
-            "the cluster is not a standby: it was already opened at the point {}",
+            "the cluster is not a standby: it was already opened at the point {0}; to add the \
+             users of that point, run this command with --at {0} --users",
             format_time(chosen.time)
         );
         ensure!(chosen.file <= point.file, ArchiveError::Passed);

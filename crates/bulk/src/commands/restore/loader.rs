@@ -8,6 +8,7 @@ use anyhow::Context;
 use flotilla_client::{ClientError, Method, Request};
 use flotilla_feed::archive::{Archive, ArchiveError, ArchiveFile, FileName, Plan, Point};
 use flotilla_feed::{FileStep, Phase, Progress};
+use flotilla_node::protocol::status::{ClusterStatus, PointStatus};
 use futures_util::TryStreamExt;
 use indicatif::ProgressBar;
 use serde_json::{Map, Value};
@@ -26,8 +27,12 @@ pub(super) async fn verify(archive: &Archive<Store>, plan: &Plan) -> Result<u64,
 
 /// Whether the cluster has refused a step, perhaps because another command was faster.
 pub(super) fn is_conflict(error: &anyhow::Error) -> bool {
-    let Some(ClientError::Refused(response)) = error.downcast_ref() else { return false };
-    matches!(response.status, 400 | 409)
+    matches!(status_of(error), Some(400 | 409))
+}
+
+fn status_of(error: &anyhow::Error) -> Option<u16> {
+    let Some(ClientError::Refused(response)) = error.downcast_ref() else { return None };
+    Some(response.status)
 }
 
 fn parse_progress(document: &Value) -> Option<Progress> {
@@ -53,6 +58,12 @@ pub(super) async fn read_progress(nodes: &mut Failover) -> anyhow::Result<Option
     let response = nodes.send(&Request::new(Method::GET, "/v1/restore")).await?;
     let document: Option<Value> = serde_json::from_slice(&response.body)?;
     document.map(|document| parse_progress(&document).context("invalid response")).transpose()
+}
+
+/// The record of a standby, which exists from its first point until its promotion.
+pub(super) async fn read_standby(nodes: &mut Failover) -> anyhow::Result<Option<PointStatus>> {
+    let status = nodes.send(&Request::new(Method::GET, "/v1/cluster")).await?;
+    Ok(ClusterStatus::from_json(&status.body)?.standby)
 }
 
 impl Loader {
@@ -106,6 +117,9 @@ impl Loader {
                 .body(user.to_string());
             match self.nodes.send(&request).await {
                 Ok(_) => self.nodes.note_progress(),
+                Err(error) if status_of(&error) == Some(409) => {
+                    warn(format!("user {} exists, and keeps its token and rights", user["name"]))
+                }
                 Err(error) if is_conflict(&error) => {
                     warn(format!("user {} was not restored: {error}", user["name"]))
                 }

@@ -72,11 +72,13 @@ pub(super) async fn run(args: &RestoreArgs, loader: Loader) -> Result<ExitCode, 
                 let error = "this cluster has served clients: a standby needs new data directories";
                 return Err(anyhow!(error).into());
             }
+            // Not an error, or a service would restart this command forever after a promotion.
             Ok(Turn::Promoted) if standby.loaded.is_none() => {
                 warn(
                     "this cluster already serves clients, so nothing was loaded: check --endpoint",
                 );
-                break;
+                clear_record(&mut standby.loader.nodes, ArchiveRole::Standby).await?;
+                return Ok(ExitCode::SUCCESS);
             }
             Ok(Turn::Promoted) => break,
             Err(error) if let Some(ArchiveError::Unavailable(_)) = error.downcast_ref() => {

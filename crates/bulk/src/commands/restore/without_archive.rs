@@ -1,20 +1,17 @@
 //! `flotilla restore --promote --without-archive`: opens a standby at the point that it has.
 
-use super::loader::{read_progress, step_request};
+use super::loader::{read_progress, read_standby, step_request};
 use crate::failover::Failover;
 use anyhow::{Context, ensure};
-use flotilla_client::{Method, Request};
 use flotilla_feed::{BackupFormat, Block, End, FileStep, Phase, Progress, Sequel};
 use flotilla_node::protocol::counts::KeyCount;
-use flotilla_node::protocol::status::ClusterStatus;
 use flotilla_node::protocol::watch::Position;
 use flotilla_types::Timestamp;
 
 const NO_STANDBY: &str = "the cluster is not a standby, or has not reached its first point";
 
 pub(super) async fn promote(nodes: &mut Failover) -> anyhow::Result<End> {
-    let status = nodes.send(&Request::new(Method::GET, "/v1/cluster")).await?;
-    let recorded = ClusterStatus::from_json(&status.body)?.standby.context(NO_STANDBY)?;
+    let recorded = read_standby(nodes).await?.context(NO_STANDBY)?;
     let point = recorded.loaded.context(NO_STANDBY)?;
     let Progress { restore, loaded, touched, checksum, phase } =
         read_progress(nodes).await?.context(NO_STANDBY)?;

@@ -39,6 +39,7 @@ fn delayed_standby_is_promoted_to_a_point_before_the_mistake() {
     let good = catch_up(&mut backup);
     primary.redis().run("FLUSHALL");
     catch_up(&mut backup);
+    site.fail(&format!("restore {target}"), "the cluster is a standby");
     site.succeed(&format!("restore --promote {target} --at {good}"));
     assert_eq!(site.succeed("get k"), "v");
 }
@@ -65,7 +66,7 @@ fn users_of_the_point_are_restored_only_on_request() {
     redis.run(&format!("AUTH {admin}"));
     redis.run("FLUSHALL");
     let (code, _, warnings) = site.run(&format!("{restore} --users"));
-    assert!(code == 0 && warnings.contains("\"admin\" was not restored"), "{warnings}");
+    assert!(code == 0 && warnings.contains("\"admin\" exists"), "{warnings}");
     assert_eq!(site.succeed("user list"), users);
 
     redis.run(&format!("AUTH shop {shop}"));
