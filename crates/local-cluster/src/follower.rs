@@ -93,6 +93,23 @@ impl Follower {
         self.events("point")?.iter().map(point_ms).collect()
     }
 
+    /// It parses only the last lines, because a long run polls it beside timed requests.
+    fn first_point_after(&self, time_ms: u64) -> anyhow::Result<Option<u64>> {
+        let text = fs::read_to_string(&self.output)?;
+        let mut first = None;
+        for line in text.split_inclusive('\n').rev().filter(|line| line.ends_with('\n')) {
+            let event: Value = serde_json::from_str(line)?;
+            if event["event"] != "point" {
+                continue;
+            }
+            match point_ms(&event)? {
+                point if point > time_ms => first = Some(point),
+                _ => break,
+            }
+        }
+        Ok(first)
+    }
+
     /// Waits for a point that has all writes up to now, and returns its time.
     pub async fn catch_up(&mut self, time_max: Duration) -> anyhow::Result<u64> {
         let start_ms = now_ms();
@@ -100,7 +117,7 @@ impl Follower {
             if let Err(error) = self.check_running() {
                 return Ok(Err(error));
             }
-            let point = self.points()?.into_iter().find(|point| *point > start_ms);
+            let point = self.first_point_after(start_ms)?;
             let name = self.output.display();
             point.map(Ok).with_context(|| format!("{name} has no new point: {}", self.errors()))
         };
