@@ -99,7 +99,7 @@ impl Reader<'_> {
             (None, _) => bail!("unexpected reply to GET"),
             (Some(cursor), reply) => {
                 match cursor.advance(&reply, FIRST_PAGE_ITEMS, clock::now().0)? {
-                    // The hashes of a batch stay in memory until the deadlines of their fields arrive.
+                    // The hashes of a batch stay in memory until their fields have deadlines.
                     (items, None) if hash_bytes(&items) > PAGE_BYTES => Err(Miss::Incomplete),
                     (items, None) => Ok(Content::Items(value_type, items)),
                     (_, Some(_)) => Err(Miss::Incomplete),
