@@ -179,8 +179,9 @@ fn node_that_starts_with_a_wrong_clock_turns_no_deadline_into_a_delete() {
     let deadline = rig.node.time().0 + 60_000;
     rig.run("HSET a field 1");
     rig.state().lone_time = Some(Timestamp(1 << 42));
-    rig.run(&format!("EVAL return(redis.call('PEXPIREAT','a',{deadline})) 0"));
-    assert_ne!(rig.run("EVAL return(redis.call('PTTL','a')) 0"), Value::Integer(0));
+    let expire = format!(r#"EVAL "return redis.call('PEXPIREAT', 'a', {deadline})" 0"#);
+    assert_eq!(rig.run(&expire), Value::Integer(1));
+    assert_ne!(rig.run(r#"EVAL "return redis.call('PTTL', 'a')" 0"#), Value::Integer(0));
     rig.state().lone_time = None;
     assert_eq!(rig.run("HLEN a"), Value::Integer(1));
 }
