@@ -44,7 +44,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
     let options = Options::parse(arguments)?;
     let root =
         Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask is in the workspace")?;
-    crate::cargo(&["build", "--quiet", "--workspace", "--bin", "flotilla-fuzz"])?;
+    // `--examples` enables the features of dev-dependencies, as `cargo test` does. Without them,
+    // cargo would compile the node and the server a second time.
+    crate::cargo(&["build", "--quiet", "--workspace", "--examples", "--bin", "flotilla-fuzz"])?;
     // In the same target directory as this program.
     let program = std::env::current_exe()?.with_file_name("flotilla-fuzz");
     if options.is_stable || !has_cargo_fuzz(root) {
