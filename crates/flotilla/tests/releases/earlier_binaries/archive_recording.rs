@@ -1,9 +1,10 @@
 //! Records the fixtures of a continuous backup with its standby, and of the data of Redis 7.4.
 
+use super::recording::record;
 use crate::cluster::TestCluster;
 use crate::releases::collections::start_with;
 use crate::releases::continuous_backup::{LATER_WRITE, start_with_all_types};
-use crate::releases::{archive, current_binary, fixtures, redis_7_4};
+use crate::releases::{current_binary, redis_7_4};
 use flotilla_local_cluster::spawn_bound;
 use std::fs;
 use std::process::{Command, Stdio};
@@ -22,6 +23,10 @@ fn follow(cluster: &TestCluster, line: &str, field: &str, condition: impl Fn() -
 #[test]
 #[ignore = "writes to the source tree"]
 fn record_archive() {
+    record("level-3", "one-archive", standby_with_archive);
+}
+
+fn standby_with_archive() -> TestCluster {
     let mut primary = TestCluster::new(1);
     let mut redis = start_with_all_types(&mut primary);
     primary.ask("POST /v1/users", "", br#"{"name": "shop", "read": ["shop/"]}"#);
@@ -43,16 +48,20 @@ fn record_archive() {
     standby.kill_all();
     redis.run(LATER_WRITE);
     follow(&primary, &backup, "continuous_backup", || true);
-    archive::pack(standby.dir.path(), &fixtures("level-3").join("one-archive.zip"));
+    standby
 }
 
 #[test]
 #[ignore = "writes to the source tree"]
 fn record_redis_7_4() {
+    record("level-3", "one-redis-7-4", node_with_redis_7_4);
+}
+
+fn node_with_redis_7_4() -> TestCluster {
     let mut cluster = TestCluster::new(1);
     redis_7_4::fill(&mut start_with(&mut cluster, current_binary()));
     cluster.command_of(current_binary(), "backup backup");
     cluster.command_of(current_binary(), "export export");
     cluster.kill_all();
-    archive::pack(cluster.dir.path(), &fixtures("level-3").join("one-redis-7-4.zip"));
+    cluster
 }

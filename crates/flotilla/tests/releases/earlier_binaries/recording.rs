@@ -73,7 +73,7 @@ fn record_api_examples() {
     fs::write(file, text).expect("a new file");
 }
 
-fn record(release: &str, name: &str, write: impl FnOnce() -> TestCluster) {
+pub(super) fn record(release: &str, name: &str, write: impl FnOnce() -> TestCluster) {
     let file = fixtures(release).join(format!("{name}.zip"));
     if !file.exists() {
         fs::create_dir_all(fixtures(release)).expect("a writable source tree");
