@@ -55,6 +55,7 @@ impl World {
     /// A bare majority commits entries, and then one of its voters loses them.
     fn forget_entries(&mut self, fate: Witnesses) {
         let mut images: Vec<_> = (0..self.hosts.len()).map(|host| self.take_image(host)).collect();
+        let views_at_images = verdict::views(self);
         self.run_until(self.now + NOTICE_TIME);
         let Some(voters) = self.voters_from_leader() else { return };
         if !verdict::is_placed(self) {
@@ -71,13 +72,17 @@ impl World {
 
         let victim = *self.rng.faults.pick(majority).expect("not empty");
         let witnesses = majority.iter().copied().filter(|host| *host != victim);
+        let mut loses_replica = false;
         if self.rng.faults.chance(1, 3) {
             self.kill(victim, true);
             self.damage_last_batch(victim);
         } else {
+            loses_replica = self.has_gained_replica(victim, &views_at_images);
             self.restore_image(victim, images.swap_remove(victim));
         }
-        if fate == Witnesses::BecomeUnsure {
+        // Unsure replicas wait for a voter that has lost its whole replica. That is a limit in
+        // docs/concepts/guarantees.md.
+        if fate == Witnesses::BecomeUnsure && !loses_replica {
             for host in 0..self.hosts.len() {
                 self.kill(host, true);
                 self.copy_files(host);
@@ -175,6 +180,17 @@ impl World {
             self.run_until(self.now + Duration::from_millis(1));
         }
         false
+    }
+
+    /// Whether the machine has a replica that was not yet a voter in the earlier views.
+    fn has_gained_replica(&self, host: HostNumber, earlier: &[(HostNumber, GroupView)]) -> bool {
+        let was_voter = |view: &GroupView| {
+            earlier.iter().any(|(_, was)| {
+                (was.group, was.replica) == (view.group, view.replica)
+                    && was.membership.voters.contains_key(&was.replica)
+            })
+        };
+        verdict::views(self).iter().any(|(other, view)| *other == host && !was_voter(view))
     }
 
     fn view_of_shard(&mut self, host: HostNumber) -> Option<GroupView> {

@@ -2,6 +2,7 @@
 
 use super::driver::{quiet, run_for, start};
 use super::{GROUP, leader, request, seconds};
+use crate::injection::Ending;
 use crate::machine::host::FlippedRow;
 use crate::machine::network::HostNumber;
 use crate::scenario::Scenario;
@@ -38,6 +39,14 @@ fn operate(world: &mut World, host: HostNumber, action: AdminAction) -> AdminRep
         Some(Reply::Admin(reply)) => reply,
         other => panic!("{other:?}"),
     }
+}
+
+fn recover(world: &mut World, host: HostNumber) {
+    let reply = operate(world, host, AdminAction::Recover { plan: None });
+    let plan: serde_json::Value = serde_json::from_slice(&reply.body).expect("JSON");
+    let plan = plan["plan"].as_str().unwrap_or_else(|| panic!("{reply:?}")).to_owned();
+    operate(world, host, AdminAction::Recover { plan: Some(plan) });
+    run_for(world, seconds(30));
 }
 
 fn restart_as_copy(world: &mut World, host: HostNumber) {
@@ -120,7 +129,7 @@ fn only_replica_does_not_return_after_its_shard_has_moved() {
     world.restore_image(former, image);
     restart_as_copy(&mut world, former);
     let cuts: Vec<_> = (0..4).filter(|host| *host != former).map(|host| (host, former)).collect();
-    world.end_fault(crate::injection::Ending::Cut(cuts, seconds(5)));
+    world.end_fault(Ending::Cut(cuts, seconds(5)));
     assert_has_value(&mut world, former);
 }
 
@@ -160,13 +169,39 @@ fn recovery_continues_with_the_longer_log_of_an_unsure_replica() {
     run_for(&mut world, seconds(40));
     assert_eq!(leader(&world, GROUP), None);
 
-    let plan = operate(&mut world, 2, AdminAction::Recover { plan: None });
-    let plan: serde_json::Value = serde_json::from_slice(&plan.body).expect("JSON");
-    let plan = plan["plan"].as_str().expect("an id").to_owned();
-    operate(&mut world, 2, AdminAction::Recover { plan: Some(plan) });
-    run_for(&mut world, seconds(30));
+    recover(&mut world, 2);
     assert_has_value(&mut world, 2);
     assert!(!world.has_unsure_replicas());
+}
+
+#[test]
+fn recovery_ends_the_wait_for_a_voter_that_has_lost_its_replica() {
+    for asked in 0..4 {
+        let mut world = start(quiet(4, 1));
+        operate(&mut world, 0, AdminAction::Drain { node: "n4".to_owned() });
+        run_for(&mut world, seconds(15));
+        assert_eq!(replica_on(&mut world, 3), None);
+        let without_replicas = world.take_image(3);
+        world.end_fault(Ending::Undrain(3));
+        run_for(&mut world, seconds(1));
+        operate(&mut world, 0, AdminAction::Drain { node: "n1".to_owned() });
+        run_for(&mut world, seconds(15));
+        assert!(replica_on(&mut world, 3).is_some());
+        put(&mut world, 0);
+
+        world.restore_image(3, without_replicas);
+        for host in 0..4 {
+            restart_as_copy(&mut world, host);
+        }
+        run_for(&mut world, seconds(40));
+        assert_eq!(leader(&world, GROUP), None, "only n4 may have had the last writes");
+
+        recover(&mut world, asked);
+        assert_has_value(&mut world, asked);
+        world.wait_until_converged();
+        assert!(!world.has_unsure_replicas(), "{:?}", world.violation);
+        put(&mut world, 3);
+    }
 }
 
 #[test]
