@@ -104,9 +104,11 @@ impl Node {
                 cx.peers.handle_monotonic_clock(from, asked, clock, now)
             }
             PeerMessage::Degraded { reason } => cx.peers.handle_degraded(from, reason, now),
-            PeerMessage::Clock { wall } => cx.peers.time.handle_clock(from, wall, cx.now),
+            PeerMessage::Clock { wall } => {
+                cx.peers.time.handle_clock(from, wall, &cx.control, cx.now)
+            }
             PeerMessage::Probe { wall } => {
-                cx.peers.time.handle_clock(from, wall, cx.now);
+                cx.peers.time.handle_clock(from, wall, &cx.control, cx.now);
                 turn.send(from, PeerMessage::Clock { wall: cx.now.wall });
             }
             PeerMessage::ClusterTime { report_at, clocks } => {

@@ -67,8 +67,17 @@ impl NodeTime {
         self.token_times.time_of(token, now)
     }
 
-    pub(crate) fn handle_clock(&mut self, from: NodeId, wall: Timestamp, now: Now) {
-        self.clock.peers.note(from, wall, now.instant);
+    /// Only members count. A new node can link before this one learns which node it has replaced.
+    pub(crate) fn handle_clock(
+        &mut self,
+        from: NodeId,
+        wall: Timestamp,
+        control: &ControlState,
+        now: Now,
+    ) {
+        if is_member(control, from) {
+            self.clock.peers.note(from, wall, now.instant);
+        }
     }
 
     /// It is based only on clocks that this node has received itself, so a wrong time cannot pass
@@ -94,10 +103,7 @@ impl NodeTime {
 
     /// Otherwise the wrong clock of a machine counts twice when that replaces its own node.
     pub(crate) fn drop_former_members(&mut self, control: &ControlState, now: Instant) {
-        let is_member = |node| {
-            control.node_record(node).is_some_and(|record| record.state != NodeState::Removed)
-        };
-        self.clock.peers.expire(is_member, now);
+        self.clock.peers.expire(|node| is_member(control, node), now);
     }
 
     pub(crate) fn drop_old_clocks(&mut self, now: Instant) {
@@ -126,6 +132,10 @@ impl NodeTime {
     }
 }
 
+fn is_member(control: &ControlState, node: NodeId) -> bool {
+    control.node_record(node).is_some_and(|record| record.state != NodeState::Removed)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -140,8 +150,8 @@ mod tests {
         let mut time = NodeTime::default();
         time.advance(&control, now);
         assert_eq!(time.current(&control, now), Timestamp(0));
-        time.handle_clock(NodeId(2), Timestamp(5_000), now);
-        time.handle_clock(NodeId(3), Timestamp(5_100), now);
+        time.handle_clock(NodeId(2), Timestamp(5_000), &control, now);
+        time.handle_clock(NodeId(3), Timestamp(5_100), &control, now);
         time.advance(&control, now);
         assert_eq!(time.current(&control, now), Timestamp(5_100));
     }
@@ -160,7 +170,7 @@ mod tests {
                 // All but the first have waited in their sockets.
                 let now = at_ms(if sent_ms == 0 { 0 } else { pause_ms });
                 for peer in 2..=nodes {
-                    time.handle_clock(NodeId(peer), at_ms(sent_ms).wall, now);
+                    time.handle_clock(NodeId(peer), at_ms(sent_ms).wall, &control, now);
                 }
                 time.advance(&control, now);
                 assert_eq!(time.current(&control, now), now.wall, "{sent_ms} of {pause_ms} ms");
@@ -172,13 +182,28 @@ mod tests {
     fn clock_of_a_replaced_node_does_not_count() {
         let mut control = control();
         add_nodes(&mut control, 2..=4);
-        control.nodes.get_mut(&NodeId(3)).expect("it was added").state = NodeState::Removed;
         let now = Now { wall: Timestamp(5_000), ..at(0) };
         let mut time = NodeTime::default();
         for (node, wall) in [(2, 5_000), (3, 900_000), (4, 900_000)] {
-            time.handle_clock(NodeId(node), Timestamp(wall), now);
+            time.handle_clock(NodeId(node), Timestamp(wall), &control, now);
         }
+        control.nodes.get_mut(&NodeId(3)).expect("it was added").state = NodeState::Removed;
         time.advance(&control, now);
+        assert_eq!(time.current(&control, now), now.wall);
+        time.handle_clock(NodeId(3), Timestamp(900_000), &control, now);
+        assert_eq!(time.current(&control, now), now.wall, "its last message was late");
+    }
+
+    #[test]
+    fn clock_of_a_replacement_does_not_count_before_it_is_known() {
+        let mut control = control();
+        add_nodes(&mut control, 2..=3);
+        let now = Now { wall: Timestamp(5_000), ..at(0) };
+        let mut time = NodeTime::default();
+        // Node 4 runs on the machine of node 3.
+        for (node, wall) in [(2, 5_000), (3, 900_000), (4, 900_000)] {
+            time.handle_clock(NodeId(node), Timestamp(wall), &control, now);
+        }
         assert_eq!(time.current(&control, now), now.wall);
     }
 }

@@ -206,7 +206,7 @@ fn warn_of_silence(unsure: &[UnsureReplica], cx: &Context, turn: &mut Turn) {
     names.sort_unstable();
     turn.notify(Notice::error(format!(
         "unsure replicas on this node wait for answers from {}: start the nodes that are down; if \
-         they are lost and shards have no leader, run `flotilla cluster recover`",
+         they or their data are lost and shards have no leader, run `flotilla cluster recover`",
         names.join(", ")
     )));
 }
