@@ -10,6 +10,7 @@ use flotilla_storage::disk::{SectorFault, SimulatedDisk};
 use flotilla_storage::log::damage_tail;
 use flotilla_storage::store::{RecentStore, SimulatedStore};
 use flotilla_types::{Feature, NodeId};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// After this time, the control leader knows of a loss, and has decided on a removal.
@@ -120,14 +121,27 @@ impl World {
                 && record.lost.is_empty()
                 && nodes.all(|node| node.state != NodeState::Removed)
         });
-        let has_few_voters = verdict::views(self).iter().any(|(_, view)| {
+        let views = verdict::views(self);
+        let has_few_voters = views.iter().any(|(_, view)| {
             let halves = [&view.membership.voters, &view.membership.outgoing];
             halves.iter().any(|half| (1..3).contains(&half.len()))
+        });
+        // A node reports a replica that a rollback has erased only after the control leader has
+        // confirmed its state, which other faults can delay.
+        let running: BTreeSet<_> =
+            views.iter().map(|(_, view)| (view.group, view.replica)).collect();
+        let has_erased_voter = views.iter().any(|(_, view)| {
+            let Some(record) = control.groups.get(&view.group) else { return false };
+            record.voters.iter().any(|voter| {
+                view.membership.voters.contains_key(&voter.replica)
+                    && !running.contains(&(view.group, voter.replica))
+            })
         });
         are_intact
             && has_all_members
             && !has_recent_loss
             && !has_few_voters
+            && !has_erased_voter
             && !self.has_unsure_replicas()
     }
 }
