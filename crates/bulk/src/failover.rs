@@ -5,7 +5,7 @@ use crate::output::warn;
 use anyhow::bail;
 use flotilla_api::http::CLUSTER_HEADER;
 use flotilla_client::{Client, ClientError, Endpoint, Request, Response, Retry};
-use flotilla_node::protocol::status::ClusterStatus;
+use flotilla_protocol::status::ClusterStatus;
 use flotilla_types::ClusterId;
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use flotilla_api::http::{encode_key, parse_database, parse_duration};
 use flotilla_client::{
     Authorities, Client, ClientError, Endpoint, Method, Request, Response, Retry, key_files,
 };
-use flotilla_node::protocol::status::ClusterStatus;
+use flotilla_protocol::status::ClusterStatus;
 use flotilla_server::LocalNode;
 use flotilla_types::{ClusterId, KEY_BYTES_MAX, Space};
 use serde::Deserialize;

@@ -5,8 +5,8 @@ use crate::{NodeProcess, NodeSpec, flotilla_command, free_addresses, wait_ready,
 use anyhow::{Context, ensure};
 use flotilla_api::Token;
 use flotilla_client::{Client, Endpoint, Method, Request};
-use flotilla_node::node::REMOVED;
-use flotilla_node::protocol::status::ClusterStatus;
+use flotilla_protocol::admin::REMOVED;
+use flotilla_protocol::status::ClusterStatus;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -5,7 +5,7 @@ use crate::polling::poll;
 use anyhow::{Context, bail, ensure};
 use flotilla_api::Token;
 use flotilla_client::{NodeClient, Response};
-use flotilla_node::protocol::status::{ClusterStatus, NodeStatus, ShardStatus};
+use flotilla_protocol::status::{ClusterStatus, NodeStatus, ShardStatus};
 use flotilla_types::Slot;
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -8,7 +8,7 @@
 use crate::polling::{poll, wait_blocking};
 use anyhow::{Context, anyhow, bail, ensure};
 use flotilla_client::{Client, Endpoint};
-use flotilla_node::protocol::status::ClusterStatus;
+use flotilla_protocol::status::ClusterStatus;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,8 +1,8 @@
 //! The limits and timings of one process.
 
-use crate::control::ShardRules;
 use crate::memory::MemoryBudget;
 use flotilla_consensus::GroupConfig;
+use flotilla_control::ShardRules;
 use flotilla_storage::disk::Disk;
 use flotilla_storage::log::{LogEnd, RaftLog};
 use flotilla_types::PlantedFault;

@@ -1,15 +1,13 @@
 //! Values that the tests of several parts use.
 
 use crate::config::NodeConfig;
-use crate::control::ControlState;
 use crate::peers::Peers;
-use crate::protocol::report::GroupReport;
-use crate::protocol::request::NodeProfile;
 use crate::turn::Context;
 use crate::turn::event::Now;
+use flotilla_control::ControlState;
+use flotilla_protocol::request::NodeProfile;
 use flotilla_types::{
-    ClusterId, GroupId, Instant, LogIndex, Member, Membership, NodeId, ReplicaId, ReplicaKey, Term,
-    Timestamp,
+    ClusterId, GroupId, Instant, LogIndex, Member, NodeId, ReplicaId, ReplicaKey, Term, Timestamp,
 };
 use std::time::Duration;
 
@@ -55,22 +53,5 @@ pub(crate) fn add_nodes(control: &mut ControlState, ids: std::ops::RangeInclusiv
         let mut record = control.nodes[&NodeId(1)].clone();
         record.profile.name = format!("n{id}");
         control.nodes.insert(NodeId(id), record);
-    }
-}
-
-pub(crate) fn report_of(leader: NodeId, term: Term, membership: Membership) -> GroupReport {
-    GroupReport {
-        slots: Default::default(),
-        leader,
-        term,
-        membership,
-        change_pending: false,
-        record_epoch: 0,
-        bytes: 0,
-        load: None,
-        scrub: Default::default(),
-        lagging: Vec::new(),
-        sending: None,
-        is_restoring: false,
     }
 }

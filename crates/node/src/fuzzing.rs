@@ -1,11 +1,9 @@
 //! Private decoders of this crate, only for the fuzz targets in `crates/fuzzing`.
 
-pub use crate::state_machine::fuzzing::{row, row_in_chunk, snapshot_chunks};
-
 use crate::cluster::recovery::Order;
-use crate::control::Inventory;
-use crate::protocol::report::{Figures, Report};
 use bytes::Bytes;
+use flotilla_control::Inventory;
+use flotilla_protocol::report::{Figures, Report};
 use flotilla_types::Instant;
 use std::collections::BTreeMap;
 

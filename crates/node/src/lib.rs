@@ -11,9 +11,7 @@
 //! | [`cluster`] | reports, planning, joins, operator requests, recovery |
 //! | `peers` | connections, addresses and health of the other nodes |
 //! | `time` | the time of the node and of its shards, from the clocks of a majority |
-//! | [`control`], [`placement`] | the control state, and the placement of replicas |
-//! | [`state_machine`], [`store_worker`] | applies committed entries, on the apply thread |
-//! | [`protocol`] | requests, replies, reports, messages and the status |
+//! | [`store_worker`] | runs `flotilla-state-machine` on the apply thread |
 //! | [`cluster_health`] | how many nodes the cluster can lose, and what is wrong |
 //! | [`config`], [`memory`] | the limits of one process, and the division of its memory |
 //! | [`boot`] | start-up, and whether log and store match |
@@ -22,7 +20,6 @@ pub mod boot;
 pub mod cluster;
 pub mod cluster_health;
 pub mod config;
-pub mod control;
 mod coordinator;
 #[cfg(test)]
 mod fixtures;
@@ -30,26 +27,17 @@ pub mod fuzzing;
 pub mod memory;
 pub mod node;
 mod peers;
-pub mod placement;
 pub mod router;
 mod shards;
-pub mod state_machine;
 pub mod store_worker;
 mod time;
 pub mod turn;
 
 pub use boot::check::StartError;
 pub use config::NodeConfig;
-pub use flotilla_protocol as protocol;
 pub use memory::{MemoryBudget, MemorySettings};
 pub use node::Node;
-pub use protocol::call::CallJob;
-pub use protocol::message::PeerMessage;
-pub use protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request};
-pub use protocol::stats::NodeStats;
-pub use protocol::status::{ClusterStatus, Location};
 pub use shards::group_view::GroupView;
-pub use state_machine::run_scan;
 pub use store_worker::{
     CachedRows, LocalRows, LocalShard, RowLookup, RowSource, StoreWorker, StoredStates, run_range,
     run_read,

@@ -1,13 +1,5 @@
 //! All integration tests of this crate, in one program: linking each file separately takes much
 //! longer.
 
-mod check_rows;
-mod full_disk;
-mod golden;
-mod placement;
 mod recovery;
 mod scan;
-mod scrub;
-mod sessions;
-mod spaces;
-mod state_machine;

@@ -3,22 +3,21 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use bytes::Bytes;
+use flotilla_control::{ControlCommand, ControlState, NodeState, RecoveredGroup, Recovery};
 use flotilla_node::boot::check;
 use flotilla_node::boot::{self, Identity};
-use flotilla_node::control::{ControlCommand, ControlState, NodeState, RecoveredGroup, Recovery};
-use flotilla_node::protocol::migration::{Migration, MigrationStep};
-use flotilla_node::protocol::ownership::Assignment;
-use flotilla_node::protocol::request::NodeProfile;
-use flotilla_node::protocol::transaction::ShardWrite;
-use flotilla_node::protocol::watch::Position;
-use flotilla_node::state_machine::GENESIS_START;
-use flotilla_node::state_machine::maintenance::check::RowCheck;
-use flotilla_node::state_machine::read::key;
-use flotilla_node::state_machine::{
-    Applier, GroupApply, MutationBatch, NextControlState, RecoveryJob, ReplicaState,
+use flotilla_node::{Node, NodeConfig, Now, StoreJob};
+use flotilla_protocol::migration::{Migration, MigrationStep};
+use flotilla_protocol::ownership::Assignment;
+use flotilla_protocol::request::NodeProfile;
+use flotilla_protocol::transaction::ShardWrite;
+use flotilla_protocol::watch::Position;
+use flotilla_state_machine::maintenance::check::RowCheck;
+use flotilla_state_machine::read::key;
+use flotilla_state_machine::{
+    Applier, GENESIS_START, GroupApply, MutationBatch, NextControlState, RecoveryJob, ReplicaState,
     SnapshotReader, StateMachineFaults,
 };
-use flotilla_node::{Node, NodeConfig, Now, StoreJob};
 use flotilla_storage::log::{LogRecord, Recovered, RecoveredReplica};
 use flotilla_storage::store::layout::{self, CHUNK_BYTES, RowPrefix};
 use flotilla_storage::store::{SimulatedStore, StateStore};

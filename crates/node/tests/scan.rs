@@ -3,12 +3,11 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use bytes::Bytes;
-use flotilla_node::protocol::scan::{PageFill, ScanRequest};
 use flotilla_node::router::merge;
-use flotilla_node::run_scan;
-use flotilla_node::state_machine::ScanJob;
-use flotilla_node::state_machine::{
-    Applier, GroupApply, MutationBatch, ReplicaState, SharedView, StateMachineFaults,
+use flotilla_protocol::scan::{PageFill, ScanRequest};
+use flotilla_state_machine::{
+    Applier, GroupApply, MutationBatch, ReplicaState, ScanJob, SharedView, StateMachineFaults,
+    run_scan,
 };
 use flotilla_storage::store::layout::{
     CHUNK_BYTES, INLINE_VALUE_BYTES_MAX, RowKind, RowPrefix, data_row,

@@ -8,6 +8,9 @@ use flotilla_types::{EventClasses, ShardId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
+/// The process of a removed node ends with this message.
+pub const REMOVED: &str = "this node was removed from the cluster: delete its data directory";
+
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct AdminRequest {
     pub action: AdminAction,

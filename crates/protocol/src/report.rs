@@ -124,6 +124,26 @@ pub struct GroupReport {
     pub slots: SlotReport,
 }
 
+impl GroupReport {
+    /// The report of an empty, idle group.
+    pub fn new(leader: NodeId, term: Term, membership: Membership) -> GroupReport {
+        GroupReport {
+            slots: Default::default(),
+            leader,
+            term,
+            membership,
+            change_pending: false,
+            record_epoch: 0,
+            bytes: 0,
+            load: None,
+            scrub: Default::default(),
+            lagging: Vec::new(),
+            sending: None,
+            is_restoring: false,
+        }
+    }
+}
+
 /// What the control leader needs for splits and merges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SlotReport {

@@ -4,7 +4,7 @@
 use crate::servers::{Server, config, on_one_thread, start};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use flotilla_node::control::ControlState;
+use flotilla_control::ControlState;
 use flotilla_protocol::request::{Formats, JoinRequest, NodeProfile};
 use flotilla_server::ServerConfig;
 use flotilla_server::host::data_dir::DataDir;

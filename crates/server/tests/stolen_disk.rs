@@ -4,7 +4,7 @@
 use crate::secure::{control_state, join_token};
 use crate::servers::{Server, config, on_one_thread, start};
 use flotilla_api::Token;
-use flotilla_node::control::{ControlState, JoinToken, User};
+use flotilla_control::{ControlState, JoinToken, User};
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_server::http::join;
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};

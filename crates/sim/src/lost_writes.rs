@@ -5,7 +5,7 @@ use crate::injection::Ending;
 use crate::machine::network::HostNumber;
 use crate::verdict;
 use crate::world::{SimEvent, World};
-use flotilla_node::control::NodeState;
+use flotilla_control::NodeState;
 use flotilla_storage::disk::{SectorFault, SimulatedDisk};
 use flotilla_storage::log::damage_tail;
 use flotilla_storage::store::{RecentStore, SimulatedStore};

@@ -5,10 +5,10 @@
 
 use crate::clients::workload::WorkloadConfig;
 use crate::coverage::Fault;
+use flotilla_control::ShardRules;
 use flotilla_node::NodeConfig;
-use flotilla_node::control::ShardRules;
 use flotilla_node::memory::{BUDGET_BYTES_MIN, MemoryBudget, MemorySettings};
-use flotilla_node::protocol::request::Formats;
+use flotilla_protocol::request::Formats;
 use flotilla_storage::log::LogOptions;
 use flotilla_types::{PlantedFault, Rng, VALUE_BYTES_DEFAULT_MAX};
 use std::time::Duration;

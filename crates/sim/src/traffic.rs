@@ -5,7 +5,7 @@ use crate::scenario::Scenario;
 use crate::trace::Lines;
 use crate::verdict;
 use crate::world::World;
-use flotilla_node::protocol::admin::AdminAction;
+use flotilla_protocol::admin::AdminAction;
 use std::time::Duration;
 
 /// The planner splits shards until a cluster has this many.

@@ -6,81 +6,41 @@ use std::fs;
 use std::path::Path;
 
 /// Our crates, and the ones of them that each may depend on.
-const DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("types", &[]),
-    ("consensus", &["types"]),
-    ("storage", &["types"]),
-    ("api", &["types"]),
-    ("client", &["types", "api"]),
-    ("protocol", &["types", "consensus"]),
-    ("node", &["types", "consensus", "storage", "protocol"]),
-    ("gateway", &["types", "protocol"]),
-    ("feed", &["types", "protocol", "gateway"]),
-    ("lua", &["types", "api"]),
-    ("commands", &["types", "api", "lua"]),
-    ("executor", &["types", "api", "commands", "protocol", "gateway"]),
-    ("redis", &["types", "api", "commands", "protocol", "gateway", "feed", "executor"]),
+const DEPENDENCIES: &[(&str, &str)] = &[
+    ("types", ""),
+    ("allocator", "types"),
+    ("api", "types"),
+    ("consensus", "types"),
+    ("storage", "types"),
+    ("client", "types api"),
+    ("lua", "api"),
+    ("protocol", "types consensus"),
+    ("commands", "types api lua"),
+    ("control", "types protocol"),
+    ("gateway", "types protocol"),
+    ("local-cluster", "types api client protocol"),
+    ("executor", "types api protocol commands gateway"),
+    ("feed", "types protocol gateway"),
+    ("state-machine", "types storage protocol control"),
+    ("node", "types consensus storage protocol control state-machine"),
+    ("redis", "types api protocol commands gateway executor feed"),
     (
         "server",
-        &[
-            "types", "protocol", "gateway", "redis", "storage", "node", "feed", "api", "client",
-            "commands", "executor",
-        ],
-    ),
-    (
-        "fuzzing",
-        &[
-            "types",
-            "consensus",
-            "storage",
-            "node",
-            "api",
-            "client",
-            "server",
-            "bulk",
-            "lua",
-            "commands",
-            "redis",
-        ],
+        "types api storage client protocol commands control gateway executor feed state-machine \
+         node redis",
     ),
     (
         "sim",
-        &[
-            "types",
-            "gateway",
-            "redis",
-            "storage",
-            "node",
-            "feed",
-            "consensus",
-            "api",
-            "commands",
-            "executor",
-        ],
+        "types api storage protocol commands control gateway executor feed state-machine node \
+         redis",
     ),
-    ("allocator", &["types"]),
-    ("local-cluster", &["types", "api", "client", "node"]),
-    ("bulk", &["types", "api", "client", "commands", "node", "feed", "server", "storage"]),
+    ("bulk", "types api storage client protocol commands feed state-machine node server"),
+    ("flotilla", "types allocator api client protocol local-cluster node server bulk"),
     (
-        "flotilla",
-        &[
-            "types",
-            "storage",
-            "node",
-            "feed",
-            "api",
-            "client",
-            "server",
-            "commands",
-            "allocator",
-            "local-cluster",
-            "bulk",
-        ],
+        "fuzzing",
+        "types api storage lua protocol commands control state-machine node redis server bulk",
     ),
-    (
-        "harness",
-        &["types", "api", "client", "node", "server", "bulk", "sim", "commands", "local-cluster"],
-    ),
+    ("harness", "types api client protocol commands local-cluster sim bulk"),
 ];
 
 /// The modules of a crate, from top to bottom. A module may import only those of lower layers.
@@ -97,10 +57,9 @@ const NODE: Layers = &[
     &["time"],
     &["turn::event"],
     &["turn::effect"],
-    &["state_machine", "cluster_health"],
+    &["cluster_health"],
     &["config"],
-    &["control", "memory"],
-    &["protocol", "placement"],
+    &["memory"],
 ];
 
 const SERVER: Layers = &[
@@ -118,26 +77,29 @@ const SERVER: Layers = &[
 ];
 
 pub(super) fn check(root: &Path, errors: &mut Vec<String>) -> Result<()> {
-    check_crates(root, errors);
+    check_crates(root, errors)?;
     check_modules(&root.join("crates/node/src"), NODE, errors)?;
     check_modules(&root.join("crates/server/src"), SERVER, errors)
 }
 
-fn check_crates(root: &Path, errors: &mut Vec<String>) {
-    for (name, allowed) in DEPENDENCIES {
-        let manifest = root.join("crates").join(name).join("Cargo.toml");
-        let Ok(text) = fs::read_to_string(&manifest) else { continue };
-        let dependencies = text.split("[dev-dependencies]").next().unwrap_or_default();
-        for (other, _) in DEPENDENCIES {
-            let depends = dependencies.lines().any(|line| {
-                line.starts_with(&format!("flotilla-{other}."))
-                    || (*other == "flotilla" && line.starts_with("flotilla."))
-            });
-            if depends && !allowed.contains(other) {
+fn check_crates(root: &Path, errors: &mut Vec<String>) -> Result<()> {
+    for entry in fs::read_dir(root.join("crates"))? {
+        let directory = entry?.path();
+        let listed = DEPENDENCIES.iter().find(|(name, _)| directory.ends_with(name));
+        let Some((name, allowed)) = listed else {
+            errors.push(format!("{}: add the crate to {}", directory.display(), file!()));
+            continue;
+        };
+        let manifest = fs::read_to_string(directory.join("Cargo.toml"))?;
+        let lines = manifest.lines().take_while(|line| *line != "[dev-dependencies]");
+        let ours = lines.filter_map(|line| line.strip_prefix("flotilla-")?.split_once(['.', ' ']));
+        for (other, _) in ours {
+            if !allowed.split(' ').any(|allowed| allowed == other) {
                 errors.push(format!("crates/{name} must not depend on {other}"));
             }
         }
     }
+    Ok(())
 }
 
 fn check_modules(source: &Path, layers: Layers, errors: &mut Vec<String>) -> Result<()> {

@@ -15,8 +15,18 @@ const COLUMNS_MAX: usize = 100;
 const FOREIGN_DIRECTORIES: &[&str] = &["target", "node_modules", ".venv"];
 
 /// Crates whose code must be deterministic.
-const DETERMINISTIC: &[&str] =
-    &["types", "consensus", "protocol", "node", "api", "lua", "commands", "storage"];
+const DETERMINISTIC: &[&str] = &[
+    "types",
+    "consensus",
+    "protocol",
+    "control",
+    "state-machine",
+    "node",
+    "api",
+    "lua",
+    "commands",
+    "storage",
+];
 /// These must be deterministic too, but they have futures.
 const CLIENTS_OF_A_NODE: &[&str] = &["gateway", "feed", "executor", "redis"];
 /// Files of these crates that may use files and threads. `memtable.rs` and `overlay.rs` have hash
@@ -24,7 +34,7 @@ const CLIENTS_OF_A_NODE: &[&str] = &["gateway", "feed", "executor", "redis"];
 const EXCEPTIONS: &[&str] = &[
     "crates/commands/src/golden.rs",
     "crates/lua/src/tests/limits.rs",
-    "crates/node/src/state_machine/apply/overlay.rs",
+    "crates/state-machine/src/apply/overlay.rs",
     "crates/storage/src/disk/file_disk.rs",
     "crates/storage/src/store/engine/mod.rs",
     "crates/storage/src/store/engine/tests.rs",

@@ -1,7 +1,7 @@
 //! Chooses the key of each request.
 
 use clap::ValueEnum;
-use flotilla_node::protocol::status::{ClusterStatus, ShardStatus};
+use flotilla_protocol::status::{ClusterStatus, ShardStatus};
 use flotilla_types::{Key, Rng};
 use std::net::SocketAddr;
 

@@ -17,7 +17,7 @@ use flotilla_local_cluster::{
     NodeProcess, NodeSpec, StartError, free_addresses, wait_ready, wait_settled,
 };
 use flotilla_node::memory::BUDGET_BYTES_MIN;
-use flotilla_node::node::REMOVED;
+use flotilla_protocol::admin::REMOVED;
 use flotilla_server::config::{MASTER_NAME_DEFAULT, default_memory_bytes};
 use flotilla_types::ByteSize;
 use std::net::SocketAddr;

@@ -35,7 +35,7 @@ mod writer;
 
 use crate::cluster::TestCluster;
 use crate::{WAIT_MAX, binary, block_on, wait_for};
-use flotilla_node::protocol::status::ClusterStatus;
+use flotilla_protocol::status::ClusterStatus;
 use std::net::SocketAddr;
 use std::process::{Command, Output};
 

@@ -2,7 +2,7 @@
 
 use super::{TestCluster, flotilla};
 use flotilla_node::cluster_health::HealthLevel;
-use flotilla_node::protocol::status::ClusterStatus;
+use flotilla_protocol::status::ClusterStatus;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;

@@ -3,8 +3,8 @@
 use super::cluster::{items, send};
 use super::current_binary;
 use crate::cluster::TestCluster;
-use flotilla_node::state_machine::apply::converted::DIGEST_PAUSED;
-use flotilla_node::state_machine::{DIGEST_EVERY, preview_states};
+use flotilla_state_machine::apply::converted::DIGEST_PAUSED;
+use flotilla_state_machine::{DIGEST_EVERY, preview_states};
 use flotilla_storage::store::{ClosedStore, layout};
 use flotilla_types::{GroupId, Version};
 use std::collections::BTreeMap;

@@ -1,19 +1,18 @@
 //! Data that nodes store or send to each other.
 
 use bytes::{Bytes, BytesMut};
+use flotilla_control::{ControlChanges, ControlCommand, ControlState, Removal, RowKey};
 use flotilla_node::boot::Identity;
-use flotilla_node::control::{ControlChanges, ControlCommand, ControlState, Removal, RowKey};
 use flotilla_node::fuzzing;
-use flotilla_node::protocol::call::{Question, ReservationId, RoutedCall, Topic};
-use flotilla_node::protocol::message::DegradedReason;
-use flotilla_node::protocol::message::{
-    Forward, LeaderCommit, LeaderCommits, PeerMessage, ScanForward,
+use flotilla_protocol::call::{Question, ReservationId, RoutedCall, Topic};
+use flotilla_protocol::message::{
+    DegradedReason, Forward, LeaderCommit, LeaderCommits, PeerMessage, ScanForward,
 };
-use flotilla_node::protocol::request::NodeProfile;
-use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
-use flotilla_node::protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
-use flotilla_node::protocol::transaction::{Part, ShardWrite};
-use flotilla_node::state_machine::{Item, MutationBatch, Mutations, ReplicaState};
+use flotilla_protocol::request::{Failure, FailureReason, NodeProfile, Reply, Request};
+use flotilla_protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
+use flotilla_protocol::transaction::{Part, ShardWrite};
+use flotilla_state_machine::fuzzing as rows;
+use flotilla_state_machine::{Item, MutationBatch, Mutations, ReplicaState};
 use flotilla_types::wire::Reader;
 use flotilla_types::{
     Change, ClusterId, Condition, Edit, GroupId, Instant, Key, KeyRange, Lifetime, LogIndex, Match,
@@ -89,7 +88,7 @@ pub(super) fn mutations_seeds() -> Vec<Vec<u8>> {
 pub(super) fn rows(input: &[u8]) {
     let Some((&length, rest)) = input.split_first() else { return };
     let (relative_key, body) = rest.split_at(usize::from(length).min(rest.len()));
-    fuzzing::row(relative_key, body);
+    rows::row(relative_key, body);
 }
 
 pub(super) fn rows_seeds() -> Vec<Vec<u8>> {
@@ -108,7 +107,7 @@ pub(super) fn rows_seeds() -> Vec<Vec<u8>> {
 }
 
 pub(super) fn snapshot_chunk(input: &[u8]) {
-    fuzzing::snapshot_chunks(input);
+    rows::snapshot_chunks(input);
 }
 
 pub(super) fn snapshot_chunk_seeds() -> Vec<Vec<u8>> {
@@ -117,8 +116,7 @@ pub(super) fn snapshot_chunk_seeds() -> Vec<Vec<u8>> {
         [&(bytes.len() as u16).to_le_bytes(), bytes.as_slice()].concat()
     };
     let first =
-        [fuzzing::row_in_chunk(b"\x01a", b"body"), fuzzing::row_in_chunk(b"\x01b", b"body")]
-            .concat();
+        [rows::row_in_chunk(b"\x01a", b"body"), rows::row_in_chunk(b"\x01b", b"body")].concat();
     let bytes = 2 * (2 + 4 + 4u64);
     let end = [2u64.to_le_bytes(), bytes.to_le_bytes()].concat();
     vec![chunk(0, 0, &first), [chunk(0, 0, &first), chunk(1, 1, &end)].concat()]

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use flotilla_commands::Message;
-use flotilla_node::protocol::call::Answers;
+use flotilla_protocol::call::Answers;
 use flotilla_redis::{Census, Subscribers};
 use flotilla_types::{NodeId, Pools};
 

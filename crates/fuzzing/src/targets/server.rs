@@ -2,8 +2,8 @@
 
 use super::node::{encoded, messages};
 use bytes::{Bytes, BytesMut};
-use flotilla_node::protocol::message::Channel;
-use flotilla_node::protocol::request::{JoinRequest, NodeProfile};
+use flotilla_protocol::message::Channel;
+use flotilla_protocol::request::{JoinRequest, NodeProfile};
 use flotilla_server::http::join as join_bodies;
 use flotilla_server::peer::frame::{FrameReader, FrameWriter};
 use flotilla_server::peer::handshake::{Answer, Hello};
@@ -44,7 +44,7 @@ pub(super) fn peer_frames(input: &[u8]) {
     }
     while reader.next(&mut buffer, &mut again).expect("valid frames") {}
     // Small messages may overtake large ones.
-    let sorted = |messages: &[flotilla_node::PeerMessage]| {
+    let sorted = |messages: &[flotilla_protocol::message::PeerMessage]| {
         let mut all: Vec<Bytes> = messages.iter().map(encoded).collect();
         all.sort();
         all
@@ -53,7 +53,7 @@ pub(super) fn peer_frames(input: &[u8]) {
 }
 
 pub(super) fn peer_frames_seeds() -> Vec<Vec<u8>> {
-    let framed = |messages: &[flotilla_node::PeerMessage]| {
+    let framed = |messages: &[flotilla_protocol::message::PeerMessage]| {
         let mut writer = FrameWriter::default();
         messages.iter().for_each(|message| writer.push(message));
         writer.chunk().to_vec()

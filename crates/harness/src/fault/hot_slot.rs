@@ -5,7 +5,7 @@ use crate::fault_run::FaultRun;
 use crate::progress::log;
 use crate::workload::writers::{Load, Spread, Writers};
 use anyhow::Context;
-use flotilla_node::protocol::status::ClusterStatus;
+use flotilla_protocol::status::ClusterStatus;
 use std::time::{Duration, Instant};
 
 const SLOT: u16 = 9_000;

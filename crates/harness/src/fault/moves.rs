@@ -7,7 +7,7 @@ use crate::progress::log;
 use crate::report::Summary;
 use anyhow::Context;
 use flotilla_local_cluster::operator::spread;
-use flotilla_node::protocol::status::{ClusterStatus, MoveStatus, ShardStatus};
+use flotilla_protocol::status::{ClusterStatus, MoveStatus, ShardStatus};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

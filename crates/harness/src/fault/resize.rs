@@ -13,7 +13,7 @@ use anyhow::{Context, ensure};
 use flotilla_local_cluster::cluster::loopback_specs;
 use flotilla_local_cluster::operator::spread;
 use flotilla_local_cluster::polling::wait_for;
-use flotilla_node::protocol::status::{ClusterStatus, ShardStatus};
+use flotilla_protocol::status::{ClusterStatus, ShardStatus};
 use flotilla_types::ShardId;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -12,7 +12,7 @@ use crate::report::Summary;
 use anyhow::Context;
 use flotilla_local_cluster::operator::{merge_path, split_path};
 use flotilla_local_cluster::polling::wait_for;
-use flotilla_node::protocol::status::ClusterStatus;
+use flotilla_protocol::status::ClusterStatus;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

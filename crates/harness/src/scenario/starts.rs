@@ -76,7 +76,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     trial.expect_data(&foreign).await?;
 
     cluster.kill(&[2]);
-    let is_down = |view: &flotilla_node::protocol::status::ClusterStatus| {
+    let is_down = |view: &flotilla_protocol::status::ClusterStatus| {
         view.node("n3").is_some_and(|node| node.state == "down")
     };
     Operator::new(cluster.addresses_without(2), None)

@@ -9,7 +9,7 @@ use crate::report::Report;
 use flotilla_api::Token;
 use flotilla_client::Response;
 use flotilla_local_cluster::cluster::Cluster;
-use flotilla_node::Reply;
+use flotilla_protocol::request::Reply;
 use flotilla_sim::checkers::durability::Survivors;
 use flotilla_sim::checkers::exactly_once::Counters;
 use flotilla_sim::clients::history::{Answer, Call, Guard, History, KeyNumber, Moment};

@@ -8,7 +8,7 @@ use flotilla_api::Token;
 use flotilla_client::Response;
 use flotilla_local_cluster::cluster::Cluster;
 use flotilla_local_cluster::polling::wait_for;
-use flotilla_node::{Failure, FailureReason, Reply};
+use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_sim::clients::bank::Bank;
 use flotilla_sim::clients::history::Moment;
 use flotilla_types::{

@@ -422,7 +422,7 @@ mod tests {
         for client in 0..load.clients {
             let key = Key::new(format!("w{}/7", tag(load.slot(client).expect("one slot"))))
                 .expect("a short key");
-            assert_eq!(flotilla_node::protocol::keyspace::shard_of(&key, 12).0 as usize, client);
+            assert_eq!(flotilla_protocol::keyspace::shard_of(&key, 12).0 as usize, client);
         }
     }
 }

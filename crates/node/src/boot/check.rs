@@ -1,7 +1,7 @@
 //! Checks that log and store match: when a node starts, and in `flotilla check`.
 
-use crate::state_machine::ReplicaState;
 use crate::store_worker::StoredStates;
+use flotilla_state_machine::ReplicaState;
 use flotilla_storage::log::{InstallPhase, Recovered, RecoveredReplica};
 use flotilla_types::ReplicaKey;
 

@@ -1,9 +1,9 @@
 //! The node's identity, and the log batches that create or join a cluster. They are synced before
 //! the node sends its first message (decision 9).
 
-use crate::control::ControlState;
-use crate::state_machine::{GENESIS_START, ReplicaState};
 use bytes::{BufMut, Bytes, BytesMut};
+use flotilla_control::ControlState;
+use flotilla_state_machine::{GENESIS_START, ReplicaState};
 use flotilla_storage::log::{LogBatch, LogRecord};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{ClusterId, GroupId, Membership, NodeId, ReplicaKey};

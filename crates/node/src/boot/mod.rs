@@ -13,10 +13,10 @@ mod tests;
 pub(crate) use identity::created;
 pub use identity::{Identity, genesis, joined, new_identity};
 
-use crate::control::{ControlState, User};
-use crate::protocol::request::{JoinRequest, NodeProfile};
-use crate::state_machine::GENESIS_START;
 use crate::store_worker::StoredStates;
+use flotilla_control::{ControlState, User};
+use flotilla_protocol::request::{JoinRequest, NodeProfile};
+use flotilla_state_machine::GENESIS_START;
 use flotilla_storage::log::{LogBatch, Recovered, RecoveredReplica};
 use flotilla_types::wire::DecodeError;
 use flotilla_types::{ClusterId, GroupId, NodeId, ReplicaKey};

@@ -1,5 +1,5 @@
 use super::*;
-use crate::state_machine::ReplicaState;
+use flotilla_state_machine::ReplicaState;
 use flotilla_storage::disk::SimulatedDisk;
 use flotilla_storage::log::{LogOptions, RaftLog};
 use flotilla_types::{LogIndex, Member, Membership, ReplicaId, Term};

@@ -7,11 +7,11 @@
 //! 17).
 
 use super::recovery::plan::EPOCH_MARGIN;
-use crate::control::{ControlChanges, ControlState};
-use crate::protocol::message::PeerMessage;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, ControlGroup, FollowUp, Turn};
 use bytes::Bytes;
+use flotilla_control::{ControlChanges, ControlState};
+use flotilla_protocol::message::PeerMessage;
 use flotilla_types::{Instant, NodeId};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

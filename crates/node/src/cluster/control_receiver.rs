@@ -3,10 +3,10 @@
 //! After a restart, all other nodes may announce a later epoch. This node fetches from one at a
 //! time, so that it gets at most one full copy per second.
 
-use crate::control::{ControlChange, ControlChanges};
-use crate::protocol::message::PeerMessage;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
+use flotilla_control::{ControlChange, ControlChanges};
+use flotilla_protocol::message::PeerMessage;
 use flotilla_types::{Instant, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;

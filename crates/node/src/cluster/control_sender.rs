@@ -4,11 +4,11 @@
 //! only the changes. Any node that learns of an older copy announces its own epoch, and the other
 //! node then fetches the missing changes from one of them (`control_receiver`).
 
-use crate::control::planner::PLAN_COMMANDS_MAX;
-use crate::control::{ControlChange, ControlChanges, ControlState, PlacementStatus};
-use crate::protocol::message::PeerMessage;
 use crate::turn::{Context, Turn};
 use bytes::Bytes;
+use flotilla_control::planner::PLAN_COMMANDS_MAX;
+use flotilla_control::{ControlChange, ControlChanges, ControlState, PlacementStatus};
+use flotilla_protocol::message::PeerMessage;
 use flotilla_types::{Feature, GroupId, NodeId, ReplicaId, ReplicaKey};
 use std::collections::VecDeque;
 

@@ -2,10 +2,10 @@
 
 use super::operator::review::Review;
 use super::reports::Reports;
-use crate::control::{ControlAnswer, ControlCommand, NodeState, Refusal};
-use crate::protocol::request::{Failure, FailureReason, JoinRequest, Reply};
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, FollowUp, Proposer, Turn};
+use flotilla_control::{ControlAnswer, ControlCommand, NodeState, Refusal};
+use flotilla_protocol::request::{Failure, FailureReason, JoinRequest, Reply};
 use flotilla_types::{LogIndex, Term};
 
 /// The joins whose command is not committed yet.

@@ -23,18 +23,18 @@ mod status_requests;
 #[cfg(test)]
 mod tests;
 
-use crate::control::{
-    ControlAnswer, Inventory, Observed, PlanCache, PlanLimits, Resharder, replace_damaged,
-};
-use crate::protocol::message::PeerMessage;
-use crate::protocol::report::Report;
-use crate::protocol::request::{FailureReason, Request};
 use crate::turn::effect::{Notice, Waiter};
 use crate::turn::{Context, ControlGroup, FollowUp, Proposer, Turn};
 use bytes::Bytes;
 use control_copy::ControlCopy;
 use control_receiver::ControlReceiver;
 use control_sender::ControlSender;
+use flotilla_control::{
+    ControlAnswer, Inventory, Observed, PlanCache, PlanLimits, Resharder, replace_damaged,
+};
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::report::Report;
+use flotilla_protocol::request::{FailureReason, Request};
 use flotilla_types::{Instant, LogIndex, NodeId, Term};
 use join::Joins;
 use operator::OperatorRequests;

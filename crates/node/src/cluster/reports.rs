@@ -1,10 +1,10 @@
 //! The latest reports of all nodes. The voters of the control group get them, and its leader plans
 //! by them.
 
-use crate::control::{NodeHealth, Observed};
-use crate::protocol::message::DegradedReason;
-use crate::protocol::report::{GroupReport, Report};
 use crate::turn::Context;
+use flotilla_control::{NodeHealth, Observed};
+use flotilla_protocol::message::DegradedReason;
+use flotilla_protocol::report::{GroupReport, Report};
 use flotilla_types::{GroupId, Instant, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -6,9 +6,9 @@
 
 use super::reports::Reports;
 use crate::peers::SILENCE_MAX;
-use crate::protocol::message::PeerMessage;
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
+use flotilla_protocol::message::PeerMessage;
 use flotilla_types::{Instant, NodeId};
 use std::time::Duration;
 

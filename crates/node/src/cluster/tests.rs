@@ -1,12 +1,12 @@
 //! Reports, operator requests and copies of the control state. The tests play the other nodes.
 
 use super::*;
-use crate::control::{ControlCommand, ControlState, NodeState};
-use crate::fixtures::{add_nodes, at, context, members, report_of};
-use crate::protocol::admin::{AdminAction, AdminRequest, RemovalMode};
-use crate::protocol::report::GroupReport;
+use crate::fixtures::{add_nodes, at, context, members};
 use crate::turn::effect::{Effects, ReplyTo};
 use crate::turn::event::Ticket;
+use flotilla_control::{ControlCommand, ControlState, NodeState};
+use flotilla_protocol::admin::{AdminAction, AdminRequest, RemovalMode};
+use flotilla_protocol::report::GroupReport;
 use flotilla_types::{GroupId, Membership};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -97,7 +97,7 @@ impl TestCluster {
             damaged: Vec::new(),
             links: BTreeMap::new(),
             groups: led,
-            figures: crate::protocol::report::Figures::default(),
+            figures: flotilla_protocol::report::Figures::default(),
         };
         self.cluster.reports.add(NodeId(node), report, self.cx.now.instant);
     }
@@ -246,7 +246,7 @@ fn removals_are_decided_one_at_a_time() {
     }
     let hear_all = |test: &mut TestCluster| {
         let groups = test.cx.control.groups.iter().map(|(group, record)| {
-            let report = report_of(NodeId(1), Term(1), Membership::of_voters(members()));
+            let report = GroupReport::new(NodeId(1), Term(1), Membership::of_voters(members()));
             (*group, GroupReport { record_epoch: record.epoch, ..report })
         });
         let groups: BTreeMap<_, _> = groups.collect();

@@ -1,7 +1,7 @@
 //! Whether a continuous backup or a standby is late.
 
 use super::{Evidence, time_in_words};
-use crate::protocol::status::PointStatus;
+use flotilla_protocol::status::PointStatus;
 use std::time::Duration;
 
 pub(super) fn is_standby(evidence: &Evidence) -> bool {

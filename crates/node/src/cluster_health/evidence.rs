@@ -2,8 +2,8 @@
 //! nodes.
 
 use super::{JOIN_TIME, SUSPECT_TIME};
-use crate::protocol::message::DegradedReason;
-use crate::protocol::status::ArchivePoints;
+use flotilla_protocol::message::DegradedReason;
+use flotilla_protocol::status::ArchivePoints;
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaId, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

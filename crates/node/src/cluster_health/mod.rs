@@ -17,11 +17,11 @@ mod words;
 #[cfg(test)]
 mod tests;
 
-pub use crate::protocol::health::{Health, HealthLevel};
 pub use evidence::{Evidence, GroupEvidence, NodeEvidence};
+pub use flotilla_protocol::health::{Health, HealthLevel};
 pub(crate) use words::{names, time_in_words};
 
-use crate::protocol::message::DegradedReason;
+use flotilla_protocol::message::DegradedReason;
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaId};
 use problems::{
     advice_without_leader, broken_links, damage_problems, link_problem, node_problems,

@@ -4,7 +4,7 @@ use super::words::{NAMES_MAX, names, shards_in_words, time_in_words};
 use super::{
     Evidence, HealthLevel, JOIN_TIME, NodeEvidence, SUSPECT_TIME, ShardHealth, TRANSITION_TIME,
 };
-use crate::protocol::message::DegradedReason;
+use flotilla_protocol::message::DegradedReason;
 use flotilla_types::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 

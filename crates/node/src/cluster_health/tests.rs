@@ -2,8 +2,8 @@
 //! way.
 
 use super::*;
-use crate::protocol::message::DegradedReason;
-use crate::protocol::status::PointStatus;
+use flotilla_protocol::message::DegradedReason;
+use flotilla_protocol::status::PointStatus;
 use flotilla_types::{Member, ShardId, Timestamp};
 use proptest::prelude::*;
 use std::collections::BTreeSet;

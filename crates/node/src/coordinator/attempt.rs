@@ -7,11 +7,11 @@ use super::client::Client;
 use super::decision::{Answer, decide};
 use super::key_queue::QueuePosition;
 use super::send;
-use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::{
+use crate::turn::{Context, Turn};
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::transaction::{
     Decision, Prepare, ShardReply, ShardWrite, TransactionId, Vote,
 };
-use crate::turn::{Context, Turn};
 use flotilla_types::{Feature, GroupId, Instant, Outcome, TransactionResult, planted_bug};
 use std::collections::BTreeMap;
 use std::sync::Arc;

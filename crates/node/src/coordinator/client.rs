@@ -2,11 +2,11 @@
 
 use super::space::Grant;
 use crate::memory::MemoryBudget;
-use crate::protocol::call::Privileges;
-use crate::protocol::request::{Failure, FailureReason, Reply};
-use crate::protocol::transaction::{Part, ShardReply};
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
+use flotilla_protocol::call::Privileges;
+use flotilla_protocol::request::{Failure, FailureReason, Reply};
+use flotilla_protocol::transaction::{Part, ShardReply};
 use flotilla_types::{
     ByteSize, GroupId, Instant, Operation, OperationResult, Outcome, Transaction, TransactionResult,
 };

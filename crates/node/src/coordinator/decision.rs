@@ -1,7 +1,7 @@
 //! The outcome of a transaction follows from the answers of its participants. So every node reaches
 //! the same one, without a clock.
 
-use crate::protocol::transaction::Decision;
+use flotilla_protocol::transaction::Decision;
 
 /// What a participant has answered, however long ago.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

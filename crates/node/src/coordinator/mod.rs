@@ -17,13 +17,13 @@ mod space;
 mod tests;
 
 use crate::memory::MemoryBudget;
-use crate::protocol::call::Privileges;
-use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::{Part, ShardReply, ShardWrite, TransactionId};
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
 use attempt::{Attempt, RESOLVE_TIMEOUT};
 use client::Client;
+use flotilla_protocol::call::Privileges;
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::transaction::{Part, ShardReply, ShardWrite, TransactionId};
 use flotilla_types::{Feature, GroupId, Instant, Transaction, planted_bug};
 use key_queue::{KeyQueue, QueuePosition};
 use read::{Progress, Read};

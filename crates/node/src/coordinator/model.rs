@@ -4,7 +4,7 @@
 //! Any node may decide at any time, from any answers that the shards have ever given.
 
 use super::decision::{Answer, decide};
-use crate::protocol::transaction::Decision;
+use flotilla_protocol::transaction::Decision;
 use flotilla_types::PlantedFault;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,9 +3,9 @@
 
 use super::client::Client;
 use super::send;
-use crate::protocol::request::{Reply, Request};
-use crate::protocol::transaction::{ShardRead, ShardReply, Vote};
 use crate::turn::Turn;
+use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::transaction::{ShardRead, ShardReply, Vote};
 use std::sync::Arc;
 
 /// If the keys change in each round, the transaction locks them.

@@ -121,11 +121,11 @@ impl Grant {
 mod tests {
     use super::*;
     use crate::fixtures::{at, context};
-    use crate::protocol::request::{Failure, FailureReason};
     use crate::turn::Turn;
     use crate::turn::effect::{ReplyTo, Waiter};
     use crate::turn::event::Ticket;
     use bytes::Bytes;
+    use flotilla_protocol::request::{Failure, FailureReason};
     use flotilla_types::{Key, Operation, Tag, Transaction, Version};
 
     fn reader_of(gets: usize, bytes: usize, memory: &MemoryBudget) -> Result<Client, Failure> {

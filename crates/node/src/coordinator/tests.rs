@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::fixtures::{at, context};
-use crate::protocol::keyspace::SlotMap;
-use crate::protocol::transaction::Vote;
 use crate::turn::event::Ticket;
+use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::transaction::Vote;
 use flotilla_types::{Key, Mutation, Operation, Outcome};
 
 const ABSENT: ShardReply = ShardReply::Absent { floor: 1 };

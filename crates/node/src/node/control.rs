@@ -1,10 +1,11 @@
 //! Adopts a later control state, and notifies the parts and the nodes that depend on it.
 
-use super::{Node, REMOVED};
-use crate::control::{ControlChange, ControlState};
+use super::Node;
 use crate::turn::effect::PeerList;
 use crate::turn::{ControlApplied, FollowUp};
 use bytes::Bytes;
+use flotilla_control::{ControlChange, ControlState};
+use flotilla_protocol::admin::REMOVED;
 use flotilla_types::{GroupId, NodeId, planted_bug};
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Delivers the work that the parts of the node have for each other.
 
 use super::Node;
-use crate::protocol::request::Request;
 use crate::turn::FollowUp;
+use flotilla_protocol::request::Request;
 use flotilla_types::planted_bug;
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Notifies the parts of the node when a link to another node goes up or down.
 
 use super::Node;
-use crate::protocol::message::PeerMessage;
 use crate::turn::effect::Notice;
+use flotilla_protocol::message::PeerMessage;
 use flotilla_types::{Feature, NodeId};
 
 impl Node {

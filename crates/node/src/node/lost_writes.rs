@@ -5,8 +5,8 @@
 //! peer has done so, the replicas here do not work with it.
 
 use super::Node;
-use crate::protocol::message::{LogEnds, LogPosition, PeerMessage};
 use crate::turn::Context;
+use flotilla_protocol::message::{LogEnds, LogPosition, PeerMessage};
 use flotilla_storage::log::{LogEnd, Recovered, Tail};
 use flotilla_types::{Feature, NodeId, planted_bug};
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,10 +2,10 @@
 
 use super::Node;
 use crate::cluster::recovery;
-use crate::protocol::message::{PeerMessage, ScanForward};
 use crate::time::clock::Relayed;
 use crate::turn::ScanPartRequest;
 use crate::turn::effect::QuestionJob;
+use flotilla_protocol::message::{PeerMessage, ScanForward};
 use flotilla_types::NodeId;
 use std::time::Duration;
 

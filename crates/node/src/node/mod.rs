@@ -22,13 +22,8 @@ use crate::boot::Identity;
 use crate::boot::check::StartError;
 use crate::cluster::Cluster;
 use crate::config::NodeConfig;
-use crate::control::ControlState;
 use crate::coordinator::Coordinator;
 use crate::peers::Peers;
-use crate::protocol::keyspace::SlotMap;
-use crate::protocol::message::PeerMessage;
-use crate::protocol::report::Figures;
-use crate::protocol::stats::NodeStats;
 use crate::router::Router;
 use crate::shards::Shards;
 use crate::shards::group_view::GroupView;
@@ -36,6 +31,12 @@ use crate::store_worker::{LocalRows, RowSource, StoredStates};
 use crate::turn::effect::{Effects, ReplyTo, Waiter};
 use crate::turn::event::{Event, Now};
 use crate::turn::{Context, FollowUp, Turn};
+use flotilla_control::ControlState;
+use flotilla_protocol::admin::REMOVED;
+use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::report::Figures;
+use flotilla_protocol::stats::NodeStats;
 use flotilla_storage::log::Recovered;
 use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey, Rng, ShardId, Slots, Term, Timestamp};
 use lost_writes::KnownEnds;
@@ -55,9 +56,6 @@ const IDLE_AFTER: Duration = Duration::from_secs(2);
 
 /// The time between two batches of answers to watches.
 const WATCH_PAUSE: Duration = Duration::from_micros(100);
-
-/// The process of a removed node ends with this message.
-pub const REMOVED: &str = "this node was removed from the cluster: delete its data directory";
 
 pub struct Node {
     cx: Context,

@@ -2,12 +2,12 @@
 
 use super::Node;
 use crate::cluster::recovery::RecoverRequest;
-use crate::protocol::admin::{AdminAction, AdminRequest};
-use crate::protocol::call::Privileges;
-use crate::protocol::message::PeerMessage;
-use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::ShardWrite;
 use crate::turn::effect::{ReplyTo, Waiter};
+use flotilla_protocol::admin::{AdminAction, AdminRequest};
+use flotilla_protocol::call::Privileges;
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::transaction::ShardWrite;
 use flotilla_types::{Feature, Instant, Slot, Transaction};
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,19 +1,18 @@
 //! Work that several parts share.
 
 use super::*;
-use crate::control::JoinToken;
 use crate::fixtures::{SHARD, START, add_nodes, at, control, members};
-use crate::protocol::access::TokenHash;
-use crate::protocol::admin::{AdminAction, AdminRequest};
-use crate::protocol::message::{DegradedReason, Forward};
-use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::scan::{PageFill, ScanRequest};
-use crate::protocol::transaction::ShardRead;
-use crate::state_machine::{GENESIS_START, ReplicaState};
 use crate::store_worker::{StoreWorker, run_read};
-use crate::turn::FollowUp;
-use crate::turn::LocalRequest;
 use crate::turn::event::Ticket;
+use crate::turn::{FollowUp, LocalRequest};
+use flotilla_control::JoinToken;
+use flotilla_protocol::access::TokenHash;
+use flotilla_protocol::admin::{AdminAction, AdminRequest};
+use flotilla_protocol::message::{DegradedReason, Forward};
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::scan::{PageFill, ScanRequest};
+use flotilla_protocol::transaction::ShardRead;
+use flotilla_state_machine::{GENESIS_START, ReplicaState};
 use flotilla_storage::log::{LogRecord, RecoveredReplica};
 use flotilla_storage::store::SimulatedStore;
 use flotilla_types::{
@@ -285,7 +284,7 @@ fn removed_node_gets_no_requests() {
     node.handle(Event::LinkUp { peer: NodeId(2) }, at(0));
     node.handle(Event::LinkUp { peer: NodeId(3) }, at(0));
     control.nodes.get_mut(&NodeId(2)).expect("just added").state =
-        crate::control::NodeState::Removed;
+        flotilla_control::NodeState::Removed;
     control.epoch += 1;
     node.adopt_control(control.clone());
     // This event waited while the node was removed.

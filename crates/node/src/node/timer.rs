@@ -2,10 +2,10 @@
 
 use super::{Node, TICK};
 use crate::peers::{Partners, Signs};
-use crate::protocol::message::PeerMessage;
-use crate::protocol::report::Report;
-use crate::protocol::request::Reply;
 use crate::turn::effect::StoreJob;
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::report::Report;
+use flotilla_protocol::request::Reply;
 use std::time::Duration;
 
 /// How often the node compares its groups with the control state.

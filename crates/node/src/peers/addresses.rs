@@ -1,10 +1,10 @@
 //! The addresses of members, including those that the control group does not know yet.
 
 use super::Peers;
-use crate::control::{ControlState, NodeState};
-use crate::protocol::message::PeerMessage;
-use crate::protocol::request::NodeProfile;
 use crate::turn::effect::{Effects, PeerAddress, PeerList};
+use flotilla_control::{ControlState, NodeState};
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::request::NodeProfile;
 use flotilla_types::NodeId;
 
 impl Peers {

@@ -13,10 +13,10 @@
 //! agree on whether they are partners.
 
 use super::{Peers, SILENCE_MAX};
-use crate::control::ControlState;
-use crate::protocol::message::PeerMessage;
 use crate::turn::effect::Effects;
 use crate::turn::event::Now;
+use flotilla_control::ControlState;
+use flotilla_protocol::message::PeerMessage;
 use flotilla_types::{Feature, Instant, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -7,9 +7,9 @@
 //! leaderships to it.
 
 use super::Peers;
-use crate::protocol::message::{DegradedReason, PeerMessage};
 use crate::turn::effect::{Effects, Notice};
 use crate::turn::event::Now;
+use flotilla_protocol::message::{DegradedReason, PeerMessage};
 use flotilla_types::{Instant, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -9,12 +9,12 @@ mod heartbeats;
 mod leader_eligibility;
 mod reachability;
 
-use crate::control::{ControlState, NodeState};
-use crate::protocol::message::PeerMessage;
 use crate::time::NodeTime;
 use crate::time::monotonic::PeerClock;
 use crate::turn::effect::Effects;
 use duplicates::Duplicates;
+use flotilla_control::{ControlState, NodeState};
+use flotilla_protocol::message::PeerMessage;
 use flotilla_types::{Instant, NodeId};
 use heartbeats::Heartbeats;
 pub(crate) use heartbeats::Partners;

@@ -5,8 +5,8 @@
 
 use super::Peers;
 use crate::cluster_health::{JOIN_TIME, time_in_words};
-use crate::control::ControlState;
 use crate::turn::effect::{Effects, Notice};
+use flotilla_control::ControlState;
 use flotilla_types::{Instant, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

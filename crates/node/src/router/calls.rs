@@ -3,11 +3,11 @@
 
 use super::recipients::{is_abandoned, is_cancelled};
 use super::{FORMER_LEADER_TIME, Local};
-use crate::protocol::call::{CallJob, Recipient, RoutedCall};
-use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
 use bytes::Bytes;
+use flotilla_protocol::call::{CallJob, Recipient, RoutedCall};
+use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_types::{Instant, Outcome};
 use std::collections::BTreeMap;
 

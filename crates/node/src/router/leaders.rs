@@ -1,8 +1,8 @@
 //! Finds the leader of a group, or a node that can relay requests to it.
 
 use super::{CutOff, Local, RELAY_PAUSE, Router};
-use crate::protocol::request::Request;
 use crate::turn::Context;
+use flotilla_protocol::request::Request;
 use flotilla_types::{GroupId, Instant, NodeId};
 use std::collections::BTreeSet;
 use std::ops::Bound;

@@ -1,6 +1,6 @@
 //! Merges the chunks of several nodes into a page.
 
-use crate::protocol::scan::{ScanChunk, ScanItem, ScanPage, ScanRequest};
+use flotilla_protocol::scan::{ScanChunk, ScanItem, ScanPage, ScanRequest};
 use flotilla_types::Key;
 
 /// Merges sorted chunks, which share no keys, into a page within the limits of `request`.
@@ -36,8 +36,8 @@ pub fn merge(chunks: Vec<ScanChunk>, request: &ScanRequest) -> ScanPage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::scan::PageFill;
     use bytes::Bytes;
+    use flotilla_protocol::scan::PageFill;
     use flotilla_types::{KeyRange, Tag, Version};
     use proptest::prelude::*;
     use std::collections::BTreeSet;

@@ -15,11 +15,11 @@ mod sessions;
 mod tests;
 mod unanswered;
 
-use crate::protocol::message::{Forward, PeerMessage};
-use crate::protocol::request::{Cause, Failure, FailureReason, Reply, Request};
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, LocalReplica, LocalRequest, Turn};
 use calls::Calls;
+use flotilla_protocol::message::{Forward, PeerMessage};
+use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
 use flotilla_types::{GroupId, Instant, NodeId, Outcome, Term};
 pub use merge::merge;
 use questions::Questions;

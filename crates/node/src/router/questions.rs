@@ -1,12 +1,12 @@
 //! Sends a question to all nodes, and collects their answers. It does not wait for a node that is
 //! unreachable.
 
-use crate::protocol::call::{Answers, Question};
-use crate::protocol::message::PeerMessage;
-use crate::protocol::request::Reply;
 use crate::turn::effect::{QuestionJob, Waiter};
 use crate::turn::{Context, Turn};
 use bytes::Bytes;
+use flotilla_protocol::call::{Answers, Question};
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::request::Reply;
 use flotilla_types::{Feature, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! Decides whether the client of a pop or a script has left. The items that such a call takes would
 //! reach no worker.
 
-use crate::protocol::call::Recipient;
 use crate::turn::Context;
+use flotilla_protocol::call::Recipient;
 use flotilla_types::planted_bug;
 use std::time::Duration;
 

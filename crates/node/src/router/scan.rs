@@ -12,11 +12,11 @@
 //! has at most the requested bytes, or one item. The memory budget for replies lowers both limits.
 
 use super::{Local, Router, merge};
-use crate::protocol::message::{PeerMessage, ScanForward};
-use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, FollowUp, PartId, ScanPartRequest, Turn};
+use flotilla_protocol::message::{PeerMessage, ScanForward};
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
 use flotilla_types::{GroupId, Instant, NodeId, Slots};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::fixtures::{SHARD, at, context, members};
-use crate::protocol::keyspace::SlotMap;
-use crate::protocol::scan::{PageFill, ScanPart, ScanRequest};
-use crate::protocol::transaction::{Part, Prepare, ShardWrite, TransactionId};
 use crate::turn::effect::Effects;
 use crate::turn::event::Ticket;
 use crate::turn::{LocalReplica, ScanPartRequest};
+use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::scan::{PageFill, ScanPart, ScanRequest};
+use flotilla_protocol::transaction::{Part, Prepare, ShardWrite, TransactionId};
 use flotilla_types::{Key, KeyRange, Mutation, Operation, Term, Transaction};
 
 struct TestRouter {

@@ -3,9 +3,9 @@
 
 use super::recipients::is_cancelled;
 use super::{FORMER_LEADER_TIME, Forwarded, Local, Parked, Router};
-use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::turn::effect::ReplyTo;
 use crate::turn::{Context, Turn};
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_types::{Feature, Instant, NodeId, planted_bug};
 use std::time::Duration;
 

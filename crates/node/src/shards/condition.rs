@@ -2,9 +2,9 @@
 
 use super::Shards;
 use super::requests::lag::confirmed_at;
-use crate::control::Inventory;
 use crate::shards::readiness::Readiness;
 use crate::turn::Context;
+use flotilla_control::Inventory;
 use flotilla_types::{GroupId, Instant};
 
 impl Shards {

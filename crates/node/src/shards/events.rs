@@ -1,8 +1,6 @@
 //! Passes messages of other nodes, and results of the threads, to the part that handles them.
 
 use super::Shards;
-use crate::protocol::message::{LeaderCommits, PeerMessage, StandingQuestion};
-use crate::protocol::request::Reply;
 use crate::shards::budget::purge;
 use crate::shards::repair::scrub::{ScrubAnswer, StepResult};
 use crate::shards::repair::{divergence, scrub, unsure};
@@ -10,11 +8,13 @@ use crate::shards::requests::lag;
 use crate::shards::snapshot::receiver;
 use crate::shards::snapshot::receiver::Chunk;
 use crate::shards::snapshot::sender::ChunkAck;
-use crate::state_machine::Scanned;
 use crate::turn::effect::RangeJob;
 use crate::turn::event::StoreEvent;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{ReadConfirm, ReadConfirmed, Standing};
+use flotilla_protocol::message::{LeaderCommits, PeerMessage, StandingQuestion};
+use flotilla_protocol::request::Reply;
+use flotilla_state_machine::Scanned;
 use flotilla_types::{GroupId, LogIndex, NodeId, ReplicaId, ReplicaKey, Term};
 use std::collections::BTreeMap;
 

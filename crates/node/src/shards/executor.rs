@@ -3,11 +3,11 @@
 use super::Shards;
 use super::replica::Replica;
 use super::requests::lag;
-use crate::protocol::call::RoutedCall;
-use crate::protocol::request::Request;
 use crate::store_worker::LocalShard;
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
+use flotilla_protocol::call::RoutedCall;
+use flotilla_protocol::request::Request;
 use flotilla_types::{GroupId, ShardId, Slots};
 
 impl Replica {

@@ -1,7 +1,7 @@
 //! The state of one replica.
 
-use crate::protocol::ownership::Ownership;
 use flotilla_consensus::RaftRole;
+use flotilla_protocol::ownership::Ownership;
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{GroupId, LogIndex, Membership, ReplicaId, Term};
 

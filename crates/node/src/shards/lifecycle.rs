@@ -5,13 +5,13 @@
 use super::Shards;
 use super::replica::Replica;
 use crate::boot;
-use crate::control::PlacementStatus;
-use crate::protocol::message::PeerMessage;
-use crate::protocol::ownership::Ownership;
-use crate::state_machine::{GENESIS_START, ReplicaState};
 use crate::turn::effect::{Notice, StoreJob};
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{Group, GroupConfig, Restored};
+use flotilla_control::PlacementStatus;
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::ownership::Ownership;
+use flotilla_state_machine::{GENESIS_START, ReplicaState};
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaId, ReplicaKey, planted_bug};
 
 impl Shards {

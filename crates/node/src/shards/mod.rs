@@ -44,11 +44,11 @@ mod stats;
 mod tests;
 mod watch;
 
-use crate::control::ControlCommand;
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, ScanPartRequest, Turn};
 use budget::Usage;
 use bytes::Bytes;
+use flotilla_control::ControlCommand;
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{Feature, GroupId, Instant, LogIndex, Rng, Term};
 use leadership::hand_over::HandOvers;

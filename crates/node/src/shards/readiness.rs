@@ -7,9 +7,9 @@
 use super::replica::Replica;
 use super::requests::lag::current_at;
 use crate::cluster_health::JOIN_TIME;
-use crate::control::{GroupRecord, NodeState};
 use crate::shards::replica::table::Replicas;
 use crate::turn::Context;
+use flotilla_control::{GroupRecord, NodeState};
 use flotilla_types::{GroupId, Instant, Member, Role};
 
 #[derive(Clone, Copy, Debug)]

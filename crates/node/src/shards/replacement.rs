@@ -4,13 +4,13 @@
 //! [`Shards`].
 
 use super::Shards;
-use crate::protocol::message::PeerMessage;
 use crate::shards::repair::damage::Remains;
 use crate::shards::repair::divergence::Diverged;
 use crate::shards::repair::recovery::Succession;
-use crate::state_machine::{NextControlState, ReplicaState, StopReason};
 use crate::turn::effect::{Notice, StoreJob};
 use crate::turn::{Context, ControlApplied, ControlRecovery, FollowUp, Turn};
+use flotilla_protocol::message::PeerMessage;
+use flotilla_state_machine::{NextControlState, ReplicaState, StopReason};
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{GroupId, LogIndex, ReplicaId, ReplicaKey};
 use std::sync::Arc;

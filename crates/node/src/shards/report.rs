@@ -2,12 +2,12 @@
 
 use super::Shards;
 use super::replica::Replica;
-use crate::control::Resharding;
 use crate::peers::SILENCE_MAX;
-use crate::protocol::report::{Figures, GroupReport, HotKey, Report, ScrubReport};
 use crate::shards::group_view::GroupView;
 use crate::shards::leadership::membership;
 use crate::turn::Context;
+use flotilla_control::Resharding;
+use flotilla_protocol::report::{Figures, GroupReport, HotKey, Report, ScrubReport};
 use flotilla_types::{Feature, GroupId, NodeId, ReplicaId, ReplicaKey, Term};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,9 @@
 //! Measures the replicas on this node, for reports and metrics.
 
 use super::Shards;
-use crate::protocol::stats::NodeStats;
 use crate::shards::budget::waiting;
 use crate::turn::Context;
+use flotilla_protocol::stats::NodeStats;
 use flotilla_types::Timestamp;
 
 impl Shards {

@@ -1,8 +1,8 @@
 //! Returns the entries that an apply job did not reach to the queue of jobs. They go as far back as
 //! possible, so that the backlog of one shard does not delay the others.
 
-use crate::state_machine::GroupApply;
 use crate::turn::effect::StoreJob;
+use flotilla_state_machine::GroupApply;
 use flotilla_types::GroupId;
 use std::collections::VecDeque;
 

@@ -1,7 +1,7 @@
 //! Local rows for threads that must not wait for the disk.
 
 use super::{LocalShard, RowLookup, RowSource};
-use crate::state_machine::read::key::{Found, find_cached};
+use flotilla_state_machine::read::key::{Found, find_cached};
 use flotilla_storage::store::StateStore;
 use flotilla_types::Key;
 

@@ -1,8 +1,8 @@
 //! Makes applied rows durable, beside later jobs.
 
 use super::{StoreWorker, failed};
-use crate::state_machine::ApplyError;
 use crate::turn::event::StoreEvent;
+use flotilla_state_machine::ApplyError;
 use flotilla_storage::store::{Persist, StateStore, StoreError};
 use flotilla_types::{LogIndex, ReplicaKey};
 use std::collections::BTreeMap;

@@ -3,8 +3,8 @@
 //! The rows may be stale, or locked by a transaction. So a reader must check their versions before
 //! it shows a result.
 
-use crate::state_machine::read::key::{self, Found};
 use bytes::Bytes;
+use flotilla_state_machine::read::key::{self, Found};
 use flotilla_storage::store::StateStore;
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{Key, KeyHead, LocalRow, Slots, Stored, Timestamp, Version};

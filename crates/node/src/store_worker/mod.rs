@@ -15,13 +15,13 @@ pub use checkpoint::Checkpoint;
 pub use local_rows::{LocalRows, LocalShard, RowLookup, RowSource};
 pub use reads::{ReadAttempt, run_range, run_read};
 
-use crate::protocol::request::{Failure, FailureReason, Reply};
-use crate::state_machine::{
+use crate::turn::effect::StoreJob;
+use crate::turn::event::StoreEvent;
+use flotilla_protocol::request::{Failure, FailureReason, Reply};
+use flotilla_state_machine::{
     Applier, ApplyError, InstallError, PageStart, Prefetcher, ReplicaState, SharedView,
     StateMachineFaults,
 };
-use crate::turn::effect::StoreJob;
-use crate::turn::event::StoreEvent;
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::{PlantedFault, ReplicaKey};
 use std::collections::{BTreeMap, VecDeque};

@@ -1,13 +1,13 @@
 //! Runs gets, scans and reads of pages. They do not need the apply thread.
 
-use super::{REPLACED, describe};
-use crate::protocol::get_batch::VALUE_BYTES_MAX;
-use crate::protocol::request::{Failure, FailureReason, Reply};
-use crate::state_machine::read::key;
-use crate::state_machine::read::key::Found;
-use crate::state_machine::run_scan;
+use super::{REPLACED, describe, view_reads};
 use crate::turn::effect::{RangeJob, ReadJob};
 use crate::turn::event::{Event, StoreEvent};
+use flotilla_protocol::get_batch::VALUE_BYTES_MAX;
+use flotilla_protocol::request::{Failure, FailureReason, Reply};
+use flotilla_state_machine::read::key;
+use flotilla_state_machine::read::key::Found;
+use flotilla_state_machine::run_scan;
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{Instant, Key, OperationResult, SMALL_BYTES_MAX};
 
@@ -18,7 +18,7 @@ pub fn run_range(job: RangeJob) -> Vec<Event> {
             return vec![Event::Scanned { part: job.part, scanned: run_scan(&job) }];
         }
         RangeJob::View(read) => {
-            let (event, damage) = read.run();
+            let (event, damage) = view_reads::run(read);
             return [event].into_iter().chain(damage).map(Event::Store).collect();
         }
         RangeJob::Page(to, read) => (to, read.replica, read.run()),

@@ -2,14 +2,14 @@
 
 use super::{ReadAttempt, StoreWorker, run_read};
 use crate::fixtures::SHARD;
-use crate::protocol::migration::{MigrationStep, Page, PageEnd};
-use crate::protocol::request::Reply;
-use crate::protocol::transaction::{Part, Prepare, ShardRead, ShardWrite, TransactionId};
-use crate::protocol::watch::{ChangeKind, KeyChange};
-use crate::state_machine::{GroupApply, Lookahead, MutationBatch, Prefetcher, ReplicaState};
 use crate::turn::effect::{ReadJob, ReplyTo, StoreJob};
 use crate::turn::event::{StoreEvent, Ticket};
 use bytes::Bytes;
+use flotilla_protocol::migration::{MigrationStep, Page, PageEnd};
+use flotilla_protocol::request::Reply;
+use flotilla_protocol::transaction::{Part, Prepare, ShardRead, ShardWrite, TransactionId};
+use flotilla_protocol::watch::{ChangeKind, KeyChange};
+use flotilla_state_machine::{GroupApply, Lookahead, MutationBatch, Prefetcher, ReplicaState};
 use flotilla_storage::store::layout::{self, RowKind, RowPrefix};
 use flotilla_storage::store::{RecentStore, SimulatedStore, StateStore, StoreError, WriteBatch};
 use flotilla_types::{
@@ -168,7 +168,8 @@ fn step_of_a_snapshot_reads_its_view_after_later_jobs() {
     };
     worker.run(apply(2, &[put("b", 3, 9_000)], &[]));
     worker.run(StoreJob::CloseSnapshot { transfer: 1 });
-    let (StoreEvent::SnapshotChunk { chunk: Some(chunk), .. }, None) = step.run() else {
+    let (StoreEvent::SnapshotChunk { chunk: Some(chunk), .. }, None) = super::view_reads::run(step)
+    else {
         panic!("the view is intact")
     };
     assert!(chunk.bytes.ends_with(&[2; 9_000]));

@@ -4,8 +4,8 @@
 //! do not wait for the disk. The node requests the next step only after the result of the last.
 
 use super::{StoreWorker, failed};
-use crate::state_machine::{SnapshotRead, SnapshotReader, ViewRead};
 use crate::turn::event::StoreEvent;
+use flotilla_state_machine::{SnapshotRead, SnapshotReader, ViewRead};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::{GroupId, LogIndex, ReplicaKey};
 use std::sync::{Arc, Mutex};
@@ -63,17 +63,15 @@ impl<S: StateStore> StoreWorker<S> {
     }
 }
 
-impl ViewRead {
-    pub(super) fn run(self) -> Outcome {
-        match self {
-            ViewRead::Snapshot { transfer, replica, read } => {
-                outcome_of_chunk(transfer, replica, read())
-            }
-            ViewRead::Scrub { replica, index, read } => match read() {
-                Ok(step) => (StoreEvent::Scrubbed { replica, index, step }, None),
-                Err(error) => (failed(&error.into()), None),
-            },
+pub(super) fn run(read: ViewRead) -> Outcome {
+    match read {
+        ViewRead::Snapshot { transfer, replica, read } => {
+            outcome_of_chunk(transfer, replica, read())
         }
+        ViewRead::Scrub { replica, index, read } => match read() {
+            Ok(step) => (StoreEvent::Scrubbed { replica, index, step }, None),
+            Err(error) => (failed(&error.into()), None),
+        },
     }
 }
 

@@ -13,8 +13,8 @@
 //! back only after two seconds, and a large one if a majority shows it for five seconds.
 
 use super::wall_clocks::WallClocks;
-use crate::protocol::message::ClockSummary;
 use crate::turn::event::Now;
+use flotilla_protocol::message::ClockSummary;
 use flotilla_types::{Instant, NodeId, Timestamp};
 use std::time::Duration;
 

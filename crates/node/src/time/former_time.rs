@@ -4,9 +4,9 @@
 //! all that a mistake would harm: tokens would become valid again, and keys would expire early.
 
 use super::clock::{FALL_BACK_MS_MAX, continued};
-use crate::control::ControlState;
-use crate::protocol::access::TokenHash;
 use crate::turn::event::Now;
+use flotilla_control::ControlState;
+use flotilla_protocol::access::TokenHash;
 use flotilla_types::{Instant, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 

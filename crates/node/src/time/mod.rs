@@ -15,11 +15,11 @@ pub(crate) mod monotonic;
 mod wall_clocks;
 
 use crate::config::NodeConfig;
-use crate::control::{ControlState, NodeState};
-use crate::protocol::access::TokenHash;
-use crate::protocol::message::ClockSummary;
 use crate::turn::event::Now;
 use clock::{Clock, FALL_BACK_MS_MAX, Needed, Relayed};
+use flotilla_control::{ControlState, NodeState};
+use flotilla_protocol::access::TokenHash;
+use flotilla_protocol::message::ClockSummary;
 use flotilla_types::{Instant, NodeId, Timestamp, planted_bug};
 use former_time::{SteadyTime, TokenTimes};
 

@@ -6,7 +6,7 @@ use std::ops::Range;
 /// The monotonic clocks of two nodes differ in speed by less than one part in this many.
 const CLOCK_DRIFT_MAX: u32 = 8;
 
-/// What a peer's last answer to [`crate::protocol::message::LeaderCommits`] says about its
+/// What a peer's last answer to [`flotilla_protocol::message::LeaderCommits`] says about its
 /// monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PeerClock {

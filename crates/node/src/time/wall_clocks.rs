@@ -3,8 +3,8 @@
 //! Each is assumed to run like this node's monotonic clock until the next one arrives. So their
 //! order changes only with a message, and reading the time needs no sorting.
 
-use crate::protocol::message::ClockSummary;
 use crate::turn::event::Now;
+use flotilla_protocol::message::ClockSummary;
 use flotilla_types::{Instant, NodeId, Timestamp};
 use std::collections::BTreeMap;
 use std::time::Duration;

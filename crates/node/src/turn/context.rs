@@ -1,11 +1,11 @@
 //! The state that all parts of a node can read.
 
 use crate::config::NodeConfig;
-use crate::control::{ControlState, NodeState};
 use crate::peers::Peers;
-use crate::protocol::access::TokenHash;
-use crate::protocol::keyspace::SlotMap;
 use crate::turn::event::Now;
+use flotilla_control::{ControlState, NodeState};
+use flotilla_protocol::access::TokenHash;
+use flotilla_protocol::keyspace::SlotMap;
 use flotilla_types::{GroupId, Instant, Key, Membership, NodeId, PlantedFault, Term, Timestamp};
 use std::sync::Arc;
 

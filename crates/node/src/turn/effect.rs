@@ -1,14 +1,14 @@
 //! What a node requests in a turn, as values. The server or the simulation does it, and reports the
 //! results as events.
 
-use crate::protocol::call::{CallJob, Question};
-use crate::protocol::message::PeerMessage;
-use crate::protocol::request::{LinkSecurity, Reply};
-use crate::protocol::transaction::ShardRead;
-use crate::state_machine::{
+use bytes::Bytes;
+use flotilla_protocol::call::{CallJob, Question};
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::request::{LinkSecurity, Reply};
+use flotilla_protocol::transaction::ShardRead;
+use flotilla_state_machine::{
     GroupApply, PageJob, PageRead, RecoveryJob, ReplicaState, ScanJob, ViewRead,
 };
-use bytes::Bytes;
 use flotilla_storage::disk::Disk;
 use flotilla_storage::log::{LogBatch, LogError, RaftLog};
 use flotilla_storage::store::layout::RowPrefix;

@@ -1,11 +1,11 @@
 //! What can happen to a node, as values.
 
-use crate::protocol::message::PeerMessage;
-use crate::protocol::request::{Failure, Reply, Request};
-use crate::state_machine::{GroupApplied, SharedView, SnapshotRead, ViewRead};
 use crate::turn::effect::ReplyTo;
 pub use crate::turn::effect::Ticket;
 use bytes::Bytes;
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::request::{Failure, Reply, Request};
+use flotilla_state_machine::{GroupApplied, SharedView, SnapshotRead, ViewRead};
 use flotilla_storage::log::LogEnd;
 use flotilla_storage::store::CheckpointAdvice;
 use flotilla_storage::store::layout::RowPrefix;
@@ -65,9 +65,9 @@ pub enum Event {
     DiskPace { is_limit: bool },
     /// The result of a [`crate::turn::effect::StoreJob`].
     Store(StoreEvent),
-    /// The result of a [`crate::state_machine::ScanJob`].
-    Scanned { part: u64, scanned: crate::state_machine::Scanned },
-    /// The result of a [`crate::CallJob`].
+    /// The result of a [`flotilla_state_machine::ScanJob`].
+    Scanned { part: u64, scanned: flotilla_state_machine::Scanned },
+    /// The result of a [`flotilla_protocol::call::CallJob`].
     CallEnded { id: u64, reply: Result<Bytes, Failure> },
     /// The result of a [`crate::QuestionJob`].
     Answered { to: NodeId, number: u64, body: Bytes },
@@ -104,19 +104,19 @@ pub enum StoreEvent {
         replica: ReplicaKey,
         generation: u32,
         /// `None`: the snapshot was not complete.
-        state: Option<Box<crate::state_machine::ReplicaState>>,
+        state: Option<Box<flotilla_state_machine::ReplicaState>>,
     },
     /// The result of a [`crate::StoreJob::Recover`]. After an error, nothing was written.
     Recovered {
         replica: ReplicaKey,
-        state: Result<Box<crate::state_machine::ReplicaState>, String>,
+        state: Result<Box<flotilla_state_machine::ReplicaState>, String>,
     },
     /// The result of a [`crate::StoreJob::FindExpired`], or the damage that it found.
-    ExpiredFound { replica: ReplicaKey, found: Result<crate::state_machine::ExpiredKeys, String> },
+    ExpiredFound { replica: ReplicaKey, found: Result<flotilla_state_machine::ExpiredKeys, String> },
     /// The result of a [`crate::StoreJob::View`].
     Viewed { part: u64, shards: Vec<(ReplicaKey, RowPrefix)>, view: SharedView },
     /// The result of a [`crate::StoreJob::ReadPage`] whose rows are not read yet.
-    PageViewed { to: ReplyTo, read: Box<crate::state_machine::PageRead> },
+    PageViewed { to: ReplyTo, read: Box<flotilla_state_machine::PageRead> },
     /// The next step of a snapshot or a scrub, whose rows are not read yet.
     ViewReady(ViewRead),
     /// The reply to a [`crate::StoreJob::ReadPart`] or a [`crate::StoreJob::ReadPage`].
@@ -135,7 +135,7 @@ pub enum StoreEvent {
         replica: ReplicaKey,
         /// The index of the scrub's mark.
         index: LogIndex,
-        step: crate::state_machine::ScrubStep,
+        step: flotilla_state_machine::ScrubStep,
     },
     /// The store is damaged, or an I/O operation failed.
     Failed { detail: String, disk_full: bool },

@@ -1,10 +1,10 @@
 //! The work that one part of a node passes to another.
 
-use crate::control::{ControlAnswer, ControlChange, ControlCommand, ControlState};
-use crate::protocol::request::{Failure, Reply, Request};
-use crate::protocol::scan::{ScanPart, ScanRequest};
-use crate::protocol::transaction::TransactionId;
 use crate::turn::effect::Waiter;
+use flotilla_control::{ControlAnswer, ControlChange, ControlCommand, ControlState};
+use flotilla_protocol::request::{Failure, Reply, Request};
+use flotilla_protocol::scan::{ScanPart, ScanRequest};
+use flotilla_protocol::transaction::TransactionId;
 use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaKey, Slots, Term};
 use std::sync::Arc;
 

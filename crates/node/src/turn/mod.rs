@@ -13,10 +13,10 @@ pub(crate) use follow_up::{
     ControlApplied, ControlRecovery, FollowUp, LocalRequest, PartId, Proposer, ScanPartRequest,
 };
 
-use crate::protocol::message::PeerMessage;
-use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::stats::NodeStats;
 use crate::turn::effect::{Effects, Notice, ReplyTo, Waiter};
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::stats::NodeStats;
 use flotilla_types::{GroupId, NodeId};
 
 /// What the parts produce until the end of the turn.

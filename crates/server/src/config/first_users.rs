@@ -4,7 +4,7 @@ use super::file::read_secret;
 use super::{ConfigError, check_name};
 use bytes::Bytes;
 use flotilla_api::Token;
-use flotilla_node::control::User;
+use flotilla_control::User;
 use flotilla_protocol::access::{Rights, TokenHash};
 use std::collections::BTreeMap;
 

@@ -6,7 +6,7 @@
 
 use crate::host::data_dir::CONVERTED_FORMAT;
 use bytes::Bytes;
-use flotilla_node::control::{
+use flotilla_control::{
     ControlCommand, ControlState, GroupRecord, GroupRecovery, Layout, NodeRecord, NodeState,
     RecoveredGroup, Recovery, RowKey,
 };

@@ -2,10 +2,10 @@
 
 use super::control;
 use bytes::Bytes;
+use flotilla_control::ControlState;
 use flotilla_node::boot::Identity;
-use flotilla_node::control::ControlState;
-use flotilla_node::state_machine::apply::converted;
-use flotilla_node::state_machine::{GENESIS_START, Mutations, ReplicaState};
+use flotilla_state_machine::apply::converted;
+use flotilla_state_machine::{GENESIS_START, Mutations, ReplicaState};
 use flotilla_storage::disk::FileDisk;
 use flotilla_storage::log::{
     InstallPhase, LogBatch, LogError, LogRecord, RaftLog, Recovered, RecoveredReplica,

@@ -17,7 +17,7 @@ pub use store::ConvertedStore;
 use crate::host::data_dir::{CONVERTED_FORMAT, DataDir};
 use flotilla_node::boot::Identity;
 use flotilla_node::boot::check::compare;
-use flotilla_node::state_machine::maintenance::check::RowCheck;
+use flotilla_state_machine::maintenance::check::RowCheck;
 use flotilla_storage::disk::{Disk, FileDisk};
 use flotilla_storage::log::{ClosedLog, LogError, LogOptions, RaftLog, Recovered, read_release_01};
 use flotilla_storage::store::{

@@ -3,10 +3,10 @@
 
 use super::{ConvertError, control};
 use bytes::Bytes;
+use flotilla_control::{ControlState, RowKey};
 use flotilla_node::StoredStates;
-use flotilla_node::control::{ControlState, RowKey};
-use flotilla_node::state_machine::ReplicaState;
-use flotilla_node::state_machine::apply::converted;
+use flotilla_state_machine::ReplicaState;
+use flotilla_state_machine::apply::converted;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
 use flotilla_storage::store::{ClosedStore, StoreError};
 use flotilla_types::wire::{DecodeError, Reader};

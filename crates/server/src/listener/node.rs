@@ -6,12 +6,11 @@
 use super::access::Users;
 use bytes::Bytes;
 use flotilla_api::{Problem, Token};
+use flotilla_control::User;
 use flotilla_gateway::Gateway;
-use flotilla_node::Location;
-use flotilla_node::control::User;
 use flotilla_protocol::access::{Authority, TokenHash};
 use flotilla_protocol::request::{Failure, JoinRequest};
-use flotilla_protocol::status::Figures;
+use flotilla_protocol::status::{Figures, Location};
 use flotilla_types::{Key, NodeId};
 use futures_util::future::LocalBoxFuture;
 use std::collections::BTreeMap;

@@ -8,10 +8,11 @@ use super::shared_node::NodeCopy;
 use super::tickets::{ThreadNumber, Tickets};
 use crate::host::clock::Clock;
 use crate::metrics::Exposition;
-use flotilla_gateway::{Admission, RequestPermit};
-use flotilla_gateway::{Gateway, Pending, PendingReply, ReplySlots, UnreadReplies};
+use flotilla_control::ControlState;
+use flotilla_gateway::{
+    Admission, Gateway, Pending, PendingReply, ReplySlots, RequestPermit, UnreadReplies,
+};
 use flotilla_node::Node;
-use flotilla_node::control::ControlState;
 use flotilla_node::turn::event::{Event, Ticket};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::message::PeerMessage;

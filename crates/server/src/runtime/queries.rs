@@ -5,12 +5,11 @@
 //! the current turn has ended, so keep them off the path of gets and puts.
 
 use super::handle::NodeHandle;
-use flotilla_node::Location;
-use flotilla_node::control::ControlState;
+use flotilla_control::ControlState;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::Failure;
-use flotilla_protocol::status::ClusterStatus;
+use flotilla_protocol::status::{ClusterStatus, Location};
 use flotilla_types::{Key, NodeId, ShardId, Timestamp};
 use std::sync::Arc;
 

@@ -3,8 +3,8 @@
 //! Most requests need the epoch or the slots, and must not wait for a turn to end. So each thread
 //! keeps a [`NodeCopy`], and locks the node only when that is out of date.
 
+use flotilla_control::ControlState;
 use flotilla_node::Node;
-use flotilla_node::control::ControlState;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_types::{EventClasses, Instant, Timestamp};

@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 use flotilla_api::Token;
+use flotilla_control::User;
 use flotilla_gateway::{Gateway, Pending};
-use flotilla_node::Location;
-use flotilla_node::control::User;
 use flotilla_protocol::access::{Authority, Rights, TokenHash};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request};
 use flotilla_protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
-use flotilla_protocol::status::Figures;
+use flotilla_protocol::status::{Figures, Location};
 use flotilla_protocol::transaction::{Part, ShardRead, ShardReply, Vote};
 use flotilla_server::host::clock::Clock;
 use flotilla_server::listener::{Backend, Users};

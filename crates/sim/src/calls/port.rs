@@ -10,8 +10,9 @@ use bytes::Bytes;
 use flotilla_commands::{CallRequest, LocalRow, LocalStore, NoReplicas, Scripts};
 use flotilla_executor::{Host, Options, SlowResult, SlowRun};
 use flotilla_gateway::{Gateway, Pending};
-use flotilla_node::protocol::keyspace::SlotMap;
-use flotilla_node::{Failure, FailureReason, LocalRows, Node, Reply, Request, RowSource};
+use flotilla_node::{LocalRows, Node, RowSource};
+use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_types::{
     ClusterId, EventClasses, Feature, GroupId, Instant, Key, NodeId, PlantedFault, Purpose, Rng,
     ShardId, Slots, Stored, Timestamp, Transaction,

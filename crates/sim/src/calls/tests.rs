@@ -9,7 +9,7 @@ use crate::world::{Load, World};
 use flotilla_feed::Histories;
 use flotilla_gateway::ranges::{self, KeyPages, TimeLimit};
 use flotilla_gateway::{Admission, AdmissionLimits, Gateway, requests};
-use flotilla_node::protocol::admin::AdminAction;
+use flotilla_protocol::admin::AdminAction;
 use flotilla_types::{
     Change, Key, KeyRange, Mutation, MutationResult, Operation, Pools, Space, Transaction,
 };

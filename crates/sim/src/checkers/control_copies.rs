@@ -2,7 +2,7 @@
 //! control leader's. The check runs after each turn of each node.
 
 use super::Violation;
-use flotilla_node::control::ControlState;
+use flotilla_control::ControlState;
 use flotilla_types::{ClusterId, NodeId};
 use std::collections::BTreeMap;
 

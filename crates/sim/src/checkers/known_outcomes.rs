@@ -4,8 +4,8 @@
 use crate::coverage::Fault;
 use crate::machine::network::HostNumber;
 use crate::world::World;
-use flotilla_node::protocol::request::Cause;
-use flotilla_node::{Event, Reply, Request};
+use flotilla_node::Event;
+use flotilla_protocol::request::{Cause, Reply, Request};
 use flotilla_types::{Feature, GroupId, Instant, Outcome};
 
 pub(crate) const PROPERTY: &str = "known outcomes";

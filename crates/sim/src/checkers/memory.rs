@@ -3,7 +3,7 @@
 
 use super::Violation;
 use flotilla_node::MemoryBudget;
-use flotilla_node::protocol::stats::NodeStats;
+use flotilla_protocol::stats::NodeStats;
 
 pub const PROPERTY: &str = "memory";
 

@@ -9,9 +9,9 @@ use crate::checkers::Violation;
 use crate::checkers::serializability::{self, PROPERTY, Record, Seen, balance, item};
 use crate::clients::history::Moment;
 use bytes::Bytes;
-use flotilla_node::protocol::keyspace::shard_of;
-use flotilla_node::protocol::scan::{PageFill, ScanRequest};
-use flotilla_node::{Reply, Request};
+use flotilla_protocol::keyspace::shard_of;
+use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::scan::{PageFill, ScanRequest};
 use flotilla_types::{
     Check, Edit, Expected, Key, KeyRange, Mutation, MutationResult, Operation, OperationResult,
     Outcome, RequestId, Rng, Transaction, TransactionResult, Ttl, Version,

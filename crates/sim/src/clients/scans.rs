@@ -5,8 +5,8 @@
 
 use crate::clients::history::{Answer, Call, KeyNumber, Moment, Operation};
 use crate::clients::workload::Workload;
-use flotilla_node::Request;
-use flotilla_node::protocol::scan::{PageFill, ScanPage, ScanRequest};
+use flotilla_protocol::request::Request;
+use flotilla_protocol::scan::{PageFill, ScanPage, ScanRequest};
 use flotilla_types::{KeyRange, Rng};
 use std::collections::BTreeMap;
 
@@ -57,14 +57,13 @@ impl PendingScan {
         now: Moment,
     ) -> Result<Vec<Operation>, String> {
         let PendingScan { client, request, invoked } = self;
-        let in_order = |pair: &[flotilla_node::protocol::scan::ScanItem]| {
+        let in_order = |pair: &[flotilla_protocol::scan::ScanItem]| {
             if request.reverse { pair[0].key > pair[1].key } else { pair[0].key < pair[1].key }
         };
         if !page.items.windows(2).all(in_order) {
             return Err(format!("{request:?} returned keys out of order: {:?}", page.items));
         }
-        let bytes: usize =
-            page.items.iter().map(flotilla_node::protocol::scan::ScanItem::bytes).sum();
+        let bytes: usize = page.items.iter().map(flotilla_protocol::scan::ScanItem::bytes).sum();
         if page.items.len() > request.items_max as usize
             || (bytes > request.bytes_max as usize && page.items.len() > 1)
         {
@@ -124,7 +123,7 @@ mod tests {
     use super::*;
     use crate::clients::history::{Guard, ValueNumber};
     use crate::clients::workload::WorkloadConfig;
-    use flotilla_node::protocol::scan::ScanItem;
+    use flotilla_protocol::scan::ScanItem;
     use flotilla_types::{Tag, Version};
 
     #[test]

@@ -3,7 +3,7 @@
 
 use crate::clients::history::{Answer, Call, KeyNumber, Moment, Operation};
 use crate::clients::workload::Workload;
-use flotilla_node::{Reply, Request};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::Rng;
 
 /// One of so many requests is a stale read.

@@ -8,10 +8,10 @@ use crate::scenario::Family;
 use crate::verdict::views;
 use crate::world::{Load, SimEvent, Waiter, World};
 use bytes::Bytes;
-use flotilla_node::state_machine::read::key;
-use flotilla_node::{Event, Reply, Ticket};
-use flotilla_types::SLOT_COUNT;
-use flotilla_types::{Key, ReplicaKey};
+use flotilla_node::{Event, Ticket};
+use flotilla_protocol::request::Reply;
+use flotilla_state_machine::read::key;
+use flotilla_types::{Key, ReplicaKey, SLOT_COUNT};
 use std::time::Duration;
 
 pub(crate) const LOCKS: &str = "locks";

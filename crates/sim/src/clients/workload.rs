@@ -4,7 +4,7 @@
 
 use crate::clients::history::{Answer, Call, Guard, KeyNumber, ValueNumber};
 use bytes::Bytes;
-use flotilla_node::{Reply, Request};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{
     Change, Condition, Key, Match, Mutation, MutationResult, Outcome, RequestId, Rng, Ttl, Version,
 };

@@ -4,7 +4,8 @@
 use crate::machine::host::Process;
 use crate::machine::network::HostNumber;
 use crate::world::World;
-use flotilla_node::{Event, Node, PeerMessage};
+use flotilla_node::{Event, Node};
+use flotilla_protocol::message::PeerMessage;
 use flotilla_types::NodeId;
 use std::time::Duration;
 

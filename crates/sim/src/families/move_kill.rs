@@ -8,7 +8,8 @@ use crate::clients::history::Moment;
 use crate::machine::network::HostNumber;
 use crate::verdict;
 use crate::world::{SimEvent, World};
-use flotilla_node::{GroupView, PeerMessage, StoreEvent};
+use flotilla_node::{GroupView, StoreEvent};
+use flotilla_protocol::message::PeerMessage;
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{
     EntryKind, GroupId, MemberStep, MembershipChange, NodeId, ReplicaId, ReplicaKey,

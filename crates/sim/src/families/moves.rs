@@ -15,7 +15,7 @@ use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::verdict;
 use crate::world::{Load, World};
-use flotilla_node::protocol::admin::AdminAction;
+use flotilla_protocol::admin::AdminAction;
 use flotilla_types::{GroupId, NodeId, PlantedFault};
 use std::fmt::Write;
 use std::time::Duration;

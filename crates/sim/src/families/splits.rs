@@ -4,11 +4,11 @@
 use crate::coverage::Capability;
 use crate::verdict::{desired, views};
 use crate::world::{SimEvent, World};
-use flotilla_node::control::ControlState;
-use flotilla_node::protocol::admin::AdminAction;
-use flotilla_node::protocol::keyspace::SlotMap;
-use flotilla_node::protocol::migration::Phase;
-use flotilla_node::state_machine::GroupApplied;
+use flotilla_control::ControlState;
+use flotilla_protocol::admin::AdminAction;
+use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::migration::Phase;
+use flotilla_state_machine::GroupApplied;
 use flotilla_types::{GroupId, LogIndex, Membership, Slots};
 use std::collections::BTreeMap;
 use std::time::Duration;

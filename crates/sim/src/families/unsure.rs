@@ -9,7 +9,7 @@ use crate::machine::network::HostNumber;
 use crate::verdict;
 use crate::world::World;
 use flotilla_node::GroupView;
-use flotilla_node::protocol::admin::AdminAction;
+use flotilla_protocol::admin::AdminAction;
 use flotilla_types::GroupId;
 use std::collections::BTreeSet;
 use std::time::Duration;

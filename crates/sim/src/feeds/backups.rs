@@ -14,9 +14,9 @@ use crate::trace::Lines;
 use crate::world::{SimEvent, World};
 use flotilla_feed::{Backup, BackupFormat, Block, End, FeedError, Restore, Sequel, ShardCursor};
 use flotilla_gateway::Gateway;
-use flotilla_node::protocol::keyspace::shard_of;
-use flotilla_node::protocol::watch::Position;
-use flotilla_node::{Reply, Request};
+use flotilla_protocol::keyspace::shard_of;
+use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::watch::Position;
 use flotilla_types::{Key, KeyHead, Mutation, Pages, Purpose, Transaction};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -255,7 +255,7 @@ impl World {
 mod tests {
     use super::*;
     use flotilla_feed::BackupFormat;
-    use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
+    use flotilla_protocol::transaction::{ShardRead, ShardReply};
     use flotilla_types::{GroupId, Slots, Timestamp, Version};
 
     #[test]

@@ -5,9 +5,9 @@ use crate::clients::history::Moment;
 use crate::machine::threads::read_state;
 use crate::verdict::views;
 use crate::world::World;
-use flotilla_node::protocol::watch::{ChangeKind, KeyChange, Position};
-use flotilla_node::state_machine::GroupApplied;
-use flotilla_node::state_machine::read::key;
+use flotilla_protocol::watch::{ChangeKind, KeyChange, Position};
+use flotilla_state_machine::GroupApplied;
+use flotilla_state_machine::read::key;
 use flotilla_types::{Key, ReplicaKey, Slot, Slots, Timestamp};
 use std::collections::BTreeMap;
 

@@ -7,7 +7,7 @@ use crate::clients::bank;
 use crate::clients::history::KeyNumber;
 use crate::clients::workload::Workload;
 use flotilla_feed::{FeedError, ShardCursor, Watch, WatchEvent};
-use flotilla_node::protocol::watch::{Filter, KeyChange, Listed};
+use flotilla_protocol::watch::{Filter, KeyChange, Listed};
 use flotilla_types::Space;
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Incidents in a fleet: nodes join, leave and fail. After each incident, the fleet must converge.
 
 use super::{Fleet, FleetSize, STEP, spread_of};
-use flotilla_node::control::{ControlCommand, NodeState, PlanLimits};
+use flotilla_control::{ControlCommand, NodeState, PlanLimits};
 use flotilla_types::{GroupId, NodeId};
 use std::time::Duration;
 
@@ -303,7 +303,7 @@ impl Fleet {
     fn pick_nodes_apart(&mut self, count: u64) -> Vec<NodeId> {
         let mut apart: Vec<NodeId> = Vec::new();
         for node in self.pick_nodes(u64::MAX) {
-            let meets = |(group, record): (&GroupId, &flotilla_node::control::GroupRecord)| {
+            let meets = |(group, record): (&GroupId, &flotilla_control::GroupRecord)| {
                 let others = record.desired().filter(|member| apart.contains(&member.node)).count();
                 let limit = if *group == GroupId::CONTROL { 2 } else { 1 };
                 others >= limit && record.desired_on(node).is_some()

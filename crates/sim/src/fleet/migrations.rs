@@ -2,9 +2,9 @@
 
 use super::Fleet;
 use super::shard::Shard;
-use flotilla_node::control::Stage;
-use flotilla_node::protocol::migration::Migration;
-use flotilla_node::protocol::report::{GroupReport, Median, SlotReport};
+use flotilla_control::Stage;
+use flotilla_protocol::migration::Migration;
+use flotilla_protocol::report::{GroupReport, Median, SlotReport};
 use flotilla_types::{SLOT_COUNT, Slots};
 use std::time::Duration;
 

@@ -18,12 +18,12 @@ mod shard;
 #[cfg(test)]
 mod tests;
 
-use flotilla_node::control::{
+use flotilla_control::{
     ControlAnswer, ControlCommand, ControlState, GroupRecord, NodeHealth, NodeState, Observed,
     PlanCache, PlanLimits, Resharder, ShardRules, Step, next_step,
 };
-use flotilla_node::protocol::report::GroupReport;
-use flotilla_node::protocol::request::NodeProfile;
+use flotilla_protocol::report::GroupReport;
+use flotilla_protocol::request::NodeProfile;
 use flotilla_types::{
     ClusterId, GroupId, Instant, MemberStep, MembershipChange, NodeId, ReplicaId, Rng, Slots,
 };
@@ -427,7 +427,7 @@ impl Fleet {
             if nodes.len() != replicas || spread.len() < replicas.min(zones.len()) {
                 problems.push(format!("{group} should be on {nodes:?} in zones {spread:?}"));
             } else if record.going().next().is_some()
-                || !flotilla_node::control::reconcile::is_settled(record, &shard.membership)
+                || !flotilla_control::reconcile::is_settled(record, &shard.membership)
             {
                 problems
                     .push(format!("{group} should be {record:?} and is {:?}", shard.membership));

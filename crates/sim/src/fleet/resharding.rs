@@ -3,7 +3,7 @@
 
 use super::migrations::Weights;
 use super::{Fleet, STEP};
-use flotilla_node::control::{ControlCommand, Resharding, Rule, ShardRules};
+use flotilla_control::{ControlCommand, Resharding, Rule, ShardRules};
 use flotilla_types::{NodeId, SLOT_COUNT, Slots};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

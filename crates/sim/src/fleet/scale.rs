@@ -4,8 +4,8 @@
 use super::incidents::{Incident, IncidentResult};
 use super::shard::Shard;
 use super::{Fleet, FleetSize, control_replicas};
-use flotilla_node::control::{ControlAnswer, ControlCommand};
-use flotilla_node::placement::assign;
+use flotilla_control::placement::assign;
+use flotilla_control::{ControlAnswer, ControlCommand};
 use flotilla_types::GroupId;
 use std::collections::VecDeque;
 use std::time::Duration;

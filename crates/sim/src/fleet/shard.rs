@@ -1,8 +1,8 @@
 //! A model of a Raft group: its members, its leader and the replicas that have the data.
 
 use super::ModelNode;
-use flotilla_node::control::GroupRecord;
-use flotilla_node::protocol::report::GroupReport;
+use flotilla_control::GroupRecord;
+use flotilla_protocol::report::GroupReport;
 use flotilla_types::{Membership, MembershipChange, NodeId, ReplicaId, Rng, Slots, Term};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -8,12 +8,11 @@ use crate::scenario::Scenario;
 use crate::verdict;
 use crate::world::{SimEvent, World};
 use bytes::Bytes;
-use flotilla_node::state_machine::{Lookahead, Prefetcher, ReplicaState};
 use flotilla_node::store_worker::ReadAttempt;
 use flotilla_node::turn::effect::RangeJob;
-use flotilla_node::{
-    Event, PeerMessage, ReadJob, ReplyTo, StoreEvent, StoreJob, run_range, run_read,
-};
+use flotilla_node::{Event, ReadJob, ReplyTo, StoreEvent, StoreJob, run_range, run_read};
+use flotilla_protocol::message::PeerMessage;
+use flotilla_state_machine::{Lookahead, Prefetcher, ReplicaState};
 use flotilla_storage::log::LogRecord;
 use flotilla_storage::store::simulated::InjectedFault;
 use flotilla_storage::store::{StateStore, StoreError, layout};

@@ -6,8 +6,8 @@ use super::{GROUP, leader, request, seconds};
 use crate::scenario::{Latency, Scenario};
 use crate::verdict::views;
 use crate::world::World;
-use flotilla_node::protocol::admin::AdminAction;
-use flotilla_node::{Reply, Request};
+use flotilla_protocol::admin::AdminAction;
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{Key, Mutation, Slots};
 use std::time::Duration;
 

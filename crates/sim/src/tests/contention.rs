@@ -4,9 +4,9 @@ use super::driver::{Repeaters, increment_all, key_in, keys_in, quiet, send, star
 use super::{leader, seconds};
 use crate::scenario::Latency;
 use crate::world::World;
-use flotilla_node::protocol::admin::AdminAction;
-use flotilla_node::protocol::keyspace::even_range;
-use flotilla_node::{FailureReason, Reply, Request};
+use flotilla_protocol::admin::AdminAction;
+use flotilla_protocol::keyspace::even_range;
+use flotilla_protocol::request::{FailureReason, Reply, Request};
 use flotilla_types::{GroupId, Outcome};
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -6,9 +6,9 @@ use super::{leader, request, seconds};
 use crate::checkers::is_found;
 use crate::machine::network::HostNumber;
 use crate::world::{SimEvent, World};
-use flotilla_node::control::ControlState;
-use flotilla_node::protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus};
-use flotilla_node::{JoinRequest, Reply, Request};
+use flotilla_control::ControlState;
+use flotilla_protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus};
+use flotilla_protocol::request::{JoinRequest, Reply, Request};
 use flotilla_types::{GroupId, PlantedFault};
 use std::time::Duration;
 

@@ -6,8 +6,9 @@ use crate::machine::network::HostNumber;
 use crate::scenario::Scenario;
 use crate::trace::Lines;
 use crate::world::{Load, Waiter, World};
-use flotilla_node::protocol::keyspace::even_range;
-use flotilla_node::{Event, Reply, Request, Ticket};
+use flotilla_node::{Event, Ticket};
+use flotilla_protocol::keyspace::even_range;
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{Change, Key, Mutation, Operation, Slots, Transaction};
 use std::time::Duration;
 

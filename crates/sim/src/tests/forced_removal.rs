@@ -7,8 +7,9 @@ use crate::machine::host::FlippedRow;
 use crate::verdict;
 use crate::world::{SimEvent, World};
 use bytes::Bytes;
-use flotilla_node::protocol::admin::{AdminAction, AdminRequest, AdminStatus, RemovalMode};
-use flotilla_node::{Event, Reply, Request, StoreEvent};
+use flotilla_node::{Event, StoreEvent};
+use flotilla_protocol::admin::{AdminAction, AdminRequest, AdminStatus, RemovalMode};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{Key, Mutation, ReplicaKey};
 use std::time::Duration;
 

@@ -3,8 +3,8 @@
 use super::driver::{freeze_coordinator, quiet, run_for, start};
 use super::{request, seconds};
 use bytes::Bytes;
-use flotilla_node::protocol::admin::AdminAction;
-use flotilla_node::{Reply, Request};
+use flotilla_protocol::admin::AdminAction;
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::PlantedFault;
 
 const COORDINATOR: usize = 3;

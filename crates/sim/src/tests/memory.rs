@@ -6,8 +6,8 @@ use super::{GROUP, leader, seconds};
 use crate::verdict::views;
 use crate::world::World;
 use flotilla_node::memory::MemorySettings;
-use flotilla_node::protocol::stats::NodeStats;
-use flotilla_node::{Reply, Request};
+use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::stats::NodeStats;
 use flotilla_types::{Mutation, Outcome, Slots};
 
 const BUDGET_BYTES: usize = 1 << 20;

@@ -32,7 +32,8 @@ use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::verdict;
 use crate::world::World;
-use flotilla_node::{Event, Reply, Request, Ticket};
+use flotilla_node::{Event, Ticket};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{GroupId, PlantedFault};
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use crate::clients::history::Moment;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::world::World;
-use flotilla_node::{FailureReason, Reply, Request};
+use flotilla_protocol::request::{FailureReason, Reply, Request};
 use flotilla_storage::store::layout::{self, RowKind};
 use flotilla_types::{Key, Mutation, PlantedFault};
 use std::time::Duration;

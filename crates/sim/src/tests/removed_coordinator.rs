@@ -3,8 +3,8 @@
 use super::driver::{freeze_coordinator, quiet, run_for, start};
 use super::{leader, request, seconds};
 use crate::verdict::{desired, views};
-use flotilla_node::protocol::admin::{AdminAction, AdminRequest, RemovalMode};
-use flotilla_node::{Reply, Request};
+use flotilla_protocol::admin::{AdminAction, AdminRequest, RemovalMode};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{GroupId, Outcome};
 
 const COORDINATOR: usize = 3;

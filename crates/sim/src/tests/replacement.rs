@@ -3,7 +3,7 @@
 use super::driver::{quiet, start};
 use super::{request, seconds};
 use crate::world::{SimEvent, World};
-use flotilla_node::{Reply, Request};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{Key, Mutation};
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use super::driver::{key_in, quiet, run_for, start};
 use super::{GROUP, leader, request, seconds};
-use flotilla_node::{Reply, Request};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{Change, Mutation, MutationResult, PlantedFault, Slots};
 
 /// The result of the second of two increments, which its node must settle.

@@ -6,8 +6,8 @@ use crate::scenario::{Family, Latency, Scenario};
 use crate::trace::Lines;
 use crate::verdict;
 use crate::world::World;
-use flotilla_node::protocol::admin::AdminAction;
-use flotilla_node::{Reply, Request};
+use flotilla_protocol::admin::AdminAction;
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{Key, Mutation};
 use std::time::Duration;
 

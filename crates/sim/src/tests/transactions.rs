@@ -5,8 +5,9 @@ use crate::scenario::{Family, Latency, Scenario};
 use crate::trace::Lines;
 use crate::verdict::views;
 use crate::world::{Load, World};
-use flotilla_node::protocol::keyspace::shard_of;
-use flotilla_node::{Event, FailureReason, NodeConfig, Reply, Request};
+use flotilla_node::{Event, NodeConfig};
+use flotilla_protocol::keyspace::shard_of;
+use flotilla_protocol::request::{FailureReason, Reply, Request};
 use flotilla_types::{
     Change, GroupId, Key, Mutation, Operation, OperationResult, Outcome, ShardId, Transaction, Ttl,
 };

@@ -9,10 +9,8 @@ use crate::scenario::Scenario;
 use crate::verdict;
 use crate::world::World;
 use bytes::Bytes;
-use flotilla_node::protocol::admin::{
-    AdminAction, AdminReply, AdminRequest, AdminStatus, RemovalMode,
-};
-use flotilla_node::{JoinRequest, Reply, Request};
+use flotilla_protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus, RemovalMode};
+use flotilla_protocol::request::{JoinRequest, Reply, Request};
 use flotilla_storage::store::{StateStore, layout};
 use flotilla_types::{GroupId, Key, Mutation, ReplicaId, ReplicaKey};
 use std::time::Duration;

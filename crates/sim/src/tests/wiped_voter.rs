@@ -6,7 +6,7 @@ use super::{GROUP, leader, request, seconds, three_voters};
 use crate::machine::network::HostNumber;
 use crate::world::SimEvent;
 use bytes::Bytes;
-use flotilla_node::{Reply, Request};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{Key, Mutation, MutationResult, NodeId, PlantedFault};
 use std::time::Duration;
 

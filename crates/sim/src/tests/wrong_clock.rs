@@ -9,7 +9,7 @@ use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::verdict;
 use crate::world::World;
-use flotilla_node::{Reply, Request};
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{Mutation, Slots, Ttl};
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use chrono::{DateTime, SecondsFormat};
 use flotilla_api::http::parse_duration;
 use flotilla_client::{Method, Request};
 use flotilla_feed::archive::Point;
-use flotilla_node::protocol::status::{ArchiveRole, LoadedPoint};
+use flotilla_protocol::status::{ArchiveRole, LoadedPoint};
 use flotilla_types::Timestamp;
 use serde_json::{Value, json};
 use std::time::Duration;

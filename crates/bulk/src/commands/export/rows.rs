@@ -10,7 +10,7 @@ use flotilla_client::{Client, Method, Request};
 use flotilla_commands::transfer::{Item, RowReader};
 use flotilla_commands::{Found, Source};
 use flotilla_feed::{BlockError, BlockReader};
-use flotilla_node::protocol::watch::KeyChange;
+use flotilla_protocol::watch::KeyChange;
 use flotilla_types::{Key, KeyHead, Pages, Stored};
 use std::cell::Cell;
 use std::io;

@@ -8,7 +8,7 @@ use anyhow::Context;
 use flotilla_client::{ClientError, Method, Request};
 use flotilla_feed::archive::{Archive, ArchiveError, ArchiveFile, FileName, Plan, Point};
 use flotilla_feed::{FileStep, Phase, Progress};
-use flotilla_node::protocol::status::{ClusterStatus, PointStatus};
+use flotilla_protocol::status::{ClusterStatus, PointStatus};
 use futures_util::TryStreamExt;
 use indicatif::ProgressBar;
 use serde_json::{Map, Value};

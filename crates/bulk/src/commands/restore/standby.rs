@@ -16,7 +16,7 @@ use anyhow::anyhow;
 use flotilla_client::Request;
 use flotilla_feed::archive::{ArchiveError, ArchiveFile, Point};
 use flotilla_feed::{Phase, Progress, Sequel};
-use flotilla_node::protocol::status::{ArchiveRole, LoadedPoint};
+use flotilla_protocol::status::{ArchiveRole, LoadedPoint};
 use flotilla_types::Timestamp;
 use indicatif::ProgressBar;
 use std::process::ExitCode;

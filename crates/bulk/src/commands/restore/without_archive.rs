@@ -4,8 +4,8 @@ use super::loader::{read_progress, read_standby, step_request};
 use crate::failover::Failover;
 use anyhow::{Context, ensure};
 use flotilla_feed::{BackupFormat, Block, End, FileStep, Phase, Progress, Sequel};
-use flotilla_node::protocol::counts::KeyCount;
-use flotilla_node::protocol::watch::Position;
+use flotilla_protocol::counts::KeyCount;
+use flotilla_protocol::watch::Position;
 use flotilla_types::Timestamp;
 
 const NO_STANDBY: &str = "the cluster is not a standby, or has not reached its first point";

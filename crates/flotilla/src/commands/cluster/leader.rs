@@ -6,7 +6,7 @@ use anyhow::Context;
 use clap::Args;
 use flotilla_api::http::encode_segment;
 use flotilla_client::{Method, Request, Response};
-use flotilla_node::protocol::admin::LeaderTask;
+use flotilla_protocol::admin::LeaderTask;
 
 #[derive(Args, Debug)]
 pub(super) struct LeaderArgs {

@@ -4,7 +4,7 @@ use super::ShowArgs;
 use crate::commands::{CommandError, key_path, print_json, print_line};
 use anyhow::Context;
 use clap::Args;
-use flotilla_node::protocol::status::Location;
+use flotilla_protocol::status::Location;
 use std::ffi::OsString;
 
 #[derive(Args, Debug)]

@@ -3,7 +3,7 @@
 use super::ShowArgs;
 use super::table::{cell, header, table};
 use crate::commands::{CommandError, print_json, print_text};
-use flotilla_node::protocol::status::{ClusterStatus, NodeStatus};
+use flotilla_protocol::status::{ClusterStatus, NodeStatus};
 use flotilla_types::ByteSize;
 
 pub(super) async fn run(args: ShowArgs) -> Result<(), CommandError> {

@@ -7,7 +7,7 @@ use clap::Subcommand;
 use flotilla_api::http::{MOVE_RATE_MIN, parse_move_rate};
 use flotilla_bulk::output::warn;
 use flotilla_client::Method;
-use flotilla_node::protocol::admin::RebalancingTask;
+use flotilla_protocol::admin::RebalancingTask;
 use flotilla_types::ByteSize;
 
 #[derive(Debug, Subcommand)]

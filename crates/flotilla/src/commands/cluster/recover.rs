@@ -9,7 +9,7 @@ use anyhow::{Context, anyhow};
 use clap::Args;
 use flotilla_api::http::encode_segment;
 use flotilla_client::{Method, Request, Response, Retry};
-use flotilla_node::protocol::admin::{LostGroupStatus, RecoveryTask};
+use flotilla_protocol::admin::{LostGroupStatus, RecoveryTask};
 use flotilla_types::ShardId;
 use indicatif::HumanBytes;
 use std::collections::BTreeMap;

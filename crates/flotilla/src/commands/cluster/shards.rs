@@ -3,7 +3,7 @@
 use super::ShowArgs;
 use super::table::{cell, header, table};
 use crate::commands::{CommandError, print_json, print_text};
-use flotilla_node::protocol::status::{ClusterStatus, ReplicaStatus, ShardStatus};
+use flotilla_protocol::status::{ClusterStatus, ReplicaStatus, ShardStatus};
 use indicatif::HumanBytes;
 
 pub(super) async fn run(args: ShowArgs) -> Result<(), CommandError> {

@@ -10,7 +10,7 @@ use anyhow::Context;
 use clap::Args;
 use flotilla_api::printable::{self, escape_controls};
 use flotilla_bulk::commands::backup::time_ahead;
-use flotilla_node::protocol::status::{ClusterStatus, HotSlot, MoveStatus, UpgradeStatus};
+use flotilla_protocol::status::{ClusterStatus, HotSlot, MoveStatus, UpgradeStatus};
 use flotilla_server::is_loopback;
 use flotilla_types::ByteSize;
 use indicatif::{HumanBytes, HumanDuration};

@@ -9,7 +9,7 @@ use clap::Args;
 use flotilla_bulk::output::warn;
 use flotilla_bulk::resume::interruption;
 use flotilla_client::{ClientError, Method, Request, Response, Retry};
-use flotilla_node::protocol::admin::{NodeTask, PlannedChange};
+use flotilla_protocol::admin::{NodeTask, PlannedChange};
 use indicatif::{HumanBytes, HumanDuration, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};

@@ -3,7 +3,7 @@
 use crate::commands::Target;
 use anyhow::Context;
 use flotilla_client::{Client, ClientError, Endpoint};
-use flotilla_node::protocol::status::ClusterStatus;
+use flotilla_protocol::status::ClusterStatus;
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::task::JoinSet;

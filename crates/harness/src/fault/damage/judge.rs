@@ -3,7 +3,7 @@
 use super::inflict::{Damage, Kind, Target};
 use anyhow::{Context, ensure};
 use flotilla_local_cluster::flotilla_command;
-use flotilla_node::protocol::request::Formats;
+use flotilla_protocol::request::Formats;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 

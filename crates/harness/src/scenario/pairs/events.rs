@@ -10,7 +10,7 @@ use anyhow::{Context, bail, ensure};
 use flotilla_client::{Authorities, Connection, Method, Request};
 use flotilla_local_cluster::cluster::{Cluster, START_TIME_MAX, loopback_specs};
 use flotilla_local_cluster::polling::wait_for;
-use flotilla_node::protocol::status::{ClusterStatus, ShardStatus};
+use flotilla_protocol::status::{ClusterStatus, ShardStatus};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::FileExt;

@@ -1,8 +1,8 @@
 //! Decides on requests to move the leader of a shard.
 
 use super::review::{Decision, Refused, Review, progress, refusal};
-use crate::control::ControlCommand;
-use crate::protocol::admin::LeaderTask;
+use flotilla_control::ControlCommand;
+use flotilla_protocol::admin::LeaderTask;
 use flotilla_types::{GroupId, NodeId, ShardId};
 
 impl Review<'_> {
@@ -100,8 +100,8 @@ impl Review<'_> {
 mod tests {
     use super::*;
     use crate::cluster::Reports;
-    use crate::control::{GroupRecord, NodeHealth, NodeState, Observed};
     use crate::fixtures::{SHARD, context};
+    use flotilla_control::{GroupRecord, NodeHealth, NodeState, Observed};
     use flotilla_types::{Member, ReplicaId};
 
     #[test]
@@ -120,7 +120,7 @@ mod tests {
                 ..shard.clone()
             };
             cx.control.groups.extend([(GroupId(1), led_by(1)), (GroupId(2), led_by(2))]);
-            cx.control.layout = crate::control::Layout::even(2);
+            cx.control.layout = flotilla_control::Layout::even(2);
             let reports = Reports::new(cx.now.instant);
             let observed =
                 Observed { nodes: [(NodeId(2), NodeHealth::Up)].into(), ..Observed::default() };

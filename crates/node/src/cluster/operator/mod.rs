@@ -16,11 +16,11 @@ mod upgrade;
 mod users;
 
 use super::reports::Reports;
-use crate::control::{ControlAnswer, Refusal};
-use crate::protocol::admin::{AdminReply, AdminRequest};
-use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, ControlGroup, FollowUp, Proposer, Turn};
+use flotilla_control::{ControlAnswer, Refusal};
+use flotilla_protocol::admin::{AdminReply, AdminRequest};
+use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_types::{LogIndex, Term};
 use review::{Decision, Review, refusal};
 use std::collections::VecDeque;

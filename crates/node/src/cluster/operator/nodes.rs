@@ -2,12 +2,12 @@
 
 use super::review::{Decision, Refused, Review, json, progress, refusal};
 use crate::cluster::plan_limits;
-use crate::control::{
+use flotilla_control::{
     Change, ControlCommand, ControlState, GroupRecord, NodeHealth, NodeRecord, NodeState, Removal,
     preview,
 };
-use crate::protocol::admin::{AdminStatus, NodeTask, RemovalMode};
-use crate::protocol::report::GroupReport;
+use flotilla_protocol::admin::{AdminStatus, NodeTask, RemovalMode};
+use flotilla_protocol::report::GroupReport;
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaKey};
 
 impl Review<'_> {
@@ -263,7 +263,6 @@ fn continues_with(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::report_of;
     use flotilla_types::{Member, ReplicaId, Term};
 
     fn members(nodes: &[u64]) -> Vec<Member> {
@@ -282,7 +281,7 @@ mod tests {
         };
         let report = GroupReport {
             record_epoch: 7,
-            ..report_of(NodeId(present[0]), Term(2), Membership::of_voters(members(present)))
+            ..GroupReport::new(NodeId(present[0]), Term(2), Membership::of_voters(members(present)))
         };
         let is_up = |node: NodeId| node.0 != removed && up.contains(&node.0);
         let older = GroupReport { record_epoch: 6, ..report.clone() };

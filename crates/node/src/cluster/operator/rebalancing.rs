@@ -1,8 +1,8 @@
 //! Decides on requests to pause rebalancing or to limit its rate.
 
 use super::review::{Decision, Review, json};
-use crate::control::{ControlCommand, Rebalancing};
-use crate::protocol::admin::{AdminStatus, RebalancingTask};
+use flotilla_control::{ControlCommand, Rebalancing};
+use flotilla_protocol::admin::{AdminStatus, RebalancingTask};
 
 impl Review<'_> {
     pub(super) fn decide_rebalancing(

@@ -1,10 +1,10 @@
 //! Decides on requests to split and merge shards.
 
 use super::review::{Decision, Refused, Review, json, progress, refusal, reply};
-use crate::control::{
+use flotilla_control::{
     ControlCommand, ControlState, MigrationRecord, Rebalancing, Resharding, Rule,
 };
-use crate::protocol::admin::{AdminReply, AdminStatus, ReshardTask};
+use flotilla_protocol::admin::{AdminReply, AdminStatus, ReshardTask};
 use flotilla_types::{SLOT_COUNT, ShardId, Slots};
 
 impl Review<'_> {

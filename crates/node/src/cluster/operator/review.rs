@@ -2,11 +2,11 @@
 //! [`super::OperatorRequests`] carries the decisions out.
 
 use crate::cluster::reports::Reports;
-use crate::control::{Change, ControlCommand, NodeState, Observed};
-use crate::protocol::admin::{AdminAction, AdminReply, AdminStatus, NodeTask, PlannedChange};
-use crate::protocol::status::{ArchiveRole, PointStatus};
 use crate::turn::Context;
 use bytes::Bytes;
+use flotilla_control::{Change, ControlCommand, NodeState, Observed};
+use flotilla_protocol::admin::{AdminAction, AdminReply, AdminStatus, NodeTask, PlannedChange};
+use flotilla_protocol::status::{ArchiveRole, PointStatus};
 use flotilla_types::{EventClasses, GroupId, NodeId, ShardId, Timestamp};
 use serde::Serialize;
 

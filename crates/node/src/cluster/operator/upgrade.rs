@@ -1,9 +1,9 @@
 //! Decides on requests to finish or hold an upgrade.
 
 use super::review::{Decision, Refused, Review, json, refusal};
-use crate::control::{ControlCommand, Upgrade};
-use crate::protocol::admin::AdminStatus;
-use crate::protocol::status::UpgradeStatus;
+use flotilla_control::{ControlCommand, Upgrade};
+use flotilla_protocol::admin::AdminStatus;
+use flotilla_protocol::status::UpgradeStatus;
 use serde_json::json;
 
 impl Review<'_> {

@@ -1,9 +1,9 @@
 //! Decides on requests to change users, join tokens and certificate authorities.
 
 use super::review::{Decision, Refused, Review, json, refusal, reply};
-use crate::control::{ControlCommand, JoinToken, User};
-use crate::protocol::access::{Authority, Rights, TokenHash};
-use crate::protocol::admin::{AdminAction, AdminStatus, Credentials};
+use flotilla_control::{ControlCommand, JoinToken, User};
+use flotilla_protocol::access::{Authority, Rights, TokenHash};
+use flotilla_protocol::admin::{AdminAction, AdminStatus, Credentials};
 use flotilla_types::Timestamp;
 use serde_json::json;
 use std::time::Duration;

@@ -11,16 +11,16 @@
 
 pub mod plan;
 
-use crate::control::{ControlCommand, ControlState, Inventory, Recovery};
-use crate::protocol::admin::{
-    AdminReply, AdminStatus, KeptReplicaStatus, LostGroupStatus, RecoveryTask,
-};
-use crate::protocol::message::PeerMessage;
-use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::turn::effect::{Notice, Waiter};
 use crate::turn::{Context, ControlRecovery, FollowUp, Proposer, Turn};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
+use flotilla_control::{ControlCommand, ControlState, Inventory, Recovery};
+use flotilla_protocol::admin::{
+    AdminReply, AdminStatus, KeptReplicaStatus, LostGroupStatus, RecoveryTask,
+};
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
 use flotilla_types::{GroupId, Instant, NodeId, ReplicaId, ReplicaKey};
 use plan::{LostGroup, RecoveryPlan, Survey, latest_control, plan_recovery};

@@ -8,8 +8,10 @@
 //! if no undamaged voter is left, again by the longest log. Acknowledged writes that no remaining
 //! replica has are lost. Which ones is not known.
 
-use crate::control::{ControlState, GroupRecord, HeldReplica, Inventory, RecoveredGroup, Recovery};
-use crate::state_machine::REPLICA_MARGIN_BITS;
+use flotilla_control::{
+    ControlState, GroupRecord, HeldReplica, Inventory, RecoveredGroup, Recovery,
+};
+use flotilla_state_machine::REPLICA_MARGIN_BITS;
 use flotilla_types::{GroupId, LogIndex, Member, Membership, NodeId, ReplicaId, Role, Term};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

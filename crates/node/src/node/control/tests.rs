@@ -1,10 +1,11 @@
 //! A node without a control replica follows the control state. The tests play the other nodes.
 
 use crate::cluster::control_sender::HISTORY_MAX;
-use crate::control::{ControlChange, ControlChanges, ControlCommand, ControlState};
 use crate::fixtures::{SHARD, add_nodes, at, control, members};
 use crate::node::tests::start;
-use crate::{Event, Node, PeerMessage};
+use crate::{Event, Node};
+use flotilla_control::{ControlChange, ControlChanges, ControlCommand, ControlState};
+use flotilla_protocol::message::PeerMessage;
 use flotilla_types::{Membership, NodeId};
 
 struct Test {

@@ -5,9 +5,9 @@ use crate::cluster::Led;
 use crate::cluster_health::{
     Evidence, GroupEvidence, Health, JOIN_TIME, NodeEvidence, TRANSITION_TIME, assess,
 };
-use crate::control::{NodeState, Stage};
-use crate::protocol::report::{Report, ScrubResult};
 use crate::shards::group_view::GroupView;
+use flotilla_control::{NodeState, Stage};
+use flotilla_protocol::report::{Report, ScrubResult};
 use flotilla_types::{GroupId, Membership, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 

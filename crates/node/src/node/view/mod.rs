@@ -5,13 +5,13 @@ mod status;
 
 use crate::cluster::Cluster;
 use crate::cluster_health::JOIN_TIME;
-use crate::protocol::access::{Rights, TokenHash};
-use crate::protocol::request::Failure;
-use crate::protocol::status::Location;
 use crate::router::{LocalReplicas, Router};
 use crate::shards::Shards;
-use crate::state_machine::recoveries_before;
 use crate::turn::{Context, LocalReplica};
+use flotilla_protocol::access::{Rights, TokenHash};
+use flotilla_protocol::request::Failure;
+use flotilla_protocol::status::Location;
+use flotilla_state_machine::recoveries_before;
 use flotilla_types::{GroupId, Key, NodeId, Timestamp};
 
 /// The cluster and this node, as of the last event of the node.

@@ -2,12 +2,12 @@
 
 use super::View;
 use crate::cluster_health::{Evidence, SUSPECT_TIME, assess};
-use crate::control::{
+use flotilla_control::{
     MOVE_BYTES_PER_SECOND, MigrationRecord, Move, NodeRecord, NodeState, Observed, Rebalancing,
     Resharding, Rule, moves,
 };
-use crate::protocol::report::{GroupReport, Median, Sending};
-use crate::protocol::status::{
+use flotilla_protocol::report::{GroupReport, Median, Sending};
+use flotilla_protocol::status::{
     ClusterStatus, ControlStatus, HotKeyStatus, HotSlot, LastScrubStatus, MoveStatus, NodeStatus,
     RebalancingStatus, ReplicaStatus, ScrubProgress, ScrubStatus, ShardStatus,
 };

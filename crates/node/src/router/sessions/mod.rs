@@ -18,12 +18,12 @@ mod tests;
 
 use super::group_of;
 use super::recipients::is_cancelled;
-use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::session::{Settled, Settlement};
-use crate::protocol::transaction::{ShardReply, ShardWrite};
-use crate::state_machine::recoveries_before;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::session::{Settled, Settlement};
+use flotilla_protocol::transaction::{ShardReply, ShardWrite};
+use flotilla_state_machine::recoveries_before;
 use flotilla_types::wire::Reader;
 use flotilla_types::{Feature, GroupId, Instant, Outcome};
 use session::{STEP_TIMEOUT, Session};

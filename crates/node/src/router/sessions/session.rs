@@ -1,9 +1,9 @@
 //! The attempts of this node to write in one shard, and the steps that they need.
 
 use super::Write;
-use crate::protocol::request::Failure;
-use crate::protocol::session::SessionStep;
 use crate::turn::Context;
+use flotilla_protocol::request::Failure;
+use flotilla_protocol::session::SessionStep;
 use flotilla_types::{GroupId, Instant, WriteTicket, planted_bug};
 use std::collections::BTreeMap;
 use std::time::Duration;

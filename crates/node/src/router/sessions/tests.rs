@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::fixtures::{SHARD, at, context};
-use crate::protocol::call::{Recipient, RoutedCall};
-use crate::protocol::session::SessionStep;
 use crate::turn::event::Ticket;
 use bytes::{Bytes, BytesMut};
+use flotilla_protocol::call::{Recipient, RoutedCall};
+use flotilla_protocol::session::SessionStep;
 use flotilla_types::Key;
 
 struct TestSessions {

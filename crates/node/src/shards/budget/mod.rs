@@ -12,11 +12,11 @@ pub(super) mod waiting;
 
 use super::replica::Replica;
 use super::requests::has_request_id;
-use crate::protocol::request::Request;
 use crate::shards::replica::table::Replicas;
 use crate::shards::replica::waiting::locks::LOCKS_FULL;
 use crate::turn::Context;
 use entries::DroppedAppend;
+use flotilla_protocol::request::Request;
 use flotilla_types::Instant;
 use slow_voters::SlowVoters;
 use std::collections::VecDeque;

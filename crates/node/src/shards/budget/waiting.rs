@@ -5,11 +5,11 @@
 //! at the end of a turn: in the shards with the longest queues, and large requests first.
 
 use super::Usage;
-use crate::protocol::request::{FailureReason, Request};
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, Turn};
+use flotilla_protocol::request::{FailureReason, Request};
 use std::collections::BTreeSet;
 
 /// Memory of a waiting request besides its keys and values.

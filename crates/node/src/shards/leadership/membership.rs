@@ -3,7 +3,6 @@
 //! The control state has the desired members, each group's Raft configuration the actual ones. No
 //! progress is stored: a new leader continues where the last one stopped.
 
-use crate::control::{GroupRecord, Step, next_step};
 use crate::shards::leadership::hand_over;
 use crate::shards::leadership::hand_over::HandOvers;
 use crate::shards::repair::damage::Repairs;
@@ -11,6 +10,7 @@ use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::turn::Context;
 use bytes::Bytes;
+use flotilla_control::{GroupRecord, Step, next_step};
 use flotilla_types::{GroupId, Instant, MembershipChange, NodeId, ReplicaId};
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 //! This is the Space-Saving algorithm (Metwally et al., 2005): a new key takes the counter with the
 //! lowest estimate. A key with more than one in [`COUNTERS_MAX`] samples always has a counter.
 
-use crate::protocol::report::HotKey;
+use flotilla_protocol::report::HotKey;
 use flotilla_types::Key;
 use std::cmp::Reverse;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -9,19 +9,19 @@ pub(crate) mod slot_stats;
 
 use super::replica::Replica;
 use super::snapshot::sender::Transfers;
-use crate::control::Stage;
-use crate::protocol::migration::{
-    Migration, MigrationStep, Pace, Page, PageEnd, PageRequest, Phase,
-};
-use crate::protocol::report::SlotReport;
-use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
-use crate::protocol::watch::Position;
 use crate::shards::replica::table::Replicas;
 use crate::shards::replication::disk::Disk;
-use crate::state_machine::unused_version;
 use crate::turn::effect::{Notice, ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
+use flotilla_control::Stage;
+use flotilla_protocol::migration::{
+    Migration, MigrationStep, Pace, Page, PageEnd, PageRequest, Phase,
+};
+use flotilla_protocol::report::SlotReport;
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
+use flotilla_protocol::watch::Position;
+use flotilla_state_machine::unused_version;
 use flotilla_types::{Feature, GroupId, Instant, ReplicaId, planted_bug};
 use std::collections::BTreeMap;
 use std::sync::Arc;

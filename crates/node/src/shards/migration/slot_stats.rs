@@ -2,7 +2,7 @@
 //! that, to choose the border of a split and to name the hottest keys of a hot slot.
 
 use super::key_counts::KeyCounts;
-use crate::protocol::report::{HotKey, Median};
+use flotilla_protocol::report::{HotKey, Median};
 use flotilla_types::Key;
 use std::collections::{BTreeMap, VecDeque};
 

@@ -9,15 +9,15 @@
 //! 4. When the group runs without the old replica, the new one has the data. Only then the old rows
 //!    are deleted.
 
-use crate::control::{HeldReplica, PlacementStatus};
 use crate::shards::leadership::hand_over;
 use crate::shards::repair::recovery::Recoveries;
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::shards::replication::log_queue::LogQueue;
-use crate::state_machine::ReplicaState;
 use crate::turn::effect::{Notice, StoreJob};
 use crate::turn::{Context, FollowUp, Turn};
+use flotilla_control::{HeldReplica, PlacementStatus};
+use flotilla_state_machine::ReplicaState;
 use flotilla_storage::log::{LogRecord, Recovered, RecoveredReplica};
 use flotilla_types::{Entry, ReplicaKey, Term};
 use std::collections::{BTreeMap, BTreeSet};

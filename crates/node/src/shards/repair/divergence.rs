@@ -4,10 +4,10 @@
 //! hashes of the stored rows (`scrub`). A replica that differs from a majority of the voters is
 //! replaced. Without a majority, the group refuses writes.
 
-use crate::protocol::message::PeerMessage;
 use crate::shards::replica::table::Replicas;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
+use flotilla_protocol::message::PeerMessage;
 use flotilla_types::{GroupId, LogIndex, Membership, NodeId, ReplicaId, ReplicaKey};
 use std::collections::BTreeMap;
 

@@ -10,14 +10,14 @@
 //!    process ends before that, the next start finds the new state and the old log, and repeats
 //!    this step.
 
-use crate::control::{HeldReplica, Inventory};
 use crate::shards::repair::damage::Repairs;
 use crate::shards::replica::table::Replicas;
 use crate::shards::replication::log_queue::LogQueue;
-use crate::state_machine::{NextControlState, RecoveryJob, ReplicaState, is_scrub_mark};
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
 use bytes::Bytes;
+use flotilla_control::{HeldReplica, Inventory};
+use flotilla_state_machine::{NextControlState, RecoveryJob, ReplicaState, is_scrub_mark};
 use flotilla_storage::log::{LogRecord, RecoveredReplica};
 use flotilla_types::{Entry, EntryKind, GroupId, HardState, ReplicaKey, Term};
 use std::collections::BTreeMap;

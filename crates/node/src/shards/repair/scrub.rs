@@ -10,8 +10,6 @@
 //! is scrubbed later.
 
 use super::divergence::{Comparison, Diverged, compare};
-use crate::protocol::message::PeerMessage;
-use crate::protocol::report::{LastScrub, ScrubReport, ScrubResult};
 use crate::shards::rate_limit::RateLimit;
 use crate::shards::repair::damage::Repairs;
 use crate::shards::repair::divergence;
@@ -20,9 +18,11 @@ use crate::shards::replica::leader::Leader;
 use crate::shards::replica::table::Replicas;
 use crate::shards::replication::apply_queue::ApplyQueue;
 use crate::shards::replication::disk::Disk;
-use crate::state_machine::{ScrubMark, ScrubStep, scrub_mark};
 use crate::turn::effect::{Notice, StoreJob};
 use crate::turn::{Context, Turn};
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::report::{LastScrub, ScrubReport, ScrubResult};
+use flotilla_state_machine::{ScrubMark, ScrubStep, scrub_mark};
 use flotilla_types::{GroupId, Instant, LogIndex, ReplicaId, ReplicaKey, Term};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

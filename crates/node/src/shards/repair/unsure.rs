@@ -3,8 +3,6 @@
 //! The rule is in `flotilla_consensus`. This file sends its questions and answers, and keeps the
 //! mark in the log until all replicas are sure.
 
-use crate::protocol::message::{PeerMessage, StandingQuestion};
-use crate::protocol::report::UnsureReplica;
 use crate::shards::repair::damage::Repairs;
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
@@ -12,6 +10,8 @@ use crate::shards::replication::log_queue::LogQueue;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_consensus::{ListedMembers, Standing};
+use flotilla_protocol::message::{PeerMessage, StandingQuestion};
+use flotilla_protocol::report::UnsureReplica;
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey};
 use std::collections::BTreeSet;

@@ -1,8 +1,8 @@
 //! The state machine of a replica, as the node's loop last heard of it from the apply thread.
 
-use crate::protocol::counts::{Size, SpaceCounts};
-use crate::protocol::restore::RestoreState;
-use crate::state_machine::{GroupApplied, IdempotencyUsage, ReplicaState};
+use flotilla_protocol::counts::{Size, SpaceCounts};
+use flotilla_protocol::restore::RestoreState;
+use flotilla_state_machine::{GroupApplied, IdempotencyUsage, ReplicaState};
 use flotilla_types::{LogIndex, Term, Timestamp};
 
 /// All values belong to the same entry, so they are replaced in one step.

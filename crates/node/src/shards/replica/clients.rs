@@ -1,12 +1,12 @@
 //! The clients that wait for one replica: for a proposal, for a commit, or for a read.
 
 use super::touched_keys::{KeyBit, TouchedKeys};
-use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::shards::replica::waiting::rewrites::Cost;
-use crate::state_machine::MutationBatch;
 use crate::turn::Turn;
 use crate::turn::effect::Waiter;
 use flotilla_consensus::Group;
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_state_machine::MutationBatch;
 use flotilla_types::{GroupId, Instant, Key, KeyRange, LogIndex, Slots, Term, Timestamp};
 use std::collections::VecDeque;
 

@@ -2,12 +2,12 @@
 
 use super::Replica;
 use crate::fixtures::{SHARD, START, members};
-use crate::protocol::migration::PageRequest;
 use crate::shards::requests::scan::ScanParts;
-use crate::state_machine::GroupApplied;
 use crate::turn::effect::ReplyTo;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{Group, GroupConfig, Restored};
+use flotilla_protocol::migration::PageRequest;
+use flotilla_state_machine::GroupApplied;
 use flotilla_types::{HardState, LogIndex, Membership, Rng};
 
 impl Replica {

@@ -1,24 +1,24 @@
 //! Which requests a replica serves while its slots change, and the pages that it serves to the
 //! target of a migration.
 
-use crate::protocol::keyspace::even_range;
-use crate::protocol::migration::{
-    Copied, Migration, MigrationStep, Pace, Page, PageEnd, PageRequest, Phase,
-};
-use crate::protocol::ownership::Ownership;
-use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::{ShardRead, ShardReply};
-use crate::protocol::watch::{
-    ChangeKind, Filter, KeyChange, ListRequest, Listed, Position, Spaces, Watched,
-};
 use crate::shards::migration::slot_stats::SlotStats;
 use crate::shards::replica::Replica;
 use crate::shards::replica::clients::Waiting;
 use crate::shards::replica::serving::Serving;
 use crate::shards::watch::history::Budget;
-use crate::state_machine::PageJob;
 use crate::turn::effect::{ReplyTo, StoreJob};
 use crate::turn::{Context, FollowUp, Turn};
+use flotilla_protocol::keyspace::even_range;
+use flotilla_protocol::migration::{
+    Copied, Migration, MigrationStep, Pace, Page, PageEnd, PageRequest, Phase,
+};
+use flotilla_protocol::ownership::Ownership;
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::transaction::{ShardRead, ShardReply};
+use flotilla_protocol::watch::{
+    ChangeKind, Filter, KeyChange, ListRequest, Listed, Position, Spaces, Watched,
+};
+use flotilla_state_machine::PageJob;
 use flotilla_types::{GroupId, Instant, Slots, planted_bug};
 use std::time::Duration;
 

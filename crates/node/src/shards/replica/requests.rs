@@ -1,14 +1,14 @@
 //! The requests of one replica, from their arrival to their answer.
 
 use super::Replica;
-use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::restore::ShardState;
 use crate::shards::replica::clients::Waiting;
 use crate::shards::replica::waiting::Wake;
 use crate::shards::requests::lag::lag_ms;
 use crate::shards::requests::scan::ScanParts;
 use crate::turn::effect::{ReadJob, Waiter};
 use crate::turn::{Context, Turn};
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::restore::ShardState;
 use flotilla_types::{Key, LogIndex};
 
 impl Replica {

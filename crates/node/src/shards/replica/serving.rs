@@ -1,12 +1,6 @@
 //! The parts of a replica that a request uses once it may run.
 
 use super::Replica;
-use crate::protocol::counts::Size;
-use crate::protocol::migration::Phase;
-use crate::protocol::ownership::Ownership;
-use crate::protocol::request::Reply;
-use crate::protocol::restore::ShardState;
-use crate::protocol::transaction::{ShardRead, ShardReply};
 use crate::shards::replica::applied::Applied;
 use crate::shards::replica::clients::Clients;
 use crate::shards::replica::ownership::Hold;
@@ -16,11 +10,17 @@ use crate::shards::replication::catch_up::CatchUp;
 use crate::shards::requests::expiry::Expiry;
 use crate::shards::requests::scan::ScanParts;
 use crate::shards::watch::history::History;
-use crate::state_machine::PageJob;
 use crate::time::leader_clock::LeaderClock;
 use crate::turn::effect::{ReadJob, ReplyTo, StoreJob, Waiter};
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{Group, RaftRole};
+use flotilla_protocol::counts::Size;
+use flotilla_protocol::migration::Phase;
+use flotilla_protocol::ownership::Ownership;
+use flotilla_protocol::request::Reply;
+use flotilla_protocol::restore::ShardState;
+use flotilla_protocol::transaction::{ShardRead, ShardReply};
+use flotilla_state_machine::PageJob;
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{Key, ReplicaKey};
 use std::sync::Arc;

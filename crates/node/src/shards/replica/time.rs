@@ -1,13 +1,13 @@
 //! The time of the entries that a replica proposes, and the requests that wait for it.
 
 use super::Replica;
-use crate::protocol::request::Request;
-use crate::protocol::transaction::{Prepare, ShardRead, ShardWrite};
 use crate::shards::replica::applied::Applied;
 use crate::shards::replica::clients::Waiting;
 use crate::shards::replica::serving::Serving;
 use crate::time::leader_clock::Clocks;
 use crate::turn::Context;
+use flotilla_protocol::request::Request;
+use flotilla_protocol::transaction::{Prepare, ShardRead, ShardWrite};
 use flotilla_types::{Operation, Timestamp};
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! The keys that a proposed entry may change. A get of another key need not wait for the entry.
 
-use crate::protocol::request::Request;
-use crate::protocol::transaction::ShardWrite;
 use crate::shards::requests::has_request_id;
+use flotilla_protocol::request::Request;
+use flotilla_protocol::transaction::ShardWrite;
 use flotilla_types::Key;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -75,10 +75,10 @@ fn affects_all_keys(write: &Request) -> bool {
 mod tests {
     use super::*;
     use crate::fixtures::SHARD;
-    use crate::protocol::migration::MigrationStep;
     use crate::shards::replica::clients::Clients;
     use crate::turn::effect::{ReplyTo, Waiter};
     use crate::turn::event::Ticket;
+    use flotilla_protocol::migration::MigrationStep;
     use flotilla_types::{Instant, LogIndex, Mutation, Term, Timestamp};
 
     #[test]

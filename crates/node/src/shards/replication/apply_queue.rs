@@ -4,7 +4,7 @@
 //! committed it. The other entries of followers wait until the next tick: so many small runs become
 //! one batch of the store, with one state row per group.
 
-use crate::state_machine::GroupApply;
+use flotilla_state_machine::GroupApply;
 use flotilla_types::ReplicaKey;
 
 /// More bytes do not wait for the tick.

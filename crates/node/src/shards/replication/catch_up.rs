@@ -5,7 +5,6 @@
 //! which the replica earns with its progress. The same holds if it lags for long after a snapshot.
 //! Voters never slow writes in this way, and neither does a replica that makes no progress.
 
-use crate::protocol::request::Request;
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::shards::replica::waiting::Wake;
@@ -14,6 +13,7 @@ use crate::shards::snapshot::sender::Transfers;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::ENTRY_OVERHEAD;
+use flotilla_protocol::request::Request;
 use flotilla_types::{Instant, LogIndex, ReplicaId};
 use std::time::Duration;
 

@@ -7,9 +7,9 @@
 
 use crate::shards::replica::table::Replicas;
 use crate::shards::replication::disk::Disk;
-use crate::state_machine::{GroupApplied, SWEEP_BYTES};
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
+use flotilla_state_machine::{GroupApplied, SWEEP_BYTES};
 use flotilla_storage::store::CheckpointAdvice;
 use flotilla_types::Instant;
 use std::time::Duration;

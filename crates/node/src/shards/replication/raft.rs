@@ -6,13 +6,13 @@
 //! its group is still being written.
 
 use super::log_queue::Held;
-use crate::protocol::message::PeerMessage;
 use crate::shards::Shards;
 use crate::shards::replica::leader::Heard;
 use crate::shards::snapshot::receiver::{Install, Received};
 use crate::turn::effect::Notice;
 use crate::turn::{Context, ControlApplied, FollowUp, Turn};
 use flotilla_consensus::{Message, MessageKind, Ready, StepError};
+use flotilla_protocol::message::PeerMessage;
 use flotilla_storage::log::{InstallPhase, LogRecord};
 use flotilla_types::{GroupId, NodeId, ReplicaKey, planted_bug};
 

@@ -10,8 +10,8 @@ use crate::shards::group_set::GroupSet;
 use crate::shards::replica::table::Replicas;
 use crate::shards::replication::fast_followers::FastFollowers;
 use crate::shards::replication::log_queue::LogQueue;
-use crate::state_machine::MutationBatch;
 use crate::turn::Context;
+use flotilla_state_machine::MutationBatch;
 use flotilla_types::{GroupId, LogIndex};
 
 /// Waiting for a larger batch would save little, and leave the disk idle.

@@ -1,7 +1,7 @@
 //! Positions of scans for Redis clients, whose cursors are numbers. The shard's leader keeps them,
 //! so a scan can continue on any node.
 
-use crate::protocol::transaction::CURSOR_BITS;
+use flotilla_protocol::transaction::CURSOR_BITS;
 use flotilla_types::{GroupId, Key, Slots};
 use std::collections::{BTreeMap, VecDeque};
 

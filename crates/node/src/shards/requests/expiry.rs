@@ -12,9 +12,9 @@ use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::shards::replica::leader::Leader;
 use crate::shards::replica::waiting::Wake;
-use crate::state_machine::{ExpiredKeys, GroupApplied, MutationBatch};
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
+use flotilla_state_machine::{ExpiredKeys, GroupApplied, MutationBatch};
 use flotilla_types::{
     Change, Feature, GroupId, Instant, Key, LogIndex, Mutation, ReplicaKey, Timestamp,
 };

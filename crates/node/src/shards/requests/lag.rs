@@ -11,11 +11,11 @@
 //! no later leader.
 
 use crate::cluster_health::TRANSITION_TIME;
-use crate::protocol::message::{LeaderCommit, LeaderCommits, PeerMessage};
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::turn::{Context, Turn};
+use flotilla_protocol::message::{LeaderCommit, LeaderCommits, PeerMessage};
 use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 use std::time::Duration;

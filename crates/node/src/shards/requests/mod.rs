@@ -13,12 +13,12 @@ use super::Shards;
 use super::replica::Replica;
 use super::replica::clients::Waiting;
 use super::replica::load::Load;
-use crate::protocol::call::{Privileges, ReservationId};
-use crate::protocol::migration::MigrationStep;
-use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use crate::shards::replica::waiting::Wake;
 use crate::turn::{Context, ControlGroup, LocalReplica, LocalRequest, Turn};
+use flotilla_protocol::call::{Privileges, ReservationId};
+use flotilla_protocol::migration::MigrationStep;
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use flotilla_types::{GroupId, Key, NodeId, Term, Timestamp, planted_bug};
 
 const DISK_FULL: &str =

@@ -6,14 +6,14 @@
 //! counts the answers.
 
 use super::scan::ScanParts;
-use crate::protocol::message::PeerMessage;
-use crate::protocol::request::FailureReason;
 use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
 use crate::shards::replica::table::Replicas;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{
     LeadershipChecks, ReadConfirm, ReadConfirmed, ReadToConfirm, ResolvedRead,
 };
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::request::FailureReason;
 use flotilla_types::{GroupId, NodeId, planted_bug};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

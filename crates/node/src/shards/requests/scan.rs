@@ -6,12 +6,12 @@
 //! cannot serve back, and asks for them elsewhere.
 
 use super::reads::Reads;
-use crate::protocol::scan::{PageFill, ScanChunk, ScanPart, ScanRequest};
 use crate::shards::replica::clients::Waiting;
 use crate::shards::replica::table::Replicas;
-use crate::state_machine::{ScanJob, Scanned, SharedView};
 use crate::turn::effect::{RangeJob, StoreJob};
 use crate::turn::{Context, FollowUp, PartId, ScanPartRequest, Turn};
+use flotilla_protocol::scan::{PageFill, ScanChunk, ScanPart, ScanRequest};
+use flotilla_state_machine::{ScanJob, Scanned, SharedView};
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey, Slots, planted_bug};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,12 +1,12 @@
 //! Makes sure that the shards led here drop the results that no node will ask for.
 
-use crate::protocol::request::Request;
-use crate::protocol::session::SessionStep;
-use crate::protocol::transaction::ShardWrite;
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
+use flotilla_protocol::request::Request;
+use flotilla_protocol::session::SessionStep;
+use flotilla_protocol::transaction::ShardWrite;
 use std::sync::Arc;
 
 impl Replica {

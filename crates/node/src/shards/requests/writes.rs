@@ -5,9 +5,9 @@ use crate::shards::Shards;
 use crate::shards::repair::divergence;
 use crate::shards::replica::waiting::Wake;
 use crate::shards::replica::waiting::rewrites::rewrite_limit;
-use crate::state_machine::{GroupApplied, GroupApply};
 use crate::turn::{Context, ControlApplied, FollowUp, Turn};
 use flotilla_consensus::{ENTRY_OVERHEAD, ProposeError};
+use flotilla_state_machine::{GroupApplied, GroupApply};
 use flotilla_types::{Entry, EntryKind, Feature, GroupId, MembershipChange};
 
 impl Shards {

@@ -9,15 +9,15 @@
 //! time.
 
 use super::sender::{TRANSFER_TIMEOUT, Transfers};
-use crate::protocol::message::PeerMessage;
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::shards::replication::log_queue::{Held, LogQueue};
-use crate::state_machine::ReplicaState;
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
 use bytes::Bytes;
 use flotilla_consensus::{Message, Ready, SnapshotMeta};
+use flotilla_protocol::message::PeerMessage;
+use flotilla_state_machine::ReplicaState;
 use flotilla_storage::log::{InstallPhase, InstallRecord, LogRecord};
 use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey};
 use std::time::Duration;

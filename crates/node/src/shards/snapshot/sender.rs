@@ -9,16 +9,16 @@
 //! A snapshot is *urgent* if its group has no majority without the receiver. It ignores the rate
 //! limit, and does not wait for transfers that obey it.
 
-use crate::protocol::message::PeerMessage;
-use crate::protocol::report::Sending;
 use crate::shards::rate_limit::RateLimit;
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
-use crate::state_machine::SnapshotRead;
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
 use bytes::Bytes;
 use flotilla_consensus::{Message, SnapshotMeta};
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::report::Sending;
+use flotilla_state_machine::SnapshotRead;
 use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -511,7 +511,7 @@ mod tests {
     use super::*;
     use crate::fixtures::{SHARD, at, context};
     use crate::shards::tests::{TestShards, accepted};
-    use crate::state_machine::ReplicaState;
+    use flotilla_state_machine::ReplicaState;
 
     use flotilla_types::Membership;
 

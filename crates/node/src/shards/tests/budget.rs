@@ -1,10 +1,10 @@
 //! A node keeps to its shares of the memory.
 
 use super::*;
-use crate::protocol::call::Privileges;
-use crate::protocol::request::{FailureReason, Reply};
-use crate::state_machine::IdempotencyUsage;
 use crate::turn::event::StoreEvent;
+use flotilla_protocol::call::Privileges;
+use flotilla_protocol::request::{FailureReason, Reply};
+use flotilla_state_machine::IdempotencyUsage;
 use flotilla_types::{Change, Mutation, Outcome, RequestId, Timestamp};
 
 fn put(bytes: usize) -> Request {

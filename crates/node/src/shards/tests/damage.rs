@@ -1,15 +1,15 @@
 //! Damaged, hidden and recovered replicas (decisions 17 and 19).
 
 use super::*;
-use crate::control::{ControlCommand, GroupRecovery};
 use crate::shards::repair::damage::Repairs;
-use crate::state_machine::{
-    GroupApply, MutationBatch, RecoveryJob, ScrubMark, ScrubStep, StopReason,
-};
 use crate::store_worker::StoreWorker;
 use crate::turn::FollowUp;
 use crate::turn::effect::StoreJob;
-use crate::{FailureReason, Reply};
+use flotilla_control::{ControlCommand, GroupRecovery};
+use flotilla_protocol::request::{FailureReason, Reply};
+use flotilla_state_machine::{
+    GroupApply, MutationBatch, RecoveryJob, ScrubMark, ScrubStep, StopReason,
+};
 use flotilla_storage::log::LogRecord;
 use flotilla_storage::store::SimulatedStore;
 use flotilla_types::{Entry, EntryKind, Mutation, Timestamp};
@@ -466,7 +466,7 @@ fn replica_that_a_write_has_stopped_refuses_writes_after_its_recovery() {
 fn transactions_end_in_a_shard_that_refuses_writes() {
     let mut test = TestShards::leading(1, 1 << 20);
     test.shard().make_read_only();
-    let step = crate::protocol::transaction::ShardWrite::Forget(Vec::new());
+    let step = flotilla_protocol::transaction::ShardWrite::Forget(Vec::new());
     test.serve(0, SHARD.group, Request::WriteShard(SHARD.group, step.into()), 60);
     assert_eq!(test.flush().replies, []);
 }

@@ -1,7 +1,7 @@
 //! Changes of leaders and members.
 
 use super::*;
-use crate::protocol::message::DegradedReason;
+use flotilla_protocol::message::DegradedReason;
 
 /// The other voters answer.
 fn hear_voters(test: &mut TestShards) {

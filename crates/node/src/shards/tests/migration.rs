@@ -1,15 +1,15 @@
 //! What a replica serves while slots move.
 
 use super::*;
-use crate::protocol::migration::{Copied, Migration, PageRequest, Phase};
-use crate::protocol::ownership::Ownership;
-use crate::protocol::restore::{RestoreState, RestoreStep};
-use crate::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
-use crate::protocol::watch::{Listed, Position};
 use crate::shards::replica::clients::Waiting;
 use crate::shards::watch::history::History;
-use crate::state_machine::PageJob;
 use crate::turn::effect::StoreJob;
+use flotilla_protocol::migration::{Copied, Migration, PageRequest, Phase};
+use flotilla_protocol::ownership::Ownership;
+use flotilla_protocol::restore::{RestoreState, RestoreStep};
+use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
+use flotilla_protocol::watch::{Listed, Position};
+use flotilla_state_machine::PageJob;
 use flotilla_types::{Mutation, ShardId, Slots};
 
 const MIGRATION: Migration =
@@ -100,7 +100,10 @@ fn recovered_shard_does_not_count_rows_that_may_be_foreign() {
         replica.admit(count, &mut test.shards.scans, &test.cx, &mut test.turn);
         test.turn.effects.replies.remove(0).1
     });
-    assert_eq!(replies, [ShardReply::Count(0), ShardReply::Uncounted].map(crate::Reply::Shard));
+    assert_eq!(
+        replies,
+        [ShardReply::Count(0), ShardReply::Uncounted].map(flotilla_protocol::request::Reply::Shard)
+    );
 }
 
 #[test]

@@ -11,19 +11,19 @@ mod store_work;
 use super::Shards;
 use super::replica::Replica;
 use crate::config::NodeConfig;
-use crate::control::ControlState;
 use crate::fixtures::{SHARD, START, at, context, members};
 use crate::memory::MemoryBudget;
-use crate::protocol::message::PeerMessage;
-use crate::protocol::request::Request;
 use crate::shards::leadership::membership;
-use crate::state_machine::ReplicaState;
 use crate::store_worker::StoredStates;
 use crate::turn::effect::{Effects, ReplyTo, Waiter};
 use crate::turn::event::Ticket;
 use crate::turn::{Context, LocalRequest, Turn};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_consensus::Message;
+use flotilla_control::ControlState;
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::request::Request;
+use flotilla_state_machine::ReplicaState;
 use flotilla_storage::log::{Recovered, RecoveredReplica};
 use flotilla_types::wire::Reader;
 use flotilla_types::{
@@ -130,7 +130,7 @@ impl TestShards {
         self.shards.replicas.get_mut(&SHARD.group).expect("it is here")
     }
 
-    fn record(&mut self) -> &mut crate::control::GroupRecord {
+    fn record(&mut self) -> &mut flotilla_control::GroupRecord {
         self.cx.control.groups.get_mut(&SHARD.group).expect("genesis creates it")
     }
 

@@ -1,10 +1,10 @@
 //! Appends, flow control, purging, reads and snapshots.
 
 use super::*;
-use crate::protocol::message::{LeaderCommit, LeaderCommits};
 use crate::shards::requests::lag;
 use crate::turn::effect::StoreJob;
 use flotilla_consensus::ENTRY_OVERHEAD;
+use flotilla_protocol::message::{LeaderCommit, LeaderCommits};
 use flotilla_types::{Mutation, Timestamp};
 
 #[test]
@@ -206,7 +206,7 @@ fn writes_in_progress_are_limited_over_all_shards() {
     config.group.message_bytes_max = 5_000;
     let mut test = TestShards::following(config, SHARDS);
     test.cx.control.shards_min = SHARDS;
-    test.cx.slots = crate::protocol::keyspace::SlotMap::even(SHARDS).into();
+    test.cx.slots = flotilla_protocol::keyspace::SlotMap::even(SHARDS).into();
     for group in (0..SHARDS).map(|other| GroupId(SHARD.group.0 + other)) {
         test.elect(group);
     }

@@ -2,12 +2,12 @@
 
 use super::{TestShards, accepted};
 use crate::fixtures::{SHARD, START, at, members};
-use crate::protocol::request::{FailureReason, Reply, Request};
-use crate::state_machine::{GroupApplied, GroupApply, MutationBatch, ReplicaState};
 use crate::store_worker::StoreWorker;
 use crate::turn::LocalRequest;
 use crate::turn::effect::{ReplyTo, StoreJob, Waiter};
 use crate::turn::event::StoreEvent;
+use flotilla_protocol::request::{FailureReason, Reply, Request};
+use flotilla_state_machine::{GroupApplied, GroupApply, MutationBatch, ReplicaState};
 use flotilla_storage::store::{CheckpointAdvice, SimulatedStore};
 use flotilla_types::{
     DeadlineRule, Edit, Entry, EntryKind, GroupId, Key, LogIndex, Membership, Mutation, NodeId,

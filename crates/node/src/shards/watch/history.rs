@@ -1,8 +1,8 @@
 //! The recent changes of one replica, in memory.
 
-use crate::protocol::migration::Departure;
-use crate::protocol::watch::{Filter, Mark, Position, Watched};
-use crate::state_machine::apply::changes::ChangeRun;
+use flotilla_protocol::migration::Departure;
+use flotilla_protocol::watch::{Filter, Mark, Position, Watched};
+use flotilla_state_machine::apply::changes::ChangeRun;
 use flotilla_types::{Slot, Slots, Timestamp};
 use std::collections::VecDeque;
 

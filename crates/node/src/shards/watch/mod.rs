@@ -7,15 +7,15 @@
 
 pub(crate) mod history;
 
-use crate::protocol::request::{FailureReason, Reply};
-use crate::protocol::transaction::ShardReply;
-use crate::protocol::watch::{Position, WatchRequest, Watched};
 use crate::shards::replica::table::Replicas;
-use crate::state_machine::GroupApplied;
-use crate::state_machine::apply::changes::ChangeRun;
 use crate::turn::effect::ReplyTo;
 use crate::turn::{Context, Turn};
 use bytes::Bytes;
+use flotilla_protocol::request::{FailureReason, Reply};
+use flotilla_protocol::transaction::ShardReply;
+use flotilla_protocol::watch::{Position, WatchRequest, Watched};
+use flotilla_state_machine::GroupApplied;
+use flotilla_state_machine::apply::changes::ChangeRun;
 use flotilla_types::{GroupId, Instant, Slots, Space, planted_bug};
 use history::{Budget, History};
 use std::collections::{BTreeMap, VecDeque};

@@ -7,7 +7,7 @@ use crate::listener::access::JOIN_TOKEN_LIFETIME;
 use bytes::Bytes;
 use flotilla_api::http::parse_duration;
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_node::control::JoinToken;
+use flotilla_control::JoinToken;
 use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::admin::AdminAction;
 use hyper::StatusCode;

@@ -11,7 +11,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use flotilla_api::http::{JsonBody, decode_segment};
 use flotilla_api::{ErrorCode, Problem, Token};
-use flotilla_node::control::User;
+use flotilla_control::User;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::admin::{AdminAction, Credentials};
 use hyper::StatusCode;

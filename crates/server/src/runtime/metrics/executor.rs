@@ -2,7 +2,7 @@
 
 use crate::metrics::{Exposition, Sample};
 use flotilla_executor::Stats;
-use flotilla_node::NodeStats;
+use flotilla_protocol::stats::NodeStats;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 pub(super) fn write(exposition: &mut Exposition, stats: &Stats, node: &NodeStats) {

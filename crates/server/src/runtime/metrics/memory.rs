@@ -2,8 +2,8 @@
 
 use crate::metrics::{Exposition, Sample};
 use crate::runtime::Runtime;
-use flotilla_node::NodeStats;
 use flotilla_node::memory::CONNECTION_BYTES;
+use flotilla_protocol::stats::NodeStats;
 use std::sync::atomic::Ordering::Relaxed;
 
 struct Part {

@@ -11,10 +11,10 @@ use crate::peer::LinkStats;
 use crate::runtime::Runtime;
 use crate::runtime::driver::DriverStats;
 use crate::runtime::threads::{LogNumbers, ReadPools, StoreNumbers};
+use flotilla_control::Rule;
 use flotilla_gateway::Admission;
-use flotilla_node::NodeStats;
-use flotilla_node::control::Rule;
 use flotilla_protocol::request::Formats;
+use flotilla_protocol::stats::NodeStats;
 use std::time::Duration;
 
 /// Name, help and value of a metric per peer.

@@ -9,7 +9,7 @@ use super::pool::Lane;
 use super::read::ReadPools;
 use crate::host::clock::thread_sleeps;
 use bytes::Bytes;
-use flotilla_node::state_machine::{Lookahead, Prefetcher};
+use flotilla_state_machine::{Lookahead, Prefetcher};
 use flotilla_storage::store::{StateStore, StoreError};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, mpsc};

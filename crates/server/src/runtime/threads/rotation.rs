@@ -4,7 +4,7 @@
 //! Each node computes the same windows from the control state, and follows them by its wall clock.
 //! If states or clocks differ, compactions overlap, which costs only speed.
 
-use flotilla_node::control::ControlState;
+use flotilla_control::ControlState;
 use flotilla_types::{GroupId, NodeId, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -8,7 +8,7 @@ use crate::error::chain;
 use crate::host::data_dir::DataDir;
 use crate::startup::ServerError;
 use flotilla_node::boot::{Boot, BootError, BootOptions, Identity};
-use flotilla_node::state_machine::preview_states;
+use flotilla_state_machine::preview_states;
 use flotilla_storage::disk::FileDisk;
 use flotilla_storage::log::{ClosedLog, Recovered};
 use flotilla_storage::store::{ClosedStore, StoreError};

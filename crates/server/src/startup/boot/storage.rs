@@ -7,8 +7,8 @@ use crate::host::file_limit;
 use crate::host::random::random_bytes;
 use crate::startup::ServerError;
 use crate::startup::progress::StartProgress;
-use flotilla_node::state_machine::{ApplyError, preview_states};
 use flotilla_node::{StoreWorker, StoredStates};
+use flotilla_state_machine::{ApplyError, preview_states};
 use flotilla_storage::disk::{DiskError, FileDisk};
 use flotilla_storage::log::{
     AppliedIndexes, ClosedLog, LogBatch, LogError, LogOptions, RaftLog, Recovered,

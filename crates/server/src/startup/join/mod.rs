@@ -14,8 +14,8 @@ use flotilla_api::{ErrorCode, Token};
 use flotilla_client::{
     Authorities, Client, ClientError, Endpoint, Method, Request, Resolver, Response,
 };
+use flotilla_control::ControlState;
 use flotilla_node::cluster_health::HealthLevel;
-use flotilla_node::control::ControlState;
 use flotilla_protocol::request::JoinRequest;
 use flotilla_protocol::status::{ClusterStatus, ShardStatus};
 use flotilla_types::{ClusterId, NodeId};

@@ -5,7 +5,7 @@ use super::{Client, Words, eval, words};
 use flotilla_api::redis::Value;
 use flotilla_commands::ErrorKind;
 use flotilla_commands::collections::summarize;
-use flotilla_node::protocol::watch::KeyChange;
+use flotilla_protocol::watch::KeyChange;
 use flotilla_types::{Key, Pages, Purpose};
 use std::collections::BTreeMap;
 

@@ -5,7 +5,7 @@ use super::{Client, eval, strings, words};
 use crate::calls::FIELDS;
 use flotilla_api::redis::Value;
 use flotilla_gateway::Gateway;
-use flotilla_node::protocol::watch::KeyChange;
+use flotilla_protocol::watch::KeyChange;
 use flotilla_types::{Feature, FieldTimes, Key, Timestamp};
 use futures_util::future::join;
 use std::collections::BTreeMap;

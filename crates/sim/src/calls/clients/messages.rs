@@ -8,7 +8,7 @@ use crate::clients::history::Moment;
 use crate::coverage::Capability;
 use crate::feeds::Truth;
 use flotilla_commands::{Message, SubscriptionKind};
-use flotilla_node::protocol::watch::Position;
+use flotilla_protocol::watch::Position;
 use flotilla_redis::{Subscriber, Subscribers};
 use flotilla_types::{Purpose, Slots};
 use std::future::poll_fn;

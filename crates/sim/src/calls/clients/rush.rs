@@ -6,8 +6,8 @@ use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{CallReply, CallRequest, Invocation};
 use flotilla_executor::{reply_of, timeout_of};
 use flotilla_gateway::requests;
-use flotilla_node::FailureReason;
-use flotilla_node::protocol::call::RoutedCall;
+use flotilla_protocol::call::RoutedCall;
+use flotilla_protocol::request::FailureReason;
 use flotilla_types::Space;
 
 pub(in crate::calls) const CLIENTS: usize = 64;

@@ -15,7 +15,7 @@ use flotilla_api::redis::Value;
 use flotilla_local_cluster::cluster::Cluster;
 use flotilla_local_cluster::operator::shard_of;
 use flotilla_local_cluster::polling::wait_for;
-use flotilla_node::protocol::status::{ClusterStatus, ShardStatus};
+use flotilla_protocol::status::{ClusterStatus, ShardStatus};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};

@@ -6,14 +6,14 @@
 
 use super::WaitingRequests;
 use super::locks::{Holder, LOCKS_FULL};
-use crate::protocol::call::ReservationId;
-use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::{ShardRead, ShardReply, ShardWrite};
-use crate::protocol::watch::{ListRequest, Spaces};
 use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
 use crate::shards::replica::serving::Serving;
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
+use flotilla_protocol::call::ReservationId;
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
+use flotilla_protocol::watch::{ListRequest, Spaces};
 use flotilla_types::{Instant, Key, KeyRange, planted_bug};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

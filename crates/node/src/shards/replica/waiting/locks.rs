@@ -3,10 +3,10 @@
 //!
 //! The rows of the state machine define the locks. This is a copy for the node's loop.
 
-use crate::protocol::message::PeerMessage;
-use crate::protocol::transaction::{Prepare, TransactionId};
-use crate::state_machine::transaction::open::OpenTransaction;
 use crate::turn::{Context, FollowUp, Turn};
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::transaction::{Prepare, TransactionId};
+use flotilla_state_machine::transaction::open::OpenTransaction;
 use flotilla_types::{Feature, GroupId, Instant, Key, KeyRange, Slots};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -15,13 +15,13 @@ pub(crate) mod rewrites;
 #[cfg(test)]
 mod tests;
 
-use crate::protocol::call::ReservationId;
-use crate::protocol::request::Request;
 use crate::shards::replica::clients::{Clients, Waiting};
 use crate::shards::replica::serving::Serving;
-use crate::state_machine::{GroupApplied, ReplicaState};
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, Turn};
+use flotilla_protocol::call::ReservationId;
+use flotilla_protocol::request::Request;
+use flotilla_state_machine::{GroupApplied, ReplicaState};
 use flotilla_types::{GroupId, Instant, NodeId};
 use lock_queue::LockQueue;
 use locks::Locks;

@@ -7,12 +7,12 @@
 
 use super::WaitingRequests;
 use super::locks::SMALL_BYTES_MAX;
-use crate::protocol::call::{RESERVATION_TIME, ReservationId};
-use crate::protocol::request::{FailureReason, Request};
-use crate::protocol::transaction::{Part, ShardRead};
 use crate::shards::replica::serving::Serving;
 use crate::turn::effect::{ReplyTo, StoreJob};
 use crate::turn::{Context, Turn};
+use flotilla_protocol::call::{RESERVATION_TIME, ReservationId};
+use flotilla_protocol::request::{FailureReason, Request};
+use flotilla_protocol::transaction::{Part, ShardRead};
 use flotilla_types::{Instant, Key, LogIndex, NodeId};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -8,13 +8,13 @@
 //! it meets. Their rewrites have a lane of their own, so they do not delay those of small values.
 
 use super::WaitingRequests;
-use crate::protocol::request::{FailureReason, Request};
 use crate::shards::replica::clients::Waiting;
 use crate::shards::replica::serving::Serving;
-use crate::state_machine::COSTLY_BYTES;
-use crate::state_machine::transaction::draft::REWRITTEN_BYTES_MAX;
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
+use flotilla_protocol::request::{FailureReason, Request};
+use flotilla_state_machine::COSTLY_BYTES;
+use flotilla_state_machine::transaction::draft::REWRITTEN_BYTES_MAX;
 use flotilla_types::{Change, Edit, Feature, GroupId, Instant, Key, Mutation};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

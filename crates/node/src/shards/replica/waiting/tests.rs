@@ -1,9 +1,6 @@
 //! The waiting requests of a lone leader, without a node, a log or a store.
 
 use crate::fixtures::{SHARD, at, context};
-use crate::protocol::call::ReservationId;
-use crate::protocol::request::{FailureReason, Reply, Request};
-use crate::protocol::transaction::{Part, Prepare, ShardRead, TransactionId};
 use crate::shards::replica::Replica;
 use crate::shards::replica::clients::Waiting;
 use crate::shards::replica::waiting::Wake;
@@ -11,6 +8,9 @@ use crate::shards::requests::scan::ScanParts;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::event::Ticket;
 use crate::turn::{Context, FollowUp, Turn};
+use flotilla_protocol::call::ReservationId;
+use flotilla_protocol::request::{FailureReason, Reply, Request};
+use flotilla_protocol::transaction::{Part, Prepare, ShardRead, TransactionId};
 use flotilla_types::{Edit, Instant, Key, Mutation, NodeId, Operation, Outcome, Transaction};
 use std::sync::Arc;
 

@@ -1,0 +1,51 @@
+//! The actual state of the cluster, as the nodes report it to the control leader.
+
+use flotilla_protocol::report::GroupReport;
+use flotilla_types::{GroupId, NodeId, ReplicaKey};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The latest reports. They are not replicated.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Observed {
+    /// Missing nodes count as down.
+    pub nodes: BTreeMap<NodeId, NodeHealth>,
+    /// The latest report of each group's leader. The caller drops old reports, so that a group
+    /// without a leader does not block others.
+    pub groups: BTreeMap<GroupId, GroupReport>,
+    pub damaged: BTreeSet<ReplicaKey>,
+    /// The groups and nodes of the unsure replicas.
+    pub unsure: BTreeSet<(GroupId, NodeId)>,
+    /// Free disk space, if the node knows it.
+    pub free_bytes: BTreeMap<NodeId, u64>,
+    /// Nodes that refuse the snapshots of new shard replicas.
+    pub full: BTreeSet<NodeId>,
+    /// All nodes that are up have a control state of at least this epoch.
+    pub epoch_min: u64,
+}
+
+impl Observed {
+    pub fn is_up(&self, node: NodeId) -> bool {
+        self.nodes.get(&node) == Some(&NodeHealth::Up)
+    }
+
+    /// Whether a voter of the group on this node counts towards a quorum.
+    pub fn can_vote(&self, group: GroupId, node: NodeId) -> bool {
+        self.is_up(node) && !self.unsure.contains(&(group, node))
+    }
+
+    pub(super) fn can_join(&self, group: GroupId, node: NodeId) -> bool {
+        self.is_up(node) && (group == GroupId::CONTROL || !self.full.contains(&node))
+    }
+
+    /// The report of a leader that is up.
+    pub(crate) fn live_report(&self, group: GroupId) -> Option<&GroupReport> {
+        self.groups.get(&group).filter(|report| self.is_up(report.leader))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeHealth {
+    Up,
+    Down { for_time: Duration },
+}

@@ -1,0 +1,182 @@
+//! Decides when shards split and merge (docs/operations/sharding.md), and takes migrations from one
+//! stage to the next.
+
+mod plans;
+mod rules;
+
+use crate::command::ControlCommand;
+use crate::layout::{MigrationRecord, Rule, Stage};
+use crate::observed::Observed;
+use crate::placement::NodeWeight;
+use crate::state::{ControlState, NodeState, Rebalancing};
+use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::migration::Migration;
+use flotilla_protocol::report::GroupReport;
+use flotilla_types::{Instant, NodeId, ShardId, Slots};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// A copy cannot be canceled, so it must fit: in the log and in the store, above the space at which
+/// a node refuses puts.
+const SPACE_FACTOR: u64 = 2;
+const RESERVE_BYTES: u64 = 256 << 20;
+const MIGRATIONS_MAX: usize = 64;
+/// Planning a migration visits all shards, on the event loop. So with many shards, a plan starts
+/// only a few.
+const VISITS_MAX: usize = 4096;
+/// How long a node must be too busy before a shard splits.
+const BUSY_TIME: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardRules {
+    pub bytes_max: u64,
+    /// With more shards per node, small ones merge.
+    pub per_node_max: u32,
+    /// How long two shards must be small before they merge, and how long the empty one stays for
+    /// watches.
+    pub merge_delay: Duration,
+}
+
+impl Default for ShardRules {
+    fn default() -> ShardRules {
+        ShardRules { bytes_max: 1 << 30, per_node_max: 8, merge_delay: Duration::from_secs(3600) }
+    }
+}
+
+/// Since when each rule has applied to a shard. A new control leader waits again.
+#[derive(Debug, Default)]
+pub struct Resharder {
+    since: BTreeMap<(Rule, ShardId), Instant>,
+}
+
+/// The change that a rule proposes for a shard.
+#[derive(Clone, Copy)]
+enum Candidate {
+    Split(Slots),
+    Merge(ShardId),
+    Drop,
+}
+
+/// The rules, as pure functions of the control state and the latest reports.
+pub struct Resharding<'a> {
+    state: &'a ControlState,
+    observed: &'a Observed,
+    /// After the migrations in progress.
+    slots: SlotMap,
+    /// The nodes that can take replicas now.
+    nodes: BTreeMap<NodeId, NodeWeight>,
+    /// The nodes that lead the source of a migration.
+    senders: BTreeSet<NodeId>,
+    /// The size of the largest shard that fits on each node after the migrations in progress.
+    space: BTreeMap<NodeId, u64>,
+    is_restoring: bool,
+}
+
+impl Resharder {
+    /// The commands to propose now.
+    pub fn plan(
+        &mut self,
+        state: &ControlState,
+        observed: &Observed,
+        rules: Option<ShardRules>,
+        now: Instant,
+    ) -> Vec<ControlCommand> {
+        let mut view = Resharding::new(state, observed);
+        let mut commands: Vec<_> =
+            state.layout.migrations.iter().filter_map(|record| view.advance(record)).collect();
+        let before = std::mem::take(&mut self.since);
+        let Some(rules) = rules else { return commands };
+        if state.rebalancing == Rebalancing::Paused {
+            return commands;
+        }
+        let mut due = view.candidates(rules);
+        due.retain(|&(rule, shard, _)| {
+            let since = before.get(&(rule, shard)).copied().unwrap_or(now);
+            self.since.insert((rule, shard), since);
+            let wait = match rule {
+                Rule::Load => BUSY_TIME,
+                Rule::Merge => rules.merge_delay,
+                _ => Duration::ZERO,
+            };
+            now - since >= wait && state.layout.migration_of(shard).is_none()
+        });
+        let mut left = MIGRATIONS_MAX
+            .saturating_sub(state.layout.migrations.len())
+            .min(VISITS_MAX.div_ceil(state.groups.len()));
+        let mut planned = Cow::Borrowed(state);
+        for (rule, shard, candidate) in due {
+            if left > 0
+                && let Some(command) = view.command_for(rule, shard, candidate, rules)
+            {
+                left -= 1;
+                if left > 0 {
+                    planned.to_mut().apply(&command);
+                    view = Resharding::new(&planned, observed);
+                }
+                commands.push(command);
+                self.since.remove(&(rule, shard));
+            }
+        }
+        commands
+    }
+}
+
+impl<'a> Resharding<'a> {
+    pub fn new(state: &'a ControlState, observed: &'a Observed) -> Resharding<'a> {
+        let usable = state.members().filter(|(node, record)| {
+            record.state == NodeState::Active && record.profile.weight > 0 && observed.is_up(*node)
+        });
+        let nodes: BTreeMap<_, _> = usable.map(|(node, record)| (node, record.weight())).collect();
+        let sources = state.layout.migrations.iter().filter_map(|record| {
+            Some((record, observed.groups.get(&record.migration.source.group())?))
+        });
+        let senders = sources.clone().map(|(_, report)| report.leader).collect();
+        let space = |node: &NodeId| {
+            let copies = sources.clone().filter(|(record, _)| {
+                state.groups[&record.migration.target.group()].desired_on(*node).is_some()
+            });
+            let usable =
+                observed.free_bytes.get(node)?.saturating_sub(RESERVE_BYTES) / SPACE_FACTOR;
+            Some((*node, usable.saturating_sub(copies.map(|(_, report)| report.bytes).sum())))
+        };
+        let space = nodes.keys().filter_map(space).collect();
+        let is_restoring = observed.groups.values().any(|report| report.is_restoring);
+        Resharding {
+            state,
+            observed,
+            slots: state.layout.planned_slots(),
+            nodes,
+            senders,
+            space,
+            is_restoring,
+        }
+    }
+
+    /// The report of a leader that is up, and is not from before a recovery.
+    pub(crate) fn report(&self, shard: ShardId) -> Option<&'a GroupReport> {
+        let record = self.state.groups.get(&shard.group())?;
+        let report = self.observed.live_report(shard.group())?;
+        (record.recovery.is_none() && report.record_epoch == record.epoch).then_some(report)
+    }
+
+    fn advance(&self, record: &MigrationRecord) -> Option<ControlCommand> {
+        let Migration { number, source, target, .. } = record.migration;
+        let expected_epochs = self.state.epochs_of(record.migration);
+        let is_due = match record.stage {
+            Stage::Planned => self.observed.epoch_min >= number && self.report(target).is_some(),
+            Stage::Copying => match self.report(target)?.slots {
+                slots if slots.finished == number && slots.released != number => {
+                    return Some(ControlCommand::RestartMigration { number, expected_epochs });
+                }
+                slots => slots.finished >= number,
+            },
+            Stage::Cleaning => self.report(source)?.slots.finished >= number,
+        };
+        is_due.then_some(ControlCommand::AdvanceMigration {
+            number,
+            from: record.stage,
+            expected_epochs,
+        })
+    }
+}

@@ -1,0 +1,75 @@
+//! Finds the jobs that cost less than passing them to the apply thread.
+
+use super::{Applier, GroupApply};
+use crate::format::entry::{Item, Mutations};
+use crate::format::rows::decode_head;
+use crate::transaction::direct::needs_draft;
+use flotilla_protocol::transaction::ShardWrite;
+use flotilla_storage::store::StateStore;
+use flotilla_storage::store::layout::{GENERATION_PREFIX_BYTES, RowPrefix};
+use flotilla_types::{Entry, EntryKind, GroupId, Key};
+
+/// Of all entries together, and of each old value.
+const BYTES_MAX: usize = 4 << 10;
+/// More writes share the cost of the hand-off, and show that the loop has other work.
+const WRITES_MAX: usize = 2;
+
+impl<S: StateStore> Applier<S> {
+    /// Whether the entries are few plain writes, and all rows that they read are in memory.
+    pub fn is_quick(&self, runs: &[GroupApply]) -> bool {
+        let bytes: usize =
+            runs.iter().flat_map(|run| &run.entries).map(|entry| entry.data.len()).sum();
+        let mut writes = 0;
+        let is_quick = |run: &GroupApply| {
+            let Some(state) = self.state(run.replica) else { return false };
+            let rows = state.row_prefix(run.replica);
+            run.replica.group != GroupId::CONTROL
+                && run.entries.iter().all(|entry| self.is_quick_entry(entry, rows, &mut writes))
+        };
+        // A write to a full store waits for a checkpoint.
+        bytes <= BYTES_MAX && !self.store.is_persist_due() && runs.iter().all(is_quick)
+    }
+
+    fn is_quick_entry(&self, entry: &Entry, rows: RowPrefix, writes: &mut usize) -> bool {
+        let (EntryKind::Normal, Ok(mut items)) =
+            (entry.kind, Mutations::decode(entry.data.clone()))
+        else {
+            return false;
+        };
+        loop {
+            let is_quick = match items.next_item() {
+                Ok(None) => return true,
+                _ if *writes == WRITES_MAX => false,
+                Ok(Some(Item::Mutation(write))) => {
+                    write.as_edit().is_none()
+                        && write.request_id.is_none()
+                        && self.is_in_memory(&write.key, rows)
+                }
+                Ok(Some(Item::ShardWrite(ref step))) if let ShardWrite::Run(part) = &**step => {
+                    let mut keys: Vec<&Key> = part.transaction.keys().collect();
+                    keys.dedup();
+                    !needs_draft(&part.transaction)
+                        && keys.iter().all(|key| self.is_in_memory(key, rows))
+                }
+                _ => false,
+            };
+            if !is_quick {
+                return false;
+            }
+            *writes += 1;
+        }
+    }
+
+    /// The write of a head with pages may also read its garbage marker.
+    fn is_in_memory(&self, key: &Key, rows: RowPrefix) -> bool {
+        let row_key = rows.key_row(key.space(), key.as_bytes());
+        match self.store.get_cached(&row_key) {
+            Some(Some(row)) if row.len() <= BYTES_MAX => {
+                decode_head(&row_key[GENERATION_PREFIX_BYTES..], row)
+                    .is_ok_and(|(head, _)| head.chunks == 0 && !head.tag.has_pages)
+            }
+            Some(None) => true,
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! All integration tests of this crate, in one program: linking each file separately takes much
+//! longer.
+
+mod check_rows;
+mod full_disk;
+mod scrub;
+mod sessions;
+mod spaces;
+mod state_machine;
