@@ -31,15 +31,15 @@ pub struct PendingReply(Source);
 
 enum Source {
     Boxed(Pending<Reply>),
-    Slot { slots: Rc<dyn ReplySlots>, ticket: u64, is_taken: bool },
+    Slot { slots: Rc<dyn ReplySlots>, reply_id: u64, is_taken: bool },
 }
 
 /// Reusable places for replies, with which a request needs no allocation.
 pub trait ReplySlots {
     /// Taking the reply frees the slot.
-    fn poll(&self, ticket: u64, waker: &Waker) -> Poll<Reply>;
+    fn poll(&self, reply_id: u64, waker: &Waker) -> Poll<Reply>;
     /// The reply will not be taken.
-    fn abandon(&self, ticket: u64);
+    fn abandon(&self, reply_id: u64);
 }
 
 impl<T> TypedRequest<T> {
@@ -99,8 +99,8 @@ impl PendingReply {
         PendingReply(Source::Boxed(reply))
     }
 
-    pub fn in_slot(slots: Rc<dyn ReplySlots>, ticket: u64) -> PendingReply {
-        PendingReply(Source::Slot { slots, ticket, is_taken: false })
+    pub fn in_slot(slots: Rc<dyn ReplySlots>, reply_id: u64) -> PendingReply {
+        PendingReply(Source::Slot { slots, reply_id, is_taken: false })
     }
 }
 
@@ -111,8 +111,8 @@ impl Future for PendingReply {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Reply> {
         match &mut self.0 {
             Source::Boxed(reply) => reply.as_mut().poll(cx),
-            Source::Slot { slots, ticket, is_taken } => {
-                let reply = slots.poll(*ticket, cx.waker());
+            Source::Slot { slots, reply_id, is_taken } => {
+                let reply = slots.poll(*reply_id, cx.waker());
                 *is_taken = reply.is_ready();
                 reply
             }
@@ -123,8 +123,8 @@ impl Future for PendingReply {
 impl Drop for PendingReply {
     #[inline]
     fn drop(&mut self) {
-        if let Source::Slot { slots, ticket, is_taken: false } = &self.0 {
-            slots.abandon(*ticket);
+        if let Source::Slot { slots, reply_id, is_taken: false } = &self.0 {
+            slots.abandon(*reply_id);
         }
     }
 }

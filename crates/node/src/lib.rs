@@ -43,4 +43,4 @@ pub use store_worker::{
     run_read,
 };
 pub use turn::effect::{Effects, QuestionJob, ReadJob, ReplyTo, StoreJob};
-pub use turn::event::{Event, Now, StoreEvent, Ticket};
+pub use turn::event::{Event, Now, ReplyId, StoreEvent};

@@ -10,7 +10,7 @@ use crate::scenario::Family;
 use crate::verdict;
 use crate::world::{SimEvent, Waiter, World};
 use bytes::Bytes;
-use flotilla_node::{Event, Ticket};
+use flotilla_node::{Event, ReplyId};
 use flotilla_protocol::admin::{AdminAction, AdminRequest, RemovalMode};
 use flotilla_protocol::request::Request;
 use flotilla_storage::disk::Disk;
@@ -202,11 +202,15 @@ impl World {
             let removed = self.host_at(node).expect("each machine has a node");
             self.hosts[removed].removal_requested = Some(self.now);
         }
-        let ticket = self.add_waiter(Waiter::Operator, host);
+        let reply_id = self.add_waiter(Waiter::Operator, host);
         let expires = self.hosts[host].clock.now(self.now).instant + ms(3_000);
         self.deliver(
             host,
-            Event::Request { ticket: Ticket(ticket), request: Request::Admin(request), expires },
+            Event::Request {
+                reply_id: ReplyId(reply_id),
+                request: Request::Admin(request),
+                expires,
+            },
         );
     }
 

@@ -89,7 +89,7 @@ pub(crate) enum SimEvent {
     KillVictims,
 }
 
-/// Who waits for the reply to a ticket.
+/// Who waits for the reply to a request.
 #[derive(Clone, Debug)]
 pub(crate) enum Waiter {
     Client {
@@ -144,8 +144,8 @@ pub struct World {
     pub(crate) calls: Option<Rc<Calls>>,
     pub(crate) load: Load,
     pub(crate) requests_in_flight: u32,
-    pub(crate) tickets: BTreeMap<u64, (Waiter, HostNumber)>,
-    pub(crate) next_ticket: u64,
+    pub(crate) waiters: BTreeMap<u64, (Waiter, HostNumber)>,
+    pub(crate) next_reply_id: u64,
     pub(crate) awaited_writes: BTreeMap<u64, AwaitedWrite>,
     pub(crate) leaders: Leaders,
     pub(crate) control_copies: ControlCopies,
@@ -164,7 +164,7 @@ pub struct World {
     pub(crate) repeats: BTreeMap<(HostNumber, HostNumber), VecDeque<Bytes>>,
     /// The last state of each replica that the trace shows.
     pub(crate) shown: BTreeMap<(HostNumber, GroupId), String>,
-    /// A ticket that a test waits for, and its reply.
+    /// A request that a test waits for, and its reply.
     pub(crate) awaited_reply: Option<(u64, Option<Reply>)>,
     /// No data of this group reaches this machine.
     pub(crate) isolated: Option<(GroupId, HostNumber)>,
@@ -211,8 +211,8 @@ impl World {
             last_messages: None,
             load: Load::Random,
             requests_in_flight: 0,
-            tickets: BTreeMap::new(),
-            next_ticket: 1,
+            waiters: BTreeMap::new(),
+            next_reply_id: 1,
             awaited_writes: BTreeMap::new(),
             leaders: Leaders::default(),
             control_copies: ControlCopies::default(),
@@ -355,8 +355,8 @@ impl World {
             SimEvent::Poll(task) => self.poll_task(task),
             SimEvent::Serve(host) => self.serve(host),
             SimEvent::SendOrder => self.send_next_order(),
-            SimEvent::Replied(ticket, reply) => self.replied(ticket, &reply),
-            SimEvent::TimeOut(ticket) => self.time_out(ticket),
+            SimEvent::Replied(reply_id, reply) => self.replied(reply_id, &reply),
+            SimEvent::TimeOut(reply_id) => self.time_out(reply_id),
             SimEvent::Fault => self.fault(),
             SimEvent::Reshard => self.reshard(),
             SimEvent::EndFault(ending) => self.end_fault(ending),

@@ -3,7 +3,7 @@
 use super::*;
 use crate::fixtures::{add_nodes, at, context, members};
 use crate::turn::effect::{Effects, ReplyTo};
-use crate::turn::event::Ticket;
+use crate::turn::event::ReplyId;
 use flotilla_control::{ControlCommand, ControlState, NodeState};
 use flotilla_protocol::admin::{AdminAction, AdminRequest, RemovalMode};
 use flotilla_protocol::report::GroupReport;
@@ -263,8 +263,8 @@ fn removals_are_decided_one_at_a_time() {
         commands.collect::<Vec<ControlCommand>>()
     };
     hear_all(test.at(1));
-    let mut remove = |name: &str, ticket, expires| {
-        let waiter = Waiter::new(ReplyTo::Local(Ticket(ticket)), at(expires).instant);
+    let mut remove = |name: &str, reply_id, expires| {
+        let waiter = Waiter::new(ReplyTo::Local(ReplyId(reply_id)), at(expires).instant);
         let action = AdminAction::Remove { node: name.to_owned(), mode: RemovalMode::Safe };
         let request = Request::Admin(AdminRequest { action, dry_run: false, token: None });
         test.cluster.handle_request(waiter, request, &LEADER, &test.cx, &mut test.turn);
@@ -281,7 +281,7 @@ fn removals_are_decided_one_at_a_time() {
     assert_eq!((remove("n4", 1, 5), remove("n3", 2, 60)), (1, 0));
     hear_all(test.at(6));
     let replies = test.watch(&LEADER).replies;
-    assert!(matches!(replies[..], [(Ticket(1), _)]), "{replies:?}");
+    assert!(matches!(replies[..], [(ReplyId(1), _)]), "{replies:?}");
     assert!(proposals(&mut test).is_empty(), "the first may still be committed");
     assert!(test.cx.control.nodes.values().all(|record| record.state == NodeState::Active));
 }
@@ -295,7 +295,7 @@ fn status_requests_share_a_round_but_use_no_earlier_report() {
     let mut rounds = Vec::new();
     for ms in (0..=600).step_by(100) {
         test.cx.now.instant = at(1).instant + Duration::from_millis(ms);
-        let waiter = Waiter::new(ReplyTo::Local(Ticket(ms)), at(9).instant);
+        let waiter = Waiter::new(ReplyTo::Local(ReplyId(ms)), at(9).instant);
         let TestCluster { cluster, cx, turn } = &mut test;
         if ms < 500 {
             cluster.handle_request(waiter, Request::ClusterStatus, &LEADER, cx, turn);

@@ -123,13 +123,13 @@ mod tests {
     use crate::fixtures::{at, context};
     use crate::turn::Turn;
     use crate::turn::effect::{ReplyTo, Waiter};
-    use crate::turn::event::Ticket;
+    use crate::turn::event::ReplyId;
     use bytes::Bytes;
     use flotilla_protocol::request::{Failure, FailureReason};
     use flotilla_types::{Key, Operation, Tag, Transaction, Version};
 
     fn reader_of(gets: usize, bytes: usize, memory: &MemoryBudget) -> Result<Client, Failure> {
-        let waiter = Waiter::new(ReplyTo::Local(Ticket(0)), at(10).instant);
+        let waiter = Waiter::new(ReplyTo::Local(ReplyId(0)), at(10).instant);
         let get = Operation::Get(Key::new("k").expect("short"));
         let mut client = Client::new(waiter, Transaction::of(vec![get; gets]), &context());
         client.grow(bytes, memory)?;
@@ -141,7 +141,7 @@ mod tests {
         let mut cx = context();
         cx.config.memory = MemoryBudget::of(614 << 20);
         let mut space = Space::new(&cx.config.memory);
-        let waiter = Waiter::new(ReplyTo::Local(Ticket(0)), at(10).instant);
+        let waiter = Waiter::new(ReplyTo::Local(ReplyId(0)), at(10).instant);
         let get = Operation::Get(Key::new("k").expect("short"));
         for gets in [200_000, 200_000, 2] {
             space.push(Client::new(waiter, Transaction::of(vec![get.clone(); gets]), &cx));

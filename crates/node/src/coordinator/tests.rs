@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::fixtures::{at, context};
-use crate::turn::event::Ticket;
+use crate::turn::event::ReplyId;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::transaction::Vote;
 use flotilla_types::{Key, Mutation, Operation, Outcome};
@@ -17,7 +17,7 @@ fn after_lost_vote(level: u32, first: ShardReply, second: ShardReply) -> (u64, O
     let mut turn = Turn::default();
     let mut coordinator = Coordinator::new(1, &cx.config.memory);
     let put = |key| Operation::Write(Mutation::put(Key::new(key).expect("a key"), ""));
-    let waiter = Waiter::new(ReplyTo::Local(Ticket(1)), at(10).instant);
+    let waiter = Waiter::new(ReplyTo::Local(ReplyId(1)), at(10).instant);
     coordinator.begin(
         waiter,
         Transaction::of(vec![put("a"), put("b")]),

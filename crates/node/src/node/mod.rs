@@ -175,8 +175,8 @@ impl Node {
         self.stay_busy_for(&event);
         let Node { cx, turn, shards, cluster, .. } = self;
         match event {
-            Event::Request { ticket, request, expires } => {
-                let waiter = Waiter::new(ReplyTo::Local(ticket), expires);
+            Event::Request { reply_id, request, expires } => {
+                let waiter = Waiter::new(ReplyTo::Local(reply_id), expires);
                 if cx.is_paused() && request.is_write() {
                     let latest_start = now.instant + (expires - now.instant) / 2;
                     self.held.push(HeldRequest { latest_start, waiter, request });

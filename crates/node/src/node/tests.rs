@@ -3,7 +3,7 @@
 use super::*;
 use crate::fixtures::{SHARD, START, add_nodes, at, control, members};
 use crate::store_worker::{StoreWorker, run_read};
-use crate::turn::event::Ticket;
+use crate::turn::event::ReplyId;
 use crate::turn::{FollowUp, LocalRequest};
 use flotilla_control::JoinToken;
 use flotilla_protocol::access::TokenHash;
@@ -53,8 +53,8 @@ fn get() -> Request {
     Request::Get { key: Key::new("k").expect("short") }
 }
 
-fn request(ticket: u64, request: Request) -> Event {
-    Event::Request { ticket: Ticket(ticket), request, expires: at(60).instant }
+fn request(reply_id: u64, request: Request) -> Event {
+    Event::Request { reply_id: ReplyId(reply_id), request, expires: at(60).instant }
 }
 
 /// The only node of a cluster, with its store. Its log is synced at once.
@@ -99,7 +99,7 @@ impl Alone {
 
     /// Runs turns until the node waits for the next event. Returns its answers to clients and to
     /// other nodes.
-    fn run(&mut self) -> (Vec<(Ticket, Reply)>, Vec<PeerMessage>) {
+    fn run(&mut self) -> (Vec<(ReplyId, Reply)>, Vec<PeerMessage>) {
         let (mut replies, mut messages) = (Vec::new(), Vec::new());
         loop {
             let effects = self.node.flush(self.now);
@@ -108,7 +108,7 @@ impl Alone {
             for read in effects.reads {
                 let (reply, _) = run_read(self.worker.store(), &read);
                 match read.to {
-                    ReplyTo::Local(ticket) => replies.push((ticket, reply)),
+                    ReplyTo::Local(reply_id) => replies.push((reply_id, reply)),
                     ReplyTo::Task { .. } | ReplyTo::Session { .. } | ReplyTo::SessionStep(_) => {
                         unreachable!("it sends no gets")
                     }
@@ -132,7 +132,7 @@ impl Alone {
         }
     }
 
-    fn tick(&mut self) -> (Vec<(Ticket, Reply)>, Vec<PeerMessage>) {
+    fn tick(&mut self) -> (Vec<(ReplyId, Reply)>, Vec<PeerMessage>) {
         self.now.instant = self.now.instant + TICK;
         self.node.handle(Event::Timer, self.now);
         self.run()
@@ -140,7 +140,7 @@ impl Alone {
 
     fn ask(&mut self, request: Request) -> Reply {
         self.node.handle(
-            Event::Request { ticket: Ticket(1), request, expires: at(60).instant },
+            Event::Request { reply_id: ReplyId(1), request, expires: at(60).instant },
             self.now,
         );
         let (mut replies, _) = self.run();
@@ -250,8 +250,8 @@ fn each_forwarded_request_is_answered() {
 fn operator_request_is_proposed_once() {
     let mut alone = Alone::start();
     let before = alone.node.stats().proposals;
-    for ticket in [1, 2] {
-        let waiter = Waiter::new(ReplyTo::Local(Ticket(ticket)), at(60).instant);
+    for reply_id in [1, 2] {
+        let waiter = Waiter::new(ReplyTo::Local(ReplyId(reply_id)), at(60).instant);
         let action = AdminAction::SetRebalancing { paused: Some(true), bytes_per_second: None };
         let request = Request::Admin(AdminRequest { action, dry_run: false, token: None });
         let served = LocalRequest { group: GroupId::CONTROL, waiter, request, confirmed_by: None };

@@ -3,7 +3,7 @@
 use super::*;
 use crate::fixtures::{SHARD, at, context, members};
 use crate::turn::effect::Effects;
-use crate::turn::event::Ticket;
+use crate::turn::event::ReplyId;
 use crate::turn::{LocalReplica, ScanPartRequest};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::scan::{PageFill, ScanPart, ScanRequest};
@@ -69,8 +69,8 @@ impl TestRouter {
     }
 
     /// A client's request. Returns the forwarded requests.
-    fn route(&mut self, ticket: u64, request: Request, seconds: u64) -> Vec<(NodeId, Forward)> {
-        let waiter = Waiter::new(ReplyTo::Local(Ticket(ticket)), at(60).instant);
+    fn route(&mut self, reply_id: u64, request: Request, seconds: u64) -> Vec<(NodeId, Forward)> {
+        let waiter = Waiter::new(ReplyTo::Local(ReplyId(reply_id)), at(60).instant);
         forwards(self.call(seconds, |router, local, cx, turn| {
             router.route(waiter, request, local, cx, turn)
         }))
@@ -104,7 +104,7 @@ fn request_goes_to_leader() {
         "{forwarded:?}"
     );
     let replies = test.reply(NodeId(2), forwarded[0].1.id, Reply::Absent, 0).replies;
-    assert!(matches!(replies[..], [(Ticket(1), Reply::Absent)]), "{replies:?}");
+    assert!(matches!(replies[..], [(ReplyId(1), Reply::Absent)]), "{replies:?}");
 
     let mut test = TestRouter::new(Some(LEADER));
     assert!(test.route(1, get(), 0).is_empty());
@@ -148,7 +148,7 @@ fn forwarded_write_is_not_repeated_after_connection_is_lost() {
     assert!(
         matches!(
             &replies[..],
-            [(Ticket(1), Reply::Failed(Failure { outcome: Outcome::Unknown, .. }))]
+            [(ReplyId(1), Reply::Failed(Failure { outcome: Outcome::Unknown, .. }))]
         ),
         "{replies:?}"
     );
@@ -254,7 +254,7 @@ fn range_in(group: GroupId) -> KeyRange {
 /// `refused`.
 fn scan(
     test: &mut TestRouter,
-    ticket: u64,
+    reply_id: u64,
     range: KeyRange,
     refused: Option<GroupId>,
     seconds: u64,
@@ -267,7 +267,7 @@ fn scan(
         bytes_max: 1000,
         fill: PageFill::Whole,
     };
-    let waiter = Waiter::new(ReplyTo::Local(Ticket(ticket)), at(60).instant);
+    let waiter = Waiter::new(ReplyTo::Local(ReplyId(reply_id)), at(60).instant);
     let mut replies = test
         .call(seconds, |router, local, cx, turn| router.scan(waiter, request, local, cx, turn))
         .replies;
@@ -285,14 +285,14 @@ fn scan(
         });
         replies.extend(effects.replies);
     }
-    replies.iter().any(|(to, _)| *to == Ticket(ticket))
+    replies.iter().any(|(to, _)| *to == ReplyId(reply_id))
 }
 
 #[test]
 fn scans_that_wait_for_leader_do_not_block_scans_of_other_shards() {
     let mut test = with_two_shards(Some(LEADERLESS));
     assert!(
-        (0..8).all(|ticket| !scan(&mut test, ticket, KeyRange::default(), None, 0)),
+        (0..8).all(|reply_id| !scan(&mut test, reply_id, KeyRange::default(), None, 0)),
         "one shard has no leader"
     );
     assert!(scan(&mut test, 9, range_in(SHARD.group), None, 0));
@@ -312,7 +312,7 @@ fn scan_starts_again_if_its_shard_is_dropped() {
 fn scans_of_diverged_shard_do_not_block_scans_of_other_shards() {
     let mut test = with_two_shards(Some(LEADER));
     assert!(scan(&mut test, 100, range_in(SECOND), None, 0));
-    assert!((0..8).all(|ticket| !scan(&mut test, ticket, range_in(SECOND), Some(SECOND), 0)));
+    assert!((0..8).all(|reply_id| !scan(&mut test, reply_id, range_in(SECOND), Some(SECOND), 0)));
     assert!(scan(&mut test, 101, range_in(SHARD.group), None, 0));
 }
 
@@ -321,7 +321,7 @@ fn scans_of_diverged_shard_do_not_block_scans_of_other_shards() {
 fn scans_that_wait_for_paused_node_do_not_block_scans_of_other_shards() {
     let mut test = with_two_shards(Some(follower_of(2)));
     assert!(
-        (0..8).all(|ticket| !scan(&mut test, ticket, KeyRange::default(), None, 0)),
+        (0..8).all(|reply_id| !scan(&mut test, reply_id, KeyRange::default(), None, 0)),
         "node 2 is paused"
     );
     assert!(!scan(&mut test, 100, range_in(SHARD.group), None, 0), "eight scans are in progress");
@@ -368,7 +368,7 @@ fn only_a_large_prepare_waits_for_a_full_link() {
             may_wait: false,
         };
         let request = Request::WriteShard(SHARD.group, ShardWrite::Prepare(prepare).into());
-        let waiter = Waiter::new(ReplyTo::Local(Ticket(1)), at(60).instant);
+        let waiter = Waiter::new(ReplyTo::Local(ReplyId(1)), at(60).instant);
         test.router.park(SHARD.group, waiter, request, at(1).instant);
         let effects = test.call(1, |router, local, cx, turn| router.tick(local, cx, turn));
         assert_eq!(forwards(effects).len(), resent);

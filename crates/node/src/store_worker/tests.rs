@@ -3,7 +3,7 @@
 use super::{ReadAttempt, StoreWorker, run_read};
 use crate::fixtures::SHARD;
 use crate::turn::effect::{ReadJob, ReplyTo, StoreJob};
-use crate::turn::event::{StoreEvent, Ticket};
+use crate::turn::event::{ReplyId, StoreEvent};
 use bytes::Bytes;
 use flotilla_protocol::migration::{MigrationStep, Page, PageEnd};
 use flotilla_protocol::request::Reply;
@@ -19,7 +19,7 @@ use flotilla_types::{
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-const CLIENT: ReplyTo = ReplyTo::Local(Ticket(1));
+const CLIENT: ReplyTo = ReplyTo::Local(ReplyId(1));
 
 #[derive(Default)]
 struct Rows {

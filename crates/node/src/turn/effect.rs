@@ -22,7 +22,7 @@ use std::sync::Arc;
 /// itself holds back what must wait for a sync.
 #[derive(Debug, Default)]
 pub struct Effects {
-    pub replies: Vec<(Ticket, Reply)>,
+    pub replies: Vec<(ReplyId, Reply)>,
     pub messages: Vec<(NodeId, PeerMessage)>,
     pub log: Option<LogJob>,
     /// Work for the apply thread, in order.
@@ -195,13 +195,13 @@ impl Waiter {
 
 /// The number of a client's request. The reply has the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket(pub u64);
+pub struct ReplyId(pub u64);
 
 /// Where an answer goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReplyTo {
     /// To a client of this node.
-    Local(Ticket),
+    Local(ReplyId),
     /// To a transaction or a migration that this node drives. They send no [`ReadJob`]s.
     Task { task: u64, participant: usize },
     /// To this node's session in a shard, for the attempt with this number.

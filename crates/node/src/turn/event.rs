@@ -1,7 +1,7 @@
 //! What can happen to a node, as values.
 
+pub use crate::turn::effect::ReplyId;
 use crate::turn::effect::ReplyTo;
-pub use crate::turn::effect::Ticket;
 use bytes::Bytes;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{Failure, Reply, Request};
@@ -24,7 +24,7 @@ pub struct Now {
 #[derive(Debug)]
 pub enum Event {
     /// A client's request.
-    Request { ticket: Ticket, request: Request, expires: Instant },
+    Request { reply_id: ReplyId, request: Request, expires: Instant },
     /// Messages of another node, in order.
     Messages { from: NodeId, messages: Vec<PeerMessage> },
     /// A connection to another node is established.

@@ -52,7 +52,7 @@ impl Turn {
     /// Answers a request once, wherever it came from.
     pub(crate) fn answer(&mut self, to: ReplyTo, reply: Reply) {
         match to {
-            ReplyTo::Local(ticket) => self.effects.replies.push((ticket, reply)),
+            ReplyTo::Local(reply_id) => self.effects.replies.push((reply_id, reply)),
             ReplyTo::Task { task, participant } => {
                 self.follow_ups.push(FollowUp::Answered { task, participant, reply })
             }

@@ -18,9 +18,9 @@ const TURNS_MAX: usize = 256;
 /// change that its node has not learned of yet, such as the second push of a transaction.
 const FEW_KEYS_MAX: usize = 4;
 
-/// Names a blocked command. Later commands have higher tickets.
+/// Names a blocked command. Later commands have higher ids.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Ticket(u64);
+pub(super) struct WaiterId(u64);
 
 /// A key, and the change of it that clients wait for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,8 +35,8 @@ pub(super) struct Interest {
 #[derive(Default)]
 pub(super) struct Queues {
     queues: BTreeMap<Interest, Queue>,
-    clients: BTreeMap<Ticket, Client>,
-    last_ticket: Ticket,
+    clients: BTreeMap<WaiterId, Client>,
+    last_id: WaiterId,
     /// Their watches must be started.
     unwatched: Vec<Interest>,
     watcher: Option<Waker>,
@@ -47,7 +47,7 @@ struct Queue {
     /// Includes the clients in their first try.
     members: usize,
     /// The members whose first try was empty.
-    waiting: BTreeSet<Ticket>,
+    waiting: BTreeSet<WaiterId>,
     changes: u64,
     /// The key had no element after this many changes.
     empty_at: u64,
@@ -86,7 +86,7 @@ impl Queue {
     }
 
     /// The clients that may try now. `XREAD` also needs a change that it has not seen.
-    fn turns(&self, awaited: Awaited) -> impl Iterator<Item = &Ticket> {
+    fn turns(&self, awaited: Awaited) -> impl Iterator<Item = &WaiterId> {
         let count = if awaited == Awaited::Stream {
             usize::MAX
         } else if self.changes > self.empty_at {
@@ -97,9 +97,9 @@ impl Queue {
         self.waiting.iter().take(count)
     }
 
-    fn wake(&self, awaited: Awaited, clients: &mut BTreeMap<Ticket, Client>) {
-        for ticket in self.turns(awaited) {
-            clients.get_mut(ticket).expect("a client leaves all its queues").wake();
+    fn wake(&self, awaited: Awaited, clients: &mut BTreeMap<WaiterId, Client>) {
+        for id in self.turns(awaited) {
+            clients.get_mut(id).expect("a client leaves all its queues").wake();
         }
     }
 }
@@ -119,25 +119,25 @@ impl Queues {
         keys: &[Key],
         awaited: Awaited,
         group: Option<Bytes>,
-    ) -> Ticket {
+    ) -> WaiterId {
         let mut joined = Vec::with_capacity(keys.len());
         for key in keys {
             let interest = Interest { key: key.clone(), awaited, group: group.clone() };
             self.queues.entry(interest.clone()).or_default().members += 1;
             joined.push(ClientKey { interest, seen: 0, is_tried: true });
         }
-        self.last_ticket.0 += 1;
+        self.last_id.0 += 1;
         let client = Client { connection, keys: joined, interruption: None, waker: None };
-        self.clients.insert(self.last_ticket, client);
-        self.last_ticket
+        self.clients.insert(self.last_id, client);
+        self.last_id
     }
 
-    pub(super) fn leave(&mut self, ticket: Ticket) {
-        let client = self.clients.remove(&ticket).expect("a client leaves once");
+    pub(super) fn leave(&mut self, id: WaiterId) {
+        let client = self.clients.remove(&id).expect("a client leaves once");
         for ClientKey { interest, .. } in &client.keys {
             let queue = self.queues.get_mut(interest).expect("it has a member");
             queue.members -= 1;
-            if queue.waiting.remove(&ticket) && interest.awaited != Awaited::Stream {
+            if queue.waiting.remove(&id) && interest.awaited != Awaited::Stream {
                 queue.wake(interest.awaited, &mut self.clients);
             }
             if queue.members == 0 && !queue.is_watched {
@@ -147,8 +147,8 @@ impl Queues {
     }
 
     /// Returns the indexes of the keys that the try must read. The first try reads all.
-    pub(super) fn begin_try(&mut self, ticket: Ticket, woken_by: Option<usize>) -> Vec<usize> {
-        let keys = &mut self.clients.get_mut(&ticket).expect("the client has joined").keys;
+    pub(super) fn begin_try(&mut self, id: WaiterId, woken_by: Option<usize>) -> Vec<usize> {
+        let keys = &mut self.clients.get_mut(&id).expect("the client has joined").keys;
         // A pop prefers earlier keys, while a read of streams returns entries of all.
         let relevant = match woken_by {
             Some(at) if keys[at].interest.awaited.is_element() => at + 1,
@@ -170,14 +170,14 @@ impl Queues {
     }
 
     /// The last try has found nothing, so the client waits.
-    pub(super) fn note_empty(&mut self, ticket: Ticket) {
-        let client = self.clients.get_mut(&ticket).expect("the client has joined");
+    pub(super) fn note_empty(&mut self, id: WaiterId) {
+        let client = self.clients.get_mut(&id).expect("the client has joined");
         for ClientKey { interest, seen, is_tried } in &mut client.keys {
             if !std::mem::take(is_tried) {
                 continue;
             }
             let queue = self.queues.get_mut(interest).expect("it has a member");
-            queue.waiting.insert(ticket);
+            queue.waiting.insert(id);
             queue.empty_at = queue.empty_at.max(*seen);
             queue.remaining = match interest.awaited {
                 Awaited::StreamGroup => queue.remaining.saturating_sub(1),
@@ -197,8 +197,8 @@ impl Queues {
     }
 
     /// The last try has left this many elements in the client's key with the index `at`.
-    pub(super) fn note_remaining(&mut self, ticket: Ticket, at: usize, remaining: usize) {
-        let ClientKey { interest, seen, .. } = &self.clients[&ticket].keys[at];
+    pub(super) fn note_remaining(&mut self, id: WaiterId, at: usize, remaining: usize) {
+        let ClientKey { interest, seen, .. } = &self.clients[&id].keys[at];
         let queue = self.queues.get_mut(interest).expect("it has a member");
         queue.remaining = remaining;
         if remaining == 0 {
@@ -208,8 +208,8 @@ impl Queues {
 
     /// A consumer has its reply, after its key with the index `at` woke it. While all tries
     /// succeed, each round has twice as many.
-    pub(super) fn note_served(&mut self, ticket: Ticket, at: usize) {
-        let interest = &self.clients[&ticket].keys[at].interest;
+    pub(super) fn note_served(&mut self, id: WaiterId, at: usize) {
+        let interest = &self.clients[&id].keys[at].interest;
         let queue = self.queues.get_mut(interest).expect("it has a member");
         queue.remaining = TURNS_MAX.min(queue.remaining + 1);
     }
@@ -235,10 +235,10 @@ impl Queues {
     /// The index of a key for which the client may try now. Registers the waker.
     pub(super) fn poll_turn(
         &mut self,
-        ticket: Ticket,
+        id: WaiterId,
         waker: &Waker,
     ) -> Result<Option<usize>, Interruption> {
-        let client = self.clients.get_mut(&ticket).expect("the client has joined");
+        let client = self.clients.get_mut(&id).expect("the client has joined");
         if let Some(interruption) = client.interruption {
             return Err(interruption);
         }
@@ -248,7 +248,7 @@ impl Queues {
             if interest.awaited == Awaited::Stream {
                 queue.changes > *seen
             } else {
-                queue.turns(interest.awaited).any(|other| *other == ticket)
+                queue.turns(interest.awaited).any(|other| *other == id)
             }
         }))
     }
@@ -292,22 +292,22 @@ mod tests {
     const LIST: Option<ValueType> = Some(ValueType::List);
 
     /// Three clients that wait for one key, which each names twice.
-    fn blocked(awaited: Awaited) -> (Queues, Interest, [Ticket; 3]) {
+    fn blocked(awaited: Awaited) -> (Queues, Interest, [WaiterId; 3]) {
         let key = Key::new("jobs").expect("a key");
         let mut queues = Queues::default();
-        let tickets = [1, 2, 3].map(|connection| {
-            let ticket = queues.join(connection, &[key.clone(), key.clone()], awaited, None);
-            queues.begin_try(ticket, Some(0));
-            queues.note_empty(ticket);
-            ticket
+        let ids = [1, 2, 3].map(|connection| {
+            let id = queues.join(connection, &[key.clone(), key.clone()], awaited, None);
+            queues.begin_try(id, Some(0));
+            queues.note_empty(id);
+            id
         });
-        (queues, Interest { key, awaited, group: None }, tickets)
+        (queues, Interest { key, awaited, group: None }, ids)
     }
 
-    fn turns(queues: &mut Queues) -> Vec<Ticket> {
-        let mut tickets = Vec::from_iter(queues.clients.keys().copied());
-        tickets.retain(|ticket| queues.poll_turn(*ticket, Waker::noop()) == Ok(Some(0)));
-        tickets
+    fn turns(queues: &mut Queues) -> Vec<WaiterId> {
+        let mut ids = Vec::from_iter(queues.clients.keys().copied());
+        ids.retain(|id| queues.poll_turn(*id, Waker::noop()) == Ok(Some(0)));
+        ids
     }
 
     #[test]
@@ -362,22 +362,22 @@ mod tests {
         let mut queues = Queues::default();
         for connection in 0..100 {
             let keys = std::slice::from_ref(&key);
-            let ticket = queues.join(connection, keys, Awaited::StreamGroup, Some("g".into()));
-            queues.note_empty(ticket);
+            let id = queues.join(connection, keys, Awaited::StreamGroup, Some("g".into()));
+            queues.note_empty(id);
         }
         let jobs = queues.take_unwatched(Waker::noop()).remove(0);
         queues.note_change(&jobs, Some(ValueType::Stream));
         for count in [1, 1, 2, 4, 8] {
             let round = turns(&mut queues);
             assert_eq!(round.len(), count);
-            for ticket in round {
-                queues.note_served(ticket, 0);
-                queues.leave(ticket);
+            for id in round {
+                queues.note_served(id, 0);
+                queues.leave(id);
             }
         }
-        for ticket in turns(&mut queues) {
-            queues.begin_try(ticket, Some(0));
-            queues.note_empty(ticket);
+        for id in turns(&mut queues) {
+            queues.begin_try(id, Some(0));
+            queues.note_empty(id);
         }
         assert_eq!(turns(&mut queues), []);
         queues.note_change(&jobs, Some(ValueType::Stream));
@@ -386,28 +386,28 @@ mod tests {
 
     #[test]
     fn clients_share_a_watch_that_ends_after_the_last_one() {
-        let (mut queues, jobs, tickets) = blocked(Awaited::List);
+        let (mut queues, jobs, ids) = blocked(Awaited::List);
         assert_eq!(queues.take_unwatched(Waker::noop()).len(), 1);
-        for ticket in tickets {
+        for id in ids {
             assert!(queues.keep_watch(&jobs));
-            queues.leave(ticket);
+            queues.leave(id);
         }
         assert!(!queues.keep_watch(&jobs));
         assert!(queues.queues.is_empty() && queues.clients.is_empty());
     }
 
     /// A client that waits for 20 keys.
-    fn blocked_on_many(awaited: Awaited) -> (Queues, Vec<Interest>, Ticket) {
+    fn blocked_on_many(awaited: Awaited) -> (Queues, Vec<Interest>, WaiterId) {
         let keys: Vec<_> = (0..20).map(|at| Key::new(format!("q{at}")).expect("a key")).collect();
         let mut queues = Queues::default();
-        let ticket = queues.join(1, &keys, awaited, None);
-        assert_eq!(queues.begin_try(ticket, None).len(), keys.len());
-        queues.note_empty(ticket);
+        let id = queues.join(1, &keys, awaited, None);
+        assert_eq!(queues.begin_try(id, None).len(), keys.len());
+        queues.note_empty(id);
         let interests = queues.take_unwatched(Waker::noop());
         for interest in &interests {
             queues.note_synced(interest);
         }
-        (queues, interests, ticket)
+        (queues, interests, id)
     }
 
     #[test]
@@ -418,37 +418,37 @@ mod tests {
             (Awaited::Stream, ValueType::Stream),
             (Awaited::StreamGroup, ValueType::Stream),
         ] {
-            let (mut queues, keys, ticket) = blocked_on_many(awaited);
+            let (mut queues, keys, id) = blocked_on_many(awaited);
             queues.note_change(&keys[9], Some(value_type));
-            assert_eq!(queues.begin_try(ticket, Some(9)), [9]);
+            assert_eq!(queues.begin_try(id, Some(9)), [9]);
             queues.note_change(&keys[15], Some(value_type));
-            queues.note_empty(ticket);
-            assert_eq!(queues.poll_turn(ticket, Waker::noop()), Ok(Some(15)));
-            assert_eq!(queues.begin_try(ticket, Some(15)), [15]);
-            queues.note_empty(ticket);
-            assert_eq!(queues.poll_turn(ticket, Waker::noop()), Ok(None));
+            queues.note_empty(id);
+            assert_eq!(queues.poll_turn(id, Waker::noop()), Ok(Some(15)));
+            assert_eq!(queues.begin_try(id, Some(15)), [15]);
+            queues.note_empty(id);
+            assert_eq!(queues.poll_turn(id, Waker::noop()), Ok(None));
         }
     }
 
     #[test]
     fn woken_pop_also_reads_earlier_keys_that_may_have_elements() {
-        let (mut queues, keys, ticket) = blocked_on_many(Awaited::List);
+        let (mut queues, keys, id) = blocked_on_many(Awaited::List);
         queues.note_reset(&keys[5]);
         for at in [7, 9, 15] {
             queues.note_change(&keys[at], LIST);
         }
-        assert_eq!(queues.begin_try(ticket, Some(9)), [5, 7, 9]);
-        queues.note_empty(ticket);
-        assert_eq!(queues.poll_turn(ticket, Waker::noop()), Ok(Some(15)));
-        assert_eq!(queues.begin_try(ticket, Some(3)), [0, 1, 2, 3]);
+        assert_eq!(queues.begin_try(id, Some(9)), [5, 7, 9]);
+        queues.note_empty(id);
+        assert_eq!(queues.poll_turn(id, Waker::noop()), Ok(Some(15)));
+        assert_eq!(queues.begin_try(id, Some(3)), [0, 1, 2, 3]);
     }
 
     #[test]
     fn keys_of_a_failed_try_are_read_again() {
-        let (mut queues, keys, ticket) = blocked_on_many(Awaited::Stream);
+        let (mut queues, keys, id) = blocked_on_many(Awaited::Stream);
         queues.note_change(&keys[9], Some(ValueType::Stream));
-        queues.begin_try(ticket, Some(9));
+        queues.begin_try(id, Some(9));
         queues.note_change(&keys[15], Some(ValueType::Stream));
-        assert_eq!(queues.begin_try(ticket, Some(15)), [9, 15]);
+        assert_eq!(queues.begin_try(id, Some(15)), [9, 15]);
     }
 }

@@ -1,6 +1,6 @@
 //! One blocked command: its tries, and the waits between them.
 
-use super::queues::Ticket;
+use super::queues::WaiterId;
 use super::{Blocked, Interruption};
 use crate::Session;
 use crate::calls::{self, Origin};
@@ -25,7 +25,7 @@ const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct Waiter<'a> {
     blocked: &'a Blocked,
     node: &'a dyn Gateway,
-    ticket: Ticket,
+    id: WaiterId,
     command: Blocking,
     /// The command with all its keys.
     invocation: Invocation,
@@ -47,13 +47,12 @@ impl<'a> Waiter<'a> {
     ) -> Waiter<'a> {
         let invocation = request.commands.pop().expect("the request has the command");
         let group = group_of(command.awaited, &invocation);
-        let ticket =
-            blocked.lock().join(request.caller.client, &command.keys, command.awaited, group);
+        let id = blocked.lock().join(request.caller.client, &command.keys, command.awaited, group);
         let since = node.now();
         Waiter {
             blocked,
             node,
-            ticket,
+            id,
             command,
             invocation,
             request,
@@ -72,7 +71,7 @@ impl<'a> Waiter<'a> {
         let began = self.node.now();
         // Each try has the user's present rights.
         self.request.caller = session.user.caller();
-        let keys = self.blocked.lock().begin_try(self.ticket, self.woken_by);
+        let keys = self.blocked.lock().begin_try(self.id, self.woken_by);
         let failure = match self.send(&keys, session).await {
             Ok(reply) => {
                 self.failing_since = None;
@@ -81,7 +80,7 @@ impl<'a> Waiter<'a> {
             Err(failure) => failure,
         };
         planted_bug!(self.node, KeyNotReadyAfterFailedTry, {
-            self.blocked.lock().note_empty(self.ticket);
+            self.blocked.lock().note_empty(self.id);
             return Ok(None);
         });
         let give_up_at = *self.failing_since.get_or_insert(began) + FAILING_TIME_MAX;
@@ -101,7 +100,7 @@ impl<'a> Waiter<'a> {
             if is_late || timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
                 return Poll::Ready(Err(Interruption::Timeout));
             }
-            let ready = self.blocked.lock().poll_turn(self.ticket, cx.waker())?;
+            let ready = self.blocked.lock().poll_turn(self.id, cx.waker())?;
             if ready.is_none() && self.failing_since.is_none() {
                 return Poll::Pending;
             }
@@ -154,14 +153,14 @@ impl<'a> Waiter<'a> {
             _ => return Some(Value::error("outcome unknown: the executor answered another call")),
         };
         if matches!(values[0], Value::Null | Value::NullArray) {
-            self.blocked.lock().note_empty(self.ticket);
+            self.blocked.lock().note_empty(self.id);
             return None;
         }
         if let Some(at) = self.woken_by {
             if let Some(Value::Integer(remaining)) = values.get(1) {
-                self.blocked.lock().note_remaining(self.ticket, at, *remaining as usize);
+                self.blocked.lock().note_remaining(self.id, at, *remaining as usize);
             } else if self.command.awaited == Awaited::StreamGroup {
-                self.blocked.lock().note_served(self.ticket, at);
+                self.blocked.lock().note_served(self.id, at);
             }
         }
         Some(values.swap_remove(0))
@@ -170,7 +169,7 @@ impl<'a> Waiter<'a> {
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        self.blocked.lock().leave(self.ticket);
+        self.blocked.lock().leave(self.id);
     }
 }
 

@@ -9,15 +9,15 @@ use super::disk_pace::DiskPace;
 use super::executor::ExecutorThreads;
 use super::mailbox::Report;
 use super::relay::{Delivery, Outbox, Relay};
+use super::reply_table::ThreadNumber;
 use super::shared_node::NodeCopy;
 use super::threads::{FilesThread, LogThread, Readers, Rotation, StoreThread, Watch};
-use super::tickets::ThreadNumber;
 use super::{Runtime, Shared};
 use crate::host::async_thread::{Spawner, TaskQueue};
 use crate::host::disk_space::DiskSpace;
 use flotilla_executor::Options;
 use flotilla_node::turn::effect::{Effects, Notice, NoticeLevel, ReadJob, ReplyTo};
-use flotilla_node::turn::event::{Event, StoreEvent, Ticket};
+use flotilla_node::turn::event::{Event, ReplyId, StoreEvent};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::Reply;
 use flotilla_storage::store::{CheckpointAdvice, StateStore};
@@ -304,7 +304,7 @@ impl<S: StateStore> Driver<S> {
             self.runtime.links.send(to, message);
         }
         let has_promises = Feature::Sessions.is_allowed_at(self.published.format_level);
-        for (ticket, reply) in replies {
+        for (reply_id, reply) in replies {
             // Values that another node has read count here, because the client is connected to
             // this node.
             let unread = &self.shared.unread;
@@ -313,7 +313,7 @@ impl<S: StateStore> Driver<S> {
             } else {
                 unread.add_reply(reply)
             };
-            self.reply(ticket, reply);
+            self.reply(reply_id, reply);
         }
         for job in reads {
             self.read(job);
@@ -331,10 +331,10 @@ impl<S: StateStore> Driver<S> {
 
     fn read(&mut self, job: ReadJob) {
         let to = job.to;
-        if let ReplyTo::Local(ticket) = to
-            && let Some(relay) = ThreadNumber::relay_of(ticket)
+        if let ReplyTo::Local(reply_id) = to
+            && let Some(relay) = ThreadNumber::relay_of(reply_id)
         {
-            return self.outboxes[relay].push(Delivery::Read(ticket, job));
+            return self.outboxes[relay].push(Delivery::Read(reply_id, job));
         }
         let Some((reply, damage)) = self.readers.run(job) else {
             return self.runtime.count(|stats| stats.reads_handed_over += 1);
@@ -346,16 +346,16 @@ impl<S: StateStore> Driver<S> {
         self.deliver(to, reply);
     }
 
-    fn reply(&mut self, ticket: Ticket, reply: Reply) {
-        match ThreadNumber::relay_of(ticket) {
-            Some(relay) => self.outboxes[relay].push(Delivery::Reply(ticket, reply)),
-            None => self.runtime.handle.tickets().reply(ticket, reply),
+    fn reply(&mut self, reply_id: ReplyId, reply: Reply) {
+        match ThreadNumber::relay_of(reply_id) {
+            Some(relay) => self.outboxes[relay].push(Delivery::Reply(reply_id, reply)),
+            None => self.runtime.handle.reply_table().reply(reply_id, reply),
         }
     }
 
     fn deliver(&mut self, to: ReplyTo, reply: Reply) {
         match to {
-            ReplyTo::Local(ticket) => self.reply(ticket, reply),
+            ReplyTo::Local(reply_id) => self.reply(reply_id, reply),
             ReplyTo::Task { .. } | ReplyTo::Session { .. } | ReplyTo::SessionStep(_) => {
                 unreachable!("the tasks of the node send no gets")
             }
@@ -435,7 +435,7 @@ impl<S: StateStore> Driver<S> {
     fn fail_overdue_requests(&mut self) {
         let now_nanos = self.shared.clock.instant().as_nanos();
         let moment = Instant::from_nanos(now_nanos.saturating_sub(OVERDUE_AFTER.as_nanos() as u64));
-        self.runtime.handle.tickets().fail_overdue(moment);
+        self.runtime.handle.reply_table().fail_overdue(moment);
         let is_idle = self.executor.as_ref().is_some_and(|executor| executor.is_idle(moment));
         for outbox in self.outboxes.iter_mut().skip(usize::from(is_idle)) {
             outbox.push(Delivery::FailOverdue(moment));

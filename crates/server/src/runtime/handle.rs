@@ -4,8 +4,8 @@
 use super::Shared;
 use super::mailbox::Inbox;
 use super::metrics::write_node_metrics;
+use super::reply_table::{ReplyTable, ThreadNumber};
 use super::shared_node::NodeCopy;
-use super::tickets::{ThreadNumber, Tickets};
 use crate::host::clock::Clock;
 use crate::metrics::Exposition;
 use flotilla_control::ControlState;
@@ -13,7 +13,7 @@ use flotilla_gateway::{
     Admission, Gateway, Pending, PendingReply, ReplySlots, RequestPermit, UnreadReplies,
 };
 use flotilla_node::Node;
-use flotilla_node::turn::event::{Event, Ticket};
+use flotilla_node::turn::event::{Event, ReplyId};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{NodeProfile, Reply, Request};
@@ -36,15 +36,15 @@ struct Local {
     shared: Arc<Shared>,
     /// Read by the loop on its own thread, and by the relay on any other.
     inbox: Rc<Inbox>,
-    tickets: RefCell<Tickets>,
+    reply_table: RefCell<ReplyTable>,
     copy: RefCell<NodeCopy>,
 }
 
 impl NodeHandle {
     pub(super) fn new(shared: Arc<Shared>, inbox: Rc<Inbox>, thread: ThreadNumber) -> NodeHandle {
         let copy = RefCell::new(shared.node.copy());
-        let tickets = RefCell::new(Tickets::new(thread));
-        NodeHandle(Rc::new(Local { shared, inbox, tickets, copy }))
+        let reply_table = RefCell::new(ReplyTable::new(thread));
+        NodeHandle(Rc::new(Local { shared, inbox, reply_table, copy }))
     }
 
     fn request(
@@ -56,9 +56,9 @@ impl NodeHandle {
         let now = self.clock().instant();
         let expires = now + timeout;
         let answered_by = request.answered_by(now, expires);
-        let ticket = self.tickets().open(permit, answered_by, request.may_change_something());
-        self.0.inbox.push(Event::Request { ticket, request, expires });
-        PendingReply::in_slot(self.0.clone(), ticket.0)
+        let reply_id = self.reply_table().open(permit, answered_by, request.may_change_something());
+        self.0.inbox.push(Event::Request { reply_id, request, expires });
+        PendingReply::in_slot(self.0.clone(), reply_id.0)
     }
 
     /// Passes a control state to the node as if the member `from` had sent it.
@@ -129,8 +129,8 @@ impl NodeHandle {
         copy
     }
 
-    pub(super) fn tickets(&self) -> RefMut<'_, Tickets> {
-        self.0.tickets.borrow_mut()
+    pub(super) fn reply_table(&self) -> RefMut<'_, ReplyTable> {
+        self.0.reply_table.borrow_mut()
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {
@@ -198,11 +198,11 @@ impl Gateway for NodeHandle {
 }
 
 impl ReplySlots for Local {
-    fn poll(&self, ticket: u64, waker: &Waker) -> Poll<Reply> {
-        self.tickets.borrow_mut().poll(Ticket(ticket), waker)
+    fn poll(&self, reply_id: u64, waker: &Waker) -> Poll<Reply> {
+        self.reply_table.borrow_mut().poll(ReplyId(reply_id), waker)
     }
 
-    fn abandon(&self, ticket: u64) {
-        self.tickets.borrow_mut().abandon(Ticket(ticket));
+    fn abandon(&self, reply_id: u64) {
+        self.reply_table.borrow_mut().abandon(ReplyId(reply_id));
     }
 }

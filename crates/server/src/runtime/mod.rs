@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `driver`, `mailbox` | the loop and its queues |
 //! | `threads`, `job_queue` | work that can block on the disk |
-//! | `handle`, `queries`, `tickets` | requests and questions to the node, from any thread |
+//! | `handle`, `queries`, `reply_table` | requests and questions to the node, from any thread |
 //! | `executor` | the threads for scripts and collection commands |
 //! | `questions` | answers the questions that go to all nodes |
 //! | `shared_node` | the node behind its lock |
@@ -22,9 +22,9 @@ mod metrics;
 mod queries;
 mod questions;
 pub(crate) mod relay;
+mod reply_table;
 mod shared_node;
 pub(crate) mod threads;
-mod tickets;
 
 use crate::host::async_thread::Spawner;
 use crate::host::clock::Clock;
@@ -46,6 +46,7 @@ use handle::NodeHandle;
 use mailbox::{Inbox, Mailbox};
 use questions::Answerers;
 use relay::ReadCounts;
+use reply_table::ThreadNumber;
 use shared_node::SharedNode;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -55,7 +56,6 @@ use threads::{
     LogNumbers, LogThread, PacerInputs, ReadPools, Readers, Rotation, StoreContext, StoreNumbers,
     StoreThread,
 };
-use tickets::ThreadNumber;
 
 /// A running node, as the loop's thread sees it. Other threads have only a [`NodeHandle`].
 pub(crate) struct Runtime {

@@ -7,10 +7,10 @@
 use super::Shared;
 use super::handle::NodeHandle;
 use super::mailbox::{Inbox, Mailbox, Report};
-use super::tickets::ThreadNumber;
+use super::reply_table::ThreadNumber;
 use crate::metrics::Counter;
 use flotilla_node::turn::effect::ReadJob;
-use flotilla_node::turn::event::{Event, StoreEvent, Ticket};
+use flotilla_node::turn::event::{Event, ReplyId, StoreEvent};
 use flotilla_protocol::request::Reply;
 use flotilla_types::Instant;
 use std::collections::VecDeque;
@@ -19,8 +19,8 @@ use std::sync::Arc;
 
 /// From the loop to a connection thread.
 pub(super) enum Delivery {
-    Reply(Ticket, Reply),
-    Read(Ticket, ReadJob),
+    Reply(ReplyId, Reply),
+    Read(ReplyId, ReadJob),
     /// Requests with an earlier deadline will get no reply from the node.
     FailOverdue(Instant),
 }
@@ -102,8 +102,8 @@ async fn run(
         mailbox.take(&mut deliveries);
         for delivery in deliveries.drain(..) {
             match delivery {
-                Delivery::Reply(ticket, reply) => handle.tickets().reply(ticket, reply),
-                Delivery::Read(ticket, job) => {
+                Delivery::Reply(reply_id, reply) => handle.reply_table().reply(reply_id, reply),
+                Delivery::Read(reply_id, job) => {
                     let Some((reply, damage)) = read(job) else {
                         counts.handed_over.increment();
                         continue;
@@ -112,9 +112,9 @@ async fn run(
                         inbox.push(Event::Store(damage));
                     }
                     counts.inline.increment();
-                    handle.tickets().reply(ticket, reply);
+                    handle.reply_table().reply(reply_id, reply);
                 }
-                Delivery::FailOverdue(moment) => handle.tickets().fail_overdue(moment),
+                Delivery::FailOverdue(moment) => handle.reply_table().fail_overdue(moment),
             }
         }
     }

@@ -10,7 +10,7 @@ use crate::world::{SimEvent, Waiter, World};
 use flotilla_commands::CallLimits;
 use flotilla_executor::{Executor, Host, Options};
 use flotilla_gateway::Pending;
-use flotilla_node::{Effects, Event, RowSource, StoreEvent, Ticket};
+use flotilla_node::{Effects, Event, ReplyId, RowSource, StoreEvent};
 use flotilla_protocol::call::CallJob;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::Failure;
@@ -254,12 +254,15 @@ impl World {
     fn carry_out(&mut self, host: HostNumber, output: Output) {
         match output {
             Output::Request(request, timeout, reply) => {
-                let ticket = self.add_waiter(Waiter::Service(reply), host);
-                self.trace.note(self.now, "service", &[ticket], || {
-                    format!("#{ticket} on n{}: {request:?}", host + 1)
+                let reply_id = self.add_waiter(Waiter::Service(reply), host);
+                self.trace.note(self.now, "service", &[reply_id], || {
+                    format!("#{reply_id} on n{}: {request:?}", host + 1)
                 });
                 let expires = self.hosts[host].clock.now(self.now).instant + timeout;
-                self.deliver(host, Event::Request { ticket: Ticket(ticket), request, expires });
+                self.deliver(
+                    host,
+                    Event::Request { reply_id: ReplyId(reply_id), request, expires },
+                );
             }
             Output::Answer(id, reply) => {
                 if reply.is_ok() {

@@ -19,17 +19,17 @@ pub(crate) struct AwaitedWrite {
 
 impl World {
     pub(crate) fn note_write(&mut self, host: HostNumber, event: &Event) {
-        let Event::Request { ticket, request, expires } = event else { return };
+        let Event::Request { reply_id, request, expires } = event else { return };
         let Some(running) = self.hosts[host].running() else { return };
         let control = running.node.control();
         if is_covered(request) && control.allows(Feature::Sessions) {
             let groups = control.groups.keys().copied().collect();
-            self.awaited_writes.insert(ticket.0, AwaitedWrite { expires: *expires, groups });
+            self.awaited_writes.insert(reply_id.0, AwaitedWrite { expires: *expires, groups });
         }
     }
 
-    pub(crate) fn check_outcome(&mut self, host: HostNumber, ticket: u64, reply: &Reply) {
-        let Some(write) = self.awaited_writes.remove(&ticket) else { return };
+    pub(crate) fn check_outcome(&mut self, host: HostNumber, reply_id: u64, reply: &Reply) {
+        let Some(write) = self.awaited_writes.remove(&reply_id) else { return };
         let Reply::Failed(failure) = reply else { return };
         let machine = &mut self.hosts[host];
         let is_late = machine.clock.now(self.now).instant >= write.expires;
@@ -48,7 +48,7 @@ impl World {
             _ => false,
         };
         if !is_excused {
-            let detail = format!("n{} answered #{ticket} early with {failure:?}", host + 1);
+            let detail = format!("n{} answered #{reply_id} early with {failure:?}", host + 1);
             self.fail(PROPERTY, detail);
         }
     }

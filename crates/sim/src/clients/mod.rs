@@ -12,7 +12,7 @@ use crate::clients::workload::Workload;
 use crate::coverage::Capability;
 use crate::machine::network::HostNumber;
 use crate::world::{Load, SimEvent, Waiter, World};
-use flotilla_node::{Event, Ticket};
+use flotilla_node::{Event, ReplyId};
 use flotilla_protocol::request::Reply;
 use flotilla_protocol::scan::ScanRequest;
 use scans::PendingScan;
@@ -57,10 +57,10 @@ impl World {
         self.trace.note(self.now, "ask", &[operation as u64, host as u64], || {
             format!("client {client} asks n{}: key {} {call:?}", host + 1, key.0)
         });
-        let ticket = self.add_waiter(Waiter::Client { operation, client }, host);
+        let reply_id = self.add_waiter(Waiter::Client { operation, client }, host);
         let expires = self.hosts[host].clock.now(self.now).instant + timeout;
-        self.deliver(host, Event::Request { ticket: Ticket(ticket), request, expires });
-        self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(ticket));
+        self.deliver(host, Event::Request { reply_id: ReplyId(reply_id), request, expires });
+        self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(reply_id));
     }
 
     fn send_scan(&mut self, client: u32, host: HostNumber, request: ScanRequest) {
@@ -72,10 +72,10 @@ impl World {
         });
         let scan = PendingScan { client, request, invoked: self.now };
         let request = scan.request();
-        let ticket = self.add_waiter(Waiter::Scanner(Box::new(scan)), host);
+        let reply_id = self.add_waiter(Waiter::Scanner(Box::new(scan)), host);
         let expires = self.hosts[host].clock.now(self.now).instant + timeout;
-        self.deliver(host, Event::Request { ticket: Ticket(ticket), request, expires });
-        self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(ticket));
+        self.deliver(host, Event::Request { reply_id: ReplyId(reply_id), request, expires });
+        self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(reply_id));
     }
 
     fn send_stale_read(&mut self, read: PendingStaleRead, host: HostNumber) {
@@ -83,13 +83,13 @@ impl World {
         let timeout = Duration::from_millis(self.scenario.workload.timeout_ms.1);
         self.trace
             .note(self.now, "stale read", &[host as u64], || format!("n{}: {read:?}", host + 1));
-        let ticket = self.add_waiter(Waiter::StaleReader(read), host);
+        let reply_id = self.add_waiter(Waiter::StaleReader(read), host);
         let expires = self.hosts[host].clock.now(self.now).instant + timeout;
         self.deliver(
             host,
-            Event::Request { ticket: Ticket(ticket), request: read.request(), expires },
+            Event::Request { reply_id: ReplyId(reply_id), request: read.request(), expires },
         );
-        self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(ticket));
+        self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(reply_id));
     }
 
     /// A stale read has ended; `reply` is `None` after a timeout.
@@ -128,22 +128,22 @@ impl World {
         self.schedule(Duration::from_millis(think_ms), SimEvent::SendRequest(scan.client));
     }
 
-    /// Returns the ticket of a new request to this machine.
+    /// Returns the reply id of a new request to this machine.
     pub(crate) fn add_waiter(&mut self, waiter: Waiter, host: HostNumber) -> u64 {
-        let ticket = self.next_ticket;
-        self.next_ticket += 1;
-        self.tickets.insert(ticket, (waiter, host));
-        ticket
+        let reply_id = self.next_reply_id;
+        self.next_reply_id += 1;
+        self.waiters.insert(reply_id, (waiter, host));
+        reply_id
     }
 
-    pub(crate) fn replied(&mut self, ticket: u64, reply: &Reply) {
+    pub(crate) fn replied(&mut self, reply_id: u64, reply: &Reply) {
         if let Some((_, answer)) =
-            self.awaited_reply.as_mut().filter(|(awaited, _)| *awaited == ticket)
+            self.awaited_reply.as_mut().filter(|(awaited, _)| *awaited == reply_id)
         {
             *answer = Some(reply.clone());
         }
-        let Some((waiter, host)) = self.tickets.remove(&ticket) else { return };
-        self.check_outcome(host, ticket, reply);
+        let Some((waiter, host)) = self.waiters.remove(&reply_id) else { return };
+        self.check_outcome(host, reply_id, reply);
         match waiter {
             Waiter::Client { operation, client } => {
                 let Operation { key, call, .. } = self.history.operations()[operation];
@@ -155,7 +155,8 @@ impl World {
             Waiter::Scanner(scan) => self.finish_scan(&scan, Some(reply)),
             Waiter::Task(task, slot) => self.answer_task(task, &slot, Some(reply)),
             Waiter::Service(promise) => {
-                self.trace.note(self.now, "served", &[ticket], || format!("#{ticket}: {reply:?}"));
+                self.trace
+                    .note(self.now, "served", &[reply_id], || format!("#{reply_id}: {reply:?}"));
                 promise.resolve(reply.clone());
                 self.wake_services(host);
             }
@@ -176,8 +177,8 @@ impl World {
         }
     }
 
-    pub(crate) fn time_out(&mut self, ticket: u64) {
-        match self.tickets.remove(&ticket) {
+    pub(crate) fn time_out(&mut self, reply_id: u64) {
+        match self.waiters.remove(&reply_id) {
             Some((Waiter::Client { operation, client }, _)) => {
                 self.answered(operation, client, Answer::Unknown)
             }
@@ -225,13 +226,13 @@ impl World {
     /// The machine's connections with clients and joining nodes are closed.
     pub(crate) fn drop_clients(&mut self, host: HostNumber) {
         let here: Vec<u64> = self
-            .tickets
+            .waiters
             .iter()
             .filter(|(_, (_, at))| *at == host)
-            .map(|(ticket, _)| *ticket)
+            .map(|(reply_id, _)| *reply_id)
             .collect();
-        for ticket in here {
-            self.time_out(ticket);
+        for reply_id in here {
+            self.time_out(reply_id);
         }
     }
 }

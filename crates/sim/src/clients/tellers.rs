@@ -8,7 +8,7 @@ use crate::scenario::Family;
 use crate::verdict::views;
 use crate::world::{Load, SimEvent, Waiter, World};
 use bytes::Bytes;
-use flotilla_node::{Event, Ticket};
+use flotilla_node::{Event, ReplyId};
 use flotilla_protocol::request::Reply;
 use flotilla_state_machine::read::key;
 use flotilla_types::{Key, ReplicaKey, SLOT_COUNT};
@@ -46,9 +46,9 @@ impl World {
         self.trace.note(self.now, "order", &[host as u64], || format!("n{}: {order:?}", host + 1));
         let (request, expires) =
             (order.request.clone(), self.hosts[host].clock.now(self.now).instant + timeout);
-        let ticket = self.add_waiter(Waiter::Teller(Box::new(order)), host);
-        self.deliver(host, Event::Request { ticket: Ticket(ticket), request, expires });
-        self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(ticket));
+        let reply_id = self.add_waiter(Waiter::Teller(Box::new(order)), host);
+        self.deliver(host, Event::Request { reply_id: ReplyId(reply_id), request, expires });
+        self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(reply_id));
     }
 
     pub(crate) fn finish_order(&mut self, order: Order, reply: Option<&Reply>) {

@@ -13,7 +13,7 @@ use crate::machine::network::HostNumber;
 use crate::world::{SimEvent, Waiter, World};
 use flotilla_feed::Block;
 use flotilla_gateway::{Gateway, Pending};
-use flotilla_node::{Event, Ticket};
+use flotilla_node::{Event, ReplyId};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_types::{ClusterId, GroupId, Instant, NodeId, PlantedFault, Rng, ShardId, Timestamp};
@@ -249,14 +249,14 @@ impl World {
             return result.unwrap_or_else(|detail| self.fail(task.property, detail));
         }
         for (request, timeout, slot) in port.outbox.take() {
-            let ticket = self.add_waiter(Waiter::Task(number, slot), host);
-            self.trace.note(self.now, "task", &[number as u64, ticket], || {
+            let reply_id = self.add_waiter(Waiter::Task(number, slot), host);
+            self.trace.note(self.now, "task", &[number as u64, reply_id], || {
                 format!("task {number} asks n{}: {request:?}", host + 1)
             });
             self.deliver(
                 host,
                 Event::Request {
-                    ticket: Ticket(ticket),
+                    reply_id: ReplyId(reply_id),
                     request,
                     expires: self.hosts[host].clock.now(self.now).instant + timeout,
                 },
@@ -267,7 +267,7 @@ impl World {
                 } else {
                     Duration::from_millis(1)
                 },
-                SimEvent::TimeOut(ticket),
+                SimEvent::TimeOut(reply_id),
             );
         }
         if let Some(at) = port.timer.take().filter(|at| task.due <= self.now || *at < task.due) {

@@ -151,9 +151,9 @@ impl World {
             });
         }
         self.send_all(number, effects.messages);
-        for (ticket, reply) in effects.replies {
+        for (reply_id, reply) in effects.replies {
             let after = Duration::from_micros(self.rng.clients.between(20, 400));
-            self.schedule(after, SimEvent::Replied(ticket.0, Box::new(reply)));
+            self.schedule(after, SimEvent::Replied(reply_id.0, Box::new(reply)));
         }
         for job in effects.reads {
             // Some reads run immediately, others on another thread.

@@ -9,7 +9,7 @@ use crate::world::{SimEvent, Waiter, World};
 use flotilla_control::ControlState;
 use flotilla_node::boot::{Boot, BootError, BootOptions, BootStep, NewNode, NodeData, check};
 use flotilla_node::config::{LogAtStart, NodeConfig};
-use flotilla_node::{Event, Node, StoreWorker, Ticket};
+use flotilla_node::{Event, Node, ReplyId, StoreWorker};
 use flotilla_protocol::request::{FailureReason, JoinRequest, NodeProfile, Reply, Request};
 use flotilla_state_machine::ApplyError;
 use flotilla_storage::disk::SimulatedDisk;
@@ -272,12 +272,12 @@ impl World {
             .filter(|h| self.is_member(*h) && self.network.is_passable(*h, number))
             .collect();
         if let Some(member) = self.rng.machines.pick(&members).copied() {
-            let ticket = self.add_waiter(
+            let reply_id = self.add_waiter(
                 Waiter::Joiner { host: number, incarnation: self.hosts[number].incarnation },
                 member,
             );
             let expires = self.hosts[member].clock.now(self.now).instant + Duration::from_secs(2);
-            self.deliver(member, Event::Request { ticket: Ticket(ticket), request, expires });
+            self.deliver(member, Event::Request { reply_id: ReplyId(reply_id), request, expires });
         }
         // It repeats the request until a member accepts it. A repeated request gets the same
         // answer.

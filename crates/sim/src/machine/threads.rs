@@ -366,9 +366,9 @@ impl World {
             self.deliver(number, Event::Store(damage));
         }
         match job.to {
-            ReplyTo::Local(ticket) => {
+            ReplyTo::Local(reply_id) => {
                 let after = Duration::from_micros(self.rng.clients.between(20, 400));
-                self.schedule(after, SimEvent::Replied(ticket.0, Box::new(reply)));
+                self.schedule(after, SimEvent::Replied(reply_id.0, Box::new(reply)));
             }
             ReplyTo::Task { .. } | ReplyTo::Session { .. } | ReplyTo::SessionStep(_) => {
                 unreachable!("it sends no gets")

@@ -6,7 +6,7 @@ use crate::machine::network::HostNumber;
 use crate::scenario::Scenario;
 use crate::trace::Lines;
 use crate::world::{Load, Waiter, World};
-use flotilla_node::{Event, Ticket};
+use flotilla_node::{Event, ReplyId};
 use flotilla_protocol::keyspace::even_range;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{Change, Key, Mutation, Operation, Slots, Transaction};
@@ -39,9 +39,9 @@ pub(super) fn send(
     timeout: Duration,
 ) -> ReplySlot {
     let slot = ReplySlot::default();
-    let ticket = Ticket(world.add_waiter(Waiter::Test(slot.clone()), host));
+    let reply_id = ReplyId(world.add_waiter(Waiter::Test(slot.clone()), host));
     let expires = world.hosts[host].clock.now(world.now).instant + timeout;
-    world.deliver(host, Event::Request { ticket, request, expires });
+    world.deliver(host, Event::Request { reply_id, request, expires });
     slot
 }
 

@@ -32,7 +32,7 @@ use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::verdict;
 use crate::world::World;
-use flotilla_node::{Event, Ticket};
+use flotilla_node::{Event, ReplyId};
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{GroupId, PlantedFault};
 use std::time::Duration;
@@ -81,11 +81,11 @@ pub(crate) fn request(
     request: Request,
     timeout: Duration,
 ) -> Option<Reply> {
-    let ticket = Ticket((1 << 60) + world.now.0);
+    let reply_id = ReplyId((1 << 60) + world.now.0);
     let until = world.now + timeout;
     let expires = world.hosts[number].clock.now(world.now).instant + timeout;
-    world.awaited_reply = Some((ticket.0, None));
-    world.deliver(number, Event::Request { ticket, request, expires });
+    world.awaited_reply = Some((reply_id.0, None));
+    world.deliver(number, Event::Request { reply_id, request, expires });
     while world.now < until && world.violation.is_none() {
         world.run_until(world.now + Duration::from_millis(5));
         if let Some((_, Some(_))) = &world.awaited_reply {

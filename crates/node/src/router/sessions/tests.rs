@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::fixtures::{SHARD, at, context};
-use crate::turn::event::Ticket;
+use crate::turn::event::ReplyId;
 use bytes::{Bytes, BytesMut};
 use flotilla_protocol::call::{Recipient, RoutedCall};
 use flotilla_protocol::session::SessionStep;
@@ -26,7 +26,7 @@ impl TestSessions {
     fn call(&mut self, recipient: Option<Recipient>, reply: Reply) -> u64 {
         let call =
             RoutedCall { recipient, ..RoutedCall::new(Key::new("k").ok(), true, Bytes::new()) };
-        let client = Waiter::new(ReplyTo::Local(Ticket(1)), at(10).instant);
+        let client = Waiter::new(ReplyTo::Local(ReplyId(1)), at(10).instant);
         let waiter = self.sessions.begin(client, &Request::Call(call.into()), &self.cx);
         let number = waiter.ticket.expect("it may write").number;
         self.sessions.handle_reply(SHARD.group, number, reply, &self.cx, &mut self.turn);

@@ -77,7 +77,7 @@ mod tests {
     use crate::fixtures::SHARD;
     use crate::shards::replica::clients::Clients;
     use crate::turn::effect::{ReplyTo, Waiter};
-    use crate::turn::event::Ticket;
+    use crate::turn::event::ReplyId;
     use flotilla_protocol::migration::MigrationStep;
     use flotilla_types::{Instant, LogIndex, Mutation, Term, Timestamp};
 
@@ -87,7 +87,7 @@ mod tests {
         let put = |name| Request::Write(Mutation::put(key(name), "value"));
         let migrate = ShardWrite::Migrate(MigrationStep::Clean { number: 1 });
         let migrate = Request::WriteShard(SHARD.group, migrate.into());
-        let waiter = Waiter::new(ReplyTo::Local(Ticket(1)), Instant::ZERO);
+        let waiter = Waiter::new(ReplyTo::Local(ReplyId(1)), Instant::ZERO);
         let mut clients = Clients::default();
         for (index, write) in
             [(5, put("a")), (6, put("b")), (7, migrate), (8, put("b")), (10, put("b"))]

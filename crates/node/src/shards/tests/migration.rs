@@ -40,7 +40,7 @@ fn next_page(test: &mut TestShards, position: u64) -> Option<PageJob> {
     let request =
         PageRequest { serial: 1, phase: Phase::Receiving(MIGRATION, copied), bytes_max: 1 };
     let mut turn = Turn::default();
-    test.shard().read_page(ReplyTo::Local(Ticket(1)), &request, &context(), &mut turn);
+    test.shard().read_page(ReplyTo::Local(ReplyId(1)), &request, &context(), &mut turn);
     if let StoreJob::ReadPage { job, .. } = turn.effects.store.pop()? { Some(*job) } else { None }
 }
 
@@ -91,7 +91,7 @@ fn recovered_shard_does_not_count_rows_that_may_be_foreign() {
         let mut test = TestShards::leading(1, 1 << 20);
         let ownership = Ownership { slots: Some(Slots::ALL), is_recovered, ..Ownership::default() };
         test.shard().fake_applied(|result| result.ownership = ownership);
-        let waiter = Waiter::new(ReplyTo::Local(Ticket(1)), at(9).instant);
+        let waiter = Waiter::new(ReplyTo::Local(ReplyId(1)), at(9).instant);
         let count = Waiting::Request(
             waiter,
             Request::ReadShard(SHARD.group, ShardRead::Count(Slots::ALL).into()),

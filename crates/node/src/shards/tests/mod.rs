@@ -16,7 +16,7 @@ use crate::memory::MemoryBudget;
 use crate::shards::leadership::membership;
 use crate::store_worker::StoredStates;
 use crate::turn::effect::{Effects, ReplyTo, Waiter};
-use crate::turn::event::Ticket;
+use crate::turn::event::ReplyId;
 use crate::turn::{Context, LocalRequest, Turn};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_consensus::Message;
@@ -155,8 +155,8 @@ impl TestShards {
     }
 
     /// A client's request.
-    fn serve(&mut self, ticket: u64, group: GroupId, request: Request, expires: u64) {
-        let waiter = Waiter::new(ReplyTo::Local(Ticket(ticket)), at(expires).instant);
+    fn serve(&mut self, reply_id: u64, group: GroupId, request: Request, expires: u64) {
+        let waiter = Waiter::new(ReplyTo::Local(ReplyId(reply_id)), at(expires).instant);
         self.shards.serve(
             LocalRequest { group, waiter, request, confirmed_by: None },
             &self.cx,

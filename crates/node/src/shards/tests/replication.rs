@@ -335,7 +335,7 @@ fn restarted_node_has_caught_up_once_it_applied_what_was_committed() {
 fn get_uses_the_time_of_the_committed_entries_that_it_passes() {
     let mut test = TestShards::leading(1, 1 << 20);
     test.shard().fake_applied_index(LogIndex(2));
-    let waiter = Waiter::new(ReplyTo::Local(Ticket(0)), at(9).instant);
+    let waiter = Waiter::new(ReplyTo::Local(ReplyId(0)), at(9).instant);
     for index in [3, 4] {
         test.propose(1);
         let put = Mutation::put(Key::new("other").expect("short"), "v");

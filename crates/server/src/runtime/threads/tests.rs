@@ -7,7 +7,7 @@ use crate::host::data_dir::DataDir;
 use crate::runtime::mailbox::Report;
 use bytes::Bytes;
 use flotilla_gateway::UnreadReplies;
-use flotilla_node::{MemoryBudget, ReadJob, ReplyTo, StoreEvent, StoreJob, StoreWorker, Ticket};
+use flotilla_node::{MemoryBudget, ReadJob, ReplyId, ReplyTo, StoreEvent, StoreJob, StoreWorker};
 use flotilla_protocol::request::{Failure, FailureReason, Formats, Reply};
 use flotilla_state_machine::{GroupApply, MutationBatch, ReplicaState};
 use flotilla_storage::store::layout::RowPrefix;
@@ -150,7 +150,7 @@ impl Setup {
 
     fn get(&self, number: usize) -> ReadJob {
         ReadJob {
-            to: ReplyTo::Local(Ticket(number as u64)),
+            to: ReplyTo::Local(ReplyId(number as u64)),
             replica: REPLICA,
             row_prefix: RowPrefix { under: REPLICA, generation: 1 },
             key: key(number),

@@ -6,7 +6,7 @@ use crate::shards::replica::clients::Waiting;
 use crate::shards::replica::waiting::Wake;
 use crate::shards::requests::scan::ScanParts;
 use crate::turn::effect::{ReplyTo, Waiter};
-use crate::turn::event::Ticket;
+use crate::turn::event::ReplyId;
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_protocol::call::ReservationId;
 use flotilla_protocol::request::{FailureReason, Reply, Request};
@@ -32,7 +32,7 @@ impl LoneLeader {
 
     /// The request has time until second 10.
     fn admit(&mut self, request: Request) {
-        let to = ReplyTo::Local(Ticket(self.turn.next_number()));
+        let to = ReplyTo::Local(ReplyId(self.turn.next_number()));
         let request = Waiting::Request(Waiter::new(to, at(10).instant), request);
         self.replica.admit(request, &mut ScanParts::default(), &self.cx, &mut self.turn);
     }

@@ -1,16 +1,16 @@
 //! Matches the node's replies with the tasks that wait for them.
 //!
-//! Slots are reused, so a request needs no allocation. The generation in a ticket distinguishes the
+//! Slots are reused, so a request needs no allocation. The generation in a reply id distinguishes the
 //! requests of a slot. A slot stays in use until the node replies, even if no task waits any more,
 //! because the request still uses memory.
 
 use flotilla_gateway::RequestPermit;
-use flotilla_node::turn::event::Ticket;
+use flotilla_node::turn::event::ReplyId;
 use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_types::{Instant, Outcome};
 use std::task::{Poll, Waker};
 
-/// The thread on which a request waits. A ticket has it in its highest 8 bits, followed by 24 bits
+/// The thread on which a request waits. A reply id has it in its highest 8 bits, followed by 24 bits
 /// for the generation and 32 for the slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ThreadNumber(u8);
@@ -19,7 +19,7 @@ const GENERATION_MASK: u32 = (1 << 24) - 1;
 
 /// The requests of one thread.
 #[derive(Debug)]
-pub(super) struct Tickets {
+pub(super) struct ReplyTable {
     thread: ThreadNumber,
     slots: Vec<Slot>,
     free: Vec<u32>,
@@ -47,7 +47,7 @@ enum State {
 /// A request without a reply after its deadline.
 #[derive(Debug, PartialEq, Eq)]
 struct Overdue {
-    ticket: Ticket,
+    reply_id: ReplyId,
     is_write: bool,
 }
 
@@ -59,18 +59,18 @@ impl ThreadNumber {
     }
 
     /// The relay that a reply must pass; `None` for a request of the loop's thread.
-    pub(super) fn relay_of(ticket: Ticket) -> Option<usize> {
-        ((ticket.0 >> 56) as usize).checked_sub(1)
+    pub(super) fn relay_of(reply_id: ReplyId) -> Option<usize> {
+        ((reply_id.0 >> 56) as usize).checked_sub(1)
     }
 
-    fn ticket(self, generation: u32, index: u32) -> Ticket {
-        Ticket(u64::from(self.0) << 56 | u64::from(generation) << 32 | u64::from(index))
+    fn reply_id(self, generation: u32, index: u32) -> ReplyId {
+        ReplyId(u64::from(self.0) << 56 | u64::from(generation) << 32 | u64::from(index))
     }
 }
 
-impl Tickets {
-    pub(super) fn new(thread: ThreadNumber) -> Tickets {
-        Tickets { thread, slots: Vec::new(), free: Vec::new() }
+impl ReplyTable {
+    pub(super) fn new(thread: ThreadNumber) -> ReplyTable {
+        ReplyTable { thread, slots: Vec::new(), free: Vec::new() }
     }
 
     /// Adds a request, which keeps its permit until the reply.
@@ -79,22 +79,22 @@ impl Tickets {
         permit: Option<RequestPermit>,
         expires: Instant,
         is_write: bool,
-    ) -> Ticket {
+    ) -> ReplyId {
         let state = State::Waiting(None);
         if let Some(index) = self.free.pop() {
             let slot = &mut self.slots[index as usize];
             *slot = Slot { generation: slot.generation, state, permit, expires, is_write };
-            return self.thread.ticket(slot.generation, index);
+            return self.thread.reply_id(slot.generation, index);
         }
         let index =
             u32::try_from(self.slots.len()).expect("`Admission` limits the number of requests");
         self.slots.push(Slot { generation: 0, state, permit, expires, is_write });
-        self.thread.ticket(0, index)
+        self.thread.reply_id(0, index)
     }
 
     /// Sets the reply. Only the first one counts.
-    pub(super) fn reply(&mut self, ticket: Ticket, reply: Reply) {
-        let Some((index, slot)) = self.find(ticket) else { return };
+    pub(super) fn reply(&mut self, reply_id: ReplyId, reply: Reply) {
+        let Some((index, slot)) = self.find(reply_id) else { return };
         slot.permit = None;
         match std::mem::replace(&mut slot.state, State::Free) {
             State::Waiting(waker) => {
@@ -109,8 +109,9 @@ impl Tickets {
     }
 
     /// Takes the reply, which frees the slot.
-    pub(super) fn poll(&mut self, ticket: Ticket, waker: &Waker) -> Poll<Reply> {
-        let (index, slot) = self.find(ticket).expect("the slot is in use until its reply is taken");
+    pub(super) fn poll(&mut self, reply_id: ReplyId, waker: &Waker) -> Poll<Reply> {
+        let (index, slot) =
+            self.find(reply_id).expect("the slot is in use until its reply is taken");
         match &mut slot.state {
             State::Waiting(Some(old)) if old.will_wake(waker) => Poll::Pending,
             State::Waiting(old) => {
@@ -129,8 +130,8 @@ impl Tickets {
     }
 
     /// The task no longer waits for the reply.
-    pub(super) fn abandon(&mut self, ticket: Ticket) {
-        let Some((index, slot)) = self.find(ticket) else { return };
+    pub(super) fn abandon(&mut self, reply_id: ReplyId) {
+        let Some((index, slot)) = self.find(reply_id) else { return };
         match slot.state {
             State::Waiting(_) => slot.state = State::Abandoned,
             State::Replied(_) => self.release(index),
@@ -140,15 +141,15 @@ impl Tickets {
 
     /// Fails the requests without a reply whose deadline was before `moment`.
     pub(super) fn fail_overdue(&mut self, moment: Instant) {
-        for Overdue { ticket, is_write } in self.overdue(moment) {
+        for Overdue { reply_id, is_write } in self.overdue(moment) {
             tracing::error!(
-                ticket = ticket.0,
+                ticket = reply_id.0,
                 "the node did not reply to a request: this is a bug"
             );
             let outcome = if is_write { Outcome::Unknown } else { Outcome::NotApplied };
             let detail = "the node did not reply in time".to_owned();
             let failure = Failure { reason: FailureReason::Timeout, outcome, detail };
-            self.reply(ticket, Reply::Failed(failure));
+            self.reply(reply_id, Reply::Failed(failure));
         }
     }
 
@@ -161,17 +162,17 @@ impl Tickets {
             .enumerate()
             .filter(|(_, slot)| is_overdue(slot))
             .map(|(index, slot)| Overdue {
-                ticket: self.thread.ticket(slot.generation, index as u32),
+                reply_id: self.thread.reply_id(slot.generation, index as u32),
                 is_write: slot.is_write,
             })
             .collect()
     }
 
-    fn find(&mut self, ticket: Ticket) -> Option<(u32, &mut Slot)> {
-        let index = ticket.0 as u32;
+    fn find(&mut self, reply_id: ReplyId) -> Option<(u32, &mut Slot)> {
+        let index = reply_id.0 as u32;
         let slot = self.slots.get_mut(index as usize)?;
         let is_in_use = !matches!(slot.state, State::Free);
-        let is_same = self.thread.ticket(slot.generation, index) == ticket;
+        let is_same = self.thread.reply_id(slot.generation, index) == reply_id;
         (is_in_use && is_same).then_some((index, slot))
     }
 
@@ -191,41 +192,44 @@ mod tests {
     use flotilla_types::Pools;
 
     #[test]
-    fn ticket_names_its_thread_also_after_the_last_generation() {
-        let mut tickets = Tickets::new(ThreadNumber::of_relay(1));
-        tickets.open(None, Instant::ZERO, false);
-        tickets.slots[0].generation = GENERATION_MASK;
-        tickets.release(0);
-        assert_eq!(ThreadNumber::relay_of(tickets.open(None, Instant::ZERO, false)), Some(1));
-        let of_loop = Tickets::new(ThreadNumber::LOOP).open(None, Instant::ZERO, false);
+    fn reply_id_names_its_thread_also_after_the_last_generation() {
+        let mut reply_table = ReplyTable::new(ThreadNumber::of_relay(1));
+        reply_table.open(None, Instant::ZERO, false);
+        reply_table.slots[0].generation = GENERATION_MASK;
+        reply_table.release(0);
+        assert_eq!(ThreadNumber::relay_of(reply_table.open(None, Instant::ZERO, false)), Some(1));
+        let of_loop = ReplyTable::new(ThreadNumber::LOOP).open(None, Instant::ZERO, false);
         assert_eq!(ThreadNumber::relay_of(of_loop), None);
     }
 
     #[test]
     fn reply_reaches_only_its_own_request() {
-        let mut tickets = Tickets::new(ThreadNumber::LOOP);
-        let first = tickets.open(None, Instant::ZERO, true);
-        tickets.reply(first, Reply::Absent);
-        assert_eq!(tickets.poll(first, Waker::noop()), Poll::Ready(Reply::Absent));
-        let second = tickets.open(None, Instant::ZERO, true);
-        assert_ne!(first, second, "the slot is reused with a new ticket");
-        tickets.reply(first, Reply::Absent);
-        assert!(tickets.poll(second, Waker::noop()).is_pending());
+        let mut reply_table = ReplyTable::new(ThreadNumber::LOOP);
+        let first = reply_table.open(None, Instant::ZERO, true);
+        reply_table.reply(first, Reply::Absent);
+        assert_eq!(reply_table.poll(first, Waker::noop()), Poll::Ready(Reply::Absent));
+        let second = reply_table.open(None, Instant::ZERO, true);
+        assert_ne!(first, second, "the slot is reused with a new id");
+        reply_table.reply(first, Reply::Absent);
+        assert!(reply_table.poll(second, Waker::noop()).is_pending());
     }
 
     #[test]
     fn abandoned_request_keeps_its_permit_until_the_reply() {
         let admission =
             Admission::new(AdmissionLimits { requests_max: 1, pools: Pools::uniform(1) });
-        let mut tickets = Tickets::new(ThreadNumber::LOOP);
-        let ticket = tickets.open(admission.admit().ok(), Instant::ZERO, true);
-        tickets.abandon(ticket);
+        let mut reply_table = ReplyTable::new(ThreadNumber::LOOP);
+        let reply_id = reply_table.open(admission.admit().ok(), Instant::ZERO, true);
+        reply_table.abandon(reply_id);
         assert_eq!(admission.requests(), 1);
-        assert_eq!(tickets.overdue(Instant::from_nanos(1)), [Overdue { ticket, is_write: true }]);
-        tickets.reply(ticket, Reply::Absent);
-        tickets.reply(ticket, Reply::Absent);
         assert_eq!(
-            (admission.requests(), tickets.overdue(Instant::from_nanos(1))),
+            reply_table.overdue(Instant::from_nanos(1)),
+            [Overdue { reply_id, is_write: true }]
+        );
+        reply_table.reply(reply_id, Reply::Absent);
+        reply_table.reply(reply_id, Reply::Absent);
+        assert_eq!(
+            (admission.requests(), reply_table.overdue(Instant::from_nanos(1))),
             (0, Vec::new())
         );
     }
