@@ -10,6 +10,7 @@ use flotilla_lua::COMPILE_ERROR;
 pub(crate) const TRY_AGAIN: &str = "TRYAGAIN";
 pub(crate) const WRONG_TYPE: &str = "WRONGTYPE";
 pub(crate) const NO_SUCH_KEY: &str = "no such key";
+pub(crate) const ALREADY_EXISTS: &str = "already exists";
 pub(crate) const DAMAGED: &str = "is damaged: delete it, or restore it from a backup";
 pub(crate) const THE_LIMIT_IS: &str = "the limit is";
 pub(crate) const LIMIT_OF: &str = "limit of";
@@ -29,6 +30,8 @@ pub enum ErrorKind {
     Damaged,
     /// A value or a call exceeds a limit.
     Limit,
+    /// The name of a library or a function is in use.
+    NameTaken,
 }
 
 impl ErrorKind {
@@ -41,6 +44,7 @@ impl ErrorKind {
             WRONG_TYPE => Some(ErrorKind::WrongType),
             "ERR" if message == NO_SUCH_KEY => Some(ErrorKind::NoSuchKey),
             "ERR" if message.starts_with(COMPILE_ERROR) => Some(ErrorKind::Compilation),
+            "ERR" if message.ends_with(ALREADY_EXISTS) => Some(ErrorKind::NameTaken),
             _ if message.contains(DAMAGED) => Some(ErrorKind::Damaged),
             // This comes last, because the errors above may quote a key or a script.
             _ if LIMIT_PHRASES.iter().any(|phrase| message.contains(phrase)) => {

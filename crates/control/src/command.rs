@@ -13,6 +13,9 @@ use flotilla_protocol::status::{ArchiveRole, PointStatus};
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
 use flotilla_types::{EventClasses, GroupId, NodeId, ReplicaId, ShardId, Timestamp};
 
+/// Ends the text of [`Refusal::NodeRemoved`]. A joining node gets its refusal only as text.
+pub const WAS_REMOVED: &str = "was removed from the cluster";
+
 const FORMAT: u8 = 3;
 
 /// A change of the control state.
@@ -159,7 +162,7 @@ pub enum Refusal {
     NotTheHolder { node: NodeId },
     #[error("unknown node {node}")]
     UnknownNode { node: NodeId },
-    #[error("node {node} was removed from the cluster")]
+    #[error("node {node} {WAS_REMOVED}")]
     NodeRemoved { node: NodeId },
     #[error("node {node} still has {count} replicas")]
     StillHoldsReplicas { node: NodeId, count: u64 },

@@ -26,7 +26,7 @@ mod upgrade;
 mod user;
 
 pub use change::{ControlChange, ControlChanges};
-pub use command::{ControlAnswer, ControlCommand, Refusal};
+pub use command::{ControlAnswer, ControlCommand, Refusal, WAS_REMOVED};
 pub use group::{GroupRecord, GroupRecovery, PlacementStatus};
 pub use inventory::{HeldReplica, Inventory};
 pub use layout::{Layout, MigrationPlan, MigrationRecord, Rule, Stage, Target};

@@ -3,6 +3,12 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
+/// Begins the problem of a late backup. Problems travel as text, and `flotilla doctor` of any
+/// release recognizes this one, so it must not change.
+pub const LATE_BACKUP: &str = "the continuous backup";
+/// The same for a late standby.
+pub const LATE_STANDBY: &str = "the standby";
+
 /// Whether an operator has to act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -1,7 +1,8 @@
 //! The health that `cluster status` and the log report while nodes fail.
 
 use super::{TestCluster, flotilla, wait_for};
-use flotilla_node::cluster_health::{Health, HealthLevel};
+use flotilla_node::cluster_health::Health;
+use flotilla_protocol::health::HealthLevel;
 
 impl TestCluster {
     fn wait_for_health(&self, is_expected: impl Fn(&Health) -> bool) -> Health {

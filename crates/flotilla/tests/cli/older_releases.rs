@@ -1,7 +1,7 @@
 //! Commands against the recorded responses of earlier releases, and the flags of those releases.
 
 use super::{TestCluster, flotilla};
-use flotilla_node::cluster_health::HealthLevel;
+use flotilla_protocol::health::HealthLevel;
 use flotilla_protocol::status::ClusterStatus;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};

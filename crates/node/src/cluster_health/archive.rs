@@ -1,6 +1,7 @@
 //! Whether a continuous backup or a standby is late.
 
 use super::{Evidence, time_in_words};
+use flotilla_protocol::health::{LATE_BACKUP, LATE_STANDBY};
 use flotilla_protocol::status::PointStatus;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ pub(super) fn problems(evidence: &Evidence) -> Vec<String> {
     let mut problems = Vec::new();
     if let Some(age) = age_if_late(evidence.archive_points.backup) {
         problems.push(format!(
-            "the continuous backup has no restore point for the last {age}: check `flotilla backup \
+            "{LATE_BACKUP} has no restore point for the last {age}: check `flotilla backup \
              --follow` and its target, or run `flotilla backup --unfollow` if you have ended it"
         ));
     }
@@ -26,8 +27,8 @@ pub(super) fn problems(evidence: &Evidence) -> Vec<String> {
         && let Some(age) = age_if_late(evidence.archive_points.standby)
     {
         problems.push(format!(
-            "the standby is {age} behind: check `flotilla restore --follow`, and the backup of the \
-             primary"
+            "{LATE_STANDBY} is {age} behind: check `flotilla restore --follow`, and the backup of \
+             the primary"
         ));
     }
     problems

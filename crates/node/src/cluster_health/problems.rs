@@ -1,9 +1,8 @@
 //! Describes each failure with the next step, and summarizes the health in one line.
 
 use super::words::{NAMES_MAX, names, shards_in_words, time_in_words};
-use super::{
-    Evidence, HealthLevel, JOIN_TIME, NodeEvidence, SUSPECT_TIME, ShardHealth, TRANSITION_TIME,
-};
+use super::{Evidence, JOIN_TIME, NodeEvidence, SUSPECT_TIME, ShardHealth, TRANSITION_TIME};
+use flotilla_protocol::health::HealthLevel;
 use flotilla_protocol::message::DegradedReason;
 use flotilla_types::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};

@@ -240,6 +240,7 @@ pub struct ReadJob {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
     pub level: NoticeLevel,
+    pub kind: Option<NoticeKind>,
     pub line: String,
     pub group: Option<GroupId>,
     pub replica: Option<ReplicaKey>,
@@ -259,9 +260,18 @@ pub enum NoticeLevel {
     Error,
 }
 
+/// The notices that code reacts to. Their lines are only for people.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoticeKind {
+    /// A replica has committed another entry than its leader.
+    Diverged,
+    /// A replica has lost entries that it acknowledged.
+    LostEntries,
+}
+
 impl Notice {
     fn new(level: NoticeLevel, line: impl Into<String>) -> Notice {
-        Notice { level, line: line.into(), group: None, replica: None, peer: None }
+        Notice { level, kind: None, line: line.into(), group: None, replica: None, peer: None }
     }
 
     pub fn debug(line: impl Into<String>) -> Notice {
@@ -278,6 +288,10 @@ impl Notice {
 
     pub fn error(line: impl Into<String>) -> Notice {
         Notice::new(NoticeLevel::Error, line)
+    }
+
+    pub fn of_kind(self, kind: NoticeKind) -> Notice {
+        Notice { kind: Some(kind), ..self }
     }
 
     pub fn of_group(self, group: GroupId) -> Notice {

@@ -8,6 +8,7 @@ use crate::machine::clock::true_time;
 use crate::machine::network::{HostNumber, Pipe, Stream};
 use crate::world::{SimEvent, World};
 use bytes::{Bytes, BytesMut};
+use flotilla_node::turn::effect::NoticeKind;
 use flotilla_node::{Event, QuestionJob};
 use flotilla_protocol::admin::REMOVED;
 use flotilla_protocol::message::{Channel, PeerMessage};
@@ -20,10 +21,6 @@ use std::time::Duration;
 
 /// Number of Raft messages per direction that may arrive again after a reconnect.
 const REPEATS_MAX: usize = 8;
-/// Part of a node's log line about a replica that lost entries of its log.
-const LOST_ENTRIES: &str = "has lost entries that it acknowledged";
-/// The same for a replica whose leader contradicts its committed entries.
-const OTHER_ENTRY: &str = "has committed another entry";
 /// A request to remove a node can take effect for this time after it was sent.
 const REMOVAL_LATE_MAX: Duration = Duration::from_secs(10);
 
@@ -140,11 +137,12 @@ impl World {
         }
         for notice in effects.notices {
             // The node replaces such a replica. That must not hide the loss.
-            if notice.line.contains(OTHER_ENTRY) {
-                self.fail(replica_agreement::PROPERTY, format!("n{}: {}", number + 1, notice.line));
-            }
-            if notice.line.contains(LOST_ENTRIES) {
-                self.fail("log", format!("n{}: {}", number + 1, notice.line));
+            if let Some(kind) = notice.kind {
+                let property = match kind {
+                    NoticeKind::Diverged => replica_agreement::PROPERTY,
+                    NoticeKind::LostEntries => "log",
+                };
+                self.fail(property, format!("n{}: {}", number + 1, notice.line));
             }
             self.trace.note(self.now, "notice", &[number as u64], || {
                 format!("n{}: {notice:?}", number + 1)

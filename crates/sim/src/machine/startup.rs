@@ -6,7 +6,7 @@ use crate::coverage::Capability;
 use crate::machine::host::{Process, Running};
 use crate::machine::network::HostNumber;
 use crate::world::{SimEvent, Waiter, World};
-use flotilla_control::ControlState;
+use flotilla_control::{ControlState, WAS_REMOVED};
 use flotilla_node::boot::{Boot, BootError, BootOptions, BootStep, NewNode, NodeData, check};
 use flotilla_node::config::{LogAtStart, NodeConfig};
 use flotilla_node::{Event, Node, ReplyId, StoreWorker};
@@ -291,7 +291,7 @@ impl World {
             // machine becomes a new node.
             Reply::Failed(failure)
                 if failure.reason == FailureReason::Forbidden
-                    && failure.detail.contains("was removed") =>
+                    && failure.detail.ends_with(WAS_REMOVED) =>
             {
                 self.kill(number, false);
                 self.empty_data_dir(number);

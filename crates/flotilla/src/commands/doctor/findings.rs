@@ -3,7 +3,7 @@
 use super::facts::{Facts, NodeFacts};
 use crate::commands::cluster::status::insecure_nodes;
 use flotilla_client::ClientError;
-use flotilla_node::cluster_health::HealthLevel;
+use flotilla_protocol::health::{HealthLevel, LATE_BACKUP, LATE_STANDBY};
 use indicatif::{HumanBytes, HumanDuration};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -357,7 +357,7 @@ fn restore_points(facts: &Facts) -> Judgement {
 }
 
 fn is_late_point(problem: &str) -> bool {
-    problem.starts_with("the continuous backup ") || problem.starts_with("the standby ")
+    problem.starts_with(LATE_BACKUP) || problem.starts_with(LATE_STANDBY)
 }
 
 /// Separates a problem of the status from its fix.

@@ -1,7 +1,7 @@
 use super::facts::{Facts, NodeFacts};
 use super::findings::findings;
 use flotilla_client::{ClientError, Endpoint};
-use flotilla_node::cluster_health::HealthLevel;
+use flotilla_protocol::health::HealthLevel;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -9,7 +9,7 @@ use super::log_queue::Held;
 use crate::shards::Shards;
 use crate::shards::replica::leader::Heard;
 use crate::shards::snapshot::receiver::{Install, Received};
-use crate::turn::effect::Notice;
+use crate::turn::effect::{Notice, NoticeKind};
 use crate::turn::{Context, ControlApplied, FollowUp, Turn};
 use flotilla_consensus::{Message, MessageKind, Ready, StepError};
 use flotilla_protocol::message::PeerMessage;
@@ -278,13 +278,13 @@ impl Shards {
                 "{key} has committed another entry at {index} than its leader, and is replaced: \
                  acknowledged writes may be lost, for example because a disk was restored"
             );
-            turn.notify(Notice::error(line).of_replica(key));
+            turn.notify(Notice::error(line).of_kind(NoticeKind::Diverged).of_replica(key));
             self.retire_damaged(key, turn);
         } else if let StepError::CommitPastEnd { .. } = error {
             // It must not vote with an incomplete log.
             let line =
                 format!("{key} has lost entries that it acknowledged, and is replaced: {error}");
-            turn.notify(Notice::error(line).of_replica(key));
+            turn.notify(Notice::error(line).of_kind(NoticeKind::LostEntries).of_replica(key));
             self.retire_damaged(key, turn);
         } else {
             let line = format!("{key} refused a message: {error}");

@@ -156,7 +156,7 @@ async fn change(
                 _ if detail == NOT_FOUND || code == "NOPERM" => not_found(),
                 Some(ErrorKind::Limit) => Problem::new(ErrorCode::TooLarge, detail),
                 Some(ErrorKind::Damaged) => damaged(),
-                _ if detail.ends_with("already exists") => {
+                Some(ErrorKind::NameTaken) => {
                     let advice = "in another library: delete or replace that one first";
                     Problem::new(ErrorCode::BadBody, format!("{detail} {advice}"))
                 }

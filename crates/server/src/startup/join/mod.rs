@@ -15,7 +15,7 @@ use flotilla_client::{
     Authorities, Client, ClientError, Endpoint, Method, Request, Resolver, Response,
 };
 use flotilla_control::ControlState;
-use flotilla_node::cluster_health::HealthLevel;
+use flotilla_protocol::health::HealthLevel;
 use flotilla_protocol::request::JoinRequest;
 use flotilla_protocol::status::{ClusterStatus, ShardStatus};
 use flotilla_types::{ClusterId, NodeId};

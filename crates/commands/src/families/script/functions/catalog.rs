@@ -1,7 +1,7 @@
 //! The list of one owner's libraries (docs/internals/formats.md, "Functions").
 
 use super::Owner;
-use crate::error_kind::{DAMAGED, LIMIT_OF};
+use crate::error_kind::{ALREADY_EXISTS, DAMAGED, LIMIT_OF};
 use crate::families::script::{Code, enter};
 use crate::{Context, ScriptId, Stop};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -45,7 +45,7 @@ pub struct ListedFunction {
 
 /// The reply to `FUNCTION LOAD` without `REPLACE`.
 pub fn exists_error(name: &str) -> Value {
-    Value::error(format_args!("Library '{name}' already exists"))
+    Value::error(format_args!("Library '{name}' {ALREADY_EXISTS}"))
 }
 
 /// A run on stale rows also gets this error, but its checks then fail.
@@ -93,7 +93,7 @@ impl Catalog {
         code: &Bytes,
     ) -> Result<(), Stop> {
         let Err(position) = self.position(name.as_bytes()) else {
-            return Err(Stop::error(format_args!("Library {name} already exists")));
+            return Err(Stop::error(format_args!("Library {name} {ALREADY_EXISTS}")));
         };
         let registered = enter(cx, Code::Library(sha), Some(code), |library, _| {
             Ok(library.functions().to_vec())
@@ -104,7 +104,7 @@ impl Catalog {
         let mut functions = Vec::new();
         for Function { name, description, flags } in registered {
             if taken.contains(&name.to_ascii_lowercase()) {
-                return Err(Stop::error(format_args!("Function {name} already exists")));
+                return Err(Stop::error(format_args!("Function {name} {ALREADY_EXISTS}")));
             }
             let key = self.owner.function_key(name.as_bytes());
             cx.set_internal_row(&key, Some(Bytes::copy_from_slice(&sha)))?;
