@@ -5,9 +5,20 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::NodeId;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const FORMAT: u8 = 1;
+
+/// What a node knows about itself and the others, for its own Sentinel.
+#[derive(Clone, Debug)]
+pub struct Observation {
+    pub other_members: BTreeSet<NodeId>,
+    pub unreachable: Vec<NodeId>,
+    pub is_cut_off: bool,
+    pub is_ready: bool,
+    /// It is neither draining nor leaving.
+    pub is_active: bool,
+}
 
 /// The whole state of one Sentinel. It replaces the previous announcement of that node.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

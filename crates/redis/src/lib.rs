@@ -22,6 +22,8 @@
 //! | `requests`, `error` | passes operations on strings to the node; turns failures into replies |
 //! | `calls`, `script_cache` | passes scripts and collection commands to executors; script texts |
 //! | `functions` | finds the libraries of the functions in a call |
+//! | [`sentinel`] | a second service, where clients ask for a live node |
+//! | [`info_text`] | the notation of `INFO` |
 
 mod blocked;
 mod blocking;
@@ -35,6 +37,7 @@ mod functions;
 mod get_batches;
 mod held_memory;
 mod host;
+pub mod info_text;
 mod keyspace;
 mod multi;
 mod pipeline;
@@ -44,6 +47,7 @@ mod replies;
 mod requests;
 mod rights;
 mod script_cache;
+pub mod sentinel;
 mod service;
 mod session;
 mod stats;

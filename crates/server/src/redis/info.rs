@@ -8,6 +8,7 @@ use super::RedisServer;
 use super::operator::{settings, statistics};
 use flotilla_api::redis::Value;
 use flotilla_commands::ServerCommand;
+use flotilla_redis::info_text::{host_and_port, lines, long_id};
 use flotilla_types::{NodeId, SLOT_COUNT};
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
@@ -58,11 +59,6 @@ pub(super) async fn run(call: ServerCommand, may_count_keys: bool, server: &Redi
     }
 }
 
-/// One line for each word.
-pub(super) fn lines(fields: &str) -> String {
-    fields.split_whitespace().flat_map(|field| [field, "\r\n"]).collect()
-}
-
 /// The state is `ok` while any shard has a leader. Otherwise, clients would refuse to use the
 /// shards that still serve.
 fn cluster_info(server: &RedisServer) -> Value {
@@ -109,16 +105,6 @@ fn lines_of_unreachable(server: &RedisServer) -> Vec<String> {
         Some(format!("{} {address}@0 master,fail - 0 0 0 disconnected\n", long_id(id)))
     };
     server.node.unreachable_members().into_iter().filter_map(line).collect()
-}
-
-/// The parts of HOST:PORT. An IPv6 address loses its brackets.
-pub(super) fn host_and_port(address: &str) -> (&str, &str) {
-    let (host, port) = address.rsplit_once(':').unwrap_or_default();
-    (host.trim_matches(['[', ']']), port)
-}
-
-pub(super) fn long_id(node: NodeId) -> String {
-    format!("{:040x}", node.0)
 }
 
 impl Primary {

@@ -31,8 +31,6 @@ use crate::listener::serve::{ConnectionQueue, Service, Tasks};
 use crate::runtime::handle::NodeHandle;
 use activity::{Activity, Registration, SWEEP_INTERVAL};
 use bytes::Bytes;
-use flotilla_commands::LocalStore;
-use flotilla_gateway::Pending;
 use flotilla_protocol::call::Topic;
 use flotilla_redis::{Settings, Shared, Subscribers};
 use flotilla_types::{Pool, Rng};
@@ -176,16 +174,6 @@ impl RedisShared {
         });
         self.tools.clients.answer_questions(node, shared.blocked().clone());
         shared
-    }
-}
-
-impl flotilla_redis::Node for NodeHandle {
-    fn cached_store(&self) -> Box<dyn LocalStore + '_> {
-        Box::new(self.cached_local_store())
-    }
-
-    fn yield_now(&self) -> Pending<()> {
-        Box::pin(tokio::task::yield_now())
     }
 }
 

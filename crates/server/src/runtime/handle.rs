@@ -8,6 +8,7 @@ use super::reply_table::{ReplyTable, ThreadNumber};
 use super::shared_node::NodeCopy;
 use crate::host::clock::Clock;
 use crate::metrics::Exposition;
+use flotilla_commands::LocalStore;
 use flotilla_control::ControlState;
 use flotilla_gateway::{
     Admission, Gateway, Pending, PendingReply, ReplySlots, RequestPermit, UnreadReplies,
@@ -17,7 +18,9 @@ use flotilla_node::turn::event::{Event, ReplyId};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{NodeProfile, Reply, Request};
+use flotilla_protocol::sentinel::Observation;
 use flotilla_protocol::status::Figures;
+use flotilla_redis::sentinel::SentinelNode;
 use flotilla_types::{
     ClusterId, EventClasses, GroupId, Instant, NodeId, Pools, ShardId, Timestamp,
 };
@@ -194,6 +197,22 @@ impl Gateway for NodeHandle {
 
     fn has_migrations(&self) -> bool {
         self.with_node(|node| !node.control().layout.migrations.is_empty())
+    }
+}
+
+impl flotilla_redis::Node for NodeHandle {
+    fn cached_store(&self) -> Box<dyn LocalStore + '_> {
+        Box::new(self.cached_local_store())
+    }
+
+    fn yield_now(&self) -> Pending<()> {
+        Box::pin(tokio::task::yield_now())
+    }
+}
+
+impl SentinelNode for NodeHandle {
+    fn observation(&self) -> Observation {
+        self.with_node(|node| node.view().observation())
     }
 }
 

@@ -74,10 +74,7 @@ impl NodeHandle {
     }
 
     pub fn unreachable_members(&self) -> Vec<NodeId> {
-        self.with_node(|node| {
-            let members = node.control().members().map(|(id, _)| id);
-            members.filter(|id| !node.view().is_reachable(*id)).collect()
-        })
+        self.with_node(|node| node.view().unreachable_members())
     }
 
     /// The fewest voters that any group has, or should have.
@@ -105,11 +102,6 @@ impl NodeHandle {
     /// Whether the control group's leader has been silent for some seconds.
     pub fn is_lost(&self) -> bool {
         self.with_node(|node| node.view().is_lost())
-    }
-
-    /// Whether this node reaches neither a majority of the members nor the control group's leader.
-    pub fn is_cut_off(&self) -> bool {
-        self.with_node(|node| node.view().is_cut_off())
     }
 
     /// The expired keys that leaders on this node have deleted.

@@ -14,7 +14,7 @@ use crate::listener::accept::AcceptLoop;
 use crate::listener::bind::Listener;
 use crate::listener::serve::ConnectionQueue;
 use crate::redis::RedisShared;
-use crate::redis::sentinel::{Sentinel, SentinelSocket};
+use crate::redis::sentinel::{SentinelShared, SentinelSocket};
 use crate::runtime::driver::Driver;
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::relay::Relay;
@@ -39,7 +39,7 @@ pub(super) struct Listeners {
     threads: Vec<AsyncThread>,
     /// One for each connection thread, until the node has started.
     waiting: Vec<oneshot::Sender<NodeStarted>>,
-    sentinel: Option<Arc<Sentinel>>,
+    sentinel: Option<Arc<SentinelShared>>,
     /// Keeps the Sentinel up to date.
     monitor: JoinSet<()>,
 }
@@ -63,7 +63,7 @@ struct RedisStart {
     shared: Arc<RedisShared>,
     queue: ConnectionQueue,
     rng: Rng,
-    sentinel: Option<(Arc<Sentinel>, ConnectionQueue)>,
+    sentinel: Option<(Arc<SentinelShared>, ConnectionQueue)>,
 }
 
 impl Listeners {
@@ -192,7 +192,7 @@ impl Listeners {
     ) {
         let options = self.options.with_tls_required(socket.requires_tls);
         let mut accept = AcceptLoop::new(Arc::clone(&self.admission), &options);
-        let sentinel = Sentinel::new(&socket, id, options, redis);
+        let sentinel = SentinelShared::new(&socket, id, options, redis);
         for start in starts {
             start.sentinel = Some((Arc::clone(&sentinel), accept.add_thread()));
         }

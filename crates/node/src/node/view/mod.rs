@@ -8,8 +8,10 @@ use crate::cluster_health::JOIN_TIME;
 use crate::router::{LocalReplicas, Router};
 use crate::shards::Shards;
 use crate::turn::{Context, LocalReplica};
+use flotilla_control::NodeState;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::request::Failure;
+use flotilla_protocol::sentinel::Observation;
 use flotilla_protocol::status::Location;
 use flotilla_state_machine::recoveries_before;
 use flotilla_types::{GroupId, Key, NodeId, Timestamp};
@@ -64,6 +66,23 @@ impl View<'_> {
         let leader = self.leader_of(GroupId::CONTROL);
         let has_leader = leader.is_some_and(|node| self.is_reachable(node)) && !self.is_lost();
         2 * reached <= members().count() && !has_leader
+    }
+
+    pub fn unreachable_members(&self) -> Vec<NodeId> {
+        let members = self.cx.control.members().map(|(id, _)| id);
+        members.filter(|id| !self.is_reachable(*id)).collect()
+    }
+
+    /// The facts from which this node's Sentinel chooses.
+    pub fn observation(&self) -> Observation {
+        let Context { me, control, .. } = self.cx;
+        Observation {
+            other_members: control.members().map(|(id, _)| id).filter(|id| id != me).collect(),
+            unreachable: self.unreachable_members(),
+            is_cut_off: self.is_cut_off(),
+            is_ready: self.is_ready(),
+            is_active: control.node_record(*me).is_some_and(|own| own.state == NodeState::Active),
+        }
     }
 
     /// Whether the control group's leader has not confirmed its list of users lately: it has just

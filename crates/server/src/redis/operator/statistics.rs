@@ -7,12 +7,12 @@ use crate::host::process::{own_cpu_times, peak_resident_bytes, resident_bytes};
 use crate::listener::redis_metrics::RedisMetrics;
 use crate::metrics::Counter;
 use crate::redis::RedisServer;
-use crate::redis::info::lines;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{Command, SubscriptionKind};
 use flotilla_protocol::counts::DatabaseCounts;
 use flotilla_redis::TrackingCounts;
+use flotilla_redis::info_text::{is_named, is_shown, lines};
 use std::cell::Cell;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -48,16 +48,6 @@ pub(in crate::redis) async fn count_keys(
         tools.expiring.refresh(patience).await;
     }
     tools.key_count.get()
-}
-
-fn is_named(section: &str, asked: &[Bytes]) -> bool {
-    asked.iter().any(|word| word.eq_ignore_ascii_case(section.as_bytes()))
-}
-
-pub(in crate::redis) fn is_shown(section: &str, asked: &[Bytes]) -> bool {
-    let has_defaults = asked.is_empty() || is_named("default", asked);
-    (has_defaults && section != "Commandstats")
-        || [section, "all", "everything"].into_iter().any(|name| is_named(name, asked))
 }
 
 pub(in crate::redis) fn info(

@@ -2,11 +2,11 @@
 //! command runs, so a connection needs little memory.
 
 use super::SentinelServer;
-use super::session::Session;
+use crate::listener::access::{Identity, identify};
 use crate::listener::clients::Client;
 use crate::redis::connection::{close, open};
 use crate::tls::Socket;
-use flotilla_api::redis::{Frame, Reader, Value};
+use flotilla_redis::sentinel::{SentinelClient, SentinelConnection};
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -15,7 +15,6 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const READ_BYTES: usize = 512;
-const COMMAND_BYTES_MAX: usize = 4 << 10;
 /// A client that takes no reply for this long is disconnected.
 const SEND_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -25,45 +24,40 @@ pub(super) async fn serve(
     from: IpAddr,
     client: &Client,
 ) -> io::Result<()> {
-    let Some(mut socket) = open(&server.sentinel.options, socket).await? else { return Ok(()) };
-    let mut changes = server.sentinel.directory.subscribe();
-    let mut session = Session::new(server, client, from);
-    let mut reader = Reader::default();
+    let SentinelServer { shared, node, .. } = server;
+    let Some(mut socket) = open(&shared.options, socket).await? else { return Ok(()) };
+    // A valid token exempts the connection from the limit on unauthenticated ones.
+    let log_in = |token| {
+        if let Identity::Local | Identity::User { .. } = identify(token, &shared.options, node) {
+            client.mark_authenticated();
+        }
+    };
+    let client = SentinelClient { id: client.id(), address: from, log_in: &log_in };
+    let mut connection = SentinelConnection::new(&shared.sentinel, node, client);
     let mut buffer = [0; READ_BYTES];
-    while !session.has_ended() {
+    while !connection.has_ended() {
         tokio::select! {
-            _ = changes.changed(), if session.is_subscribed() => {
-                session.handle_change().await;
-                send(&mut socket, &session.take_output()).await?;
+            () = connection.wait_for_change(), if connection.is_subscribed() => {
+                connection.append_messages().await;
+                send(&mut socket, &connection.take_output()).await?;
             }
             read = socket.read(&mut buffer) => match read? {
                 0 => break,
-                count => receive(&buffer[..count], &mut reader, &mut session, &mut socket).await?,
+                count => receive(&buffer[..count], &mut connection, &mut socket).await?,
             },
         }
     }
-    close(socket, &session.take_output()).await
+    close(socket, b"").await
 }
 
 async fn receive(
     mut input: &[u8],
-    reader: &mut Reader,
-    session: &mut Session<'_>,
+    connection: &mut SentinelConnection<'_>,
     socket: &mut Socket,
 ) -> io::Result<()> {
-    while !session.has_ended()
-        && let Some(frame) = reader.next(&mut input)
-    {
-        match frame {
-            Frame::Command(words) => session.handle_command(&words).await,
-            Frame::Discarded(_, error) | Frame::Invalid(error) => session.end_with(&error),
-        }
-        send(socket, &session.take_output()).await?;
-    }
-    if reader.bytes() > COMMAND_BYTES_MAX {
-        session.end_with(&Value::error(format_args!(
-            "the command is too large: a Sentinel accepts {COMMAND_BYTES_MAX} bytes"
-        )));
+    while !connection.has_ended() && !input.is_empty() {
+        connection.receive(&mut input).await;
+        send(socket, &connection.take_output()).await?;
     }
     Ok(())
 }

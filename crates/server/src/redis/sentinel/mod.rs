@@ -1,25 +1,6 @@
-//! The Sentinel listener: it tells Redis clients the address of a live node
-//! (docs/guides/sentinel.md).
-//!
-//! Every node serves every key, so a "master" is only advice, and Sentinels that disagree cannot
-//! harm the data. Still, clients compare answers and reconnect when one changes. So the Sentinels
-//! share their choices, and keep each one until its node fails (decision 77).
-//!
-//! | Module | Content |
-//! |---|---|
-//! | `directory` | the other Sentinels, and the node of each client; no I/O |
-//! | `monitor` | keeps the directory up to date, and announces it |
-//! | `connection`, `session` | the socket of a client; its commands |
-//! | `queries`, `events` | `SENTINEL` and `INFO`; subscriptions and their messages |
-//! | `steering` | makes go-redis listen to a Sentinel on another node than its own |
+//! The listener of the Sentinel. `flotilla_redis::sentinel` answers its clients.
 
 mod connection;
-mod directory;
-mod events;
-mod monitor;
-mod queries;
-mod session;
-mod steering;
 
 use super::RedisShared;
 use crate::listener::ListenerOptions;
@@ -27,10 +8,10 @@ use crate::listener::bind::Listener;
 use crate::listener::clients::Client;
 use crate::listener::serve::{ConnectionQueue, Service, Tasks};
 use crate::runtime::handle::NodeHandle;
-use directory::Directory;
-use flotilla_protocol::sentinel::Announcement;
+use bytes::Bytes;
+use flotilla_protocol::call::Topic;
+use flotilla_redis::sentinel::{Sentinel, SentinelOptions};
 use flotilla_types::NodeId;
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::pending;
 use std::net::IpAddr;
@@ -49,16 +30,15 @@ pub(crate) struct SentinelSocket {
 }
 
 /// The state that all threads share.
-pub(crate) struct Sentinel {
-    /// Never call the node while this is borrowed: the node's loop writes here.
-    directory: watch::Sender<Directory>,
+pub(crate) struct SentinelShared {
+    sentinel: Sentinel,
     options: ListenerOptions,
     redis: Arc<RedisShared>,
 }
 
 /// The state that the connections of one thread share.
 struct SentinelServer {
-    sentinel: Arc<Sentinel>,
+    shared: Arc<SentinelShared>,
     node: NodeHandle,
     is_draining: watch::Sender<bool>,
 }
@@ -72,37 +52,42 @@ pub(crate) async fn turn_clients_away(socket: Option<&SentinelSocket>) -> Infall
     pending().await
 }
 
-impl Sentinel {
+impl SentinelShared {
     pub(crate) fn new(
         socket: &SentinelSocket,
         node: NodeId,
         options: ListenerOptions,
         redis: Arc<RedisShared>,
-    ) -> Arc<Sentinel> {
-        let directory = Directory::new(Announcement {
+    ) -> Arc<SentinelShared> {
+        let sentinel = Sentinel::new(SentinelOptions {
             node,
             master_name: socket.master_name.clone(),
             sentinel_address: socket.advertised.clone(),
             redis_address: redis.advertised.clone(),
-            is_serving: false,
-            choices: BTreeMap::new(),
         });
-        Arc::new(Sentinel { directory: watch::Sender::new(directory), options, redis })
+        Arc::new(SentinelShared { sentinel, options, redis })
     }
 
     /// Runs the server of the calling thread.
     pub(crate) async fn serve(self: Arc<Self>, queue: ConnectionQueue, node: NodeHandle) {
         let is_draining = watch::Sender::new(false);
-        queue.serve(Rc::new(SentinelServer { sentinel: self, node, is_draining })).await;
+        queue.serve(Rc::new(SentinelServer { shared: self, node, is_draining })).await;
     }
 
-    /// Changes the directory. If clients or other nodes can see a difference, their tasks wake up.
-    fn update(&self, change: impl FnOnce(&mut Directory)) {
-        self.directory.send_if_modified(|directory| {
-            let before = directory.visible_state();
-            change(directory);
-            before != directory.visible_state()
+    /// Keeps the Sentinel up to date, until it is dropped.
+    pub(crate) async fn monitor(self: Arc<Self>, node: NodeHandle) {
+        let shared = Arc::clone(&self);
+        let clock = node.clock();
+        node.answer_questions(Topic::Sentinels, move |body| {
+            shared.sentinel.handle_announcement(body, clock.instant());
+            Bytes::new()
         });
+        self.sentinel.monitor(&node, &|| self.redis.tools.clients.close_all()).await;
+    }
+
+    /// Returns when the other Sentinels no longer name this node.
+    pub(crate) async fn withdraw(&self, node: &NodeHandle) {
+        self.sentinel.withdraw(node).await;
     }
 }
 
@@ -119,11 +104,11 @@ impl Service for SentinelServer {
     }
 
     async fn refuse(self: Rc<Self>, socket: TcpStream, _from: IpAddr) {
-        let _ = super::connection::refuse(&self.sentinel.options, socket).await;
+        let _ = super::connection::refuse(&self.shared.options, socket).await;
     }
 
     fn sweep_interval(&self) -> Duration {
-        self.sentinel.options.idle_timeout
+        self.shared.options.idle_timeout
     }
 
     /// Each connection has its own timeouts.

@@ -2,13 +2,12 @@
 
 use super::Sentinel;
 use super::directory::{Directory, Master, Peer};
-use crate::redis::info::{host_and_port, lines, long_id};
-use crate::redis::operator::statistics::is_shown;
+use crate::REDIS_VERSION;
+use crate::info_text::{host_and_port, is_shown, lines, long_id};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_redis::REDIS_VERSION;
 use flotilla_types::NodeId;
-use tokio::sync::watch::Ref;
+use std::sync::MutexGuard;
 
 const HELP: &[&str] = &[
     "SENTINEL <subcommand> [<name>]. Subcommands are:",
@@ -22,7 +21,7 @@ const HELP: &[&str] = &[
 
 /// The cluster as one client sees it. It locks the directory.
 pub(super) struct View<'a> {
-    pub(super) directory: Ref<'a, Directory>,
+    pub(super) directory: MutexGuard<'a, Directory>,
     pub(super) master: Option<&'a Master>,
 }
 
@@ -35,7 +34,7 @@ pub(super) fn no_master() -> Value {
 
 impl<'a> View<'a> {
     pub(super) fn new(sentinel: &'a Sentinel, master: Option<&'a Master>) -> View<'a> {
-        View { directory: sentinel.directory.borrow(), master }
+        View { directory: sentinel.directory(), master }
     }
 
     pub(super) fn master_name(&self) -> &str {

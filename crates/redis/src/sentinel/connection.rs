@@ -1,24 +1,24 @@
 //! The commands of one connection to a Sentinel. Those that Redis has too use its parsers.
 
-use super::SentinelServer;
 use super::directory::{Master, bucket_of};
 use super::events::Subscriber;
 use super::queries::{View, no_master};
 use super::steering::Steering;
-use crate::listener::access::{Identity, identify};
-use crate::listener::clients::Client;
+use super::{Sentinel, SentinelNode};
+use crate::REDIS_VERSION;
 use bytes::Bytes;
+use core::net::IpAddr;
 use flotilla_api::Token;
-use flotilla_api::redis::{Protocol, Value};
+use flotilla_api::redis::{Frame, Protocol, Reader, Value};
 use flotilla_commands::{
     ClientCommand, Command, ConnectionCommand, Credentials, Flags, Limits, Parsed, PubSubCommand,
     ServerCommand,
 };
 use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::sentinel::Bucket;
-use flotilla_redis::REDIS_VERSION;
 use flotilla_types::{Space, Timestamp};
-use std::net::IpAddr;
+use std::pin::Pin;
+use tokio::sync::futures::Notified;
 
 /// Besides `SENTINEL`.
 const COMMANDS: &[&str] = &[
@@ -40,10 +40,24 @@ const COMMANDS: &[&str] = &[
 ];
 /// None of these commands has a value or a deadline.
 const LIMITS: Limits = Limits { value_bytes_max: 0, now: Timestamp(0) };
+const COMMAND_BYTES_MAX: usize = 4 << 10;
 
-pub(super) struct Session<'a> {
-    server: &'a SentinelServer,
-    client: &'a Client,
+/// The other end of a connection.
+pub struct SentinelClient<'a> {
+    pub id: u64,
+    pub address: IpAddr,
+    /// Gets the token of each login.
+    pub log_in: &'a dyn Fn(TokenHash),
+}
+
+/// Takes bytes, and appends replies and messages to its output.
+pub struct SentinelConnection<'a> {
+    sentinel: &'a Sentinel,
+    node: &'a dyn SentinelNode,
+    client: SentinelClient<'a>,
+    reader: Reader,
+    /// The first change of the directory that the client has not seen.
+    next_change: Pin<Box<Notified<'a>>>,
     bucket: Bucket,
     protocol: Protocol,
     name: String,
@@ -53,12 +67,19 @@ pub(super) struct Session<'a> {
     has_ended: bool,
 }
 
-impl<'a> Session<'a> {
-    pub(super) fn new(server: &'a SentinelServer, client: &'a Client, from: IpAddr) -> Session<'a> {
-        Session {
-            server,
+impl<'a> SentinelConnection<'a> {
+    pub fn new(
+        sentinel: &'a Sentinel,
+        node: &'a dyn SentinelNode,
+        client: SentinelClient<'a>,
+    ) -> SentinelConnection<'a> {
+        SentinelConnection {
+            sentinel,
+            node,
+            bucket: bucket_of(client.address),
             client,
-            bucket: bucket_of(from),
+            reader: Reader::default(),
+            next_change: Box::pin(sentinel.changes.notified()),
             protocol: Protocol::default(),
             name: String::new(),
             subscriber: Subscriber::default(),
@@ -68,24 +89,48 @@ impl<'a> Session<'a> {
         }
     }
 
-    pub(super) fn has_ended(&self) -> bool {
+    pub fn has_ended(&self) -> bool {
         self.has_ended
     }
 
-    pub(super) fn is_subscribed(&self) -> bool {
+    pub fn is_subscribed(&self) -> bool {
         self.subscriber.is_subscribed()
     }
 
-    pub(super) fn take_output(&mut self) -> Vec<u8> {
+    pub fn take_output(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.output)
     }
 
-    pub(super) fn end_with(&mut self, error: &Value) {
+    /// Runs the first command of `input`, or keeps the start of an incomplete one.
+    pub async fn receive(&mut self, input: &mut &[u8]) {
+        match self.reader.next(input) {
+            Some(Frame::Command(words)) => self.handle_command(&words).await,
+            Some(Frame::Discarded(_, error) | Frame::Invalid(error)) => self.end_with(&error),
+            None if self.reader.bytes() > COMMAND_BYTES_MAX => {
+                self.end_with(&Value::error(format_args!(
+                    "the command is too large: a Sentinel accepts {COMMAND_BYTES_MAX} bytes"
+                )));
+            }
+            None => {}
+        }
+    }
+
+    /// Resolves when a subscriber needs [`Self::append_messages`]. It is safe to cancel.
+    pub async fn wait_for_change(&mut self) {
+        self.next_change.as_mut().await;
+    }
+
+    pub async fn append_messages(&mut self) {
+        self.next_change.set(self.sentinel.changes.notified());
+        self.handle_change().await;
+    }
+
+    fn end_with(&mut self, error: &Value) {
         error.write(self.protocol, &mut self.output);
         self.has_ended = true;
     }
 
-    pub(super) async fn handle_command(&mut self, words: &[Bytes]) {
+    async fn handle_command(&mut self, words: &[Bytes]) {
         if let Err(error) = self.steer(words).await {
             return self.append(vec![error]);
         }
@@ -96,8 +141,8 @@ impl<'a> Session<'a> {
     }
 
     /// Sends a subscriber what has changed. Returns the client's node.
-    pub(super) async fn handle_change(&mut self) -> Option<Master> {
-        let SentinelServer { sentinel, node, .. } = self.server;
+    async fn handle_change(&mut self) -> Option<Master> {
+        let SentinelConnection { sentinel, node, .. } = *self;
         let master = sentinel.find_master(self.bucket, node).await;
         self.dismiss_subscriber_without(master.as_ref());
         let messages = self.subscriber.catch_up(&View::new(sentinel, master.as_ref()));
@@ -111,13 +156,13 @@ impl<'a> Session<'a> {
         if !matches!(words, [_, word, _] if word.eq_ignore_ascii_case(b"get-master-addr-by-name")) {
             return Ok(());
         }
-        let SentinelServer { sentinel, node, .. } = self.server;
+        let SentinelConnection { sentinel, node, .. } = *self;
         let master = sentinel.find_master(self.bucket, node).await;
         let shares_fate = View::new(sentinel, master.as_ref()).shares_fate_of_master();
         if !shares_fate {
             *steering = Steering::OtherNode;
-        } else if let Some(delay) = steering.handle_own_node(node.clock().instant())? {
-            tokio::time::sleep(delay).await;
+        } else if let Some(delay) = steering.handle_own_node(node.now())? {
+            node.sleep(delay).await;
         }
         Ok(())
     }
@@ -135,7 +180,7 @@ impl<'a> Session<'a> {
     }
 
     fn run(&mut self, words: &[Bytes], master: Option<&Master>) -> Result<Vec<Value>, Value> {
-        let sentinel = &self.server.sentinel;
+        let sentinel = self.sentinel;
         if let [name, arguments @ ..] = words
             && name.eq_ignore_ascii_case(b"sentinel")
         {
@@ -172,7 +217,7 @@ impl<'a> Session<'a> {
     }
 
     fn change(&mut self, call: ConnectionCommand) -> Result<Value, Value> {
-        let id = Value::Integer(self.client.id() as i64);
+        let id = Value::Integer(self.client.id as i64);
         match call {
             ConnectionCommand::Hello { protocol, credentials, name } => {
                 if let Some(credentials) = &credentials {
@@ -204,15 +249,10 @@ impl<'a> Session<'a> {
         Ok(Value::OK)
     }
 
-    /// Any password is accepted, because none is needed. A valid token exempts the connection from
-    /// the limit on unauthenticated ones.
+    /// Any password is accepted, because none is needed.
     fn log_in(&self, credentials: &Credentials) {
         let Ok(token) = Token::parse(&String::from_utf8_lossy(&credentials.token)) else { return };
-        let SentinelServer { sentinel, node, .. } = self.server;
-        let identity = identify(TokenHash(token.sha256()), &sentinel.options, node);
-        if matches!(identity, Identity::Local | Identity::User { .. }) {
-            self.client.mark_authenticated();
-        }
+        (self.client.log_in)(TokenHash(token.sha256()));
     }
 }
 

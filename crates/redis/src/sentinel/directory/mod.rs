@@ -8,10 +8,10 @@
 #[cfg(test)]
 mod tests;
 
-use flotilla_protocol::sentinel::{Announcement, Bucket, Choice};
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use flotilla_protocol::sentinel::{Announcement, Bucket, Choice, Observation};
 use flotilla_types::{Instant, NodeId, Rng};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 const BUCKETS: u64 = 64;
@@ -49,16 +49,6 @@ pub(super) enum Phase {
         since: Instant,
     },
     Current,
-}
-
-/// What the node knows about itself and the others.
-pub(super) struct Observation {
-    pub(super) other_members: BTreeSet<NodeId>,
-    pub(super) unreachable: Vec<NodeId>,
-    pub(super) is_cut_off: bool,
-    pub(super) is_ready: bool,
-    /// It is neither draining nor leaving.
-    pub(super) is_active: bool,
 }
 
 /// The node that a client should use.

@@ -2,7 +2,7 @@
 //! what the connection has seen, so a slow subscriber needs no queue.
 
 use super::queries::View;
-use crate::redis::info::{host_and_port, long_id};
+use crate::info_text::{host_and_port, long_id};
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Value};
 use flotilla_commands::SubscriptionKind;

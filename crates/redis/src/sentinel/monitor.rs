@@ -1,0 +1,128 @@
+//! Passes what the node knows to the directory, and exchanges announcements with other nodes.
+
+use super::directory::{ANNOUNCE_INTERVAL, Master, Phase};
+use super::{Sentinel, SentinelNode};
+use bytes::Bytes;
+use flotilla_gateway::{requests, timeout_at};
+use flotilla_protocol::sentinel::{Announcement, Bucket};
+use flotilla_types::{Feature, Instant};
+use futures_util::future::join;
+use std::time::Duration;
+
+const LOG_TARGET: &str = "flotilla_server::redis::sentinel::monitor";
+
+const OBSERVE_INTERVAL: Duration = Duration::from_millis(100);
+/// Clients ask as soon as their node has died, so an answer needs a more recent observation.
+const OBSERVATION_AGE_MAX: Duration = Duration::from_millis(2);
+/// How long an announcement waits for the nodes to confirm it.
+const CONFIRM_TIME_MAX: Duration = Duration::from_millis(200);
+/// How long a client waits for a Sentinel that is learning.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+/// The time that subscribers get to leave a stopping node.
+const LEAVE_TIME: Duration = Duration::from_millis(200);
+/// A node that is cut off closes its Redis connections this often. By the first time, the other
+/// Sentinels name another node.
+const DISCONNECT_INTERVAL: Duration = Duration::from_secs(3);
+
+impl Sentinel {
+    /// Runs until it is dropped. `close_clients` closes the node's Redis connections, and returns
+    /// their number.
+    pub async fn monitor(&self, node: &dyn SentinelNode, close_clients: &dyn Fn() -> usize) {
+        join(self.keep_observing(node, close_clients), self.keep_announcing(node)).await;
+    }
+
+    /// Takes the body of a question with `Topic::Sentinels`.
+    pub fn handle_announcement(&self, body: Bytes, now: Instant) {
+        match Announcement::decode(body) {
+            Ok(received) => self.update(|directory| directory.handle_announcement(received, now)),
+            Err(error) => tracing::debug!(target: LOG_TARGET, %error, "ignoring another Sentinel"),
+        }
+    }
+
+    /// Returns when the other Sentinels no longer name this node.
+    pub async fn withdraw(&self, node: &dyn SentinelNode) {
+        let own = self.directory().own().clone();
+        let has_clients = own.choices.values().any(|choice| choice.node == own.node);
+        self.update(|directory| directory.handle_stop());
+        self.announce(node).await;
+        if has_clients {
+            node.sleep(LEAVE_TIME).await;
+        }
+    }
+
+    /// `None` if this Sentinel knows no node that serves.
+    pub(super) async fn find_master(
+        &self,
+        bucket: Bucket,
+        node: &dyn SentinelNode,
+    ) -> Option<Master> {
+        let known = || self.directory().master_of(bucket, node.now());
+        let is_recent = node.now() < self.directory().observed_at() + OBSERVATION_AGE_MAX;
+        if is_recent && let Some(master) = known() {
+            return Some(master);
+        }
+        self.observe(node);
+        timeout_at(node, node.now() + ANSWER_TIME_MAX, self.wait_while_learning()).await;
+        self.update(|directory| directory.assign(bucket));
+        known()
+    }
+
+    async fn wait_while_learning(&self) {
+        loop {
+            let changed = self.changes.notified();
+            if !matches!(self.directory().phase(), Phase::Learning { .. }) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    async fn keep_observing(&self, node: &dyn SentinelNode, close_clients: &dyn Fn() -> usize) {
+        let mut disconnect_at = node.now() + DISCONNECT_INTERVAL;
+        loop {
+            self.observe(node);
+            if !self.directory().strands_clients() {
+                disconnect_at = node.now() + DISCONNECT_INTERVAL;
+            } else if node.now() >= disconnect_at {
+                disconnect_at = node.now() + DISCONNECT_INTERVAL;
+                disconnect_redis_clients(close_clients);
+            }
+            node.sleep(OBSERVE_INTERVAL).await;
+        }
+    }
+
+    fn observe(&self, node: &dyn SentinelNode) {
+        let seen = node.observation();
+        self.update(|directory| directory.handle_observation(&seen, node.now()));
+    }
+
+    async fn keep_announcing(&self, node: &dyn SentinelNode) {
+        loop {
+            let changed = self.changes.notified();
+            self.announce(node).await;
+            timeout_at(node, node.now() + ANNOUNCE_INTERVAL, changed).await;
+        }
+    }
+
+    async fn announce(&self, node: &dyn SentinelNode) {
+        if !node.allows(Feature::Sentinels) {
+            return;
+        }
+        let question = self.directory().own().to_question();
+        // A node that misses it gets the next one.
+        let _ = requests::ask_all_nodes(question).send(node, CONFIRM_TIME_MAX).await;
+    }
+}
+
+/// Many clients ask a Sentinel again only when their connection breaks.
+fn disconnect_redis_clients(close_clients: &dyn Fn() -> usize) {
+    let connections = close_clients();
+    if connections > 0 {
+        tracing::warn!(
+            target: LOG_TARGET,
+            connections,
+            "this node is cut off: closing its Redis connections, so that clients ask a \
+             Sentinel for another node"
+        );
+    }
+}
