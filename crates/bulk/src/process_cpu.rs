@@ -1,6 +1,6 @@
 //! CPU time and memory of processes on this machine, from `/proc`. Only Linux has it.
 
-use flotilla_server::host::process::{cpu_time, size_of};
+use flotilla_host::process::{cpu_time, size_of};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::SocketAddr;

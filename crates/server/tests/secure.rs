@@ -4,11 +4,11 @@
 use crate::servers::{Server, config, on_one_thread, start};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use flotilla_config::ServerConfig;
 use flotilla_control::ControlState;
+use flotilla_host::data_dir::DataDir;
+use flotilla_http::join;
 use flotilla_protocol::request::{Formats, JoinRequest, NodeProfile};
-use flotilla_server::ServerConfig;
-use flotilla_server::host::data_dir::DataDir;
-use flotilla_server::http::join;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::{Value, json};
@@ -413,7 +413,7 @@ fn only_a_member_starts_without_the_file_of_its_token() {
                 s.join_token = Some(format!("@{}/token", second.display()));
             })
         };
-        let missing = flotilla_server::Settings {
+        let missing = flotilla_config::Settings {
             data_dir: Some(second.clone()),
             join: join(),
             join_token: Some("@/no/token".to_owned()),

@@ -2,9 +2,9 @@
 #![allow(clippy::disallowed_methods, reason = "real servers need files and time")]
 
 use crate::servers::{Server, config, on_one_thread, start};
+use flotilla_config::{ServerConfig, Settings};
 use flotilla_node::boot::StartKind;
 use flotilla_protocol::status::{ClusterStatus, ReplicaStatus, ShardStatus};
-use flotilla_server::{ServerConfig, Settings};
 use std::path::Path;
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Imports only point down: between crates, and between the modules of `node` and `server`.
+//! Imports only point down: between crates, and between the modules of some crates.
 
 use super::{code_lines, collect};
 use anyhow::Result;
@@ -24,21 +24,40 @@ const DEPENDENCIES: &[(&str, &str)] = &[
     ("state-machine", "types storage protocol control"),
     ("node", "types consensus storage protocol control state-machine"),
     ("redis", "types api protocol commands gateway executor feed"),
-    (
-        "server",
-        "types api storage client protocol commands control gateway executor feed state-machine \
-         node redis",
-    ),
+    ("host", "types storage protocol node"),
     (
         "sim",
         "types api storage protocol commands control gateway executor feed state-machine node \
          redis",
     ),
-    ("bulk", "types api storage client protocol commands feed state-machine node server"),
-    ("flotilla", "types allocator api client protocol local-cluster node server bulk"),
+    ("config", "types api client protocol commands control executor node host"),
+    ("network", "types api client protocol node host config"),
+    (
+        "runtime",
+        "types storage protocol commands control gateway executor state-machine node redis host \
+         config network",
+    ),
+    ("listener", "types protocol commands gateway node redis host config network runtime"),
+    (
+        "http",
+        "types api protocol commands control gateway executor feed host config network runtime \
+         listener",
+    ),
+    (
+        "redis-listener",
+        "types api protocol commands gateway redis host config network runtime listener",
+    ),
+    (
+        "server",
+        "types api storage client protocol control gateway state-machine node host config \
+         network runtime listener http redis-listener",
+    ),
+    ("bulk", "types api storage client protocol commands feed state-machine node host server"),
+    ("flotilla", "types allocator api client protocol local-cluster node host config server bulk"),
     (
         "fuzzing",
-        "types api storage lua protocol commands control state-machine node redis server bulk",
+        "types api storage lua protocol commands control state-machine node redis network http \
+         bulk",
     ),
     ("harness", "types api client protocol commands local-cluster sim bulk"),
 ];
@@ -62,23 +81,13 @@ const NODE: Layers = &[
     &["memory"],
 ];
 
-const SERVER: Layers = &[
-    &["startup"],
-    &["convert"],
-    &["http", "redis"],
-    &["listener"],
-    &["runtime"],
-    &["peer"],
-    &["tls"],
-    &["metrics"],
-    &["config"],
-    &["host"],
-    &["error"],
-];
+const SERVER: Layers = &[&["startup"], &["convert"]];
+const NETWORK: Layers = &[&["peer"], &["tls"]];
 
 pub(super) fn check(root: &Path, errors: &mut Vec<String>) -> Result<()> {
     check_crates(root, errors)?;
     check_modules(&root.join("crates/node/src"), NODE, errors)?;
+    check_modules(&root.join("crates/network/src"), NETWORK, errors)?;
     check_modules(&root.join("crates/server/src"), SERVER, errors)
 }
 
@@ -157,11 +166,11 @@ mod tests {
 
     #[test]
     fn imports_only_point_down() {
-        assert!(may_import("http::routes::read", "listener::node::Node;", SERVER));
-        assert!(may_import("http::routes::read", "http::request;", SERVER));
-        assert!(!may_import("http::mod", "redis::Server;", SERVER));
-        assert!(!may_import("tls::mod", "runtime::handle;", SERVER));
-        assert!(!may_import("tls::mod", "NodeHandle;", SERVER));
+        assert!(may_import("router::scan", "turn::Context;", NODE));
+        assert!(may_import("router::scan", "router::merge;", NODE));
+        assert!(!may_import("router::mod", "shards::Shards;", NODE));
+        assert!(!may_import("tls::mod", "peer::Links;", NETWORK));
+        assert!(!may_import("time::mod", "Node;", NODE));
         assert!(!may_import("cluster_health::mod", "cluster::Cluster;", NODE));
     }
 }

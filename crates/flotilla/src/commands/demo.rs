@@ -13,12 +13,12 @@ use flotilla_api::http::parse_duration;
 use flotilla_api::printable;
 use flotilla_bulk::output::warn;
 use flotilla_client::Client;
+use flotilla_config::{MASTER_NAME_DEFAULT, default_memory_bytes};
 use flotilla_local_cluster::{
     NodeProcess, NodeSpec, StartError, free_addresses, wait_ready, wait_settled,
 };
 use flotilla_node::memory::BUDGET_BYTES_MIN;
 use flotilla_protocol::admin::REMOVED;
-use flotilla_server::config::{MASTER_NAME_DEFAULT, default_memory_bytes};
 use flotilla_types::ByteSize;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -66,7 +66,7 @@ impl DemoArgs {
         }
         // Before the first node starts. Otherwise a signal could stop this process without its
         // nodes.
-        let mut stop = std::pin::pin!(flotilla_server::host::signals::signal_received()?);
+        let mut stop = std::pin::pin!(flotilla_host::signals::signal_received()?);
         let temporary = match &self.dir {
             Some(dir) => {
                 prepare_directory(dir)?;

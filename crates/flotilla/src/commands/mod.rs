@@ -18,7 +18,7 @@ use flotilla_bulk::commands::{
 };
 use flotilla_bulk::output::{print, print_json, print_line, print_text, warn};
 use flotilla_bulk::{CommandError, Database, Target, key_path};
-use flotilla_server::Settings;
+use flotilla_config::Settings;
 use std::process::ExitCode;
 
 #[derive(Debug, Subcommand)]

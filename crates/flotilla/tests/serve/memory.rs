@@ -2,8 +2,8 @@
 
 use super::{binary, exit_code, spec, start, start_ready};
 use flotilla_bulk::load::LoadReport;
+use flotilla_host::process::size_of;
 use flotilla_local_cluster::{NodeSpec, free_addresses};
-use flotilla_server::host::process::size_of;
 use std::path::Path;
 use std::process::Command;
 

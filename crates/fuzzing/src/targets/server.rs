@@ -2,11 +2,11 @@
 
 use super::node::{encoded, messages};
 use bytes::{Bytes, BytesMut};
+use flotilla_http::join as join_bodies;
+use flotilla_network::peer::frame::{FrameReader, FrameWriter};
+use flotilla_network::peer::handshake::{Answer, Hello};
 use flotilla_protocol::message::Channel;
 use flotilla_protocol::request::{JoinRequest, NodeProfile};
-use flotilla_server::http::join as join_bodies;
-use flotilla_server::peer::frame::{FrameReader, FrameWriter};
-use flotilla_server::peer::handshake::{Answer, Hello};
 use flotilla_types::{ClusterId, NodeId};
 
 /// The input is the data of a connection.

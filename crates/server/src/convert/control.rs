@@ -4,12 +4,12 @@
 //! Nodes convert alone, and perhaps with different releases. So the results depend only on the old
 //! bytes, and must never change.
 
-use crate::host::data_dir::CONVERTED_FORMAT;
 use bytes::Bytes;
 use flotilla_control::{
     ControlCommand, ControlState, GroupRecord, GroupRecovery, Layout, NodeRecord, NodeState,
     RecoveredGroup, Recovery, RowKey,
 };
+use flotilla_host::data_dir::CONVERTED_FORMAT;
 use flotilla_protocol::request::{Formats, LinkSecurity, NodeProfile};
 use flotilla_types::wire::{DecodeError, Reader};
 use flotilla_types::{ClusterId, ReplicaId, SLOT_COUNT, Timestamp};

@@ -1,6 +1,6 @@
 //! Why a directory of release 0.1 was not converted.
 
-use crate::error::chain;
+use flotilla_host::error::chain;
 use flotilla_storage::disk::DiskError;
 use flotilla_storage::log::LogError;
 use flotilla_storage::store::StoreError;

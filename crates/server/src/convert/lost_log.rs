@@ -4,7 +4,7 @@
 //! too, so the node must be the only member of its cluster.
 
 use super::{ConvertError, ConvertedStore, log};
-use crate::host::data_dir::DataDir;
+use flotilla_host::data_dir::DataDir;
 use flotilla_storage::disk::FileDisk;
 use flotilla_storage::log::{ClosedLog, LogOptions, Recovered, RecoveredReplica};
 use flotilla_types::HardState;

@@ -14,7 +14,7 @@ mod store;
 pub use error::{ConvertError, REPAIR_ADVICE};
 pub use store::ConvertedStore;
 
-use crate::host::data_dir::{CONVERTED_FORMAT, DataDir};
+use flotilla_host::data_dir::{CONVERTED_FORMAT, DataDir};
 use flotilla_node::boot::Identity;
 use flotilla_node::boot::check::compare;
 use flotilla_state_machine::maintenance::check::RowCheck;

@@ -1,12 +1,12 @@
 //! Issues and renews the certificate of a running node, and reloads that of the user.
 
 use super::local_access::LocalAccess;
-use crate::config::CertificateFiles;
-use crate::runtime::handle::NodeHandle;
-use crate::tls::{Certificate, TlsError, new_authority, to_pem};
+use flotilla_config::CertificateFiles;
 use flotilla_gateway::requests;
+use flotilla_network::tls::{Certificate, TlsError, new_authority, to_pem};
 use flotilla_protocol::access::Authority;
 use flotilla_protocol::admin::{AdminAction, AdminRequest};
+use flotilla_runtime::handle::NodeHandle;
 use flotilla_types::{ClusterId, Timestamp};
 use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

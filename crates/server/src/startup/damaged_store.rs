@@ -1,8 +1,8 @@
 //! Deletes a damaged store that was set aside, once all its replicas are replaced. If the cluster
 //! was ever recovered, an operator deletes it.
 
-use crate::host::data_dir::DataDir;
-use crate::runtime::handle::NodeHandle;
+use flotilla_host::data_dir::DataDir;
+use flotilla_runtime::handle::NodeHandle;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,14 +1,13 @@
 //! Answers probes while the settings are checked. That can take long: the addresses of a node may
 //! depend on names, and the resolver may not answer.
 
-use crate::config::{ConfigError, HTTP_PORT, ServerConfig, Settings};
-use crate::http;
-use crate::listener::ListenerOptions;
-use crate::peer;
-use crate::startup::backend::NodeBackend;
-use crate::startup::progress::StartProgress;
-use crate::tls::Certificate;
+use flotilla_config::{ConfigError, HTTP_PORT, ServerConfig, Settings};
 use flotilla_gateway::{Admission, AdmissionLimits};
+use flotilla_host::progress::StartProgress;
+use flotilla_http::node_backend::NodeBackend;
+use flotilla_listener::ListenerOptions;
+use flotilla_network::peer;
+use flotilla_network::tls::Certificate;
 use flotilla_types::Pools;
 use std::convert::Infallible;
 use std::future::pending;
@@ -55,6 +54,6 @@ async fn answer_probes(settings: Settings, progress: StartProgress) -> Option<()
     let admission =
         Admission::new(AdmissionLimits { requests_max: 64, pools: Pools::uniform(512 << 10) });
     let backend = Rc::new(NodeBackend::new(progress));
-    http::serve(peer::bind(address).ok()?, backend, admission, options, pending()).await;
+    flotilla_http::serve(peer::bind(address).ok()?, backend, admission, options, pending()).await;
     Some(())
 }

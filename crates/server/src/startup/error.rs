@@ -1,12 +1,12 @@
 //! The errors that end `flotilla serve`.
 
 use super::join::JoinError;
-use crate::config::ConfigError;
 use crate::convert::ConvertError;
-use crate::error::chain;
-use crate::host::data_dir::DataDirError;
-use crate::listener::bind::BindError;
-use crate::tls::TlsError;
+use flotilla_config::ConfigError;
+use flotilla_host::data_dir::DataDirError;
+use flotilla_host::error::chain;
+use flotilla_listener::bind::BindError;
+use flotilla_network::tls::TlsError;
 use flotilla_node::StartError;
 use flotilla_node::boot::BootError;
 use flotilla_storage::disk::DiskError;

@@ -1,13 +1,13 @@
 //! Gives the user who creates a cluster the first token, and a token for the next nodes.
 
-use crate::host::random::random_bytes;
-use crate::listener::access::JOIN_TOKEN_LIFETIME;
-use crate::runtime::handle::NodeHandle;
 use flotilla_api::Token;
 use flotilla_gateway::requests;
+use flotilla_host::random::random_bytes;
+use flotilla_http::node_backend::new_join_token;
+use flotilla_listener::access::JOIN_TOKEN_LIFETIME;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus, Credentials};
-use std::io;
+use flotilla_runtime::handle::NodeHandle;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -41,18 +41,6 @@ impl FirstAccess {
         };
         repeat(handle, deadline, action).await?;
         Some(FirstAccess { admin, join })
-    }
-}
-
-/// A join token that the cluster does not accept yet. A new cluster needs a moment to create its
-/// authority.
-pub(crate) async fn new_join_token(handle: &NodeHandle) -> io::Result<Token> {
-    loop {
-        let authority = handle.read_control(|control| control.authorities.first().cloned());
-        if let Some(authority) = authority {
-            return Ok(Token::for_join(&authority.certificate, handle.epoch(), random_bytes()?));
-        }
-        sleep(RETRY_INTERVAL).await;
     }
 }
 

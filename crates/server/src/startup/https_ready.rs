@@ -1,7 +1,7 @@
 //! Waits until clients and commands on this machine can use HTTPS.
 
-use crate::runtime::handle::NodeHandle;
-use crate::tls::Certificate;
+use flotilla_network::tls::Certificate;
+use flotilla_runtime::handle::NodeHandle;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;

@@ -4,22 +4,21 @@
 //! The HTTP servers start first and answer probes. Once the node runs, each thread gets a handle to
 //! it and starts its Redis server.
 
-use super::backend::NodeBackend;
-use super::progress::StartProgress;
 use super::sockets::RedisSocket;
-use crate::host::async_thread::{AsyncThread, Spawner};
-use crate::http::{Api01, HttpShared};
-use crate::listener::ListenerOptions;
-use crate::listener::accept::AcceptLoop;
-use crate::listener::bind::Listener;
-use crate::listener::serve::ConnectionQueue;
-use crate::redis::RedisShared;
-use crate::redis::sentinel::{SentinelShared, SentinelSocket};
-use crate::runtime::driver::Driver;
-use crate::runtime::handle::NodeHandle;
-use crate::runtime::relay::Relay;
 use flotilla_gateway::Admission;
-use flotilla_storage::store::StateStore;
+use flotilla_host::async_thread::{AsyncThread, Spawner, spawn_in};
+use flotilla_host::progress::StartProgress;
+use flotilla_http::node_backend::NodeBackend;
+use flotilla_http::{Api01, HttpShared};
+use flotilla_listener::ListenerOptions;
+use flotilla_listener::accept::AcceptLoop;
+use flotilla_listener::bind::Listener;
+use flotilla_listener::serve::ConnectionQueue;
+use flotilla_redis_listener::RedisShared;
+use flotilla_redis_listener::sentinel::{SentinelShared, SentinelSocket};
+use flotilla_runtime::driver::Driver;
+use flotilla_runtime::handle::NodeHandle;
+use flotilla_runtime::relay::Relay;
 use flotilla_types::{NodeId, Rng};
 use std::io;
 use std::rc::Rc;
@@ -119,9 +118,9 @@ impl Listeners {
     }
 
     /// Returns when all threads pass requests to the node.
-    pub(super) async fn serve<S: StateStore>(
+    pub(super) async fn serve(
         &mut self,
-        driver: &mut Driver<S>,
+        driver: &mut Driver,
         redis: Option<RedisSocket>,
         rng: &mut Rng,
     ) {
@@ -130,7 +129,10 @@ impl Listeners {
             None => Vec::new(),
         };
         if let Some(sentinel) = self.sentinel.clone() {
-            self.monitor.spawn_local(sentinel.monitor(driver.runtime().handle().clone()));
+            spawn_in(
+                &mut self.monitor,
+                Box::pin(sentinel.monitor(driver.runtime().handle().clone())),
+            );
         }
         if let Some(servers) = &mut self.on_loop {
             servers.serve(driver.runtime().handle().clone(), redis.pop());
@@ -203,7 +205,10 @@ impl Listeners {
     fn spawn(&mut self, accept: AcceptLoop, listener: Listener) {
         let (sender, shutdown) = oneshot::channel();
         self.shutdowns.push(sender);
-        self.accept_loops.spawn_local(accept.run(listener, async { drop(shutdown.await) }));
+        spawn_in(
+            &mut self.accept_loops,
+            accept.run(listener, Box::pin(async { drop(shutdown.await) })),
+        );
     }
 }
 
@@ -211,15 +216,15 @@ impl Servers {
     fn start(http: Arc<HttpShared>, queue: ConnectionQueue, progress: StartProgress) -> Servers {
         let backend = Rc::new(NodeBackend::new(progress));
         let mut tasks = JoinSet::new();
-        tasks.spawn_local(http.serve(queue, backend.clone()));
+        spawn_in(&mut tasks, http.serve(queue, backend.clone()));
         Servers { backend, tasks }
     }
 
     fn serve(&mut self, node: NodeHandle, redis: Option<RedisStart>) {
         if let Some(RedisStart { shared, queue, rng, sentinel }) = redis {
-            self.tasks.spawn_local(shared.serve(queue, node.clone(), rng));
+            spawn_in(&mut self.tasks, shared.serve(queue, node.clone(), rng));
             if let Some((sentinel, queue)) = sentinel {
-                self.tasks.spawn_local(sentinel.serve(queue, node.clone()));
+                spawn_in(&mut self.tasks, Box::pin(sentinel.serve(queue, node.clone())));
             }
         }
         self.backend.set_started(node);
@@ -229,7 +234,7 @@ impl Servers {
     async fn run(mut self, started: oneshot::Receiver<NodeStarted>) {
         let Ok(NodeStarted { relay, redis, done }) = started.await else { return };
         let (node, relaying) = relay.attach();
-        self.tasks.spawn_local(relaying);
+        spawn_in(&mut self.tasks, relaying);
         self.serve(node, redis);
         drop(done);
         while let Some(ended) = self.tasks.join_next().await {

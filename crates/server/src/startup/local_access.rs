@@ -5,12 +5,12 @@
 //! node until the process ends. So an operator can always create the first user, or replace a lost
 //! token.
 
-use crate::config::ServerConfig;
-use crate::host::data_dir::DataDir;
-use crate::host::random::random_bytes;
-use crate::tls::NodeKey;
 use flotilla_api::Token;
 use flotilla_client::Authorities;
+use flotilla_config::ServerConfig;
+use flotilla_host::data_dir::DataDir;
+use flotilla_host::random::random_bytes;
+use flotilla_network::tls::NodeKey;
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use std::fs::{DirBuilder, File, OpenOptions};

@@ -1,6 +1,5 @@
 //! Starts, runs and stops a node. [`run`] lists the steps.
 
-mod backend;
 pub(crate) mod boot;
 mod certificates;
 mod damaged_store;
@@ -11,47 +10,44 @@ mod https_ready;
 pub mod join;
 mod listeners;
 pub(crate) mod local_access;
-pub(crate) mod loopback;
 mod profile;
-pub(crate) mod progress;
 mod sockets;
 mod stop;
 
 pub use error::ServerError;
 
-use crate::config::executor::executor_options;
-use crate::config::{Api, ServerConfig, Settings};
 use crate::convert;
-use crate::host::async_thread::local_runtime;
-use crate::host::clock::Clock;
-use crate::host::data_dir::DataDir;
-use crate::host::random::random;
-use crate::host::{file_limit, signals, superseded, systemd};
-use crate::http::Api01;
-use crate::listener::ListenerOptions;
-use crate::listener::audit::AuditLog;
-use crate::peer::{self, LinkOptions};
-use crate::redis::sentinel::turn_clients_away;
-use crate::runtime::driver::Driver;
-use crate::runtime::handle::NodeHandle;
-use crate::runtime::{Parts, Runtime};
-use crate::tls::{Certificate, NodeKey};
 use boot::{OpenedNode, start_up};
 use error::failed_to;
 use first_access::FirstAccess;
+use flotilla_config::executor::executor_options;
+use flotilla_config::{Api, ServerConfig, Settings};
 use flotilla_control::ControlState;
 use flotilla_gateway::{Admission, AdmissionLimits, UnreadReplies};
+use flotilla_host::async_thread::{block_on, local_runtime, spawn_in};
+use flotilla_host::clock::Clock;
+use flotilla_host::data_dir::DataDir;
+use flotilla_host::progress::StartProgress;
+use flotilla_host::random::random;
+use flotilla_host::{file_limit, signals, superseded, systemd};
+use flotilla_http::Api01;
+use flotilla_listener::ListenerOptions;
+use flotilla_listener::audit::AuditLog;
+use flotilla_network::peer::{self, LinkOptions};
+use flotilla_network::tls::{Certificate, NodeKey};
 use flotilla_node::boot::{NodeData, StartKind};
 use flotilla_node::config::LogAtStart;
 use flotilla_node::{Node, NodeConfig};
 use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::request::NodeProfile;
-use flotilla_storage::store::StateStore;
+use flotilla_redis_listener::sentinel::turn_clients_away;
+use flotilla_runtime::driver::Driver;
+use flotilla_runtime::handle::NodeHandle;
+use flotilla_runtime::{Parts, Runtime};
 use flotilla_types::{ByteSize, ClusterId, NodeId, Pools, Rng};
 use futures_util::future::LocalBoxFuture;
 use listeners::Listeners;
 use local_access::LocalAccess;
-use progress::StartProgress;
 use sockets::{BoundAddresses, Sockets};
 use std::future::pending;
 use std::io::{self, IsTerminal};
@@ -179,7 +175,7 @@ async fn start_and_serve(
         pending().await
     };
     let stopped = tokio::select! {
-        stopped = run_as_task(driver) => stopped,
+        stopped = driver.run() => stopped,
         reason = runtime.links().superseded() => {
             Err(superseded::record(&start.config.data_dir, &reason))
         }
@@ -202,7 +198,7 @@ pub fn serve_blocking(settings: Settings, on_started: fn(&Started)) -> Result<()
     signals::end_on_panic();
     file_limit::raise();
     let runtime = local_runtime().map_err(failed_to("start the runtime"))?;
-    let result = runtime.block_on(async {
+    let result = block_on(&runtime, async {
         let signal = signals::signal_received().map_err(failed_to("catch signals"))?;
         let mut signal = pin!(signal);
         let mut config = tokio::select! {
@@ -320,7 +316,7 @@ impl Start {
         opened: OpenedNode,
         data_dir: &DataDir,
         listeners: &Listeners,
-    ) -> Result<Driver<impl StateStore + use<>>, ServerError> {
+    ) -> Result<Driver, ServerError> {
         let OpenedNode { data, key, log, store } = opened;
         let NodeData { identity, recovered, stored, .. } = data;
         let cluster = identity.cluster.expect("a node that starts has a cluster");
@@ -378,18 +374,27 @@ impl Start {
         let config = &self.config;
         let node = runtime.handle();
         let mut tasks = JoinSet::new();
-        tasks.spawn_local(peer::listen(runtime.links().clone(), peer));
-        tasks.spawn_local(damaged_store::remove_when_replaced(node.clone(), data_dir.clone()));
+        spawn_in(&mut tasks, peer::listen(runtime.links().clone(), peer));
+        spawn_in(
+            &mut tasks,
+            Box::pin(damaged_store::remove_when_replaced(node.clone(), data_dir.clone())),
+        );
         let profile = self.profile.clone();
-        tasks.spawn_local(profile::report(node.clone(), profile, config.clone(), key, data_dir));
-        tasks.spawn_local(certificates::maintain(
-            node.clone(),
-            self.certificate.clone(),
-            sockets::certificate_names(config, self.bound.http),
-            config.certificate_lifetime,
-            config.certificate.clone(),
-            self.local_access.take(),
-        ));
+        spawn_in(
+            &mut tasks,
+            Box::pin(profile::report(node.clone(), profile, config.clone(), key, data_dir)),
+        );
+        spawn_in(
+            &mut tasks,
+            Box::pin(certificates::maintain(
+                node.clone(),
+                self.certificate.clone(),
+                sockets::certificate_names(config, self.bound.http),
+                config.certificate_lifetime,
+                config.certificate.clone(),
+                self.local_access.take(),
+            )),
+        );
         tasks
     }
 
@@ -470,11 +475,4 @@ fn warn_of_ignored_flags(config: &ServerConfig, control: &ControlState) {
 fn log_serving(started: &Started) {
     let Started { name, node, cluster, http, peer, .. } = started;
     tracing::info!(node = %name, id = %node, %cluster, %http, %peer, "serving");
-}
-
-/// As a task of its own, the loop runs right after the connections that woke it.
-async fn run_as_task<S: StateStore>(driver: Driver<S>) -> Result<Driver<S>, String> {
-    let mut task = JoinSet::new();
-    task.spawn_local(driver.run());
-    task.join_all().await.pop().expect("there is one task")
 }

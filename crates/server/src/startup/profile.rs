@@ -1,16 +1,16 @@
 //! Keeps the cluster informed of this node's addresses, key and formats, and finds the cluster
 //! again through `--join`.
 
-use crate::config::ServerConfig;
-use crate::host::data_dir::DataDir;
-use crate::runtime::handle::NodeHandle;
 use crate::startup::join::Seeds;
-use crate::tls::NodeKey;
 use flotilla_api::Token;
+use flotilla_config::ServerConfig;
 use flotilla_control::ControlState;
 use flotilla_gateway::requests;
 use flotilla_gateway::requests::JoinResult;
+use flotilla_host::data_dir::DataDir;
+use flotilla_network::tls::NodeKey;
 use flotilla_protocol::request::{JoinRequest, NodeProfile};
+use flotilla_runtime::handle::NodeHandle;
 use std::ops::ControlFlow;
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! Binds the sockets of a node, and derives the addresses and names under which it is known.
 
-use crate::config::{SentinelConfig, ServerConfig};
-use crate::listener::bind::{BindError, Listener, listen, listen_for_clients};
-use crate::redis::sentinel::SentinelSocket;
+use flotilla_config::{SentinelConfig, ServerConfig};
+use flotilla_listener::bind::{BindError, Listener, listen, listen_for_clients};
 use flotilla_protocol::request::NodeProfile;
+use flotilla_redis_listener::sentinel::SentinelSocket;
 use rustls::pki_types::DnsName;
 use std::net::SocketAddr;
 use tokio::net::TcpListener;

@@ -2,7 +2,7 @@
 //! in flight.
 
 use super::listeners::Listeners;
-use crate::runtime::Runtime;
+use flotilla_runtime::Runtime;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

@@ -2,10 +2,10 @@
 
 use super::client::{Server, with_server};
 use flotilla_api::Token;
+use flotilla_listener::ListenerOptions;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::request::Request;
 use flotilla_protocol::transaction::ShardRead;
-use flotilla_server::listener::ListenerOptions;
 use flotilla_types::{Rng, Version};
 
 /// Creates a user, and returns the header with its token.

@@ -2,8 +2,8 @@
 
 use super::client::{Server, with_server};
 use bytes::Bytes;
+use flotilla_listener::ListenerOptions;
 use flotilla_protocol::request::Request;
-use flotilla_server::listener::ListenerOptions;
 use flotilla_types::{Key, Version};
 use serde_json::{Value, json};
 

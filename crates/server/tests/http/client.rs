@@ -2,8 +2,8 @@
 
 use super::fake_node::FakeNode;
 use flotilla_gateway::{Admission, AdmissionLimits};
-use flotilla_server::http::serve;
-use flotilla_server::listener::ListenerOptions;
+use flotilla_http::serve;
+use flotilla_listener::ListenerOptions;
 use flotilla_types::Pools;
 use std::net::SocketAddr;
 use std::rc::Rc;

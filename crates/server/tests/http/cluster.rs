@@ -1,8 +1,8 @@
 //! Tests the routes of the cluster, the probes and the shutdown.
 
 use super::client::with_server;
-use flotilla_server::http::join;
-use flotilla_server::listener::ListenerOptions;
+use flotilla_http::join;
+use flotilla_listener::ListenerOptions;
 use serde_json::json;
 
 fn join_request(name: &str) -> String {

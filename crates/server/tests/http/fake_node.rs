@@ -4,14 +4,15 @@ use bytes::Bytes;
 use flotilla_api::Token;
 use flotilla_control::User;
 use flotilla_gateway::{Gateway, Pending};
+use flotilla_host::clock::Clock;
+use flotilla_http::Backend;
+use flotilla_listener::Users;
 use flotilla_protocol::access::{Authority, Rights, TokenHash};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request};
 use flotilla_protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
 use flotilla_protocol::status::{Figures, Location};
 use flotilla_protocol::transaction::{Part, ShardRead, ShardReply, Vote};
-use flotilla_server::host::clock::Clock;
-use flotilla_server::listener::{Backend, Users};
 use flotilla_types::{
     Change, ClusterId, GroupId, Instant, Key, Mutation, MutationResult, NodeId, OperationResult,
     RequestId, ShardId, Tag, Timestamp, TransactionResult, Version, WriteRefusal,

@@ -1,8 +1,8 @@
 //! Tests how all routes read JSON.
 
 use super::client::{request, with_server};
+use flotilla_listener::ListenerOptions;
 use flotilla_protocol::request::Request;
-use flotilla_server::listener::ListenerOptions;
 use flotilla_types::{Key, Mutation, Ttl};
 use serde_json::json;
 use std::time::Duration;

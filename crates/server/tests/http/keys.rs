@@ -1,8 +1,8 @@
 //! Tests the routes of single keys.
 
 use super::client::with_server;
+use flotilla_listener::ListenerOptions;
 use flotilla_protocol::request::Request;
-use flotilla_server::listener::ListenerOptions;
 use flotilla_types::{Change, Mutation, RequestId, Ttl};
 use std::time::Duration;
 

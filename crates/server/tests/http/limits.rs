@@ -1,9 +1,8 @@
 //! Tests limits on bodies, connections and times.
 
 use super::client::{with_limits, with_server};
-use flotilla_gateway::AdmissionLimits;
-use flotilla_gateway::UnreadReplies;
-use flotilla_server::listener::ListenerOptions;
+use flotilla_gateway::{AdmissionLimits, UnreadReplies};
+use flotilla_listener::ListenerOptions;
 use flotilla_types::Pools;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -2,8 +2,8 @@
 
 use super::client::with_limits;
 use flotilla_gateway::AdmissionLimits;
+use flotilla_listener::ListenerOptions;
 use flotilla_protocol::request::Request;
-use flotilla_server::listener::ListenerOptions;
 use flotilla_types::Pools;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -1,7 +1,7 @@
 //! Tests the rules of HTTP/1.1: framing, request forms and pipelining.
 
 use super::client::{Server, with_server};
-use flotilla_server::listener::ListenerOptions;
+use flotilla_listener::ListenerOptions;
 use tokio::io::AsyncWriteExt;
 
 /// Sends `text` and returns the statuses of all responses until the connection ends.

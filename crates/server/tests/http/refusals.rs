@@ -1,7 +1,7 @@
 //! Tests that invalid requests have the right error and never reach the node.
 
 use super::client::with_server;
-use flotilla_server::listener::ListenerOptions;
+use flotilla_listener::ListenerOptions;
 
 #[test]
 fn invalid_requests_are_refused() {

@@ -2,7 +2,7 @@
 
 use super::client::{Response, Server, with_server};
 use bytes::Bytes;
-use flotilla_server::listener::ListenerOptions;
+use flotilla_listener::ListenerOptions;
 use flotilla_types::Version;
 use serde_json::json;
 use tokio::io::AsyncReadExt;

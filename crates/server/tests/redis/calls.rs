@@ -3,7 +3,7 @@
 use super::{Client, start_with};
 use crate::servers::on_one_thread;
 use flotilla_commands::{sha1, sha1_hex};
-use flotilla_server::config::Scripts;
+use flotilla_config::Scripts;
 
 fn id_of(script: &str) -> String {
     sha1_hex(&sha1(script.as_bytes()))

@@ -23,7 +23,7 @@ use crate::servers::{Server, config, on_one_thread, start};
 use bytes::Bytes;
 use flotilla_client::{Connection, Stream, encode_command};
 use flotilla_commands::{Command, Flags};
-use flotilla_server::ServerConfig;
+use flotilla_config::ServerConfig;
 use flotilla_types::Key;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -4,7 +4,7 @@ use super::Client;
 use crate::secure;
 use crate::servers::{Server, config, on_one_thread, start};
 use flotilla_client::Connection;
-use flotilla_server::ServerConfig;
+use flotilla_config::ServerConfig;
 use std::net::SocketAddr;
 use std::path::Path;
 

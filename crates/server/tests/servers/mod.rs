@@ -1,7 +1,8 @@
 //! Nodes in the process of the test, with real sockets and disks.
 
 use crate::http::client::{Response, request};
-use flotilla_server::{ServerConfig, ServerError, Settings, Started, run};
+use flotilla_config::{ServerConfig, Settings};
+use flotilla_server::{ServerError, Started, run};
 use std::future::Future;
 use std::path::Path;
 use std::time::Duration;

@@ -2,8 +2,8 @@
 
 use crate::commands::CommandError;
 use flotilla_api::{printable, secret};
-use flotilla_server::LogFormat;
-use flotilla_server::host::output;
+use flotilla_config::LogFormat;
+use flotilla_host::output;
 use serde_json::Value;
 use std::io::{self, IsTerminal, Write};
 use tracing_subscriber::EnvFilter;

@@ -1,15 +1,15 @@
 //! Refuses a start whose addresses or data directory do not fit the cluster.
 
-use crate::config::ServerConfig;
-use crate::host::data_dir::DataDir;
-use crate::host::route::leads_to;
-use crate::host::superseded;
-use crate::peer;
 use crate::startup::ServerError;
 use crate::startup::join::{ClusterInfo, Seeds};
-use crate::startup::loopback::LoopbackConflict;
-use crate::tls::NodeKey;
 use flotilla_client::Endpoint;
+use flotilla_config::ServerConfig;
+use flotilla_config::loopback::LoopbackConflict;
+use flotilla_host::data_dir::DataDir;
+use flotilla_host::route::leads_to;
+use flotilla_host::superseded;
+use flotilla_network::peer;
+use flotilla_network::tls::NodeKey;
 use flotilla_node::boot::Identity;
 use flotilla_protocol::request::NodeProfile;
 

@@ -1,13 +1,14 @@
 //! The first phase of a start. It only reads, and makes all refusals that depend on the data
 //! directory. So a refused start changes no file.
 
-use super::storage::{log_error, log_options, read_log};
-use crate::config::ServerConfig;
+use super::storage::{log_error, log_options};
 use crate::convert::{self, Conversion, ConvertError};
-use crate::error::chain;
-use crate::host::data_dir::DataDir;
 use crate::startup::ServerError;
+use flotilla_config::ServerConfig;
+use flotilla_host::data_dir::DataDir;
+use flotilla_host::error::chain;
 use flotilla_node::boot::{Boot, BootError, BootOptions, Identity};
+use flotilla_runtime::storage::read_log;
 use flotilla_state_machine::preview_states;
 use flotilla_storage::disk::FileDisk;
 use flotilla_storage::log::{ClosedLog, Recovered};

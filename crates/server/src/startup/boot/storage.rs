@@ -1,23 +1,16 @@
 //! Opens the log and the store with the node's settings.
 
 use super::off_loop;
-use crate::config::Limits;
-use crate::host::data_dir::{DataDir, DataDirError};
-use crate::host::file_limit;
-use crate::host::random::random_bytes;
 use crate::startup::ServerError;
-use crate::startup::progress::StartProgress;
+use flotilla_config::Limits;
+use flotilla_host::data_dir::{DataDir, DataDirError};
+use flotilla_host::progress::StartProgress;
+use flotilla_host::random::random_bytes;
 use flotilla_node::{StoreWorker, StoredStates};
-use flotilla_state_machine::{ApplyError, preview_states};
+use flotilla_runtime::storage::{self, Store, read_log};
 use flotilla_storage::disk::{DiskError, FileDisk};
-use flotilla_storage::log::{
-    AppliedIndexes, ClosedLog, LogBatch, LogError, LogOptions, RaftLog, Recovered,
-};
-use flotilla_storage::store::{
-    ClosedStore, Compression, EngineOptions, EngineStore, RecentStore, StoreError,
-};
-use flotilla_storage::verify::Silent;
-use flotilla_types::ByteSize;
+use flotilla_storage::log::{ClosedLog, LogBatch, LogError, LogOptions, RaftLog, Recovered};
+use flotilla_storage::store::StoreError;
 
 /// Opens the log for writing. Reads it first, unless that is done.
 pub(super) async fn open_log(
@@ -35,29 +28,9 @@ pub(super) async fn open_log(
             Some(read) => read,
             None => read_log(&directory, options, &limits)?,
         };
-        let mut log = closed.open()?;
-        log.adapt_to_space(log.free_bytes());
-        Ok((log, recovered))
+        Ok((storage::open_log(closed)?, recovered))
     });
     opened.await.map_err(|error| log_error(data_dir, error))
-}
-
-/// Reads the log. If a node with more memory wrote it, leaves out the entries that only followers
-/// may need. They get snapshots instead.
-pub(super) fn read_log(
-    data_dir: &DataDir,
-    options: LogOptions,
-    limits: &Limits,
-) -> Result<(ClosedLog<FileDisk>, Recovered), LogError> {
-    let disk = FileDisk::open(data_dir.log()).map_err(LogError::Disk)?;
-    ClosedLog::read_unapplied(disk, options, |entry_bytes| {
-        let fits = entry_bytes <= limits.memory.entry_bytes() as u64;
-        // A damaged store may have to be rebuilt from the entries.
-        if fits || data_dir.store_failure().reason().is_some() {
-            return AppliedIndexes::new();
-        }
-        applied_indexes(data_dir)
-    })
 }
 
 /// Frees the segments of the entries that [`read_log`] has left out.
@@ -67,13 +40,6 @@ pub(super) fn purge_left_out(log: &mut RaftLog<FileDisk>) -> Result<(), ServerEr
         Ok(()) | Err(LogError::Full(_)) => Ok(()),
         Err(error) => Err(ServerError::Log(error)),
     }
-}
-
-/// Empty if the store cannot be read. A later step of the start reports that.
-fn applied_indexes(data_dir: &DataDir) -> AppliedIndexes {
-    let states = ClosedStore::read(&data_dir.store()).and_then(|store| preview_states(&store));
-    let states = states.unwrap_or_default().into_iter();
-    states.filter_map(|(key, state)| Some((key, state.ok()?.applied.0))).collect()
 }
 
 pub(super) fn log_options(limits: &Limits) -> Result<LogOptions, ServerError> {
@@ -106,36 +72,9 @@ pub(super) async fn open_store(
     data_dir: &DataDir,
     verify_if_failed: bool,
     progress: &StartProgress,
-) -> Result<(StoreWorker<RecentStore<EngineStore>>, StoredStates), StoreError> {
+) -> Result<(StoreWorker<Store>, StoredStates), StoreError> {
     progress.set("opening the state store");
     let limits = *limits;
     let data_dir = data_dir.clone();
-    off_loop(move || open_store_blocking(&limits, &data_dir, verify_if_failed)).await
-}
-
-fn open_store_blocking(
-    limits: &Limits,
-    data_dir: &DataDir,
-    verify_if_failed: bool,
-) -> Result<(StoreWorker<RecentStore<EngineStore>>, StoredStates), StoreError> {
-    let usual = EngineOptions::default();
-    let options = EngineOptions {
-        cache_bytes: ByteSize(limits.memory.cache_bytes as u64),
-        table_bytes: ByteSize(limits.memory.table_bytes() as u64),
-        compression: Compression::of_format_level(data_dir.format()),
-        open_tables_max: file_limit::files_max()
-            .map_or(usual.open_tables_max, |files| (files / 4) as usize),
-    };
-    let store = EngineStore::open(&data_dir.store(), options)?;
-    if verify_if_failed && let Some(reason) = data_dir.store_failure().reason() {
-        tracing::warn!(
-            "the store failed when it was last used, so all of it is verified now: {reason}"
-        );
-        store.verify(&mut Silent)?;
-    }
-    let store = RecentStore::with_checkpoint_bytes(store, limits.memory.checkpoint_bytes);
-    StoreWorker::open(store, None).map_err(|error| match error {
-        ApplyError::Store(error) => error,
-        ApplyError::FailedBefore => unreachable!("the store has no earlier job"),
-    })
+    off_loop(move || storage::open_store(&limits, &data_dir, verify_if_failed)).await
 }

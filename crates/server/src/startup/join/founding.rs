@@ -5,9 +5,9 @@
 
 use super::round::Seed;
 use super::{Failure, RETRY_INTERVAL, Seeds};
-use crate::startup::progress::{STARTING, StartProgress};
 use flotilla_api::ErrorCode;
 use flotilla_client::{Method, Request, Response};
+use flotilla_host::progress::{STARTING, StartProgress};
 use std::time::Duration;
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);

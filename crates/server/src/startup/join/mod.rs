@@ -4,17 +4,17 @@ mod founding;
 mod round;
 mod transient;
 
-use crate::config::{ClusterSecret, ServerConfig};
-use crate::error::chain;
-use crate::http::join::{decode_answer, encode_request};
-use crate::startup::progress::StartProgress;
-use crate::tls::{NodeKey, to_pem};
 use bytes::Bytes;
 use flotilla_api::{ErrorCode, Token};
 use flotilla_client::{
     Authorities, Client, ClientError, Endpoint, Method, Request, Resolver, Response,
 };
+use flotilla_config::{ClusterSecret, ServerConfig};
 use flotilla_control::ControlState;
+use flotilla_host::error::chain;
+use flotilla_host::progress::StartProgress;
+use flotilla_http::join::{decode_answer, encode_request};
+use flotilla_network::tls::{NodeKey, authorities_of_secret, to_pem};
 use flotilla_protocol::health::HealthLevel;
 use flotilla_protocol::request::JoinRequest;
 use flotilla_protocol::status::{ClusterStatus, ShardStatus};
@@ -72,7 +72,7 @@ impl Seeds {
         config: &ServerConfig,
         secret: &ClusterSecret,
     ) -> Result<Seeds, String> {
-        let authorities = Some(secret.authorities()?);
+        let authorities = Some(authorities_of_secret(secret)?);
         let seeds = Seeds::new(config.http_addr, &config.join, Some(&secret.token()), authorities);
         Ok(Seeds { uses_secret: true, ..seeds })
     }

@@ -1,8 +1,8 @@
 //! One pass over the seeds. Each address of a name is a seed of its own: a name may cover a whole
 //! cluster, including nodes that are down, nodes that are starting, and this one.
 
-use crate::host::route::leads_to;
 use flotilla_client::{Endpoint, LookupError, Resolver, dial};
+use flotilla_host::route::leads_to;
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The refusals of a join that may end without an operator.
 
-use crate::startup::loopback::is_loopback;
 use flotilla_api::ErrorCode;
+use flotilla_config::loopback::is_loopback;
 use flotilla_protocol::request::JoinRequest;
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,0 +1,258 @@
+//! Checks the addresses in the settings, and finds the defaults of the others.
+
+use crate::{
+    ConfigError, HTTP_PORT, MASTER_NAME_DEFAULT, PEER_PORT, RedisConfig, SentinelConfig, Settings,
+    invalid,
+};
+use flotilla_api::secret;
+use flotilla_client::{Endpoint, look_up};
+use flotilla_host::route::source_address;
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+
+const LOG_TARGET: &str = "flotilla_server::config::addresses";
+
+/// The addresses where a node listens, and those that it advertises.
+pub(super) struct Addresses {
+    pub(super) http: SocketAddr,
+    pub(super) peer: SocketAddr,
+    pub(super) advertised_http: Option<String>,
+    pub(super) advertised_peer: Option<String>,
+    pub(super) redis: Option<RedisConfig>,
+    pub(super) aliases: Aliases,
+}
+
+impl Addresses {
+    pub(super) fn check(settings: &Settings, join: &[Endpoint]) -> Result<Addresses, ConfigError> {
+        let routes = Routes::to(join);
+        let mut aliases = Aliases::new();
+        let http = match &settings.http_addr {
+            Some(text) => address("--http-addr", text, &mut aliases)?,
+            None => SocketAddr::new(routes.default_host(), HTTP_PORT),
+        };
+        let peer = match &settings.peer_addr {
+            Some(text) => address("--peer-addr", text, &mut aliases)?,
+            None => SocketAddr::new(http.ip(), PEER_PORT),
+        };
+        if http == peer && http.port() != 0 {
+            return invalid("--peer-addr", peer, "an address other than --http-addr");
+        }
+        let given = settings.advertise_http.clone();
+        let advertised_http = advertised("--advertise-http", given, "--http-addr", http, &routes)?;
+        let given = settings.advertise_peer.clone();
+        let advertised_peer = advertised("--advertise-peer", given, "--peer-addr", peer, &routes)?;
+        let mut redis = check_redis(settings, &[http, peer], &routes, &mut aliases)?;
+        let sentinel =
+            check_sentinel(settings, redis.as_ref(), &[http, peer], &routes, &mut aliases)?;
+        if let Some(redis) = &mut redis {
+            redis.sentinel = sentinel;
+        }
+        Ok(Addresses { http, peer, advertised_http, advertised_peer, redis, aliases })
+    }
+
+    /// The names of `--host-names`, and those in the addresses.
+    pub(super) fn host_names(&self, settings: &Settings) -> Result<Vec<String>, ConfigError> {
+        let mut names = settings.host_names.clone().unwrap_or_default();
+        if let Some(name) = names.iter().find(|name| !is_host_name(name)) {
+            let expected = "host names without a port, such as kv.example.com, separated by commas";
+            return invalid("--host-names", name, expected);
+        }
+        let addresses = [&settings.http_addr, &self.advertised_http, &self.advertised_peer];
+        for address in addresses.into_iter().flatten() {
+            let has_name = address.parse::<SocketAddr>().is_err();
+            if has_name && let Some((host, _)) = address.rsplit_once(':') {
+                names.push(host.to_owned());
+            }
+        }
+        Ok(names)
+    }
+}
+
+fn check_redis(
+    settings: &Settings,
+    taken: &[SocketAddr],
+    routes: &Routes,
+    aliases: &mut Aliases,
+) -> Result<Option<RedisConfig>, ConfigError> {
+    let given = settings.advertise_resp.clone();
+    let Some(text) = &settings.resp_addr else {
+        return match given {
+            Some(given) => invalid("--advertise-resp", given, "--resp-addr too"),
+            None => Ok(None),
+        };
+    };
+    let address = address("--resp-addr", text, aliases)?;
+    if address.port() != 0 && taken.contains(&address) {
+        let expected = "an address other than --http-addr and --peer-addr";
+        return invalid("--resp-addr", address, expected);
+    }
+    let advertised = advertised("--advertise-resp", given, "--resp-addr", address, routes)?;
+    Ok(Some(RedisConfig {
+        address,
+        advertised,
+        requires_tls: !settings.allows_plain(address),
+        has_cluster_commands: settings.resp_cluster.unwrap_or(true),
+        sentinel: None,
+    }))
+}
+
+fn check_sentinel(
+    settings: &Settings,
+    redis: Option<&RedisConfig>,
+    taken: &[SocketAddr],
+    routes: &Routes,
+    aliases: &mut Aliases,
+) -> Result<Option<SentinelConfig>, ConfigError> {
+    let mut given = settings.advertise_sentinel.clone();
+    let master_name = settings.sentinel_master_name.as_deref();
+    let Some(text) = &settings.sentinel_addr else {
+        return match (given, master_name) {
+            (Some(given), _) => invalid("--advertise-sentinel", given, "--sentinel-addr too"),
+            (_, Some(name)) => invalid("--sentinel-master-name", name, "--sentinel-addr too"),
+            (None, None) => Ok(None),
+        };
+    };
+    let Some(redis) = redis else { return invalid("--sentinel-addr", text, "--resp-addr too") };
+    let address = address("--sentinel-addr", text, aliases)?;
+    let has_port = address.port() != 0;
+    if has_port && (address == redis.address || taken.contains(&address)) {
+        let expected = "an address other than --http-addr, --peer-addr and --resp-addr";
+        return invalid("--sentinel-addr", address, expected);
+    }
+    if given.is_none() && has_port && address.ip() == redis.address.ip() {
+        let parts = redis.advertised.as_ref().and_then(|address| address.rsplit_once(':'));
+        given = parts.map(|(host, _)| format!("{host}:{}", address.port()));
+    }
+    Ok(Some(SentinelConfig {
+        address,
+        advertised: advertised("--advertise-sentinel", given, "--sentinel-addr", address, routes)?,
+        requires_tls: !settings.allows_plain(address),
+        master_name: master_name.unwrap_or(MASTER_NAME_DEFAULT).to_owned(),
+    }))
+}
+
+/// This machine's addresses on the routes to the members of `--join`. Names are looked up at most
+/// once, and only if a default depends on them.
+struct Routes<'a> {
+    join: &'a [Endpoint],
+    sources: OnceCell<Vec<IpAddr>>,
+}
+
+impl Routes<'_> {
+    fn to(join: &[Endpoint]) -> Routes<'_> {
+        Routes { join, sources: OnceCell::new() }
+    }
+
+    /// Where a node listens by default.
+    fn default_host(&self) -> IpAddr {
+        let usual = Ipv4Addr::LOCALHOST.into();
+        match self.sources().first() {
+            // Commands look for a node on the usual loopback address.
+            Some(first) if first.is_loopback() && self.sources().contains(&usual) => usual,
+            Some(first) => *first,
+            None => usual,
+        }
+    }
+
+    /// Where others reach a node that listens on all addresses.
+    fn reachable_host(&self, bound: SocketAddr) -> Option<IpAddr> {
+        let is_bound = |ip: &IpAddr| ip.is_ipv4() || bound.is_ipv6();
+        // Any address outside shows the default route.
+        let outside = ([192, 0, 2, 1], 9).into();
+        self.sources().iter().copied().find(is_bound).or_else(|| source_address(outside))
+    }
+
+    fn sources(&self) -> &[IpAddr] {
+        self.sources.get_or_init(|| {
+            let mut all = self.join.iter().map(sources_to);
+            all.find(|sources| !sources.is_empty()).unwrap_or_default()
+        })
+    }
+}
+
+fn sources_to(target: &Endpoint) -> Vec<IpAddr> {
+    match look_up(target.authority()) {
+        Ok(addresses) => addresses.into_iter().filter_map(source_address).collect(),
+        Err(error) => {
+            tracing::warn!(target: LOG_TARGET, "this node cannot choose its address by the route to --join: {error}");
+            Vec::new()
+        }
+    }
+}
+
+/// For the address of a listener on loopback, the other loopback addresses of its name.
+pub type Aliases = BTreeMap<SocketAddr, Vec<IpAddr>>;
+
+/// The address of a listener. Adds its aliases.
+fn address(
+    setting: &'static str,
+    text: &str,
+    aliases: &mut Aliases,
+) -> Result<SocketAddr, ConfigError> {
+    const EXPECTED: &str = "HOST:PORT with a name or address of this machine, such as 127.0.0.1";
+    if let Ok(address) = text.parse() {
+        return Ok(address);
+    }
+    let has_port = text.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    if !has_port || secret::find(text).is_some() {
+        return invalid(setting, text, EXPECTED);
+    }
+    let all =
+        look_up(text).or_else(|error| invalid(setting, text, format!("{EXPECTED} ({error})")))?;
+    let mut own = all.iter().filter(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
+    let first = *own.next().unwrap_or(&all[0]);
+    if first.ip().is_loopback() {
+        aliases.insert(first, own.map(SocketAddr::ip).filter(IpAddr::is_loopback).collect());
+    }
+    Ok(first)
+}
+
+/// The advertised HOST:PORT. By default, a node that listens on all addresses uses the one that
+/// routes to the members of `--join`, or to other networks.
+fn advertised(
+    setting: &'static str,
+    given: Option<String>,
+    bound_setting: &'static str,
+    bound: SocketAddr,
+    routes: &Routes,
+) -> Result<Option<String>, ConfigError> {
+    match given {
+        Some(text) if is_host_and_port(&text) => Ok(Some(text)),
+        Some(text) => invalid(setting, text, "HOST:PORT that other machines can reach"),
+        None if !bound.ip().is_unspecified() => Ok(None),
+        None => match routes.reachable_host(bound) {
+            Some(ip) if bound.port() != 0 => {
+                Ok(Some(SocketAddr::new(ip, bound.port()).to_string()))
+            }
+            _ => invalid(
+                bound_setting,
+                bound,
+                format!("also {setting} HOST:PORT, the address where other nodes reach this one"),
+            ),
+        },
+    }
+}
+
+pub(super) fn join_target(url: &str) -> Result<Endpoint, ConfigError> {
+    const EXPECTED: &str = "URLs of members, such as https://HOST:PORT, separated by commas";
+    match url.trim().parse::<Endpoint>() {
+        Ok(endpoint) if is_host_and_port(endpoint.authority()) => Ok(endpoint),
+        _ => invalid("--join", url, EXPECTED),
+    }
+}
+
+fn is_host_and_port(text: &str) -> bool {
+    let Some((host, port)) = text.rsplit_once(':') else { return false };
+    let has_host = match text.parse::<SocketAddr>() {
+        Ok(address) => !address.ip().is_unspecified(),
+        Err(_) => is_host_name(host),
+    };
+    has_host && port.parse().is_ok_and(|port: u16| port != 0)
+}
+
+/// A token is not a name: a lookup would send it to the resolver.
+fn is_host_name(name: &str) -> bool {
+    let is_invalid = |c: char| c.is_control() || ":/@ ".contains(c);
+    !name.is_empty() && !name.contains(is_invalid) && secret::find(name).is_none()
+}

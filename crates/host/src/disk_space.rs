@@ -1,0 +1,106 @@
+//! Watches the free space on the file system of the data directory. Below a reserve, the node
+//! refuses most writes, so that deletes, compactions and restarts still work.
+
+use flotilla_node::MemoryBudget;
+use flotilla_storage::disk::FileDisk;
+use std::path::{Path, PathBuf};
+
+/// Enough for two segments of the log and a checkpoint. On a small file system, the reserve is an
+/// eighth of it.
+const RESERVE_BYTES: u64 = 256 << 20;
+
+#[derive(Debug)]
+pub struct DiskSpace {
+    path: PathBuf,
+    is_low: bool,
+    found: Option<Space>,
+}
+
+/// The space on a file system.
+#[derive(Clone, Copy, Debug)]
+pub struct Space {
+    /// Bytes that this process may still write.
+    pub free: u64,
+    pub total: u64,
+    pub is_low: bool,
+}
+
+impl Space {
+    /// Whether only deletes may continue. The removal of an item writes a whole page, which needs
+    /// space until a compaction, or memory while checkpoints fail. `row_bytes` is that memory.
+    pub fn is_reserve_spent(&self, row_bytes: u64, memory: &MemoryBudget) -> bool {
+        let lacks_space = self.free < reserve_of(self.total) / 16;
+        self.is_low && (lacks_space || row_bytes > memory.row_bytes() as u64)
+    }
+}
+
+impl DiskSpace {
+    /// Watches the file system of `path`. Its space counts as sufficient until the first check.
+    pub fn of(path: &Path) -> DiskSpace {
+        DiskSpace { path: path.to_owned(), is_low: false, found: None }
+    }
+
+    /// Checks the free space. Returns whether it is low if this changed.
+    pub fn check(&mut self) -> Option<bool> {
+        // If the file system does not report its space, writes may fail later.
+        let (free, total) = FileDisk::read_only(&self.path).space()?;
+        let is_low = is_low(free, total, self.is_low);
+        let has_changed = is_low != self.is_low;
+        self.is_low = is_low;
+        self.found = Some(Space { free, total, is_low });
+        has_changed.then_some(is_low)
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The result of the last check.
+    pub fn found(&self) -> Option<Space> {
+        self.found
+    }
+}
+
+fn reserve_of(total: u64) -> u64 {
+    RESERVE_BYTES.min(total / 8)
+}
+
+/// The space stays low until slightly more than the reserve is free.
+fn is_low(free: u64, total: u64, was_low: bool) -> bool {
+    let reserve = reserve_of(total);
+    free < if was_low { reserve + reserve / 8 } else { reserve }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn space_is_low_until_more_than_reserve_is_free() {
+        const MIB: u64 = 1 << 20;
+        let large = 100 << 30;
+        assert!(!is_low(256 * MIB, large, false) && is_low(255 * MIB, large, false));
+        assert!(is_low(280 * MIB, large, true) && !is_low(288 * MIB, large, true));
+        assert!(!is_low(32 * MIB, 256 * MIB, false) && is_low(31 * MIB, 256 * MIB, false));
+    }
+
+    #[test]
+    fn removals_need_some_space_and_memory() {
+        let memory = MemoryBudget::of(1 << 30);
+        let low = Space { free: 16 << 20, total: 100 << 30, is_low: true };
+        assert!(!low.is_reserve_spent(0, &memory));
+        assert!(low.is_reserve_spent(1 << 30, &memory));
+        assert!(Space { free: 15 << 20, ..low }.is_reserve_spent(0, &memory));
+        assert!(!Space { free: 1 << 30, is_low: false, ..low }.is_reserve_spent(1 << 30, &memory));
+    }
+
+    #[test]
+    fn real_file_system_is_measured() {
+        let mut space = DiskSpace::of(&std::env::temp_dir());
+        space.check();
+        let Space { free, total, .. } = space.found().expect("the directory exists");
+        assert!(free <= total && total > 0);
+        let mut absent = DiskSpace::of(Path::new("/no/such/folder"));
+        assert_eq!(absent.check(), None);
+    }
+}

@@ -1,0 +1,293 @@
+//! Authenticates a request, and checks the rights of its caller.
+//!
+//! Credentials are a token in the header `Authorization`: `Bearer TOKEN`, or `Basic` with any user
+//! name and the token as password. Without the header, the client's certificate counts.
+
+use crate::HttpServer;
+use crate::backend::Backend;
+use crate::connections::ConnectionState;
+use crate::route::Route;
+use crate::routes::parse_filter;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use flotilla_api::http::{Query, ScanParameters, decode_key, parse_range};
+use flotilla_api::{ErrorCode, Problem, Token};
+use flotilla_listener::access::{Identity, LOCAL_USER, USERS_UNKNOWN, identify};
+use flotilla_protocol::access::{KeyAccess, Rights, TokenHash};
+use flotilla_types::{KeyRange, NodeId};
+use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+/// A connection remembers the rights of its last credentials until the epoch changes, or for this
+/// time, because tokens expire.
+const REMEMBERED_TIME: Duration = Duration::from_secs(1);
+
+/// The sender of a request.
+#[derive(Debug)]
+pub(super) struct Caller {
+    pub(super) rights: Rights,
+    /// The user, with its token. `None` for requests with all rights.
+    pub(super) user: Option<(String, TokenHash)>,
+    pub(super) kind: CallerKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CallerKind {
+    Client,
+    /// It has a valid join token, or the cluster secret.
+    Joiner,
+    /// It has proven the key of this node.
+    Member(NodeId),
+}
+
+pub(super) struct KnownCredentials {
+    header: Option<HeaderValue>,
+    caller: Rc<Caller>,
+    since: Instant,
+    epoch: u64,
+}
+
+impl KnownCredentials {
+    /// The name of the user, if the request with these headers has the same credentials.
+    pub(super) fn user(&self, headers: &HeaderMap) -> Option<String> {
+        let name = self.caller.user.as_ref().map_or(LOCAL_USER, |(name, _)| name);
+        (self.header.as_ref() == headers.get(AUTHORIZATION)).then(|| name.to_owned())
+    }
+}
+
+impl Caller {
+    pub(super) fn with_all_rights() -> Caller {
+        Caller { rights: Rights::ADMIN, user: None, kind: CallerKind::Client }
+    }
+
+    pub(super) fn is_still_admin(&self, backend: &dyn Backend) -> bool {
+        self.user.as_ref().is_none_or(|(_, token)| {
+            backend.user_of(*token).is_some_and(|(_, rights)| rights.is_admin)
+        })
+    }
+
+    /// Whether the user still exists and may read the range. Long responses check this again.
+    pub(super) fn may_still_read(&self, backend: &dyn Backend, range: &KeyRange) -> bool {
+        let allows = |(_, rights): (String, Rights)| rights.allows_range(KeyAccess::Read, range);
+        self.user.as_ref().is_none_or(|(_, token)| backend.user_of(*token).is_some_and(allows))
+    }
+}
+
+/// Returns the sender of a request. `None` if it has no credentials, and needs them.
+///
+/// # Errors
+/// If its credentials are invalid.
+pub(super) fn authenticate(
+    server: &HttpServer,
+    connection: &ConnectionState,
+    headers: &HeaderMap,
+    now: Instant,
+) -> Result<Option<Rc<Caller>>, Problem> {
+    // Release 0.1 ignored the header, so a proxy may pass on its own.
+    let is_for_us = |header: &&HeaderValue| server.shared.api_01.is_none() || has_token(header);
+    let header = headers.get(AUTHORIZATION).filter(is_for_us);
+    let client_key = connection.client_key.get();
+    if header.is_none() && client_key.is_none() {
+        server.metrics.without_credentials.increment();
+        return Ok((!server.options.require_credentials).then(|| Rc::clone(&server.anyone)));
+    }
+    let epoch = server.backend.epoch();
+    let mut known = connection.credentials.borrow_mut();
+    if let Some(known) = &*known
+        && known.header.as_ref() == header
+        && known.epoch == epoch
+        && now - known.since < REMEMBERED_TIME
+    {
+        return Ok(Some(Rc::clone(&known.caller)));
+    }
+    *known = None;
+    let caller = Rc::new(match (header, client_key) {
+        (None, Some(key)) => caller_of_certificate(server, key)?,
+        _ => caller_of_header(server, header)?,
+    });
+    connection.mark_authenticated();
+    *known = Some(KnownCredentials {
+        header: header.cloned(),
+        caller: Rc::clone(&caller),
+        since: now,
+        epoch,
+    });
+    Ok(Some(caller))
+}
+
+fn caller_of_certificate(server: &HttpServer, key: TokenHash) -> Result<Caller, Problem> {
+    if let Some(id) = server.backend.member_of(key) {
+        let user = Some((format!("(node {id})"), key));
+        return Ok(Caller { rights: Rights::default(), user, kind: CallerKind::Member(id) });
+    }
+    let identity = identify(key, &server.options, &*server.backend);
+    let unknown =
+        "no user has this client certificate: create one with `flotilla user create --cert`";
+    caller_of(identity, key, unknown)
+}
+
+fn caller_of_header(server: &HttpServer, header: Option<&HeaderValue>) -> Result<Caller, Problem> {
+    let Some(text) = header.and_then(|header| parse_credentials(header.as_bytes())) else {
+        return Err(unauthorized("invalid Authorization header: expected Bearer TOKEN"));
+    };
+    let token = TokenHash(Token::parse(text.trim()).map_err(unauthorized)?.sha256());
+    if server.options.secret_token == Some(token) {
+        let user = Some(("(cluster secret)".to_owned(), token));
+        return Ok(Caller { rights: Rights::default(), user, kind: CallerKind::Joiner });
+    }
+    let identity = identify(token, &server.options, &*server.backend);
+    let has_no_user = matches!(identity, Identity::Unverified | Identity::Unknown);
+    if has_no_user && server.backend.is_join_token(token)? {
+        let user = Some(("(join token)".to_owned(), token));
+        return Ok(Caller { rights: Rights::default(), user, kind: CallerKind::Joiner });
+    }
+    caller_of(identity, token, "unknown token: it was revoked, or belongs to another cluster")
+}
+
+/// `unknown` is the error for credentials that no user has.
+fn caller_of(identity: Identity, token: TokenHash, unknown: &str) -> Result<Caller, Problem> {
+    match identity {
+        Identity::Local => Ok(Caller::with_all_rights()),
+        Identity::User { name, rights } => {
+            Ok(Caller { rights, user: Some((name, token)), kind: CallerKind::Client })
+        }
+        Identity::Unverified => Err(Problem::new(ErrorCode::NotReady, USERS_UNKNOWN)),
+        Identity::Unknown => Err(unauthorized(unknown)),
+    }
+}
+
+fn unauthorized(detail: &str) -> Problem {
+    Problem::new(ErrorCode::Unauthorized, detail)
+}
+
+/// Whether the header has a token of Flotilla, even an incomplete one.
+fn has_token(header: &HeaderValue) -> bool {
+    parse_credentials(header.as_bytes()).is_some_and(|text| Token::has_prefix(text.trim()))
+}
+
+fn parse_credentials(header: &[u8]) -> Option<String> {
+    let (scheme, value) = std::str::from_utf8(header).ok()?.split_once(' ')?;
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Some(value.to_owned());
+    }
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+    let decoded = String::from_utf8(BASE64_STANDARD.decode(value.trim()).ok()?).ok()?;
+    let (_user, password) = decoded.split_once(':')?;
+    Some(password.to_owned())
+}
+
+/// Checks whether the caller may use the route. Batches and transactions check their own
+/// operations.
+///
+/// # Errors
+/// If it needs credentials or more rights.
+pub(super) fn check_access(
+    route: Route<'_>,
+    query: &Query,
+    caller: Option<&Caller>,
+) -> Result<(), Problem> {
+    let rights = caller.map(|caller| &caller.rights);
+    if rights.is_some_and(|rights| rights.is_admin) {
+        return Ok(());
+    }
+    let require = |is_allowed: &dyn Fn(&Rights) -> bool| match rights {
+        Some(rights) if is_allowed(rights) => Ok(()),
+        Some(_) => Err(forbidden()),
+        None if route == Route::Join => Err(Problem::new(
+            ErrorCode::Unauthorized,
+            "credentials are required: pass --join-token, from `flotilla cluster join-token`",
+        )),
+        None => Err(Problem::new(
+            ErrorCode::Unauthorized,
+            "credentials are required: set FLOTILLA_TOKEN, or send Authorization: Bearer TOKEN",
+        )),
+    };
+    // Each new route needs a decision, so there is no default.
+    match route {
+        Route::Livez | Route::Readyz | Route::Authority | Route::OpenApi | Route::Dashboard(_) => {
+            Ok(())
+        }
+        Route::WrongMethod(_) | Route::Unknown => Ok(()),
+        Route::Cluster | Route::Locate(_) | Route::Stats | Route::Metrics => require(&|_| true),
+        Route::Batch | Route::Transaction => require(&|rights| *rights != Rights::default()),
+        Route::Libraries | Route::LibraryGet(_) => require(&|rights| *rights != Rights::default()),
+        Route::LibraryPut(_) | Route::LibraryDelete(_) => {
+            require(&|rights| !rights.write.is_empty())
+        }
+        Route::KvGet(key) => {
+            let key = decode_key(key)?;
+            require(&|rights| rights.allows_key(KeyAccess::Read, key.as_bytes()))
+        }
+        Route::KvPut(key) | Route::KvDelete(key) => {
+            let key = decode_key(key)?;
+            require(&|rights| rights.allows_key(KeyAccess::Write, key.as_bytes()))
+        }
+        // The response has the sum, which depends on the earlier value.
+        Route::KvIncrement(key) => {
+            let key = decode_key(key)?;
+            let allows = |rights: &Rights, access| rights.allows_key(access, key.as_bytes());
+            require(&|rights| allows(rights, KeyAccess::Read) && allows(rights, KeyAccess::Write))
+        }
+        Route::Scan => {
+            let range = ScanParameters::parse(query, u32::MAX)?.range;
+            require(&|rights| rights.allows_range(KeyAccess::Read, &range))
+        }
+        Route::Watch => {
+            let range = parse_filter(query)?.range();
+            require(&|rights| rights.allows_range(KeyAccess::Read, &range))
+        }
+
+        Route::DeleteRange => {
+            let range = parse_range(query)?.unwrap_or_default();
+            require(&|rights| rights.allows_range(KeyAccess::Write, &range))
+        }
+        Route::Join => require(&|_| caller.is_some_and(|caller| caller.kind != CallerKind::Client)),
+        // Only for administrators.
+        Route::Backup
+        | Route::BackupRecord
+        | Route::Restore
+        | Route::RestoreProgress
+        | Route::NodeRemove(_)
+        | Route::NodeDrain(_)
+        | Route::ShardLeader(_)
+        | Route::ShardSplit(_)
+        | Route::ShardMerge(_)
+        | Route::RequestShards
+        | Route::Rebalance
+        | Route::Recover
+        | Route::JoinTokens
+        | Route::JoinTokenCreate
+        | Route::AuthorityRotate
+        | Route::Upgrade
+        | Route::Users
+        | Route::UserCreate
+        | Route::UserRotate(_)
+        | Route::UserDelete(_) => require(&|_| false),
+    }
+}
+
+pub(super) fn forbidden() -> Problem {
+    Problem::new(
+        ErrorCode::Forbidden,
+        "permission denied: ask an administrator for a token with this right",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_is_accepted_as_bearer_or_password() {
+        let basic = format!("Basic {}", BASE64_STANDARD.encode("shop:ft_x"));
+        for header in ["Bearer ft_x", "bearer ft_x", &basic] {
+            assert_eq!(parse_credentials(header.as_bytes()).as_deref(), Some("ft_x"), "{header}");
+        }
+        for header in ["ft_x", "Digest ft_x", "Basic ft_x", "Basic !", ""] {
+            assert_eq!(parse_credentials(header.as_bytes()), None, "{header}");
+        }
+    }
+}

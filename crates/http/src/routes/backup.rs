@@ -1,0 +1,254 @@
+//! `GET /v1/backup` and `POST /v1/restore`: the blocks of a backup as a stream.
+
+use super::admin::rate_of;
+use super::{archive, feed_problem};
+use crate::HttpServer;
+use crate::access::{Caller, forbidden};
+use crate::request::HttpRequest;
+use crate::request_body::RequestBody;
+use crate::response::Response;
+use crate::response_body::{Next, Step, StepFuture};
+use bytes::Bytes;
+use flotilla_api::http::{RESTORED_HEADER, TIMEOUT_DEFAULT};
+use flotilla_api::{ErrorCode, Problem};
+use flotilla_feed::{
+    Backup, BackupFormat, Block, BlockError, BlockReader, End, FeedError, Restore, Sequel,
+    error_block,
+};
+use flotilla_gateway::requests;
+use flotilla_host::random::random_bytes;
+use flotilla_protocol::admin::{AdminAction, AdminRequest};
+use flotilla_types::{ByteSize, Outcome, Permit, Timestamp};
+use hyper::StatusCode;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+const LOG_TARGET: &str = "flotilla_server::http::routes::backup";
+
+const RATE_DEFAULT: ByteSize = ByteSize(64 << 20);
+/// A block is sent in parts, so that the rate does not cause long silence after a large value.
+const PART_BYTES_MAX: u64 = 512 << 10;
+/// A block has up to this many bytes before its last value.
+const BLOCK_START_BYTES: usize = 256 << 10;
+/// A restore has each block as received, decoded, and in log entries.
+const RESTORE_COPIES: usize = 3;
+
+fn too_many_blocks() -> Problem {
+    let detail =
+        "this node runs too many backups and restores: use another one, or try again later";
+    Problem::new(ErrorCode::Overloaded, detail)
+}
+
+pub(super) async fn backup(request: &HttpRequest<'_>) -> Result<Response, Problem> {
+    let ByteSize(rate) = rate_of(request)?.unwrap_or(RATE_DEFAULT);
+    let records = request.query.switch("record")?.unwrap_or(true);
+    let random = random_bytes().map_err(|error| {
+        Problem::new(ErrorCode::Internal, format!("no random numbers: {error}"))
+    })?;
+    let block_bytes = BLOCK_START_BYTES + request.server.options.value_bytes_max;
+    let pool = &request.server.unread.backup_blocks;
+    let space = pool.reserve(block_bytes).ok_or_else(too_many_blocks)?;
+    let node = request.gateway();
+    // `flotilla backup` of 0.2.0 begins with this header, and reads only its own format.
+    let is_earlier_client = request.has_empty_resume_header();
+    let format = if is_earlier_client { BackupFormat::Strings } else { BackupFormat::of(&*node) };
+    let id = request.resume_id();
+    let random = u64::from_le_bytes(random);
+    let backup = match archive::interval_of(request)? {
+        Some(interval) => Backup::open_continuous(node, random, interval, id.as_deref()).await,
+        None => Backup::open(node, random, format, id.as_deref()).await,
+    };
+    let backup = backup.map_err(feed_problem)?;
+    let server = Rc::clone(request.server);
+    let caller = request.caller.clone().ok_or_else(forbidden)?;
+    let deadline = request.deadline();
+    let blocks = Blocks {
+        server,
+        caller,
+        deadline,
+        backup,
+        rate,
+        records,
+        due: Instant::now(),
+        unsent: Bytes::new(),
+        point: None,
+        _space: space,
+    };
+    Ok(Response::stream("application/octet-stream", Box::new(blocks).step()))
+}
+
+struct Blocks {
+    server: Rc<HttpServer>,
+    caller: Rc<Caller>,
+    deadline: Option<Instant>,
+    backup: Backup,
+    /// Bytes per second; 0: no limit.
+    rate: u64,
+    /// Whether the backup counts as soon as it is sent.
+    records: bool,
+    due: Instant,
+    unsent: Bytes,
+    /// For the largest block, so that a backup that has begun never lacks memory.
+    _space: Permit,
+    /// Set with the last block.
+    point: Option<Timestamp>,
+}
+
+impl Blocks {
+    fn step(mut self: Box<Self>) -> StepFuture {
+        Box::pin(async move {
+            let server = Rc::clone(&self.server);
+            match server.until(self.deadline, self.next_part()).await.flatten() {
+                Ok(bytes) => Step { bytes, next: self.after_part() },
+                // Without a reason, the client continues at another node.
+                Err(problem)
+                    if problem.code == ErrorCode::ShuttingDown || !self.unsent.is_empty() =>
+                {
+                    Step { bytes: Bytes::new(), next: Next::Abort }
+                }
+                Err(problem) => {
+                    tracing::warn!(target: LOG_TARGET, "a backup failed: {}", problem.detail);
+                    Step { bytes: error_block(&problem.detail).into(), next: Next::Abort }
+                }
+            }
+        })
+    }
+
+    fn after_part(self: Box<Self>) -> Next {
+        if !self.unsent.is_empty() {
+            return Next::Step(self.step());
+        }
+        match self.point {
+            None => Next::Step(self.step()),
+            Some(point) if self.records => Next::Flush(Box::pin(note_backup(self.server, point))),
+            Some(_) => Next::End,
+        }
+    }
+
+    async fn next_part(&mut self) -> Result<Bytes, Problem> {
+        if self.unsent.is_empty() {
+            let block = self.backup.next_block().await.map_err(feed_problem)?;
+            if !self.caller.is_still_admin(&*self.server.backend) {
+                return Err(forbidden());
+            }
+            self.point = if let Sequel::End(end) = &block.sequel { Some(end.point) } else { None };
+            self.unsent = block.encode().into();
+        }
+        tokio::time::sleep_until(self.due.into()).await;
+        let part_bytes =
+            if self.rate == 0 { PART_BYTES_MAX } else { self.rate.min(PART_BYTES_MAX) };
+        let part = self.unsent.split_to(self.unsent.len().min(part_bytes as usize));
+        let pause_us = (part.len() as u64 * 1_000_000).checked_div(self.rate).unwrap_or(0);
+        self.due = Instant::now().max(self.due + Duration::from_micros(pause_us));
+        self.server.metrics.count_bytes_out(part.len() as u64);
+        Ok(part)
+    }
+}
+
+async fn note_backup(server: Rc<HttpServer>, point: Timestamp) -> Step {
+    let request = requests::admin(AdminRequest {
+        action: AdminAction::NoteBackup { point },
+        dry_run: false,
+        token: None,
+    });
+    if let Err(failure) = server.request(request, TIMEOUT_DEFAULT).await {
+        tracing::warn!(target: LOG_TARGET, "a backup is complete, but its time was not recorded: {}", failure.detail);
+    }
+    Step { bytes: Bytes::new(), next: Next::End }
+}
+
+pub(super) async fn restore(
+    request: &HttpRequest<'_>,
+    body: &mut RequestBody,
+) -> Result<Response, Problem> {
+    let mut outcome = Outcome::NotApplied;
+    let loading = async {
+        match archive::step_of(request)? {
+            Some(step) => archive::load_file(request, body, step, &mut outcome).await,
+            None => load(request, body, &mut outcome).await,
+        }
+    };
+    Ok(match request.server.until(request.deadline(), loading).await.flatten() {
+        Ok(response) => response,
+        Err(problem) if problem.code == ErrorCode::NotEmpty => Response::problem(&problem),
+        Err(problem) => Response { outcome: Some(outcome), ..Response::problem(&problem) },
+    })
+}
+
+async fn load(
+    request: &HttpRequest<'_>,
+    body: &mut RequestBody,
+    outcome: &mut Outcome,
+) -> Result<Response, Problem> {
+    let mut upload = Upload::new(request, BlockReader::default());
+    let mut restore = None;
+    while let Some(block) = upload.next_block(request, body).await? {
+        if block.format == BackupFormat::Continuous {
+            let detail = "a continuous backup has no end: restore its archive";
+            return Err(Problem::new(ErrorCode::BadBackup, detail));
+        }
+        *outcome = Outcome::Unknown;
+        let restore = match &mut restore {
+            Some(restore) => restore,
+            None => match Restore::begin(request.gateway(), block.backup, block.format).await {
+                Err(error @ FeedError::AlreadyRestored) => {
+                    let refusal = Response::problem(&feed_problem(error));
+                    return Ok(Response { headers: &[(RESTORED_HEADER, "true")], ..refusal });
+                }
+                begun => restore.insert(begun.map_err(feed_problem)?),
+            },
+        };
+        restore.load(block).await.map_err(feed_problem)?;
+    }
+    let end = upload.reader.finish().map_err(block_problem)?;
+    restore.expect("the end is in a block").finish(&end).await.map_err(feed_problem)?;
+    let End { keys, point, .. } = end;
+    let result = format!("{{\"keys\":{},\"restore_point_ms\":{}}}\n", keys.databases, point.0);
+    Ok(Response::json(StatusCode::OK, result))
+}
+
+fn block_problem(error: BlockError) -> Problem {
+    Problem::new(ErrorCode::BadBackup, error.to_string())
+}
+
+/// The blocks in the body of a request, and the memory for loading them.
+pub(super) struct Upload {
+    reader: BlockReader,
+    space: Permit,
+    buffered_bytes: usize,
+}
+
+impl Upload {
+    pub(super) fn new(request: &HttpRequest<'_>, reader: BlockReader) -> Upload {
+        Upload { reader, space: request.server.unread.restore_blocks.charge(0), buffered_bytes: 0 }
+    }
+
+    pub(super) async fn next_block(
+        &mut self,
+        request: &HttpRequest<'_>,
+        body: &mut RequestBody,
+    ) -> Result<Option<Block>, Problem> {
+        let server = request.server;
+        let caller = request.caller.as_ref().ok_or_else(forbidden)?;
+        loop {
+            if let Some((block, bytes)) = self.reader.next_block().map_err(block_problem)? {
+                self.buffered_bytes -= bytes.len();
+                if !caller.is_still_admin(&*server.backend) {
+                    return Err(forbidden());
+                }
+                return Ok(Some(block));
+            }
+            let now_ms = server.connections.now_ms.get();
+            let Some(piece) = body.read_piece(request.connection, now_ms).await? else {
+                return Ok(None);
+            };
+            server.metrics.count_bytes_in(piece.len() as u64);
+            self.buffered_bytes += piece.len();
+            // The reader keeps its largest buffer.
+            if !self.space.resize(self.space.bytes().max(RESTORE_COPIES * self.buffered_bytes)) {
+                return Err(too_many_blocks());
+            }
+            self.reader.push(&piece);
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! `GET /v1/cluster` and `GET /v1/locate/{key}`.
+
+use crate::api_01;
+use crate::request::HttpRequest;
+use crate::response::Response;
+use bytes::Bytes;
+use flotilla_api::http::{Consistency, decode_key};
+use flotilla_api::{ErrorCode, Problem};
+use flotilla_gateway::requests;
+use flotilla_protocol::status::without_hot_keys;
+use hyper::StatusCode;
+use std::time::Duration;
+
+/// If the control group's leader does not answer a request for the status in this time, the node
+/// shows its own view.
+const STATUS_TIME_MAX: Duration = Duration::from_secs(2);
+
+pub(super) async fn status(request: &HttpRequest<'_>) -> Result<Response, Problem> {
+    let backend = &request.server.backend;
+    let is_admin = request.caller.as_ref().is_some_and(|caller| caller.rights.is_admin);
+    let internal = |error: serde_json::Error| Problem::new(ErrorCode::Internal, error.to_string());
+    let respond = |json: Bytes| {
+        let json = if is_admin { json } else { without_hot_keys(json).map_err(internal)? };
+        let json = match request.server.shared.api_01 {
+            Some(_) => api_01::cluster_status(&json).map_err(internal)?,
+            None => json,
+        };
+        Ok(Response::json(StatusCode::OK, json))
+    };
+    if request.query.consistency()? == Consistency::Stale {
+        return respond(backend.cluster_view());
+    }
+    let timeout = request.time_left()?.min(STATUS_TIME_MAX);
+    let status = request.server.request(requests::cluster_status(), timeout).await;
+    respond(status.unwrap_or_else(|_| backend.cluster_view()))
+}
+
+pub(super) fn locate(request: &HttpRequest<'_>, key: &str) -> Result<Response, Problem> {
+    let location = request.server.backend.locate(&decode_key(key)?);
+    let json = serde_json::to_vec(&location)
+        .map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))?;
+    Ok(Response::json(StatusCode::OK, json))
+}

@@ -1,0 +1,70 @@
+//! `GET` and `HEAD /v1/kv/{key}`.
+
+use super::{collection, condition_problem};
+use crate::request::HttpRequest;
+use crate::response::{Response, problem_of};
+use flotilla_api::http::Consistency;
+use flotilla_api::{ErrorCode, Problem};
+use flotilla_gateway::requests::{Found, Row};
+use flotilla_gateway::{TypedRequest, requests};
+use flotilla_protocol::request::Failure;
+use flotilla_types::Condition;
+use hyper::StatusCode;
+
+pub(super) async fn get(request: &HttpRequest<'_>, key: &str) -> Result<Response, Problem> {
+    let read = parse(request, key)?;
+    let condition = request.condition()?;
+    let mut found = request.submit(read)?.await;
+    if found.as_ref().is_err_and(Failure::lacks_space) {
+        found = Box::pin(retry(request, parse(request, key)?)).await;
+    }
+    let found = found.map_err(problem_of)?;
+    let is_paged =
+        ["cursor", "limit", "rows"].iter().any(|name| request.query.value(name).is_some());
+    if is_paged || collection::head_of(&found).is_some() {
+        return Box::pin(collection::response(request, request.key(key)?, found, &condition)).await;
+    }
+    Ok(response(found, &condition))
+}
+
+fn parse(request: &HttpRequest<'_>, key: &str) -> Result<TypedRequest<Found>, Problem> {
+    let key = request.key(key)?;
+    Ok(match request.query.consistency()? {
+        Consistency::Linearizable => requests::get(key),
+        Consistency::Stale => requests::get_stale(key),
+    })
+}
+
+/// Repeats a read until there is memory for its value.
+async fn retry(request: &HttpRequest<'_>, read: TypedRequest<Found>) -> Result<Found, Failure> {
+    let server = request.server;
+    let attempt = async || server.request(read.clone(), request.timeout / 2).await;
+    server.retry_for_space(request.memory_deadline(), attempt).await
+}
+
+/// The response to a read, if `condition` allows it.
+pub(super) fn response(found: Found, condition: &Condition) -> Response {
+    let mut response = match found.row {
+        Some(Row { version, value, expires_at, .. }) => {
+            // RFC 9110, section 13.2.2: `If-Match` comes first.
+            let if_match = Condition { if_match: condition.if_match.clone(), if_none_match: None };
+            let response = if condition.is_always() || condition.holds(Some(version)) {
+                // Otherwise a website could run the value as a script.
+                let headers = &[("x-content-type-options", "nosniff")];
+                Response {
+                    headers,
+                    ..Response::new(StatusCode::OK, "application/octet-stream", value)
+                }
+            } else if if_match.holds(Some(version)) {
+                Response::empty(StatusCode::NOT_MODIFIED)
+            } else {
+                Response::problem(&condition_problem())
+            };
+            Response { expires_at, ..response.with_etag(Some(version)) }
+        }
+        None if condition.if_match.is_some() => Response::problem(&condition_problem()),
+        None => Response::problem(&Problem::new(ErrorCode::KeyAbsent, "there is no such key")),
+    };
+    response.lag_ms = found.lag_ms;
+    response
+}

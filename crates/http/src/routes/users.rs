@@ -1,0 +1,197 @@
+//! `/v1/users`: the users, their rights and their tokens.
+
+use super::admin;
+use crate::request::HttpRequest;
+use crate::request_body::RequestBody;
+use crate::response::Response;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use flotilla_api::http::{JsonBody, decode_segment};
+use flotilla_api::{ErrorCode, Problem, Token};
+use flotilla_control::User;
+use flotilla_host::random::random_bytes;
+use flotilla_network::tls::client_key;
+use flotilla_protocol::access::{Rights, TokenHash};
+use flotilla_protocol::admin::{AdminAction, Credentials};
+use hyper::StatusCode;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+const BODY_BYTES_MAX: usize = 128 << 10;
+const NAME_BYTES_MAX: usize = 63;
+const PREFIXES_MAX: usize = 16;
+
+/// A user as JSON. Prefixes that are not UTF-8 cannot be set.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct UserDocument {
+    name: String,
+    #[serde(default)]
+    admin: bool,
+    #[serde(default)]
+    read: Vec<String>,
+    #[serde(default)]
+    write: Vec<String>,
+    /// In PEM. The user needs no token then.
+    #[serde(default, skip_serializing)]
+    certificate: Option<String>,
+    #[serde(skip_deserializing, skip_serializing_if = "std::ops::Not::not")]
+    has_certificate: bool,
+    /// The hash of its token, as an archive stores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    token_hash: Option<String>,
+    /// The same for the key of its certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    certificate_hash: Option<String>,
+}
+
+/// The body of a rotation, which may be empty.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RotationDocument {
+    certificate: Option<String>,
+}
+
+/// `GET /v1/users`
+pub(super) fn list(request: &HttpRequest<'_>) -> Result<Response, Problem> {
+    let shows_hashes = admin::is_set(request, "hashes")?;
+    let document = |(name, user): (String, User)| {
+        let mut document = document_of(name, &user);
+        if shows_hashes {
+            let hash = Some(BASE64_STANDARD.encode(user.token.0));
+            if user.has_certificate {
+                document.certificate_hash = hash;
+            } else {
+                document.token_hash = hash;
+            }
+        }
+        document
+    };
+    let documents = Vec::from_iter(request.server.backend.users().into_iter().map(document));
+    Ok(Response::json(StatusCode::OK, serde_json::to_vec(&documents).expect("text is JSON")))
+}
+
+/// `POST /v1/users`
+pub(super) async fn create(
+    request: &HttpRequest<'_>,
+    body: &mut RequestBody,
+) -> Result<Response, Problem> {
+    let invalid = |detail: String| Problem::new(ErrorCode::BadBody, detail);
+    let body = request.read_body(body, BODY_BYTES_MAX).await?;
+    let user: UserDocument = JsonBody::decode("user", &body)?.parse()?;
+    let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if !(1..=NAME_BYTES_MAX).contains(&user.name.len()) || !user.name.bytes().all(is_name) {
+        return Err(invalid(format!(
+            "invalid name {:?}: expected 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' or '.'",
+            user.name
+        )));
+    }
+    if user.read.len().max(user.write.len()) > PREFIXES_MAX {
+        return Err(invalid(format!(
+            "a user can have up to {PREFIXES_MAX} prefixes to read and to write"
+        )));
+    }
+    request.audit(format!(
+        "user {}: admin {}, read {:?}, write {:?}",
+        user.name, user.admin, user.read, user.write
+    ));
+    let prefixes = |texts: Vec<String>| texts.into_iter().map(Bytes::from).collect();
+    let rights =
+        Rights { is_admin: user.admin, read: prefixes(user.read), write: prefixes(user.write) };
+    let name = user.name;
+    let (credentials, token) = match (user.certificate, user.token_hash, user.certificate_hash) {
+        (certificate, None, None) => new_credentials(certificate.as_deref())?,
+        (None, Some(hash), None) => (Credentials::Token(parse_hash(&hash)?), None),
+        (None, None, Some(hash)) => (Credentials::Certificate(parse_hash(&hash)?), None),
+        _ => {
+            let detail = "give only one of certificate, token_hash and certificate_hash";
+            return Err(invalid(detail.to_owned()));
+        }
+    };
+    let action = AdminAction::CreateUser { name: name.clone(), rights, credentials };
+    with_token(admin::run(request, action).await?, &name, token.as_ref())
+}
+
+/// `POST /v1/users/{name}/rotate`
+pub(super) async fn rotate(
+    request: &HttpRequest<'_>,
+    name: &str,
+    body: &mut RequestBody,
+) -> Result<Response, Problem> {
+    let body = request.read_body(body, BODY_BYTES_MAX).await?;
+    let RotationDocument { certificate } = if body.is_empty() {
+        RotationDocument::default()
+    } else {
+        JsonBody::decode("credentials", &body)?.parse()?
+    };
+    let name = decode_segment(name)?;
+    let (credentials, token) = new_credentials(certificate.as_deref())?;
+    let is_urgent = request.query.switch("now")?.unwrap_or(false);
+    let action = AdminAction::RotateToken { name: name.clone(), credentials, is_urgent };
+    with_token(admin::run(request, action).await?, &name, token.as_ref())
+}
+
+/// `DELETE /v1/users/{name}`
+pub(super) async fn delete(request: &HttpRequest<'_>, name: &str) -> Result<Response, Problem> {
+    admin::run(request, AdminAction::DeleteUser { name: decode_segment(name)? }).await
+}
+
+fn parse_hash(text: &str) -> Result<TokenHash, Problem> {
+    let hash = BASE64_STANDARD.decode(text).ok().and_then(|bytes| bytes.try_into().ok());
+    hash.map(TokenHash).ok_or_else(|| {
+        Problem::new(ErrorCode::BadBody, "invalid hash: expected a SHA-256 in Base64")
+    })
+}
+
+/// The credentials of a client certificate in PEM, or a new token.
+fn new_credentials(certificate: Option<&str>) -> Result<(Credentials, Option<Token>), Problem> {
+    if let Some(pem) = certificate {
+        // A script may have copied the byte order mark of a file.
+        let pem = pem.trim_start_matches('\u{feff}');
+        let key = CertificateDer::from_pem_slice(pem.as_bytes())
+            .ok()
+            .and_then(|certificate| client_key(&certificate));
+        let key = key.ok_or_else(|| {
+            Problem::new(
+                ErrorCode::BadBody,
+                "invalid certificate: expected an X.509 v3 certificate in PEM",
+            )
+        })?;
+        return Ok((Credentials::Certificate(key), None));
+    }
+    let token = random_bytes().map(Token::new);
+    let token = token.map_err(|error| {
+        Problem::new(ErrorCode::Internal, format!("cannot read /dev/urandom: {error}"))
+    })?;
+    Ok((Credentials::Token(TokenHash(token.sha256())), Some(token)))
+}
+
+/// Only this response has the token. The cluster stores its hash.
+fn with_token(response: Response, name: &str, token: Option<&Token>) -> Result<Response, Problem> {
+    Ok(match response.status {
+        StatusCode::OK => Response::json(
+            StatusCode::OK,
+            format!("{}\n", json!({"name": name, "token": token.map(Token::as_str)})),
+        ),
+        _ => response,
+    })
+}
+
+fn document_of(name: String, User { rights, has_certificate, .. }: &User) -> UserDocument {
+    let texts = |prefixes: &[Bytes]| {
+        prefixes.iter().map(|prefix| String::from_utf8_lossy(prefix).into_owned()).collect()
+    };
+    UserDocument {
+        name,
+        admin: rights.is_admin,
+        read: texts(&rights.read),
+        write: texts(&rights.write),
+        certificate: None,
+        has_certificate: *has_certificate,
+        token_hash: None,
+        certificate_hash: None,
+    }
+}

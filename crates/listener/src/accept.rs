@@ -1,0 +1,97 @@
+//! The accept loop of a listener. It applies the limits on connections, so these hold for all
+//! threads together.
+
+use crate::bind::Listener;
+use crate::clients::Clients;
+use crate::options::ListenerOptions;
+use crate::serve::{Accepted, Command, ConnectionQueue};
+use flotilla_gateway::Admission;
+use flotilla_host::async_thread::Task;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+const LOG_TARGET: &str = "flotilla_server::listener::accept";
+
+/// If a thread has this many commands waiting, further connections wait in the kernel.
+const COMMANDS_MAX: usize = 32;
+/// Unauthenticated connections may use one in this many places.
+const UNAUTHENTICATED_DIVISOR: usize = 4;
+const ERROR_PAUSE: Duration = Duration::from_millis(50);
+
+pub struct AcceptLoop {
+    admission: Arc<Admission>,
+    connections_max: usize,
+    requires_credentials: bool,
+    threads: Vec<mpsc::Sender<Command>>,
+}
+
+impl AcceptLoop {
+    pub fn new(admission: Arc<Admission>, options: &ListenerOptions) -> AcceptLoop {
+        AcceptLoop {
+            admission,
+            connections_max: options.connections_max,
+            requires_credentials: options.require_credentials,
+            threads: Vec::new(),
+        }
+    }
+
+    /// Returns the queue from which one more thread takes its connections.
+    pub fn add_thread(&mut self) -> ConnectionQueue {
+        let (sender, receiver) = mpsc::channel(COMMANDS_MAX);
+        self.threads.push(sender);
+        ConnectionQueue::new(receiver)
+    }
+
+    /// Accepts until `shutdown` resolves, and then waits until all connections have ended.
+    pub fn run(self, listener: Listener, shutdown: Task) -> Task {
+        Box::pin(self.accept_until(listener, shutdown))
+    }
+
+    async fn accept_until(self, listener: Listener, mut shutdown: Task) {
+        let clients = Clients::new(self.threads.len());
+        loop {
+            let accepted = tokio::select! {
+                () = &mut shutdown => break,
+                accepted = listener.accept() => accepted,
+            };
+            match accepted {
+                Ok((socket, from)) => self.admit(Accepted::new(socket, from.ip()), &clients).await,
+                Err(error) => {
+                    // Usually, the process has run out of file descriptors.
+                    tracing::warn!(target: LOG_TARGET, %error, "cannot accept a client's connection");
+                    tokio::time::sleep(ERROR_PAUSE).await;
+                }
+            }
+        }
+        // New clients are refused at once, so they can safely try another node.
+        drop(listener);
+        for thread in 0..self.threads.len() {
+            self.send(thread, Command::Drain).await;
+        }
+        for thread in &self.threads {
+            thread.closed().await;
+        }
+    }
+
+    async fn admit(&self, accepted: Accepted, clients: &Clients) {
+        let unauthenticated_max = self.connections_max / UNAUTHENTICATED_DIVISOR;
+        if let Some((id, thread)) = clients.evict_unauthenticated(unauthenticated_max) {
+            self.send(thread, Command::Close { id }).await;
+        }
+        let Some(place) = self.admission.connect(self.connections_max) else {
+            // One thread answers all of these, and limits their number.
+            return self.send(0, Command::Refuse(accepted)).await;
+        };
+        let client = clients.add(place);
+        if self.requires_credentials {
+            client.mark_unauthenticated();
+        }
+        self.send(client.thread(), Command::Serve(accepted, client)).await;
+    }
+
+    async fn send(&self, thread: usize, command: Command) {
+        // A thread ends early only after a panic, which stops the node.
+        let _ = self.threads[thread].send(command).await;
+    }
+}

@@ -1,0 +1,66 @@
+//! Tokens and their users.
+
+use crate::options::ListenerOptions;
+use flotilla_protocol::access::{Rights, TokenHash};
+use flotilla_runtime::handle::NodeHandle;
+use std::time::Duration;
+
+/// How long a join token works by default.
+pub const JOIN_TOKEN_LIFETIME: Duration = Duration::from_secs(86_400);
+/// After this many wrong credentials, a connection is closed.
+pub const REFUSALS_MAX: u32 = 10;
+/// The name of [`Identity::Local`].
+pub const LOCAL_USER: &str = "(local)";
+/// The error for [`Identity::Unverified`].
+pub const USERS_UNKNOWN: &str = "this node cannot verify the credentials: it has just \
+                                        started, or is cut off; try again shortly";
+
+/// The users of the cluster, as far as a node knows them.
+pub trait Users {
+    /// The name and the rights of the user with this token.
+    fn user_of(&self, token: TokenHash) -> Option<(String, Rights)>;
+
+    /// Whether unknown credentials may be valid.
+    fn may_lack_users(&self) -> bool;
+}
+
+/// The owner of a token, or of the key in a client certificate.
+pub enum Identity {
+    /// A command on this machine, which has all rights.
+    Local,
+    User {
+        name: String,
+        rights: Rights,
+    },
+    /// The node lists no such user, but its list may be out of date.
+    Unverified,
+    Unknown,
+}
+
+pub fn identify(token: TokenHash, options: &ListenerOptions, users: &dyn Users) -> Identity {
+    if options.local_token == Some(token) {
+        return Identity::Local;
+    }
+    if let Some((name, rights)) = users.user_of(token) {
+        return Identity::User { name, rights };
+    }
+    if users.may_lack_users() {
+        return Identity::Unverified;
+    }
+    // A node on another thread may have received its users since the first lookup.
+    match users.user_of(token) {
+        Some((name, rights)) => Identity::User { name, rights },
+
+        None => Identity::Unknown,
+    }
+}
+
+impl Users for NodeHandle {
+    fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {
+        NodeHandle::user_of(self, token)
+    }
+
+    fn may_lack_users(&self) -> bool {
+        NodeHandle::may_lack_users(self)
+    }
+}

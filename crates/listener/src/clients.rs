@@ -1,0 +1,117 @@
+//! The admitted connections of one listener, on all threads.
+
+use flotilla_gateway::ConnectionPermit;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// Clones share the connections.
+#[derive(Clone)]
+pub(super) struct Clients(Arc<Mutex<State>>);
+
+struct State {
+    last_id: u64,
+    /// The number of connections on each thread.
+    loads: Vec<usize>,
+    /// The thread of each connection that needs credentials and has no valid ones.
+    unauthenticated: BTreeMap<u64, usize>,
+}
+
+/// An admitted connection. It counts until this is dropped.
+pub struct Client {
+    id: u64,
+    thread: usize,
+    clients: Clients,
+    _place: ConnectionPermit,
+}
+
+impl Clients {
+    pub(super) fn new(threads: usize) -> Clients {
+        let state = State { last_id: 0, loads: vec![0; threads], unauthenticated: BTreeMap::new() };
+        Clients(Arc::new(Mutex::new(state)))
+    }
+
+    /// Assigns a connection to the thread with the fewest.
+    pub(super) fn add(&self, place: ConnectionPermit) -> Client {
+        let mut state = self.lock();
+        let threads = 0..state.loads.len();
+        let thread = threads.min_by_key(|thread| state.loads[*thread]).expect("there is a thread");
+        state.loads[thread] += 1;
+        state.last_id += 1;
+        Client { id: state.last_id, thread, clients: self.clone(), _place: place }
+    }
+
+    /// The id and the thread of the oldest unauthenticated connection, if there are too many.
+    pub(super) fn evict_unauthenticated(&self, count_max: usize) -> Option<(u64, usize)> {
+        let mut state = self.lock();
+        if state.unauthenticated.len() <= count_max {
+            return None;
+        }
+        state.unauthenticated.pop_first()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no thread panics with this lock")
+    }
+}
+
+impl Client {
+    /// Unique within the listener. Later connections have higher ids.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub(super) fn thread(&self) -> usize {
+        self.thread
+    }
+
+    pub fn mark_authenticated(&self) {
+        self.clients.lock().unauthenticated.remove(&self.id);
+    }
+
+    pub fn mark_unauthenticated(&self) {
+        self.clients.lock().unauthenticated.insert(self.id, self.thread);
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        let mut state = self.clients.lock();
+        state.loads[self.thread] -= 1;
+        state.unauthenticated.remove(&self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_gateway::{Admission, AdmissionLimits};
+    use flotilla_types::Pools;
+
+    fn connect(clients: &Clients) -> Client {
+        let admission =
+            Admission::new(AdmissionLimits { requests_max: 1, pools: Pools::uniform(1) });
+        clients.add(admission.connect(1).expect("a place"))
+    }
+
+    #[test]
+    fn thread_with_the_fewest_connections_gets_the_next() {
+        let clients = Clients::new(3);
+        let mut open: Vec<Client> = (0..6).map(|_| connect(&clients)).collect();
+        open.retain(|client| client.thread() != 1);
+        open.extend((0..3).map(|_| connect(&clients)));
+        assert_eq!(open.iter().map(Client::thread).collect::<Vec<_>>(), [0, 2, 0, 2, 1, 1, 0]);
+    }
+
+    #[test]
+    fn oldest_unauthenticated_connection_of_any_thread_is_evicted() {
+        let clients = Clients::new(4);
+        let mut open: Vec<Client> = (0..4).map(|_| connect(&clients)).collect();
+        for client in &open {
+            client.mark_unauthenticated();
+        }
+        open[0].mark_authenticated();
+        open.remove(1);
+        assert_eq!(clients.evict_unauthenticated(1), Some((3, 2)));
+        assert_eq!(clients.evict_unauthenticated(1), None);
+    }
+}

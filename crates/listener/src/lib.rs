@@ -1,0 +1,29 @@
+//! What the HTTP and Redis listeners share.
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `bind`, `socket_options` | opens and configures sockets |
+//! | `accept`, `clients` | admits each connection, and chooses its thread |
+//! | `serve` | runs, sweeps and drains the connections of one thread |
+//! | `options` | limits and timeouts |
+//! | `access`, `audit` | the user of a token, the audit log |
+//! | `per_thread`, `redis_metrics` | metrics that each thread counts separately |
+//! | `counts` | the keys and Redis clients of the whole cluster |
+//! | `client_socket` | limits the unsent bytes in the kernel |
+#![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and threads")]
+
+pub mod accept;
+pub mod access;
+pub mod audit;
+pub mod bind;
+pub mod client_socket;
+pub mod clients;
+pub mod counts;
+pub mod options;
+pub mod per_thread;
+pub mod redis_metrics;
+pub mod serve;
+mod socket_options;
+
+pub use access::Users;
+pub use options::ListenerOptions;

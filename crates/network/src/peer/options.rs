@@ -1,0 +1,48 @@
+//! The settings of a node's links.
+
+use crate::tls::NodeKey;
+use flotilla_client::Resolver;
+use flotilla_host::async_thread::Spawner;
+use flotilla_types::{ByteSize, ClusterId, NodeId};
+use std::time::Duration;
+
+#[derive(Clone, Debug)]
+pub struct LinkOptions {
+    /// This node.
+    pub node: NodeId,
+    /// Its cluster.
+    pub cluster: ClusterId,
+    /// HOST:PORT of this node, for peers that know an old address.
+    pub advertised: Option<String>,
+    pub key: NodeKey,
+    /// Whether other nodes may connect without TLS.
+    pub accepts_plain: bool,
+    /// Limit for the queued and received messages of all peers together.
+    pub buffer_bytes_max: ByteSize,
+    /// Limit for handshakes in progress, and for plain connections of unknown nodes.
+    pub connections_max: usize,
+    pub handshake_time_max: Duration,
+    /// For each address of a peer. The lookup of its name has no limit.
+    pub connect_time_max: Duration,
+    pub resolver: Resolver,
+    /// The threads for open connections. Without any, the calling thread serves them.
+    pub threads: Vec<Spawner>,
+}
+
+impl LinkOptions {
+    pub fn new(node: NodeId, cluster: ClusterId, key: NodeKey) -> LinkOptions {
+        LinkOptions {
+            node,
+            cluster,
+            advertised: None,
+            key,
+            accepts_plain: false,
+            buffer_bytes_max: ByteSize(256 << 20),
+            connections_max: 512,
+            handshake_time_max: Duration::from_secs(5),
+            connect_time_max: Duration::from_secs(2),
+            resolver: Resolver::default(),
+            threads: Vec::new(),
+        }
+    }
+}

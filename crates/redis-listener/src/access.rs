@@ -1,0 +1,200 @@
+//! The user of a connection. The password of `AUTH` is a token.
+
+use crate::RedisServer;
+use crate::operator::client_id;
+use flotilla_api::Token;
+use flotilla_api::redis::Value;
+use flotilla_commands::{Caller, Credentials};
+use flotilla_config::Scripts;
+use flotilla_listener::access::{Identity, LOCAL_USER, REFUSALS_MAX, USERS_UNKNOWN, identify};
+use flotilla_listener::audit::AuditLine;
+use flotilla_listener::clients::Client;
+use flotilla_protocol::access::{Rights, TokenHash};
+use flotilla_redis::{DEFAULT_USER, User};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+pub(super) struct Access<'a> {
+    server: &'a RedisServer,
+    client: &'a Client,
+    address: IpAddr,
+    /// The hash of the public key in the client's certificate.
+    client_key: Option<TokenHash>,
+    token: Option<TokenHash>,
+    identity: Identity,
+    /// The epoch and the sweep of `identity`. Users change with the former, and tokens expire with
+    /// time.
+    checked: Option<(u64, u32)>,
+    /// `identity` as calls carry it, once one has needed it.
+    caller: Option<Arc<Caller>>,
+    refusals: u32,
+}
+
+impl<'a> Access<'a> {
+    pub(super) fn new(
+        server: &'a RedisServer,
+        client: &'a Client,
+        address: IpAddr,
+        client_key: Option<TokenHash>,
+    ) -> Access<'a> {
+        Access {
+            server,
+            client,
+            address,
+            client_key,
+            token: None,
+            identity: Identity::Unknown,
+            checked: None,
+            caller: None,
+            refusals: 0,
+        }
+    }
+
+    /// Looks the user up again if it may have changed.
+    fn refresh(&mut self) {
+        let now = (self.server.node.epoch(), self.server.sweeps.get());
+        if self.checked == Some(now) {
+            return;
+        }
+        self.checked = Some(now);
+        self.caller = None;
+        self.identity = self.identify(self.token.or(self.client_key));
+        match name_of(&self.identity) {
+            Some(_) => self.client.mark_authenticated(),
+            None => self.client.mark_unauthenticated(),
+        }
+    }
+
+    fn set_token(&mut self, token: Option<TokenHash>) {
+        self.token = token;
+        self.checked = None;
+        self.refresh();
+    }
+
+    fn identify(&self, token: Option<TokenHash>) -> Identity {
+        match token {
+            Some(token) => identify(token, &self.server.options, &self.server.node),
+            None if self.server.options.require_credentials => Identity::Unknown,
+            None => Identity::User { name: DEFAULT_USER.to_owned(), rights: Rights::ADMIN },
+        }
+    }
+}
+
+impl User for Access<'_> {
+    fn rights(&mut self) -> Option<&Rights> {
+        static ALL_RIGHTS: Rights = Rights::ADMIN;
+        self.refresh();
+        match &self.identity {
+            Identity::Local => Some(&ALL_RIGHTS),
+            Identity::User { rights, .. } => Some(rights),
+            Identity::Unverified | Identity::Unknown => None,
+        }
+    }
+
+    fn caller(&mut self) -> Arc<Caller> {
+        self.refresh();
+        if let Some(caller) = &self.caller {
+            return Arc::clone(caller);
+        }
+        let rights = self.rights().cloned().unwrap_or_default();
+        let caller = Caller {
+            user: self.name().to_owned().into(),
+            rights,
+            client: client_id(self.server, self.client),
+        };
+        Arc::clone(self.caller.insert(Arc::new(caller)))
+    }
+
+    fn known_name(&self) -> Option<&str> {
+        name_of(&self.identity)
+    }
+
+    fn log_in(&mut self, Credentials { user, token }: &Credentials) -> Result<(), Value> {
+        let token = Token::parse(&String::from_utf8_lossy(token))
+            .ok()
+            .map(|token| TokenHash(token.sha256()));
+        let identity = self.identify(token);
+        // Without required credentials, the default user accepts any password, as in Redis.
+        match (name_of(&identity), user) {
+            (Some(_), None) if token.is_none() => Err(Value::error(
+                "AUTH <password> called without any password configured for the default user. Are \
+                 you sure your configuration is correct?",
+            )),
+            (Some(name), user)
+                if user.as_ref().is_none_or(|user| *user == name || user == DEFAULT_USER) =>
+            {
+                self.set_token(token);
+                Ok(())
+            }
+            _ if matches!(identity, Identity::Unverified) => Err(users_unknown()),
+            _ => {
+                self.refusals += 1;
+                Err(self.refuse(
+                    "auth",
+                    401,
+                    "WRONGPASS invalid username-password pair or user is disabled.",
+                ))
+            }
+        }
+    }
+
+    fn log_out(&mut self) {
+        self.set_token(None);
+    }
+
+    fn has_failed_too_often(&self) -> bool {
+        self.refusals >= REFUSALS_MAX
+    }
+
+    fn check_login(&mut self, command: &str) -> Result<(), Value> {
+        let has_credentials = self.token.or(self.client_key).is_some();
+        if !has_credentials {
+            self.server.metrics.without_credentials.increment();
+        }
+        self.refresh();
+        match self.identity {
+            Identity::Local | Identity::User { .. } => Ok(()),
+            Identity::Unverified => Err(users_unknown()),
+            Identity::Unknown => Err(self.refuse(command, 401, "NOAUTH Authentication required.")),
+        }
+    }
+
+    fn check_scripts(&mut self, audited: &str) -> Result<(), Value> {
+        let is_admin = self.rights().is_some_and(|rights| rights.is_admin);
+        let error = match self.server.options.scripts {
+            Scripts::All => return Ok(()),
+            Scripts::Admin if is_admin => return Ok(()),
+            Scripts::Admin => "NOPERM only administrators may run scripts here (--scripts admin)",
+            Scripts::Off => "NOPERM scripts are switched off here (--scripts off)",
+        };
+        Err(self.refuse(audited, 403, error))
+    }
+
+    fn audit(&self, command: &str, status: u16) {
+        if let Some(audit) = &self.server.options.audit {
+            let line = AuditLine {
+                at_ms: self.server.node.clock().now().wall.0,
+                user: name_of(&self.identity).map(str::to_owned),
+                address: Some(self.address),
+                method: "REDIS".to_owned(),
+                path: command.to_owned(),
+                detail: None,
+                status,
+                repeated: 0,
+            };
+            if matches!(status, 401 | 403) { audit.add_refusal(line) } else { audit.add(line) }
+        }
+    }
+}
+
+fn users_unknown() -> Value {
+    Value::Error(format!("LOADING {USERS_UNKNOWN}"))
+}
+
+fn name_of(identity: &Identity) -> Option<&str> {
+    match identity {
+        Identity::Local => Some(LOCAL_USER),
+        Identity::User { name, .. } => Some(name),
+        Identity::Unverified | Identity::Unknown => None,
+    }
+}

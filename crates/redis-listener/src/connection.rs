@@ -1,0 +1,115 @@
+//! Serves one connection: passes its bytes to `flotilla_redis`, and closes it in the end.
+
+use crate::RedisServer;
+use crate::access::Access;
+use crate::activity::{Activity, Wait};
+use crate::input::Input;
+use crate::operator::{Addresses, Observer, client_id};
+use crate::transport::SocketTransport;
+use flotilla_api::redis::Value;
+use flotilla_listener::ListenerOptions;
+use flotilla_listener::client_socket::ClientSocket;
+use flotilla_listener::clients::Client;
+use flotilla_network::tls::Socket;
+use flotilla_redis::{Connection, Transport, TransportError};
+use futures_util::future::AbortHandle;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+
+const LOG_TARGET: &str = "flotilla_server::redis::connection";
+
+const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
+
+pub(super) async fn serve(
+    server: &RedisServer,
+    socket: TcpStream,
+    client: &Client,
+    activity: &Activity,
+    task: AbortHandle,
+) -> io::Result<()> {
+    let addresses = Addresses {
+        client: socket.peer_addr()?,
+        listener: socket.local_addr()?,
+        descriptor: socket.as_raw_fd(),
+    };
+    let Some(socket) = open(&server.options, socket).await? else { return Ok(()) };
+    let listed = server.shared.tools.clients.add(client_id(server, client), addresses, task);
+    let buffers = listed.buffers();
+    let user = Box::new(Access::new(server, client, addresses.client.ip(), socket.client_key()));
+    let tools = Box::new(Observer::new(server, listed));
+    let mut connection = Connection::new(&server.service, user, tools);
+    let socket = ClientSocket::new(socket, server.node.admission(), &server.options.memory);
+    let mut transport = SocketTransport::new(socket, server, activity, &buffers);
+    let ended = serve_commands(server, &mut connection, &mut transport).await;
+    connection.free_input();
+    match ended {
+        Ok(()) => {}
+        Err(TransportError::Socket(error)) => return Err(error),
+        Err(limit) => {
+            tracing::warn!(target: LOG_TARGET, client = %addresses.client, "closing a Redis connection: {limit}");
+            if matches!(limit, TransportError::RepliesFull) {
+                return Ok(());
+            }
+            transport.replies().push(Value::error(limit), connection.session().protocol());
+        }
+    }
+    transport.finish().await?;
+    close(transport.socket.into_inner(), b"").await
+}
+
+/// Answers a connection over the limit.
+pub(super) async fn refuse(options: &ListenerOptions, socket: TcpStream) -> io::Result<()> {
+    let socket = tokio::time::timeout(CLOSE_TIME_MAX, accept(options, socket)).await??;
+    close(socket, b"-ERR max number of clients reached\r\n").await
+}
+
+/// `None` if the client lacks the required TLS. It has then received an error.
+pub(super) async fn open(
+    options: &ListenerOptions,
+    socket: TcpStream,
+) -> io::Result<Option<Socket>> {
+    let socket = accept(options, socket).await?;
+    if options.requires_tls && matches!(socket, Socket::Plain(_)) {
+        close(socket, b"-ERR this node needs TLS: use rediss:// or redis-cli --tls\r\n").await?;
+        return Ok(None);
+    }
+    Ok(Some(socket))
+}
+
+async fn accept(options: &ListenerOptions, socket: TcpStream) -> io::Result<Socket> {
+    match &options.tls {
+        Some(tls) => Box::pin(Socket::accept(socket, tls)).await,
+        None => Ok(Socket::Plain(socket)),
+    }
+}
+
+pub(super) async fn close(mut socket: Socket, last: &[u8]) -> io::Result<()> {
+    let close = async {
+        socket.write_all(last).await?;
+        socket.shutdown().await?;
+        // Closing a socket with unread data resets the connection, and the client loses its
+        // replies.
+        tokio::io::copy(&mut socket, &mut tokio::io::sink()).await
+    };
+    tokio::time::timeout(CLOSE_TIME_MAX, close).await?.map(drop)
+}
+
+async fn serve_commands(
+    server: &RedisServer,
+    connection: &mut Connection<'_>,
+    transport: &mut SocketTransport<'_>,
+) -> Result<(), TransportError> {
+    let mut input = Input::new(&server.options.unread.buffers);
+    while !connection.has_ended() {
+        let wait = if connection.is_idle() { Wait::NextCommand } else { Wait::RestOfCommand };
+        if transport.read(&mut input, wait, connection.session()).await? == 0 {
+            break;
+        }
+        server.metrics.received_bytes.add(input.bytes().len() as u64);
+        connection.receive(input.bytes(), server.node.clock().now().wall, transport).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,178 @@
+//! Reports the commands of one connection to the statistics, the slow log and the monitors.
+//!
+//! Every command passes here. Unless it is slow or a monitor runs, it touches no memory that other
+//! threads write.
+
+use super::Listed;
+use super::monitor::Monitor;
+use super::slow_log::{Run, Sample};
+use crate::{RedisServer, info};
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_commands::{
+    ClientCommand, Command, Flags, LookupError, OperatorCommand, ServerCommand,
+};
+use flotilla_redis::{Status, Tools, UnreadProbe, User};
+use flotilla_types::{KeyAccess, Rights, Space};
+use futures_util::future::LocalBoxFuture;
+use std::cell::Cell;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+/// Between two runs, a connection keeps the memory for this many commands.
+const KEPT_COMMANDS_MAX: usize = 16;
+
+pub(crate) struct Observer<'a> {
+    pub(super) listed: Listed<'a>,
+    pub(super) server: &'a RedisServer,
+    pub(super) is_killed: bool,
+    /// The accepted commands that have not ended.
+    pending: Vec<&'static Command>,
+    /// The sweep in which the status was last published.
+    published: Cell<Option<u32>>,
+    /// The start of the latest run, and its first command.
+    began: Instant,
+    sample: Sample,
+    monitor: Option<Monitor<'a>>,
+}
+
+impl<'a> Observer<'a> {
+    pub(crate) fn new(server: &'a RedisServer, listed: Listed<'a>) -> Observer<'a> {
+        Observer {
+            listed,
+            server,
+            is_killed: false,
+            pending: Vec::new(),
+            published: Cell::new(None),
+            began: Instant::now(),
+            sample: Sample::default(),
+            monitor: None,
+        }
+    }
+
+    pub(super) fn start_monitor(&mut self) {
+        let monitors = &self.server.shared.tools.monitors;
+        self.monitor.get_or_insert_with(|| monitors.join(self.listed.id()));
+    }
+}
+
+impl Tools for Observer<'_> {
+    fn run_client(&mut self, call: ClientCommand) -> Value {
+        match call {
+            ClientCommand::Id => return Value::Integer(self.listed.id() as i64),
+            ClientCommand::Info => return Value::Text(self.listed.line()),
+            ClientCommand::GetName => {
+                let name = &self.listed.details().name;
+                return if name.is_empty() { Value::Null } else { Value::bulk(name) };
+            }
+            ClientCommand::SetName(name) => self.listed.details().name = name,
+            ClientCommand::SetLibrary(name) => self.listed.details().library = name,
+            ClientCommand::SetLibraryVersion(version) => {
+                self.listed.details().library_version = version
+            }
+        }
+        Value::OK
+    }
+
+    fn run_server<'a>(
+        &'a mut self,
+        call: ServerCommand,
+        user: &'a mut dyn User,
+    ) -> LocalBoxFuture<'a, Value> {
+        let may_read_all = |rights: &Rights| rights.allows_all_keys(KeyAccess::Read);
+        Box::pin(info::run(call, user.rights().is_some_and(may_read_all), self.server))
+    }
+
+    fn run_operator<'a>(
+        &'a mut self,
+        call: OperatorCommand,
+        user: &'a mut dyn User,
+    ) -> LocalBoxFuture<'a, Result<Value, Value>> {
+        Box::pin(super::run(call, self, user))
+    }
+
+    fn is_killed(&self) -> bool {
+        self.is_killed
+    }
+
+    fn has_cluster_commands(&self) -> bool {
+        self.server.options.has_cluster_commands
+    }
+
+    fn note_rejection(&self, words: &[Bytes]) {
+        self.server.metrics.error_replies.increment();
+        if let Ok(command) | Err(LookupError::WrongArity(command)) = Command::lookup(words) {
+            self.server.metrics.by_command.of(command).rejected.increment();
+        }
+    }
+
+    fn note_failure(&self, command: &Command, errors: u64) {
+        self.server.metrics.error_replies.add(errors);
+        self.server.metrics.by_command.of(command).failed.increment();
+    }
+
+    fn note_subscriber(&mut self, probe: UnreadProbe) {
+        self.listed.details().messages = Some(probe);
+    }
+
+    fn accept(&mut self, command: &'static Command, words: &[Bytes], database: Space) {
+        self.pending.push(command);
+        self.listed.note_command(command);
+        let monitors = &self.server.shared.tools.monitors;
+        if monitors.is_active() && !command.has(Flags::ADMIN) {
+            monitors.add(command, words, database, self.listed.address());
+        }
+    }
+
+    fn begin(&mut self, first: &[Bytes]) {
+        self.began = Instant::now();
+        self.sample.set(first);
+    }
+
+    /// The commands share the time equally.
+    fn end(&mut self, count: usize) -> Duration {
+        let time = self.began.elapsed();
+        // A refused command is not pending.
+        let count = count.min(self.pending.len());
+        let slow_log = &self.server.shared.tools.slow_log;
+        if count > 0 && slow_log.is_slow(time) {
+            let run = Run { first: self.pending[0], count, time, client: self.listed.address() };
+            slow_log.add(run, &mut self.sample, &self.listed.details().name);
+        }
+        let nanos = time.as_nanos() as u64 / count.max(1) as u64;
+        for command in self.pending.drain(..count) {
+            self.server.metrics.by_command.record(command, nanos);
+        }
+        self.pending.shrink_to(KEPT_COMMANDS_MAX);
+        self.sample.clear();
+        time
+    }
+
+    fn is_status_old(&self) -> bool {
+        self.published.get() != Some(self.server.sweeps.get())
+    }
+
+    fn publish(&self, status: Status, user: Option<&str>) {
+        self.published.set(Some(self.server.sweeps.get()));
+        let mut details = self.listed.details();
+        details.status = status;
+        details.is_monitor = self.monitor.is_some();
+        details.last_active = Some(self.began);
+        if details.user.as_deref() != user {
+            details.user = user.map(str::to_owned);
+        }
+    }
+
+    fn reset(&mut self) {
+        self.monitor = None;
+        self.listed.details().name.clear();
+    }
+
+    /// `None`: the client is too slow, or no longer an administrator.
+    fn poll_push(&mut self, cx: &mut Context<'_>, user: &mut dyn User) -> Poll<Option<Value>> {
+        let Some(monitor) = &mut self.monitor else { return Poll::Pending };
+        let line = ready!(monitor.poll_line(cx));
+        let is_admin = user.rights().is_some_and(|rights| rights.is_admin);
+        Poll::Ready(if is_admin { line.map(Value::Line) } else { None })
+    }
+}

@@ -1,0 +1,205 @@
+//! `INFO`: the fields of Redis that have a value here. Each section is a list of words.
+
+use super::expiring::Counted;
+use super::key_count::INFO_TIME_MAX;
+use super::{Baseline, lock};
+use crate::RedisServer;
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_commands::{Command, SubscriptionKind};
+use flotilla_host::metrics::Counter;
+use flotilla_host::process::{own_cpu_times, peak_resident_bytes, resident_bytes};
+use flotilla_listener::redis_metrics::RedisMetrics;
+use flotilla_protocol::counts::DatabaseCounts;
+use flotilla_redis::TrackingCounts;
+use flotilla_redis::info_text::{is_named, is_shown, lines};
+use std::cell::Cell;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+/// How long `INFO keyspace` waits for a count of deadlines.
+const KEYSPACE_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// Measures the commands per second of one thread, from sweep to sweep.
+#[derive(Default)]
+pub(crate) struct Rate(Cell<Option<(Instant, u64)>>);
+
+impl Rate {
+    pub(crate) fn update(&self, metrics: &RedisMetrics) {
+        let commands = metrics.stats.commands.get();
+        if let Some((then, before)) = self.0.replace(Some((Instant::now(), commands))) {
+            let rate = (commands - before) as f64 / then.elapsed().as_secs_f64();
+            metrics.commands_per_second.set(rate.round() as u64);
+        }
+    }
+}
+
+/// Updates and returns the counts of keys, if these sections show them.
+pub(crate) async fn count_keys(asked: &[Bytes], server: &RedisServer) -> Option<DatabaseCounts> {
+    if !is_shown("Keyspace", asked) {
+        return None;
+    }
+    let tools = &server.shared.tools;
+    tools.key_count.refresh(server).await;
+    if tools.key_count.get().is_some_and(|keys| keys != DatabaseCounts::default()) {
+        let patience = if is_named("Keyspace", asked) { KEYSPACE_TIME_MAX } else { INFO_TIME_MAX };
+        tools.expiring.refresh(patience).await;
+    }
+    tools.key_count.get()
+}
+
+pub(crate) fn info(asked: &[Bytes], keys: Option<DatabaseCounts>, server: &RedisServer) -> Value {
+    // In this order, no counter is below its baseline.
+    let baseline = lock(&server.shared.tools.baseline);
+    let metrics = server.options.redis_metrics.sum();
+    let expiring = server.shared.tools.expiring.latest();
+    let sections: [(&str, &dyn Fn() -> String); _] = [
+        ("Server", &|| identity(server)),
+        ("Clients", &|| clients(&metrics, server)),
+        ("Memory", &|| memory(server)),
+        // The Raft log is an append-only file.
+        ("Persistence", &|| "loading:0 aof_enabled:1".to_owned()),
+        ("Stats", &|| {
+            totals(&metrics, &baseline.metrics)
+                + &expiry(&expiring, &baseline, server)
+                + &subscriptions(server)
+        }),
+        ("Replication", &|| "role:master connected_slaves:0".to_owned()),
+        ("CPU", &cpu),
+        ("Commandstats", &|| commands(&metrics, &baseline.metrics)),
+        ("Cluster", &|| "cluster_enabled:0".to_owned()),
+        ("Keyspace", &|| keyspace(keys.unwrap_or_default(), &expiring)),
+    ];
+    let shown = sections.iter().filter(|(name, _)| is_shown(name, asked));
+    let texts: Vec<String> =
+        shown.map(|(name, fields)| format!("# {name}\r\n{}", lines(&fields()))).collect();
+    Value::Text(texts.join("\r\n"))
+}
+
+fn identity(server: &RedisServer) -> String {
+    let version = env!("CARGO_PKG_VERSION");
+    let os = std::env::consts::OS;
+    let bits = usize::BITS;
+    let process = std::process::id();
+    let run_id = &server.shared.run_id;
+    let (_, port) = server.shared.advertised.rsplit_once(':').unwrap_or_default();
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
+    let uptime = server.shared.since.elapsed().as_secs();
+    let days = uptime / 86_400;
+    let redis_version = server.service.redis_version();
+    format!(
+        "redis_version:{redis_version} flotilla_version:{version} redis_mode:standalone os:{os} \
+         arch_bits:{bits} process_id:{process} run_id:{run_id} tcp_port:{port} \
+         server_time_usec:{now} uptime_in_seconds:{uptime} uptime_in_days:{days}"
+    )
+}
+
+fn clients(metrics: &RedisMetrics, server: &RedisServer) -> String {
+    let connected = metrics.connections.get();
+    let limit = server.options.connections_max;
+    let blocked = metrics.stats.blocked.get();
+    let tracking = server.service.shared().subscribers().tracking_counts().clients;
+    format!(
+        "connected_clients:{connected} maxclients:{limit} blocked_clients:{blocked} \
+         tracking_clients:{tracking}"
+    )
+}
+
+/// `maxmemory` limits the data in Redis. Here, only the disk does.
+fn memory(server: &RedisServer) -> String {
+    let resident = resident_bytes().unwrap_or_default();
+    let sizes = [
+        ("used_memory", resident),
+        ("used_memory_rss", resident),
+        ("used_memory_peak", peak_resident_bytes().unwrap_or_default().max(resident)),
+        ("maxmemory", 0),
+    ];
+    let sizes = sizes.map(|(name, bytes)| format!("{name}:{bytes} {name}_human:{}", human(bytes)));
+    let scripts = server.service.shared().scripts().count();
+    format!("{} maxmemory_policy:noeviction number_of_cached_scripts:{scripts}", sizes.join(" "))
+}
+
+fn human(bytes: u64) -> String {
+    let power = bytes.max(1).ilog(1024);
+    let unit = char::from(b"BKMGTPE"[power as usize]);
+    let decimals = if power == 0 { 0 } else { 2 };
+    format!("{:.decimals$}{unit}", bytes as f64 / 1024u64.pow(power) as f64)
+}
+
+fn since(counter: &Counter, baseline: &Counter) -> u64 {
+    counter.get().wrapping_sub(baseline.get())
+}
+
+fn totals(metrics: &RedisMetrics, baseline: &RedisMetrics) -> String {
+    let connections = since(&metrics.accepted, &baseline.accepted);
+    let commands = since(&metrics.stats.commands, &baseline.stats.commands);
+    let rate = metrics.commands_per_second.get();
+    let refused = since(&metrics.refused, &baseline.refused);
+    let received = since(&metrics.received_bytes, &baseline.received_bytes);
+    let sent = since(&metrics.sent_bytes, &baseline.sent_bytes);
+    let errors = since(&metrics.error_replies, &baseline.error_replies);
+    let hits = since(&metrics.stats.hits, &baseline.stats.hits);
+    let misses = since(&metrics.stats.misses, &baseline.stats.misses);
+    format!(
+        "total_connections_received:{connections} total_commands_processed:{commands} \
+         instantaneous_ops_per_sec:{rate} evicted_keys:0 keyspace_hits:{hits} \
+         keyspace_misses:{misses} total_net_input_bytes:{received} total_net_output_bytes:{sent} \
+         rejected_connections:{refused} total_error_replies:{errors} "
+    )
+}
+
+fn subscriptions(server: &RedisServer) -> String {
+    let channels = server.service.shared().subscribers().name_count(SubscriptionKind::Channel);
+    let patterns = server.service.shared().subscribers().name_count(SubscriptionKind::Pattern);
+    let sharded = server.service.shared().subscribers().name_count(SubscriptionKind::ShardChannel);
+    let TrackingCounts { keys, prefixes, .. } =
+        server.service.shared().subscribers().tracking_counts();
+    format!(
+        "pubsub_channels:{channels} pubsub_patterns:{patterns} pubsubshard_channels:{sharded} \
+         tracking_total_items:{keys} tracking_total_prefixes:{prefixes}"
+    )
+}
+
+fn cpu() -> String {
+    let Some(times) = own_cpu_times() else { return String::new() };
+    let [user, system] = times.map(|time| time.as_secs_f64());
+    format!("used_cpu_sys:{system:.6} used_cpu_user:{user:.6}")
+}
+
+fn commands(metrics: &RedisMetrics, baseline: &RedisMetrics) -> String {
+    let mut fields = String::new();
+    for command in Command::all() {
+        let [now, before] = [metrics, baseline].map(|metrics| metrics.by_command.of(command));
+        let calls = since(&now.calls, &before.calls);
+        let rejected = since(&now.rejected, &before.rejected);
+        let failed = since(&now.failed, &before.failed);
+        if calls > 0 || rejected > 0 {
+            let micros = since(&now.nanos, &before.nanos) / 1000;
+            let mean = micros as f64 / calls.max(1) as f64;
+            let name = command.name;
+            fields += &format!(
+                "cmdstat_{name}:calls={calls},usec={micros},usec_per_call={mean:.2},\
+                 rejected_calls={rejected},failed_calls={failed} "
+            );
+        }
+    }
+    fields
+}
+
+/// This is not in the section of the keyspace, where clients take each line for a database.
+fn expiry(expiring: &Counted, baseline: &Baseline, server: &RedisServer) -> String {
+    let seconds = expiring.began.map_or(-1, |began| began.elapsed().as_secs() as i64);
+    let expired = server.node.expired_keys() - baseline.expired_keys;
+    format!("expired_keys:{expired} expires_age_seconds:{seconds} ")
+}
+
+fn keyspace(counts: DatabaseCounts, expiring: &Counted) -> String {
+    let mut fields = String::new();
+    for (number, keys) in counts.into_iter().enumerate().filter(|(_, keys)| *keys > 0) {
+        let deadlines = expiring.counts.0[number];
+        // The count of keys may be the newer one.
+        let expires = deadlines.keys.min(keys);
+        let ttl = deadlines.mean_ttl_ms();
+        fields += &format!("db{number}:keys={keys},expires={expires},avg_ttl={ttl} ");
+    }
+    fields
+}
