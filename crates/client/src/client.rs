@@ -19,6 +19,7 @@ use hyper::header::{CONTENT_LENGTH, EXPECT, HeaderValue};
 use hyper::http::response::Parts;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -29,6 +30,8 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
 const UPLOAD_TIME_MAX: Duration = Duration::from_hours(365 * 24);
 
 type Body = Either<Full<Bytes>, Channel<Bytes>>;
+/// An async function is compiled again in each crate that calls it, but a boxed one only here.
+type Boxed<'a, T> = Pin<Box<dyn Future<Output = Result<T, ClientError>> + Send + 'a>>;
 
 /// A list of endpoints, and the time that a request may take.
 #[derive(Clone, Debug)]
@@ -88,7 +91,7 @@ impl Client {
     /// If no endpoint responds. [`ClientError::outcome`] says whether a write may have been
     /// applied.
     pub async fn send(&self, request: &Request) -> Result<Response, ClientError> {
-        match self.try_each(request, whole).await {
+        match self.fetch(request).await {
             Err(ClientError::Refused(response)) => Ok(*response),
             result => result,
         }
@@ -115,7 +118,7 @@ impl Client {
     /// # Errors
     /// If no endpoint responds, or the status is not 2xx.
     pub async fn get(&self, path: &str) -> Result<Bytes, ClientError> {
-        Ok(self.try_each(&Request::new(Method::GET, path), whole).await?.body)
+        Ok(self.fetch(&Request::new(Method::GET, path)).await?.body)
     }
 
     /// Sends a GET request whose response may be endless. The timeout limits the wait for its head,
@@ -124,7 +127,7 @@ impl Client {
     /// # Errors
     /// If no endpoint responds, or the status is not 2xx.
     pub async fn stream(&self, request: &Request) -> Result<ResponseStream, ClientError> {
-        self.try_each(request, async |_, stream, _| Ok(stream)).await
+        self.fetch_head(request).await
     }
 
     /// Sends a request to the first endpoint, with the pieces of `next` as its body. The timeout
@@ -164,6 +167,14 @@ impl Client {
             result = exchange => result,
             () = stall => Err(ClientError::TimedOut { endpoint: endpoint.clone() }),
         }
+    }
+
+    fn fetch<'a>(&'a self, request: &'a Request) -> Boxed<'a, Response> {
+        Box::pin(self.try_each(request, whole))
+    }
+
+    fn fetch_head<'a>(&'a self, request: &'a Request) -> Boxed<'a, ResponseStream> {
+        Box::pin(self.try_each(request, async |_, stream, _| Ok(stream)))
     }
 
     /// Sends a request to one endpoint after the other, until one takes it. Reads the body of a
@@ -284,7 +295,18 @@ impl Client {
     }
 
     /// Sends a request and reads the head of its response.
-    async fn open(
+    fn open<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        untried: &'a mut Vec<SocketAddr>,
+        request: &'a Request,
+        body: Body,
+        time: AttemptTime,
+    ) -> Boxed<'a, (Parts, ResponseStream)> {
+        Box::pin(self.connect_and_send(endpoint, untried, request, body, time))
+    }
+
+    async fn connect_and_send(
         &self,
         endpoint: &Endpoint,
         untried: &mut Vec<SocketAddr>,

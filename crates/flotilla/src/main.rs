@@ -9,8 +9,8 @@ mod usage;
 
 use clap::{FromArgMatches, Parser};
 use commands::Command;
-use flotilla_bulk::CommandError;
-use flotilla_bulk::output::warn;
+use flotilla_console::CommandError;
+use flotilla_console::output::warn;
 use std::process::ExitCode;
 
 /// A distributed key-value store that keeps serving while nodes fail.

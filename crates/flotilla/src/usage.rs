@@ -5,7 +5,7 @@ use clap::error::{ContextValue, ErrorKind};
 use clap::{Arg, Command, CommandFactory};
 use flotilla_api::printable;
 use flotilla_api::secret::{self, Secret};
-use flotilla_bulk::output::escape_lines;
+use flotilla_console::output::escape_lines;
 use std::io::Write;
 
 /// The command line. Its help shows the value of a variable only if that is safe.

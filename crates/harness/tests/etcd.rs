@@ -2,11 +2,11 @@
 #![allow(clippy::disallowed_methods, reason = "real processes and files")]
 
 use clap::Parser;
-use flotilla_bulk::load::Transport;
 use flotilla_harness::options::Options;
 use flotilla_harness::scenario::compare_etcd::grpc::EtcdGrpc;
 use flotilla_harness::scenario::compare_etcd::{Api, Store};
 use flotilla_harness::servers::Servers;
+use flotilla_load::Transport;
 
 #[tokio::test]
 #[ignore = "needs etcd-server"]

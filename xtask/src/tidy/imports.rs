@@ -31,6 +31,7 @@ const DEPENDENCIES: &[(&str, &str)] = &[
          redis",
     ),
     ("config", "types api client protocol commands control executor node host"),
+    ("load", "types api client protocol host"),
     ("network", "types api client protocol node host config"),
     (
         "runtime",
@@ -52,14 +53,22 @@ const DEPENDENCIES: &[(&str, &str)] = &[
         "types api storage client protocol control gateway state-machine node host config \
          network runtime listener http redis-listener",
     ),
-    ("bulk", "types api storage client protocol commands feed state-machine node host server"),
-    ("flotilla", "types allocator api client protocol local-cluster node host config server bulk"),
+    ("console", "types api client protocol host server"),
+    ("input", "types api commands feed console"),
+    ("backup", "types api client protocol feed console input"),
+    ("redis-source", "types api client commands console input"),
+    ("transfer", "types api client protocol commands feed console input redis-source"),
+    (
+        "flotilla",
+        "types allocator api storage client protocol local-cluster state-machine node host \
+         config load runtime server console input backup transfer",
+    ),
     (
         "fuzzing",
         "types api storage lua protocol commands control state-machine node redis network http \
-         bulk",
+         input transfer",
     ),
-    ("harness", "types api client protocol commands local-cluster sim bulk"),
+    ("harness", "types api client protocol commands local-cluster sim load transfer"),
 ];
 
 /// The modules of a crate, from top to bottom. A module may import only those of lower layers.

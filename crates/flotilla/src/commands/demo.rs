@@ -11,9 +11,9 @@ use anyhow::{Context, anyhow};
 use clap::Args;
 use flotilla_api::http::parse_duration;
 use flotilla_api::printable;
-use flotilla_bulk::output::warn;
 use flotilla_client::Client;
 use flotilla_config::{MASTER_NAME_DEFAULT, default_memory_bytes};
+use flotilla_console::output::warn;
 use flotilla_local_cluster::{
     NodeProcess, NodeSpec, StartError, free_addresses, wait_ready, wait_settled,
 };

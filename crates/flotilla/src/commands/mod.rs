@@ -1,5 +1,8 @@
-//! The commands. Each has its own file: here, or in `flotilla_bulk` if it loops over data.
+//! The commands. Each has its own file: here, or in `flotilla_transfer` or `flotilla_backup` if it
+//! loops over data.
 
+mod bench;
+mod check;
 mod cluster;
 mod del;
 mod demo;
@@ -10,15 +13,15 @@ mod incr;
 mod lock;
 mod put;
 mod serve;
+mod txn;
 mod user;
 
 use clap::{ArgMatches, Subcommand};
-use flotilla_bulk::commands::{
-    backup, bench, check, export, get, import, restore, scan, txn, watch,
-};
-use flotilla_bulk::output::{print, print_json, print_line, print_text, warn};
-use flotilla_bulk::{CommandError, Database, Target, key_path};
+use flotilla_backup::{backup, restore};
 use flotilla_config::Settings;
+use flotilla_console::output::{print, print_json, print_line, print_text, warn};
+use flotilla_console::{CommandError, Database, Target, block_on, key_path};
+use flotilla_transfer::commands::{export, get, import, scan, watch};
 use std::process::ExitCode;
 
 #[derive(Debug, Subcommand)]
@@ -130,7 +133,7 @@ impl Command {
             Command::Put(args) => block_on(args.run()),
             Command::Del(args) => block_on(args.run()),
             Command::Incr(args) => block_on(args.run()),
-            Command::Txn(args) => args.run(),
+            Command::Txn(args) => block_on(args.run()),
             Command::Scan(args) => args.run(),
             Command::Watch(args) => args.run(),
             Command::Lock(args) => block_on(args.run()),
@@ -142,13 +145,9 @@ impl Command {
             Command::Doctor(args) => block_on(args.run()),
             Command::User(args) => block_on(args.run()),
             Command::Check(args) => args.run(),
-            Command::Bench(args) => args.run(),
+            Command::Bench(args) => block_on(args.run()),
             Command::Help(args) => args.run(),
             Command::Completions(args) => args.run(),
         }
     }
-}
-
-fn block_on<F: Future<Output = Result<ExitCode, CommandError>>>(command: F) -> F::Output {
-    flotilla_bulk::commands::block_on(Box::pin(command))
 }

@@ -1,8 +1,8 @@
 //! The client commands on a demo cluster.
 
 use super::{binary, block_on, flotilla, run, wait_for};
-use flotilla_bulk::process_cpu::{listening_processes, processor_times};
 use flotilla_client::{Client, Method, Request};
+use flotilla_load::process_cpu::{listening_processes, processor_times};
 use flotilla_local_cluster::spawn_bound;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};

@@ -1,8 +1,8 @@
 //! A node with the smallest memory budget.
 
 use super::{binary, exit_code, spec, start, start_ready};
-use flotilla_bulk::load::LoadReport;
 use flotilla_host::process::size_of;
+use flotilla_load::LoadReport;
 use flotilla_local_cluster::{NodeSpec, free_addresses};
 use std::path::Path;
 use std::process::Command;

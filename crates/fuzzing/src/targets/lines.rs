@@ -2,8 +2,8 @@
 
 use flotilla_api::http::write_item;
 use flotilla_api::text::BinaryFormat;
-use flotilla_bulk::input::{InputOptions, Records};
-use flotilla_bulk::item::Item;
+use flotilla_input::{InputOptions, Records};
+use flotilla_transfer::item::Item;
 use flotilla_types::{Key, Version};
 use std::io::Cursor;
 

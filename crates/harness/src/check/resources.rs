@@ -1,6 +1,6 @@
 //! Memory of the nodes.
 
-use flotilla_bulk::process_cpu::resident_bytes;
+use flotilla_load::process_cpu::resident_bytes;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;

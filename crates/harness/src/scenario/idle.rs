@@ -3,7 +3,7 @@
 use crate::check::resources::resident_mib;
 use crate::options::RunContext;
 use crate::report::Report;
-use flotilla_bulk::process_cpu::thread_times;
+use flotilla_load::process_cpu::thread_times;
 use flotilla_local_cluster::cluster::{Cluster, loopback_specs};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -3,9 +3,9 @@
 use crate::check::values::{Expected, ExpectedKeys};
 use crate::report::Report;
 use anyhow::{Context, ensure};
-use flotilla_bulk::import::{Deliveries, Import, ImportPlan, Put};
-use flotilla_bulk::scan::{Scan, ScanRequest};
 use flotilla_local_cluster::cluster::Cluster;
+use flotilla_transfer::import::{Deliveries, Import, ImportPlan, Put};
+use flotilla_transfer::scan::{Scan, ScanRequest};
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(60);

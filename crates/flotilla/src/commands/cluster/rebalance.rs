@@ -5,8 +5,8 @@ use crate::commands::{CommandError, print_json, print_line};
 use anyhow::Context;
 use clap::Subcommand;
 use flotilla_api::http::{MOVE_RATE_MIN, parse_move_rate};
-use flotilla_bulk::output::warn;
 use flotilla_client::Method;
+use flotilla_console::output::warn;
 use flotilla_protocol::admin::RebalancingTask;
 use flotilla_types::ByteSize;
 

@@ -9,7 +9,7 @@ use crate::commands::{CommandError, print, print_json};
 use anyhow::Context;
 use clap::Args;
 use flotilla_api::printable::{self, escape_controls};
-use flotilla_bulk::commands::backup::time_ahead;
+use flotilla_backup::backup::time_ahead;
 use flotilla_config::loopback::is_loopback;
 use flotilla_protocol::status::{ClusterStatus, HotSlot, MoveStatus, UpgradeStatus};
 use flotilla_types::ByteSize;

@@ -6,9 +6,9 @@
 use crate::commands::{CommandError, Target, print_json, print_line, print_text};
 use anyhow::Context;
 use clap::Args;
-use flotilla_bulk::output::warn;
-use flotilla_bulk::resume::interruption;
 use flotilla_client::{ClientError, Method, Request, Response, Retry};
+use flotilla_console::output::warn;
+use flotilla_console::resume::interruption;
 use flotilla_protocol::admin::{NodeTask, PlannedChange};
 use indicatif::{HumanBytes, HumanDuration, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;

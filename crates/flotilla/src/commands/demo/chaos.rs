@@ -4,9 +4,9 @@
 use super::Demo;
 use crate::commands::{CommandError, print_line};
 use anyhow::{Context, ensure};
-use flotilla_bulk::chaos_clients::{Clients, Problem};
-use flotilla_bulk::resume::interruption;
 use flotilla_client::Client;
+use flotilla_console::resume::interruption;
+use flotilla_load::chaos_clients::{Clients, Problem};
 use flotilla_local_cluster::{wait_ready, wait_settled};
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::cell::RefCell;

@@ -7,7 +7,7 @@ use super::{CommandError, Database, Target};
 use anyhow::{Context, anyhow};
 use clap::Args;
 use flotilla_api::http::{TTL_MAX, parse_duration};
-use flotilla_bulk::output::warn;
+use flotilla_console::output::warn;
 use indicatif::{ProgressBar, ProgressFinish};
 use job::{Job, Signals};
 use lease::{Attempt, Lease};

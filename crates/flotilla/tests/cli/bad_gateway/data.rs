@@ -4,7 +4,7 @@ use super::{Loss, Proxy, STATUS};
 use crate::cluster::TestCluster;
 use crate::redis::Redis;
 use crate::wait_for;
-use flotilla_bulk::load::LoadReport;
+use flotilla_load::LoadReport;
 use flotilla_local_cluster::spawn_bound;
 use serde_json::Value;
 use std::process::Stdio;

@@ -9,7 +9,7 @@ use crate::progress::log;
 use crate::report::{Report, Summary};
 use crate::scenario::compare_etcd::{Api, Store};
 use anyhow::{Context, ensure};
-use flotilla_bulk::load::{self, LoadPlan, LoadReport};
+use flotilla_load::{LoadPlan, LoadReport};
 use flotilla_local_cluster::cluster::Cluster;
 use flotilla_local_cluster::follower::{Follower, now_ms};
 use flotilla_local_cluster::operator::POLL_INTERVAL;
@@ -125,7 +125,7 @@ impl Subject {
 }
 
 async fn measure(plan: LoadPlan) -> anyhow::Result<LoadReport> {
-    let report = load::run(plan, |_, _| ()).await?;
+    let report = flotilla_load::run(plan, &|_, _| ()).await?;
     ensure!(report.failures.is_empty(), "puts failed, by status: {:?}", report.failures);
     Ok(report)
 }

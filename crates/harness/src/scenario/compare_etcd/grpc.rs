@@ -1,7 +1,7 @@
 //! Puts and gets over etcd's gRPC API. The two requests are too simple to need generated code.
 
 use bytes::{BufMut, Bytes};
-use flotilla_bulk::load::{LoadPlan, Transport, key_of};
+use flotilla_load::{LoadPlan, Transport, key_of};
 use h2::client::SendRequest;
 use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderValue, Request, Uri};

@@ -9,8 +9,8 @@ use crate::progress::log;
 use crate::report::{Report, Summary};
 use crate::servers::{self, OtherStore, wait_idle};
 use anyhow::{Context, bail, ensure};
-use flotilla_bulk::load::{self, Distribution, LoadError, LoadPlan, LoadReport, Protocol};
-use flotilla_bulk::process_cpu::listening_processes;
+use flotilla_load::process_cpu::listening_processes;
+use flotilla_load::{Distribution, LoadError, LoadPlan, LoadReport, Protocol};
 use flotilla_local_cluster::cluster::{Cluster, loopback_specs, redis_specs};
 use grpc::EtcdGrpc;
 use std::net::SocketAddr;
@@ -169,15 +169,15 @@ impl Store {
     async fn preload(&self, options: &Options) -> Result<(), LoadError> {
         let plan = self.plan(options, 0, 256);
         match self.api {
-            Api::Grpc => load::preload_over::<EtcdGrpc>(&plan, |_| ()).await,
-            Api::Http | Api::Redis => load::preload(&plan, |_| ()).await,
+            Api::Grpc => flotilla_load::preload_over::<EtcdGrpc>(&plan, |_| ()).await,
+            Api::Http | Api::Redis => flotilla_load::preload(&plan, &|_| ()).await,
         }
     }
 
     async fn measure(&self, plan: LoadPlan) -> Result<LoadReport, LoadError> {
         match self.api {
-            Api::Grpc => load::run_over::<EtcdGrpc>(plan, |_, _| ()).await,
-            Api::Http | Api::Redis => load::run(plan, |_, _| ()).await,
+            Api::Grpc => flotilla_load::run_over::<EtcdGrpc>(plan, |_, _| ()).await,
+            Api::Http | Api::Redis => flotilla_load::run(plan, &|_, _| ()).await,
         }
     }
 

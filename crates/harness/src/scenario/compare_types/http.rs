@@ -5,7 +5,7 @@ use super::loads::Work;
 use crate::options::Options;
 use crate::scenario::compare_etcd::{Api, Store};
 use anyhow::ensure;
-use flotilla_bulk::load::{self, LoadPlan, LoadReport, ShardMap};
+use flotilla_load::{LoadPlan, LoadReport, ShardMap};
 use flotilla_local_cluster::cluster::Cluster;
 use std::cell::RefCell;
 use std::time::Duration;
@@ -71,7 +71,7 @@ async fn run(plan: LoadPlan) -> anyhow::Result<(LoadReport, Vec<f64>)> {
     let sample = |part: f64, operations| {
         samples.borrow_mut().push(Sample { seconds: part * duration.as_secs_f64(), operations });
     };
-    let report = load::run(plan, sample).await?;
+    let report = flotilla_load::run(plan, &sample).await?;
     ensure!(report.failures.is_empty(), "requests failed, by status: {:?}", report.failures);
     ensure!(report.misses == 0, "data was not found");
     Ok((report, rates_by_second(&samples.into_inner(), duration)))

@@ -14,7 +14,7 @@ use crate::slow_disk::syncs;
 use crate::workload::app::App;
 use crate::workload::ranking::add_members;
 use anyhow::{Context, ensure};
-use flotilla_bulk::process_cpu::thread_times;
+use flotilla_load::process_cpu::thread_times;
 use flotilla_local_cluster::cluster::Cluster;
 use flotilla_types::Rng;
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,7 +6,7 @@ use crate::options::RunContext;
 use crate::redis_client::RedisClient;
 use anyhow::{Context, ensure};
 use flotilla_api::redis::Value;
-use flotilla_bulk::process_cpu::thread_times;
+use flotilla_load::process_cpu::thread_times;
 use flotilla_local_cluster::NodeSpec;
 use flotilla_local_cluster::cluster::{Cluster, START_TIME_MAX};
 use flotilla_local_cluster::polling::poll;

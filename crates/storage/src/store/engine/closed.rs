@@ -72,13 +72,15 @@ impl ClosedStore {
         in_tables + journaled.sum::<usize>() as u64
     }
 
-    /// Keys and values from `from` (inclusive) to `to` (exclusive).
+    /// Keys and values from `from` (inclusive) to `to` (exclusive). The box keeps the merge in this
+    /// crate: some callers are not optimized.
     pub fn rows<'a>(
         &'a self,
         from: &[u8],
         to: &[u8],
-    ) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreError>> + use<'a> {
-        self.merged(from, to).map(|row| row.map(|row| (row.key.user_key.into(), row.value.into())))
+    ) -> Box<dyn Iterator<Item = Result<(Bytes, Bytes), StoreError>> + 'a> {
+        let rows = self.merged(from, to);
+        Box::new(rows.map(|row| row.map(|row| (row.key.user_key.into(), row.value.into()))))
     }
 
     pub(super) fn tables(&self) -> impl Iterator<Item = &Table> {

@@ -1,0 +1,7 @@
+//! The commands [`backup`] and [`restore`], and the directories and buckets that they use
+//! (`store`). `flotilla_feed` has the formats, and the logic that the simulation runs.
+#![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and processes")]
+
+pub mod backup;
+pub mod restore;
+mod store;

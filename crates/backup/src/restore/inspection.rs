@@ -1,0 +1,103 @@
+//! `flotilla restore --dry-run` of an archive: its points, gaps and damaged files.
+
+use crate::backup::points::{format_time, point_json};
+use crate::backup::progress_bar;
+use crate::store::Store;
+use anyhow::anyhow;
+use flotilla_console::CommandError;
+use flotilla_console::output::print_line;
+use flotilla_feed::archive::{Archive, Inspection, Point};
+use indicatif::{HumanBytes, HumanCount};
+use serde_json::json;
+use std::process::ExitCode;
+
+pub(super) async fn run(archive: &Archive<Store>, json: bool) -> Result<ExitCode, CommandError> {
+    let bar = progress_bar(None, "verifying");
+    let found = archive.inspect(|bytes| bar.inc(bytes)).await?;
+    drop(bar);
+    print_line(&if json { to_json(&found) } else { to_text(&found) })?;
+    let name = &archive.0.name;
+    match found.problems.first() {
+        Some(first) => Err(anyhow!("only the listed points can be restored: {first}").into()),
+        None if found.points.is_empty() => Err(anyhow!("{name} has no restore point").into()),
+        None => Ok(ExitCode::SUCCESS),
+    }
+}
+
+fn to_json(found: &Inspection) -> String {
+    let gaps = found.gaps.iter().map(|[from, to]| json!({"from_ms": from.0, "to_ms": to.0}));
+    let document = json!({
+        "points": Vec::from_iter(found.points.iter().map(point_json)),
+        "gaps": Vec::from_iter(gaps),
+        "problems": Vec::from_iter(found.problems.iter().map(ToString::to_string)),
+        "files": found.files,
+        "bytes": found.bytes,
+    });
+    document.to_string()
+}
+
+/// The files of the last points before most keys vanish: the reader is probably looking for one of
+/// these. `FLUSHALL` is not atomic, so the decline can take several points.
+fn peaks(points: &[Point]) -> Vec<u64> {
+    let declines = points.chunk_by(|before, after| after.keys <= before.keys);
+    let peak_of = |decline: &[Point]| {
+        let keys = decline[0].keys;
+        if decline.last()?.keys >= keys.div_ceil(2) {
+            return None;
+        }
+        decline.iter().rfind(|point| point.keys == keys).map(|point| point.file)
+    };
+    let mut files: Vec<u64> = declines.filter_map(peak_of).collect();
+    // Writers can interrupt the decline, so the highest point before it counts too.
+    let Some(mut top) = points.first() else { return files };
+    for point in points {
+        let has_halved = point.keys < top.keys.div_ceil(2);
+        files.extend(has_halved.then_some(top.file));
+        if has_halved || point.keys >= top.keys {
+            top = point;
+        }
+    }
+    files
+}
+
+/// A day has thousands of points, so a line shows a range of them.
+fn to_text(found: &Inspection) -> String {
+    let is_gap = |before: &Point, after: &Point| found.gaps.contains(&[before.time, after.time]);
+    let peaks = peaks(&found.points);
+    let ranges = found.points.chunk_by(|before, after| {
+        !is_gap(before, after)
+            && !peaks.contains(&before.file)
+            && after.keys >= before.keys.div_ceil(2)
+    });
+    let mut lines = vec![format!("{:24}  {:24}  {:>7}  KEYS AT THE END", "FROM", "TO", "POINTS")];
+    let mut previous = None;
+    for range in ranges {
+        let first = &range[0];
+        let last = &range[range.len() - 1];
+        let from = format_time(first.time);
+        if let Some(previous) = previous.replace(last)
+            && is_gap(previous, first)
+        {
+            lines.push(format!("{}  {from}  {:>7}", format_time(previous.time), "gap"));
+        }
+        let to = format_time(last.time);
+        lines.push(format!("{from}  {to}  {:>7}  {}", range.len(), HumanCount(last.keys)));
+    }
+    lines.extend(found.problems.iter().map(ToString::to_string));
+    lines.push(format!("intact files: {} ({})", HumanCount(found.files), HumanBytes(found.bytes)));
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn range_ends_before_a_slow_flush_begins() {
+        let point =
+            |(file, keys)| Point { file, keys, time: Default::default(), base: Default::default() };
+        let points = (1..).zip([90, 85, 100, 100, 80, 81, 60, 40, 0, 5]).map(point).collect();
+        let text = to_text(&Inspection { points, ..Inspection::default() });
+        assert!(text.lines().nth(1).unwrap().ends_with(" 4  100"), "{text}");
+    }
+}

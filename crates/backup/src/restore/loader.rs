@@ -1,0 +1,131 @@
+//! Sends the files and the users of an archive to a cluster.
+
+use crate::backup::progress_bar;
+use crate::store::Store;
+use anyhow::Context;
+use flotilla_client::{ClientError, Method, Request};
+use flotilla_console::failover::Failover;
+use flotilla_console::output::warn;
+use flotilla_feed::archive::{Archive, ArchiveError, ArchiveFile, FileName, Plan, Point};
+use flotilla_feed::{FileStep, Phase, Progress};
+use flotilla_protocol::status::{ClusterStatus, PointStatus};
+use futures_util::TryStreamExt;
+use indicatif::ProgressBar;
+use serde_json::{Map, Value};
+
+pub(super) struct Loader {
+    pub(super) archive: Archive<Store>,
+    pub(super) nodes: Failover,
+}
+
+/// Returns the size of the plan's files.
+pub(super) async fn verify(archive: &Archive<Store>, plan: &Plan) -> Result<u64, ArchiveError> {
+    let bar = progress_bar(None, "verifying");
+    archive.verify(plan, |bytes| bar.inc(bytes)).await?;
+    Ok(bar.position())
+}
+
+/// Whether the cluster has refused a step, perhaps because another command was faster.
+pub(super) fn is_conflict(error: &anyhow::Error) -> bool {
+    matches!(status_of(error), Some(400 | 409))
+}
+
+fn status_of(error: &anyhow::Error) -> Option<u16> {
+    let Some(ClientError::Refused(response)) = error.downcast_ref() else { return None };
+    Some(response.status)
+}
+
+fn parse_progress(document: &Value) -> Option<Progress> {
+    Some(Progress {
+        restore: document["restore"].as_str()?.parse().ok()?,
+        loaded: document["loaded"].as_u64()?,
+        touched: document["touched"].as_u64()?,
+        checksum: document["checksum"].as_u64()?,
+        phase: Phase::ALL.into_iter().find(|phase| document["phase"] == phase.as_str())?,
+    })
+}
+
+pub(super) fn step_request(step: FileStep, blocks: usize) -> Request {
+    let FileStep { restore, after, file, checksum, is_last } = step;
+    let path = format!(
+        "/v1/restore?restore={restore}&previous={after}&file={file}&checksum={checksum}\
+         &last={is_last}&blocks={blocks}"
+    );
+    Request::new(Method::POST, path).endless()
+}
+
+pub(super) async fn read_progress(nodes: &mut Failover) -> anyhow::Result<Option<Progress>> {
+    let response = nodes.send(&Request::new(Method::GET, "/v1/restore")).await?;
+    let document: Option<Value> = serde_json::from_slice(&response.body)?;
+    document.map(|document| parse_progress(&document).context("invalid response")).transpose()
+}
+
+/// The record of a standby, which exists from its first point until its promotion.
+pub(super) async fn read_standby(nodes: &mut Failover) -> anyhow::Result<Option<PointStatus>> {
+    let status = nodes.send(&Request::new(Method::GET, "/v1/cluster")).await?;
+    Ok(ClusterStatus::from_json(&status.body)?.standby)
+}
+
+impl Loader {
+    pub(super) async fn progress(&mut self) -> anyhow::Result<Option<Progress>> {
+        read_progress(&mut self.nodes).await
+    }
+
+    /// Leaves the cluster in this phase. Returns the last file.
+    pub(super) async fn load(
+        &mut self,
+        plan: &Plan,
+        phase: Phase,
+        bar: &ProgressBar,
+    ) -> anyhow::Result<ArchiveFile> {
+        let mut files = self.archive.read_all(&plan.files);
+        let mut last = None;
+        while let Some(file) = files.try_next().await? {
+            let step = plan.step(&file.header, phase);
+            while let Err(error) = self.send(&file, step).await {
+                self.nodes.handle(error).await?;
+            }
+            self.nodes.note_progress();
+            bar.inc(file.bytes);
+            last = Some(file);
+        }
+        Ok(last.expect("a plan has a file"))
+    }
+
+    async fn send(&self, file: &ArchiveFile, step: FileStep) -> anyhow::Result<()> {
+        let mut blocks = file.encoded_blocks();
+        let request = self.nodes.pin(step_request(step, blocks.len()));
+        let mut failure = None;
+        let next = async || blocks.next()?.map_err(|error| failure = Some(error)).ok();
+        let response = self.nodes.client().upload(&request, next).await;
+        match failure {
+            Some(error) => Err(error.into()),
+            None => Ok(response.map(drop)?),
+        }
+    }
+
+    /// Existing users stay as they are: one of them runs this command.
+    pub(super) async fn create_users(&mut self, point: Point) -> anyhow::Result<()> {
+        let users = self.archive.read(FileName::Log(point.file)).await?.users()?;
+        let users: Vec<Map<String, Value>> =
+            serde_json::from_slice(&users).context("the archive has invalid users")?;
+        for mut user in users {
+            user.remove("has_certificate");
+            let user = Value::from(user);
+            let request = Request::new(Method::POST, "/v1/users")
+                .header("content-type", "application/json")
+                .body(user.to_string());
+            match self.nodes.send(&request).await {
+                Ok(_) => self.nodes.note_progress(),
+                Err(error) if status_of(&error) == Some(409) => {
+                    warn(format!("user {} exists, and keeps its token and rights", user["name"]))
+                }
+                Err(error) if is_conflict(&error) => {
+                    warn(format!("user {} was not restored: {error}", user["name"]))
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,43 @@
+//! `flotilla restore --promote --without-archive`: opens a standby at the point that it has.
+
+use super::loader::{read_progress, read_standby, step_request};
+use anyhow::{Context, ensure};
+use flotilla_console::failover::Failover;
+use flotilla_feed::{BackupFormat, Block, End, FileStep, Phase, Progress, Sequel};
+use flotilla_protocol::counts::KeyCount;
+use flotilla_protocol::watch::Position;
+use flotilla_types::Timestamp;
+
+const NO_STANDBY: &str = "the cluster is not a standby, or has not reached its first point";
+
+pub(super) async fn promote(nodes: &mut Failover) -> anyhow::Result<End> {
+    let recorded = read_standby(nodes).await?.context(NO_STANDBY)?;
+    let point = recorded.loaded.context(NO_STANDBY)?;
+    let Progress { restore, loaded, touched, checksum, phase } =
+        read_progress(nodes).await?.context(NO_STANDBY)?;
+    ensure!(
+        loaded == point.file && touched == point.file,
+        "the standby is not at its recorded point, so it needs the archive to reach one"
+    );
+    let end = End {
+        point: Timestamp(recorded.point_ms),
+        keys: KeyCount { databases: point.keys, internal: point.internal_keys },
+        positions: vec![Position(point.position)],
+    };
+    if phase == Phase::Done {
+        return Ok(end);
+    }
+    // The shards have the changes of the file, so its point is enough.
+    let block = Block {
+        format: BackupFormat::Continuous,
+        backup: restore,
+        number: 1,
+        ranges_total: 1,
+        discarded: Vec::new(),
+        changes: Vec::new(),
+        sequel: Sequel::Point { id: Vec::new(), end: end.clone() },
+    };
+    let step = FileStep { restore, after: loaded, file: loaded, checksum, is_last: true };
+    nodes.send(&step_request(step, 1).body(block.encode())).await?;
+    Ok(end)
+}

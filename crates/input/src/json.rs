@@ -1,0 +1,270 @@
+//! Finds the records in JSON: a sequence of objects, arrays of objects, a map, or etcd's `kvs`.
+//!
+//! This file steps over the brackets and commas around the records, and `serde_json` parses each
+//! record. So a document of any size needs the memory of one record.
+
+use crate::json_syntax::{advice, error_offset, stray_character_advice};
+use crate::object::{Dialect, Object, value_text};
+use crate::options::Format;
+use crate::record::{Draft, Field, Record, excerpt};
+use crate::text::Text;
+use crate::{InputOptions, Warnings};
+use anyhow::{Context, anyhow, bail};
+use flotilla_api::text::BYTE_ORDER_MARK;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+/// The fields of the output of `etcdctl get -w json`.
+const ETCD_FIELDS: [&str; 4] = ["header", "kvs", "more", "count"];
+
+pub(super) struct JsonReader {
+    container: Container,
+    /// Whether an element has ended, so that a comma or a closing bracket must follow.
+    needs_comma: bool,
+    /// Whether records were inside an array or another object.
+    is_nested: bool,
+    /// That of `--format`, or of the first record.
+    dialect: Option<Dialect>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Container {
+    Top,
+    Array,
+    Map,
+    EtcdResponse,
+    EtcdArray,
+}
+
+impl JsonReader {
+    pub(super) fn new(options: &InputOptions) -> JsonReader {
+        let dialect = options.format.map(|format| match format {
+            Format::Consul => Dialect::Consul,
+            Format::Etcd => Dialect::Etcd,
+            _ => Dialect::Plain,
+        });
+        JsonReader { container: Container::Top, needs_comma: false, is_nested: false, dialect }
+    }
+
+    pub(super) fn is_nested(&self) -> bool {
+        self.is_nested
+    }
+
+    pub(super) fn read(
+        &mut self,
+        text: &mut Text,
+        options: &InputOptions,
+        warnings: &mut Warnings,
+    ) -> anyhow::Result<Option<Record>> {
+        use Container::{Array, EtcdArray, EtcdResponse, Map, Top};
+        while let Some(next) = text.skip_while(is_space)? {
+            let line = text.line();
+            if let Some(advice) = stray_character_advice(next) {
+                bail!("line {line}: invalid JSON: {advice}");
+            }
+            match (self.container, next) {
+                (_, ',') if self.needs_comma => self.enter(self.container, text),
+                (Array, ']') | (Map | EtcdResponse, '}') => self.return_to(Top, text),
+                (EtcdArray, ']') => self.return_to(EtcdResponse, text),
+                (container, _) if container != Top && self.needs_comma => {
+                    bail!("line {line}: invalid JSON: expected a comma or a closing bracket")
+                }
+                (Top, '{') if options.format == Some(Format::Map) => self.enter(Map, text),
+                (Top, '{') if self.starts_etcd_response(text)? => self.enter(EtcdResponse, text),
+                (Top, '[') => self.enter(Array, text),
+                (Top | Array | EtcdArray, '{') => {
+                    return self.read_object(text, options, warnings).map(Some);
+                }
+                (Map, '"') => return self.read_map_entry(text, options).map(Some),
+                (EtcdResponse, '"') => self.read_etcd_field(text, warnings)?,
+                (Map | EtcdResponse, _) => {
+                    bail!("line {line}: invalid JSON: expected a name in double quotes")
+                }
+                (Top | Array | EtcdArray, _) => bail!(
+                    "line {line}: not a JSON object: expected {{\"key\":\"…\",\"value\":\"…\"}}; \
+                     for a table, use --format csv"
+                ),
+            }
+        }
+        if self.container != Top {
+            bail!("line {}: the closing bracket is missing: the input is incomplete", text.line());
+        }
+        Ok(None)
+    }
+
+    /// Consumes an opening bracket or a comma.
+    fn enter(&mut self, container: Container, text: &mut Text) {
+        text.consume(1);
+        self.container = container;
+        self.needs_comma = false;
+        self.is_nested |= container != Container::Top;
+    }
+
+    /// Consumes a closing bracket.
+    fn return_to(&mut self, container: Container, text: &mut Text) {
+        text.consume(1);
+        self.container = container;
+        self.needs_comma = true;
+    }
+
+    fn starts_etcd_response(&self, text: &mut Text) -> anyhow::Result<bool> {
+        if self.dialect.is_some_and(|dialect| dialect != Dialect::Etcd) {
+            return Ok(false);
+        }
+        let first_name = first_value::<&str>(&text.preview()?[1..]);
+        Ok(first_name.is_ok_and(|(name, _)| ETCD_FIELDS.contains(&name)))
+    }
+
+    fn read_object(
+        &mut self,
+        text: &mut Text,
+        options: &InputOptions,
+        warnings: &mut Warnings,
+    ) -> anyhow::Result<Record> {
+        let line = text.line();
+        self.needs_comma = true;
+        let record = parse(text, |json| {
+            let (object, length) = first_value::<Object<'_>>(json)?;
+            Ok((self.convert(&object, line, options, warnings), length))
+        })?;
+        record.with_context(|| format!("line {line}"))
+    }
+
+    fn convert(
+        &mut self,
+        object: &Object<'_>,
+        line: u64,
+        options: &InputOptions,
+        warnings: &mut Warnings,
+    ) -> anyhow::Result<Record> {
+        let dialect = match self.dialect {
+            _ if self.container == Container::EtcdArray => Dialect::Etcd,
+            Some(dialect) => dialect,
+            None => *self.dialect.insert(object.dialect(options)?),
+        };
+        let is_declared = self.container == Container::EtcdArray || options.format.is_some();
+        if is_declared || dialect == Dialect::Plain {
+            return object.to_record(line, dialect, options, warnings);
+        }
+        if object.dialect(options)? != dialect {
+            bail!(
+                "earlier records are from {dialect}, which uses base64, but this one has other \
+                 fields: import them separately, or choose with --format"
+            );
+        }
+        let record = object.to_record(line, dialect, options, warnings)?;
+        // Words such as `true` are valid base64 too, but rarely that of a text.
+        let is_text = str::from_utf8(&record.key).is_ok() && str::from_utf8(&record.value).is_ok();
+        let is_export = self.container == Container::Array && object.has_order_of_export();
+        if is_export && is_text {
+            return Ok(record);
+        }
+        if !is_export && !is_text {
+            return Err(dialect.ambiguity());
+        }
+        let warning = format!("decoding base64 as from {dialect}: --format json turns that off");
+        warnings.add(line, &warning);
+        Ok(record)
+    }
+
+    fn read_map_entry(
+        &mut self,
+        text: &mut Text,
+        options: &InputOptions,
+    ) -> anyhow::Result<Record> {
+        let line = text.line();
+        let key = read_name(text)?;
+        let value = parse(text, |json| first_value::<Box<RawValue>>(json))?;
+        self.needs_comma = true;
+        let to_record = || {
+            let mut draft = Draft::default();
+            draft.set(Field::Value, "value", value_text(&key, &value, options)?)?;
+            draft.set(Field::Key, "key", key)?;
+            draft.finish(line)
+        };
+        to_record().with_context(|| format!("line {line}"))
+    }
+
+    fn read_etcd_field(&mut self, text: &mut Text, warnings: &mut Warnings) -> anyhow::Result<()> {
+        let line = text.line();
+        let name = read_name(text)?;
+        if name == "kvs" && text.rest().starts_with('[') {
+            self.enter(Container::EtcdArray, text);
+            return Ok(());
+        }
+        let value = parse(text, |json| first_value::<Box<RawValue>>(json))?;
+        self.needs_comma = true;
+        match (name.as_str(), value.get()) {
+            ("more", "true") => {
+                warnings.add(line, "etcd has more keys than this file: export without --limit");
+            }
+            ("more", "false") | ("kvs", "null") => {}
+            ("header", header) if header.starts_with('{') => {}
+            // etcd's HTTP gateway writes numbers as strings.
+            ("count", count) if count.trim_matches('"').parse::<f64>().is_ok() => {}
+            _ => bail!(
+                "line {line}: the input starts like an export of etcd, but `{}` does not fit: \
+                 choose with --format json or --format map",
+                excerpt(&name)
+            ),
+        }
+        Ok(())
+    }
+}
+
+/// Concatenated files have byte order marks in the middle.
+fn is_space(character: char) -> bool {
+    character.is_ascii_whitespace() || character == BYTE_ORDER_MARK
+}
+
+/// Consumes `"name":` and the space after it.
+fn read_name(text: &mut Text) -> anyhow::Result<String> {
+    let name = parse(text, |json| first_value::<String>(json))?;
+    if text.skip_while(is_space)? != Some(':') {
+        bail!("line {}: invalid JSON: expected a colon", text.line());
+    }
+    text.consume(1);
+    text.skip_while(is_space)?;
+    Ok(name)
+}
+
+/// The value at the start of `json`, and its length.
+fn first_value<'a, T: Deserialize<'a>>(json: &'a str) -> serde_json::Result<(T, usize)> {
+    let mut values = serde_json::Deserializer::from_str(json).into_iter();
+    // Without a value, the second parser reports the unexpected end.
+    let value = values.next().unwrap_or_else(|| serde_json::from_str(json))?;
+    Ok((value, values.byte_offset()))
+}
+
+/// Consumes one value. Repeats `parser` with more text while it stops at the end of the window.
+fn parse<T>(
+    text: &mut Text,
+    mut parser: impl FnMut(&str) -> serde_json::Result<(T, usize)>,
+) -> anyhow::Result<T> {
+    loop {
+        let result = parser(text.rest());
+        let length = match &result {
+            Ok((_, length)) => *length,
+            Err(error) => error_offset(text.rest(), error),
+        };
+        if length == text.rest().len() && text.extend()? {
+            continue;
+        }
+        let (value, _) = result.map_err(|error| describe(&error, text))?;
+        text.consume(length);
+        return Ok(value);
+    }
+}
+
+/// Replaces the position in the window with the line of the input.
+fn describe(error: &serde_json::Error, text: &Text) -> anyhow::Error {
+    let first = text.line();
+    if error.is_eof() {
+        return anyhow!("line {first}: the JSON object does not end: the input is incomplete");
+    }
+    let reason = advice(text.rest(), error);
+    match text.line_after(error_offset(text.rest(), error).saturating_sub(1)) {
+        line if line == first => anyhow!("line {line}: invalid JSON: {reason}"),
+        line => anyhow!("line {line}: invalid JSON in the object from line {first}: {reason}"),
+    }
+}

@@ -1,0 +1,166 @@
+//! Reads keys and values from the files that people have. `docs/guides/import.md` lists the
+//! formats.
+//!
+//! A [`Source`] gives bytes, `decompress` unpacks them, `text` converts them to UTF-8, and `json`
+//! or `table` finds the records. Each step recognizes its input by the content, and streams it.
+//!
+//! No step guesses. If an input has two meanings, the error names the flag that chooses one. If a
+//! part of it is left out, there is a warning.
+#![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and processes")]
+
+mod cell_warnings;
+mod collection;
+mod decompress;
+mod header;
+mod json;
+pub mod json_syntax;
+mod object;
+mod options;
+pub mod part;
+mod record;
+mod rows;
+mod source;
+mod table;
+mod text;
+
+#[cfg(test)]
+mod tests;
+
+pub use decompress::decompress;
+pub use options::InputOptions;
+pub use record::Record;
+pub use source::Source;
+
+use anyhow::bail;
+use collection::PartOrder;
+use flotilla_types::Space;
+use json::JsonReader;
+use options::Format;
+use std::collections::BTreeMap;
+use std::io::Read;
+use table::TableReader;
+use text::Text;
+
+/// A smaller expiry is probably a duration, a spreadsheet's date, or 0 for "never".
+const LIKELY_EXPIRY_MS_MIN: u64 = 1_000_000_000;
+
+/// The records of an input, in their order.
+pub struct Records {
+    text: Text,
+    reader: Reader,
+    options: InputOptions,
+    warnings: Warnings,
+    count: u64,
+    order: PartOrder,
+    target: Option<Space>,
+    /// The database of the first record.
+    source: Option<Space>,
+}
+
+enum Reader {
+    Empty,
+    Json(JsonReader),
+    Table(TableReader),
+}
+
+/// Each warning, with the first line that caused it.
+#[derive(Default)]
+struct Warnings(BTreeMap<String, u64>);
+
+impl Records {
+    /// # Errors
+    /// If the input is not in a known format.
+    pub fn open(bytes: Box<dyn Read>, options: &InputOptions) -> anyhow::Result<Records> {
+        let mut text = Text::new(decompress(bytes)?, options.encoding)?;
+        text.skip_lines(options.skip_lines)?;
+        let start = text.preview()?.trim_start();
+        if start.starts_with("```") {
+            bail!("it starts with a Markdown code fence: delete the lines with ```");
+        }
+        let is_empty = start.is_empty();
+        let is_table = match options.format {
+            Some(format) => format == Format::Csv,
+            None => options.describe_table() || !start.starts_with(['{', '[']),
+        };
+        let mut warnings = Warnings::default();
+        let reader = if is_empty && text.is_complete() {
+            text.consume(text.rest().len());
+            Reader::Empty
+        } else if is_table {
+            Reader::Table(TableReader::open(&mut text, options, &mut warnings)?)
+        } else {
+            Reader::Json(JsonReader::new(options))
+        };
+        Ok(Records {
+            text,
+            reader,
+            options: options.clone(),
+            warnings,
+            count: 0,
+            order: PartOrder::default(),
+            target: None,
+            source: None,
+        })
+    }
+
+    /// Moves all records to this database. They must come from one.
+    #[must_use]
+    pub fn into_database(self, target: Option<Space>) -> Records {
+        Records { target, ..self }
+    }
+
+    /// The next record, or `None` at the end.
+    ///
+    /// # Errors
+    /// If the input is invalid or ambiguous. The error names the line.
+    pub fn read(&mut self) -> anyhow::Result<Option<Record>> {
+        let Records { text, reader, options, warnings, count, order, target, source } = self;
+        let mut record = match reader {
+            Reader::Empty => None,
+            Reader::Json(reader) => reader.read(text, options, warnings)?,
+            Reader::Table(reader) => reader.read(text, options, warnings)?,
+        };
+        if let Some(Record { line, expires_at_ms: Some(..LIKELY_EXPIRY_MS_MIN), .. }) = record {
+            warnings.add(
+                line,
+                "expires_at_ms is a time in 1970, so the key is skipped: leave it out for a key \
+                 that does not expire",
+            );
+        }
+        order.check(record.as_ref())?;
+        if let (Some(record), Some(target)) = (&mut record, *target)
+            && !record.is_library
+        {
+            if *source.get_or_insert(record.space) != record.space {
+                bail!("line {}: --db would merge several databases: export only one", record.line);
+            }
+            record.space = target;
+        }
+        *count += u64::from(record.is_some());
+        Ok(record)
+    }
+
+    /// The lines that were read, also blank ones. In a table, an array or a map: the records.
+    pub fn lines(&self) -> u64 {
+        match &self.reader {
+            Reader::Table(_) => self.count,
+            Reader::Json(reader) if reader.is_nested() => self.count,
+            Reader::Json(_) | Reader::Empty => self.text.lines_reached(),
+        }
+    }
+
+    /// The parts of the input that were left out so far, or that may surprise.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings: Vec<_> = self.warnings.0.iter().collect();
+        warnings.sort_by_key(|(_, line)| **line);
+        warnings.iter().map(|(warning, line)| format!("line {line}: {warning}")).collect()
+    }
+}
+
+impl Warnings {
+    fn add(&mut self, line: u64, warning: &str) {
+        if !self.0.contains_key(warning) {
+            self.0.insert(warning.to_owned(), line);
+        }
+    }
+}

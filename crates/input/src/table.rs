@@ -1,0 +1,169 @@
+//! Converts the rows of a table to records. Keys and values are text: `007` stays `007`.
+
+use crate::cell_warnings::cell_warning;
+use crate::header::{Column, Header, SEPARATORS};
+use crate::options::LastRow;
+use crate::record::{Draft, Field, Record, is_same_name};
+use crate::rows::{Cell, Row};
+use crate::text::Text;
+use crate::{InputOptions, Warnings};
+use anyhow::{Context, bail};
+
+/// How spreadsheets label a row of sums.
+const TOTAL_LABELS: [&str; 6] = ["total", "totals", "grand total", "sum", "summe", "gesamt"];
+
+pub(super) struct TableReader {
+    header: Header,
+    /// Read ahead, to recognize the last row.
+    next: Option<Row>,
+}
+
+impl TableReader {
+    pub(super) fn open(
+        text: &mut Text,
+        options: &InputOptions,
+        warnings: &mut Warnings,
+    ) -> anyhow::Result<TableReader> {
+        let header = Header::read(text, options, warnings)?;
+        let mut next = header.syntax.read_row(text)?;
+        match &next {
+            Some(row) if options.no_header && is_header(row) => {
+                warnings.add(row.line, "the row looks like a header, but --no-header imports it");
+            }
+            Some(row) if !options.no_header && is_underline(row) => {
+                warnings.add(row.line, "the dashes below the header are not imported");
+                next = header.syntax.read_row(text)?;
+            }
+            _ => {}
+        }
+        Ok(TableReader { header, next })
+    }
+
+    pub(super) fn read(
+        &mut self,
+        text: &mut Text,
+        options: &InputOptions,
+        warnings: &mut Warnings,
+    ) -> anyhow::Result<Option<Record>> {
+        let Some(row) = self.next.take() else { return Ok(None) };
+        let line = row.line;
+        self.next = self.header.syntax.read_row(text)?;
+        match (&self.next, options.last_row) {
+            (None, Some(LastRow::Skip)) => return Ok(None),
+            (None, None) if is_total(&row) => bail!(
+                "line {line}: the last row looks like a total: use --last-row skip, or --last-row \
+                 keep if it is a key"
+            ),
+            _ => {}
+        }
+        self.to_record(row, options, warnings).map(Some).with_context(|| format!("line {line}"))
+    }
+
+    fn to_record(
+        &self,
+        row: Row,
+        options: &InputOptions,
+        warnings: &mut Warnings,
+    ) -> anyhow::Result<Record> {
+        self.check_shape(&row, options)?;
+        if row.cells.len() > self.header.width {
+            warnings.add(row.line, "separators at the end of a row are not part of its value");
+        }
+        let mut draft = Draft::default();
+        for (cell, Column { name, field }) in row.cells.into_iter().zip(&self.header.columns) {
+            let is_set = match field {
+                None | Some(Field::Ignored) => false,
+                Some(Field::Key | Field::Value) => !cell.text.is_empty(),
+                Some(_) => !cell.is_blank(),
+            };
+            if is_set && let Some(field) = *field {
+                if let Some(warning) = self.check_cell(&cell, field, options)? {
+                    warnings.add(row.line, warning);
+                }
+                draft.set(field, name, cell.text)?;
+            }
+        }
+        draft.value.get_or_insert_default();
+        draft.finish(row.line)
+    }
+
+    fn check_shape(&self, row: &Row, options: &InputOptions) -> anyhow::Result<()> {
+        let columns = &self.header.columns;
+        // Programs pad rows only with the usual separators. In `a=YQ==`, the last two are data.
+        let may_be_padded = SEPARATORS.contains(&self.header.syntax.separator);
+        let is_too_wide = row.cells.len() > self.header.width && !may_be_padded;
+        if is_too_wide || !row.cells.iter().skip(columns.len()).all(Cell::is_blank) {
+            let other_step = match options.no_header {
+                true => "choose columns with --key-field and --value-field",
+                false => "give each column a name",
+            };
+            bail!(
+                "the row has {} cells instead of {}: put quotes around a value that contains the \
+                 separator, or {other_step}",
+                row.cells.len(),
+                columns.len()
+            );
+        }
+        // Some programs omit empty cells at the end of a row.
+        if self.header.position(Field::is_value) >= Some(row.cells.len()) {
+            bail!(
+                "the row ends before its value: add a separator for an empty value, or put quotes \
+                 around a value that has several lines"
+            );
+        }
+        let is_name = |(cell, column): (&Cell, &Column)| is_same_name(&cell.text, &column.name);
+        // In files that were joined, the second header may have other columns.
+        let repeats_header = row.cells.iter().zip(columns).all(is_name) || is_header(row);
+        if !options.no_header && repeats_header {
+            bail!(
+                "the row repeats the header: delete it, or use --no-header and --skip-lines if it \
+                 is data"
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns a warning if the author may have meant something other than the exact text.
+    fn check_cell(
+        &self,
+        cell: &Cell,
+        field: Field,
+        options: &InputOptions,
+    ) -> anyhow::Result<Option<&'static str>> {
+        if cell.text.contains('\0') {
+            bail!(
+                "a cell has a NUL character, from padding or a mix of encodings: remove it, or \
+                 put binary data in key_b64 or value_b64"
+            );
+        }
+        let is_text = matches!(field, Field::Key | Field::Value);
+        if is_text && options.spaces.is_none() && cell.is_padded() {
+            bail!(
+                "the {} starts or ends with a space: use --spaces trim, or --spaces keep if \
+                 spaces are data",
+                if field == Field::Key { "key" } else { "value" }
+            );
+        }
+        Ok(if is_text { cell_warning(cell, field, self.header.syntax) } else { None })
+    }
+}
+
+fn is_header(row: &Row) -> bool {
+    let has = |name| row.cells.iter().any(|cell| is_same_name(&cell.text, name));
+    (has("key") || has("key_b64")) && (has("value") || has("value_b64"))
+}
+
+/// As in Markdown, and in the output of SQL clients.
+fn is_underline(row: &Row) -> bool {
+    row.cells.iter().filter(|cell| !cell.is_blank()).all(|cell| {
+        let dashes = cell.text.trim().trim_matches(':');
+        !cell.is_quoted && dashes.len() > 1 && dashes.bytes().all(|byte| byte == b'-')
+    })
+}
+
+/// A lowercase `total` is an ordinary key.
+fn is_total(row: &Row) -> bool {
+    let label = row.cells.first().map_or("", |cell| cell.text.trim().trim_end_matches(':'));
+    label.starts_with(char::is_uppercase)
+        && TOTAL_LABELS.iter().any(|total| label.eq_ignore_ascii_case(total))
+}

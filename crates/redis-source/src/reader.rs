@@ -1,0 +1,257 @@
+//! Reads keys from one server. Each `ask_*` queues commands, and its partner takes their replies.
+
+use crate::Mode;
+use crate::cluster_nodes::Redirect;
+use crate::connection::Connection;
+use crate::probe::Abilities;
+use crate::spool::Spool;
+use anyhow::bail;
+use bytes::Bytes;
+use flotilla_api::http::EXPIRES_AT_MS_MAX;
+use flotilla_api::redis::Value;
+use flotilla_commands::transfer::{Cursor, Item};
+use flotilla_console::clock;
+use flotilla_types::{Key, ValueType};
+
+const FIRST_PAGE_ITEMS: usize = 128;
+const PAGE_ITEMS_MAX: usize = 2_000;
+const PAGE_BYTES: usize = 1 << 20;
+const REPETITIONS_MAX: usize = 3;
+
+pub struct Reader<'a> {
+    pub(super) redis: &'a mut Connection,
+    pub(super) abilities: Abilities,
+    pub(super) mode: Mode,
+    pub(super) needs_asking: bool,
+}
+
+/// The result of reading a key.
+pub type Found = Result<Entry, Miss>;
+
+pub struct Entry {
+    pub content: Content,
+    pub expires_at_ms: Option<u64>,
+}
+
+pub enum Content {
+    String(Bytes),
+    /// A collection that fits into its first page.
+    Items(ValueType, Vec<Item>),
+    Spooled(Box<Spool>),
+}
+
+pub enum Miss {
+    Absent,
+    /// It has more pages, or has changed during the read.
+    Incomplete,
+    Redirected(Redirect),
+    Unreadable(String),
+}
+
+/// The outer error is a failure of the connection or of a temporary file.
+type Read<T> = anyhow::Result<Result<T, Miss>>;
+
+impl Reader<'_> {
+    fn queue(&mut self, words: &[impl AsRef<[u8]>]) {
+        if self.needs_asking {
+            self.redis.queue_ignoring_reply("ASKING");
+        }
+        self.redis.queue(words);
+    }
+
+    pub(super) async fn run(&mut self, words: &[impl AsRef<[u8]>]) -> anyhow::Result<Value> {
+        self.queue(words);
+        self.redis.reply().await
+    }
+
+    pub fn ask_type(&mut self, key: &[u8]) {
+        self.queue(&[b"TYPE", key]);
+    }
+
+    pub async fn value_type(&mut self, key: &Bytes) -> Read<ValueType> {
+        let name = match self.redis.reply().await? {
+            Value::Line(name) if name == "none" => return Ok(Err(Miss::Absent)),
+            Value::Line(name) => name,
+            Value::Error(error) => return Ok(Err(Miss::of(error))),
+            _ => bail!("unexpected reply to TYPE"),
+        };
+        if let Err(error) = Key::new(key.clone()) {
+            return Ok(Err(Miss::Unreadable(error.to_string())));
+        }
+        Ok(ValueType::from_name(&name).ok_or_else(|| {
+            Miss::Unreadable(format!("its type {} is not supported", name.escape_ascii()))
+        }))
+    }
+
+    pub fn ask_first_page(&mut self, key: &Bytes, value_type: ValueType) {
+        match Cursor::start(value_type) {
+            Some(cursor) => self.queue(&cursor.command(key, FIRST_PAGE_ITEMS)),
+            None => self.queue(&[b"GET", &key[..]]),
+        }
+        self.ask_deadline(key);
+    }
+
+    pub async fn first_page(&mut self, value_type: ValueType, asked_ms: u64) -> Read<Entry> {
+        let content = match (Cursor::start(value_type), self.redis.reply().await?) {
+            (_, Value::Error(error)) => Err(Miss::of(error)),
+            (None, Value::Bulk(value)) => Ok(Content::String(value)),
+            (None, Value::Null) => Err(Miss::Absent),
+            (None, _) => bail!("unexpected reply to GET"),
+            (Some(cursor), reply) => {
+                match cursor.advance(&reply, FIRST_PAGE_ITEMS, clock::now().0)? {
+                    // The hashes of a batch stay in memory until their fields have deadlines.
+                    (items, None) if hash_bytes(&items) > PAGE_BYTES => Err(Miss::Incomplete),
+                    (items, None) => Ok(Content::Items(value_type, items)),
+                    (_, Some(_)) => Err(Miss::Incomplete),
+                }
+            }
+        };
+        self.with_deadline(content, asked_ms).await
+    }
+
+    /// Reads a key of any size. No reply may be outstanding.
+    pub async fn read_alone(&mut self, key: &Bytes) -> Read<Entry> {
+        for _ in 0..REPETITIONS_MAX {
+            match self.read_once(key).await? {
+                Err(Miss::Incomplete) => {}
+                found => return Ok(found),
+            }
+        }
+        self.read_once(key).await
+    }
+
+    async fn read_once(&mut self, key: &Bytes) -> Read<Entry> {
+        self.ask_type(key);
+        let content = match self.value_type(key).await? {
+            Err(miss) => return Ok(Err(miss)),
+            Ok(ValueType::String) => {
+                self.ask_first_page(key, ValueType::String);
+                return self.first_page(ValueType::String, clock::now().0).await;
+            }
+            // A write shifts the ranks, so pages could miss items that it has not touched.
+            Ok(ranked @ (ValueType::List | ValueType::SortedSet)) if self.mode == Mode::Once => {
+                self.read_unchanged(key, ranked).await?
+            }
+            Ok(value_type) => self.read_pages(key, value_type).await?,
+        };
+        self.ask_deadline(key);
+        self.with_deadline(content, clock::now().0).await
+    }
+
+    async fn read_unchanged(&mut self, key: &Bytes, value_type: ValueType) -> Read<Content> {
+        if let Value::Error(error) = self.run(&[b"WATCH", &key[..]]).await? {
+            return Ok(Err(Miss::of(error)));
+        }
+        let content = self.read_pages(key, value_type).await?;
+        self.redis.call(&["MULTI"]).await?;
+        self.redis.queue(&["EXEC"]);
+        Ok(match self.redis.reply().await? {
+            Value::Array(_) => content,
+            Value::Error(error) => Err(Miss::of(error)),
+            _ => content.and(Err(Miss::Incomplete)),
+        })
+    }
+
+    async fn read_pages(&mut self, key: &Bytes, value_type: ValueType) -> Read<Content> {
+        let mut spool = Spool::new(value_type);
+        let mut next = Cursor::start(value_type);
+        let mut count = FIRST_PAGE_ITEMS;
+        while let Some(cursor) = next {
+            let (items, rest) = match self.run(&cursor.command(key, count)).await? {
+                Value::Error(error) => return Ok(Err(Miss::of(error))),
+                reply => cursor.advance(&reply, count, clock::now().0)?,
+            };
+            let items = if self.needs_field_deadlines(&items) {
+                self.ask_field_deadlines(key, &items);
+                match self.with_field_deadlines(items).await? {
+                    Ok(items) => items,
+                    Err(miss) => return Ok(Err(miss)),
+                }
+            } else {
+                items
+            };
+            if let Some(fitting) = (PAGE_BYTES * items.len()).checked_div(spool.add(&items)?) {
+                count = fitting.clamp(1, PAGE_ITEMS_MAX);
+            }
+            next = rest;
+        }
+        Ok(Ok(Content::Spooled(spool)))
+    }
+
+    pub fn needs_field_deadlines(&self, items: &[Item]) -> bool {
+        self.abilities.has_field_deadlines && fields(items).next().is_some()
+    }
+
+    pub fn ask_field_deadlines(&mut self, key: &[u8], items: &[Item]) {
+        let count = items.len().to_string();
+        let mut words: Vec<&[u8]> = vec![b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()];
+        words.extend(fields(items).map(|(field, _)| &field[..]));
+        self.queue(&words);
+    }
+
+    /// Drops the fields that have expired since they were read.
+    pub async fn with_field_deadlines(&mut self, items: Vec<Item>) -> Read<Vec<Item>> {
+        let deadlines = match self.redis.reply().await? {
+            Value::Array(deadlines) if deadlines.len() == items.len() => deadlines,
+            Value::Error(error) => return Ok(Err(Miss::of(error))),
+            _ => bail!("unexpected reply to HPEXPIRETIME"),
+        };
+        let mut remaining = Vec::new();
+        for (mut item, deadline) in items.into_iter().zip(deadlines) {
+            match (&mut item, deadline) {
+                (_, Value::Integer(-2)) => continue,
+                (_, Value::Integer(-1)) => {}
+                (Item::Hash { expires_at_ms, .. }, Value::Integer(ms @ 0..)) => {
+                    *expires_at_ms = Some(EXPIRES_AT_MS_MAX.min(ms as u64));
+                }
+                _ => bail!("unexpected reply to HPEXPIRETIME"),
+            }
+            remaining.push(item);
+        }
+        Ok(Ok(remaining))
+    }
+
+    fn ask_deadline(&mut self, key: &[u8]) {
+        let name = if self.abilities.has_exact_deadlines { "PEXPIRETIME" } else { "PTTL" };
+        self.queue(&[name.as_bytes(), key]);
+    }
+
+    /// The key may have expired or moved since its content was read.
+    async fn with_deadline(
+        &mut self,
+        content: Result<Content, Miss>,
+        asked_ms: u64,
+    ) -> Read<Entry> {
+        let start_ms = if self.abilities.has_exact_deadlines { 0 } else { asked_ms };
+        let expires_at_ms = match self.redis.reply().await? {
+            Value::Integer(-2) => return Ok(Err(Miss::Absent)),
+            Value::Integer(-1) => None,
+            Value::Integer(ms @ 0..) => Some(EXPIRES_AT_MS_MAX.min(start_ms + ms as u64)),
+            Value::Error(error) => return Ok(Err(Miss::of(error))),
+            _ => bail!("unexpected reply to a request for a deadline"),
+        };
+        Ok(content.map(|content| Entry { content, expires_at_ms }))
+    }
+}
+
+impl Miss {
+    fn of(error: String) -> Miss {
+        let changes = ["WRONGTYPE", "NOGROUP", "ERR no such key"];
+        if changes.iter().any(|start| error.starts_with(start)) {
+            return Miss::Incomplete;
+        }
+        Redirect::of(&error).map_or(Miss::Unreadable(error), Miss::Redirected)
+    }
+}
+
+/// The fields of a hash, with their values.
+fn fields(items: &[Item]) -> impl Iterator<Item = (&Bytes, &Bytes)> {
+    items.iter().map_while(|item| match item {
+        Item::Hash { field, value, .. } => Some((field, value)),
+        _ => None,
+    })
+}
+
+fn hash_bytes(items: &[Item]) -> usize {
+    fields(items).map(|(field, value)| field.len() + value.len()).sum()
+}

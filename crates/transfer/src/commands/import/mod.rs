@@ -1,0 +1,333 @@
+//! `flotilla import`: checks a file, then writes its keys and values.
+//!
+//! After Ctrl-C, a crash or a failure, the same command continues after the acknowledged records.
+//! So it may write some records twice, which overwrites later changes of their keys.
+
+mod redis;
+mod state;
+
+use crate::import::{Deliveries, Import, ImportCount, ImportPlan, Kind, Put};
+use anyhow::{Context, anyhow};
+use clap::Args;
+use flotilla_api::http::{parse_database, parse_duration};
+use flotilla_client::{Authorities, key_files};
+use flotilla_console::output::{print_line, warn};
+use flotilla_console::resume::{interruption, is_stream};
+use flotilla_console::{CommandError, Target, block_on};
+use flotilla_input::{InputOptions, Record, Records, Source};
+use flotilla_types::Space;
+use indicatif::{HumanCount, ProgressBar, ProgressFinish, ProgressStyle};
+use state::StateFile;
+use std::fs::File;
+use std::io::{IsTerminal, stdin};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// After this many records, the import shows its progress and handles signals and responses.
+const STEP_RECORDS: u64 = 256;
+
+#[derive(Args, Debug)]
+pub struct ImportArgs {
+    /// The file; standard input by default.
+    file: Option<PathBuf>,
+    /// Copy a running Redis: redis://HOST:PORT, or rediss:// for TLS. Add /3 for only database 3.
+    /// The password is in the URL, or in REDISCLI_AUTH. One node of a Redis Cluster stands for
+    /// all, and a Sentinel for its primary.
+    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "dry_run", "InputOptions"])]
+    from: Option<String>,
+    /// With --from: keep copying changes until Ctrl-C. The databases must be empty.
+    #[arg(long, requires = "from", conflicts_with_all = ["only_absent", "file"])]
+    follow: bool,
+    /// Certificate authority for rediss:// [default: those of the system].
+    #[arg(long, value_name = "FILE", requires = "from", value_parser = read_authorities)]
+    from_ca: Option<Authorities>,
+    /// Client certificate for rediss://, if Redis has `tls-auth-clients yes`.
+    #[arg(long, value_name = "FILE", requires_all = ["from", "from_key"])]
+    from_cert: Option<PathBuf>,
+    /// Private key of --from-cert.
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    from_key: Option<PathBuf>,
+    /// The primary to copy, if --from is a Sentinel that monitors several.
+    #[arg(long, value_name = "NAME", requires = "from")]
+    from_master: Option<String>,
+    /// The password of the Sentinel, if it differs from that of its primary.
+    #[arg(long, value_name = "PASSWORD")]
+    #[arg(env = "FLOTILLA_FROM_SENTINEL_PASSWORD", hide_env_values = true)]
+    from_sentinel_password: Option<String>,
+    /// With --from: do not copy the libraries of functions.
+    #[arg(long, requires = "from")]
+    skip_functions: bool,
+    /// Write to this database, from 0 to 15 [default: the one that each key comes from].
+    #[arg(long, value_name = "NUMBER", value_parser = parse_database)]
+    db: Option<Space>,
+    /// Number of batches in flight.
+    #[arg(long, value_name = "COUNT", default_value = "8")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=256))]
+    jobs: u16,
+    /// Do not change existing keys.
+    #[arg(long)]
+    only_absent: bool,
+    /// How long to retry while the cluster accepts no writes, or Redis is unavailable.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    retry_for: Duration,
+    /// Check the input and write nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Print a summary as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    input: InputOptions,
+}
+
+/// The pass over the input that writes.
+struct Transfer {
+    records: Records,
+    /// The records that were read, also by an interrupted import.
+    count: u64,
+    import: Import,
+    state_file: Option<StateFile>,
+    bar: ProgressBar,
+}
+
+fn read_authorities(file: &str) -> Result<Authorities, String> {
+    Authorities::from_pem(&key_files::read("--from-ca", file.as_ref())?)
+}
+
+impl ImportArgs {
+    pub fn run(self) -> Result<ExitCode, CommandError> {
+        block_on(self.execute())
+    }
+
+    async fn execute(self) -> Result<ExitCode, CommandError> {
+        if let Some(url) = &self.from {
+            redis::run(&self, url).await?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        if ["redis://", "rediss://"].iter().any(|scheme| self.name().starts_with(scheme)) {
+            let advice = "to copy a running Redis, put --from before its URL";
+            return Err(CommandError::Usage(advice.to_owned()));
+        }
+        let source = self.open().with_context(|| format!("cannot read {}", self.name()))?;
+        if !self.dry_run && !source.can_repeat() {
+            self.write(&source, None).await?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        let mut lines = 0;
+        let total = self.read(&source).and_then(|mut records| {
+            let total = self.check(&mut records);
+            lines = records.lines();
+            total
+        });
+        match total {
+            Ok(_) if self.dry_run => self.print_summary(ImportCount::default(), lines, true)?,
+            Ok(total) => self.write(&source, Some(total)).await?,
+            Err(error) => {
+                self.print_summary(ImportCount::default(), lines, false)?;
+                return Err(error.context(self.refusal()).into());
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn path(&self) -> Option<&Path> {
+        self.file.as_deref().filter(|file| *file != Path::new("-"))
+    }
+
+    fn name(&self) -> String {
+        self.path().map_or("standard input".to_owned(), |path| path.display().to_string())
+    }
+
+    fn refusal(&self) -> String {
+        format!("nothing was imported from {}", self.name())
+    }
+
+    fn open(&self) -> anyhow::Result<Source> {
+        Source::new(match self.path() {
+            Some(path) if path != Path::new("/dev/stdin") => File::open(path)?,
+            _ => stdin().as_fd().try_clone_to_owned()?.into(),
+        })
+    }
+
+    fn read(&self, source: &Source) -> anyhow::Result<Records> {
+        Ok(Records::open(source.bytes()?, &self.input)?.into_database(self.db))
+    }
+
+    /// Reads the whole input and returns the number of its records.
+    fn check(&self, records: &mut Records) -> anyhow::Result<u64> {
+        let bar = progress_bar("checking", None, 0);
+        let mut count = 0_u64;
+        while records.read()?.is_some() {
+            count += 1;
+            if count.is_multiple_of(STEP_RECORDS) {
+                bar.set_position(count);
+            }
+        }
+        bar.finish_and_clear();
+        self.print_warnings(records);
+        if count == 0 {
+            warn(format!("{} has no keys", self.name()));
+        }
+        Ok(count)
+    }
+
+    /// `total` is `None` if the input could not be checked.
+    async fn write(&self, source: &Source, total: Option<u64>) -> Result<(), CommandError> {
+        let mut transfer = self.start_transfer(source, total).await?;
+        let resumed_lines = if transfer.count > 0 { transfer.records.lines() } else { 0 };
+        let start = Instant::now();
+        let interruption = interruption()?;
+        let result = tokio::select! {
+            biased;
+            () = interruption.notified() => Err(anyhow!("interrupted")),
+            result = transfer.write_all() => result,
+        };
+        let Transfer { records, mut import, mut state_file, bar, .. } = transfer;
+        // Batches that do not finish in time are sent again when the import continues.
+        let _ = tokio::time::timeout(self.target.timeout, import.stop()).await;
+        bar.finish_and_clear();
+        match &mut state_file {
+            Some(state_file) if result.is_ok() => state_file.remove()?,
+            Some(state_file) => state_file.save(import.acknowledged_offset()),
+            None => {}
+        }
+        if total.is_none() {
+            self.print_warnings(&records);
+        }
+        let written = import.count().written;
+        if std::io::stderr().is_terminal() {
+            let rate = written as f64 / start.elapsed().as_secs_f64().max(0.001);
+            eprintln!("{} keys written, {} keys/s", HumanCount(written), HumanCount(rate as u64));
+        }
+        let lines = records.lines().saturating_sub(resumed_lines);
+        self.print_summary(import.count(), lines, result.is_ok())?;
+        let next_step = match state_file {
+            Some(_) => "run the same command to continue from there",
+            None => "the keys written so far are kept; run the whole import again",
+        };
+        result.map_err(|error| {
+            let name = self.name();
+            error.context(format!("the import of {name} stopped after {written} keys; {next_step}"))
+        })?;
+        Ok(())
+    }
+
+    async fn start_transfer(
+        &self,
+        source: &Source,
+        total: Option<u64>,
+    ) -> anyhow::Result<Transfer> {
+        let mut records = self.read(source).with_context(|| self.refusal())?;
+        let state_file = match self.path() {
+            Some(path) if !is_stream(path) => {
+                Some(StateFile::resume(path, self.target.cluster_id().await?, &mut records)?)
+            }
+            _ => None,
+        };
+        let count = state_file.as_ref().map_or(0, StateFile::acknowledged_records);
+        let bar = progress_bar("importing", total, count);
+        if count > 0 {
+            bar.println(format!("continuing after {} keys", HumanCount(count)));
+        }
+        let mut import = Import::new(self.plan(), count);
+        import.show_large_keys_on(&bar);
+        Ok(Transfer { records, count, import, state_file, bar })
+    }
+
+    fn plan(&self) -> ImportPlan {
+        ImportPlan {
+            endpoints: self.target.endpoints(),
+            authorities: self.target.authorities(),
+            timeout: self.target.timeout,
+            lanes: usize::from(self.jobs),
+            retry_for: self.retry_for,
+            only_absent: self.only_absent,
+            deliveries: Deliveries::default(),
+        }
+    }
+
+    fn print_warnings(&self, records: &Records) {
+        for warning in records.warnings() {
+            warn(format!("{}: {warning}", self.name()));
+        }
+    }
+
+    fn print_summary(
+        &self,
+        count: ImportCount,
+        lines: u64,
+        is_complete: bool,
+    ) -> Result<(), CommandError> {
+        let ImportCount { written, skipped, expired, repeated } = count;
+        if self.json {
+            let summary = serde_json::json!({
+                "lines": lines,
+                "written": written,
+                "skipped": skipped,
+                "expired": expired,
+                "repeated": repeated,
+                "whole": is_complete,
+            });
+            return print_line(&summary.to_string());
+        }
+        if expired > 0 {
+            eprintln!("expired keys skipped: {}", HumanCount(expired));
+        } else if self.dry_run && is_complete {
+            print_line(&format!("{lines} lines are valid"))?;
+        }
+        Ok(())
+    }
+}
+
+impl Transfer {
+    async fn write_all(&mut self) -> anyhow::Result<()> {
+        let mut saved_at = Instant::now();
+        while let Some(record) = self.records.read()? {
+            if let Some(state_file) = &mut self.state_file {
+                state_file.add(&record);
+            }
+            let Record { line, space, key, part, is_library, value, expires_at_ms } = record;
+            let whole = if is_library { Kind::Library } else { Kind::String };
+            let kind = part.map_or(whole, Kind::Items);
+            let put = Put { offset: self.count, line, space, key, kind, value, expires_at_ms };
+            self.count += 1;
+            self.import.put(put, self.count).await?;
+            if part.is_some_and(|part| !part.is_whole()) {
+                self.bar.set_position(self.count);
+            } else if self.count.is_multiple_of(STEP_RECORDS) {
+                self.bar.set_position(self.import.acknowledged_offset());
+            } else {
+                continue;
+            }
+            tokio::task::yield_now().await;
+            if let Some(state_file) = &mut self.state_file
+                && saved_at.elapsed() >= SAVE_INTERVAL
+            {
+                saved_at = Instant::now();
+                state_file.save(self.import.acknowledged_offset());
+            }
+        }
+        self.import.finish().await
+    }
+}
+
+/// It is only visible on a terminal.
+fn progress_bar(activity: &'static str, total: Option<u64>, position: u64) -> ProgressBar {
+    let template = match total {
+        Some(_) => "{msg} {bar:20} {human_pos} of {human_len} keys, {eta} left{prefix}",
+        None => "{msg} {spinner} {human_pos} keys{prefix}",
+    };
+    let bar = total
+        .map_or_else(ProgressBar::new_spinner, ProgressBar::new)
+        .with_style(ProgressStyle::with_template(template).expect("a valid template"))
+        .with_message(activity)
+        .with_finish(ProgressFinish::AndClear)
+        .with_position(position);
+    bar.reset_eta();
+    bar
+}
