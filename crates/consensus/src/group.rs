@@ -21,12 +21,12 @@ use crate::unsure::Unsure;
 use crate::{membership, validate};
 use bytes::Bytes;
 use flotilla_types::{
-    Entry, EntryKind, HardState, LogIndex, Membership, MembershipChange, NodeId, ReplicaId, Rng,
-    Term,
+    Entry, EntryKind, HardState, IdMap, LogIndex, Membership, MembershipChange, NodeId, ReplicaId,
+    Rng, Term,
 };
 use raft::eraftpb::{self, EntryType};
 use raft::{Changer, INVALID_ID, RaftState, RawNode, SnapshotStatus, StateRole};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// The state of a replica after a restart, from its log and its store.
 #[derive(Clone, Debug, Default)]
@@ -63,7 +63,7 @@ pub struct Group {
     installing: VecDeque<(u64, u64)>,
     pub(crate) ticks: u64,
     /// Followers that answer but do not advance.
-    pub(crate) stalled: BTreeMap<ReplicaId, Stalled>,
+    pub(crate) stalled: IdMap<ReplicaId, Stalled>,
     /// Followers whose new entries wait for [`Group::send_deferred`].
     pub(crate) deferred: Vec<u64>,
     /// The end of the leader's log at the last tick.
@@ -135,7 +135,7 @@ impl Group {
             pending_campaign: None,
             installing: VecDeque::new(),
             ticks: 0,
-            stalled: BTreeMap::new(),
+            stalled: IdMap::new(),
             deferred: Vec::new(),
             last_index_at_tick: 0,
             unsure: None,

@@ -5,14 +5,13 @@
 //! ends the joint configuration. `auto_leave` is not used: it is lost if the leader changes before
 //! it applies the joint entry (see `commit_apply` in raft-rs).
 
-use flotilla_types::{Member, MemberStep, Membership, MembershipChange, NodeId, ReplicaId};
+use flotilla_types::{IdMap, Member, MemberStep, Membership, MembershipChange, NodeId, ReplicaId};
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState,
 };
-use std::collections::BTreeMap;
 
 pub(crate) fn to_conf_state(membership: &Membership) -> ConfState {
-    let ids = |half: &BTreeMap<ReplicaId, NodeId>| half.keys().map(|r| r.0).collect::<Vec<_>>();
+    let ids = |half: &IdMap<ReplicaId, NodeId>| half.keys().map(|r| r.0).collect::<Vec<_>>();
     ConfState {
         voters: ids(&membership.voters),
         learners: ids(&membership.learners),
@@ -77,7 +76,7 @@ pub(crate) fn after(old: &Membership, change: &MembershipChange, state: &ConfSta
 /// Why a membership is invalid, if it is. The library panics on some invalid ones.
 pub(crate) fn invalid_reason(membership: &Membership) -> Option<&'static str> {
     let Membership { voters, outgoing, learners, learners_next } = membership;
-    let meets = |a: &BTreeMap<ReplicaId, NodeId>, b: &BTreeMap<ReplicaId, NodeId>| {
+    let meets = |a: &IdMap<ReplicaId, NodeId>, b: &IdMap<ReplicaId, NodeId>| {
         a.keys().any(|r| b.contains_key(r))
     };
     if voters.is_empty() {

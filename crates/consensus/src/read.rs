@@ -21,8 +21,8 @@
 use crate::quick_voters::QuickVoters;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
-use flotilla_types::{GroupId, Instant, LogIndex, Membership, NodeId, Term};
-use std::collections::{BTreeSet, VecDeque};
+use flotilla_types::{GroupId, IdSet, Instant, LogIndex, Membership, NodeId, Term};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// A group with waiting reads.
@@ -331,7 +331,7 @@ impl Check {
     }
 
     /// The nodes whose confirmation would help an open group.
-    fn missing_nodes(&self) -> BTreeSet<NodeId> {
+    fn missing_nodes(&self) -> IdSet<NodeId> {
         let open = self.items.iter().filter(|item| item.open);
         open.flat_map(|item| item.nodes_of(&self.nodes, item.missing(item.confirmed))).collect()
     }

@@ -13,10 +13,10 @@
 use crate::{Group, Message, MessageKind};
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::{
-    EntryKind, LogIndex, Member, MemberStep, MembershipChange, NodeId, ReplicaId, Term, planted_bug,
+    EntryKind, IdMap, LogIndex, Member, MemberStep, MembershipChange, NodeId, ReplicaId, Term,
+    planted_bug,
 };
 use raft::INVALID_ID;
-use std::collections::BTreeMap;
 
 /// A group with fewer voters can change its members without another voter keeping all entries.
 const SELF_SUFFICIENT_VOTERS: usize = 3;
@@ -31,7 +31,7 @@ pub struct Standing {
     /// `voters` includes all changes up to this index.
     pub applied: LogIndex,
     /// Incoming and outgoing voters.
-    pub voters: BTreeMap<ReplicaId, NodeId>,
+    pub voters: IdMap<ReplicaId, NodeId>,
     /// The voters that later entries add.
     pub pending: Vec<(LogIndex, Member)>,
 }
@@ -39,7 +39,7 @@ pub struct Standing {
 /// The members of a group according to the control state.
 #[derive(Clone, Debug, Default)]
 pub struct ListedMembers {
-    pub members: BTreeMap<ReplicaId, NodeId>,
+    pub members: IdMap<ReplicaId, NodeId>,
     /// Whether the list is known to be at least as new as anything that the replica has forgotten.
     pub is_current: bool,
 }
@@ -47,7 +47,7 @@ pub struct ListedMembers {
 #[derive(Debug, Default)]
 pub(crate) struct Unsure {
     /// The last answer of each replica.
-    answers: BTreeMap<ReplicaId, Standing>,
+    answers: IdMap<ReplicaId, Standing>,
     /// A log with this end has all entries that this replica may have helped to commit. `None`
     /// while it asks.
     needed: Option<(Term, LogIndex)>,
@@ -101,8 +101,8 @@ impl Group {
 
     /// The replicas to ask, also again. Listed ones may know a configuration without any of the
     /// voters that this replica remembers.
-    pub fn replicas_to_ask(&self, listed: &ListedMembers) -> BTreeMap<ReplicaId, NodeId> {
-        let Some(unsure) = &self.unsure else { return BTreeMap::new() };
+    pub fn replicas_to_ask(&self, listed: &ListedMembers) -> IdMap<ReplicaId, NodeId> {
+        let Some(unsure) = &self.unsure else { return IdMap::new() };
         let mut asked = self.newest_voters(unsure);
         asked.extend(&listed.members);
         asked.remove(&self.replica());
@@ -110,9 +110,9 @@ impl Group {
     }
 
     /// The replicas whose answers it still needs.
-    pub fn awaited_replicas(&self, listed: &ListedMembers) -> BTreeMap<ReplicaId, NodeId> {
+    pub fn awaited_replicas(&self, listed: &ListedMembers) -> IdMap<ReplicaId, NodeId> {
         let Some(unsure @ Unsure { needed: None, .. }) = &self.unsure else {
-            return BTreeMap::new();
+            return IdMap::new();
         };
         let mut awaited = self.newest_voters(unsure);
         if awaited.len() < SELF_SUFFICIENT_VOTERS {
@@ -126,7 +126,7 @@ impl Group {
     }
 
     /// The voters of the replica that has applied most, and those that any log adds after that.
-    fn newest_voters(&self, unsure: &Unsure) -> BTreeMap<ReplicaId, NodeId> {
+    fn newest_voters(&self, unsure: &Unsure) -> IdMap<ReplicaId, NodeId> {
         let own = self.standing();
         let all = || unsure.answers.values().chain([&own]);
         let newest = all().max_by_key(|standing| standing.applied).unwrap_or(&own);

@@ -8,8 +8,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::migration::Migration;
 use flotilla_protocol::ownership::Assignment;
-use flotilla_types::{GroupId, Membership, NodeId, ReplicaKey, ShardId, Slots};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{GroupId, IdMap, IdSet, Membership, NodeId, ReplicaKey, ShardId, Slots};
 
 /// Invariant: a shard is in at most one migration. The simulation checks its consequence as
 /// `slots`: no slot has two owners.
@@ -26,7 +25,7 @@ pub struct Layout {
     pub ended: [u64; 5],
     /// The target of each merged shard, until that shard is dropped.
     #[borsh(deserialize_with = "super::row::read_if_present")]
-    pub merged: BTreeMap<ShardId, ShardId>,
+    pub merged: IdMap<ShardId, ShardId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -113,7 +112,7 @@ impl Layout {
     }
 
     /// All groups except the shards that have merged into others.
-    pub fn groups_in_use(&self) -> BTreeSet<GroupId> {
+    pub fn groups_in_use(&self) -> IdSet<GroupId> {
         let targets = self.migrations.iter().map(|record| record.migration.target);
         self.slots
             .iter()

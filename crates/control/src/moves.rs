@@ -5,8 +5,7 @@ use crate::group::GroupRecord;
 use crate::observed::Observed;
 use crate::planner::joining;
 use crate::state::ControlState;
-use flotilla_types::{GroupId, Membership, NodeId};
-use std::collections::BTreeSet;
+use flotilla_types::{GroupId, IdSet, Membership, NodeId};
 use std::fmt;
 
 /// A replica that moves between nodes.
@@ -52,10 +51,10 @@ pub fn moves(state: &ControlState, observed: &Observed) -> Vec<Move> {
     let mut all = Vec::new();
     for (group, record) in &state.groups {
         let report = observed.groups.get(group).map(|r| &r.membership);
-        let coming: BTreeSet<NodeId> =
+        let coming: IdSet<NodeId> =
             report.map(|actual| joining(record, actual).collect()).unwrap_or_default();
         // A replica that is replaced on its own node does not move.
-        let going: BTreeSet<NodeId> = record
+        let going: IdSet<NodeId> = record
             .going()
             .map(|m| m.node)
             .filter(|node| record.desired_on(*node).is_none())

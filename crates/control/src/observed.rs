@@ -1,25 +1,24 @@
 //! The actual state of the cluster, as the nodes report it to the control leader.
 
 use flotilla_protocol::report::GroupReport;
-use flotilla_types::{GroupId, NodeId, ReplicaKey};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{GroupId, IdMap, IdSet, NodeId, ReplicaKey};
 use std::time::Duration;
 
 /// The latest reports. They are not replicated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
     /// Missing nodes count as down.
-    pub nodes: BTreeMap<NodeId, NodeHealth>,
+    pub nodes: IdMap<NodeId, NodeHealth>,
     /// The latest report of each group's leader. The caller drops old reports, so that a group
     /// without a leader does not block others.
-    pub groups: BTreeMap<GroupId, GroupReport>,
-    pub damaged: BTreeSet<ReplicaKey>,
+    pub groups: IdMap<GroupId, GroupReport>,
+    pub damaged: IdSet<ReplicaKey>,
     /// The groups and nodes of the unsure replicas.
-    pub unsure: BTreeSet<(GroupId, NodeId)>,
+    pub unsure: IdSet<(GroupId, NodeId)>,
     /// Free disk space, if the node knows it.
-    pub free_bytes: BTreeMap<NodeId, u64>,
+    pub free_bytes: IdMap<NodeId, u64>,
     /// Nodes that refuse the snapshots of new shard replicas.
-    pub full: BTreeSet<NodeId>,
+    pub full: IdSet<NodeId>,
     /// All nodes that are up have a control state of at least this epoch.
     pub epoch_min: u64,
 }

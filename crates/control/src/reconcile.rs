@@ -9,8 +9,9 @@
 //! its successor, and only if a majority of the new voters has caught up.
 
 use crate::group::GroupRecord;
-use flotilla_types::{Member, MemberStep, Membership, MembershipChange, NodeId, ReplicaId, Role};
-use std::collections::BTreeMap;
+use flotilla_types::{
+    IdMap, Member, MemberStep, Membership, MembershipChange, NodeId, ReplicaId, Role,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -147,7 +148,7 @@ fn propose(steps: impl IntoIterator<Item = MemberStep>) -> Step {
 
 /// Whether the applied configuration has exactly the desired members.
 pub fn is_settled(desired: &GroupRecord, actual: &Membership) -> bool {
-    let same = |desired: &[Member], actual: &BTreeMap<ReplicaId, NodeId>| {
+    let same = |desired: &[Member], actual: &IdMap<ReplicaId, NodeId>| {
         desired.len() == actual.len() && desired.iter().all(|m| actual.contains_key(&m.replica))
     };
     !actual.is_joint()

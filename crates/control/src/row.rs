@@ -8,7 +8,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_protocol::status::ArchivePoints;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
-use flotilla_types::{EventClasses, GroupId, NodeId, SLOT_COUNT};
+use flotilla_types::{EventClasses, GroupId, IdMap, NodeId, SLOT_COUNT};
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
@@ -96,8 +96,8 @@ impl ControlState {
     /// The state without the parts that have rows of their own.
     fn header(&self) -> ControlState {
         ControlState {
-            nodes: BTreeMap::new(),
-            groups: BTreeMap::new(),
+            nodes: IdMap::new(),
+            groups: IdMap::new(),
             users: BTreeMap::new(),
             authorities: self.authorities.clone(),
             join_tokens: self.join_tokens.clone(),
@@ -118,8 +118,8 @@ impl ControlState {
         rows: impl IntoIterator<Item = (RowKey, Bytes)>,
     ) -> Result<ControlState, DecodeError> {
         let mut header = None;
-        let mut nodes = BTreeMap::new();
-        let mut groups = BTreeMap::new();
+        let mut nodes = IdMap::new();
+        let mut groups = IdMap::new();
         let mut users = BTreeMap::new();
         for (key, value) in rows {
             match key {

@@ -20,9 +20,10 @@ use flotilla_protocol::access::Authority;
 use flotilla_protocol::request::NodeProfile;
 use flotilla_protocol::status::{ArchivePoints, ArchiveRole, PointStatus};
 use flotilla_types::{
-    ClusterId, EventClasses, Feature, GroupId, Member, NodeId, ReplicaId, ReplicaKey, Timestamp,
+    ClusterId, EventClasses, Feature, GroupId, IdMap, IdSet, Member, NodeId, ReplicaId, ReplicaKey,
+    Timestamp,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The default limit for snapshots that one node sends.
 pub const MOVE_BYTES_PER_SECOND: u64 = 64 << 20;
@@ -50,9 +51,9 @@ pub struct ControlState {
     /// The limit for snapshots that one node sends; 0: none.
     pub move_bytes_per_second: u64,
     /// All nodes, including removed ones.
-    pub nodes: BTreeMap<NodeId, NodeRecord>,
+    pub nodes: IdMap<NodeId, NodeRecord>,
     /// All groups, including the control group.
-    pub groups: BTreeMap<GroupId, GroupRecord>,
+    pub groups: IdMap<GroupId, GroupRecord>,
     pub next_replica: u64,
     pub users: BTreeMap<String, User>,
     /// The first one issues the certificates of the nodes. During a rotation, the second one is its
@@ -179,10 +180,7 @@ impl ControlState {
             last_backup: Timestamp(0),
             keyspace_events: None,
             archive_points: ArchivePoints::default(),
-            nodes: BTreeMap::from([(
-                node,
-                NodeRecord { epoch, profile, state: NodeState::Active },
-            )]),
+            nodes: IdMap::from([(node, NodeRecord { epoch, profile, state: NodeState::Active })]),
             groups: (0..=shards).map(group).collect(),
             next_replica: u64::from(shards) + 2,
             users: BTreeMap::new(),
@@ -444,7 +442,7 @@ impl ControlState {
         if record.epoch != expected_epoch {
             return Err(Refusal::StaleEpoch { group, epoch: record.epoch });
         }
-        let nodes: BTreeSet<NodeId> = voters.iter().chain(learners).copied().collect();
+        let nodes: IdSet<NodeId> = voters.iter().chain(learners).copied().collect();
         let has_duplicate = nodes.len() != voters.len() + learners.len();
         let leader_votes = preferred_leader.is_none_or(|leader| voters.contains(&leader));
         if voters.is_empty() || has_duplicate || !leader_votes {
@@ -469,12 +467,12 @@ impl ControlState {
             })
         };
         let mut desired = |list: &[NodeId]| -> Vec<Member> {
-            let sorted: BTreeSet<NodeId> = list.iter().copied().collect();
+            let sorted: IdSet<NodeId> = list.iter().copied().collect();
             sorted.into_iter().map(&mut member_on).collect()
         };
         let voters = desired(voters);
         let learners = desired(learners);
-        let kept: BTreeSet<ReplicaId> = voters.iter().chain(&learners).map(|m| m.replica).collect();
+        let kept: IdSet<ReplicaId> = voters.iter().chain(&learners).map(|m| m.replica).collect();
         let leaving = record
             .desired()
             .chain(&record.leaving)
@@ -615,8 +613,8 @@ impl ControlState {
 
     /// The nodes that may lead the control group. A leaving voter can lead until the new voters
     /// have caught up.
-    pub fn planners(&self) -> BTreeSet<NodeId> {
-        let Some(record) = self.groups.get(&GroupId::CONTROL) else { return BTreeSet::new() };
+    pub fn planners(&self) -> IdSet<NodeId> {
+        let Some(record) = self.groups.get(&GroupId::CONTROL) else { return IdSet::new() };
         record.voters.iter().chain(record.going()).map(|member| member.node).collect()
     }
 

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use flotilla_protocol::report::GroupReport;
 use flotilla_protocol::request::{Formats, NodeProfile};
 use flotilla_types::{
-    ClusterId, GroupId, Membership, NodeId, ReplicaId, ReplicaKey, Role, ShardId, Slots, Term,
+    ClusterId, GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, ReplicaKey, Role, ShardId,
+    Slots, Term,
 };
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -156,7 +157,7 @@ fn full_node_does_not_block_moves_to_others() {
         plan(&state, &observed, &PlanLimits::default())
             .into_iter()
             .flat_map(target)
-            .collect::<BTreeSet<_>>(),
+            .collect::<IdSet<_>>(),
         [NodeId(3)].into()
     );
 }
@@ -239,7 +240,7 @@ fn grow(nodes: u64, damaged: u32) -> (usize, usize) {
         state.apply(&add(node, &format!("n{node}"), None));
     }
     let of_voters = |record: &GroupRecord| Membership::of_voters(record.voters.iter().copied());
-    let mut actual: BTreeMap<GroupId, Membership> =
+    let mut actual: IdMap<GroupId, Membership> =
         state.groups.iter().map(|(group, record)| (*group, of_voters(record))).collect();
     let damaged_replicas = (1..=damaged)
         .map(|shard| key(shard, state.groups[&GroupId(shard)].voters[0].replica.0))
@@ -527,8 +528,8 @@ proptest! {
         let mut state = new_cluster();
         let mut store: BTreeMap<RowKey, Bytes> =
             state.row_keys().map(|k| (k, state.encode_row(k).expect("listed"))).collect();
-        let mut assigned: BTreeMap<ReplicaId, (GroupId, NodeId)> = BTreeMap::new();
-        let mut removed: BTreeSet<ReplicaKey> = BTreeSet::new();
+        let mut assigned: IdMap<ReplicaId, (GroupId, NodeId)> = IdMap::new();
+        let mut removed: IdSet<ReplicaKey> = IdSet::new();
         for command in &mut commands {
             if let ControlCommand::SetGroup { group, expected_epoch, .. }
             | ControlCommand::ConfirmLeft { group, expected_epoch, .. } = command
@@ -560,7 +561,7 @@ proptest! {
                 prop_assert!(!record.voters.is_empty());
                 prop_assert!(record.epoch <= state.epoch);
                 prop_assert!(record.all().all(|member| member.replica.0 < state.next_replica));
-                let desired: BTreeSet<NodeId> = record.desired().map(|m| m.node).collect();
+                let desired: IdSet<NodeId> = record.desired().map(|m| m.node).collect();
                 prop_assert_eq!(desired.len(), record.desired().count());
                 for member in record.all() {
                     let place = *assigned.entry(member.replica).or_insert((*group, member.node));

@@ -5,9 +5,10 @@ use flotilla_control::*;
 use flotilla_protocol::report::GroupReport;
 use flotilla_protocol::request::NodeProfile;
 use flotilla_types::{
-    ClusterId, GroupId, MemberStep, Membership, MembershipChange, NodeId, ReplicaId, Rng, Term,
+    ClusterId, GroupId, IdMap, IdSet, MemberStep, Membership, MembershipChange, NodeId, ReplicaId,
+    Rng, Term,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::fmt::Write;
 use std::time::Duration;
@@ -18,14 +19,14 @@ struct Group {
     membership: Membership,
     leader: ReplicaId,
     term: Term,
-    with_data: BTreeSet<ReplicaId>,
+    with_data: IdSet<ReplicaId>,
 }
 
 impl Group {
     fn lone(replica: ReplicaId, node: NodeId) -> Group {
         let membership =
-            Membership { voters: BTreeMap::from([(replica, node)]), ..Membership::default() };
-        Group { membership, leader: replica, term: Term(1), with_data: BTreeSet::from([replica]) }
+            Membership { voters: IdMap::from([(replica, node)]), ..Membership::default() };
+        Group { membership, leader: replica, term: Term(1), with_data: IdSet::from([replica]) }
     }
 
     /// Sends data to learners and replaces a leader that is down. Returns false if there is no
@@ -123,7 +124,7 @@ fn steps_always_reach_desired_members() {
         }
         let id = GroupId(1);
         let mut group = Group::lone(state.groups[&id].voters[0].replica, NodeId(1));
-        let mut up: BTreeSet<NodeId> = state.nodes.keys().copied().collect();
+        let mut up: IdSet<NodeId> = state.nodes.keys().copied().collect();
         for _ in 0..60 {
             match rng.below(8) {
                 0 => {
@@ -215,10 +216,10 @@ fn steps_always_reach_desired_members() {
 
 struct Cluster {
     state: ControlState,
-    groups: BTreeMap<GroupId, Group>,
-    down: BTreeSet<NodeId>,
+    groups: IdMap<GroupId, Group>,
+    down: IdSet<NodeId>,
     /// Down for so long that its replicas are replaced.
-    lost: BTreeSet<NodeId>,
+    lost: IdSet<NodeId>,
     limits: PlanLimits,
 }
 
@@ -239,8 +240,8 @@ impl Cluster {
         Cluster {
             state,
             groups,
-            down: BTreeSet::new(),
-            lost: BTreeSet::new(),
+            down: IdSet::new(),
+            lost: IdSet::new(),
             limits: PlanLimits::default(),
         }
     }

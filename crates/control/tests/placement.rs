@@ -8,12 +8,12 @@
 use flotilla_control::placement::{
     Electorate, NodeWeight, assign, assign_leaders, exchange_for_load,
 };
-use flotilla_types::{GroupId, NodeId, Rng};
+use flotilla_types::{GroupId, IdMap, NodeId, Rng};
 use proptest::prelude::*;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-type Nodes = BTreeMap<NodeId, NodeWeight>;
-type Placement = BTreeMap<GroupId, Vec<NodeId>>;
+type Nodes = IdMap<NodeId, NodeWeight>;
+type Placement = IdMap<GroupId, Vec<NodeId>>;
 
 fn nodes(zones_and_weights: &[(usize, u32)]) -> Nodes {
     let node = |(i, (zone, weight)): (usize, &(usize, u32))| {
@@ -76,9 +76,9 @@ fn check(nodes: &Nodes, placement: &Placement, replicas: usize) {
 
 /// The ideal number of replicas per node in one zone: distribute them by weight, with at most one
 /// replica of each group per node.
-fn naive_ideals(nodes: &Nodes, groups: usize, replicas: usize) -> BTreeMap<NodeId, f64> {
-    let mut ideals = BTreeMap::new();
-    let mut open: BTreeMap<NodeId, f64> = nodes
+fn naive_ideals(nodes: &Nodes, groups: usize, replicas: usize) -> IdMap<NodeId, f64> {
+    let mut ideals = IdMap::new();
+    let mut open: IdMap<NodeId, f64> = nodes
         .iter()
         .filter(|(_, n)| n.weight > 0)
         .map(|(i, n)| (*i, f64::from(n.weight)))
@@ -139,7 +139,7 @@ fn placement_scales_to_1000_nodes_and_16384_shards() {
     let grown = assign(&nodes(&many), assign(&nodes(&many[..500]), empty(16_384), 3), 3);
     let doubled = start.elapsed() - placed;
     let mut rng = Rng::new(1);
-    let mut electorates: BTreeMap<GroupId, Electorate> = grown
+    let mut electorates: IdMap<GroupId, Electorate> = grown
         .iter()
         .map(|(g, n)| (*g, Electorate { voters: n.clone(), present: rng.pick(n).copied() }))
         .collect();
@@ -210,7 +210,7 @@ proptest! {
     ) {
         let placed = assign(&even(count), empty(groups), 3);
         let mut rng = Rng::new(seed);
-        let mut electorates = BTreeMap::new();
+        let mut electorates = IdMap::new();
         for (group, voters) in &placed {
             let present = rng.pick(voters).copied();
             electorates.insert(*group, Electorate { voters: voters.clone(), present });
@@ -238,9 +238,9 @@ proptest! {
 
 #[test]
 fn leaders_are_exchanged_until_gain_is_small() {
-    let nodes: BTreeMap<NodeId, u32> = (1..=3).map(|node| (NodeId(node), 100)).collect();
+    let nodes: IdMap<NodeId, u32> = (1..=3).map(|node| (NodeId(node), 100)).collect();
     let voters: Vec<NodeId> = nodes.keys().copied().collect();
-    let mut groups: BTreeMap<GroupId, Electorate> = (1..=12)
+    let mut groups: IdMap<GroupId, Electorate> = (1..=12)
         .map(|group| {
             (
                 GroupId(group),
@@ -252,11 +252,11 @@ fn leaders_are_exchanged_until_gain_is_small() {
         })
         .collect();
     // One node has two busy shards.
-    let loads: BTreeMap<GroupId, u64> = groups
+    let loads: IdMap<GroupId, u64> = groups
         .keys()
         .map(|group| (*group, if matches!(group.0, 3 | 6) { 3_000 } else { 100 }))
         .collect();
-    let sum = |groups: &BTreeMap<GroupId, Electorate>, node: u64| -> u64 {
+    let sum = |groups: &IdMap<GroupId, Electorate>, node: u64| -> u64 {
         groups
             .iter()
             .filter(|(_, e)| e.present == Some(NodeId(node)))

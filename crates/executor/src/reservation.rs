@@ -9,9 +9,9 @@ use flotilla_gateway::{Gateway, Pending, requests};
 use flotilla_protocol::call::{Privileges, RESERVATION_TIME, ReservationId};
 use flotilla_protocol::request::Failure;
 use flotilla_types::{
-    Feature, Instant, Key, OperationResult, ShardId, Transaction, TransactionResult, planted_bug,
+    Feature, IdMap, IdSet, Instant, Key, OperationResult, ShardId, Transaction, TransactionResult,
+    planted_bug,
 };
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ pub(crate) struct Reservation {
     node: Rc<dyn Gateway>,
     id: ReservationId,
     /// The shards that may have granted it.
-    shards: BTreeSet<ShardId>,
+    shards: IdSet<ShardId>,
     /// Its renewals end with it.
     life: Rc<()>,
     since: Instant,
@@ -49,7 +49,7 @@ impl Reservation {
             since: node.now(),
             node,
             id: ReservationId(id),
-            shards: BTreeSet::new(),
+            shards: IdSet::new(),
             life: Rc::default(),
         };
         let mut rows = Vec::new();
@@ -96,7 +96,7 @@ impl Reservation {
     ) -> Pending<Result<TransactionResult, Failure>> {
         let slots = self.node.slots();
         // A step that reaches the log ends the reservation in its shard.
-        let mut logged = BTreeSet::new();
+        let mut logged = IdSet::new();
         if !transaction.is_read_only() {
             logged.extend(transaction.keys().map(|key| slots.shard_of(key)));
         }
@@ -125,7 +125,7 @@ impl Drop for Reservation {
 /// A holder waits only for higher shards, as transactions do. So there is no deadlock.
 fn in_locking_order(node: &dyn Gateway, id: u64, keys: Vec<Key>) -> Vec<(ShardId, Vec<Key>)> {
     let slots = node.slots();
-    let mut by_shard: BTreeMap<ShardId, Vec<Key>> = BTreeMap::new();
+    let mut by_shard: IdMap<ShardId, Vec<Key>> = IdMap::new();
     for key in keys {
         by_shard.entry(slots.shard_of(&key)).or_default().push(key);
     }

@@ -11,11 +11,10 @@ use flotilla_gateway::requests;
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::scan::{PageFill, ScanItem, ScanRequest};
 use flotilla_types::{
-    Change, Check, Expected, Key, KeyRange, Mutation, Operation, Pages, Purpose, Slots,
+    Change, Check, Expected, IdMap, Key, KeyRange, Mutation, Operation, Pages, Purpose, Slots,
     Transaction, planted_bug,
 };
 use futures_util::future::{Either, join_all, select};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,7 +24,7 @@ const PARALLEL_MARKERS: u32 = 8;
 
 /// Never returns.
 pub(crate) async fn sweep(host: &dyn Host, stats: &Stats) {
-    let mut shards = BTreeMap::new();
+    let mut shards = IdMap::new();
     let mut garbage = host.garbage();
     loop {
         let retry = if shards.is_empty() {

@@ -17,9 +17,9 @@ use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::restore::{RestoreState, RestoreStep, ShardState};
 use flotilla_protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest};
 use flotilla_types::{
-    Feature, FieldTimes, Pages, Purpose, ShardId, Slots, VERSION_MARGIN, Version, planted_bug,
+    Feature, FieldTimes, IdMap, Pages, Purpose, ShardId, Slots, VERSION_MARGIN, Version,
+    planted_bug,
 };
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub struct Restore {
     node: Rc<dyn Gateway>,
     /// The state of a shard before its first block.
     start: RestoreState,
-    blocks: BTreeMap<ShardId, ShardBlocks>,
+    blocks: IdMap<ShardId, ShardBlocks>,
     /// Closed shards neither split nor merge.
     map: Arc<SlotMap>,
 }
@@ -98,7 +98,7 @@ impl Restore {
             map: node.slots(),
             start: RestoreState { backup, began: node.time(), block: 0, point: None },
             node,
-            blocks: BTreeMap::new(),
+            blocks: IdMap::new(),
         }
     }
 
@@ -156,8 +156,8 @@ impl Restore {
     }
 
     /// `None` unless all shards take part in this restore.
-    fn loaded_blocks(&self, states: &[ShardState]) -> Option<BTreeMap<ShardId, ShardBlocks>> {
-        let mut blocks = BTreeMap::new();
+    fn loaded_blocks(&self, states: &[ShardState]) -> Option<IdMap<ShardId, ShardBlocks>> {
+        let mut blocks = IdMap::new();
         for (shard, state) in self.shards().zip(states) {
             let own = self.own(state.restore)?;
             // A shard that is open again has all blocks, and may have split since.
@@ -213,7 +213,7 @@ impl Restore {
     pub async fn load(&mut self, block: Block) -> Result<(), FeedError> {
         self.check_features(&block)?;
         let number = block.number;
-        let mut parts = BTreeMap::<ShardId, Vec<KeyChange>>::new();
+        let mut parts = IdMap::<ShardId, Vec<KeyChange>>::new();
         for range in block.discarded {
             for (shard, slots) in self.map.parts_of(even_range(range, block.ranges_total)) {
                 if self.blocks[&shard].loaded < number {
@@ -231,7 +231,7 @@ impl Restore {
     async fn load_parts(
         &mut self,
         number: u64,
-        parts: BTreeMap<ShardId, Vec<KeyChange>>,
+        parts: IdMap<ShardId, Vec<KeyChange>>,
     ) -> Result<(), FeedError> {
         let mut requests = Vec::new();
         for (shard, changes) in parts {
@@ -497,7 +497,7 @@ mod tests {
     fn rows_of_level_3_are_refused_at_an_earlier_level() {
         let node = Rc::new(Splitting { restore: None, now: Cell::default() });
         let start = RestoreState { backup: 7, began: Timestamp(1), block: 0, point: None };
-        let mut restore = Restore { map: node.slots(), node, start, blocks: BTreeMap::new() };
+        let mut restore = Restore { map: node.slots(), node, start, blocks: IdMap::new() };
         let pages = Pages { id: 1, slot: Slot(1) };
         let head = |format| KeyChange {
             kind: ChangeKind::Create,

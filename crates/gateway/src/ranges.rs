@@ -8,10 +8,10 @@ use flotilla_protocol::counts::DatabaseCounts;
 use flotilla_protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
 use flotilla_protocol::scan::{PageFill, ScanItem, ScanRequest};
 use flotilla_types::{
-    Change, Instant, KeyRange, Mutation, MutationResult, Operation, OperationResult, Outcome,
-    ShardId, Slots, Space, TransactionResult,
+    Change, IdMap, Instant, KeyRange, Mutation, MutationResult, Operation, OperationResult,
+    Outcome, ShardId, Slots, Space, TransactionResult,
 };
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -196,7 +196,7 @@ fn deletes_by_shard(
     node: &dyn Gateway,
 ) -> VecDeque<TypedRequest<TransactionResult>> {
     let slots = node.slots();
-    let mut by_shard = BTreeMap::<ShardId, Vec<Operation>>::new();
+    let mut by_shard = IdMap::<ShardId, Vec<Operation>>::new();
     for ScanItem { key, .. } in items {
         let deletes = by_shard.entry(slots.shard_of(&key)).or_default();
         deletes.push(Operation::Write(Mutation::new(key, Change::Delete)));

@@ -4,8 +4,7 @@ use crate::cluster::recovery::Order;
 use bytes::Bytes;
 use flotilla_control::Inventory;
 use flotilla_protocol::report::{Figures, Report};
-use flotilla_types::Instant;
-use std::collections::BTreeMap;
+use flotilla_types::{IdMap, Instant};
 
 /// Decodes a report, encodes it again, and compares.
 pub fn report(bytes: Bytes) {
@@ -34,8 +33,8 @@ pub fn report_seed() -> Bytes {
         keys: 6,
         shutting_down: false,
         damaged: Vec::new(),
-        links: BTreeMap::new(),
-        groups: BTreeMap::new(),
+        links: IdMap::new(),
+        groups: IdMap::new(),
         figures: Figures::default(),
         unsure: Vec::new(),
         hot_keys: Default::default(),

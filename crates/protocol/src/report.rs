@@ -6,7 +6,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
 use flotilla_types::{
-    GroupId, Instant, LogIndex, Membership, NodeId, ReplicaId, ReplicaKey, Slots, Term, Timestamp,
+    GroupId, IdMap, Instant, LogIndex, Membership, NodeId, ReplicaId, ReplicaKey, Slots, Term,
+    Timestamp,
 };
 use std::collections::BTreeMap;
 use std::io;
@@ -35,15 +36,15 @@ pub struct Report {
     /// The members that the node monitors, and for how long it has not reached them; `None`: it
     /// reaches them. The state of other links is unknown.
     #[borsh(serialize_with = "serialize_links", deserialize_with = "deserialize_links")]
-    pub links: BTreeMap<NodeId, Option<Duration>>,
+    pub links: IdMap<NodeId, Option<Duration>>,
     /// The groups that the node leads.
-    pub groups: BTreeMap<GroupId, GroupReport>,
+    pub groups: IdMap<GroupId, GroupReport>,
     pub figures: Figures,
     #[borsh(skip)]
     pub unsure: Vec<UnsureReplica>,
     /// For each busy shard with a hot slot: the keys of [`SlotReport::by_load`], hottest first.
     #[borsh(skip)]
-    pub hot_keys: BTreeMap<GroupId, Vec<HotKey>>,
+    pub hot_keys: IdMap<GroupId, Vec<HotKey>>,
 }
 
 /// A key with much of the load of its slot.
@@ -260,7 +261,7 @@ pub struct ScrubReport {
 impl Report {
     pub fn encode(&self) -> Bytes {
         let clocks = self.groups.iter().map(|(group, one)| (*group, one.slots.clock_ahead_ms));
-        let ahead: BTreeMap<GroupId, u64> = clocks.filter(|(_, ms)| *ms > 0).collect();
+        let ahead: IdMap<GroupId, u64> = clocks.filter(|(_, ms)| *ms > 0).collect();
         if !self.hot_keys.is_empty() {
             let parts = (self, ahead, &self.unsure, &self.hot_keys);
             return encode_with_format(FORMAT_WITH_HOT_KEYS, &parts);
@@ -275,7 +276,7 @@ impl Report {
     }
 
     pub fn decode(bytes: Bytes) -> Result<Report, DecodeError> {
-        let (mut report, ahead): (Report, BTreeMap<GroupId, u64>) = match bytes.first() {
+        let (mut report, ahead): (Report, IdMap<GroupId, u64>) = match bytes.first() {
             Some(&FORMAT_WITH_HOT_KEYS) => {
                 let (report, ahead, unsure, hot_keys) =
                     decode_with_format(FORMAT_WITH_HOT_KEYS, "report", bytes)?;
@@ -306,17 +307,17 @@ fn deserialize_duration(input: &mut impl io::Read) -> io::Result<Duration> {
 }
 
 fn serialize_links(
-    links: &BTreeMap<NodeId, Option<Duration>>,
+    links: &IdMap<NodeId, Option<Duration>>,
     out: &mut impl io::Write,
 ) -> io::Result<()> {
     let in_ms = |(node, time): (&NodeId, &Option<Duration>)| {
         (*node, time.map(|time| time.as_millis() as u64))
     };
-    links.iter().map(in_ms).collect::<BTreeMap<_, _>>().serialize(out)
+    links.iter().map(in_ms).collect::<IdMap<_, _>>().serialize(out)
 }
 
-fn deserialize_links(input: &mut impl io::Read) -> io::Result<BTreeMap<NodeId, Option<Duration>>> {
-    let in_ms = BTreeMap::<NodeId, Option<u64>>::deserialize_reader(input)?;
+fn deserialize_links(input: &mut impl io::Read) -> io::Result<IdMap<NodeId, Option<Duration>>> {
+    let in_ms = IdMap::<NodeId, Option<u64>>::deserialize_reader(input)?;
     Ok(in_ms.into_iter().map(|(node, time)| (node, time.map(Duration::from_millis))).collect())
 }
 
@@ -358,7 +359,7 @@ mod tests {
             keys: 0,
             shutting_down: false,
             damaged: Vec::new(),
-            links: BTreeMap::new(),
+            links: IdMap::new(),
             groups: [(GroupId(3), group)].into(),
             figures: Figures::default(),
             unsure: Vec::new(),

@@ -3,16 +3,15 @@
 use crate::call::{Question, Topic};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::NodeId;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{Id, IdMap, IdSet, NodeId};
 
 const FORMAT: u8 = 1;
 
 /// What a node knows about itself and the others, for its own Sentinel.
 #[derive(Clone, Debug)]
 pub struct Observation {
-    pub other_members: BTreeSet<NodeId>,
+    pub other_members: IdSet<NodeId>,
     pub unreachable: Vec<NodeId>,
     pub is_cut_off: bool,
     pub is_ready: bool,
@@ -32,12 +31,15 @@ pub struct Announcement {
     /// Whether clients may be sent to its node.
     pub is_serving: bool,
     /// Only for the buckets in which a client has asked.
-    pub choices: BTreeMap<Bucket, Choice>,
+    pub choices: IdMap<Bucket, Choice>,
 }
 
 /// The clients whose addresses have the same hash. They get the same node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Bucket(pub u8);
+
+/// There are at most 256.
+impl Id for Bucket {}
 
 /// The node of a bucket. Of two choices, the greater one wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]

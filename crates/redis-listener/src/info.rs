@@ -9,7 +9,7 @@ use crate::operator::{settings, statistics};
 use flotilla_api::redis::Value;
 use flotilla_commands::ServerCommand;
 use flotilla_redis::info_text::{host_and_port, lines, long_id};
-use flotilla_types::{NodeId, SLOT_COUNT};
+use flotilla_types::{IdMap, NodeId, SLOT_COUNT};
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
@@ -84,7 +84,7 @@ fn cluster_info(server: &RedisServer) -> Value {
 /// Redis listener.
 fn primaries(server: &RedisServer) -> Vec<Primary> {
     let me = server.node.id();
-    let mut primaries = BTreeMap::from([(me, Primary::new(me, me, &server.shared.advertised))]);
+    let mut primaries = IdMap::from([(me, Primary::new(me, me, &server.shared.advertised))]);
     for (shard, slots) in server.node.slots().iter() {
         let with_address = |id| Some((id, server.node.resp_address_of(id)?));
         let leader = server.node.leader_of(shard).and_then(with_address);

@@ -25,7 +25,7 @@ use flotilla_protocol::admin::AdminAction;
 use flotilla_state_machine::read::key;
 use flotilla_storage::store::layout::{self, RowPrefix};
 use flotilla_storage::store::{StateStore, StoreView};
-use flotilla_types::{Feature, GroupId, NodeId, PlantedFault, ReplicaKey};
+use flotilla_types::{Feature, GroupId, IdMap, IdSet, NodeId, PlantedFault, ReplicaKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -45,7 +45,7 @@ struct Stores {
     survivors: Survivors,
     counters: Counters,
     /// The rows of each group's replicas.
-    replicas: BTreeMap<GroupId, Vec<ReplicaRows>>,
+    replicas: IdMap<GroupId, Vec<ReplicaRows>>,
 }
 
 impl World {
@@ -425,7 +425,7 @@ pub(crate) fn is_placed(world: &World) -> bool {
 }
 
 /// The control state of the control group's newest leader, and the desired members of each group.
-pub(crate) fn desired(world: &World) -> Option<(ControlState, BTreeMap<GroupId, DesiredMembers>)> {
+pub(crate) fn desired(world: &World) -> Option<(ControlState, IdMap<GroupId, DesiredMembers>)> {
     let all = views(world);
     let leaders = all
         .iter()
@@ -446,8 +446,8 @@ pub(crate) fn desired(world: &World) -> Option<(ControlState, BTreeMap<GroupId, 
 }
 
 fn member_problems(world: &World, control: &ControlState) -> Vec<String> {
-    let members: BTreeSet<NodeId> = control.members().map(|(node, _)| node).collect();
-    let running: BTreeSet<NodeId> = world.hosts.iter().filter_map(|host| host.node_id()).collect();
+    let members: IdSet<NodeId> = control.members().map(|(node, _)| node).collect();
+    let running: IdSet<NodeId> = world.hosts.iter().filter_map(|host| host.node_id()).collect();
     let mut problems = Vec::new();
     if members != running || running.len() != world.hosts.len() {
         problems.push(format!(
@@ -469,7 +469,7 @@ fn member_problems(world: &World, control: &ControlState) -> Vec<String> {
         }
     }
     if world.hosts.len() >= LARGE {
-        let mut counts: BTreeMap<NodeId, usize> = members.iter().map(|node| (*node, 0)).collect();
+        let mut counts: IdMap<NodeId, usize> = members.iter().map(|node| (*node, 0)).collect();
         let shards = control.groups.iter().filter(|(group, _)| **group != GroupId::CONTROL);
         shards
             .flat_map(|(_, record)| record.desired())
@@ -545,7 +545,7 @@ fn unused_rows(world: &World) -> Vec<String> {
 }
 
 fn replicas(world: &World) -> Vec<ReplicaStatus> {
-    let nodes = |half: &BTreeMap<_, NodeId>| half.values().copied().collect();
+    let nodes = |half: &IdMap<_, NodeId>| half.values().copied().collect();
     let replicas = views(world).into_iter().map(|(number, view)| ReplicaStatus {
         group: view.group,
         replica: view.replica,

@@ -20,7 +20,7 @@ use flotilla_storage::store::{
 };
 use flotilla_types::wire::DecodeError;
 use flotilla_types::{
-    Change, ClusterId, Condition, Entry, EntryKind, GroupId, Key, LogIndex, Match, Member,
+    Change, ClusterId, Condition, Entry, EntryKind, GroupId, IdMap, Key, LogIndex, Match, Member,
     Membership, Mutation, MutationResult, NodeId, Operation, ReplicaId, ReplicaKey, RequestId, Rng,
     Term, Timestamp, Transaction, Ttl, Version, WriteRefusal,
 };
@@ -107,7 +107,7 @@ fn job(replica: ReplicaKey, entries: &[Entry]) -> Vec<GroupApply> {
 }
 
 /// Makes all applied entries durable, and returns their indexes.
-fn persist<S: StateStore>(applier: &Applier<S>) -> BTreeMap<ReplicaKey, LogIndex> {
+fn persist<S: StateStore>(applier: &Applier<S>) -> IdMap<ReplicaKey, LogIndex> {
     applier.store().persist().unwrap();
     applier.applied().unwrap()
 }

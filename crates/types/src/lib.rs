@@ -12,6 +12,7 @@ mod feature;
 mod field_times;
 pub mod float;
 mod id;
+mod id_map;
 mod key;
 mod key_head;
 mod key_range;
@@ -42,6 +43,7 @@ pub use fault::PlantedFault;
 pub use feature::Feature;
 pub use field_times::FieldTimes;
 pub use id::{ClusterId, GroupId, NodeId, ReplicaId, ReplicaKey, ShardId};
+pub use id_map::{Id, IdMap, IdSet};
 pub use key::{
     Condition, KEY_BYTES_MAX, Key, KeyError, Match, SLOT_COUNT, Slot, VALUE_BYTES_DEFAULT_MAX,
     VERSION_MARGIN, Version,

@@ -2,10 +2,9 @@
 //! once use joint consensus (section 4.3).
 
 use crate::wire::{DecodeError, Reader, Write, decode_with_format, encode_with_format};
-use crate::{NodeId, ReplicaId};
+use crate::{IdMap, NodeId, ReplicaId};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Bytes, BytesMut};
-use std::collections::BTreeMap;
 
 /// The format of [`MembershipChange`].
 const CHANGE_FORMAT: u8 = 2;
@@ -41,12 +40,12 @@ pub enum Role {
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Membership {
     /// In a joint configuration, the incoming voters.
-    pub voters: BTreeMap<ReplicaId, NodeId>,
+    pub voters: IdMap<ReplicaId, NodeId>,
     /// In a joint configuration, the outgoing voters; otherwise empty.
-    pub outgoing: BTreeMap<ReplicaId, NodeId>,
-    pub learners: BTreeMap<ReplicaId, NodeId>,
+    pub outgoing: IdMap<ReplicaId, NodeId>,
+    pub learners: IdMap<ReplicaId, NodeId>,
     /// Outgoing voters that become learners at the end of the joint configuration.
-    pub learners_next: BTreeMap<ReplicaId, NodeId>,
+    pub learners_next: IdMap<ReplicaId, NodeId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -82,7 +81,7 @@ impl Membership {
         if change.steps.is_empty() {
             assert!(next.is_joint(), "the group is not in a joint configuration");
             next.outgoing.clear();
-            next.learners.append(&mut next.learners_next);
+            next.learners.extend(std::mem::take(&mut next.learners_next));
             return next;
         }
         assert!(!next.is_joint(), "the group must leave the joint configuration first");
@@ -137,7 +136,7 @@ impl Membership {
     }
 
     /// All members, each once.
-    pub fn members(&self) -> BTreeMap<ReplicaId, NodeId> {
+    pub fn members(&self) -> IdMap<ReplicaId, NodeId> {
         let mut all = self.voters.clone();
         all.extend(&self.outgoing);
         all.extend(&self.learners);
@@ -154,7 +153,7 @@ impl Membership {
     /// Whether the replicas for which `agrees` returns true are a quorum: a majority of each half.
     /// An empty configuration has no quorum.
     pub fn is_quorum(&self, mut agrees: impl FnMut(ReplicaId, NodeId) -> bool) -> bool {
-        let mut majority = |half: &BTreeMap<ReplicaId, NodeId>| {
+        let mut majority = |half: &IdMap<ReplicaId, NodeId>| {
             let count = half.iter().filter(|(r, n)| agrees(**r, **n)).count();
             count > half.len() / 2
         };

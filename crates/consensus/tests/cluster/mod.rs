@@ -7,8 +7,8 @@ use bytes::{Bytes, BytesMut};
 use flotilla_consensus::{Group, GroupConfig, Message, RaftRole, Ready, Restored, SnapshotMeta};
 use flotilla_types::wire::Reader;
 use flotilla_types::{
-    Entry, EntryKind, HardState, LogIndex, Member, Membership, MembershipChange, NodeId, ReplicaId,
-    Rng, Term,
+    Entry, EntryKind, HardState, IdMap, LogIndex, Member, Membership, MembershipChange, NodeId,
+    ReplicaId, Rng, Term,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -271,7 +271,7 @@ impl Cluster {
 }
 
 pub fn show(membership: &Membership) -> String {
-    let list = |half: &BTreeMap<ReplicaId, NodeId>| {
+    let list = |half: &IdMap<ReplicaId, NodeId>| {
         half.keys().map(|r| format!("n{}", r.0)).collect::<Vec<_>>().join(" ")
     };
     let mut text = format!("voters=({})", list(&membership.voters));

@@ -1,24 +1,23 @@
 //! Remembers assignments, which take long in a large cluster, until their inputs change.
 
 use super::{Electorate, NodeWeight, assign, assign_leaders};
-use flotilla_types::{GroupId, NodeId};
-use std::collections::BTreeMap;
+use flotilla_types::{GroupId, IdMap, NodeId};
 
 /// The last result of [`assign`].
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaCache {
-    nodes: BTreeMap<NodeId, NodeWeight>,
+    nodes: IdMap<NodeId, NodeWeight>,
     replicas: usize,
     present: Vec<(GroupId, Vec<NodeId>)>,
-    assigned: BTreeMap<GroupId, Vec<NodeId>>,
+    assigned: IdMap<GroupId, Vec<NodeId>>,
 }
 
 /// The last result of [`assign_leaders`].
 #[derive(Debug, Default)]
 pub(crate) struct LeaderCache {
-    nodes: BTreeMap<NodeId, u32>,
-    groups: BTreeMap<GroupId, Electorate>,
-    assigned: BTreeMap<GroupId, NodeId>,
+    nodes: IdMap<NodeId, u32>,
+    groups: IdMap<GroupId, Electorate>,
+    assigned: IdMap<GroupId, NodeId>,
 }
 
 impl ReplicaCache {
@@ -26,10 +25,10 @@ impl ReplicaCache {
     /// move to their assigned nodes, so a whole rebalancing needs one computation.
     pub(crate) fn assign(
         &mut self,
-        nodes: &BTreeMap<NodeId, NodeWeight>,
+        nodes: &IdMap<NodeId, NodeWeight>,
         present: Vec<(GroupId, Vec<NodeId>)>,
         replicas: usize,
-    ) -> BTreeMap<GroupId, Vec<NodeId>> {
+    ) -> IdMap<GroupId, Vec<NodeId>> {
         if self.nodes != *nodes || self.replicas != replicas || !self.is_followed_by(&present) {
             let assigned = assign(nodes, present.iter().cloned(), replicas);
             *self = ReplicaCache { nodes: nodes.clone(), replicas, present, assigned };
@@ -51,9 +50,9 @@ impl ReplicaCache {
 impl LeaderCache {
     pub(crate) fn assign(
         &mut self,
-        nodes: &BTreeMap<NodeId, u32>,
-        groups: &BTreeMap<GroupId, Electorate>,
-    ) -> BTreeMap<GroupId, NodeId> {
+        nodes: &IdMap<NodeId, u32>,
+        groups: &IdMap<GroupId, Electorate>,
+    ) -> IdMap<GroupId, NodeId> {
         if self.nodes != *nodes || self.groups != *groups {
             let assigned = assign_leaders(nodes, groups);
             *self = LeaderCache { nodes: nodes.clone(), groups: groups.clone(), assigned };
@@ -66,7 +65,7 @@ impl LeaderCache {
 mod tests {
     use super::*;
 
-    fn nodes(count: u64) -> BTreeMap<NodeId, NodeWeight> {
+    fn nodes(count: u64) -> IdMap<NodeId, NodeWeight> {
         (1..=count).map(|id| (NodeId(id), NodeWeight { zone: String::new(), weight: 1 })).collect()
     }
 

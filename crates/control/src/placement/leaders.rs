@@ -4,8 +4,8 @@
 //! leadership moves along a shortest chain of groups (an optimal semi-matching: Harvey et al.,
 //! 2003).
 
-use flotilla_types::{GroupId, NodeId};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use flotilla_types::{GroupId, IdMap, IdSet, NodeId};
+use std::collections::VecDeque;
 
 /// The candidates for the leadership of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,13 +19,13 @@ pub struct Electorate {
 /// Chooses a leader for each group that has a voter on one of `nodes`, which are given with their
 /// weights.
 pub fn assign_leaders(
-    nodes: &BTreeMap<NodeId, u32>,
-    groups: &BTreeMap<GroupId, Electorate>,
-) -> BTreeMap<GroupId, NodeId> {
-    let weights: BTreeMap<NodeId, u64> =
+    nodes: &IdMap<NodeId, u32>,
+    groups: &IdMap<GroupId, Electorate>,
+) -> IdMap<GroupId, NodeId> {
+    let weights: IdMap<NodeId, u64> =
         nodes.iter().filter(|(_, w)| **w > 0).map(|(n, w)| (*n, u64::from(*w))).collect();
     let mut leading =
-        Leading { led: weights.keys().map(|n| (*n, BTreeSet::new())).collect(), weights, groups };
+        Leading { led: weights.keys().map(|n| (*n, IdSet::new())).collect(), weights, groups };
     let mut open = Vec::new();
     for (group, Electorate { voters, present }) in groups {
         match present.filter(|node| voters.contains(node) && leading.weights.contains_key(node)) {
@@ -51,14 +51,14 @@ const GAIN_PERCENT: u64 = 10;
 /// Exchanges the leaders of two groups to reduce the load of the busiest node. Each node still
 /// leads as many groups. `None`: no exchange improves the balance enough.
 pub fn exchange_for_load(
-    nodes: &BTreeMap<NodeId, u32>,
-    groups: &BTreeMap<GroupId, Electorate>,
-    loads: &BTreeMap<GroupId, u64>,
+    nodes: &IdMap<NodeId, u32>,
+    groups: &IdMap<GroupId, Electorate>,
+    loads: &IdMap<GroupId, u64>,
 ) -> Option<[(GroupId, NodeId); 2]> {
     // A node with half the weight counts as busy with half the load.
     let weight = |node: &NodeId| u64::from(nodes.get(node).copied().unwrap_or(0).max(1));
     let load = |group: &GroupId| loads.get(group).copied().unwrap_or(0);
-    let mut sums: BTreeMap<NodeId, u64> = nodes.keys().map(|node| (*node, 0)).collect();
+    let mut sums: IdMap<NodeId, u64> = nodes.keys().map(|node| (*node, 0)).collect();
     for (group, electorate) in groups {
         *sums.get_mut(&electorate.present?)? += load(group);
     }
@@ -111,9 +111,9 @@ impl Load {
 }
 
 struct Leading<'a> {
-    weights: BTreeMap<NodeId, u64>,
-    groups: &'a BTreeMap<GroupId, Electorate>,
-    led: BTreeMap<NodeId, BTreeSet<GroupId>>,
+    weights: IdMap<NodeId, u64>,
+    groups: &'a IdMap<GroupId, Electorate>,
+    led: IdMap<NodeId, IdSet<GroupId>>,
 }
 
 impl Leading<'_> {
@@ -140,10 +140,10 @@ impl Leading<'_> {
         let mut improved = false;
         // A failed search visits all nodes that chains can reach. None of them needs a search of
         // its own, unless its load is above the lowest load that one of them could get.
-        let mut floors: BTreeMap<NodeId, Load> = BTreeMap::new();
+        let mut floors: IdMap<NodeId, Load> = IdMap::new();
         for from in self.weights.keys().copied().collect::<Vec<_>>() {
             while floors.get(&from).is_none_or(|floor| floor.is_below(self.load(from))) {
-                let mut came_by = BTreeMap::new();
+                let mut came_by = IdMap::new();
                 if let Some(end) = self.find_chain(from, &mut came_by) {
                     self.pass_along(end, &came_by);
                     improved = true;
@@ -162,7 +162,7 @@ impl Leading<'_> {
     fn find_chain(
         &self,
         from: NodeId,
-        came_by: &mut BTreeMap<NodeId, (NodeId, GroupId)>,
+        came_by: &mut IdMap<NodeId, (NodeId, GroupId)>,
     ) -> Option<NodeId> {
         let load = self.load(from);
         let mut queue = VecDeque::from([from]);
@@ -183,7 +183,7 @@ impl Leading<'_> {
         None
     }
 
-    fn pass_along(&mut self, end: NodeId, came_by: &BTreeMap<NodeId, (NodeId, GroupId)>) {
+    fn pass_along(&mut self, end: NodeId, came_by: &IdMap<NodeId, (NodeId, GroupId)>) {
         let mut to = end;
         while let Some((node, group)) = came_by.get(&to) {
             self.led.get_mut(node).expect("all nodes of the chain lead").remove(group);

@@ -13,7 +13,7 @@
 
 use super::ring::Ring;
 use super::targets::{Zones, targets};
-use flotilla_types::{GroupId, NodeId};
+use flotilla_types::{GroupId, IdMap, NodeId};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -29,13 +29,13 @@ pub struct NodeWeight {
 /// has the present nodes of each group. The result does not depend on the order of groups and
 /// nodes.
 pub fn assign(
-    nodes: &BTreeMap<NodeId, NodeWeight>,
+    nodes: &IdMap<NodeId, NodeWeight>,
     groups: impl IntoIterator<Item = (GroupId, Vec<NodeId>)>,
     replicas: usize,
-) -> BTreeMap<GroupId, Vec<NodeId>> {
-    let nodes: BTreeMap<NodeId, &NodeWeight> =
+) -> IdMap<GroupId, Vec<NodeId>> {
+    let nodes: IdMap<NodeId, &NodeWeight> =
         nodes.iter().filter(|(_, n)| n.weight > 0).map(|(id, n)| (*id, n)).collect();
-    let present: BTreeMap<GroupId, Vec<NodeId>> = groups.into_iter().collect();
+    let present: IdMap<GroupId, Vec<NodeId>> = groups.into_iter().collect();
     let replicas = replicas.min(nodes.len());
     if replicas == 0 {
         return present.into_keys().map(|group| (group, Vec::new())).collect();
@@ -77,8 +77,8 @@ struct Spread {
 
 impl Spread {
     fn new(
-        nodes: &BTreeMap<NodeId, &NodeWeight>,
-        present: &BTreeMap<GroupId, Vec<NodeId>>,
+        nodes: &IdMap<NodeId, &NodeWeight>,
+        present: &IdMap<GroupId, Vec<NodeId>>,
         replicas: usize,
     ) -> Spread {
         let ids: Vec<NodeId> = nodes.keys().copied().collect();
@@ -120,7 +120,7 @@ impl Spread {
         }
     }
 
-    fn into_placement(self) -> BTreeMap<GroupId, Vec<NodeId>> {
+    fn into_placement(self) -> IdMap<GroupId, Vec<NodeId>> {
         let nodes_of = |members: &Vec<usize>| {
             let mut nodes: Vec<NodeId> = members.iter().map(|n| self.ids[*n]).collect();
             nodes.sort_unstable();

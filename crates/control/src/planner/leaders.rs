@@ -4,19 +4,18 @@ use super::{LOAD_MIN, Planner};
 use crate::command::ControlCommand;
 use crate::group::GroupRecord;
 use crate::placement::{Electorate, LeaderCache, assign_leaders, exchange_for_load};
-use flotilla_types::{GroupId, Member, NodeId, ReplicaKey};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{GroupId, IdMap, IdSet, Member, NodeId, ReplicaKey};
 
 impl Planner<'_> {
     pub(super) fn move_leaders(
         &self,
-        untouched: &BTreeSet<GroupId>,
+        untouched: &IdSet<GroupId>,
         cache: &mut LeaderCache,
     ) -> Vec<ControlCommand> {
         // A node that is down cannot lead. If it were preferred, its groups would have arbitrary
         // leaders.
         let may_lead = |node: NodeId| self.is_active(node) && self.observed.is_up(node);
-        let nodes: BTreeMap<NodeId, u32> = self
+        let nodes: IdMap<NodeId, u32> = self
             .state
             .members()
             .filter(|(node, _)| may_lead(*node))
@@ -34,7 +33,7 @@ impl Planner<'_> {
         // The control group and shards without slots are assigned separately, because they cause
         // almost no load.
         let in_use = self.state.layout.groups_in_use();
-        let (control, shards): (BTreeMap<_, _>, BTreeMap<_, _>) = self
+        let (control, shards): (IdMap<_, _>, IdMap<_, _>) = self
             .state
             .groups
             .iter()
@@ -69,7 +68,7 @@ impl Planner<'_> {
 
     /// The load of each shard; `None` if a leader has not moved yet, a load is unknown, or the
     /// total is low.
-    fn loads(&self, shards: &BTreeMap<GroupId, Electorate>) -> Option<BTreeMap<GroupId, u64>> {
+    fn loads(&self, shards: &IdMap<GroupId, Electorate>) -> Option<IdMap<GroupId, u64>> {
         let of = |(group, electorate): (&GroupId, &Electorate)| {
             let report = self
                 .observed
@@ -78,7 +77,7 @@ impl Planner<'_> {
                 .filter(|report| Some(report.leader) == electorate.present)?;
             Some((*group, report.load?))
         };
-        let loads: BTreeMap<GroupId, u64> = shards.iter().map(of).collect::<Option<_>>()?;
+        let loads: IdMap<GroupId, u64> = shards.iter().map(of).collect::<Option<_>>()?;
         let is_complete = shards.len() == self.state.layout.slots.shard_count() as usize;
         let total: u64 = loads.values().sum();
         (is_complete && total >= LOAD_MIN).then_some(loads)

@@ -32,8 +32,7 @@ use crate::placement::{LeaderCache, ReplicaCache};
 use crate::reconcile::is_settled;
 use crate::state::{ControlState, Removal};
 use flotilla_protocol::report::GroupReport;
-use flotilla_types::{GroupId, Membership, NodeId, ReplicaId, ReplicaKey};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, ReplicaKey};
 use std::time::Duration;
 
 /// Leaders are not moved for their load if all shards together have fewer reads per second.
@@ -103,8 +102,7 @@ impl PlanCache {
     ) -> Vec<ControlCommand> {
         let planner = Planner::new(state, observed, limits);
         let mut commands = planner.confirm_left();
-        let confirmed: BTreeSet<GroupId> =
-            commands.iter().filter_map(ControlCommand::group).collect();
+        let confirmed: IdSet<GroupId> = commands.iter().filter_map(ControlCommand::group).collect();
         let placed = planner.move_replicas(&confirmed, &mut self.replicas);
         let is_balanced = placed.is_empty() && planner.motions.total == 0;
         commands.extend(placed);
@@ -151,7 +149,7 @@ struct Planner<'a> {
     observed: &'a Observed,
     limits: &'a PlanLimits,
     /// Groups whose leader reports the desired members.
-    settled: BTreeSet<GroupId>,
+    settled: IdSet<GroupId>,
     motions: Motions,
 }
 
@@ -160,11 +158,11 @@ struct Planner<'a> {
 struct Motions {
     total: usize,
     /// For each node that such a group adds or removes.
-    by_node: BTreeMap<NodeId, usize>,
+    by_node: IdMap<NodeId, usize>,
 }
 
 impl Motions {
-    fn add(&mut self, nodes: BTreeSet<NodeId>) {
+    fn add(&mut self, nodes: IdSet<NodeId>) {
         self.total += 1;
         for node in nodes {
             *self.by_node.entry(node).or_default() += 1;
@@ -178,13 +176,8 @@ impl Motions {
 
 impl<'a> Planner<'a> {
     fn new(state: &'a ControlState, observed: &'a Observed, limits: &'a PlanLimits) -> Planner<'a> {
-        let mut planner = Planner {
-            state,
-            observed,
-            limits,
-            settled: BTreeSet::new(),
-            motions: Motions::default(),
-        };
+        let mut planner =
+            Planner { state, observed, limits, settled: IdSet::new(), motions: Motions::default() };
         for (group, record) in &state.groups {
             let Some(report) = observed.groups.get(group) else { continue };
             if record.going().next().is_none() && is_settled(record, &report.membership) {
@@ -193,7 +186,7 @@ impl<'a> Planner<'a> {
                 && !planner.is_damaged(*group, report)
                 && joining(record, &report.membership).all(|n| observed.can_join(*group, n))
             {
-                let affected: BTreeSet<NodeId> = joining(record, &report.membership)
+                let affected: IdSet<NodeId> = joining(record, &report.membership)
                     .chain(record.going().map(|m| m.node))
                     .collect();
                 planner.motions.add(affected);

@@ -7,8 +7,7 @@ use crate::layout::Rule;
 use crate::placement::{NodeWeight, ReplicaCache, assign};
 use crate::resharding::Resharding;
 use crate::state::{NodeState, Rebalancing};
-use flotilla_types::{GroupId, NodeId};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{GroupId, IdMap, IdSet, NodeId};
 
 /// The next members of a group.
 struct Candidate {
@@ -20,7 +19,7 @@ struct Candidate {
 impl Planner<'_> {
     pub(super) fn move_replicas(
         &self,
-        untouched: &BTreeSet<GroupId>,
+        untouched: &IdSet<GroupId>,
         cache: &mut ReplicaCache,
     ) -> Vec<ControlCommand> {
         if self.motions.total >= self.limits.motions_max {
@@ -57,11 +56,7 @@ impl Planner<'_> {
     }
 
     /// The groups that should change and can do so, the most urgent first.
-    fn candidates(
-        &self,
-        untouched: &BTreeSet<GroupId>,
-        cache: &mut ReplicaCache,
-    ) -> Vec<Candidate> {
+    fn candidates(&self, untouched: &IdSet<GroupId>, cache: &mut ReplicaCache) -> Vec<Candidate> {
         let mut urgent = Vec::new();
         let mut for_balance = Vec::new();
         for (group, nodes) in self.desired(cache) {
@@ -107,7 +102,7 @@ impl Planner<'_> {
     }
 
     /// The nodes that should have the replicas of each group.
-    pub(super) fn desired(&self, cache: &mut ReplicaCache) -> BTreeMap<GroupId, Vec<NodeId>> {
+    pub(super) fn desired(&self, cache: &mut ReplicaCache) -> IdMap<GroupId, Vec<NodeId>> {
         let has_replicas = |node: NodeId| {
             self.state.groups.values().any(|record| record.desired_on(node).is_some())
         };
@@ -117,7 +112,7 @@ impl Planner<'_> {
             self.is_active(node) && (self.observed.is_up(node) || has_replicas(node))
         };
         let members = self.state.members().filter(|(node, _)| takes_part(*node));
-        let nodes: BTreeMap<NodeId, NodeWeight> =
+        let nodes: IdMap<NodeId, NodeWeight> =
             members.map(|(node, record)| (node, record.weight())).collect();
         let usable = nodes.values().filter(|n| n.weight > 0).count();
         let present = |(group, record): (&GroupId, &GroupRecord)| {
@@ -151,10 +146,10 @@ impl Planner<'_> {
     /// Chooses other nodes for new replicas that a repair or a move in progress would wait for.
     fn avoid_full_nodes(
         &self,
-        nodes: &BTreeMap<NodeId, NodeWeight>,
-        desired: &mut BTreeMap<GroupId, Vec<NodeId>>,
+        nodes: &IdMap<NodeId, NodeWeight>,
+        desired: &mut IdMap<GroupId, Vec<NodeId>>,
     ) {
-        let mut counts = BTreeMap::<NodeId, u64>::new();
+        let mut counts = IdMap::<NodeId, u64>::new();
         for node in desired.values().flatten() {
             *counts.entry(*node).or_default() += 1;
         }
@@ -259,7 +254,7 @@ fn same_nodes(record: &GroupRecord, voters: &[NodeId], learners: &[NodeId]) -> b
 }
 
 /// The nodes that gain or lose a replica or a vote.
-fn affected(record: &GroupRecord, voters: &[NodeId], learners: &[NodeId]) -> BTreeSet<NodeId> {
+fn affected(record: &GroupRecord, voters: &[NodeId], learners: &[NodeId]) -> IdSet<NodeId> {
     let gains = voters.iter().filter(|node| !record.has_voter_on(**node));
     let new_learners = learners.iter().filter(|n| record.desired_on(**n).is_none());
     let loses =

@@ -12,9 +12,9 @@ use crate::state::{ControlState, NodeState, Rebalancing};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::migration::Migration;
 use flotilla_protocol::report::GroupReport;
-use flotilla_types::{Instant, NodeId, ShardId, Slots};
+use flotilla_types::{IdMap, IdSet, Instant, NodeId, ShardId, Slots};
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A copy cannot be canceled, so it must fit: in the log and in the store, above the space at which
@@ -65,11 +65,11 @@ pub struct Resharding<'a> {
     /// After the migrations in progress.
     slots: SlotMap,
     /// The nodes that can take replicas now.
-    nodes: BTreeMap<NodeId, NodeWeight>,
+    nodes: IdMap<NodeId, NodeWeight>,
     /// The nodes that lead the source of a migration.
-    senders: BTreeSet<NodeId>,
+    senders: IdSet<NodeId>,
     /// The size of the largest shard that fits on each node after the migrations in progress.
-    space: BTreeMap<NodeId, u64>,
+    space: IdMap<NodeId, u64>,
     is_restoring: bool,
 }
 
@@ -127,7 +127,7 @@ impl<'a> Resharding<'a> {
         let usable = state.members().filter(|(node, record)| {
             record.state == NodeState::Active && record.profile.weight > 0 && observed.is_up(*node)
         });
-        let nodes: BTreeMap<_, _> = usable.map(|(node, record)| (node, record.weight())).collect();
+        let nodes: IdMap<_, _> = usable.map(|(node, record)| (node, record.weight())).collect();
         let sources = state.layout.migrations.iter().filter_map(|record| {
             Some((record, observed.groups.get(&record.migration.source.group())?))
         });

@@ -5,8 +5,7 @@ use crate::layout::Rule;
 use crate::placement::leaders::BUSY_PERCENT;
 use crate::planner::LOAD_MIN;
 use flotilla_protocol::report::{GroupReport, Median};
-use flotilla_types::{NodeId, SLOT_COUNT, ShardId, Slots};
-use std::collections::BTreeMap;
+use flotilla_types::{IdMap, NodeId, SLOT_COUNT, ShardId, Slots};
 
 const SHARDS_PER_NODE_MIN: u32 = 2;
 /// The size limit grows with the data, so that a node has about twice this many replicas at most.
@@ -137,7 +136,7 @@ impl Resharding<'_> {
     }
 
     fn bytes_max(&self, rules: ShardRules) -> u64 {
-        let mut bytes = BTreeMap::<NodeId, u64>::new();
+        let mut bytes = IdMap::<NodeId, u64>::new();
         for report in self.observed.groups.values() {
             for node in report.membership.voters.values() {
                 *bytes.entry(*node).or_default() += report.bytes;
@@ -147,7 +146,7 @@ impl Resharding<'_> {
     }
 
     fn loads(&self) -> Loads {
-        let mut loads = BTreeMap::<NodeId, u64>::new();
+        let mut loads = IdMap::<NodeId, u64>::new();
         for report in self.slots.iter().filter_map(|(shard, _)| self.report(shard)) {
             *loads.entry(report.leader).or_default() += report.load.unwrap_or(0);
         }

@@ -4,7 +4,7 @@
 //! counted apart, so that they do not stop the calls of other shards. In return, no further call
 //! for their shards is accepted while memory is short.
 
-use flotilla_types::{Instant, ShardId};
+use flotilla_types::{IdMap, Instant, ShardId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub(super) struct Flights {
     total: Load,
     stalled: Load,
     /// The number of stalled commits that may wait for each shard.
-    stalled_shards: BTreeMap<ShardId, usize>,
+    stalled_shards: IdMap<ShardId, usize>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -90,7 +90,9 @@ impl Flights {
         }
         self.stalled.exclude(flight.load);
         for shard in flight.shards {
-            self.stalled_shards.entry(shard).and_modify(|count| *count -= 1);
+            if let Some(count) = self.stalled_shards.get_mut(&shard) {
+                *count -= 1;
+            }
         }
         self.stalled_shards.retain(|_, count| *count > 0);
     }

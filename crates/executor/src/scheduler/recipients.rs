@@ -5,8 +5,7 @@ use super::batch::{CommitBatch, Member};
 use super::{PendingCall, Scheduler};
 use flotilla_protocol::call::Recipient;
 use flotilla_protocol::request::Failure;
-use flotilla_types::Key;
-use std::collections::BTreeMap;
+use flotilla_types::{IdMap, Key};
 
 fn is_abandoned(call: &PendingCall) -> bool {
     call.recipient.as_ref().is_some_and(Recipient::has_given_up)
@@ -28,7 +27,7 @@ impl CommitBatch {
 impl Scheduler {
     pub(super) fn one_key_per_shard(&self, batch: &CommitBatch) -> Vec<Key> {
         let slots = self.host.slots();
-        let mut by_shard = BTreeMap::new();
+        let mut by_shard = IdMap::new();
         for key in &batch.commit.keys {
             by_shard.entry(slots.shard_of(key)).or_insert(key);
         }

@@ -10,9 +10,9 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::LARGE_REQUEST_BYTES;
-use flotilla_types::GroupId;
 use flotilla_types::wire::{DecodeError, Reader};
-use std::collections::{BTreeMap, VecDeque};
+use flotilla_types::{GroupId, IdMap};
+use std::collections::VecDeque;
 use std::ops::Range;
 
 /// Limit for the payload.
@@ -66,7 +66,7 @@ pub struct FrameWriter {
     parts: VecDeque<Large>,
     parts_bytes: usize,
     /// The number of messages in `parts` per group.
-    in_parts: BTreeMap<GroupId, usize>,
+    in_parts: IdMap<GroupId, usize>,
     /// Frames closed since the last [`FrameWriter::take_closed`].
     closed: u64,
 }

@@ -56,13 +56,13 @@ pub use socket::bind;
 use crate::tls::{Acceptor, TlsError};
 use flotilla_node::turn::event::Event;
 use flotilla_protocol::message::{Channel, PeerMessage};
-use flotilla_types::{NodeId, Rng};
+use flotilla_types::{IdMap, IdSet, NodeId, Rng};
 use outgoing::Outgoing;
 use receive_budget::ReceiveBudget;
 use remote::Remote;
 use send_budget::SendBudget;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -98,18 +98,18 @@ struct Shared {
     last_thread: Cell<usize>,
     send_budget: Arc<SendBudget>,
     receive_budget: Arc<ReceiveBudget>,
-    peers: RefCell<BTreeMap<NodeId, Peer>>,
+    peers: RefCell<IdMap<NodeId, Peer>>,
     incoming: RefCell<BTreeMap<incoming::Key, incoming::Current>>,
     /// Nodes that were removed from the cluster. They learn it from the handshake.
-    removed: RefCell<BTreeSet<NodeId>>,
+    removed: RefCell<IdSet<NodeId>>,
     /// Peers with messages queued since the last flush.
-    dirty: RefCell<BTreeSet<NodeId>>,
+    dirty: RefCell<IdSet<NodeId>>,
     rng: RefCell<Rng>,
     incarnation: u64,
     connection_number: Cell<u64>,
     warnings: RefCell<BTreeMap<String, Instant>>,
     /// Peers, and other connected nodes.
-    remotes: RefCell<BTreeMap<NodeId, Arc<Remote>>>,
+    remotes: RefCell<IdMap<NodeId, Arc<Remote>>>,
     /// Refused handshakes.
     refused: Cell<u64>,
     /// Messages to nodes that are not peers.
@@ -194,12 +194,13 @@ impl Links {
     pub fn flush(&self) {
         let peers = self.0.peers.borrow();
         let mut dirty = self.0.dirty.borrow_mut();
-        while let Some(node) = dirty.pop_first() {
-            if let Some(peer) = peers.get(&node) {
+        for node in dirty.iter() {
+            if let Some(peer) = peers.get(node) {
                 peer.main.flush();
                 peer.bulk.flush();
             }
         }
+        dirty.clear();
         for thread in &self.0.threads {
             thread.flush();
         }

@@ -5,14 +5,13 @@ use super::{Links, Peer, Reported, incoming};
 use flotilla_node::turn::effect::PeerAddress;
 use flotilla_node::turn::event::Event;
 use flotilla_protocol::message::Channel;
-use flotilla_types::NodeId;
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{IdMap, IdSet, NodeId};
 
 const LOG_TARGET: &str = "flotilla_server::peer::peers";
 
 impl Links {
     /// Closes the connections of nodes that were removed from the cluster, and refuses new ones.
-    pub fn set_removed(&self, removed: BTreeSet<NodeId>) {
+    pub fn set_removed(&self, removed: IdSet<NodeId>) {
         for ((node, _), current) in self.0.incoming.borrow().iter() {
             if removed.contains(node) {
                 current.close();
@@ -55,7 +54,7 @@ impl Links {
 
     /// Sets the peers and their addresses. The hello of a connected peer takes precedence.
     pub fn set_peers(&self, desired: Vec<(NodeId, PeerAddress)>) {
-        let desired: BTreeMap<NodeId, PeerAddress> =
+        let desired: IdMap<NodeId, PeerAddress> =
             desired.into_iter().filter(|(node, _)| *node != self.0.options.node).collect();
         let mut peers = self.0.peers.borrow_mut();
         peers.retain(|node, _| desired.contains_key(node));

@@ -19,8 +19,8 @@ use flotilla_protocol::request::{JoinRequest, NodeProfile};
 use flotilla_state_machine::GENESIS_START;
 use flotilla_storage::log::{LogBatch, Recovered, RecoveredReplica};
 use flotilla_types::wire::DecodeError;
-use flotilla_types::{ClusterId, GroupId, NodeId, ReplicaKey};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{ClusterId, GroupId, IdSet, NodeId, ReplicaKey};
+use std::collections::BTreeMap;
 
 /// Settings of the process that starts.
 #[derive(Clone, Debug)]
@@ -376,7 +376,7 @@ fn log_lacks_last_replica(
     control: Option<&ControlState>,
     recovered: &Recovered,
 ) -> bool {
-    let groups: BTreeSet<GroupId> = match control {
+    let groups: IdSet<GroupId> = match control {
         // The log may have lost all records of a replica.
         Some(state) if recovered.may_hide_replicas => state.groups.keys().copied().collect(),
         None if recovered.may_hide_replicas => return true,
@@ -397,7 +397,7 @@ fn store_may_have_last_replica(
     recovered: &Recovered,
     states: &StoredStates,
 ) -> bool {
-    let keys: BTreeSet<&ReplicaKey> = recovered.replicas.keys().chain(states.keys()).collect();
+    let keys: IdSet<&ReplicaKey> = recovered.replicas.keys().chain(states.keys()).collect();
     keys.into_iter().filter(|key| !recovered.tombstones.contains(key)).any(|key| {
         match (recovered.replicas.get(key), states.get(key)) {
             (Some(replica), _) if is_in_log(replica) => false,

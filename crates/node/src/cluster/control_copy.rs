@@ -12,9 +12,8 @@ use crate::turn::{Context, ControlGroup, FollowUp, Turn};
 use bytes::Bytes;
 use flotilla_control::{ControlChanges, ControlState};
 use flotilla_protocol::message::PeerMessage;
-use flotilla_types::{Instant, NodeId};
+use flotilla_types::{IdMap, Instant, NodeId};
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a confirmation of the control group's leader is valid.
@@ -30,7 +29,7 @@ pub(crate) struct ControlCopy {
     /// quorum last confirmed it as leader.
     leader_heard: Instant,
     /// Nodes that report a recovery without this node or without its control group.
-    claims: BTreeMap<NodeId, Claim>,
+    claims: IdMap<NodeId, Claim>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +46,7 @@ impl ControlCopy {
             confirmed: None,
             confirmed_by: None,
             leader_heard: Instant::ZERO,
-            claims: BTreeMap::new(),
+            claims: IdMap::new(),
         }
     }
 

@@ -7,8 +7,7 @@ use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
 use flotilla_control::{ControlChange, ControlChanges};
 use flotilla_protocol::message::PeerMessage;
-use flotilla_types::{Instant, NodeId};
-use std::collections::BTreeMap;
+use flotilla_types::{IdMap, Instant, NodeId};
 use std::time::Duration;
 
 /// The time between two fetches, unless changes arrive that close the gap.
@@ -19,7 +18,7 @@ const BEFORE_GENESIS: u64 = 0;
 #[derive(Debug, Default)]
 pub(crate) struct ControlReceiver {
     /// The epochs that other nodes have announced since this node last fetched from them.
-    announced: BTreeMap<NodeId, u64>,
+    announced: IdMap<NodeId, u64>,
     next_fetch: Instant,
     /// At this epoch, a change had another result here than in the control group.
     mismatch_at: Option<u64>,

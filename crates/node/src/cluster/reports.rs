@@ -5,8 +5,7 @@ use crate::turn::Context;
 use flotilla_control::{NodeHealth, Observed};
 use flotilla_protocol::message::DegradedReason;
 use flotilla_protocol::report::{GroupReport, Report};
-use flotilla_types::{GroupId, Instant, NodeId};
-use std::collections::BTreeMap;
+use flotilla_types::{GroupId, IdMap, Instant, NodeId};
 use std::time::Duration;
 
 /// A node that has not reported for this long counts as down.
@@ -17,12 +16,12 @@ const FRESH_TIME: Duration = Duration::from_millis(1_500);
 #[derive(Debug)]
 pub(crate) struct Reports {
     /// The last report of each node, and when it arrived.
-    latest: BTreeMap<NodeId, (Instant, Report)>,
+    latest: IdMap<NodeId, (Instant, Report)>,
     /// Groups that no node reports to lead: the last report of their former leader, and when the
     /// next one lacked the group.
-    led_before: BTreeMap<GroupId, (Instant, GroupReport)>,
+    led_before: IdMap<GroupId, (Instant, GroupReport)>,
     /// Since when a group has replicas that lag.
-    lagging_since: BTreeMap<GroupId, Instant>,
+    lagging_since: IdMap<GroupId, Instant>,
     /// Since when this node can judge which others are down.
     watching_since: Instant,
     last_watch: Instant,
@@ -38,9 +37,9 @@ pub(crate) struct Led<'a> {
 impl Reports {
     pub(super) fn new(now: Instant) -> Reports {
         Reports {
-            latest: BTreeMap::new(),
-            led_before: BTreeMap::new(),
-            lagging_since: BTreeMap::new(),
+            latest: IdMap::new(),
+            led_before: IdMap::new(),
+            lagging_since: IdMap::new(),
             watching_since: now,
             last_watch: now,
         }
@@ -137,8 +136,8 @@ impl Reports {
     }
 
     /// The latest leader of each group. `own` is this node's report now.
-    pub(crate) fn led<'a>(&'a self, own: &'a Report, cx: &Context) -> BTreeMap<GroupId, Led<'a>> {
-        let mut led: BTreeMap<GroupId, Led<'a>> = BTreeMap::new();
+    pub(crate) fn led<'a>(&'a self, own: &'a Report, cx: &Context) -> IdMap<GroupId, Led<'a>> {
+        let mut led: IdMap<GroupId, Led<'a>> = IdMap::new();
         let mut add = |group: &GroupId, report: &'a GroupReport, lost| {
             let rank = |led: &Led<'_>| (led.report.term, led.lost.is_none());
             let found = Led { report, lost };

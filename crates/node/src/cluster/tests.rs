@@ -7,8 +7,7 @@ use crate::turn::event::ReplyId;
 use flotilla_control::{ControlCommand, ControlState, NodeState};
 use flotilla_protocol::admin::{AdminAction, AdminRequest, RemovalMode};
 use flotilla_protocol::report::GroupReport;
-use flotilla_types::{GroupId, Membership};
-use std::collections::BTreeMap;
+use flotilla_types::{GroupId, IdMap, Membership};
 use std::time::Duration;
 
 struct TestCluster {
@@ -84,7 +83,7 @@ impl TestCluster {
     }
 
     /// A node reports that it leads these groups.
-    fn hear(&mut self, node: u64, led: BTreeMap<GroupId, GroupReport>) {
+    fn hear(&mut self, node: u64, led: IdMap<GroupId, GroupReport>) {
         let report = Report {
             unsure: Vec::new(),
             hot_keys: Default::default(),
@@ -95,7 +94,7 @@ impl TestCluster {
             keys: 0,
             shutting_down: false,
             damaged: Vec::new(),
-            links: BTreeMap::new(),
+            links: IdMap::new(),
             groups: led,
             figures: flotilla_protocol::report::Figures::default(),
         };
@@ -249,9 +248,9 @@ fn removals_are_decided_one_at_a_time() {
             let report = GroupReport::new(NodeId(1), Term(1), Membership::of_voters(members()));
             (*group, GroupReport { record_epoch: record.epoch, ..report })
         });
-        let groups: BTreeMap<_, _> = groups.collect();
+        let groups: IdMap<_, _> = groups.collect();
         for node in 1..=4 {
-            let led = if node == 1 { groups.clone() } else { BTreeMap::new() };
+            let led = if node == 1 { groups.clone() } else { IdMap::new() };
             test.hear(node, led);
         }
     };
@@ -304,7 +303,7 @@ fn status_requests_share_a_round_but_use_no_earlier_report() {
         for (node, message) in &asks {
             assert!(matches!(message, PeerMessage::ReportAsk));
             assert!(test.cluster.take_status_requests(&test.cx).is_empty(), "{node} may be dead");
-            test.hear(node.0, BTreeMap::new());
+            test.hear(node.0, IdMap::new());
         }
         rounds.push((asks.len(), test.cluster.take_status_requests(&test.cx).len()));
     }

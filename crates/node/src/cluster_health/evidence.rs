@@ -4,8 +4,7 @@
 use super::{JOIN_TIME, SUSPECT_TIME};
 use flotilla_protocol::message::DegradedReason;
 use flotilla_protocol::status::ArchivePoints;
-use flotilla_types::{GroupId, Membership, NodeId, ReplicaId, Timestamp};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, Timestamp};
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
@@ -20,8 +19,8 @@ pub struct Evidence {
     pub has_shrunk: bool,
     pub time: Timestamp,
     pub archive_points: ArchivePoints,
-    pub nodes: BTreeMap<NodeId, NodeEvidence>,
-    pub groups: BTreeMap<GroupId, GroupEvidence>,
+    pub nodes: IdMap<NodeId, NodeEvidence>,
+    pub groups: IdMap<GroupId, GroupEvidence>,
 }
 
 #[derive(Clone, Debug)]
@@ -39,7 +38,7 @@ pub struct NodeEvidence {
     pub has_replicas: bool,
     /// The members that it monitors, and for how long it has not reached them; `None`: it
     /// reaches them.
-    pub links: BTreeMap<NodeId, Option<Duration>>,
+    pub links: IdMap<NodeId, Option<Duration>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -47,7 +46,7 @@ pub struct GroupEvidence {
     /// The applied configuration that its leader last reported.
     pub membership: Option<Membership>,
     /// Replicas that do not answer the leader or lack data.
-    pub lagging: BTreeSet<ReplicaId>,
+    pub lagging: IdSet<ReplicaId>,
     /// For how long there have been some.
     pub lagging_for: Duration,
     /// For how long it has had no leader; `None`: it has one.
@@ -56,9 +55,9 @@ pub struct GroupEvidence {
     pub is_undecided: bool,
     pub is_restoring: bool,
     /// The nodes whose replica is damaged and not replaced yet.
-    pub damaged_on: BTreeSet<NodeId>,
+    pub damaged_on: IdSet<NodeId>,
     /// The nodes whose replica may have forgotten writes, each with the nodes that must answer it.
-    pub unsure_on: BTreeMap<NodeId, Vec<NodeId>>,
+    pub unsure_on: IdMap<NodeId, Vec<NodeId>>,
 }
 
 impl Evidence {

@@ -232,7 +232,7 @@ pub(super) fn size_problem(evidence: &Evidence) -> Option<String> {
 pub(super) fn broken_links(evidence: &Evidence) -> Vec<[String; 2]> {
     let mut pairs = Vec::new();
     for (a, node) in &evidence.nodes {
-        for (b, other) in evidence.nodes.range(*a..).skip(1) {
+        for (b, other) in evidence.nodes.iter().skip_while(|(b, _)| *b <= a) {
             let runs = |id: NodeId, node: &NodeEvidence| {
                 node.unreachable_for.is_none() || evidence.is_reached_by_others(id)
             };

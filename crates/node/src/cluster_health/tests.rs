@@ -4,9 +4,8 @@
 use super::*;
 use flotilla_protocol::message::DegradedReason;
 use flotilla_protocol::status::PointStatus;
-use flotilla_types::{Member, ShardId, Timestamp};
+use flotilla_types::{IdMap, IdSet, Member, ShardId, Timestamp};
 use proptest::prelude::*;
-use std::collections::BTreeSet;
 
 const LONG: Duration = Duration::from_secs(40);
 
@@ -14,7 +13,7 @@ fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-fn members(nodes: &[u64]) -> BTreeMap<ReplicaId, NodeId> {
+fn members(nodes: &[u64]) -> IdMap<ReplicaId, NodeId> {
     nodes.iter().map(|node| (ReplicaId(*node), NodeId(*node))).collect()
 }
 
@@ -65,7 +64,9 @@ fn lose(evidence: &mut Evidence, id: u64, time: Duration) {
     node(evidence, id).unreachable_for = Some(time);
     node(evidence, id).links.clear();
     for other in evidence.nodes.values_mut() {
-        other.links.entry(NodeId(id)).and_modify(|link| *link = Some(time));
+        if let Some(link) = other.links.get_mut(&NodeId(id)) {
+            *link = Some(time);
+        }
     }
 }
 
@@ -209,7 +210,7 @@ fn broken_link_is_named_with_the_next_step() {
 #[test]
 fn replica_without_the_data_does_not_count() {
     let mut evidence = cluster(3, THREE);
-    group(&mut evidence, 1).lagging = BTreeSet::from([ReplicaId(3)]);
+    group(&mut evidence, 1).lagging = IdSet::from([ReplicaId(3)]);
     expect(&evidence, HealthLevel::Ok, 0, &[]);
     group(&mut evidence, 1).lagging_for = LONG;
     expect(&evidence, HealthLevel::Degraded, 0, &["1 shard has 2 of 3 replicas"]);
@@ -219,7 +220,7 @@ fn replica_without_the_data_does_not_count() {
 fn new_leader_that_has_not_heard_the_others_is_no_outage() {
     let mut evidence = cluster(3, THREE);
     lose(&mut evidence, 3, LONG);
-    group(&mut evidence, 1).lagging = BTreeSet::from([ReplicaId(2), ReplicaId(3)]);
+    group(&mut evidence, 1).lagging = IdSet::from([ReplicaId(2), ReplicaId(3)]);
     expect(&evidence, HealthLevel::Degraded, 0, &["n3 has been down"]);
     group(&mut evidence, 1).lagging_for = LONG;
     expect(&evidence, HealthLevel::Down, 0, &["1 of 1 shards do not serve"]);
@@ -313,7 +314,7 @@ fn node_that_leaves_or_cannot_write_does_not_count() {
 /// reaches majorities of voters with the data, itself included.
 fn model(evidence: &Evidence) -> usize {
     let ids: Vec<NodeId> = evidence.nodes.keys().copied().collect();
-    let serves_without = |removed: &BTreeSet<NodeId>| {
+    let serves_without = |removed: &IdSet<NodeId>| {
         evidence.groups.values().all(|group| {
             let membership = group.membership.as_ref().expect("generated");
             let works = |replica: &ReplicaId, node: &NodeId| {
@@ -341,7 +342,7 @@ fn model(evidence: &Evidence) -> usize {
         (0..ids.len())
             .filter(|bit| bits & (1 << bit) != 0)
             .map(|bit| ids[bit])
-            .collect::<BTreeSet<_>>()
+            .collect::<IdSet<_>>()
     });
     let fatal = sets.filter(|removed| !serves_without(removed)).map(|removed| removed.len()).min();
     fatal.map_or(ids.len(), |count| count.saturating_sub(1))
@@ -378,7 +379,7 @@ prop_compose! {
     }
 }
 
-fn any_members() -> impl Strategy<Value = BTreeMap<ReplicaId, NodeId>> {
+fn any_members() -> impl Strategy<Value = IdMap<ReplicaId, NodeId>> {
     prop::collection::btree_set(1..=5_u64, 1..=5)
         .prop_map(|nodes| members(&nodes.into_iter().collect::<Vec<_>>()))
 }

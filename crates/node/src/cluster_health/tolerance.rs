@@ -1,7 +1,6 @@
 //! How many nodes can fail before a group stops serving.
 
-use flotilla_types::{Membership, NodeId, ReplicaId};
-use std::collections::BTreeSet;
+use flotilla_types::{IdSet, Membership, NodeId, ReplicaId};
 
 /// Only this many nodes of a group are considered. Groups have at most five voters, so a joint
 /// configuration has ten.
@@ -18,7 +17,7 @@ pub(super) fn tolerated_losses(
     is_connected: impl Fn(NodeId, NodeId) -> bool,
 ) -> Option<usize> {
     let voters = membership.voters.iter().chain(&membership.outgoing);
-    let nodes: BTreeSet<NodeId> = voters
+    let nodes: IdSet<NodeId> = voters
         .filter(|(replica, node)| is_available(**replica, **node))
         .map(|(_, node)| *node)
         .collect();

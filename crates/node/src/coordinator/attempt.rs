@@ -12,8 +12,7 @@ use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{
     Decision, Prepare, ShardReply, ShardWrite, TransactionId, Vote,
 };
-use flotilla_types::{Feature, GroupId, Instant, Outcome, TransactionResult, planted_bug};
-use std::collections::BTreeMap;
+use flotilla_types::{Feature, GroupId, IdMap, Instant, Outcome, TransactionResult, planted_bug};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -314,7 +313,7 @@ impl Attempt {
     }
 
     /// Adds the id to the list of each participant that has committed.
-    pub(super) fn list_committed(&self, lists: &mut BTreeMap<GroupId, Vec<TransactionId>>) {
+    pub(super) fn list_committed(&self, lists: &mut IdMap<GroupId, Vec<TransactionId>>) {
         for group in self.committed() {
             lists.entry(group).or_default().push(self.id);
         }

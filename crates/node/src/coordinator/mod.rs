@@ -24,7 +24,7 @@ use client::Client;
 use flotilla_protocol::call::Privileges;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{Part, ShardReply, ShardWrite, TransactionId};
-use flotilla_types::{Feature, GroupId, Instant, Transaction, planted_bug};
+use flotilla_types::{Feature, GroupId, IdMap, Instant, Transaction, planted_bug};
 use key_queue::{KeyQueue, QueuePosition};
 use read::{Progress, Read};
 use space::Space;
@@ -56,9 +56,9 @@ pub(crate) struct Coordinator {
     attempts: BTreeMap<u64, Box<Attempt>>,
     /// The ids of `attempts`.
     ids: BTreeSet<TransactionId>,
-    to_forget: BTreeMap<GroupId, Vec<TransactionId>>,
+    to_forget: IdMap<GroupId, Vec<TransactionId>>,
     /// The same for transactions of removed nodes.
-    to_fence: BTreeMap<GroupId, Vec<TransactionId>>,
+    to_fence: IdMap<GroupId, Vec<TransactionId>>,
     next_forget: Instant,
 }
 

@@ -8,8 +8,7 @@ use super::Node;
 use crate::turn::Context;
 use flotilla_protocol::message::{LogEnds, LogPosition, PeerMessage};
 use flotilla_storage::log::{LogEnd, Recovered, Tail};
-use flotilla_types::{Feature, NodeId, planted_bug};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{Feature, IdMap, IdSet, NodeId, planted_bug};
 
 /// Why the files may lack writes of an earlier process, if they may.
 pub(super) fn find_in_files(recovered: &Recovered, cx: &Context) -> Option<String> {
@@ -36,9 +35,9 @@ pub(super) struct KnownEnds {
     /// Whether the process started at a format level at which all peers answer.
     awaits_peers: bool,
     /// The peers that have said what they remember of earlier processes.
-    heard: BTreeMap<NodeId, Exchange>,
+    heard: IdMap<NodeId, Exchange>,
     /// The peers that this process has heard below format level 3.
-    heard_before_upgrade: BTreeSet<NodeId>,
+    heard_before_upgrade: IdSet<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -57,8 +56,8 @@ impl KnownEnds {
         KnownEnds {
             synced: log.map(|log| position(log.end)).unwrap_or_default(),
             awaits_peers: log.is_some() && cx.control.allows(Feature::UnsureReplicas),
-            heard: BTreeMap::new(),
-            heard_before_upgrade: BTreeSet::new(),
+            heard: IdMap::new(),
+            heard_before_upgrade: IdSet::new(),
         }
     }
 

@@ -1,7 +1,6 @@
 //! Members of which the links have recently refused a second process.
 
-use flotilla_types::{Instant, NodeId};
-use std::collections::BTreeMap;
+use flotilla_types::{IdMap, Instant, NodeId};
 use std::time::Duration;
 
 /// A refused process dials again within this time, unless it has ended.
@@ -9,7 +8,7 @@ const REDIAL_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The time of each member's last refusal.
 #[derive(Debug, Default)]
-pub(crate) struct Duplicates(BTreeMap<NodeId, Instant>);
+pub(crate) struct Duplicates(IdMap<NodeId, Instant>);
 
 impl Duplicates {
     pub(crate) fn note(&mut self, node: NodeId, now: Instant) {

@@ -17,8 +17,7 @@ use crate::turn::effect::Effects;
 use crate::turn::event::Now;
 use flotilla_control::ControlState;
 use flotilla_protocol::message::PeerMessage;
-use flotilla_types::{Feature, Instant, NodeId};
-use std::collections::BTreeSet;
+use flotilla_types::{Feature, IdSet, Instant, NodeId};
 use std::time::Duration;
 
 /// A monitored peer gets a probe if its last clock is this old. Heartbeats are more frequent.
@@ -34,7 +33,7 @@ const LIST_TIME: Duration = Duration::from_secs(3);
 pub(crate) enum Partners {
     /// This node leads the control group.
     All,
-    Only(BTreeSet<NodeId>),
+    Only(IdSet<NodeId>),
 }
 
 #[derive(Debug)]
@@ -42,7 +41,7 @@ pub(super) struct Heartbeats {
     last_sampled: NodeId,
     next_sample: Instant,
     /// The control leader's last list of unreachable members, which may be this node's.
-    listed: BTreeSet<NodeId>,
+    listed: IdSet<NodeId>,
     listed_at: Instant,
 }
 
@@ -52,7 +51,7 @@ impl Heartbeats {
         Heartbeats {
             last_sampled: me,
             next_sample: Instant::ZERO,
-            listed: BTreeSet::new(),
+            listed: IdSet::new(),
             listed_at: Instant::ZERO,
         }
     }
@@ -115,7 +114,7 @@ impl Peers {
             return;
         }
 
-        let awaited: BTreeSet<NodeId> = awaited.collect();
+        let awaited: IdSet<NodeId> = awaited.collect();
         let sample = self.heartbeats.take_sample(&others, now.instant);
         for peer in others {
             let Some(contact) = self.members.get_mut(&peer) else { continue };
@@ -155,7 +154,7 @@ impl Peers {
             return;
         }
         let is_silent = |node: &NodeId| self.unreachable_for(*node, now) >= Some(SILENCE_MAX);
-        let silent: BTreeSet<NodeId> = self.members.keys().copied().filter(is_silent).collect();
+        let silent: IdSet<NodeId> = self.members.keys().copied().filter(is_silent).collect();
         let has_grown = !silent.is_subset(&self.heartbeats.listed);
         let is_due = !silent.is_empty() && now >= self.heartbeats.listed_at + LIST_INTERVAL;
         if has_grown || is_due {

@@ -10,8 +10,7 @@ use super::Peers;
 use crate::turn::effect::{Effects, Notice};
 use crate::turn::event::Now;
 use flotilla_protocol::message::{DegradedReason, PeerMessage};
-use flotilla_types::{Instant, NodeId};
-use std::collections::BTreeMap;
+use flotilla_types::{IdMap, Instant, NodeId};
 use std::time::Duration;
 
 /// A log job that takes this long, in ticks of a running process, is a stall of the disk: 750 ms.
@@ -66,7 +65,7 @@ pub(super) struct LeaderEligibility {
     own: Option<DegradedReason>,
     next_message: Instant,
     /// Degraded peers, and when they last reported it.
-    peers: BTreeMap<NodeId, (DegradedReason, Instant)>,
+    peers: IdMap<NodeId, (DegradedReason, Instant)>,
 }
 
 /// The oldest unfinished job of the log or the store.
@@ -147,7 +146,7 @@ impl LeaderEligibility {
             wrong_clock: None,
             own: None,
             next_message: now,
-            peers: BTreeMap::new(),
+            peers: IdMap::new(),
         }
     }
 

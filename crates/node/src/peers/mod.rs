@@ -15,25 +15,24 @@ use crate::turn::effect::Effects;
 use duplicates::Duplicates;
 use flotilla_control::{ControlState, NodeState};
 use flotilla_protocol::message::PeerMessage;
-use flotilla_types::{Instant, NodeId};
+use flotilla_types::{IdMap, Instant, NodeId};
 use heartbeats::Heartbeats;
 pub(crate) use heartbeats::Partners;
 use leader_eligibility::LeaderEligibility;
 pub(crate) use leader_eligibility::Signs;
 use reachability::Contact;
 pub(crate) use reachability::SILENCE_MAX;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 #[derive(Debug)]
 pub(crate) struct Peers {
     me: NodeId,
     started: Instant,
-    links: BTreeMap<NodeId, Link>,
-    members: BTreeMap<NodeId, Contact>,
+    links: IdMap<NodeId, Link>,
+    members: IdMap<NodeId, Contact>,
     /// Addresses of members that the control group does not know yet. All nodes may have moved at
     /// once, and then they must find each other before they can agree on anything.
-    addresses: BTreeMap<NodeId, String>,
+    addresses: IdMap<NodeId, String>,
     pub(crate) duplicates: Duplicates,
     heartbeats: Heartbeats,
     pub(crate) time: NodeTime,
@@ -53,9 +52,9 @@ impl Peers {
         Peers {
             me,
             started: now,
-            links: BTreeMap::new(),
-            members: BTreeMap::new(),
-            addresses: BTreeMap::new(),
+            links: IdMap::new(),
+            members: IdMap::new(),
+            addresses: IdMap::new(),
             duplicates: Duplicates::default(),
             heartbeats: Heartbeats::new(me),
             time: NodeTime::default(),
@@ -82,7 +81,7 @@ impl Peers {
         let is_removed = |node: &NodeId, _: &mut Link| {
             control.nodes.get(node).is_some_and(|record| record.state == NodeState::Removed)
         };
-        self.links.extract_if(.., is_removed).map(|(node, _)| node).collect()
+        self.links.extract_if(is_removed).map(|(node, _)| node).collect()
     }
 
     pub(crate) fn is_linked(&self, node: NodeId) -> bool {

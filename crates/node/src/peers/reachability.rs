@@ -7,8 +7,7 @@ use super::Peers;
 use crate::cluster_health::{JOIN_TIME, time_in_words};
 use crate::turn::effect::{Effects, Notice};
 use flotilla_control::ControlState;
-use flotilla_types::{Instant, NodeId};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{IdMap, IdSet, Instant, NodeId};
 use std::time::Duration;
 
 /// A monitored peer that sends nothing for this long is unreachable.
@@ -102,9 +101,9 @@ impl Peers {
         &self,
         control: &ControlState,
         now: Instant,
-    ) -> BTreeMap<NodeId, Option<Duration>> {
+    ) -> IdMap<NodeId, Option<Duration>> {
         let works = |peer: &Contact| peer.monitored_since.is_some() && peer.was_just_heard(now);
-        let mut links = BTreeMap::new();
+        let mut links = IdMap::new();
         for (node, _) in control.members() {
             let broken_for = self.unreachable_for(node, now);
             if broken_for.is_some() || self.members.get(&node).is_some_and(works) {
@@ -132,7 +131,7 @@ impl Peers {
         effects: &mut Effects,
         now: Instant,
     ) {
-        let members: BTreeSet<NodeId> =
+        let members: IdSet<NodeId> =
             control.members().map(|(node, _)| node).filter(|node| *node != self.me).collect();
         self.members.retain(|node, _| members.contains(node));
         for node in members {

@@ -3,9 +3,7 @@
 use super::{CutOff, Local, RELAY_PAUSE, Router};
 use crate::turn::Context;
 use flotilla_protocol::request::Request;
-use flotilla_types::{GroupId, Instant, NodeId};
-use std::collections::BTreeSet;
-use std::ops::Bound;
+use flotilla_types::{GroupId, IdSet, Instant, NodeId};
 use std::time::Duration;
 
 /// How long a request waits after a node that knew no leader refused it.
@@ -68,8 +66,8 @@ impl Router {
         cx: &Context,
     ) -> Option<NodeId> {
         let members = cx.control.groups.get(&group)?.all().map(|member| member.node);
-        let others: BTreeSet<NodeId> = members.filter(|node| *node != cx.me).collect();
-        let behind = others.range((Bound::Excluded(asked), Bound::Unbounded));
+        let others: IdSet<NodeId> = members.filter(|node| *node != cx.me).collect();
+        let behind = others.iter().filter(|other| **other > asked);
         first_to_answer(behind.chain(&others).copied(), cx)
     }
 

@@ -20,7 +20,7 @@ use crate::turn::{Context, FollowUp, LocalReplica, LocalRequest, Turn};
 use calls::Calls;
 use flotilla_protocol::message::{Forward, PeerMessage};
 use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
-use flotilla_types::{GroupId, Instant, NodeId, Outcome, Term};
+use flotilla_types::{GroupId, IdMap, Instant, NodeId, Outcome, Term};
 pub use merge::merge;
 use questions::Questions;
 use scan::Scans;
@@ -57,7 +57,7 @@ type Local<'a> = &'a dyn LocalReplicas;
 #[derive(Debug, Default)]
 pub(crate) struct Router {
     /// Requests that wait until a leader is known.
-    parked: BTreeMap<GroupId, Vec<Parked>>,
+    parked: IdMap<GroupId, Vec<Parked>>,
     /// Boxed, because the map moves its values around.
     forwarded: BTreeMap<u64, Box<Forwarded>>,
     /// None of them expires earlier.
@@ -65,9 +65,9 @@ pub(crate) struct Router {
     /// Whether some of them may wait for a former leader.
     has_new_leaders: bool,
     /// The leaders of groups without a replica here, as far as other nodes have reported them.
-    hints: BTreeMap<GroupId, NodeId>,
+    hints: IdMap<GroupId, NodeId>,
     /// Groups whose leader this node does not reach, while other nodes may.
-    cut_off: BTreeMap<GroupId, CutOff>,
+    cut_off: IdMap<GroupId, CutOff>,
     scans: Scans,
     pub(crate) calls: Calls,
     pub(crate) sessions: Sessions,

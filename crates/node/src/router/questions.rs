@@ -7,8 +7,8 @@ use bytes::Bytes;
 use flotilla_protocol::call::{Answers, Question};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::Reply;
-use flotilla_types::{Feature, NodeId};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{Feature, IdSet, NodeId};
+use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub(crate) struct Questions {
@@ -18,7 +18,7 @@ pub(crate) struct Questions {
 #[derive(Debug)]
 struct Open {
     waiter: Waiter,
-    awaited: BTreeSet<NodeId>,
+    awaited: IdSet<NodeId>,
     answers: Answers,
 }
 
@@ -77,7 +77,7 @@ impl Questions {
     /// Call this with each tick, and when a link breaks.
     pub(super) fn expire(&mut self, cx: &Context, turn: &mut Turn) {
         for open in self.open.values_mut() {
-            open.answers.silent.extend(open.awaited.extract_if(.., |node| !can_answer(*node, cx)));
+            open.answers.silent.extend(open.awaited.extract_if(|node| !can_answer(*node, cx)));
         }
         let is_over =
             |open: &Open| open.awaited.is_empty() || open.waiter.expires <= cx.now.instant;

@@ -17,8 +17,8 @@ use crate::turn::{Context, FollowUp, PartId, ScanPartRequest, Turn};
 use flotilla_protocol::message::{PeerMessage, ScanForward};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
-use flotilla_types::{GroupId, Instant, NodeId, Slots};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use flotilla_types::{GroupId, IdMap, IdSet, Instant, NodeId, Slots};
+use std::collections::{BTreeMap, VecDeque};
 
 /// Pages that the clients of one node can read at once. Further requests wait.
 const SCANS_MAX: usize = 8;
@@ -50,9 +50,9 @@ struct Scan {
     waiter: Waiter,
     request: ScanRequest,
     /// What each shard owned at the start. If one has lost slots since, the scan starts over.
-    slots: BTreeMap<GroupId, Slots>,
+    slots: IdMap<GroupId, Slots>,
     /// Shards that must be asked for, and the earliest time for that.
-    open: BTreeMap<GroupId, Instant>,
+    open: IdMap<GroupId, Instant>,
     /// The number of parts in progress.
     parts: usize,
     chunks: Vec<ScanChunk>,
@@ -201,7 +201,7 @@ impl Router {
         let desired = desired
             .intersection(request.range.slot().map_or(Slots::ALL, Slots::only))
             .unwrap_or_default();
-        let slots: BTreeMap<GroupId, Slots> =
+        let slots: IdMap<GroupId, Slots> =
             cx.slots.parts_of(desired).map(|(shard, slots)| (shard.group(), slots)).collect();
         let open = slots.keys().map(|group| (*group, Instant::ZERO)).collect();
         let number = turn.next_number();
@@ -221,7 +221,7 @@ impl Router {
         {
             return turn.moved(waiter, Request::Scan(request), 0);
         }
-        let mut by_node: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
+        let mut by_node: IdMap<NodeId, Vec<GroupId>> = IdMap::new();
         for group in due {
             let is_here = local.replica_of(group).is_some_and(|replica| replica.may_serve_scans);
             let node = if is_here { Some(cx.me) } else { self.leader_of(group, local, cx) };
@@ -319,7 +319,7 @@ impl Router {
     /// Asks for the shards that could not be asked for before.
     pub(super) fn retry_scans(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
         // A paused node keeps its connections.
-        let asked: BTreeSet<NodeId> = self.scans.awaited().collect();
+        let asked: IdSet<NodeId> = self.scans.awaited().collect();
         for node in asked.into_iter().filter(|node| !cx.is_reachable(*node)) {
             self.scans.handle_link_down(node);
         }

@@ -8,14 +8,14 @@ use crate::turn::{LocalReplica, ScanPartRequest};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::scan::{PageFill, ScanPart, ScanRequest};
 use flotilla_protocol::transaction::{Part, Prepare, ShardWrite, TransactionId};
-use flotilla_types::{Key, KeyRange, Mutation, Operation, Term, Transaction};
+use flotilla_types::{IdMap, Key, KeyRange, Mutation, Operation, Term, Transaction};
 
 struct TestRouter {
     cx: Context,
     turn: Turn,
     router: Router,
     /// The replicas on this node.
-    replicas: BTreeMap<GroupId, LocalReplica>,
+    replicas: IdMap<GroupId, LocalReplica>,
 }
 
 /// A replica without a leader since the start.

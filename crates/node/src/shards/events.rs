@@ -15,8 +15,7 @@ use flotilla_consensus::{ReadConfirm, ReadConfirmed, Standing};
 use flotilla_protocol::message::{LeaderCommits, PeerMessage, StandingQuestion};
 use flotilla_protocol::request::Reply;
 use flotilla_state_machine::Scanned;
-use flotilla_types::{GroupId, LogIndex, NodeId, ReplicaId, ReplicaKey, Term};
-use std::collections::BTreeMap;
+use flotilla_types::{GroupId, IdMap, LogIndex, NodeId, ReplicaId, ReplicaKey, Term};
 
 impl Shards {
     /// Handles the result of a job of the apply thread.
@@ -293,11 +292,7 @@ impl Shards {
         lag::handle_commits(from, &commits, &mut self.replicas, cx, turn);
     }
 
-    pub(super) fn handle_persisted(
-        &mut self,
-        indexes: &BTreeMap<ReplicaKey, LogIndex>,
-        cx: &Context,
-    ) {
+    pub(super) fn handle_persisted(&mut self, indexes: &IdMap<ReplicaKey, LogIndex>, cx: &Context) {
         self.checkpoints.finish();
         purge::purge_entries(indexes, &mut self.replicas, &mut self.log, &self.transfers, cx);
         self.usage.count(&self.replicas, cx);

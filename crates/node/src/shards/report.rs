@@ -8,8 +8,7 @@ use crate::shards::leadership::membership;
 use crate::turn::Context;
 use flotilla_control::Resharding;
 use flotilla_protocol::report::{Figures, GroupReport, HotKey, Report, ScrubReport};
-use flotilla_types::{Feature, GroupId, NodeId, ReplicaId, ReplicaKey, Term};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{Feature, GroupId, IdMap, IdSet, NodeId, ReplicaId, ReplicaKey, Term};
 
 impl Shards {
     /// The replicas on this node.
@@ -38,8 +37,8 @@ impl Shards {
     }
 
     /// The nodes that have a replica in one of this node's groups.
-    pub(crate) fn member_nodes(&self) -> BTreeSet<NodeId> {
-        let mut nodes = BTreeSet::new();
+    pub(crate) fn member_nodes(&self) -> IdSet<NodeId> {
+        let mut nodes = IdSet::new();
         for replica in self.replicas.values() {
             let members = replica.group.membership();
             for role in [&members.voters, &members.outgoing, &members.learners] {
@@ -70,11 +69,11 @@ impl Shards {
 
     fn hot_keys(
         &self,
-        groups: &BTreeMap<GroupId, GroupReport>,
+        groups: &IdMap<GroupId, GroupReport>,
         cx: &Context,
-    ) -> BTreeMap<GroupId, Vec<HotKey>> {
+    ) -> IdMap<GroupId, Vec<HotKey>> {
         if !cx.control.allows(Feature::HotKeys) {
-            return BTreeMap::new();
+            return IdMap::new();
         }
         let keys_of = |(group, report): (&GroupId, &GroupReport)| {
             let slot = Resharding::busy_slot(report)?.slot;
@@ -112,7 +111,7 @@ impl Shards {
 
     /// What the replicas here know of their groups, also without leading them. This replaces
     /// missing reports of other nodes.
-    pub(crate) fn known_groups(&self, cx: &Context) -> BTreeMap<GroupId, GroupReport> {
+    pub(crate) fn known_groups(&self, cx: &Context) -> IdMap<GroupId, GroupReport> {
         let report = |replica: &Replica| {
             let leader = if replica.is_leader() { Some(cx.me) } else { replica.leader_node() };
             let report = GroupReport {

@@ -23,8 +23,7 @@ use crate::turn::{Context, Turn};
 use flotilla_consensus::{ENTRY_OVERHEAD, Group, GroupConfig, Restored};
 use flotilla_state_machine::{GENESIS_START, ReplicaState};
 use flotilla_storage::log::{InstallPhase, InstallRecord, LogRecord, Recovered, RecoveredReplica};
-use flotilla_types::{ReplicaKey, Rng};
-use std::collections::BTreeMap;
+use flotilla_types::{IdMap, ReplicaKey, Rng};
 
 impl Shards {
     fn new(recovered: &Recovered, rng: Rng, cx: &Context, turn: &mut Turn) -> Shards {
@@ -71,7 +70,7 @@ impl Shards {
             );
             turn.notify(Notice::error(line));
         }
-        let successors: BTreeMap<ReplicaKey, ReplicaKey> = recovered
+        let successors: IdMap<ReplicaKey, ReplicaKey> = recovered
             .replicas
             .keys()
             .filter_map(|key| Some((*key, successor(*key, &recovered, &stored)?)))
@@ -90,7 +89,7 @@ impl Shards {
                 shards.repairs.add_tombstone(key, &mut shards.log);
                 continue;
             }
-            match successors.get(&key).and_then(|to| stored.remove_entry(to)) {
+            match successors.get(&key).and_then(|to| Some((*to, stored.remove(to)?))) {
                 Some((to, Ok(state))) => {
                     let term = replica.hard_state.term;
                     shards.take_over(Succession { to, from: Some(key), term }, state, cx, turn)

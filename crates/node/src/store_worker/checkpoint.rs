@@ -4,20 +4,19 @@ use super::{StoreWorker, failed};
 use crate::turn::event::StoreEvent;
 use flotilla_state_machine::ApplyError;
 use flotilla_storage::store::{Persist, StateStore, StoreError};
-use flotilla_types::{LogIndex, ReplicaKey};
-use std::collections::BTreeMap;
+use flotilla_types::{IdMap, LogIndex, ReplicaKey};
 
 /// Makes the rows durable that were applied before it began.
 pub struct Checkpoint<S> {
     store: S,
-    applied: BTreeMap<ReplicaKey, LogIndex>,
+    applied: IdMap<ReplicaKey, LogIndex>,
     /// `None` if it is repeated.
     write: Option<Result<Persist, ApplyError>>,
 }
 
 impl<S: StateStore> Checkpoint<S> {
     /// The last applied entry of each replica.
-    pub fn applied(&self) -> &BTreeMap<ReplicaKey, LogIndex> {
+    pub fn applied(&self) -> &IdMap<ReplicaKey, LogIndex> {
         &self.applied
     }
 
@@ -43,7 +42,7 @@ impl<S: StateStore> StoreWorker<S> {
     pub fn begin_checkpoint(&self) -> Checkpoint<S> {
         let (applied, write) = match self.applier.applied() {
             Ok(applied) => (applied, self.store().begin_persist().map_err(ApplyError::from)),
-            Err(error) => (BTreeMap::new(), Err(error)),
+            Err(error) => (IdMap::new(), Err(error)),
         };
         Checkpoint { store: self.store().clone(), applied, write: Some(write) }
     }

@@ -23,7 +23,7 @@ use flotilla_state_machine::{
     StateMachineFaults,
 };
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
-use flotilla_types::{PlantedFault, ReplicaKey};
+use flotilla_types::{IdMap, PlantedFault, ReplicaKey};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use view_reads::SharedSnapshot;
@@ -33,7 +33,7 @@ const SWEEP_ROWS: usize = 1000;
 const REPLACED: &str = "the shard's replica on this node was replaced or moved: try again";
 
 /// The state of each replica in a store, or why it cannot be read.
-pub type StoredStates = BTreeMap<ReplicaKey, Result<ReplicaState, String>>;
+pub type StoredStates = IdMap<ReplicaKey, Result<ReplicaState, String>>;
 
 #[derive(Debug)]
 pub struct StoreWorker<S: StateStore> {

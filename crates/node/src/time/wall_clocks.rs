@@ -5,8 +5,7 @@
 
 use crate::turn::event::Now;
 use flotilla_protocol::message::ClockSummary;
-use flotilla_types::{Instant, NodeId, Timestamp};
-use std::collections::BTreeMap;
+use flotilla_types::{IdMap, Instant, NodeId, Timestamp};
 use std::time::Duration;
 
 /// How long the clock of a peer is valid.
@@ -20,7 +19,7 @@ type Offset = i128;
 #[derive(Debug, Default)]
 pub(super) struct WallClocks {
     /// Each with the time of its arrival.
-    peers: BTreeMap<NodeId, (Offset, Instant)>,
+    peers: IdMap<NodeId, (Offset, Instant)>,
     sorted: Vec<Offset>,
 }
 
@@ -38,7 +37,7 @@ impl WallClocks {
     /// Drops the clocks that are too old, and those of other nodes than members.
     pub(super) fn expire(&mut self, is_member: impl Fn(NodeId) -> bool, now: Instant) {
         let is_valid = |node, at| is_member(node) && now.saturating_since(at) <= FRESH_TIME;
-        for (_, (offset, _)) in self.peers.extract_if(.., |node, (_, at)| !is_valid(*node, *at)) {
+        for (_, (offset, _)) in self.peers.extract_if(|node, (_, at)| !is_valid(*node, *at)) {
             remove(&mut self.sorted, offset);
         }
     }
@@ -92,6 +91,7 @@ mod tests {
     use super::*;
     use crate::fixtures::at;
     use proptest::prelude::*;
+    use std::collections::BTreeMap;
 
     proptest! {
         #[test]

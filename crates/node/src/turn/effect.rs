@@ -13,9 +13,8 @@ use flotilla_storage::disk::Disk;
 use flotilla_storage::log::{LogBatch, LogError, RaftLog};
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{
-    GroupId, Instant, Key, LogIndex, NodeId, ReplicaKey, ShardId, Timestamp, WriteTicket,
+    GroupId, IdSet, Instant, Key, LogIndex, NodeId, ReplicaKey, ShardId, Timestamp, WriteTicket,
 };
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The effects of one turn. Each list is in order. The lists do not wait for each other: the node
@@ -68,7 +67,7 @@ pub struct PeerList {
     /// The other members.
     pub linked: Vec<(NodeId, PeerAddress)>,
     /// Nodes that were removed. If one of them connects, it is notified.
-    pub removed: BTreeSet<NodeId>,
+    pub removed: IdSet<NodeId>,
 }
 
 /// Where a node listens for others.

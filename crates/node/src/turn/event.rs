@@ -9,8 +9,7 @@ use flotilla_state_machine::{GroupApplied, SharedView, SnapshotRead, ViewRead};
 use flotilla_storage::log::LogEnd;
 use flotilla_storage::store::CheckpointAdvice;
 use flotilla_storage::store::layout::RowPrefix;
-use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Timestamp};
-use std::collections::BTreeMap;
+use flotilla_types::{GroupId, IdMap, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Timestamp};
 
 /// The time of an event, by the node's two clocks.
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +84,7 @@ pub enum StoreEvent {
     /// Entries were applied.
     Applied(Vec<GroupApplied>),
     /// These indexes, and all before them, are durable.
-    Persisted(BTreeMap<ReplicaKey, LogIndex>),
+    Persisted(IdMap<ReplicaKey, LogIndex>),
     /// The next chunk of an outgoing snapshot.
     SnapshotChunk {
         transfer: u64,

@@ -6,7 +6,7 @@ use crate::info_text::{host_and_port, long_id};
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Value};
 use flotilla_commands::SubscriptionKind;
-use flotilla_types::NodeId;
+use flotilla_types::{IdSet, NodeId};
 use std::collections::BTreeSet;
 
 const SUBSCRIPTIONS_MAX: usize = 64;
@@ -17,7 +17,7 @@ pub(super) struct Subscriber {
     subscriptions: BTreeSet<(SubscriptionKind, Bytes)>,
     /// The host and port of the client's node, as messages show them.
     master: Option<String>,
-    live_sentinels: BTreeSet<NodeId>,
+    live_sentinels: IdSet<NodeId>,
 }
 
 impl Subscriber {

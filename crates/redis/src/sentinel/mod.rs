@@ -25,8 +25,7 @@ pub use connection::{SentinelClient, SentinelConnection};
 use directory::Directory;
 use flotilla_gateway::Gateway;
 use flotilla_protocol::sentinel::{Announcement, Observation};
-use flotilla_types::NodeId;
-use std::collections::BTreeMap;
+use flotilla_types::{IdMap, NodeId};
 use std::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
@@ -60,7 +59,7 @@ impl Sentinel {
             sentinel_address: options.sentinel_address,
             redis_address: options.redis_address,
             is_serving: false,
-            choices: BTreeMap::new(),
+            choices: IdMap::new(),
         });
         Sentinel { directory: Mutex::new(directory), changes: Notify::new() }
     }

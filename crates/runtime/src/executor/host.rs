@@ -10,10 +10,9 @@ use flotilla_node::{Event, RowSource};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, Reply, Request};
 use flotilla_types::{
-    ClusterId, EventClasses, GroupId, Instant, NodeId, ShardId, Slots, Timestamp,
+    ClusterId, EventClasses, GroupId, IdMap, IdSet, Instant, NodeId, ShardId, Slots, Timestamp,
 };
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -40,14 +39,14 @@ pub(super) struct SlowJob {
 
 #[derive(Default)]
 struct Routes {
-    known: BTreeMap<GroupId, Option<NodeId>>,
+    known: IdMap<GroupId, Option<NodeId>>,
     until: Instant,
 }
 
 /// The shards that the sweeper has yet to look at.
 #[derive(Default)]
 struct Garbage {
-    shards: RefCell<BTreeSet<ShardId>>,
+    shards: RefCell<IdSet<ShardId>>,
     added: Notify,
 }
 
@@ -158,7 +157,7 @@ impl Gateway for ExecutorHost {
         let mut routes = self.routes.borrow_mut();
         let now = self.now();
         if now >= routes.until {
-            *routes = Routes { known: BTreeMap::new(), until: now + ROUTE_TIME_MAX };
+            *routes = Routes { known: IdMap::new(), until: now + ROUTE_TIME_MAX };
         }
         *routes.known.entry(group).or_insert_with(|| self.node.route_of(group))
     }

@@ -5,8 +5,7 @@
 //! If states or clocks differ, compactions overlap, which costs only speed.
 
 use flotilla_control::ControlState;
-use flotilla_types::{GroupId, NodeId, Timestamp};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{GroupId, IdMap, IdSet, NodeId, Timestamp};
 use std::time::Duration;
 
 /// Much longer than the usual difference between clocks.
@@ -38,7 +37,7 @@ impl Rotation {
     /// Adds windows until each node has one. A window takes as many nodes as share no shard, and
     /// prefers those with the fewest windows.
     pub(super) fn choose(own: NodeId, shards: &[Vec<NodeId>]) -> Rotation {
-        let mut partners = BTreeMap::from([(own, BTreeSet::<NodeId>::new())]);
+        let mut partners = IdMap::from([(own, IdSet::<NodeId>::new())]);
         for voters in shards {
             for node in voters {
                 partners.entry(*node).or_default().extend(voters);
@@ -48,9 +47,9 @@ impl Rotation {
         let mut is_own = Vec::new();
         while window_counts.iter().any(|(count, _)| *count == 0) {
             window_counts.sort_unstable();
-            let mut window = BTreeSet::new();
+            let mut window = IdSet::new();
             for (count, node) in &mut window_counts {
-                if partners[node].is_disjoint(&window) {
+                if !partners[node].iter().any(|partner| window.contains(partner)) {
                     window.insert(*node);
                     *count += 1;
                 }
@@ -82,6 +81,7 @@ impl Rotation {
 mod tests {
     use super::*;
     use flotilla_types::Rng;
+    use std::collections::BTreeMap;
 
     fn three_nodes() -> [Rotation; 3] {
         let nodes = [1, 2, 3].map(NodeId);

@@ -12,7 +12,7 @@ use flotilla_control::{
 use flotilla_host::data_dir::CONVERTED_FORMAT;
 use flotilla_protocol::request::{Formats, LinkSecurity, NodeProfile};
 use flotilla_types::wire::{DecodeError, Reader};
-use flotilla_types::{ClusterId, ReplicaId, SLOT_COUNT, Timestamp};
+use flotilla_types::{ClusterId, IdMap, ReplicaId, SLOT_COUNT, Timestamp};
 use std::collections::BTreeMap;
 
 const FORMAT: u8 = 1;
@@ -142,8 +142,8 @@ fn decode_header(reader: &mut Reader) -> Result<ControlState, DecodeError> {
         rebalancing: reader.value("rebalancing")?,
         move_bytes_per_second: reader.u64("move rate")?,
         upgrade: None,
-        nodes: BTreeMap::new(),
-        groups: BTreeMap::new(),
+        nodes: IdMap::new(),
+        groups: IdMap::new(),
         users: BTreeMap::new(),
         authorities: Vec::new(),
         join_tokens: Vec::new(),

@@ -10,19 +10,19 @@ use flotilla_state_machine::apply::converted;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
 use flotilla_storage::store::{ClosedStore, StoreError};
 use flotilla_types::wire::{DecodeError, Reader};
-use flotilla_types::{GroupId, Membership, ReplicaKey, Timestamp, VERSION_MARGIN, Version};
+use flotilla_types::{GroupId, IdMap, Membership, ReplicaKey, Timestamp, VERSION_MARGIN, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A store of release 0.1, seen in today's formats.
 pub struct ConvertedStore {
     files: ClosedStore,
-    states: BTreeMap<ReplicaKey, ReplicaState>,
+    states: IdMap<ReplicaKey, ReplicaState>,
 }
 
 impl ConvertedStore {
     pub(super) fn new(files: ClosedStore) -> Result<ConvertedStore, ConvertError> {
-        let mut states = BTreeMap::new();
+        let mut states = IdMap::new();
         for row in files.rows(&[layout::TABLE_STATE], &[layout::TABLE_DATA]) {
             let (key, value) = row?;
             let mut state = decode_state(layout::verify_shared(&key, value)?)?;

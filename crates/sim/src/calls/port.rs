@@ -14,8 +14,8 @@ use flotilla_node::{LocalRows, Node, RowSource};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_types::{
-    ClusterId, EventClasses, Feature, GroupId, Instant, Key, NodeId, PlantedFault, Purpose, Rng,
-    ShardId, Slots, Stored, Timestamp, Transaction,
+    ClusterId, EventClasses, Feature, GroupId, IdSet, Instant, Key, NodeId, PlantedFault, Purpose,
+    Rng, ShardId, Slots, Stored, Timestamp, Transaction,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +46,7 @@ pub(super) struct Port {
     view: RefCell<View>,
     outbox: RefCell<Vec<Output>>,
     timers: RefCell<BTreeMap<Instant, Vec<Rc<Promise<()>>>>>,
-    garbage: RefCell<BTreeSet<ShardId>>,
+    garbage: RefCell<IdSet<ShardId>>,
     sweeper: Cell<Option<Rc<Promise<ShardList>>>>,
     slow_scripts: Scripts,
     /// The keys whose only worker has left this node.

@@ -3,7 +3,7 @@
 
 use super::Violation;
 use flotilla_control::ControlState;
-use flotilla_types::{ClusterId, NodeId};
+use flotilla_types::{ClusterId, IdMap, NodeId};
 use std::collections::BTreeMap;
 
 pub(crate) const PROPERTY: &str = "control copies";
@@ -13,7 +13,7 @@ pub struct ControlCopies {
     /// The first node that reached each epoch, and its state.
     first: BTreeMap<(ClusterId, u64), (NodeId, ControlState)>,
     /// The epoch at which each node was last checked.
-    checked: BTreeMap<NodeId, u64>,
+    checked: IdMap<NodeId, u64>,
 }
 
 impl ControlCopies {

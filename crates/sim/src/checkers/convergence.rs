@@ -5,8 +5,7 @@
 //! they are the violation.
 
 use super::Violation;
-use flotilla_types::{GroupId, LogIndex, NodeId, ReplicaId, Term};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{GroupId, IdMap, IdSet, LogIndex, NodeId, ReplicaId, Term};
 use std::time::Duration;
 
 pub(crate) const PROPERTY: &str = "convergence";
@@ -21,21 +20,21 @@ pub struct ReplicaStatus {
     pub leads: bool,
     pub applied: LogIndex,
     pub commit: LogIndex,
-    pub voters: BTreeSet<NodeId>,
-    pub learners: BTreeSet<NodeId>,
+    pub voters: IdSet<NodeId>,
+    pub learners: IdSet<NodeId>,
     pub joint: bool,
 }
 
 /// The members that a group should have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DesiredMembers {
-    pub voters: BTreeSet<NodeId>,
-    pub learners: BTreeSet<NodeId>,
+    pub voters: IdSet<NodeId>,
+    pub learners: IdSet<NodeId>,
 }
 
 /// Differences from the desired state. Empty if the cluster has converged.
 pub fn problems(
-    desired: &BTreeMap<GroupId, DesiredMembers>,
+    desired: &IdMap<GroupId, DesiredMembers>,
     replicas: &[ReplicaStatus],
 ) -> Vec<String> {
     find(desired, replicas, true)
@@ -43,14 +42,14 @@ pub fn problems(
 
 /// As [`problems`], but replicas may lag.
 pub fn placement_problems(
-    desired: &BTreeMap<GroupId, DesiredMembers>,
+    desired: &IdMap<GroupId, DesiredMembers>,
     replicas: &[ReplicaStatus],
 ) -> Vec<String> {
     find(desired, replicas, false)
 }
 
 fn find(
-    desired: &BTreeMap<GroupId, DesiredMembers>,
+    desired: &IdMap<GroupId, DesiredMembers>,
     all: &[ReplicaStatus],
     lag_counts: bool,
 ) -> Vec<String> {
@@ -74,8 +73,9 @@ fn find(
         for replica in replicas.iter().filter(|r| r.joint && !r.leads) {
             problems.push(format!("{group}/{} on {} is joint", replica.replica, replica.node));
         }
-        let members: BTreeSet<NodeId> = desired.voters.union(&desired.learners).copied().collect();
-        let present: BTreeSet<NodeId> = replicas.iter().map(|r| r.node).collect();
+        let members: IdSet<NodeId> =
+            desired.voters.iter().chain(&desired.learners).copied().collect();
+        let present: IdSet<NodeId> = replicas.iter().map(|r| r.node).collect();
         if members != present {
             problems.push(format!("{group} is on {present:?}; desired: {members:?}"));
         }
@@ -119,16 +119,16 @@ mod tests {
             applied: LogIndex(applied),
             commit: LogIndex(9),
             voters: [NodeId(1), NodeId(2)].into(),
-            learners: BTreeSet::new(),
+            learners: IdSet::new(),
             joint: false,
         }
     }
 
     #[test]
     fn each_difference_is_reported() {
-        let desired = BTreeMap::from([(
+        let desired = IdMap::from([(
             GroupId(1),
-            DesiredMembers { voters: [NodeId(1), NodeId(2)].into(), learners: BTreeSet::new() },
+            DesiredMembers { voters: [NodeId(1), NodeId(2)].into(), learners: IdSet::new() },
         )]);
         let problems = |replicas: &[ReplicaStatus]| problems(&desired, replicas);
         assert_eq!(problems(&[replica(1, true, 9), replica(2, false, 9)]), Vec::<String>::new());

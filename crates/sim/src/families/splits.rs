@@ -9,14 +9,13 @@ use flotilla_protocol::admin::AdminAction;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::migration::Phase;
 use flotilla_state_machine::GroupApplied;
-use flotilla_types::{GroupId, LogIndex, Membership, Slots};
-use std::collections::BTreeMap;
+use flotilla_types::{GroupId, IdMap, LogIndex, Membership, Slots};
 use std::time::Duration;
 
 pub(crate) const SLOTS: &str = "slots";
 
 /// The slots of each shard at the highest index that any of its replicas has applied.
-pub(crate) type Owners = BTreeMap<GroupId, (LogIndex, Slots)>;
+pub(crate) type Owners = IdMap<GroupId, (LogIndex, Slots)>;
 
 impl World {
     pub(crate) fn slot_map(&self) -> SlotMap {

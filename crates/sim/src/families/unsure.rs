@@ -10,8 +10,7 @@ use crate::verdict;
 use crate::world::World;
 use flotilla_node::GroupView;
 use flotilla_protocol::admin::AdminAction;
-use flotilla_types::GroupId;
-use std::collections::BTreeSet;
+use flotilla_types::{GroupId, IdSet};
 use std::time::Duration;
 
 /// Groups elect leaders without an operator whenever enough of their voters run.
@@ -155,7 +154,7 @@ impl World {
         let serves = self.run_until_true(SERVICE_TIME_MAX, |world| {
             let views = verdict::views(world);
             let leaders = views.iter().filter(|(_, view)| view.leader == Some(view.replica));
-            let led: BTreeSet<GroupId> = leaders.map(|(_, view)| view.group).collect();
+            let led: IdSet<GroupId> = leaders.map(|(_, view)| view.group).collect();
             led.len() > world.scenario.shards as usize
         });
         let (writes, _) = self.history.served();

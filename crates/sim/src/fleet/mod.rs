@@ -25,7 +25,8 @@ use flotilla_control::{
 use flotilla_protocol::report::GroupReport;
 use flotilla_protocol::request::NodeProfile;
 use flotilla_types::{
-    ClusterId, GroupId, Instant, MemberStep, MembershipChange, NodeId, ReplicaId, Rng, Slots,
+    ClusterId, GroupId, IdMap, IdSet, Instant, MemberStep, MembershipChange, NodeId, ReplicaId,
+    Rng, Slots,
 };
 use migrations::Weights;
 use shard::{FleetView, Shard};
@@ -60,7 +61,7 @@ struct ModelNode {
     /// The epoch of that copy in its last report.
     epoch: u64,
     /// The last report, and the step in which it arrived.
-    report: Option<(u64, BTreeMap<GroupId, GroupReport>)>,
+    report: Option<(u64, IdMap<GroupId, GroupReport>)>,
 }
 
 #[derive(Debug)]
@@ -69,10 +70,10 @@ pub struct Fleet {
     /// The current step.
     now: u64,
     state: ControlState,
-    shards: BTreeMap<GroupId, Shard>,
-    machines: BTreeMap<NodeId, ModelNode>,
+    shards: IdMap<GroupId, Shard>,
+    machines: IdMap<NodeId, ModelNode>,
     /// The last desired states of each group, and the step of each change.
-    records: BTreeMap<GroupId, VecDeque<(u64, GroupRecord)>>,
+    records: IdMap<GroupId, VecDeque<(u64, GroupRecord)>>,
     limits: PlanLimits,
     watching_since: u64,
     next_node: u64,
@@ -115,7 +116,7 @@ impl Fleet {
                 .map(|(group, record)| (*group, VecDeque::from([(0, record.clone())])))
                 .collect(),
             state,
-            machines: BTreeMap::new(),
+            machines: IdMap::new(),
             limits: PlanLimits {
                 replace_after: Some(Duration::from_secs(60)),
                 ..PlanLimits::default()
@@ -169,7 +170,7 @@ impl Fleet {
     fn report(&mut self) {
         self.epochs.rotate_right(1);
         self.epochs[0] = self.state.epoch;
-        let mut reports: BTreeMap<NodeId, BTreeMap<GroupId, GroupReport>> = BTreeMap::new();
+        let mut reports: IdMap<NodeId, IdMap<GroupId, GroupReport>> = IdMap::new();
         for (group, shard) in &self.shards {
             let Some(leader) = shard.leader_node() else { continue };
             let record_epoch = self.known_record(*group, leader).epoch;
@@ -274,7 +275,7 @@ impl Fleet {
                 records.pop_front();
             }
         }
-        match (command, self.state.groups.last_key_value()) {
+        match (command, self.state.groups.iter().next_back()) {
             (ControlCommand::StartMigration(_), Some((group, record)))
                 if !self.shards.contains_key(group) =>
             {
@@ -295,7 +296,7 @@ impl Fleet {
     }
 
     fn change_groups(&mut self) {
-        let mut transfers: BTreeMap<NodeId, u32> = BTreeMap::new();
+        let mut transfers: IdMap<NodeId, u32> = IdMap::new();
         let groups: Vec<GroupId> = self.shards.keys().copied().collect();
         for group in groups {
             let Some(leader) = self.shards[&group].leader_node() else { continue };
@@ -379,8 +380,8 @@ impl Fleet {
     }
 
     /// The desired number of replicas and leaders per node.
-    fn loads(&self) -> BTreeMap<NodeId, (usize, usize)> {
-        let mut loads: BTreeMap<NodeId, (usize, usize)> =
+    fn loads(&self) -> IdMap<NodeId, (usize, usize)> {
+        let mut loads: IdMap<NodeId, (usize, usize)> =
             self.holders().into_iter().map(|node| (node, (0, 0))).collect();
         for record in
             self.state.layout.slots.iter().map(|(shard, _)| &self.state.groups[&shard.group()])
@@ -421,7 +422,7 @@ impl Fleet {
             } else {
                 holders.len().min(3)
             };
-            let nodes: BTreeSet<NodeId> = record.desired().map(|member| member.node).collect();
+            let nodes: IdSet<NodeId> = record.desired().map(|member| member.node).collect();
             let spread: BTreeSet<&str> = nodes.iter().map(|node| zone(*node)).collect();
             let shard = &self.shards[group];
             if nodes.len() != replicas || spread.len() < replicas.min(zones.len()) {

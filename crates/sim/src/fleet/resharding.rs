@@ -4,8 +4,7 @@
 use super::migrations::Weights;
 use super::{Fleet, STEP};
 use flotilla_control::{ControlCommand, Resharding, Rule, ShardRules};
-use flotilla_types::{NodeId, SLOT_COUNT, Slots};
-use std::collections::BTreeMap;
+use flotilla_types::{IdMap, NodeId, SLOT_COUNT, Slots};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -265,7 +264,7 @@ impl Fleet {
 
     /// The highest sum of a node, relative to the mean.
     fn peak(&self, amounts: impl Iterator<Item = (NodeId, u64)>) -> f64 {
-        let mut sums = BTreeMap::<NodeId, u64>::new();
+        let mut sums = IdMap::<NodeId, u64>::new();
         for (node, amount) in amounts {
             *sums.entry(node).or_default() += amount;
         }

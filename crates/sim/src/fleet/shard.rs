@@ -3,8 +3,9 @@
 use super::ModelNode;
 use flotilla_control::GroupRecord;
 use flotilla_protocol::report::GroupReport;
-use flotilla_types::{Membership, MembershipChange, NodeId, ReplicaId, Rng, Slots, Term};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{
+    IdMap, IdSet, Membership, MembershipChange, NodeId, ReplicaId, Rng, Slots, Term,
+};
 use std::time::Duration;
 
 /// Steps that a restarted node needs to catch up.
@@ -12,7 +13,7 @@ const CATCH_UP_STEPS: u64 = 2;
 
 /// The machines in the current step.
 pub(super) struct FleetView<'a> {
-    pub(super) machines: &'a BTreeMap<NodeId, ModelNode>,
+    pub(super) machines: &'a IdMap<NodeId, ModelNode>,
     pub(super) now: u64,
 }
 
@@ -35,9 +36,9 @@ pub(super) struct Shard {
     pub(super) leader: Option<ReplicaId>,
     term: Term,
     /// Replicas that have received all data. If their node was down, they still have to catch up.
-    with_data: BTreeSet<ReplicaId>,
+    with_data: IdSet<ReplicaId>,
     /// Learners that receive the data, and the remaining steps.
-    receiving: BTreeMap<ReplicaId, u64>,
+    receiving: IdMap<ReplicaId, u64>,
     /// A proposed change, and the steps until it is applied.
     pub(super) pending: Option<(MembershipChange, u64)>,
     /// The steps until the next election, if there is no leader.
@@ -57,7 +58,7 @@ impl Shard {
             leader: Some(record.voters[0].replica),
             term: Term(1),
             with_data: record.voters.iter().map(|member| member.replica).collect(),
-            receiving: BTreeMap::new(),
+            receiving: IdMap::new(),
             pending: None,
             election: 0,
             led_for: Duration::ZERO,

@@ -13,8 +13,8 @@ use flotilla_protocol::request::JoinRequest;
 use flotilla_storage::disk::SimulatedDisk;
 use flotilla_storage::log::RaftLog;
 use flotilla_storage::store::{RecentStore, SimulatedStore};
-use flotilla_types::NodeId;
-use std::collections::{BTreeSet, VecDeque};
+use flotilla_types::{IdSet, NodeId};
+use std::collections::VecDeque;
 
 pub struct Host {
     /// The name of its node.
@@ -90,7 +90,7 @@ pub struct Running {
     /// Nodes that it connects to, with the number of their machine.
     pub peers: Vec<(NodeId, usize)>,
     /// Removed nodes that it knows.
-    pub removed: BTreeSet<NodeId>,
+    pub removed: IdSet<NodeId>,
     /// The statistics after the last turn.
     pub elections_won: u64,
     pub scrubs_whole: u64,

@@ -45,10 +45,10 @@ use bytes::Bytes;
 use flotilla_protocol::request::Reply;
 use flotilla_protocol::transaction::ShardRead;
 use flotilla_storage::store::{StateStore, StoreError};
-use flotilla_types::{LogIndex, PlantedFault, ReplicaKey, Timestamp, planted_bug};
+use flotilla_types::{IdMap, IdSet, LogIndex, PlantedFault, ReplicaKey, Timestamp, planted_bug};
 use overlay::Overlay;
 use row_reader::RowReader;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// A larger batch is written before the next entry. Small entries can rewrite large values.
 const BATCH_BYTES_MAX: u64 = 128 << 20;
@@ -78,17 +78,17 @@ impl StateMachineFaults {
 #[derive(Debug)]
 pub struct Applier<S: StateStore> {
     pub(super) store: S,
-    pub(super) replicas: BTreeMap<ReplicaKey, LoadedReplica>,
+    pub(super) replicas: IdMap<ReplicaKey, LoadedReplica>,
     /// Generations whose rows will be deleted. Includes those being installed: a crash ends the
     /// installation.
-    pub(super) dead: BTreeSet<(ReplicaKey, u32)>,
-    pub(super) installing: BTreeMap<(ReplicaKey, u32), Incoming>,
+    pub(super) dead: IdSet<(ReplicaKey, u32)>,
+    pub(super) installing: IdMap<(ReplicaKey, u32), Incoming>,
     /// The next row to delete in the first dead generation.
     pub(super) sweep_from: Option<((ReplicaKey, u32), Bytes)>,
     /// Dead generations with an unreadable row.
-    pub(super) unsweepable: BTreeSet<(ReplicaKey, u32)>,
+    pub(super) unsweepable: IdSet<(ReplicaKey, u32)>,
     /// Views for scrubs in progress.
-    pub(super) scrubs: BTreeMap<ReplicaKey, SharedScrub<S::View>>,
+    pub(super) scrubs: IdMap<ReplicaKey, SharedScrub<S::View>>,
     pub(super) failed: bool,
     damaged: Vec<(ReplicaKey, String)>,
     pub(super) writer: RowWriter,
@@ -119,14 +119,14 @@ impl<S: StateStore> Applier<S> {
     pub fn open(
         store: S,
         faults: StateMachineFaults,
-    ) -> Result<(Applier<S>, BTreeMap<ReplicaKey, ReplicaState>), ApplyError> {
+    ) -> Result<(Applier<S>, IdMap<ReplicaKey, ReplicaState>), ApplyError> {
         let Found { mut replicas, mut tables, dead, damaged } = read_states(&store)?;
         planted_bug!(faults, ApplyTwiceAfterRestart, {
             for state in replicas.values_mut() {
                 state.applied.0 = LogIndex(state.applied.0.0.saturating_sub(1));
             }
         });
-        let mut loaded = BTreeMap::new();
+        let mut loaded = IdMap::new();
         for (replica, state) in &replicas {
             let own = tables.remove(replica).unwrap_or_default();
             loaded.insert(*replica, LoadedReplica::new(*replica, state.clone(), own));
@@ -135,10 +135,10 @@ impl<S: StateStore> Applier<S> {
             store,
             replicas: loaded,
             dead,
-            installing: BTreeMap::new(),
+            installing: IdMap::new(),
             sweep_from: None,
-            unsweepable: BTreeSet::new(),
-            scrubs: BTreeMap::new(),
+            unsweepable: IdSet::new(),
+            scrubs: IdMap::new(),
             failed: false,
             damaged,
             writer: RowWriter::default(),
@@ -238,7 +238,7 @@ impl<S: StateStore> Applier<S> {
     }
 
     /// The applied index of each replica. All are durable after the next [`StateStore::persist`].
-    pub fn applied(&self) -> Result<BTreeMap<ReplicaKey, LogIndex>, ApplyError> {
+    pub fn applied(&self) -> Result<IdMap<ReplicaKey, LogIndex>, ApplyError> {
         self.check()?;
         Ok(self
             .replicas

@@ -17,8 +17,8 @@ use flotilla_protocol::counts::SpaceCounts;
 use flotilla_storage::store::layout::{
     self, GENERATION_PREFIX_BYTES, REPLICA_PREFIX_BYTES, RowKind, RowPrefix,
 };
-use flotilla_types::{GroupId, Key, KeyHead, ReplicaKey};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{GroupId, IdMap, IdSet, Key, KeyHead, ReplicaKey};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -28,10 +28,10 @@ pub type RowVerdict<'a> = &'a mut dyn FnMut(Option<ReplicaKey>, String);
 #[derive(Debug, Default)]
 pub struct RowCheck {
     /// The valid states.
-    states: BTreeMap<ReplicaKey, ReplicaState>,
+    states: IdMap<ReplicaKey, ReplicaState>,
     /// The replica of each current generation. All states precede the other rows.
     current: BTreeMap<RowPrefix, ReplicaKey>,
-    damaged: BTreeSet<ReplicaKey>,
+    damaged: IdSet<ReplicaKey>,
     rows: u64,
     keys: u64,
     open: Option<Generation>,
@@ -65,8 +65,8 @@ struct LongValue {
 #[derive(Debug, Default)]
 pub struct CheckedRows {
     /// The states of all intact replicas.
-    pub states: BTreeMap<ReplicaKey, ReplicaState>,
-    pub damaged: BTreeSet<ReplicaKey>,
+    pub states: IdMap<ReplicaKey, ReplicaState>,
+    pub damaged: IdSet<ReplicaKey>,
     pub rows: u64,
     /// The keys of all databases in current generations.
     pub keys: u64,

@@ -11,26 +11,25 @@ use flotilla_control::{ControlState, RowKey};
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::wire::DecodeError;
-use flotilla_types::{GroupId, ReplicaKey};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{GroupId, IdMap, IdSet, ReplicaKey};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// The content of a store when it is opened.
 #[derive(Default)]
 pub(crate) struct Found {
-    pub(crate) replicas: BTreeMap<ReplicaKey, ReplicaState>,
-    pub(crate) tables: BTreeMap<ReplicaKey, Tables>,
-    pub(crate) dead: BTreeSet<(ReplicaKey, u32)>,
+    pub(crate) replicas: IdMap<ReplicaKey, ReplicaState>,
+    pub(crate) tables: IdMap<ReplicaKey, Tables>,
+    pub(crate) dead: IdSet<(ReplicaKey, u32)>,
     pub(crate) damaged: Vec<(ReplicaKey, String)>,
 }
 
 /// The states that a start would find, without their transactions and idempotent results.
 pub fn preview_states(
     view: &impl StoreView,
-) -> Result<BTreeMap<ReplicaKey, Result<ReplicaState, String>>, StoreError> {
+) -> Result<IdMap<ReplicaKey, Result<ReplicaState, String>>, StoreError> {
     let found = read_state_rows(view)?;
-    let mut states: BTreeMap<_, _> =
+    let mut states: IdMap<_, _> =
         found.damaged.into_iter().map(|(replica, detail)| (replica, Err(detail))).collect();
     for (replica, state) in found.replicas {
         let RowPrefix { under, generation } = state.row_prefix(replica);

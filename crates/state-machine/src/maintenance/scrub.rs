@@ -13,8 +13,7 @@ use crate::format::state::ReplicaState;
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
-use flotilla_types::{LogIndex, ReplicaKey, Term};
-use std::collections::BTreeMap;
+use flotilla_types::{IdMap, LogIndex, ReplicaKey, Term};
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -82,7 +81,7 @@ pub fn is_mark(data: &[u8]) -> bool {
 
 /// Opens a view of a replica that has just applied a mark, unless too many are open.
 pub(crate) fn open<V: StoreView>(
-    scrubs: &mut BTreeMap<ReplicaKey, SharedScrub<V>>,
+    scrubs: &mut IdMap<ReplicaKey, SharedScrub<V>>,
     mut view: V,
     replica: ReplicaKey,
     state: &ReplicaState,

@@ -11,8 +11,10 @@ use flotilla_protocol::scan::{ITEM_BYTES, ScanChunk, ScanItem, ScanRequest};
 use flotilla_protocol::watch::Listed;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowPrefix};
 use flotilla_storage::store::{StoreError, StoreView};
-use flotilla_types::{GroupId, Key, KeyHead, KeyRange, ReplicaKey, Slot, Slots, Space, Timestamp};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use flotilla_types::{
+    GroupId, IdSet, Key, KeyHead, KeyRange, ReplicaKey, Slot, Slots, Space, Timestamp,
+};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -44,7 +46,7 @@ pub struct ScanJob {
     pub shards: Vec<(ReplicaKey, RowPrefix, Slots, SharedView)>,
     pub request: ScanRequest,
     /// The shards that leave out damaged keys.
-    pub skipping: BTreeSet<GroupId>,
+    pub skipping: IdSet<GroupId>,
 }
 
 /// The result of a [`ScanJob`]: the items, and the groups whose replica was replaced meanwhile.

@@ -11,13 +11,12 @@ use crate::format::row_queue::RowQueue;
 use crate::format::rows::RowWriter;
 use flotilla_storage::store::layout::{GENERATION_PREFIX_BYTES, RowKind, RowPrefix};
 use flotilla_storage::store::{StoreError, StoreView};
-use flotilla_types::NodeId;
+use flotilla_types::{IdMap, NodeId};
 use session::Session;
-use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub(crate) struct SessionTable {
-    sessions: BTreeMap<NodeId, Session>,
+    sessions: IdMap<NodeId, Session>,
     /// The sessions that the current entry has changed, with their earlier sizes.
     changed: Vec<(NodeId, usize)>,
     /// The sessions whose rows are out of date.

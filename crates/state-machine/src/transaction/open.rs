@@ -8,7 +8,7 @@ use flotilla_protocol::transaction::{Prepare, TransactionId};
 use flotilla_storage::store::layout::{self, CHUNK_BYTES, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::{
-    GroupId, Key, NodeId, ReplicaKey, RequestId, Slots, Transaction, WriteTicket,
+    GroupId, IdMap, IdSet, Key, NodeId, ReplicaKey, RequestId, Slots, Transaction, WriteTicket,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -24,9 +24,9 @@ pub struct OpenTransactions {
     /// Each transaction, with the number of its rows.
     open: BTreeMap<TransactionId, (Arc<OpenTransaction>, usize)>,
     /// For each coordinator, the highest number that the shard has promised not to prepare.
-    floors: BTreeMap<NodeId, u64>,
+    floors: IdMap<NodeId, u64>,
     /// Removed coordinators whose transactions were finished and forgotten by other nodes.
-    fenced: BTreeSet<NodeId>,
+    fenced: IdSet<NodeId>,
     locked: BTreeSet<Key>,
     request_ids: BTreeSet<RequestId>,
 }
@@ -209,8 +209,9 @@ mod tests {
     use flotilla_protocol::request::Reply;
     use flotilla_protocol::transaction::{Part, ShardReply, ShardWrite};
     use flotilla_storage::store::SimulatedStore;
-    use flotilla_types::{Entry, EntryKind, LogIndex, Membership, Term, Timestamp};
-    use flotilla_types::{GroupId, ReplicaId, ReplicaKey};
+    use flotilla_types::{
+        Entry, EntryKind, GroupId, LogIndex, Membership, ReplicaId, ReplicaKey, Term, Timestamp,
+    };
 
     const SHARD: ReplicaKey = ReplicaKey { group: GroupId(1), replica: ReplicaId(1) };
 

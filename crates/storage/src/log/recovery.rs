@@ -12,17 +12,17 @@ use super::state::{Extent, RecordLocation, Replica, State};
 use super::{LogEnd, LogError, LogOptions, LogRecord, RaftLog, Segment};
 use crate::disk::{Disk, LOCK_NAME};
 use bytes::Bytes;
-use flotilla_types::{Entry, HardState, LogIndex, ReplicaKey, Term};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{Entry, HardState, IdMap, IdSet, LogIndex, ReplicaKey, Term};
+use std::collections::BTreeMap;
 
 /// The content of a log when it was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
     pub identity: Option<Bytes>,
     /// All replicas that were created and not removed, including lost ones.
-    pub replicas: BTreeMap<ReplicaKey, RecoveredReplica>,
+    pub replicas: IdMap<ReplicaKey, RecoveredReplica>,
     /// Removed replicas.
-    pub tombstones: BTreeSet<ReplicaKey>,
+    pub tombstones: IdSet<ReplicaKey>,
     /// See [`super::LogRecord::HiddenReplicas`].
     pub may_hide_replicas: bool,
     /// If there is any, an operator should check the disk.
@@ -62,7 +62,7 @@ pub struct RecoveredReplica {
 }
 
 /// For each replica, the last entry that the store has durably applied.
-pub type AppliedIndexes = BTreeMap<ReplicaKey, LogIndex>;
+pub type AppliedIndexes = IdMap<ReplicaKey, LogIndex>;
 
 /// A damaged range of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -20,8 +20,8 @@ use super::{Damage, LogError, Tail};
 use crate::disk::Disk;
 use bytes::Bytes;
 use flotilla_types::wire::Reader;
-use flotilla_types::{LogIndex, PlantedFault, ReplicaKey, Term, planted_bug};
-use std::collections::{BTreeSet, VecDeque};
+use flotilla_types::{IdSet, LogIndex, PlantedFault, ReplicaKey, Term, planted_bug};
+use std::collections::VecDeque;
 
 /// The end of the log in a segment.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ pub(super) struct Replay {
     /// Whether an opening was read, so that all replicas are known.
     pub(super) has_opening: bool,
     /// Replicas that are already lost according to the last opening.
-    pub(super) known_lost: BTreeSet<ReplicaKey>,
+    pub(super) known_lost: IdSet<ReplicaKey>,
     pub(super) batches: u64,
     pub(super) records: u64,
 }
@@ -418,9 +418,9 @@ impl Replay {
 #[derive(Default)]
 struct Opening {
     head: Option<OpeningHead>,
-    replicas: BTreeSet<ReplicaKey>,
-    tombstones: BTreeSet<ReplicaKey>,
-    lost: BTreeSet<ReplicaKey>,
+    replicas: IdSet<ReplicaKey>,
+    tombstones: IdSet<ReplicaKey>,
+    lost: IdSet<ReplicaKey>,
     may_hide_replicas: bool,
 }
 

@@ -3,15 +3,15 @@
 
 use super::record::{InstallPhase, InstallRecord, ReplicaImage};
 use bytes::Bytes;
-use flotilla_types::{HardState, LogIndex, ReplicaKey, Term};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use flotilla_types::{HardState, IdMap, IdSet, LogIndex, ReplicaKey, Term};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) identity: Option<Bytes>,
-    pub(super) replicas: BTreeMap<ReplicaKey, Replica>,
-    pub(super) tombstones: BTreeSet<ReplicaKey>,
+    pub(super) replicas: IdMap<ReplicaKey, Replica>,
+    pub(super) tombstones: IdSet<ReplicaKey>,
     /// See [`super::LogRecord::HiddenReplicas`].
     pub(super) may_hide_replicas: bool,
     /// See [`super::LogRecord::Unsure`].

@@ -8,11 +8,11 @@
 use super::format::Format;
 use super::recovery::{self, Recovered};
 use super::replay::Replay;
-use super::segment;
 use super::segment_reader::SegmentReader;
-use super::{Damage, LogError, RecordLayout, Tail};
+use super::{Damage, LogError, RecordLayout, Tail, segment};
 use crate::disk::{Disk, SECTOR_BYTES};
 use crate::verify::{Audience, FileUse, Finding};
+use flotilla_types::IdMap;
 use std::collections::BTreeMap;
 
 const RESEED: &str = "start the node: it re-seeds the affected replicas from other nodes";
@@ -111,7 +111,7 @@ fn segments<D: Disk>(
     let oldest = disk.path(&segment::segment_name(numbers[0]));
     let result = replay.finish(&oldest);
     let recovered = match result {
-        Ok(()) => Some(recovery::read_recovered(disk, &files, &mut replay, &BTreeMap::new())?),
+        Ok(()) => Some(recovery::read_recovered(disk, &files, &mut replay, &IdMap::new())?),
         Err(_) => None,
     };
     let advice = if recovered.is_some() { RESEED } else { REJOIN };

@@ -22,9 +22,8 @@ use flotilla_protocol::admin::{
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
-use flotilla_types::{GroupId, Instant, NodeId, ReplicaId, ReplicaKey};
+use flotilla_types::{GroupId, IdSet, Instant, NodeId, ReplicaId, ReplicaKey};
 use plan::{LostGroup, RecoveryPlan, Survey, latest_control, plan_recovery};
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long a survey waits for answers.
@@ -54,7 +53,7 @@ struct OpenSurvey {
     waiter: Waiter,
     request: RecoverRequest,
     until: Instant,
-    asked: BTreeSet<NodeId>,
+    asked: IdSet<NodeId>,
     found: Survey,
 }
 
@@ -109,7 +108,7 @@ impl Surveys {
             return turn.refuse(waiter.to, FailureReason::Overloaded, detail);
         }
         let number = turn.next_number();
-        let asked: BTreeSet<NodeId> = cx.peers.linked().into_iter().collect();
+        let asked: IdSet<NodeId> = cx.peers.linked().into_iter().collect();
         for node in &asked {
             turn.send(*node, PeerMessage::InventoryRequest { number });
         }
@@ -185,7 +184,7 @@ impl OpenSurvey {
         }
         let plan = plan_recovery(&self.found);
         // The operator must decide by all replicas that are left.
-        if let Some((hidden, by)) = plan.reached_elsewhere.first_key_value() {
+        if let Some((hidden, by)) = plan.reached_elsewhere.iter().next() {
             let hidden = cx.control.name_of(*hidden);
             let by = cx.control.name_of(*by);
             return refusal(format!(
@@ -311,7 +310,7 @@ pub(crate) fn handle_order(order: Bytes, cx: &Context, turn: &mut Turn) {
 fn recovery_task(plan: &RecoveryPlan, survey: &Survey, cx: &Context) -> RecoveryTask {
     let control = latest_control(survey).map_or(&cx.control, |(_, control)| control);
     let name = |node: &NodeId| control.name_of(*node);
-    let names = |nodes: &BTreeSet<NodeId>| nodes.iter().map(name).collect::<Vec<_>>();
+    let names = |nodes: &IdSet<NodeId>| nodes.iter().map(name).collect::<Vec<_>>();
     let status = |lost: &LostGroup| LostGroupStatus {
         shard: lost.group.shard(),
         node: name(&lost.node),

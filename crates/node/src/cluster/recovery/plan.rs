@@ -12,9 +12,11 @@ use flotilla_control::{
     ControlState, GroupRecord, HeldReplica, Inventory, RecoveredGroup, Recovery,
 };
 use flotilla_state_machine::REPLICA_MARGIN_BITS;
-use flotilla_types::{GroupId, LogIndex, Member, Membership, NodeId, ReplicaId, Role, Term};
+use flotilla_types::{
+    GroupId, IdMap, IdSet, LogIndex, Member, Membership, NodeId, ReplicaId, Role, Term,
+};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The epoch of a recovered control state exceeds all known ones by this. Lost nodes may have had
@@ -22,21 +24,21 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(crate) const EPOCH_MARGIN: u64 = 1 << 20;
 
 /// The inventories of the nodes that answer.
-pub type Survey = BTreeMap<NodeId, Inventory>;
+pub type Survey = IdMap<NodeId, Inventory>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryPlan {
     /// Members that do not answer and had a replica in a group that lost its quorum. They are
     /// removed permanently.
-    pub gone: BTreeSet<NodeId>,
+    pub gone: IdSet<NodeId>,
     /// Other members that do not answer. No group needs them.
-    pub absent: BTreeSet<NodeId>,
+    pub absent: IdSet<NodeId>,
     /// Members that answer another node, but not the one that asks, each with that other node.
-    pub reached_elsewhere: BTreeMap<NodeId, NodeId>,
+    pub reached_elsewhere: IdMap<NodeId, NodeId>,
     /// The number of groups that have a quorum.
     pub whole: usize,
     /// Groups whose recovery is in progress.
-    pub under_way: BTreeSet<GroupId>,
+    pub under_way: IdSet<GroupId>,
     /// The groups that lost their quorum, in order.
     pub lost: Vec<LostGroup>,
 }
@@ -50,7 +52,7 @@ pub struct LostGroup {
     /// The replica that it continues with. `None`: none is left, so it begins empty.
     pub kept: Option<KeptCopy>,
     /// Nodes that had a replica and do not answer.
-    pub gone: BTreeSet<NodeId>,
+    pub gone: IdSet<NodeId>,
 }
 
 /// The replica that a group continues with.
@@ -78,13 +80,13 @@ pub fn latest_control(survey: &Survey) -> Option<(NodeId, &ControlState)> {
 pub fn plan_recovery(survey: &Survey) -> RecoveryPlan {
     let mut plan = RecoveryPlan::default();
     let Some((latest_at, control)) = latest_control(survey) else { return plan };
-    let absent: BTreeSet<NodeId> =
+    let absent: IdSet<NodeId> =
         control.members().map(|(node, _)| node).filter(|node| !survey.contains_key(node)).collect();
     for (node, inventory) in survey {
         let reached = inventory.reaches.iter().filter(|reached| absent.contains(reached));
         plan.reached_elsewhere.extend(reached.map(|reached| (*reached, *node)));
     }
-    let mut replicas: BTreeMap<GroupId, Vec<(NodeId, &HeldReplica)>> = BTreeMap::new();
+    let mut replicas: IdMap<GroupId, Vec<(NodeId, &HeldReplica)>> = IdMap::new();
     for (node, inventory) in survey {
         for replica in &inventory.replicas {
             replicas.entry(replica.key.group).or_default().push((*node, replica));
@@ -108,10 +110,10 @@ pub fn plan_recovery(survey: &Survey) -> RecoveryPlan {
             continue;
         }
         let members = membership
-            .map(|membership| membership.members().into_values().collect::<BTreeSet<_>>())
+            .map(|membership| membership.members().into_values().collect::<IdSet<_>>())
             .unwrap_or_default();
         let members = members.into_iter().chain(record.all().map(|member| member.node));
-        let gone: BTreeSet<NodeId> = members.filter(|node| absent.contains(node)).collect();
+        let gone: IdSet<NodeId> = members.filter(|node| absent.contains(node)).collect();
         let kept = choose_replica(&left, membership);
         let node = match kept {
             Some((node, _)) => node,
@@ -133,9 +135,9 @@ pub fn plan_recovery(survey: &Survey) -> RecoveryPlan {
 }
 
 /// The nodes that empty groups are spread over, each with its number of groups so far.
-fn nodes_for_empty_groups(survey: &Survey, control: &ControlState) -> BTreeMap<NodeId, usize> {
+fn nodes_for_empty_groups(survey: &Survey, control: &ControlState) -> IdMap<NodeId, usize> {
     let is_active = |node: &&NodeId| control.is_active(**node);
-    let active: BTreeMap<NodeId, usize> =
+    let active: IdMap<NodeId, usize> =
         survey.keys().filter(is_active).map(|node| (*node, 0)).collect();
     if active.is_empty() { survey.keys().map(|node| (*node, 0)).collect() } else { active }
 }

@@ -8,8 +8,7 @@ use crate::cluster_health::{
 use crate::shards::group_view::GroupView;
 use flotilla_control::{NodeState, Stage};
 use flotilla_protocol::report::{Report, ScrubResult};
-use flotilla_types::{GroupId, Membership, NodeId};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{GroupId, IdMap, IdSet, Membership, NodeId};
 
 impl View<'_> {
     /// The health of the cluster, if this node leads the control group: the others do not get all
@@ -40,7 +39,7 @@ impl View<'_> {
             };
             (id, evidence)
         });
-        let nodes: BTreeMap<NodeId, NodeEvidence> = nodes.collect();
+        let nodes: IdMap<NodeId, NodeEvidence> = nodes.collect();
         // The reports of a node that only others reach do not arrive here, but it continues to
         // lead.
         let is_reached = |node: NodeId| {
@@ -73,7 +72,7 @@ impl View<'_> {
             }
             (*group, evidence)
         });
-        let mut groups: BTreeMap<GroupId, GroupEvidence> = groups.collect();
+        let mut groups: IdMap<GroupId, GroupEvidence> = groups.collect();
         for node in nodes.keys() {
             if let Some(report) = report_of(*node) {
                 add_faulty_replicas(*node, report, &mut groups);
@@ -99,7 +98,7 @@ impl View<'_> {
     }
 
     /// The groups whose health matters. A new shard matters once it may open.
-    fn serving_groups(&self) -> BTreeSet<GroupId> {
+    fn serving_groups(&self) -> IdSet<GroupId> {
         let layout = &self.cx.control.layout;
         let mut groups = layout.groups_in_use();
         for record in &layout.migrations {
@@ -110,7 +109,7 @@ impl View<'_> {
         groups
     }
 
-    fn nodes_with_replicas(&self, led: &BTreeMap<GroupId, Led<'_>>) -> BTreeSet<NodeId> {
+    fn nodes_with_replicas(&self, led: &IdMap<GroupId, Led<'_>>) -> IdSet<NodeId> {
         let here: Vec<GroupView> = self.shards.views().collect();
         let reported = led.iter().map(|(group, led)| (*group, &led.report.membership));
         let known = reported.chain(here.iter().map(|view| (view.group, &view.membership)));
@@ -158,11 +157,7 @@ impl View<'_> {
     }
 }
 
-fn add_faulty_replicas(
-    node: NodeId,
-    report: &Report,
-    groups: &mut BTreeMap<GroupId, GroupEvidence>,
-) {
+fn add_faulty_replicas(node: NodeId, report: &Report, groups: &mut IdMap<GroupId, GroupEvidence>) {
     for key in &report.damaged {
         if let Some(group) = groups.get_mut(&key.group) {
             group.damaged_on.insert(node);

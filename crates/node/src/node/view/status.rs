@@ -11,8 +11,7 @@ use flotilla_protocol::status::{
     ClusterStatus, ControlStatus, HotKeyStatus, HotSlot, LastScrubStatus, MoveStatus, NodeStatus,
     RebalancingStatus, ReplicaStatus, ScrubProgress, ScrubStatus, ShardStatus,
 };
-use flotilla_types::{GroupId, Membership, NodeId, ReplicaId, Role, ShardId, Slots};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, Role, ShardId, Slots};
 
 /// The shards of one node.
 #[derive(Clone, Copy, Default)]
@@ -114,12 +113,12 @@ impl View<'_> {
         nodes
     }
 
-    fn count_shards(&self, observed: &Observed) -> BTreeMap<NodeId, ShardCounts> {
+    fn count_shards(&self, observed: &Observed) -> IdMap<NodeId, ShardCounts> {
         let control = &self.cx.control;
-        let mut counts: BTreeMap<NodeId, ShardCounts> = BTreeMap::new();
+        let mut counts: IdMap<NodeId, ShardCounts> = IdMap::new();
         for (shard, _) in control.layout.slots.iter() {
             let group = shard.group();
-            let nodes: BTreeSet<NodeId> = match observed.groups.get(&group) {
+            let nodes: IdSet<NodeId> = match observed.groups.get(&group) {
                 Some(report) => report.membership.members().into_values().collect(),
                 None => control.groups[&group].desired().map(|member| member.node).collect(),
             };

@@ -25,9 +25,8 @@ use flotilla_protocol::session::{Settled, Settlement};
 use flotilla_protocol::transaction::{ShardReply, ShardWrite};
 use flotilla_state_machine::recoveries_before;
 use flotilla_types::wire::Reader;
-use flotilla_types::{Feature, GroupId, Instant, Outcome};
+use flotilla_types::{Feature, GroupId, IdMap, Instant, Outcome};
 use session::{STEP_TIMEOUT, Session};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,7 +38,7 @@ const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     run: u32,
-    by_group: BTreeMap<GroupId, Session>,
+    by_group: IdMap<GroupId, Session>,
     /// Writes without an attempt, and the time of the next one.
     paused: Vec<(Instant, Box<Write>)>,
 }

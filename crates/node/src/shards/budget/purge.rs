@@ -9,9 +9,8 @@ use crate::shards::replication::log_queue::LogQueue;
 use crate::shards::snapshot::sender::Transfers;
 use crate::turn::Context;
 use flotilla_storage::log::LogRecord;
-use flotilla_types::{LogIndex, ReplicaKey};
+use flotilla_types::{IdMap, LogIndex, ReplicaKey};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 /// The entries that a step of the purge gives up.
 #[derive(Clone, Copy)]
@@ -44,7 +43,7 @@ impl Plan<'_> {
 
 /// The store has synced the entries up to `indexes`.
 pub(crate) fn purge_entries(
-    indexes: &BTreeMap<ReplicaKey, LogIndex>,
+    indexes: &IdMap<ReplicaKey, LogIndex>,
     replicas: &mut Replicas,
     log: &mut LogQueue,
     transfers: &Transfers,
@@ -63,7 +62,7 @@ pub(crate) fn purge_entries(
 }
 
 fn choose_purges(
-    indexes: &BTreeMap<ReplicaKey, LogIndex>,
+    indexes: &IdMap<ReplicaKey, LogIndex>,
     replicas: &Replicas,
     transfers: &Transfers,
     cx: &Context,

@@ -7,8 +7,7 @@ use crate::shards::budget::Usage;
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::turn::Context;
-use flotilla_types::{GroupId, Instant, NodeId, ReplicaId};
-use std::collections::BTreeSet;
+use flotilla_types::{GroupId, IdSet, Instant, NodeId, ReplicaId};
 use std::time::Duration;
 
 /// Voters that do not halve their lag within this time are left behind.
@@ -20,7 +19,7 @@ const SILENCE_MAX: Duration = Duration::from_millis(500);
 pub(super) struct SlowVoters {
     /// Set when the lag exceeds half of the share, until it is below a quarter.
     lagging_since: Option<Instant>,
-    held: BTreeSet<GroupId>,
+    held: IdSet<GroupId>,
 }
 
 impl SlowVoters {

@@ -3,8 +3,7 @@
 use crate::shards::replica::table::Replicas;
 use crate::shards::snapshot::sender::Transfers;
 use crate::turn::Context;
-use flotilla_types::{GroupId, Instant, NodeId, ReplicaId};
-use std::collections::BTreeMap;
+use flotilla_types::{GroupId, IdMap, Instant, NodeId, ReplicaId};
 use std::time::Duration;
 
 /// Leaderships of a group are handed over at most this often.
@@ -14,7 +13,7 @@ const TRANSFER_COOLDOWN: Duration = Duration::from_secs(4);
 #[derive(Debug, Default)]
 pub(crate) struct HandOvers {
     /// When this node last handed over the leadership of a group on purpose.
-    transferred: BTreeMap<GroupId, Instant>,
+    transferred: IdMap<GroupId, Instant>,
 }
 
 impl HandOvers {

@@ -4,8 +4,7 @@ use crate::cluster_health::{JOIN_TIME, names};
 use crate::shards::replica::table::Replicas;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
-use flotilla_types::{GroupId, Instant};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{GroupId, IdMap, IdSet, Instant};
 use std::time::Duration;
 
 /// Groups without a leader for this long are logged. By then, leaders have noticed too that they
@@ -15,7 +14,7 @@ const OUTAGE_TIME: Duration = Duration::from_secs(4);
 #[derive(Debug, Default)]
 pub(crate) struct Outages {
     /// Groups whose loss of a leader was logged.
-    reported: BTreeSet<GroupId>,
+    reported: IdSet<GroupId>,
 }
 
 impl Outages {
@@ -28,7 +27,7 @@ impl Outages {
         let desired = replicas
             .values()
             .filter(|replica| replica.is_initialized() && cx.control.is_desired(replica.key()));
-        let leaderless: BTreeMap<GroupId, Instant> = desired
+        let leaderless: IdMap<GroupId, Instant> = desired
             .filter_map(|replica| Some((replica.key().group, replica.election.leaderless_since()?)))
             .collect();
         let had_outage = !self.reported.is_empty();

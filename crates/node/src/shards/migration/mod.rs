@@ -22,8 +22,7 @@ use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use flotilla_protocol::watch::Position;
 use flotilla_state_machine::unused_version;
-use flotilla_types::{Feature, GroupId, Instant, ReplicaId, planted_bug};
-use std::collections::BTreeMap;
+use flotilla_types::{Feature, GroupId, IdMap, Instant, ReplicaId, planted_bug};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,7 +40,7 @@ const REST_MAX: Duration = Duration::from_millis(50);
 /// The migrations of the shards led here.
 #[derive(Debug, Default)]
 pub(crate) struct Migrations {
-    migrators: BTreeMap<GroupId, Migrator>,
+    migrators: IdMap<GroupId, Migrator>,
 }
 
 /// What a leader remembers between two requests.

@@ -19,18 +19,17 @@ use crate::turn::{Context, FollowUp, Turn};
 use flotilla_control::{HeldReplica, PlacementStatus};
 use flotilla_state_machine::ReplicaState;
 use flotilla_storage::log::{LogRecord, Recovered, RecoveredReplica};
-use flotilla_types::{Entry, ReplicaKey, Term};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{Entry, IdMap, IdSet, ReplicaKey, Term};
 
 /// The damaged and the retired replicas of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
     /// Damaged replicas that the control group has not replaced yet.
-    damaged: BTreeMap<ReplicaKey, Option<Remains>>,
+    damaged: IdMap<ReplicaKey, Option<Remains>>,
     /// Retired replicas that have rows in the store.
-    retired: BTreeMap<ReplicaKey, Retired>,
+    retired: IdMap<ReplicaKey, Retired>,
     /// Replicas that were removed from this node and never run here again.
-    tombstones: BTreeSet<ReplicaKey>,
+    tombstones: IdSet<ReplicaKey>,
     /// Damage may have hidden replicas that were here and voted. No replica is created until the
     /// current control state shows them.
     may_hide_replicas: bool,
@@ -117,7 +116,7 @@ impl Repairs {
     }
 
     #[cfg(test)]
-    pub(crate) fn tombstones(&self) -> &BTreeSet<ReplicaKey> {
+    pub(crate) fn tombstones(&self) -> &IdSet<ReplicaKey> {
         &self.tombstones
     }
 
@@ -262,7 +261,7 @@ impl Repairs {
         let running = replicas.values().map(|replica| replica.key());
         let running =
             running.filter(|key| cx.control.placement_status(*key) != PlacementStatus::Removed);
-        let replaced: BTreeSet<ReplicaKey> =
+        let replaced: IdSet<ReplicaKey> =
             self.damaged_keys().chain(running).filter(|key| cx.control.is_replaced(*key)).collect();
         let (retired, others): (Vec<_>, _) =
             replaced.into_iter().partition(|key| self.has_tombstone(*key));
@@ -286,7 +285,7 @@ impl Repairs {
                 && cx.control.placement_status(*key) == PlacementStatus::Removed
                 && !is_source(key)
         };
-        for (replica, _) in self.retired.extract_if(.., is_due) {
+        for (replica, _) in self.retired.extract_if(is_due) {
             turn.effects.store.push(StoreJob::Destroy { replica });
         }
     }
@@ -294,7 +293,7 @@ impl Repairs {
     /// The damaged replicas, also those of which only the tombstone is left since a restart.
     pub(crate) fn reported_damage(&self, cx: &Context) -> Vec<ReplicaKey> {
         let retired = self.tombstones.iter().copied().filter(|key| cx.control.is_desired(*key));
-        self.damaged_keys().chain(retired).collect::<BTreeSet<_>>().into_iter().collect()
+        self.damaged_keys().chain(retired).collect::<IdSet<_>>().into_iter().collect()
     }
 }
 

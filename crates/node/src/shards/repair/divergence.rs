@@ -8,8 +8,7 @@ use crate::shards::replica::table::Replicas;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
 use flotilla_protocol::message::PeerMessage;
-use flotilla_types::{GroupId, LogIndex, Membership, NodeId, ReplicaId, ReplicaKey};
-use std::collections::BTreeMap;
+use flotilla_types::{GroupId, IdMap, LogIndex, Membership, NodeId, ReplicaId, ReplicaKey};
 
 const DIGESTS_KEPT: usize = 8;
 
@@ -42,7 +41,7 @@ impl Diverged {
 }
 
 /// Compares hashes of one index.
-pub(crate) fn compare(hashes: &BTreeMap<ReplicaId, u64>, membership: &Membership) -> Comparison {
+pub(crate) fn compare(hashes: &IdMap<ReplicaId, u64>, membership: &Membership) -> Comparison {
     let mut values = hashes.values();
     let first = values.next();
     if values.all(|other| Some(other) == first) {

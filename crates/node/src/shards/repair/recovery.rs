@@ -19,8 +19,7 @@ use bytes::Bytes;
 use flotilla_control::{HeldReplica, Inventory};
 use flotilla_state_machine::{NextControlState, RecoveryJob, ReplicaState, is_scrub_mark};
 use flotilla_storage::log::{LogRecord, RecoveredReplica};
-use flotilla_types::{Entry, EntryKind, GroupId, HardState, ReplicaKey, Term};
-use std::collections::BTreeMap;
+use flotilla_types::{Entry, EntryKind, GroupId, HardState, IdMap, ReplicaKey, Term};
 
 /// Nodes that are lost may have had leaders of later terms than any term that is known here.
 const TERM_MARGIN: u64 = 1 << 20;
@@ -28,7 +27,7 @@ const TERM_MARGIN: u64 = 1 << 20;
 /// The recoveries on this node.
 #[derive(Debug, Default)]
 pub(crate) struct Recoveries {
-    running: BTreeMap<GroupId, Succession>,
+    running: IdMap<GroupId, Succession>,
     /// The epoch of the last control state that needs no recovery on this node.
     settled: Option<u64>,
 }

@@ -23,8 +23,8 @@ use crate::turn::{Context, Turn};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::report::{LastScrub, ScrubReport, ScrubResult};
 use flotilla_state_machine::{ScrubMark, ScrubStep, scrub_mark};
-use flotilla_types::{GroupId, Instant, LogIndex, ReplicaId, ReplicaKey, Term};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use flotilla_types::{GroupId, IdMap, IdSet, Instant, LogIndex, ReplicaId, ReplicaKey, Term};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The bytes of one step. Scans may wait for it.
@@ -79,9 +79,9 @@ struct Round {
     term: Term,
     began: Instant,
     /// `None`: the replica could not take part.
-    answers: BTreeMap<ReplicaId, Option<u64>>,
+    answers: IdMap<ReplicaId, Option<u64>>,
     /// Replicas that were cut off since the mark. Their answers may be lost.
-    absent: BTreeSet<ReplicaId>,
+    absent: IdSet<ReplicaId>,
     worst: Option<ScrubResult>,
 }
 
@@ -409,7 +409,7 @@ fn end_if_complete(group: GroupId, replicas: &mut Replicas, cx: &Context, turn: 
 
 impl Round {
     fn new(index: LogIndex, term: Term, began: Instant) -> Round {
-        Round { index, term, began, answers: BTreeMap::new(), absent: BTreeSet::new(), worst: None }
+        Round { index, term, began, answers: IdMap::new(), absent: IdSet::new(), worst: None }
     }
 
     /// `own` is the leader's work for its last applied mark.
@@ -422,7 +422,7 @@ impl Round {
         now.saturating_since(ended) > took * TIME_FACTOR + ANSWER_WITHIN
     }
 
-    fn hashes(&self) -> BTreeMap<ReplicaId, u64> {
+    fn hashes(&self) -> IdMap<ReplicaId, u64> {
         self.answers.iter().filter_map(|(id, hash)| Some((*id, (*hash)?))).collect()
     }
 }

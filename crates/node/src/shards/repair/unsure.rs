@@ -13,8 +13,7 @@ use flotilla_consensus::{ListedMembers, Standing};
 use flotilla_protocol::message::{PeerMessage, StandingQuestion};
 use flotilla_protocol::report::UnsureReplica;
 use flotilla_storage::log::LogRecord;
-use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey};
-use std::collections::BTreeSet;
+use flotilla_types::{GroupId, IdSet, Instant, NodeId, ReplicaKey};
 use std::time::Duration;
 
 const ASK_INTERVAL: Duration = Duration::from_millis(200);
@@ -198,7 +197,7 @@ fn listed_members(replica: &Replica, repairs: &Repairs, cx: &Context) -> ListedM
 }
 
 fn warn_of_silence(unsure: &[UnsureReplica], cx: &Context, turn: &mut Turn) {
-    let silent: BTreeSet<&NodeId> = unsure.iter().flat_map(|replica| &replica.waits_for).collect();
+    let silent: IdSet<&NodeId> = unsure.iter().flat_map(|replica| &replica.waits_for).collect();
     if silent.is_empty() {
         return;
     }

@@ -5,7 +5,7 @@ use super::load::Load;
 use crate::shards::repair::scrub::Scrub;
 use crate::shards::requests::expiry::Expiry;
 use crate::turn::Context;
-use flotilla_types::{Instant, LogIndex, ReplicaId, Term};
+use flotilla_types::{IdMap, Instant, LogIndex, ReplicaId, Term};
 use std::collections::BTreeMap;
 
 /// Created for one term and dropped with it, so that nothing carries over to a later leadership.
@@ -16,13 +16,13 @@ pub(crate) struct Leader {
     pub(in crate::shards) since: Instant,
     /// Skipped after the election, so that heartbeats go out with those of the other groups.
     pub(in crate::shards) ticks_to_skip: usize,
-    pub(in crate::shards) heard: BTreeMap<ReplicaId, Heard>,
+    pub(in crate::shards) heard: IdMap<ReplicaId, Heard>,
     /// The configuration change that is proposed and not committed yet.
     pub(in crate::shards) change_at: Option<LogIndex>,
     /// The entry whose commit shows that a quorum has the last membership on disk.
     pub(in crate::shards) membership_mark: Option<LogIndex>,
     /// Digests of the replicas' state machines at the same index.
-    pub(in crate::shards) digests: BTreeMap<LogIndex, BTreeMap<ReplicaId, u64>>,
+    pub(in crate::shards) digests: BTreeMap<LogIndex, IdMap<ReplicaId, u64>>,
     pub(in crate::shards) load: Load,
     pub(in crate::shards) expiry: Expiry,
     pub(in crate::shards) scrub: Scrub,
@@ -43,7 +43,7 @@ impl Leader {
             term,
             since: cx.now.instant,
             ticks_to_skip: 0,
-            heard: BTreeMap::new(),
+            heard: IdMap::new(),
             change_at: None,
             membership_mark: None,
             digests: BTreeMap::new(),

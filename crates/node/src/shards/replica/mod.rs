@@ -33,10 +33,12 @@ use flotilla_protocol::ownership::Ownership;
 use flotilla_protocol::watch::Position;
 use flotilla_state_machine::{GroupApplied, ReplicaState};
 use flotilla_storage::store::layout::RowPrefix;
-use flotilla_types::{Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Role, Term, planted_bug};
+use flotilla_types::{
+    IdMap, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Role, Term, planted_bug,
+};
 use leader::Leader;
 use ownership::Hold;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 use waiting::WaitingRequests;
 
@@ -66,7 +68,7 @@ pub(crate) struct Replica {
     /// The number of the last log job with its records, or 0.
     last_log_job: u64,
     /// The nodes of replicas that are not in our configuration yet, or not any more.
-    senders: BTreeMap<ReplicaId, NodeId>,
+    senders: IdMap<ReplicaId, NodeId>,
     leader_clock: LeaderClock,
     /// It differs from other replicas, and they may be right: it serves nothing.
     diverged: bool,
@@ -104,7 +106,7 @@ impl Replica {
             applying: VecDeque::new(),
             last_log_job: 0,
             receiver: Receiver::new(key, 1),
-            senders: BTreeMap::new(),
+            senders: IdMap::new(),
             leader: None,
             election: Election::new(now),
             freshness: Freshness::default(),

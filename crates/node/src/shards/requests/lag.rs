@@ -16,8 +16,7 @@ use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::turn::{Context, Turn};
 use flotilla_protocol::message::{LeaderCommit, LeaderCommits, PeerMessage};
-use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId, ReplicaId};
-use std::collections::BTreeMap;
+use flotilla_types::{GroupId, IdMap, Instant, Key, LogIndex, NodeId, ReplicaId};
 use std::time::Duration;
 
 /// How current a replica's data is.
@@ -99,7 +98,7 @@ pub(crate) fn confirmed_at(
 
 /// Sends the commit indexes of the groups led here, in the tick of their heartbeats.
 pub(crate) fn send_commits(replicas: &mut Replicas, cx: &Context, turn: &mut Turn) {
-    let mut commits: BTreeMap<NodeId, Vec<LeaderCommit>> = BTreeMap::new();
+    let mut commits: IdMap<NodeId, Vec<LeaderCommit>> = IdMap::new();
     for (group, replica) in replicas.iter_mut() {
         if !replica.group.serves_reads() {
             continue;

@@ -14,8 +14,8 @@ use flotilla_consensus::{
 };
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::FailureReason;
-use flotilla_types::{GroupId, NodeId, planted_bug};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use flotilla_types::{GroupId, IdMap, IdSet, NodeId, planted_bug};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Checks in progress at once. Later reads wait for the next one.
@@ -27,9 +27,9 @@ const CHECK_TIMEOUT: Duration = Duration::from_millis(200);
 pub(crate) struct Reads {
     checks: LeadershipChecks,
     /// Groups with reads that no check covers yet.
-    waiting: BTreeSet<GroupId>,
+    waiting: IdSet<GroupId>,
     /// Reads with the number of their check, in order.
-    asked: BTreeMap<GroupId, VecDeque<(u64, Waiting)>>,
+    asked: IdMap<GroupId, VecDeque<(u64, Waiting)>>,
     resolved: Vec<ResolvedRead>,
 }
 
@@ -37,8 +37,8 @@ impl Reads {
     pub(crate) fn new(node: NodeId, first_check: u64) -> Reads {
         Reads {
             checks: LeadershipChecks::new(node).starting_at(first_check),
-            waiting: BTreeSet::new(),
-            asked: BTreeMap::new(),
+            waiting: IdSet::new(),
+            asked: IdMap::new(),
             resolved: Vec::new(),
         }
     }

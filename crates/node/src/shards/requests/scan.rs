@@ -13,7 +13,7 @@ use crate::turn::{Context, FollowUp, PartId, ScanPartRequest, Turn};
 use flotilla_protocol::scan::{PageFill, ScanChunk, ScanPart, ScanRequest};
 use flotilla_state_machine::{ScanJob, Scanned, SharedView};
 use flotilla_storage::store::layout::RowPrefix;
-use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey, Slots, planted_bug};
+use flotilla_types::{GroupId, IdMap, IdSet, Instant, NodeId, ReplicaKey, Slots, planted_bug};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The parts in progress.
@@ -30,14 +30,14 @@ struct Part {
     id: PartId,
     request: ScanRequest,
     expires: Instant,
-    slots: BTreeMap<GroupId, Slots>,
-    waiting: BTreeSet<GroupId>,
+    slots: IdMap<GroupId, Slots>,
+    waiting: IdSet<GroupId>,
     ready: Vec<(ReplicaKey, RowPrefix)>,
     views_missing: usize,
     viewed: Vec<(ReplicaKey, RowPrefix, Slots, SharedView)>,
     refused: Vec<GroupId>,
     /// The shards that leave out damaged keys.
-    skipping: BTreeSet<GroupId>,
+    skipping: IdSet<GroupId>,
 }
 
 impl ScanParts {
@@ -56,12 +56,12 @@ impl ScanParts {
             request,
             expires,
             slots: groups.iter().copied().collect(),
-            waiting: BTreeSet::new(),
+            waiting: IdSet::new(),
             ready: Vec::new(),
             views_missing: 0,
             viewed: Vec::new(),
             refused: Vec::new(),
-            skipping: BTreeSet::new(),
+            skipping: IdSet::new(),
         };
         let is_leaving = cx.is_shutting_down && id.0 != cx.me;
         for (group, slots) in groups {

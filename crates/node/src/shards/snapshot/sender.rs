@@ -19,7 +19,7 @@ use flotilla_consensus::{Message, SnapshotMeta};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::report::Sending;
 use flotilla_state_machine::SnapshotRead;
-use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey};
+use flotilla_types::{GroupId, IdMap, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ pub(crate) struct Transfers {
     rate_limit: RateLimit,
     /// Until when a replica gets no snapshot, because the last one failed. Raft asks again with
     /// each heartbeat.
-    paused: BTreeMap<(GroupId, ReplicaId), Instant>,
+    paused: IdMap<(GroupId, ReplicaId), Instant>,
     /// The snapshots that arrived recently. Their receivers do not answer while they install them.
     delivered: Vec<Delivered>,
     /// Acknowledgements of received chunks, and when to send them.
@@ -108,7 +108,7 @@ fn is_urgent(leader: &Replica, to: ReplicaId, cx: &Context) -> bool {
 impl Transfers {
     pub(crate) fn new(now: Instant) -> Transfers {
         Transfers {
-            paused: BTreeMap::new(),
+            paused: IdMap::new(),
             outgoing: BTreeMap::new(),
             delivered: Vec::new(),
             rate_limit: RateLimit::new(now),

@@ -4,9 +4,9 @@ use super::*;
 use crate::store_worker::StoreWorker;
 use crate::turn::effect::StoreJob;
 use flotilla_storage::store::SimulatedStore;
-use flotilla_types::{EntryKind, Mutation};
+use flotilla_types::{EntryKind, IdMap, Mutation};
 
-type Sent = BTreeMap<NodeId, Vec<usize>>;
+type Sent = IdMap<NodeId, Vec<usize>>;
 
 fn write(test: &mut TestShards, bytes: usize) -> Sent {
     test.serve(

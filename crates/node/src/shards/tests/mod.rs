@@ -27,10 +27,9 @@ use flotilla_state_machine::ReplicaState;
 use flotilla_storage::log::{Recovered, RecoveredReplica};
 use flotilla_types::wire::Reader;
 use flotilla_types::{
-    GroupId, HardState, Instant, Key, LogIndex, Member, Membership, NodeId, ReplicaId, ReplicaKey,
-    Rng, Term,
+    GroupId, HardState, IdMap, Instant, Key, LogIndex, Member, Membership, NodeId, ReplicaId,
+    ReplicaKey, Rng, Term,
 };
-use std::collections::BTreeMap;
 
 pub(super) struct TestShards {
     pub(super) cx: Context,
@@ -178,8 +177,8 @@ impl TestShards {
 
     /// Runs turns until the log is synced. Returns the number of entries in each append to each
     /// node.
-    fn turn(&mut self) -> BTreeMap<NodeId, Vec<usize>> {
-        let mut sent: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+    fn turn(&mut self) -> IdMap<NodeId, Vec<usize>> {
+        let mut sent: IdMap<NodeId, Vec<usize>> = IdMap::new();
         loop {
             let effects = self.flush();
             for (to, message) in effects.messages {
@@ -195,7 +194,7 @@ impl TestShards {
     }
 
     /// Proposes an entry, and returns the same.
-    pub(super) fn propose(&mut self, bytes: usize) -> BTreeMap<NodeId, Vec<usize>> {
+    pub(super) fn propose(&mut self, bytes: usize) -> IdMap<NodeId, Vec<usize>> {
         self.shard().group.propose(Bytes::from(vec![0; bytes])).expect("it leads");
         self.shards.replicas.mark_dirty(SHARD.group);
         self.turn()

@@ -10,10 +10,10 @@ use flotilla_protocol::request::{FailureReason, Reply, Request};
 use flotilla_state_machine::{GroupApplied, GroupApply, MutationBatch, ReplicaState};
 use flotilla_storage::store::{CheckpointAdvice, SimulatedStore};
 use flotilla_types::{
-    DeadlineRule, Edit, Entry, EntryKind, GroupId, Key, LogIndex, Membership, Mutation, NodeId,
-    Outcome, ReplicaKey, Timestamp,
+    DeadlineRule, Edit, Entry, EntryKind, GroupId, IdMap, Key, LogIndex, Membership, Mutation,
+    NodeId, Outcome, ReplicaKey, Timestamp,
 };
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 const MIB: usize = 1 << 20;
 const OTHER: ReplicaKey = ReplicaKey { group: GroupId(SHARD.group.0 + 1), ..SHARD };
@@ -68,7 +68,7 @@ impl Leader {
             &mut test.turn,
         );
         let has_begun = test.flush().store.iter().any(|job| matches!(job, StoreJob::Persist));
-        self.handle(StoreEvent::Persisted(BTreeMap::new()));
+        self.handle(StoreEvent::Persisted(IdMap::new()));
         has_begun
     }
 
@@ -265,7 +265,7 @@ fn entries_in_a_checkpoint_of_the_store_do_not_count_for_the_next_one() {
     leader.test.shards.checkpoints.note_applied(bytes / 2);
     leader.handle(StoreEvent::CheckpointBegun);
     leader.test.shards.checkpoints.note_applied(bytes - 1);
-    leader.handle(StoreEvent::Persisted(BTreeMap::new()));
+    leader.handle(StoreEvent::Persisted(IdMap::new()));
     assert!(!leader.checkpoints_at(1));
     leader.test.shards.checkpoints.note_applied(1);
     assert!(leader.checkpoints_at(1));

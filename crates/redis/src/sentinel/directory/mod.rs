@@ -10,8 +10,7 @@ mod tests;
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use flotilla_protocol::sentinel::{Announcement, Bucket, Choice, Observation};
-use flotilla_types::{Instant, NodeId, Rng};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{IdMap, IdSet, Instant, NodeId, Rng};
 use std::time::Duration;
 
 const BUCKETS: u64 = 64;
@@ -26,7 +25,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(800);
 
 pub(super) struct Directory {
     own: Announcement,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: IdMap<NodeId, Peer>,
     phase: Phase,
     observed: Instant,
     /// A node is not ready during some elections, which must not move its clients.
@@ -74,7 +73,7 @@ impl Directory {
     pub(super) fn new(own: Announcement) -> Directory {
         Directory {
             own,
-            peers: BTreeMap::new(),
+            peers: IdMap::new(),
             phase: Phase::CutOff,
             observed: Instant::ZERO,
             was_ready: false,
@@ -212,9 +211,9 @@ impl Directory {
         if self.phase != Phase::Current {
             return;
         }
-        let serving: BTreeSet<NodeId> = self.serving().map(|sentinel| sentinel.node).collect();
+        let serving: IdSet<NodeId> = self.serving().map(|sentinel| sentinel.node).collect();
         let known = self.live_peers().chain([&self.own]).flat_map(|sentinel| &sentinel.choices);
-        let mut choices = BTreeMap::new();
+        let mut choices = IdMap::new();
         for (&bucket, &choice) in known.filter(|(_, choice)| serving.contains(&choice.node)) {
             let greatest = choices.entry(bucket).or_insert(choice);
             *greatest = choice.max(*greatest);

@@ -1,4 +1,5 @@
 use super::*;
+use std::collections::BTreeSet;
 
 const STEP: Duration = Duration::from_millis(100);
 
@@ -17,7 +18,7 @@ fn started(node: u64) -> Directory {
         sentinel_address: format!("n{node}:26379"),
         redis_address: format!("n{node}:6379"),
         is_serving: false,
-        choices: BTreeMap::new(),
+        choices: IdMap::new(),
     })
 }
 

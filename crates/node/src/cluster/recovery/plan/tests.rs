@@ -1,7 +1,7 @@
 use super::*;
 use flotilla_control::{ControlCommand, NodeState, PlacementStatus};
 use flotilla_protocol::request::NodeProfile;
-use flotilla_types::{ClusterId, Membership, ReplicaKey};
+use flotilla_types::{ClusterId, IdMap, IdSet, Membership, ReplicaKey};
 
 fn profile(name: &str) -> NodeProfile {
     NodeProfile::new(name, "", &format!("{name}:1"))
@@ -73,7 +73,7 @@ fn all_of(node: u64) -> Vec<HeldReplica> {
 fn group_with_majority_is_not_recovered() {
     let plan = plan_recovery(&survey(&[(1, all_of(1)), (2, all_of(2)), (4, vec![])]));
     assert_eq!((plan.whole, plan.lost.len(), plan.gone.len()), (3, 0, 0));
-    assert_eq!(plan.absent, BTreeSet::from([NodeId(3), NodeId(5)]), "they are merely away");
+    assert_eq!(plan.absent, IdSet::from([NodeId(3), NodeId(5)]), "they are merely away");
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn longest_log_of_undamaged_voter_is_kept() {
         |node, term, last| HeldReplica { membership: five.clone(), ..held(1, node, term, last) };
     let survey = self::survey(&[(1, vec![of_five(1, 3, 90)]), (2, vec![of_five(2, 4, 60)])]);
     assert_eq!(lost(&survey).node, NodeId(2));
-    assert_eq!(lost(&survey).gone, BTreeSet::from([NodeId(3), NodeId(4), NodeId(5)]));
+    assert_eq!(lost(&survey).gone, IdSet::from([NodeId(3), NodeId(4), NodeId(5)]));
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn joint_membership_requires_both_majorities() {
     assert_eq!(plan.lost.iter().map(|lost| lost.group).collect::<Vec<_>>(), [GroupId(1)]);
     assert_eq!(
         plan.gone,
-        BTreeSet::from([NodeId(3), NodeId(4), NodeId(5)]),
+        IdSet::from([NodeId(3), NodeId(4), NodeId(5)]),
         "all that the group counted on"
     );
 }
@@ -156,14 +156,14 @@ fn groups_without_replicas_begin_empty_on_different_nodes() {
     let homes: Vec<(GroupId, NodeId)> =
         plan.lost.iter().map(|lost| (lost.group, lost.node)).collect();
     assert_eq!(homes, [(GroupId(0), NodeId(4)), (GroupId(1), NodeId(4)), (GroupId(2), NodeId(5))]);
-    assert_eq!(plan.gone, BTreeSet::from([NodeId(1), NodeId(2), NodeId(3)]));
+    assert_eq!(plan.gone, IdSet::from([NodeId(1), NodeId(2), NodeId(3)]));
 }
 
 #[test]
 fn node_that_answers_another_one_is_reported() {
     let mut survey = survey(&[(1, all_of(1)), (4, vec![])]);
     survey.get_mut(&NodeId(4)).unwrap().reaches.push(NodeId(2));
-    assert_eq!(plan_recovery(&survey).reached_elsewhere, BTreeMap::from([(NodeId(2), NodeId(4))]));
+    assert_eq!(plan_recovery(&survey).reached_elsewhere, IdMap::from([(NodeId(2), NodeId(4))]));
 }
 
 #[test]
@@ -234,5 +234,5 @@ fn recovered_control_state_has_all_remaining_replicas() {
     }
     let again = plan_recovery(&survey);
     assert!(again.lost.is_empty(), "{again:?}");
-    assert_eq!(again.under_way, BTreeSet::from([GroupId(0), GroupId(2)]));
+    assert_eq!(again.under_way, IdSet::from([GroupId(0), GroupId(2)]));
 }

@@ -7,8 +7,8 @@ use crate::turn::{Context, FollowUp, Turn};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::transaction::{Prepare, TransactionId};
 use flotilla_state_machine::transaction::open::OpenTransaction;
-use flotilla_types::{Feature, GroupId, Instant, Key, KeyRange, Slots};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{Feature, GroupId, IdSet, Instant, Key, KeyRange, Slots};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 const PREPARED_MAX: usize = 1_000;
@@ -198,7 +198,7 @@ impl Locks {
         late.flat_map(|holder| holder.participants.iter().copied())
     }
 
-    pub(super) fn drive(&mut self, leaderless: &BTreeSet<GroupId>, cx: &Context, turn: &mut Turn) {
+    pub(super) fn drive(&mut self, leaderless: &IdSet<GroupId>, cx: &Context, turn: &mut Turn) {
         let now = cx.now.instant;
         let mut ask = |node, id: TransactionId, participants: &[GroupId]| {
             if node == cx.me {

@@ -22,12 +22,11 @@ use crate::turn::{Context, Turn};
 use flotilla_protocol::call::ReservationId;
 use flotilla_protocol::request::Request;
 use flotilla_state_machine::{GroupApplied, ReplicaState};
-use flotilla_types::{GroupId, Instant, NodeId};
+use flotilla_types::{GroupId, IdSet, Instant, NodeId};
 use lock_queue::LockQueue;
 use locks::Locks;
 use reservations::Reservations;
 use rewrites::Rewrites;
-use std::collections::BTreeSet;
 
 #[derive(Debug, Default)]
 pub(crate) struct WaitingRequests {
@@ -145,7 +144,7 @@ impl WaitingRequests {
     /// leader.
     pub(crate) fn drive_transactions(
         &mut self,
-        leaderless: &BTreeSet<GroupId>,
+        leaderless: &IdSet<GroupId>,
         cx: &Context,
         turn: &mut Turn,
     ) {
