@@ -45,7 +45,7 @@ const EXCEPTIONS: &[&str] = &[
 const LIBRARIES: &[(&str, &str)] = &[
     ("lsm_tree::", "crates/storage/src/store/engine/"),
     ("raft::", "crates/consensus/"),
-    ("mlua::", "crates/lua/"),
+    ("mlua_sys", "crates/lua/"),
 ];
 
 /// Forbidden in deterministic code.

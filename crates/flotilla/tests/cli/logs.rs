@@ -98,3 +98,16 @@ fn changes_are_logged_once_and_requests_are_not_logged() {
         }
     }
 }
+
+/// The links are in another crate than their name says.
+#[test]
+fn filter_selects_the_released_name_of_a_module() {
+    let flags = &["--log-level=flotilla_server::peer=debug", "--log-format=json", "--shards=1"];
+    let mut cluster = TestCluster::start_with(2, flags);
+    cluster.kill(1);
+    let logs = wait_for("a line", || Some(cluster.logs(0)).filter(|logs| !logs.is_empty()));
+    for log in logs {
+        let target = log["target"].as_str().expect("a target");
+        assert!(target.starts_with("flotilla_server::peer"), "{log}");
+    }
+}

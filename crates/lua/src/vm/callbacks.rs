@@ -5,7 +5,7 @@
 #![expect(unsafe_code, reason = "the interpreter is a C library")]
 
 use super::{Error, Lua, Native};
-use mlua::ffi::{self, lua_State};
+use mlua_sys::{self as ffi, lua_State};
 use std::ffi::{c_char, c_int, c_void};
 use std::{mem, ptr};
 

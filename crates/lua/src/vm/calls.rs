@@ -4,7 +4,7 @@
 use super::callbacks::{self, Source};
 use super::{Error, Index, Lua, Native, Register, Result, TOP};
 use bytes::Bytes;
-use mlua::ffi;
+use mlua_sys as ffi;
 use std::ffi::{CStr, CString, c_void};
 use std::{mem, ptr};
 

@@ -2,7 +2,7 @@
 #![expect(unsafe_code, reason = "the interpreter is a C library")]
 
 use super::callbacks;
-use mlua::ffi;
+use mlua_sys as ffi;
 use std::alloc::{self, Layout};
 use std::cell::Cell;
 use std::ffi::c_void;

@@ -4,7 +4,7 @@
 use super::heap::Heap;
 use super::state::Run;
 use super::{Error, Result};
-use mlua::ffi;
+use mlua_sys as ffi;
 use std::{ptr, slice};
 
 /// A slot: from 1 at the bottom, or from -1 at the top.

@@ -5,7 +5,7 @@ use super::Lua;
 use super::heap::{self, Heap};
 use crate::library::Settings;
 use crate::{Failure, Host};
-use mlua::ffi;
+use mlua_sys as ffi;
 use std::cell::{Cell, RefCell};
 use std::ptr;
 use std::rc::Rc;

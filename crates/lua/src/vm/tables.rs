@@ -3,7 +3,7 @@
 
 use super::{Error, Index, Item, Lua, Result, TOP, callbacks};
 use bytes::Bytes;
-use mlua::ffi;
+use mlua_sys as ffi;
 
 const TABLE_BYTES: usize = 64;
 const ELEMENT_BYTES: usize = 16;
