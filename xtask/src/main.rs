@@ -37,7 +37,7 @@ fn main() -> Result<()> {
         Some("image") => dist::run_image(&rest),
         Some("fuzz") => fuzz::run(&rest),
         Some("releases") => releases::run(rest.first().map_or("", String::as_str)),
-        Some("sim") => run_optimized("flotilla-sim", &[], &rest),
+        Some("sim") => run_program("sim", "flotilla-sim", &[], &rest),
         Some("soak") => soak(&rest),
         _ => {
             eprintln!("{HELP}");
@@ -90,11 +90,16 @@ fn soak(arguments: &[String]) -> Result<()> {
     }
     let plot = format!("{SOAK_DIRECTORY}.svg");
     let defaults = ["soak", "--dir", SOAK_DIRECTORY, "--plot", &plot];
-    run_optimized("flotilla-harness", &defaults, arguments)
+    run_program("release", "flotilla-harness", &defaults, arguments)
 }
 
-fn run_optimized(package: &str, defaults: &[&str], arguments: &[String]) -> Result<()> {
-    let mut command = vec!["run", "--release", "--quiet", "--package", package, "--"];
+fn run_program(
+    profile: &str,
+    package: &str,
+    defaults: &[&str],
+    arguments: &[String],
+) -> Result<()> {
+    let mut command = vec!["run", "--profile", profile, "--quiet", "--package", package, "--"];
     command.extend(defaults);
     command.extend(arguments.iter().map(String::as_str));
     cargo(&command)

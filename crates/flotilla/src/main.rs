@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and processes")]
 
 mod commands;
+mod panics;
 mod usage;
 
 use clap::{FromArgMatches, Parser};
@@ -22,6 +23,7 @@ struct Flotilla {
 }
 
 fn main() -> ExitCode {
+    panics::exit_on_panic();
     #[cfg(target_feature = "crt-static")]
     static_binary::use_own_name_lookup();
     let matches = usage::command().try_get_matches().unwrap_or_else(|error| usage::exit(&error));

@@ -8,13 +8,18 @@ mod releases;
 mod serve;
 
 use flotilla_local_cluster::polling::wait_blocking;
+use std::ffi::OsString;
 use std::path::Path;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
+/// The binary of this build, or the one that `END_TO_END_BINARY` names.
 fn binary() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_flotilla"))
+    static OTHER: LazyLock<Option<OsString>> =
+        LazyLock::new(|| std::env::var_os("END_TO_END_BINARY"));
+    OTHER.as_ref().map_or(Path::new(env!("CARGO_BIN_EXE_flotilla")), Path::new)
 }
 
 fn block_on<F: Future>(future: F) -> F::Output {

@@ -55,7 +55,7 @@ thread_local! {
 pub fn catch_panics() {
     let before = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        if !RUNNING.get() {
+        if !RUNNING.get() || cfg!(panic = "abort") {
             return before(info);
         }
         // Only frames of this workspace, and only if RUST_BACKTRACE is set.

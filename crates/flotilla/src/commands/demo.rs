@@ -7,6 +7,7 @@
 mod chaos;
 
 use super::{CommandError, print_line};
+use crate::panics::OnPanic;
 use anyhow::{Context, anyhow};
 use clap::Args;
 use flotilla_api::http::parse_duration;
@@ -82,6 +83,11 @@ impl DemoArgs {
         let dir = temporary
             .as_ref()
             .map_or_else(|| self.dir.clone().unwrap_or_default(), |dir| dir.path().to_path_buf());
+        // The kernel kills the nodes when this process ends.
+        let _on_panic = temporary.is_some().then(|| {
+            let dir = dir.clone();
+            OnPanic::run(move || _ = std::fs::remove_dir_all(&dir))
+        });
         let memory = memory_per_node(self.nodes);
         let mut demo = tokio::select! {
             demo = Demo::start(usize::from(self.nodes), &dir, memory) => match demo {

@@ -5,7 +5,6 @@ use flotilla_local_cluster::cluster::{Cluster, redis_specs};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
 
 /// They cover all shards.
 fn keys() -> impl Iterator<Item = String> {
@@ -36,7 +35,7 @@ fn remaining_keys(socket: TcpStream) -> usize {
 #[ignore = "long"]
 async fn cache_is_invalidated_through_faults_and_closed_without_a_majority() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
-    let binary = Path::new(env!("CARGO_BIN_EXE_flotilla"));
+    let binary = crate::binary();
     let mut cluster = Cluster::start(binary, redis_specs(directory.path(), 5)?).await?;
     let addresses = cluster.redis_addresses();
     for fault in ["split", "freeze", "kill"] {

@@ -4,11 +4,13 @@
 //! holder could not renew its lease.
 #![expect(unsafe_code, reason = "std has no API for process groups and job control")]
 
+use crate::panics::OnPanic;
 use flotilla_local_cluster::spawn_bound;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::process::{Child, Command, ExitCode};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -31,7 +33,8 @@ pub(super) struct Job {
     child_changed: Signal,
     is_stopping: bool,
     /// Set once the command has the terminal.
-    terminal: Option<File>,
+    terminal: Arc<OnceLock<File>>,
+    _on_panic: OnPanic,
 }
 
 impl Signals {
@@ -65,7 +68,16 @@ impl Job {
             // SAFETY: ignoring a signal runs no code.
             unsafe { libc::signal(suspension, libc::SIG_IGN) };
         }
-        Ok(Job { child, signals, child_changed, is_stopping: false, terminal: None })
+        let group = child.id() as libc::pid_t;
+        let terminal = Arc::default();
+        let lent = Arc::clone(&terminal);
+        // At the end of this process, the kernel kills only the command, not its children.
+        let _on_panic = OnPanic::run(move || {
+            // SAFETY: the call uses no memory.
+            unsafe { libc::killpg(group, libc::SIGKILL) };
+            take_back(&lent);
+        });
+        Ok(Job { child, signals, child_changed, is_stopping: false, terminal, _on_panic })
     }
 
     /// Passes signals on until the command ends. Returns its exit code, as a shell reports it.
@@ -139,7 +151,7 @@ impl Job {
     }
 
     /// Does nothing if this process is in the background.
-    fn lend_terminal(&mut self) {
+    fn lend_terminal(&self) {
         let Ok(terminal) = File::open("/dev/tty") else { return };
         let descriptor = terminal.as_raw_fd();
         // SAFETY: the calls use no memory, and the descriptor is open.
@@ -148,7 +160,7 @@ impl Job {
                 && libc::tcsetpgrp(descriptor, self.group()) == 0
         };
         if is_lent {
-            self.terminal = Some(terminal);
+            self.terminal.get_or_init(|| terminal);
             self.signal(libc::SIGCONT);
         }
     }
@@ -159,9 +171,43 @@ impl Drop for Job {
         // Both fail only if the process has ended.
         let _ = self.child.kill();
         let _ = self.child.wait();
-        if let Some(terminal) = &self.terminal {
-            // SAFETY: the calls use no memory, and the descriptor is open.
-            unsafe { libc::tcsetpgrp(terminal.as_raw_fd(), libc::getpgrp()) };
+        take_back(&self.terminal);
+    }
+}
+
+fn take_back(terminal: &OnceLock<File>) {
+    if let Some(terminal) = terminal.get() {
+        // SAFETY: the calls use no memory, and the descriptor is open.
+        unsafe { libc::tcsetpgrp(terminal.as_raw_fd(), libc::getpgrp()) };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Read;
+    use std::process::Stdio;
+
+    /// Set in the copy of the test program that panics.
+    const IS_HOLDER: &str = "TEST_IS_HOLDER";
+
+    #[tokio::test]
+    async fn panic_ends_the_command_and_its_children() {
+        if std::env::var_os(IS_HOLDER).is_some() {
+            crate::panics::exit_on_panic();
+            let mut command = Command::new("sh");
+            let script = "(echo; sleep 30; echo survived >&2) & wait";
+            command.args(["-c", script]).stdout(Stdio::piped());
+            let mut job = Job::start(&mut command, Signals::new().unwrap()).unwrap();
+            job.child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+            panic!("on purpose");
         }
+        let mut holder = Command::new(std::env::current_exe().unwrap());
+        holder.args(["panic_ends_the_command", "--nocapture"]).env(IS_HOLDER, "1");
+        // The output ends only when the children have ended too.
+        let output = holder.output().unwrap();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(errors.contains("on purpose") && !errors.contains("survived"), "{errors}");
+        assert_eq!(output.status.code(), Some(101));
     }
 }
