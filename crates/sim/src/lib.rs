@@ -7,6 +7,7 @@
 //! - [`scenario`] selects the settings of a seed, and [`campaign`] runs seeds.
 //! - [`world`] has the queue of events. `injection` injects faults, and `verdict` ends a run.
 //! - [`machine`] runs and connects the nodes. [`clients`], `feeds` and `calls` send requests.
+//!   `reactor` runs the futures of the last two.
 //! - [`checkers`] has one property per file.
 //! - [`families`] concentrate on one feature, and [`fleet`] runs the planner with many modelled
 //!   nodes.
@@ -23,6 +24,7 @@ mod injection;
 mod lost_writes;
 pub mod machine;
 pub mod queue;
+mod reactor;
 pub mod scenario;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@
 //! node of a machine is in `start_up`, `event_loop` and `threads`, the network in `links`, the
 //! clients in `clients`, the faults in `injection`, and the end of a run in `verdict`.
 
-use crate::calls::{Calls, Promise};
+use crate::calls::Calls;
 use crate::checkers::Violation;
 use crate::checkers::control_copies::ControlCopies;
 use crate::checkers::known_outcomes::AwaitedWrite;
@@ -19,13 +19,14 @@ use crate::clients::workload::Workload;
 use crate::coverage::{Coverage, Fault};
 use crate::families::move_kill::MoveKill;
 use crate::families::splits::Owners;
-use crate::feeds::{Feeds, ReplySlot};
+use crate::feeds::Feeds;
 use crate::injection::Ending;
 use crate::machine::clock::Clock;
 use crate::machine::host::{Host, Process};
 use crate::machine::links::CONNECT_INTERVAL;
 use crate::machine::network::{HostNumber, Network, Pipe};
 use crate::queue::Queue;
+use crate::reactor::Promise;
 use crate::scenario::{Latency, Scenario};
 use crate::trace::{Lines, Trace};
 use bytes::Bytes;
@@ -35,6 +36,7 @@ use flotilla_protocol::request::Reply;
 use flotilla_storage::disk::SimulatedDisk;
 use flotilla_storage::store::{RecentStore, SimulatedStore};
 use flotilla_types::{GroupId, Rng};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
@@ -89,24 +91,20 @@ pub(crate) enum SimEvent {
     KillVictims,
 }
 
+/// Where a test finds its reply.
+pub(crate) type ReplySlot = Rc<RefCell<Option<Reply>>>;
+
 /// Who waits for the reply to a request.
 #[derive(Clone, Debug)]
 pub(crate) enum Waiter {
-    Client {
-        operation: usize,
-        client: u32,
-    },
+    Client { operation: usize, client: u32 },
     Scanner(Box<PendingScan>),
     Teller(Box<Order>),
-    Task(usize, ReplySlot),
+    Task(usize, Rc<Promise<Reply>>),
     Service(Rc<Promise<Reply>>),
     StaleReader(PendingStaleRead),
-    Joiner {
-        host: HostNumber,
-        incarnation: u64,
-    },
+    Joiner { host: HostNumber, incarnation: u64 },
     Operator,
-    #[cfg(test)]
     Test(ReplySlot),
 }
 
@@ -116,7 +114,6 @@ pub(crate) enum Load {
     Random,
     /// A read or, with `true`, a write of each key. Failed requests are repeated.
     List(VecDeque<(KeyNumber, bool)>),
-    #[cfg(test)]
     Nothing,
 }
 

@@ -16,7 +16,6 @@ mod socket;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use port::Promise;
 pub(crate) use process::Services;
 
 use crate::checkers::Violation;

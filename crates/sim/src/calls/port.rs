@@ -6,6 +6,7 @@
 use super::Calls;
 use super::clients::pipelines;
 use crate::machine::network::HostNumber;
+use crate::reactor::{Output, Promise, Reactor};
 use bytes::Bytes;
 use flotilla_commands::{CallRequest, LocalRow, LocalStore, NoReplicas, Scripts};
 use flotilla_executor::{Host, Options, SlowResult, SlowRun};
@@ -18,11 +19,10 @@ use flotilla_types::{
     Rng, ShardId, Slots, Stored, Timestamp, Transaction,
 };
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
-use std::future::{poll_fn, ready};
+use std::collections::BTreeSet;
+use std::future::ready;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
 use std::time::Duration;
 
 /// One write in this many is refused, and one has an unknown outcome.
@@ -31,21 +31,13 @@ const WRITES_PER_FAILURE: u64 = 30;
 /// One batch of a pipeline in this many is too large, so its commands must run one by one.
 const BATCHES_PER_REFUSAL: u64 = 8;
 
-/// A result that the world provides later.
-#[derive(Debug)]
-pub(crate) struct Promise<T> {
-    value: RefCell<Option<T>>,
-    waker: RefCell<Option<Waker>>,
-}
-
 pub(super) struct Port {
     pub(super) calls: Rc<Calls>,
     pub(super) options: Options,
     plant: Option<PlantedFault>,
     rng: RefCell<Rng>,
     view: RefCell<View>,
-    outbox: RefCell<Vec<Output>>,
-    timers: RefCell<BTreeMap<Instant, Vec<Rc<Promise<()>>>>>,
+    pub(super) reactor: Reactor,
     garbage: RefCell<IdSet<ShardId>>,
     sweeper: Cell<Option<Rc<Promise<ShardList>>>>,
     slow_scripts: Scripts,
@@ -57,56 +49,21 @@ type ShardList = Vec<(ShardId, Slots)>;
 
 /// The node at the start of a poll.
 pub(super) struct View {
-    now: Instant,
     format_level: u32,
     time: Timestamp,
     agreed_time: Timestamp,
-    slots: Arc<SlotMap>,
-    routes: Vec<Option<NodeId>>,
-    dropped: Vec<ShardId>,
     led: ShardList,
     rows: LocalRows,
 }
 
-pub(super) enum Output {
-    Request(Request, Duration, Rc<Promise<Reply>>),
-    Answer(u64, Result<Bytes, Failure>),
-    /// A task that nothing waits for.
-    Task(Pending<()>),
-}
-
 struct SimulatedLocalStore<'a>(&'a Port);
 
-impl<T: 'static> Promise<T> {
-    fn pair() -> (Rc<Promise<T>>, Pending<T>) {
-        let promise = Rc::new(Promise { value: RefCell::new(None), waker: RefCell::new(None) });
-        let awaited = Rc::clone(&promise);
-        let future = poll_fn(move |cx| {
-            awaited.waker.replace(Some(cx.waker().clone()));
-            awaited.value.take().map_or(Poll::Pending, Poll::Ready)
-        });
-        (promise, Box::pin(future))
-    }
-
-    pub(crate) fn resolve(&self, value: T) {
-        self.value.replace(Some(value));
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
-    }
-}
-
 impl View {
-    pub(super) fn of(node: &Node, store: &Arc<dyn RowSource>, now: Instant) -> View {
-        let shards = (0..node.control().layout.next_shard).map(ShardId);
+    pub(super) fn of(node: &Node, store: &Arc<dyn RowSource>) -> View {
         View {
-            now,
             time: node.time(),
             agreed_time: node.view().time(),
             format_level: node.control().format_level,
-            slots: Arc::clone(node.slots()),
-            routes: shards.clone().map(|shard| node.route_of(shard.group())).collect(),
-            dropped: shards.filter(|shard| node.control().is_dropped(shard.group())).collect(),
             led: node.led_shards(),
             rows: node.local_rows(Arc::clone(store)),
         }
@@ -118,6 +75,7 @@ impl Port {
         calls: Rc<Calls>,
         options: Options,
         plant: Option<PlantedFault>,
+        reactor: Reactor,
         view: View,
         rng: Rng,
     ) -> Port {
@@ -127,8 +85,7 @@ impl Port {
             plant,
             rng: RefCell::new(rng),
             view: RefCell::new(view),
-            outbox: RefCell::default(),
-            timers: RefCell::default(),
+            reactor,
             garbage: RefCell::default(),
             sweeper: Cell::default(),
             abandoned_queues: RefCell::default(),
@@ -146,32 +103,18 @@ impl Port {
     }
 
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        self.outbox.borrow_mut().push(Output::Task(Box::pin(task)));
+        self.reactor.output(Output::Task(Box::pin(task)));
     }
 
     pub(super) fn share_rows(&self, host: HostNumber) {
         self.calls.replicas.borrow_mut().insert(host, self.view.borrow().rows.clone());
     }
 
-    pub(super) fn take_outputs(&self) -> Vec<Output> {
-        self.outbox.take()
-    }
-
     pub(super) fn note_garbage(&self, shards: Vec<ShardId>) {
         self.garbage.borrow_mut().extend(shards);
     }
 
-    pub(super) fn next_timer(&self) -> Option<Instant> {
-        self.timers.borrow().keys().next().copied()
-    }
-
-    /// Wakes the futures whose time has come.
-    pub(super) fn advance(&self, view: View) {
-        for (_, timers) in self.timers.borrow_mut().extract_if(..=view.now, |_, _| true) {
-            for timer in timers {
-                timer.resolve(());
-            }
-        }
+    pub(super) fn set_view(&self, view: View) {
         self.view.replace(view);
         self.wake_sweeper();
     }
@@ -242,9 +185,7 @@ impl Gateway for Port {
         }
         // With sessions, the node recovers lost replies. `Services::submit` loses them behind it.
         let loses_reply = !self.allows(Feature::Sessions) && self.should_fail(&request);
-        let (promise, reply) = Promise::pair();
-
-        self.outbox.borrow_mut().push(Output::Request(request, timeout, promise));
+        let reply = self.reactor.send(request, timeout);
         if !loses_reply {
             return reply;
         }
@@ -256,13 +197,11 @@ impl Gateway for Port {
     }
 
     fn sleep_until(&self, instant: Instant) -> Pending<()> {
-        let (promise, timer) = Promise::pair();
-        self.timers.borrow_mut().entry(instant).or_default().push(promise);
-        timer
+        self.reactor.sleep_until(instant)
     }
 
     fn now(&self) -> Instant {
-        self.view.borrow().now
+        self.reactor.now()
     }
 
     fn time(&self) -> Timestamp {
@@ -274,7 +213,7 @@ impl Gateway for Port {
     }
 
     fn route_of(&self, group: GroupId) -> Option<NodeId> {
-        *self.view.borrow().routes.get(group.shard()?.0 as usize)?
+        self.reactor.route_of(group)
     }
 
     fn format_level(&self) -> u32 {
@@ -294,11 +233,11 @@ impl Gateway for Port {
     }
 
     fn slots(&self) -> Arc<SlotMap> {
-        Arc::clone(&self.view.borrow().slots)
+        self.reactor.slots()
     }
 
     fn is_dropped(&self, shard: ShardId) -> bool {
-        self.view.borrow().dropped.contains(&shard)
+        self.reactor.is_dropped(shard)
     }
 
     fn has_fault(&self, fault: PlantedFault) -> bool {
@@ -308,7 +247,7 @@ impl Gateway for Port {
 
 impl Host for Port {
     fn answer(&self, id: u64, reply: Result<Bytes, Failure>) {
-        self.outbox.borrow_mut().push(Output::Answer(id, reply));
+        self.reactor.output(Output::Answer(id, reply));
     }
 
     fn local_store(&self) -> Box<dyn LocalStore + '_> {

@@ -2,10 +2,11 @@
 
 use super::DISCONNECTS;
 use super::clients::{Client, Listener};
-use super::port::{Output, Port, View};
+use super::port::{Port, View};
 use crate::clients::history::Moment;
 use crate::coverage::Capability;
 use crate::machine::network::HostNumber;
+use crate::reactor::{Output, Reactor};
 use crate::world::{SimEvent, Waiter, World};
 use flotilla_commands::CallLimits;
 use flotilla_executor::{Executor, Host, Options};
@@ -19,8 +20,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::Poll;
 use std::time::Duration;
 
 /// During the faults, one call in this many reaches its executor late.
@@ -37,30 +37,17 @@ pub(crate) struct Services {
     port: Rc<Port>,
     executor: Executor,
     store: Arc<dyn RowSource>,
-    woken: Arc<Woken>,
     /// The time of the next poll. Events for other times are obsolete.
     due: Option<Moment>,
 }
 
-#[derive(Default)]
-struct Woken(AtomicBool);
-
-impl Wake for Woken {
-    fn wake(self: Arc<Self>) {
-        self.0.store(true, Relaxed);
-    }
-}
-
 impl Services {
-    /// Returns whether a future can continue at once.
-    fn poll(&mut self) -> bool {
-        self.woken.0.store(false, Relaxed);
-        let waker = Waker::from(Arc::clone(&self.woken));
-        let mut cx = Context::from_waker(&waker);
-        for tasks in [&mut self.clients, &mut self.background] {
-            while let Poll::Ready(Some(())) = tasks.poll_next_unpin(&mut cx) {}
-        }
-        self.woken.0.load(Relaxed)
+    fn poll(&mut self) {
+        self.port.reactor.poll(|cx| {
+            for tasks in [&mut self.clients, &mut self.background] {
+                while let Poll::Ready(Some(())) = tasks.poll_next_unpin(cx) {}
+            }
+        });
     }
 
     fn lose_reply(&self, id: u64) {
@@ -122,9 +109,11 @@ impl World {
         let store: Arc<dyn RowSource> = Arc::new(host.store.clone());
         let now = host.clock.now(self.now).instant;
         let Some(running) = host.running() else { return };
-        let view = View::of(&running.node, &store, now);
+        let view = View::of(&running.node, &store);
+        let reactor = Reactor::new(Arc::clone(running.node.slots()));
+        reactor.advance(now, Some(&running.node));
         let options = draw_options(&mut rng);
-        let port = Rc::new(Port::new(calls, options, self.scenario.plant, view, rng));
+        let port = Rc::new(Port::new(calls, options, self.scenario.plant, reactor, view, rng));
         let executor = Executor::new(port.clone(), options, Arc::default());
         port.spawn(executor.run());
         let listener = Listener::start(&port);
@@ -135,7 +124,6 @@ impl World {
             port,
             executor,
             store,
-            woken: Arc::default(),
             due: None,
         });
         self.poll_services(number);
@@ -232,12 +220,14 @@ impl World {
         let port = Rc::clone(&services.port);
         port.calls.now.set(self.now);
         port.calls.is_healed.set(self.healed);
-        port.advance(View::of(&running.node, &services.store, clock.now(self.now).instant));
+        port.reactor.advance(clock.now(self.now).instant, Some(&running.node));
+        port.set_view(View::of(&running.node, &services.store));
         port.share_rows(host);
-        if services.poll() {
+        services.poll();
+        if port.reactor.is_woken() {
             self.wake_services(host);
         }
-        for output in port.take_outputs() {
+        for output in port.reactor.take_outputs() {
             self.carry_out(host, output);
         }
         for capability in port.calls.used.take() {
@@ -246,7 +236,7 @@ impl World {
         for violation in port.calls.violations.take() {
             self.note_violation(violation);
         }
-        if let Some(timer) = port.next_timer() {
+        if let Some(timer) = port.reactor.next_timer() {
             self.schedule_services(host, clock.when(timer).max(Moment(self.now.0 + 1)));
         }
     }

@@ -40,7 +40,6 @@ impl World {
             return self.send_stale_read(PendingStaleRead { client, key, invoked: self.now }, host);
         }
         let (key, call) = match &mut self.load {
-            #[cfg(test)]
             Load::Nothing => return,
             Load::Random => self.workload.choose(rng),
             Load::List(list) => match list.pop_front() {
@@ -153,7 +152,7 @@ impl World {
                 }
             }
             Waiter::Scanner(scan) => self.finish_scan(&scan, Some(reply)),
-            Waiter::Task(task, slot) => self.answer_task(task, &slot, Some(reply)),
+            Waiter::Task(task, promise) => self.answer_task(task, &promise, Some(reply)),
             Waiter::Service(promise) => {
                 self.trace
                     .note(self.now, "served", &[reply_id], || format!("#{reply_id}: {reply:?}"));
@@ -166,7 +165,6 @@ impl World {
                 self.join_answered(host, reply)
             }
             Waiter::Joiner { .. } => {}
-            #[cfg(test)]
             Waiter::Test(slot) => *slot.borrow_mut() = Some(reply.clone()),
             Waiter::Operator if matches!(reply, Reply::Admin(_) | Reply::Failed(_)) => {
                 self.operator_reply = Some(reply.clone())
@@ -183,10 +181,9 @@ impl World {
                 self.answered(operation, client, Answer::Unknown)
             }
             Some((Waiter::Scanner(scan), _)) => self.finish_scan(&scan, None),
-            Some((Waiter::Task(task, slot), _)) => self.answer_task(task, &slot, None),
+            Some((Waiter::Task(task, promise), _)) => self.answer_task(task, &promise, None),
             Some((Waiter::Teller(order), _)) => self.finish_order(*order, None),
             Some((Waiter::StaleReader(read), _)) => self.finish_stale_read(read, None),
-            #[cfg(test)]
             Some((Waiter::Test(_), _)) => {}
             Some((Waiter::Joiner { .. } | Waiter::Operator | Waiter::Service(_), _)) | None => {}
         }

@@ -34,7 +34,7 @@ pub(super) async fn back_up(
     while !port.is_ending.get() || longest.borrow().is_empty() {
         if let Some((blocks, end, places)) = take(&port).await? {
             check(&keys_of(&blocks)?, &end, &places, &port.truth.borrow())?;
-            let is_in_time = latest.is_none_or(|latest| port.now.get() <= latest);
+            let is_in_time = latest.is_none_or(|latest| port.moment() <= latest);
             let kept = longest.borrow().len();
             if kept == 0 || (is_in_time && blocks.len() > kept) {
                 longest.replace(blocks);
@@ -189,7 +189,7 @@ pub(super) async fn check_restored(
     found.retain(|key, _| {
         key.internal_name(Purpose::Garbage).is_none() || expected.contains_key(key)
     });
-    let latest = true_time(port.now.get() + EARLY_MAX);
+    let latest = true_time(port.moment() + EARLY_MAX);
     let may_be_due = |deadline| deadline <= latest || port.is_time_lost.get();
     expected.retain(|key, row| {
         let end = KeyHead::of_value(row.version, row.tag, &row.value, row.deadline).end();

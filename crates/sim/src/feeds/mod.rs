@@ -10,6 +10,7 @@ mod watchers;
 use crate::checkers::Violation;
 use crate::clients::history::Moment;
 use crate::machine::network::HostNumber;
+use crate::reactor::{Output, Promise, Reactor};
 use crate::world::{SimEvent, Waiter, World};
 use flotilla_feed::Block;
 use flotilla_gateway::{Gateway, Pending};
@@ -18,10 +19,10 @@ use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_types::{ClusterId, GroupId, Instant, NodeId, PlantedFault, Rng, ShardId, Timestamp};
 use std::cell::{Cell, RefCell};
-use std::future::poll_fn;
+use std::future::{poll_fn, ready};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::Poll;
 use std::time::Duration;
 pub(crate) use truth::Truth;
 
@@ -29,8 +30,6 @@ pub(crate) const WATCH: &str = "watch";
 pub(crate) const BACKUP: &str = "backup";
 /// After the end of the faults.
 const FINISH_TIME_MAX: Duration = Duration::from_secs(120);
-
-pub(crate) type ReplySlot = Rc<RefCell<Option<Reply>>>;
 
 #[derive(Default)]
 pub(crate) struct Feeds {
@@ -56,24 +55,24 @@ struct Port {
     truth: Rc<RefCell<Truth>>,
     is_ending: Rc<Cell<bool>>,
     rng: RefCell<Rng>,
-    now: Rc<Cell<Moment>>,
+    reactor: Reactor,
     /// See [`World::time_lost`].
     is_time_lost: Cell<bool>,
-    timer: Rc<Cell<Option<Moment>>>,
     host: Cell<HostNumber>,
-    routes: RefCell<Vec<Option<NodeId>>>,
-    outbox: RefCell<Vec<(Request, Duration, ReplySlot)>>,
     /// Steps of a restore that may arrive again.
     steps: RefCell<Vec<Request>>,
     hosts: u64,
-    slots: RefCell<Arc<SlotMap>>,
-    dropped: RefCell<Vec<ShardId>>,
     page_bytes: u32,
     format_level: u32,
     plant: Option<PlantedFault>,
 }
 
 impl Port {
+    /// These clients have the true time.
+    fn moment(&self) -> Moment {
+        Moment(self.now().as_nanos())
+    }
+
     fn below(&self, end: u64) -> u64 {
         self.rng.borrow_mut().below(end)
     }
@@ -104,12 +103,13 @@ impl Port {
 
 impl Gateway for Port {
     fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
-        let (slot, mut outbox, mut steps) =
-            (ReplySlot::default(), self.outbox.borrow_mut(), self.steps.borrow_mut());
         if let Request::WriteShard(..) = request {
+            let mut steps = self.steps.borrow_mut();
             steps.push(request.clone());
             let late = steps.get(self.below(3 * steps.len() as u64) as usize);
-            outbox.extend(late.map(|late| (late.clone(), timeout, ReplySlot::default())));
+            if let Some(late) = late {
+                drop(self.reactor.send(late.clone(), timeout));
+            }
         }
         // A restore point must be correct without the pause too.
         let request = if matches!(request, Request::Pause(_)) && self.below(4) == 0 {
@@ -117,32 +117,23 @@ impl Gateway for Port {
         } else {
             request
         };
-        outbox.push((request, timeout, Rc::clone(&slot)));
-        Box::pin(poll_fn(move |_| slot.take().map_or(Poll::Pending, Poll::Ready)))
+        self.reactor.send(request, timeout)
     }
 
     fn sleep_until(&self, instant: Instant) -> Pending<()> {
-        let (at, now, timer) =
-            (Moment(instant.as_nanos()), Rc::clone(&self.now), Rc::clone(&self.timer));
-        Box::pin(poll_fn(move |_| {
-            if now.get() >= at {
-                return Poll::Ready(());
-            }
-            timer.set(Some(timer.get().map_or(at, |earlier| earlier.min(at))));
-            Poll::Pending
-        }))
+        if instant <= self.now() { Box::pin(ready(())) } else { self.reactor.sleep_until(instant) }
     }
 
     fn now(&self) -> Instant {
-        Instant::ZERO + Duration::from_nanos(self.now.get().0)
+        self.reactor.now()
     }
 
     fn time(&self) -> Timestamp {
-        Timestamp(self.now.get().0 / 1_000_000)
+        Timestamp(self.moment().0 / 1_000_000)
     }
 
     fn route_of(&self, group: GroupId) -> Option<NodeId> {
-        *self.routes.borrow().get(group.shard()?.0 as usize)?
+        self.reactor.route_of(group)
     }
 
     fn cluster(&self) -> ClusterId {
@@ -150,11 +141,11 @@ impl Gateway for Port {
     }
 
     fn slots(&self) -> Arc<SlotMap> {
-        self.slots.borrow().clone()
+        self.reactor.slots()
     }
 
     fn is_dropped(&self, shard: ShardId) -> bool {
-        self.dropped.borrow().contains(&shard)
+        self.reactor.is_dropped(shard)
     }
 
     fn format_level(&self) -> u32 {
@@ -191,35 +182,19 @@ impl World {
         property: &'static str,
         task: impl FnOnce(Rc<Port>) -> F,
     ) {
-        let (now, timer, host, routes, outbox, steps, dropped) = Default::default();
-        let (truth, is_ending, mut rng) = (
-            Rc::clone(&self.feeds.truth),
-            Rc::clone(&self.feeds.is_ending),
-            self.rng.clients.fork(),
-        );
-        let (hosts, slots, page_bytes, plant) = (
-            self.hosts.len() as u64,
-            Arc::new(SlotMap::even(self.scenario.shards)).into(),
-            1 << rng.between(8, 13),
-            self.scenario.plant,
-        );
+        let mut rng = self.rng.clients.fork();
         let port = Rc::new(Port {
-            truth,
-            is_ending,
+            truth: Rc::clone(&self.feeds.truth),
+            is_ending: Rc::clone(&self.feeds.is_ending),
+            page_bytes: 1 << rng.between(8, 13),
             rng: rng.into(),
-            now,
+            reactor: Reactor::new(Arc::new(SlotMap::even(self.scenario.shards))),
             is_time_lost: Cell::new(false),
-            timer,
-            host,
-            routes,
-            outbox,
-            steps,
-            hosts,
-            slots,
-            dropped,
-            page_bytes,
+            host: Cell::new(0),
+            steps: RefCell::default(),
+            hosts: self.hosts.len() as u64,
             format_level: self.scenario.formats.max,
-            plant,
+            plant: self.scenario.plant,
         });
         self.schedule(Duration::from_millis(1_500), SimEvent::Poll(self.feeds.tasks.len()));
         self.feeds.tasks.push(Some(Task {
@@ -233,23 +208,17 @@ impl World {
     pub(crate) fn poll_task(&mut self, number: usize) {
         let Some(mut task) = self.feeds.tasks[number].take() else { return };
         let (port, host) = (Rc::clone(&task.port), task.port.host.get());
-        port.routes.take();
-        if let Some(node) = self.hosts[host].running().map(|running| &running.node) {
-            let shards = (0..node.control().layout.next_shard).map(ShardId);
-            port.routes.replace(shards.clone().map(|shard| node.route_of(shard.group())).collect());
-            port.dropped
-                .replace(shards.filter(|shard| node.control().is_dropped(shard.group())).collect());
-            port.slots.replace(Arc::clone(node.slots()));
-        }
-        port.now.set(self.now);
+        let node = self.hosts[host].running().map(|running| &running.node);
+        port.reactor.advance(Instant::from_nanos(self.now.0), node);
         port.is_time_lost.set(self.time_lost.is_some());
-        if let Poll::Ready(result) =
-            task.future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
-        {
+        if let Poll::Ready(result) = port.reactor.poll(|cx| task.future.as_mut().poll(cx)) {
             return result.unwrap_or_else(|detail| self.fail(task.property, detail));
         }
-        for (request, timeout, slot) in port.outbox.take() {
-            let reply_id = self.add_waiter(Waiter::Task(number, slot), host);
+        for output in port.reactor.take_outputs() {
+            let Output::Request(request, timeout, promise) = output else {
+                unreachable!("these clients only send requests")
+            };
+            let reply_id = self.add_waiter(Waiter::Task(number, promise), host);
             self.trace.note(self.now, "task", &[number as u64, reply_id], || {
                 format!("task {number} asks n{}: {request:?}", host + 1)
             });
@@ -270,20 +239,27 @@ impl World {
                 SimEvent::TimeOut(reply_id),
             );
         }
-        if let Some(at) = port.timer.take().filter(|at| task.due <= self.now || *at < task.due) {
+        port.reactor.remove_cancelled_timers();
+        let timer = port.reactor.next_timer().map(|instant| Moment(instant.as_nanos()));
+        if let Some(at) = timer.filter(|at| task.due <= self.now || *at < task.due) {
             task.due = at;
             self.queue.push(at, SimEvent::Poll(number));
         }
         self.feeds.tasks[number] = Some(task);
     }
 
-    pub(crate) fn answer_task(&mut self, number: usize, slot: &ReplySlot, reply: Option<&Reply>) {
+    pub(crate) fn answer_task(
+        &mut self,
+        number: usize,
+        promise: &Promise<Reply>,
+        reply: Option<&Reply>,
+    ) {
         self.trace.note(self.now, "task answer", &[number as u64], || {
             format!("task {number}: {reply:?}")
         });
-        slot.replace(Some(reply.cloned().unwrap_or_else(|| {
+        promise.resolve(reply.cloned().unwrap_or_else(|| {
             Reply::Failed(Failure::unknown(FailureReason::Timeout, "no reply"))
-        })));
+        }));
         self.schedule(Duration::ZERO, SimEvent::Poll(number));
     }
 

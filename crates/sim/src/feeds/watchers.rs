@@ -54,7 +54,7 @@ pub(super) async fn watch(port: Rc<Port>) -> Result<(), String> {
 
 impl Client {
     async fn follow(&mut self, port: &Rc<Port>) -> Result<(), String> {
-        let (is_new, began) = (self.id.is_none(), port.now.get());
+        let (is_new, began) = (self.id.is_none(), port.moment());
         let opened = match self.has_list {
             true => Ok(Watch::with_list(port.clone(), self.filter.clone(), self.id.as_deref())),
             false => {

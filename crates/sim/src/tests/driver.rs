@@ -1,11 +1,10 @@
 //! Runs a cluster whose only requests and faults come from the test.
 
 use super::seconds;
-use crate::feeds::ReplySlot;
 use crate::machine::network::HostNumber;
 use crate::scenario::Scenario;
 use crate::trace::Lines;
-use crate::world::{Load, Waiter, World};
+use crate::world::{Load, ReplySlot, Waiter, World};
 use flotilla_node::{Event, ReplyId};
 use flotilla_protocol::keyspace::even_range;
 use flotilla_protocol::request::{Reply, Request};

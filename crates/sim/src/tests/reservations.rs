@@ -2,9 +2,8 @@
 
 use super::driver::{increment_all, key_in, keys_in, quiet, run_for, send, start};
 use super::{GROUP, leader, request, seconds};
-use crate::feeds::ReplySlot;
 use crate::machine::network::HostNumber;
-use crate::world::World;
+use crate::world::{ReplySlot, World};
 use flotilla_protocol::call::{RESERVATION_TIME, ReservationId};
 use flotilla_protocol::keyspace::{even_range, shard_of};
 use flotilla_protocol::request::{Reply, Request};
