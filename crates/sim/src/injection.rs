@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// A step that follows a fault later, usually to end it.
 #[derive(Debug)]
-pub(crate) enum Ending {
+pub enum Ending {
     /// Cut these directions for this time.
     Cut(Vec<(HostNumber, HostNumber)>, Duration),
     /// End the cuts of these directions.
@@ -186,7 +186,7 @@ impl World {
     }
 
     /// Sends a request of an operator to a random member.
-    pub(crate) fn request_as_operator(&mut self, action: AdminAction) {
+    pub fn request_as_operator(&mut self, action: AdminAction) {
         let members: Vec<HostNumber> =
             (0..self.hosts.len()).filter(|host| self.is_member(*host)).collect();
         let Some(host) = self.rng.faults.pick(&members).copied() else { return };
@@ -194,7 +194,7 @@ impl World {
     }
 
     /// Sends a request of an operator to this machine.
-    pub(crate) fn send_operator_request(&mut self, host: HostNumber, request: AdminRequest) {
+    pub fn send_operator_request(&mut self, host: HostNumber, request: AdminRequest) {
         self.trace.note(self.now, "operator", &[host as u64], || {
             format!("asks n{}: {:?}", host + 1, request.action)
         });
@@ -356,7 +356,7 @@ impl World {
     }
 
     /// Gives the machine an empty data directory, so that it becomes a new node.
-    pub(crate) fn empty_data_dir(&mut self, number: HostNumber) {
+    pub fn empty_data_dir(&mut self, number: HostNumber) {
         let host = &mut self.hosts[number];
         host.disk = flotilla_storage::disk::SimulatedDisk::new();
         host.store = RecentStore::new(SimulatedStore::new());
@@ -375,7 +375,7 @@ impl World {
     }
 
     /// Ends a process. If its machine loses power too, unsynced data can be lost.
-    pub(crate) fn kill(&mut self, number: HostNumber, power_lost: bool) {
+    pub fn kill(&mut self, number: HostNumber, power_lost: bool) {
         self.interrupt_checkpoint(number);
         let host = &mut self.hosts[number];
         if host.process.take().is_none() {
@@ -428,7 +428,7 @@ impl World {
         self.schedule(duration, SimEvent::EndFault(Ending::Mend(cuts)));
     }
 
-    pub(crate) fn end_fault(&mut self, ending: Ending) {
+    pub fn end_fault(&mut self, ending: Ending) {
         match ending {
             Ending::Cut(cuts, duration) => self.cut(cuts, duration),
             Ending::Undrain(host) => self
@@ -456,7 +456,7 @@ impl World {
     }
 
     /// Ends all faults and starts all machines. Current cuts and pauses end on their own schedule.
-    pub(crate) fn heal(&mut self) {
+    pub fn heal(&mut self) {
         self.trace.note(self.now, "heal", &[], String::new);
         self.healed = true;
         self.loss = (Moment(0), 0);

@@ -12,23 +12,21 @@
 //! - [`families`] concentrate on one feature, and [`fleet`] runs the planner with many modelled
 //!   nodes.
 
-mod calls;
+pub mod calls;
 pub mod campaign;
 pub mod checkers;
 pub mod clients;
 pub mod coverage;
 pub mod families;
-mod feeds;
+pub mod feeds;
 pub mod fleet;
-mod injection;
+pub mod injection;
 mod lost_writes;
 pub mod machine;
 pub mod queue;
 mod reactor;
 pub mod scenario;
-#[cfg(test)]
-mod tests;
 pub mod trace;
 pub mod traffic;
-mod verdict;
+pub mod verdict;
 pub mod world;

@@ -18,7 +18,7 @@ const NEWS_TIME: Duration = Duration::from_secs(10);
 
 /// The disks of a machine at one moment.
 #[derive(Debug)]
-pub(crate) struct Image {
+pub struct Image {
     node: Option<NodeId>,
     disk: SimulatedDisk,
     store: SimulatedStore,
@@ -50,7 +50,7 @@ impl World {
         }
     }
 
-    pub(crate) fn take_image(&self, host: HostNumber) -> Image {
+    pub fn take_image(&self, host: HostNumber) -> Image {
         let host = &self.hosts[host];
         Image {
             node: host.node_id(),
@@ -60,7 +60,7 @@ impl World {
     }
 
     /// Ends the process.
-    pub(crate) fn restore_image(&mut self, host: HostNumber, image: Image) {
+    pub fn restore_image(&mut self, host: HostNumber, image: Image) {
         self.kill(host, true);
         image.disk.crash(&mut self.rng.faults);
         self.hosts[host].disk = image.disk;
@@ -69,12 +69,12 @@ impl World {
     }
 
     /// Moves the files of a stopped node to a new directory.
-    pub(crate) fn copy_files(&mut self, host: HostNumber) {
+    pub fn copy_files(&mut self, host: HostNumber) {
         self.hosts[host].disk = self.hosts[host].disk.copy();
     }
 
     /// Flips, zeroes or garbles a part of a stopped node's log above its sync mark.
-    pub(crate) fn damage_last_batch(&mut self, host: HostNumber) {
+    pub fn damage_last_batch(&mut self, host: HostNumber) {
         let kind = *self.rng.faults.pick(&SectorFault::ALL).expect("not empty");
         if damage_tail(&self.hosts[host].disk, kind, &mut self.rng.faults).is_some() {
             self.note_lost_writes(Fault::BadSector, host);
@@ -89,7 +89,7 @@ impl World {
         self.writes_lost = Some(self.now);
     }
 
-    pub(crate) fn has_unsure_replicas(&mut self) -> bool {
+    pub fn has_unsure_replicas(&mut self) -> bool {
         let mut running = self.hosts.iter_mut().filter_map(|host| host.running());
         running.any(|running| running.node.stats().unsure > 0)
     }

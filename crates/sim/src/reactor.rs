@@ -39,7 +39,7 @@ pub(crate) enum Output {
 
 /// A result that the world provides later.
 #[derive(Debug)]
-pub(crate) struct Promise<T> {
+pub struct Promise<T> {
     value: RefCell<Option<T>>,
     waker: RefCell<Option<Waker>>,
 }

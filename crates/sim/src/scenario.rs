@@ -208,7 +208,7 @@ impl Scenario {
     }
 
     /// Fast machines with the default settings. Shards split only for an operator.
-    pub(crate) fn quiet(hosts: usize, shards: u32) -> Scenario {
+    pub fn quiet(hosts: usize, shards: u32) -> Scenario {
         let fast = Latency { min_us: 50, max_us: 1_000 };
         let mut scenario = Scenario {
             hosts,

@@ -62,7 +62,7 @@ pub fn measure(nodes: u32, format_level: u32, seed: u64) -> Result<Traffic, Stri
 }
 
 /// Waits until replicas and leaders have stopped moving, and returns the epoch.
-pub(crate) fn settle(world: &mut World) -> Result<u64, String> {
+pub fn settle(world: &mut World) -> Result<u64, String> {
     let end = world.now + SETTLE_TIME_MAX;
     while world.now < end {
         let before = common_epoch(world);
@@ -106,29 +106,5 @@ fn rates(idle: &[Sent], rank: usize) -> Rates {
         frames: rate(|sent| sent.frames),
         messages: rate(|sent| sent.messages),
         bytes: rate(|sent| sent.bytes),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn assert_scales_to(nodes: u32) {
-        let [small, large] = [6, nodes].map(|nodes| measure(nodes, 2, 1).expect("it runs"));
-        assert!(small.median.messages > 0.0, "{small:?}");
-        assert!(large.median.messages <= 1.5 * small.median.messages, "{small:?}, {large:?}");
-        assert!(large.median.bytes <= 1.5 * small.median.bytes, "{small:?}, {large:?}");
-        assert!((1..=1_000).contains(&large.change_bytes_per_node), "{large:?}");
-    }
-
-    #[test]
-    fn traffic_per_node_stays_low_with_24_nodes() {
-        assert_scales_to(24);
-    }
-
-    #[test]
-    #[ignore = "long"]
-    fn traffic_per_node_stays_low_with_96_nodes() {
-        assert_scales_to(96);
     }
 }

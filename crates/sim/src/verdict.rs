@@ -112,7 +112,7 @@ impl World {
     }
 
     /// Waits until all groups have the desired members and all replicas are equal.
-    pub(crate) fn wait_until_converged(&mut self) {
+    pub fn wait_until_converged(&mut self) {
         let began = self.now;
         loop {
             self.run_until(self.now + Duration::from_millis(500));
@@ -247,7 +247,7 @@ impl World {
     }
 
     /// Writes to each shard, then reads each key. All requests must succeed.
-    pub(crate) fn final_load(&mut self) {
+    pub fn final_load(&mut self) {
         if self.violation.is_some() {
             return;
         }
@@ -416,7 +416,7 @@ impl World {
 }
 
 /// Whether each group has its desired members, and at least three voters.
-pub(crate) fn is_placed(world: &World) -> bool {
+pub fn is_placed(world: &World) -> bool {
     let Some((control, desired)) = desired(world) else { return false };
     let has_voters = desired.values().all(|group| group.voters.len() >= 3);
     has_voters
@@ -425,7 +425,7 @@ pub(crate) fn is_placed(world: &World) -> bool {
 }
 
 /// The control state of the control group's newest leader, and the desired members of each group.
-pub(crate) fn desired(world: &World) -> Option<(ControlState, IdMap<GroupId, DesiredMembers>)> {
+pub fn desired(world: &World) -> Option<(ControlState, IdMap<GroupId, DesiredMembers>)> {
     let all = views(world);
     let leaders = all
         .iter()
@@ -485,7 +485,7 @@ fn member_problems(world: &World, control: &ControlState) -> Vec<String> {
     problems
 }
 
-pub(crate) fn views(world: &World) -> Vec<(HostNumber, GroupView)> {
+pub fn views(world: &World) -> Vec<(HostNumber, GroupView)> {
     let mut views = Vec::new();
     for (number, host) in world.hosts.iter().enumerate() {
         if let Some(Process::Running(running)) = &host.process {

@@ -44,7 +44,7 @@ use std::time::Duration;
 /// An event in the queue. The second field of some is the incarnation of the machine's process:
 /// events of earlier ones are ignored.
 #[derive(Debug)]
-pub(crate) enum SimEvent {
+pub enum SimEvent {
     /// The event loop of a node handles its inbox.
     Turn(HostNumber, u64),
     Timer(HostNumber, u64),
@@ -92,11 +92,11 @@ pub(crate) enum SimEvent {
 }
 
 /// Where a test finds its reply.
-pub(crate) type ReplySlot = Rc<RefCell<Option<Reply>>>;
+pub type ReplySlot = Rc<RefCell<Option<Reply>>>;
 
 /// Who waits for the reply to a request.
 #[derive(Clone, Debug)]
-pub(crate) enum Waiter {
+pub enum Waiter {
     Client { operation: usize, client: u32 },
     Scanner(Box<PendingScan>),
     Teller(Box<Order>),
@@ -110,7 +110,7 @@ pub(crate) enum Waiter {
 
 /// The requests that clients send now.
 #[derive(Debug)]
-pub(crate) enum Load {
+pub enum Load {
     Random,
     /// A read or, with `true`, a write of each key. Failed requests are repeated.
     List(VecDeque<(KeyNumber, bool)>),
@@ -118,57 +118,57 @@ pub(crate) enum Load {
 }
 
 /// One random generator per purpose, so that a new draw for one purpose does not change the others.
-pub(crate) struct Rngs {
+pub struct Rngs {
     pub(crate) network: Rng,
     pub(crate) machines: Rng,
-    pub(crate) clients: Rng,
+    pub clients: Rng,
     pub(crate) faults: Rng,
 }
 
 /// The simulation of one seed.
 pub struct World {
-    pub(crate) scenario: Scenario,
-    pub(crate) now: Moment,
-    pub(crate) queue: Queue<SimEvent>,
-    pub(crate) hosts: Vec<Host>,
-    pub(crate) network: Network,
-    pub(crate) rng: Rngs,
-    pub(crate) workload: Workload,
-    pub(crate) history: History,
-    pub(crate) bank: Bank,
+    pub scenario: Scenario,
+    pub now: Moment,
+    pub queue: Queue<SimEvent>,
+    pub hosts: Vec<Host>,
+    pub network: Network,
+    pub rng: Rngs,
+    pub workload: Workload,
+    pub history: History,
+    pub bank: Bank,
     pub(crate) feeds: Feeds,
     /// Only with these do the processes run executors.
-    pub(crate) calls: Option<Rc<Calls>>,
-    pub(crate) load: Load,
-    pub(crate) requests_in_flight: u32,
+    pub calls: Option<Rc<Calls>>,
+    pub load: Load,
+    pub requests_in_flight: u32,
     pub(crate) waiters: BTreeMap<u64, (Waiter, HostNumber)>,
     pub(crate) next_reply_id: u64,
     pub(crate) awaited_writes: BTreeMap<u64, AwaitedWrite>,
     pub(crate) leaders: Leaders,
     pub(crate) control_copies: ControlCopies,
-    pub(crate) hashes: Hashes,
+    pub hashes: Hashes,
     pub(crate) owners: Owners,
     pub(crate) coverage: Coverage,
-    pub(crate) trace: Trace,
-    pub(crate) violation: Option<Violation>,
+    pub trace: Trace,
+    pub violation: Option<Violation>,
     /// No more faults start.
-    pub(crate) healed: bool,
+    pub healed: bool,
     /// Until this time, links drop so many of 1,000 Raft messages.
-    pub(crate) loss: (Moment, u64),
+    pub loss: (Moment, u64),
     /// Until this time, messages take up to so many more milliseconds.
     pub(crate) delay: (Moment, u64),
     /// Raft messages that can arrive again after a reconnect.
-    pub(crate) repeats: BTreeMap<(HostNumber, HostNumber), VecDeque<Bytes>>,
+    pub repeats: BTreeMap<(HostNumber, HostNumber), VecDeque<Bytes>>,
     /// The last state of each replica that the trace shows.
     pub(crate) shown: BTreeMap<(HostNumber, GroupId), String>,
     /// A request that a test waits for, and its reply.
-    pub(crate) awaited_reply: Option<(u64, Option<Reply>)>,
+    pub awaited_reply: Option<(u64, Option<Reply>)>,
     /// No data of this group reaches this machine.
-    pub(crate) isolated: Option<(GroupId, HostNumber)>,
+    pub isolated: Option<(GroupId, HostNumber)>,
     /// A machine that falls silent after so many more requests, replies and appends.
-    pub(crate) last_messages: Option<(HostNumber, usize)>,
+    pub last_messages: Option<(HostNumber, usize)>,
     /// The last reply to an operator.
-    pub(crate) operator_reply: Option<Reply>,
+    pub operator_reply: Option<Reply>,
     /// Time of the last fault that lost data of a disk.
     pub(crate) disk_lost: Option<Moment>,
     /// Time of the last bad sector or rollback.
@@ -178,7 +178,7 @@ pub struct World {
     /// Whether a long isolation began while a group had no voter to spare.
     pub(crate) isolated_quorum: bool,
     /// Since when wrong clocks may have set the time of a node.
-    pub(crate) time_lost: Option<Moment>,
+    pub time_lost: Option<Moment>,
     /// Kills nodes during a move.
     pub(crate) move_kill: Option<MoveKill>,
     /// The time at which the cluster had recovered from these deaths.
@@ -281,7 +281,7 @@ impl World {
         self.schedule(Duration::from_millis(1_500), SimEvent::Fault);
     }
 
-    pub(crate) fn schedule(&mut self, after: Duration, event: SimEvent) {
+    pub fn schedule(&mut self, after: Duration, event: SimEvent) {
         self.queue.push(self.now + after, event);
     }
 
@@ -369,7 +369,7 @@ impl World {
     }
 
     /// Puts an event into a node's inbox and schedules the turn that handles it.
-    pub(crate) fn deliver(&mut self, host: HostNumber, event: Event) {
+    pub fn deliver(&mut self, host: HostNumber, event: Event) {
         self.note_write(host, &event);
         self.note_slot_changes(&event);
         let incarnation = self.hosts[host].incarnation;
@@ -383,7 +383,7 @@ impl World {
     }
 
     /// Whether a process on the machine runs as a member.
-    pub(crate) fn is_member(&self, host: HostNumber) -> bool {
+    pub fn is_member(&self, host: HostNumber) -> bool {
         matches!(self.hosts[host].process, Some(Process::Running(_)))
     }
 }

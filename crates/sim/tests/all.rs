@@ -2,4 +2,5 @@
 //! longer.
 
 mod moves;
+mod scripted;
 mod simulation;

@@ -16,7 +16,7 @@ const SWEEP_TIME_MAX: Duration = Duration::from_secs(20);
 
 impl World {
     /// Call this when the faults have ended.
-    pub(crate) fn stop_calls(&mut self) {
+    pub fn stop_calls(&mut self) {
         if let Some(calls) = &self.calls {
             calls.is_ending.set(true);
         }

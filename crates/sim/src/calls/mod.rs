@@ -5,16 +5,16 @@
 //! |---|---|
 //! | `process`, `port` | the futures of one process, and the node as they see it |
 //! | `socket` | what a server provides for a Redis connection |
+//! | `sentinel` | the Sentinel of a process, for scripted tests |
 //! | `clients` | the workloads, each with its checks |
 //! | `ending` | the steps after the faults |
 
-mod clients;
+pub mod clients;
 mod ending;
 mod port;
 mod process;
+mod sentinel;
 mod socket;
-#[cfg(test)]
-mod tests;
 
 pub(crate) use process::Services;
 
@@ -66,11 +66,12 @@ pub(crate) const PROPERTIES: &[&str] = &[
 
 /// The observations of all clients. They outlast the processes.
 #[derive(Default)]
-pub(crate) struct Calls {
+pub struct Calls {
     now: Cell<Moment>,
     is_healed: Cell<bool>,
     /// Clients begin no new work.
     is_ending: Cell<bool>,
+    has_sentinels: bool,
     has_events: OnceCell<bool>,
     /// The highest acknowledged value of each key that clients cache.
     cached_counts: RefCell<BTreeMap<String, i64>>,

@@ -14,6 +14,8 @@ use flotilla_gateway::{Gateway, Pending};
 use flotilla_node::{LocalRows, Node, RowSource};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::sentinel::Observation;
+use flotilla_redis::sentinel::SentinelNode;
 use flotilla_types::{
     ClusterId, EventClasses, Feature, GroupId, IdSet, Instant, Key, NodeId, PlantedFault, Purpose,
     Rng, ShardId, Slots, Stored, Timestamp, Transaction,
@@ -31,7 +33,7 @@ const WRITES_PER_FAILURE: u64 = 30;
 /// One batch of a pipeline in this many is too large, so its commands must run one by one.
 const BATCHES_PER_REFUSAL: u64 = 8;
 
-pub(super) struct Port {
+pub struct Port {
     pub(super) calls: Rc<Calls>,
     pub(super) options: Options,
     plant: Option<PlantedFault>,
@@ -54,13 +56,15 @@ pub(super) struct View {
     agreed_time: Timestamp,
     led: ShardList,
     rows: LocalRows,
+    observation: Option<Observation>,
 }
 
 struct SimulatedLocalStore<'a>(&'a Port);
 
 impl View {
-    pub(super) fn of(node: &Node, store: &Arc<dyn RowSource>) -> View {
+    pub(super) fn of(node: &Node, store: &Arc<dyn RowSource>, calls: &Calls) -> View {
         View {
+            observation: calls.has_sentinels.then(|| node.view().observation()),
             time: node.time(),
             agreed_time: node.view().time(),
             format_level: node.control().format_level,
@@ -166,6 +170,12 @@ impl flotilla_redis::Node for Port {
 
     fn yield_now(&self) -> Pending<()> {
         self.sleep_up_to(1)
+    }
+}
+
+impl SentinelNode for Port {
+    fn observation(&self) -> Observation {
+        self.view.borrow().observation.clone().expect("the run has Sentinels")
     }
 }
 

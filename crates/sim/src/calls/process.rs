@@ -1,8 +1,8 @@
 //! Runs the executor and the clients of a process. They pause and die with it, and use its clock.
 
-use super::DISCONNECTS;
 use super::clients::{Client, Listener};
 use super::port::{Port, View};
+use super::{DISCONNECTS, sentinel};
 use crate::clients::history::Moment;
 use crate::coverage::Capability;
 use crate::machine::network::HostNumber;
@@ -15,6 +15,7 @@ use flotilla_node::{Effects, Event, ReplyId, RowSource, StoreEvent};
 use flotilla_protocol::call::CallJob;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::Failure;
+use flotilla_redis::sentinel::Sentinel;
 use flotilla_types::{Key, Rng, ShardId};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -34,6 +35,7 @@ pub(crate) struct Services {
     /// The end of a run waits for these tasks.
     pub(super) clients: FuturesUnordered<Pending<()>>,
     background: FuturesUnordered<Pending<()>>,
+    pub(super) sentinel: Option<Rc<Sentinel>>,
     port: Rc<Port>,
     executor: Executor,
     store: Arc<dyn RowSource>,
@@ -109,7 +111,7 @@ impl World {
         let store: Arc<dyn RowSource> = Arc::new(host.store.clone());
         let now = host.clock.now(self.now).instant;
         let Some(running) = host.running() else { return };
-        let view = View::of(&running.node, &store);
+        let view = View::of(&running.node, &store, &calls);
         let reactor = Reactor::new(Arc::clone(running.node.slots()));
         reactor.advance(now, Some(&running.node));
         let options = draw_options(&mut rng);
@@ -117,7 +119,10 @@ impl World {
         let executor = Executor::new(port.clone(), options, Arc::default());
         port.spawn(executor.run());
         let listener = Listener::start(&port);
+        let sentinel =
+            port.calls.has_sentinels.then(|| sentinel::start(&port, number, running.node.id()));
         running.services = Some(Services {
+            sentinel,
             clients: listener.usual_clients().into_iter().collect(),
             background: FuturesUnordered::new(),
             listener,
@@ -129,11 +134,7 @@ impl World {
         self.poll_services(number);
     }
 
-    pub(super) fn add_client(
-        &mut self,
-        host: HostNumber,
-        work: impl AsyncFnOnce(Client) + 'static,
-    ) {
+    pub fn add_client(&mut self, host: HostNumber, work: impl AsyncFnOnce(Client) + 'static) {
         let Some(services) = self.services(host) else { return };
         let client = services.listener.connect();
         services.clients.push(Box::pin(async move { work(client).await }));
@@ -221,7 +222,7 @@ impl World {
         port.calls.now.set(self.now);
         port.calls.is_healed.set(self.healed);
         port.reactor.advance(clock.now(self.now).instant, Some(&running.node));
-        port.set_view(View::of(&running.node, &services.store));
+        port.set_view(View::of(&running.node, &services.store, &port.calls));
         port.share_rows(host);
         services.poll();
         if port.reactor.is_woken() {

@@ -20,7 +20,7 @@ pub(super) struct Socket {
 }
 
 #[derive(Default)]
-pub(super) struct SocketState {
+pub struct SocketState {
     is_blocked: Cell<bool>,
     is_closed: Cell<bool>,
     waker: Cell<Option<Waker>>,
@@ -56,7 +56,7 @@ impl SocketState {
     }
 
     /// The client disconnects.
-    pub(super) fn close(&self) {
+    pub fn close(&self) {
         self.is_closed.set(true);
         if let Some(waker) = self.waker.take() {
             waker.wake();

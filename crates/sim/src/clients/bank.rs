@@ -169,7 +169,7 @@ impl Bank {
 
     /// A transfer between two or three accounts, whatever their balances are. Sometimes it is in
     /// the second branch.
-    pub(crate) fn choose_transfer(&mut self, now: Moment, rng: &mut Rng) -> Order {
+    pub fn choose_transfer(&mut self, now: Moment, rng: &mut Rng) -> Order {
         let keys = self.pick(rng.between(2, 3) as usize, rng);
         let operations = keys.into_iter().zip([-1, 1, 0]).flat_map(|(key, amount)| {
             [Operation::Write(self.append(key.clone(), amount)), Operation::Get(key)]

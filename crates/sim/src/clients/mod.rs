@@ -128,7 +128,7 @@ impl World {
     }
 
     /// Returns the reply id of a new request to this machine.
-    pub(crate) fn add_waiter(&mut self, waiter: Waiter, host: HostNumber) -> u64 {
+    pub fn add_waiter(&mut self, waiter: Waiter, host: HostNumber) -> u64 {
         let reply_id = self.next_reply_id;
         self.next_reply_id += 1;
         self.waiters.insert(reply_id, (waiter, host));

@@ -15,7 +15,7 @@ const ONE_IN: u64 = 40;
 
 /// A scan that has no answer yet.
 #[derive(Clone, Debug)]
-pub(crate) struct PendingScan {
+pub struct PendingScan {
     pub(crate) client: u32,
     pub(crate) request: ScanRequest,
     pub(crate) invoked: Moment,

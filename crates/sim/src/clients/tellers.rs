@@ -41,7 +41,7 @@ impl World {
         self.send_order(order, host, timeout);
     }
 
-    pub(crate) fn send_order(&mut self, order: Order, host: HostNumber, timeout: Duration) {
+    pub fn send_order(&mut self, order: Order, host: HostNumber, timeout: Duration) {
         self.requests_in_flight += 1;
         self.trace.note(self.now, "order", &[host as u64], || format!("n{}: {order:?}", host + 1));
         let (request, expires) =
@@ -67,7 +67,7 @@ impl World {
         self.schedule(Duration::from_millis(think_ms), SimEvent::SendOrder);
     }
 
-    pub(crate) fn has_locks(&self) -> bool {
+    pub fn has_locks(&self) -> bool {
         views(self).iter().any(|(_, view)| view.leader == Some(view.replica) && view.prepared > 0)
     }
 
@@ -98,7 +98,7 @@ impl World {
         }
     }
 
-    pub(crate) fn check_bank(&self) -> Result<(), Violation> {
+    pub fn check_bank(&self) -> Result<(), Violation> {
         let (views, map) = (views(self), self.slot_map());
         let value = |key: &Key| -> Option<Bytes> {
             let group = map.shard_of(key).group();

@@ -166,7 +166,7 @@ impl World {
     }
 
     /// Returns whether the condition came true in time.
-    pub(crate) fn run_until_true(
+    pub fn run_until_true(
         &mut self,
         time_max: Duration,
         holds: impl Fn(&mut World) -> bool,

@@ -138,7 +138,7 @@ async fn repeat_sweeps(port: &Port, restored: &Keys, sweeps: Vec<Transaction>) {
     }
 }
 
-async fn restore(
+pub async fn restore(
     port: Rc<Port>,
     blocks: Vec<Block>,
     sweeps: Vec<Transaction>,
@@ -248,41 +248,5 @@ impl World {
         world.heal();
         world.finish_tasks();
         world.violation.map_or(Ok(()), Err)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use flotilla_feed::BackupFormat;
-    use flotilla_protocol::transaction::{ShardRead, ShardReply};
-    use flotilla_types::{GroupId, Slots, Timestamp, Version};
-
-    #[test]
-    fn backup_from_the_future_is_restored_with_higher_versions() {
-        let positions = vec![Position::of(Version(1 << 50))];
-        let end = End { point: Timestamp(1 << 42), keys: Default::default(), positions };
-        let block = Block {
-            format: BackupFormat::Strings,
-            backup: 1,
-            number: 1,
-            ranges_total: 1,
-            discarded: Vec::new(),
-            changes: Vec::new(),
-            sequel: Sequel::End(end),
-        };
-        let mut world = crate::tests::three_voters(1, None);
-        world.spawn(BACKUP, |port| async move {
-            restore(port.clone(), vec![block], Vec::new()).await?;
-            // `Idempotency-Key` is refused until 15 minutes after the stored point.
-            let read = Request::ReadShard(GroupId(1), ShardRead::State(Slots::ALL).into());
-            let reply = port.send(read, Duration::from_secs(5)).await;
-            let Reply::Shard(ShardReply::State(state)) = reply else { panic!("{reply:?}") };
-            let restored = state.restore.expect("a restore");
-            assert!(restored.point.expect("the shard is open") <= port.time());
-            Ok(())
-        });
-        world.finish_tasks();
-        assert_eq!(world.violation, None);
     }
 }

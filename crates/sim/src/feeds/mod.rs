@@ -2,7 +2,7 @@
 //! timer is due.
 
 mod archives;
-mod backups;
+pub mod backups;
 mod standby;
 mod truth;
 mod watchers;
@@ -27,7 +27,7 @@ use std::time::Duration;
 pub(crate) use truth::Truth;
 
 pub(crate) const WATCH: &str = "watch";
-pub(crate) const BACKUP: &str = "backup";
+pub const BACKUP: &str = "backup";
 /// After the end of the faults.
 const FINISH_TIME_MAX: Duration = Duration::from_secs(120);
 
@@ -51,7 +51,7 @@ struct Task {
 }
 
 /// Connects a task with the world.
-struct Port {
+pub struct Port {
     truth: Rc<RefCell<Truth>>,
     is_ending: Rc<Cell<bool>>,
     rng: RefCell<Rng>,
@@ -177,7 +177,7 @@ impl World {
         }
     }
 
-    fn spawn<F: Future<Output = Result<(), String>> + 'static>(
+    pub fn spawn<F: Future<Output = Result<(), String>> + 'static>(
         &mut self,
         property: &'static str,
         task: impl FnOnce(Rc<Port>) -> F,
@@ -264,7 +264,7 @@ impl World {
     }
 
     /// Call this when faults and load have ended. All tasks must complete.
-    pub(crate) fn finish_tasks(&mut self) {
+    pub fn finish_tasks(&mut self) {
         let deadline = self.now + FINISH_TIME_MAX;
         self.feeds.is_ending.set(true);
         while let Some(task) =

@@ -133,7 +133,7 @@ impl Fleet {
         Ok(())
     }
 
-    pub(super) fn run_incident(
+    pub fn run_incident(
         &mut self,
         incident: Incident,
         size: FleetSize,
@@ -274,7 +274,7 @@ impl Fleet {
     }
 
     /// The nodes with replicas in the zone of this node.
-    pub(super) fn zone_of(&self, node: NodeId) -> Vec<NodeId> {
+    pub fn zone_of(&self, node: NodeId) -> Vec<NodeId> {
         let zone = |node: &NodeId| &self.state.nodes[node].profile.zone;
         self.holders().into_iter().filter(|other| zone(other) == zone(&node)).collect()
     }

@@ -15,8 +15,6 @@ mod migrations;
 pub mod resharding;
 pub mod scale;
 mod shard;
-#[cfg(test)]
-mod tests;
 
 use flotilla_control::{
     ControlAnswer, ControlCommand, ControlState, GroupRecord, NodeHealth, NodeState, Observed,
@@ -68,13 +66,13 @@ struct ModelNode {
 pub struct Fleet {
     rng: Rng,
     /// The current step.
-    now: u64,
-    state: ControlState,
-    shards: IdMap<GroupId, Shard>,
+    pub now: u64,
+    pub state: ControlState,
+    pub shards: IdMap<GroupId, Shard>,
     machines: IdMap<NodeId, ModelNode>,
     /// The last desired states of each group, and the step of each change.
     records: IdMap<GroupId, VecDeque<(u64, GroupRecord)>>,
-    limits: PlanLimits,
+    pub limits: PlanLimits,
     watching_since: u64,
     next_node: u64,
     zones: u64,
@@ -85,10 +83,10 @@ pub struct Fleet {
     /// It can run ahead of the steps, to skip idle time.
     clock: Instant,
     /// The step of the last command.
-    changed_at: u64,
+    pub changed_at: u64,
     /// Of the control state in the last steps, the latest first.
     epochs: [u64; LAG_STEPS_MAX as usize + 1],
-    rules: Option<ShardRules>,
+    pub rules: Option<ShardRules>,
     plan_cache: PlanCache,
     resharder: Resharder,
     bytes: Weights,
@@ -257,7 +255,7 @@ impl Fleet {
     }
 
     /// The control group commits a command.
-    fn apply(&mut self, command: &ControlCommand) -> ControlAnswer {
+    pub fn apply(&mut self, command: &ControlCommand) -> ControlAnswer {
         if let ControlCommand::ConfirmLeft { group, replicas, .. } = command {
             let membership = &self.shards[group].membership;
             assert!(
@@ -342,7 +340,7 @@ impl Fleet {
         }
     }
 
-    fn join(&mut self) -> NodeId {
+    pub fn join(&mut self) -> NodeId {
         let node = NodeId(self.next_node);
         self.next_node += 1;
         let answer = self.apply(&ControlCommand::AddNode {
@@ -356,7 +354,7 @@ impl Fleet {
         node
     }
 
-    fn set_up(&mut self, node: NodeId, up: bool) {
+    pub fn set_up(&mut self, node: NodeId, up: bool) {
         if let Some(machine) = self.machines.get_mut(&node) {
             machine.up = up;
             machine.since = self.now;

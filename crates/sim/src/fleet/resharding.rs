@@ -205,7 +205,7 @@ impl Fleet {
         }
     }
 
-    pub(super) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.now >= self.changed_at + IDLE_AFTER_STEPS
             && self.state.layout.migrations.is_empty()
             && self.problems().is_empty()

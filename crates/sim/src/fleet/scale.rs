@@ -24,7 +24,7 @@ pub fn run(
 }
 
 impl Fleet {
-    pub(super) fn balanced(seed: u64, size: FleetSize) -> Result<Fleet, String> {
+    pub fn balanced(seed: u64, size: FleetSize) -> Result<Fleet, String> {
         let mut fleet = Fleet::new(seed, size.shards, size.zones);
         for _ in 1..size.nodes {
             fleet.join();

@@ -31,8 +31,8 @@ impl FleetView<'_> {
 }
 
 #[derive(Debug)]
-pub(super) struct Shard {
-    pub(super) membership: Membership,
+pub struct Shard {
+    pub membership: Membership,
     pub(super) leader: Option<ReplicaId>,
     term: Term,
     /// Replicas that have received all data. If their node was down, they still have to catch up.

@@ -163,6 +163,7 @@ impl World {
             self.schedule(after, SimEvent::Read(number, incarnation, Box::new(job)));
         }
         for QuestionJob { from, number: asked, question } in effects.questions {
+            self.pass_to_sentinel(number, &question);
             self.deliver(number, Event::Answered { to: from, number: asked, body: question.body });
         }
         self.pass_to_executor(number, effects.calls, effects.garbage, effects.due_hashes);

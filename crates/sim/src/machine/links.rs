@@ -83,7 +83,7 @@ impl World {
     }
 
     /// One end closes the connection. The other end notices it later.
-    pub(crate) fn close_end(&mut self, at: HostNumber, other: HostNumber, refused: bool) {
+    pub fn close_end(&mut self, at: HostNumber, other: HostNumber, refused: bool) {
         let Some(connection) = self.network.connection(at, other).map(|c| c.number) else { return };
         let Some(peer) = self.network.close_end(at, other) else { return };
         self.trace.note(self.now, "link down", &[at as u64, other as u64], || {

@@ -6,4 +6,4 @@ pub mod host;
 pub(crate) mod links;
 pub mod network;
 pub(crate) mod startup;
-pub(crate) mod threads;
+pub mod threads;

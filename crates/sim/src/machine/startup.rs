@@ -23,7 +23,7 @@ pub(crate) const LARGE: usize = 30;
 
 impl World {
     /// Starts a process with the data on the machine's disks.
-    pub(crate) fn start(&mut self, number: HostNumber) {
+    pub fn start(&mut self, number: HostNumber) {
         let host = &mut self.hosts[number];
         if host.process.is_some() {
             return;

@@ -273,7 +273,7 @@ impl World {
     }
 
     /// Writes all rows of a node to its simulated disk.
-    pub(crate) fn persist_store(&mut self, number: HostNumber) {
+    pub fn persist_store(&mut self, number: HostNumber) {
         if let Some(mut checkpoint) =
             self.hosts[number].running().and_then(|running| running.checkpoint.take())
             && let Some(event) = checkpoint.run()
@@ -396,7 +396,7 @@ impl World {
 ///
 /// # Errors
 /// If the row cannot be read.
-pub(crate) fn read_state(
+pub fn read_state(
     store: &impl StateStore,
     replica: ReplicaKey,
 ) -> Result<Option<ReplicaState>, String> {

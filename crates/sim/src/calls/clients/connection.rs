@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-pub(super) struct Connection<'a> {
+pub struct Connection<'a> {
     client: &'a Client,
     served: flotilla_redis::Connection<'a>,
     socket: Socket,
@@ -24,7 +24,7 @@ pub(super) struct Connection<'a> {
 
 impl Client {
     /// Only one connection of a client may have commands in flight.
-    pub(super) fn open(&self) -> Connection<'_> {
+    pub fn open(&self) -> Connection<'_> {
         let user = Box::new(Admin(Arc::clone(&self.caller)));
         let served = flotilla_redis::Connection::new(&self.service, user, Box::new(NoTools));
         Connection {
@@ -37,11 +37,11 @@ impl Client {
 }
 
 impl Connection<'_> {
-    pub(super) fn state(&self) -> Rc<SocketState> {
+    pub fn state(&self) -> Rc<SocketState> {
         Rc::clone(&self.socket.state)
     }
 
-    pub(super) async fn ask(&mut self, line: &str) -> Result<Value, Outcome> {
+    pub async fn ask(&mut self, line: &str) -> Result<Value, Outcome> {
         self.pipeline(vec![words(line)]).await.remove(0)
     }
 
@@ -62,7 +62,7 @@ impl Connection<'_> {
     }
 
     /// Sends all commands before it reads. Replies are missing only after a disconnection.
-    pub(super) async fn pipeline(&mut self, commands: Vec<Words>) -> Vec<Result<Value, Outcome>> {
+    pub async fn pipeline(&mut self, commands: Vec<Words>) -> Vec<Result<Value, Outcome>> {
         let Client { calls, service, .. } = self.client;
         let count = commands.len();
         let failures_before = service.stats().failures.get();

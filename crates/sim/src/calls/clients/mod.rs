@@ -6,8 +6,6 @@ mod counters;
 mod disconnects;
 pub(super) mod documents;
 mod events;
-#[cfg(test)]
-mod failover_tests;
 pub(super) mod fields;
 pub(super) mod functions;
 pub(super) mod jobs;
@@ -43,8 +41,8 @@ pub(super) struct Listener {
     pub(super) awaited: RefCell<BTreeMap<Key, Rc<SocketState>>>,
 }
 
-pub(super) struct Client {
-    pub(super) port: Rc<Port>,
+pub struct Client {
+    pub port: Rc<Port>,
     calls: Rc<Calls>,
     listener: Rc<Listener>,
     caller: Arc<Caller>,
@@ -53,12 +51,12 @@ pub(super) struct Client {
 
 type Words = Vec<Bytes>;
 
-fn words(line: &str) -> Words {
+pub fn words(line: &str) -> Words {
     line.split_whitespace().map(|word| word.to_owned().into()).collect()
 }
 
 /// `arguments` begins with the number of keys.
-fn eval(script: &'static str, arguments: &str) -> Words {
+pub fn eval(script: &'static str, arguments: &str) -> Words {
     [vec!["EVAL".into(), script.into()], words(arguments)].concat()
 }
 
@@ -181,7 +179,7 @@ impl Client {
     }
 
     /// A key that no other step uses.
-    fn new_name(&self, prefix: &str) -> String {
+    pub fn new_name(&self, prefix: &str) -> String {
         format!("{prefix}/{}", self.port.below(u64::MAX))
     }
 }

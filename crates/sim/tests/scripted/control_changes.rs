@@ -3,12 +3,12 @@
 
 use super::driver::{quiet, run_for, start};
 use super::{leader, request, seconds};
-use crate::checkers::is_found;
-use crate::machine::network::HostNumber;
-use crate::world::{SimEvent, World};
 use flotilla_control::ControlState;
 use flotilla_protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus};
 use flotilla_protocol::request::{JoinRequest, Reply, Request};
+use flotilla_sim::checkers::is_found;
+use flotilla_sim::machine::network::HostNumber;
+use flotilla_sim::world::{SimEvent, World};
 use flotilla_types::{GroupId, PlantedFault};
 use std::time::Duration;
 

@@ -2,8 +2,8 @@
 
 use super::driver::{quiet, start};
 use super::{request, seconds};
-use crate::world::{SimEvent, World};
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_sim::world::{SimEvent, World};
 use flotilla_types::{Key, Mutation};
 use std::time::Duration;
 

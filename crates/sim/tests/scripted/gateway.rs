@@ -1,15 +1,15 @@
 //! Each operation of the gateway repeats without a pause while its shard splits and merges.
 
-use super::Calls;
-use crate::scenario::Scenario;
-use crate::tests::seconds;
-use crate::trace::Lines;
-use crate::verdict::desired;
-use crate::world::{Load, World};
+use super::seconds;
 use flotilla_feed::Histories;
 use flotilla_gateway::ranges::{self, KeyPages, TimeLimit};
 use flotilla_gateway::{Admission, AdmissionLimits, Gateway, requests};
 use flotilla_protocol::admin::AdminAction;
+use flotilla_sim::calls::Calls;
+use flotilla_sim::scenario::Scenario;
+use flotilla_sim::trace::Lines;
+use flotilla_sim::verdict::desired;
+use flotilla_sim::world::{Load, World};
 use flotilla_types::{
     Change, Key, KeyRange, Mutation, MutationResult, Operation, Pools, Space, Transaction,
 };

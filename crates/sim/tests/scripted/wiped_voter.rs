@@ -3,10 +3,10 @@
 //! lacks the entry.
 
 use super::{GROUP, leader, request, seconds, three_voters};
-use crate::machine::network::HostNumber;
-use crate::world::SimEvent;
 use bytes::Bytes;
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_sim::machine::network::HostNumber;
+use flotilla_sim::world::SimEvent;
 use flotilla_types::{Key, Mutation, MutationResult, NodeId, PlantedFault};
 use std::time::Duration;
 

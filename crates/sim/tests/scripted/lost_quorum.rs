@@ -2,14 +2,6 @@
 //! replicas, while the remaining machines lose power repeatedly.
 
 use super::{request, seconds, three_voters, voters};
-use crate::clients::history::{KeyNumber, Moment};
-use crate::clients::workload::Workload;
-use crate::machine::host::{FlippedRow, Process};
-use crate::machine::network::HostNumber;
-use crate::scenario::{Family, Scenario};
-use crate::trace::Lines;
-use crate::verdict::views;
-use crate::world::{Load, SimEvent, World};
 use bytes::Bytes;
 use flotilla_control::ShardRules;
 use flotilla_node::Event;
@@ -17,6 +9,14 @@ use flotilla_protocol::admin::{AdminAction, AdminRequest, AdminStatus};
 use flotilla_protocol::keyspace::shard_of;
 use flotilla_protocol::request::{FailureReason, Reply, Request};
 use flotilla_protocol::scan::{PageFill, ScanRequest};
+use flotilla_sim::clients::history::{KeyNumber, Moment};
+use flotilla_sim::clients::workload::Workload;
+use flotilla_sim::machine::host::{FlippedRow, Process};
+use flotilla_sim::machine::network::HostNumber;
+use flotilla_sim::scenario::{Family, Scenario};
+use flotilla_sim::trace::Lines;
+use flotilla_sim::verdict::views;
+use flotilla_sim::world::{Load, SimEvent, World};
 use flotilla_state_machine::read::key;
 use flotilla_types::{GroupId, Key, Mutation, ReplicaKey, Rng, VERSION_MARGIN, Version};
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ fn scenario(seed: u64) -> Scenario {
     scenario.grows = false;
     scenario.shards = 6;
     scenario.replicas = 3;
-    scenario.faults = vec![crate::coverage::Fault::Growth];
+    scenario.faults = vec![flotilla_sim::coverage::Fault::Growth];
     scenario.workload.ttl_percent = 0;
     // Their transactions may be lost in part, but must not stay open.
     scenario.tellers = 4;
@@ -261,7 +261,7 @@ fn recover_lost_quorum(seed: u64) {
                 );
             }
         }
-        let state = crate::machine::threads::read_state(
+        let state = flotilla_sim::machine::threads::read_state(
             &test.world.hosts[host].store,
             ReplicaKey { group: group_id, replica: view.replica },
         );

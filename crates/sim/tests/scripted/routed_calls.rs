@@ -2,10 +2,10 @@
 
 use super::driver::{key_in, quiet, run_for, send, start};
 use super::{GROUP, leader, request, seconds};
-use crate::world::World;
 use bytes::Bytes;
 use flotilla_protocol::call::{Question, RoutedCall, Topic};
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_sim::world::World;
 use flotilla_types::{Outcome, Slots};
 
 fn call(may_write: bool) -> Request {

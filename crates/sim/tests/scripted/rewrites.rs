@@ -2,8 +2,8 @@
 
 use super::driver::{Repeaters, quiet, send, start};
 use super::{request, seconds};
-use crate::scenario::Latency;
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_sim::scenario::Latency;
 use flotilla_types::{Edit, Key, Mutation, Operation, Outcome, Transaction};
 use std::time::Duration;
 

@@ -2,11 +2,11 @@
 //! refuses writes.
 
 use super::request;
-use crate::clients::history::Moment;
-use crate::scenario::{Family, Scenario};
-use crate::trace::Lines;
-use crate::world::World;
 use flotilla_protocol::request::{FailureReason, Reply, Request};
+use flotilla_sim::clients::history::Moment;
+use flotilla_sim::scenario::{Family, Scenario};
+use flotilla_sim::trace::Lines;
+use flotilla_sim::world::World;
 use flotilla_storage::store::layout::{self, RowKind};
 use flotilla_types::{Key, Mutation, PlantedFault};
 use std::time::Duration;
@@ -17,7 +17,7 @@ fn damaged_only_replica_refuses_writes() {
     scenario.hosts = 1;
     scenario.grows = false;
     scenario.shards = 1;
-    scenario.faults = vec![crate::coverage::Fault::Growth];
+    scenario.faults = vec![flotilla_sim::coverage::Fault::Growth];
     let mut world = World::new(1, scenario, Lines::Dropped);
     world.run_until(Moment(0) + Duration::from_secs(5));
     // Its row is the first one. A write of another client would repair the damage.

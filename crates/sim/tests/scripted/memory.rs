@@ -3,11 +3,11 @@
 
 use super::driver::{Repeaters, keys_in, quiet, run_for, start};
 use super::{GROUP, leader, seconds};
-use crate::verdict::views;
-use crate::world::World;
 use flotilla_node::memory::MemorySettings;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::stats::NodeStats;
+use flotilla_sim::verdict::views;
+use flotilla_sim::world::World;
 use flotilla_types::{Mutation, Outcome, Slots};
 
 const BUDGET_BYTES: usize = 1 << 20;

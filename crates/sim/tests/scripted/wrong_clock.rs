@@ -3,13 +3,13 @@
 
 use super::driver::{key_in, quiet, run_for, start};
 use super::{request, seconds};
-use crate::coverage::Fault;
-use crate::machine::network::HostNumber;
-use crate::scenario::{Family, Scenario};
-use crate::trace::Lines;
-use crate::verdict;
-use crate::world::World;
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_sim::coverage::Fault;
+use flotilla_sim::machine::network::HostNumber;
+use flotilla_sim::scenario::{Family, Scenario};
+use flotilla_sim::trace::Lines;
+use flotilla_sim::verdict;
+use flotilla_sim::world::World;
 use flotilla_types::{Mutation, Slots, Ttl};
 use std::time::Duration;
 

@@ -2,9 +2,9 @@
 
 use super::driver::{freeze_coordinator, quiet, run_for, start};
 use super::{leader, request, seconds};
-use crate::verdict::{desired, views};
 use flotilla_protocol::admin::{AdminAction, AdminRequest, RemovalMode};
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_sim::verdict::{desired, views};
 use flotilla_types::{GroupId, Outcome};
 
 const COORDINATOR: usize = 3;

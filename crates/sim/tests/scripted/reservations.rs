@@ -2,12 +2,12 @@
 
 use super::driver::{increment_all, key_in, keys_in, quiet, run_for, send, start};
 use super::{GROUP, leader, request, seconds};
-use crate::machine::network::HostNumber;
-use crate::world::{ReplySlot, World};
 use flotilla_protocol::call::{RESERVATION_TIME, ReservationId};
 use flotilla_protocol::keyspace::{even_range, shard_of};
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::transaction::{Part, ShardRead, ShardReply};
+use flotilla_sim::machine::network::HostNumber;
+use flotilla_sim::world::{ReplySlot, World};
 use flotilla_types::{Check, Expected, Key, Mutation, Operation, OperationResult, Transaction};
 use std::sync::Arc;
 use std::time::Duration;

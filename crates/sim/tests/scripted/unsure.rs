@@ -2,15 +2,15 @@
 
 use super::driver::{quiet, run_for, start};
 use super::{GROUP, leader, request, seconds};
-use crate::injection::Ending;
-use crate::machine::host::FlippedRow;
-use crate::machine::network::HostNumber;
-use crate::scenario::Scenario;
-use crate::verdict;
-use crate::world::World;
 use bytes::Bytes;
 use flotilla_protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus, RemovalMode};
 use flotilla_protocol::request::{JoinRequest, Reply, Request};
+use flotilla_sim::injection::Ending;
+use flotilla_sim::machine::host::FlippedRow;
+use flotilla_sim::machine::network::HostNumber;
+use flotilla_sim::scenario::Scenario;
+use flotilla_sim::verdict;
+use flotilla_sim::world::World;
 use flotilla_storage::store::{StateStore, layout};
 use flotilla_types::{GroupId, Key, Mutation, ReplicaId, ReplicaKey};
 use std::time::Duration;

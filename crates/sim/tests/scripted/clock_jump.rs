@@ -2,10 +2,10 @@
 
 use super::driver::{key_in, quiet, run_for, start};
 use super::{GROUP, leader, request, seconds};
-use crate::world::{SimEvent, World};
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::admin::{AdminAction, Credentials};
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_sim::world::{SimEvent, World};
 use flotilla_types::{Key, Mutation, Operation, Slots, Timestamp, Transaction, Ttl};
 
 const YEAR_MS: i64 = 365 * 86_400_000;

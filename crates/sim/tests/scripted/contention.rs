@@ -2,11 +2,11 @@
 
 use super::driver::{Repeaters, increment_all, key_in, keys_in, quiet, send, start};
 use super::{leader, seconds};
-use crate::scenario::Latency;
-use crate::world::World;
 use flotilla_protocol::admin::AdminAction;
 use flotilla_protocol::keyspace::even_range;
 use flotilla_protocol::request::{FailureReason, Reply, Request};
+use flotilla_sim::scenario::Latency;
+use flotilla_sim::world::World;
 use flotilla_types::{GroupId, Outcome};
 use std::collections::BTreeSet;
 use std::time::Duration;

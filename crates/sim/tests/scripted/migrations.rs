@@ -1,12 +1,12 @@
 //! Splits and merges without faults.
 
 use super::seconds;
-use crate::clients::history::{Answer, Call, Moment};
-use crate::scenario::{Family, Latency, Scenario};
-use crate::trace::Lines;
-use crate::verdict::desired;
-use crate::world::{SimEvent, World};
 use flotilla_node::NodeConfig;
+use flotilla_sim::clients::history::{Answer, Call, Moment};
+use flotilla_sim::scenario::{Family, Latency, Scenario};
+use flotilla_sim::trace::Lines;
+use flotilla_sim::verdict::desired;
+use flotilla_sim::world::{SimEvent, World};
 use std::time::Duration;
 
 #[test]
@@ -16,7 +16,7 @@ fn no_request_fails_or_waits_long_because_of_a_migration() {
         scenario.hosts = 3 + seed as usize;
         scenario.grows = false;
         scenario.replicas = 3;
-        scenario.faults = vec![crate::coverage::Fault::Growth];
+        scenario.faults = vec![flotilla_sim::coverage::Fault::Growth];
         [scenario.link, scenario.disk, scenario.store] = [Latency { min_us: 50, max_us: 1_000 }; 3];
         scenario.node = NodeConfig::default();
         scenario.workload.think_ms_max = 10;

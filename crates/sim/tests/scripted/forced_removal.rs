@@ -3,13 +3,13 @@
 
 use super::driver::{quiet, start};
 use super::{GROUP, leader, request, seconds};
-use crate::machine::host::FlippedRow;
-use crate::verdict;
-use crate::world::{SimEvent, World};
 use bytes::Bytes;
 use flotilla_node::{Event, StoreEvent};
 use flotilla_protocol::admin::{AdminAction, AdminRequest, AdminStatus, RemovalMode};
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_sim::machine::host::FlippedRow;
+use flotilla_sim::verdict;
+use flotilla_sim::world::{SimEvent, World};
 use flotilla_types::{Key, Mutation, ReplicaKey};
 use std::time::Duration;
 

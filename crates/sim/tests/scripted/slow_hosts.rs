@@ -1,13 +1,13 @@
 //! Slow snapshots while a cluster grows, a blocked disk, and a long pause.
 
 use super::{GROUP, leader, request, seconds, three_voters};
-use crate::clients::history::{Answer, Moment};
-use crate::scenario::{Family, Latency, Scenario};
-use crate::trace::Lines;
-use crate::verdict;
-use crate::world::World;
 use flotilla_protocol::admin::AdminAction;
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_sim::clients::history::{Answer, Moment};
+use flotilla_sim::scenario::{Family, Latency, Scenario};
+use flotilla_sim::trace::Lines;
+use flotilla_sim::verdict;
+use flotilla_sim::world::World;
 use flotilla_types::{Key, Mutation};
 use std::time::Duration;
 

@@ -2,9 +2,9 @@
 
 use super::driver::{key_in, quiet, run_for, send, start};
 use super::{GROUP, leader, request, seconds, voters};
-use crate::scenario::Scenario;
-use crate::world::{SimEvent, World};
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_sim::scenario::Scenario;
+use flotilla_sim::world::{SimEvent, World};
 use flotilla_types::{Mutation, Slots, Ttl};
 use std::time::Duration;
 

@@ -1,13 +1,13 @@
 //! Transactions with dead nodes, with contention, and with a shard that has no quorum.
 
 use super::{leader, request, seconds};
-use crate::scenario::{Family, Latency, Scenario};
-use crate::trace::Lines;
-use crate::verdict::views;
-use crate::world::{Load, World};
 use flotilla_node::{Event, NodeConfig};
 use flotilla_protocol::keyspace::shard_of;
 use flotilla_protocol::request::{FailureReason, Reply, Request};
+use flotilla_sim::scenario::{Family, Latency, Scenario};
+use flotilla_sim::trace::Lines;
+use flotilla_sim::verdict::views;
+use flotilla_sim::world::{Load, World};
 use flotilla_types::{
     Change, GroupId, Key, Mutation, Operation, OperationResult, Outcome, ShardId, Transaction, Ttl,
 };

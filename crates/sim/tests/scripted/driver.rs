@@ -1,13 +1,13 @@
 //! Runs a cluster whose only requests and faults come from the test.
 
 use super::seconds;
-use crate::machine::network::HostNumber;
-use crate::scenario::Scenario;
-use crate::trace::Lines;
-use crate::world::{Load, ReplySlot, Waiter, World};
 use flotilla_node::{Event, ReplyId};
 use flotilla_protocol::keyspace::even_range;
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_sim::machine::network::HostNumber;
+use flotilla_sim::scenario::Scenario;
+use flotilla_sim::trace::Lines;
+use flotilla_sim::world::{Load, ReplySlot, Waiter, World};
 use flotilla_types::{Change, Key, Mutation, Operation, Slots, Transaction};
 use std::time::Duration;
 

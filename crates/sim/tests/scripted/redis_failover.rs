@@ -1,15 +1,15 @@
 //! What Redis clients see when the leader of their keys dies or freezes.
 
-use super::{Client, eval, words};
-use crate::calls::Calls;
-use crate::machine::network::HostNumber;
-use crate::scenario::Scenario;
-use crate::tests::{GROUP, leader, seconds};
-use crate::trace::Lines;
-use crate::world::{Load, World};
+use super::{GROUP, leader, seconds};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_gateway::Gateway;
+use flotilla_sim::calls::Calls;
+use flotilla_sim::calls::clients::{Client, eval, words};
+use flotilla_sim::machine::network::HostNumber;
+use flotilla_sim::scenario::Scenario;
+use flotilla_sim::trace::Lines;
+use flotilla_sim::world::{Load, World};
 use flotilla_types::{GroupId, Outcome};
 use futures_util::future::join;
 use std::cell::Cell;

@@ -1,7 +1,10 @@
 //! How repairs and placement depend on the size of a fleet.
 
-use super::incidents::Incident;
-use super::*;
+use flotilla_control::{ControlCommand, ShardRules};
+use flotilla_sim::fleet::incidents::Incident;
+use flotilla_sim::fleet::{Fleet, FleetSize, scale};
+use flotilla_types::{GroupId, NodeId};
+use std::time::Duration;
 
 #[test]
 #[ignore = "long"]

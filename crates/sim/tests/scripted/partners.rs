@@ -2,15 +2,15 @@
 
 use super::driver::{key_in, quiet, run_for, send, start};
 use super::{leader, request, seconds};
-use crate::machine::network::HostNumber;
-use crate::trace::Lines;
-use crate::world::World;
-use crate::{traffic, verdict};
 use flotilla_node::Node;
 use flotilla_protocol::health::{Health, HealthLevel};
 use flotilla_protocol::keyspace::even_range;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::status::ClusterStatus;
+use flotilla_sim::machine::network::HostNumber;
+use flotilla_sim::trace::Lines;
+use flotilla_sim::world::World;
+use flotilla_sim::{traffic, verdict};
 use flotilla_types::{GroupId, Key, Mutation, ShardId, Ttl};
 use std::ops::Range;
 use std::time::Duration;

@@ -3,11 +3,11 @@
 
 use super::driver::{Repeaters, keys_in, quiet, run_for, send, start};
 use super::{GROUP, leader, request, seconds};
-use crate::scenario::{Latency, Scenario};
-use crate::verdict::views;
-use crate::world::World;
 use flotilla_protocol::admin::AdminAction;
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_sim::scenario::{Latency, Scenario};
+use flotilla_sim::verdict::views;
+use flotilla_sim::world::World;
 use flotilla_types::{Key, Mutation, Slots};
 use std::time::Duration;
 

@@ -2,12 +2,12 @@
 //! wait for the election timeout.
 
 use super::{leader, seconds};
-use crate::clients::history::Moment;
-use crate::scenario::{Family, Latency, Scenario};
-use crate::trace::Lines;
-use crate::verdict;
-use crate::world::World;
 use flotilla_node::Event;
+use flotilla_sim::clients::history::Moment;
+use flotilla_sim::scenario::{Family, Latency, Scenario};
+use flotilla_sim::trace::Lines;
+use flotilla_sim::verdict;
+use flotilla_sim::world::World;
 use flotilla_types::GroupId;
 use std::time::Duration;
 
