@@ -10,7 +10,9 @@ mod way_back;
 use crate::cluster::TestCluster;
 use crate::releases::content::{Content, Preserved};
 use crate::releases::stored_data::assert_opens_whole;
-use crate::releases::{RELEASE_01, RELEASE_02, archive, current_binary, current_source};
+use crate::releases::{
+    RELEASE_01, RELEASE_02, RELEASE_04, archive, current_binary, current_source, fixtures, names,
+};
 use flotilla_types::Rng;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,6 +22,8 @@ use std::time::Duration;
 const THIS_RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// Release 0.3.0.
 const COMMIT_03: &str = "36f85de";
+/// Release 0.4.0.
+const COMMIT_04: &str = "b2853739";
 const KILLS: u32 = 20;
 const CLUSTERS: [&str; 4] = ["one-stopped", "one-killed", "three-stopped", "three-killed"];
 
@@ -70,18 +74,40 @@ fn write_cluster(release: &str, name: &str, ballast_mib: u8) -> TestCluster {
     cluster
 }
 
+/// The release recorded its list before its last commit.
 #[test]
 #[ignore = "needs the binaries of earlier releases"]
-fn clusters_open_whole() {
+fn fixture_of_04_lists_all_its_names() {
+    let listed = std::fs::read_to_string(fixtures(RELEASE_04).join("names.txt")).expect("a list");
+    let mut missing = names::collect(&binary_of(COMMIT_04), &source_of(COMMIT_04));
+    for name in listed.lines() {
+        missing.remove(name);
+    }
+    assert!(missing.is_empty(), "{missing:#?}");
+}
+
+#[test]
+#[ignore = "needs the binaries of earlier releases"]
+fn clusters_before_04_open_whole() {
     for release in [RELEASE_01, RELEASE_02, COMMIT_03] {
-        for name in CLUSTERS {
-            let mut cluster = write_cluster(release, name, 160);
-            cluster.start_all(current_binary());
-            // A retry from before the upgrade takes effect only once.
-            cluster.ask("POST /v1/kv/b/counter/incr", "idempotency-key: b7", b"");
-            assert_opens_whole(&mut cluster);
-            println!("{release} {name}: equal");
-        }
+        assert_clusters_open_whole(release);
+    }
+}
+
+#[test]
+#[ignore = "needs the binaries of earlier releases"]
+fn clusters_of_04_open_whole() {
+    assert_clusters_open_whole(COMMIT_04);
+}
+
+fn assert_clusters_open_whole(release: &str) {
+    for name in CLUSTERS {
+        let mut cluster = write_cluster(release, name, 160);
+        cluster.start_all(current_binary());
+        // A retry from before the upgrade takes effect only once.
+        cluster.ask("POST /v1/kv/b/counter/incr", "idempotency-key: b7", b"");
+        assert_opens_whole(&mut cluster);
+        println!("{release} {name}: equal");
     }
 }
 

@@ -1,7 +1,7 @@
 //! Upgrades a cluster node by node under load, returns to its release, and upgrades it again.
 
 use super::queue_client::QueueClient;
-use super::{COMMIT_03, binary_of, write_cluster};
+use super::{COMMIT_03, COMMIT_04, binary_of, write_cluster};
 use crate::cluster::TestCluster;
 use crate::releases::cluster::send;
 use crate::releases::content::{Content, Preserved};
@@ -34,14 +34,24 @@ struct Load {
 #[ignore = "needs the binaries of earlier releases"]
 fn upgrade_from_02_and_return_lose_nothing() {
     let cluster = write_cluster(RELEASE_02, "three-stopped", 0);
-    upgrade_return_and_upgrade(cluster, &binary_of(RELEASE_02), Load::default());
+    upgrade_return_and_upgrade(cluster, RELEASE_02, Load::default());
 }
 
 #[test]
 #[ignore = "needs the binaries of earlier releases"]
 fn upgrade_from_03_and_return_lose_nothing() {
-    let old = &binary_of(COMMIT_03);
-    let mut cluster = write_cluster(COMMIT_03, "three-stopped", 0);
+    upgrade_with_queues(COMMIT_03);
+}
+
+#[test]
+#[ignore = "needs the binaries of earlier releases"]
+fn upgrade_from_04_and_return_lose_nothing() {
+    upgrade_with_queues(COMMIT_04);
+}
+
+fn upgrade_with_queues(release: &str) {
+    let old = &binary_of(release);
+    let mut cluster = write_cluster(release, "three-stopped", 0);
     // The ports of stopped nodes would count as free.
     cluster.start_all(old);
     let addresses = free_addresses(cluster.size(), None).expect("free ports");
@@ -51,10 +61,11 @@ fn upgrade_from_03_and_return_lose_nothing() {
         cluster.nodes.spec_mut(node).resp = Some(address);
         load.queues.push(Mutex::new(QueueClient::new(address)));
     }
-    upgrade_return_and_upgrade(cluster, old, load);
+    upgrade_return_and_upgrade(cluster, release, load);
 }
 
-fn upgrade_return_and_upgrade(mut cluster: TestCluster, old: &Path, load: Load) {
+fn upgrade_return_and_upgrade(mut cluster: TestCluster, release: &str, load: Load) {
+    let old = &binary_of(release);
     cluster.start_all(old);
     let load = Arc::new(load);
     let start_worker = |node| {
@@ -85,12 +96,18 @@ fn upgrade_return_and_upgrade(mut cluster: TestCluster, old: &Path, load: Load) 
     let rounds = load.rounds.load(Relaxed);
     assert_eq!(cluster.json("/v1/kv/load/shared"), rounds);
     cluster.ask("DELETE /v1/kv?prefix=load/", "", b"");
-    if !load.queues.is_empty() {
+    if release == COMMIT_03 {
         wait_for_receipts_to_expire(&cluster);
     }
     Content::load(&cluster).verify(&cluster, Preserved::Versions);
     replicas::verify(&mut cluster);
-    assert!(cluster.refusal(0, old).contains("format 3"));
+    if release == COMMIT_04 {
+        // It has the same format level.
+        cluster.start_all(old);
+        Content::load(&cluster).verify(&cluster, Preserved::Versions);
+    } else {
+        assert!(cluster.refusal(0, old).contains("format 3"));
+    }
     println!("{rounds} writes and {rounds} transactions, each applied once");
     println!("rounds of the queues: {:?}", load.queue_rounds());
 }
