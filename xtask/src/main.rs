@@ -12,7 +12,8 @@ use std::process::Command;
 
 const HELP: &str = "usage: cargo xtask TASK
   ci             run all checks of CI
-  long-tests     run the tests that take long, or need root or other programs
+  long-tests     run the tests that take long, or need root or other programs;
+                 one part: simulated, real, or benchmarks (not run by default)
   tidy           check dependencies between crates, the deterministic core and module docs
   golden         rewrite the outputs of golden scripts (review the diff like code)
   sim [ARGS]     run the simulation: --seed N, --seeds A..B, --plant FAULT, ...
@@ -30,7 +31,7 @@ fn main() -> Result<()> {
     let rest: Vec<String> = arguments.collect();
     match task.as_deref() {
         Some("ci") => ci(),
-        Some("long-tests") => long_tests(),
+        Some("long-tests") => long_tests(rest.first().map(String::as_str)),
         Some("tidy") => tidy::run(),
         Some("golden") => golden(),
         Some("dist") => dist::run(),
@@ -52,9 +53,11 @@ fn ci() -> Result<()> {
     if status.success() { Ok(()) } else { bail!("a check failed") }
 }
 
-/// All ignored tests, except those of the task `releases`.
-fn long_tests() -> Result<()> {
-    cargo(&[
+/// The ignored tests, except those of the task `releases`.
+fn long_tests(part: Option<&str>) -> Result<()> {
+    // The modules of crates/sim/tests.
+    const SIMULATED: [&str; 3] = ["simulation::", "moves::", "scripted::"];
+    let mut arguments = vec![
         "test",
         "--workspace",
         "--features=flotilla-harness/long-tests",
@@ -63,9 +66,19 @@ fn long_tests() -> Result<()> {
         "--ignored",
         // Unlike the short tests, most of these keep the cores busy.
         "--test-threads=4",
-        "--skip",
-        "earlier_binaries::",
-    ])
+        "--skip=earlier_binaries::",
+    ];
+    match part {
+        None => arguments.push("--skip=benchmarks::"),
+        Some("simulated") => arguments.extend(SIMULATED),
+        Some("real") => {
+            arguments.push("--skip=benchmarks::");
+            arguments.extend(SIMULATED.into_iter().flat_map(|module| ["--skip", module]));
+        }
+        Some("benchmarks") => arguments.push("benchmarks::"),
+        Some(other) => bail!("unknown part {other:?}: expected simulated, real or benchmarks"),
+    }
+    cargo(&arguments)
 }
 
 /// Rewrites the outputs of all golden scripts. The test `scripts` of each crate runs them.

@@ -123,7 +123,7 @@ pub fn run_seeds(
     in_parallel(seeds, jobs, |seed| run_seed(seed, variant, Lines::Dropped), done)
 }
 
-pub(crate) fn in_parallel<T: Send>(
+pub fn in_parallel<T: Send>(
     seeds: Range<u64>,
     jobs: usize,
     run: impl Fn(u64) -> T + Sync,

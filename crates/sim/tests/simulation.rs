@@ -2,19 +2,19 @@
 //! capability, and each planted bug is found by its checker. Campaigns of thousands of seeds run
 //! separately (docs/internals/simulation.md).
 
-use flotilla_sim::campaign::{Outcome, Variant, catch_panics, run_seed};
+use flotilla_sim::campaign::{Outcome, Variant, catch_panics, in_parallel, run_seed};
 use flotilla_sim::checkers::{self, is_found};
 use flotilla_sim::coverage::Coverage;
-use flotilla_sim::scenario::Family;
+use flotilla_sim::scenario::{Family, Scenario};
 use flotilla_sim::trace::Lines;
 use flotilla_types::PlantedFault;
 use std::collections::BTreeSet;
-use std::thread;
 
 /// A planted bug must be found within this many seeds.
 const SEEDS_PER_FAULT_MAX: usize = 150;
 /// Maximum number of additional ordinary seeds for full coverage.
 const MORE_SEEDS_MAX: u64 = 20;
+const JOBS: usize = 4;
 
 /// The first seed of the search. It found the bug when this test was written.
 fn first_seed(fault: PlantedFault) -> u64 {
@@ -107,8 +107,8 @@ fn pass(seed: u64, variant: Variant) -> Outcome {
     outcome
 }
 
-/// Finds a planted bug. Returns the run of the same seed without the bug, which must pass.
-fn find(fault: PlantedFault) -> Outcome {
+/// Finds a planted bug. Returns the family and the seed, which must pass without the bug.
+fn find(fault: PlantedFault) -> (Family, u64) {
     let planted = Variant { plant: Some(fault), without_scrubs: true, ..Variant::default() };
     let mut seeds = (first_seed(fault)..).take(SEEDS_PER_FAULT_MAX);
     let seed = seeds
@@ -120,26 +120,31 @@ fn find(fault: PlantedFault) -> Outcome {
     if fault.is_to_be_healed() {
         pass(seed, Variant { without_scrubs: false, ..planted });
     }
-    pass(seed, Variant { family: Some(checkers::planted(fault).0), ..Variant::default() })
+    (checkers::planted(fault).0, seed)
+}
+
+fn map_in_parallel<T: Copy + Sync, U: Send>(items: &[T], run: impl Fn(T) -> U + Sync) -> Vec<U> {
+    in_parallel(0..items.len() as u64, JOBS, |number| run(items[number as usize]), |_| true)
 }
 
 #[test]
 #[ignore = "long"]
 fn planted_bugs_are_found_and_ordinary_seeds_cover_everything() {
     catch_panics();
-    let mut outcomes: Vec<Outcome> = thread::scope(|scope| {
-        // Seeds rarely show these bugs. `reused_tickets.rs` and `frozen_coordinator.rs` find them.
-        let scripted = [PlantedFault::RunIgnored, PlantedFault::DeleteBeforeAnswer];
-        let faults = PlantedFault::ALL.into_iter().filter(|one| !scripted.contains(one));
-        let searches: Vec<_> = faults.map(|fault| scope.spawn(move || find(fault))).collect();
-        searches
-            .into_iter()
-            .map(|search| search.join().expect("each planted bug is found"))
-            .collect()
+    // Seeds rarely show these bugs. `reused_tickets.rs` and `frozen_coordinator.rs` find them.
+    let scripted = [PlantedFault::RunIgnored, PlantedFault::DeleteBeforeAnswer];
+    let faults = PlantedFault::ALL.into_iter().filter(|one| !scripted.contains(one));
+    let mut found = map_in_parallel(&Vec::from_iter(faults), find);
+    // Many bugs share their family and their seed.
+    found.sort_by_key(|(family, seed)| (family.name(), *seed));
+    found.dedup();
+    let mut outcomes = map_in_parallel(&found, |(family, seed)| {
+        pass(seed, Variant { family: Some(family), ..Variant::default() })
     });
     let families: BTreeSet<String> = outcomes.iter().map(|outcome| outcome.family.name()).collect();
     assert_eq!(families.len(), Family::ALL.len(), "only {families:?} ran");
-    let mut seeds = 0..MORE_SEEDS_MAX;
+    let has_run = |seed| found.contains(&(Scenario::draw(seed, None, None).family, seed));
+    let mut seeds = (0..MORE_SEEDS_MAX).filter(|seed| !has_run(*seed));
     loop {
         let coverage = Coverage::of(outcomes.iter().map(|outcome| &outcome.coverage));
         if coverage.absent().is_empty() {

@@ -2,36 +2,28 @@
 //! happen. Only `cut-off` is too short for snapshots.
 #![allow(clippy::disallowed_methods, reason = "real processes and files")]
 
+mod alone;
+mod benchmarks;
+
 use flotilla_harness::options::RunContext;
 use flotilla_harness::programs::flotilla_binary;
 use flotilla_harness::report::Report;
 use flotilla_harness::runs::parse;
-use std::sync::RwLock;
+use std::io::{Write, stderr};
+use std::sync::{Mutex, RwLock};
+use std::time::Instant;
 
-/// `pressure` overloads the machine and counts timeouts, and `cold` counts overlapping reads. So no
-/// other run may share it with them. Only one run at a time may change cgroups.
-/// The workers of `failover` lose a job if a slow machine exceeds their socket timeout.
+/// Only the runs of [`alone`] take it exclusively.
 static MACHINE: RwLock<()> = RwLock::new(());
+/// Only one run at a time may change cgroups.
+static CGROUPS: Mutex<()> = Mutex::new(());
 
 /// Runs a command line of the harness. The bars are for a release build on an idle machine, so they
 /// do not matter here.
-fn run(command: &str) -> Report {
+fn execute(command: &str) -> Report {
     let (run, options) =
         parse(command.split_whitespace().map(str::to_owned).collect()).expect("a run");
-    let is_alone = run.name.ends_with("pressure")
-        || matches!(
-            run.name,
-            "cold"
-                | "job-queues"
-                | "sentinel"
-                | "soak"
-                | "failover"
-                | "large-commands"
-                | "backlogs"
-                | "linear-work"
-        );
-    let _alone = is_alone.then(|| MACHINE.write());
-    let _shared = (!is_alone).then(|| MACHINE.read());
+    let began = Instant::now();
     let directory = tempfile::tempdir().expect("a temporary directory");
     let context = RunContext {
         binary: flotilla_binary().expect("the binary"),
@@ -40,21 +32,22 @@ fn run(command: &str) -> Report {
     };
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    tokio::task::LocalSet::new()
+    let report = tokio::task::LocalSet::new()
         .block_on(&runtime, run.execute(&context))
-        .expect("the run is possible")
+        .expect("the run is possible");
+    // The test runner would hide the output of `eprintln!`.
+    writeln!(stderr(), "{} took {:.0?}", run.name, began.elapsed()).expect("standard error");
+    report
+}
+
+fn run(command: &str) -> Report {
+    let _shared = MACHINE.read();
+    execute(command)
 }
 
 fn expect_no_faults(command: &str) {
     let report = run(command);
     assert!(report.faults.is_empty(), "{}", report.text());
-}
-
-/// Returns the figures of a run without faults.
-fn figures(command: &str) -> serde_json::Value {
-    let report = run(command);
-    assert!(report.faults.is_empty(), "{}", report.text());
-    report.json()["figures"].take()
 }
 
 #[test]
@@ -71,10 +64,10 @@ fn standby() {
 
 #[test]
 #[ignore = "long"]
-fn backup_measurements() {
-    let small = "--nodes 1 --shards 2 --clients 4 --duration 500ms";
-    expect_no_faults(&format!("backup-cost {small} --rounds 1 --keys 100"));
-    expect_no_faults(&format!("backup-memory {small} --data-mib 2"));
+fn backup_memory() {
+    expect_no_faults(
+        "backup-memory --nodes 1 --shards 2 --clients 4 --duration 500ms --data-mib 2",
+    );
 }
 
 #[test]
@@ -93,12 +86,6 @@ fn compare_redis() {
 #[ignore = "long"]
 fn watchers() {
     expect_no_faults("watchers --clients 300 --rounds 2 --nodes 1");
-}
-
-#[test]
-#[ignore = "long"]
-fn redis_pressure() {
-    expect_no_faults("redis-pressure --clients 500 --nodes 1");
 }
 
 #[test]
@@ -176,12 +163,6 @@ fn split_kill() {
 
 #[test]
 #[ignore = "long"]
-fn move_cost() {
-    expect_no_faults("move-cost --clients 8 --keys 100 --ballast-keys 500 --pause 1s");
-}
-
-#[test]
-#[ignore = "long"]
 fn damage() {
     expect_no_faults("damage --rounds 4 --keys 300 --seed 5");
 }
@@ -202,12 +183,6 @@ fn mass_expiry() {
 #[ignore = "long"]
 fn restart() {
     expect_no_faults("restart --ballast-keys 1000 --keys 100");
-}
-
-#[test]
-#[ignore = "long"]
-fn pressure() {
-    expect_no_faults("pressure --duration 12s --clients 100");
 }
 
 #[test]
@@ -241,20 +216,6 @@ fn dashboard() {
 }
 
 #[test]
-#[ignore = "needs root, e2fsprogs, /dev/fuse and a memory cgroup"]
-fn cold() {
-    // On so slow a disk, reads overlap even if the processor is slow.
-    let report = run("cold --data-mib 512 --value-bytes 4000 --disk-delay 5ms --rounds 1");
-    let text = report.text();
-    assert!(report.faults.is_empty(), "{text}");
-    let json = report.json();
-    let figure =
-        |name: &str| json["figures"][format!("Flotilla, {name}")][0].as_f64().expect("a figure");
-    assert!((0.1..=0.7).contains(&figure("tables, times the data")), "no compression: {text}");
-    assert!(figure("puts: disk reads at once") > 2.0, "no prefetch: {text}");
-}
-
-#[test]
 #[ignore = "long"]
 fn many_keys() {
     expect_no_faults("many-keys --keys 100000 --rounds 1 --duration 1s");
@@ -266,16 +227,11 @@ fn apps() {
     expect_no_faults("apps");
 }
 
-#[test]
-#[ignore = "needs gitea and crates/harness/apps/install"]
-fn sentinel() {
-    expect_no_faults("sentinel --rounds 1 --freezes 1");
-}
-
 /// Each kind of fault once.
 #[test]
 #[ignore = "needs root, iptables, a memory cgroup and crates/harness/apps/install"]
 fn soak() {
+    let _cgroups = CGROUPS.lock();
     expect_no_faults(
         "soak --duration 1s --nodes 3 --shards 2 --pause 1s --tellers 2 --think-time 200ms \
          --ballast-keys 100 --only bullmq",
@@ -286,14 +242,6 @@ fn soak() {
 #[ignore = "long"]
 fn locks() {
     expect_no_faults("locks --rounds 2 --think-time 100ms");
-}
-
-#[test]
-#[ignore = "needs crates/harness/apps/install"]
-fn failover() {
-    expect_no_faults(
-        "failover --kills 1 --freezes 1 --freeze-time 4s --clients 24 --think-time 20ms --celery",
-    );
 }
 
 #[test]
@@ -311,6 +259,7 @@ fn expiry_events() {
 #[test]
 #[ignore = "needs root, a memory cgroup and crates/harness/apps/install"]
 fn job_queues() {
+    let _cgroups = CGROUPS.lock();
     expect_no_faults("job-queues --duration 1s --pause 3s --think-time 500ms");
 }
 
@@ -320,72 +269,18 @@ fn large_set() {
     expect_no_faults("large-set --members 10000 --rounds 1 --duration 1s");
 }
 
-#[test]
-#[ignore = "needs valkey-server, kvrocks and crates/harness/apps/install"]
-fn compare_types() {
-    expect_no_faults(
-        "compare-types --only pipelined-set,multi-queue,lock,xreadgroup,bullmq --rounds 1 \
-         --duration 200ms --clients 12 --keys 500",
-    );
-}
-
-#[test]
-#[ignore = "long"]
-fn compare_builds() {
-    let figures = figures(
-        "compare-builds --only put,lone-set --nodes 1 --rounds 1 --duration 2s --clients 4 \
-         --keys 500 --sync-time 3ms",
-    );
-    let lone = &figures["lone-set: Flotilla"];
-    assert!(lone["syncs/op"].as_f64() >= Some(0.9), "writes share syncs: {figures}");
-    assert!(lone["median ms"].as_f64() >= Some(3.0), "syncs are not slowed: {figures}");
-}
-
-#[test]
-#[ignore = "long"]
-fn compare_lasting() {
-    let plot = tempfile::NamedTempFile::new().expect("a temporary file");
-    expect_no_faults(&format!(
-        "compare-lasting --nodes 1 --keys 500 --clients 2 --duration 2s --short-duration 1s \
-         --plot {}",
-        plot.path().display()
-    ));
-    let svg = std::fs::read_to_string(plot.path()).expect("the plot");
-    assert_eq!(svg.matches("<polyline").count(), 2, "{svg}");
-}
-
-#[test]
-#[ignore = "long"]
-fn compare_sizes() {
-    let figures = figures(
-        "compare-sizes --only leader-get --nodes 1 --scale 3 --rounds 1 --duration 2s --clients 2 \
-         --keys 500",
-    );
-    assert!(figures["leader-get: gain"].as_f64() > Some(0.0), "{figures}");
-    assert!(figures["leader-get: large cluster"]["link writes/op"].is_number(), "{figures}");
-    assert!(figures["leader-get: control"]["link writes/op"].is_null(), "{figures}");
-}
-
-#[test]
-#[ignore = "needs valgrind"]
-fn compare_instructions() {
-    let figures = figures(
-        "compare-instructions --only pipelined-get --nodes 1 --shards 1 --keys 50 --clients 1 \
-         --duration 500ms",
-    );
-    assert!(figures["pipelined-get: instructions"].as_f64() > Some(1000.0), "{figures}");
-}
-
 /// One case of each kind that can exhaust the memory, or the space of small calls.
 #[test]
 #[ignore = "needs root and a memory cgroup"]
 fn large_commands() {
+    let _cgroups = CGROUPS.lock();
     expect_no_faults("large-commands --only watch,large-calls,documents,streams --clients 24");
 }
 
 #[test]
 #[ignore = "needs root, a memory cgroup and crates/harness/apps/install"]
 fn backlogs() {
+    let _cgroups = CGROUPS.lock();
     expect_no_faults(
         "backlogs --nodes 1 --jobs 7000 --results 8000 --keys 34000 --moved-mb 17 \
          --subscriptions 20000 --list-mb 70",
@@ -395,5 +290,6 @@ fn backlogs() {
 #[test]
 #[ignore = "needs root, e2fsprogs, /dev/fuse and a memory cgroup"]
 fn linear_work() {
+    let _cgroups = CGROUPS.lock();
     expect_no_faults("linear-work --keys 200 --nodes 1 --clients 4");
 }

@@ -1,0 +1,58 @@
+//! Runs that need the whole machine. Tests start in the order of their names, so these come first,
+//! and the others do not have to end for each of them.
+//!
+//! `pressure` overloads the machine and counts timeouts, and `cold` counts overlapping reads. The
+//! workers of `failover` and `sentinel` lose a job if a slow machine exceeds their socket timeout.
+
+use super::{MACHINE, execute};
+use flotilla_harness::report::Report;
+
+fn run(command: &str) -> Report {
+    let _alone = MACHINE.write();
+    execute(command)
+}
+
+fn expect_no_faults(command: &str) {
+    let report = run(command);
+    assert!(report.faults.is_empty(), "{}", report.text());
+}
+
+#[test]
+#[ignore = "long"]
+fn pressure() {
+    expect_no_faults("pressure --duration 12s --clients 100");
+}
+
+#[test]
+#[ignore = "long"]
+fn redis_pressure() {
+    expect_no_faults("redis-pressure --clients 500 --nodes 1");
+}
+
+#[test]
+#[ignore = "needs root, e2fsprogs, /dev/fuse and a memory cgroup"]
+fn cold() {
+    // On so slow a disk, reads overlap even if the processor is slow.
+    let report = run("cold --data-mib 512 --value-bytes 4000 --disk-delay 5ms --rounds 1");
+    let text = report.text();
+    assert!(report.faults.is_empty(), "{text}");
+    let json = report.json();
+    let figure =
+        |name: &str| json["figures"][format!("Flotilla, {name}")][0].as_f64().expect("a figure");
+    assert!((0.1..=0.7).contains(&figure("tables, times the data")), "no compression: {text}");
+    assert!(figure("puts: disk reads at once") > 2.0, "no prefetch: {text}");
+}
+
+#[test]
+#[ignore = "needs gitea and crates/harness/apps/install"]
+fn sentinel() {
+    expect_no_faults("sentinel --rounds 1 --freezes 1");
+}
+
+#[test]
+#[ignore = "needs crates/harness/apps/install"]
+fn failover() {
+    expect_no_faults(
+        "failover --kills 1 --freezes 1 --freeze-time 4s --clients 24 --think-time 20ms --celery",
+    );
+}

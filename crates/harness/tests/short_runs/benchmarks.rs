@@ -1,0 +1,114 @@
+//! Each benchmark still runs, and counts what it claims to. `cargo xtask long-tests benchmarks`
+//! runs these tests before a release.
+
+use super::{expect_no_faults, run};
+use clap::Parser;
+use flotilla_harness::options::Options;
+use flotilla_harness::scenario::compare_etcd::grpc::EtcdGrpc;
+use flotilla_harness::scenario::compare_etcd::{Api, Store};
+use flotilla_harness::servers::Servers;
+use flotilla_load::Transport;
+
+#[tokio::test]
+#[ignore = "needs etcd-server"]
+async fn only_successful_calls_to_etcd_count() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let etcd = Servers::etcd(directory.path()).await.expect("etcd starts");
+    let store = Store::new("etcd", Api::Grpc, &etcd.addresses);
+    let send = async |is_put, value_bytes| {
+        let options = Options { value_bytes, ..Options::parse_from(["flotilla-harness"]) };
+        let mut client = EtcdGrpc::new(&store.plan(&options, 0, 1), etcd.addresses[0]);
+        let mut connection = client.connect().await.expect("a connection");
+        let mut result = 0;
+        client.queue(is_put, || 7);
+        client.exchange(&mut connection, |status, _| result = status).await.expect("a response");
+        result
+    };
+    let put = async |value_bytes| send(true, value_bytes).await;
+    let get = async |value_bytes| send(false, value_bytes).await;
+
+    assert_eq!(get(256).await, 404, "an absent key");
+    for value_bytes in [0, 256, 100_000] {
+        assert_eq!(put(value_bytes).await, 200);
+        assert_eq!(get(value_bytes).await, 200);
+    }
+    assert_eq!(get(256).await, 404, "another value");
+    assert_eq!(put(1_700_000).await, 503, "above etcd's limit of 1.5 MiB");
+}
+
+/// Returns the figures of a run without faults.
+fn figures(command: &str) -> serde_json::Value {
+    let report = run(command);
+    assert!(report.faults.is_empty(), "{}", report.text());
+    report.json()["figures"].take()
+}
+
+#[test]
+#[ignore = "long"]
+fn backup_cost() {
+    expect_no_faults(
+        "backup-cost --nodes 1 --shards 2 --clients 4 --duration 500ms --rounds 1 --keys 100",
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn move_cost() {
+    expect_no_faults("move-cost --clients 8 --keys 100 --ballast-keys 500 --pause 1s");
+}
+
+#[test]
+#[ignore = "needs valkey-server, kvrocks and crates/harness/apps/install"]
+fn compare_types() {
+    expect_no_faults(
+        "compare-types --only pipelined-set,multi-queue,lock,xreadgroup,bullmq --rounds 1 \
+         --duration 200ms --clients 12 --keys 500",
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn compare_builds() {
+    let figures = figures(
+        "compare-builds --only put,lone-set --nodes 1 --rounds 1 --duration 2s --clients 4 \
+         --keys 500 --sync-time 3ms",
+    );
+    let lone = &figures["lone-set: Flotilla"];
+    assert!(lone["syncs/op"].as_f64() >= Some(0.9), "writes share syncs: {figures}");
+    assert!(lone["median ms"].as_f64() >= Some(3.0), "syncs are not slowed: {figures}");
+}
+
+#[test]
+#[ignore = "long"]
+fn compare_lasting() {
+    let plot = tempfile::NamedTempFile::new().expect("a temporary file");
+    expect_no_faults(&format!(
+        "compare-lasting --nodes 1 --keys 500 --clients 2 --duration 2s --short-duration 1s \
+         --plot {}",
+        plot.path().display()
+    ));
+    let svg = std::fs::read_to_string(plot.path()).expect("the plot");
+    assert_eq!(svg.matches("<polyline").count(), 2, "{svg}");
+}
+
+#[test]
+#[ignore = "long"]
+fn compare_sizes() {
+    let figures = figures(
+        "compare-sizes --only leader-get --nodes 1 --scale 3 --rounds 1 --duration 2s --clients 2 \
+         --keys 500",
+    );
+    assert!(figures["leader-get: gain"].as_f64() > Some(0.0), "{figures}");
+    assert!(figures["leader-get: large cluster"]["link writes/op"].is_number(), "{figures}");
+    assert!(figures["leader-get: control"]["link writes/op"].is_null(), "{figures}");
+}
+
+#[test]
+#[ignore = "needs valgrind"]
+fn compare_instructions() {
+    let figures = figures(
+        "compare-instructions --only pipelined-get --nodes 1 --shards 1 --keys 50 --clients 1 \
+         --duration 500ms",
+    );
+    assert!(figures["pipelined-get: instructions"].as_f64() > Some(1000.0), "{figures}");
+}
