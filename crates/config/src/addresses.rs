@@ -175,7 +175,10 @@ fn sources_to(target: &Endpoint) -> Vec<IpAddr> {
     match look_up(target.authority()) {
         Ok(addresses) => addresses.into_iter().filter_map(source_address).collect(),
         Err(error) => {
-            tracing::warn!(target: LOG_TARGET, "this node cannot choose its address by the route to --join: {error}");
+            tracing::warn!(
+                target: LOG_TARGET,
+                "this node cannot choose its address by the route to --join: {error}"
+            );
             Vec::new()
         }
     }

@@ -81,7 +81,10 @@ impl Limits {
             "memory budget"
         );
         if let Some(warning) = self.memory_warning(&HostMemory::read()) {
-            tracing::warn!(target: LOG_TARGET, "this node can run out of memory under load: {warning}");
+            tracing::warn!(
+                target: LOG_TARGET,
+                "this node can run out of memory under load: {warning}"
+            );
         }
     }
 

@@ -111,7 +111,11 @@ impl Shared {
             let dropped = self.dropped.load(Ordering::Relaxed);
             let has_caught_up = is_written && self.lock().lines.is_empty();
             if has_caught_up && dropped > reported {
-                tracing::warn!(target: LOG_TARGET, "dropped {} lines: {name} did not accept them", dropped - reported);
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    "dropped {} lines: {name} did not accept them",
+                    dropped - reported
+                );
                 reported = dropped;
             }
             self.lock().bytes -= line.len();

@@ -15,7 +15,11 @@ static MANAGER: LazyLock<Option<Output>> = LazyLock::new(|| {
     let path = std::env::var_os("NOTIFY_SOCKET")?;
     Some(Output::start("systemd", move |state| {
         send(&path, state).inspect_err(|error| {
-            tracing::warn!(target: LOG_TARGET, "cannot notify systemd at {}: {error}", path.display());
+            tracing::warn!(
+                target: LOG_TARGET,
+                "cannot notify systemd at {}: {error}",
+                path.display()
+            );
         })
     }))
 });

@@ -30,7 +30,10 @@ impl Api01 {
 
     pub fn warn(&self) {
         if self.checks_sites {
-            tracing::warn!(target: LOG_TARGET, "this node serves the API of release 0.1: to end that, set --api 0.2");
+            tracing::warn!(
+                target: LOG_TARGET,
+                "this node serves the API of release 0.1: to end that, set --api 0.2"
+            );
         } else {
             tracing::warn!(
                 target: LOG_TARGET,

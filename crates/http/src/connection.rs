@@ -42,7 +42,9 @@ pub(super) async fn serve_connection(
         let Some(tls) = &server.options.tls else { return Some(Socket::Plain(socket)) };
         Socket::accept(socket, tls)
             .await
-            .inspect_err(|error| tracing::debug!(target: LOG_TARGET, "no TLS connection with a client: {error}"))
+            .inspect_err(|error| {
+                tracing::debug!(target: LOG_TARGET, "no TLS connection with a client: {error}");
+            })
             .ok()
     });
     let is_draining = || server.connections.dismisses(&state);

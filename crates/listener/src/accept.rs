@@ -59,7 +59,11 @@ impl AcceptLoop {
                 Ok((socket, from)) => self.admit(Accepted::new(socket, from.ip()), &clients).await,
                 Err(error) => {
                     // Usually, the process has run out of file descriptors.
-                    tracing::warn!(target: LOG_TARGET, %error, "cannot accept a client's connection");
+                    tracing::warn!(
+                        target: LOG_TARGET,
+                        %error,
+                        "cannot accept a client's connection"
+                    );
                     tokio::time::sleep(ERROR_PAUSE).await;
                 }
             }

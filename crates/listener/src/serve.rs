@@ -84,7 +84,11 @@ impl Accepted {
         match self.socket.into_std().and_then(TcpStream::from_std) {
             Ok(socket) => Some((socket, self.from)),
             Err(error) => {
-                tracing::warn!(target: LOG_TARGET, %error, "cannot pass a client's connection to its thread");
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    %error,
+                    "cannot pass a client's connection to its thread"
+                );
                 None
             }
         }

@@ -82,7 +82,11 @@ pub(super) fn close_stalled(server: &RedisServer, tasks: &mut Tasks) {
             Wait::RestOfCommand if waited > server.options.body_timeout => tasks.close(id),
             Wait::ClientToRead if waited > unread_time_max => {
                 let seconds = unread_time_max.as_secs();
-                tracing::warn!(target: LOG_TARGET, id, "closing a Redis connection: it read no reply for {seconds} s");
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    id,
+                    "closing a Redis connection: it read no reply for {seconds} s"
+                );
                 tasks.close(id);
             }
             _ => {}

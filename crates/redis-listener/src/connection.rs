@@ -49,7 +49,11 @@ pub(super) async fn serve(
         Ok(()) => {}
         Err(TransportError::Socket(error)) => return Err(error),
         Err(limit) => {
-            tracing::warn!(target: LOG_TARGET, client = %addresses.client, "closing a Redis connection: {limit}");
+            tracing::warn!(
+                target: LOG_TARGET,
+                client = %addresses.client,
+                "closing a Redis connection: {limit}"
+            );
             if matches!(limit, TransportError::RepliesFull) {
                 return Ok(());
             }

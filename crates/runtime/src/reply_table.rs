@@ -1,8 +1,8 @@
 //! Matches the node's replies with the tasks that wait for them.
 //!
-//! Slots are reused, so a request needs no allocation. The generation in a reply id distinguishes the
-//! requests of a slot. A slot stays in use until the node replies, even if no task waits any more,
-//! because the request still uses memory.
+//! Slots are reused, so a request needs no allocation. The generation in a reply id distinguishes
+//! the requests of a slot. A slot stays in use until the node replies, even if no task waits any
+//! more, because the request still uses memory.
 
 use flotilla_gateway::RequestPermit;
 use flotilla_node::turn::event::ReplyId;
@@ -12,8 +12,8 @@ use std::task::{Poll, Waker};
 
 const LOG_TARGET: &str = "flotilla_server::runtime::reply_table";
 
-/// The thread on which a request waits. A reply id has it in its highest 8 bits, followed by 24 bits
-/// for the generation and 32 for the slot.
+/// The thread on which a request waits. A reply id has it in its highest 8 bits, followed by 24
+/// bits for the generation and 32 for the slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ThreadNumber(u8);
 

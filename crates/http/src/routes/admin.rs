@@ -77,7 +77,10 @@ pub(super) fn rate_of(request: &HttpRequest<'_>) -> Result<Option<ByteSize>, Pro
         Problem::new(ErrorCode::BadParameter, format!("invalid bytes_per_second: {error}"))
     })?;
     if rate != ByteSize(0) && rate < MOVE_RATE_MIN {
-        tracing::warn!(target: LOG_TARGET, "bytes_per_second is only {rate}: copying the data may take days");
+        tracing::warn!(
+            target: LOG_TARGET,
+            "bytes_per_second is only {rate}: copying the data may take days"
+        );
     }
     Ok(Some(rate))
 }

@@ -152,7 +152,11 @@ async fn note_backup(server: Rc<HttpServer>, point: Timestamp) -> Step {
         token: None,
     });
     if let Err(failure) = server.request(request, TIMEOUT_DEFAULT).await {
-        tracing::warn!(target: LOG_TARGET, "a backup is complete, but its time was not recorded: {}", failure.detail);
+        tracing::warn!(
+            target: LOG_TARGET,
+            "a backup is complete, but its time was not recorded: {}",
+            failure.detail
+        );
     }
     Step { bytes: Bytes::new(), next: Next::End }
 }

@@ -198,7 +198,11 @@ async fn serve(links: Links, hello: Hello, stream: Socket) {
             links.warn_once(format!("closed the connection from node {node}: {error}"));
         }
         Ok(Err(ReceiveError::Io(error))) => {
-            tracing::debug!(target: LOG_TARGET, peer = %node, "connection from the peer broke: {error}");
+            tracing::debug!(
+                target: LOG_TARGET,
+                peer = %node,
+                "connection from the peer broke: {error}"
+            );
         }
         Ok(Ok(())) | Err(_) => {}
     }

@@ -278,10 +278,20 @@ impl Dialer {
             self.backoff = BACKOFF_MIN;
         }
         let Err(error) = ended else {
-            tracing::debug!(target: LOG_TARGET, %peer, channel = ?shared.channel, "connection ended by the peer");
+            tracing::debug!(
+                target: LOG_TARGET,
+                %peer,
+                channel = ?shared.channel,
+                "connection ended by the peer"
+            );
             return true;
         };
-        tracing::debug!(target: LOG_TARGET, %peer, channel = ?shared.channel, "connection broke: {error}");
+        tracing::debug!(
+            target: LOG_TARGET,
+            %peer,
+            channel = ?shared.channel,
+            "connection broke: {error}"
+        );
         matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
     }
 

@@ -5,7 +5,7 @@ use crate::turn::effect::ReplyTo;
 use bytes::Bytes;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{Failure, Reply, Request};
-use flotilla_state_machine::{GroupApplied, SharedView, SnapshotRead, ViewRead};
+use flotilla_state_machine::{ExpiredKeys, GroupApplied, SharedView, SnapshotRead, ViewRead};
 use flotilla_storage::log::LogEnd;
 use flotilla_storage::store::CheckpointAdvice;
 use flotilla_storage::store::layout::RowPrefix;
@@ -111,7 +111,7 @@ pub enum StoreEvent {
         state: Result<Box<flotilla_state_machine::ReplicaState>, String>,
     },
     /// The result of a [`crate::StoreJob::FindExpired`], or the damage that it found.
-    ExpiredFound { replica: ReplicaKey, found: Result<flotilla_state_machine::ExpiredKeys, String> },
+    ExpiredFound { replica: ReplicaKey, found: Result<ExpiredKeys, String> },
     /// The result of a [`crate::StoreJob::View`].
     Viewed { part: u64, shards: Vec<(ReplicaKey, RowPrefix)>, view: SharedView },
     /// The result of a [`crate::StoreJob::ReadPage`] whose rows are not read yet.

@@ -112,7 +112,11 @@ impl Monitor<'_> {
     pub(super) fn poll_line(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let mut ring = lock(&self.monitors.ring);
         let Some(index) = self.next.checked_sub(ring.first) else {
-            tracing::warn!(target: LOG_TARGET, id = self.id, "closing a Redis monitor: it reads too slowly");
+            tracing::warn!(
+                target: LOG_TARGET,
+                id = self.id,
+                "closing a Redis monitor: it reads too slowly"
+            );
             return Poll::Ready(None);
         };
         let Some(line) = ring.lines.get(index) else {

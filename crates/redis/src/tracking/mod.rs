@@ -192,7 +192,12 @@ impl Session<'_> {
     }
 
     fn log_close(&self, closed: Closed) {
-        tracing::warn!(target: LOG_TARGET, user = self.user.name(), "closing a caching client: {}", closed.reason());
+        tracing::warn!(
+            target: LOG_TARGET,
+            user = self.user.name(),
+            "closing a caching client: {}",
+            closed.reason()
+        );
     }
 
     /// `None` if the client could not tell it from a reply.
