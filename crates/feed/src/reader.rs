@@ -19,7 +19,7 @@ use flotilla_protocol::restore::ShardState;
 use flotilla_protocol::watch::{
     Filter, KeyChange, ListPage, ListRequest, Listed, Position, WatchRequest, Watched,
 };
-use flotilla_types::{Instant, NodeId, ShardId, Slots, Timestamp, planted_bug};
+use flotilla_types::{ColdSort, Instant, NodeId, ShardId, Slots, Timestamp, planted_bug};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -206,7 +206,7 @@ impl Reader {
         }
         if self.cursors.len() > map.shard_count() as usize && self.ends.is_none() {
             let mut cursors = self.cursors.clone();
-            cursors.sort_by_key(|cursor| cursor.slots);
+            cursors.cold_sort_by_key(|cursor| cursor.slots);
             cursors.dedup_by(|next, cursor| {
                 let is_same = (next.shard, next.position, &next.listed)
                     == (cursor.shard, cursor.position, &cursor.listed);

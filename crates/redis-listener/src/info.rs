@@ -9,7 +9,7 @@ use crate::operator::{settings, statistics};
 use flotilla_api::redis::Value;
 use flotilla_commands::ServerCommand;
 use flotilla_redis::info_text::{host_and_port, lines, long_id};
-use flotilla_types::{IdMap, NodeId, SLOT_COUNT};
+use flotilla_types::{ColdCollect, IdMap, NodeId, SLOT_COUNT};
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
@@ -41,7 +41,7 @@ pub(super) async fn run(call: ServerCommand, may_count_keys: bool, server: &Redi
         }
         ServerCommand::Slots => {
             let sorted: BTreeMap<i64, Value> =
-                primaries(server).iter().flat_map(Primary::slots).collect();
+                primaries(server).iter().flat_map(Primary::slots).cold_collect();
             Value::Array(sorted.into_values().collect())
         }
         ServerCommand::Shards => {

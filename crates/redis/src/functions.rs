@@ -9,7 +9,7 @@ use flotilla_commands::functions::Owner;
 use flotilla_commands::{CallRequest, Flags, Invocation, ScriptId};
 use flotilla_gateway::requests;
 use flotilla_protocol::request::Failure;
-use flotilla_types::{Operation, OperationResult};
+use flotilla_types::{ColdCollect, Operation, OperationResult};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Limits the read of one call.
@@ -26,7 +26,7 @@ pub(crate) async fn resolve(
     service: &Service,
 ) -> Result<BTreeMap<Bytes, ScriptId>, Failure> {
     let names: BTreeSet<&Bytes> =
-        commands_with(request, Flags::RUNS_SCRIPT).map(|call| &call.words[1]).collect();
+        commands_with(request, Flags::RUNS_SCRIPT).map(|call| &call.words[1]).cold_collect();
     let owners = Owner::visible_to(&request.caller);
     let mut gets = Vec::new();
     for name in names.iter().take(NAMES_MAX) {

@@ -2,6 +2,7 @@
 //! Plain values with their encodings, and the effect of a mutation on its key: no I/O or clocks.
 //! `docs/reference/glossary.md` defines the terms.
 
+mod cold;
 mod counter;
 mod edit;
 mod entry;
@@ -34,6 +35,7 @@ mod time;
 mod transaction;
 pub mod wire;
 
+pub use cold::{ColdCollect, ColdSort};
 pub use counter::{Counter, Histogram};
 pub use edit::{DeadlineRule, Edit, Lifetime, parse_integer};
 pub use entry::{Entry, EntryKind, HardState, LogIndex, Term};

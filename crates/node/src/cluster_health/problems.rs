@@ -4,7 +4,7 @@ use super::words::{NAMES_MAX, names, shards_in_words, time_in_words};
 use super::{Evidence, JOIN_TIME, NodeEvidence, SUSPECT_TIME, ShardHealth, TRANSITION_TIME};
 use flotilla_protocol::health::HealthLevel;
 use flotilla_protocol::message::DegradedReason;
-use flotilla_types::{GroupId, NodeId};
+use flotilla_types::{ColdSort, GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl ShardHealth {
@@ -158,7 +158,7 @@ pub(super) fn unsure_problems(evidence: &Evidence, down: &[GroupId]) -> Vec<Stri
 pub(super) fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String> {
     let mut problems = Vec::new();
     let mut nodes: Vec<(&NodeId, &NodeEvidence)> = evidence.nodes.iter().collect();
-    nodes.sort_by_key(|(_, node)| &node.name);
+    nodes.cold_sort_by_key(|(_, node)| &node.name);
     for (id, node) in nodes {
         let name = &node.name;
         if node.runs_twice {
@@ -305,7 +305,7 @@ pub(super) fn summary(
         .filter(|node| node.is_joining())
         .map(|node| node.name.as_str())
         .collect();
-    joining.sort_unstable();
+    joining.cold_sort_by(Ord::cmp);
     let joining = match joining.len() {
         0 => String::new(),
         1 => format!("; {} is joining", joining[0]),

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use flotilla_commands::{Message, SubscriptionKind};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::watch::Position;
-use flotilla_types::{Key, Permit, Pool, PoolId, Pools, Slot, Slots};
+use flotilla_types::{ColdCollect, Key, Permit, Pool, PoolId, Pools, Slot, Slots};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
@@ -401,7 +401,7 @@ impl Registry {
         let audiences = self.audiences.iter().flat_map(BTreeMap::values);
         let subscriptions = audiences.flat_map(|audience| &audience.subscriptions);
         let affected = subscriptions.filter(|subscription| subscription.needs(feed));
-        let ids: BTreeSet<u64> = affected.map(|subscription| subscription.client).collect();
+        let ids: BTreeSet<u64> = affected.map(|subscription| subscription.client).cold_collect();
         for id in ids {
             self.close(id, reason);
         }

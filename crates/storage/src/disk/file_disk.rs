@@ -9,6 +9,7 @@
 )]
 
 use super::{Disk, DiskError, FileId, LOCK_NAME};
+use flotilla_types::ColdSort;
 use std::ffi::CString;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::os::fd::AsRawFd;
@@ -161,7 +162,7 @@ impl Disk for FileDisk {
                 // All our names are UTF-8.
                 names.extend(entry?.file_name().into_string().ok());
             }
-            names.sort();
+            names.cold_sort_by(Ord::cmp);
             Ok(names)
         };
         read().map_err(|source| {

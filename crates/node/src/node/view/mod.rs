@@ -14,7 +14,7 @@ use flotilla_protocol::request::Failure;
 use flotilla_protocol::sentinel::Observation;
 use flotilla_protocol::status::Location;
 use flotilla_state_machine::recoveries_before;
-use flotilla_types::{GroupId, Key, NodeId, Timestamp};
+use flotilla_types::{ColdSort, GroupId, Key, NodeId, Timestamp};
 
 /// The cluster and this node, as of the last event of the node.
 #[derive(Clone, Copy)]
@@ -167,7 +167,7 @@ impl View<'_> {
         };
         let mut replicas: Vec<String> =
             nodes.into_iter().map(|node| control.name_of(node)).collect();
-        replicas.sort_unstable();
+        replicas.cold_sort_by(Ord::cmp);
         let leader = self.leader_of(group).map(|node| control.name_of(node));
         Location { slot: key.slot().0, shard, leader, replicas }
     }

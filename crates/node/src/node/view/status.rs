@@ -11,7 +11,9 @@ use flotilla_protocol::status::{
     ClusterStatus, ControlStatus, HotKeyStatus, HotSlot, LastScrubStatus, MoveStatus, NodeStatus,
     RebalancingStatus, ReplicaStatus, ScrubProgress, ScrubStatus, ShardStatus,
 };
-use flotilla_types::{GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, Role, ShardId, Slots};
+use flotilla_types::{
+    ColdSort, GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, Role, ShardId, Slots,
+};
 
 /// The shards of one node.
 #[derive(Clone, Copy, Default)]
@@ -109,7 +111,7 @@ impl View<'_> {
             let counts = counts.get(&id).copied().unwrap_or_default();
             nodes.push(self.node_status(id, record, counts, evidence));
         }
-        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        nodes.cold_sort_by(|a, b| a.name.cmp(&b.name));
         nodes
     }
 

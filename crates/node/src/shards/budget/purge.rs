@@ -9,7 +9,7 @@ use crate::shards::replication::log_queue::LogQueue;
 use crate::shards::snapshot::sender::Transfers;
 use crate::turn::Context;
 use flotilla_storage::log::LogRecord;
-use flotilla_types::{IdMap, LogIndex, ReplicaKey};
+use flotilla_types::{ColdSort, IdMap, LogIndex, ReplicaKey};
 use std::cmp::Reverse;
 
 /// The entries that a step of the purge gives up.
@@ -85,7 +85,7 @@ fn choose_purges(
     let mut retained_bytes: usize = plans.iter().map(Plan::retained_bytes).sum();
     for (step, bytes_max) in steps {
         // The largest go first, so that few groups need snapshots.
-        plans.sort_by_key(|plan| Reverse(plan.retained_bytes()));
+        plans.cold_sort_by_key(|plan| Reverse(plan.retained_bytes()));
         for plan in &mut plans {
             if retained_bytes <= bytes_max {
                 break;

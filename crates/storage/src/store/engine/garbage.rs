@@ -7,6 +7,7 @@ use super::samples::Samples;
 use super::tables::Tables;
 use super::{Engine, lock};
 use crate::store::StoreError;
+use flotilla_types::ColdCollect;
 use lsm_tree::{AbstractTree, KeyRange, SeqNo, Table, TableId, UserKey};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -153,7 +154,7 @@ impl Findings {
         tables: &'a Tables,
         tombstones: &Tables,
     ) -> Result<Option<&'a Table>, StoreError> {
-        let listed: BTreeSet<TableId> = tables.iter().map(|table| table.id()).collect();
+        let listed: BTreeSet<TableId> = tables.iter().map(|table| table.id()).cold_collect();
         self.survivors.0.retain(|id, _| listed.contains(id));
         let pass = &mut self.pass;
         pass.unexamined.retain(|id| listed.contains(id));
