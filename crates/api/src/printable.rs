@@ -1,12 +1,21 @@
 //! Makes text from a user, a file or a server safe for a terminal or a log.
 
 use crate::secret;
+use flotilla_types::Space;
 use std::borrow::Cow;
 
 /// An error or a log message as one line, without secrets and control characters. Backslashes are
 /// kept, so a second call changes nothing.
 pub fn message(text: &str) -> String {
     escape_controls(&secret::hide(text))
+}
+
+/// Names a key in a message.
+pub fn describe_key(space: Space, key: &[u8]) -> String {
+    match space.number() {
+        0 => format!("the key \"{}\"", escape(key)),
+        number => format!("the key \"{}\" of database {number}", escape(key)),
+    }
 }
 
 /// Escapes control characters, as in `\n` and `\x1b`. All scripts stay readable.

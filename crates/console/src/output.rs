@@ -3,8 +3,6 @@
 
 use crate::CommandError;
 use flotilla_api::printable;
-use flotilla_api::printable::escape;
-use flotilla_types::Space;
 use std::fmt::Display;
 use std::io::{ErrorKind, Write};
 
@@ -12,14 +10,6 @@ use std::io::{ErrorKind, Write};
 pub fn warn(message: impl Display) {
     let line = format!("flotilla: {}\n", printable::message(&message.to_string()));
     let _ = std::io::stderr().write_all(line.as_bytes());
-}
-
-/// Names a key in a message.
-pub fn describe_key(space: Space, key: &[u8]) -> String {
-    match space.number() {
-        0 => format!("the key \"{}\"", escape(key)),
-        number => format!("the key \"{}\" of database {number}", escape(key)),
-    }
 }
 
 /// Escapes all control characters except line ends.

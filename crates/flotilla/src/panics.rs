@@ -17,7 +17,7 @@ pub(crate) struct OnPanic {
 }
 
 impl OnPanic {
-    pub(crate) fn run(step: impl Fn() + Send + Sync + 'static) -> OnPanic {
+    pub(crate) fn register(step: impl Fn() + Send + Sync + 'static) -> OnPanic {
         let step: Arc<Step> = Arc::new(step);
         STEPS.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&step));
         OnPanic { _step: step }

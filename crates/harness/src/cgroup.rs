@@ -47,6 +47,12 @@ impl OwnCgroup {
         Ok(own)
     }
 
+    /// Whether [`OwnCgroup::find`] needs this process to be alone in its cgroup.
+    pub fn must_be_alone() -> bool {
+        let memberships = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        matches!(locate(&memberships), Some((Version::V2, _)))
+    }
+
     /// A child with this much memory, and no swap.
     pub fn limited(&self, name: &str, bytes: u64) -> anyhow::Result<Cgroup> {
         let child = self.create(name)?;

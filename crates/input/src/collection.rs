@@ -4,8 +4,8 @@ use crate::part::Part;
 use crate::record::Record;
 use anyhow::{Context, Error, anyhow, bail, ensure};
 use flotilla_api::http::{parse_collection_type, parse_database};
+use flotilla_api::printable::describe_key;
 use flotilla_commands::transfer::parse_items;
-use flotilla_console::output::describe_key;
 use flotilla_types::Space;
 
 /// The JSON text of each field.

@@ -1,5 +1,5 @@
 //! The Redis listener: one task per connection, and one server per thread. It has the same users,
-//! certificates and limits as the HTTP server. `flotilla_redis` runs the commands, and this module
+//! certificates and limits as the HTTP server. `flotilla_redis` runs the commands, and this crate
 //! implements its traits.
 //!
 //! | Module | Content |

@@ -6,7 +6,7 @@
 
 use crate::Service;
 use flotilla_api::http::TIMEOUT_DEFAULT;
-use flotilla_api::redis::{Pattern, Value};
+use flotilla_api::redis::{OUTCOME_UNKNOWN, Pattern, Value};
 use flotilla_commands::KeyspaceCommand;
 use flotilla_gateway::ranges::{self, KeyPages, PAGE_KEYS_MAX, TimeLimit};
 use flotilla_gateway::{Gateway, requests};
@@ -239,7 +239,7 @@ pub(crate) async fn flush(
         deleted.map_err(|partial| match service.failure_reply(partial.failure) {
             // Earlier ranges may be deleted, whatever the outcome of this one.
             Value::Error(cause) => {
-                Value::error(format_args!("outcome unknown: some keys may be deleted ({cause})"))
+                Value::Error(format!("{OUTCOME_UNKNOWN} some keys may be deleted ({cause})"))
             }
             other => other,
         })?;

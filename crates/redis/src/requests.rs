@@ -3,7 +3,7 @@
 use crate::Service;
 use crate::command_memory::too_large;
 use flotilla_api::http::TIMEOUT_DEFAULT;
-use flotilla_api::redis::Value;
+use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_commands::{Shape, reply_bytes};
 use flotilla_gateway::{PendingResult, RequestPermit, TypedRequest, requests};
 use flotilla_protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
@@ -156,7 +156,7 @@ impl Service {
     pub fn failure_reply(&self, Failure { reason, outcome, detail }: Failure) -> Value {
         self.stats.failures.increment();
         let code = match reason {
-            _ if outcome == Outcome::Unknown => "ERR outcome unknown:",
+            _ if outcome == Outcome::Unknown => OUTCOME_UNKNOWN,
             FailureReason::NoQuorum
             | FailureReason::NotLeader
             | FailureReason::Moved(_)

@@ -10,6 +10,7 @@
 //! | `shared_node` | the node behind its lock |
 //! | `relay` | carries requests and replies between the loop and a connection thread |
 //! | `storage` | reads the log and the store before the node runs |
+//! | `disk_pace` | whether the disk or the CPU limits the writes |
 //! | `metrics` | the metrics of the node |
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and threads")]
 

@@ -1,6 +1,6 @@
 //! The simulated world: machines, links and clients, and one queue of events in the order of time.
 //!
-//! The world creates the events of the nodes and carries out their effects, as `server` does with
+//! The world creates the events of the nodes and carries out their effects, as `runtime` does with
 //! real sockets and disks. The seed decides how long each step takes and which faults occur. The
 //! node of a machine is in `start_up`, `event_loop` and `threads`, the network in `links`, the
 //! clients in `clients`, the faults in `injection`, and the end of a run in `verdict`.

@@ -1,4 +1,5 @@
-//! CPU time of apply, by mutation, on the real store: `cargo bench -p flotilla-node --bench apply`.
+//! CPU time of apply, by mutation, on the real store: `cargo bench -p flotilla-state-machine
+//! --bench apply`.
 //!
 //! Jobs of 1, 8 and 64 mutations of one replica (values of 100 bytes, keys drawn from 100,000),
 //! then 64 replicas with one mutation each. CPU time of this thread and of the whole process (the

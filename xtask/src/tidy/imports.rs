@@ -22,6 +22,7 @@ const DEPENDENCIES: &[(&str, &str)] = &[
     ("executor", "types api protocol commands gateway"),
     ("feed", "types protocol gateway"),
     ("state-machine", "types storage protocol control"),
+    ("input", "types api commands feed"),
     ("node", "types consensus storage protocol control state-machine"),
     ("redis", "types api protocol commands gateway executor feed"),
     ("host", "types storage protocol node"),
@@ -54,19 +55,18 @@ const DEPENDENCIES: &[(&str, &str)] = &[
          network runtime listener http redis-listener",
     ),
     ("console", "types api client protocol host server"),
-    ("input", "types api commands feed console"),
-    ("backup", "types api client protocol feed console input"),
-    ("redis-source", "types api client commands console input"),
-    ("transfer", "types api client protocol commands feed console input redis-source"),
+    ("backup", "types api client protocol feed input console"),
+    ("redis-source", "types api client commands input console"),
+    ("transfer", "types api client protocol commands feed input console redis-source"),
     (
         "flotilla",
-        "types allocator api storage client protocol local-cluster state-machine node host \
-         config load runtime server console input backup transfer",
+        "types allocator api storage client protocol local-cluster state-machine input node \
+         host config load runtime server console backup transfer",
     ),
     (
         "fuzzing",
-        "types api storage lua protocol commands control state-machine node redis network http \
-         input transfer",
+        "types api storage lua protocol commands control state-machine input node redis network \
+         http transfer",
     ),
     ("harness", "types api client protocol commands local-cluster sim load transfer"),
 ];

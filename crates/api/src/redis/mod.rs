@@ -14,3 +14,6 @@ pub use pattern::Pattern;
 pub use reader::{ARGUMENTS_MAX, Frame, Reader};
 pub use reply_reader::{InvalidReply, ReplyReader};
 pub use value::{Protocol, Value};
+
+/// Begins the error of a command that may have been applied. Clients rely on it.
+pub const OUTCOME_UNKNOWN: &str = "ERR outcome unknown:";

@@ -83,10 +83,11 @@ impl DemoArgs {
         let dir = temporary
             .as_ref()
             .map_or_else(|| self.dir.clone().unwrap_or_default(), |dir| dir.path().to_path_buf());
-        // The kernel kills the nodes when this process ends.
+        // The kernel kills the nodes when this process ends. A file that they create
+        // meanwhile may stay.
         let _on_panic = temporary.is_some().then(|| {
             let dir = dir.clone();
-            OnPanic::run(move || _ = std::fs::remove_dir_all(&dir))
+            OnPanic::register(move || _ = std::fs::remove_dir_all(&dir))
         });
         let memory = memory_per_node(self.nodes);
         let mut demo = tokio::select! {

@@ -99,7 +99,7 @@ fn changes_are_logged_once_and_requests_are_not_logged() {
     }
 }
 
-/// The links are in another crate than their name says.
+/// The links are in `network`, but log as `flotilla_server::peer`.
 #[test]
 fn filter_selects_the_released_name_of_a_module() {
     let flags = &["--log-level=flotilla_server::peer=debug", "--log-format=json", "--shards=1"];

@@ -1,5 +1,6 @@
 //! Runs that need the whole machine. Tests start in the order of their names, so these come first,
-//! and the others do not have to end for each of them.
+//! and the others do not have to end for each of them. In CI, only work under `nice` runs beside
+//! them.
 //!
 //! `pressure` overloads the machine and counts timeouts, and `cold` counts overlapping reads. The
 //! workers of `failover` and `sentinel` lose a job if a slow machine exceeds their socket timeout.
@@ -12,7 +13,7 @@ fn run(command: &str) -> Report {
     execute(command)
 }
 
-fn expect_no_faults(command: &str) {
+pub(crate) fn expect_no_faults(command: &str) {
     let report = run(command);
     assert!(report.faults.is_empty(), "{}", report.text());
 }

@@ -5,6 +5,7 @@
 mod alone;
 mod benchmarks;
 
+use flotilla_harness::cgroup::OwnCgroup;
 use flotilla_harness::options::RunContext;
 use flotilla_harness::programs::flotilla_binary;
 use flotilla_harness::report::Report;
@@ -48,6 +49,15 @@ fn run(command: &str) -> Report {
 fn expect_no_faults(command: &str) {
     let report = run(command);
     assert!(report.faults.is_empty(), "{}", report.text());
+}
+
+fn expect_no_faults_in_cgroups(command: &str) {
+    let _cgroups = CGROUPS.lock();
+    if OwnCgroup::must_be_alone() {
+        alone::expect_no_faults(command);
+    } else {
+        expect_no_faults(command);
+    }
 }
 
 #[test]
@@ -231,8 +241,7 @@ fn apps() {
 #[test]
 #[ignore = "needs root, iptables, a memory cgroup and crates/harness/apps/install"]
 fn soak() {
-    let _cgroups = CGROUPS.lock();
-    expect_no_faults(
+    expect_no_faults_in_cgroups(
         "soak --duration 1s --nodes 3 --shards 2 --pause 1s --tellers 2 --think-time 200ms \
          --ballast-keys 100 --only bullmq",
     );
@@ -259,8 +268,7 @@ fn expiry_events() {
 #[test]
 #[ignore = "needs root, a memory cgroup and crates/harness/apps/install"]
 fn job_queues() {
-    let _cgroups = CGROUPS.lock();
-    expect_no_faults("job-queues --duration 1s --pause 3s --think-time 500ms");
+    expect_no_faults_in_cgroups("job-queues --duration 1s --pause 3s --think-time 500ms");
 }
 
 #[test]
@@ -273,15 +281,15 @@ fn large_set() {
 #[test]
 #[ignore = "needs root and a memory cgroup"]
 fn large_commands() {
-    let _cgroups = CGROUPS.lock();
-    expect_no_faults("large-commands --only watch,large-calls,documents,streams --clients 24");
+    expect_no_faults_in_cgroups(
+        "large-commands --only watch,large-calls,documents,streams --clients 24",
+    );
 }
 
 #[test]
 #[ignore = "needs root, a memory cgroup and crates/harness/apps/install"]
 fn backlogs() {
-    let _cgroups = CGROUPS.lock();
-    expect_no_faults(
+    expect_no_faults_in_cgroups(
         "backlogs --nodes 1 --jobs 7000 --results 8000 --keys 34000 --moved-mb 17 \
          --subscriptions 20000 --list-mb 70",
     );
@@ -290,6 +298,5 @@ fn backlogs() {
 #[test]
 #[ignore = "needs root, e2fsprogs, /dev/fuse and a memory cgroup"]
 fn linear_work() {
-    let _cgroups = CGROUPS.lock();
-    expect_no_faults("linear-work --keys 200 --nodes 1 --clients 4");
+    expect_no_faults_in_cgroups("linear-work --keys 200 --nodes 1 --clients 4");
 }

@@ -262,7 +262,7 @@ pub enum NoticeLevel {
 /// The notices that code reacts to. Their lines are only for people.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoticeKind {
-    /// A replica has committed another entry than its leader.
+    /// A replica has committed an entry that differs from its leader's.
     Diverged,
     /// A replica has lost entries that it acknowledged.
     LostEntries,

@@ -2,7 +2,7 @@
 
 use super::{Buffers, Observer, lock};
 use crate::RedisServer;
-use flotilla_api::redis::{Protocol, Value};
+use flotilla_api::redis::{OUTCOME_UNKNOWN, Protocol, Value};
 use flotilla_commands::{ClientAction, ClientFilter, ClientQuery, ClientType, Command};
 use flotilla_gateway::{Gateway, requests};
 use flotilla_listener::clients::Client;
@@ -146,8 +146,8 @@ fn incomplete(missed: &[String], count: i64, server: &RedisServer) -> Value {
     } else {
         "run `flotilla cluster finish-upgrade`"
     };
-    Value::error(format_args!(
-        "outcome unknown: no answer from {names}, which may have matching connections ({count} \
+    Value::Error(format!(
+        "{OUTCOME_UNKNOWN} no answer from {names}, which may have matching connections ({count} \
          affected on the other nodes): send the command there, or {advice}"
     ))
 }
@@ -174,7 +174,8 @@ impl Clients {
         node.answer_questions(Topic::Clients, move |body| {
             let answer = ClientQuery::decode(&body).map(|query| clients.answer(&query, &blocked));
             let mut out = Vec::new();
-            let invalid = || Value::error("outcome unknown: a node could not decode the command");
+            let invalid =
+                || Value::Error(format!("{OUTCOME_UNKNOWN} a node could not decode the command"));
             answer.unwrap_or_else(invalid).write(Protocol::Resp2, &mut out);
             out.into()
         });

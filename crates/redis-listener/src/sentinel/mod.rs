@@ -4,6 +4,7 @@ mod connection;
 
 use crate::RedisShared;
 use bytes::Bytes;
+use flotilla_host::async_thread::Task;
 use flotilla_listener::ListenerOptions;
 use flotilla_listener::bind::Listener;
 use flotilla_listener::clients::Client;
@@ -69,20 +70,22 @@ impl SentinelShared {
     }
 
     /// Runs the server of the calling thread.
-    pub async fn serve(self: Arc<Self>, queue: ConnectionQueue, node: NodeHandle) {
+    pub fn serve(self: Arc<Self>, queue: ConnectionQueue, node: NodeHandle) -> Task {
         let is_draining = watch::Sender::new(false);
-        queue.serve(Rc::new(SentinelServer { shared: self, node, is_draining })).await;
+        Box::pin(queue.serve(Rc::new(SentinelServer { shared: self, node, is_draining })))
     }
 
     /// Keeps the Sentinel up to date, until it is dropped.
-    pub async fn monitor(self: Arc<Self>, node: NodeHandle) {
+    pub fn monitor(self: Arc<Self>, node: NodeHandle) -> Task {
         let shared = Arc::clone(&self);
         let clock = node.clock();
         node.answer_questions(Topic::Sentinels, move |body| {
             shared.sentinel.handle_announcement(body, clock.instant());
             Bytes::new()
         });
-        self.sentinel.monitor(&node, &|| self.redis.tools.clients.close_all()).await;
+        Box::pin(async move {
+            self.sentinel.monitor(&node, &|| self.redis.tools.clients.close_all()).await;
+        })
     }
 
     /// Returns when the other Sentinels no longer name this node.

@@ -5,7 +5,7 @@ use super::{Blocked, Interruption};
 use crate::Session;
 use crate::calls::{self, Origin};
 use bytes::Bytes;
-use flotilla_api::redis::Value;
+use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_commands::stream::{StreamRead, last_id};
 use flotilla_commands::{Awaited, Blocking, CallReply, CallRequest, Invocation};
 use flotilla_executor::call;
@@ -150,7 +150,11 @@ impl<'a> Waiter<'a> {
         let mut values = match reply {
             CallReply::Done(answer) if !answer.values.is_empty() => answer.values,
             CallReply::Refused(error) => return Some(error),
-            _ => return Some(Value::error("outcome unknown: the executor answered another call")),
+            _ => {
+                return Some(Value::Error(format!(
+                    "{OUTCOME_UNKNOWN} the executor answered another call"
+                )));
+            }
         };
         if matches!(values[0], Value::Null | Value::NullArray) {
             self.blocked.lock().note_empty(self.id);

@@ -64,7 +64,7 @@ impl Sentinel {
         Sentinel { directory: Mutex::new(directory), changes: Notify::new() }
     }
 
-    /// Never call the node with this lock: the node's loop takes it too.
+    /// Never take the node's lock while holding this one: the node's loop takes it too.
     fn directory(&self) -> MutexGuard<'_, Directory> {
         self.directory.lock().expect("no thread panics with this lock")
     }

@@ -129,10 +129,7 @@ impl Listeners {
             None => Vec::new(),
         };
         if let Some(sentinel) = self.sentinel.clone() {
-            spawn_in(
-                &mut self.monitor,
-                Box::pin(sentinel.monitor(driver.runtime().handle().clone())),
-            );
+            spawn_in(&mut self.monitor, sentinel.monitor(driver.runtime().handle().clone()));
         }
         if let Some(servers) = &mut self.on_loop {
             servers.serve(driver.runtime().handle().clone(), redis.pop());
@@ -224,7 +221,7 @@ impl Servers {
         if let Some(RedisStart { shared, queue, rng, sentinel }) = redis {
             spawn_in(&mut self.tasks, shared.serve(queue, node.clone(), rng));
             if let Some((sentinel, queue)) = sentinel {
-                spawn_in(&mut self.tasks, Box::pin(sentinel.serve(queue, node.clone())));
+                spawn_in(&mut self.tasks, sentinel.serve(queue, node.clone()));
             }
         }
         self.backend.set_started(node);

@@ -1,5 +1,5 @@
-//! The event loop of a simulated node, and the messages that it sends. `server::driver` does the
-//! same for a real node.
+//! The event loop of a simulated node, and the messages that it sends. `flotilla_runtime::driver`
+//! does the same for a real node.
 
 use crate::checkers::{memory, replica_agreement, time};
 use crate::clients::history::Moment;

@@ -1,5 +1,5 @@
 //! A machine: its disks, its clocks and its process. The process has an event loop, a log thread
-//! and an apply thread with a queue each, as in `server`.
+//! and an apply thread with a queue each, as in `runtime`.
 
 use crate::calls::Services;
 use crate::clients::history::Moment;

@@ -16,9 +16,9 @@ pub use delivery::Deliveries;
 
 use anyhow::Context;
 use flotilla_api::http::{Content, PutOp};
+use flotilla_api::printable::describe_key;
 use flotilla_client::{Authorities, Endpoint};
 use flotilla_console::clock;
-use flotilla_console::output::describe_key;
 use flotilla_input::part::Part;
 use flotilla_types::{Key, Space};
 use indicatif::ProgressBar;

@@ -15,7 +15,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::ops::Index;
 use std::{fmt, io, mem, slice, vec};
 
-/// A key whose number is bounded by the number of nodes, shards or replicas.
+/// A key whose number is bounded by the number of nodes, shards or replicas, or by a small
+/// constant.
 pub trait Id: Ord {}
 
 impl Id for NodeId {}

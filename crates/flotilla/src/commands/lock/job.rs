@@ -72,7 +72,7 @@ impl Job {
         let terminal = Arc::default();
         let lent = Arc::clone(&terminal);
         // At the end of this process, the kernel kills only the command, not its children.
-        let _on_panic = OnPanic::run(move || {
+        let _on_panic = OnPanic::register(move || {
             // SAFETY: the call uses no memory.
             unsafe { libc::killpg(group, libc::SIGKILL) };
             take_back(&lent);

@@ -3,6 +3,7 @@
 use super::{RETRY_TIME_MAX, TIMEOUT, retry};
 use anyhow::{Context, ensure};
 use flotilla_api::Token;
+use flotilla_api::redis::OUTCOME_UNKNOWN;
 use flotilla_client::{Authorities, Connection, Stream, encode_command};
 use flotilla_local_cluster::NodeSpec;
 use flotilla_types::Rng;
@@ -100,7 +101,7 @@ pub(super) fn is_refusal(reply: &str) -> bool {
 
 /// Whether a client tries again after this reply.
 pub(super) fn is_transient(reply: &str) -> bool {
-    is_refusal(reply) || reply.starts_with("-ERR outcome unknown")
+    is_refusal(reply) || reply.starts_with(&format!("-{OUTCOME_UNKNOWN}"))
 }
 
 /// A reply without the lengths of its arrays and strings.

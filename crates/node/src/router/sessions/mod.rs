@@ -1,7 +1,7 @@
 //! Lets each write of this node take effect once and get its own reply (decision 62).
 //!
-//! Each attempt has a ticket, and its shard keeps the result (`state_machine::sessions`). If the
-//! reply is lost, this node *settles* the attempt through the shard's log:
+//! Each attempt has a ticket, and its shard keeps the result (`flotilla_state_machine::sessions`).
+//! If the reply is lost, this node *settles* the attempt through the shard's log:
 //!
 //! | The shard has | Reaction |
 //! |---|---|

@@ -5,7 +5,7 @@ use super::pipelines::BATCH_REFUSAL;
 use super::{Client, Words, documents, words};
 use crate::calls::socket::{Admin, NoTools, Socket, SocketState};
 use crate::calls::{PAGES, PIPELINES, SCRIPTS};
-use flotilla_api::redis::{Protocol, Value};
+use flotilla_api::redis::{OUTCOME_UNKNOWN, Protocol, Value};
 use flotilla_commands::ErrorKind;
 use flotilla_gateway::Gateway;
 use flotilla_redis::Transport;
@@ -132,7 +132,7 @@ impl Client {
 }
 
 fn outcome_of(error: &str) -> Outcome {
-    if error.starts_with("ERR outcome unknown") { Outcome::Unknown } else { Outcome::NotApplied }
+    if error.starts_with(OUTCOME_UNKNOWN) { Outcome::Unknown } else { Outcome::NotApplied }
 }
 
 /// Whether an error reports a page that does not match its head.

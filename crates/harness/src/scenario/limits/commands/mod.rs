@@ -13,7 +13,7 @@ use crate::report::Report;
 use anyhow::{bail, ensure};
 use cases::{Case, Form, Section};
 use clients::Request;
-use flotilla_api::redis::Value;
+use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_commands::ErrorKind;
 use std::time::{Duration, Instant};
 
@@ -177,7 +177,7 @@ impl Walk<'_> {
 fn is_refusal(error: &str) -> bool {
     let kind = ErrorKind::of(&Value::Error(error.to_owned()));
     let names_limit = kind == Some(ErrorKind::Limit) || error.contains("--memory-bytes");
-    (names_limit || error.contains("TRYAGAIN")) && !error.contains("outcome unknown")
+    (names_limit || error.contains("TRYAGAIN")) && !error.contains(OUTCOME_UNKNOWN)
 }
 
 impl<T: Ord + std::fmt::Debug> Largest<T> {

@@ -5,10 +5,10 @@
 
 use crate::import::{Import, Kind, Put};
 use bytes::Bytes;
+use flotilla_api::printable::describe_key;
 use flotilla_api::redis::Value;
 use flotilla_commands::transfer::StreamCursor;
 use flotilla_console::clock;
-use flotilla_console::output::describe_key;
 use flotilla_redis_source::cluster_nodes::{Redirect, ServerId};
 use flotilla_redis_source::connection::Unavailable;
 use flotilla_redis_source::key_scan::KeyScan;
