@@ -55,8 +55,9 @@ fn ci() -> Result<()> {
 
 /// The ignored tests, except those of the task `releases`.
 fn long_tests(part: Option<&str>) -> Result<()> {
-    // The modules of crates/sim/tests.
-    const SIMULATED: [&str; 3] = ["simulation::", "moves::", "scripted::"];
+    // The modules of crates/sim/tests, and unit tests. None of them waits for a process.
+    const SIMULATED: [&str; 5] =
+        ["simulation::", "moves::", "scripted::", "::model::", "::tests::"];
     let mut arguments = vec![
         "test",
         "--workspace",

@@ -78,12 +78,14 @@ fn search_is_limited_only_by_what_it_keeps() {
 }
 
 #[test]
+#[ignore = "long"]
 fn script_in_a_container_of_1_gib_uses_200_000_keys() {
     let mut store = MemoryStore::new(CallLimits::within(614 << 20, VALUE_BYTES_DEFAULT_MAX));
     repeat(&mut store, 200_000, "'DEL', 'bull:mail:' .. i .. ':dependencies'");
 }
 
 #[test]
+#[ignore = "long"]
 fn script_in_a_container_of_1_gib_moves_30_mb_of_jobs() {
     let mut store = MemoryStore::default();
     for half in ["1e8", "2e8"] {

@@ -463,6 +463,7 @@ fn search(
 }
 
 #[test]
+#[ignore = "long"]
 fn every_reachable_state_is_safe_and_can_end() {
     for (writes, recoveries) in [(3, 0), (1, 2)] {
         println!(
