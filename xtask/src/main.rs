@@ -55,9 +55,9 @@ fn ci() -> Result<()> {
 
 /// The ignored tests, except those of the task `releases`.
 fn long_tests(part: Option<&str>) -> Result<()> {
-    // The modules of crates/sim/tests, and unit tests. None of them waits for a process.
-    const SIMULATED: [&str; 5] =
-        ["simulation::", "moves::", "scripted::", "::model::", "::tests::"];
+    // The modules of crates/sim/tests, and the other tests that wait for no process.
+    const SIMULATED: [&str; 6] =
+        ["simulation::", "moves::", "scripted::", "::model::", "::tests::", "million_fields"];
     let mut arguments = vec![
         "test",
         "--workspace",

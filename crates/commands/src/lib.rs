@@ -18,7 +18,7 @@
 //! | `request` | a call and its reply between nodes |
 //! | `error_kind` | classifies error replies |
 //! | `transfer` | collections as items, for HTTP, exports and imports |
-//! | `memory_store` | runs calls without a node, for tests |
+//! | `memory_store`, `testing` | runs calls without a node, for tests |
 
 mod arguments;
 mod blocking;
@@ -39,6 +39,7 @@ mod pass;
 mod plan;
 mod request;
 mod table;
+pub mod testing;
 pub mod transfer;
 mod tree;
 

@@ -1,8 +1,9 @@
 //! Large range removals: their replies, their cost, and the space that they free later.
 
-use super::tests::{fill, row, run_remotely, scan, texts};
+use super::tests::{row, scan, texts};
 use crate::golden::show;
-use crate::tree::tests::{check_rows, tiny_store};
+use crate::testing::{check_rows, fill, run_remotely};
+use crate::tree::tests::tiny_store;
 use crate::{CallLimits, CallReply, MemoryStore};
 use bytes::Bytes;
 use flotilla_api::redis::Value;

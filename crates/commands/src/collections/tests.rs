@@ -1,64 +1,17 @@
 //! Properties of collections that golden scripts cannot show: formats, costs, limits and scans.
 
 use super::{Field, Items, score, summarize};
+use crate::MemoryStore;
 use crate::golden::show;
-use crate::tree::tests::{check_rows, tiny_store};
-use crate::{Attempt, CallReply, Delay, Found, MemoryStore, Source};
+use crate::testing::{check_rows, fill, run_remotely};
+use crate::tree::tests::tiny_store;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_types::{Edit, Key, Lifetime, Pages, Rng, Stored, Tag, ValueType};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A node without a replica: it has the heads, but only the pages that it has fetched.
-struct Remote<'a> {
-    leader: &'a dyn Source,
-    fetched: &'a BTreeSet<Key>,
-}
-
-impl Source for Remote<'_> {
-    fn row(&self, key: &Key) -> Found {
-        self.leader.row(key)
-    }
-
-    fn page(&self, key: &Key, is_valid: &dyn Fn(&[u8]) -> bool) -> Option<Bytes> {
-        let page = self.leader.page(key, is_valid).expect("only existing pages are asked for");
-        self.fetched.contains(key).then_some(page)
-    }
-}
-
-/// Returns the reply, the rounds of fetches, and the number of fetched pages.
-pub(super) fn run_remotely(store: &mut MemoryStore, line: &str) -> (Value, usize, usize) {
-    let request = store.request(vec![MemoryStore::words(line)]);
-    let mut fetched = BTreeSet::new();
-    let mut first_seed = None;
-    for rounds in 0..200 {
-        let result = store.in_pass(&request, |pass, attempt| {
-            let source = &Remote { leader: attempt.source, fetched: &fetched };
-            let seed = *first_seed.get_or_insert(attempt.seed);
-            pass.run(&Attempt { source, seed, ..*attempt })
-        });
-        match result {
-            Ok(CallReply::Done(mut answer)) => {
-                return (answer.values.remove(0), rounds, fetched.len());
-            }
-            Err(Delay::Missing(wanted)) => fetched.extend(wanted.pages.into_keys()),
-            other => panic!("{line}: {other:?}"),
-        }
-    }
-    panic!("{line} does not end");
-}
-
 pub(super) fn row<'a>(store: &'a MemoryStore, name: &'static str) -> &'a Stored {
     &store.rows()[&Key::new(Bytes::from(name)).unwrap()]
-}
-
-/// Runs the command with `count` copies of `item`, in which `#` is the number of the copy.
-pub(super) fn fill(store: &mut MemoryStore, command: &str, item: &str, count: i64) {
-    let mut words = MemoryStore::words(command);
-    for number in 0..count {
-        words.extend(item.split(' ').map(|word| word.replace('#', &number.to_string()).into()));
-    }
-    assert!(matches!(store.run_words(&words), Value::Integer(_)));
 }
 
 pub(super) fn texts(reply: &Value) -> Vec<String> {

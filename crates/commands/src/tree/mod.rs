@@ -7,6 +7,7 @@
 //! nothing else. A parent contains the checksum of each child, so every change reaches the head,
 //! and the head's version covers all pages.
 
+pub(crate) mod check;
 mod detached;
 mod head;
 mod index;

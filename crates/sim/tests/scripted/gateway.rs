@@ -30,25 +30,28 @@ struct Round {
 
 impl Round {
     fn key(&self, name: impl ToString) -> Key {
-        Key::in_space(self.database, name.to_string()).unwrap()
+        Key::in_space(self.database, name.to_string()).expect("a key")
     }
 
     /// Some of the keys move, and some stay.
     async fn put_all(&self) {
         let put = |name| Operation::Write(Mutation::put(self.key(name), "value"));
         let puts = requests::transact(Transaction::of((0..KEYS).map(put).collect()));
-        assert!(puts.send(&*self.node, TIMEOUT).await.unwrap().succeeded);
+        assert!(puts.send(&*self.node, TIMEOUT).await.expect("a reply").succeeded);
     }
 }
 
 async fn get(round: &Round) {
     let get = requests::get(round.key(round.number % KEYS));
-    assert_eq!(get.send(&*round.node, TIMEOUT).await.unwrap().row.unwrap().value, "value");
+    assert_eq!(
+        get.send(&*round.node, TIMEOUT).await.expect("a reply").row.expect("a row").value,
+        "value"
+    );
 }
 
 async fn write(round: &Round) {
     let write = requests::write(Mutation::new(round.key("a"), Change::Increment { by: 1 }));
-    let result = write.send(&*round.node, TIMEOUT).await.unwrap();
+    let result = write.send(&*round.node, TIMEOUT).await.expect("a reply");
     let MutationResult::Incremented { value, .. } = result else { panic!("{result:?}") };
     assert_eq!(value as u64, round.number + 1);
 }
@@ -60,8 +63,8 @@ async fn scan(round: &Round) {
 
 async fn count(round: &Round) {
     let mut total = 0;
-    for shard in ranges::count(&*round.node, TIMEOUT).await.unwrap() {
-        total += shard.keys_in(round.database, &*round.node, LIMIT).await.unwrap();
+    for shard in ranges::count(&*round.node, TIMEOUT).await.expect("a reply") {
+        total += shard.keys_in(round.database, &*round.node, LIMIT).await.expect("a reply");
     }
     assert_eq!(total, KEYS);
 }
@@ -81,7 +84,7 @@ async fn search_history(round: &Round) {
         ["created", "untouched"].map(|name| round.key(format!("{{a}}{name}{}", round.number)));
     let of_created = Histories::from_now(vec![created.clone()], &**node, TIMEOUT).await;
     let of_untouched = Histories::from_now(vec![untouched], &**node, TIMEOUT).await;
-    requests::write(Mutation::put(created, "")).send(&**node, TIMEOUT).await.unwrap();
+    requests::write(Mutation::put(created, "")).send(&**node, TIMEOUT).await.expect("a reply");
     assert!(of_created.any_created(node, TIMEOUT).await);
     assert!(!of_untouched.any_created(node, TIMEOUT).await);
 }
@@ -90,7 +93,7 @@ async fn search_history(round: &Round) {
 fn repeat(world: &mut World, number: usize, run: impl AsyncFn(&Round) + 'static) -> Rc<Cell<u64>> {
     let finished = Rc::new(Cell::new(0));
     let count = Rc::clone(&finished);
-    let database = Space::databases().nth(number).unwrap();
+    let database = Space::databases().nth(number).expect("a database");
     world.add_client(number % 3, async move |client| {
         let mut round = Round { node: client.port, database, number: 0 };
         round.put_all().await;

@@ -1,8 +1,9 @@
-//! Deadlines of fields: a model, their cost, their space and their format.
+//! Deadlines of fields: a model, and their format.
 
-use crate::collections::tests::{fill, row, run_remotely, scan, texts};
+use crate::collections::tests::{row, scan, texts};
 use crate::golden::show;
-use crate::tree::tests::{check_rows, tiny_store};
+use crate::testing::{check_rows, is_due, purge_all, run_remotely};
+use crate::tree::tests::tiny_store;
 use crate::{
     Attempt, CallReply, CallRequest, Caller, Environment, Event, EventRecord, LocalRow, LocalStore,
     MemoryStore, NoReplicas, Pass, Scripts, Stop,
@@ -22,22 +23,6 @@ type Model = BTreeMap<String, (i64, Option<u64>)>;
 
 fn advance(store: &mut MemoryStore, ms: u64) {
     store.advance(Duration::from_millis(ms));
-}
-
-fn is_due(store: &MemoryStore) -> bool {
-    let head = store.rows().get(&Key::new("k").unwrap());
-    head.and_then(|row| row.head.purge_time()).is_some_and(|time| time <= store.now())
-}
-
-/// Does the work of the background for `k`, and returns its number of steps.
-fn purge_all(store: &mut MemoryStore) -> usize {
-    for steps in 0..1000 {
-        if !is_due(store) {
-            return steps;
-        }
-        assert_eq!(store.run("HPURGE k"), Value::OK);
-    }
-    panic!("the purge does not end");
 }
 
 /// Changes the model. Returns a command with the same effect, and its reply.
@@ -160,62 +145,6 @@ fn hashes_match_model() {
         }
     }
     assert!(stale_steps > 20, "{stale_steps}");
-}
-
-/// A hash with `count` fields that expire within a second, one that expires much later, and one
-/// without a deadline. The counts are printed for docs/guides/field-deadlines.md.
-fn check_cost_and_space(count: usize, freed_items_max: u64) {
-    const BATCH: usize = 1000;
-    let mut store = MemoryStore::default();
-    store.limits.freed_items_max = freed_items_max;
-    for batch in 0..count / BATCH {
-        let command = format!("HSETEX k PX {} FIELDS {BATCH}", 1 + batch);
-        fill(&mut store, &command, &format!("{batch}:# value"), BATCH as i64);
-    }
-    store.run("HSETEX k EX 3600 FIELDS 1 late 1");
-    store.run("HSET k lasting 1");
-    let rows = store.rows().len();
-    let cost = |store: &mut MemoryStore, line: &str, pages_max: usize| {
-        let (reply, _, pages) = run_remotely(store, line);
-        println!("{line}: {pages} pages");
-        assert!(pages <= pages_max && !matches!(reply, Value::Error(_)), "{line}: {reply:?}");
-        show(&reply)
-    };
-    let lines = [
-        "HGET k 1:5",
-        "HTTL k FIELDS 1 1:5",
-        "HRANDFIELD k",
-        "HPEXPIRE k 500 FIELDS 1 1:5",
-        "HDEL k 2:7",
-        "HSETEX k PX 9 FIELDS 1 new 1",
-        "HDEL k new",
-    ];
-    for line in lines {
-        cost(&mut store, line, 20);
-    }
-    cost(&mut store, "HLEN k", 0);
-
-    advance(&mut store, 1000);
-    let all = cost(&mut store, "HGETALL k", 20 + freed_items_max as usize / 4);
-    assert_eq!(all, r#"{"late": "1", "lasting": "1"}"#);
-    for line in lines {
-        cost(&mut store, line, 30);
-    }
-    let steps = purge_all(&mut store);
-    println!("{rows} rows became {} in {steps} steps", store.rows().len());
-    assert!(steps <= count / freed_items_max as usize / 8 + 1 && store.rows().len() <= 4);
-    check_rows(&store);
-}
-
-#[test]
-fn cost_is_logarithmic_and_space_is_freed() {
-    check_cost_and_space(10_000, 16);
-}
-
-#[test]
-#[ignore = "writes a million fields"]
-fn million_fields_cost_as_little() {
-    check_cost_and_space(1_000_000, 512);
 }
 
 #[test]
