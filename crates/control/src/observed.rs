@@ -2,6 +2,7 @@
 
 use flotilla_protocol::report::GroupReport;
 use flotilla_types::{GroupId, IdMap, IdSet, NodeId, ReplicaKey};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The latest reports. They are not replicated.
@@ -11,7 +12,7 @@ pub struct Observed {
     pub nodes: IdMap<NodeId, NodeHealth>,
     /// The latest report of each group's leader. The caller drops old reports, so that a group
     /// without a leader does not block others.
-    pub groups: IdMap<GroupId, GroupReport>,
+    pub groups: BTreeMap<GroupId, GroupReport>,
     pub damaged: IdSet<ReplicaKey>,
     /// The groups and nodes of the unsure replicas.
     pub unsure: IdSet<(GroupId, NodeId)>,

@@ -40,7 +40,11 @@ pub fn assign_leaders(
         }
     }
     while leading.sweep() {}
-    leading.led.iter().flat_map(|(node, led)| led.iter().map(|group| (*group, *node))).collect()
+    let by_node =
+        leading.led.iter().flat_map(|(node, led)| led.iter().map(|group| (*group, *node)));
+    let mut leaders = Vec::from_iter(by_node);
+    leaders.sort_unstable();
+    IdMap::from_iter(leaders)
 }
 
 /// Leaders are exchanged if the busiest node has more than this percentage of the mean load.

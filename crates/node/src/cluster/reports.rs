@@ -6,6 +6,7 @@ use flotilla_control::{NodeHealth, Observed};
 use flotilla_protocol::message::DegradedReason;
 use flotilla_protocol::report::{GroupReport, Report};
 use flotilla_types::{GroupId, IdMap, Instant, NodeId};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A node that has not reported for this long counts as down.
@@ -19,7 +20,7 @@ pub(crate) struct Reports {
     latest: IdMap<NodeId, (Instant, Report)>,
     /// Groups that no node reports to lead: the last report of their former leader, and when the
     /// next one lacked the group.
-    led_before: IdMap<GroupId, (Instant, GroupReport)>,
+    led_before: BTreeMap<GroupId, (Instant, GroupReport)>,
     /// Since when a group has replicas that lag.
     lagging_since: IdMap<GroupId, Instant>,
     /// Since when this node can judge which others are down.
@@ -38,7 +39,7 @@ impl Reports {
     pub(super) fn new(now: Instant) -> Reports {
         Reports {
             latest: IdMap::new(),
-            led_before: IdMap::new(),
+            led_before: BTreeMap::new(),
             lagging_since: IdMap::new(),
             watching_since: now,
             last_watch: now,
@@ -136,8 +137,8 @@ impl Reports {
     }
 
     /// The latest leader of each group. `own` is this node's report now.
-    pub(crate) fn led<'a>(&'a self, own: &'a Report, cx: &Context) -> IdMap<GroupId, Led<'a>> {
-        let mut led: IdMap<GroupId, Led<'a>> = IdMap::new();
+    pub(crate) fn led<'a>(&'a self, own: &'a Report, cx: &Context) -> BTreeMap<GroupId, Led<'a>> {
+        let mut led: BTreeMap<GroupId, Led<'a>> = BTreeMap::new();
         let mut add = |group: &GroupId, report: &'a GroupReport, lost| {
             let rank = |led: &Led<'_>| (led.report.term, led.lost.is_none());
             let found = Led { report, lost };

@@ -16,7 +16,7 @@ use flotilla_types::{
     GroupId, IdMap, IdSet, LogIndex, Member, Membership, NodeId, ReplicaId, Role, Term,
 };
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The epoch of a recovered control state exceeds all known ones by this. Lost nodes may have had
@@ -86,7 +86,7 @@ pub fn plan_recovery(survey: &Survey) -> RecoveryPlan {
         let reached = inventory.reaches.iter().filter(|reached| absent.contains(reached));
         plan.reached_elsewhere.extend(reached.map(|reached| (*reached, *node)));
     }
-    let mut replicas: IdMap<GroupId, Vec<(NodeId, &HeldReplica)>> = IdMap::new();
+    let mut replicas: BTreeMap<GroupId, Vec<(NodeId, &HeldReplica)>> = BTreeMap::new();
     for (node, inventory) in survey {
         for replica in &inventory.replicas {
             replicas.entry(replica.key.group).or_default().push((*node, replica));

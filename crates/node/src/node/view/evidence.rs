@@ -9,6 +9,7 @@ use crate::shards::group_view::GroupView;
 use flotilla_control::{NodeState, Stage};
 use flotilla_protocol::report::{Report, ScrubResult};
 use flotilla_types::{GroupId, IdMap, IdSet, Membership, NodeId};
+use std::collections::BTreeMap;
 
 impl View<'_> {
     /// The health of the cluster, if this node leads the control group: the others do not get all
@@ -109,7 +110,7 @@ impl View<'_> {
         groups
     }
 
-    fn nodes_with_replicas(&self, led: &IdMap<GroupId, Led<'_>>) -> IdSet<NodeId> {
+    fn nodes_with_replicas(&self, led: &BTreeMap<GroupId, Led<'_>>) -> IdSet<NodeId> {
         let here: Vec<GroupView> = self.shards.views().collect();
         let reported = led.iter().map(|(group, led)| (*group, &led.report.membership));
         let known = reported.chain(here.iter().map(|view| (view.group, &view.membership)));
