@@ -58,6 +58,8 @@ fn long_tests(part: Option<&str>) -> Result<()> {
     // The modules of crates/sim/tests, and the other tests that wait for no process.
     const SIMULATED: [&str; 6] =
         ["simulation::", "moves::", "scripted::", "::model::", "::tests::", "million_fields"];
+    // Unoptimized, its commands need much of their timeout even with a whole core.
+    const ALONE: &str = "200_000_keys";
     let mut arguments = vec![
         "test",
         "--workspace",
@@ -69,6 +71,8 @@ fn long_tests(part: Option<&str>) -> Result<()> {
         "--test-threads=4",
         "--skip=earlier_binaries::",
     ];
+    let alone = [&arguments[..], &[ALONE]].concat();
+    arguments.extend(["--skip", ALONE]);
     match part {
         None => arguments.push("--skip=benchmarks::"),
         Some("simulated") => arguments.extend(SIMULATED),
@@ -79,7 +83,8 @@ fn long_tests(part: Option<&str>) -> Result<()> {
         Some("benchmarks") => arguments.push("benchmarks::"),
         Some(other) => bail!("unknown part {other:?}: expected simulated, real or benchmarks"),
     }
-    cargo(&arguments)
+    cargo(&arguments)?;
+    if matches!(part, None | Some("real")) { cargo(&alone) } else { Ok(()) }
 }
 
 /// Rewrites the outputs of all golden scripts. The test `scripts` of each crate runs them.
