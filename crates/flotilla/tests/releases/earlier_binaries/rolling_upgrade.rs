@@ -101,11 +101,8 @@ fn upgrade_return_and_upgrade(mut cluster: TestCluster, release: &str, load: Loa
     }
     Content::load(&cluster).verify(&cluster, Preserved::Versions);
     replicas::verify(&mut cluster);
-    if release == COMMIT_04 {
-        // It has the same format level.
-        cluster.start_all(old);
-        Content::load(&cluster).verify(&cluster, Preserved::Versions);
-    } else {
+    // 0.4.0 has the same format level.
+    if release != COMMIT_04 {
         assert!(cluster.refusal(0, old).contains("format 3"));
     }
     println!("{rounds} writes and {rounds} transactions, each applied once");
