@@ -173,6 +173,9 @@ impl Run<'_> {
         for victim in candidates {
             self.shared.victim.set(victim);
             self.wait_for_all_keys().await?;
+            if self.celery_node.is_some() && self.celery_hits == 0 {
+                self.give_celery_queue_to(victim).await?;
+            }
             let view = operator.view().await?;
             let leads = |key: &str| {
                 shard_of(&view, key).and_then(|shard| shard.leader.as_deref())
@@ -186,6 +189,23 @@ impl Run<'_> {
             }
         }
         anyhow::bail!("no node that may fail leads a shard: raise --shards")
+    }
+
+    /// Its leader may have moved to the node of the worker, which never fails.
+    async fn give_celery_queue_to(&self, node: usize) -> anyhow::Result<()> {
+        let view = self.cluster.operator().view().await?;
+        let shard = shard_of(&view, PLAIN_CELERY.key).context("no shard has the queue")?;
+        let name = self.cluster.name(node);
+        if !shard.replicas.iter().any(|replica| replica.node == name) {
+            return Ok(());
+        }
+        let path = format!("/v1/shards/{}/leader?to={name}", shard.id.0);
+        let leads = async || {
+            let _ = self.cluster.operator().send("POST", &path).await;
+            self.cluster.leader_of(PLAIN_CELERY.key).await.is_ok_and(|leader| leader == node)
+        };
+        wait_for("the move of the queue", self.options.settle_time_max, leads).await?;
+        self.wait_for_all_keys().await
     }
 
     /// Waits until other nodes know that they lead these shards. The status of the cluster would
