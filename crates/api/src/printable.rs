@@ -88,6 +88,15 @@ fn push_hex(bytes: &[u8], escaped: &mut String) {
     }
 }
 
+/// One argument of a printed command, in quotes if a shell would interpret it.
+pub fn shell_word(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@+".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -155,7 +155,8 @@ impl BinaryFormat {
             _ if (has(0, b"REDIS00") || has(0, b"VALKEY")) && has(9, b"\xfa") => {
                 BinaryFormat::RedisDump
             }
-            // An append-only file.
+            // An append-only file, or the list of such files.
+            _ if has(0, b"file appendonly.aof") => BinaryFormat::RedisDump,
             _ if has(0, b"*2\r\n$6\r\nSELECT\r\n") => BinaryFormat::RedisDump,
             _ if has(16, b"\xed\xda\x0c\xed") => BinaryFormat::EtcdSnapshot,
             _ => return None,

@@ -5,8 +5,10 @@ use crate::record::Record;
 use anyhow::{Context, Error, anyhow, bail, ensure};
 use flotilla_api::http::{parse_collection_type, parse_database};
 use flotilla_api::printable::describe_key;
+use flotilla_commands::transfer::Item;
 use flotilla_commands::transfer::parse_items;
 use flotilla_types::Space;
+use flotilla_types::ValueType;
 
 /// The JSON text of each field.
 #[derive(Default)]
@@ -52,6 +54,24 @@ impl<'a> CollectionFields<'a> {
         let more = self.more.unwrap_or("false").parse::<bool>();
         let is_last = !more.ok().context("`more` must be true or false")?;
         Ok(Some((Part { value_type, number, is_last }, items.into())))
+    }
+}
+
+impl Record {
+    /// The deadlines of the fields, if it is a hash.
+    pub fn field_deadlines(&self) -> Vec<u64> {
+        if self.part.is_none_or(|part| part.value_type != ValueType::Hash) {
+            return Vec::new();
+        }
+        let json = String::from_utf8_lossy(&self.value);
+        if !json.contains("expires_at_ms") {
+            return Vec::new();
+        }
+        let deadline = |item| match item {
+            Item::Hash { expires_at_ms, .. } => expires_at_ms,
+            _ => None,
+        };
+        parse_items(ValueType::Hash, &json).into_iter().flatten().filter_map(deadline).collect()
     }
 }
 

@@ -29,7 +29,7 @@ mod tests;
 pub use decompress::decompress;
 pub use options::InputOptions;
 pub use record::Record;
-pub use source::Source;
+pub use source::{Source, refuse_redis_directory};
 
 use anyhow::bail;
 use collection::PartOrder;
@@ -125,6 +125,15 @@ impl Records {
                 line,
                 "expires_at_ms is a time in 1970, so the key is skipped: leave it out for a key \
                  that does not expire",
+            );
+        }
+        if let Some(record) = &record
+            && record.field_deadlines().iter().any(|ms| *ms < LIKELY_EXPIRY_MS_MIN)
+        {
+            warnings.add(
+                record.line,
+                "expires_at_ms of a field is a time in 1970, so the field is skipped: leave it \
+                 out for a field that does not expire",
             );
         }
         order.check(record.as_ref())?;

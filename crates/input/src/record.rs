@@ -6,6 +6,7 @@ use anyhow::{Context, anyhow, bail};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_api::http::check_expires_at_ms;
+use flotilla_api::http::parse_exact_integer;
 use flotilla_types::{KEY_BYTES_MAX, Space};
 
 /// A message shows this many characters of a name or a number.
@@ -158,18 +159,4 @@ fn parse_expiry(text: &str) -> anyhow::Result<u64> {
     };
     check_expires_at_ms(expiry).map_err(anyhow::Error::msg)?;
     Ok(expiry)
-}
-
-/// Reads `120`, `120.0` and `1.20E+2`. In `1.2E+2`, a spreadsheet may have dropped a digit.
-fn parse_exact_integer(text: &str) -> Option<u64> {
-    if let Ok(integer) = text.parse() {
-        return Some(integer);
-    }
-    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let (whole, decimals) = mantissa.split_once('.')?;
-    let (shifted, fraction) = decimals.split_at_checked(exponent.parse().ok()?)?;
-    if fraction.bytes().any(|digit| digit != b'0') {
-        return None;
-    }
-    format!("{whole}{shifted}").parse().ok()
 }

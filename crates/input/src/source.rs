@@ -6,6 +6,7 @@ use flotilla_api::text::{BinaryFormat, DETECTION_BYTES, TextError};
 use std::fs::File;
 use std::io::{self, Cursor, Read, Seek};
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use zip::ZipArchive;
 
 /// A pipe with less data is kept in memory, so that it can be checked before the first write.
@@ -92,4 +93,17 @@ fn extract(archive: impl Read + Seek) -> anyhow::Result<Source> {
     copy().with_context(|| {
         format!("cannot extract {name} (try `unzip -p ARCHIVE | flotilla import`)")
     })
+}
+
+/// # Errors
+/// If the directory has the files of Redis, with the way to load them.
+pub fn refuse_redis_directory(path: &Path) -> anyhow::Result<()> {
+    for entry in path.read_dir().into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        if [".rdb", ".aof", "appendonlydir"].iter().any(|end| name.to_string_lossy().ends_with(end))
+        {
+            bail!("it has the files of Redis: {}", BinaryFormat::RedisDump.next_step());
+        }
+    }
+    Ok(())
 }

@@ -458,6 +458,20 @@ pub(super) fn bad(detail: impl Into<String>) -> Problem {
     Problem::new(ErrorCode::BadBody, detail)
 }
 
+/// Reads `120`, `120.0` and `1.20E+2`. In `1.2E+2`, a spreadsheet may have dropped a digit.
+pub fn parse_exact_integer(text: &str) -> Option<u64> {
+    if let Ok(integer) = text.parse() {
+        return Some(integer);
+    }
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (whole, decimals) = mantissa.split_once('.')?;
+    let (shifted, fraction) = decimals.split_at_checked(exponent.parse().ok()?)?;
+    if fraction.bytes().any(|digit| digit != b'0') {
+        return None;
+    }
+    format!("{whole}{shifted}").parse().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -18,7 +18,7 @@ mod transaction;
 
 pub use batch::{
     BATCH_OPS_MAX, BATCH_PARAMETERS, BatchOp, BatchResult, Content, EXPIRES_AT_MS_MAX, PutOp,
-    batch_response, check_expires_at_ms, parse_batch,
+    batch_response, check_expires_at_ms, parse_batch, parse_exact_integer,
 };
 pub use collection::{
     CollectionPut, ItemCursor, ItemParameters, WriteSummary, parse_collection_type,

@@ -14,13 +14,16 @@ use bytes::Bytes;
 use clap::Args;
 use flotilla_api::ErrorCode;
 use flotilla_api::http::{RESTORED_HEADER, parse_duration};
+use flotilla_api::text::{BinaryFormat, DETECTION_BYTES};
 use flotilla_client::{Client, ClientError, Method, Request, Response, Retry};
 use flotilla_console::failover::Failover;
 use flotilla_console::output::print_line;
 use flotilla_console::resume::interruption;
 use flotilla_console::{CommandError, Target, block_on};
+use flotilla_feed::BlockError;
 use flotilla_feed::{BlockReader, End};
 use flotilla_input::decompress;
+use flotilla_input::refuse_redis_directory;
 use flotilla_types::Space;
 use indicatif::ProgressBar;
 use std::cell::Cell;
@@ -69,7 +72,12 @@ impl RestoreArgs {
     async fn execute(self) -> Result<ExitCode, CommandError> {
         let object = s3_path(&self.file)?;
         if self.is_archive(object).await? {
-            return archive::run(&self).await;
+            // An archive may share its directory with such files.
+            let result = archive::run(&self).await;
+            if result.is_err() && !self.file.join("base").exists() {
+                refuse_redis_directory(&self.file).context("cannot restore from this directory")?;
+            }
+            return result;
         }
         if self.dry_run {
             let verified = self.open("verifying")?.verify()?;
@@ -219,7 +227,22 @@ fn is_already_restored(error: &anyhow::Error) -> bool {
 
 impl Source {
     fn new(input: impl Read + Send + 'static, bar: ProgressBar) -> anyhow::Result<Source> {
-        let bytes = decompress(Box::new(bar.wrap_read(input))).context("cannot read the backup")?;
+        let mut rest =
+            decompress(Box::new(bar.wrap_read(input))).context("cannot read the backup")?;
+        let mut start = Vec::new();
+        rest.by_ref()
+            .take(DETECTION_BYTES as u64)
+            .read_to_end(&mut start)
+            .context("cannot read the backup")?;
+        // The values in a backup may look like anything.
+        let mut probe = BlockReader::default();
+        probe.push(&start);
+        if let (Err(BlockError::Foreign), Some(format)) =
+            (probe.next_block(), BinaryFormat::detect(&start))
+        {
+            anyhow::bail!("it is {format}, not a Flotilla backup: {}", format.next_step());
+        }
+        let bytes = Box::new(std::io::Cursor::new(start).chain(rest));
         Ok(Source { bytes, reader: BlockReader::default(), bar })
     }
 

@@ -3,6 +3,7 @@
 use super::Item;
 use crate::stream::{StreamId, StreamItem};
 use bytes::Bytes;
+use flotilla_api::http::{EXPIRES_AT_MS_MAX, check_expires_at_ms, parse_exact_integer};
 use flotilla_api::http::{Text, bytes_from_field, write_compact_field};
 use flotilla_types::ValueType;
 use serde::Deserialize;
@@ -238,11 +239,19 @@ impl<'a> Object<'a> {
         self.has(name).then(|| self.number(name)).transpose()
     }
 
+    /// It has the forms of a key's deadline, but may be as late as Redis allows.
     fn deadline(&mut self, name: &str) -> Result<Option<u64>, String> {
-        match self.optional_number(name)? {
-            Some(ms) if ms > i64::MAX as u64 => Err(format!("{name} must be at most {}", i64::MAX)),
-            deadline => Ok(deadline),
+        let text = self.take(name, "").map_or("", |json| json.get().trim_matches('"').trim());
+        if matches!(text, "" | "null") {
+            return Ok(None);
         }
+        let ms = parse_exact_integer(text)
+            .ok_or_else(|| format!("{name} must be a whole number from 0"))?;
+        if ms > i64::MAX as u64 {
+            return Err(format!("{name} must be at most {}", i64::MAX));
+        }
+        check_expires_at_ms(ms.min(EXPIRES_AT_MS_MAX))?;
+        Ok(Some(ms))
     }
 
     fn id(&mut self, name: &str) -> Result<StreamId, String> {

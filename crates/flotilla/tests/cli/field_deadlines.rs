@@ -36,7 +36,7 @@ fn export_and_import_keep_the_deadline_of_each_field() {
 
     let passed = lines.replace(item, &item.replace("9000000000001", "1"));
     std::fs::write(cluster.path("keys"), passed).expect("written");
-    cluster.succeed(&["import", "keys", "--db", "1"]);
+    assert_eq!(cluster.run(&["import", "keys", "--db", "1"]).0, 0);
     redis.run("SELECT 1");
     for key in ["small", "large"] {
         let expected = Value::Array([-1, 9_000_000_000_001, -2].map(Value::Integer).into());
@@ -70,4 +70,23 @@ fn untouched_fields_are_removed_after_a_split_a_failover_and_a_restore() {
         let (code, out, error) = cluster.run(&["check", "--data-dir", &directory]);
         assert_eq!(code, 0, "{out}{error}");
     }
+}
+
+#[test]
+fn import_checks_the_deadline_of_a_field_like_that_of_a_key() {
+    let cluster = TestCluster::small();
+    for (deadline, is_accepted, message) in [
+        ("4102444800", false, "looks like seconds"),
+        ("3600", true, "a time in 1970"),
+        ("1500000000000", true, "expired fields skipped: 1"),
+        ("null", true, ""),
+        (r#""9000000000001""#, true, ""),
+    ] {
+        let item = format!(r#"{{"field":"a","value":"1","expires_at_ms":{deadline}}}"#);
+        let line = format!(r#"{{"key":"h","type":"hash","items":[{item}]}}"#);
+        std::fs::write(cluster.path("keys"), line).expect("written");
+        let (code, _, error) = cluster.run(&["import", "keys"]);
+        assert!((code == 0) == is_accepted && error.contains(message), "{deadline}: {error}");
+    }
+    assert!(cluster.succeed(&["get", "h"]).contains("9000000000001"));
 }

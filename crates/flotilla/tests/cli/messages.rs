@@ -95,3 +95,17 @@ fn demo_prints_output_of_failed_node_in_lines() {
     assert!(code == 1 && error.contains("n1 ended"), "{error}");
     assert!(error.contains("\n  flotilla: ") && !error.contains("\\n"), "{error}");
 }
+
+#[test]
+fn files_of_redis_are_named() {
+    let cluster = super::TestCluster::small();
+    std::fs::create_dir(cluster.path("appendonlydir")).unwrap();
+    std::fs::write(cluster.path("appendonlydir/a.aof.1.incr.aof"), "").unwrap();
+    std::fs::write(cluster.path("dump.rdb"), b"REDIS0011\xfa\x09redis-ver\x057.2.4\xff").unwrap();
+    for command in ["import", "restore"] {
+        for path in ["appendonlydir", "dump.rdb"] {
+            let (code, _, error) = cluster.run(&[command, path]);
+            assert!(code != 0 && error.contains("--from"), "{command} {path}: {error}");
+        }
+    }
+}

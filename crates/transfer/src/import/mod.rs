@@ -78,6 +78,8 @@ pub struct ImportCount {
     pub skipped: u64,
     /// Lines whose keys had already expired.
     pub expired: u64,
+    /// Fields of hashes that had already expired.
+    pub expired_fields: u64,
     /// Lines that were sent again. A line counts once per attempt.
     pub repeated: u64,
 }
@@ -247,6 +249,12 @@ impl Import {
     /// The keys for which an abandoned attempt may overwrite a later write.
     pub fn keys_in_doubt(&self) -> Vec<Key> {
         self.plan.deliveries.in_doubt().iter().cloned().collect()
+    }
+
+    /// Counts the fields that the cluster will drop.
+    pub fn note_field_deadlines(&mut self, deadlines: &[u64]) {
+        self.count.expired_fields +=
+            deadlines.iter().filter(|ms| **ms <= clock::now().0).count() as u64;
     }
 
     pub fn count(&self) -> ImportCount {

@@ -14,6 +14,7 @@ use flotilla_client::{Authorities, key_files};
 use flotilla_console::output::{print_line, warn};
 use flotilla_console::resume::{interruption, is_stream};
 use flotilla_console::{CommandError, Target, block_on};
+use flotilla_input::refuse_redis_directory;
 use flotilla_input::{InputOptions, Record, Records, Source};
 use flotilla_types::Space;
 use indicatif::{HumanCount, ProgressBar, ProgressFinish, ProgressStyle};
@@ -148,6 +149,12 @@ impl ImportArgs {
     }
 
     fn open(&self) -> anyhow::Result<Source> {
+        if let Some(path) = self.path().filter(|path| path.is_dir()) {
+            refuse_redis_directory(path)?;
+            anyhow::bail!(
+                "it is a directory: import each file, or use `flotilla restore` for a backup"
+            );
+        }
         Source::new(match self.path() {
             Some(path) if path != Path::new("/dev/stdin") => File::open(path)?,
             _ => stdin().as_fd().try_clone_to_owned()?.into(),
@@ -263,9 +270,9 @@ impl ImportArgs {
         lines: u64,
         is_complete: bool,
     ) -> Result<(), CommandError> {
-        let ImportCount { written, skipped, expired, repeated } = count;
+        let ImportCount { written, skipped, expired, expired_fields, repeated } = count;
         if self.json {
-            let summary = serde_json::json!({
+            let mut summary = serde_json::json!({
                 "lines": lines,
                 "written": written,
                 "skipped": skipped,
@@ -273,7 +280,13 @@ impl ImportArgs {
                 "repeated": repeated,
                 "whole": is_complete,
             });
+            if expired_fields > 0 {
+                summary["expired_fields"] = expired_fields.into();
+            }
             return print_line(&summary.to_string());
+        }
+        if expired_fields > 0 {
+            eprintln!("expired fields skipped: {}", HumanCount(expired_fields));
         }
         if expired > 0 {
             eprintln!("expired keys skipped: {}", HumanCount(expired));
@@ -291,6 +304,7 @@ impl Transfer {
             if let Some(state_file) = &mut self.state_file {
                 state_file.add(&record);
             }
+            self.import.note_field_deadlines(&record.field_deadlines());
             let Record { line, space, key, part, is_library, value, expires_at_ms } = record;
             let whole = if is_library { Kind::Library } else { Kind::String };
             let kind = part.map_or(whole, Kind::Items);
