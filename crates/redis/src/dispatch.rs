@@ -107,7 +107,7 @@ impl Session<'_> {
     }
 
     fn track(&mut self, command: &Command, words: &[Bytes], parsed: &Parsed) {
-        self.tracking.begin_command(command, words);
+        self.tracking.begin_command(command, words, &mut *self.user);
         // As in Redis, `CLIENT CACHING` outlasts these commands.
         let is_preparation = matches!(
             parsed,
@@ -188,7 +188,7 @@ impl Session<'_> {
 
     fn track_transaction(&mut self) -> bool {
         planted_bug!(self.service.node, MultiNotTracked, return false);
-        self.tracking.begin_transaction(self.multi.queued())
+        self.tracking.begin_transaction(self.multi.queued(), &mut *self.user)
     }
 
     async fn run(&mut self, parsed: Parsed) -> Result<Value, Value> {

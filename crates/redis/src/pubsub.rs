@@ -35,7 +35,7 @@ pub(crate) fn is_allowed(call: &PubSubCommand, rights: &Rights) -> bool {
     let may_match = |pattern: Pattern| rights.allows_range(KeyAccess::Read, &pattern.range());
     match call {
         PubSubCommand::Subscribe(kind, names) => names.iter().all(|name| match kind {
-            _ if gets_notifications(*kind, name) => true,
+            _ if is_filtered(*kind, name) => true,
             ByPattern => Pattern::parse(name).is_ok_and(may_match),
             Channel | ShardChannel => may_read(name),
         }),
@@ -44,6 +44,11 @@ pub(crate) fn is_allowed(call: &PubSubCommand, rights: &Rights) -> bool {
         | PubSubCommand::ListChannels(..)
         | PubSubCommand::CountPatterns => true,
     }
+}
+
+/// Any user may have such a subscription, and gets only the messages about keys that it may read.
+fn is_filtered(kind: SubscriptionKind, name: &Bytes) -> bool {
+    gets_notifications(kind, name) || (kind == Channel && name == crate::tracking::CHANNEL)
 }
 
 /// In RESP2, a subscriber could not tell most replies from messages.
@@ -92,7 +97,7 @@ impl Subscriptions {
                 Some(rights) if rights.allows_key(KeyAccess::Read, delivery.subject()) => {
                     return Poll::Ready(Some(push_of(&delivery, unread)));
                 }
-                Some(_) if gets_notifications(delivery.kind(), delivery.name()) => {}
+                Some(_) if is_filtered(delivery.kind(), delivery.name()) => {}
                 _ => break "its user may no longer read a channel",
             }
         };

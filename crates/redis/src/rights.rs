@@ -3,6 +3,7 @@
 use crate::{User, pubsub};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
+use flotilla_commands::OperatorCommand;
 use flotilla_commands::{Command, Flags, KeyspaceCommand, Parsed, ScriptCacheCommand};
 use flotilla_types::{KeyAccess, KeyRange, Rights};
 
@@ -21,6 +22,12 @@ impl dyn User + '_ {
                 return self.check_admin(audited, command);
             }
             Parsed::Operator(call) if call.needs_admin() => {
+                return self.check_admin(audited, command);
+            }
+            // A user without keys has no use for events, and they cost all other users memory.
+            Parsed::Operator(OperatorCommand::Configure(_))
+                if self.rights().is_none_or(|rights| *rights == Rights::default()) =>
+            {
                 return self.check_admin(audited, command);
             }
             Parsed::Operator(_) => true,

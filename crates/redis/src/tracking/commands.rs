@@ -84,11 +84,11 @@ impl Tracking {
         Ok(())
     }
 
-    fn redirect(&self) -> Value {
+    pub(crate) fn redirect(&self) -> Value {
         Value::Integer(self.on.as_ref().map_or(-1, |on| on.options.redirect.unwrap_or(0) as i64))
     }
 
-    fn describe(&self) -> Value {
+    pub(crate) fn describe(&self) -> Value {
         let flags = self.on.as_ref().map_or(vec![Value::bulk("off")], |on| on.flags());
         let prefixes = self.on.iter().flat_map(|on| &on.options.prefixes);
         Value::Map(vec![

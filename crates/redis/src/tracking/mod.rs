@@ -21,7 +21,7 @@ use std::time::Duration;
 const LOG_TARGET: &str = "flotilla_redis::tracking";
 
 /// Subscribers get invalidations on this channel, in RESP2.
-const CHANNEL: &str = "__redis__:invalidate";
+pub(crate) const CHANNEL: &str = "__redis__:invalidate";
 /// A node that does not answer in time invalidates the keys one by one.
 const FLUSH_NOTICE_TIME: Duration = Duration::from_millis(200);
 
@@ -73,7 +73,7 @@ impl Tracking {
     }
 
     /// Call this before each run of a command.
-    pub(crate) fn begin_command(&self, command: &Command, words: &[Bytes]) {
+    pub(crate) fn begin_command(&self, command: &Command, words: &[Bytes], user: &mut dyn User) {
         let Some(on) = &self.on else { return };
         if on.options.mode == TrackingMode::Broadcast {
             if may_read(command) {
@@ -88,7 +88,10 @@ impl Tracking {
                 // The watch may lag, and the client must not read its old copy after its write.
                 on.tracker.invalidate(key);
             }
-            if tracks_keys {
+            // A command can name keys that it never reads, if only because of a wrong argument.
+            if tracks_keys
+                && user.rights().is_some_and(|rights| rights.allows_key(KeyAccess::Read, key))
+            {
                 on.tracker.track(key);
             }
         }
@@ -103,14 +106,14 @@ impl Tracking {
 
     /// Call this before `EXEC`. Commands of tracking run after those with keys, so this returns
     /// whether the client may cache keys that are not tracked.
-    pub(crate) fn begin_transaction(&mut self, queue: &[Queued]) -> bool {
+    pub(crate) fn begin_transaction(&mut self, queue: &[Queued], user: &mut dyn User) -> bool {
         let mut has_new_options = false;
         let mut has_untracked_reads = false;
         for Queued { command, words, parsed } in queue {
             match parsed {
                 Parsed::Tracking(TrackingCommand::On(_)) => has_new_options = true,
                 Parsed::Tracking(TrackingCommand::Caching(mode)) => drop(self.reverse(*mode)),
-                _ => self.begin_command(command, words),
+                _ => self.begin_command(command, words, user),
             }
             has_untracked_reads |= has_new_options && may_read(command);
         }
@@ -162,9 +165,7 @@ impl Session<'_> {
         while let Some(on) = &mut self.tracking.on
             && let Poll::Ready(invalidation) = on.tracker.inbox.poll_next(cx)?
         {
-            if on.options.mode == TrackingMode::Broadcast
-                && !may_see(&mut *self.user, &invalidation)?
-            {
+            if !may_see(&mut *self.user, &invalidation)? {
                 continue;
             }
             let push = match on.redirect.as_ref().map(Weak::upgrade) {

@@ -112,3 +112,16 @@ fn other_commands_run_between_the_events_of_one_commit() {
         server.stop().await;
     });
 }
+
+#[test]
+fn user_without_keys_cannot_turn_events_on() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let created = server.ask_until(200, "POST", "/v1/users", r#"{"name":"metrics"}"#).await;
+        let user: serde_json::Value = serde_json::from_str(&created).unwrap();
+        let mut client = Client::open(address).await;
+        client.expect(&format!("AUTH {} -> +OK", user["token"].as_str().unwrap())).await;
+        client.expect("CONFIG SET notify-keyspace-events KEA -> -NOPERM").await;
+        server.stop().await;
+    });
+}
