@@ -38,9 +38,11 @@ use flotilla_gateway::Gateway;
 use flotilla_protocol::request::Failure;
 use flotilla_types::{Key, Pools};
 use registry::{Origin, Registry};
+use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 /// Shared by all threads of a node. One of them must run [`Subscribers::run`].
 #[derive(Clone)]
@@ -97,7 +99,15 @@ impl Subscribers {
     /// Delivers messages. It never returns.
     pub async fn run(self, node: Rc<dyn Gateway>) {
         let messages = feed::run(Feed::Messages, &self, &node);
-        futures_util::future::join(messages, feed::run(Feed::Keys, &self, &node)).await;
+        let keys = feed::run(Feed::Keys, &self, &node);
+        futures_util::future::join3(messages, keys, self.free_forgotten_keys(&*node)).await;
+    }
+
+    async fn free_forgotten_keys(&self, node: &dyn Gateway) {
+        loop {
+            poll_fn(|cx| self.lock().trackers.poll_clean(cx)).await;
+            node.sleep(Duration::from_millis(1)).await;
+        }
     }
 
     pub fn add(&self) -> Subscriber {

@@ -9,22 +9,32 @@ use super::inbox::{Inbox, Invalidation};
 use super::registry::{Origin, bytes_of_start};
 use bytes::Bytes;
 use flotilla_types::{Permit, Pool, PoolId, Pools};
+use std::collections::btree_set;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
 
 /// The memory of a tracked key or prefix, besides its name.
 const NAME_BYTES: usize = 192;
 
+/// Freeing this many keys takes about half a millisecond.
+const STEP_KEYS: usize = 500;
+
 /// A key or a prefix, and the number of a client that tracks it.
 type Tracked = (Bytes, u64);
 
-/// Invariant: a client has a key or a prefix exactly if `keys` or `prefixes` has that pair.
+/// Invariant: a client has a prefix exactly if `prefixes` has that pair. `keys` has the keys of all
+/// clients, and otherwise only those of `forgotten`.
 pub(super) struct Trackers {
     clients: BTreeMap<u64, Client>,
     next_number: u64,
     keys: BTreeSet<Tracked>,
+    /// The former keys of clients. They are freed in steps, because there may be millions.
+    forgotten: Vec<(u64, btree_set::IntoIter<Bytes>)>,
+    /// The task that frees them.
+    cleaner: Option<Waker>,
     /// By their length.
     prefixes: BTreeMap<usize, BTreeMap<Tracked, Arc<Start>>>,
     /// The key that was displaced last. All keys take turns.
@@ -60,6 +70,8 @@ impl Trackers {
             next_number: 0,
             keys: BTreeSet::new(),
             prefixes: BTreeMap::new(),
+            forgotten: Vec::new(),
+            cleaner: None,
             displaced: Tracked::default(),
             targets: BTreeMap::new(),
             permit: pool.charge(0),
@@ -74,7 +86,8 @@ impl Trackers {
 
     pub(super) fn counts(&self) -> TrackingCounts {
         let prefixes = self.prefixes.values().map(BTreeMap::len).sum();
-        TrackingCounts { clients: self.clients.len(), keys: self.keys.len(), prefixes }
+        let keys = self.clients.values().map(|client| client.keys.len()).sum();
+        TrackingCounts { clients: self.clients.len(), keys, prefixes }
     }
 
     pub(super) fn new_inbox(&self) -> Arc<Inbox> {
@@ -158,8 +171,10 @@ impl Trackers {
 
     /// Tells the clients of a key that it has changed. Returns their number.
     pub(super) fn invalidate(&mut self, key: Bytes, signer: Option<u64>, origin: Origin) -> usize {
-        let is_notified =
-            |number: &u64| signer.is_none() || self.clients[number].ignored_signer != signer;
+        let is_notified = |number: &u64| {
+            signer.is_none()
+                || self.clients.get(number).is_some_and(|client| client.ignored_signer != signer)
+        };
         let mut count = 0;
         for (length, prefixes) in self.prefixes.range(..=key.len()) {
             for ((_, number), start) in prefixes.range(all_clients_of(key.slice(..length))) {
@@ -194,8 +209,35 @@ impl Trackers {
 
     fn forget_keys(&mut self, number: u64) {
         let Some(client) = self.clients.get_mut(&number) else { return };
-        for key in std::mem::take(&mut client.keys) {
-            self.forget((key, number));
+        self.forgotten.push((number, std::mem::take(&mut client.keys).into_iter()));
+        if let Some(cleaner) = self.cleaner.take() {
+            cleaner.wake();
+        }
+    }
+
+    /// Frees some forgotten keys. Pending if there are none.
+    pub(super) fn poll_clean(&mut self, cx: &Context<'_>) -> Poll<()> {
+        if self.forgotten.is_empty() {
+            self.cleaner = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        for _ in 0..STEP_KEYS {
+            self.free_forgotten_key();
+        }
+        Poll::Ready(())
+    }
+
+    fn free_forgotten_key(&mut self) {
+        let Some((number, keys)) = self.forgotten.last_mut() else { return };
+        let number = *number;
+        let Some(key) = keys.next() else {
+            self.forgotten.pop();
+            return;
+        };
+        self.release(NAME_BYTES + key.len());
+        // The client may have read it again since a flush.
+        if !self.clients.get(&number).is_some_and(|client| client.keys.contains(&key)) {
+            self.keys.remove(&(key, number));
         }
     }
 
@@ -208,6 +250,10 @@ impl Trackers {
     fn reserve(&mut self, bytes: usize) -> bool {
         let Some(others_max) = (self.pool.bytes_max() / 2).checked_sub(bytes) else { return false };
         while self.permit.bytes() > others_max || self.pool.available() < bytes {
+            if !self.forgotten.is_empty() {
+                self.free_forgotten_key();
+                continue;
+            }
             let next = self.keys.range((Excluded(&self.displaced), Unbounded)).next();
             let Some((key, number)) = next.or(self.keys.first()).cloned() else { return false };
             self.invalidate_for(number, &key);
@@ -244,6 +290,27 @@ mod tests {
         inbox.poll_next(&Context::from_waker(Waker::noop()))
     }
 
+    /// Returns the number of steps.
+    fn clean(trackers: &mut Trackers) -> usize {
+        let cx = Context::from_waker(Waker::noop());
+        (0..1000).take_while(|_| trackers.poll_clean(&cx).is_ready()).count()
+    }
+
+    #[test]
+    fn flush_frees_keys_in_steps_and_spares_those_that_are_read_again() {
+        let pools = Pools::uniform(16 << 20);
+        let mut trackers = Trackers::new(&pools);
+        let number = trackers.add(trackers.new_inbox());
+        for name in 0..10 * STEP_KEYS {
+            trackers.track(number, name.to_string().as_bytes());
+        }
+        trackers.invalidate_all();
+        trackers.track(number, b"7");
+        assert!(clean(&mut trackers) >= 10);
+        assert_eq!(trackers.keys, BTreeSet::from([("7".into(), number)]));
+        assert_eq!(pools[PoolId::Subscriptions].used(), NAME_BYTES + 1);
+    }
+
     #[test]
     fn each_displaced_key_is_invalidated_and_memory_returns() {
         let pools = Pools::uniform(POOL_BYTES);
@@ -262,6 +329,7 @@ mod tests {
         }
         assert!(cached.len() > 100 && cached == trackers.client(number).keys);
         trackers.close_all(Closed::Expired);
+        clean(&mut trackers);
         assert_eq!(next(&inbox), Poll::Ready(Err(Closed::Expired)));
         assert_eq!(pools[PoolId::Subscriptions].used() + pools[PoolId::Messages].used(), 0);
     }
