@@ -2,7 +2,7 @@
 //!
 //! A client waits on its own node, and takes nothing while it waits. It joins the queues of its
 //! keys, and tries its command. If that finds nothing, the node watches the keys, and the client
-//! tries again when it is its turn, without the keys that have not changed.
+//! tries again when it is its turn, with all keys that can affect its reply.
 
 mod queues;
 mod waiter;
@@ -92,16 +92,8 @@ impl Blocked {
                         Some(change.tag.value_type)
                     }
                     // The list lacks a key that was removed before it.
-                    WatchEvent::Synced => {
-                        self.lock().note_synced(&interest);
-                        None
-                    }
-                    WatchEvent::Change(_) => None,
-                    WatchEvent::Reset => {
-                        self.lock().note_reset(&interest);
-                        continue;
-                    }
-                    WatchEvent::Progress { .. } => continue,
+                    WatchEvent::Synced | WatchEvent::Change(_) => None,
+                    WatchEvent::Reset | WatchEvent::Progress { .. } => continue,
                 };
                 self.lock().note_change(&interest, value_type);
             }

@@ -14,9 +14,6 @@ use std::task::Waker;
 
 /// The most clients of one queue that have their turn together.
 const TURNS_MAX: usize = 256;
-/// A woken client reads all keys that can affect its reply if they are so few. It then also sees a
-/// change that its node has not learned of yet, such as the second push of a transaction.
-const FEW_KEYS_MAX: usize = 4;
 
 /// Names a blocked command. Later commands have higher ids.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,8 +52,7 @@ struct Queue {
     /// rises with each served consumer and falls with each empty try.
     remaining: usize,
     is_watched: bool,
-    /// Whether the watch has reported the state in which it found the key.
-    is_synced: bool,
+
     /// Whether a client has waited since the last call of [`Queues::keep_watch`].
     was_used: bool,
 }
@@ -78,13 +74,6 @@ struct ClientKey {
 }
 
 impl Queue {
-    /// Whether the key may have data for this client, as far as this node knows.
-    fn may_serve(&self, key: &ClientKey) -> bool {
-        let is_reader = key.interest.awaited == Awaited::Stream;
-        let empty_at = if is_reader { key.seen } else { self.empty_at };
-        self.changes > empty_at || !self.is_synced
-    }
-
     /// The clients that may try now. `XREAD` also needs a change that it has not seen.
     fn turns(&self, awaited: Awaited) -> impl Iterator<Item = &WaiterId> {
         let count = if awaited == Awaited::Stream {
@@ -157,10 +146,8 @@ impl Queues {
         let mut indexes = Vec::new();
         for (index, key) in keys.iter_mut().enumerate() {
             let queue = &self.queues[&key.interest];
-            if index < relevant {
-                key.is_tried |=
-                    relevant <= FEW_KEYS_MAX || woken_by == Some(index) || queue.may_serve(key);
-            }
+            // A watch may lag, so even a key without a known change is read.
+            key.is_tried |= index < relevant;
             if key.is_tried {
                 key.seen = queue.changes;
                 indexes.push(index);
@@ -212,15 +199,6 @@ impl Queues {
         let interest = &self.clients[&id].keys[at].interest;
         let queue = self.queues.get_mut(interest).expect("it has a member");
         queue.remaining = TURNS_MAX.min(queue.remaining + 1);
-    }
-
-    pub(super) fn note_synced(&mut self, interest: &Interest) {
-        self.queues.get_mut(interest).expect("it has a watch").is_synced = true;
-    }
-
-    /// The watch has missed changes, and starts again.
-    pub(super) fn note_reset(&mut self, interest: &Interest) {
-        self.queues.get_mut(interest).expect("it has a watch").is_synced = false;
     }
 
     /// `value_type` is `None` if the key was removed, or may have been.
@@ -277,7 +255,7 @@ impl Queues {
             return true;
         }
         queue.is_watched = false;
-        queue.is_synced = false;
+
         if queue.members == 0 {
             self.queues.remove(interest);
         }
@@ -404,14 +382,12 @@ mod tests {
         assert_eq!(queues.begin_try(id, None).len(), keys.len());
         queues.note_empty(id);
         let interests = queues.take_unwatched(Waker::noop());
-        for interest in &interests {
-            queues.note_synced(interest);
-        }
+
         (queues, interests, id)
     }
 
     #[test]
-    fn woken_client_reads_only_the_changed_key_and_misses_no_other() {
+    fn woken_client_reads_all_keys_that_can_affect_its_reply() {
         for (awaited, value_type) in [
             (Awaited::List, ValueType::List),
             (Awaited::SortedSet, ValueType::SortedSet),
@@ -420,35 +396,21 @@ mod tests {
         ] {
             let (mut queues, keys, id) = blocked_on_many(awaited);
             queues.note_change(&keys[9], Some(value_type));
-            assert_eq!(queues.begin_try(id, Some(9)), [9]);
+            let up_to = |last| Vec::from_iter(0..=if awaited.is_element() { last } else { 19 });
+            assert_eq!(queues.begin_try(id, Some(9)), up_to(9));
             queues.note_change(&keys[15], Some(value_type));
             queues.note_empty(id);
             assert_eq!(queues.poll_turn(id, Waker::noop()), Ok(Some(15)));
-            assert_eq!(queues.begin_try(id, Some(15)), [15]);
+            assert_eq!(queues.begin_try(id, Some(15)), up_to(15));
             queues.note_empty(id);
             assert_eq!(queues.poll_turn(id, Waker::noop()), Ok(None));
         }
     }
 
     #[test]
-    fn woken_pop_also_reads_earlier_keys_that_may_have_elements() {
-        let (mut queues, keys, id) = blocked_on_many(Awaited::List);
-        queues.note_reset(&keys[5]);
-        for at in [7, 9, 15] {
-            queues.note_change(&keys[at], LIST);
-        }
-        assert_eq!(queues.begin_try(id, Some(9)), [5, 7, 9]);
-        queues.note_empty(id);
-        assert_eq!(queues.poll_turn(id, Waker::noop()), Ok(Some(15)));
-        assert_eq!(queues.begin_try(id, Some(3)), [0, 1, 2, 3]);
-    }
-
-    #[test]
     fn keys_of_a_failed_try_are_read_again() {
-        let (mut queues, keys, id) = blocked_on_many(Awaited::Stream);
-        queues.note_change(&keys[9], Some(ValueType::Stream));
-        queues.begin_try(id, Some(9));
-        queues.note_change(&keys[15], Some(ValueType::Stream));
-        assert_eq!(queues.begin_try(id, Some(15)), [9, 15]);
+        let (mut queues, _, id) = blocked_on_many(Awaited::List);
+        assert_eq!(queues.begin_try(id, Some(2)), [0, 1, 2]);
+        assert_eq!(queues.begin_try(id, Some(0)), [0, 1, 2]);
     }
 }
