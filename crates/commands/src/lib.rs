@@ -70,7 +70,7 @@ pub use parsed::{
 pub use pass::{
     Attempt, Commit, Commits, Delay, Environment, Pass, Wanted, WantedHead, WantedPage, Written,
 };
-pub use plan::{Plan, Shape};
+pub use plan::{Plan, Shape, reply_not_kept};
 pub use request::{Answer, CallReply, CallRequest, Caller, Note, reply_bytes};
 pub use table::{Command, Flags, LookupError};
 pub use tree::{DetachedPages, SweepStep};

@@ -39,6 +39,16 @@ impl Default for CallLimits {
 }
 
 impl CallLimits {
+    /// The memory of a written row until it is applied, besides its key and value: its copies in
+    /// the executor, the coordinator and the shard, its lock, and its result.
+    pub const OPERATION_BYTES: usize = 1_400;
+
+    /// The rows that a call with this much memory may write. Its commit lasts only for a moment,
+    /// and may take more than twice as much.
+    pub fn operations_within(memory_bytes: usize) -> usize {
+        memory_bytes / 4 / CallLimits::OPERATION_BYTES * 9
+    }
+
     /// The limits of a node with this memory budget. One value of the largest size always fits.
     pub fn within(memory_bytes: usize, value_bytes_max: usize) -> CallLimits {
         let largest_row = value_bytes_max + (1 << 20);
@@ -58,6 +68,15 @@ impl CallLimits {
     /// About how many short keys one call can use, if they are absent or have small values.
     pub fn keys_max(&self) -> usize {
         self.memory_bytes_max / (KEY_BYTES + 128)
+    }
+
+    pub(crate) fn operations_text(&self) -> String {
+        format!(
+            "the call needs more than {} writes, {WHICH_IS_THE_LIMIT} with this --memory-bytes (a \
+             message counts twice, and a key with keyspace events or NOLOOP three times): split \
+             it into smaller ones, or raise that setting",
+            CallLimits::operations_within(self.memory_bytes_max)
+        )
     }
 
     /// The error message for [`CallLimits::memory_bytes_max`].

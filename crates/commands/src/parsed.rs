@@ -88,6 +88,7 @@ pub enum ServerCommand {
     /// With the names of sections.
     Info(Vec<Bytes>),
     Config(Vec<Pattern>),
+    Role,
     Time,
     Wait,
     WaitForSync,

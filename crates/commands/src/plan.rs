@@ -2,6 +2,7 @@
 
 use crate::error_kind::WRONG_TYPE;
 use bytes::Bytes;
+use flotilla_api::redis::OUTCOME_UNKNOWN;
 use flotilla_api::redis::Value;
 use flotilla_types::{Head, MutationResult, Operation, OperationResult, WriteRefusal};
 
@@ -52,6 +53,7 @@ impl Shape {
                 OperationResult::Written(MutationResult::Refused(refusal)) => {
                     return refusal_reply(*refusal);
                 }
+                OperationResult::NotKept => return reply_not_kept(),
                 OperationResult::Written(MutationResult::ConditionFailed { .. }) => holds = false,
                 OperationResult::Written(MutationResult::Incremented { value, .. }) => sum = *value,
                 OperationResult::Written(MutationResult::Deleted { deleted }) => {
@@ -134,4 +136,9 @@ pub(crate) fn refusal_reply(refusal: WriteRefusal) -> Value {
             "Redis commands have no request id: this is a bug"
         }
     })
+}
+
+/// Stands in for a long reply that was lost, and that its session has not kept.
+pub fn reply_not_kept() -> Value {
+    Value::Error(format!("{OUTCOME_UNKNOWN} the command has run, but its large reply was lost"))
 }

@@ -129,6 +129,7 @@ fn check_sentinel(
         advertised: advertised("--advertise-sentinel", given, "--sentinel-addr", address, routes)?,
         requires_tls: !settings.allows_plain(address),
         master_name: master_name.unwrap_or(MASTER_NAME_DEFAULT).to_owned(),
+        lists_replicas: settings.sentinel_replicas.unwrap_or(true),
     }))
 }
 

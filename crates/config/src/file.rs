@@ -90,11 +90,20 @@ fn other_format(text: &str) -> Option<&'static str> {
         Some("it is JSON, not TOML: write lines such as name = \"n1\"")
     } else if first == "---" || first.split_once(':').is_some_and(|(key, _)| is_setting(key)) {
         Some("it is YAML, not TOML: write lines such as name = \"n1\"")
+    } else if is_redis_directive(first) {
+        Some("it is a configuration of Redis, not TOML: `flotilla serve --help` lists our settings")
     } else if first.trim_start_matches("export ").starts_with("FLOTILLA_") {
         Some("it contains environment variables, not TOML: write lines such as name = \"n1\"")
     } else {
         None
     }
+}
+
+/// Such as `port 6379`. A setting of ours without `=` gets the parser's message.
+fn is_redis_directive(line: &str) -> bool {
+    let Some((name, rest)) = line.split_once([' ', '\t']) else { return false };
+    let is_word = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
+    is_word && name != "export" && !is_setting(name) && !rest.trim_start().starts_with('=')
 }
 
 /// Names the line and its setting.

@@ -27,6 +27,14 @@ impl FirstUsers {
         }
     }
 
+    /// The users that the cluster has with another token. A deleted user is not among them.
+    pub fn outdated(&self, users: &BTreeMap<String, User>) -> Vec<&str> {
+        let differs = |(name, given): &(&String, &User)| {
+            users.get(*name).is_some_and(|user| user.token != given.token)
+        };
+        self.by_name.iter().filter(differs).map(|(name, _)| name.as_str()).collect()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.by_name.is_empty()
     }
@@ -35,12 +43,16 @@ impl FirstUsers {
 /// Errors name an entry by its number, because any part of it may be a misplaced token.
 pub(super) fn read(entries: &[String]) -> Result<FirstUsers, ConfigError> {
     let mut users = FirstUsers::default();
-    for (index, entry) in entries.iter().enumerate() {
+    let lines = entries.iter().flat_map(|entry| entry.lines()).map(str::trim);
+    for (index, entry) in lines.filter(|line| !line.is_empty()).enumerate() {
         let invalid = |reason: &str| ConfigError::Secret {
             setting: SETTING,
             reason: format!("entry {}: {reason}", index + 1),
         };
-        let [name, role, token] = entry.trim().splitn(3, ':').collect::<Vec<_>>()[..] else {
+        if entry.starts_with('@') {
+            return Err(invalid("only a token can be in a file: write NAME:ROLE:@FILE"));
+        }
+        let [name, role, token] = entry.splitn(3, ':').collect::<Vec<_>>()[..] else {
             return Err(invalid("expected NAME:ROLE:TOKEN"));
         };
         let rights =

@@ -15,6 +15,7 @@ mod limits_page;
 pub mod loopback;
 mod memory;
 mod settings;
+mod shared;
 
 pub use addresses::Aliases;
 pub use cluster_secret::ClusterSecret;
@@ -22,6 +23,7 @@ pub use first_users::FirstUsers;
 pub use limits::Limits;
 pub use memory::default_memory_bytes;
 pub use settings::{Api, LogFormat, Scripts, Settings};
+pub use shared::{SHARED_SETTINGS, shared_flags};
 
 use addresses::{Addresses, join_target};
 use file::read_token;
@@ -132,6 +134,7 @@ pub struct SentinelConfig {
     pub advertised: Option<String>,
     pub requires_tls: bool,
     pub master_name: String,
+    pub lists_replicas: bool,
 }
 
 /// Where the audit log goes.

@@ -42,6 +42,11 @@ pub struct Settings {
     /// The master name that Sentinel clients ask for [default: mymaster].
     #[arg(long, value_name = "NAME", env = "FLOTILLA_SENTINEL_MASTER_NAME")]
     pub sentinel_master_name: Option<String>,
+    /// Whether the Sentinel lists the other nodes as replicas. Turn it off if a proxy hides the
+    /// addresses of its clients [default: true].
+    #[arg(long, env = "FLOTILLA_SENTINEL_REPLICAS", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    pub sentinel_replicas: Option<bool>,
     /// Address where others reach the HTTP API [default: --http-addr].
     #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_HTTP")]
     pub advertise_http: Option<String>,

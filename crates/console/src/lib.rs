@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and processes")]
 
 pub mod clock;
+pub mod demo_note;
 mod error;
 pub mod failover;
 pub mod output;

@@ -1,6 +1,7 @@
 //! The cluster, database and key that a client command addresses.
 
 use crate::CommandError;
+use crate::demo_note;
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
@@ -65,7 +66,10 @@ impl Target {
         let local = LocalNode::all();
         let given = match (&*self.endpoint, &*local) {
             ([], [node]) => node.url.parse().into_iter().collect(),
-            ([], _) => vec![Endpoint::from(SocketAddr::from(([127, 0, 0, 1], 7070)))],
+            ([], _) => {
+                let ports = (7070..).take(demo_note::read().unwrap_or(1).max(1).into());
+                ports.map(|port| SocketAddr::from(([127, 0, 0, 1], port)).into()).collect()
+            }
             (given, _) => given.to_vec(),
         };
         let token_of = |endpoint: &Endpoint| {
@@ -119,8 +123,20 @@ impl Target {
         Ok(self.send_with_retries(&Request::new(Method::GET, path)).await?.body)
     }
 
+    /// Without `--endpoint`, the address of a failed connection was only a guess.
+    pub fn explain(&self, error: ClientError) -> anyhow::Error {
+        let is_guess = self.endpoint.is_empty() && LocalNode::all().is_empty();
+        if is_guess && matches!(error, ClientError::Connect { .. }) {
+            return anyhow::anyhow!(
+                "no node runs on this machine, as far as this user can see: start it, try sudo, \
+                 run this command on another machine of the cluster, or pass --endpoint"
+            );
+        }
+        error.into()
+    }
+
     pub async fn cluster_status(&self) -> anyhow::Result<ClusterStatus> {
-        let body = self.get("/v1/cluster").await?;
+        let body = self.get("/v1/cluster").await.map_err(|error| self.explain(error))?;
         ClusterStatus::from_json(&body).context("invalid response")
     }
 

@@ -143,6 +143,11 @@ pub enum ControlCommand {
         role: ArchiveRole,
         point: Option<PointStatus>,
     },
+    /// Gives a planned split another new shard, on the same nodes. Needs `Feature::Refounding`.
+    RefoundShard {
+        number: u64,
+        expected_epochs: [u64; 2],
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -123,6 +123,15 @@ impl Layout {
             .collect()
     }
 
+    /// Whether it is the new shard of a split that has not begun, and so owns nothing.
+    pub fn is_planned(&self, group: GroupId) -> bool {
+        self.migrations.iter().any(|record| {
+            record.stage == Stage::Planned
+                && record.is_split()
+                && record.migration.target.group() == group
+        })
+    }
+
     /// The first configuration of a new shard, if the replica is in it.
     pub fn founders_with(&self, key: ReplicaKey) -> Option<&Membership> {
         let founders = &self.migration_of(key.group.shard()?)?.founders;
@@ -184,16 +193,7 @@ impl ControlState {
                 (*target, Membership::default())
             }
             Target::New { voters, learners, leader } if owned.start < slots.start => {
-                let shard = ShardId(self.layout.next_shard);
-                let group = shard.group();
-                self.groups.insert(group, GroupRecord::default());
-                let result = self.apply_set_group(group, 0, voters, learners, Some(*leader), rows);
-                if result.is_err() {
-                    self.groups.remove(&group);
-                    return result;
-                }
-                self.layout.next_shard += 1;
-                (shard, Membership::of_voters(self.groups[&group].voters.iter().copied()))
+                self.found_shard(voters, learners, Some(*leader), rows)?
             }
             _ => return Ok(ControlAnswer::Unchanged),
         };
@@ -206,6 +206,47 @@ impl ControlState {
         });
         rows.push(RowKey::Header);
         Ok(ControlAnswer::Accepted)
+    }
+
+    /// Adds a shard without slots. Returns it with its first configuration.
+    fn found_shard(
+        &mut self,
+        voters: &[NodeId],
+        learners: &[NodeId],
+        leader: Option<NodeId>,
+        rows: &mut Vec<RowKey>,
+    ) -> Result<(ShardId, Membership), Refusal> {
+        let shard = ShardId(self.layout.next_shard);
+        let group = shard.group();
+        self.groups.insert(group, GroupRecord::default());
+        if let Err(refusal) = self.apply_set_group(group, 0, voters, learners, leader, rows) {
+            self.groups.remove(&group);
+            return Err(refusal);
+        }
+        self.layout.next_shard += 1;
+        Ok((shard, Membership::of_voters(self.groups[&group].voters.iter().copied())))
+    }
+
+    pub(super) fn apply_refound_shard(
+        &mut self,
+        number: u64,
+        epochs: [u64; 2],
+        rows: &mut Vec<RowKey>,
+    ) -> Result<ControlAnswer, Refusal> {
+        let planned = self.find_migration(number, Stage::Planned, epochs);
+        let Some(at) = planned.filter(|at| self.layout.migrations[*at].is_split()) else {
+            return Ok(ControlAnswer::Unchanged);
+        };
+        let old = self.layout.migrations[at].migration.target;
+        let group = &self.groups[&old.group()];
+        let mut voters: Vec<NodeId> = group.voters.iter().map(|voter| voter.node).collect();
+        voters.retain(|node| self.members().any(|(member, _)| member == *node));
+        let leader = group.preferred_leader.filter(|node| voters.contains(node));
+        let (target, founders) = self.found_shard(&voters, &[], leader, rows)?;
+        let record = &mut self.layout.migrations[at];
+        record.migration = Migration { number: self.epoch + 1, target, ..record.migration };
+        record.founders = founders;
+        Ok(self.apply_drop_shard(old, rows))
     }
 
     pub(super) fn epochs_of(&self, migration: Migration) -> [u64; 2] {

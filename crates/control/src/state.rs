@@ -262,6 +262,9 @@ impl ControlState {
             ControlCommand::RestartMigration { number, expected_epochs } => {
                 Ok(self.apply_restart_migration(*number, *expected_epochs, &mut rows))
             }
+            ControlCommand::RefoundShard { number, expected_epochs } => {
+                self.apply_refound_shard(*number, *expected_epochs, &mut rows)
+            }
             ControlCommand::DropShard { shard } => Ok(self.apply_drop_shard(*shard, &mut rows)),
             ControlCommand::RequestShards { total } => {
                 self.layout.shards_requested = *total;
@@ -380,7 +383,9 @@ impl ControlState {
         if let Some(replaced) = replaces {
             let record =
                 self.nodes.get(&replaced).ok_or(Refusal::UnknownNode { node: replaced })?;
-            if record.profile.name != profile.name {
+            let has_address =
+                self.allows(Feature::ReplacementByAddress) && record.profile.peer == profile.peer;
+            if record.profile.name != profile.name && !has_address {
                 return Err(Refusal::NotTheHolder { node: replaced });
             }
         }

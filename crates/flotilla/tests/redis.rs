@@ -19,6 +19,13 @@ impl Redis {
 
     /// Each character is one byte.
     pub(crate) fn run(&mut self, line: &str) -> Value {
+        match self.try_run(line) {
+            Value::Error(error) => panic!("{line:.60}: {error}"),
+            reply => reply,
+        }
+    }
+
+    pub(crate) fn try_run(&mut self, line: &str) -> Value {
         let bytes = |word: &str| word.chars().map(|character| character as u8).collect();
         let words: Vec<Vec<u8>> = line.split(' ').map(bytes).collect();
         self.0.write_all(&encode_command(&words)).expect("sent");
@@ -27,10 +34,8 @@ impl Redis {
         loop {
             let count = self.0.read(&mut buffer).expect("a reply");
             assert_ne!(count, 0, "the connection is closed");
-            match reader.next(&mut &buffer[..count]).expect("a valid reply") {
-                Some(Value::Error(error)) => panic!("{line:.60}: {error}"),
-                Some(reply) => return reply,
-                None => {}
+            if let Some(reply) = reader.next(&mut &buffer[..count]).expect("a valid reply") {
+                return reply;
             }
         }
     }

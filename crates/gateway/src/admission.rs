@@ -37,6 +37,7 @@ pub struct Admission {
     requests: Arc<Requests>,
     /// Each connection has a reference.
     connections: Arc<()>,
+    receive_buffers: Pool,
 }
 
 #[derive(Debug)]
@@ -88,7 +89,11 @@ impl Admission {
             waiters: Semaphore::new(waiters_max),
             refused: AtomicU64::new(0),
         });
-        Arc::new(Admission { requests, connections: Arc::default() })
+        Arc::new(Admission {
+            receive_buffers: limits.pools[PoolId::ReceiveBuffers].clone(),
+            requests,
+            connections: Arc::default(),
+        })
     }
 
     /// Counts a connection, unless there are `connections_max` already.
@@ -128,6 +133,10 @@ impl Admission {
     /// The number of open connections.
     pub fn connections(&self) -> usize {
         Arc::strong_count(&self.connections) - 1
+    }
+
+    pub fn receive_buffers(&self) -> &Pool {
+        &self.receive_buffers
     }
 
     /// The number of requests in flight.

@@ -11,6 +11,8 @@ use flotilla_types::{
     Change, IdMap, Instant, KeyRange, Mutation, MutationResult, Operation, OperationResult,
     Outcome, ShardId, Slots, Space, TransactionResult,
 };
+use futures_util::future::join_all;
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +21,8 @@ pub const PAGE_KEYS_MAX: u64 = 1_000;
 const PAGE_BYTES_MAX: u32 = 1 << 20;
 /// Shards that are counted in parallel.
 const COUNTS_MAX: usize = 256;
+/// Shards that are emptied in parallel.
+const DELETES_MAX: usize = 4;
 
 /// The time for an operation of many requests.
 #[derive(Clone, Copy, Debug)]
@@ -157,6 +161,44 @@ pub async fn delete_range(
         return Ok(deleted);
     };
     Err(PartialDelete { deleted, failure })
+}
+
+/// Like [`delete_range`], for very many keys: each request has a whole page of one shard, and no
+/// shard waits for another.
+pub async fn delete_by_shard(
+    node: &dyn Gateway,
+    admission: &Arc<Admission>,
+    range: KeyRange,
+    limit: TimeLimit,
+) -> Result<(), Failure> {
+    let pages = || KeyPages::new(node, range.clone(), limit);
+    let mut probe = pages();
+    let is_empty = probe.next(PAGE_KEYS_MAX).await?.is_none_or(|keys| keys.is_empty());
+    if is_empty && !probe.has_more() {
+        return Ok(());
+    }
+    if probe.has_more() {
+        let unvisited = RefCell::new(Vec::from_iter(node.slots().iter().map(|(_, slots)| slots)));
+        let next = || unvisited.borrow_mut().pop();
+        let work = async |_| {
+            while let Some(slots) = next() {
+                delete_pages(pages().in_slots(slots), admission, &mut 0).await?;
+            }
+            Ok::<(), Failure>(())
+        };
+        let results = join_all((0..DELETES_MAX).map(work)).await;
+        let failures = results.into_iter().filter_map(Result::err);
+        let is_final = |failure: &Failure| {
+            failure.reason != FailureReason::Overloaded || failure.outcome == Outcome::Unknown
+        };
+        match failures.max_by_key(is_final) {
+            None => return Ok(()),
+            Some(failure) if is_final(&failure) => return Err(failure),
+            // One page at a time needs less memory.
+            Some(_) => {}
+        }
+    }
+    delete_pages(pages(), admission, &mut 0).await
 }
 
 async fn delete_pages(

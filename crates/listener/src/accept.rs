@@ -10,19 +10,20 @@ use flotilla_host::async_thread::Task;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::sync::watch;
 
 const LOG_TARGET: &str = "flotilla_server::listener::accept";
 
 /// If a thread has this many commands waiting, further connections wait in the kernel.
 const COMMANDS_MAX: usize = 32;
-/// Unauthenticated connections may use one in this many places.
-const UNAUTHENTICATED_DIVISOR: usize = 4;
+
 const ERROR_PAUSE: Duration = Duration::from_millis(50);
 
 pub struct AcceptLoop {
     admission: Arc<Admission>,
     connections_max: usize,
     requires_credentials: bool,
+    is_open: watch::Receiver<bool>,
     threads: Vec<mpsc::Sender<Command>>,
 }
 
@@ -32,8 +33,14 @@ impl AcceptLoop {
             admission,
             connections_max: options.connections_max,
             requires_credentials: options.require_credentials,
+            is_open: watch::channel(true).1,
             threads: Vec::new(),
         }
+    }
+
+    /// The port refuses connections while this is false.
+    pub fn listen_while(&mut self, is_open: watch::Receiver<bool>) {
+        self.is_open = is_open;
     }
 
     /// Returns the queue from which one more thread takes its connections.
@@ -48,12 +55,18 @@ impl AcceptLoop {
         Box::pin(self.accept_until(listener, shutdown))
     }
 
-    async fn accept_until(self, listener: Listener, mut shutdown: Task) {
+    async fn accept_until(mut self, mut listener: Listener, mut shutdown: Task) {
         let clients = Clients::new(self.threads.len());
         loop {
+            let is_open = *self.is_open.borrow_and_update();
+            let accepting = async {
+                listener.set_open(is_open)?;
+                listener.accept().await
+            };
             let accepted = tokio::select! {
                 () = &mut shutdown => break,
-                accepted = listener.accept() => accepted,
+                Ok(()) = self.is_open.changed() => continue,
+                accepted = accepting => accepted,
             };
             match accepted {
                 Ok((socket, from)) => self.admit(Accepted::new(socket, from.ip()), &clients).await,
@@ -79,8 +92,7 @@ impl AcceptLoop {
     }
 
     async fn admit(&self, accepted: Accepted, clients: &Clients) {
-        let unauthenticated_max = self.connections_max / UNAUTHENTICATED_DIVISOR;
-        if let Some((id, thread)) = clients.evict_unauthenticated(unauthenticated_max) {
+        if let Some((id, thread)) = clients.evict_unauthenticated(self.connections_max) {
             self.send(thread, Command::Close { id }).await;
         }
         let Some(place) = self.admission.connect(self.connections_max) else {

@@ -7,6 +7,7 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::task::Poll;
+use tokio::net::TcpSocket;
 use tokio::net::{TcpListener, TcpStream};
 
 #[derive(Debug, thiserror::Error)]
@@ -21,17 +22,36 @@ pub struct BindError {
 #[derive(Debug)]
 pub struct Listener {
     sockets: Vec<TcpListener>,
+    /// The addresses that refuse connections. A socket keeps the system from choosing its port.
+    closed: Vec<(SocketAddr, Option<TcpSocket>)>,
     /// The sockets take turns, so that a busy one cannot starve the others.
     next: Cell<usize>,
 }
 
 impl From<TcpListener> for Listener {
     fn from(socket: TcpListener) -> Listener {
-        Listener { sockets: vec![socket], next: Cell::new(0) }
+        Listener { sockets: vec![socket], closed: Vec::new(), next: Cell::new(0) }
     }
 }
 
 impl Listener {
+    /// # Errors
+    /// If another process has taken the port while it was closed.
+    pub fn set_open(&mut self, is_open: bool) -> io::Result<()> {
+        while is_open && let Some((address, reserved)) = self.closed.last_mut() {
+            *reserved = None;
+            self.sockets.push(peer::bind(*address)?);
+            self.closed.pop();
+        }
+        while !is_open && let Some(socket) = self.sockets.pop() {
+            let address = socket.local_addr()?;
+            drop(socket);
+            self.next.set(0);
+            self.closed.push((address, peer::reserve(address).ok()));
+        }
+        Ok(())
+    }
+
     /// # Errors
     /// As [`TcpListener::accept`].
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {

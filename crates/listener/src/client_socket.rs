@@ -4,6 +4,7 @@
 //! segment takes up to 64 KiB. So with many connections, a socket writes half of its part, and then
 //! asks whether it is writable. That holds only while less than the other half is unsent.
 
+use crate::receive_buffer::ReceiveBuffer;
 use crate::socket_options::{UNSENT_BYTES_MAX, set_unsent_bytes_max};
 use flotilla_gateway::Admission;
 use flotilla_network::tls::Socket;
@@ -28,6 +29,7 @@ pub struct ClientSocket {
     unsent_bytes_max: usize,
     /// The bytes that it has written since it was last found writable.
     unchecked_bytes: usize,
+    receive_buffer: ReceiveBuffer,
 }
 
 impl ClientSocket {
@@ -38,6 +40,7 @@ impl ClientSocket {
             pool_bytes: memory.socket_bytes(),
             unsent_bytes_max: UNSENT_BYTES_MAX,
             unchecked_bytes: 0,
+            receive_buffer: ReceiveBuffer::new(admission.receive_buffers()),
         }
     }
 
@@ -85,7 +88,11 @@ impl AsyncRead for ClientSocket {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_read(cx, buffer)
+        let ClientSocket { socket, receive_buffer, .. } = &mut *self;
+        let filled = buffer.filled().len();
+        ready!(Pin::new(&mut *socket).poll_read(cx, buffer))?;
+        receive_buffer.note_read(buffer.filled().len() - filled, socket.tcp());
+        Poll::Ready(Ok(()))
     }
 }
 

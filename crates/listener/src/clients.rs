@@ -2,7 +2,15 @@
 
 use flotilla_gateway::ConnectionPermit;
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
+
+const LOG_TARGET: &str = "flotilla_server::listener::clients";
+/// Shares of all connections for those without credentials: the ones that new connections displace,
+/// the ones that stay, and both. So the three listeners always leave places for users.
+const WAITING_PERCENT: usize = 25;
+const STAYING_PERCENT: usize = 40;
+const ANONYMOUS_PERCENT: usize = 45;
 
 /// Clones share the connections.
 #[derive(Clone)]
@@ -14,6 +22,9 @@ struct State {
     loads: Vec<usize>,
     /// The thread of each connection that needs credentials and has no valid ones.
     unauthenticated: BTreeMap<u64, usize>,
+    /// The subscribers of a Sentinel, which need no credentials.
+    staying: BTreeSet<u64>,
+    refused_stays: u64,
 }
 
 /// An admitted connection. It counts until this is dropped.
@@ -26,7 +37,13 @@ pub struct Client {
 
 impl Clients {
     pub(super) fn new(threads: usize) -> Clients {
-        let state = State { last_id: 0, loads: vec![0; threads], unauthenticated: BTreeMap::new() };
+        let state = State {
+            last_id: 0,
+            loads: vec![0; threads],
+            unauthenticated: BTreeMap::new(),
+            staying: BTreeSet::new(),
+            refused_stays: 0,
+        };
         Clients(Arc::new(Mutex::new(state)))
     }
 
@@ -41,8 +58,10 @@ impl Clients {
     }
 
     /// The id and the thread of the oldest unauthenticated connection, if there are too many.
-    pub(super) fn evict_unauthenticated(&self, count_max: usize) -> Option<(u64, usize)> {
+    pub(super) fn evict_unauthenticated(&self, connections_max: usize) -> Option<(u64, usize)> {
         let mut state = self.lock();
+        let left = (connections_max * ANONYMOUS_PERCENT / 100).saturating_sub(state.staying.len());
+        let count_max = left.min(connections_max * WAITING_PERCENT / 100);
         if state.unauthenticated.len() <= count_max {
             return None;
         }
@@ -68,6 +87,29 @@ impl Client {
         self.clients.lock().unauthenticated.remove(&self.id);
     }
 
+    /// Makes sure that no new connection displaces this one. Returns false if too many stay.
+    pub fn try_stay(&self, connections_max: usize) -> bool {
+        let mut state = self.clients.lock();
+        if !state.unauthenticated.contains_key(&self.id) {
+            return true;
+        }
+        let count = state.staying.len();
+        if count < connections_max * STAYING_PERCENT / 100 {
+            state.unauthenticated.remove(&self.id);
+            return state.staying.insert(self.id);
+        }
+        state.refused_stays += 1;
+        if state.refused_stays.is_power_of_two() {
+            tracing::warn!(
+                target: LOG_TARGET,
+                refused = state.refused_stays,
+                "the Sentinel has {count} subscribers without a token, and refuses further ones: \
+                 raise --http-connections-max"
+            );
+        }
+        false
+    }
+
     pub fn mark_unauthenticated(&self) {
         self.clients.lock().unauthenticated.insert(self.id, self.thread);
     }
@@ -78,6 +120,7 @@ impl Drop for Client {
         let mut state = self.clients.lock();
         state.loads[self.thread] -= 1;
         state.unauthenticated.remove(&self.id);
+        state.staying.remove(&self.id);
     }
 }
 
@@ -111,7 +154,7 @@ mod tests {
         }
         open[0].mark_authenticated();
         open.remove(1);
-        assert_eq!(clients.evict_unauthenticated(1), Some((3, 2)));
-        assert_eq!(clients.evict_unauthenticated(1), None);
+        assert_eq!(clients.evict_unauthenticated(4), Some((3, 2)));
+        assert_eq!(clients.evict_unauthenticated(4), None);
     }
 }

@@ -21,6 +21,7 @@ pub mod clients;
 pub mod counts;
 pub mod options;
 pub mod per_thread;
+mod receive_buffer;
 pub mod redis_metrics;
 pub mod serve;
 mod socket_options;

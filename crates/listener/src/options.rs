@@ -3,6 +3,7 @@
 use crate::audit::AuditLog;
 use crate::per_thread::PerThread;
 use crate::redis_metrics::RedisMetrics;
+use flotilla_config::FirstUsers;
 use flotilla_config::Scripts;
 use flotilla_gateway::UnreadReplies;
 use flotilla_network::tls::Acceptor;
@@ -30,6 +31,10 @@ pub struct ListenerOptions {
     pub requires_tls: bool,
     /// Whether any listener of the node accepts plain connections from other machines.
     pub has_plain_network_listener: bool,
+    /// These three are for the metrics that `flotilla doctor` reads.
+    pub shared_settings: Vec<(&'static str, String)>,
+    pub sentinel_address: Option<String>,
+    pub first_users: FirstUsers,
     pub audit: Option<AuditLog>,
     pub redis_metrics: Arc<PerThread<RedisMetrics>>,
     pub scripts: Scripts,
@@ -61,6 +66,9 @@ impl Default for ListenerOptions {
             tls: None,
             requires_tls: false,
             has_plain_network_listener: false,
+            shared_settings: Vec::new(),
+            sentinel_address: None,
+            first_users: FirstUsers::default(),
             audit: None,
             redis_metrics: Arc::default(),
             scripts: Scripts::default(),

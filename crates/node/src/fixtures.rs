@@ -40,6 +40,7 @@ pub(crate) fn context() -> Context {
         started: now.instant,
         now,
         awake_since: now.instant,
+        thawed_at: None,
         control: control(),
         peers: Peers::new(NodeId(1), now.instant),
         is_shutting_down: false,

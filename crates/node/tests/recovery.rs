@@ -435,3 +435,28 @@ fn control_group_applies_its_recovery_in_the_same_batch() {
     assert!(refused.as_ref().is_err_and(|why| why.contains("unknown node")), "{refused:?}");
     assert_eq!(applier.store().rows(), rows);
 }
+
+#[test]
+fn source_keeps_its_slots_while_the_target_has_fewer_voters() {
+    let migration =
+        Migration { number: 5, source: ShardId(0), target: ShardId(1), slots: Slots::ALL };
+    let release = |target_voters| MigrationStep::CheckedRelease {
+        number: 5,
+        size: Default::default(),
+        position: Position(0),
+        target_voters,
+    };
+    let source = replica(1, 1);
+    let mut applier = applied(source, 1);
+    let begin = MigrationStep::Begin { migration, owned: Slots::ALL };
+    for (index, step, is_owner) in [(2, begin, true), (3, release(2), true), (4, release(3), false)]
+    {
+        let mut batch = MutationBatch::default();
+        batch.push_step(&ShardWrite::Migrate(step));
+        let entries = vec![Entry { data: batch.finish(Timestamp(index)), ..put(index) }];
+        let job =
+            GroupApply { replica: source, entries, memberships: vec![], needs_answers: false };
+        let outcomes = applier.apply(vec![job]).unwrap();
+        assert_eq!(outcomes[0].ownership.owns(&key(1)), is_owner, "entry {index}");
+    }
+}

@@ -269,6 +269,9 @@ pub struct LostGroupStatus {
     /// Members that had a replica and do not answer.
     #[serde(rename = "gone")]
     pub lost_nodes: Vec<String>,
+    /// It is the new shard of a split, and has never owned a key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub new: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

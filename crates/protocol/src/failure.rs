@@ -61,10 +61,12 @@ pub enum Cause {
     VotesLost,
     /// Other calls use the memory of the executor.
     FullExecutor,
+    /// Other replies use the memory for those that shards keep.
+    FullSessions,
 }
 
 impl Cause {
-    const ALL: [Cause; 9] = [
+    const ALL: [Cause; 10] = [
         Cause::UnreadReplies,
         Cause::FullLink,
         Cause::WrongReply,
@@ -74,10 +76,11 @@ impl Cause {
         Cause::ClientLeft,
         Cause::VotesLost,
         Cause::FullExecutor,
+        Cause::FullSessions,
     ];
 
     /// Between nodes, only this text carries the cause. So it is part of the link format.
-    fn detail(self) -> &'static str {
+    pub fn detail(self) -> &'static str {
         match self {
             Cause::UnreadReplies => {
                 "clients of this node have too many unread bytes of replies: try again shortly"
@@ -88,6 +91,10 @@ impl Cause {
             Cause::FullExecutor => {
                 "other calls use all memory for calls at the key's leader, so nothing was applied: \
                  try again, or raise --memory-bytes"
+            }
+            Cause::FullSessions => {
+                "the shard's leader keeps too many large replies: try again shortly, or raise \
+                 --memory-bytes"
             }
             Cause::WrongReply => "the node answered a different request: this is a bug",
             Cause::Unsent => "the link to the shard's leader is down or full: try again",

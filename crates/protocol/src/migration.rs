@@ -82,6 +82,14 @@ pub enum MigrationStep {
         /// The source's position.
         position: Position,
     },
+    /// Like `Release`, unless the source has more voters than its target. Needs
+    /// `Feature::CheckedReleases`.
+    CheckedRelease {
+        number: u64,
+        size: Size,
+        position: Position,
+        target_voters: u32,
+    },
 }
 
 /// Asks for the page that follows a state: at the source while receiving, at the shard itself while

@@ -7,6 +7,8 @@ use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
 use flotilla_types::{Id, IdMap, IdSet, NodeId};
 
 const FORMAT: u8 = 1;
+/// The referrals follow the announcement.
+const FORMAT_WITH_REFERRALS: u8 = 2;
 
 /// What a node knows about itself and the others, for its own Sentinel.
 #[derive(Clone, Debug)]
@@ -32,7 +34,14 @@ pub struct Announcement {
     pub is_serving: bool,
     /// Only for the buckets in which a client has asked.
     pub choices: IdMap<Bucket, Choice>,
+    /// In ascending order. They need `Feature::SentinelRoles`.
+    #[borsh(skip)]
+    pub referrals: Vec<Referral>,
 }
+
+/// A hash of a client's address, and of what it has asked a Sentinel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub struct Referral(pub u32);
 
 /// The clients whose addresses have the same hash. They get the same node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
@@ -52,13 +61,23 @@ pub struct Choice {
 impl Announcement {
     /// Its answers are empty.
     pub fn to_question(&self) -> Question {
-        Question { topic: Topic::Sentinels, body: encode_with_format(FORMAT, self) }
+        let body = if self.referrals.is_empty() {
+            encode_with_format(FORMAT, self)
+        } else {
+            encode_with_format(FORMAT_WITH_REFERRALS, &(self, &self.referrals))
+        };
+        Question { topic: Topic::Sentinels, body }
     }
 
     /// # Errors
     /// If the body is damaged, or has another format.
     pub fn decode(body: Bytes) -> Result<Announcement, DecodeError> {
-        decode_with_format(FORMAT, "announcement of a Sentinel", body)
+        let what = "announcement of a Sentinel";
+        if body.first() != Some(&FORMAT_WITH_REFERRALS) {
+            return decode_with_format(FORMAT, what, body);
+        }
+        let (rest, referrals) = decode_with_format(FORMAT_WITH_REFERRALS, what, body)?;
+        Ok(Announcement { referrals, ..rest })
     }
 }
 
@@ -69,6 +88,7 @@ mod tests {
     #[test]
     fn announcement_keeps_its_encoding() {
         let announcement = Announcement {
+            referrals: Vec::new(),
             node: NodeId(7),
             master_name: "m".to_owned(),
             sentinel_address: "s:1".to_owned(),
@@ -82,6 +102,11 @@ mod tests {
         );
         assert_eq!(announcement.to_question().body, body);
         assert!((0..body.len()).all(|end| Announcement::decode(body.slice(..end)).is_err()));
+        assert_eq!(Announcement::decode(body.clone()).ok().as_ref(), Some(&announcement));
+
+        let announcement = Announcement { referrals: vec![Referral(9)], ..announcement };
+        let body = Bytes::from([b"\x02", &body[1..], b"\x01\0\0\0\x09\0\0\0"].concat());
+        assert_eq!(announcement.to_question().body, body);
         assert_eq!(Announcement::decode(body).ok(), Some(announcement));
     }
 }

@@ -4,7 +4,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::WriteTicket;
 
-/// A session keeps a reply with more bytes of values only if its write has removed data.
+/// A session keeps a longer reply of a command only if the write has removed or replaced its data.
 pub const KEPT_BYTES_MAX: usize = 64 << 10;
 
 /// `next` is the ticket that the node would issue next. Lists of numbers are sorted.

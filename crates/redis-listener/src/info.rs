@@ -9,6 +9,7 @@ use crate::operator::{settings, statistics};
 use flotilla_api::redis::Value;
 use flotilla_commands::ServerCommand;
 use flotilla_redis::info_text::{host_and_port, lines, long_id};
+use flotilla_redis::sentinel::Role;
 use flotilla_types::{ColdCollect, IdMap, NodeId, SLOT_COUNT};
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
@@ -22,14 +23,20 @@ struct Primary {
     ranges: Vec<[i64; 2]>,
 }
 
-pub(super) async fn run(call: ServerCommand, may_count_keys: bool, server: &RedisServer) -> Value {
+pub(super) async fn run(
+    call: ServerCommand,
+    role: Role,
+    may_count_keys: bool,
+    server: &RedisServer,
+) -> Value {
     match call {
         ServerCommand::Info(sections) => {
             let keys =
                 if may_count_keys { statistics::count_keys(&sections, server).await } else { None };
-            statistics::info(&sections, keys, server)
+            statistics::info(&sections, keys, &role, server)
         }
         ServerCommand::Config(patterns) => settings::get(&patterns, server),
+        ServerCommand::Role => crate::role::describe(&role),
         ServerCommand::Time => {
             let time = UNIX_EPOCH.elapsed().unwrap_or_default();
             Value::Array(vec![Value::bulk(time.as_secs()), Value::bulk(time.subsec_micros())])

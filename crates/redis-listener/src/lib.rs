@@ -8,7 +8,7 @@
 //! | `activity` | finds stalled connections |
 //! | `backlog` | commands that wait until the client reads earlier replies |
 //! | `access` | the user of a connection |
-//! | `info` | `CLUSTER` |
+//! | `info`, `role` | `CLUSTER`; whether a client sees a master |
 //! | `operator` | `CLIENT LIST`, `MONITOR`, `SLOWLOG`, `INFO`, `CONFIG` |
 //! | `sentinel` | a second listener, where clients ask for a live node |
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and threads")]
@@ -20,6 +20,7 @@ mod connection;
 mod info;
 mod input;
 mod operator;
+mod role;
 pub mod sentinel;
 mod transport;
 
@@ -33,6 +34,7 @@ use flotilla_listener::counts::ClientCounts;
 use flotilla_listener::redis_metrics::RedisMetrics;
 use flotilla_listener::serve::{ConnectionQueue, Service, Tasks};
 use flotilla_protocol::call::Topic;
+use flotilla_redis::sentinel::Sentinel;
 use flotilla_redis::{Settings, Shared, Subscribers};
 use flotilla_runtime::handle::NodeHandle;
 use flotilla_types::{Pool, Rng};
@@ -56,6 +58,7 @@ pub struct RedisShared {
     /// The first thread that gets the node creates it.
     commands: OnceLock<Arc<Shared>>,
     tools: SharedTools,
+    sentinel: OnceLock<Arc<Sentinel>>,
     since: Instant,
     /// 40 hexadecimal digits, new at each start.
     run_id: String,
@@ -77,13 +80,14 @@ struct RedisServer {
     /// The number of sweeps so far: a cheap clock.
     sweeps: Cell<u32>,
     rate: Rate,
-    is_draining: Cell<bool>,
+    is_draining: Rc<Cell<bool>>,
 }
 
 impl RedisShared {
     pub fn new(advertised: String, options: ListenerOptions, rng: &mut Rng) -> Arc<RedisShared> {
         Arc::new(RedisShared {
             commands: OnceLock::new(),
+            sentinel: OnceLock::new(),
             tools: SharedTools::new(options.memory.tool_bytes()),
             advertised,
             options,
@@ -118,7 +122,7 @@ impl RedisShared {
                 open: RefCell::default(),
                 sweeps: Cell::new(0),
                 rate: Rate::default(),
-                is_draining: Cell::new(false),
+                is_draining: Rc::default(),
                 shared: self,
             };
             let server = Rc::new(server);

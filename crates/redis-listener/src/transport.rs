@@ -52,7 +52,8 @@ impl<'a> SocketTransport<'a> {
         activity: &'a Activity,
         buffers: &'a Buffers,
     ) -> SocketTransport<'a> {
-        let replies = Replies::new(server.unread.clone());
+        let replies =
+            Replies::new(server.unread.clone()).with_stop_flag(server.is_draining.clone());
         let backlog = Backlog::new(&server.backlogs);
         SocketTransport { socket, replies, buffers, backlog, is_stalled: false, server, activity }
     }

@@ -71,7 +71,7 @@ async fn wait(
     let presence = Rc::clone(&session.presence);
     loop {
         if let Some(Invocation { command, words }) = &tracked {
-            session.tracking.begin_command(command, words);
+            session.tracking.begin_command(command, words, &mut *session.user);
         }
         let began = service.node.now();
         let result = presence.poll_during(pin!(waiter.attempt(session)), transport).await;

@@ -133,6 +133,11 @@ pub trait Tools {
         true
     }
 
+    /// For `HELLO`.
+    fn is_replica(&self) -> bool {
+        false
+    }
+
     /// A command was refused before it ran. `words` may be incomplete.
     fn note_rejection(&self, _words: &[Bytes]) {}
 

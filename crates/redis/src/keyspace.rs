@@ -235,8 +235,8 @@ pub(crate) async fn flush(
 ) -> Result<Value, Value> {
     for range in ranges {
         let admission = &service.settings().admission;
-        let deleted = ranges::delete_range(&*service.node, admission, range, TIME_LIMIT).await;
-        deleted.map_err(|partial| match service.failure_reply(partial.failure) {
+        let deleted = ranges::delete_by_shard(&*service.node, admission, range, TIME_LIMIT).await;
+        deleted.map_err(|failure| match service.failure_reply(failure) {
             // Earlier ranges may be deleted, whatever the outcome of this one.
             Value::Error(cause) => {
                 Value::Error(format!("{OUTCOME_UNKNOWN} some keys may be deleted ({cause})"))

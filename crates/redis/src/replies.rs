@@ -1,9 +1,12 @@
 //! The encoded replies of a connection that its socket has not taken yet.
 
 use bytes::{Buf, Bytes};
+use flotilla_api::redis::OUTCOME_UNKNOWN;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_types::Pool;
+use std::cell::Cell;
 use std::collections::VecDeque;
+use std::rc::Rc;
 
 /// Replies are joined into pieces of at least this size, which count towards the shared limit.
 pub(crate) const PIECE_BYTES: usize = 16 << 10;
@@ -17,16 +20,37 @@ pub struct Replies {
     tail: Vec<u8>,
     pool: Pool,
     error_count: u64,
+    is_stopping: Rc<Cell<bool>>,
+    /// A reply was dropped, so no later one may be sent.
+    is_cut_short: bool,
 }
 
 impl Replies {
     pub fn new(pool: Pool) -> Replies {
-        Replies { pieces: VecDeque::new(), piece_bytes: 0, tail: Vec::new(), pool, error_count: 0 }
+        Replies {
+            pieces: VecDeque::new(),
+            piece_bytes: 0,
+            tail: Vec::new(),
+            pool,
+            error_count: 0,
+            is_stopping: Rc::default(),
+            is_cut_short: false,
+        }
+    }
+
+    /// While the flag is set, the replies end before the first failure, and the caller must close
+    /// the connection. Clients then reconnect, whereas some workers exit on an error.
+    pub fn with_stop_flag(self, is_stopping: Rc<Cell<bool>>) -> Replies {
+        Replies { is_stopping, ..self }
     }
 
     /// Each item of an array is freed as soon as it is encoded, so a reply never exists twice.
     pub fn push(&mut self, reply: Value, protocol: Protocol) {
         match reply {
+            _ if self.is_cut_short => {}
+            Value::Error(text) if self.is_stopping.get() && is_failure(&text) => {
+                self.is_cut_short = true;
+            }
             Value::Array(items) => {
                 self.begin_array(items.len());
                 for item in items {
@@ -49,6 +73,7 @@ impl Replies {
         if let Value::Push(items) = &message
             && let [names @ .., Value::Bulk(payload)] = &items[..]
             && payload.len() >= PIECE_BYTES
+            && !self.is_cut_short
         {
             let kind = if protocol == Protocol::Resp3 { '>' } else { '*' };
             self.tail.extend(format!("{kind}{}\r\n", items.len()).bytes());
@@ -79,7 +104,9 @@ impl Replies {
 
     /// The next `length` replies are its items.
     pub(crate) fn begin_array(&mut self, length: usize) {
-        Value::write_array_start(length, &mut self.tail);
+        if !self.is_cut_short {
+            Value::write_array_start(length, &mut self.tail);
+        }
     }
 
     /// The bytes that count towards the shared limit.
@@ -121,6 +148,11 @@ impl Replies {
             self.tail.drain(..sent);
         }
     }
+}
+
+/// Whether another node might have served the command.
+fn is_failure(error: &str) -> bool {
+    ["CLUSTERDOWN", "TRYAGAIN", OUTCOME_UNKNOWN].iter().any(|code| error.starts_with(code))
 }
 
 #[cfg(test)]

@@ -124,7 +124,8 @@ impl<'a> Session<'a> {
                     self.tools.run_client(ClientCommand::SetName(name));
                 }
                 let id = self.tools.run_client(ClientCommand::Id);
-                return Ok(hello(self.protocol, id, self.service.redis_version()));
+                let role = if self.tools.is_replica() { "replica" } else { "master" };
+                return Ok(hello(self.protocol, id, self.service.redis_version(), role));
             }
             ConnectionCommand::Auth(credentials) => self.user.log_in(&credentials)?,
             ConnectionCommand::Select(database) => self.database = database,
@@ -192,14 +193,14 @@ impl Service {
     }
 }
 
-fn hello(protocol: Protocol, id: Value, version: &str) -> Value {
+fn hello(protocol: Protocol, id: Value, version: &str, role: &str) -> Value {
     Value::Map(vec![
         ("server", Value::bulk("redis")),
         ("version", Value::bulk(version)),
         ("proto", Value::Integer(protocol as i64)),
         ("id", id),
         ("mode", Value::bulk("standalone")),
-        ("role", Value::bulk("master")),
+        ("role", Value::bulk(role)),
         ("modules", Value::Array(Vec::new())),
     ])
 }
@@ -210,7 +211,8 @@ mod tests {
 
     #[test]
     fn hello_has_the_fields_of_redis() {
-        let Value::Map(fields) = hello(Protocol::Resp3, Value::Integer(1), REDIS_VERSION) else {
+        let Value::Map(fields) = hello(Protocol::Resp3, Value::Integer(1), REDIS_VERSION, "master")
+        else {
             panic!("HELLO returns a map")
         };
         let names: Vec<&str> = fields.iter().map(|(name, _)| *name).collect();

@@ -37,8 +37,9 @@ const LOG_TARGET: &str = "flotilla_server::runtime::driver";
 
 /// The process ends if a thread needs longer for one job.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
-/// If the node does not reply until this time after the deadline, the loop replies with an error.
-const OVERDUE_AFTER: Duration = Duration::from_secs(5);
+/// If the node does not reply within this many checks after the deadline, the loop replies with an
+/// error. A frozen process makes no checks, so the node still has its time afterwards.
+const OVERDUE_CHECKS: usize = 6;
 /// For checks of the disk, the threads and overdue replies.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// If the timer is this late, the process was probably paused.
@@ -64,6 +65,8 @@ pub struct Driver {
     readers: Readers<Store>,
     disk_space: DiskSpace,
     disk_pace: DiskPace,
+    /// The last checks for overdue requests, oldest first.
+    checked_at: VecDeque<Instant>,
     /// As the node knows it.
     is_reserve_spent: bool,
     files: FilesThread,
@@ -133,6 +136,7 @@ impl Driver {
             store,
             readers,
             disk_space,
+            checked_at: VecDeque::new(),
             is_reserve_spent: false,
             disk_pace: DiskPace::default(),
             compactions: CompactionProgress::default(),
@@ -448,8 +452,11 @@ impl Driver {
     }
 
     fn fail_overdue_requests(&mut self) {
-        let now_nanos = self.shared.clock.instant().as_nanos();
-        let moment = Instant::from_nanos(now_nanos.saturating_sub(OVERDUE_AFTER.as_nanos() as u64));
+        self.checked_at.push_back(self.shared.clock.instant());
+        if self.checked_at.len() <= OVERDUE_CHECKS {
+            return;
+        }
+        let moment = self.checked_at.pop_front().expect("it is not empty");
         self.runtime.handle.reply_table().fail_overdue(moment);
         let is_idle = self.executor.as_ref().is_some_and(|executor| executor.is_idle(moment));
         for outbox in self.outboxes.iter_mut().skip(usize::from(is_idle)) {

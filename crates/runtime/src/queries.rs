@@ -109,6 +109,11 @@ impl NodeHandle {
         self.with_node(|node| node.stats().expired_keys)
     }
 
+    /// Whether a leader on this node has proposed a write since the start.
+    pub fn has_written(&self) -> bool {
+        self.with_node(|node| node.stats().mutations > 0)
+    }
+
     /// The format level that the data directory must be marked with.
     pub fn data_format(&self) -> u32 {
         self.with_node(|node| node.view().data_format())

@@ -376,6 +376,7 @@ impl World {
 
     /// Ends a process. If its machine loses power too, unsynced data can be lost.
     pub fn kill(&mut self, number: HostNumber, power_lost: bool) {
+        self.hosts[number].note_end();
         self.interrupt_checkpoint(number);
         let host = &mut self.hosts[number];
         if host.process.take().is_none() {

@@ -1,4 +1,5 @@
-//! Faults in which a machine loses writes that it has synced: bad sectors and rollbacks.
+//! Faults in which a machine loses writes that it has synced: bad sectors, missing files and
+//! rollbacks.
 
 use crate::coverage::Fault;
 use crate::injection::Ending;
@@ -8,6 +9,7 @@ use crate::world::{SimEvent, World};
 use flotilla_control::NodeState;
 use flotilla_storage::disk::{SectorFault, SimulatedDisk};
 use flotilla_storage::log::damage_tail;
+use flotilla_storage::log::remove_newest_segment;
 use flotilla_storage::store::{RecentStore, SimulatedStore};
 use flotilla_types::{Feature, NodeId};
 use std::collections::BTreeSet;
@@ -28,7 +30,9 @@ impl World {
     pub(crate) fn inject_bad_sector(&mut self, host: HostNumber, down: Duration) {
         if self.survives_lost_writes() {
             self.kill(host, true);
-            self.damage_last_batch(host);
+            if !self.rng.faults.chance(1, 2) || !self.remove_newest_segment(host) {
+                self.damage_last_batch(host);
+            }
             self.schedule(down, SimEvent::Start(host, self.hosts[host].incarnation));
         }
     }
@@ -79,6 +83,16 @@ impl World {
         if damage_tail(&self.hosts[host].disk, kind, &mut self.rng.faults).is_some() {
             self.note_lost_writes(Fault::BadSector, host);
         }
+    }
+
+    /// Of a stopped node. Returns false if the log could not show that.
+    pub fn remove_newest_segment(&mut self, host: HostNumber) -> bool {
+        let is_removed = Feature::ContinuedSegments.is_allowed_at(self.scenario.formats.max)
+            && remove_newest_segment(&self.hosts[host].disk).is_some();
+        if is_removed {
+            self.note_lost_writes(Fault::BadSector, host);
+        }
+        is_removed
     }
 
     fn note_lost_writes(&mut self, fault: Fault, host: HostNumber) {

@@ -262,6 +262,7 @@ impl World {
                 removal_requested: None,
                 kept_id: None,
                 flipped_file: None,
+                past: Default::default(),
                 flipped_rows: Vec::new(),
             });
             let span =

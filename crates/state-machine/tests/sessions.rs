@@ -106,7 +106,7 @@ impl Shard {
 
 fn entry(ticket: Option<WriteTicket>, step: &ShardWrite, clock: Timestamp) -> Bytes {
     let mut batch = MutationBatch::default();
-    batch.set_notes_removals(true);
+    batch.set_format_level(3);
     batch.set_ticket(ticket);
     assert!(batch.push_step(step));
     batch.finish(clock)
@@ -265,7 +265,7 @@ fn entry_and_rows_have_the_documented_bytes() {
     batch.push_step(&run([come_and_go("a", 1), vec![put("a", 1)]].concat()));
     shard.apply_all(&[batch.finish(Timestamp(1))], false);
     assert_eq!(shard.rows(), [], "an entry of format level 2 leaves no such rows");
-    batch.set_notes_removals(true);
+    batch.set_format_level(3);
     batch.set_ticket(Some(ticket(5, 4)));
     batch.push(&Mutation::new(key("a"), Change::Delete));
     let entry = batch.finish(Timestamp(1));
@@ -311,4 +311,21 @@ fn absent_key_counts_as_written_exactly_if_it_had_a_later_row() {
     assert!(shard.is_absent_since("expired before", watched_at));
     shard.apply(None, &run(come_and_go("other", 2)));
     assert!(!shard.is_absent_since("removed", watched_at), "its removal is forgotten");
+}
+
+#[test]
+fn new_deadline_keeps_no_large_value_at_level_4() {
+    let mut shard = Shard::new();
+    shard.apply(None, &run(vec![put("a", KEPT_BYTES_MAX + 1)]));
+    let persist = Change::Edit(Box::new(Edit::SetDeadline { ttl: None, rules: Vec::new() }));
+    let mut batch = MutationBatch::default();
+    batch.set_format_level(4);
+    batch.set_ticket(Some(ticket(1, 1)));
+    batch.push_step(&run(vec![Operation::Get(key("a")), change("a", persist)]));
+    let entry = batch.finish(Timestamp(1));
+    assert_eq!(entry[0], 3);
+    assert!(shard.apply_all(&[entry], false).session_bytes < 100);
+    assert!(
+        matches!(shard.result_of(ticket(1, 1)), Reply::Transaction(kept) if kept.lacks_values())
+    );
 }

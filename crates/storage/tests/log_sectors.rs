@@ -6,7 +6,7 @@ use crate::log_model::{Log, append, apply, created, entries, entry, key, purge, 
 use flotilla_storage::disk::{Disk, FileDisk, SectorFault, SimulatedDisk};
 use flotilla_storage::log::{
     ClosedLog, LogBatch, LogEnd, LogError, LogOptions, LogRecord, RaftLog, Recovered, Tail,
-    batch_ranges, damage_tail,
+    batch_ranges, damage_tail, remove_newest_segment,
 };
 use flotilla_types::Rng;
 use std::path::{Path, PathBuf};
@@ -79,7 +79,10 @@ impl History {
 
     fn step(&mut self, log: &mut Log) -> Result<(), LogError> {
         match self.rng.below(40) {
-            0..=2 => log.enable_sector_checksums()?,
+            0..=2 => {
+                log.enable_sector_checksums()?;
+                log.enable_continuation_marks();
+            }
             3 => {
                 let large = vec![7; self.rng.between(1, 2 * SEGMENT_BYTES) as usize];
                 let records = [large.into(), "node".into()].map(LogRecord::Identity).into();
@@ -400,4 +403,32 @@ fn format_2_is_read_and_written_as_recorded() {
     let (log, found) = RaftLog::open(disk, options()).expect("a valid log");
     assert!(log.has_sector_checksums() && found.is_unsure);
     assert_eq!(found.replicas[&key(1)].entries, [2, 3, 4].map(|index| entry(index, 1, 1200)));
+}
+
+#[test]
+fn log_without_its_newest_segments_is_unsure_from_level_4_on() {
+    let disk = small_log();
+    let (mut log, _) = open(&disk);
+    for index in 5..9 {
+        write(&mut log, vec![entries(1, vec![entry(index, 1, 30_000)])]);
+    }
+    let mark = || {
+        let first = disk.content("0000000000000001.log").unwrap();
+        first[first.len() - 512..][..16].to_vec()
+    };
+    assert_eq!(mark(), [0; 16], "level 3 keeps its bytes");
+    log.enable_continuation_marks();
+    write(&mut log, vec![entries(1, vec![entry(9, 1, 30_000)])]);
+    assert_eq!(mark(), b"FLOTNEXT\x01\0\0\0\0\0\0\0");
+    drop(log);
+    disk.crash(&mut Rng::new(1));
+    assert!(!read(&disk).is_unsure);
+    for _ in 0..3 {
+        let file = disk.path(&remove_newest_segment(&disk).unwrap());
+        let copy = disk.snapshot();
+        let (_, found) = open(&copy);
+        assert_eq!(found.tail, Tail::MissingSegment { file });
+        assert!(found.is_unsure && found.may_hide_replicas);
+        assert!(read(&copy).is_unsure, "the next start must know it too");
+    }
 }

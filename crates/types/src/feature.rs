@@ -46,6 +46,18 @@ pub enum Feature {
     Sentinels,
     /// Backups and restores that do not end.
     Archives,
+    /// Each segment of the Raft log shows whether it has a successor.
+    ContinuedSegments,
+    /// A session keeps the other results of a transaction that has read a large value.
+    PartialResults,
+    /// The new shard of a split is founded again if it has lost a founder.
+    Refounding,
+    /// The source of a migration checks the number of its target's voters.
+    CheckedReleases,
+    /// A node may replace the member at its address, whatever their names.
+    ReplacementByAddress,
+    /// Sentinels tell each other which clients expect replicas.
+    SentinelRoles,
 }
 
 impl Feature {
@@ -74,6 +86,12 @@ impl Feature {
             | Feature::CommandEvents
             | Feature::Sentinels
             | Feature::Archives => 3,
+            Feature::ContinuedSegments
+            | Feature::PartialResults
+            | Feature::Refounding
+            | Feature::CheckedReleases
+            | Feature::ReplacementByAddress
+            | Feature::SentinelRoles => 4,
         }
     }
 

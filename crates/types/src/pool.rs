@@ -33,6 +33,8 @@ pub enum PoolId {
     RedisReplies,
     RedisBacklogs,
     Buffers,
+    /// What the kernel adds to the receive buffers of clients that send much.
+    ReceiveBuffers,
     Subscriptions,
     Messages,
 }

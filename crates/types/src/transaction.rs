@@ -72,6 +72,9 @@ pub enum OperationResult {
     Written(MutationResult),
     /// The key is absent at this version of its shard.
     AbsentAt(Version),
+    /// The reply was lost, and its session has not kept this large value. Needs
+    /// `Feature::PartialResults`.
+    NotKept,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -223,5 +226,12 @@ impl OperationResult {
     /// At least the length of its encoding.
     pub fn bytes(&self) -> usize {
         32 + if let OperationResult::Value { value, .. } = self { value.len() } else { 0 }
+    }
+}
+
+impl TransactionResult {
+    /// See [`OperationResult::NotKept`].
+    pub fn lacks_values(&self) -> bool {
+        self.results.iter().any(|result| matches!(result, OperationResult::NotKept))
     }
 }

@@ -5,6 +5,7 @@
 //! them. So most commands never see the count.
 
 use super::{Context, Stop};
+use crate::CallLimits;
 
 pub(super) struct Memory {
     /// Of this run. Below the limit of a call, a larger run ends with [`Stop::TooLarge`].
@@ -41,6 +42,18 @@ impl Context<'_> {
     pub(crate) fn check_room(&self, bytes: usize) -> Result<(), Stop> {
         let total = self.used_bytes().saturating_add(bytes);
         if total <= self.memory.bytes_max { Ok(()) } else { Err(self.stop_at_size(total)) }
+    }
+
+    /// Call this after a write.
+    #[inline]
+    pub(super) fn check_commit(&self) -> Result<(), Stop> {
+        self.check_room(0)?;
+        let operations = self.overlay.usage().operations;
+        if operations <= CallLimits::operations_within(self.memory.bytes_max) {
+            return Ok(());
+        }
+        self.require_large_run()?;
+        Err(Stop::Limit(self.limits().operations_text()))
     }
 
     /// The end of a run that needs more than it may have.

@@ -58,6 +58,7 @@ impl Context<'_> {
         let now = self.trusted_time(operation.key());
         let expires_at = ttl.map(|ttl| ttl.deadline(now));
         if operation.is_get() {
+            self.overlay.note_returned(id);
             return Ok(OperationResult::Value { version: NO_VERSION, value, expires_at, tag });
         }
         Ok(OperationResult::Head(Head {

@@ -50,6 +50,9 @@ impl Context<'_> {
     pub fn get(&mut self, key: &Key) -> Result<Option<Row>, Stop> {
         self.require(KeyAccess::Read, key.as_bytes())?;
         let id = self.read(key)?;
+        if self.command.has(Flags::READ_ONLY | Flags::OPTIONAL_STORE | Flags::FIELD_DEADLINES) {
+            self.overlay.note_returned(id);
+        }
         Ok(self.overlay.entry(id).row.clone())
     }
 
@@ -196,7 +199,7 @@ impl Context<'_> {
         let id = self.touch(&key)?;
         self.has_own_writes |= !self.is_expiring;
         self.overlay.emit(id, value);
-        self.check_room(0)
+        self.check_commit()
     }
 
     fn keep_page(&mut self, key: &Key, page: &Bytes) {
@@ -249,7 +252,7 @@ impl Context<'_> {
         }
         self.note_write(id, row.as_ref());
         self.overlay.write(id, row);
-        self.check_room(0)
+        self.check_commit()
     }
 
     fn note_own_write(&mut self, row: Option<&Row>) {

@@ -29,7 +29,7 @@ pub struct Commit {
     pub bytes: usize,
     /// Whether they do more than delete keys, and remove or move items.
     pub adds_data: bool,
-    /// Whether their replies may have the only copy of data that they remove.
+    /// Whether their replies may have the only copy of data that they remove or replace.
     pub takes_data: bool,
     /// The keys that they may have created and removed again. The transaction does not show that.
     pub transient: Vec<Key>,

@@ -198,7 +198,7 @@ impl<'a> Pass<'a> {
             calls: 1,
             bytes: self.overlay.added_bytes(),
             adds_data: self.overlay.usage().adds_data,
-            takes_data: self.overlay.usage().takes_data,
+            takes_data: self.overlay.usage().takes_data || self.overlay.usage().replaces_data,
             has_guessed: !attempt.request.absent_since.is_empty()
                 || touched.clone().any(|entry| matches!(entry.base, Base::Guessed)),
             is_repeated: attempt.is_repeated,

@@ -21,6 +21,8 @@ const INTERNAL_ROW_BYTES: usize = 320;
 /// The most that the check and the operation of a row add to a message, besides its data.
 const ENCODED_ROW_BYTES: usize = 64;
 
+/// A message, or a record of events, is put and deleted again.
+const TRANSIENT_OPERATIONS: usize = 2;
 /// An encoded keyspace event, besides its name.
 const ENCODED_EVENT_BYTES: usize = 6;
 
@@ -50,6 +52,8 @@ pub(crate) struct Entry {
     /// The last completed call that used it.
     pub(super) user: Option<CallNumber>,
     is_touched: bool,
+    /// Whether a command of the current call may have returned its value.
+    is_returned: bool,
     /// The last call that has counted the record of its events.
     recorder: Option<CallNumber>,
 }
@@ -65,9 +69,13 @@ pub(crate) struct Usage {
     pub(crate) read_bytes: usize,
     /// See [`super::Commit::adds_data`].
     pub(crate) adds_data: bool,
-    /// See [`super::Commit::takes_data`].
+    /// Whether its reply may have data that it has removed.
     pub(crate) takes_data: bool,
     removes_data: bool,
+    /// Whether it has changed a value that it may have returned.
+    pub(super) replaces_data: bool,
+    /// Of its commit.
+    pub(crate) operations: usize,
     has_expired_fields: bool,
     rewritten_bytes: usize,
     reply_bytes: usize,
@@ -88,6 +96,7 @@ struct Mark {
     events: usize,
     first_writes: usize,
     internal_rows: usize,
+    operations: usize,
     rewritten_bytes: usize,
 }
 
@@ -185,6 +194,7 @@ impl Overlay {
         let was_touched = std::mem::replace(&mut self.entries[id].is_touched, true);
         if !was_touched {
             self.touched.push(id);
+            self.entries[id].is_returned = false;
         }
         !was_touched
     }
@@ -204,6 +214,7 @@ impl Overlay {
             signer: None,
             user: None,
             is_touched: false,
+            is_returned: false,
             recorder: None,
         });
         *vacancy.insert(self.entries.len() - 1)
@@ -223,14 +234,23 @@ impl Overlay {
         self.usage.rewritten_bytes += value_of(&row).len();
         let entry = &mut self.entries[id];
         let row = std::mem::replace(&mut entry.row, row);
+        // A new deadline leaves the value as it is.
+        self.usage.replaces_data |= entry.is_returned
+            && row.is_some()
+            && !std::ptr::eq(value_of(&row), value_of(&entry.row));
         let undo = Undo { id, row, writer: entry.writer.replace(self.call) };
         if undo.writer == entry.writer {
             self.usage.rewritten_bytes -= value_of(&undo.row).len();
             self.later_writes.push(undo);
         } else {
             self.usage.internal_rows += usize::from(entry.is_page);
+            self.usage.operations += 1;
             self.first_writes.push(undo);
         }
+    }
+
+    pub(crate) fn note_returned(&mut self, id: EntryId) {
+        self.entries[id].is_returned = true;
     }
 
     pub(crate) fn note_expired_fields(&mut self) {
@@ -254,6 +274,7 @@ impl Overlay {
     pub(crate) fn emit(&mut self, id: EntryId, value: Bytes) {
         self.note_added_data();
         self.usage.internal_rows += 1;
+        self.usage.operations += TRANSIENT_OPERATIONS;
         self.usage.rewritten_bytes += value.len();
         self.messages.push((id, value));
     }
@@ -261,6 +282,7 @@ impl Overlay {
     pub(crate) fn add_event(&mut self, id: EntryId, event: Event) {
         if self.entries[id].recorder.replace(self.call) != Some(self.call) {
             self.usage.internal_rows += 1;
+            self.usage.operations += TRANSIENT_OPERATIONS;
             self.usage.rewritten_bytes += self.entries[id].key.as_bytes().len();
         }
         self.usage.rewritten_bytes += ENCODED_EVENT_BYTES + event.name.len();
@@ -343,6 +365,7 @@ impl Overlay {
             events: self.events.len(),
             first_writes: self.first_writes.len(),
             internal_rows: self.usage.internal_rows,
+            operations: self.usage.operations,
             rewritten_bytes: self.usage.rewritten_bytes,
         };
     }
@@ -366,6 +389,7 @@ impl Overlay {
         self.messages.truncate(mark.messages);
         self.events.truncate(mark.events);
         self.usage.internal_rows = mark.internal_rows;
+        self.usage.operations = mark.operations;
         self.usage.rewritten_bytes = mark.rewritten_bytes;
     }
 

@@ -244,6 +244,9 @@ fn unknown(words: &[Bytes]) -> Value {
         let Some(space @ 1..) = 128usize.checked_sub(start.len()) else { break };
         start += &format!("'{}' ", shown(&word[..word.len().min(space)]));
     }
+    if words[0].eq_ignore_ascii_case(b"sentinel") {
+        start += "(this is the Redis port: Sentinel clients need the port of --sentinel-addr)";
+    }
     Value::error(format_args!(
         "unknown command '{}', with args beginning with: {start}",
         shown(&words[0])

@@ -12,6 +12,7 @@ use crate::state::{ControlState, NodeState, Rebalancing};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::migration::Migration;
 use flotilla_protocol::report::GroupReport;
+use flotilla_types::Feature;
 use flotilla_types::{IdMap, IdSet, Instant, NodeId, ShardId, Slots};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -160,10 +161,24 @@ impl<'a> Resharding<'a> {
         (record.recovery.is_none() && report.record_epoch == record.epoch).then_some(report)
     }
 
+    /// A lost founder never answers the unsure ones, and only a leader could replace it.
+    fn needs_new_founders(&self, Migration { number, source, target, .. }: Migration) -> bool {
+        let group = target.group();
+        self.state.allows(Feature::Refounding)
+            && self.state.layout.is_planned(group)
+            && self.observed.live_report(group).is_none()
+            && self.observed.damaged.iter().any(|key| key.group == group)
+            // A recovered control group may have lost the later stages.
+            && self.report(source).is_some_and(|report| report.slots.released < number)
+    }
+
     fn advance(&self, record: &MigrationRecord) -> Option<ControlCommand> {
         let Migration { number, source, target, .. } = record.migration;
         let expected_epochs = self.state.epochs_of(record.migration);
         let is_due = match record.stage {
+            Stage::Planned if self.needs_new_founders(record.migration) => {
+                return Some(ControlCommand::RefoundShard { number, expected_epochs });
+            }
             Stage::Planned => self.observed.epoch_min >= number && self.report(target).is_some(),
             Stage::Copying => match self.report(target)?.slots {
                 slots if slots.finished == number && slots.released != number => {

@@ -3,7 +3,9 @@
 use super::PendingCall;
 use super::call::RunEffect;
 use super::flights::Load;
+use bytes::Bytes;
 use flotilla_api::redis::Value;
+use flotilla_commands::reply_not_kept;
 use flotilla_commands::{CallLimits, CallReply, Commit, Written};
 use flotilla_gateway::{Gateway, Pending, requests};
 use flotilla_protocol::call::Privileges;
@@ -14,7 +16,7 @@ use flotilla_types::{
     OperationResult, Purpose, Transaction, TransactionResult, Version, planted_bug,
 };
 
-/// The memory of a key's queue, check and operation, which a commit does not count.
+/// The memory of a key's queue and check, which a commit does not count.
 const KEY_BYTES: usize = 512;
 /// A commit with its replies must fit into one message between nodes.
 const COMMIT_BYTES_MAX: usize = 72 << 20;
@@ -71,24 +73,40 @@ impl Member {
         let ticket = self.call.ticket.filter(|_| self.has_written())?;
         let key = self.call.request.routing_key().expect("only a routed call has a ticket");
         let needs_version = self.versioned_row(commit).is_some();
+        let body = self.kept_body(commit, bytes_max);
+        Some(KeptReply { key, ticket, body, needs_version, covers_commit: false })
+    }
+
+    /// The commands may be those of a pipeline, so a short reply must not depend on the others.
+    fn kept_body(&self, commit: &Commit, bytes_max: usize) -> Option<Bytes> {
+        let bytes_max = bytes_max + self.call.request.commands.len() * size_of::<Value>();
         let body = self.reply.encode();
-        // Many commands with short replies are not a large read.
-        let short_bytes = self.call.request.commands.len() * size_of::<Value>();
-        let fits = body.len() <= bytes_max + short_bytes;
-        Some(KeptReply {
-            key,
-            ticket,
-            body: fits.then_some(body),
-            needs_version,
-            covers_commit: false,
-        })
+        if body.len() <= KEPT_BYTES_MAX || (commit.takes_data && body.len() <= bytes_max) {
+            return Some(body);
+        }
+        let mut reply = self.reply.clone();
+        let CallReply::Done(answer) = &mut reply else { return None };
+        let is_divisible = answer.values.len() > 1 && !self.call.request.is_all_or_nothing;
+        let mut encoded = Vec::new();
+        for value in &mut answer.values {
+            encoded.clear();
+            value.write(self.call.request.protocol, &mut encoded);
+            if encoded.len() > KEPT_BYTES_MAX + size_of::<Value>() {
+                if !is_divisible {
+                    return None;
+                }
+                *value = reply_not_kept();
+            }
+        }
+        Some(reply.encode()).filter(|body| body.len() <= bytes_max)
     }
 }
 
 impl CommitBatch {
     pub(super) fn new(commit: Commit) -> CommitBatch {
         let members = Vec::with_capacity(1);
-        let bytes = commit.bytes + commit.keys.len() * KEY_BYTES;
+        let operation_bytes = commit.transaction.then.len() * CallLimits::OPERATION_BYTES;
+        let bytes = commit.bytes + operation_bytes.max(commit.keys.len() * KEY_BYTES);
         CommitBatch {
             members,
             commit,
@@ -190,15 +208,9 @@ impl CommitBatch {
 
     /// Adds the tickets and replies of the calls to their writes.
     fn add_replies(&self, then: &mut Vec<Operation>, limits: &CallLimits) {
-        let bytes_max = if self.commit.takes_data {
-            let written_bytes: usize = then.iter().map(Operation::data_bytes).sum();
-            COMMIT_BYTES_MAX
-                .saturating_sub(written_bytes)
-                .min(limits.new_bytes_max)
-                .max(KEPT_BYTES_MAX)
-        } else {
-            KEPT_BYTES_MAX
-        };
+        let written_bytes: usize = then.iter().map(Operation::data_bytes).sum();
+        let room = COMMIT_BYTES_MAX.saturating_sub(written_bytes);
+        let bytes_max = room.min(limits.new_bytes_max).max(KEPT_BYTES_MAX);
         let mut writers = self.members.iter().filter(|member| member.has_written());
         let covers_commit = self.is_local && writers.all(|member| member.call.ticket.is_some());
         for member in &self.members {

@@ -38,6 +38,7 @@ const REPLACE_NODE: &str = "restore the data directory, or replace the node: sta
 const REPLACE_MARKER: &str = "copy the file from another node, or write the line \"flotilla \
                               data-dir, format N\": N is 1 if release 0.1 or 0.2.0 ran here last, \
                               otherwise 2";
+const NEW_KEY: &str = "put it back, or start the node with --join and, with TLS, --join-token";
 const CONVERT: &str =
     "stop all nodes, then start this release: it converts the directory, and keeps the old files";
 
@@ -175,6 +176,7 @@ impl Report {
         } else {
             LogReport::default()
         };
+        self.small_files(dir);
         let name = store.display().to_string();
         let read = ClosedStore::read(store).and_then(|files| match preview_states(&files) {
             Err(error @ StoreError::Format(_)) => Err(error),
@@ -194,6 +196,23 @@ impl Report {
             Err(error) => return Err(CommandError::Failed(error.into())),
         };
         Ok((log, rows))
+    }
+
+    /// A start creates them again.
+    fn small_files(&mut self, dir: &Path) {
+        for (file, advice) in [
+            (DataDir::key_file(dir), NEW_KEY),
+            (dir.join("log/LOCK"), "nothing to do: it has no data"),
+        ] {
+            if !file.exists() {
+                self.finding(Finding::note(
+                    file.display().to_string(),
+                    0..0,
+                    "the file is missing",
+                    advice,
+                ));
+            }
+        }
     }
 
     /// Checks the directory as its conversion would read it.
@@ -264,11 +283,11 @@ impl Report {
                 let what = format!("another release wrote the node's identity: {error}");
                 self.finding(Finding::other_format(&log_name, what));
             }
-            None if rows.rows > 0 => {
+            None if dir.exists() => {
                 self.finding(Finding::damage(
                     &log_name,
                     0..0,
-                    "the store has rows, but the log has no replicas",
+                    "its .log files are missing or empty, but the store exists",
                     REPLACE_NODE,
                 ));
             }

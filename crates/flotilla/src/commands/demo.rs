@@ -14,6 +14,7 @@ use flotilla_api::http::parse_duration;
 use flotilla_api::printable;
 use flotilla_client::Client;
 use flotilla_config::{MASTER_NAME_DEFAULT, default_memory_bytes};
+use flotilla_console::demo_note;
 use flotilla_console::output::warn;
 use flotilla_local_cluster::{
     NodeProcess, NodeSpec, StartError, free_addresses, wait_ready, wait_settled,
@@ -100,6 +101,8 @@ impl DemoArgs {
             },
             () = &mut stop => return Ok(ExitCode::SUCCESS),
         };
+        let has_usual_ports = demo.nodes[0].0.http.port() == FIRST_HTTP_PORT;
+        let _note = has_usual_ports.then(|| demo_note::write(demo.nodes.len()));
         if self.chaos {
             let code = chaos::run(&mut demo, self.duration).await?;
             demo.stop();

@@ -4,15 +4,14 @@
 //! all settings.
 
 mod logging;
+pub(super) mod next_steps;
 
 use super::CommandError;
 use super::environment::{unknown_variable, unknown_variables};
 use clap::ArgMatches;
 use flotilla_api::printable;
-use flotilla_config::loopback::is_loopback;
 use flotilla_config::{ConfigError, LogFormat, Settings, default_memory_bytes};
 use flotilla_host::{output, signals};
-use flotilla_local_cluster::free_addresses;
 use flotilla_node::boot::StartKind;
 use flotilla_server::ServerError;
 use flotilla_server::startup::first_access::FirstAccess;
@@ -52,7 +51,7 @@ fn serve(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, CommandErro
     for name in unknown_variables() {
         tracing::warn!("{}", unknown_variable(&name));
     }
-    match serve_blocking(settings, announce) {
+    match serve_blocking(settings, announce).map_err(next_steps::add_command) {
         Ok(()) => Ok(ExitCode::SUCCESS),
         Err(ServerError::Config(error)) => Err(usage(&error)),
         // Programs that read the log also need this error.
@@ -116,69 +115,7 @@ fn announce(started: &Started) {
         lines.push(format!("admin token, shown only once: {}", admin.as_str()));
     }
     if started.kind == StartKind::CreatedCluster && !started.has_cluster_secret {
-        lines.push(next_node(started, &data_dir));
-        if started.advertised_resp.is_some() {
-            lines.push("For Redis clients, give each node its own --resp-addr.".to_owned());
-        }
+        lines.push(next_steps::next_node(started));
     }
     output::STDOUT.push(lines.join("\n") + "\n");
-}
-
-const MORE_NODES: &str = "Start two more nodes to survive the loss of one.";
-const JOIN_ADVICE: &str = "On this machine, `flotilla cluster join-token` lets other nodes join, \
-                           and `flotilla user create` adds users.";
-
-/// How to start the second node: a command that works as printed.
-fn next_node(started: &Started, data_dir: &str) -> String {
-    let http = &started.advertised_http;
-    let peer = &started.advertised_peer;
-    // The default data directory depends on the user.
-    let sudo = if std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" };
-    let http_port = started.http.port();
-    let peer_port = started.peer.port();
-    let token = match &started.first_access {
-        Some(access) => format!(" --require-credentials --join-token {}", access.join.as_str()),
-        None if started.requires_credentials => return JOIN_ADVICE.to_owned(),
-        None => String::new(),
-    };
-    match (is_loopback(http), is_loopback(peer)) {
-        (true, true) => {
-            let free = free_addresses(2, http_port.checked_add(2)).unwrap_or_default();
-            let port = |at: usize, usual: u16| free.get(at).map_or(usual, |address| address.port());
-            format!(
-                "{MORE_NODES} The next one, on this machine:\n  \
-                 flotilla serve --data-dir {data_dir}-2 --http-addr 127.0.0.1:{} \
-                 --peer-addr 127.0.0.1:{} --join http://{http}{token}",
-                port(0, http_port.saturating_add(2)),
-                port(1, peer_port.saturating_add(2))
-            )
-        }
-        (false, false) if started.requires_tls => match &started.first_access {
-            Some(FirstAccess { join, .. }) => format!(
-                "{MORE_NODES} Within 24 hours, on each of two other machines:\n  \
-                 {sudo}flotilla serve --join https://{http} --join-token {}",
-                join.as_str()
-            ),
-            None => JOIN_ADVICE.to_owned(),
-        },
-        (false, false) => {
-            let any = if started.http.is_ipv6() { "[::]" } else { "0.0.0.0" };
-            format!(
-                "{MORE_NODES} On each of two other machines:\n  \
-                 flotilla serve --data-dir {data_dir} --http-addr {any}:{http_port} \
-                 --peer-addr {any}:{peer_port} --insecure --join http://{http}{token}"
-            )
-        }
-        (http_is_local, _) => {
-            let (flag, other) = if http_is_local {
-                ("--http-addr", "--peer-addr")
-            } else {
-                ("--peer-addr", "--http-addr")
-            };
-            format!(
-                "Nodes on other machines cannot join: {flag} is on loopback and {other} is not. \
-                 Start this node with both on the same address."
-            )
-        }
-    }
 }

@@ -90,6 +90,12 @@ fn three_nodes_of_level_3_open_whole() {
 }
 
 #[test]
+#[ignore = "long"]
+fn three_nodes_of_level_4_open_whole() {
+    assert_fixtures_open("level-4", &["three-killed"]);
+}
+
+#[test]
 fn log_of_01_rebuilds_a_missing_store() {
     let mut cluster = TestCluster::unpack(RELEASE_01, "one-killed");
     std::fs::remove_dir_all(cluster.path("n1/store")).expect("a store");
@@ -115,7 +121,7 @@ fn interrupted_conversion_begins_again_and_keeps_the_old_files() {
 
 #[test]
 fn directory_keeps_its_marker_and_its_log_format_until_the_upgrade_ends() {
-    for (release, level) in [(RELEASE_02, 1), (RELEASE_03, 2)] {
+    for (release, level) in [(RELEASE_02, 1), (RELEASE_03, 2), (RELEASE_04, 3)] {
         let mut cluster = TestCluster::unpack(release, "one-killed");
         cluster.start_all(current_binary());
         let marker =
@@ -123,9 +129,9 @@ fn directory_keeps_its_marker_and_its_log_format_until_the_upgrade_ends() {
         let end = || cluster.json("/v1/cluster")["upgrade"]["earlier_release_until_ms"].as_u64();
         cluster.wait_for("a scheduled upgrade", end);
         assert_eq!(marker(), format!("flotilla data-dir, format {level}\n"));
-        assert_eq!(newest_segment_format(&cluster), Some(1));
+        assert_eq!(newest_segment_format(&cluster), Some(if level < 3 { 1 } else { 2 }));
         cluster.finish_upgrade();
-        assert_eq!(marker(), "flotilla data-dir, format 3\n");
+        assert_eq!(marker(), "flotilla data-dir, format 4\n");
         cluster.wait_for("sector checksums", || {
             cluster.ask("PUT /v1/kv/key", "", b"");
             newest_segment_format(&cluster).filter(|format| *format == 2)

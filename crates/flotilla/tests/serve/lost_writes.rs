@@ -6,6 +6,7 @@ use flotilla_client::{Client, Method, Request};
 use flotilla_local_cluster::{NodeProcess, NodeSpec};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
+use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -65,6 +66,55 @@ impl Nodes {
         // In any format, the last page then has no records of other groups.
         self.put("filler", &"x".repeat(2 * PAGE_BYTES));
         self.put("k", VALUE);
+    }
+
+    /// All nodes are killed. The victim has tables, and the last write in a second segment.
+    fn with_several_files() -> Nodes {
+        let mut nodes = Nodes::start();
+        nodes.processes[LAGGING].stop();
+        for _ in 0..17 {
+            nodes.put("filler", &"x".repeat(1 << 20));
+        }
+        nodes.put("k", VALUE);
+        nodes.kill_all();
+        nodes
+    }
+
+    /// Without spare files and the audit log, which no start reads.
+    fn files_of_victim(&self) -> Vec<String> {
+        let mut files = Vec::new();
+        for directory in ["", "log", "store", "store/tables"] {
+            let entries =
+                fs::read_dir(self.specs[VICTIM].data_dir.join(directory)).expect("a directory");
+            let paths =
+                entries.map(|entry| entry.expect("an entry").path()).filter(|path| path.is_file());
+            files.extend(paths.map(|path| path.display().to_string()));
+        }
+        files.retain(|file| {
+            !["spare", "filling", "audit.log"].iter().any(|end| file.ends_with(end))
+        });
+        files.sort();
+        files
+    }
+
+    /// Returns the output of the victim, which may refuse to start.
+    fn lose_file(&mut self, file: &str) -> String {
+        fs::remove_file(file).expect("a file");
+        let victim = self.specs[VICTIM].clone();
+        let mut check = Command::new(super::binary());
+        let report =
+            check.args(["check", "--data-dir"]).arg(&victim.data_dir).output().expect("a process");
+        let report = String::from_utf8_lossy(&report.stdout);
+        let (_, name) = file.rsplit_once('/').expect("a path");
+        let mut findings = report.lines().rev().skip(1);
+        assert!(findings.any(|line| line.contains(name)), "{file}: {report}");
+        self.restart(LAGGING);
+        if name == "flotilla-data" {
+            assert_eq!(exit_code(&mut start(&victim)), Some(1));
+            assert!(victim.output_tail().contains("copy it from another node"));
+            fs::copy(self.specs[INTACT].data_dir.join(name), file).expect("a copy");
+        }
+        self.assert_keeps(&["k"])
     }
 
     fn kill_all(&mut self) {
@@ -225,4 +275,27 @@ fn write_survives_a_restored_disk() {
     nodes.processes[LAGGING].signal(libc::SIGCONT);
     let output = nodes.assert_keeps(&["k"]);
     assert!(output.contains("n3 remembers a later end"), "{output}");
+}
+
+#[test]
+fn write_survives_the_loss_of_the_newest_log_file() {
+    let mut nodes = Nodes::with_several_files();
+    let newest = nodes.files_of_victim().into_iter().rfind(|file| file.ends_with(".log"));
+    let output = nodes.lose_file(&newest.expect("a segment"));
+    assert!(output.contains("the newest file of the Raft log is missing"), "{output}");
+}
+
+#[test]
+#[ignore = "long"]
+fn write_survives_the_loss_of_any_file() {
+    // Each cluster has other names, so the files are chosen by their position.
+    for position in 0..30 {
+        let mut nodes = Nodes::with_several_files();
+        let Some(file) = nodes.files_of_victim().into_iter().nth(position) else {
+            assert!(position >= 8, "only {position} files");
+            return;
+        };
+        println!("{file}: {:?}", nodes.lose_file(&file).lines().last());
+    }
+    panic!("too many files");
 }

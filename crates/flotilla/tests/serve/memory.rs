@@ -1,8 +1,11 @@
 //! A node with the smallest memory budget.
 
 use super::{binary, exit_code, spec, start, start_ready};
+use crate::redis::Redis;
+use flotilla_api::redis::Value;
 use flotilla_host::process::size_of;
 use flotilla_load::LoadReport;
+use flotilla_local_cluster::NodeProcess;
 use flotilla_local_cluster::{NodeSpec, free_addresses};
 use std::path::Path;
 use std::process::Command;
@@ -59,8 +62,48 @@ fn data_of_four_budgets_fits_into_the_smallest_container() {
         // The puts reach half of the keys.
         assert!(report.misses < 42_000, "{report:?}");
     }
+    let peak_mib = peak_mib(&process);
+    assert!(peak_mib < 160, "{peak_mib} MiB");
+}
+
+#[test]
+#[ignore = "long"]
+fn largest_call_fits_with_events_tracking_and_field_deadlines() {
+    const BUDGET_MIB: u64 = 153;
+    let hset = "redis.call('HSET',k,'f',1)";
+    let deadline = format!("{hset};redis.call('HEXPIRE',k,999,'FIELDS',1,'f')");
+    for (setting, write) in [
+        ("PING", hset),
+        ("CONFIG SET notify-keyspace-events KEA", &deadline),
+        ("CLIENT TRACKING ON NOLOOP", hset),
+        ("PING", "redis.call('PUBLISH',k,1)"),
+    ] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut spec = small_node(dir.path());
+        spec.flags = vec![format!("--memory-bytes={BUDGET_MIB}MiB").into()];
+        let process = start_ready(&spec);
+        let mut redis = Redis::at(spec.resp.expect("a listener"));
+        redis.run(setting);
+        let mut admitted = 0;
+        let mut count = 64_000;
+        while admitted < 3 {
+            let script = format!("for\ti=1,{count}\tdo\tlocal\tk=ARGV[1]..i;{write}end");
+            match redis.try_run(&format!("EVAL {script} 0 {admitted:031}")) {
+                Value::Error(error) => {
+                    assert!(count > 5_000, "{error}");
+                    count -= count / 8;
+                }
+                _ => admitted += 1,
+            }
+        }
+        let peak_mib = peak_mib(&process);
+        println!("{setting}, {write}: {count} keys, {peak_mib} MiB");
+        assert!(peak_mib <= BUDGET_MIB * 5 / 4);
+    }
+}
+
+fn peak_mib(process: &NodeProcess) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", process.id())).expect("Linux");
     let size = |field| size_of(&status, field).expect("a size");
-    let peak_mib = (size("VmHWM:") - size("RssFile:")) >> 20;
-    assert!(peak_mib < 160, "{peak_mib} MiB");
+    (size("VmHWM:") - size("RssFile:")) >> 20
 }

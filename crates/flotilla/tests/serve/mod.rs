@@ -7,6 +7,7 @@ mod lost_writes;
 mod members;
 mod memory;
 mod output;
+mod second_cluster;
 mod sentinel;
 mod settings;
 

@@ -42,8 +42,22 @@ fn start(dir: &Path, count: usize) -> Cluster {
     block_on(Cluster::start(&binary(), specs)).expect("a cluster")
 }
 
+/// Empty if the Sentinel is closed.
 fn ask(cluster: &Cluster, node: usize, line: &str) -> String {
-    Client::send(cluster.spec(node).sentinel, &format!("{line}\r\nQUIT")).read_until_closed()
+    exchange(cluster.sentinel_addresses()[node], line).unwrap_or_default()
+}
+
+fn exchange(address: SocketAddr, lines: &str) -> std::io::Result<String> {
+    let mut socket = TcpStream::connect(address)?;
+    socket.set_read_timeout(Some(WAIT_MAX))?;
+    socket.write_all(format!("{lines}\r\nQUIT\r\n").as_bytes())?;
+    std::io::read_to_string(socket)
+}
+
+/// The nodes whose reply has `word`.
+fn nodes_with(cluster: &Cluster, lines: &str, word: &str) -> Vec<usize> {
+    let reply = |node: &usize| exchange(cluster.redis_addresses()[*node], lines).expect("a reply");
+    (0..cluster.size()).filter(|node| reply(node).contains(word)).collect()
 }
 
 /// Waits until the Sentinels of these nodes name the same one of them.
@@ -149,7 +163,7 @@ fn stopping_node_completes_the_commands_in_flight() {
 }
 
 #[test]
-fn node_that_is_cut_off_names_no_master_and_disconnects_its_clients() {
+fn node_that_is_cut_off_closes_its_sentinel_and_disconnects_its_clients() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let cluster = start(dir.path(), 3);
     agreed_master(&cluster, &[0, 1, 2]);
@@ -160,11 +174,96 @@ fn node_that_is_cut_off_names_no_master_and_disconnects_its_clients() {
     signal_others(libc::SIGSTOP);
     subscriber.read_until_closed();
     assert_eq!(client.read_until_closed(), "");
-    Client::subscribe(&cluster, 0).read_until_closed();
-    assert!(ask(&cluster, 0, ASK).starts_with("*-1"));
-    for line in ["HELLO 3", "PING", "SENTINEL MASTERS", "SENTINEL MASTER mymaster"] {
-        assert!(ask(&cluster, 0, line).contains("cut off"), "{line}");
-    }
+    assert!(TcpStream::connect(cluster.sentinel_addresses()[0]).is_err());
     signal_others(libc::SIGCONT);
     agreed_master(&cluster, &[0, 1, 2]);
+}
+
+/// StackExchange.Redis connects to all nodes, and spreads its commands over the masters.
+#[test]
+fn client_that_uses_all_masters_has_only_one() {
+    const GREETING: &str = "CLIENT SETINFO lib-name SE.Redis\r\nINFO replication";
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = start(dir.path(), 3);
+    assert_eq!(
+        nodes_with(&cluster, GREETING, "role:master"),
+        [0, 1, 2],
+        "it has asked no Sentinel"
+    );
+    let discovery = format!("{GREETING}\r\nCLUSTER NODES");
+    assert_eq!(nodes_with(&cluster, &discovery, "cluster support disabled"), [0, 1, 2]);
+    let old = agreed_master(&cluster, &[0, 1, 2]);
+    assert_eq!(nodes_with(&cluster, GREETING, "role:master"), [old]);
+    let mut clients =
+        Vec::from_iter((0..3).map(|node| Client::send(cluster.spec(node).resp, GREETING)));
+    for client in &mut clients {
+        client.skip_to("role:");
+    }
+
+    cluster.signal(old, libc::SIGSTOP);
+    let new = agreed_master(&cluster, &[(old + 1) % 3, (old + 2) % 3]);
+    cluster.signal(old, libc::SIGCONT);
+    // It reads the roles again only on new connections.
+    for node in [old.max(new), old.min(new)] {
+        clients.remove(node).read_until_closed();
+    }
+    cluster.kill(&[old]);
+    block_on(cluster.launch_missing()).expect("it restarts");
+    assert_eq!(nodes_with(&cluster, GREETING, "role:master"), [new]);
+
+    let direct = format!("{GREETING}\r\nGET __Booksleeve_TieBreak\r\nINFO replication");
+    for lines in [&direct, "INFO replication", "INFO"] {
+        assert_eq!(nodes_with(&cluster, lines, "role:master"), [0, 1, 2], "{lines}");
+    }
+}
+
+#[test]
+fn listed_replicas_have_that_role_for_the_client_that_has_asked() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let cluster = start(dir.path(), 3);
+    let master = agreed_master(&cluster, &[0, 1, 2]);
+    let others = Vec::from_iter((0..3).filter(|node| *node != master));
+    for name in ["CLIENT SETINFO lib-name ioredis", "PING"] {
+        for check in ["ROLE", "INFO"] {
+            let list = wait_for("two replicas", || {
+                Some(ask(&cluster, 0, &format!("{name}\r\nSENTINEL SLAVES mymaster")))
+                    .filter(|list| list.matches("flags\r\n$5\r\nslave").count() == 2)
+            });
+            assert!(
+                others
+                    .iter()
+                    .all(|node| list.contains(&cluster.redis_addresses()[*node].to_string()))
+            );
+            assert_eq!(nodes_with(&cluster, &format!("{name}\r\n{check}"), "slave\r"), others);
+        }
+        for direct in ["INFO replication", "CLIENT SETINFO lib-name other\r\nROLE"] {
+            assert_eq!(nodes_with(&cluster, direct, "master\r"), [0, 1, 2]);
+        }
+    }
+}
+
+#[test]
+fn sentinel_of_a_node_that_waits_to_join_refuses_connections() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let specs = redis_specs(dir.path(), 2).and_then(with_sentinels).expect("free ports");
+    let _process = super::start(&specs[1]);
+    wait_for("a start", || block_on(super::client(&specs[1]).get("/livez")).ok());
+    assert!(TcpStream::connect(specs[1].sentinel.expect("an address")).is_err());
+}
+
+#[test]
+fn command_that_outlasts_its_stopping_node_gets_no_error() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = start(dir.path(), 3);
+    cluster.kill(&[1, 2]);
+    let commands = ["GET a", "INCR a", "LPOP q", "MSET a 1 b 2", "MULTI\r\nHSET h f v\r\nEXEC"];
+    let clients = commands.map(|lines| Client::send(cluster.spec(0).resp, lines));
+    wait_for("running commands", || {
+        exchange(cluster.redis_addresses()[0], "CLIENT LIST").ok()?.find("cmd=exec")
+    });
+    cluster.stop_one(0);
+    for client in clients {
+        let replies = std::io::read_to_string(client.0).unwrap_or_default();
+        assert!(!replies.contains('-'), "{replies}");
+    }
 }

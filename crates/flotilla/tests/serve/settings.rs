@@ -92,6 +92,7 @@ fn error_in_the_file_names_its_cause_but_no_secret() {
         ("TOKEN", "it contains a token"),
         (&key(), "it contains a key"),
         ("join-token: TOKEN", "it is YAML"),
+        ("# Redis\nbind 127.0.0.1 -::1\nport 6379", "a configuration of Redis"),
         ("{\"join-token\": \"TOKEN\"}", "it is JSON"),
         ("FLOTILLA_JOIN_TOKEN=TOKEN", "environment variables"),
     ] {
@@ -136,6 +137,8 @@ fn first_users_are_checked_and_never_printed() {
         (format!("app:data:{}", token()), "expected a token of ft_own_"),
         (format!("a:data:{own},b:admin:@file"), "entry 2: an earlier entry has the same"),
         (format!("a:data:{own}0, b:admin:@file"), ACCEPTED),
+        (format!("a:data:{own}0\r\nb:admin:@file,"), ACCEPTED),
+        ("@file".to_owned(), "only a token can be in a file"),
     ] {
         assert_prints(format!("{own}\n"), &["--first-users", &users], expected);
     }

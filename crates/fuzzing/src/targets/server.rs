@@ -93,6 +93,7 @@ pub(super) fn handshake(input: &[u8]) {
 
 pub(super) fn handshake_seeds() -> Vec<Vec<u8>> {
     let hello = Hello {
+        http: None,
         formats: (1, 1),
         cluster: ClusterId(7),
         node: NodeId(1),

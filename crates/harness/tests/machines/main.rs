@@ -2,6 +2,7 @@
 //! network namespace.
 #![allow(clippy::disallowed_methods, reason = "real processes and files")]
 
+mod advice;
 mod docker;
 mod kubernetes;
 mod name_server;

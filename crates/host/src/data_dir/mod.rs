@@ -56,6 +56,8 @@ pub enum DataDirError {
         "{0} is damaged: expected one line, such as \"{MARKER_START}2\"; copy it from another node"
     )]
     Damaged(String),
+    #[error("{0} is missing: copy it from another node, or see `flotilla check`")]
+    NoMarker(String),
     #[error("cannot {attempted} {path}: {}", advice(error))]
     Io {
         attempted: &'static str,
@@ -96,6 +98,9 @@ impl DataDir {
                 found
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {
+                if path.join("log/LOCK").exists() && path.join("store").exists() {
+                    return Err(DataDirError::NoMarker(marker.display().to_string()));
+                }
                 check_empty(path)?;
                 new
             }

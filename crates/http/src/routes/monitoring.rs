@@ -50,6 +50,27 @@ pub(super) async fn metrics(server: &HttpServer) -> Response {
         "1 if clients on the network may connect without TLS.",
         u64::from(server.options.has_plain_network_listener),
     ));
+    write_settings(&mut exposition, server);
     let text = exposition.into_text() + &server.backend.metrics().await;
     Response::new(StatusCode::OK, CONTENT_TYPE, text)
+}
+
+fn write_settings(exposition: &mut Exposition, server: &HttpServer) {
+    let options = &server.options;
+    let mut write = |name: &str, value: &str| {
+        let sample =
+            Sample::gauge("flotilla_setting_info", "A setting that `flotilla doctor` checks.", 1);
+        exposition.sample(&Sample { labels: &[("name", name), ("value", value)], ..sample });
+    };
+    for (name, value) in &options.shared_settings {
+        write(name, value);
+    }
+    if let Some(address) = &options.sentinel_address {
+        write("advertise-sentinel", address);
+    }
+    if server.backend.starting().is_none() && !options.first_users.is_empty() {
+        for user in options.first_users.outdated(&server.backend.users()) {
+            write("outdated-first-user", user);
+        }
+    }
 }

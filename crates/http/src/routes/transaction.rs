@@ -60,6 +60,9 @@ pub(super) async fn transaction(
     let transaction = requests::transact_idempotent(transaction);
     let reply = transaction.send_admitted(&*request.gateway(), permit, request.time_left()?).await;
     let TransactionResult { succeeded, results } = match reply {
+        Ok(Ok(result)) if result.lacks_values() => {
+            return Ok(Response::failure(Failure::reply_not_kept()));
+        }
         Ok(result) => result.map_err(refusal_problem)?,
         Err(failure) => return Ok(Response::failure(failure)),
     };
@@ -85,6 +88,8 @@ fn result_of(result: OperationResult, is_delete: bool) -> BatchResult {
             BatchResult::Deleted { deleted }
         }
         OperationResult::Written(MutationResult::Deleted { .. }) => BatchResult::Expired,
-        OperationResult::Written(_) | OperationResult::Head(_) => lost(true),
+        OperationResult::Written(_) | OperationResult::Head(_) | OperationResult::NotKept => {
+            lost(true)
+        }
     }
 }

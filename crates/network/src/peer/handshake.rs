@@ -12,6 +12,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 pub const LINK_FORMATS: (u32, u32) = (5, 5);
 
 const MAGIC: &[u8; 8] = b"FLOTLINK";
+/// In the reason of a refusal. It is part of the link format.
+pub(super) const OTHER_CLUSTER: &str = "belongs to cluster";
 const BODY_BYTES_MAX: usize = 1024;
 /// The longest host name (RFC 1035, section 2.3.4) and a port.
 const ADDRESS_BYTES_MAX: usize = 255 + 6;
@@ -32,6 +34,8 @@ pub struct Hello {
     pub channel: Channel,
     /// Its advertised HOST:PORT.
     pub address: Option<String>,
+    /// Its HTTP address, for a node that must join again. Only together with `address`.
+    pub http: Option<String>,
 }
 
 /// The answer of the dialed node.
@@ -90,7 +94,7 @@ impl Hello {
         }
         if self.cluster != cluster {
             return Err(format!(
-                "node {} belongs to cluster {}, node {node} to cluster {cluster}",
+                "node {} {OTHER_CLUSTER} {}, node {node} to cluster {cluster}",
                 self.node, self.cluster
             ));
         }
@@ -122,9 +126,8 @@ impl Hello {
             Channel::Main => 0,
             Channel::Bulk => 1,
         });
-        if let Some(address) =
-            self.address.as_ref().filter(|address| address.len() <= ADDRESS_BYTES_MAX)
-        {
+        let addresses = [&self.address, &self.http].into_iter().map_while(Option::as_ref);
+        for address in addresses.take_while(|address| address.len() <= ADDRESS_BYTES_MAX) {
             body.write_bytes(address.as_bytes());
         }
         body
@@ -148,13 +151,17 @@ impl Hello {
                 1 => Channel::Bulk,
                 other => return Err(DecodeError::Invalid("channel", u64::from(other))),
             },
-            address: if reader.remaining() > 0 {
-                String::from_utf8(reader.bytes("address")?.to_vec()).ok()
-            } else {
-                None
-            },
+            address: read_address(&mut reader)?,
+            http: read_address(&mut reader)?,
         })
     }
+}
+
+fn read_address(reader: &mut Reader) -> Result<Option<String>, DecodeError> {
+    if reader.remaining() == 0 {
+        return Ok(None);
+    }
+    Ok(String::from_utf8(reader.bytes("address")?.to_vec()).ok())
 }
 
 impl Answer {

@@ -4,6 +4,7 @@
 //! connection for a channel, it replaces the first one, unless that belongs to another process that
 //! still runs.
 
+use super::Claim;
 use super::handshake::{self, Answer, Hello};
 use super::receive_budget::ReceiveBudget;
 use super::receiver::{Gate, ReceiveError, Receiver};
@@ -136,6 +137,11 @@ async fn greet(links: Links, stream: TcpStream, from: SocketAddr) {
             };
         }
         handshake::answer(&mut stream, &answer).await?;
+        if hello.cluster != links.0.options.cluster
+            && let Some(claim) = Claim::of(&hello)
+        {
+            let _ = links.0.claim.set(claim);
+        }
         Ok::<_, handshake::HandshakeError>((hello, answer, stream))
     };
     let refusal = match timeout(links.0.options.handshake_time_max, greeting).await {

@@ -22,11 +22,13 @@
 //! | `send_budget`, `receive_budget` | the memory of all connections |
 //! | `unsent` | substitutes for messages that a queue refuses |
 //! | `thread`, `socket` | where connections run; their socket options |
+//! | `claim` | an empty node at a member's address |
 //! | `reach`, `duplicate` | the address of a joining node; two processes with one node id |
 //!
 //! Links use TLS, and each node proves the key that the cluster lists for it. Two nodes omit TLS if
 //! both accept plain connections.
 
+mod claim;
 mod connection;
 mod duplicate;
 pub mod frame;
@@ -47,11 +49,12 @@ mod tests;
 mod thread;
 mod unsent;
 
+pub use claim::{Claim, wait_for_claim};
 pub use incoming::listen;
 pub use options::LinkOptions;
 pub use reach::{answer_while_joining, runs_at};
 pub use remote::LinkStats;
-pub use socket::bind;
+pub use socket::{bind, reserve};
 
 use crate::tls::{Acceptor, TlsError};
 use flotilla_node::turn::event::Event;
@@ -116,6 +119,7 @@ struct Shared {
     misdirected: Cell<u64>,
     /// Set when this process must exit in favor of another one with its id.
     duplicate: SetOnce<String>,
+    claim: SetOnce<Claim>,
 }
 
 struct Peer {
@@ -168,6 +172,7 @@ impl Links {
             refused: Cell::new(0),
             misdirected: Cell::new(0),
             duplicate: SetOnce::new(),
+            claim: SetOnce::new(),
         })))
     }
 

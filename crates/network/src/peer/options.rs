@@ -14,6 +14,7 @@ pub struct LinkOptions {
     pub cluster: ClusterId,
     /// HOST:PORT of this node, for peers that know an old address.
     pub advertised: Option<String>,
+    pub advertised_http: Option<String>,
     pub key: NodeKey,
     /// Whether other nodes may connect without TLS.
     pub accepts_plain: bool,
@@ -35,6 +36,7 @@ impl LinkOptions {
             node,
             cluster,
             advertised: None,
+            advertised_http: None,
             key,
             accepts_plain: false,
             buffer_bytes_max: ByteSize(256 << 20),

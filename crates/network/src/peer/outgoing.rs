@@ -9,6 +9,7 @@ use super::send_budget::Account;
 use super::sender::Sender;
 use super::socket::{self, Traffic};
 use super::thread::LinkThread;
+use crate::tls::NodeKey;
 use flotilla_client::dial;
 use flotilla_node::turn::effect::PeerAddress;
 use flotilla_node::turn::event::Event;
@@ -313,6 +314,9 @@ impl Dialer {
                  restored without its file node-key?"
             )),
             NotConnected::Rejected(reason) => {
+                if reason.contains(handshake::OTHER_CLUSTER) {
+                    self.links.report(Event::Stranger { peer });
+                }
                 let line = format!("node {peer} at {address} refuses the link: {reason}");
                 self.links.warn_once(line);
                 self.backoff = BACKOFF_MAX;
@@ -378,10 +382,15 @@ async fn connect(
         number: links.next_number(),
         channel: shared.channel,
         address: options.advertised.clone(),
+        http: options.advertised_http.clone(),
     };
     let greeting = connection::greet(options, address, stream, &hello);
     let (stream, encryption, answer) = match timeout(options.handshake_time_max, greeting).await {
         Err(_) => return Err(slow()),
+        Ok(Err(handshake::HandshakeError::Io(error))) if NodeKey::is_other_key(&error) => {
+            links.tell_stranger(&addresses, hello).await;
+            return Err(NotConnected::Io(error));
+        }
         Ok(Err(handshake::HandshakeError::Io(error))) => return Err(NotConnected::Io(error)),
         Ok(Err(error)) => return Err(NotConnected::Rejected(error.to_string())),
         Ok(Ok(greeted)) => greeted,

@@ -64,6 +64,7 @@ pub async fn runs_at(address: &str, cluster: ClusterId, node: NodeId) -> bool {
             number: 0,
             channel: Channel::Main,
             address: None,
+            http: None,
         };
         handshake::dial(&mut stream, &hello).await.ok()
     };
@@ -110,6 +111,7 @@ impl Links {
             number: 0,
             channel: Channel::Main,
             address: None,
+            http: None,
         };
         let greeting = connection::greet(options, address, stream, &hello);
         let greeted = timeout(REACH_TIME_MAX, greeting).await.map_err(|_| "no answer")?;

@@ -38,10 +38,15 @@ pub(super) enum Traffic {
 /// If the address is in use, or not an address of this machine. The error does not contain the
 /// address.
 pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    reserve(address)?.listen(BACKLOG)
+}
+
+/// Like [`bind`], but the socket refuses connections.
+pub fn reserve(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
-    socket.listen(BACKLOG)
+    Ok(socket)
 }
 
 /// Sets the options of a connection between nodes.

@@ -132,6 +132,11 @@ impl NodeKey {
         TlsConnector::from(Arc::new(config)).connect(unused, stream).await
     }
 
+    /// For an error of [`NodeKey::connect`].
+    pub(crate) fn is_other_key(error: &io::Error) -> bool {
+        error.get_ref().and_then(|cause| cause.downcast_ref()) == Some(&other_key())
+    }
+
     /// Accepts nodes with any key. [`super::Socket::peer_key`] returns it.
     pub fn acceptor(&self) -> Result<Acceptor, TlsError> {
         let provider = provider();
@@ -148,6 +153,10 @@ impl NodeKey {
         let config = Arc::new(config);
         Acceptor::start(Arc::new(move |_| Some(Arc::clone(&config))))
     }
+}
+
+fn other_key() -> Error {
+    Error::General("another node runs at this address".to_owned())
 }
 
 /// The private key in a line of the file, if its checksum is correct.
@@ -175,9 +184,7 @@ struct KeyVerifier {
 impl KeyVerifier {
     fn check(&self, public: &CertificateDer<'_>) -> Result<(), Error> {
         match &self.expected {
-            Some(expected) if *expected != BASE64_STANDARD.encode(public) => {
-                Err(Error::General("another node runs at this address".to_owned()))
-            }
+            Some(expected) if *expected != BASE64_STANDARD.encode(public) => Err(other_key()),
             _ => Ok(()),
         }
     }

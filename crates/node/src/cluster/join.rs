@@ -5,7 +5,9 @@ use super::reports::Reports;
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, FollowUp, Proposer, Turn};
 use flotilla_control::{ControlAnswer, ControlCommand, NodeState, Refusal};
+use flotilla_protocol::request::NodeProfile;
 use flotilla_protocol::request::{Failure, FailureReason, JoinRequest, Reply};
+use flotilla_types::Feature;
 use flotilla_types::{LogIndex, Term};
 
 /// The joins whose command is not committed yet.
@@ -83,16 +85,33 @@ pub(super) fn handle_join(
         return turn.refuse(waiter.to, FailureReason::Forbidden, detail);
     }
     let named = cx.control.node_by_name(&join.profile.name);
-    let replaces = named
+    let mut replaces = named
         .filter(|(id, record)| *id != join.id && record.state != NodeState::Removed)
         .map(|(id, _)| id);
+    // A generated name is lost with its data directory.
+    if replaces.is_none()
+        && !cx.control.nodes.contains_key(&join.id)
+        && let Some((holder, record)) =
+            cx.control.members().find(|(_, record)| record.profile.peer == join.profile.peer)
+    {
+        if !join.replace || !cx.control.allows(Feature::ReplacementByAddress) {
+            let NodeProfile { name, peer, .. } = &record.profile;
+            let detail = format!(
+                "{peer} is the address of the member {name}: if its data is lost, add `--name \
+                 {name} --replace`; otherwise use another address"
+            );
+            return turn.refuse(waiter.to, FailureReason::Forbidden, detail);
+        }
+        replaces = Some(holder);
+    }
     if let Some(holder) = replaces {
         let is_up = reports.observed(cx).is_up(holder);
         let alive = is_up || !reports.has_waited_for(holder, cx);
         if !join.replace || alive {
             return turn.answer(waiter.to, Reply::NameTaken { holder, alive });
         }
-        if let Err(refused) = Review::new(reports, cx).can_lose(holder, &join.profile.name) {
+        if let Err(refused) = Review::new(reports, cx).can_lose(holder, &cx.control.name_of(holder))
+        {
             return turn.refuse(
                 waiter.to,
                 FailureReason::NoQuorum,

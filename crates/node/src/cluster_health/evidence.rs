@@ -21,6 +21,8 @@ pub struct Evidence {
     pub archive_points: ArchivePoints,
     pub nodes: IdMap<NodeId, NodeEvidence>,
     pub groups: IdMap<GroupId, GroupEvidence>,
+    /// The new shards of splits that have lost a founder. They own no keys.
+    pub unfounded: IdSet<GroupId>,
 }
 
 #[derive(Clone, Debug)]
@@ -32,6 +34,8 @@ pub struct NodeEvidence {
     pub degraded: Option<DegradedReason>,
     /// Whether a second process with its id tries to connect.
     pub runs_twice: bool,
+    /// Whether a node of another cluster, or with another key, answers at its address.
+    pub has_stranger: bool,
     /// Whether it gets a share of the replicas.
     pub takes_replicas: bool,
     /// Whether it has replicas of shards.

@@ -90,6 +90,7 @@ pub fn assess(evidence: &Evidence) -> Health {
     problems.extend(shards.problems(evidence));
     problems.extend(damage_problems(evidence, &shards.down));
     problems.extend(unsure_problems(evidence, &shards.down));
+    problems.extend(evidence.unfounded.iter().map(problems::founding_problem));
     problems.extend(size_problem(evidence));
     problems.extend(archive::problems(evidence));
     if control_is_down {

@@ -122,6 +122,13 @@ pub(super) fn damage_problems(evidence: &Evidence, down: &[GroupId]) -> Vec<Stri
     damaged.into_iter().map(problem).collect()
 }
 
+pub(super) fn founding_problem(group: &GroupId) -> String {
+    format!(
+        "a split waits for the new shard {group}, which has no keys yet: it starts again by \
+         itself; during an upgrade, run `flotilla cluster finish-upgrade`"
+    )
+}
+
 /// One problem for each node with unsure replicas.
 pub(super) fn unsure_problems(evidence: &Evidence, down: &[GroupId]) -> Vec<String> {
     let mut unsure: BTreeMap<&str, (Vec<GroupId>, BTreeSet<&str>)> = BTreeMap::new();
@@ -168,6 +175,10 @@ pub(super) fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String
             ));
         }
         match node.unreachable_for {
+            Some(_) if node.has_stranger => problems.push(format!(
+                "the address of {name} answers as another cluster, or with another node-key: stop \
+                 that process, then run `flotilla doctor`"
+            )),
             _ if node.is_joining() => {}
             Some(time) if time < SUSPECT_TIME => problems.push(format!("{name} does not answer")),
             // Perhaps this node is the one that is cut off.

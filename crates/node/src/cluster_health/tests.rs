@@ -31,6 +31,7 @@ fn cluster(count: u64, groups: &[&[u64]]) -> Evidence {
             unreachable_for: None,
             degraded: None,
             runs_twice: false,
+            has_stranger: false,
             takes_replicas: true,
             has_replicas: groups.iter().any(|group| group.contains(&id)),
             links: (1..=count)
@@ -45,6 +46,7 @@ fn cluster(count: u64, groups: &[&[u64]]) -> Evidence {
         control_has_leader: true,
         replicas_desired: 3,
         has_shrunk: false,
+        unfounded: Default::default(),
         time: Timestamp(0),
         archive_points: Default::default(),
         nodes: (1..=count).map(node).collect(),

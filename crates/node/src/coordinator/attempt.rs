@@ -155,8 +155,7 @@ impl Attempt {
                 participant.contact = Contact::Idle;
             }
         }
-        if let Some(client) = self.client.take_if(|client| client.waiter.expires <= cx.now.instant)
-        {
+        if let Some(client) = self.client.take_if(|client| cx.must_give_up(client.waiter.expires)) {
             let silent = self
                 .participants
                 .iter()
@@ -305,6 +304,10 @@ impl Attempt {
     /// The client's place in the queues of its keys, once the client has left this attempt.
     pub(super) fn take_place(&mut self) -> Option<QueuePosition> {
         if self.client.is_some() { None } else { self.place.take() }
+    }
+
+    pub(super) fn has_client(&self) -> bool {
+        self.client.is_some()
     }
 
     /// Whether no participant is prepared, and the client has its answer.

@@ -298,7 +298,7 @@ impl Coordinator {
             self.forget_later(&attempt, cx);
         }
         let place = attempt.take_place();
-        if attempt.has_ended() || attempt.expires <= cx.now.instant {
+        if attempt.has_ended() || (!attempt.has_client() && attempt.expires <= cx.now.instant) {
             self.ids.remove(&id);
         } else {
             self.attempts.insert(task, attempt);
@@ -423,7 +423,7 @@ impl Coordinator {
             self.advance(task, attempt, cx, turn);
         }
         assert_eq!(self.ids.len(), self.attempts.len(), "each attempt has its own id");
-        self.expire_runs(now, turn);
+        self.expire_runs(cx, turn);
         self.expire_waiting(now, turn);
         self.start_waiting(cx, turn);
         if now >= self.next_forget {
@@ -452,9 +452,9 @@ impl Coordinator {
         }
     }
 
-    fn expire_runs(&mut self, now: Instant, turn: &mut Turn) {
+    fn expire_runs(&mut self, cx: &Context, turn: &mut Turn) {
         // The router's own answer at the deadline is more exact.
-        let is_overdue = |client: &Client| client.waiter.expires + RETRY_PAUSE <= now;
+        let is_overdue = |client: &Client| cx.must_give_up(client.waiter.expires + RETRY_PAUSE);
         for (_, client) in self.runs.extract_if(.., |_, client| is_overdue(client)) {
             let detail = "the shard did not answer in time";
             client.fail(Failure::unknown(FailureReason::Timeout, detail), turn);

@@ -132,6 +132,7 @@ impl MemoryBudget {
             own("first tries of transactions", self.first_result_bytes()),
             own("results up to 1 MiB", self.medium_result_bytes()),
             own("larger results", self.large_result_bytes()).or_single_item(results),
+            own("replies that shards keep", self.session_bytes()).with_overdraft(results),
             own("scans in progress", share),
             shared(Watches, "changes for watches", share / 2).with_overdraft(value),
             shared(Pages, "listed keys", share / 2).with_overdraft(value),
@@ -153,6 +154,7 @@ impl MemoryBudget {
             // A socket keeps the bytes that it took while there were fewer connections.
             own("unsent bytes in sockets", self.socket_bytes())
                 .with_overdraft(3 * self.socket_bytes()),
+            shared(PoolId::ReceiveBuffers, "growth of receive buffers", self.socket_bytes()),
             own("lines of MONITOR", self.tool_bytes()),
             own("entries of SLOWLOG", self.tool_bytes()),
         ]
@@ -185,6 +187,11 @@ impl MemoryBudget {
             shared(PoolId::Messages, "unread messages", messages)
                 .with_overdraft(self.value_bytes_max),
         ]
+    }
+
+    /// The replies of a dead node stay for a minute, and must leave room for those of others.
+    pub fn session_bytes(&self) -> usize {
+        (self.total_bytes / 8).max(3 * self.value_bytes_max)
     }
 
     pub fn cursor_bytes(&self) -> usize {

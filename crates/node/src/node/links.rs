@@ -11,6 +11,7 @@ impl Node {
             return; // It was removed while this event waited.
         }
         if self.cx.control.allows(Feature::UnsureReplicas) {
+            self.known_ends.handle_link_up(peer);
             self.send_log_ends(peer);
         }
         let Node { cx, turn, router, shards, .. } = self;

@@ -1,8 +1,9 @@
-//! Detects that this node has lost writes before its start (decision 65).
+//! Detects that this node has lost writes (decision 65).
 //!
-//! A bad sector and copied files show at the start. A restored disk shows only to the peers: each
-//! node tells its partners where its log ends, and they repeat that to its next process. Until a
-//! peer has done so, the replicas here do not work with it.
+//! A bad sector, a missing segment and copied files show at the start. A restored disk shows only
+//! to the peers, and so does a machine that was reverted with its memory. Each node tells its
+//! partners where its log ends, and they repeat that on each new link. Until a peer has done so,
+//! the replicas here do not work with it.
 
 use super::Node;
 use crate::turn::Context;
@@ -14,6 +15,9 @@ use flotilla_types::{Feature, IdMap, IdSet, NodeId, planted_bug};
 pub(super) fn find_in_files(recovered: &Recovered, cx: &Context) -> Option<String> {
     if let Tail::BadSector { file, offset } = &recovered.tail {
         return Some(format!("the Raft log ends in a damaged sector ({file} at byte {offset})"));
+    }
+    if let Tail::MissingSegment { file } = &recovered.tail {
+        return Some(format!("the newest file of the Raft log is missing ({file})"));
     }
     planted_bug!(
         cx,
@@ -44,6 +48,10 @@ pub(super) struct KnownEnds {
 struct Exchange {
     received: LogPosition,
     sent: Option<LogPosition>,
+    /// The highest end that this process has sent to the peer, or heard back from it.
+    known: LogPosition,
+    /// The peer has not said yet on the present link what it remembers.
+    is_awaited: bool,
 }
 
 fn position(end: LogEnd) -> LogPosition {
@@ -89,7 +97,14 @@ impl KnownEnds {
 
     /// Whether the peer may still reveal that this node has lost writes.
     pub(super) fn awaits(&self, peer: NodeId) -> bool {
-        self.awaits_peers && !self.heard.contains_key(&peer)
+        self.heard.get(&peer).map_or(self.awaits_peers, |exchange| exchange.is_awaited)
+    }
+
+    pub(super) fn handle_link_up(&mut self, peer: NodeId) {
+        if let Some(exchange) = self.heard.get_mut(&peer) {
+            exchange.is_awaited = true;
+            exchange.sent = None;
+        }
     }
 }
 
@@ -107,11 +122,15 @@ impl Node {
         let mut ends = LogEnds { own: None, remembered: LogPosition::default(), is_question: true };
         if let Some(exchange) = self.known_ends.heard.get_mut(&peer) {
             // The peer must keep its evidence until the log here has the mark.
-            if !self.shards.is_unsure_mark_unsynced() {
+            if !exchange.is_awaited && !self.shards.is_unsure_mark_unsynced() {
                 exchange.sent = Some(self.known_ends.synced);
+                exchange.known = exchange.known.max(self.known_ends.synced);
             }
-            ends =
-                LogEnds { own: exchange.sent, remembered: exchange.received, is_question: false };
+            ends = LogEnds {
+                own: exchange.sent,
+                remembered: exchange.received,
+                is_question: exchange.is_awaited,
+            };
         }
         self.turn.send(peer, PeerMessage::LogEnds(ends));
     }
@@ -132,13 +151,21 @@ impl Node {
 
     pub(super) fn handle_log_ends(&mut self, from: NodeId, ends: LogEnds) {
         let Node { cx, turn, shards, known_ends, .. } = self;
-        // Later messages repeat what this process has sent.
-        if !known_ends.heard.contains_key(&from)
-            && let Some(reason) = known_ends.find_loss(from, &ends, cx)
-        {
-            shards.become_unsure(&reason, cx, turn);
+        let start = cx.config.log_at_start.map(|log| position(log.end)).unwrap_or_default();
+        match known_ends.heard.get(&from) {
+            None if let Some(reason) = known_ends.find_loss(from, &ends, cx) => {
+                shards.become_unsure(&reason, cx, turn);
+            }
+            Some(exchange) if ends.remembered > exchange.known => {
+                let name = cx.control.name_of(from);
+                let reason = format!("its machine was reverted ({name} remembers a later state)");
+                shards.become_unsure_again(&reason, cx, turn);
+            }
+            _ => {}
         }
         let exchange = known_ends.heard.entry(from).or_default();
+        exchange.known = exchange.known.max(ends.remembered).max(start);
+        exchange.is_awaited = false;
         if let Some(end) = ends.own {
             exchange.received = end;
         }

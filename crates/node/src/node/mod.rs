@@ -57,6 +57,9 @@ const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// The time between two batches of answers to watches.
 const WATCH_PAUSE: Duration = Duration::from_micros(100);
 
+/// Such a pause can take the time that a write needs to learn its outcome.
+const FREEZE_MIN: Duration = Duration::from_secs(2);
+
 pub struct Node {
     cx: Context,
     turn: Turn,
@@ -104,6 +107,7 @@ impl Node {
             started: now.instant,
             now,
             awake_since: now.instant,
+            thawed_at: None,
             slots: Arc::new(control.layout.slots.clone()),
             control,
             peers,
@@ -149,6 +153,9 @@ impl Node {
 
     fn set_time(&mut self, now: Now) {
         if now.instant.saturating_since(self.cx.now.instant) >= PAUSE_MIN + TICK * self.idle_ticks {
+            if now.instant >= self.cx.now.instant + FREEZE_MIN {
+                self.cx.thawed_at = Some(now.instant);
+            }
             self.cx.awake_since = now.instant;
             self.cx.peers.handle_pause(now.instant);
         }
@@ -200,6 +207,7 @@ impl Node {
             Event::PeerAt { peer, address } => {
                 cx.peers.note_address(peer, address, &cx.control, &mut turn.effects)
             }
+            Event::Stranger { peer } => cx.peers.strangers.note(peer, cx.now.instant),
             Event::Duplicate { peer } => cx.peers.duplicates.note(peer, cx.now.instant),
             Event::Removed { by } => {
                 if cluster.control_copy.trusts_removal(by, &shards.control_group(), cx) {

@@ -4,15 +4,14 @@
 //! [`NodeTime`].
 
 mod addresses;
-mod duplicates;
 mod heartbeats;
 mod leader_eligibility;
 mod reachability;
+mod refusals;
 
 use crate::time::NodeTime;
 use crate::time::monotonic::PeerClock;
 use crate::turn::effect::Effects;
-use duplicates::Duplicates;
 use flotilla_control::{ControlState, NodeState};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_types::{IdMap, Instant, NodeId};
@@ -22,6 +21,7 @@ use leader_eligibility::LeaderEligibility;
 pub(crate) use leader_eligibility::Signs;
 use reachability::Contact;
 pub(crate) use reachability::SILENCE_MAX;
+use refusals::Refusals;
 use std::time::Duration;
 
 #[derive(Debug)]
@@ -33,7 +33,10 @@ pub(crate) struct Peers {
     /// Addresses of members that the control group does not know yet. All nodes may have moved at
     /// once, and then they must find each other before they can agree on anything.
     addresses: IdMap<NodeId, String>,
-    pub(crate) duplicates: Duplicates,
+    /// Members with a second process.
+    pub(crate) duplicates: Refusals,
+    /// Members at whose address another node answers.
+    pub(crate) strangers: Refusals,
     heartbeats: Heartbeats,
     pub(crate) time: NodeTime,
     leader_eligibility: LeaderEligibility,
@@ -55,7 +58,8 @@ impl Peers {
             links: IdMap::new(),
             members: IdMap::new(),
             addresses: IdMap::new(),
-            duplicates: Duplicates::default(),
+            duplicates: Refusals::default(),
+            strangers: Refusals::default(),
             heartbeats: Heartbeats::new(me),
             time: NodeTime::default(),
             leader_eligibility: LeaderEligibility::new(now),

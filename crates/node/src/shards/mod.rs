@@ -50,7 +50,7 @@ use budget::Usage;
 use bytes::Bytes;
 use flotilla_control::ControlCommand;
 use flotilla_storage::log::LogRecord;
-use flotilla_types::{Feature, GroupId, Instant, LogIndex, Rng, Term};
+use flotilla_types::{GroupId, Instant, LogIndex, Rng, Term};
 use leadership::hand_over::HandOvers;
 use leadership::outages::Outages;
 use leadership::{hand_over, membership};
@@ -135,7 +135,7 @@ impl Shards {
         self.usage.refuse_surplus(&mut self.replicas, cx, turn);
         self.transfers.read_next_chunk(cx, turn);
         if let Some(mut job) = self.log.take_job() {
-            job.has_sector_checksums = cx.control.allows(Feature::SectorChecksums);
+            job.format_level = cx.control.format_level;
             turn.stats.log_jobs += 1;
             turn.effects.log = Some(job);
         }
@@ -201,6 +201,12 @@ impl Shards {
     /// The node may have lost writes before its start. `reason` follows "because" in the log.
     pub(crate) fn become_unsure(&mut self, reason: &str, cx: &Context, turn: &mut Turn) {
         self.unsure.begin(reason, &mut self.replicas, &mut self.repairs, &mut self.log, cx, turn);
+    }
+
+    /// For a loss while this process runs, which an earlier mark does not cover.
+    pub(crate) fn become_unsure_again(&mut self, reason: &str, cx: &Context, turn: &mut Turn) {
+        self.unsure = UnsureReplicas::default();
+        self.become_unsure(reason, cx, turn);
     }
 
     pub(crate) fn save_identity(&mut self, identity: Bytes) {

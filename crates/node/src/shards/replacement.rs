@@ -57,10 +57,12 @@ impl Shards {
             return;
         }
         for key in self.repairs.take_hidden(&self.replicas, &self.recoveries, cx) {
-            let line = format!(
-                "the log is damaged, and may have lost all records of {key}: it is replaced"
-            );
-            turn.notify(Notice::error(line).of_replica(key));
+            let notice = if cx.control.layout.is_planned(key.group) {
+                Notice::warning(format!("{key} of a new, empty shard is missing: it is replaced"))
+            } else {
+                Notice::error(format!("the log may have lost all records of {key}: it is replaced"))
+            };
+            turn.notify(notice.of_replica(key));
             self.retire_damaged(key, turn);
         }
         self.log.push(LogRecord::HiddenReplicas(false));

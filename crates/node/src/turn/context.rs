@@ -8,6 +8,12 @@ use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_types::{GroupId, Instant, Key, Membership, NodeId, PlantedFault, Term, Timestamp};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// After a pause, links need this long to return, and shards to answer.
+const TIME_AFTER_PAUSE: Duration = Duration::from_secs(4);
+/// After this time, shards drop the results of a silent node.
+const LATENESS_MAX: Duration = Duration::from_secs(75);
 
 /// What all parts can read.
 pub(crate) struct Context {
@@ -18,6 +24,8 @@ pub(crate) struct Context {
     pub(crate) now: Now,
     /// The end of the last pause of this process.
     pub(crate) awake_since: Instant,
+    /// The same for a pause of seconds.
+    pub(crate) thawed_at: Option<Instant>,
     /// The latest control state that this node has.
     pub(crate) control: ControlState,
     /// Its slots, with the releases that shards have reported since.
@@ -53,6 +61,12 @@ impl Context {
     /// The end of the last pause of this process, if it has had one.
     pub(crate) fn woke_at(&self) -> Option<Instant> {
         (self.awake_since > self.started).then_some(self.awake_since)
+    }
+
+    /// Whether to stop asking for the outcome of a write. A process that was frozen asks first.
+    pub(crate) fn must_give_up(&self, deadline: Instant) -> bool {
+        let extended = self.thawed_at.map_or(deadline, |at| at + TIME_AFTER_PAUSE);
+        self.now.instant >= extended.clamp(deadline, deadline + LATENESS_MAX)
     }
 
     pub(crate) fn is_paused(&self) -> bool {

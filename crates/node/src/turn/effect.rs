@@ -12,6 +12,7 @@ use flotilla_state_machine::{
 use flotilla_storage::disk::Disk;
 use flotilla_storage::log::{LogBatch, LogError, RaftLog};
 use flotilla_storage::store::layout::RowPrefix;
+use flotilla_types::Feature;
 use flotilla_types::{
     GroupId, IdSet, Instant, Key, LogIndex, NodeId, ReplicaKey, ShardId, Timestamp, WriteTicket,
 };
@@ -86,8 +87,8 @@ pub struct LogJob {
     pub batch: LogBatch,
     /// Whether the batch must be synced.
     pub must_sync: bool,
-    /// Whether the format level allows checksums of sectors, which replace seals.
-    pub has_sector_checksums: bool,
+    /// Of the cluster.
+    pub format_level: u32,
 }
 
 impl LogJob {
@@ -96,8 +97,11 @@ impl LogJob {
     /// # Errors
     /// As [`RaftLog::append`].
     pub fn append_to(&self, log: &mut RaftLog<impl Disk>) -> Result<(), LogError> {
-        if self.has_sector_checksums {
+        if Feature::SectorChecksums.is_allowed_at(self.format_level) {
             log.enable_sector_checksums()?;
+        }
+        if Feature::ContinuedSegments.is_allowed_at(self.format_level) {
+            log.enable_continuation_marks();
         }
         log.append(&self.batch)
     }

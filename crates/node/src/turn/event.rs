@@ -42,6 +42,8 @@ pub enum Event {
     },
     /// The links have refused a second process with this node id.
     Duplicate { peer: NodeId },
+    /// A node of another cluster, or with another key, has answered at this member's address.
+    Stranger { peer: NodeId },
     /// Another node reports that this one was removed from the cluster.
     Removed { by: NodeId },
     /// This log job and all earlier ones are on disk.

@@ -2,12 +2,14 @@
 
 use super::{Buffers, Observer, lock};
 use crate::RedisServer;
+use crate::role::KnownRole;
 use flotilla_api::redis::{OUTCOME_UNKNOWN, Protocol, Value};
 use flotilla_commands::{ClientAction, ClientFilter, ClientQuery, ClientType, Command};
 use flotilla_gateway::{Gateway, requests};
 use flotilla_listener::clients::Client;
 use flotilla_protocol::call::{Answers, Question, Topic};
 use flotilla_protocol::request::Failure;
+use flotilla_redis::sentinel::Sentinel;
 use flotilla_redis::{Blocked, DEFAULT_USER, Interruption, Status, UnreadProbe, User};
 use flotilla_runtime::handle::NodeHandle;
 use flotilla_types::{Feature, NodeId, Outcome};
@@ -68,6 +70,8 @@ pub(crate) struct Details {
     pub(crate) library: String,
     pub(crate) library_version: String,
     pub(crate) messages: Option<UnreadProbe>,
+    /// Only if the client must not have two masters.
+    pub(crate) known_role: Option<KnownRole>,
     /// `None` before the client authenticates.
     pub(super) user: Option<String>,
     pub(super) status: Status,
@@ -188,6 +192,20 @@ impl Clients {
             entry.task.abort();
         }
         entries.len()
+    }
+
+    pub(crate) fn close_with_outdated_roles(
+        &self,
+        sentinel: &Sentinel,
+        now: flotilla_types::Instant,
+    ) {
+        for entry in lock(&self.0).values() {
+            if let Some(known) = &mut lock(&entry.details).known_role
+                && known.is_outdated(entry.addresses.client.ip(), sentinel, now)
+            {
+                entry.task.abort();
+            }
+        }
     }
 
     fn answer(&self, query: &ClientQuery, blocked: &Blocked) -> Value {

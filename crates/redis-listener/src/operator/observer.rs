@@ -6,12 +6,14 @@
 use super::Listed;
 use super::monitor::Monitor;
 use super::slow_log::{Run, Sample};
+use crate::role;
 use crate::{RedisServer, info};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{
     ClientCommand, Command, Flags, LookupError, OperatorCommand, ServerCommand,
 };
+use flotilla_redis::sentinel::{Role, needs_one_master};
 use flotilla_redis::{Status, Tools, UnreadProbe, User};
 use flotilla_types::{KeyAccess, Rights, Space};
 use futures_util::future::LocalBoxFuture;
@@ -26,6 +28,8 @@ pub(crate) struct Observer<'a> {
     pub(super) listed: Listed<'a>,
     pub(super) server: &'a RedisServer,
     pub(super) is_killed: bool,
+    /// Whether its details have a known role. Reading this needs no lock.
+    needs_one_master: bool,
     /// The accepted commands that have not ended.
     pending: Vec<&'static Command>,
     /// The sweep in which the status was last published.
@@ -42,6 +46,7 @@ impl<'a> Observer<'a> {
             listed,
             server,
             is_killed: false,
+            needs_one_master: false,
             pending: Vec::new(),
             published: Cell::new(None),
             began: Instant::now(),
@@ -58,6 +63,12 @@ impl<'a> Observer<'a> {
 
 impl Tools for Observer<'_> {
     fn run_client(&mut self, call: ClientCommand) -> Value {
+        if let ClientCommand::SetName(name) | ClientCommand::SetLibrary(name) = &call
+            && needs_one_master(name)
+        {
+            self.needs_one_master = true;
+            self.listed.details().known_role.get_or_insert_default();
+        }
         match call {
             ClientCommand::Id => return Value::Integer(self.listed.id() as i64),
             ClientCommand::Info => return Value::Text(self.listed.line()),
@@ -80,7 +91,10 @@ impl Tools for Observer<'_> {
         user: &'a mut dyn User,
     ) -> LocalBoxFuture<'a, Value> {
         let may_read_all = |rights: &Rights| rights.allows_all_keys(KeyAccess::Read);
-        Box::pin(info::run(call, user.rights().is_some_and(may_read_all), self.server))
+        Box::pin(async move {
+            let role = role::role_in(&call, &self.listed, self.server).await;
+            info::run(call, role, user.rights().is_some_and(may_read_all), self.server).await
+        })
     }
 
     fn run_operator<'a>(
@@ -95,8 +109,19 @@ impl Tools for Observer<'_> {
         self.is_killed
     }
 
+    fn is_replica(&self) -> bool {
+        let Some(sentinel) = self.server.shared.sentinel.get() else { return false };
+        let Some(known) = &mut self.listed.details().known_role else { return false };
+        let now = self.server.node.clock().instant();
+        known.present(self.listed.address().ip(), sentinel, now) != Role::Master
+    }
+
     fn has_cluster_commands(&self) -> bool {
+        // StackExchange.Redis would connect to all nodes, and send its commands to them in turns.
+        let details = self.listed.details();
         self.server.options.has_cluster_commands
+            && !needs_one_master(&details.library)
+            && !needs_one_master(&details.name)
     }
 
     fn note_rejection(&self, words: &[Bytes]) {
@@ -116,6 +141,10 @@ impl Tools for Observer<'_> {
     }
 
     fn accept(&mut self, command: &'static Command, words: &[Bytes], database: Space) {
+        if self.needs_one_master && role::shows_direct_client(words) {
+            self.needs_one_master = false;
+            self.listed.details().known_role = None;
+        }
         self.pending.push(command);
         self.listed.note_command(command);
         let monitors = &self.server.shared.tools.monitors;

@@ -13,6 +13,7 @@ use flotilla_listener::redis_metrics::RedisMetrics;
 use flotilla_protocol::counts::DatabaseCounts;
 use flotilla_redis::TrackingCounts;
 use flotilla_redis::info_text::{is_named, is_shown, lines};
+use flotilla_redis::sentinel::Role;
 use std::cell::Cell;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -47,7 +48,12 @@ pub(crate) async fn count_keys(asked: &[Bytes], server: &RedisServer) -> Option<
     tools.key_count.get()
 }
 
-pub(crate) fn info(asked: &[Bytes], keys: Option<DatabaseCounts>, server: &RedisServer) -> Value {
+pub(crate) fn info(
+    asked: &[Bytes],
+    keys: Option<DatabaseCounts>,
+    role: &Role,
+    server: &RedisServer,
+) -> Value {
     // In this order, no counter is below its baseline.
     let baseline = lock(&server.shared.tools.baseline);
     let metrics = server.options.redis_metrics.sum();
@@ -63,7 +69,7 @@ pub(crate) fn info(asked: &[Bytes], keys: Option<DatabaseCounts>, server: &Redis
                 + &expiry(&expiring, &baseline, server)
                 + &subscriptions(server)
         }),
-        ("Replication", &|| "role:master connected_slaves:0".to_owned()),
+        ("Replication", &|| crate::role::fields(role)),
         ("CPU", &cpu),
         ("Commandstats", &|| commands(&metrics, &baseline.metrics)),
         ("Cluster", &|| "cluster_enabled:0".to_owned()),

@@ -32,7 +32,8 @@ pub(super) async fn serve(
             client.mark_authenticated();
         }
     };
-    let client = SentinelClient { id: client.id(), address: from, log_in: &log_in };
+    let stay = || client.try_stay(shared.options.connections_max);
+    let client = SentinelClient { id: client.id(), address: from, log_in: &log_in, stay: &stay };
     let mut connection = SentinelConnection::new(&shared.sentinel, node, client);
     let mut buffer = [0; READ_BYTES];
     while !connection.has_ended() {

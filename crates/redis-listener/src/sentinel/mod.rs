@@ -13,8 +13,6 @@ use flotilla_protocol::call::Topic;
 use flotilla_redis::sentinel::{Sentinel, SentinelOptions};
 use flotilla_runtime::handle::NodeHandle;
 use flotilla_types::NodeId;
-use std::convert::Infallible;
-use std::future::pending;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -28,11 +26,14 @@ pub struct SentinelSocket {
     pub advertised: String,
     pub requires_tls: bool,
     pub master_name: String,
+    pub lists_replicas: bool,
 }
 
 /// The state that all threads share.
 pub struct SentinelShared {
-    sentinel: Sentinel,
+    sentinel: Arc<Sentinel>,
+    /// Whether the port accepts connections.
+    is_open: watch::Sender<bool>,
     options: ListenerOptions,
     redis: Arc<RedisShared>,
 }
@@ -42,15 +43,6 @@ struct SentinelServer {
     shared: Arc<SentinelShared>,
     node: NodeHandle,
     is_draining: watch::Sender<bool>,
-}
-
-/// Closes each new connection. While a node starts, its clients must ask the next Sentinel instead
-/// of waiting.
-pub async fn turn_clients_away(socket: Option<&SentinelSocket>) -> Infallible {
-    if let Some(socket) = socket {
-        while socket.listener.accept().await.is_ok() {}
-    }
-    pending().await
 }
 
 impl SentinelShared {
@@ -65,8 +57,26 @@ impl SentinelShared {
             master_name: socket.master_name.clone(),
             sentinel_address: socket.advertised.clone(),
             redis_address: redis.advertised.clone(),
+            lists_replicas: socket.lists_replicas,
         });
-        Arc::new(SentinelShared { sentinel, options, redis })
+        let sentinel = Arc::clone(redis.sentinel.get_or_init(|| Arc::new(sentinel)));
+        Arc::new(SentinelShared { sentinel, is_open: watch::Sender::new(true), options, redis })
+    }
+
+    pub fn is_open(&self) -> watch::Receiver<bool> {
+        self.is_open.subscribe()
+    }
+
+    async fn follow_changes(&self, node: &NodeHandle) {
+        loop {
+            let changed = self.sentinel.changed();
+            let can_answer = self.sentinel.can_answer();
+            self.is_open
+                .send_if_modified(|is_open| std::mem::replace(is_open, can_answer) != can_answer);
+            let now = node.clock().instant();
+            self.redis.tools.clients.close_with_outdated_roles(&self.sentinel, now);
+            changed.await;
+        }
     }
 
     /// Runs the server of the calling thread.
@@ -84,7 +94,8 @@ impl SentinelShared {
             Bytes::new()
         });
         Box::pin(async move {
-            self.sentinel.monitor(&node, &|| self.redis.tools.clients.close_all()).await;
+            let close_clients = || self.redis.tools.clients.close_all();
+            tokio::join!(self.sentinel.monitor(&node, &close_clients), self.follow_changes(&node));
         })
     }
 
@@ -98,11 +109,13 @@ impl SentinelShared {
 impl Service for SentinelServer {
     async fn serve(self: Rc<Self>, socket: TcpStream, from: IpAddr, client: Client) {
         let mut is_draining = self.is_draining.subscribe();
+        let mut is_open = self.shared.is_open();
         tokio::select! {
             // A subscriber first gets its last messages.
             biased;
             _ = connection::serve(&self, socket, from, &client) => {}
             _ = is_draining.wait_for(|is_draining| *is_draining) => {}
+            _ = is_open.wait_for(|is_open| !is_open) => {}
         }
     }
 

@@ -4,8 +4,11 @@ use super::directory::{Master, bucket_of};
 use super::events::Subscriber;
 use super::queries::{View, no_master};
 use super::steering::Steering;
+use super::{Expectation, needs_one_master};
 use super::{Sentinel, SentinelNode};
+use crate::DEFAULT_USER;
 use crate::REDIS_VERSION;
+use crate::tracking::Tracking;
 use bytes::Bytes;
 use core::net::IpAddr;
 use flotilla_api::Token;
@@ -14,6 +17,7 @@ use flotilla_commands::{
     ClientCommand, Command, ConnectionCommand, Credentials, Flags, Limits, Parsed, PubSubCommand,
     ServerCommand,
 };
+use flotilla_commands::{OperatorCommand, TrackingCommand};
 use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::sentinel::Bucket;
 use flotilla_types::{Space, Timestamp};
@@ -22,11 +26,27 @@ use tokio::sync::futures::Notified;
 
 /// Besides `SENTINEL`.
 const COMMANDS: &[&str] = &[
+    "acl|whoami",
     "auth",
+    "client|caching",
     "client|getname",
+    "client|getredir",
+    "client|help",
     "client|id",
+    "client|info",
+    "client|list",
+    "client|no-evict",
+    "client|no-touch",
     "client|setinfo",
     "client|setname",
+    "client|tracking",
+    "client|trackinginfo",
+    "command",
+    "command|count",
+    "command|docs",
+    "command|help",
+    "command|info",
+    "command|list",
     "echo",
     "hello",
     "info",
@@ -48,6 +68,8 @@ pub struct SentinelClient<'a> {
     pub address: IpAddr,
     /// Gets the token of each login.
     pub log_in: &'a dyn Fn(TokenHash),
+    /// Asks for a lasting place. Returns false if there are too many subscribers.
+    pub stay: &'a dyn Fn() -> bool,
 }
 
 /// Takes bytes, and appends replies and messages to its output.
@@ -61,6 +83,10 @@ pub struct SentinelConnection<'a> {
     bucket: Bucket,
     protocol: Protocol,
     name: String,
+    library: String,
+    has_asked: bool,
+    /// The number of commands whose replies `CLIENT REPLY` has turned off.
+    silent_commands: u64,
     subscriber: Subscriber,
     steering: Option<Steering>,
     output: Vec<u8>,
@@ -82,6 +108,9 @@ impl<'a> SentinelConnection<'a> {
             next_change: Box::pin(sentinel.changes.notified()),
             protocol: Protocol::default(),
             name: String::new(),
+            library: String::new(),
+            has_asked: false,
+            silent_commands: 0,
             subscriber: Subscriber::default(),
             steering: None,
             output: Vec::new(),
@@ -136,8 +165,32 @@ impl<'a> SentinelConnection<'a> {
         }
         let master = self.handle_change().await;
         let replies = self.run(words, master.as_ref()).unwrap_or_else(|error| vec![error]);
-        self.append(replies);
+        self.refer(words).await;
+        match self.silent_commands.checked_sub(1) {
+            Some(rest) => self.silent_commands = rest,
+            None => self.append(replies),
+        }
         self.dismiss_subscriber_without(master.as_ref());
+    }
+
+    /// Tells all nodes if this client may rely on their roles.
+    async fn refer(&mut self, words: &[Bytes]) {
+        let SentinelConnection { sentinel, node, .. } = *self;
+        if let [name, question, ..] = words
+            && name.eq_ignore_ascii_case(b"sentinel")
+        {
+            self.has_asked = true;
+            let is_for_replicas = question.eq_ignore_ascii_case(b"replicas")
+                || question.eq_ignore_ascii_case(b"slaves");
+            if is_for_replicas && sentinel.lists_replicas {
+                let expectation = Expectation::Replicas { library: &self.library };
+                sentinel.refer(self.client.address, expectation, node).await;
+            }
+        }
+        // StackExchange.Redis does not name itself to a Sentinel.
+        if self.has_asked && (self.library.is_empty() || needs_one_master(&self.library)) {
+            sentinel.refer(self.client.address, Expectation::OneMaster, node).await;
+        }
     }
 
     /// Sends a subscriber what has changed. Returns the client's node.
@@ -145,7 +198,7 @@ impl<'a> SentinelConnection<'a> {
         let SentinelConnection { sentinel, node, .. } = *self;
         let master = sentinel.find_master(self.bucket, node).await;
         self.dismiss_subscriber_without(master.as_ref());
-        let messages = self.subscriber.catch_up(&View::new(sentinel, master.as_ref()));
+        let messages = self.subscriber.catch_up(&View::new(sentinel, self.node, master.as_ref()));
         self.append(messages);
         master
     }
@@ -158,7 +211,7 @@ impl<'a> SentinelConnection<'a> {
         }
         let SentinelConnection { sentinel, node, .. } = *self;
         let master = sentinel.find_master(self.bucket, node).await;
-        let shares_fate = View::new(sentinel, master.as_ref()).shares_fate_of_master();
+        let shares_fate = View::new(sentinel, self.node, master.as_ref()).shares_fate_of_master();
         if !shares_fate {
             *steering = Steering::OtherNode;
         } else if let Some(delay) = steering.handle_own_node(node.now())? {
@@ -184,11 +237,31 @@ impl<'a> SentinelConnection<'a> {
         if let [name, arguments @ ..] = words
             && name.eq_ignore_ascii_case(b"sentinel")
         {
-            return Ok(vec![View::new(sentinel, master).answer(arguments)?]);
+            return Ok(vec![View::new(sentinel, self.node, master).answer(arguments)?]);
+        }
+        if let [name, subcommand, mode] = words
+            && name.eq_ignore_ascii_case(b"client")
+            && subcommand.eq_ignore_ascii_case(b"reply")
+        {
+            self.silent_commands = match &mode.to_ascii_lowercase()[..] {
+                b"on" => 0,
+                b"skip" => self.silent_commands.max(2),
+                b"off" => u64::MAX,
+                _ => return Err(Value::error("syntax error")),
+            };
+            return Ok(vec![Value::OK]);
         }
         let command = Command::find(words)?;
         if !COMMANDS.contains(&command.name) {
             return Err(not_for_sentinels(command));
+        }
+        // These tables are long, and the client needs no password.
+        match command.name {
+            "command" | "command|info" | "command|list" => {
+                return Ok(vec![Value::Array(Vec::new())]);
+            }
+            "command|docs" => return Ok(vec![Value::Map(Vec::new())]),
+            _ => {}
         }
         // Some clients stay with the first Sentinel that passes their handshake.
         if master.is_none() && matches!(command.name, "hello" | "ping") {
@@ -197,18 +270,34 @@ impl<'a> SentinelConnection<'a> {
         let expects_messages = self.protocol == Protocol::Resp2 && self.is_subscribed();
         let reply = match command.parse(words, LIMITS, Space::DEFAULT) {
             Parsed::Reply(error @ Value::Error(_)) => error,
-            _ if command.name == "role" => View::new(sentinel, master).role(),
+            _ if command.name == "role" => View::new(sentinel, self.node, master).role(),
             _ if command.has(Flags::PING) && expects_messages => {
                 let text = words.get(1).cloned().unwrap_or_default();
                 Value::Array(vec![Value::bulk("pong"), Value::Bulk(text)])
             }
             Parsed::Reply(reply) => reply,
-            Parsed::Server(ServerCommand::Info(asked)) => View::new(sentinel, master).info(&asked),
+            Parsed::Server(ServerCommand::Info(asked)) => {
+                View::new(sentinel, self.node, master).info(&asked)
+            }
             Parsed::PubSub(PubSubCommand::Subscribe(kind, names)) => {
+                if !(self.client.stay)() {
+                    self.has_ended = true;
+                    return Err(Value::error("max number of clients reached"));
+                }
                 return self.subscriber.subscribe(kind, &names);
             }
             Parsed::PubSub(PubSubCommand::Unsubscribe(kind, names)) => {
                 return Ok(self.subscriber.unsubscribe(kind, names));
+            }
+            // Libraries greet a Sentinel with the options of their Redis connections.
+            Parsed::Tracking(TrackingCommand::GetRedirect) => Tracking::default().redirect(),
+            Parsed::Tracking(TrackingCommand::Info) => Tracking::default().describe(),
+            Parsed::Tracking(_) => Value::OK,
+            Parsed::Operator(OperatorCommand::WhoAmI) => Value::bulk(DEFAULT_USER),
+            Parsed::Operator(_)
+            | Parsed::Connection(ConnectionCommand::Client(ClientCommand::Info)) => {
+                let SentinelConnection { client, name, library, .. } = self;
+                Value::Text(format!("id={} name={name} db=0 lib-name={library}\n", client.id))
             }
             Parsed::Connection(call) => self.change(call)?,
             _ => not_for_sentinels(command),
@@ -242,6 +331,7 @@ impl<'a> SentinelConnection<'a> {
             }
             ConnectionCommand::Client(ClientCommand::SetLibrary(name)) => {
                 self.steering = Steering::for_library(&name);
+                self.library = name;
             }
             // Nothing shows the version of the library here.
             _ => {}

@@ -6,6 +6,7 @@ use crate::info_text::{host_and_port, long_id};
 use bytes::Bytes;
 use flotilla_api::redis::{Pattern, Value};
 use flotilla_commands::SubscriptionKind;
+use flotilla_types::IdMap;
 use flotilla_types::{IdSet, NodeId};
 use std::collections::BTreeSet;
 
@@ -18,6 +19,8 @@ pub(super) struct Subscriber {
     /// The host and port of the client's node, as messages show them.
     master: Option<String>,
     live_sentinels: IdSet<NodeId>,
+    /// Whether each replica serves.
+    replicas: IdMap<NodeId, bool>,
 }
 
 impl Subscriber {
@@ -78,6 +81,19 @@ impl Subscriber {
             // node-redis reacts only to the first of these.
             messages.extend(self.deliver("+sdown", &format!("master {name} {old}")));
             messages.extend(self.deliver("+switch-master", &format!("{name} {old} {new}")));
+        }
+        let known = std::mem::take(&mut self.replicas);
+        for (replica, serves) in view.replicas() {
+            self.replicas.insert(replica.node, serves);
+            let channel = match (known.get(&replica.node), serves) {
+                (None, true) => "+slave",
+                (Some(true), false) => "+sdown",
+                (Some(false), true) => "-sdown",
+                _ => continue,
+            };
+            let address = &replica.redis_address;
+            let text = format!("slave {address} {} @ {name} {new}", spaced(address));
+            messages.extend(self.deliver(channel, &text));
         }
         let known = std::mem::take(&mut self.live_sentinels);
         for peer in view.directory.live_peers() {

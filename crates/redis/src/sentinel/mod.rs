@@ -1,9 +1,9 @@
 //! A Sentinel without its socket: it tells Redis clients the address of a live node
 //! (docs/guides/sentinel.md).
 //!
-//! Every node serves every key, so a "master" is only advice, and Sentinels that disagree cannot
-//! harm the data. Still, clients compare answers and reconnect when one changes. So the Sentinels
-//! share their choices, and keep each one until its node fails (decision 77).
+//! Every node serves every key, so any of them can be the "master". But clients compare answers,
+//! reconnect when one changes, and lose the order of their commands if they use two nodes. So the
+//! Sentinels share their choices, and keep each one until its node fails (decision 77).
 //!
 //! | Module | Content |
 //! |---|---|
@@ -11,6 +11,7 @@
 //! | `monitor` | keeps the directory up to date, and announces it |
 //! | `connection` | the commands of one client |
 //! | `queries`, `events` | `SENTINEL` and `INFO`; subscriptions and their messages |
+//! | `roles` | the clients to which this node is a replica |
 //! | `steering` | makes go-redis listen to a Sentinel on another node than its own |
 
 mod connection;
@@ -18,9 +19,11 @@ mod directory;
 mod events;
 mod monitor;
 mod queries;
+mod roles;
 mod steering;
 
 pub use connection::{SentinelClient, SentinelConnection};
+pub use roles::{Expectation, Role, needs_one_master};
 
 use directory::Directory;
 use flotilla_gateway::Gateway;
@@ -41,6 +44,7 @@ pub struct SentinelOptions {
     pub sentinel_address: String,
     /// HOST:PORT.
     pub redis_address: String,
+    pub lists_replicas: bool,
 }
 
 /// The state that all threads share.
@@ -48,6 +52,7 @@ pub struct Sentinel {
     directory: Mutex<Directory>,
     /// Unlike a `watch` channel, it wakes its tasks in a fixed order, as the simulation needs.
     changes: Notify,
+    lists_replicas: bool,
 }
 
 impl Sentinel {
@@ -60,8 +65,24 @@ impl Sentinel {
             redis_address: options.redis_address,
             is_serving: false,
             choices: IdMap::new(),
+            referrals: Vec::new(),
         });
-        Sentinel { directory: Mutex::new(directory), changes: Notify::new() }
+        Sentinel {
+            directory: Mutex::new(directory),
+            changes: Notify::new(),
+            lists_replicas: options.lists_replicas,
+        }
+    }
+
+    /// Resolves at the first change of the directory after this call.
+    pub fn changed(&self) -> impl Future<Output = ()> {
+        self.changes.notified()
+    }
+
+    /// Otherwise its port must refuse connections: many libraries try the next Sentinel only then.
+    pub fn can_answer(&self) -> bool {
+        let directory = self.directory();
+        directory.is_learning() || directory.knows_a_node()
     }
 
     /// Never take the node's lock while holding this one: the node's loop takes it too.

@@ -1,6 +1,6 @@
 //! Passes what the node knows to the directory, and exchanges announcements with other nodes.
 
-use super::directory::{ANNOUNCE_INTERVAL, Master, Phase};
+use super::directory::{ANNOUNCE_INTERVAL, Master};
 use super::{Sentinel, SentinelNode};
 use bytes::Bytes;
 use flotilla_gateway::{requests, timeout_at};
@@ -61,16 +61,21 @@ impl Sentinel {
         if is_recent && let Some(master) = known() {
             return Some(master);
         }
-        self.observe(node);
-        timeout_at(node, node.now() + ANSWER_TIME_MAX, self.wait_while_learning()).await;
+        self.catch_up(node).await;
         self.update(|directory| directory.assign(bucket));
         known()
+    }
+
+    /// Brings the directory up to date, which takes a moment after a start or a pause.
+    pub async fn catch_up(&self, node: &dyn SentinelNode) {
+        self.observe(node);
+        timeout_at(node, node.now() + ANSWER_TIME_MAX, self.wait_while_learning()).await;
     }
 
     async fn wait_while_learning(&self) {
         loop {
             let changed = self.changes.notified();
-            if !matches!(self.directory().phase(), Phase::Learning { .. }) {
+            if !self.directory().is_learning() {
                 return;
             }
             changed.await;
@@ -104,11 +109,11 @@ impl Sentinel {
         }
     }
 
-    async fn announce(&self, node: &dyn SentinelNode) {
+    pub(super) async fn announce(&self, node: &dyn SentinelNode) {
         if !node.allows(Feature::Sentinels) {
             return;
         }
-        let question = self.directory().own().to_question();
+        let question = self.directory().announcement(node.now()).to_question();
         // A node that misses it gets the next one.
         let _ = requests::ask_all_nodes(question).send(node, CONFIRM_TIME_MAX).await;
     }

@@ -1,11 +1,14 @@
 //! The replies to `SENTINEL`, `INFO` and `ROLE`.
 
 use super::Sentinel;
+use super::SentinelNode;
 use super::directory::{Directory, Master, Peer};
 use crate::REDIS_VERSION;
 use crate::info_text::{host_and_port, is_shown, lines, long_id};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
+use flotilla_protocol::sentinel::Announcement;
+use flotilla_types::Feature;
 use flotilla_types::NodeId;
 use std::sync::MutexGuard;
 
@@ -14,7 +17,7 @@ const HELP: &[&str] = &[
     "GET-MASTER-ADDR-BY-NAME <name>: Returns the host and port of the node for this client",
     "MASTER <name>, MASTERS: Describes that node",
     "SENTINELS <name>: Lists the other Sentinels",
-    "REPLICAS <name>, SLAVES <name>: Returns an empty list",
+    "REPLICAS <name>, SLAVES <name>: Lists the other nodes",
     "CKQUORUM <name>: Fails if this Sentinel knows no node that serves",
     "MYID: Returns the id of this Sentinel",
 ];
@@ -23,6 +26,7 @@ const HELP: &[&str] = &[
 pub(super) struct View<'a> {
     pub(super) directory: MutexGuard<'a, Directory>,
     pub(super) master: Option<&'a Master>,
+    lists_replicas: bool,
 }
 
 pub(super) fn no_master() -> Value {
@@ -33,8 +37,23 @@ pub(super) fn no_master() -> Value {
 }
 
 impl<'a> View<'a> {
-    pub(super) fn new(sentinel: &'a Sentinel, master: Option<&'a Master>) -> View<'a> {
-        View { directory: sentinel.directory(), master }
+    pub(super) fn new(
+        sentinel: &'a Sentinel,
+        node: &dyn SentinelNode,
+        master: Option<&'a Master>,
+    ) -> View<'a> {
+        let lists_replicas = sentinel.lists_replicas && node.allows(Feature::SentinelRoles);
+        View { directory: sentinel.directory(), master, lists_replicas }
+    }
+
+    /// Each with whether it serves. StackExchange.Redis must also know those that are down.
+    pub(super) fn replicas(&self) -> Vec<(&Announcement, bool)> {
+        match self.master {
+            Some(master) if self.lists_replicas => {
+                self.directory.nodes_besides(master.choice.node).collect()
+            }
+            _ => Vec::new(),
+        }
     }
 
     pub(super) fn master_name(&self) -> &str {
@@ -67,7 +86,11 @@ impl<'a> View<'a> {
             ("sentinels", [_]) => {
                 Ok(Value::Array(self.directory.peers().map(describe_peer).collect()))
             }
-            ("replicas" | "slaves", [_]) => Ok(Value::Array(Vec::new())),
+            ("replicas" | "slaves", [_]) => {
+                let master = self.master.ok_or_else(no_master)?;
+                let describe = |(replica, serves)| describe_replica(replica, serves, master);
+                Ok(Value::Array(self.replicas().into_iter().map(describe).collect()))
+            }
             ("ckquorum", [_]) => Ok(self.check_quorum()),
             ("myid", []) => Ok(Value::bulk(long_id(self.directory.own().node))),
             ("help", []) => Ok(Value::Array(HELP.iter().copied().map(Value::Status).collect())),
@@ -104,9 +127,11 @@ impl<'a> View<'a> {
         };
         let name = self.master_name();
         let count = self.directory.peers().len() + 1;
+        let replicas = self.replicas().len();
         let sentinel = format!(
             "sentinel_masters:1 sentinel_tilt:0 \
-             master0:name={name},status={status},address={address},slaves=0,sentinels={count}"
+             master0:name={name},status={status},address={address},slaves={replicas},\
+             sentinels={count}"
         );
         let sections = [("Server", server), ("Sentinel", sentinel)];
         let shown = sections.iter().filter(|(name, _)| is_shown(name, asked));
@@ -134,7 +159,7 @@ impl<'a> View<'a> {
             ("flags", Value::bulk("master")),
             ("role-reported", Value::bulk("master")),
             ("config-epoch", Value::bulk(choice.epoch)),
-            ("num-slaves", Value::bulk(0)),
+            ("num-slaves", Value::bulk(self.replicas().len())),
             ("num-other-sentinels", Value::bulk(others)),
             // One Sentinel suffices to move clients.
             ("quorum", Value::bulk(1)),
@@ -149,6 +174,36 @@ impl<'a> View<'a> {
             None => Value::Error(format!("NOQUORUM {usable} usable Sentinels. No node serves.")),
         }
     }
+}
+
+/// Predis finds the fields by their position, so they have the order of Redis.
+fn describe_replica(replica: &Announcement, serves: bool, master: &Master) -> Value {
+    let mut fields = instance(&replica.redis_address, replica.node, &replica.redis_address);
+    let (host, port) = host_and_port(&master.address);
+    let texts = [
+        ("flags", if serves { "slave" } else { "s_down,slave,disconnected" }),
+        ("link-pending-commands", "0"),
+        ("link-refcount", "1"),
+        ("last-ping-sent", "0"),
+        ("last-ok-ping-reply", "0"),
+        ("last-ping-reply", "0"),
+        ("down-after-milliseconds", "1000"),
+        ("info-refresh", "0"),
+        ("role-reported", "slave"),
+        ("role-reported-time", "0"),
+        ("master-link-down-time", "0"),
+        ("master-link-status", if serves { "ok" } else { "err" }),
+        ("master-host", host),
+        ("master-port", port),
+        ("slave-priority", "100"),
+        ("slave-repl-offset", "0"),
+    ];
+    fields.extend(texts.map(|(name, text)| (name, Value::bulk(text))));
+    if !serves {
+        // rueidis ignores the flags.
+        fields.push(("s-down-time", Value::bulk(0)));
+    }
+    Value::Map(fields)
 }
 
 fn describe_peer(Peer { announcement, is_up, .. }: &Peer) -> Value {

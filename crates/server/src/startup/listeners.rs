@@ -184,7 +184,7 @@ impl Listeners {
 
     fn accept_sentinel(
         &mut self,
-        socket: SentinelSocket,
+        mut socket: SentinelSocket,
         id: NodeId,
         redis: Arc<RedisShared>,
         starts: &mut [RedisStart],
@@ -195,6 +195,9 @@ impl Listeners {
         for start in starts {
             start.sentinel = Some((Arc::clone(&sentinel), accept.add_thread()));
         }
+        accept.listen_while(sentinel.is_open());
+        // Before the node reports that it serves. The loop repeats it, and logs an error.
+        let _ = socket.listener.set_open(true);
         self.sentinel = Some(sentinel);
         self.spawn(accept, socket.listener);
     }

@@ -11,6 +11,7 @@ pub mod join;
 mod listeners;
 pub(crate) mod local_access;
 mod profile;
+mod second_cluster;
 mod sockets;
 mod stop;
 
@@ -21,6 +22,7 @@ use boot::{OpenedNode, start_up};
 use error::failed_to;
 use first_access::FirstAccess;
 use flotilla_config::executor::executor_options;
+use flotilla_config::shared_flags;
 use flotilla_config::{Api, ServerConfig, Settings};
 use flotilla_control::ControlState;
 use flotilla_gateway::{Admission, AdmissionLimits, UnreadReplies};
@@ -40,7 +42,6 @@ use flotilla_node::config::LogAtStart;
 use flotilla_node::{Node, NodeConfig};
 use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::request::NodeProfile;
-use flotilla_redis_listener::sentinel::turn_clients_away;
 use flotilla_runtime::driver::Driver;
 use flotilla_runtime::handle::NodeHandle;
 use flotilla_runtime::{Parts, Runtime};
@@ -68,6 +69,9 @@ pub struct Started {
     pub http: SocketAddr,
     /// The address of the listener for other nodes.
     pub peer: SocketAddr,
+    /// The addresses of `--resp-addr` and `--sentinel-addr`.
+    pub resp: Option<SocketAddr>,
+    pub sentinel: Option<SocketAddr>,
     /// The HTTP address that it advertises, HOST:PORT.
     pub advertised_http: String,
     /// The address for other nodes that it advertises, HOST:PORT.
@@ -76,6 +80,8 @@ pub struct Started {
     pub advertised_resp: Option<String>,
     /// The address of its Sentinel that it advertises, HOST:PORT.
     pub advertised_sentinel: Option<String>,
+    /// The flags that give another node the same settings.
+    pub shared_flags: Vec<String>,
     /// Whether clients must use HTTPS.
     pub requires_tls: bool,
     pub requires_credentials: bool,
@@ -136,7 +142,7 @@ async fn start_and_serve(
 ) -> Result<(), ServerError> {
     let sockets = Sockets::bind(&config)?;
     let mut start = Start::new(config, &sockets)?;
-    let mut listeners = start.create_listeners()?;
+    let mut listeners = start.create_listeners(&sockets)?;
 
     let start_lock = DataDir::lock_start(&start.config.data_dir)?;
     let mut data_dir = find_data_dir(&start.config)?;
@@ -145,7 +151,6 @@ async fn start_and_serve(
     let sentinel = sockets.redis.as_ref().and_then(|redis| redis.sentinel.as_ref());
     let opened = tokio::select! {
         () = &mut shutdown => return Ok(()),
-        never = turn_clients_away(sentinel) => match never {},
         opened = start.open_data(&mut data_dir, &sockets.peer) => opened?,
     };
     drop(start_lock);
@@ -159,7 +164,18 @@ async fn start_and_serve(
     listeners.serve(&mut driver, sockets.redis, &mut start.rng).await;
     let runtime = driver.runtime();
     let https_works = start.wait_for_https(runtime.handle());
-    let _tasks = start.spawn_tasks(&runtime, sockets.peer, key, data_dir);
+    let _tasks = start.spawn_tasks(&runtime, sockets.peer, key, data_dir.clone());
+    let has_created = started.kind == StartKind::CreatedCluster;
+    let mut claim = None;
+    let yield_to_claim = async {
+        if has_created {
+            claim = second_cluster::watch(&runtime, &start.config).await;
+        }
+        if claim.is_some() {
+            runtime.stop();
+        }
+        pending().await
+    };
 
     let announce = async {
         log_serving(&started);
@@ -181,13 +197,17 @@ async fn start_and_serve(
         }
         never = announce => never,
         never = stop => never,
+        never = yield_to_claim => never,
     };
 
     runtime.links().close();
     drop(listeners);
     // All acknowledged writes are in the log. Persisted rows only make the next start faster.
     stopped.map_err(ServerError::Fatal)?.finish();
-    Ok(())
+    match claim {
+        Some(claim) => second_cluster::give_up(&claim, runtime.handle(), &start.config, &data_dir),
+        None => Ok(()),
+    }
 }
 
 /// Runs a node on this thread, with its own runtime, until a signal stops it.
@@ -242,11 +262,15 @@ impl Start {
         })
     }
 
-    fn create_listeners(&self) -> Result<Listeners, ServerError> {
+    fn create_listeners(&self, sockets: &Sockets) -> Result<Listeners, ServerError> {
         let config = &self.config;
         let audit = AuditLog::start(config.audit_log.clone())
             .inspect_err(|error| tracing::error!("there is no audit log: {error}"));
+        let sentinel = sockets.redis.as_ref().and_then(|redis| redis.sentinel.as_ref());
         let options = ListenerOptions {
+            shared_settings: config.shared_settings(),
+            sentinel_address: sentinel.map(|socket| socket.advertised.clone()),
+            first_users: config.first_users.clone(),
             host_names: config.host_names.clone(),
             require_credentials: config.require_credentials,
             local_token: self.local_access.as_ref().map(|local| TokenHash(local.token().sha256())),
@@ -291,16 +315,20 @@ impl Start {
     }
 
     fn describe(&self, data: &NodeData, advertised_sentinel: Option<String>) -> Started {
+        let redis = self.config.redis.as_ref();
         Started {
             name: data.identity.name.clone(),
             node: data.identity.node,
             cluster: data.identity.cluster.expect("a node that starts has a cluster"),
             http: self.bound.http,
             peer: self.bound.peer,
+            resp: redis.map(|redis| redis.address),
+            sentinel: redis.and_then(|redis| Some(redis.sentinel.as_ref()?.address)),
             advertised_http: self.profile.http.clone(),
             advertised_peer: self.profile.peer.clone(),
             advertised_resp: self.profile.resp.clone(),
             advertised_sentinel,
+            shared_flags: shared_flags(self.config.shared_settings()),
             requires_tls: self.config.requires_tls,
             requires_credentials: self.config.require_credentials,
             data_dir: self.config.data_dir.clone(),
@@ -337,6 +365,7 @@ impl Start {
         let link_options = LinkOptions {
             buffer_bytes_max: ByteSize(config.limits.memory.link_bytes as u64),
             advertised: Some(self.profile.peer.clone()),
+            advertised_http: Some(self.profile.http.clone()),
             accepts_plain: config.accepts_plain_links,
             threads: listeners.threads(),
             ..LinkOptions::new(node.id(), cluster, key)
@@ -460,6 +489,12 @@ fn node_config(config: &ServerConfig, log_at_start: LogAtStart) -> NodeConfig {
 }
 
 fn warn_of_ignored_flags(config: &ServerConfig, control: &ControlState) {
+    for user in config.first_users.outdated(&control.users) {
+        tracing::warn!(
+            "the token of {user} in --first-users is not that user's: run `flotilla user rotate \
+             {user}`, and store the result in its place"
+        );
+    }
     for (flag, given, actual) in [
         ("--shards", config.shards, control.shards_min),
         ("--replicas", config.replicas, control.replicas_desired),

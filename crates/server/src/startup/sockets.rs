@@ -71,13 +71,16 @@ fn bind_sentinel(
     sentinel: &SentinelConfig,
     config: &ServerConfig,
 ) -> Result<SentinelSocket, BindError> {
-    let (listener, address) =
+    let (mut listener, address) =
         listen_for_clients("--sentinel-addr", sentinel.address, &config.aliases)?;
+    // While the node starts, its clients must ask the next Sentinel.
+    let _ = listener.set_open(false);
     Ok(SentinelSocket {
         listener,
         advertised: advertised(sentinel.advertised.as_deref(), address),
         requires_tls: sentinel.requires_tls,
         master_name: sentinel.master_name.clone(),
+        lists_replicas: sentinel.lists_replicas,
     })
 }
 

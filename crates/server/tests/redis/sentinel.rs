@@ -40,6 +40,12 @@ fn sentinel_answers_the_handshakes_and_questions_of_clients() {
         let script = "AUTH not-needed -> +OK
             CLIENT SETINFO LIB-NAME test -> +OK
             CLIENT SETNAME me -> +OK
+            CLIENT TRACKING ON OPTIN -> +OK
+            CLIENT CACHING YES -> +OK
+            CLIENT NO-EVICT ON -> +OK
+            CLIENT REPLY ON -> +OK
+            CLIENT GETREDIR -> :-1
+            COMMAND DOCS -> *0
             CLIENT GETNAME -> $2 me
             ROLE -> *2 $8 sentinel *1 $4 shop
             sentinel masters -> *1 *20 $4 name $4 shop $2 ip $3 db1 $4 port $4 6380
@@ -94,6 +100,17 @@ fn secure_sentinel_needs_tls_but_no_token() {
         let mut strangers = [open().await, open().await, open().await, open().await];
         assert_eq!(strangers[0].reply().await, "closed");
         user.expect("PING -> +PONG").await;
+
+        let mut subscribers = Vec::new();
+        for reply in ["*3", "*3", "*3", "-ERR max number of clients"] {
+            let mut subscriber = open().await;
+            subscriber.expect(&format!("SUBSCRIBE +switch-master -> {reply}")).await;
+            subscribers.push(subscriber);
+        }
+        for subscriber in &mut subscribers[..3] {
+            open().await;
+            subscriber.expect("PING -> *2 $4 pong").await;
+        }
         server.stop().await;
     });
 }
@@ -133,6 +150,7 @@ fn redis_port_is_not_a_sentinel_and_its_clients_are_counted_on_other_nodes() {
             ROLE -> *3 $6 master
             MSET a 1 b 2 c 3 -> +OK";
         client.expect(script).await;
+        assert!(client.ask("SENTINEL MASTERS").await.contains("--sentinel-addr"));
         let mut worker = Client::open(redis_of(&second)).await;
         worker.send("BLPOP jobs 0").await;
         let counts = r#""counts":{"keys":3,"connected_clients":2,"blocked_clients":1}"#;

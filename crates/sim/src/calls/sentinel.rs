@@ -20,6 +20,7 @@ pub(super) fn start(port: &Rc<Port>, host: HostNumber, node: NodeId) -> Rc<Senti
     let sentinel = Rc::new(Sentinel::new(SentinelOptions {
         node,
         master_name: "mymaster".to_owned(),
+        lists_replicas: true,
         sentinel_address: format!("n{}:26379", host + 1),
         redis_address: format!("n{}:6379", host + 1),
     }));

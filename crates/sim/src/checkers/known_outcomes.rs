@@ -1,7 +1,6 @@
 //! With sessions, a node answers that the outcome of a write is unknown only at the deadline, or if
 //! the shard has not kept the reply.
 
-use crate::coverage::Fault;
 use crate::machine::network::HostNumber;
 use crate::world::World;
 use flotilla_node::Event;
@@ -15,16 +14,28 @@ pub(crate) struct AwaitedWrite {
     expires: Instant,
     /// The shards that existed when it began.
     groups: Vec<GroupId>,
+    /// Below level 4, the results of a transaction count together. No simulated client has a call
+    /// whose only command writes, and reads a long value that it does not replace.
+    may_lose_reply: bool,
 }
 
 impl World {
     pub(crate) fn note_write(&mut self, host: HostNumber, event: &Event) {
         let Event::Request { reply_id, request, expires } = event else { return };
+        let wall = self.hosts[host].clock.now(self.now).wall.0;
+        let past = &mut self.hosts[host].past;
+        if request.may_change_something() {
+            past.write_time_max = past.write_time_max.max(wall);
+            past.has_gone_back |= wall < past.earlier_write_time_max;
+        }
         let Some(running) = self.hosts[host].running() else { return };
         let control = running.node.control();
         if is_covered(request) && control.allows(Feature::Sessions) {
             let groups = control.groups.keys().copied().collect();
-            self.awaited_writes.insert(reply_id.0, AwaitedWrite { expires: *expires, groups });
+            let may_lose_reply = !control.allows(Feature::PartialResults)
+                && request.transaction().is_some_and(|transaction| transaction.has_gets());
+            let write = AwaitedWrite { expires: *expires, groups, may_lose_reply };
+            self.awaited_writes.insert(reply_id.0, write);
         }
     }
 
@@ -36,14 +47,15 @@ impl World {
         if failure.outcome != Outcome::Unknown || is_late || machine.removal_requested.is_some() {
             return;
         }
+        let has_gone_back = machine.past.has_gone_back;
         let Some(running) = machine.running() else { return };
         let control = running.node.control();
         // After a restart with an earlier time, the first tickets are below those of the last run.
         let may_forget = self.scenario.has_hasty_sessions()
-            || self.scenario.faults.contains(&Fault::Clock)
+            || has_gone_back
             || write.groups.iter().any(|group| control.is_dropped(*group));
         let is_excused = match failure.cause() {
-            Some(Cause::ReplyNotKept) => true,
+            Some(Cause::ReplyNotKept) => write.may_lose_reply,
             Some(Cause::ResultForgotten | Cause::VotesLost) => may_forget,
             _ => false,
         };

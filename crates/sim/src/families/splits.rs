@@ -9,6 +9,7 @@ use flotilla_protocol::admin::AdminAction;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::migration::Phase;
 use flotilla_state_machine::GroupApplied;
+use flotilla_types::Feature;
 use flotilla_types::{GroupId, IdMap, LogIndex, Membership, Slots};
 use std::time::Duration;
 
@@ -83,9 +84,11 @@ impl World {
                     .filter(move |(_, view)| view.group == group)
                     .map(|(_, view)| view.membership)
             };
-            // A joint configuration still depends on its only former voter.
-            let is_redundant =
-                |members: Membership| members.voters.len() > 1 && members.outgoing.len() != 1;
+            // Without the check, a source may release while it adds its second voter.
+            let is_checked = Feature::CheckedReleases.is_allowed_at(self.scenario.formats.max);
+            let is_redundant = |members: Membership| {
+                members.voters.len() > 1 && (is_checked || members.outgoing.len() != 1)
+            };
             // Replicas may lag, and the shards of a small cluster may be growing.
             if memberships(departure.target.group()).map(|members| members.voters.len()).max()
                 == Some(1)

@@ -36,7 +36,8 @@ impl World {
         use Witnesses::*;
         while self.now < until && self.violation.is_none() {
             if verdict::is_placed(self) && !self.has_unsure_replicas() {
-                match self.rng.faults.below(10) {
+                match self.rng.faults.below(11) {
+                    10 => self.copy_during_split(),
                     0 => self.forget_entries(Stay),
                     1 => self.forget_entries(StartLast),
                     2 | 3 => self.forget_entries(AnswerAndDie),
@@ -71,10 +72,14 @@ impl World {
 
         let victim = *self.rng.faults.pick(majority).expect("not empty");
         let witnesses = majority.iter().copied().filter(|host| *host != victim);
-        let mut loses_replica = false;
+        let loses_replica;
         if self.rng.faults.chance(1, 3) {
             self.kill(victim, true);
-            self.damage_last_batch(victim);
+            // The file may have had the whole replica.
+            loses_replica = self.rng.faults.chance(1, 2) && self.remove_newest_segment(victim);
+            if !loses_replica {
+                self.damage_last_batch(victim);
+            }
         } else {
             loses_replica = self.has_gained_replica(victim, &views_at_images);
             self.restore_image(victim, images.swap_remove(victim));
@@ -128,6 +133,28 @@ impl World {
         self.end_fault(Ending::Undrain(drained));
         // The next incident needs groups that have moved back.
         self.run_until(self.now + NOTICE_TIME);
+    }
+
+    /// All nodes restart on copies of their files, just after a split was ordered.
+    pub fn copy_during_split(&mut self) {
+        let is_splitting = |world: &mut World| {
+            verdict::desired(world).map(|(control, _)| !control.layout.migrations.is_empty())
+        };
+        self.request_as_operator(AdminAction::Split { shard: 0, slot: None });
+        self.run_until_true(NOTICE_TIME, |world| is_splitting(world) == Some(true));
+        let delay = Duration::from_millis(1 << self.rng.faults.below(11));
+        self.run_until(self.now + delay);
+        for host in 0..self.hosts.len() {
+            self.kill(host, true);
+            self.copy_files(host);
+        }
+        for host in 0..self.hosts.len() {
+            self.start(host);
+        }
+        self.require_service("all nodes run");
+        if !self.run_until_true(4 * SERVICE_TIME_MAX, |world| is_splitting(world) == Some(false)) {
+            self.fail(SERVICE, "a split does not end, although all nodes run".to_owned());
+        }
     }
 
     fn cut_power_and_keep_one_down(&mut self) {

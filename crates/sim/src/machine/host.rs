@@ -5,6 +5,7 @@ use crate::calls::Services;
 use crate::clients::history::Moment;
 use crate::machine::clock::Clock;
 use bytes::Bytes;
+use flotilla_control::ControlState;
 use flotilla_node::boot::Boot;
 use flotilla_node::store_worker::Checkpoint;
 use flotilla_node::turn::effect::LogJob;
@@ -44,6 +45,19 @@ pub struct Host {
     pub flipped_file: Option<String>,
     /// Rows of its store in which a bit was flipped. They are restored when the faults end.
     pub flipped_rows: Vec<FlippedRow>,
+    pub past: Past,
+}
+
+/// What checkers must know of the earlier processes of a machine.
+#[derive(Default)]
+pub struct Past {
+    /// When the last process ended.
+    pub(crate) control: Option<ControlState>,
+    /// The latest wall time of any write, and the same without those of the present process.
+    pub(crate) write_time_max: u64,
+    pub(crate) earlier_write_time_max: u64,
+    /// The present process has written at an earlier time, and so with lower tickets.
+    pub(crate) has_gone_back: bool,
 }
 
 /// A stored row in which a bit was flipped.
@@ -102,6 +116,15 @@ impl Host {
             Some(Process::Running(running)) => Some(running),
             _ => None,
         }
+    }
+
+    /// Call this before its process ends.
+    pub(crate) fn note_end(&mut self) {
+        if let Some(Process::Running(running)) = &self.process {
+            self.past.control = Some(running.node.control().clone());
+        }
+        self.past.earlier_write_time_max = self.past.write_time_max;
+        self.past.has_gone_back = false;
     }
 
     /// The id of the running node.

@@ -6,6 +6,7 @@ use crate::coverage::Capability;
 use crate::machine::host::{Process, Running};
 use crate::machine::network::HostNumber;
 use crate::world::{SimEvent, Waiter, World};
+use flotilla_control::PlacementStatus;
 use flotilla_control::{ControlState, WAS_REMOVED};
 use flotilla_node::boot::{Boot, BootError, BootOptions, BootStep, NewNode, NodeData, check};
 use flotilla_node::config::{LogAtStart, NodeConfig};
@@ -185,7 +186,14 @@ impl World {
             flipped.iter().any(|row| row.key[1..].starts_with(&layout::state_key(key)[1..]))
         };
         // A bad sector can destroy the record of a removal that the store has already finished.
-        let is_removal_lost = |key| recovered.is_unsure && !stored.contains_key(&key);
+        let is_removal_lost = |key| {
+            let control = self.hosts[number].past.control.as_ref();
+            recovered.is_unsure
+                && !stored.contains_key(&key)
+                && control.is_some_and(|control| {
+                    control.placement_status(key) == PlacementStatus::Removed
+                })
+        };
         if let Some((key, why)) = check::compare(&recovered, &stored)
             .iter()
             .find(|(key, _)| !is_flipped(*key) && !is_removal_lost(*key))

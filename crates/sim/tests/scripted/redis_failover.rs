@@ -6,6 +6,7 @@ use flotilla_api::redis::Value;
 use flotilla_gateway::Gateway;
 use flotilla_sim::calls::Calls;
 use flotilla_sim::calls::clients::{Client, eval, words};
+use flotilla_sim::injection::Ending;
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::scenario::Scenario;
 use flotilla_sim::trace::Lines;
@@ -68,6 +69,29 @@ impl Cluster {
             result.take()
         });
         steps.find_map(|result| result).expect("the client ends within 30 s")
+    }
+
+    /// The commands run, but their reply is lost, and the client's node then freezes for `pause`.
+    fn lose_reply(
+        &mut self,
+        commands: Vec<Vec<Bytes>>,
+        pause: Duration,
+    ) -> Vec<Result<Value, Outcome>> {
+        let host = self.others[0];
+        let replies = Rc::new(Cell::new(None));
+        let shared = Rc::clone(&replies);
+        self.world.network.cut(self.leader, host);
+        self.world.add_client(host, async move |client| {
+            shared.set(Some(client.open().pipeline(commands).await))
+        });
+        self.run_for(Duration::from_millis(300));
+        assert!(replies.take().is_none(), "the reply has arrived");
+        self.world.hosts[host].paused_until = self.world.now + pause;
+        self.world.close_end(self.leader, host, false);
+        self.world.close_end(host, self.leader, false);
+        self.world.end_fault(Ending::Mend(vec![(self.leader, host)]));
+        self.run_for(pause + seconds(5));
+        replies.take().expect("the client has its replies")
     }
 
     fn leave_during_freeze(&mut self, other: usize, commands: Vec<Vec<Bytes>>) {
@@ -210,4 +234,45 @@ fn pipeline_of_a_client_that_has_left_runs_up_to_its_first_pop() {
     cluster.leave_during_freeze(0, [&push[..], &multi, &[eval(POP, "1 q")], &set].concat());
     assert_eq!(cluster.ask(0, "LLEN q"), Ok(Value::Integer(2)));
     assert_eq!(cluster.ask(0, "EXISTS later"), Ok(Value::Integer(0)));
+}
+
+#[test]
+fn lost_reply_with_a_replaced_value_is_recovered() {
+    let swap = "local old = redis.call('GET', 'k') redis.call('SET', 'k', '') return old";
+    for commands in [
+        ["MULTI", "GETSET k x", "HINCRBY h f 1", "EXEC"].map(words).to_vec(),
+        ["HINCRBY h f 1", "GET k", "SET k x"].map(words).to_vec(),
+        ["INCR n", "GET k", "SET k x"].map(words).to_vec(),
+        vec![eval(swap, "1 k")],
+    ] {
+        let mut cluster = Cluster::start(3, 4);
+        cluster.ask(0, "SETRANGE k 70000 last").unwrap();
+        let replies = format!("{:?}", cluster.lose_reply(commands.clone(), Duration::ZERO));
+        assert!(replies.contains("last"), "{commands:?}: {replies:.300}");
+    }
+}
+
+#[test]
+fn short_replies_of_a_pipeline_do_not_depend_on_their_neighbors() {
+    for last in ["INCR n", "LPUSH n x"] {
+        let mut cluster = Cluster::start(3, 4);
+        let set = format!("SET short {}", "x".repeat(2_000));
+        let mut commands =
+            vec![words("SETRANGE long 70000 x"), words("GET long"), words(last), words(&set)];
+        commands.extend(vec![words("GET short"); 40]);
+        let mut replies = cluster.lose_reply(commands, Duration::ZERO);
+        assert_eq!(replies.remove(1).err(), Some(Outcome::Unknown), "{last}");
+        assert_eq!(replies[1], Ok(Value::Integer(1)));
+        assert!(replies.iter().all(Result::is_ok), "{last}");
+    }
+}
+
+#[test]
+fn frozen_node_asks_for_the_outcome_before_it_gives_up() {
+    for line in ["INCR n", "HINCRBY h f 1", "GETSET k x"] {
+        for pause in [11, 30] {
+            let replies = Cluster::start(3, 4).lose_reply(vec![words(line)], seconds(pause));
+            assert!(replies[0].is_ok(), "{line} after {pause} s: {replies:?}");
+        }
+    }
 }

@@ -28,7 +28,12 @@ fn send(world: &mut World, host: HostNumber, line: &'static str) -> Rc<RefCell<S
     let received = Rc::new(RefCell::new(String::new()));
     let text = Rc::clone(&received);
     world.add_client(host, async move |process| {
-        let client = SentinelClient { id: 1, address: [10, 0, 0, 1].into(), log_in: &|_| {} };
+        let client = SentinelClient {
+            id: 1,
+            address: [10, 0, 0, 1].into(),
+            stay: &|| true,
+            log_in: &|_| {},
+        };
         let mut connection = SentinelConnection::new(&sentinel, &*process.port, client);
         connection.receive(&mut format!("{line}\r\n").as_bytes()).await;
         loop {

@@ -3,7 +3,9 @@
 use super::driver::{quiet, run_for, start};
 use super::{GROUP, leader, request, seconds};
 use bytes::Bytes;
+use flotilla_node::Event;
 use flotilla_protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus, RemovalMode};
+use flotilla_protocol::message::{LogEnds, LogPosition, PeerMessage};
 use flotilla_protocol::request::{JoinRequest, Reply, Request};
 use flotilla_sim::injection::Ending;
 use flotilla_sim::machine::host::FlippedRow;
@@ -268,4 +270,43 @@ fn cluster_that_has_just_grown_restarts_without_its_founder() {
     world.start(2);
     put(&mut world, 1);
     assert!(world.run_until_true(seconds(5), |world| leader(world, GroupId::CONTROL).is_some()));
+}
+
+#[test]
+fn split_ends_after_a_copy_at_any_moment_of_its_start() {
+    for hosts in [1, 3] {
+        let mut refounded = 0;
+        for delay_ms in [0, 20, 60, 100, 300, 700] {
+            let mut world = start(quiet(hosts, 1));
+            put(&mut world, 0);
+            operate(&mut world, 0, AdminAction::Split { shard: 0, slot: None });
+            run_for(&mut world, Duration::from_millis(delay_ms));
+            for host in 0..hosts {
+                restart_as_copy(&mut world, host);
+            }
+            run_for(&mut world, seconds(20));
+            let layout = verdict::desired(&world).expect("a control leader").0.layout.clone();
+            assert_eq!(
+                (layout.slots.shard_count(), layout.migrations.len()),
+                (2, 0),
+                "{hosts} nodes, {delay_ms} ms"
+            );
+            refounded += layout.next_shard - 2;
+            assert_has_value(&mut world, 0);
+        }
+        assert!(refounded > 0, "no copy of {hosts} nodes lacked a founder");
+    }
+}
+
+#[test]
+fn running_node_is_unsure_if_a_peer_remembers_more_than_it_has_said() {
+    let mut world = start(quiet(3, 1));
+    put(&mut world, 0);
+    restart_as_copy(&mut world, 0);
+    assert_is_unsure_for_a_while(&mut world);
+    let remembered = LogPosition { segment: u64::MAX, offset: 0 };
+    let messages = vec![PeerMessage::LogEnds(LogEnds { own: None, remembered, is_question: true })];
+    let from = world.hosts[1].node_id().expect("it runs");
+    world.deliver(0, Event::Messages { from, messages });
+    assert_is_unsure_for_a_while(&mut world);
 }

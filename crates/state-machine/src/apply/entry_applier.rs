@@ -99,7 +99,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         while let Some(item) = mutations.next_item().map_err(stop)? {
             let limit = mutations.rewrite_limit();
             let answer = match mutations.ticket() {
-                Some(ticket) => self.apply_with_ticket(item, ticket, limit)?,
+                Some(ticket) => self.apply_with_ticket(item, ticket, &mutations)?,
                 None => self.apply_item(item, limit, needs_answers)?,
             };
             if needs_answers {

@@ -85,6 +85,11 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 self.writer.changes.has_gap = true;
                 Phase::Aborted(migration)
             }
+            (MigrationStep::CheckedRelease { number, size, position, target_voters }, _)
+                if self.loaded.state.membership.voters.len() <= target_voters as usize =>
+            {
+                return self.apply_migration(MigrationStep::Release { number, size, position });
+            }
             (MigrationStep::Release { number, size, position }, Phase::Sending(migration))
                 if number == migration.number =>
             {

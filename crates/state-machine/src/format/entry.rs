@@ -6,6 +6,7 @@
 
 use bytes::{Bytes, BytesMut};
 use flotilla_protocol::transaction::ShardWrite;
+use flotilla_types::Feature;
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{Mutation, Timestamp, WriteTicket};
 
@@ -19,6 +20,8 @@ const REUSED_BYTES_MAX: usize = 256 << 10;
 const FORMAT: u8 = 1;
 /// From the first such entry on, the shard notes its removals.
 const FORMAT_WITH_REMOVALS: u8 = 2;
+/// The same, and sessions keep partial results.
+const FORMAT_WITH_PARTIAL_RESULTS: u8 = 3;
 const HEADER_BYTES: usize = 9;
 /// Begins a step. No mutation begins with it.
 const STEP: u8 = 7;
@@ -40,7 +43,7 @@ pub struct MutationBatch {
     count: usize,
     rewrites: bool,
     rewrite_limit: Option<u32>,
-    notes_removals: bool,
+    format_level: u32,
     next_ticket: Option<WriteTicket>,
 }
 
@@ -50,7 +53,7 @@ pub struct Mutations {
     clock: Timestamp,
     reader: Reader,
     rewrite_limit: Option<u32>,
-    notes_removals: bool,
+    format: u8,
     ticket: Option<WriteTicket>,
 }
 
@@ -83,9 +86,9 @@ impl MutationBatch {
         self.rewrite_limit = limit;
     }
 
-    /// Needs `Feature::RecentRemovals`.
-    pub fn set_notes_removals(&mut self, notes_removals: bool) {
-        self.notes_removals = notes_removals;
+    /// Entries get the newest format of this level.
+    pub fn set_format_level(&mut self, format_level: u32) {
+        self.format_level = format_level;
     }
 
     /// Applies to the next push only. Needs `Feature::Sessions`.
@@ -131,7 +134,13 @@ impl MutationBatch {
     fn begin(&mut self, bytes: usize) {
         if self.bytes.is_empty() {
             self.bytes.reserve(HEADER_BYTES + bytes);
-            self.bytes.write_u8(if self.notes_removals { FORMAT_WITH_REMOVALS } else { FORMAT });
+            self.bytes.write_u8(match self.format_level {
+                level if Feature::PartialResults.is_allowed_at(level) => {
+                    FORMAT_WITH_PARTIAL_RESULTS
+                }
+                level if Feature::RecentRemovals.is_allowed_at(level) => FORMAT_WITH_REMOVALS,
+                _ => FORMAT,
+            });
             self.bytes.write_u64(0);
         }
         self.bytes.reserve(bytes);
@@ -143,10 +152,9 @@ impl Mutations {
     pub fn decode(data: Bytes) -> Result<Mutations, DecodeError> {
         let mut reader = Reader::new(data);
         match reader.u8("entry format")? {
-            format @ (FORMAT | FORMAT_WITH_REMOVALS) => {
-                let notes_removals = format == FORMAT_WITH_REMOVALS;
+            format @ FORMAT..=FORMAT_WITH_PARTIAL_RESULTS => {
                 let clock = Timestamp(reader.u64("entry clock")?);
-                Ok(Mutations { clock, reader, rewrite_limit: None, notes_removals, ticket: None })
+                Ok(Mutations { clock, reader, rewrite_limit: None, format, ticket: None })
             }
             other => Err(DecodeError::Invalid("entry format", u64::from(other))),
         }
@@ -168,7 +176,11 @@ impl Mutations {
     }
 
     pub fn notes_removals(&self) -> bool {
-        self.notes_removals
+        self.format >= FORMAT_WITH_REMOVALS
+    }
+
+    pub fn keeps_partial_results(&self) -> bool {
+        self.format >= FORMAT_WITH_PARTIAL_RESULTS
     }
 
     /// Returns `None` after the last item. Fails if a newer version wrote the item.

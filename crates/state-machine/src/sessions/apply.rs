@@ -1,16 +1,18 @@
 //! Checks tickets, keeps results, and applies the steps of sessions.
 
+use super::keeping::Keeping;
 use super::session::{Record, Session};
 use crate::apply::EntryError;
 use crate::apply::entry_applier::EntryApplier;
 use crate::format::entry::Item;
+use crate::format::entry::Mutations;
 use crate::recoveries_before;
 use flotilla_protocol::call::with_version;
 use flotilla_protocol::request::{Failure, FailureReason, Reply};
-use flotilla_protocol::session::{KEPT_BYTES_MAX, SessionStep, Settled, Settlement};
+use flotilla_protocol::session::{SessionStep, Settled, Settlement};
 use flotilla_protocol::transaction::{ShardReply, ShardWrite};
 use flotilla_storage::store::{StateStore, StoreError};
-use flotilla_types::{KeptReply, OperationResult, Transaction, Version, WriteTicket, planted_bug};
+use flotilla_types::{KeptReply, Version, WriteTicket, planted_bug};
 use std::collections::BTreeSet;
 
 /// One reply takes no further results beyond this size. The node asks again for the others.
@@ -22,7 +24,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         &mut self,
         item: Item,
         ticket: WriteTicket,
-        rewrite_limit: Option<u32>,
+        entry: &Mutations,
     ) -> Result<Reply, EntryError> {
         let step = if let Item::ShardWrite(step) = &item { Some(&**step) } else { None };
         if let Some(refusal) = self.refusal_of_ticket(ticket) {
@@ -31,15 +33,16 @@ impl<S: StateStore> EntryApplier<'_, S> {
             }
             return Ok(refusal);
         }
-        let bytes_max = step.and_then(ShardWrite::transaction).map_or(usize::MAX, kept_bytes_max);
-        let reply = self.apply_item(item, rewrite_limit, true)?;
+        let transaction = step.and_then(ShardWrite::transaction);
+        let keeping = transaction.map_or(Keeping::All, |own| Keeping::of(own, entry));
+        let reply = self.apply_item(item, entry.rewrite_limit(), true)?;
         let has_effect = matches!(
             reply,
             Reply::Written(_) | Reply::Transaction(_) | Reply::Shard(ShardReply::Prepared(_))
         );
         if has_effect {
-            let kept = Some(&reply).filter(|reply| reply.value_bytes() <= bytes_max);
-            self.loaded.sessions.change(ticket.node).add_result(ticket, kept);
+            let kept = keeping.select(&reply);
+            self.loaded.sessions.change(ticket.node).add_result(ticket, kept.as_deref());
         }
         Ok(reply)
     }
@@ -133,19 +136,4 @@ impl<S: StateStore> EntryApplier<'_, S> {
         }
         results
     }
-}
-
-/// Large values are kept only if the transaction replaces a value that it has read.
-fn kept_bytes_max(transaction: &Transaction) -> usize {
-    let mut read = BTreeSet::new();
-    let mut count = 0;
-    for operation in transaction.operations() {
-        if operation.is_get() {
-            read.insert(operation.key());
-        } else if operation.mutation().is_some() && read.contains(operation.key()) {
-            return usize::MAX;
-        }
-        count += 1;
-    }
-    KEPT_BYTES_MAX + count * OperationResult::Absent.bytes()
 }

@@ -5,6 +5,7 @@
 //! or its node has released it. The simulation checks that as `jobs` and `honest outcomes`.
 
 mod apply;
+mod keeping;
 mod session;
 
 use crate::format::row_queue::RowQueue;

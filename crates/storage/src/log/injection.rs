@@ -47,6 +47,18 @@ pub fn damage_tail(
     Some((name, start))
 }
 
+/// Returns its name. `None` unless a segment of format 2 precedes it.
+pub fn remove_newest_segment(disk: &SimulatedDisk) -> Option<String> {
+    let mut names = disk.list().ok()?;
+    names.retain(|name| segment::segment_number(name).is_some());
+    let newest = names.pop()?;
+    if segment::stated_format(&disk.content(names.last()?)?)? != Format::Sectors {
+        return None;
+    }
+    disk.remove(&newest).and_then(|()| disk.sync_dir()).ok()?;
+    Some(newest)
+}
+
 struct Survey {
     format: Format,
     mark: u64,

@@ -39,9 +39,12 @@
 //! **Failed writes and syncs** poison the log: the content on disk is unknown, so all later calls
 //! fail.
 //!
-//! The log cannot detect that its newest segments were removed as whole files. The applied index of
-//! the state store reveals that. It does not compress or encrypt.
+//! **Missing files.** A segment shows that it has a successor, so the log is unsure if its newest
+//! files were removed.
+//!
+//! The log does not compress or encrypt.
 
+mod continuation;
 mod error;
 mod format;
 pub mod fuzzing;
@@ -61,7 +64,7 @@ mod state;
 mod verify;
 
 pub use error::LogError;
-pub use injection::{batch_ranges, damage_tail, stated_bytes};
+pub use injection::{batch_ranges, damage_tail, remove_newest_segment, stated_bytes};
 pub use presence::KnownSegments;
 pub use record::{InstallPhase, InstallRecord, LogBatch, LogRecord, RecordLayout};
 pub use recovery::{
@@ -161,6 +164,8 @@ pub struct RaftLog<D: Disk> {
     bytes_at_last_move: u64,
     /// Whether the disk may be too small for `segment_count_max` segments.
     is_short_of_space: bool,
+    /// Earlier segments are marked as continued. `None`: the format level forbids such marks.
+    first_unmarked: Option<u64>,
 }
 
 struct Segment<F> {
@@ -226,6 +231,7 @@ impl<D: Disk> RaftLog<D> {
         } else {
             self.move_ahead(length)?;
         }
+        self.mark_continued_segments()?;
         // One allocation: a growing buffer would be copied and end up half empty.
         self.buffer.clear();
         self.buffer.reserve((self.stored_len(length) + PAGE_BYTES) as usize);

@@ -1,6 +1,7 @@
 //! Opens a log in two steps. The first reads the segments and finds the end of the log. Only the
 //! second writes: it starts a new run there.
 
+use super::continuation;
 use super::format::Format;
 use super::read::Window;
 use super::record::{InstallPhase, InstallRecord, RecordLayout};
@@ -43,6 +44,8 @@ pub enum Tail {
     Torn,
     /// Acknowledged batches may be lost, so the log is unsure and may hide replicas.
     BadSector { file: String, offset: u64 },
+    /// The log continued in this file. The consequences are those of a bad sector.
+    MissingSegment { file: String },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -124,7 +127,7 @@ impl<D: Disk> ClosedLog<D> {
         let mut newest = None;
         if let Some(oldest) = numbers.first() {
             newest = Some(replay_all(&disk, &mut segments, &mut replay, &numbers, &mut |_, _| ())?);
-            replay.finish(&disk.path(&segment::segment_name(*oldest)))?;
+            replay.finish(&disk, *oldest)?;
         }
         replay.state.is_unsure |= replay.is_copy;
         replay.state.may_hide_replicas |= replay.is_copy;
@@ -194,6 +197,7 @@ impl<D: Disk> ClosedLog<D> {
             bytes_moved: 0,
             bytes_at_last_move: 0,
             is_short_of_space: false,
+            first_unmarked: None,
         };
         log.adopt_spares(&names)?;
         let Some(end) = newest else {
@@ -212,14 +216,15 @@ impl<D: Disk> ClosedLog<D> {
         log.synced = end.synced;
         log.stated = end.synced;
         log.records_end = end.position;
-        let ends_in_bad_sector = matches!(replay.tail, Tail::BadSector { .. });
-        if ends_in_bad_sector {
-            // The sector stays as it is, so each start finds it until the next opening is durable.
+        let has_lost_tail =
+            matches!(replay.tail, Tail::BadSector { .. } | Tail::MissingSegment { .. });
+        if has_lost_tail {
+            // The evidence stays, so each start finds it until the next opening is durable.
             log.sync_newest()?;
         } else {
             start_run(&mut log)?;
         }
-        let shows_loss = newly_lost || end.is_damaged || ends_in_bad_sector;
+        let shows_loss = newly_lost || end.is_damaged || has_lost_tail;
         let can_continue = log.has_room(0) && !end.has_bad_sector && log.newest().format == format;
         if shows_loss || replay.is_copy || !can_continue {
             // A new opening records the lost replicas before the segments that show the loss can be
@@ -298,6 +303,14 @@ pub(super) fn replay_all<D: Disk>(
         segments
             .insert(*number, Segment { file, size, format, has_bad_sector: end.has_bad_sector });
         newest = Some(end);
+    }
+    if let Some((&number, last)) = segments.last_key_value()
+        && continuation::is_continued(disk, number, last).map_err(LogError::of)?
+    {
+        let file = disk.path(&segment::segment_name(number.saturating_add(1)));
+        replay.tail = Tail::MissingSegment { file };
+        replay.state.is_unsure = true;
+        replay.state.may_hide_replicas = true;
     }
     Ok(newest.expect("the caller has checked that there are segments"))
 }

@@ -13,6 +13,7 @@
 use super::record::{
     self, InstallPhase, InstallRecord, LogRecord, OpeningHead, RecordLayout, StoredRecord,
 };
+use super::segment::segment_name;
 use super::segment::{BATCH_HEADER_BYTES, SEGMENT_HEADER_BYTES};
 use super::segment_reader::{Batch, SegmentReader};
 use super::state::{Extent, LiveBytes, RecordLocation, Replica, State};
@@ -362,7 +363,9 @@ impl Replay {
     }
 
     /// Called after the last segment. Finds the replicas that each damage affects.
-    pub(super) fn finish(&mut self, oldest: &str) -> Result<(), LogError> {
+    pub(super) fn finish(&mut self, disk: &impl Disk, oldest: u64) -> Result<(), LogError> {
+        let previous = segment_name(oldest - 1);
+        let oldest = &disk.path(&segment_name(oldest));
         let keys: Vec<ReplicaKey> = self.state.replicas.keys().copied().collect();
         // Damage that is added below only names lost replicas.
         let found = self.damage.len();
@@ -392,7 +395,7 @@ impl Replay {
                 self.add_damage(
                     oldest,
                     u64::from(SEGMENT_HEADER_BYTES),
-                    format!("records of {key} before this segment are lost"),
+                    format!("records of {key} are lost: they were in {previous} or before"),
                     true,
                 );
                 self.damage.last_mut().expect("it was just added").replicas.push(key);

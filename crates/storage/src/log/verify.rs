@@ -20,6 +20,8 @@ const REJOIN: &str = "the node cannot start with this log: put the file back, or
                       data directory under the node's name with --join and --replace";
 const CATCH_UP: &str = "check the disk, then start the node: its replicas vote again when they \
                         have caught up with the other nodes";
+const PUT_BACK: &str = "put the file back before the next start; otherwise the node's replicas \
+                        vote again when they have caught up with the other nodes";
 const TRUNCATED: &str = "nothing to do: recovery removes it, and it has no acknowledged data";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -90,6 +92,11 @@ fn segments<D: Disk>(
         Tail::Clean if newest.format == Format::Plain => newest.torn_batch(end.position)?,
         Tail::Clean => None,
         Tail::Torn => Some("some of its sectors were not written"),
+        Tail::MissingSegment { file } => {
+            let what = "the newest file of the log is missing, so its last writes are lost";
+            audience.finding(Finding::damage(file, 0..0, what, PUT_BACK));
+            None
+        }
         Tail::BadSector { file, offset } => {
             let what = "the log ends in a bad sector, so its last writes may be lost";
             let sector = *offset..offset + SECTOR_BYTES as u64;
@@ -108,8 +115,7 @@ fn segments<D: Disk>(
     }
     report.batches = replay.batches;
     report.records = replay.records;
-    let oldest = disk.path(&segment::segment_name(numbers[0]));
-    let result = replay.finish(&oldest);
+    let result = replay.finish(disk, numbers[0]);
     let recovered = match result {
         Ok(()) => Some(recovery::read_recovered(disk, &files, &mut replay, &IdMap::new())?),
         Err(_) => None,

@@ -6,6 +6,7 @@ mod clients;
 pub use clients::{ClientAction, ClientFilter, ClientQuery, ClientType};
 
 use crate::Parsed;
+use crate::ServerCommand;
 use crate::arguments::{Arguments, NAMES_MAX, ParseResult, shown, syntax_error};
 use crate::table::describe::help;
 use crate::table::{NONE, commands};
@@ -65,7 +66,8 @@ commands! {
         "latency|help", 2, NONE, [HELP, VERBOSE], "",
             "Lists the subcommands", Parse(help);
         "role", 1, NONE, [NO_SCRIPT, FAST, VERBOSE], "",
-            "Returns master: every node accepts writes", Parse(role);
+            "Returns master, unless a Sentinel calls this node a replica",
+        Parse(|_| Ok(Parsed::Server(ServerCommand::Role)));
         "acl", -2, NONE, [CONTAINER, VERBOSE], "",
             "Commands for users", Parse(help);
         "acl|whoami", 2, NONE, [NO_SCRIPT, VERBOSE], "",
@@ -101,11 +103,6 @@ fn call(call: OperatorCommand) -> ParseResult {
 
 fn empty_list(_: &Arguments) -> ParseResult {
     Ok(Parsed::Reply(Value::Array(Vec::new())))
-}
-
-fn role(_: &Arguments) -> ParseResult {
-    let replicas = Value::Array(Vec::new());
-    Ok(Parsed::Reply(Value::Array(vec![Value::bulk("master"), Value::Integer(0), replicas])))
 }
 
 fn configure(arguments: &Arguments) -> ParseResult {

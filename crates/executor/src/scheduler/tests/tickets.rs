@@ -27,7 +27,8 @@ fn large_reply_is_kept_only_if_its_call_removes_data() {
     let push = format!("EVAL redis.call([[rpush]],KEYS[1],string.rep([[x]],{})) 1 a", item.len());
     for take in ["LPOP a", "EVAL \"return redis.call('lpop', KEYS[1])\" 1 a"] {
         let read = kept_by(&mut rig, &request(&format!("{push}; LINDEX a 0")));
-        assert_eq!(read.unwrap().body, None);
+        let read = CallReply::decode(read.unwrap().body.unwrap()).unwrap();
+        assert_eq!(last_value(Ok(read)), flotilla_commands::reply_not_kept());
         let body = kept_by(&mut rig, &request(take)).unwrap().body.unwrap();
         assert!(has_written(&body));
         assert!(last_value(Ok(CallReply::decode(body).unwrap())) == Value::bulk(&item));

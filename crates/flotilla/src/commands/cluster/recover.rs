@@ -97,6 +97,8 @@ enum Source {
     Learner,
     /// No replica is left.
     Nothing,
+    /// It has never owned a key.
+    New,
 }
 
 fn is_done(task: &RecoveryTask) -> bool {
@@ -163,6 +165,7 @@ fn results(task: &RecoveryTask) -> Vec<String> {
         } else {
             lost.lost_nodes.join(", ")
         };
+        let source = if lost.new { Source::New } else { source };
         groups.entry((&lost.node, nodes, source)).or_default().push(lost);
     }
     let line =
@@ -181,6 +184,7 @@ fn results(task: &RecoveryTask) -> Vec<String> {
                     "{names} will use the replica on {node} ({keys} keys, {bytes}), which had no \
                      vote; writes that it had not received from {lost_nodes} are lost"
                 ),
+                Source::New => format!("{names} of a split had no keys yet, and restart on {node}"),
                 Source::Nothing if shards == [None] => format!(
                     "the control group continues on {node} with the latest copy of its state on \
                      any node; its replicas were on {lost_nodes}"

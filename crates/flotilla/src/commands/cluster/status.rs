@@ -35,7 +35,7 @@ impl StatusArgs {
         let ShowArgs { json, target } = self.show;
         let client = target.client();
         if !self.watch {
-            let body = client.get("/v1/cluster").await?;
+            let body = client.get("/v1/cluster").await.map_err(|error| target.explain(error))?;
             return if json { print_json(&body) } else { print(text(&parse(&body)?).as_bytes()) };
         }
         let clear = if std::io::stdout().is_terminal() && !json { CLEAR_SCREEN } else { "" };

@@ -16,6 +16,8 @@ pub(super) struct Facts {
     pub(super) status: ClusterStatus,
     /// The members by name, with their responses.
     pub(super) nodes: BTreeMap<String, Result<NodeFacts, ClientError>>,
+    /// The members whose address answers as another cluster. They are not in `nodes`.
+    pub(super) strangers: Vec<String>,
 }
 
 #[derive(Debug, Default)]
@@ -33,9 +35,9 @@ impl Facts {
     /// If no endpoint responds.
     pub(super) async fn collect(target: &Target) -> anyhow::Result<Facts> {
         let first = target.cluster_status().await;
-        let mut views =
-            vec![first.context("cannot get the status of the cluster from --endpoint")?];
+        let mut views = vec![first.context("cannot get the status of the cluster")?];
         let mut nodes = BTreeMap::new();
+        let mut strangers = Vec::new();
         // The local token is valid only on its own node.
         let member = target
             .local_node()
@@ -70,8 +72,12 @@ impl Facts {
                 requests.spawn_local(async move { (name, ask(&client).await) });
             }
             for (name, (facts, view)) in requests.join_all().await {
+                if view.as_ref().is_some_and(|view| view.cluster_id != views[0].cluster_id) {
+                    strangers.push(name.clone());
+                } else {
+                    views.extend(view);
+                }
                 nodes.insert(name, facts);
-                views.extend(view);
             }
         }
         let best = views.iter().position(|view| view.authoritative).unwrap_or(0);
@@ -82,8 +88,8 @@ impl Facts {
                 view.shards.iter().find(|seen| seen.id == shard.id)?.leader.clone()
             });
         }
-        nodes.retain(|name, _| status.node(name).is_some());
-        Ok(Facts { status, nodes })
+        nodes.retain(|name, _| status.node(name).is_some() && !strangers.contains(name));
+        Ok(Facts { status, nodes, strangers })
     }
 }
 

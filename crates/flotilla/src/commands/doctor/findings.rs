@@ -1,6 +1,7 @@
 //! Judges the facts. Each check is a pure function.
 
 use super::facts::{Facts, NodeFacts};
+use super::settings;
 use crate::commands::cluster::status::insecure_nodes;
 use flotilla_client::ClientError;
 use flotilla_protocol::health::{HealthLevel, LATE_BACKUP, LATE_STANDBY};
@@ -54,7 +55,8 @@ const CAUSES: [Check; 8] = [
     ("disk latency", disk_latency),
     ("disk space", disk_space),
 ];
-const OTHERS: [Check; 8] = [
+const OTHERS: [Check; 9] = [
+    ("sentinels", sentinels),
     ("restore points", restore_points),
     ("open files", open_files),
     ("memory", memory),
@@ -84,7 +86,16 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
 
 /// Risks that an operator may have accepted, so they do not change the exit code.
 pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
-    [old_api(facts), plain_clients(facts)].into_iter().flatten().collect()
+    [old_api(facts), plain_clients(facts)]
+        .into_iter()
+        .flatten()
+        .chain(settings::warnings(facts))
+        .collect()
+}
+
+fn sentinels(facts: &Facts) -> Judgement {
+    let all = settings::sentinels(facts);
+    (Vec::new(), (!all.is_empty()).then(|| all.join(", ")))
 }
 
 fn plain_clients(facts: &Facts) -> Option<Finding> {
@@ -124,7 +135,7 @@ fn old_api(facts: &Facts) -> Option<Finding> {
 
 impl Facts {
     /// The nodes that responded.
-    fn responses(&self) -> impl Iterator<Item = (&str, &NodeFacts)> {
+    pub(super) fn responses(&self) -> impl Iterator<Item = (&str, &NodeFacts)> {
         self.nodes
             .iter()
             .filter_map(|(name, response)| Some((name.as_str(), response.as_ref().ok()?)))
@@ -167,7 +178,15 @@ impl Facts {
     }
 
     fn has_all_leaders(&self) -> bool {
-        self.status.shards.iter().all(|shard| shard.leader.is_some())
+        self.status.shards.iter().all(|shard| shard.leader.is_some()) || self.has_unheard_leaders()
+    }
+
+    /// The status names no leader behind a broken link, although requests pass another node.
+    fn has_unheard_leaders(&self) -> bool {
+        self.status.authoritative
+            && self.status.health.level != HealthLevel::Down
+            && !self.has_down_nodes()
+            && !links(self).0.is_empty()
     }
 }
 
@@ -220,19 +239,32 @@ fn nodes(facts: &Facts) -> Judgement {
                 || "is down".to_owned(),
                 |time| format!("has been down for {}", HumanDuration(time)),
             );
-            let removal = format!(
-                "; if its data is lost, add --join and --replace, or run `flotilla cluster remove \
-                 {name} --force`"
-            );
-            let removal = if facts.has_all_leaders() { removal } else { String::new() };
+            let removal = match settings::replacement(name, facts) {
+                Some(steps) if facts.has_all_leaders() => format!(
+                    "; if its data is lost, {steps}; if it never returns, run `flotilla cluster \
+                     remove {name} --force`"
+                ),
+                _ => String::new(),
+            };
             Some((
                 format!("{name} {state}: {error}"),
                 format!("start it again with the same flags{removal}"),
             ))
         }
     };
+    let stranger = |name: &String| {
+        (
+            format!("the address of {name} answers as another cluster"),
+            "stop that process, then run `flotilla doctor` again".to_owned(),
+        )
+    };
     (
-        facts.nodes.iter().filter_map(problem).collect(),
+        facts
+            .nodes
+            .iter()
+            .filter_map(problem)
+            .chain(facts.strangers.iter().map(stranger))
+            .collect(),
         Some(format!("{0} of {0} responding", facts.nodes.len())),
     )
 }
@@ -282,6 +314,9 @@ fn shards(facts: &Facts) -> Judgement {
         .filter(|shard| shard.leader.is_none())
         .map(|shard| shard.id.to_string())
         .collect();
+    if !down.is_empty() && facts.has_unheard_leaders() {
+        return (Vec::new(), None);
+    }
     let problem = || {
         let more = if down.len() > NAMES_MAX { ", ..." } else { "" };
         let names = down[..down.len().min(NAMES_MAX)].join(", ");

@@ -5,6 +5,7 @@
 
 mod facts;
 mod findings;
+mod settings;
 
 #[cfg(test)]
 mod tests;

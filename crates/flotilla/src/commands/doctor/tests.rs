@@ -56,7 +56,11 @@ fn healthy() -> Facts {
         NodeFacts { metrics, clock: Some((0.001, 0.001)), serves_old_api: false }
     };
     let nodes = names.map(|name| (name.to_owned(), Ok(facts(name)))).into();
-    Facts { status: serde_json::from_value(status).expect("a status"), nodes }
+    Facts {
+        strangers: Vec::new(),
+        status: serde_json::from_value(status).expect("a status"),
+        nodes,
+    }
 }
 
 impl Facts {

@@ -35,9 +35,9 @@ fn record_this_release() {
 
 #[test]
 #[ignore = "writes to the source tree"]
-fn record_level_3() {
-    record("level-3", "one-types", || all_types::write(current_binary()));
-    record("level-3", "three-killed", || write_cluster(THIS_RELEASE, "three-killed", 0));
+fn record_level_4() {
+    // The ballast continues the log in a second segment.
+    record("level-4", "three-killed", || write_cluster(THIS_RELEASE, "three-killed", 20));
 }
 
 fn record_release(release: &str) {

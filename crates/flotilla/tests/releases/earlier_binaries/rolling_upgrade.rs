@@ -101,10 +101,7 @@ fn upgrade_return_and_upgrade(mut cluster: TestCluster, release: &str, load: Loa
     }
     Content::load(&cluster).verify(&cluster, Preserved::Versions);
     replicas::verify(&mut cluster);
-    // 0.4.0 has the same format level.
-    if release != COMMIT_04 {
-        assert!(cluster.refusal(0, old).contains("format 3"));
-    }
+    assert!(cluster.refusal(0, old).contains("format 4"));
     println!("{rounds} writes and {rounds} transactions, each applied once");
     println!("rounds of the queues: {:?}", load.queue_rounds());
 }

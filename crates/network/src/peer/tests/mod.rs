@@ -218,6 +218,7 @@ async fn linked_with(change: impl Fn(&mut LinkOptions)) -> (End, End) {
 fn hello(to: &End, number: u64) -> Hello {
     let (formats, channel) = (LINK_FORMATS, Channel::Main);
     Hello {
+        http: None,
         formats,
         cluster: CLUSTER,
         node: NodeId(1),

@@ -323,6 +323,7 @@ fn recovery_task(plan: &RecoveryPlan, survey: &Survey, cx: &Context) -> Recovery
             agreed: kept.commit.0,
         }),
         lost_nodes: names(&lost.gone),
+        new: control.layout.is_planned(lost.group),
     };
     RecoveryTask {
         plan: plan.id(),

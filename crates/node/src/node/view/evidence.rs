@@ -6,7 +6,7 @@ use crate::cluster_health::{
     Evidence, GroupEvidence, Health, JOIN_TIME, NodeEvidence, TRANSITION_TIME, assess,
 };
 use crate::shards::group_view::GroupView;
-use flotilla_control::{NodeState, Stage};
+use flotilla_control::NodeState;
 use flotilla_protocol::report::{Report, ScrubResult};
 use flotilla_types::{GroupId, IdMap, IdSet, Membership, NodeId};
 use std::collections::BTreeMap;
@@ -34,6 +34,7 @@ impl View<'_> {
                 unreachable_for: cx.peers.unconfirmed_for(id, now),
                 degraded: cx.peers.degraded(id, now),
                 runs_twice: cx.peers.duplicates.contains(id, now),
+                has_stranger: cx.peers.strangers.contains(id, now),
                 takes_replicas: record.state == NodeState::Active && record.profile.weight > 0,
                 has_replicas: with_replicas.contains(&id),
                 links: report_of(id).map(|report| report.links.clone()).unwrap_or_default(),
@@ -79,6 +80,9 @@ impl View<'_> {
                 add_faulty_replicas(*node, report, &mut groups);
             }
         }
+        let reports = nodes.keys().filter_map(|node| report_of(*node));
+        let damaged = reports.flat_map(|report| &report.damaged).map(|key| key.group);
+        let unfounded = damaged.filter(|group| cx.control.layout.is_planned(*group)).collect();
         // Without a replica, this node only guesses the leader. An answer proves that there is one.
         let has_answered =
             shards.control_group().leads || cluster.control_copy.confirmed(now).is_some();
@@ -94,6 +98,7 @@ impl View<'_> {
             replicas_desired: cx.control.replicas_desired as usize,
             has_shrunk: cx.control.nodes.values().any(|record| record.state == NodeState::Removed),
             groups,
+            unfounded,
             nodes,
         }
     }
@@ -102,11 +107,7 @@ impl View<'_> {
     fn serving_groups(&self) -> IdSet<GroupId> {
         let layout = &self.cx.control.layout;
         let mut groups = layout.groups_in_use();
-        for record in &layout.migrations {
-            if record.stage == Stage::Planned && record.is_split() {
-                groups.remove(&record.migration.target.group());
-            }
-        }
+        groups.retain(|group| !layout.is_planned(*group));
         groups
     }
 

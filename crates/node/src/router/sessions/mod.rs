@@ -20,6 +20,7 @@ use super::group_of;
 use super::recipients::is_cancelled;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
+use flotilla_protocol::request::Cause;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::session::{Settled, Settlement};
 use flotilla_protocol::transaction::{ShardReply, ShardWrite};
@@ -160,9 +161,11 @@ impl Sessions {
         let last_try = write.began + (write.client.expires - write.began) * 3 / 4;
         // A prepare must not wait, because its transaction blocks keys of other shards.
         let may_wait = next_try < last_try && write.request.prepare().is_none();
+        let is_temporary = matches!(failure.reason, NoQuorum | NotLeader | Timeout)
+            || failure.cause() == Some(Cause::FullSessions);
         match failure.reason {
             Moved(released) => turn.moved(write.client, write.request, released),
-            NoQuorum | NotLeader | Timeout if may_wait => {
+            _ if is_temporary && may_wait => {
                 write.refusals += 1;
                 self.paused.push((next_try, write));
             }
@@ -222,7 +225,7 @@ impl Sessions {
                 return session.has_clients();
             }
             session.cancel_if(|write| is_cancelled(write.request.recipient(), cx));
-            for (write, failure) in session.give_up(|write| write.settle_until() <= now) {
+            for (write, failure) in session.give_up(|write| cx.must_give_up(write.settle_until())) {
                 turn.answer(write.client.to, Reply::Failed(failure));
             }
             if let Some(step) = session.begin_step(cx) {

@@ -63,7 +63,8 @@ impl Session {
     pub(super) fn close(&mut self, number: u64, bytes: usize, now: Instant) -> Option<Box<Write>> {
         self.doubtful.remove(&number);
         let write = self.open.remove(&number);
-        if self.done() < number {
+        // A large result must not wait for the next ticket either.
+        if self.done() < number || bytes > HELD_BYTES_MAX {
             self.held_bytes += RESULT_BYTES + bytes;
         }
         self.release_at = Some(now + RELEASE_DELAY);

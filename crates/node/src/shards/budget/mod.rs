@@ -16,8 +16,11 @@ use crate::shards::replica::table::Replicas;
 use crate::shards::replica::waiting::locks::LOCKS_FULL;
 use crate::turn::Context;
 use entries::DroppedAppend;
+use flotilla_protocol::request::Cause;
 use flotilla_protocol::request::Request;
+use flotilla_protocol::session::KEPT_BYTES_MAX;
 use flotilla_types::Instant;
+use flotilla_types::Transaction;
 use slow_voters::SlowVoters;
 use std::collections::VecDeque;
 
@@ -29,6 +32,7 @@ pub(super) struct Usage {
     /// The entries that the present leaders here have proposed and not applied yet.
     proposed_bytes: usize,
     idempotency_bytes: usize,
+    session_bytes: usize,
     /// Prepared transactions that take so long that their clients may have left.
     stuck_lock_bytes: usize,
     /// Requests that other nodes have forwarded since the waiting ones were last counted.
@@ -49,10 +53,12 @@ impl Usage {
         self.entry_bytes = 0;
         self.proposed_bytes = 0;
         self.idempotency_bytes = 0;
+        self.session_bytes = 0;
         self.stuck_lock_bytes = 0;
         for replica in replicas.values() {
             self.entry_bytes += replica.group.entries_bytes();
             self.idempotency_bytes += replica.applied().idempotency().bytes;
+            self.session_bytes += replica.applied().session_bytes();
             self.stuck_lock_bytes += replica.waiting.locks().stuck_bytes(cx.now.instant);
             if replica.is_leader() {
                 self.proposed_bytes += replica.clients.proposed_bytes();
@@ -78,6 +84,12 @@ impl Usage {
         {
             return Some(LOCKS_FULL);
         }
+        if self.session_bytes > memory.session_bytes()
+            && replica.applied().session_bytes() > replicas.fair_part(memory.session_bytes())
+            && write.transaction().is_some_and(may_keep_values)
+        {
+            return Some(Cause::FullSessions.detail());
+        }
         // Only entries remove old records, so a write must pass once it would do that.
         if self.idempotency_bytes > memory.idempotency_bytes
             && has_request_id(write)
@@ -95,4 +107,9 @@ impl Usage {
     pub(super) fn is_full(&self) -> bool {
         self.is_full
     }
+}
+
+fn may_keep_values(transaction: &Transaction) -> bool {
+    let mut bodies = transaction.kept_replies().filter_map(|kept| kept.body.as_ref());
+    transaction.has_gets() || bodies.any(|body| body.len() > KEPT_BYTES_MAX)
 }

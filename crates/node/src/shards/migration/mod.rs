@@ -149,10 +149,17 @@ impl Migrator {
         }
         self.pace = Some((serial, Pace::Urgent));
         self.release_asked_at = Some(now);
-        let release = MigrationStep::Release {
-            number: migration.number,
-            size: own.foreign.minus(growth),
-            position: replica.history.end(),
+        let number = migration.number;
+        let size = own.foreign.minus(growth);
+        let position = replica.history.end();
+        // The source may have gained voters since its last page.
+        let mut is_checked = cx.control.allows(Feature::CheckedReleases);
+        planted_bug!(cx, OpenWithFewerVoters, is_checked = false);
+        let release = if is_checked {
+            let target_voters = replica.group.membership().voters.len() as u32;
+            MigrationStep::CheckedRelease { number, size, position, target_voters }
+        } else {
+            MigrationStep::Release { number, size, position }
         };
         let request = step(migration.source.group(), release);
         replica.begin_switch(now);

@@ -162,11 +162,11 @@ impl Serving<'_> {
     /// The slots that the request would release.
     pub(crate) fn released_by(&self, request: &Request) -> Option<Slots> {
         match (&self.ownership.phase, request.migration_step()?) {
-            (Phase::Sending(migration), MigrationStep::Release { number, .. })
-                if migration.number == *number =>
-            {
-                Some(migration.slots)
-            }
+            (
+                Phase::Sending(migration),
+                MigrationStep::Release { number, .. }
+                | MigrationStep::CheckedRelease { number, .. },
+            ) if migration.number == *number => Some(migration.slots),
             _ => None,
         }
     }

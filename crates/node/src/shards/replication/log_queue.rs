@@ -150,7 +150,7 @@ impl LogQueue {
             number: self.sent,
             batch: std::mem::take(&mut self.batch),
             must_sync: std::mem::take(&mut self.must_sync),
-            has_sector_checksums: false,
+            format_level: 0,
         })
     }
 

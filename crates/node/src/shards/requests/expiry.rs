@@ -15,9 +15,7 @@ use crate::shards::replica::waiting::Wake;
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
 use flotilla_state_machine::{ExpiredKeys, GroupApplied, MutationBatch};
-use flotilla_types::{
-    Change, Feature, GroupId, Instant, Key, LogIndex, Mutation, ReplicaKey, Timestamp,
-};
+use flotilla_types::{Change, GroupId, Instant, Key, LogIndex, Mutation, ReplicaKey, Timestamp};
 use std::time::Duration;
 
 /// A shard that is read-only or has no room for entries deletes no keys. It only advances its
@@ -223,7 +221,7 @@ impl Replica {
         let time = self.time(cx);
         let Some(leader) = &mut self.leader else { return };
         let mut batch = MutationBatch::default();
-        batch.set_notes_removals(cx.control.allows(Feature::RecentRemovals));
+        batch.set_format_level(cx.control.format_level);
         for key in keys {
             batch.push(&Mutation::new(key.clone(), Change::Expire));
         }

@@ -8,7 +8,7 @@ use crate::shards::replica::waiting::rewrites::rewrite_limit;
 use crate::turn::{Context, ControlApplied, FollowUp, Turn};
 use flotilla_consensus::{ENTRY_OVERHEAD, ProposeError};
 use flotilla_state_machine::{GroupApplied, GroupApply};
-use flotilla_types::{Entry, EntryKind, Feature, GroupId, MembershipChange};
+use flotilla_types::{Entry, EntryKind, GroupId, MembershipChange};
 
 impl Shards {
     /// Proposes the writes that wait in a shard, as one entry if the limits allow.
@@ -48,7 +48,7 @@ impl Shards {
     ) -> bool {
         let Some(replica) = self.replicas.get_mut(&group) else { return false };
         self.write_batch.mutations.set_rewrite_limit(rewrite_limit(cx));
-        self.write_batch.mutations.set_notes_removals(cx.control.allows(Feature::RecentRemovals));
+        self.write_batch.mutations.set_format_level(cx.control.format_level);
         let count = replica.clients.fill(&mut self.write_batch.mutations, bytes_max);
         let time = replica.time(cx);
         let entry = self.write_batch.mutations.finish(time);

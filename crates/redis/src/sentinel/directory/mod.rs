@@ -8,6 +8,7 @@
 #[cfg(test)]
 mod tests;
 
+use super::roles::Referrals;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use flotilla_protocol::sentinel::{Announcement, Bucket, Choice, Observation};
 use flotilla_types::{IdMap, IdSet, Instant, NodeId, Rng};
@@ -26,8 +27,10 @@ const PAUSE_MIN: Duration = Duration::from_millis(800);
 pub(super) struct Directory {
     own: Announcement,
     peers: IdMap<NodeId, Peer>,
+    pub(super) referrals: Referrals,
     phase: Phase,
     observed: Instant,
+    first_observed: Option<Instant>,
     /// A node is not ready during some elections, which must not move its clients.
     was_ready: bool,
     is_stopping: bool,
@@ -60,13 +63,16 @@ pub(super) struct Master {
 
 /// All Sentinels must agree on this function.
 pub(super) fn bucket_of(client: IpAddr) -> Bucket {
-    let address = match client {
+    Bucket(Rng::new(crc32c::crc32c(&canonical(client).octets()).into()).below(BUCKETS) as u8)
+}
+
+pub(super) fn canonical(client: IpAddr) -> Ipv6Addr {
+    match client {
         // `localhost` may resolve to either.
         IpAddr::V6(Ipv6Addr::LOCALHOST) => Ipv4Addr::LOCALHOST.to_ipv6_mapped(),
         IpAddr::V4(address) => address.to_ipv6_mapped(),
         IpAddr::V6(address) => address,
-    };
-    Bucket(Rng::new(crc32c::crc32c(&address.octets()).into()).below(BUCKETS) as u8)
+    }
 }
 
 impl Directory {
@@ -76,6 +82,8 @@ impl Directory {
             peers: IdMap::new(),
             phase: Phase::CutOff,
             observed: Instant::ZERO,
+            first_observed: None,
+            referrals: Referrals::default(),
             was_ready: false,
             is_stopping: false,
         }
@@ -94,8 +102,30 @@ impl Directory {
         self.peers().filter(|peer| peer.is_up).map(|peer| &peer.announcement)
     }
 
-    pub(super) fn phase(&self) -> Phase {
-        self.phase
+    pub(super) fn knows_a_node(&self) -> bool {
+        self.phase == Phase::Current && self.serving().next().is_some()
+    }
+
+    /// Whether it is worth waiting for an answer. A node that has just started has no links yet.
+    pub(super) fn is_learning(&self) -> bool {
+        let has_just_started =
+            self.first_observed.is_none_or(|at| self.observed < at + LEARN_TIME_MAX);
+        matches!(self.phase, Phase::Learning { .. })
+            || (has_just_started && !self.is_stopping && !self.knows_a_node())
+    }
+
+    pub(super) fn announcement(&mut self, now: Instant) -> Announcement {
+        Announcement { referrals: self.referrals.renew(now), ..self.own.clone() }
+    }
+
+    /// All nodes but this one, each with whether it serves.
+    pub(super) fn nodes_besides(
+        &self,
+        node: NodeId,
+    ) -> impl Iterator<Item = (&Announcement, bool)> {
+        let peers = self.peers().map(|peer| (&peer.announcement, peer.is_up));
+        let others = peers.chain([(&self.own, true)]).filter(move |(other, _)| other.node != node);
+        others.map(|(other, is_up)| (other, is_up && other.is_serving))
     }
 
     pub(super) fn observed_at(&self) -> Instant {
@@ -110,7 +140,7 @@ impl Directory {
     /// Changes whenever subscribers or other Sentinels must be notified.
     pub(super) fn visible_state(&self) -> impl PartialEq + use<> {
         let peers: Vec<_> = self.live_peers().map(|peer| (peer.node, peer.is_serving)).collect();
-        (self.phase, self.own.is_serving, self.own.choices.clone(), peers)
+        (self.phase, self.is_learning(), self.own.is_serving, self.own.choices.clone(), peers)
     }
 
     /// `None` also if the bucket has no node yet, or if this process has just been paused.
@@ -156,6 +186,7 @@ impl Directory {
         }
         self.phase = self.next_phase(seen, now);
         self.observed = self.observed.max(now);
+        self.first_observed.get_or_insert(now);
         if self.phase != Phase::Current {
             // Whatever the others choose meanwhile must win.
             for choice in self.own.choices.values_mut() {

@@ -18,6 +18,7 @@ fn started(node: u64) -> Directory {
         sentinel_address: format!("n{node}:26379"),
         redis_address: format!("n{node}:6379"),
         is_serving: false,
+        referrals: Vec::new(),
         choices: IdMap::new(),
     })
 }

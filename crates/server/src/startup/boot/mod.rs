@@ -5,9 +5,11 @@ mod cluster_checks;
 mod inspection;
 mod storage;
 
+use super::second_cluster;
 use crate::startup::ServerError;
 use crate::startup::join::{self, JoinError, Seeds};
 use cluster_checks::{check_cluster, check_join, find_cluster};
+use flotilla_config::ClusterSecret;
 use flotilla_config::{REPLICAS_DEFAULT, SHARDS_DEFAULT, ServerConfig};
 use flotilla_control::ControlState;
 use flotilla_host::data_dir::{DataDir, write_durably};
@@ -62,6 +64,16 @@ pub(crate) async fn start_up(
     let first_users =
         if is_new_cluster { config.first_users.for_new_cluster()? } else { BTreeMap::new() };
 
+    if let Some(Err(error)) = config.cluster_secret.as_ref().map(ClusterSecret::check_random) {
+        if is_new_cluster {
+            return Err(error.into());
+        }
+        tracing::warn!("anyone who guesses the secret can join: {error}");
+    }
+    // With several nodes in `--join`, all have answered that they have no cluster.
+    if is_new_cluster && config.join.len() < 2 {
+        second_cluster::check_before_creating(config, peer_listener, progress).await?;
+    }
     let read = accept(inspection, config, data_dir, progress).await?;
     if is_new_cluster {
         data_dir.raise_format(config.formats.max)?;

@@ -1,4 +1,4 @@
-//! Members of which the links have recently refused a second process.
+//! Members for which a handshake has recently failed, for one reason.
 
 use flotilla_types::{IdMap, Instant, NodeId};
 use std::time::Duration;
@@ -8,9 +8,9 @@ const REDIAL_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The time of each member's last refusal.
 #[derive(Debug, Default)]
-pub(crate) struct Duplicates(IdMap<NodeId, Instant>);
+pub(crate) struct Refusals(IdMap<NodeId, Instant>);
 
-impl Duplicates {
+impl Refusals {
     pub(crate) fn note(&mut self, node: NodeId, now: Instant) {
         self.0.retain(|_, refused| now < *refused + REDIAL_TIME_MAX);
         self.0.insert(node, now);

@@ -1,0 +1,143 @@
+//! Compares the settings and listeners of the nodes. A cluster works in spite of each of these
+//! findings, so they are warnings.
+
+use super::facts::{Facts, NodeFacts};
+use super::findings::Finding;
+use crate::commands::serve::next_steps::sudo;
+use flotilla_api::printable::shell_word;
+use flotilla_config::{SHARED_SETTINGS, shared_flags};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddrV4;
+
+const SENTINEL: &str = "advertise-sentinel";
+
+impl NodeFacts {
+    fn values_of(&self, setting: &str) -> impl Iterator<Item = &str> + use<'_> {
+        let start = format!("flotilla_setting_info{{name=\"{setting}\",value=\"");
+        self.metrics
+            .keys()
+            .filter_map(move |series| series.strip_prefix(&start)?.strip_suffix("\"}"))
+    }
+
+    fn setting(&self, name: &str) -> Option<&str> {
+        self.values_of(name).next()
+    }
+
+    /// Releases up to 0.4.0 do not.
+    fn reports_settings(&self) -> bool {
+        self.setting("scripts").is_some()
+    }
+}
+
+pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
+    let differences = SHARED_SETTINGS.iter().filter_map(|(name, _)| difference(name, facts));
+    differences.chain(lone_listeners(facts)).chain(outdated_tokens(facts)).collect()
+}
+
+/// Each as `n1 at HOST:PORT`.
+pub(super) fn sentinels(facts: &Facts) -> Vec<String> {
+    let describe =
+        |(name, node): (&str, &NodeFacts)| Some(format!("{name} at {}", node.setting(SENTINEL)?));
+    facts.responses().filter_map(describe).collect()
+}
+
+fn difference(setting: &str, facts: &Facts) -> Option<Finding> {
+    let mut by_value: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (name, node) in facts.responses() {
+        if let Some(value) = node.setting(setting) {
+            by_value.entry(value).or_default().push(name);
+        }
+    }
+    let describe = |(value, names): (&&str, &Vec<&str>)| format!("{value} on {}", names.join(", "));
+    let text =
+        format!("--{setting} is {}", Vec::from_iter(by_value.iter().map(describe)).join("; "));
+    // While a cluster is being secured, most nodes may still be open.
+    let desired = match setting {
+        "insecure" => "false",
+        "require-credentials" => "true",
+        _ => by_value.iter().max_by_key(|(_, names)| names.len())?.0,
+    };
+    by_value.remove(desired)?;
+    let others = by_value.into_values().flatten().collect::<Vec<_>>().join(", ");
+    let fix = format!("restart {others} with `--{setting}={}`", shell_word(desired));
+    (!others.is_empty()).then_some(Finding { check: "settings", text, fix: Some(fix) })
+}
+
+fn lone_listeners(facts: &Facts) -> Vec<Finding> {
+    let members: Vec<_> = facts.status.members().collect();
+    let redis = members.iter().filter_map(|node| Some((&*node.name, node.resp.as_deref()?)));
+    let mut listeners = vec![("a Redis port", "resp", Vec::from_iter(redis))];
+    if facts.responses().filter(|(_, node)| node.reports_settings()).count() == members.len() {
+        let found =
+            facts.responses().filter_map(|(name, node)| Some((name, node.setting(SENTINEL)?)));
+        listeners.push(("a Sentinel", "sentinel", found.collect()));
+    }
+    let mut findings = Vec::new();
+    for (kind, flag, found) in listeners {
+        if let [(name, address)] = found[..]
+            && members.len() > 1
+        {
+            let text = format!("only {name} has {kind}, so its clients cannot lose that node");
+            let fix = match address.parse::<SocketAddrV4>() {
+                Ok(address) if !address.ip().is_loopback() => {
+                    let port = address.port();
+                    format!("restart each other node with `--{flag}-addr 0.0.0.0:{port}`")
+                }
+                _ => format!("restart each other node with its own --{flag}-addr"),
+            };
+            findings.push(Finding { check: "listeners", text, fix: Some(fix) });
+        }
+    }
+    findings
+}
+
+fn outdated_tokens(facts: &Facts) -> impl Iterator<Item = Finding> {
+    let users = facts.responses().flat_map(|(_, node)| node.values_of("outdated-first-user"));
+    BTreeSet::from_iter(users).into_iter().map(|user| Finding {
+        check: "users",
+        text: format!("the token of {user} in --first-users is not that user's"),
+        fix: Some(format!(
+            "store the user's token there; if it is lost, `flotilla user rotate {}` prints a new \
+             one",
+            shell_word(user)
+        )),
+    })
+}
+
+/// How to start a node in the place of a lost one, with the settings of the others.
+pub(super) fn replacement(name: &str, facts: &Facts) -> Option<String> {
+    let lost = facts.status.node(name)?;
+    let (other, model) = facts.responses().find(|(other, _)| *other != name)?;
+    let seed = facts.status.node(other)?.http.as_ref()?;
+    let mut words = vec![format!("{}flotilla serve", sudo())];
+    let mut add = |flag: &str, value: &str| words.push(format!("--{flag} {}", shell_word(value)));
+    add("name", name);
+    add("http-addr", lost.http.as_ref()?);
+    add("peer-addr", lost.peer.as_ref()?);
+    if lost.zone != "default" {
+        add("zone", &lost.zone);
+    }
+    let mut has_sentinel = false;
+    if let Some(redis) = &lost.resp {
+        add("resp-addr", redis);
+        let (host, _) = redis.rsplit_once(':')?;
+        let sentinel = model.setting(SENTINEL).and_then(|address| address.rsplit_once(':'));
+        if let Some((_, port)) = sentinel.filter(|(other_host, _)| *other_host != host) {
+            add("sentinel-addr", &format!("{host}:{port}"));
+            has_sentinel = true;
+        }
+    }
+    add("join", seed);
+    let names = SHARED_SETTINGS.iter().map(|(name, _)| *name);
+    let names = names.filter(|name| has_sentinel || !name.starts_with("sentinel"));
+    let values = names.filter_map(|name| Some((name, shell_word(model.setting(name)?))));
+    words.extend(shared_flags(values.collect()));
+    let command = words.join(" ") + " --replace";
+    let steps = if lost.plain_links {
+        format!("run `{command}`")
+    } else {
+        let command = format!("{command} --join-token TOKEN");
+        format!("get a TOKEN with `flotilla cluster join-token`, and run `{command}`")
+    };
+    Some(format!("{steps} on its machine, with an empty data directory"))
+}

@@ -1,0 +1,100 @@
+//! The commands that a node prints for its operator. They work as printed.
+
+use flotilla_api::printable::{self, shell_word};
+use flotilla_config::loopback::is_loopback;
+use flotilla_local_cluster::free_addresses;
+use flotilla_server::{ServerError, Started};
+
+const MORE_NODES: &str = "Start two more nodes to survive the loss of one.";
+const TOKEN_ADVICE: &str = "On this machine, `flotilla cluster join-token` prints a TOKEN that \
+                            lets other nodes join, and `flotilla user create` adds users.";
+
+/// The default data directory depends on the user.
+pub(crate) fn sudo() -> &'static str {
+    if std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" }
+}
+
+/// How to start a second node with the same listeners and settings.
+pub(super) fn next_node(started: &Started) -> String {
+    let http = &started.advertised_http;
+    let is_local = is_loopback(http);
+    if is_local != is_loopback(&started.advertised_peer) {
+        let (flag, other) =
+            if is_local { ("--http-addr", "--peer-addr") } else { ("--peer-addr", "--http-addr") };
+        return format!(
+            "Nodes on other machines cannot join: {flag} is on loopback and {other} is not. Start \
+             this node with both on the same address."
+        );
+    }
+    let data_dir = printable::message(&started.data_dir.to_string_lossy());
+    let mut words = if is_local {
+        vec![format!("flotilla serve --data-dir {}", shell_word(&format!("{data_dir}-2")))]
+    } else if started.requires_tls {
+        vec![format!("{}flotilla serve", sudo())]
+    } else {
+        vec![format!("{}flotilla serve --data-dir {}", sudo(), shell_word(&data_dir))]
+    };
+    words.extend(listener_flags(started));
+    words.extend_from_slice(&started.shared_flags);
+    let scheme = if started.requires_tls { "https" } else { "http" };
+    words.push(format!("--join {}", shell_word(&format!("{scheme}://{http}"))));
+    let place = match (is_local, &started.first_access) {
+        (true, _) => "The next one, on this machine",
+        (false, Some(_)) => "Within 24 hours, on each of two other machines",
+        (false, None) => "On each of two other machines",
+    };
+    match &started.first_access {
+        Some(access) => words.push(format!("--join-token {}", access.join.as_str())),
+        None if started.requires_credentials => {
+            words.push(format!("--join-token TOKEN\n{TOKEN_ADVICE}"))
+        }
+        None => {}
+    }
+    format!("{MORE_NODES} {place}:\n  {}", words.join(" "))
+}
+
+fn listener_flags(started: &Started) -> Vec<String> {
+    let is_local = is_loopback(&started.advertised_http);
+    let any = if started.http.is_ipv6() { "[::]" } else { "0.0.0.0" };
+    let mut listeners = vec![("http", started.http), ("peer", started.peer)];
+    if started.requires_tls && (started.http.port(), started.peer.port()) == (7070, 7071) {
+        listeners.clear();
+    }
+    listeners.extend(started.resp.map(|address| ("resp", address)));
+    listeners.extend(started.sentinel.map(|address| ("sentinel", address)));
+    let first = started.http.port().checked_add(2).filter(|port| *port < u16::MAX - 4);
+    let free = if is_local {
+        free_addresses(listeners.len(), first).unwrap_or_default()
+    } else {
+        Vec::new()
+    };
+    let mut flags = Vec::new();
+    for (index, (name, own)) in listeners.into_iter().enumerate() {
+        let address = match free.get(index) {
+            Some(free) => free.to_string(),
+            None if own.ip().is_loopback() => own.to_string(),
+            None => format!("{any}:{}", own.port()),
+        };
+        flags.push(format!("--{name}-addr {}", shell_word(&address)));
+    }
+    flags
+}
+
+/// Adds the command that replaces the member, if the node was refused as a second cluster.
+pub(super) fn add_command(error: ServerError) -> ServerError {
+    let ServerError::Claimed { member, needs_token, .. } = &error else { return error };
+    let given = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
+    let given = given.filter(|word| word != "--replace" && !word.starts_with("--replace="));
+    let added = ["--replace", "--join", member].map(str::to_owned);
+    let words: Vec<String> = given.chain(added).map(|word| shell_word(&word)).collect();
+    let command = format!("{}flotilla {}", sudo(), words.join(" "));
+    let steps = if *needs_token {
+        format!(
+            "get a TOKEN with `flotilla cluster join-token` on another machine of the cluster, \
+             and run `{command} --join-token TOKEN`"
+        )
+    } else {
+        format!("run `{command}`")
+    };
+    ServerError::Mismatch(format!("{error}; if the data is lost, {steps}"))
+}

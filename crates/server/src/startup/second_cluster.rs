@@ -1,0 +1,88 @@
+//! Keeps a member that has lost its data from founding a second cluster (decision 85).
+//!
+//! On a network, a node listens for the other members before it creates a cluster. If they arrive
+//! later, or on loopback, it gives its cluster up, unless that was used.
+
+use super::error::{ServerError, failed_to};
+use flotilla_config::ServerConfig;
+use flotilla_host::data_dir::DataDir;
+use flotilla_host::progress::StartProgress;
+use flotilla_network::peer::{self, Claim};
+use flotilla_network::tls::NodeKey;
+use flotilla_runtime::Runtime;
+use flotilla_runtime::handle::NodeHandle;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::time::timeout;
+
+/// A member dials again after at most 1.25 s, and repeats an unanswered packet after 1 s.
+const LISTEN_TIME: Duration = Duration::from_secs(3);
+
+pub(super) async fn check_before_creating(
+    config: &ServerConfig,
+    listener: &TcpListener,
+    progress: &StartProgress,
+) -> Result<(), ServerError> {
+    if config.peer_addr.ip().is_loopback() {
+        return Ok(());
+    }
+    progress.set("listening for a cluster that expects a member at this address");
+    let acceptor = NodeKey::generate()?.acceptor()?;
+    match timeout(LISTEN_TIME, peer::wait_for_claim(listener, &acceptor)).await {
+        Ok(claim) => Err(refusal(&claim, config)),
+        Err(_) => Ok(()),
+    }
+}
+
+/// For the process that has created its cluster. Returns a claim for which the node must stop.
+pub(super) async fn watch(runtime: &Runtime, config: &ServerConfig) -> Option<Claim> {
+    // A port that the system has chosen is a member's only by chance.
+    if config.peer_addr.port() == 0 {
+        return None;
+    }
+    let claim = runtime.links().claimed().await;
+    if is_unused(runtime.handle(), config) {
+        return Some(claim);
+    }
+    tracing::warn!(
+        "cluster {} expects a member at this address, but this node has created another cluster, \
+         which is in use: if that was a mistake, export its keys, stop it, and run `flotilla \
+         doctor` on a machine of the first cluster",
+        claim.cluster
+    );
+    None
+}
+
+/// The node has stopped. Without its files, a restart does not continue the second cluster.
+pub(super) fn give_up(
+    claim: &Claim,
+    node: &NodeHandle,
+    config: &ServerConfig,
+    data_dir: &DataDir,
+) -> Result<(), ServerError> {
+    if is_unused(node, config) {
+        for directory in [data_dir.store(), data_dir.log()] {
+            std::fs::remove_dir_all(directory).map_err(failed_to("remove the unused cluster"))?;
+        }
+    }
+    Err(refusal(claim, config))
+}
+
+fn is_unused(node: &NodeHandle, config: &ServerConfig) -> bool {
+    let first_users = config.first_users.for_new_cluster().map_or(0, |users| users.len());
+    let users_max =
+        first_users.max(usize::from(config.prints_secrets && config.require_credentials));
+    !node.has_written()
+        && node.read_control(|control| control.nodes.len() == 1 && control.users.len() <= users_max)
+}
+
+fn refusal(claim: &Claim, config: &ServerConfig) -> ServerError {
+    let scheme = if config.requires_tls { "https" } else { "http" };
+    let member = claim.http.as_deref().unwrap_or("MEMBER:7070");
+    ServerError::Claimed {
+        cluster: claim.cluster,
+        path: config.data_dir.display().to_string(),
+        member: format!("{scheme}://{member}"),
+        needs_token: config.require_credentials && config.cluster_secret.is_none(),
+    }
+}
