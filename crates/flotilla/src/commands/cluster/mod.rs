@@ -8,6 +8,7 @@ mod locate;
 mod merge;
 mod migrations;
 mod nodes;
+mod pre_stop;
 mod rebalance;
 mod recover;
 mod remove;
@@ -78,6 +79,9 @@ enum ClusterCommand {
     /// Recover shards that permanently lost a majority of their replicas. Changes nothing without
     /// --plan.
     Recover(recover::RecoverArgs),
+    /// Wait until the cluster can lose the node in this pod. For the preStop hook of Kubernetes.
+    #[command(hide = true)]
+    PreStop(pre_stop::PreStopArgs),
 }
 
 #[derive(Args, Debug)]
@@ -108,6 +112,7 @@ impl ClusterArgs {
             ClusterCommand::RotateCa(args) => args.run().await?,
             ClusterCommand::FinishUpgrade(args) => args.run().await?,
             ClusterCommand::Recover(args) => args.run().await?,
+            ClusterCommand::PreStop(args) => args.run().await?,
         }
         Ok(ExitCode::SUCCESS)
     }
