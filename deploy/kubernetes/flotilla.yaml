@@ -41,7 +41,8 @@ spec:
   template:
     metadata: {labels: {app: flotilla}}
     spec:
-      terminationGracePeriodSeconds: 30
+      # The limit of the preStop hook.
+      terminationGracePeriodSeconds: 86400
       enableServiceLinks: false
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
       affinity:
@@ -76,9 +77,19 @@ spec:
             - {name: peer, containerPort: 7071}
             - {name: redis, containerPort: 6380}
             - {name: sentinel, containerPort: 26379}
+          # A rollout ignores the disruption budget. This waits while a majority needs the node.
+          lifecycle: {preStop: {exec: {command: [/flotilla, cluster, pre-stop]}}}
           # Recovery can take longer than a liveness probe allows.
-          startupProbe: {httpGet: {path: /livez, port: http, scheme: HTTPS}, periodSeconds: 2, failureThreshold: 900}
-          livenessProbe: {httpGet: {path: /livez, port: http, scheme: HTTPS}, periodSeconds: 10, failureThreshold: 6}
+          startupProbe:
+            httpGet: {path: /livez, port: http, scheme: HTTPS}
+            periodSeconds: 2
+            failureThreshold: 900
+            terminationGracePeriodSeconds: 30
+          livenessProbe:
+            httpGet: {path: /livez, port: http, scheme: HTTPS}
+            periodSeconds: 10
+            failureThreshold: 6
+            terminationGracePeriodSeconds: 30
           readinessProbe: {httpGet: {path: /readyz, port: http, scheme: HTTPS}, periodSeconds: 2}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           # A node sizes its caches and queues by the limit.

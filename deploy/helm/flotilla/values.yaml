@@ -12,6 +12,10 @@ image:
 size: 3
 # Confirms a lower size, after `flotilla cluster remove` for the pods that it deletes.
 allowShrink: false
+# Confirms an upgrade that restarts pods while another pod is down.
+allowDegradedUpgrade: false
+# How long a deleted pod keeps running if a majority needs its node.
+stopWaitSeconds: 86400
 # These two apply only to a new cluster. With 5 replicas of each shard, it can lose 2 nodes.
 shards: 6
 replicasPerShard: 3
@@ -43,9 +47,11 @@ redis:
 
 auth:
   # A Secret with the keys cluster-secret, admin-token, app-token and metrics-token.
-  # By default, the chart generates one.
+  # By default, the chart generates one. With Argo CD or `helm template`, set this value and
+  # tls.existingSecret: each run would generate new Secrets, which lock out all clients.
   existingSecret: ""
-  # The role of the user `app` in a new cluster: "data", or "admin" if it needs FLUSHDB.
+  # The role of the user `app` in a new cluster: "data" may read, write and delete all keys, also
+  # with FLUSHALL. "admin" may also manage the cluster and its users.
   appRole: data
 
 tls:
@@ -54,7 +60,7 @@ tls:
   # A Secret with the keys tls.crt, tls.key and ca.crt. By default, the chart generates one.
   existingSecret: ""
 
-# More names under which clients reach the nodes.
+# More names or IPv4 addresses under which clients reach the nodes.
 hostNames: []
 clusterDomain: cluster.local
 # Listen on IPv6 too.

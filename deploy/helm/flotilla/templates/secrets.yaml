@@ -11,6 +11,8 @@ An upgrade reuses the stored values. They also outlive the release, as the volum
 {{- $auth = merge $auth (dict . (printf "ft_own_%s" (randAlphaNum 40) | b64enc)) }}
 {{- end }}
 ---
+# Each run of `helm template` generates other tokens, which a running cluster does not know.
+# To apply its output more than once, set auth.existingSecret and tls.existingSecret.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -32,13 +34,23 @@ data: {{- toYaml $auth | nindent 2 }}
 {{- end }}
 {{- $domain := include "flotilla.podDomain" . }}
 {{- $names := printf "%s,*.%s,localhost" (include "flotilla.hostNames" .) $domain }}
-{{- if ne (get $tls "names") (b64enc $names) }}
+{{- $octet := "(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])" }}
+{{- $addresses := list }}
+{{- range .Values.hostNames }}
+{{- if regexMatch (printf "^(%s[.]){3}%s$" $octet $octet) . }}
+{{- $addresses = append $addresses . }}
+{{- end }}
+{{- end }}
+{{- /* This also replaces a certificate that has the addresses only as DNS names. */}}
+{{- $covered := prepend $addresses $names | join ",IP:" | b64enc }}
+{{- if ne (get $tls "names") $covered }}
 {{- $ca := buildCustomCert (get $tls "ca.crt") (get $tls "ca.key") }}
 {{- $dnsNames := splitList "," $names | uniq }}
-{{- $issued := genSignedCert $name (list "127.0.0.1" "::1") $dnsNames $days $ca }}
+{{- $ipNames := concat (list "127.0.0.1" "::1") $addresses | uniq }}
+{{- $issued := genSignedCert $name $ipNames $dnsNames $days $ca }}
 {{- $_ := set $tls "tls.crt" (b64enc $issued.Cert) }}
 {{- $_ := set $tls "tls.key" (b64enc $issued.Key) }}
-{{- $_ := set $tls "names" (b64enc $names) }}
+{{- $_ := set $tls "names" $covered }}
 {{- end }}
 ---
 apiVersion: v1

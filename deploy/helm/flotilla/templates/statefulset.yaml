@@ -3,7 +3,8 @@
 {{- $any := ternary "[::]" "0.0.0.0" .Values.ipv6 }}
 {{- $scheme := include "flotilla.scheme" . | upper }}
 {{- $whenUneven := dict "preferred" "ScheduleAnyway" "required" "DoNotSchedule" }}
-{{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 }}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $current := dig "spec" "replicas" 0 $live }}
 {{- /* After `helm uninstall`, only the volumes show the size. */}}
 {{- $nextPod := printf "%s-%d" $name (int .Values.size) }}
 {{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s" $nextPod) }}
@@ -11,11 +12,14 @@
 {{- $advice := "raise it, or run `flotilla cluster remove` first and set allowShrink=true" }}
 {{- fail (printf "size %v leaves out the data of %s: %s" .Values.size $nextPod $advice) }}
 {{- end }}
+{{- include "flotilla.checkUpgrade" (dict "root" . "live" $live) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "flotilla.labels" . | nindent 4 }}
+  annotations:
+    checksum/pod-values: {{ include "flotilla.podChecksum" . | quote }}
 spec:
   replicas: {{ .Values.size }}
   serviceName: {{ $name }}-nodes
@@ -34,6 +38,8 @@ spec:
       {{- end }}
     spec:
       {{- include "flotilla.pod" . | nindent 6 }}
+      {{- /* With --reuse-values, a release of an earlier chart lacks this value. */}}
+      terminationGracePeriodSeconds: {{ .Values.stopWaitSeconds | default 86400 | int }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
@@ -94,15 +100,21 @@ spec:
             - {name: sentinel, containerPort: 26379}
             - {name: api, containerPort: 7070}
             - {name: peer, containerPort: 7071}
+          # A rollout ignores the disruption budget. This waits while a majority needs the node.
+          lifecycle:
+            preStop:
+              exec: {command: [/flotilla, cluster, pre-stop]}
           # Recovery can take longer than a liveness probe allows.
           startupProbe:
             httpGet: {path: /livez, port: api, scheme: {{ $scheme }}}
             periodSeconds: 2
             failureThreshold: 900
+            terminationGracePeriodSeconds: 30
           livenessProbe:
             httpGet: {path: /livez, port: api, scheme: {{ $scheme }}}
             timeoutSeconds: 5
             failureThreshold: 6
+            terminationGracePeriodSeconds: 30
           readinessProbe:
             httpGet: {path: /readyz, port: api, scheme: {{ $scheme }}}
             periodSeconds: 2

@@ -1,6 +1,7 @@
-//! A real API server of Kubernetes, without controllers, on a machine of its own.
+//! A real API server of Kubernetes, on a machine of its own.
 
 use crate::Machines;
+use crate::names::with_names;
 use serde_json::{Value, json};
 use std::fs;
 
@@ -45,6 +46,34 @@ impl ApiServer {
         ));
         server.run("kubectl create serviceaccount default");
         server
+    }
+
+    /// From now on, StatefulSets create and delete pods.
+    pub(super) fn start_controllers(&mut self) {
+        let line = as_client(
+            "kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 \
+             --controllers statefulset,garbagecollector",
+        );
+        let (process, _) = self.0.run(0, &with_names(&line));
+        self.0.processes.push(process);
+    }
+
+    /// Sends a request to a path of the namespace. It takes far less CPU time than `kubectl`.
+    #[track_caller]
+    pub(super) fn request(&self, method: &str, path: &str, body: &Value) -> Value {
+        self.write("body.json", &body.to_string());
+        let format = if method == "PATCH" { "merge-patch+json" } else { "json" };
+        let response = self.run(&format!(
+            "curl -sS --fail-with-body --cacert apiserver.crt --oauth2-bearer test -X {method} \
+             --http1.1 -H content-type:application/{format} -d @body.json \
+             https://127.0.0.1:6443/api/v1/namespaces/{NAMESPACE}/{path}"
+        ));
+        serde_json::from_str(&response).expect("JSON")
+    }
+
+    /// Repeats a command until it prints `word`.
+    pub(super) fn repeat(&self, line: &str, word: &str) {
+        self.0.repeat(0, &as_client(line), word);
     }
 
     /// Runs `kubectl` or `helm`.

@@ -2,7 +2,9 @@
 //! cluster.
 
 mod api_server;
+mod kubelet;
 mod pods;
+mod rollouts;
 
 use crate::names::with_names;
 use crate::{DEPLOY, Machines, read};
@@ -18,6 +20,14 @@ const CLIENT: usize = 3;
 
 fn helm(action: &str, flags: &str) -> String {
     format!("helm {action} kv {DEPLOY}/helm/flotilla {flags}")
+}
+
+/// Installs the chart of release 0.4.0, from the history of the repository.
+fn install_earlier_chart(api: &ApiServer, flags: &str) {
+    let git = format!(r#"git -c "safe.directory=*" -C {DEPLOY}/.."#);
+    api.run(&format!(r#"{git} archive -o "$PWD/earlier.tar" b2853739:deploy/helm"#));
+    api.run("tar xf earlier.tar");
+    api.run(&format!("helm install kv ./flotilla {flags}"));
 }
 
 /// Installs the chart, and prepares its three pods.
@@ -76,6 +86,7 @@ fn chart_serves_applications_also_after_the_first_pod_loses_its_volume() {
     machines.trust(&decode(&app, "ca.crt"));
     machines.assert_certified(&format!("{}:{}", decode(&app, "host"), decode(&app, "port")));
     let cli = format!("redis-cli --cacert ca.crt -u {}", decode(&app, "url"));
+    machines.repeat(CLIENT, &format!("{cli} flushall"), "OK");
     machines.repeat(CLIENT, &format!("{cli} set k kept"), "OK");
     machines.repeat(CLIENT, &format!("{cli} cluster info"), "cluster support disabled");
 
@@ -164,6 +175,27 @@ fn upgrades_of_the_chart_keep_secrets_and_pods() {
 }
 
 #[test]
+#[ignore = "needs root, iproute2, git, openssl, Helm, Kubernetes and etcd"]
+fn upgrade_certifies_addresses_and_restores_a_token_after_a_rollback() {
+    let api = ApiServer::start();
+    install_earlier_chart(&api, "--set hostNames={10.0.0.10}");
+    let store_token = |token: &str| {
+        api.write("token.json", &json!({"stringData": {"app-token": token}}).to_string());
+        api.run("kubectl patch secret kv-flotilla-auth --patch-file token.json");
+        api.run(&helm("upgrade", "--reuse-values"));
+        assert_eq!(decode(&api.get(APP_SECRET), "password"), token);
+    };
+    api.write("ca.crt", &decode(&api.get(APP_SECRET), "ca.crt"));
+    store_token("rotated");
+    api.write("tls.crt", &decode(&api.get("secret/kv-flotilla-tls"), "tls.crt"));
+    api.run("openssl verify -CAfile ca.crt -verify_ip 10.0.0.10 tls.crt");
+
+    api.run("helm rollback kv 1 --force-conflicts");
+    assert_ne!(decode(&api.get("secret/kv-flotilla-auth"), "app-token"), "rotated");
+    store_token("rotated");
+}
+
+#[test]
 #[ignore = "needs root, iproute2, redis-tools, openssl, Kubernetes and etcd"]
 fn pods_of_the_manifest_form_one_cluster() {
     let api = ApiServer::start();
@@ -201,9 +233,12 @@ fn pods_of_the_manifest_form_one_cluster() {
     machines.assert_sentinel_works("flotilla-redis:26379", &token);
 
     machines.stop(1);
+    let hook = kubelet::hook_of(&set["spec"]["template"], "flotilla-2").expect("a hook");
+    machines.start(2, &with_names(&hook), "still needs flotilla-2");
     fs::write(machines.directory(1).join("pod"), without_secret).expect("written");
     machines.start_pod(1);
     machines.repeat(1, "cat output", "has restarted");
+    machines.repeat(2, "cat output", "flotilla-2 can stop");
 }
 
 #[test]

@@ -125,11 +125,11 @@ fn pod_name(workload: &Value, number: usize) -> String {
 }
 
 #[track_caller]
-fn text(value: &Value) -> &str {
+pub(super) fn text(value: &Value) -> &str {
     value.as_str().expect("a string")
 }
 
 #[track_caller]
-fn list(value: &Value) -> &[Value] {
+pub(super) fn list(value: &Value) -> &[Value] {
     value.as_array().expect("a list")
 }
