@@ -62,6 +62,11 @@ impl RedisMetrics {
                 self.connections.get(),
             ),
             Sample::counter(
+                "flotilla_redis_connections_refused_total",
+                "Redis connections refused because too many were open.",
+                self.refused.get(),
+            ),
+            Sample::counter(
                 "flotilla_redis_commands_total",
                 "Redis commands received.",
                 self.stats.commands.get(),
@@ -82,6 +87,12 @@ impl RedisMetrics {
                 self.stats.undelivered_pops.get(),
             ),
         ]);
+        for (kind, count) in self.stats.errors() {
+            let help = "Error replies to Redis clients: TRYAGAIN, CLUSTERDOWN, MISCONF, LOADING, \
+                        unknown-outcome or other.";
+            let sample = Sample::counter("flotilla_redis_errors_total", help, count);
+            exposition.sample(&Sample { labels: &[("kind", kind)], ..sample });
+        }
         let help = "Time of a Redis command, or of pipelined commands that run together.";
         exposition.histogram("flotilla_redis_duration_seconds", help, &[], &self.stats.durations);
     }

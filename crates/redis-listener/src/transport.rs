@@ -15,6 +15,7 @@ use futures_util::future::LocalBoxFuture;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::AsyncWrite;
@@ -52,8 +53,8 @@ impl<'a> SocketTransport<'a> {
         activity: &'a Activity,
         buffers: &'a Buffers,
     ) -> SocketTransport<'a> {
-        let replies =
-            Replies::new(server.unread.clone()).with_stop_flag(server.is_draining.clone());
+        let replies = Replies::new(server.unread.clone(), Arc::clone(&server.metrics.stats))
+            .with_stop_flag(server.is_draining.clone());
         let backlog = Backlog::new(&server.backlogs);
         SocketTransport { socket, replies, buffers, backlog, is_stalled: false, server, activity }
     }

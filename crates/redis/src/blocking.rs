@@ -75,7 +75,9 @@ async fn wait(
         }
         let began = service.node.now();
         let result = presence.poll_during(pin!(waiter.attempt(session)), transport).await;
-        presence.note_run(service.node.now() - began, transport).await;
+        let time = service.node.now() - began;
+        service.stats.durations.record(time);
+        presence.note_run(time, transport).await;
         match result {
             Ok(None) => {}
             Ok(Some(reply)) => {

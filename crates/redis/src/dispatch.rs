@@ -12,6 +12,9 @@ use flotilla_types::{Feature, Transaction, planted_bug};
 use std::pin::pin;
 use std::rc::Rc;
 
+/// The cause follows.
+pub(crate) const EXEC_ABORT: &str = "EXECABORT Transaction discarded because of: ";
+
 /// A checked command.
 pub(crate) struct Accepted {
     pub(crate) parsed: Parsed,
@@ -277,8 +280,5 @@ fn is_http(first_word: &[u8]) -> bool {
 
 fn exec_abort(error: Value) -> Value {
     let Value::Error(text) = error else { return error };
-    Value::Error(format!(
-        "EXECABORT Transaction discarded because of: {}",
-        text.trim_start_matches("ERR ")
-    ))
+    Value::Error(format!("{EXEC_ABORT}{}", text.trim_start_matches("ERR ")))
 }

@@ -1,5 +1,6 @@
 //! The encoded replies of a connection that its socket has not taken yet.
 
+use crate::Stats;
 use bytes::{Buf, Bytes};
 use flotilla_api::redis::OUTCOME_UNKNOWN;
 use flotilla_api::redis::{Protocol, Value};
@@ -7,6 +8,7 @@ use flotilla_types::Pool;
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// Replies are joined into pieces of at least this size, which count towards the shared limit.
 pub(crate) const PIECE_BYTES: usize = 16 << 10;
@@ -20,19 +22,21 @@ pub struct Replies {
     tail: Vec<u8>,
     pool: Pool,
     error_count: u64,
+    stats: Arc<Stats>,
     is_stopping: Rc<Cell<bool>>,
     /// A reply was dropped, so no later one may be sent.
     is_cut_short: bool,
 }
 
 impl Replies {
-    pub fn new(pool: Pool) -> Replies {
+    pub fn new(pool: Pool, stats: Arc<Stats>) -> Replies {
         Replies {
             pieces: VecDeque::new(),
             piece_bytes: 0,
             tail: Vec::new(),
             pool,
             error_count: 0,
+            stats,
             is_stopping: Rc::default(),
             is_cut_short: false,
         }
@@ -58,7 +62,10 @@ impl Replies {
                 }
             }
             reply => {
-                self.error_count += u64::from(matches!(reply, Value::Error(_)));
+                if let Value::Error(text) = &reply {
+                    self.error_count += 1;
+                    self.stats.count_error(text);
+                }
                 reply.write(protocol, &mut self.tail);
             }
         }
@@ -164,7 +171,7 @@ mod tests {
         let message = Value::Push(vec![Value::bulk("a"), Value::bulk("x".repeat(PIECE_BYTES))]);
         for protocol in [Protocol::Resp2, Protocol::Resp3] {
             let pool = Pool::new(1 << 20);
-            let mut replies = Replies::new(pool.clone());
+            let mut replies = Replies::new(pool.clone(), Arc::default());
             let mut expected = Vec::new();
             for value in [Value::OK, message.clone(), message.clone()] {
                 value.write(protocol, &mut expected);

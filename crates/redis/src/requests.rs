@@ -154,7 +154,6 @@ impl Service {
     /// Clients repeat commands after `CLUSTERDOWN` and `TRYAGAIN`, so these mean that nothing was
     /// applied.
     pub fn failure_reply(&self, Failure { reason, outcome, detail }: Failure) -> Value {
-        self.stats.failures.increment();
         let code = match reason {
             _ if outcome == Outcome::Unknown => OUTCOME_UNKNOWN,
             FailureReason::NoQuorum
@@ -167,7 +166,11 @@ impl Service {
             | FailureReason::Timeout => "TRYAGAIN",
             FailureReason::Restoring | FailureReason::Restored(_) => "LOADING",
             FailureReason::DiskFull => "MISCONF",
-            FailureReason::Damaged | FailureReason::TooLarge | FailureReason::Forbidden => "ERR",
+            FailureReason::Damaged | FailureReason::TooLarge | FailureReason::Forbidden => {
+                // `Stats::count_error` recognizes only the other codes as failures.
+                self.stats.failures.increment();
+                "ERR"
+            }
         };
         Value::Error(format!("{code} {detail}"))
     }

@@ -1,6 +1,17 @@
 //! What the connections of one thread count.
 
+use crate::dispatch::EXEC_ABORT;
+use flotilla_api::redis::OUTCOME_UNKNOWN;
 use flotilla_types::{Counter, Histogram};
+
+/// The start of each reply that reports a failure of the cluster, and its name in the metrics.
+const FAILURE_KINDS: [(&str, &str); 5] = [
+    ("TRYAGAIN ", "TRYAGAIN"),
+    ("CLUSTERDOWN ", "CLUSTERDOWN"),
+    ("MISCONF ", "MISCONF"),
+    ("LOADING ", "LOADING"),
+    (OUTCOME_UNKNOWN, "unknown-outcome"),
+];
 
 #[derive(Debug, Default)]
 pub struct Stats {
@@ -8,6 +19,8 @@ pub struct Stats {
     pub reads: Counter,
     pub writes: Counter,
     pub failures: Counter,
+    failures_by_kind: [Counter; FAILURE_KINDS.len()],
+    other_errors: Counter,
     pub blocked: Counter,
     pub undelivered_pops: Counter,
     /// Values that gets have found, and not found.
@@ -17,11 +30,34 @@ pub struct Stats {
 }
 
 impl Stats {
+    /// The text decides, because the errors of executors and other nodes arrive only as text.
+    pub(crate) fn count_error(&self, reply: &str) {
+        let cause = reply.strip_prefix(EXEC_ABORT).unwrap_or(reply);
+        match FAILURE_KINDS.iter().position(|(start, _)| cause.starts_with(start)) {
+            Some(kind) => {
+                self.failures.increment();
+                self.failures_by_kind[kind].increment();
+            }
+            None => self.other_errors.increment(),
+        }
+    }
+
+    /// The number of error replies of each kind.
+    pub fn errors(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let kinds = FAILURE_KINDS.iter().zip(&self.failures_by_kind);
+        let failures = kinds.map(|((_, name), count)| (*name, count.get()));
+        failures.chain([("other", self.other_errors.get())])
+    }
+
     pub fn add(&self, other: &Stats) {
         self.commands.add(other.commands.get());
         self.reads.add(other.reads.get());
         self.writes.add(other.writes.get());
         self.failures.add(other.failures.get());
+        for (sum, part) in self.failures_by_kind.iter().zip(&other.failures_by_kind) {
+            sum.add(part.get());
+        }
+        self.other_errors.add(other.other_errors.get());
         self.blocked.add(other.blocked.get());
         self.undelivered_pops.add(other.undelivered_pops.get());
         self.hits.add(other.hits.get());

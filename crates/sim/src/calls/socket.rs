@@ -32,7 +32,7 @@ pub(super) struct NoTools;
 
 impl Socket {
     pub(super) fn new(unread: Pool) -> Socket {
-        Socket { state: Rc::default(), replies: Replies::new(unread) }
+        Socket { state: Rc::default(), replies: Replies::new(unread, Arc::default()) }
     }
 
     pub(super) fn read_replies(&mut self) -> Vec<Value> {
