@@ -2,7 +2,7 @@
 #
 # severity: critical needs action now, warning on the same day, info needs none.
 #
-# crates/server/tests/metrics.rs checks the metrics, labels and sections named here. It reads only simple YAML: one key per
+# crates/server/tests/docs/metrics.rs checks the metrics, labels and sections named here. It reads only simple YAML: one key per
 # line, and text on the same line or folded under ">-".
 groups:
   - name: flotilla-nodes
@@ -157,6 +157,46 @@ groups:
             The number of connections reached http-connections-max or the limit of open files. Reuse connections in the
             clients, or raise both limits (docs/operations/sizing.md, "Memory").
 
+  - name: flotilla-redis
+    rules:
+      - alert: FlotillaRedisCommandsFail
+        # Errors such as WRONGTYPE and NOSCRIPT are not failures.
+        expr: >-
+          rate(flotilla_redis_failures_total[5m]) / rate(flotilla_redis_commands_total[5m]) > 0.01
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $value | humanizePercentage }} of the Redis commands to {{ $labels.instance }} fail
+          description: >-
+            More than 1 % of the commands failed for five minutes. Grafana shows the errors by kind:
+            TRYAGAIN means overload or a locked key, CLUSTERDOWN a shard without a leader, and
+            MISCONF a full disk (docs/operations/monitoring.md, "Redis clients").
+
+      - alert: FlotillaRedisUnknownOutcomes
+        expr: increase(flotilla_redis_errors_total{kind="unknown-outcome"}[10m]) > 0
+        labels:
+          severity: info
+        annotations:
+          summary: Redis commands with an unknown outcome on {{ $labels.instance }}
+          description: >-
+            About {{ $value | humanize }} commands in 10 minutes may or may not have been applied.
+            Clients must read before they repeat them. Look for shards that had no leader, or a node
+            that was cut off (docs/guides/redis-clients.md, "Errors").
+
+      - alert: FlotillaRedisConnectionsRefused
+        expr: rate(flotilla_redis_connections_refused_total[5m]) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} refuses Redis connections'
+          description: >-
+            The number of connections reached http-connections-max, which includes Redis clients, or
+            the limit of open files. Use smaller connection pools, or raise both limits
+            (docs/operations/sizing.md, "Memory").
+
   - name: flotilla-disks
     rules:
       - alert: FlotillaPutsRefused
@@ -167,8 +207,8 @@ groups:
         annotations:
           summary: The disk of {{ $labels.instance }} is almost full
           description: >-
-            The node transfers its leaderships to other nodes, or refuses puts with 507 if they have no space either. Free
-            space or enlarge the file system of its data directory; it then accepts puts again automatically
+            The node transfers its leaderships to other nodes, or refuses puts with 507 or MISCONF if they have no space either.
+            Free space or enlarge the file system of its data directory; it then accepts puts again automatically
             (docs/operations/troubleshooting.md, "Full disk").
 
       - alert: FlotillaDiskFilling

@@ -40,6 +40,16 @@ tests:
       - { series: 'flotilla_unapplied_entries_max{job="flotilla", instance="a"}', values: 500+0x480 }
       - { series: 'flotilla_scrub_differing_total{job="flotilla", instance="a"}', values: 0+0x480 }
       - { series: 'flotilla_scrub_damage_total{job="flotilla", instance="a"}', values: 0+0x480 }
+      - series: 'flotilla_redis_commands_total{job="flotilla", instance="a"}'
+        values: 0+1000x480
+      - series: 'flotilla_redis_failures_total{job="flotilla", instance="a"}'
+        values: 0+1x480
+      - series: 'flotilla_redis_errors_total{job="flotilla", instance="a", kind="other"}'
+        values: 0+500x480
+      - series: 'flotilla_redis_errors_total{job="flotilla", instance="a", kind="unknown-outcome"}'
+        values: 0+0x480
+      - series: 'flotilla_redis_connections_refused_total{job="flotilla", instance="a"}'
+        values: 0+0x480
       # Other jobs are ignored.
       - { series: 'up{job="other", instance="b"}', values: 0+0x480 }
       - { series: 'process_resident_memory_bytes{job="other", instance="b"}', values: 9000000000+0x480 }
@@ -138,16 +148,37 @@ tests:
           - { labels: '{alertname="FlotillaStoreStalls", instance="a"}', value: 1 }
           - { labels: '{alertname="FlotillaUnknownOutcomes", instance="a"}', value: 1 }
 
+  - name: Only Redis clients get errors
+    interval: 15s
+    input_series:
+      - { series: 'up{job="flotilla", instance="a"}', values: 1+0x40 }
+      - series: 'flotilla_redis_commands_total{job="flotilla", instance="a"}'
+        values: 0+1000x40
+      - series: 'flotilla_redis_failures_total{job="flotilla", instance="a"}'
+        values: 0+20x40
+      - series: 'flotilla_redis_errors_total{job="flotilla", instance="a", kind="unknown-outcome"}'
+        values: 0+0x20 1+0x19
+      - series: 'flotilla_redis_connections_refused_total{job="flotilla", instance="a"}'
+        values: 0+1x40
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="FlotillaRedisCommandsFail", instance="a"}', value: 1 }
+          - { labels: '{alertname="FlotillaRedisConnectionsRefused", instance="a"}', value: 1 }
+          - { labels: '{alertname="FlotillaRedisUnknownOutcomes", instance="a"}', value: 1 }
+
   - name: a backup gets old
+    # It is almost 26 hours old at the start, because promtool evaluates every step from there.
     interval: 1m
     input_series:
-      - { series: 'flotilla_last_backup_timestamp_seconds{job="flotilla", instance="a"}', values: 3600x1800 }
+      - { series: 'flotilla_last_backup_timestamp_seconds{job="flotilla", instance="a"}', values: -93000x80 }
     promql_expr_test:
       - expr: count(ALERTS{alertname="FlotillaBackupOld"})
-        eval_time: 26h
+        eval_time: 9m
         exp_samples: []
       - expr: count by (alertname) (ALERTS{alertname="FlotillaBackupOld", alertstate="firing"})
-        eval_time: 29h
+        eval_time: 75m
         exp_samples:
           - { labels: '{alertname="FlotillaBackupOld"}', value: 1 }
 

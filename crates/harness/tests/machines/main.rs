@@ -5,6 +5,7 @@
 mod advice;
 mod docker;
 mod kubernetes;
+mod monitoring;
 mod name_server;
 mod names;
 mod redis;
