@@ -33,11 +33,16 @@ const HEALTH: &str = "document.getElementById('health').innerText";
 const KEY_RESULT: &str = "document.getElementById('key-result').innerText";
 const CONNECTION: &str = "document.getElementById('connection')";
 const CONFIRM: &str = "document.getElementById('confirm').open";
+const CAPTIONS: &str =
+    "[...document.querySelectorAll('.traffic figcaption')].map((each) => each.innerText)";
+/// Where the line of reads ends for each node, in seconds from the start of the time axis.
+const LINE_ENDS: &str = "[...document.querySelectorAll('path.reads')]\
+    .map((line) => line.getBBox()).map((box) => box.x + box.width)";
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
     find_chromium()?;
     let mut specs = redis_specs(&context.directory, 3)?;
-    for (spec, zone) in specs.iter_mut().zip(["north", "north", "south"]) {
+    for (spec, zone) in specs.iter_mut().zip(["europe-north1-a", "europe-north1-a", "south"]) {
         spec.flags = flags(&["--zone", zone]);
     }
     let mut cluster = Cluster::start(&context.binary, specs).await?;
@@ -63,6 +68,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let has_figures = format!("{calls}.includes('scripts/s') && !{calls}.includes('–')");
     page.expect("figures of scripts", &has_figures, calls, UPDATE_TIME_MAX)?;
     page.check_redis(&cluster).await?;
+    page.check_backup(&cluster).await?;
     let result = page.use_keyboard();
     page.report.case("arrow keys select a shard", result);
     page.use_keys(&cluster).await;
@@ -97,6 +103,12 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let has_code =
         format!("document.querySelector('#health code') !== null && !{HEALTH}.includes('`')");
     page.expect("commands appear as code", &has_code, HEALTH, UPDATE_TIME_MAX)?;
+    let captions = format!("{CAPTIONS}.join('; ')");
+    let has_no_rate = format!("/reads/.test({CAPTIONS}[0]) && !/reads/.test({CAPTIONS}[4])");
+    page.expect("a silent node has no rate", &has_no_rate, &captions, UPDATE_TIME_MAX)?;
+    let ends_earlier = format!("{LINE_ENDS}[2] < {LINE_ENDS}[0] - 2");
+    let ends = format!("{LINE_ENDS}.join()");
+    page.expect("the charts share a time axis", &ends_earlier, &ends, UPDATE_TIME_MAX)?;
     page.check_width("dark", screenshots)?;
     bench.kill()?;
     bench.wait()?;
@@ -119,6 +131,8 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         &format!("{CONNECTION}.innerText"),
         UPDATE_TIME_MAX,
     )?;
+    let has_no_rates = format!("!/reads/.test({captions})");
+    page.expect("no rates without an answer", &has_no_rates, &captions, UPDATE_TIME_MAX)?;
     cluster.launch_missing().await?;
     page.expect("all nodes have recovered", &is_well, HEALTH, RECOVERY_TIME_MAX)?;
     let faults = page.browser.faults().to_vec();
@@ -156,7 +170,7 @@ impl Page<'_> {
         // Not the node of the page.
         let address = cluster.redis_addresses()[1];
         let mut client = RedisClient::new(address);
-        client.call(&["SET", "user:1", "x"]).await?;
+        client.call(&["SET", "user:1", "x", "EX", "19800"]).await?;
         let nodes = "document.getElementById('nodes').innerText";
         let counts = "document.getElementById('counts').textContent";
         let is_shown = format!(
@@ -164,11 +178,21 @@ impl Page<'_> {
              clients0'"
         );
         self.expect("Redis addresses and counts", &is_shown, counts, RECOVERY_TIME_MAX)?;
+        self.list_prefix("user:", 1)?;
+        let rows = "document.getElementById('item-rows').innerText";
+        self.expect("the TTL of a key", &format!("{rows}.includes('5 h')"), rows, UPDATE_TIME_MAX)?;
         self.browser.type_into("prefix", "user:*")?;
         self.browser.click("#scan-form button")?;
         let result = "document.getElementById('scan-result').innerText";
         let has_advice = format!("{result}.includes('not a pattern')");
         self.expect("a pattern as a prefix", &has_advice, result, UPDATE_TIME_MAX)
+    }
+
+    async fn check_backup(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
+        let text = "(document.getElementById('backup')?.innerText ?? '')";
+        self.expect("no backup yet", &format!("{text}.endsWith('none')"), text, UPDATE_TIME_MAX)?;
+        cluster.run(&["backup", &cluster.directory().join("backup").to_string_lossy()]).await?;
+        self.expect("the last backup", &format!("{text}.endsWith(' s ago')"), text, UPDATE_TIME_MAX)
     }
 
     fn use_keyboard(&mut self) -> anyhow::Result<String> {
@@ -360,6 +384,12 @@ impl Page<'_> {
                 fits,
                 format!("the page is {content} px wide in a {scheme} window of {width} px"),
             );
+            if width == WIDE {
+                let nodes = "document.getElementById('nodes')";
+                let hidden = format!("{nodes}.scrollWidth - {nodes}.clientWidth");
+                let hidden = self.browser.evaluate(&hidden)?;
+                self.report.require(hidden == 0, format!("the table of nodes hides {hidden} px"));
+            }
             let is_in_docs = matches!((width, scheme), (WIDE, "light") | (NARROW, "dark"));
             if let Some(directory) = screenshots.filter(|_| is_in_docs) {
                 self.save_screenshots(directory, &format!("{name}-{scheme}"), width)?;

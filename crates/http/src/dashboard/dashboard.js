@@ -8,6 +8,7 @@ const TIMEOUT_MS = 5000;
 const SLOTS = 16_384;
 const COLORS = 8;
 const CHART_MS = 300_000;
+const CHART_GAP_MS = 10_000;
 const ITEMS_PER_PAGE = 20;
 const VALUE_BYTES_SHOWN_MAX = 1 << 20;
 const COLLECTION_ITEMS_SHOWN = 100;
@@ -19,11 +20,14 @@ const state = {
   cluster: null,
   here: null, // name of the node that serves this page
   answeredAt: null,
+  clockOffsetMs: 0, // how far the node's clock is ahead of the browser's
   failures: 0,
   calls: null, // the counters of the executor, with their time
   shard: 0, // id of the selected shard
   traffic: new Map(), // the figures of the last five minutes by node name, with their time
 };
+
+const nodeTime = () => Date.now() + state.clockOffsetMs;
 
 // ---------------------------------------------------------------- elements
 
@@ -67,6 +71,7 @@ function formatBytes(bytes) {
 function formatTime(ms) {
   const seconds = Math.round(ms / 1000);
   if (seconds < 120) return `${seconds} s`;
+  if (seconds >= 2 * 86_400) return `${Math.floor(seconds / 86_400)} days`;
   return seconds < 7200 ? `${Math.floor(seconds / 60)} min` : `${Math.floor(seconds / 3600)} h`;
 }
 
@@ -145,6 +150,7 @@ async function pollCluster() {
 async function loadOwnTraffic() {
   const { node, samples } = await requestJson("v1/stats");
   state.traffic.set(node, samples);
+  if (samples.length > 0) state.clockOffsetMs = samples.at(-1).at_ms - Date.now();
   state.here = node;
 }
 
@@ -198,11 +204,13 @@ function showMemory(text) {
   draw("memory", { heap: valueOf("heap_bytes"), budget: valueOf("budget_bytes"), limit: valueOf("limit_bytes"), parts }, drawMemory);
 }
 
+const NO_FIGURES = { reads: null, writes: null, errors: null, p50_us: null, p99_us: null };
+
 function addTraffic({ name, figures }) {
-  if (figures === null) return;
-  const now = Date.now();
+  if (figures === null && !state.traffic.has(name)) return;
+  const now = nodeTime();
   const samples = (state.traffic.get(name) ?? []).filter((sample) => now - sample.at_ms < CHART_MS);
-  state.traffic.set(name, [...samples, { ...figures, at_ms: now }]);
+  state.traffic.set(name, [...samples, { ...(figures ?? NO_FIGURES), at_ms: now }]);
 }
 
 /** Calls `poll` again after the time that it returns. Pauses while the page is hidden. */
@@ -229,9 +237,17 @@ function showCluster() {
   showOwnView();
   showHealth(cluster.health_report ?? cluster.health);
   draw("nodes", cluster, drawNodes);
-  showTraffic(cluster.nodes.filter((node) => node.state !== "removed"));
+  byId("backup").textContent = formatBackup(cluster);
+  showTraffic();
   showShards();
   draw("moves", [cluster.moves, cluster.migrations, cluster.rebalancing], drawMoves);
+}
+
+function formatBackup({ last_backup_ms: last, continuous_backup: continuous, standby }) {
+  const age = (ms) => `${formatTime(Math.max(0, nodeTime() - ms))} ago`;
+  if (standby) return `Standby: last point ${age(standby.point_ms)}`;
+  if (continuous) return `Continuous backup: last point ${age(continuous.point_ms)}`;
+  return `Last backup: ${last ? age(last) : "none"}`;
 }
 
 function showOwnView() {
@@ -284,6 +300,10 @@ function showFailure(failure) {
   connection.hidden = false;
   draw("other-nodes", others, () => others.map((node) => make("li", null, node.name, " ", nodeLink(node))));
   document.body.classList.add("stale");
+  if (state.cluster !== null) {
+    for (const { name } of state.cluster.nodes) addTraffic({ name, figures: null });
+    showTraffic();
+  }
   // Screen readers announce each assignment.
   if (connection.textContent !== text) connection.textContent = text;
   document.title = "Flotilla: no response";
@@ -308,17 +328,18 @@ function nodeRow(node, hasOtherVersions) {
   const { figures } = node;
   const number = (value, format = formatRate) => make("td", { class: "number" }, known(value, format));
   const redis = node.resp ? `Redis ${node.resp}` : null;
-  const notes = [redis, state.here === node.name ? "this node" : null, state.cluster.control.leader === node.name ? "control leader" : null];
+  const notes = [state.here === node.name ? "this node" : null, state.cluster.control.leader === node.name ? "control leader" : null];
+  const lines = [nodeLink(node), redis, notes.filter(Boolean).join(" · ")];
   return make("tr", { class: `node ${node.state}` },
     make("th", { scope: "row" },
       make("span", { class: `swatch ${colorOf(node.name)}`, "aria-hidden": "true" }), node.name, " ",
-      make("span", { class: "muted" }, nodeLink(node), ...notes.filter(Boolean).map((note) => ` · ${note}`))),
+      ...lines.filter(Boolean).map((line) => make("span", { class: "muted" }, line))),
     make("td", { class: "state" }, `${STATE_MARKS[node.state] ?? "?"} ${node.state}`),
     number(figures?.reads), number(figures?.writes),
     make("td", { class: figures?.errors > 0 ? "number bad" : "number" }, known(figures?.errors, formatRate)),
     number(figures?.p99_us, formatLatency), number(figures?.memory_bytes, formatBytes), number(figures?.disk_free_bytes, formatBytes),
     number(isKnownHere(node) ? node.bytes : null, formatBytes), number(node.replicas, String), number(node.leaders, String),
-    make("td", null, node.zone),
+    make("td", { class: "zone" }, node.zone),
     make("td", { class: hasOtherVersions ? "warn" : "" }, known(figures?.version, String)));
 }
 
@@ -538,7 +559,8 @@ function progressItem(words, { bytes_done: done, bytes_total: total, eta_ms: eta
 
 // ---------------------------------------------------------------- traffic
 
-function showTraffic(nodes) {
+function showTraffic() {
+  const nodes = state.cluster.nodes.filter((node) => node.state !== "removed");
   const traffic = nodes.map((node) => [node.name, state.traffic.get(node.name) ?? []]);
   const points = traffic.flatMap(([, samples]) => samples);
   const rateMax = niceMax(Math.max(10, ...points.map((point) => Math.max(point.reads, point.writes, point.errors))));
@@ -558,9 +580,10 @@ function nodeTraffic(name, points, rateMax, decadeMax) {
   const last = points.at(-1);
   const rates = `${formatRate(last.reads)} reads/s, ${formatRate(last.writes)} writes/s, ${formatRate(last.errors)} errors/s`;
   const times = `median ${formatLatency(last.p50_us)}, 99th percentile ${formatLatency(last.p99_us)}`;
+  const caption = (words) => (last.reads === null ? "no current data" : words);
   return make("div", { class: "traffic" }, title, make("div", { class: "charts" },
-    chart(rates, points, ["reads", "writes", "errors"], linearScale(rateMax)),
-    chart(times, points, ["p50", "p99"], latencyScale(decadeMax))));
+    chart(caption(rates), points, ["reads", "writes", "errors"], linearScale(rateMax)),
+    chart(caption(times), points, ["p50", "p99"], latencyScale(decadeMax))));
 }
 
 /** A scale maps values to 0..1 (`place`), and has the labels of the axis and the sample's field for each line. */
@@ -592,11 +615,12 @@ function chart(words, points, lines, scale) {
     make("p", { class: "times muted", "aria-hidden": "true" }, make("span", null, "5 min ago"), make("span", null, "now")));
 }
 
-/** A line with gaps where samples have no value. */
+/** A line with gaps where samples are missing or have no value. */
 function linePath(points, field, place) {
-  const end = points.at(-1)?.at_ms ?? 0;
+  const end = nodeTime();
   let pen = "M";
-  return points.map((point) => {
+  return points.map((point, at) => {
+    if (at > 0 && point.at_ms - points[at - 1].at_ms > CHART_GAP_MS) pen = "M";
     const value = point[field];
     if (value === null) {
       pen = "M";
@@ -860,12 +884,14 @@ function showItems(items) {
 }
 
 function itemRow(at, key, item) {
+  const ttl = known(item.expires_at_ms, (ms) => formatTime(Math.max(0, ms - nodeTime())));
   const note = (bytes) => (textOf(bytes) === null ? make("span", { class: "tag" }, "not UTF-8") : null);
   const valueCell = (value) =>
     make("td", null, formatValue(value, textOf(value) === null ? 24 : 80), " ", make("span", { class: "size muted" }, formatBytes(value.length)), note(value));
   return make("tr", null,
     make("td", null, make("button", { type: "button", class: "link", "data-name": at }, formatValue(key)), note(key)),
     item.type ? make("td", { class: "muted" }, formatCollection(item)) : valueCell(bytesOf(item, "value")),
+    make("td", { class: "number" }, ttl),
     make("td", { class: "number" }, String(item.version)));
 }
 
