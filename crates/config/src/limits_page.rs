@@ -84,10 +84,16 @@ fn command_table() -> String {
     table("Limit | Setting", &rows)
 }
 
+fn writes(Limits { memory, .. }: &Limits) -> usize {
+    CallLimits::operations_within(calls(Limits { memory, .. }).memory_bytes_max)
+}
+
 fn call_table() -> String {
     let rows = [
         limit("memory", MEMORY, |it| size(calls(it).memory_bytes_max)),
         limit("small or absent keys, about", MEMORY, |it| count(calls(it).keys_max())),
+        limit("written keys", MEMORY, |it| count(writes(it))),
+        limit("the same, with keyspace events or `NOLOOP`", MEMORY, |it| count(writes(it) / 3)),
         limit("written bytes", MEMORY, |it| size(calls(it).new_bytes_max)),
         limit("reply", MEMORY, |it| size(calls(it).reply_bytes_max)),
         limit("CPU time", "fixed", |it| format!("{} s", calls(it).time_max.as_secs())),
