@@ -46,7 +46,7 @@ impl CallLimits {
     /// The rows that a call with this much memory may write. Its commit lasts only for a moment,
     /// and may take more than twice as much.
     pub fn operations_within(memory_bytes: usize) -> usize {
-        memory_bytes / 4 / CallLimits::OPERATION_BYTES * 9
+        (memory_bytes / 4 / CallLimits::OPERATION_BYTES * 9).max(1_000)
     }
 
     /// The limits of a node with this memory budget. One value of the largest size always fits.

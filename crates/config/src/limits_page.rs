@@ -84,8 +84,8 @@ fn command_table() -> String {
     table("Limit | Setting", &rows)
 }
 
-fn writes(Limits { memory, .. }: &Limits) -> usize {
-    CallLimits::operations_within(calls(Limits { memory, .. }).memory_bytes_max)
+fn writes(limits: &Limits) -> usize {
+    CallLimits::operations_within(calls(limits).memory_bytes_max)
 }
 
 fn call_table() -> String {

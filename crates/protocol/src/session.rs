@@ -7,6 +7,13 @@ use flotilla_types::WriteTicket;
 /// A session keeps a longer reply of a command only if the write has removed or replaced its data.
 pub const KEPT_BYTES_MAX: usize = 64 << 10;
 
+/// Of the replies to the commands of one write, a session keeps those up to this length. Without
+/// the lower limit, a pipeline of many reads would write all that it reads.
+pub fn kept_length_max(lengths: impl Iterator<Item = usize>) -> usize {
+    let total: usize = lengths.filter(|length| *length <= KEPT_BYTES_MAX).sum();
+    if total <= 4 * KEPT_BYTES_MAX { KEPT_BYTES_MAX } else { 256 }
+}
+
 /// `next` is the ticket that the node would issue next. Lists of numbers are sorted.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum SessionStep {
@@ -57,5 +64,16 @@ impl Settled {
             _ => 0,
         };
         self.attempts.iter().map(bytes).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_reads_are_not_kept() {
+        assert_eq!(kept_length_max([2 << 10; 40].into_iter().chain([1 << 20])), 64 << 10);
+        assert_eq!(kept_length_max([20 << 10; 100].into_iter()), 256);
     }
 }

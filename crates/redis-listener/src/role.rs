@@ -3,7 +3,7 @@
 
 use crate::RedisServer;
 use crate::operator::Listed;
-use bytes::Bytes;
+
 use flotilla_api::redis::Value;
 use flotilla_commands::ServerCommand;
 use flotilla_redis::info_text::host_and_port;
@@ -13,6 +13,7 @@ use std::net::IpAddr;
 
 /// StackExchange.Redis reads this key in its greeting, unless it uses Sentinels.
 const TIE_BREAKER: &str = "__Booksleeve_TieBreak";
+const GREETING_BYTES_MAX: usize = 512;
 
 /// What a client knows that must have only one master. It reads the role when it connects.
 #[derive(Default)]
@@ -21,8 +22,21 @@ pub(crate) struct KnownRole {
     is_master: Option<bool>,
 }
 
-pub(crate) fn shows_direct_client(words: &[Bytes]) -> bool {
-    matches!(words, [_, key] if key == TIE_BREAKER)
+/// What the first commands of a connection show.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Greeting {
+    #[default]
+    Other,
+    StackExchange,
+    /// It uses no Sentinel.
+    DirectStackExchange,
+}
+
+pub(crate) fn has_tie_breaker(bytes: &[u8]) -> bool {
+    bytes
+        .windows(TIE_BREAKER.len())
+        .take(GREETING_BYTES_MAX)
+        .any(|part| part == TIE_BREAKER.as_bytes())
 }
 
 impl KnownRole {

@@ -95,7 +95,9 @@ impl<'a> Connection<'a> {
             self.pipeline.run(&mut self.session, transport).await?;
             if let Some(command) = alone
                 && !self.session.presence.is_cut_short()
+                && !transport.replies().is_cut_short()
             {
+                self.session.tools.preview(input);
                 self.run_and_count_errors(command, transport).await?;
             }
             self.running.release();

@@ -133,6 +133,9 @@ pub trait Tools {
         true
     }
 
+    /// The bytes that have arrived behind a command that is about to run alone.
+    fn preview(&mut self, _input: &[u8]) {}
+
     /// For `HELLO`.
     fn is_replica(&self) -> bool {
         false

@@ -116,6 +116,10 @@ impl Replies {
         }
     }
 
+    pub(crate) fn is_cut_short(&self) -> bool {
+        self.is_cut_short
+    }
+
     /// The bytes that count towards the shared limit.
     pub fn counted_bytes(&self) -> usize {
         self.piece_bytes

@@ -91,7 +91,7 @@ impl Service {
         &self.shared
     }
 
-    pub fn stats(&self) -> &Stats {
+    pub fn stats(&self) -> &Arc<Stats> {
         &self.stats
     }
 

@@ -432,3 +432,21 @@ fn log_without_its_newest_segments_is_unsure_from_level_4_on() {
         assert!(read(&copy).is_unsure, "the next start must know it too");
     }
 }
+
+#[test]
+fn segment_that_is_put_back_late_hides_no_later_write() {
+    let disk = small_log();
+    let (mut log, _) = open(&disk);
+    log.enable_continuation_marks();
+    for index in 5..9 {
+        write(&mut log, vec![entries(1, vec![entry(index, 1, 30_000)])]);
+    }
+    drop(log);
+    let whole = disk.snapshot();
+    let name = remove_newest_segment(&disk).unwrap();
+    let (mut log, _) = open(&disk);
+    write(&mut log, vec![entries(1, vec![entry(5, 2, 10)])]);
+    drop(log);
+    disk.put(&name, &whole.content(&name).unwrap());
+    assert_eq!(read(&disk).replicas[&key(1)].entries.last(), Some(&entry(5, 2, 10)));
+}

@@ -10,7 +10,7 @@ use flotilla_commands::{CallLimits, CallReply, Commit, Written};
 use flotilla_gateway::{Gateway, Pending, requests};
 use flotilla_protocol::call::Privileges;
 use flotilla_protocol::request::Failure;
-use flotilla_protocol::session::KEPT_BYTES_MAX;
+use flotilla_protocol::session::{KEPT_BYTES_MAX, kept_length_max};
 use flotilla_types::{
     Check, Condition, Edit, Expected, Feature, Instant, KeptReply, Match, Mutation, Operation,
     OperationResult, Purpose, Transaction, TransactionResult, Version, planted_bug,
@@ -88,10 +88,15 @@ impl Member {
         let CallReply::Done(answer) = &mut reply else { return None };
         let is_divisible = answer.values.len() > 1 && !self.call.request.is_all_or_nothing;
         let mut encoded = Vec::new();
-        for value in &mut answer.values {
+        let length_of = |value: &Value| {
             encoded.clear();
             value.write(self.call.request.protocol, &mut encoded);
-            if encoded.len() > KEPT_BYTES_MAX + size_of::<Value>() {
+            encoded.len().saturating_sub(size_of::<Value>())
+        };
+        let lengths: Vec<usize> = answer.values.iter().map(length_of).collect();
+        let length_max = kept_length_max(lengths.iter().copied());
+        for (value, length) in answer.values.iter_mut().zip(lengths) {
+            if length > length_max {
                 if !is_divisible {
                     return None;
                 }

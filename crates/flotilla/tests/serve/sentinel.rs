@@ -193,7 +193,11 @@ fn client_that_uses_all_masters_has_only_one() {
     let discovery = format!("{GREETING}\r\nCLUSTER NODES");
     assert_eq!(nodes_with(&cluster, &discovery, "cluster support disabled"), [0, 1, 2]);
     let old = agreed_master(&cluster, &[0, 1, 2]);
+    for node in 0..3 {
+        ask(&cluster, node, "SENTINEL MASTERS");
+    }
     assert_eq!(nodes_with(&cluster, GREETING, "role:master"), [old]);
+    assert_eq!(nodes_with(&cluster, "SENTINEL MASTERS\r\nINFO replication", "role:master"), [old]);
     let mut clients =
         Vec::from_iter((0..3).map(|node| Client::send(cluster.spec(node).resp, GREETING)));
     for client in &mut clients {
@@ -211,7 +215,7 @@ fn client_that_uses_all_masters_has_only_one() {
     block_on(cluster.launch_missing()).expect("it restarts");
     assert_eq!(nodes_with(&cluster, GREETING, "role:master"), [new]);
 
-    let direct = format!("{GREETING}\r\nGET __Booksleeve_TieBreak\r\nINFO replication");
+    let direct = format!("{GREETING}\r\nGET __Booksleeve_TieBreak");
     for lines in [&direct, "INFO replication", "INFO"] {
         assert_eq!(nodes_with(&cluster, lines, "role:master"), [0, 1, 2], "{lines}");
     }

@@ -29,6 +29,7 @@ pub struct Row {
 impl Row {
     /// The row that a get in a transaction has found.
     pub fn of(result: OperationResult) -> Option<Row> {
+        assert!(!matches!(result, OperationResult::NotKept), "a read has all its values");
         let OperationResult::Value { version, tag, value, expires_at } = result else {
             return None;
         };

@@ -144,6 +144,14 @@ impl DataDir {
         Ok(())
     }
 
+    /// Deletes the log and the store of a stopped node. It can then join a cluster at `format`.
+    pub fn clear(self, format: u32) -> Result<(), DataDirError> {
+        for directory in [self.store(), self.log()] {
+            fs::remove_dir_all(&directory).map_err(failed("remove", &directory))?;
+        }
+        DataDir { format: 0, ..self }.raise_format(format)
+    }
+
     /// The highest format that the node may use in the directory.
     pub fn format(&self) -> u32 {
         self.format

@@ -175,7 +175,7 @@ impl Boot {
             None if self.has_store() => return Err(BootError::NoLog),
             None => {
                 let node = self.options.new_ids.0;
-                Identity::new(node, format!("node-{:06x}", node.0 & 0xff_ffff))
+                Identity::new(node, generated_name(node))
             }
         };
         if identity.cluster.is_none() {
@@ -413,4 +413,9 @@ fn store_may_have_last_replica(
             _ => is_only_on(node, control, key.group),
         }
     })
+}
+
+/// For a node without `--name`.
+pub(crate) fn generated_name(node: NodeId) -> String {
+    format!("node-{:06x}", node.0 & 0xff_ffff)
 }

@@ -2,6 +2,7 @@
 
 use super::operator::review::Review;
 use super::reports::Reports;
+use crate::boot::generated_name;
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, FollowUp, Proposer, Turn};
 use flotilla_control::{ControlAnswer, ControlCommand, NodeState, Refusal};
@@ -94,7 +95,9 @@ pub(super) fn handle_join(
         && let Some((holder, record)) =
             cx.control.members().find(|(_, record)| record.profile.peer == join.profile.peer)
     {
-        if !join.replace || !cx.control.allows(Feature::ReplacementByAddress) {
+        // A node with another name may only have got a recycled address.
+        let is_unnamed = join.profile.name == generated_name(join.id);
+        if !join.replace || !is_unnamed || !cx.control.allows(Feature::ReplacementByAddress) {
             let NodeProfile { name, peer, .. } = &record.profile;
             let detail = format!(
                 "{peer} is the address of the member {name}: if its data is lost, add `--name \

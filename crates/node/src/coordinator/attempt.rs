@@ -12,7 +12,9 @@ use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{
     Decision, Prepare, ShardReply, ShardWrite, TransactionId, Vote,
 };
-use flotilla_types::{Feature, GroupId, IdMap, Instant, Outcome, TransactionResult, planted_bug};
+use flotilla_types::{
+    Feature, GroupId, IdMap, Instant, OperationResult, Outcome, TransactionResult, planted_bug,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -115,7 +117,13 @@ impl Attempt {
         let is_silence = matches!(reply, Reply::Failed(Failure { outcome: Outcome::Unknown, .. }));
         match reply {
             Reply::Shard(ShardReply::Prepared(vote)) => {
-                participant.answer = Answer::Prepared { holds: vote.holds };
+                // A query reads the values again, unless another node has ended the transaction.
+                let is_partial = [&vote.then, &vote.otherwise]
+                    .iter()
+                    .any(|results| results.contains(&OperationResult::NotKept));
+                if !(was_preparing && is_partial) {
+                    participant.answer = Answer::Prepared { holds: vote.holds };
+                }
                 participant.vote = if self.client.is_some() { vote } else { Vote::default() };
             }
             Reply::Shard(ShardReply::Committed { succeeded }) => {

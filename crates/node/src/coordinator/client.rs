@@ -262,7 +262,11 @@ impl Client {
         let Some(results) = order.iter().map(|at| results[*at].next()).collect() else {
             return self.fail(Failure::votes_lost(), turn);
         };
-        self.answer(Reply::Transaction(TransactionResult { succeeded, results }), turn);
+        let result = TransactionResult { succeeded, results };
+        if self.is_read_only && result.lacks_values() {
+            return self.fail(Failure::votes_lost(), turn);
+        }
+        self.answer(Reply::Transaction(result), turn);
     }
 
     pub(super) fn answer(self, mut reply: Reply, turn: &mut Turn) {

@@ -5,7 +5,7 @@ use crate::fixtures::{at, context};
 use crate::turn::event::ReplyId;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::transaction::Vote;
-use flotilla_types::{Key, Mutation, Operation, Outcome};
+use flotilla_types::{Key, Mutation, Operation, OperationResult, Outcome};
 
 const ABSENT: ShardReply = ShardReply::Absent { floor: 1 };
 
@@ -58,5 +58,34 @@ fn transaction_that_may_have_committed_is_not_repeated() {
         ("removal by a recovery", 2, ShardReply::Fenced, ABSENT),
     ] {
         assert_eq!(after_lost_vote(level, first, second), (0, Some(Outcome::Unknown)), "{case}");
+    }
+}
+
+#[test]
+fn read_asks_again_for_a_value_that_was_not_kept_and_never_lacks_it() {
+    let vote =
+        |result| ShardReply::Prepared(Vote { holds: true, then: vec![result], ..Vote::default() });
+    let ended = ShardReply::Committed { succeeded: true };
+    for (answer, succeeds) in [(vote(OperationResult::Absent), true), (ended, false)] {
+        let cx = Context { slots: SlotMap::even(2).into(), ..context() };
+        let mut turn = Turn::default();
+        let mut coordinator = Coordinator::new(1, &cx.config.memory);
+        let gets = ["a", "b"].map(|key| Operation::Get(Key::new(key).expect("a key")));
+        let waiter = Waiter::new(ReplyTo::Local(ReplyId(1)), at(10).instant);
+        let mut client = Client::new(waiter, Transaction::of(gets.into()), &cx);
+        client.is_contended = true;
+        coordinator.start(client, &cx, &mut turn);
+        let task = *coordinator.attempts.keys().next().expect("an attempt");
+        for (shard, reply) in
+            [(0, vote(OperationResult::Absent)), (1, vote(OperationResult::NotKept)), (1, answer)]
+        {
+            assert!(turn.effects.replies.is_empty());
+            coordinator.handle_reply(task, shard, Reply::Shard(reply), &cx, &mut turn);
+        }
+        match turn.effects.replies.pop().expect("a reply").1 {
+            Reply::Transaction(result) => assert!(succeeds && !result.lacks_values()),
+            Reply::Failed(failure) => assert!(!succeeds && failure.outcome == Outcome::NotApplied),
+            other => panic!("{other:?}"),
+        }
     }
 }

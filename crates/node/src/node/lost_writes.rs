@@ -17,7 +17,9 @@ pub(super) fn find_in_files(recovered: &Recovered, cx: &Context) -> Option<Strin
         return Some(format!("the Raft log ends in a damaged sector ({file} at byte {offset})"));
     }
     if let Tail::MissingSegment { file } = &recovered.tail {
-        return Some(format!("the newest file of the Raft log is missing ({file})"));
+        return Some(format!(
+            "the newest file of the Raft log is missing ({file}; do not put it back now)"
+        ));
     }
     planted_bug!(
         cx,

@@ -7,6 +7,7 @@ use super::Listed;
 use super::monitor::Monitor;
 use super::slow_log::{Run, Sample};
 use crate::role;
+use crate::role::Greeting;
 use crate::{RedisServer, info};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
@@ -29,7 +30,7 @@ pub(crate) struct Observer<'a> {
     pub(super) server: &'a RedisServer,
     pub(super) is_killed: bool,
     /// Whether its details have a known role. Reading this needs no lock.
-    needs_one_master: bool,
+    greeting: Cell<Greeting>,
     /// The accepted commands that have not ended.
     pending: Vec<&'static Command>,
     /// The sweep in which the status was last published.
@@ -46,12 +47,26 @@ impl<'a> Observer<'a> {
             listed,
             server,
             is_killed: false,
-            needs_one_master: false,
+            greeting: Cell::default(),
             pending: Vec::new(),
             published: Cell::new(None),
             began: Instant::now(),
             sample: Sample::default(),
             monitor: None,
+        }
+    }
+
+    fn note_stack_exchange(&self) {
+        if self.greeting.get() == Greeting::Other {
+            self.greeting.set(Greeting::StackExchange);
+            self.listed.details().known_role.get_or_insert_default();
+        }
+    }
+
+    fn look_for_tie_breaker(&self, bytes: &[u8]) {
+        if self.greeting.get() == Greeting::StackExchange && role::has_tie_breaker(bytes) {
+            self.greeting.set(Greeting::DirectStackExchange);
+            self.listed.details().known_role = None;
         }
     }
 
@@ -66,8 +81,7 @@ impl Tools for Observer<'_> {
         if let ClientCommand::SetName(name) | ClientCommand::SetLibrary(name) = &call
             && needs_one_master(name)
         {
-            self.needs_one_master = true;
-            self.listed.details().known_role.get_or_insert_default();
+            self.note_stack_exchange();
         }
         match call {
             ClientCommand::Id => return Value::Integer(self.listed.id() as i64),
@@ -118,13 +132,22 @@ impl Tools for Observer<'_> {
 
     fn has_cluster_commands(&self) -> bool {
         // StackExchange.Redis would connect to all nodes, and send its commands to them in turns.
-        let details = self.listed.details();
-        self.server.options.has_cluster_commands
-            && !needs_one_master(&details.library)
-            && !needs_one_master(&details.name)
+        self.server.options.has_cluster_commands && self.greeting.get() == Greeting::Other
+    }
+
+    /// The greeting asks for the role before it reads the tie-breaker.
+    fn preview(&mut self, input: &[u8]) {
+        self.look_for_tie_breaker(input);
     }
 
     fn note_rejection(&self, words: &[Bytes]) {
+        if let [name, word] = words {
+            // Its names can be changed, but it always tests whether this is a Sentinel.
+            if name == "SENTINEL" && word == "MASTERS" {
+                self.note_stack_exchange();
+            }
+            self.look_for_tie_breaker(word);
+        }
         self.server.metrics.error_replies.increment();
         if let Ok(command) | Err(LookupError::WrongArity(command)) = Command::lookup(words) {
             self.server.metrics.by_command.of(command).rejected.increment();
@@ -141,9 +164,8 @@ impl Tools for Observer<'_> {
     }
 
     fn accept(&mut self, command: &'static Command, words: &[Bytes], database: Space) {
-        if self.needs_one_master && role::shows_direct_client(words) {
-            self.needs_one_master = false;
-            self.listed.details().known_role = None;
+        if let [_, key] = words {
+            self.look_for_tie_breaker(key);
         }
         self.pending.push(command);
         self.listed.note_command(command);

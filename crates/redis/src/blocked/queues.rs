@@ -156,6 +156,14 @@ impl Queues {
         indexes
     }
 
+    /// The try has learned nothing about its other keys.
+    pub(super) fn narrow_try(&mut self, id: WaiterId, only: usize) {
+        let keys = &mut self.clients.get_mut(&id).expect("the client has joined").keys;
+        for (_, key) in keys.iter_mut().enumerate().filter(|(index, _)| *index != only) {
+            key.seen = 0;
+        }
+    }
+
     /// The last try has found nothing, so the client waits.
     pub(super) fn note_empty(&mut self, id: WaiterId) {
         let client = self.clients.get_mut(&id).expect("the client has joined");

@@ -72,7 +72,19 @@ impl<'a> Waiter<'a> {
         // Each try has the user's present rights.
         self.request.caller = session.user.caller();
         let keys = self.blocked.lock().begin_try(self.id, self.woken_by);
-        let failure = match self.send(&keys, session).await {
+        let mut result = self.send(&keys, session).await;
+        // An earlier key may have got another type meanwhile, which Redis ignores.
+        if let Some(at) = self.woken_by
+            && keys.len() > 1
+            && self.command.awaited.is_element()
+            && let Ok(CallReply::Done(answer)) = &result
+            && let Some(Value::Error(text)) = answer.values.first()
+            && text.starts_with("WRONGTYPE")
+        {
+            self.blocked.lock().narrow_try(self.id, at);
+            result = self.send(&[at], session).await;
+        }
+        let failure = match result {
             Ok(reply) => {
                 self.failing_since = None;
                 return Ok(self.handle_reply(reply));

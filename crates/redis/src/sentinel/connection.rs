@@ -3,6 +3,7 @@
 use super::directory::{Master, bucket_of};
 use super::events::Subscriber;
 use super::queries::{View, no_master};
+use super::roles::checks_roles;
 use super::steering::Steering;
 use super::{Expectation, needs_one_master};
 use super::{Sentinel, SentinelNode};
@@ -84,7 +85,7 @@ pub struct SentinelConnection<'a> {
     protocol: Protocol,
     name: String,
     library: String,
-    has_asked: bool,
+    needs_one_master: bool,
     /// The number of commands whose replies `CLIENT REPLY` has turned off.
     silent_commands: u64,
     subscriber: Subscriber,
@@ -109,7 +110,7 @@ impl<'a> SentinelConnection<'a> {
             protocol: Protocol::default(),
             name: String::new(),
             library: String::new(),
-            has_asked: false,
+            needs_one_master: false,
             silent_commands: 0,
             subscriber: Subscriber::default(),
             steering: None,
@@ -176,20 +177,23 @@ impl<'a> SentinelConnection<'a> {
     /// Tells all nodes if this client may rely on their roles.
     async fn refer(&mut self, words: &[Bytes]) {
         let SentinelConnection { sentinel, node, .. } = *self;
-        if let [name, question, ..] = words
-            && name.eq_ignore_ascii_case(b"sentinel")
-        {
-            self.has_asked = true;
-            let is_for_replicas = question.eq_ignore_ascii_case(b"replicas")
-                || question.eq_ignore_ascii_case(b"slaves");
-            if is_for_replicas && sentinel.lists_replicas {
-                let expectation = Expectation::Replicas { library: &self.library };
-                sentinel.refer(self.client.address, expectation, node).await;
-            }
-        }
-        // StackExchange.Redis does not name itself to a Sentinel.
-        if self.has_asked && (self.library.is_empty() || needs_one_master(&self.library)) {
+        let has = |at: usize, word: &str| {
+            words.get(at).is_some_and(|given| given.eq_ignore_ascii_case(word.as_bytes()))
+        };
+        let asks_for = |question| has(0, "sentinel") && has(1, question);
+        // StackExchange.Redis does not name itself to a Sentinel, but its greeting has this
+        // question.
+        self.needs_one_master |= needs_one_master(&self.library)
+            || (self.library.is_empty() && (asks_for("masters") || has(1, "+switch-master")));
+        if self.needs_one_master {
             sentinel.refer(self.client.address, Expectation::OneMaster, node).await;
+        }
+        if (asks_for("replicas") || asks_for("slaves"))
+            && sentinel.lists_replicas
+            && checks_roles(&self.library)
+        {
+            let expectation = Expectation::Replicas { library: &self.library };
+            sentinel.refer(self.client.address, expectation, node).await;
         }
     }
 
@@ -237,7 +241,10 @@ impl<'a> SentinelConnection<'a> {
         if let [name, arguments @ ..] = words
             && name.eq_ignore_ascii_case(b"sentinel")
         {
-            return Ok(vec![View::new(sentinel, self.node, master).answer(arguments)?]);
+            let mut view = View::new(sentinel, self.node, master);
+            // Predis would use them unasked, and fail if a proxy hides its referral.
+            view.lists_replicas &= self.library != "predis";
+            return Ok(vec![view.answer(arguments)?]);
         }
         if let [name, subcommand, mode] = words
             && name.eq_ignore_ascii_case(b"client")

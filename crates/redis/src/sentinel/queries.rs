@@ -26,7 +26,7 @@ const HELP: &[&str] = &[
 pub(super) struct View<'a> {
     pub(super) directory: MutexGuard<'a, Directory>,
     pub(super) master: Option<&'a Master>,
-    lists_replicas: bool,
+    pub(super) lists_replicas: bool,
 }
 
 pub(super) fn no_master() -> Value {

@@ -6,6 +6,7 @@
 
 use super::directory::{bucket_of, canonical};
 use super::{Sentinel, SentinelNode};
+use flotilla_gateway::timeout_at;
 use flotilla_protocol::sentinel::Referral;
 use flotilla_types::{Feature, Instant};
 use std::collections::BTreeMap;
@@ -14,6 +15,8 @@ use std::time::Duration;
 
 /// Of one Sentinel. Beyond this, the one that would end first is dropped.
 const REFERRALS_MAX: usize = 2048;
+/// A frozen node must not make clients time out. A distant one still hears before they connect.
+const REFER_TIME_MAX: Duration = Duration::from_millis(50);
 
 /// Why a client cares about roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +34,12 @@ pub(super) struct Referrals(BTreeMap<Referral, Instant>);
 /// `name` is that of a library or of a connection.
 pub fn needs_one_master(name: &str) -> bool {
     name.contains("SE.Redis") || name.contains("StackExchange.Redis")
+}
+
+/// A referral also affects the direct clients at its address, so these libraries get none.
+pub(super) fn checks_roles(library: &str) -> bool {
+    let trusting = ["redis-py", "valkey-py", "go-redis", "node-redis", "Lettuce", "predis"];
+    !trusting.iter().any(|name| library.starts_with(name))
 }
 
 impl Expectation<'_> {
@@ -94,7 +103,7 @@ impl Sentinel {
         let until = node.now() + expectation.lifetime();
         let is_new = self.directory().referrals.add(expectation.referral(client), until);
         if is_new {
-            self.announce(node).await;
+            timeout_at(node, node.now() + REFER_TIME_MAX, self.announce(node)).await;
         }
     }
 

@@ -168,9 +168,7 @@ async fn start_and_serve(
     let has_created = started.kind == StartKind::CreatedCluster;
     let mut claim = None;
     let yield_to_claim = async {
-        if has_created {
-            claim = second_cluster::watch(&runtime, &start.config).await;
-        }
+        claim = second_cluster::watch(&runtime, &start.config, has_created).await;
         if claim.is_some() {
             runtime.stop();
         }
@@ -205,7 +203,7 @@ async fn start_and_serve(
     // All acknowledged writes are in the log. Persisted rows only make the next start faster.
     stopped.map_err(ServerError::Fatal)?.finish();
     match claim {
-        Some(claim) => second_cluster::give_up(&claim, runtime.handle(), &start.config, &data_dir),
+        Some(claim) => second_cluster::give_up(&claim, runtime.handle(), &start.config, data_dir),
         None => Ok(()),
     }
 }

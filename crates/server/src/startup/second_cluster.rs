@@ -3,7 +3,7 @@
 //! On a network, a node listens for the other members before it creates a cluster. If they arrive
 //! later, or on loopback, it gives its cluster up, unless that was used.
 
-use super::error::{ServerError, failed_to};
+use super::error::ServerError;
 use flotilla_config::ServerConfig;
 use flotilla_host::data_dir::DataDir;
 use flotilla_host::progress::StartProgress;
@@ -34,19 +34,24 @@ pub(super) async fn check_before_creating(
     }
 }
 
-/// For the process that has created its cluster. Returns a claim for which the node must stop.
-pub(super) async fn watch(runtime: &Runtime, config: &ServerConfig) -> Option<Claim> {
+/// Returns a claim for which the node must stop. Only the process that has created a cluster knows
+/// that it has no data.
+pub(super) async fn watch(
+    runtime: &Runtime,
+    config: &ServerConfig,
+    has_created: bool,
+) -> Option<Claim> {
     // A port that the system has chosen is a member's only by chance.
     if config.peer_addr.port() == 0 {
         return None;
     }
     let claim = runtime.links().claimed().await;
-    if is_unused(runtime.handle(), config) {
+    if has_created && is_unused(runtime.handle(), config) {
         return Some(claim);
     }
     tracing::warn!(
-        "cluster {} expects a member at this address, but this node has created another cluster, \
-         which is in use: if that was a mistake, export its keys, stop it, and run `flotilla \
+        "cluster {} expects a member at this address, but this node belongs to another cluster: \
+         if that was a mistake, export its keys, stop it, and run `flotilla \
          doctor` on a machine of the first cluster",
         claim.cluster
     );
@@ -58,12 +63,10 @@ pub(super) fn give_up(
     claim: &Claim,
     node: &NodeHandle,
     config: &ServerConfig,
-    data_dir: &DataDir,
+    data_dir: DataDir,
 ) -> Result<(), ServerError> {
     if is_unused(node, config) {
-        for directory in [data_dir.store(), data_dir.log()] {
-            std::fs::remove_dir_all(directory).map_err(failed_to("remove the unused cluster"))?;
-        }
+        data_dir.clear(config.formats.min)?;
     }
     Err(refusal(claim, config))
 }

@@ -191,3 +191,14 @@ fn transaction_that_fills_two_queues_serves_the_first_of_the_command() {
         server.stop().await;
     });
 }
+
+#[test]
+fn woken_pop_ignores_a_key_that_has_got_another_type() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut workers = block(address, ["BLPOP a b c d e f 0"]).await;
+        Client::open(address).await.pipeline("SET a 1; RPUSH f job").await;
+        workers[0].receives(&["f job"]).await;
+        server.stop().await;
+    });
+}

@@ -150,11 +150,7 @@ fn no_invalidation_names_a_key_that_the_user_may_not_read() {
         cache.pipeline("GETRANGE {t}a x y; MULTI; LRANGE w/{t} x y; EXEC; GET r/{t}").await;
         Client::open(address).await.ask("MSET {t}a 1 w/{t} 1 {t}before 1").await;
         Client::open(address).await.ask("SET r/{t} 1").await;
-        let mut push = cache.reply().await;
-        if push == ">2 invalidate _" {
-            push = cache.reply().await;
-        }
-        assert_eq!(push, ">2 invalidate r/{t}");
+        cache.receives(&[">2 invalidate r/{t}"]).await;
 
         let mut resp2 = Client::open(address).await;
         resp2.expect(&format!("{login}\nSUBSCRIBE __redis__:invalidate -> *3")).await;

@@ -4,9 +4,9 @@
 use flotilla_api::redis::{ReplyReader, Value};
 use flotilla_commands::{Caller, ClientCommand, Credentials, OperatorCommand, ServerCommand};
 use flotilla_redis::{
-    Interruption, Replies, Session, Tools, Transport, TransportError, Turn, User,
+    Interruption, Replies, Service, Session, Tools, Transport, TransportError, Turn, User,
 };
-use flotilla_types::{Pool, Rights};
+use flotilla_types::Rights;
 use futures_util::future::LocalBoxFuture;
 use std::cell::Cell;
 use std::future::{poll_fn, ready};
@@ -31,8 +31,11 @@ pub(super) struct Admin(pub(super) Arc<Caller>);
 pub(super) struct NoTools;
 
 impl Socket {
-    pub(super) fn new(unread: Pool) -> Socket {
-        Socket { state: Rc::default(), replies: Replies::new(unread, Arc::default()) }
+    pub(super) fn new(service: &Service) -> Socket {
+        Socket {
+            state: Rc::default(),
+            replies: Replies::new(service.unread().clone(), Arc::clone(service.stats())),
+        }
     }
 
     pub(super) fn read_replies(&mut self) -> Vec<Value> {

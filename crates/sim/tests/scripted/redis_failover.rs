@@ -10,6 +10,7 @@ use flotilla_sim::injection::Ending;
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::scenario::Scenario;
 use flotilla_sim::trace::Lines;
+use flotilla_sim::verdict::views;
 use flotilla_sim::world::{Load, World};
 use flotilla_types::{GroupId, Outcome};
 use futures_util::future::join;
@@ -80,10 +81,25 @@ impl Cluster {
         let host = self.others[0];
         let replies = Rc::new(Cell::new(None));
         let shared = Rc::clone(&replies);
-        self.world.network.cut(self.leader, host);
+        let applied = |world: &World| {
+            let views = views(world).into_iter().filter(|(_, view)| view.group == GROUP);
+            views.map(|(_, view)| view.applied.0).max().expect("a replica")
+        };
+        self.run_for(seconds(3));
+        // The first attempt of a transaction on long strings only asks for the space of its reply.
+        let is_on_strings = commands.len() > 1 && commands.contains(&words("INCR n"));
+        let last = applied(&self.world) + 1 + u64::from(is_on_strings);
         self.world.add_client(host, async move |client| {
             shared.set(Some(client.open().pipeline(commands).await))
         });
+
+        for _ in 0..100_000 {
+            if applied(&self.world) >= last {
+                break;
+            }
+            self.run_for(Duration::from_micros(10));
+        }
+        self.world.network.cut(self.leader, host);
         self.run_for(Duration::from_millis(300));
         assert!(replies.take().is_none(), "the reply has arrived");
         self.world.hosts[host].paused_until = self.world.now + pause;

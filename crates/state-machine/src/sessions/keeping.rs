@@ -3,7 +3,7 @@
 
 use crate::format::entry::Mutations;
 use flotilla_protocol::request::Reply;
-use flotilla_protocol::session::KEPT_BYTES_MAX;
+use flotilla_protocol::session::{KEPT_BYTES_MAX, kept_length_max};
 use flotilla_protocol::transaction::ShardReply;
 use flotilla_types::{Edit, Mutation, OperationResult, Transaction, Ttl};
 use std::borrow::Cow;
@@ -62,8 +62,14 @@ fn without_long_values(mut reply: Reply) -> Reply {
         Reply::Shard(ShardReply::Prepared(vote)) => vec![&mut vote.then, &mut vote.otherwise],
         _ => Vec::new(),
     };
+    let length_of = |result: &OperationResult| match result {
+        OperationResult::Value { value, .. } => value.len(),
+        _ => 0,
+    };
+    let length_max =
+        kept_length_max(branches.iter().flat_map(|branch| branch.iter()).map(length_of));
     for result in branches.into_iter().flatten() {
-        if matches!(result, OperationResult::Value { value, .. } if value.len() > KEPT_BYTES_MAX) {
+        if length_of(result) > length_max {
             *result = OperationResult::NotKept;
         }
     }

@@ -234,6 +234,10 @@ impl<D: Disk> ClosedLog<D> {
                 result => result?,
             }
         }
+        if matches!(replay.tail, Tail::MissingSegment { .. }) {
+            // The lost name gets no records, because an operator may still put that file back.
+            log.begin_segment(log.number() + 1, log.position, 0)?;
+        }
         log.drop_unneeded()?;
         for segment in log.segments.values() {
             log.disk.evict(&segment.file, segment.size.into());

@@ -114,7 +114,7 @@ pub(super) fn replacement(name: &str, facts: &Facts) -> Option<String> {
     add("name", name);
     add("http-addr", lost.http.as_ref()?);
     add("peer-addr", lost.peer.as_ref()?);
-    if lost.zone != "default" {
+    if !["", "default"].contains(&lost.zone.as_str()) {
         add("zone", &lost.zone);
     }
     let mut has_sentinel = false;

@@ -80,7 +80,8 @@ fn hash_may_vanish_between_the_parts_of_a_file() {
         format!("{line}\n")
     });
     std::fs::write(cluster.path("file"), String::from_iter(lines)).expect("written");
-    cluster.succeed(&["import", "file"]);
+    let (code, _, error) = cluster.run(&["import", "file"]);
+    assert!(code == 0 && error.contains("expired fields skipped: 2"), "{error}");
     let deadlines = Redis::at(cluster.redis_address()).run("HPEXPIRETIME h FIELDS 3 f1 f2 f3");
     assert_eq!(deadlines, Value::Array([-2, 4102444800123, -2].map(Value::Integer).into()));
 }

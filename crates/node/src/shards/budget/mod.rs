@@ -111,5 +111,6 @@ impl Usage {
 
 fn may_keep_values(transaction: &Transaction) -> bool {
     let mut bodies = transaction.kept_replies().filter_map(|kept| kept.body.as_ref());
-    transaction.has_gets() || bodies.any(|body| body.len() > KEPT_BYTES_MAX)
+    (transaction.has_gets() && !transaction.is_read_only())
+        || bodies.any(|body| body.len() > KEPT_BYTES_MAX)
 }

@@ -41,10 +41,13 @@ pub(super) async fn find_cluster(
     let control = identity.last_control().ok()??;
     let seeds = Seeds::for_member(config, key, &control);
     // Another cluster can have our authority only by theft. It must not prevent this start.
-    let found = seeds
-        .find_cluster(identity.node)
-        .await
-        .filter(|found| !seeds.use_tls() || found.cluster == control.cluster);
+    // Nor must a member that has lost its disk, and has created another cluster.
+    let is_member = |target: &str| {
+        control.members().any(|(_, record)| target.ends_with(&format!("//{}", record.profile.http)))
+    };
+    let found = seeds.find_cluster(identity.node).await.filter(|found| {
+        found.cluster == control.cluster || !(seeds.use_tls() || is_member(&found.target))
+    });
     let is_foreign = config
         .join_token
         .as_ref()

@@ -27,12 +27,7 @@ impl Client {
     pub fn open(&self) -> Connection<'_> {
         let user = Box::new(Admin(Arc::clone(&self.caller)));
         let served = flotilla_redis::Connection::new(&self.service, user, Box::new(NoTools));
-        Connection {
-            client: self,
-            served,
-            pushes: Vec::new(),
-            socket: Socket::new(self.service.unread().clone()),
-        }
+        Connection { client: self, served, pushes: Vec::new(), socket: Socket::new(&self.service) }
     }
 }
 

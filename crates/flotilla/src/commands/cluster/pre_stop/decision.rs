@@ -12,7 +12,14 @@ pub(super) fn is_needed(status: &ClusterStatus, name: &str, terminating: &[&str]
         return false;
     }
     let is_shutdown = running_peers(status, name).all(|node| terminating.contains(&&*node.name));
-    if is_shutdown || is_only_faulty_node(status, name) {
+    // Disks tend to fill together, and a volume may grow only with a restart.
+    let is_full = |node: &NodeStatus| node.degraded.as_deref() == Some("disk-full");
+    let are_most_full =
+        2 * status.members().filter(|node| is_full(node)).count() > status.members().count();
+    if is_shutdown
+        || (are_most_full && status.node(name).is_some_and(is_full))
+        || is_only_faulty_node(status, name)
+    {
         return false;
     }
     // Nodes that wait together stop in the order of their names.

@@ -65,4 +65,6 @@ fn faulty_node_stops_only_if_all_others_are_fit() {
     assert!(is_needed(&status, "n1", &[]));
     status.shards[0].replicas[0].damaged = true;
     assert!(is_needed(&status, "n2", &[]));
+    status.nodes[1].degraded = Some("disk-full".into());
+    assert!(!is_needed(&status, "n2", &[]), "writes fail already");
 }
