@@ -116,7 +116,8 @@ pub struct Settings {
     /// Token for --join, from `flotilla cluster join-token`. @FILE reads it from a file.
     #[arg(long, value_name = "TOKEN", env = "FLOTILLA_JOIN_TOKEN", hide_env_values = true)]
     pub join_token: Option<String>,
-    /// Join as a new node and remove the dead node with the same name.
+    /// Join as a new node and remove the dead node with the same name, or without --name the one at
+    /// this address.
     #[arg(long, env = "FLOTILLA_REPLACE", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub replace: Option<bool>,

@@ -17,7 +17,8 @@ use serde::Deserialize;
 use std::ffi::OsStr;
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
-use std::time::Duration;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
 /// The cluster of a client command.
 #[derive(Args, Clone, Debug)]
@@ -97,9 +98,25 @@ impl Target {
     /// For `https` endpoints.
     pub fn authorities(&self) -> Option<Authorities> {
         self.ca.clone().or_else(|| {
-            let pem = self.local_node()?.authorities?;
+            let pem = self.local_authorities()?;
             Authorities::from_pem(pem.as_bytes()).ok().map(Authorities::with_cluster_name)
         })
+    }
+
+    /// A first node has none while it listens for an existing cluster, so the first call waits.
+    fn local_authorities(&self) -> Option<String> {
+        static DEADLINE: LazyLock<Instant> =
+            LazyLock::new(|| Instant::now() + Duration::from_secs(4));
+        loop {
+            let node = self.local_node()?;
+            if node.authorities.is_some()
+                || !node.url.starts_with("https:")
+                || Instant::now() > *DEADLINE
+            {
+                return node.authorities;
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
     }
 
     pub fn client(&self) -> Client {

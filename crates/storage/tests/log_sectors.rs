@@ -412,14 +412,16 @@ fn log_without_its_newest_segments_is_unsure_from_level_4_on() {
     for index in 5..9 {
         write(&mut log, vec![entries(1, vec![entry(index, 1, 30_000)])]);
     }
+    let oldest = disk.list().unwrap().into_iter().find(|name| name.ends_with(".log")).unwrap();
+    let number = u64::from_str_radix(&oldest[..16], 16).unwrap();
     let mark = || {
-        let first = disk.content("0000000000000001.log").unwrap();
+        let first = disk.content(&format!("{number:016x}.log")).unwrap();
         first[first.len() - 512..][..16].to_vec()
     };
     assert_eq!(mark(), [0; 16], "level 3 keeps its bytes");
     log.enable_continuation_marks();
     write(&mut log, vec![entries(1, vec![entry(9, 1, 30_000)])]);
-    assert_eq!(mark(), b"FLOTNEXT\x01\0\0\0\0\0\0\0");
+    assert_eq!(mark(), [*b"FLOTNEXT", number.to_le_bytes()].concat());
     drop(log);
     disk.crash(&mut Rng::new(1));
     assert!(!read(&disk).is_unsure);

@@ -155,8 +155,12 @@ impl Report {
         let length = bytes.len() as u64;
         self.file(FileUse { file: file.clone(), bytes: length, bytes_used: length });
         if DataDir::parse_marker(&bytes).is_none() {
-            let what =
-                format!("invalid marker file: \"{}\"", bytes[..bytes.len().min(64)].escape_ascii());
+            let start = bytes[..bytes.len().min(64)].escape_ascii();
+            let what = if bytes.is_empty() {
+                "invalid marker file: it is missing or empty".to_owned()
+            } else {
+                format!("invalid marker file: \"{start}\"")
+            };
             self.finding(Finding::damage(file, 0..length, what, REPLACE_MARKER));
             return Ok(Marker::Damaged);
         }
@@ -203,6 +207,7 @@ impl Report {
         for (file, advice) in [
             (DataDir::key_file(dir), NEW_KEY),
             (dir.join("log/LOCK"), "nothing to do: it has no data"),
+            (dir.join("store/LOCK"), "nothing to do: it has no data"),
         ] {
             if !file.exists() {
                 self.finding(Finding::note(

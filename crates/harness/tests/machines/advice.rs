@@ -178,8 +178,8 @@ fn failed_links_files_and_machines() {
     site.wait_for(1, STATUS, "cannot reach each other");
     site.wait_for(1, STATUS, "degraded: ");
     for machine in [0, 1] {
-        let is_right = || (!site.run(machine, DOCTOR).contains("do not serve")).then_some(());
-        wait_blocking("a true report", WAIT_MAX, is_right).expect("all shards serve");
+        let report = site.run(machine, DOCTOR);
+        assert!(!report.contains("do not serve"), "{report}{}", site.run(machine, STATUS));
     }
     site.machines.networks.heal(&cut).expect("iptables");
     site.wait_healthy();
@@ -211,8 +211,9 @@ fn failed_links_files_and_machines() {
     site.lose_disk(2);
     let advice = site.wait_for(0, DOCTOR, "cluster recover");
     let recover = quoted(&advice, "flotilla cluster recover");
-    site.wait_for(0, &recover, "--yes");
-    site.wait_for(0, &format!("{recover} --yes"), "start new nodes with --join");
+    let plan = site.wait_for(0, &recover, "to carry this out: ");
+    let (_, command) = plan.split_once("to carry this out: ").expect("a command");
+    site.wait_for(0, command.trim(), "start new nodes with --join");
     site.launch(1, &usual);
     site.heal(2, &usual);
     site.wait_for(2, "flotilla get key", "precious");

@@ -56,7 +56,7 @@ pub enum DataDirError {
         "{0} is damaged: expected one line, such as \"{MARKER_START}2\"; copy it from another node"
     )]
     Damaged(String),
-    #[error("{0} is missing: copy it from another node, or see `flotilla check`")]
+    #[error("{0} is missing: copy it from another node, or from a backup of the directory")]
     NoMarker(String),
     #[error("cannot {attempted} {path}: {}", advice(error))]
     Io {

@@ -8,20 +8,20 @@ use super::handshake::{self, Answer, Hello};
 use crate::tls::{Acceptor, Socket};
 use flotilla_client::dial;
 use flotilla_node::Event;
-use flotilla_types::ClusterId;
+
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 const GREETING_TIME_MAX: Duration = Duration::from_secs(2);
+const HELLO_DELAY_MAX: Duration = Duration::from_millis(700);
 const GREETINGS_MAX: usize = 64;
 
 /// The hello of a member of another cluster.
 #[derive(Clone, Debug)]
 pub struct Claim {
-    pub cluster: ClusterId,
     /// HOST:PORT of that member's HTTP API. Releases up to 0.4.0 do not send it.
     pub http: Option<String>,
 }
@@ -32,7 +32,7 @@ impl Claim {
         // It becomes a part of a printed command.
         let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-_:[]".contains(c);
         let http = hello.http.clone().filter(|address| address.chars().all(is_plain));
-        (hello.number > 0).then_some(Claim { cluster: hello.cluster, http })
+        (hello.number > 0).then_some(Claim { http })
     }
 }
 
@@ -56,7 +56,16 @@ pub async fn wait_for_claim(listener: &TcpListener, tls: &Acceptor) -> Claim {
 }
 
 async fn read(stream: TcpStream, tls: Acceptor) -> Option<Claim> {
-    let mut stream = Socket::accept(stream, &tls).await.ok()?;
+    let mut stream = match Socket::accept(stream, &tls).await {
+        Ok(stream) => stream,
+        Err(error) => {
+            let cause = error.get_ref()?.downcast_ref::<rustls::Error>()?;
+            // A member has expected another key. Releases up to 0.4.0 send no hello after that.
+            sleep(HELLO_DELAY_MAX).await;
+            let refusal = rustls::Error::AlertReceived(rustls::AlertDescription::HandshakeFailure);
+            return (*cause == refusal).then_some(Claim { http: None });
+        }
+    };
     let hello = handshake::accept(&mut stream).await.ok()?;
     let reason = "it has an empty data directory, and must join again".to_owned();
     let _ = handshake::answer(&mut stream, &Answer::Refused { reason }).await;
@@ -67,6 +76,10 @@ impl Links {
     /// Resolves when a member of another cluster has dialed this node.
     pub async fn claimed(&self) -> Claim {
         self.0.claim.wait().await.clone()
+    }
+
+    pub fn is_claimed(&self) -> bool {
+        self.0.claim.initialized()
     }
 
     /// Another key has answered at a member's address, so TLS has ended before the hello. This

@@ -192,8 +192,8 @@ pub(super) fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String
             Some(time) => {
                 let removal = if can_remove {
                     format!(
-                        ", or remove it with `flotilla cluster remove {name} --force` if it is \
-                         lost"
+                        "; if it is lost, replace it as `flotilla doctor` says, or run `flotilla \
+                         cluster remove {name} --force`"
                     )
                 } else {
                     String::new()

@@ -58,6 +58,11 @@ pub(crate) fn write_node_metrics(runtime: &Runtime, exposition: &mut Exposition)
         );
         exposition.sample(&Sample::measure(name, help, time.as_secs_f64()));
     }
+    exposition.sample(&Sample::gauge(
+        "flotilla_address_claimed",
+        "1 if another cluster has looked for a member at this node's address.",
+        runtime.links().is_claimed().into(),
+    ));
     write_health(exposition, runtime);
     write_migrations(exposition, &node);
     write_requests(exposition, &node, &driver, runtime.handle.admission());

@@ -11,7 +11,7 @@ use flotilla_node::StartError;
 use flotilla_node::boot::BootError;
 use flotilla_storage::disk::DiskError;
 use flotilla_storage::log::LogError;
-use flotilla_types::ClusterId;
+
 use std::io;
 
 /// Why a node could not start, or had to stop: one line with the next step.
@@ -47,11 +47,11 @@ pub enum ServerError {
     System { attempted: &'static str, source: io::Error },
     /// The caller adds the command that joins through `member`.
     #[error(
-        "cluster {cluster} expects a member at this address, but {path} has none of its data, and \
-         a second cluster here would serve its clients: if the data still exists, mount its \
-         volume or correct --data-dir; for a separate cluster, use other addresses"
+        "refusing to create a second cluster: a cluster expects a member at this address, but \
+         {path} has none of its data. If the data exists, mount its volume or correct --data-dir. \
+         For a separate cluster, use other addresses"
     )]
-    Claimed { cluster: ClusterId, path: String, member: String, needs_token: bool },
+    Claimed { path: String, member: String, needs_token: bool },
     /// The running node had to stop.
     #[error("{0}")]
     Fatal(String),

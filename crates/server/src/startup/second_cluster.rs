@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 /// A member dials again after at most 1.25 s, and repeats an unanswered packet after 1 s.
-const LISTEN_TIME: Duration = Duration::from_secs(3);
+const LISTEN_TIME: Duration = Duration::from_millis(2_800);
 
 pub(super) async fn check_before_creating(
     config: &ServerConfig,
@@ -50,10 +50,9 @@ pub(super) async fn watch(
         return Some(claim);
     }
     tracing::warn!(
-        "cluster {} expects a member at this address, but this node belongs to another cluster: \
-         if that was a mistake, export its keys, stop it, and run `flotilla \
-         doctor` on a machine of the first cluster",
-        claim.cluster
+        "another cluster expects a member at this address: if this node has lost its data and has \
+         created a second cluster, export its keys, stop it, and run `flotilla doctor` on a \
+         machine of the first cluster"
     );
     None
 }
@@ -83,7 +82,6 @@ fn refusal(claim: &Claim, config: &ServerConfig) -> ServerError {
     let scheme = if config.requires_tls { "https" } else { "http" };
     let member = claim.http.as_deref().unwrap_or("MEMBER:7070");
     ServerError::Claimed {
-        cluster: claim.cluster,
         path: config.data_dir.display().to_string(),
         member: format!("{scheme}://{member}"),
         needs_token: config.require_credentials && config.cluster_secret.is_none(),

@@ -27,7 +27,8 @@ impl RemoveArgs {
         let (parameters, done) = match (self.force, self.allow_degraded) {
             (true, _) => (
                 "force=true",
-                "is removed; its replicas are created again if there are enough nodes",
+                "is removed; its replicas are created again if there are enough nodes. Start a \
+                 node on its machine only with --join, or it creates a second cluster",
             ),
             (false, true) => {
                 ("allow_degraded=true", "is removed: its data directory can be deleted")

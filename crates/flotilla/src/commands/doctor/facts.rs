@@ -88,6 +88,15 @@ impl Facts {
                 view.shards.iter().find(|seen| seen.id == shard.id)?.leader.clone()
             });
         }
+        // With TLS, only the members can tell.
+        for name in nodes.keys() {
+            let start = format!("the address of {name} answers as another cluster");
+            if !strangers.contains(name)
+                && status.health.problems.iter().any(|text| text.starts_with(&start))
+            {
+                strangers.push(name.clone());
+            }
+        }
         nodes.retain(|name, _| status.node(name).is_some() && !strangers.contains(name));
         Ok(Facts { status, nodes, strangers })
     }

@@ -86,11 +86,20 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
 
 /// Risks that an operator may have accepted, so they do not change the exit code.
 pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
-    [old_api(facts), plain_clients(facts)]
+    [old_api(facts), plain_clients(facts), second_cluster(facts)]
         .into_iter()
         .flatten()
         .chain(settings::warnings(facts))
         .collect()
+}
+
+fn second_cluster(facts: &Facts) -> Option<Finding> {
+    let mut nodes = facts.metrics(["flotilla_address_claimed"]).into_iter();
+    let (name, _) = nodes.find(|(_, [is_claimed])| *is_claimed == 1.0)?;
+    let text = format!("another cluster expects a member at the address of {name}");
+    let fix = "if this is a second cluster by mistake, export its keys, stop it, and run \
+               `flotilla doctor` on a machine of the first one";
+    Some(Finding { check: "nodes", text, fix: Some(fix.to_owned()) })
 }
 
 fn sentinels(facts: &Facts) -> Judgement {
@@ -183,10 +192,9 @@ impl Facts {
 
     /// The status names no leader behind a broken link, although requests pass another node.
     fn has_unheard_leaders(&self) -> bool {
-        self.status.authoritative
-            && self.status.health.level != HealthLevel::Down
-            && !self.has_down_nodes()
-            && !links(self).0.is_empty()
+        let health = &self.status.health;
+        let has_broken_link = !health.unreachable.is_empty() || !links(self).0.is_empty();
+        health.level != HealthLevel::Down && has_broken_link
     }
 }
 
@@ -254,8 +262,10 @@ fn nodes(facts: &Facts) -> Judgement {
     };
     let stranger = |name: &String| {
         (
-            format!("the address of {name} answers as another cluster"),
-            "stop that process, then run `flotilla doctor` again".to_owned(),
+            format!("the address of {name} answers as another cluster, or with another node-key"),
+            "stop that process, and run `flotilla doctor` again; if only its file node-key was \
+             lost, start it with --join and a new --join-token"
+                .to_owned(),
         )
     };
     (

@@ -51,16 +51,31 @@ fn difference(setting: &str, facts: &Facts) -> Option<Finding> {
     let describe = |(value, names): (&&str, &Vec<&str>)| format!("{value} on {}", names.join(", "));
     let text =
         format!("--{setting} is {}", Vec::from_iter(by_value.iter().map(describe)).join("; "));
+    if by_value.len() < 2 {
+        return None;
+    }
     // While a cluster is being secured, most nodes may still be open.
     let desired = match setting {
-        "insecure" => "false",
-        "require-credentials" => "true",
-        _ => by_value.iter().max_by_key(|(_, names)| names.len())?.0,
+        "insecure" => Some("false"),
+        "require-credentials" => Some("true"),
+        _ => usual_value(setting, facts),
     };
-    by_value.remove(desired)?;
-    let others = by_value.into_values().flatten().collect::<Vec<_>>().join(", ");
-    let fix = format!("restart {others} with `--{setting}={}`", shell_word(desired));
-    (!others.is_empty()).then_some(Finding { check: "settings", text, fix: Some(fix) })
+    let step = match desired {
+        Some(desired) => {
+            by_value.remove(desired);
+            let others = by_value.into_values().flatten().collect::<Vec<_>>().join(", ");
+            format!("restart {others} with `--{setting}={}`", shell_word(desired))
+        }
+        None => "give them the same value".to_owned(),
+    };
+    Some(Finding { check: "settings", text, fix: Some(format!("while all nodes are up, {step}")) })
+}
+
+/// The value that more than half of the responding nodes have.
+fn usual_value<'a>(setting: &str, facts: &'a Facts) -> Option<&'a str> {
+    let values = Vec::from_iter(facts.responses().filter_map(|(_, node)| node.setting(setting)));
+    let count = |value: &str| values.iter().filter(|other| **other == value).count();
+    values.iter().copied().find(|value| 2 * count(value) > values.len())
 }
 
 fn lone_listeners(facts: &Facts) -> Vec<Finding> {
@@ -77,7 +92,7 @@ fn lone_listeners(facts: &Facts) -> Vec<Finding> {
         if let [(name, address)] = found[..]
             && members.len() > 1
         {
-            let text = format!("only {name} has {kind}, so its clients cannot lose that node");
+            let text = format!("only {name} has {kind}, so its clients fail with that node");
             let fix = match address.parse::<SocketAddrV4>() {
                 Ok(address) if !address.ip().is_loopback() => {
                     let port = address.port();
@@ -130,7 +145,7 @@ pub(super) fn replacement(name: &str, facts: &Facts) -> Option<String> {
     add("join", seed);
     let names = SHARED_SETTINGS.iter().map(|(name, _)| *name);
     let names = names.filter(|name| has_sentinel || !name.starts_with("sentinel"));
-    let values = names.filter_map(|name| Some((name, shell_word(model.setting(name)?))));
+    let values = names.filter_map(|name| Some((name, shell_word(usual_value(name, facts)?))));
     words.extend(shared_flags(values.collect()));
     let command = words.join(" ") + " --replace";
     let steps = if lost.plain_links {
@@ -139,5 +154,8 @@ pub(super) fn replacement(name: &str, facts: &Facts) -> Option<String> {
         let command = format!("{command} --join-token TOKEN");
         format!("get a TOKEN with `flotilla cluster join-token`, and run `{command}`")
     };
-    Some(format!("{steps} on its machine, with an empty data directory"))
+    Some(format!(
+        "{steps} on its machine, with an empty data directory (for a service, or a node with \
+         further settings, add the name and the flags for joining to those instead)"
+    ))
 }

@@ -205,8 +205,10 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
                 "start it again with the same flags; if its data is lost, get a TOKEN with \
                  `flotilla cluster join-token`, and run `flotilla serve --name n3 --http-addr \
                  10.0.0.3:7070 --peer-addr 10.0.0.3:7071 --join 10.0.0.1:7070 --replace \
-                 --join-token TOKEN` on its machine, with an empty data directory; if it never \
-                 returns, run `flotilla cluster remove n3 --force`",
+                 --join-token TOKEN` on its machine, with an empty data directory (for a \
+                 service, or a node with further settings, add the name and the flags for \
+                 joining to those instead); if it never returns, run `flotilla cluster remove n3 \
+                 --force`",
             )],
         ),
         (

@@ -96,5 +96,8 @@ pub(super) fn add_command(error: ServerError) -> ServerError {
     } else {
         format!("run `{command}`")
     };
-    ServerError::Mismatch(format!("{error}; if the data is lost, {steps}"))
+    let has_variables =
+        std::env::vars_os().any(|(name, _)| name.to_string_lossy().starts_with("FLOTILLA_"));
+    let environment = if has_variables { " with the same FLOTILLA_ variables" } else { "" };
+    ServerError::Mismatch(format!("{error}. If the data is lost, {steps}{environment}"))
 }
