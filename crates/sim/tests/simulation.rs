@@ -19,30 +19,34 @@ const JOBS: usize = 4;
 /// The first seed of the search. It found the bug when this test was written.
 fn first_seed(fault: PlantedFault) -> u64 {
     match fault {
-        PlantedFault::AcknowledgeBeforeSync => 18,
-        PlantedFault::VoteNotPersisted => 2,
-        PlantedFault::LoneVoterSendsBeforeSync => 48,
-        PlantedFault::ReadAnsweredByEarlierRound => 13,
+        PlantedFault::AbortOnSilence => 8,
+        PlantedFault::AcknowledgeBeforeSync => 23,
+        PlantedFault::DeleteEarly => 19,
+        PlantedFault::ExpiredKeysKept => 11,
+        PlantedFault::ForgottenRemovalsIgnored => 3,
+        PlantedFault::KeyNotReadyAfterFailedTry => 3,
+        PlantedFault::LatePrepare => 11,
+        PlantedFault::LoneVoterSendsBeforeSync => 60,
+        PlantedFault::MultiNotTracked => 3,
+        PlantedFault::OldRowsKept => 33,
+        PlantedFault::OneReading => 97,
+        PlantedFault::PreparedIgnored => 25,
+        PlantedFault::ReadAnsweredByEarlierRound => 16,
+        PlantedFault::ReceiptNotChecked => 8,
+        PlantedFault::ReleaseIgnoresLocks => 10,
         PlantedFault::ReseedUnderOldReplicaId => 2,
-        PlantedFault::UnsureAsksOneVoter => 3,
+        PlantedFault::ResendPrepare => 8,
+        PlantedFault::ResultsNotCopied => 6,
+        PlantedFault::SessionNotInCheckpoint => 15,
         PlantedFault::SnapshotSwitchedBeforeDurable => 12,
         PlantedFault::StaleTime => 2,
-        PlantedFault::AbortOnSilence => 8,
-        PlantedFault::LatePrepare => 11,
-        PlantedFault::DeleteEarly => 19,
         PlantedFault::StartNotConfirmed => 10,
-        PlantedFault::OneReading => 40,
-        PlantedFault::PreparedIgnored => 25,
-        PlantedFault::ExpiredKeysKept => 11,
-        PlantedFault::OldRowsKept => 31,
-        PlantedFault::ResultsNotCopied => 6,
-        PlantedFault::ReleaseIgnoresLocks => 10,
-        PlantedFault::UnknownCommitRunAgain => 8,
-        PlantedFault::ReceiptNotChecked => 2,
+        PlantedFault::TornIsUnsure => 4,
         PlantedFault::TrackersNotClosed => 6,
-        PlantedFault::ResultsForgottenSilently => 10,
-        PlantedFault::ForgottenRemovalsIgnored => 3,
-        PlantedFault::ResendPrepare => 8,
+        PlantedFault::UnknownCommitRunAgain => 8,
+        PlantedFault::UnsureAsksOneVoter => 3,
+        PlantedFault::VoteNotPersisted => 2,
+        PlantedFault::WriteDuringRestore => 2,
         _ => 0,
     }
 }
@@ -131,8 +135,12 @@ fn map_in_parallel<T: Copy + Sync, U: Send>(items: &[T], run: impl Fn(T) -> U + 
 #[ignore = "long"]
 fn planted_bugs_are_found_and_ordinary_seeds_cover_everything() {
     catch_panics();
-    // Seeds rarely show these bugs. `reused_tickets.rs` and `frozen_coordinator.rs` find them.
-    let scripted = [PlantedFault::RunIgnored, PlantedFault::DeleteBeforeAnswer];
+    // Seeds rarely show these bugs. Scripted scenarios find them.
+    let scripted = [
+        PlantedFault::RunIgnored,
+        PlantedFault::DeleteBeforeAnswer,
+        PlantedFault::ResultsForgottenSilently,
+    ];
     let faults = PlantedFault::ALL.into_iter().filter(|one| !scripted.contains(one));
     let mut found = map_in_parallel(&Vec::from_iter(faults), find);
     // Many bugs share their family and their seed.

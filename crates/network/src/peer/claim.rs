@@ -27,6 +27,16 @@ pub struct Claim {
 }
 
 impl Claim {
+    /// A member has expected another key. Releases up to 0.4.0 send no hello after that.
+    pub(super) async fn of_failed_handshake(error: &std::io::Error) -> Option<Claim> {
+        let refusal = rustls::Error::AlertReceived(rustls::AlertDescription::HandshakeFailure);
+        if error.get_ref()?.downcast_ref() != Some(&refusal) {
+            return None;
+        }
+        sleep(HELLO_DELAY_MAX).await;
+        Some(Claim { http: None })
+    }
+
     /// `None` for the probes of `reach`, which expect no member.
     pub(super) fn of(hello: &Hello) -> Option<Claim> {
         // It becomes a part of a printed command.
@@ -58,13 +68,7 @@ pub async fn wait_for_claim(listener: &TcpListener, tls: &Acceptor) -> Claim {
 async fn read(stream: TcpStream, tls: Acceptor) -> Option<Claim> {
     let mut stream = match Socket::accept(stream, &tls).await {
         Ok(stream) => stream,
-        Err(error) => {
-            let cause = error.get_ref()?.downcast_ref::<rustls::Error>()?;
-            // A member has expected another key. Releases up to 0.4.0 send no hello after that.
-            sleep(HELLO_DELAY_MAX).await;
-            let refusal = rustls::Error::AlertReceived(rustls::AlertDescription::HandshakeFailure);
-            return (*cause == refusal).then_some(Claim { http: None });
-        }
+        Err(error) => return Claim::of_failed_handshake(&error).await,
     };
     let hello = handshake::accept(&mut stream).await.ok()?;
     let reason = "it has an empty data directory, and must join again".to_owned();

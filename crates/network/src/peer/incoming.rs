@@ -122,7 +122,14 @@ impl Links {
 async fn greet(links: Links, stream: TcpStream, from: SocketAddr) {
     let greeting = async {
         socket::set_options(&stream)?;
-        let mut stream = Socket::accept(stream, &links.0.acceptor).await?;
+        let accepted = Socket::accept(stream, &links.0.acceptor).await;
+        if let Err(error) = &accepted
+            && !links.is_claimed()
+            && let Some(claim) = Claim::of_failed_handshake(error).await
+        {
+            let _ = links.0.claim.set(claim);
+        }
+        let mut stream = accepted?;
         let hello = handshake::accept(&mut stream).await?;
         let key = stream.peer_key();
         let mut answer = links.answer(&hello, key.as_deref());

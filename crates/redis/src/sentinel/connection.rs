@@ -86,6 +86,8 @@ pub struct SentinelConnection<'a> {
     name: String,
     library: String,
     needs_one_master: bool,
+    /// When a client that may be Predis has last got the replicas.
+    listed_at: Option<flotilla_types::Instant>,
     /// The number of commands whose replies `CLIENT REPLY` has turned off.
     silent_commands: u64,
     subscriber: Subscriber,
@@ -111,6 +113,7 @@ impl<'a> SentinelConnection<'a> {
             name: String::new(),
             library: String::new(),
             needs_one_master: false,
+            listed_at: None,
             silent_commands: 0,
             subscriber: Subscriber::default(),
             steering: None,
@@ -172,6 +175,20 @@ impl<'a> SentinelConnection<'a> {
             None => self.append(replies),
         }
         self.dismiss_subscriber_without(master.as_ref());
+    }
+
+    /// Predis uses replicas unasked, and fails if a proxy hides its referral. Its earlier releases
+    /// have no name, but then repeat this exact question after a second.
+    fn is_predis(&mut self, words: &[Bytes]) -> bool {
+        if !self.library.is_empty()
+            || !matches!(words, [a, b, _] if a == "SENTINEL" && b == "slaves")
+        {
+            return self.library == "predis";
+        }
+        let now = self.node.now();
+        let is_retry = self.listed_at.is_some_and(|at| now.saturating_since(at).as_secs() == 1);
+        self.listed_at = (!is_retry).then_some(now);
+        is_retry
     }
 
     /// Tells all nodes if this client may rely on their roles.
@@ -241,9 +258,9 @@ impl<'a> SentinelConnection<'a> {
         if let [name, arguments @ ..] = words
             && name.eq_ignore_ascii_case(b"sentinel")
         {
+            let is_predis = self.is_predis(words);
             let mut view = View::new(sentinel, self.node, master);
-            // Predis would use them unasked, and fail if a proxy hides its referral.
-            view.lists_replicas &= self.library != "predis";
+            view.lists_replicas &= !is_predis;
             return Ok(vec![view.answer(arguments)?]);
         }
         if let [name, subcommand, mode] = words

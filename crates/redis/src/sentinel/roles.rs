@@ -6,11 +6,11 @@
 
 use super::directory::{bucket_of, canonical};
 use super::{Sentinel, SentinelNode};
+use core::net::IpAddr;
 use flotilla_gateway::timeout_at;
 use flotilla_protocol::sentinel::Referral;
 use flotilla_types::{Feature, Instant};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::time::Duration;
 
 /// Of one Sentinel. Beyond this, the one that would end first is dropped.

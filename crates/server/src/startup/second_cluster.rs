@@ -49,6 +49,10 @@ pub(super) async fn watch(
     if has_created && is_unused(runtime.handle(), config) {
         return Some(claim);
     }
+    // A member with a new node-key is claimed by its own cluster.
+    if runtime.handle().read_control(|control| control.nodes.len() > 1) {
+        return None;
+    }
     tracing::warn!(
         "another cluster expects a member at this address: if this node has lost its data and has \
          created a second cluster, export its keys, stop it, and run `flotilla doctor` on a \

@@ -12,7 +12,7 @@ use flotilla_sim::scenario::Scenario;
 use flotilla_sim::trace::Lines;
 use flotilla_sim::verdict::views;
 use flotilla_sim::world::{Load, World};
-use flotilla_types::{GroupId, Outcome};
+use flotilla_types::{GroupId, Outcome, PlantedFault};
 use futures_util::future::join;
 use std::cell::Cell;
 use std::rc::Rc;
@@ -35,6 +35,11 @@ impl Cluster {
     fn with_shards(shards: u32, hosts: usize, level: u32) -> Cluster {
         let mut scenario = Scenario::quiet(hosts, shards);
         scenario.formats.max = level;
+        Cluster::of(scenario)
+    }
+
+    fn of(scenario: Scenario) -> Cluster {
+        let hosts = scenario.hosts;
         let mut world = World::new(1, scenario, Lines::Dropped);
         world.healed = true;
         world.load = Load::Nothing;
@@ -290,5 +295,17 @@ fn frozen_node_asks_for_the_outcome_before_it_gives_up() {
             let replies = Cluster::start(3, 4).lose_reply(vec![words(line)], seconds(pause));
             assert!(replies[0].is_ok(), "{line} after {pause} s: {replies:?}");
         }
+    }
+}
+
+#[test]
+fn write_whose_result_was_dropped_is_unknown() {
+    for (plant, outcome) in [
+        (None, Outcome::Unknown),
+        (Some(PlantedFault::ResultsForgottenSilently), Outcome::NotApplied),
+    ] {
+        let mut cluster = Cluster::of(Scenario { plant, ..Scenario::quiet(3, 1) });
+        assert_eq!(cluster.lose_reply(vec![words("INCR n")], seconds(78)), [Err(outcome)]);
+        assert_eq!(cluster.ask(1, "GET n"), Ok(Value::bulk("1")));
     }
 }

@@ -95,7 +95,7 @@ pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
 
 fn second_cluster(facts: &Facts) -> Option<Finding> {
     let mut nodes = facts.metrics(["flotilla_address_claimed"]).into_iter();
-    let (name, _) = nodes.find(|(_, [is_claimed])| *is_claimed == 1.0)?;
+    let (name, _) = nodes.find(|(_, [is_claimed])| *is_claimed == 1.0 && facts.nodes.len() == 1)?;
     let text = format!("another cluster expects a member at the address of {name}");
     let fix = "if this is a second cluster by mistake, export its keys, stop it, and run \
                `flotilla doctor` on a machine of the first one";
@@ -193,7 +193,8 @@ impl Facts {
     /// The status names no leader behind a broken link, although requests pass another node.
     fn has_unheard_leaders(&self) -> bool {
         let health = &self.status.health;
-        let has_broken_link = !health.unreachable.is_empty() || !links(self).0.is_empty();
+        let has_broken_link = !health.unreachable.is_empty()
+            || (self.status.authoritative && !links(self).0.is_empty());
         health.level != HealthLevel::Down && has_broken_link
     }
 }
