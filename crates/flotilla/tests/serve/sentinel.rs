@@ -262,8 +262,10 @@ fn command_that_outlasts_its_stopping_node_gets_no_error() {
     cluster.kill(&[1, 2]);
     let commands = ["GET a", "INCR a", "LPOP q", "MSET a 1 b 2", "MULTI\r\nHSET h f v\r\nEXEC"];
     let clients = commands.map(|lines| Client::send(cluster.spec(0).resp, lines));
-    wait_for("running commands", || {
-        exchange(cluster.redis_addresses()[0], "CLIENT LIST").ok()?.find("cmd=exec")
+    // They then time out while the node drains.
+    wait_for("old commands", || {
+        let list = exchange(cluster.redis_addresses()[0], "CLIENT LIST").ok()?;
+        list.find(" age=6").or(list.find(" age=7"))
     });
     cluster.stop_one(0);
     for client in clients {
