@@ -253,8 +253,8 @@ mod tests {
         assert_eq!(batch.finish(Timestamp(42)), &data[..]);
         assert_eq!(read(Bytes::from_static(data)), Ok((Timestamp(42), expected)));
         assert_eq!(
-            read(Bytes::from_static(b"\x03\0\0\0\0\0\0\0\0")),
-            Err(DecodeError::Invalid("entry format", 3))
+            read(Bytes::from_static(b"\x04\0\0\0\0\0\0\0\0")),
+            Err(DecodeError::Invalid("entry format", 4))
         );
     }
 
