@@ -139,7 +139,7 @@ impl Hello {
     /// If a field is missing or invalid.
     pub fn decode(body: Bytes) -> Result<Hello, DecodeError> {
         let mut reader = Reader::new(body);
-        Ok(Hello {
+        let mut hello = Hello {
             formats: (reader.u32("lowest format")?, reader.u32("highest format")?),
             cluster: ClusterId(reader.u128("cluster id")?),
             node: NodeId(reader.u64("node id")?),
@@ -152,8 +152,12 @@ impl Hello {
                 other => return Err(DecodeError::Invalid("channel", u64::from(other))),
             },
             address: read_address(&mut reader)?,
-            http: read_address(&mut reader)?,
-        })
+            http: None,
+        };
+        if hello.address.is_some() {
+            hello.http = read_address(&mut reader)?;
+        }
+        Ok(hello)
     }
 }
 
@@ -161,7 +165,8 @@ fn read_address(reader: &mut Reader) -> Result<Option<String>, DecodeError> {
     if reader.remaining() == 0 {
         return Ok(None);
     }
-    Ok(String::from_utf8(reader.bytes("address")?.to_vec()).ok())
+    let text = String::from_utf8(reader.bytes("address")?.to_vec()).ok();
+    Ok(text.filter(|text| text.len() <= ADDRESS_BYTES_MAX))
 }
 
 impl Answer {
