@@ -236,6 +236,17 @@ groups:
             At the rate of the last six hours, puts are refused within 24 hours. Free space, or add disks or nodes
             (docs/operations/troubleshooting.md, "Full disk").
 
+      - alert: FlotillaNodeSick
+        expr: max_over_time(flotilla_node_sick[2m]) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is much slower than the other nodes, or fails often"
+          description: >-
+            Other nodes lead its shards. `flotilla cluster status` names the cause
+            (docs/operations/troubleshooting.md, "A node is slow").
+
       - alert: FlotillaLogSyncSlow
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(flotilla_log_sync_duration_seconds_bucket[5m]))) > 0.1
         for: 10m

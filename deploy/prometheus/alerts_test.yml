@@ -96,7 +96,9 @@ tests:
       - { series: 'process_max_fds{job="flotilla", instance="a"}', values: 1024+0x480 }
       - { series: 'flotilla_replicas{job="flotilla", instance="a"}', values: 65+0x480 }
       - { series: 'flotilla_raft_leader_changes_total{job="flotilla", instance="a"}', values: 0+65x480 }
+      - { series: 'flotilla_node_sick{job="flotilla", instance="a"}', values: 1+0x480 }
       - { series: 'flotilla_snapshots_sent_total{job="flotilla", instance="a"}', values: 0+65x480 }
+      - { series: 'flotilla_node_sick{job="flotilla", instance="a"}', values: 1+0x480 }
       - { series: 'flotilla_link_up{job="flotilla", instance="a", peer="n2"}', values: 0+0x480 }
       - { series: 'flotilla_link_up{job="flotilla", instance="a", peer="n3"}', values: 1+0x480 }
       - { series: 'flotilla_link_queue_bytes{job="flotilla", instance="a", peer="n4"}', values: 60000000+0x480 }
@@ -138,6 +140,7 @@ tests:
           - { labels: '{alertname="FlotillaLogSyncSlow", instance="a"}', value: 1 }
           - { labels: '{alertname="FlotillaMemoryHigh", instance="a"}', value: 1 }
           - { labels: '{alertname="FlotillaNodeRestarts", instance="a"}', value: 1 }
+          - { labels: '{alertname="FlotillaNodeSick", instance="a"}', value: 1 }
           - { labels: '{alertname="FlotillaPutsRefused", instance="a"}', value: 1 }
           - { labels: '{alertname="FlotillaReplicaBehind", instance="a"}', value: 1 }
           - { labels: '{alertname="FlotillaRequestsFail", instance="a"}', value: 1 }

@@ -1,7 +1,7 @@
 //! The entries of a group in memory, which the library uses as its storage.
 //!
-//! The cache has all entries since the last purge, synced or not. The log on disk is read only at
-//! start. A follower that needs a purged entry gets a snapshot.
+//! The cache knows all entries since the last purge, synced or not. The oldest ones may be evicted:
+//! only the log on disk has their data. A follower that needs a purged entry gets a snapshot.
 //!
 //! Invariant: the entries are consecutive and follow `start`. The term of `start` stays known after
 //! its entry is purged. [`EntryCache::append`] asserts the order.
@@ -18,13 +18,25 @@ use std::collections::{BTreeSet, VecDeque};
 pub const ENTRY_OVERHEAD: usize = 160;
 const _: () = assert!(size_of::<(usize, Entry)>() < ENTRY_OVERHEAD);
 
+/// What remains of an evicted or purged entry.
+#[derive(Clone, Copy, Debug)]
+struct Mark {
+    term: u64,
+    /// Of its end. Offsets count from the first entry that the cache ever had.
+    offset: usize,
+}
+
 pub(crate) struct EntryCache {
+    /// The last purged entry.
     start_index: u64,
-    start_term: u64,
-    /// Bytes of all purged entries. Offsets count from the first entry that the cache ever had.
-    start_offset: usize,
-    /// Each entry with the offset of its end.
+    /// For that entry, and then for each evicted one.
+    marks: VecDeque<Mark>,
+    /// The later entries, each with the offset of its end.
     entries: VecDeque<(usize, Entry)>,
+    /// Evicted entries, while the library sends them.
+    pub(crate) fetched: Vec<Entry>,
+    /// The evicted entries from which the library would like to send.
+    pub(crate) wanted: RefCell<Vec<u64>>,
     initial: RaftState,
     /// In a cell, because the library requests snapshots with a shared reference.
     snapshots: RefCell<Snapshots>,
@@ -40,12 +52,13 @@ struct Snapshots {
 
 impl EntryCache {
     pub(crate) fn new(start: (u64, u64), entries: Vec<Entry>, initial: RaftState) -> EntryCache {
-        let (start_index, start_term) = start;
+        let (start_index, term) = start;
         let snapshots = RefCell::default();
         let mut cache = EntryCache {
             start_index,
-            start_term,
-            start_offset: 0,
+            marks: [Mark { term, offset: 0 }].into(),
+            fetched: Vec::new(),
+            wanted: RefCell::default(),
             entries: VecDeque::new(),
             initial,
             snapshots,
@@ -54,33 +67,48 @@ impl EntryCache {
         cache
     }
 
+    /// The last entry that is not in memory.
+    pub(crate) fn last_evicted(&self) -> u64 {
+        self.start_index + self.marks.len() as u64 - 1
+    }
+
     fn last(&self) -> u64 {
-        self.start_index + self.entries.len() as u64
+        self.last_evicted() + self.entries.len() as u64
     }
 
-    /// Memory that the entries use.
+    /// Memory that the entries use, without the evicted ones.
     pub(crate) fn bytes(&self) -> usize {
-        self.last_offset() - self.start_offset
+        self.bytes_after(self.last_evicted())
     }
 
-    /// Memory that the entries after `index` use.
+    /// The size of the entries after `index`, including evicted ones.
     pub(crate) fn bytes_after(&self, index: u64) -> usize {
-        let Some(position) = index.checked_sub(self.start_index + 1) else { return self.bytes() };
-        self.entries.get(position as usize).map_or(0, |(offset, _)| self.last_offset() - offset)
+        self.mark(index.max(self.start_index)).map_or(0, |mark| self.last_offset() - mark.offset)
+    }
+
+    fn mark(&self, index: u64) -> Option<Mark> {
+        let position = index.checked_sub(self.start_index)? as usize;
+        let Some(position) = position.checked_sub(self.marks.len()) else {
+            return Some(self.marks[position]);
+        };
+        self.entries.get(position).map(|(offset, entry)| Mark { term: entry.term, offset: *offset })
     }
 
     fn last_offset(&self) -> usize {
-        self.entries.back().map_or(self.start_offset, |(offset, _)| *offset)
+        match self.entries.back() {
+            Some((offset, _)) => *offset,
+            None => self.marks[self.marks.len() - 1].offset,
+        }
     }
 
     /// Adds entries. They replace all entries from their first index on.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first() else { return };
         assert!(
-            self.start_index < first.index && first.index <= self.last() + 1,
+            self.last_evicted() < first.index && first.index <= self.last() + 1,
             "new entries must leave no gap"
         );
-        self.entries.truncate((first.index - self.start_index - 1) as usize);
+        self.entries.truncate((first.index - self.last_evicted() - 1) as usize);
         if self.entries.len() + entries.len() > self.entries.capacity() {
             // For small entries, doubling would waste nearly as much memory as they use.
             self.entries.reserve_exact(entries.len() + self.entries.len() / 4);
@@ -97,36 +125,50 @@ impl EntryCache {
     /// Drops all entries. The next one follows a snapshot.
     pub(crate) fn restore(&mut self, index: u64, term: u64) {
         self.start_index = index;
-        self.start_term = term;
+        self.marks = [Mark { term, offset: 0 }].into();
         self.entries = VecDeque::new();
+    }
+
+    /// Drops the data of the entries up to `through`.
+    pub(crate) fn evict(&mut self, through: u64) {
+        assert!(through <= self.last(), "cannot drop {through}: the last entry is {}", self.last());
+        let count = through.saturating_sub(self.last_evicted()) as usize;
+        let evicted = self.entries.drain(..count);
+        self.marks.reserve_exact(count);
+        self.marks.extend(evicted.map(|(offset, entry)| Mark { term: entry.term, offset }));
+        // Otherwise, each group would keep the memory of its busiest time.
+        self.entries.shrink_to_fit();
     }
 
     /// Drops the entries up to `through`.
     pub(crate) fn purge(&mut self, through: u64) {
-        assert!(
-            through <= self.last(),
-            "cannot purge up to {through}: the last entry is {}",
-            self.last()
-        );
-        while self.start_index < through {
-            let (offset, entry) =
-                self.entries.pop_front().expect("`through` is not after the last entry");
-            self.start_index = entry.index;
-            self.start_term = entry.term;
-            self.start_offset = offset;
-        }
-        // Otherwise, each group would keep the memory of its busiest time.
-        self.entries.shrink_to_fit();
+        self.evict(through);
+        self.marks.drain(..through.saturating_sub(self.start_index) as usize);
+        self.marks.shrink_to_fit();
+        self.start_index = self.start_index.max(through);
     }
 
     /// The last entry that can be purged if about `keep_bytes` must remain.
     pub(crate) fn purge_point(&self, keep_bytes: usize) -> u64 {
         let keep_from = self.last_offset().saturating_sub(keep_bytes);
-        self.start_index + self.entries.partition_point(|(offset, _)| *offset <= keep_from) as u64
+        let marks = self.marks.partition_point(|mark| mark.offset <= keep_from);
+        let entries = self.entries.partition_point(|(offset, _)| *offset <= keep_from);
+        self.start_index + (marks.saturating_sub(1) + entries) as u64
     }
 
     pub(crate) fn has_waiting(&self) -> bool {
-        !self.snapshots.borrow().waiting.is_empty()
+        !self.snapshots.borrow().waiting.is_empty() || !self.wanted.borrow().is_empty()
+    }
+
+    fn evicted_entries(&self, low: u64) -> raft::Result<Vec<Entry>> {
+        if self.fetched.first().is_some_and(|first| first.index == low) {
+            return Ok(self.fetched.clone());
+        }
+        let mut wanted = self.wanted.borrow_mut();
+        if !wanted.contains(&low) {
+            wanted.push(low);
+        }
+        Err(Error::Store(StorageError::LogTemporarilyUnavailable))
     }
 
     pub(crate) fn take_waiting(&mut self) -> Vec<ReplicaId> {
@@ -158,7 +200,7 @@ impl Storage for EntryCache {
         low: u64,
         high: u64,
         bytes_max: impl Into<Option<u64>>,
-        _: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
         if low <= self.start_index {
             return Err(Error::Store(StorageError::Compacted));
@@ -168,8 +210,13 @@ impl Storage for EntryCache {
             "the library requested entries up to {high}, but the last one is {}",
             self.last()
         );
+        let first = self.last_evicted() + 1;
+        if low < first {
+            assert!(context.can_async(), "only followers need the applied entry {low}");
+            return self.evicted_entries(low);
+        }
         let bytes_max = bytes_max.into().unwrap_or(u64::MAX);
-        let range = (low - self.start_index - 1) as usize..(high - self.start_index - 1) as usize;
+        let range = (low - first) as usize..(high - first) as usize;
         let mut bytes = 0u64;
         let mut entries = Vec::with_capacity(range.len().min(64));
         for (_, entry) in self.entries.range(range) {
@@ -183,15 +230,11 @@ impl Storage for EntryCache {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index == self.start_index {
-            return Ok(self.start_term);
+        match self.mark(index) {
+            Some(mark) => Ok(mark.term),
+            None if index < self.start_index => Err(Error::Store(StorageError::Compacted)),
+            None => Err(Error::Store(StorageError::Unavailable)),
         }
-        let position =
-            index.checked_sub(self.start_index + 1).ok_or(Error::Store(StorageError::Compacted))?;
-        self.entries
-            .get(position as usize)
-            .map(|(_, entry)| entry.term)
-            .ok_or(Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> raft::Result<u64> {

@@ -6,11 +6,11 @@
 //! in flight, and the library sends them.
 
 use crate::Group;
-use crate::entry_cache::entry_bytes;
+use crate::entry_cache::{ENTRY_OVERHEAD, entry_bytes};
 use crate::message::Message;
 use flotilla_types::LogIndex;
 use flotilla_types::{NodeId, ReplicaId};
-use raft::{GetEntriesContext, ProgressState, StateRole};
+use raft::{ProgressState, StateRole};
 
 /// Deferring more bytes for a follower would save nothing: the cost per message no longer matters.
 const DEFERRED_BYTES_MAX: usize = 64 << 10;
@@ -194,7 +194,7 @@ impl Group {
 
     /// Sends entries to a follower until its window is full. An empty window has room for any
     /// entry.
-    fn send_entries(&mut self, follower: u64) {
+    pub(crate) fn send_entries(&mut self, follower: u64) {
         let messages_max = self.config.inflight_messages_max;
         let bytes_max = self.config.inflight_bytes_max;
         loop {
@@ -215,7 +215,7 @@ impl Group {
             self.raw.raft.adjust_max_inflight_msgs(follower, messages_max);
             self.raw.raft.send_append(follower);
             if self.raw.raft.prs().get(follower).is_none_or(|progress| progress.next_idx == next) {
-                // The maximum number of messages is in flight, or the follower needs a snapshot.
+                // The maximum number of messages is in flight, or the entries are not in memory.
                 break;
             }
         }
@@ -232,11 +232,8 @@ impl Group {
         let raft = &self.raw.raft;
         let progress = if answer.term().0 == raft.term { self.tracked(from.0) } else { None };
         let is_large = |next| {
-            let entries =
-                raft.raft_log.slice(next, next + 1, None, GetEntriesContext::empty(false));
-            entries.is_ok_and(|entries| {
-                entries.iter().any(|entry| entry.data.len() > LARGE_ENTRY_BYTES)
-            })
+            self.bytes_between(LogIndex(next - 1), LogIndex(next))
+                > LARGE_ENTRY_BYTES + ENTRY_OVERHEAD
         };
         let waits = |progress: &&raft::Progress| match progress.state {
             ProgressState::Probe => {
@@ -253,7 +250,8 @@ impl Group {
         };
         let matched = progress.matched;
         let is_replicating = progress.state == ProgressState::Replicate;
-        let fresh = Stalled { matched, since: ticks, wait: self.config.election_ticks_min as u64 };
+        let wait = (self.config.election_ticks_min + self.distance.round_trip_ticks) as u64;
+        let fresh = Stalled { matched, since: ticks, wait };
         let stalled = self.stalled.entry(from).or_insert(fresh);
         if stalled.matched != matched {
             *stalled = fresh;
@@ -293,6 +291,9 @@ impl Group {
         let lacks_few = || {
             progress.matched + CAUGHT_UP_ENTRIES > committed && lacking_bytes() < CAUGHT_UP_BYTES
         };
-        is_replicating && (progress.matched + IN_FLIGHT_ENTRIES >= committed || lacks_few())
+        is_replicating
+            && (progress.matched + IN_FLIGHT_ENTRIES >= committed
+                || lacks_few()
+                || self.distance.explains_lag(progress.matched))
     }
 }

@@ -9,9 +9,11 @@
 //!   that, and so does the library for a new leader.
 
 use crate::config::GroupConfig;
+use crate::distance::Distance;
 use crate::election_timer::ElectionTimer;
 use crate::entry_cache::EntryCache;
 use crate::error::{ConsensusError, ProposeError, StepError};
+use crate::evicted::EVICTED_ENTRY_BYTES;
 use crate::flow::Stalled;
 use crate::message::{Message, MessageKind, entry_from_raft, entry_of_raft, entry_to_raft};
 use crate::ready::Ready;
@@ -69,6 +71,7 @@ pub struct Group {
     /// The end of the leader's log at the last tick.
     pub(crate) last_index_at_tick: u64,
     pub(crate) unsure: Option<Unsure>,
+    pub(crate) distance: Distance,
 }
 
 impl Group {
@@ -139,6 +142,7 @@ impl Group {
             deferred: Vec::new(),
             last_index_at_tick: 0,
             unsure: None,
+            distance: Distance::default(),
         })
     }
 
@@ -166,13 +170,18 @@ impl Group {
         if self.role() == RaftRole::Leader {
             let before = self.term_and_role();
             self.last_index_at_tick = self.raw.raft.raft_log.last_index();
+            self.tick_distant_leader();
             self.raw.raft.tick();
             self.redraw_if_changed(before);
             return;
         }
         let raft = &mut self.raw.raft;
         raft.election_elapsed += 1;
-        if self.timer.is_over(raft.election_elapsed / factor) && self.may_campaign() {
+        // Without a leader, an election may be under way.
+        let travel = if raft.leader_id == INVALID_ID { self.distance.round_trip_ticks } else { 0 };
+        if self.timer.is_over(raft.election_elapsed.saturating_sub(travel) / factor)
+            && self.may_campaign()
+        {
             self.raw.raft.election_elapsed = 0;
             self.timer.redraw();
             self.hup();
@@ -231,6 +240,7 @@ impl Group {
             return Ok(());
         }
         let before = self.term_and_role();
+        self.yield_to_rival(&message);
         let from = message.from();
         let snapshot = message.snapshot_meta();
         let is_append_answer = message.kind() == MessageKind::AppendAnswer;
@@ -258,6 +268,7 @@ impl Group {
     fn redraw_if_changed(&mut self, before: (u64, StateRole)) {
         if self.term_and_role() != before {
             self.timer.redraw();
+            self.distance.begin_grace();
         }
     }
 
@@ -355,6 +366,9 @@ impl Group {
             && (self.membership.voters.contains_key(&to)
                 || self.membership.outgoing.contains_key(&to))
         {
+            if !self.is_transferring() {
+                self.distance.begin_grace();
+            }
             self.raw.transfer_leader(to.0);
         }
     }
@@ -373,7 +387,7 @@ impl Group {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// Whether [`Group::take_ready`] or [`Group::snapshots_needed`] has something.
+    /// Whether there is a `Ready`, or a follower needs a snapshot or evicted entries.
     pub fn has_work(&self) -> bool {
         self.raw.has_ready() || self.raw.raft.store().has_waiting()
     }
@@ -512,7 +526,9 @@ impl Group {
 
     /// Memory that the entries use.
     pub fn entries_bytes(&self) -> usize {
-        self.raw.raft.store().bytes() + self.raw.raft.raft_log.unstable.entries_size
+        self.raw.raft.store().bytes()
+            + self.evicted_count() * EVICTED_ENTRY_BYTES
+            + self.raw.raft.raft_log.unstable.entries_size
     }
 
     /// Called when messages to a replica were lost. The leader then probes its log before it sends

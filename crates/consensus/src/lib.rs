@@ -20,9 +20,11 @@
 //! only metadata here; the node sends the rows.
 
 mod config;
+mod distance;
 mod election_timer;
 mod entry_cache;
 mod error;
+mod evicted;
 mod flow;
 mod group;
 mod membership;
@@ -38,6 +40,7 @@ mod validate;
 pub use config::GroupConfig;
 pub use entry_cache::ENTRY_OVERHEAD;
 pub use error::{ConsensusError, ProposeError, StepError};
+pub use evicted::EVICTED_ENTRY_BYTES;
 pub use group::{Group, Restored};
 pub use message::{Message, MessageKind};
 pub use read::{LeadershipChecks, ReadConfirm, ReadConfirmed, ReadToConfirm, ResolvedRead};

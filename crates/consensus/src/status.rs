@@ -67,7 +67,7 @@ impl Group {
         (Term(self.raw.raft.raft_log.last_term()), self.last_index())
     }
 
-    /// The first entry in memory. If there is none, the next one.
+    /// The first entry that is not purged. If there is none, the next one.
     pub fn first_index(&self) -> LogIndex {
         LogIndex(self.raw.raft.raft_log.first_index())
     }
@@ -85,7 +85,7 @@ impl Group {
         let log = &self.raw.raft.raft_log;
         let low = first.0;
         let high = log.last_index() + 1;
-        if low < log.first_index() {
+        if low < log.first_index() || low <= log.store.last_evicted() {
             return None;
         }
         if low >= high {
@@ -125,7 +125,7 @@ impl Group {
         })
     }
 
-    /// The term of an entry in memory, or of the last purged one.
+    /// `None` after the end of the log, and before the last purged entry.
     pub fn term_at(&self, index: LogIndex) -> Option<Term> {
         let log = &self.raw.raft.raft_log;
         if index.0 + 1 < log.first_index() || index.0 > log.last_index() {

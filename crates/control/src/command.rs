@@ -5,6 +5,7 @@ use crate::recovery::Recovery;
 use crate::state::{NodeState, Rebalancing, Removal};
 use crate::upgrade::Upgrade;
 use crate::user::{JoinToken, User};
+use crate::verdicts::VerdictChange;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_protocol::access::Authority;
@@ -148,6 +149,8 @@ pub enum ControlCommand {
         number: u64,
         expected_epochs: [u64; 2],
     },
+    /// Needs `Feature::Verdicts`.
+    ChangeVerdicts(VerdictChange),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

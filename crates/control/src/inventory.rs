@@ -2,6 +2,7 @@
 //! encodings"). A recovery is planned by them.
 
 use crate::ControlState;
+use crate::verdicts::Verdicts;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
@@ -12,6 +13,8 @@ const FORMAT: u8 = 2;
 const FORMAT_WITH_UNSURE: u8 = 3;
 /// The same, and then the extras of the control state.
 const FORMAT_WITH_EXTRAS: u8 = 4;
+/// The same, and then its verdicts. From format level 4.
+const FORMAT_WITH_VERDICTS: u8 = 5;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Inventory {
@@ -56,6 +59,11 @@ impl Inventory {
     pub fn encode(&self) -> Bytes {
         let unsure = self.replicas.iter().filter(|replica| replica.is_unsure);
         let unsure: Vec<ReplicaKey> = unsure.map(|replica| replica.key).collect();
+        if self.control.verdicts != Verdicts::default() {
+            let extras = self.control.extras().unwrap_or_default();
+            let parts = (self, unsure, extras, &self.control.verdicts);
+            return encode_with_format(FORMAT_WITH_VERDICTS, &parts);
+        }
         if let Some(extras) = self.control.extras() {
             return encode_with_format(FORMAT_WITH_EXTRAS, &(self, unsure, extras));
         }
@@ -67,6 +75,12 @@ impl Inventory {
 
     pub fn decode(bytes: Bytes) -> Result<Inventory, DecodeError> {
         let (mut inventory, unsure): (Inventory, Vec<ReplicaKey>) = match bytes.first() {
+            Some(&FORMAT_WITH_VERDICTS) => {
+                let (plain, unsure, extras, verdicts): (Inventory, _, _, _) =
+                    decode_with_format(FORMAT_WITH_VERDICTS, "inventory", bytes)?;
+                let control = ControlState { verdicts, ..plain.control.with_extras(extras) };
+                (Inventory { control, ..plain }, unsure)
+            }
             Some(&FORMAT_WITH_EXTRAS) => {
                 let (plain, unsure, extras): (Inventory, _, _) =
                     decode_with_format(FORMAT_WITH_EXTRAS, "inventory", bytes)?;

@@ -24,6 +24,7 @@ mod state;
 mod tests;
 mod upgrade;
 mod user;
+pub mod verdicts;
 
 pub use change::{ControlChange, ControlChanges};
 pub use command::{ControlAnswer, ControlCommand, Refusal, WAS_REMOVED};

@@ -4,6 +4,7 @@
 
 use crate::layout::Layout;
 use crate::state::ControlState;
+use crate::verdicts::Verdicts;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_protocol::status::ArchivePoints;
@@ -25,6 +26,8 @@ pub enum RowKey {
 const FORMAT: u8 = 4;
 /// The header or the whole state, and then its [`Extras`].
 const FORMAT_WITH_EXTRAS: u8 = 5;
+/// The same, and then its verdicts. From format level 4.
+const FORMAT_WITH_VERDICTS: u8 = 6;
 
 /// The fields of format level 3. Until one is set, the state keeps its earlier encoding.
 #[derive(Default, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -102,6 +105,7 @@ impl ControlState {
             authorities: self.authorities.clone(),
             join_tokens: self.join_tokens.clone(),
             layout: self.layout.clone(),
+            verdicts: self.verdicts.clone(),
             ..*self
         }
     }
@@ -141,6 +145,10 @@ impl ControlState {
 
     /// Encodes the whole state, for other nodes and for the identity.
     pub fn encode(&self) -> Bytes {
+        if self.verdicts != Verdicts::default() {
+            let parts = (self, self.extras().unwrap_or_default(), &self.verdicts);
+            return encode_with_format(FORMAT_WITH_VERDICTS, &parts);
+        }
         match self.extras() {
             None => encode_with_format(FORMAT, self),
             Some(extras) => encode_with_format(FORMAT_WITH_EXTRAS, &(self, extras)),
@@ -152,6 +160,10 @@ impl ControlState {
     }
 
     fn decode_part(what: &'static str, bytes: Bytes) -> Result<ControlState, DecodeError> {
+        if bytes.first() == Some(&FORMAT_WITH_VERDICTS) {
+            let (state, extras, verdicts) = decode_with_format(FORMAT_WITH_VERDICTS, what, bytes)?;
+            return Ok(ControlState { verdicts, ..ControlState::with_extras(state, extras) });
+        }
         if bytes.first() != Some(&FORMAT_WITH_EXTRAS) {
             return decode_with_format(FORMAT, what, bytes);
         }

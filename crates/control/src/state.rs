@@ -15,6 +15,7 @@ use crate::placement::NodeWeight;
 use crate::row::RowKey;
 use crate::upgrade::Upgrade;
 use crate::user::{JoinToken, User};
+use crate::verdicts::Verdicts;
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_protocol::access::Authority;
 use flotilla_protocol::request::NodeProfile;
@@ -69,9 +70,11 @@ pub struct ControlState {
     /// The setting `notify-keyspace-events`. Needs `Feature::CommandEvents`.
     #[borsh(skip)]
     pub keyspace_events: Option<EventClasses>,
-    /// Like all skipped fields, it is encoded in `Extras`.
+    /// Skipped fields are encoded after the others: see `row`.
     #[borsh(skip)]
     pub archive_points: ArchivePoints,
+    #[borsh(skip)]
+    pub verdicts: Verdicts,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -180,6 +183,7 @@ impl ControlState {
             last_backup: Timestamp(0),
             keyspace_events: None,
             archive_points: ArchivePoints::default(),
+            verdicts: Verdicts::default(),
             nodes: IdMap::from([(node, NodeRecord { epoch, profile, state: NodeState::Active })]),
             groups: (0..=shards).map(group).collect(),
             next_replica: u64::from(shards) + 2,
@@ -265,6 +269,7 @@ impl ControlState {
             ControlCommand::RefoundShard { number, expected_epochs } => {
                 self.apply_refound_shard(*number, *expected_epochs, &mut rows)
             }
+            ControlCommand::ChangeVerdicts(change) => Ok(self.verdicts.apply(*change, &mut rows)),
             ControlCommand::DropShard { shard } => Ok(self.apply_drop_shard(*shard, &mut rows)),
             ControlCommand::RequestShards { total } => {
                 self.layout.shards_requested = *total;

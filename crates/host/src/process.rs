@@ -18,6 +18,24 @@ pub fn own_cpu_times() -> Option<[Duration; 2]> {
     cpu_times(&std::fs::read_to_string("/proc/self/stat").ok()?)
 }
 
+/// The CPU time of this process so far, and the bytes that it has read from disks and written.
+#[expect(unsafe_code, reason = "the standard library has no getrusage")]
+pub fn own_usage() -> (Duration, u64) {
+    // SAFETY: the struct has only integers, and the call writes only into it.
+    let usage = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_SELF, &raw mut usage);
+        usage
+    };
+    let time = |time: libc::timeval| {
+        Duration::from_secs(time.tv_sec as u64) + Duration::from_micros(time.tv_usec as u64)
+    };
+    (
+        time(usage.ru_utime) + time(usage.ru_stime),
+        (usage.ru_inblock + usage.ru_oublock) as u64 * 512,
+    )
+}
+
 pub(crate) fn open_files() -> Option<u64> {
     let directory = "/proc/self/fd";
     // Since Linux 6.2, the size of the directory is the number of open files. Listing them can

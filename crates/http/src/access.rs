@@ -257,6 +257,7 @@ pub(super) fn check_access(
         | Route::ShardMerge(_)
         | Route::RequestShards
         | Route::Rebalance
+        | Route::AvoidSlowNodes
         | Route::Recover
         | Route::JoinTokens
         | Route::JoinTokenCreate

@@ -63,6 +63,8 @@ pub(super) enum Route<'a> {
     RequestShards,
     /// `POST /v1/cluster/rebalance`
     Rebalance,
+    /// `POST /v1/cluster/avoid-slow-nodes`
+    AvoidSlowNodes,
     /// `POST /v1/cluster/recover`
     Recover,
     /// `POST /v1/cluster/authority`
@@ -190,6 +192,9 @@ impl<'a> Route<'a> {
                 (Route::JoinTokenCreate, method == Method::POST, "GET, HEAD, POST")
             }
             "/v1/cluster/split" => (Route::RequestShards, method == Method::POST, "POST"),
+            "/v1/cluster/avoid-slow-nodes" => {
+                (Route::AvoidSlowNodes, method == Method::POST, "POST")
+            }
             "/v1/cluster/rebalance" => (Route::Rebalance, method == Method::POST, "POST"),
             "/v1/cluster/recover" => (Route::Recover, method == Method::POST, "POST"),
             "/v1/cluster/authority" => (Route::AuthorityRotate, method == Method::POST, "POST"),
@@ -288,6 +293,7 @@ impl<'a> Route<'a> {
             | Route::NodeDrain(_)
             | Route::ShardLeader(_)
             | Route::Rebalance
+            | Route::AvoidSlowNodes
             | Route::Recover
             | Route::ShardSplit(_)
             | Route::ShardMerge(_)
@@ -347,6 +353,7 @@ impl<'a> Route<'a> {
             Route::ShardSplit(_) => Some(&["timeout", "slot", "dry_run"]),
             Route::ShardMerge(_) => Some(&["timeout", "with", "dry_run"]),
             Route::RequestShards => Some(&["timeout", "total", "dry_run"]),
+            Route::AvoidSlowNodes => Some(&["timeout", "on"]),
             Route::Rebalance => Some(&["timeout", "paused", "bytes_per_second", "dry_run"]),
             Route::Recover => Some(&["timeout", "plan", "dry_run"]),
             Route::AuthorityRotate => Some(&["timeout", "finish"]),

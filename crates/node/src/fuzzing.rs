@@ -37,6 +37,7 @@ pub fn report_seed() -> Bytes {
         groups: IdMap::new(),
         figures: Figures::default(),
         unsure: Vec::new(),
+        probes: Some(Default::default()),
         hot_keys: Default::default(),
     }
     .encode()

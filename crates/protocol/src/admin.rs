@@ -117,6 +117,10 @@ pub enum AdminAction {
         role: ArchiveRole,
         point: Option<PointStatus>,
     },
+    /// Switch verdicts on or off. Needs `Feature::Verdicts`.
+    AvoidSlowNodes {
+        is_on: bool,
+    },
 }
 
 /// How a user proves who it is.

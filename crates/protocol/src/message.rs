@@ -6,6 +6,7 @@ use super::call::Question;
 use super::request::{Failure, Reply, Request};
 use super::scan::{ScanItem, ScanPart, ScanRequest};
 use super::transaction::TransactionId;
+use crate::heartbeat::Heartbeat;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Bytes, BytesMut};
 use flotilla_consensus::{Message, MessageKind, ReadConfirm, ReadConfirmed, Standing};
@@ -28,7 +29,7 @@ pub enum PeerMessage {
     Reply {
         id: u64,
         reply: Reply,
-        /// With `NotLeader`: the leader, if the sender knows it.
+        /// With `NotLeader`: the leader, if the sender knows it. From a relay: who has answered.
         leader: Option<NodeId>,
     },
     /// Asks whether the sender still leads the groups for which reads are waiting.
@@ -173,6 +174,12 @@ pub enum PeerMessage {
     /// An unsure replica asks another one for its term and the end of its log.
     StandingAsk(StandingQuestion),
     Standing(StandingQuestion, Box<Standing>),
+    /// Replaces `Clock` and `Probe`. From format level 4, like the next two.
+    Heartbeat(Heartbeat),
+    /// A scan of one shard, which the receiver may pass on to the leader.
+    RelayedScan(ScanForward),
+    /// For groups that the sender leads: a member lacks the entries after this index.
+    NeededEntries(Vec<(GroupId, LogIndex)>),
 }
 
 /// The first message on a link. Partners also get it with a heartbeat if the log has grown.
@@ -240,7 +247,7 @@ pub struct Forward {
 }
 
 /// A part of a scan.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub struct ScanForward {
     /// Unique within the sending process.
     pub number: u64,
@@ -334,6 +341,8 @@ impl PeerMessage {
             | PeerMessage::LeaderCommitsSeen { .. }
             | PeerMessage::Clock { .. }
             | PeerMessage::Probe { .. }
+            | PeerMessage::Heartbeat(_)
+            | PeerMessage::NeededEntries(_)
             | PeerMessage::ClusterTime { .. }
             | PeerMessage::Unreachable(_)
             | PeerMessage::LogEnds(_)
@@ -372,6 +381,7 @@ impl PeerMessage {
             PeerMessage::Reply { reply, .. } => reply.value_bytes(),
             PeerMessage::SnapshotChunk { bytes, .. }
             | PeerMessage::Report(bytes)
+            | PeerMessage::Heartbeat(Heartbeat { padding: bytes, .. })
             | PeerMessage::Ask { question: Question { body: bytes, .. }, .. }
             | PeerMessage::Answer { body: bytes, .. }
             | PeerMessage::ControlCopy(bytes)
@@ -382,6 +392,7 @@ impl PeerMessage {
             PeerMessage::ScanPart { answer: Ok(part), .. } => {
                 part.chunk.items.iter().map(ScanItem::bytes).sum()
             }
+            PeerMessage::NeededEntries(groups) => size_of_val(&groups[..]),
             PeerMessage::Unreachable(nodes) => nodes.len() * size_of::<NodeId>(),
             _ => 0,
         };
@@ -445,9 +456,7 @@ impl PeerMessage {
             PeerMessage::SnapshotTaken { group, transfer, number, accepted } => {
                 out.write_value(&(7u8, group, transfer, number, accepted));
             }
-            PeerMessage::Scan(ScanForward { number, expires_in_ms, groups, request }) => {
-                out.write_value(&(8u8, number, expires_in_ms, groups, request));
-            }
+            PeerMessage::Scan(scan) => out.write_value(&(8u8, scan)),
             PeerMessage::ScanPart { number, answer: Ok(part) } => {
                 out.write_value(&(9u8, number));
                 part.encode(out);
@@ -500,6 +509,9 @@ impl PeerMessage {
             PeerMessage::Standing(question, standing) => {
                 out.write_value(&(39u8, question, standing))
             }
+            PeerMessage::Heartbeat(heartbeat) => out.write_value(&(40u8, heartbeat)),
+            PeerMessage::RelayedScan(scan) => out.write_value(&(41u8, scan)),
+            PeerMessage::NeededEntries(groups) => out.write_value(&(42u8, groups)),
         }
     }
 
@@ -542,12 +554,7 @@ impl PeerMessage {
                 number: r.u32("chunk number")?,
                 accepted: r.bool("accepted")?,
             },
-            8 => PeerMessage::Scan(ScanForward {
-                number: r.u64("scan number")?,
-                expires_in_ms: r.u32("scan expiry")?,
-                groups: r.value("groups")?,
-                request: r.value("scan")?,
-            }),
+            8 => PeerMessage::Scan(r.value("scan")?),
             9 => PeerMessage::ScanPart {
                 number: r.u64("scan number")?,
                 answer: Ok(ScanPart::decode(r)?),
@@ -611,6 +618,9 @@ impl PeerMessage {
             37 => PeerMessage::LogEnds(r.value("log ends")?),
             38 => PeerMessage::StandingAsk(r.value("question")?),
             39 => PeerMessage::Standing(r.value("question")?, r.value("standing")?),
+            40 => PeerMessage::Heartbeat(r.value("heartbeat")?),
+            41 => PeerMessage::RelayedScan(r.value("scan")?),
+            42 => PeerMessage::NeededEntries(r.value("needed entries")?),
             other => return Err(DecodeError::Invalid("message kind", u64::from(other))),
         })
     }

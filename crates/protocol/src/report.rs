@@ -2,6 +2,7 @@
 //!
 //! Reports are neither replicated nor stored. The latest one counts.
 
+use crate::probes::Probes;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
@@ -20,6 +21,8 @@ const FORMAT_WITH_CLOCKS: u8 = 10;
 const FORMAT_WITH_UNSURE: u8 = 11;
 /// The same, followed by [`Report::hot_keys`]. Needs `Feature::HotKeys`.
 const FORMAT_WITH_HOT_KEYS: u8 = 12;
+/// The same, followed by [`Report::probes`]. Needs `Feature::Verdicts`.
+const FORMAT_WITH_PROBES: u8 = 13;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Report {
@@ -45,6 +48,8 @@ pub struct Report {
     /// For each busy shard with a hot slot: the keys of [`SlotReport::by_load`], hottest first.
     #[borsh(skip)]
     pub hot_keys: IdMap<GroupId, Vec<HotKey>>,
+    #[borsh(skip)]
+    pub probes: Option<Probes>,
 }
 
 /// A key with much of the load of its slot.
@@ -262,6 +267,10 @@ impl Report {
     pub fn encode(&self) -> Bytes {
         let clocks = self.groups.iter().map(|(group, one)| (*group, one.slots.clock_ahead_ms));
         let ahead: IdMap<GroupId, u64> = clocks.filter(|(_, ms)| *ms > 0).collect();
+        if let Some(probes) = &self.probes {
+            let parts = (self, ahead, &self.unsure, &self.hot_keys, probes);
+            return encode_with_format(FORMAT_WITH_PROBES, &parts);
+        }
         if !self.hot_keys.is_empty() {
             let parts = (self, ahead, &self.unsure, &self.hot_keys);
             return encode_with_format(FORMAT_WITH_HOT_KEYS, &parts);
@@ -277,6 +286,11 @@ impl Report {
 
     pub fn decode(bytes: Bytes) -> Result<Report, DecodeError> {
         let (mut report, ahead): (Report, IdMap<GroupId, u64>) = match bytes.first() {
+            Some(&FORMAT_WITH_PROBES) => {
+                let (report, ahead, unsure, hot_keys, probes) =
+                    decode_with_format(FORMAT_WITH_PROBES, "report", bytes)?;
+                (Report { unsure, hot_keys, probes: Some(probes), ..report }, ahead)
+            }
             Some(&FORMAT_WITH_HOT_KEYS) => {
                 let (report, ahead, unsure, hot_keys) =
                     decode_with_format(FORMAT_WITH_HOT_KEYS, "report", bytes)?;
@@ -352,6 +366,7 @@ mod tests {
             is_restoring: false,
         };
         Report {
+            probes: None,
             at: Instant::ZERO,
             epoch: 1,
             replicas: 1,

@@ -15,6 +15,8 @@ const FORMAT_WITH_REFERRALS: u8 = 2;
 pub struct Observation {
     pub other_members: IdSet<NodeId>,
     pub unreachable: Vec<NodeId>,
+    /// The nodes with a verdict, which may include this one.
+    pub avoided: Vec<NodeId>,
     pub is_cut_off: bool,
     pub is_ready: bool,
     /// It is neither draining nor leaving.

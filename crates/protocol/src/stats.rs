@@ -60,6 +60,8 @@ pub struct NodeStats {
     pub leaderless: u64,
     /// Complete snapshots.
     pub snapshots_sent: u64,
+    /// Entries that were read from the log on disk, for followers.
+    pub log_read_bytes: u64,
     pub snapshots_installed: u64,
     /// Scrubs led by this node.
     pub scrubs_begun: u64,

@@ -204,7 +204,7 @@ impl Driver {
             }
             self.turn()?;
             if timer_due >= check_due {
-                check_due = timer_due + CHECK_INTERVAL;
+                check_due = (check_due + CHECK_INTERVAL).max(timer_due + CHECK_INTERVAL / 2);
                 self.check()?;
             }
             let due = self.next_timer;
@@ -387,6 +387,7 @@ impl Driver {
     fn check(&mut self) -> Result<(), String> {
         self.update_rotation();
         self.check_disk();
+        self.pass_probes();
         self.check_threads()?;
         self.fail_overdue_requests();
         Ok(())
@@ -403,6 +404,14 @@ impl Driver {
         let lead_bytes = rotation.checkpoint_lead(self.runtime.memory.checkpoint_bytes);
         self.readers.store().set_checkpoint_lead(lead_bytes);
         *self.runtime.rotation.lock().expect("no thread panics with this lock") = rotation;
+    }
+
+    fn pass_probes(&self) {
+        let has_peers = self.shared.node.lock().control().members().nth(1).is_some();
+        let sample = self.runtime.probes.sample(has_peers, self.shared.clock.instant());
+        if has_peers {
+            self.runtime.inbox.push(Event::Probed(sample));
+        }
     }
 
     fn check_disk(&mut self) {

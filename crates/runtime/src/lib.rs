@@ -55,6 +55,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::SystemTime;
 use storage::Store;
+use threads::ProbeThread;
 use threads::{
     LogNumbers, LogThread, PacerInputs, ReadPools, Readers, Rotation, StoreContext, StoreNumbers,
     StoreThread,
@@ -74,6 +75,7 @@ pub struct Runtime {
     rotation: Arc<Mutex<Rotation>>,
     store_memory: Box<dyn Fn() -> StoreMemory>,
     read_pools: Arc<ReadPools>,
+    probes: ProbeThread,
     disk_space: Cell<Option<Space>>,
     certificate: Certificate,
     /// The start of the node.
@@ -130,7 +132,8 @@ impl Runtime {
         };
         let rows = parts.store.store().clone();
         let readers = Readers::start(parts.store.store().clone(), &context);
-        let log = LogThread::start(parts.log, clock, Arc::clone(&mailbox));
+        let log = LogThread::start(parts.log, data_dir.log(), clock, Arc::clone(&mailbox));
+        let probes = ProbeThread::start(data_dir, clock, Arc::clone(&mailbox));
         let rotation = Arc::default();
         let pacer_inputs = PacerInputs { log: log.numbers(), rotation: Arc::clone(&rotation) };
         let store = StoreThread::start(parts.store, &readers, context, pacer_inputs);
@@ -160,6 +163,7 @@ impl Runtime {
             store: store.numbers(),
             rotation,
             read_pools: readers.pools(),
+            probes,
             disk_space: Cell::new(None),
             certificate: parts.certificate,
             store_memory: Box::new(move || rows.memory()),

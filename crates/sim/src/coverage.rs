@@ -42,6 +42,8 @@ flotilla_types::listed_enum! {
         Growth,
         /// An operator drains or removes a node, moves a leader or pauses rebalancing.
         Operator,
+        /// A machine is slow in its syncs, reads, turns or links, for up to half a minute.
+        Sickness,
     }
 }
 
@@ -58,6 +60,8 @@ flotilla_types::listed_enum! {
         Expiry,
         /// A node answered a forwarded request.
         Forward,
+        /// A leader read entries from its disk for a follower.
+        LogRead,
         Election,
         /// The members of a group changed.
         Membership,

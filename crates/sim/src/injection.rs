@@ -6,6 +6,7 @@ use crate::coverage::Fault;
 use crate::lost_writes::Image;
 use crate::machine::host::FlippedRow;
 use crate::machine::network::{HostNumber, Pipe};
+use crate::machine::sickness::Sickness;
 use crate::scenario::Family;
 use crate::verdict;
 use crate::world::{SimEvent, Waiter, World};
@@ -28,6 +29,7 @@ pub enum Ending {
     /// End the cuts of these directions.
     Mend(Vec<(HostNumber, HostNumber)>),
     Undrain(HostNumber),
+    Cure(HostNumber),
     ResumeRebalancing,
     /// This machine loses power, soon after its process died.
     PowerLoss(HostNumber),
@@ -44,7 +46,7 @@ impl World {
         if self.healed {
             return;
         }
-        let kind = *self.rng.faults.pick(&self.scenario.faults).expect("a scenario has faults");
+        let Some(&kind) = self.rng.faults.pick(&self.scenario.faults) else { return };
         self.inject(kind);
         let mean = self.scenario.fault_interval.as_millis() as u64;
         let after = ms(self.rng.faults.between(mean / 10, mean * 2));
@@ -106,7 +108,13 @@ impl World {
                 let other = others()
                     .nth(self.rng.faults.below(self.hosts.len() as u64 - 1) as usize)
                     .expect("there are others");
-                self.cut(vec![(host, other)], short);
+                // One link stays cut for longer than a request lasts.
+                let time_left = (Moment(0) + self.scenario.fault_time).since(self.now);
+                let is_long = (host, other) == (1, 2);
+                self.cut(
+                    vec![(host, other)],
+                    if is_long { (short * 10).min(time_left) } else { short },
+                );
             }
             Fault::Isolation => {
                 let cuts = others().flat_map(|other| [(host, other), (other, host)]).collect();
@@ -153,6 +161,15 @@ impl World {
             Fault::BadSector => return self.inject_bad_sector(host, short),
             Fault::Rollback => return self.begin_rollback(host, short * 3),
             Fault::Growth => return,
+            Fault::Sickness if self.hosts.iter().any(|one| one.sickness != Sickness::default()) => {
+                return;
+            }
+            Fault::Sickness => {
+                self.hosts[host].sickness = Sickness::draw(&mut self.rng.faults);
+                let time = ms(self.rng.faults.between(5_000, 30_000));
+                self.schedule(time, SimEvent::EndFault(Ending::Cure(host)));
+                return self.coverage.fault(fault, self.now + time);
+            }
             Fault::Operator => self.operate(host, short * 10),
         }
         self.coverage.fault(fault, until);
@@ -413,7 +430,7 @@ impl World {
     }
 
     /// Cuts directions for a while. An end that waits too long closes its connection.
-    fn cut(&mut self, cuts: Vec<(HostNumber, HostNumber)>, duration: Duration) {
+    pub fn cut(&mut self, cuts: Vec<(HostNumber, HostNumber)>, duration: Duration) {
         for (from, to) in &cuts {
             self.network.cut(*from, *to);
             if let Some(connection) = self.network.connection(*from, *to).map(|c| c.number) {
@@ -440,6 +457,7 @@ impl World {
             }
             Ending::Rollback(host, image) => self.finish_rollback(host, image),
             Ending::PowerLoss(_) => {}
+            Ending::Cure(host) => self.hosts[host].sickness = Sickness::default(),
             Ending::ResumeRebalancing => self.request_as_operator(AdminAction::SetRebalancing {
                 paused: Some(false),
                 bytes_per_second: None,
@@ -470,6 +488,7 @@ impl World {
             host.clock.set_wall_offset(0);
             host.slow_disk = (Moment(0), 1);
             host.slow_store = (Moment(0), 1);
+            host.sickness = Sickness::default();
             host.disk.fail_sync_dir(false);
             if host.process.is_none() {
                 self.schedule(ms(10), SimEvent::Start(number, self.hosts[number].incarnation));

@@ -53,6 +53,8 @@ flotilla_types::listed_enum! {
         Calls,
         /// Voters lose writes that only a bare majority has, and power cuts leave a node down.
         Unsure,
+        /// Long distances, lasting cuts and sick machines, under which requests must succeed.
+        Networks,
     }
 }
 
@@ -102,6 +104,8 @@ pub struct Scenario {
     /// Duration of the faults.
     pub fault_time: Duration,
     pub link: Latency,
+    /// Added to each round trip between two nodes.
+    pub round_trip: Duration,
     /// Larger messages have a separate stream, so that small ones can overtake them.
     pub small_bytes_max: usize,
     /// Latency of a synced log write.
@@ -127,6 +131,7 @@ impl Scenario {
             .unwrap_or(drawn);
         let hosts = match family {
             Family::Mixed => rng.between(1, 5).max(rng.between(1, 5)) as usize,
+            Family::Networks => *rng.pick(&[3, 5]).expect("not empty"),
             Family::Unsure => *rng.pick(&[3, 3, 4, 5]).expect("not empty"),
             Family::Partners => rng.between(8, 11) as usize,
             Family::LoneVoter => rng.between(2, 3) as usize,
@@ -162,6 +167,7 @@ impl Scenario {
             fault_interval: Duration::from_millis(rng.between(1_000, 5_000)),
             fault_time: Duration::from_secs(rng.between(60, 75)),
             link: Latency { min_us: rng.between(20, 500), max_us: rng.between(600, 10_000) },
+            round_trip: Duration::ZERO,
             small_bytes_max: 1 << rng.between(8, 13),
             disk: Latency { min_us: rng.between(20, 300), max_us: rng.between(400, 12_000) },
             store: Latency { min_us: rng.between(5, 100), max_us: rng.between(150, 4_000) },
@@ -178,7 +184,12 @@ impl Scenario {
         if seed % 5 == 4 {
             scenario.node.memory = draw_budget(scenario.workload.value_bytes_max, &mut rng);
         }
-        if seed % 7 == 3 {
+        if seed % 12 == 10 {
+            scenario.formats.max = 3;
+        }
+        // Otherwise few replicas would ever need a snapshot.
+        scenario.node.kept_log_bytes = [0, 16 << 10, 0, 1 << 20][seed as usize % 4];
+        if seed % 7 == 3 && family != Family::Networks {
             // No timer and no reused number may repeat a write.
             scenario.node.session_sweep_interval = Duration::from_millis(100);
             scenario.node.first_ticket = Some(1);
@@ -245,6 +256,28 @@ impl Scenario {
         let ms = Duration::from_millis;
         match self.family {
             Family::Mixed => {}
+            Family::Networks => {
+                // Tiny limits would be an overload at a distance.
+                let MemoryBudget { checkpoint_bytes, retained_bytes, .. } = self.node.memory;
+                self.node.memory = MemoryBudget {
+                    checkpoint_bytes: checkpoint_bytes.max(4 << 10),
+                    retained_bytes,
+                    ..MemoryBudget::default()
+                };
+                self.node.group = Default::default();
+                self.node.snapshot_chunk_bytes = 16 << 10;
+
+                self.formats = Formats::SUPPORTED;
+                self.grows = false;
+                self.replicas = self.replicas.max(3);
+                self.tellers = 1;
+                self.workload.timeout_ms = (10_000, 10_000);
+                self.workload.clients = 12;
+                self.workload.think_ms_max = 1_200;
+                self.workload.get_percent = 50;
+                self.workload.value_bytes_max = self.workload.value_bytes_max.min(2 << 10);
+                self.round_trip = ms(*rng.pick(&[0, 0, 2, 70, 250, 500]).expect("not empty"));
+            }
             Family::Unsure => {
                 self.formats = Formats::SUPPORTED;
                 self.replicas = if self.hosts == 5 { 5 } else { 3 };
@@ -403,6 +436,7 @@ fn draw_faults(scenario: &Scenario, rng: &mut Rng) -> Vec<Fault> {
         Family::Mixed => Vec::new(),
         // Its incidents decide which processes end.
         Family::Unsure => return vec![Reconnect, Loss, SlowStore],
+        Family::Networks => return Vec::new(),
         Family::Partners => vec![Pause, Pause, OneWayCut, Partition, Crash, Delay],
         Family::PowerCuts => vec![PowerCut, PowerCut, PowerCut, Crash, SlowDisk],
         Family::Elections => vec![Crash, Crash, PowerCut, Pause, Isolation, SlowDisk, Clock],

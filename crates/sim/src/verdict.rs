@@ -60,6 +60,9 @@ impl World {
         if self.scenario.family.has_feeds() {
             self.start_feeds();
         }
+        if self.scenario.family == Family::Networks {
+            self.run_bad_networks();
+        }
         if self.scenario.family == Family::Unsure {
             self.run_incidents(Moment(0) + self.scenario.fault_time);
         }

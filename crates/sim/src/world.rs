@@ -7,6 +7,7 @@
 
 use crate::calls::Calls;
 use crate::checkers::Violation;
+use crate::checkers::availability::Availability;
 use crate::checkers::control_copies::ControlCopies;
 use crate::checkers::known_outcomes::AwaitedWrite;
 use crate::checkers::one_leader::Leaders;
@@ -34,8 +35,9 @@ use flotilla_node::turn::effect::RangeJob;
 use flotilla_node::{Event, ReadJob};
 use flotilla_protocol::request::Reply;
 use flotilla_storage::disk::SimulatedDisk;
+use flotilla_storage::log::LocatedEntries;
 use flotilla_storage::store::{RecentStore, SimulatedStore};
-use flotilla_types::{GroupId, Rng};
+use flotilla_types::{GroupId, ReplicaKey, Rng};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -50,6 +52,9 @@ pub enum SimEvent {
     Timer(HostNumber, u64),
     /// The log thread has written and synced a batch.
     LogDone(HostNumber, u64),
+    LogRead(HostNumber, u64, ReplicaKey, Box<LocatedEntries>),
+    /// All machines measure themselves.
+    Probe,
     /// The apply thread has finished a job.
     StoreDone(HostNumber, u64),
     /// A checkpoint is written.
@@ -144,6 +149,7 @@ pub struct World {
     pub(crate) waiters: BTreeMap<u64, (Waiter, HostNumber)>,
     pub(crate) next_reply_id: u64,
     pub(crate) awaited_writes: BTreeMap<u64, AwaitedWrite>,
+    pub(crate) availability: Availability,
     pub(crate) leaders: Leaders,
     pub(crate) control_copies: ControlCopies,
     pub hashes: Hashes,
@@ -211,6 +217,7 @@ impl World {
             waiters: BTreeMap::new(),
             next_reply_id: 1,
             awaited_writes: BTreeMap::new(),
+            availability: Availability::default(),
             leaders: Leaders::default(),
             control_copies: ControlCopies::default(),
             hashes: Hashes::default(),
@@ -257,6 +264,7 @@ impl World {
                 paused_until: Moment(0),
                 slow_disk: (Moment(0), 1),
                 slow_store: (Moment(0), 1),
+                sickness: Default::default(),
                 exists: false,
                 replaces: false,
                 removal_requested: None,
@@ -279,6 +287,7 @@ impl World {
         (0..scenario.tellers)
             .for_each(|_| self.schedule(Duration::from_millis(500), SimEvent::SendOrder));
         self.schedule(CONNECT_INTERVAL, SimEvent::Connect);
+        self.schedule(Duration::ZERO, SimEvent::Probe);
         self.schedule(Duration::from_millis(1_500), SimEvent::Fault);
     }
 
@@ -344,6 +353,12 @@ impl World {
             SimEvent::Start(host, incarnation) if self.is_current(host, incarnation) => {
                 self.start(host)
             }
+            SimEvent::LogRead(host, incarnation, replica, located)
+                if self.is_current(host, incarnation) =>
+            {
+                self.read_log(host, replica, &located)
+            }
+            SimEvent::Probe => self.probe_machines(),
             SimEvent::Arrive(pipe) => self.arrive(pipe),
             SimEvent::LinkDown { at, other, connection, refused } => {
                 self.link_down(at, other, connection, refused)
@@ -372,6 +387,7 @@ impl World {
     /// Puts an event into a node's inbox and schedules the turn that handles it.
     pub fn deliver(&mut self, host: HostNumber, event: Event) {
         self.note_write(host, &event);
+        self.availability.note_request(host, &event, self.now);
         self.note_slot_changes(&event);
         let incarnation = self.hosts[host].incarnation;
         let Some(running) = self.hosts[host].running() else { return };

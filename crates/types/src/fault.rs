@@ -11,6 +11,12 @@ crate::listed_enum! {
         LoneVoterSendsBeforeSync,
         /// A leader serves reads before it committed an entry of its own term.
         ReadBeforeOwnTermEntry,
+        /// A leadership check ends when it is repeated, so late answers do not count.
+        LateConfirmationIgnored,
+        /// A peer counts as reachable while it is heard, although it hears nothing.
+        HeardPeerTrusted,
+        /// Only a node with a replica of the shard finds a relay.
+        RelayNeedsReplica,
         /// A leadership check confirms a read that arrived after the check started.
         ReadAnsweredByEarlierRound,
         /// A leader serves reads without checking that it still leads.

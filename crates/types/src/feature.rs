@@ -58,6 +58,16 @@ pub enum Feature {
     ReplacementByAddress,
     /// Sentinels tell each other which clients expect replicas.
     SentinelRoles,
+    /// Heartbeats measure round trips, and tell whether their sender hears the receiver.
+    Echoes,
+    /// A node relays the scans of a node that does not reach the leader.
+    RelayedScans,
+    /// Nodes report their probes, and the control state has verdicts on them.
+    Verdicts,
+    /// Leaders tell their followers which entries another member still needs.
+    NeededEntries,
+    /// A snapshot has several chunks in flight.
+    SnapshotWindows,
 }
 
 impl Feature {
@@ -91,7 +101,12 @@ impl Feature {
             | Feature::Refounding
             | Feature::CheckedReleases
             | Feature::ReplacementByAddress
-            | Feature::SentinelRoles => 4,
+            | Feature::SentinelRoles
+            | Feature::Echoes
+            | Feature::RelayedScans
+            | Feature::Verdicts
+            | Feature::NeededEntries
+            | Feature::SnapshotWindows => 4,
         }
     }
 

@@ -71,6 +71,11 @@ impl Instant {
     pub fn saturating_since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
+
+    #[must_use]
+    pub fn saturating_sub(self, time: Duration) -> Instant {
+        Instant::from_nanos(self.as_nanos().saturating_sub(time.as_nanos() as u64))
+    }
 }
 
 impl Add<Duration> for Instant {

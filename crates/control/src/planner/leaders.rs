@@ -14,7 +14,9 @@ impl Planner<'_> {
     ) -> Vec<ControlCommand> {
         // A node that is down cannot lead. If it were preferred, its groups would have arbitrary
         // leaders.
-        let may_lead = |node: NodeId| self.is_active(node) && self.observed.is_up(node);
+        let may_lead = |node: NodeId| {
+            self.is_active(node) && self.observed.is_up(node) && !self.state.verdicts.avoids(node)
+        };
         let nodes: IdMap<NodeId, u32> = self
             .state
             .members()

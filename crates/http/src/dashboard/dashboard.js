@@ -329,7 +329,7 @@ function nodeRow(node, hasOtherVersions) {
   const number = (value, format = formatRate) => make("td", { class: "number" }, known(value, format));
   const redis = node.resp ? `Redis ${node.resp}` : null;
   const notes = [state.here === node.name ? "this node" : null, state.cluster.control.leader === node.name ? "control leader" : null];
-  const lines = [nodeLink(node), redis, notes.filter(Boolean).join(" · ")];
+  const lines = [nodeLink(node), redis, notes.filter(Boolean).join(" · "), node.verdict && `${node.verdict.kind}: ${node.verdict.cause}`];
   return make("tr", { class: `node ${node.state}` },
     make("th", { scope: "row" },
       make("span", { class: `swatch ${colorOf(node.name)}`, "aria-hidden": "true" }), node.name, " ",

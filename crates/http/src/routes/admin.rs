@@ -70,6 +70,12 @@ pub(super) async fn rebalance(request: &HttpRequest<'_>) -> Result<Response, Pro
         .await
 }
 
+/// `POST /v1/cluster/avoid-slow-nodes`
+pub(super) async fn avoid_slow_nodes(request: &HttpRequest<'_>) -> Result<Response, Problem> {
+    required(request, "on")?;
+    run(request, AdminAction::AvoidSlowNodes { is_on: is_set(request, "on")? }).await
+}
+
 /// `?bytes_per_second=`
 pub(super) fn rate_of(request: &HttpRequest<'_>) -> Result<Option<ByteSize>, Problem> {
     let Some(text) = request.query.text("bytes_per_second")? else { return Ok(None) };

@@ -16,6 +16,7 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use tokio::time::{MissedTickBehavior, interval};
 
 /// The size of a read buffer follows the traffic, within these limits.
@@ -30,6 +31,7 @@ const BYTES_WITHOUT_PERMIT_MAX: usize = FRAME_BYTES_MAX;
 /// How often the buffer shrinks. A connection that is silent for a whole interval is quiet. The
 /// keepalive of a busy connection would have ended it by then if it were broken.
 pub(super) const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReceiveError {
@@ -57,6 +59,8 @@ pub(super) struct Receiver {
     has_read: bool,
     /// Read since messages were last passed to the node.
     undelivered_bytes: usize,
+    /// Since when bytes arrive without the node learning of them.
+    arriving_since: Option<Instant>,
     /// The memory that `budget` counts for this connection.
     counted_bytes: usize,
 }
@@ -111,6 +115,7 @@ impl Receiver {
             traffic: Traffic::Busy,
             has_read: true,
             undelivered_bytes: 0,
+            arriving_since: None,
             counted_bytes: 0,
         }
     }
@@ -181,8 +186,9 @@ impl Receiver {
     async fn deliver(&mut self) {
         let count = self.decoder.messages.len();
         if count == 0 {
-            return;
+            return self.report_progress();
         }
+        self.arriving_since = None;
         // The next read probably has as many messages.
         let messages = std::mem::replace(&mut self.decoder.messages, Vec::with_capacity(count));
         let bytes = std::mem::take(&mut self.undelivered_bytes)
@@ -191,6 +197,14 @@ impl Receiver {
         self.gate.pass(messages);
         if let Some(turn_ended) = turn_ended {
             turn_ended.await;
+        }
+    }
+
+    /// Heartbeats may wait behind a large message. The peer is not silent while that arrives.
+    fn report_progress(&mut self) {
+        if self.arriving_since.get_or_insert_with(Instant::now).elapsed() >= PROGRESS_INTERVAL {
+            self.arriving_since = Some(Instant::now());
+            self.gate.pass(Vec::new());
         }
     }
 

@@ -54,7 +54,7 @@ enum Class {
     Results,
     /// Heartbeats, votes, reports, failures and the results of writes.
     Urgent,
-    /// A node sends few snapshots at a time, and one chunk of each. A refusal would restart one.
+    /// A node sends few snapshots at a time, and limits their chunks. A refusal would restart one.
     Snapshot,
 }
 
@@ -67,6 +67,7 @@ impl Class {
             PeerMessage::Reply { .. }
             | PeerMessage::Forward(_)
             | PeerMessage::Scan(_)
+            | PeerMessage::RelayedScan(_)
             | PeerMessage::ScanPart { answer: Ok(_), .. } => Class::Client,
             PeerMessage::Raft { message, .. } if message.entry_count() > 0 => Class::Append,
             PeerMessage::SnapshotChunk { .. } => Class::Snapshot,

@@ -17,7 +17,7 @@ pub(super) fn event(to: NodeId, message: &PeerMessage) -> Option<Event> {
             PeerMessage::Reply { id: forward.id, reply: Reply::Failed(failure), leader: None }
         }
         // The node asks again, or asks another node.
-        PeerMessage::Scan(ref scan) => {
+        PeerMessage::Scan(ref scan) | PeerMessage::RelayedScan(ref scan) => {
             let refused = scan.groups.iter().map(|(group, _)| (*group, None)).collect();
             let answer = Ok(ScanPart { refused, ..ScanPart::default() });
             PeerMessage::ScanPart { number: scan.number, answer }

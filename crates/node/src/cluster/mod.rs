@@ -29,13 +29,15 @@ use bytes::Bytes;
 use control_copy::ControlCopy;
 use control_receiver::ControlReceiver;
 use control_sender::ControlSender;
+use flotilla_control::verdicts::Judge;
 use flotilla_control::{
-    ControlAnswer, Inventory, Observed, PlanCache, PlanLimits, Resharder, replace_damaged,
+    ControlAnswer, ControlCommand, Inventory, Observed, PlanCache, PlanLimits, Resharder,
+    replace_damaged,
 };
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::report::Report;
 use flotilla_protocol::request::{FailureReason, Request};
-use flotilla_types::{Instant, LogIndex, NodeId, Term};
+use flotilla_types::{Feature, Instant, LogIndex, NodeId, Term};
 use join::Joins;
 use operator::OperatorRequests;
 use recovery::{RecoverRequest, Surveys};
@@ -56,6 +58,7 @@ pub(crate) struct Cluster {
     surveys: Surveys,
     plan_cache: PlanCache,
     resharder: Resharder,
+    pub(crate) judge: Judge,
     status_requests: StatusRequests,
 }
 
@@ -71,6 +74,7 @@ impl Cluster {
             surveys: Surveys::default(),
             plan_cache: PlanCache::default(),
             resharder: Resharder::default(),
+            judge: Judge::default(),
             status_requests: StatusRequests::default(),
         }
     }
@@ -108,7 +112,10 @@ impl Cluster {
             );
         };
         // Followers answer too: a node that was away may not know any present voter.
-        if report.epoch < cx.control.epoch && !control.has_replica_on(from) {
+        let link_to_leader = control.leader.and_then(|leader| report.links.get(&leader));
+        let gets_entries =
+            control.has_replica_on(from) && link_to_leader.is_none_or(Option::is_none);
+        if report.epoch < cx.control.epoch && !gets_entries {
             turn.send(from, self.control_sender.announcement(&cx.control));
         }
         if control.is_current {
@@ -131,6 +138,11 @@ impl Cluster {
             self.plan_cache = PlanCache::default();
             self.resharder = Resharder::default();
         }
+        if cx.control.allows(Feature::Verdicts) && control.membership.is_some() {
+            self.judge.watch(&self.reports.sightings(cx), &cx.control.verdicts, cx.now.instant);
+        } else {
+            self.judge = Judge::default();
+        }
         // A new leader first needs reports.
         if !control.is_current {
             return;
@@ -143,6 +155,8 @@ impl Cluster {
         let rules = cx.config.shard_rules;
         commands.extend(self.resharder.plan(&cx.control, &observed, rules, cx.now.instant));
         commands.extend(cx.control.next_upgrade_step(cx.time()));
+        let verdict = self.judge.decide(&cx.control.verdicts, cx.now.instant);
+        commands.extend(verdict.map(ControlCommand::ChangeVerdicts));
         for command in commands {
             turn.follow_ups.push(FollowUp::Propose { command, proposer: Proposer::Planner });
         }

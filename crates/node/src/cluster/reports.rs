@@ -2,6 +2,7 @@
 //! by them.
 
 use crate::turn::Context;
+use flotilla_control::verdicts::Sighting;
 use flotilla_control::{NodeHealth, Observed};
 use flotilla_protocol::message::DegradedReason;
 use flotilla_protocol::report::{GroupReport, Report};
@@ -124,6 +125,32 @@ impl Reports {
             }
         }
         observed
+    }
+
+    /// The members as the judge needs them.
+    pub(super) fn sightings(&self, cx: &Context) -> IdMap<NodeId, Sighting> {
+        let now = cx.now.instant;
+        let is_reached_by_others = |node| {
+            let mut reports = self
+                .latest
+                .keys()
+                .filter(|other| cx.is_reachable(**other))
+                .filter_map(|other| self.fresh(*other, now));
+            reports.any(|report| report.links.get(&node) == Some(&None))
+        };
+        let sighting = |node| {
+            let is_up = cx.is_reachable(node) || is_reached_by_others(node);
+            let last = self.last(node);
+            // The reports of a node that loses packets have gaps.
+            let recent = last.filter(|(at, _)| now < *at + REPORT_TIMEOUT);
+            Sighting {
+                is_up,
+                has_outage: !is_up && last.is_some_and(|(_, report)| !report.shutting_down),
+                has_stall: cx.peers.degraded(node, now) == Some(DegradedReason::SlowDisk),
+                probes: recent.and_then(|(_, report)| report.probes),
+            }
+        };
+        cx.control.members().map(|(node, _)| (node, sighting(node))).collect()
     }
 
     fn health_of(&self, node: NodeId, cx: &Context) -> NodeHealth {

@@ -32,6 +32,8 @@ pub struct NodeEvidence {
     pub unreachable_for: Option<Duration>,
     /// Why it should not lead.
     pub degraded: Option<DegradedReason>,
+    /// In words, with the next step.
+    pub sickness: Option<String>,
     /// Whether a second process with its id tries to connect.
     pub runs_twice: bool,
     /// Whether a node of another cluster, or with another key, answers at its address.

@@ -209,6 +209,7 @@ pub(super) fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String
             }
             None => {}
         }
+        problems.extend(node.sickness.clone());
     }
     problems
 }

@@ -27,6 +27,7 @@ fn voters(nodes: &[u64]) -> GroupEvidence {
 fn cluster(count: u64, groups: &[&[u64]]) -> Evidence {
     let node = |id: u64| {
         let node = NodeEvidence {
+            sickness: None,
             name: format!("n{id}"),
             unreachable_for: None,
             degraded: None,

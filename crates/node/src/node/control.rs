@@ -1,7 +1,7 @@
 //! Adopts a later control state, and notifies the parts and the nodes that depend on it.
 
 use super::Node;
-use crate::turn::effect::PeerList;
+use crate::turn::effect::{Notice, PeerList};
 use crate::turn::{ControlApplied, FollowUp};
 use bytes::Bytes;
 use flotilla_control::{ControlChange, ControlState};
@@ -110,6 +110,7 @@ impl Node {
             cx.slots = Arc::new(control.layout.slots.clone());
             turn.follow_ups.push(FollowUp::ReportSoon);
         }
+        turn.effects.notices.extend(verdict_notices(&cx.control, &control));
         cx.control = control;
         let has_new_peers = self.update_peers(&peers_before);
         let has_only_voter = self.has_only_voter(self.cx.control.groups.keys());
@@ -164,6 +165,18 @@ impl Node {
         self.identity.control = self.cx.control.encode();
         self.shards.save_identity(self.identity.encode());
     }
+}
+
+fn verdict_notices(before: &ControlState, after: &ControlState) -> impl Iterator<Item = Notice> {
+    let all = before.verdicts.avoided().chain(after.verdicts.avoided());
+    let changed = all.filter(|node| before.verdicts.avoids(*node) != after.verdicts.avoids(*node));
+    changed.map(|node| {
+        let name = after.name_of(node);
+        match after.verdicts.of(node) {
+            Some(verdict) => Notice::warning(verdict.status(&name, true, false).detail),
+            None => Notice::info(format!("leaders no longer avoid {name}")),
+        }
+    })
 }
 
 #[cfg(test)]

@@ -15,11 +15,11 @@ impl Node {
             self.send_log_ends(peer);
         }
         let Node { cx, turn, router, shards, .. } = self;
-        cx.peers.handle_link_up(peer, cx.now.instant);
+        let greeting = cx.peers.greet(peer, &cx.control, cx.now);
         router.handle_link_up();
         shards.handle_link_up(peer);
         turn.notify(Notice::info("the link is up").of_peer(cx.control.name_of(peer)));
-        turn.send(peer, PeerMessage::Clock { wall: cx.now.wall });
+        turn.send(peer, greeting);
         // After a restart, the control state here may be old, and may not even have the present
         // control voters.
         turn.send(peer, PeerMessage::ControlAsk { epoch: cx.control.epoch, orphan: None });

@@ -5,9 +5,8 @@ use crate::cluster::recovery;
 use crate::time::clock::Relayed;
 use crate::turn::ScanPartRequest;
 use crate::turn::effect::QuestionJob;
-use flotilla_protocol::message::{PeerMessage, ScanForward};
-use flotilla_types::NodeId;
-use std::time::Duration;
+use flotilla_protocol::message::PeerMessage;
+use flotilla_types::{NodeId, planted_bug};
 
 impl Node {
     pub(super) fn handle_message(&mut self, from: NodeId, message: PeerMessage) {
@@ -28,6 +27,7 @@ impl Node {
                 shards.handle_snapshot_taken(from, transfer, number, accepted, cx, turn);
             }
             PeerMessage::LeaderCommits(commits) => shards.handle_commits(from, commits, cx, turn),
+            PeerMessage::NeededEntries(groups) => shards.handle_needed_entries(groups, cx),
             PeerMessage::Digest { group, replica, index, hash } => {
                 shards.handle_digest(group, replica, index, hash, turn)
             }
@@ -50,11 +50,10 @@ impl Node {
             PeerMessage::Reply { id, reply, leader } => {
                 router.handle_reply(from, (id, reply, leader), shards, cx, turn);
             }
-            PeerMessage::Scan(ScanForward { number, expires_in_ms, groups, request }) => {
-                let expires = now + Duration::from_millis(u64::from(expires_in_ms));
-                let part = ScanPartRequest { id: (from, number), groups, request, expires };
-                shards.serve_scan(part, cx, turn);
+            PeerMessage::Scan(scan) => {
+                shards.serve_scan(ScanPartRequest::of(from, scan, now), cx, turn)
             }
+            PeerMessage::RelayedScan(scan) => router.relay_scan(from, scan, shards, cx, turn),
             PeerMessage::Ask { number, question } => {
                 turn.effects.questions.push(QuestionJob { from, number, question })
             }
@@ -107,6 +106,13 @@ impl Node {
             PeerMessage::Clock { wall } => {
                 cx.peers.time.handle_clock(from, wall, &cx.control, cx.now)
             }
+            PeerMessage::Heartbeat(mut heartbeat) => {
+                planted_bug!(cx, HeardPeerTrusted, heartbeat.hears_receiver = true);
+                cx.peers.time.handle_clock(from, heartbeat.wall, &cx.control, cx.now);
+                if let Some(answer) = cx.peers.handle_heartbeat(from, &heartbeat, cx.now) {
+                    turn.send(from, answer);
+                }
+            }
             PeerMessage::Probe { wall } => {
                 cx.peers.time.handle_clock(from, wall, &cx.control, cx.now);
                 turn.send(from, PeerMessage::Clock { wall: cx.now.wall });
@@ -116,7 +122,7 @@ impl Node {
                 cx.peers.time.handle_cluster_time(answer, &cx.control, &cx.config);
             }
             PeerMessage::Unreachable(nodes) => {
-                cx.peers.handle_unreachable(nodes, &mut turn.effects, cx.now)
+                cx.peers.handle_unreachable(nodes, &cx.control, &mut turn.effects, cx.now)
             }
         }
     }

@@ -22,6 +22,7 @@ use crate::boot::Identity;
 use crate::boot::check::StartError;
 use crate::cluster::Cluster;
 use crate::config::NodeConfig;
+pub use crate::config::TICK;
 use crate::coordinator::Coordinator;
 use crate::peers::Peers;
 use crate::router::Router;
@@ -45,8 +46,6 @@ use std::sync::Arc;
 use std::time::Duration;
 pub use view::View;
 
-/// One Raft tick.
-pub const TICK: Duration = Duration::from_millis(30);
 /// A process that has handled no event for this long was paused or starved. It still has to read
 /// the messages that arrived meanwhile.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -165,7 +164,7 @@ impl Node {
     /// Postpones the idle state, unless an idle node gets such events too.
     fn stay_busy_for(&mut self, event: &Event) {
         let ends = match event {
-            Event::Timer | Event::DiskPace { .. } => return,
+            Event::Timer | Event::DiskPace { .. } | Event::Probed(_) => return,
             Event::Messages { messages, .. } if messages.iter().all(PeerMessage::is_periodic) => {
                 return;
             }
@@ -223,6 +222,8 @@ impl Node {
             Event::DiskRoom { is_low } => shards.handle_disk_room(is_low, turn),
             Event::DiskReserve { is_spent } => shards.handle_disk_reserve(is_spent),
             Event::DiskPace { is_limit } => shards.handle_disk_pace(is_limit),
+            Event::Probed(sample) => cx.peers.handle_sample(sample, now.instant),
+            Event::LogRead { replica, entries } => shards.handle_log_read(replica, entries, turn),
             Event::AppendUnsent { group, to } => shards.handle_append_unsent(group, to),
             Event::Store(event) => shards.handle_store(event, cx, turn),
             Event::Scanned { part, scanned } => shards.handle_scanned(part, scanned, cx, turn),

@@ -39,6 +39,16 @@ impl Node {
             let detail = Feature::Calls.refusal("this command");
             return turn.refuse(waiter.to, FailureReason::Forbidden, detail);
         }
+        if let Request::Admin(AdminRequest { action: AdminAction::AvoidSlowNodes { .. }, .. }) =
+            request
+            && !cx.control.allows(Feature::Verdicts)
+        {
+            return turn.refuse(
+                waiter.to,
+                FailureReason::Forbidden,
+                Feature::Verdicts.refusal("this setting"),
+            );
+        }
         if let Request::Join(join) = &request {
             // The nodes must find each other before they can agree on a new address.
             cx.peers.note_address(

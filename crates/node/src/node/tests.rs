@@ -281,8 +281,9 @@ fn removed_node_gets_no_requests() {
         at(0),
     )
     .expect("it starts");
-    node.handle(Event::LinkUp { peer: NodeId(2) }, at(0));
-    node.handle(Event::LinkUp { peer: NodeId(3) }, at(0));
+    for peer in [2, 3] {
+        node.cx.peers.handle_link_up(NodeId(peer), at(0).instant);
+    }
     control.nodes.get_mut(&NodeId(2)).expect("just added").state =
         flotilla_control::NodeState::Removed;
     control.epoch += 1;

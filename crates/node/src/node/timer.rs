@@ -84,7 +84,11 @@ impl Node {
             cluster.control_copy.note_quorum(at);
         }
         cluster.watch(&shards.control_group(), cx, turn);
-        shards.reconcile(cluster.control_copy.confirmed(cx.now.instant), cx, turn);
+        let confirmed = cluster.control_copy.confirmed(cx.now.instant);
+        if let Some(at) = shards.reaches_a_leader(cx).then_some(cx.now.instant).or(confirmed) {
+            self.router.note_leader_reached(at);
+        }
+        shards.reconcile(confirmed, cx, turn);
         self.deliver();
         if self.cx.is_shutting_down {
             self.hand_over(); // A transfer may have failed, or this node was elected again.
@@ -98,6 +102,7 @@ impl Node {
             shards.replace_hidden_replicas(cx, turn);
         }
         shards.measure_load(cx);
+        shards.note_free_bytes(figures.disk_free_bytes);
         let report = Report { figures: figures.clone(), ..shards.report(cx) };
         let encoded = report.encode();
         for voter in cx.control.planners() {

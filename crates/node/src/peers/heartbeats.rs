@@ -96,9 +96,8 @@ impl Peers {
         effects: &mut Effects,
         now: Now,
     ) {
-        let heartbeat = PeerMessage::Clock { wall: now.wall };
         if !control.allows(Feature::Partners) {
-            return self.send_to_all(&heartbeat, effects);
+            return self.send_to_all(&PeerMessage::Clock { wall: now.wall }, effects);
         }
         let leader = self.time.relayed_by(now.instant);
         let (partners, others): (Vec<_>, Vec<_>) =
@@ -107,8 +106,8 @@ impl Peers {
                 Partners::Only(nodes) => nodes.contains(peer) || leader == Some(*peer),
             });
         for peer in partners {
-            let probe = self.monitor(peer, now);
-            effects.messages.push((peer, probe.unwrap_or_else(|| heartbeat.clone())));
+            let is_question = self.monitor(peer, now);
+            effects.messages.push((peer, self.heartbeat(peer, is_question, control, now)));
         }
         if others.is_empty() {
             return;
@@ -120,26 +119,26 @@ impl Peers {
             let Some(contact) = self.members.get_mut(&peer) else { continue };
             let is_monitored = leader.is_none()
                 || contact.owes_answer
+                || contact.echoes.unanswered_since.is_some()
                 || awaited.contains(&peer)
                 || sample == Some(peer)
                 || self.heartbeats.is_listed(peer, now.instant);
             if !is_monitored {
                 contact.stop_monitoring();
-            } else if let Some(probe) = self.monitor(peer, now) {
-                effects.messages.push((peer, probe));
+            } else if self.monitor(peer, now) {
+                effects.messages.push((peer, self.heartbeat(peer, true, control, now)));
             }
         }
     }
 
-    /// Expects messages from a peer. Returns a probe for it if it does not send its clock.
-    fn monitor(&mut self, peer: NodeId, now: Now) -> Option<PeerMessage> {
-        let contact = self.members.get_mut(&peer)?;
+    /// Expects messages from a peer. Returns whether it must be asked for a heartbeat.
+    fn monitor(&mut self, peer: NodeId, now: Now) -> bool {
+        let Some(contact) = self.members.get_mut(&peer) else { return false };
         contact.monitor_from(now.instant);
-        if self.time.received_at(peer).is_some_and(|at| now.instant < at + PROBE_AFTER) {
-            return None;
-        }
-        contact.owes_answer = true;
-        Some(PeerMessage::Probe { wall: now.wall })
+        let is_overdue =
+            self.time.received_at(peer).is_none_or(|at| now.instant >= at + PROBE_AFTER);
+        contact.owes_answer |= is_overdue;
+        is_overdue || contact.echoes.unanswered_since.is_some()
     }
 
     /// Notifies all peers of the members that this node does not reach. The control leader calls
@@ -169,17 +168,15 @@ impl Peers {
     pub(crate) fn handle_unreachable(
         &mut self,
         nodes: Vec<NodeId>,
+        control: &ControlState,
         effects: &mut Effects,
         now: Now,
     ) {
-        let start = now.instant.as_nanos().saturating_sub(SILENCE_MAX.as_nanos() as u64);
         for node in &nodes {
             let Some(contact) = self.members.get_mut(node) else { continue };
-            contact.monitor_from(Instant::from_nanos(start));
-            if self.is_linked(*node)
-                && let Some(probe) = self.monitor(*node, now)
-            {
-                effects.messages.push((*node, probe));
+            contact.monitor_from(now.instant.saturating_sub(SILENCE_MAX));
+            if self.is_linked(*node) && self.monitor(*node, now) {
+                effects.messages.push((*node, self.heartbeat(*node, true, control, now)));
             }
         }
         self.heartbeats.listed = nodes.into_iter().collect();

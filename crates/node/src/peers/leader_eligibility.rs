@@ -7,9 +7,11 @@
 //! leaderships to it.
 
 use super::Peers;
+use crate::config::TICK;
 use crate::turn::effect::{Effects, Notice};
 use crate::turn::event::Now;
 use flotilla_protocol::message::{DegradedReason, PeerMessage};
+use flotilla_protocol::probes::SLOW_FACTOR;
 use flotilla_types::{IdMap, Instant, NodeId};
 use std::time::Duration;
 
@@ -17,6 +19,8 @@ use std::time::Duration;
 const STALL_TICKS: u32 = 25;
 /// After this time, the disk may hang. The store may take this long for one job.
 const HANG_TICKS: u32 = 3 * STALL_TICKS;
+/// A read that takes this long may hang.
+const READ_TIME_MAX: Duration = Duration::from_secs(2);
 /// A process whose timer comes later than this was paused.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// A second pause within this time marks the node as degraded.
@@ -56,6 +60,9 @@ pub(super) struct LeaderEligibility {
 
     oldest_log_job: Option<OldestJob>,
     oldest_apply: Option<OldestJob>,
+    /// More than [`STALL_TICKS`] if the disks of the others are slow too.
+    stall_ticks: u32,
+    has_hanging_read: bool,
     slow: Option<(DegradedReason, Instant)>,
     /// Since when the clock is off.
     clock_off: Option<Instant>,
@@ -82,11 +89,6 @@ impl Peers {
         self.leader_eligibility.has_busy_disk()
     }
 
-    /// Whether a peer is linked and not degraded.
-    pub(crate) fn can_lead(&self, node: NodeId, now: Instant) -> bool {
-        self.is_linked(node) && self.leader_eligibility.peer(node, now).is_none()
-    }
-
     /// Why a node should not lead. For this node: as of the last tick.
     pub(crate) fn degraded(&self, node: NodeId, now: Instant) -> Option<DegradedReason> {
         if node == self.me {
@@ -104,6 +106,9 @@ impl Peers {
     /// tick.
     pub(crate) fn watch_own_health(&mut self, signs: Signs, effects: &mut Effects, now: Now) {
         let offset_ms = self.time.offset_ms(now);
+        let usual_ticks = self.probes.sync_of_others.0 / TICK.as_micros() as u32;
+        self.leader_eligibility.stall_ticks = STALL_TICKS.max(SLOW_FACTOR * usual_ticks);
+        self.leader_eligibility.has_hanging_read = self.probes.last_read() >= READ_TIME_MAX;
         let before = self.leader_eligibility.own();
         let is_due = self.leader_eligibility.watch(signs, offset_ms, now.instant);
         let Some(reason) = self.leader_eligibility.own() else {
@@ -141,6 +146,8 @@ impl LeaderEligibility {
             last_pause: None,
             oldest_log_job: None,
             oldest_apply: None,
+            stall_ticks: STALL_TICKS,
+            has_hanging_read: false,
             slow: None,
             clock_off: None,
             wrong_clock: None,
@@ -167,6 +174,7 @@ impl LeaderEligibility {
     /// Whether the only problem is a disk that is slow, but makes progress.
     fn has_busy_disk(&self) -> bool {
         self.own == Some(DegradedReason::SlowDisk)
+            && !self.has_hanging_read
             && !lasts(self.oldest_log_job, HANG_TICKS)
             && !lasts(self.oldest_apply, 3 * HANG_TICKS)
     }
@@ -203,7 +211,10 @@ impl LeaderEligibility {
             }
         }
         self.oldest_log_job = aged(self.oldest_log_job, oldest);
-        if lasts(self.oldest_log_job, STALL_TICKS) || lasts(self.oldest_apply, HANG_TICKS) {
+        if lasts(self.oldest_log_job, self.stall_ticks)
+            || lasts(self.oldest_apply, 3 * self.stall_ticks)
+            || self.has_hanging_read
+        {
             self.slow = Some((DegradedReason::SlowDisk, now + DEGRADED_TIME));
         }
         self.slow.take_if(|(_, until)| *until <= now);

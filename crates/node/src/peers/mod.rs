@@ -4,10 +4,13 @@
 //! [`NodeTime`].
 
 mod addresses;
+mod echoes;
 mod heartbeats;
 mod leader_eligibility;
+mod probes;
 mod reachability;
 mod refusals;
+mod round_trips;
 
 use crate::time::NodeTime;
 use crate::time::monotonic::PeerClock;
@@ -19,6 +22,7 @@ use heartbeats::Heartbeats;
 pub(crate) use heartbeats::Partners;
 use leader_eligibility::LeaderEligibility;
 pub(crate) use leader_eligibility::Signs;
+use probes::OwnProbes;
 use reachability::Contact;
 pub(crate) use reachability::SILENCE_MAX;
 use refusals::Refusals;
@@ -38,6 +42,9 @@ pub(crate) struct Peers {
     /// Members at whose address another node answers.
     pub(crate) strangers: Refusals,
     heartbeats: Heartbeats,
+    probes: OwnProbes,
+    /// The end of the last pause of this process.
+    woke_at: Option<Instant>,
     pub(crate) time: NodeTime,
     leader_eligibility: LeaderEligibility,
 }
@@ -61,6 +68,8 @@ impl Peers {
             duplicates: Refusals::default(),
             strangers: Refusals::default(),
             heartbeats: Heartbeats::new(me),
+            probes: OwnProbes::default(),
+            woke_at: None,
             time: NodeTime::default(),
             leader_eligibility: LeaderEligibility::new(now),
         }
@@ -75,9 +84,13 @@ impl Peers {
     pub(crate) fn handle_link_down(&mut self, peer: NodeId, now: Instant) -> bool {
         if let Some(contact) = self.members.get_mut(&peer) {
             contact.monitor_from(now);
+            contact.echoes.handle_link_down();
         }
-        let before = self.links.insert(peer, Link { is_up: false, since: now, clock: None });
-        before.is_some_and(|link| link.is_up)
+        let was_up = self.is_linked(peer);
+        if was_up {
+            self.links.insert(peer, Link { is_up: false, since: now, clock: None });
+        }
+        was_up
     }
 
     /// Forgets the links of removed nodes, which get no more events, and returns these nodes.
@@ -101,11 +114,6 @@ impl Peers {
 
     pub(crate) fn linked(&self) -> Vec<NodeId> {
         self.links.iter().filter(|(_, link)| link.is_up).map(|(node, _)| *node).collect()
-    }
-
-    /// The linked nodes that are not degraded.
-    pub(crate) fn able_to_lead(&self, now: Instant) -> Vec<NodeId> {
-        self.links.keys().copied().filter(|node| self.can_lead(*node, now)).collect()
     }
 
     /// A peer answered with its monotonic clock.

@@ -1,10 +1,12 @@
 //! Which members this node reaches.
 //!
+//! A peer is reachable if the link is up, this node hears it, and it hears this node (`echoes`).
 //! Silence is a sign of failure only in a peer that this node monitors (see `heartbeats`). Any
 //! other peer is presumed to be reachable while its link is up. Reports make no such presumption.
 
 use super::Peers;
 use crate::cluster_health::{JOIN_TIME, time_in_words};
+use crate::peers::echoes::Echoes;
 use crate::turn::effect::{Effects, Notice};
 use flotilla_control::ControlState;
 use flotilla_types::{IdMap, IdSet, Instant, NodeId};
@@ -26,6 +28,9 @@ pub(super) struct Contact {
     monitored_since: Option<Instant>,
     /// Whether it has sent nothing since the last probe.
     pub(super) owes_answer: bool,
+    /// When this process learned of it.
+    since: Instant,
+    pub(super) echoes: Echoes,
 }
 
 impl Contact {
@@ -36,6 +41,8 @@ impl Contact {
             is_lost: false,
             monitored_since: Some(now),
             owes_answer: false,
+            since: now,
+            echoes: Echoes::default(),
         }
     }
 
@@ -53,6 +60,10 @@ impl Contact {
         Some(self.monitored_since?.max(self.heard))
     }
 
+    pub(super) fn is_silent(&self, now: Instant) -> bool {
+        self.silent_since().is_some_and(|since| now >= since + SILENCE_MAX)
+    }
+
     fn was_just_heard(&self, now: Instant) -> bool {
         now.saturating_since(self.heard) < SILENCE_MAX
     }
@@ -60,23 +71,25 @@ impl Contact {
 
 impl Peers {
     pub(crate) fn note_heard(&mut self, peer: NodeId, now: Instant) {
-        let contact = self.members.entry(peer).or_insert(Contact::new(now));
+        let contact = self.members.entry(peer).or_insert_with(|| Contact::new(now));
         contact.heard = now;
         contact.is_known = true;
         contact.owes_answer = false;
     }
 
-    /// When a member was last heard, if it does not answer now.
+    /// Since when a member does not answer, whichever direction has failed.
     pub(crate) fn unreachable_since(&self, node: NodeId, now: Instant) -> Option<Instant> {
         if node == self.me {
             return None;
         }
-        let heard = match self.members.get(&node) {
-            Some(contact) => contact.silent_since().unwrap_or(now),
-            None => self.started,
+        let Some(contact) = self.members.get(&node) else { return Some(self.started) };
+        let down_since = match self.links.get(&node) {
+            Some(link) => (!link.is_up).then_some(link.since),
+            None => Some(contact.since),
         };
-        let is_silent = now.saturating_since(heard) >= SILENCE_MAX;
-        (is_silent || !self.is_linked(node)).then_some(heard)
+        let silent_since =
+            contact.silent_since().filter(|_| down_since.is_some() || contact.is_silent(now));
+        [down_since, silent_since, contact.echoes.unanswered_since].into_iter().flatten().min()
     }
 
     /// For how long a member has not answered; `None` if it answers.
@@ -116,6 +129,7 @@ impl Peers {
     /// This process was paused, so the others only seem silent: their messages wait.
     pub(crate) fn handle_pause(&mut self, now: Instant) {
         self.time.drop_old_clocks(now);
+        self.woke_at = Some(now);
         for (node, contact) in &mut self.members {
             if self.links.get(node).is_some_and(|link| link.is_up) {
                 contact.heard = now;
@@ -135,15 +149,22 @@ impl Peers {
             control.members().map(|(node, _)| node).filter(|node| *node != self.me).collect();
         self.members.retain(|node, _| members.contains(node));
         for node in members {
-            let is_unreachable = self.unreachable_since(node, now).is_some();
+            self.members.entry(node).or_insert_with(|| Contact::new(now));
+            let silence = self.unreachable_for(node, now);
+            let is_unreachable = silence.is_some();
             let is_linked = self.is_linked(node);
-            let contact = self.members.entry(node).or_insert(Contact::new(now));
-            let silence = now.saturating_since(contact.silent_since().unwrap_or(now));
+            let is_new_link = is_linked && !self.is_linked_for(node, SILENCE_MAX, now);
+            let contact = self.members.get_mut(&node).expect("it was just added");
+            let silence = silence.unwrap_or_default();
             let grace = if contact.is_known { SILENCE_MAX } else { JOIN_TIME };
             let line = if contact.is_lost && !is_unreachable {
                 "is reachable again".to_owned()
-            } else if !contact.is_lost && is_unreachable && silence >= grace {
-                let why = if is_linked { "it sends nothing" } else { "no connection" };
+            } else if !contact.is_lost && !is_new_link && silence >= grace {
+                let why = match is_linked {
+                    false => "no connection",
+                    true if contact.is_silent(now) => "it sends nothing",
+                    true => "nothing arrives there",
+                };
                 format!("has been unreachable for {}: {why}", time_in_words(silence))
             } else {
                 continue;

@@ -1,16 +1,19 @@
 //! Finds the leader of a group, or a node that can relay requests to it.
 
+use super::Hop;
 use super::{CutOff, Local, RELAY_PAUSE, Router};
 use crate::turn::Context;
 use flotilla_protocol::request::Request;
-use flotilla_types::{GroupId, IdSet, Instant, NodeId};
+use flotilla_types::{GroupId, IdSet, Instant, NodeId, planted_bug};
 use std::time::Duration;
 
 /// How long a request waits after a node that knew no leader refused it.
 const NO_LEADER_PAUSE: Duration = Duration::from_millis(40);
 /// Other nodes relay requests after this node has missed a shard's leader for this long, which is
 /// longer than an election.
-const RELAY_AFTER: Duration = Duration::from_secs(2);
+const RELAY_AFTER: Duration = Duration::from_millis(1_500);
+/// A large request waits this much longer before it tries a relay that has not answered yet.
+const LARGE_PAUSE: Duration = Duration::from_millis(750);
 
 impl Router {
     /// The leader of a group as far as this node knows, if it is another node.
@@ -38,14 +41,40 @@ impl Router {
         first_to_answer(candidates.filter(is_other), cx)
     }
 
-    /// The leader, if this node is connected to it.
-    pub(super) fn linked_leader_of(
+    /// Without a replica here, that is a guess, or a relay.
+    pub(super) fn reachable_leader_of(
         &self,
         group: GroupId,
         local: Local,
         cx: &Context,
     ) -> Option<NodeId> {
-        self.leader_of(group, local, cx).filter(|node| cx.peers.is_linked(*node))
+        self.leader_of(group, local, cx).filter(|node| cx.is_reachable(*node))
+    }
+
+    /// Where a request goes if this node does not lead. `None`: it must wait.
+    pub(super) fn next_hop(
+        &self,
+        group: GroupId,
+        request: Option<&Request>,
+        local: Local,
+        cx: &Context,
+    ) -> Option<Hop> {
+        let relay = |node| Hop { node, is_relay: true };
+        let Some(node) = self.reachable_leader_of(group, local, cx) else {
+            return self.relay_for(group, request, local, cx).map(relay);
+        };
+        let is_guess = || !local.replica_of(group).is_some_and(|replica| replica.is_initialized);
+        if self.cut_off.contains_key(&group) && is_guess() {
+            planted_bug!(cx, RelayNeedsReplica, return Some(Hop::direct(node)));
+            return Some(relay(node));
+        }
+        let records = [group].into_iter().filter_map(|group| cx.control.groups.get(&group));
+        let voters = records.flat_map(|record| &record.voters).map(|voter| voter.node);
+        let detour = cx
+            .peers
+            .detour_to(node, voters, cx.now.instant)
+            .filter(|_| cx.now.instant >= self.no_detours_until);
+        Some(detour.map_or(Hop::direct(node), relay))
     }
 
     /// The node that would get a request for the group now, if it responds.
@@ -53,9 +82,7 @@ impl Router {
         if local.replica_of(group).is_some_and(|replica| replica.is_leader) {
             return Some(cx.me);
         }
-        self.linked_leader_of(group, local, cx)
-            .or_else(|| self.relay_for(group, None, local, cx))
-            .filter(|node| cx.is_reachable(*node))
+        self.next_hop(group, None, local, cx).map(|hop| hop.node)
     }
 
     /// The next member that may know the leader. `asked` may be cut off from it.
@@ -71,8 +98,8 @@ impl Router {
         first_to_answer(behind.chain(&others).copied(), cx)
     }
 
-    /// A node that may reach the leader that this one misses, a different one each time.
-    pub(super) fn relay_for(
+    /// A node that may reach the leader that this one misses.
+    fn relay_for(
         &self,
         group: GroupId,
         request: Option<&Request>,
@@ -86,17 +113,43 @@ impl Router {
             None => replica.leaderless_since?,
         };
         let may_try = |found: &CutOff| {
-            found.has_relay
-                || (found.next_try <= cx.now.instant && !request.is_some_and(Request::is_large))
+            let pause =
+                if request.is_some_and(Request::is_large) { LARGE_PAUSE } else { Duration::ZERO };
+            found.has_relay || found.next_try + pause <= cx.now.instant
         };
         if cx.now.instant.saturating_since(missed_since) < RELAY_AFTER
             || !self.cut_off.get(&group).is_none_or(may_try)
         {
             return None;
         }
-        let linked = cx.peers.linked();
-        let turns = cx.now.instant.as_nanos() / RELAY_PAUSE.as_nanos() as u64;
-        linked.get((turns as usize).checked_rem(linked.len())?).copied()
+        let members =
+            self.hints.get(&group).copied().into_iter().chain(self.next_to_ask(group, cx.me, cx));
+        let others = cx.control.members().map(|(node, _)| node);
+        members.chain(others).find(|node| *node != cx.me && cx.is_reachable(*node))
+    }
+
+    pub(super) fn note_relay_tried(&mut self, group: GroupId, cx: &Context) {
+        let next_try = cx.now.instant + RELAY_PAUSE;
+        self.cut_off.entry(group).or_insert(CutOff { has_relay: false, next_try }).next_try =
+            next_try;
+    }
+
+    /// `from` has answered a request. If it has relayed that, it names the `leader`, unless it has
+    /// release 0.4.
+    pub(super) fn note_answer(
+        &mut self,
+        group: GroupId,
+        from: NodeId,
+        leader: Option<NodeId>,
+        cx: &Context,
+    ) {
+        let direct = leader.filter(|node| cx.is_reachable(*node));
+        self.hints.insert(group, direct.unwrap_or(from));
+        if direct.is_some() {
+            self.cut_off.remove(&group);
+        } else if let Some(found) = self.cut_off.get_mut(&group) {
+            found.has_relay = true;
+        }
     }
 
     /// `from` does not lead the group, and reports who does. Returns when to ask again.
@@ -107,9 +160,11 @@ impl Router {
         leader: Option<NodeId>,
         cx: &Context,
     ) -> Instant {
+        self.no_detours_until = cx.now.instant + RELAY_PAUSE;
         if let Some(leader) = leader
             && leader != from
-            && cx.peers.is_linked(leader)
+            && leader != cx.me
+            && cx.is_reachable(leader)
         {
             self.cut_off.remove(&group);
             self.hints.insert(group, leader);

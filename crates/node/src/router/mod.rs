@@ -5,10 +5,12 @@
 //! node answered that it did not propose it, or if `sessions` has cancelled the attempt.
 
 mod calls;
+mod inquiries;
 mod leaders;
 mod merge;
 mod questions;
 mod recipients;
+mod relayed_scans;
 mod scan;
 mod sessions;
 #[cfg(test)]
@@ -21,8 +23,10 @@ use calls::Calls;
 use flotilla_protocol::message::{Forward, PeerMessage};
 use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
 use flotilla_types::{GroupId, IdMap, Instant, NodeId, Outcome, Term};
+use inquiries::Inquiries;
 pub use merge::merge;
 use questions::Questions;
+use relayed_scans::RelayedScans;
 use scan::Scans;
 use sessions::Sessions;
 use std::collections::BTreeMap;
@@ -64,11 +68,15 @@ pub(crate) struct Router {
     next_expiry: Instant,
     /// Whether some of them may wait for a former leader.
     has_new_leaders: bool,
-    /// The leaders of groups without a replica here, as far as other nodes have reported them.
+    /// The node to ask if no replica here knows a reachable leader: that leader, or a relay.
     hints: IdMap<GroupId, NodeId>,
     /// Groups whose leader this node does not reach, while other nodes may.
     cut_off: IdMap<GroupId, CutOff>,
+    /// After a refusal, requests take slow links too: the quicker way may not lead to the leader.
+    no_detours_until: Instant,
     scans: Scans,
+    relayed_scans: RelayedScans,
+    inquiries: Inquiries,
     pub(crate) calls: Calls,
     pub(crate) sessions: Sessions,
     pub(crate) questions: Questions,
@@ -79,6 +87,20 @@ struct CutOff {
     /// A relay has answered. Until then, one small request at a time looks for one.
     has_relay: bool,
     next_try: Instant,
+}
+
+/// The node that gets a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Hop {
+    node: NodeId,
+    /// It is not expected to lead, but to pass the request on.
+    is_relay: bool,
+}
+
+impl Hop {
+    fn direct(node: NodeId) -> Hop {
+        Hop { node, is_relay: false }
+    }
 }
 
 #[derive(Debug)]
@@ -93,6 +115,8 @@ struct Parked {
 struct Forwarded {
     waiter: Waiter,
     node: NodeId,
+    is_relayed: bool,
+    sent_at: Instant,
     group: GroupId,
     request: Request,
     /// The term of the replica on this node when the request left.
@@ -146,23 +170,20 @@ impl Router {
             if replica.may_serve_stale {
                 return serve(group, waiter, request, turn);
             }
-            let leader = self.linked_leader_of(group, local, cx);
+            let leader = self.reachable_leader_of(group, local, cx);
             if let Some(node) = leader.or_else(|| self.next_to_ask(group, NodeId(0), cx)) {
-                return self.forward(node, group, waiter, request, local, cx, turn);
+                return self.forward(Hop::direct(node), group, waiter, request, local, cx, turn);
             }
         }
         if may_serve {
             return serve(group, waiter, request, turn);
         }
-        if let Some(leader) = self.linked_leader_of(group, local, cx) {
-            return self.forward(leader, group, waiter, request, local, cx, turn);
-        }
-        match self.relay_for(group, Some(&request), local, cx) {
-            Some(relay) => {
-                let next_try = cx.now.instant + RELAY_PAUSE;
-                let has_relay = self.cut_off.get(&group).is_some_and(|known| known.has_relay);
-                self.cut_off.insert(group, CutOff { has_relay, next_try });
-                self.forward(relay, group, waiter, request, local, cx, turn);
+        match self.next_hop(group, Some(&request), local, cx) {
+            Some(hop) => {
+                if self.reachable_leader_of(group, local, cx).is_none() {
+                    self.note_relay_tried(group, cx);
+                }
+                self.forward(hop, group, waiter, request, local, cx, turn);
             }
             None if cx.control.is_dropped(group) => turn.moved(waiter, request, 0),
             None => self.park(group, waiter, request, Instant::ZERO),
@@ -176,7 +197,7 @@ impl Router {
     #[expect(clippy::too_many_arguments, reason = "the request, its way, and what every part gets")]
     fn forward(
         &mut self,
-        node: NodeId,
+        Hop { node, is_relay }: Hop,
         group: GroupId,
         waiter: Waiter,
         request: Request,
@@ -188,18 +209,27 @@ impl Router {
         let id = turn.next_number();
         let LocalReplica { term, voter_term, .. } = local.replica_of(group).unwrap_or_default();
         let expires_in_ms = waiter.expires.saturating_since(cx.now.instant).as_millis() as u32;
-        let may_relay = !waiter.is_of_peer() && self.cut_off.contains_key(&group);
+
         let forward = Forward {
             id,
             expires_in_ms,
             group,
             term: voter_term,
-            may_relay,
+            may_relay: is_relay && !waiter.is_of_peer(),
             ticket: waiter.ticket,
             request: request.clone(),
         };
         self.next_expiry = self.next_expiry.min(waiter.expires);
-        let sent = Box::new(Forwarded { waiter, node, group, request, term, superseded_at: None });
+        let sent = Box::new(Forwarded {
+            waiter,
+            node,
+            is_relayed: is_relay,
+            sent_at: cx.now.instant,
+            group,
+            request,
+            term,
+            superseded_at: None,
+        });
         let replaced = self.forwarded.insert(id, sent);
         assert!(replaced.is_none(), "each forwarded request has its own id");
         turn.send(node, PeerMessage::Forward(forward));
@@ -226,8 +256,10 @@ impl Router {
             let request = LocalRequest { group, waiter, request, confirmed_by };
             return turn.follow_ups.push(FollowUp::Serve(request));
         }
-        match self.linked_leader_of(group, local, cx).filter(|node| may_relay && *node != from) {
-            Some(leader) => self.forward(leader, group, waiter, request, local, cx, turn),
+        match self.reachable_leader_of(group, local, cx).filter(|node| may_relay && *node != from) {
+            Some(leader) => {
+                self.forward(Hop::direct(leader), group, waiter, request, local, cx, turn)
+            }
             None => Router::refuse_as_not_leader(from, id, group, local, cx, turn),
         }
     }
@@ -266,9 +298,7 @@ impl Router {
                     .replica_of(group)
                     .filter(|replica| replica.is_initialized)
                     .and_then(|replica| replica.leader);
-                let is_found = successor.is_some_and(|node| {
-                    node != from && (node == cx.me || cx.peers.is_linked(node))
-                });
+                let is_found = successor.is_some_and(|node| node != from && cx.is_reachable(node));
                 if is_found && !waiter.is_of_peer() {
                     self.route(waiter, request, local, cx, turn)
                 } else {
@@ -293,13 +323,16 @@ impl Router {
                 self.park_or_refuse(group, waiter, request, cx.now.instant + UNSENT_PAUSE, turn);
             }
             reply => {
-                if let Some(found) = self.cut_off.get_mut(&group) {
-                    found.has_relay = true;
+                if !matches!(request, Request::GetStale { .. }) {
+                    self.note_answer(group, from, leader, cx);
                 }
-                if local.replica_of(group).is_none() {
-                    self.hints.insert(group, from);
+                if waiter.to == inquiries::NOBODY {
+                    self.handle_inquiry_answer(group, id, leader.unwrap_or(from), &reply, cx);
+                } else if let ReplyTo::Peer { node, id } = waiter.to {
+                    turn.send(node, PeerMessage::Reply { id, reply, leader: Some(from) });
+                } else {
+                    turn.answer(waiter.to, reply);
                 }
-                turn.answer(waiter.to, reply);
             }
         }
     }
@@ -345,13 +378,11 @@ impl Router {
     fn retry_parked(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
         for (group, parked) in std::mem::take(&mut self.parked) {
             let leads_here = local.replica_of(group).is_some_and(|replica| replica.is_leader);
-            let is_known = leads_here
-                || cx.control.is_dropped(group)
-                || self.linked_leader_of(group, local, cx).is_some();
+            let is_known = leads_here || cx.control.is_dropped(group);
             for Parked { waiter, request, not_before } in parked {
                 let has_moved = group_of(&request, cx) != group;
-                let has_relay = || self.relay_for(group, Some(&request), local, cx).is_some();
-                if not_before <= cx.now.instant && (is_known || has_moved || has_relay()) {
+                let has_hop = || self.next_hop(group, Some(&request), local, cx).is_some();
+                if not_before <= cx.now.instant && (is_known || has_moved || has_hop()) {
                     self.route(waiter, request, local, cx, turn);
                 } else {
                     self.park(group, waiter, request, not_before);
@@ -369,6 +400,7 @@ impl Router {
         turn: &mut Turn,
     ) {
         self.has_new_leaders = true;
+        self.cut_off.remove(&group);
         for Parked { waiter, request, .. } in self.parked.remove(&group).unwrap_or_default() {
             self.route(waiter, request, local, cx, turn);
         }

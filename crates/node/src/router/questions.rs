@@ -30,10 +30,6 @@ impl Open {
     }
 }
 
-fn can_answer(node: NodeId, cx: &Context) -> bool {
-    node == cx.me || (cx.peers.is_linked(node) && cx.is_reachable(node))
-}
-
 impl Questions {
     pub(crate) fn ask(
         &mut self,
@@ -45,7 +41,7 @@ impl Questions {
         let number = turn.next_number();
         let mut open = Open { waiter, awaited: [cx.me].into(), answers: Answers::default() };
         for (node, _) in cx.control.members().filter(|(node, _)| *node != cx.me) {
-            if cx.control.allows(Feature::Calls) && can_answer(node, cx) {
+            if cx.control.allows(Feature::Calls) && cx.is_reachable(node) {
                 open.awaited.insert(node);
                 turn.send(node, PeerMessage::Ask { number, question: question.clone() });
             } else {
@@ -77,7 +73,7 @@ impl Questions {
     /// Call this with each tick, and when a link breaks.
     pub(super) fn expire(&mut self, cx: &Context, turn: &mut Turn) {
         for open in self.open.values_mut() {
-            open.answers.silent.extend(open.awaited.extract_if(|node| !can_answer(*node, cx)));
+            open.answers.silent.extend(open.awaited.extract_if(|node| !cx.is_reachable(*node)));
         }
         let is_over =
             |open: &Open| open.awaited.is_empty() || open.waiter.expires <= cx.now.instant;

@@ -11,13 +11,14 @@
 //! Memory: a node reads [`SCANS_MAX`] pages at once, and keeps up to [`SCANS_KEPT_MAX`]. Each part
 //! has at most the requested bytes, or one item. The memory budget for replies lowers both limits.
 
+use super::Hop;
 use super::{Local, Router, merge};
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, FollowUp, PartId, ScanPartRequest, Turn};
 use flotilla_protocol::message::{PeerMessage, ScanForward};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
-use flotilla_types::{GroupId, IdMap, IdSet, Instant, NodeId, Slots};
+use flotilla_types::{Feature, GroupId, IdMap, IdSet, Instant, NodeId, Slots};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Pages that the clients of one node can read at once. Further requests wait.
@@ -87,7 +88,7 @@ impl Scans {
     fn ask(
         &mut self,
         number: u64,
-        node: NodeId,
+        Hop { node, is_relay }: Hop,
         groups: Vec<GroupId>,
         cx: &Context,
         turn: &mut Turn,
@@ -107,7 +108,8 @@ impl Scans {
             let expires_in_ms = expires.saturating_since(cx.now.instant).as_millis() as u32;
             let forward = ScanForward { number: part, expires_in_ms, groups, request };
             turn.stats.forwarded += 1;
-            turn.send(node, PeerMessage::Scan(forward));
+            let message = if is_relay { PeerMessage::RelayedScan } else { PeerMessage::Scan };
+            turn.send(node, message(forward));
         }
     }
 
@@ -224,13 +226,17 @@ impl Router {
         let mut by_node: IdMap<NodeId, Vec<GroupId>> = IdMap::new();
         for group in due {
             let is_here = local.replica_of(group).is_some_and(|replica| replica.may_serve_scans);
-            let node = if is_here { Some(cx.me) } else { self.leader_of(group, local, cx) };
-            if let Some(node) = node.filter(|node| cx.is_reachable(*node)) {
-                by_node.entry(node).or_default().push(group);
+            match self.next_hop(group, None, local, cx) {
+                _ if is_here => by_node.entry(cx.me).or_default().push(group),
+                Some(hop) if hop.is_relay && cx.control.allows(Feature::RelayedScans) => {
+                    self.scans.ask(number, hop, vec![group], cx, turn)
+                }
+                Some(hop) => by_node.entry(hop.node).or_default().push(group),
+                None => {}
             }
         }
         for (node, groups) in by_node {
-            self.scans.ask(number, node, groups, cx, turn);
+            self.scans.ask(number, Hop::direct(node), groups, cx, turn);
         }
         if self.scans.running.get(&number).is_some_and(Scan::is_complete) {
             self.scans.finish(number, |chunks, request| Reply::Page(merge(chunks, request)), turn);
@@ -278,6 +284,9 @@ impl Router {
         cx: &Context,
         turn: &mut Turn,
     ) {
+        if let Some((node, number)) = self.relayed_scans.take_origin(number) {
+            return turn.send(node, PeerMessage::ScanPart { number, answer });
+        }
         if self.scans.asked.get(&number).is_none_or(|asked| asked.node != from) {
             return; // The scan has ended, or asks another node.
         }

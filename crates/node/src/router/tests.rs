@@ -56,6 +56,13 @@ impl TestRouter {
         TestRouter { cx, turn: Turn::default(), router: Router::default(), replicas }
     }
 
+    /// The linked nodes send their heartbeats.
+    fn hear_peers(&mut self, seconds: u64) {
+        for peer in self.cx.peers.linked() {
+            self.cx.peers.note_heard(peer, at(seconds).instant);
+        }
+    }
+
     /// Calls the router at a time, and returns the effects.
     fn call(
         &mut self,
@@ -63,6 +70,7 @@ impl TestRouter {
         call: impl FnOnce(&mut Router, Local, &Context, &mut Turn),
     ) -> Effects {
         self.cx.now = at(seconds);
+        self.router.note_leader_reached(self.cx.now.instant);
         let replicas = &self.replicas;
         call(&mut self.router, &|group| replicas.get(&group).copied(), &self.cx, &mut self.turn);
         std::mem::take(&mut self.turn.effects)
@@ -70,6 +78,7 @@ impl TestRouter {
 
     /// A client's request. Returns the forwarded requests.
     fn route(&mut self, reply_id: u64, request: Request, seconds: u64) -> Vec<(NodeId, Forward)> {
+        self.hear_peers(seconds);
         let waiter = Waiter::new(ReplyTo::Local(ReplyId(reply_id)), at(60).instant);
         forwards(self.call(seconds, |router, local, cx, turn| {
             router.route(waiter, request, local, cx, turn)
@@ -370,6 +379,7 @@ fn only_a_large_prepare_waits_for_a_full_link() {
         let request = Request::WriteShard(SHARD.group, ShardWrite::Prepare(prepare).into());
         let waiter = Waiter::new(ReplyTo::Local(ReplyId(1)), at(60).instant);
         test.router.park(SHARD.group, waiter, request, at(1).instant);
+        test.hear_peers(1);
         let effects = test.call(1, |router, local, cx, turn| router.tick(local, cx, turn));
         assert_eq!(forwards(effects).len(), resent);
     }

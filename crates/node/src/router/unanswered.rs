@@ -17,7 +17,11 @@ const RESEND_TIME_MAX: Duration = Duration::from_millis(500);
 impl Router {
     /// The node of each request that waits for a reply.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = NodeId> {
-        self.forwarded.values().map(|sent| sent.node).chain(self.scans.awaited())
+        self.forwarded
+            .values()
+            .map(|sent| sent.node)
+            .chain(self.scans.awaited())
+            .chain(self.relayed_scans.awaited())
     }
 
     /// A connection was established, so leaders may be reachable directly.
@@ -37,6 +41,7 @@ impl Router {
         }
         self.hints.retain(|_, hint| *hint != node);
         self.scans.handle_link_down(node);
+        self.relayed_scans.expire(cx, turn);
         self.questions.expire(cx, turn);
     }
 
@@ -59,8 +64,8 @@ impl Router {
             let replica = local.replica_of(sent.group).unwrap_or_default();
             if replica.term > sent.term && replica.leader.is_some_and(|node| node != sent.node) {
                 sent.superseded_at.get_or_insert(cx.now.instant);
-                self.has_new_leaders = true;
             }
+            self.has_new_leaders |= sent.superseded_at.is_some();
         }
         let left = self.forwarded.iter().filter(|(_, sent)| self.should_leave(sent, local, cx));
         for id in left.map(|(id, _)| *id).collect::<Vec<u64>>() {
@@ -80,7 +85,9 @@ impl Router {
             || waiter.ticket.is_some()
             || request.call().is_some_and(|call| call.has_receipt);
         if can_recover {
-            return is_superseded || (silence.is_some() && has_other_route());
+            // The node of a relayed request can try another relay.
+            let has_relay = || waiter.is_of_peer() || self.route_of(*group, local, cx).is_some();
+            return is_superseded || (silence.is_some() && (has_other_route() || has_relay()));
         }
         // Nothing would stop the executor from committing a call after its client has got an error.
         if !request.is_write() || request.call().is_some() {
@@ -112,6 +119,7 @@ impl Router {
         if !cx.control.allows(Feature::Sessions) {
             self.give_up_abandoned(cx, turn);
         }
+        self.inquire(local, cx, turn);
         self.expire_scans(local, cx, turn);
         self.retry_parked(local, cx, turn);
         self.retry_scans(local, cx, turn);
@@ -122,6 +130,7 @@ impl Router {
         self.expire_parked(cx, turn);
         self.expire_forwarded(cx, turn);
         self.calls.expire(cx.now.instant, turn);
+        self.relayed_scans.expire(cx, turn);
         self.questions.expire(cx, turn);
     }
 

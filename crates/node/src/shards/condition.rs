@@ -39,6 +39,14 @@ impl Shards {
         matches!(self.readiness.current(&self.replicas, cx), Readiness::CaughtUp)
     }
 
+    /// Whether a replica here leads, or reaches its leader.
+    pub(crate) fn reaches_a_leader(&self, cx: &Context) -> bool {
+        self.replicas
+            .values()
+            .filter_map(|replica| replica.leader_node())
+            .any(|node| cx.is_reachable(node))
+    }
+
     /// Whether the log has a line that this group has no leader.
     pub(crate) fn has_reported_outage(&self, group: GroupId) -> bool {
         self.outages.is_reported(group)

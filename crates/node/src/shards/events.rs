@@ -170,6 +170,14 @@ impl Shards {
 
     pub(crate) fn handle_disk_room(&mut self, is_low: bool, turn: &mut Turn) {
         self.disk.handle_room(is_low, turn);
+        // Only a checkpoint purges the entries that the log keeps for others.
+        if is_low && self.replicas.values().any(|replica| replica.group.evicted_count() > 0) {
+            self.checkpoints.note_applied(1);
+        }
+    }
+
+    pub(crate) fn note_free_bytes(&mut self, bytes: Option<u64>) {
+        self.disk.note_free_bytes(bytes);
     }
 
     pub(crate) fn handle_disk_reserve(&mut self, is_spent: bool) {
@@ -294,7 +302,15 @@ impl Shards {
 
     pub(super) fn handle_persisted(&mut self, indexes: &IdMap<ReplicaKey, LogIndex>, cx: &Context) {
         self.checkpoints.finish();
-        purge::purge_entries(indexes, &mut self.replicas, &mut self.log, &self.transfers, cx);
+        let kept_bytes_max = self.disk.kept_bytes_max(cx);
+        purge::purge_entries(
+            indexes,
+            kept_bytes_max,
+            &mut self.replicas,
+            &mut self.log,
+            &self.transfers,
+            cx,
+        );
         self.usage.count(&self.replicas, cx);
     }
 }

@@ -44,6 +44,7 @@ mod stats;
 mod tests;
 mod watch;
 
+use crate::shards::replication::log_reads::LogReads;
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, ScanPartRequest, Turn};
 use budget::Usage;
@@ -82,6 +83,7 @@ pub(crate) struct Shards {
     write_batch: WriteBatch,
     rng: Rng,
     log: LogQueue,
+    log_reads: LogReads,
     apply: ApplyQueue,
     reads: Reads,
     scans: ScanParts,
@@ -134,6 +136,7 @@ impl Shards {
         self.write_batch.end(&self.fast_followers, cx);
         self.usage.refuse_surplus(&mut self.replicas, cx, turn);
         self.transfers.read_next_chunk(cx, turn);
+        self.log_reads.begin(&self.replicas, &mut self.log, cx);
         if let Some(mut job) = self.log.take_job() {
             job.format_level = cx.control.format_level;
             turn.stats.log_jobs += 1;
@@ -150,7 +153,7 @@ impl Shards {
         self.ticks += missed + 1;
         self.write_batch.release(&mut self.replicas);
         self.usage.count(&self.replicas, cx);
-        self.usage.wait_for_slow_voters(&self.replicas, cx);
+
         self.use_room(cx, turn);
         self.fast_followers.tick(&mut self.replicas, cx);
         if self.is_heartbeat_tick(cx) {
@@ -160,6 +163,7 @@ impl Shards {
         self.tick_replicas(missed, cx);
         if self.is_heartbeat_tick(cx) {
             lag::send_commits(&mut self.replicas, cx, turn);
+            budget::needed::announce(&self.replicas, &self.transfers, cx, turn);
         }
         self.readiness = self.readiness.current(&self.replicas, cx);
         self.apply.release_all();
@@ -169,7 +173,15 @@ impl Shards {
         self.find_expired(cx, turn);
         self.scrubs.step(&self.apply, cx, turn);
         self.transfers.pace(cx, turn);
-        catch_up::pace_writes(&mut self.replicas, &self.transfers, &mut self.scans, cx, turn);
+        let kept_bytes = self.disk.kept_bytes_max(cx);
+        catch_up::pace_writes(
+            &mut self.replicas,
+            &self.transfers,
+            kept_bytes,
+            &mut self.scans,
+            cx,
+            turn,
+        );
         if std::mem::take(&mut self.is_sweep_due) {
             turn.effects.store.push(StoreJob::Sweep);
         }
@@ -183,7 +195,7 @@ impl Shards {
         self.outages.report(&self.replicas, cx, turn);
         requests::transactions::drive_transactions(&mut self.replicas, cx, turn);
         requests::sessions::sweep_sessions(&mut self.replicas, cx, turn);
-        self.hand_overs.begin_if_degraded(&mut self.replicas, &self.transfers, cx);
+        self.hand_overs.begin_if_unfit(&mut self.replicas, &self.transfers, cx);
         membership::reconcile_members(
             confirmed,
             &mut self.replicas,

@@ -1,6 +1,6 @@
 //! Whether the replicas of a started node have caught up, so that another node may stop.
 //!
-//! Each replica must have had all committed data once. A node that takes the place of lost replicas
+//! Each replica must follow the log closely. A node that takes the place of lost replicas
 //! must also vote in their groups, including those for which it has no replica yet. Groups without
 //! a leader count only for a while: a partial outage must not spread.
 
@@ -11,6 +11,10 @@ use crate::shards::replica::table::Replicas;
 use crate::turn::Context;
 use flotilla_control::{GroupRecord, NodeState};
 use flotilla_types::{GroupId, Instant, Member, Role};
+use std::time::Duration;
+
+/// Besides two round trips.
+const LAG_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Readiness {
@@ -35,9 +39,7 @@ impl Readiness {
 
     pub(super) fn current(&self, replicas: &Replicas, cx: &Context) -> Readiness {
         let Readiness::CatchingUp { last_led } = *self else { return Readiness::CaughtUp };
-        let stale = replicas
-            .values()
-            .filter(|replica| replica.group.is_unsure() || current_at(replica, cx).is_none());
+        let stale = replicas.values().filter(|replica| !follows_log(replica, cx));
         let without_vote =
             groups_that_need_vote(cx).filter(|group| !replicas.get(group).is_some_and(votes));
         let behind: Vec<GroupId> =
@@ -51,6 +53,11 @@ impl Readiness {
             *self
         }
     }
+}
+
+fn follows_log(replica: &Replica, cx: &Context) -> bool {
+    let is_recent = |at| cx.now.instant <= at + cx.plus_round_trips(LAG_MAX, 2);
+    !replica.group.is_unsure() && current_at(replica, cx).is_some_and(is_recent)
 }
 
 /// A joint configuration still needs a majority of the old voters.

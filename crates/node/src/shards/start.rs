@@ -32,6 +32,7 @@ impl Shards {
             transfers: Transfers::new(cx.now.instant),
             replicas: Replicas::default(),
             log: LogQueue::default(),
+            log_reads: Default::default(),
             apply: ApplyQueue::default(),
             scans: ScanParts::default(),
             cursors: Default::default(),

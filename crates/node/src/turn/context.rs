@@ -15,6 +15,20 @@ const TIME_AFTER_PAUSE: Duration = Duration::from_secs(4);
 /// After this time, shards drop the results of a silent node.
 const LATENESS_MAX: Duration = Duration::from_secs(75);
 
+/// Twice the default limit of moves.
+const COPY_BYTES_PER_MS: usize = 128 << 10;
+const COPY_WINDOW_MAX: usize = 4 << 20;
+
+/// How well a node could lead. A leader hands over only to a fitter node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fitness {
+    /// It is unreachable, or has found itself degraded.
+    Unfit,
+    /// It has a verdict.
+    Avoided,
+    Fit,
+}
+
 /// What all parts can read.
 pub(crate) struct Context {
     pub(crate) config: NodeConfig,
@@ -80,6 +94,31 @@ impl Context {
     /// Whether another node is connected and answers.
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
         self.peers.unreachable_since(node, self.now.instant).is_none()
+    }
+
+    pub(crate) fn fitness(&self, node: NodeId) -> Fitness {
+        if !self.is_reachable(node) || self.peers.degraded(node, self.now.instant).is_some() {
+            Fitness::Unfit
+        } else if self.control.verdicts.avoids(node) {
+            Fitness::Avoided
+        } else {
+            Fitness::Fit
+        }
+    }
+
+    pub(crate) fn is_fit(&self, node: NodeId) -> bool {
+        self.fitness(node) == Fitness::Fit
+    }
+
+    /// A time that is enough on a local network, and these round trips to the farthest peer.
+    pub(crate) fn plus_round_trips(&self, time: Duration, count: u32) -> Duration {
+        time + count * self.peers.latency_max()
+    }
+
+    /// The bytes that a copy should have in flight on a link with this latency.
+    pub(crate) fn copy_window(&self, latency: Duration) -> usize {
+        let bytes = latency.as_millis() as usize * COPY_BYTES_PER_MS;
+        bytes.min(COPY_WINDOW_MAX).min(self.config.memory.link_bytes)
     }
 }
 

@@ -16,6 +16,7 @@ use flotilla_types::Feature;
 use flotilla_types::{
     GroupId, IdSet, Instant, Key, LogIndex, NodeId, ReplicaKey, ShardId, Timestamp, WriteTicket,
 };
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The effects of one turn. Each list is in order. The lists do not wait for each other: the node
@@ -89,6 +90,15 @@ pub struct LogJob {
     pub must_sync: bool,
     /// Of the cluster.
     pub format_level: u32,
+    pub reads: Vec<LogRead>,
+}
+
+/// Entries that a follower needs. The log thread locates them, and another thread reads them. The
+/// result is [`crate::Event::LogRead`].
+#[derive(Clone, Debug)]
+pub struct LogRead {
+    pub replica: ReplicaKey,
+    pub range: Range<LogIndex>,
 }
 
 impl LogJob {

@@ -4,11 +4,13 @@ pub use crate::turn::effect::ReplyId;
 use crate::turn::effect::ReplyTo;
 use bytes::Bytes;
 use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::probes::MachineSample;
 use flotilla_protocol::request::{Failure, Reply, Request};
 use flotilla_state_machine::{ExpiredKeys, GroupApplied, SharedView, SnapshotRead, ViewRead};
 use flotilla_storage::log::LogEnd;
 use flotilla_storage::store::CheckpointAdvice;
 use flotilla_storage::store::layout::RowPrefix;
+use flotilla_types::Entry;
 use flotilla_types::{GroupId, IdMap, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Timestamp};
 
 /// The time of an event, by the node's two clocks.
@@ -24,7 +26,7 @@ pub struct Now {
 pub enum Event {
     /// A client's request.
     Request { reply_id: ReplyId, request: Request, expires: Instant },
-    /// Messages of another node, in order.
+    /// Messages of another node, in order. Without any: a large one is arriving.
     Messages { from: NodeId, messages: Vec<PeerMessage> },
     /// A connection to another node is established.
     LinkUp { peer: NodeId },
@@ -64,6 +66,10 @@ pub enum Event {
     DiskReserve { is_spent: bool },
     /// The time of a sync has begun to limit writes more than the CPU does, or no longer does.
     DiskPace { is_limit: bool },
+    /// The probes of the machine, once per second. An unfinished one counts with its age.
+    Probed(MachineSample),
+    /// The result of a [`crate::turn::effect::LogRead`].
+    LogRead { replica: ReplicaKey, entries: Result<Vec<Entry>, String> },
     /// The result of a [`crate::turn::effect::StoreJob`].
     Store(StoreEvent),
     /// The result of a [`flotilla_state_machine::ScanJob`].

@@ -2,11 +2,13 @@
 
 use crate::turn::effect::Waiter;
 use flotilla_control::{ControlAnswer, ControlChange, ControlCommand, ControlState};
+use flotilla_protocol::message::ScanForward;
 use flotilla_protocol::request::{Failure, Reply, Request};
 use flotilla_protocol::scan::{ScanPart, ScanRequest};
 use flotilla_protocol::transaction::TransactionId;
 use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaKey, Slots, Term};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Work for another part.
 #[derive(Debug)]
@@ -101,6 +103,14 @@ pub(crate) struct ScanPartRequest {
     pub(crate) groups: Vec<(GroupId, Slots)>,
     pub(crate) request: ScanRequest,
     pub(crate) expires: Instant,
+}
+
+impl ScanPartRequest {
+    pub(crate) fn of(from: NodeId, scan: ScanForward, now: Instant) -> ScanPartRequest {
+        let ScanForward { number, expires_in_ms, groups, request } = scan;
+        let expires = now + Duration::from_millis(expires_in_ms.into());
+        ScanPartRequest { id: (from, number), groups, request, expires }
+    }
 }
 
 /// Makes the last replica of the control group its only voter.

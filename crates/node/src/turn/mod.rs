@@ -8,7 +8,7 @@ pub mod effect;
 pub mod event;
 mod follow_up;
 
-pub(crate) use context::{Context, ControlGroup, LocalReplica};
+pub(crate) use context::{Context, ControlGroup, Fitness, LocalReplica};
 pub(crate) use follow_up::{
     ControlApplied, ControlRecovery, FollowUp, LocalRequest, PartId, Proposer, ScanPartRequest,
 };

@@ -7,7 +7,9 @@ mod json;
 
 pub use crate::admin::MigrationStatus;
 use crate::health::Health;
+use crate::probes::Probes;
 pub use crate::report::Figures;
+use crate::verdict::VerdictStatus;
 pub use archive::{ArchivePoints, ArchiveRole, LoadedPoint, PointStatus};
 use bytes::Bytes;
 use flotilla_types::{ClusterId, NodeId, ShardId};
@@ -56,6 +58,9 @@ pub struct ClusterStatus {
     pub hot_slots: Vec<HotSlot>,
     /// Whether and how fast replicas move.
     pub rebalancing: RebalancingStatus,
+    /// Whether leaders and the clients of Sentinels leave sick and distant nodes.
+    #[serde(default)]
+    pub avoid_slow_nodes: bool,
     /// The node that answers.
     pub seen_by: String,
     /// Whether that node leads the control group. Otherwise, its view may be old.
@@ -121,6 +126,12 @@ pub struct NodeStatus {
     /// Null if this node does not know them.
     #[serde(default)]
     pub figures: Option<Figures>,
+    /// Null in its first seconds, and without other nodes.
+    #[serde(default)]
+    pub probes: Option<Probes>,
+    /// Null unless it is much slower than the others, or fails more often.
+    #[serde(default)]
+    pub verdict: Option<VerdictStatus>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -15,6 +15,7 @@ use flotilla_runtime::handle::NodeHandle;
 use flotilla_types::{Feature, NodeId, Outcome};
 use futures_util::future::AbortHandle;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::net::SocketAddr;
 use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -186,12 +187,13 @@ impl Clients {
     }
 
     /// Closes all connections of this node, and returns their number.
-    pub(crate) fn close_all(&self) -> usize {
-        let entries = lock(&self.0);
-        for entry in entries.values() {
+    pub(crate) fn close_from(&self, matches: &dyn Fn(IpAddr) -> bool) -> usize {
+        let mut count = 0;
+        for entry in lock(&self.0).values().filter(|entry| matches(entry.addresses.client.ip())) {
             entry.task.abort();
+            count += 1;
         }
-        entries.len()
+        count
     }
 
     pub(crate) fn close_with_outdated_roles(

@@ -94,7 +94,8 @@ impl SentinelShared {
             Bytes::new()
         });
         Box::pin(async move {
-            let close_clients = || self.redis.tools.clients.close_all();
+            let close_clients =
+                |matches: &dyn Fn(IpAddr) -> bool| self.redis.tools.clients.close_from(matches);
             tokio::join!(self.sentinel.monitor(&node, &close_clients), self.follow_changes(&node));
         })
     }

@@ -1,8 +1,10 @@
 //! Passes what the node knows to the directory, and exchanges announcements with other nodes.
 
+use super::directory::bucket_of;
 use super::directory::{ANNOUNCE_INTERVAL, Master};
 use super::{Sentinel, SentinelNode};
 use bytes::Bytes;
+use core::net::IpAddr;
 use flotilla_gateway::{requests, timeout_at};
 use flotilla_protocol::sentinel::{Announcement, Bucket};
 use flotilla_types::{Feature, Instant};
@@ -24,10 +26,12 @@ const LEAVE_TIME: Duration = Duration::from_millis(200);
 /// Sentinels name another node.
 const DISCONNECT_INTERVAL: Duration = Duration::from_secs(3);
 
+/// Closes the node's Redis connections from the matching addresses, and returns their number.
+type CloseClients<'a> = &'a dyn Fn(&dyn Fn(IpAddr) -> bool) -> usize;
+
 impl Sentinel {
-    /// Runs until it is dropped. `close_clients` closes the node's Redis connections, and returns
-    /// their number.
-    pub async fn monitor(&self, node: &dyn SentinelNode, close_clients: &dyn Fn() -> usize) {
+    /// Runs until it is dropped.
+    pub async fn monitor(&self, node: &dyn SentinelNode, close_clients: CloseClients<'_>) {
         join(self.keep_observing(node, close_clients), self.keep_announcing(node)).await;
     }
 
@@ -82,7 +86,7 @@ impl Sentinel {
         }
     }
 
-    async fn keep_observing(&self, node: &dyn SentinelNode, close_clients: &dyn Fn() -> usize) {
+    async fn keep_observing(&self, node: &dyn SentinelNode, close_clients: CloseClients<'_>) {
         let mut disconnect_at = node.now() + DISCONNECT_INTERVAL;
         loop {
             self.observe(node);
@@ -90,7 +94,14 @@ impl Sentinel {
                 disconnect_at = node.now() + DISCONNECT_INTERVAL;
             } else if node.now() >= disconnect_at {
                 disconnect_at = node.now() + DISCONNECT_INTERVAL;
-                disconnect_redis_clients(close_clients);
+                log_disconnects(close_clients(&|_| true), "cut off");
+            }
+            let dismissed = self.directory().take_dismissed(node.now());
+            if !dismissed.is_empty() {
+                log_disconnects(
+                    close_clients(&|client| dismissed.contains(&bucket_of(client))),
+                    "slow",
+                );
             }
             node.sleep(OBSERVE_INTERVAL).await;
         }
@@ -120,13 +131,12 @@ impl Sentinel {
 }
 
 /// Many clients ask a Sentinel again only when their connection breaks.
-fn disconnect_redis_clients(close_clients: &dyn Fn() -> usize) {
-    let connections = close_clients();
+fn log_disconnects(connections: usize, reason: &str) {
     if connections > 0 {
         tracing::warn!(
             target: LOG_TARGET,
             connections,
-            "this node is cut off: closing its Redis connections, so that clients ask a \
+            "this node is {reason}: closing its Redis connections, so that clients ask a \
              Sentinel for another node"
         );
     }

@@ -5,6 +5,7 @@
 
 mod executor;
 mod memory;
+mod probes;
 
 use crate::Runtime;
 use crate::driver::DriverStats;
@@ -73,6 +74,7 @@ pub(crate) fn write_node_metrics(runtime: &Runtime, exposition: &mut Exposition)
     write_read_pools(exposition, &runtime.read_pools);
     write_scrubs(exposition, &node);
     write_links(exposition, runtime);
+    probes::write(exposition, runtime);
     write_loop(exposition, &driver);
     memory::write(exposition, &node, runtime);
     write_disk(exposition, runtime);
@@ -326,6 +328,11 @@ fn write_raft(exposition: &mut Exposition, node: &NodeStats, unapplied_bytes_max
             "flotilla_snapshots_sent_total",
             "Snapshots sent completely.",
             node.snapshots_sent,
+        ),
+        Sample::counter(
+            "flotilla_log_read_bytes_total",
+            "Entries read from the log on disk for followers that catch up.",
+            node.log_read_bytes,
         ),
         Sample::counter(
             "flotilla_snapshots_installed_total",

@@ -6,16 +6,18 @@
 //! - If the disk is full, the append has no effect, and is retried until there is space.
 //! - Any other error ends the process: after a failed sync, the content of the disk is unknown.
 
+use super::log_reader::LogReader;
 use super::{Watch, Worker, files};
 use crate::job_queue::{JobQueue, Waited};
 use crate::mailbox::{Mailbox, Report};
 use flotilla_host::clock::Clock;
 use flotilla_host::metrics::{Counter, Histogram};
-use flotilla_node::turn::effect::LogJob;
+use flotilla_node::turn::effect::{LogJob, LogRead};
 use flotilla_node::turn::event::Event;
 use flotilla_storage::disk::FileDisk;
 use flotilla_storage::log::{KnownSegments, LogError, RaftLog};
 use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,12 +54,19 @@ pub(crate) struct LogNumbers {
 pub(crate) type LogThread = Worker<LogJob, LogNumbers>;
 
 impl LogThread {
-    pub(crate) fn start(log: RaftLog<FileDisk>, clock: Clock, mailbox: Arc<Mailbox>) -> LogThread {
+    pub(crate) fn start(
+        log: RaftLog<FileDisk>,
+        directory: PathBuf,
+        clock: Clock,
+        mailbox: Arc<Mailbox>,
+    ) -> LogThread {
         let numbers = LogNumbers::default();
         numbers.publish(&log);
+        let reader = LogReader::start(directory, Arc::clone(&mailbox));
         Worker::spawn("log", mailbox, numbers, move |jobs, watch, mailbox, numbers| {
             let mut writer = LogWriter {
                 log,
+                reader,
                 jobs: VecDeque::new(),
                 needs_seal: false,
                 disk_full: None,
@@ -100,6 +109,7 @@ impl LogNumbers {
 /// The state of the log thread.
 struct LogWriter<'a> {
     log: RaftLog<FileDisk>,
+    reader: LogReader,
     jobs: VecDeque<LogJob>,
     needs_seal: bool,
     /// The error of the first job, if the disk is full.
@@ -160,6 +170,9 @@ impl LogWriter<'_> {
                     break;
                 }
                 Err(error) => return Err(error),
+            }
+            for LogRead { replica, range } in &job.reads {
+                self.reader.push_all([(*replica, self.log.locate(*replica, range.clone()))]);
             }
             last = Some(job.number);
             must_sync |= job.must_sync;

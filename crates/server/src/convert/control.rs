@@ -132,6 +132,7 @@ fn decode_header(reader: &mut Reader) -> Result<ControlState, DecodeError> {
     let replicas_desired = decode_count(reader, "replicas")?;
     reader.u32("format level")?;
     Ok(ControlState {
+        verdicts: Default::default(),
         cluster,
         shards_min: shards,
         layout: Layout::even(shards),

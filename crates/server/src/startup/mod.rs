@@ -479,6 +479,7 @@ fn node_config(config: &ServerConfig, log_at_start: LogAtStart) -> NodeConfig {
     let limits = &config.limits;
     NodeConfig {
         replace_after: config.replace_after,
+        kept_log_bytes: limits.log_bytes_max.0 / 4,
         memory: limits.memory,
         scrub_bytes_per_second: limits.scrub_bytes_per_second.0,
         log_at_start: Some(log_at_start),

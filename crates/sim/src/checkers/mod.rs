@@ -1,6 +1,7 @@
 //! The properties of every run, one per file. A checker uses only the requests and answers of
 //! clients, or the visible state of nodes.
 
+pub mod availability;
 pub mod control_copies;
 pub mod convergence;
 pub mod durability;
@@ -114,6 +115,9 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         SessionNotInCheckpoint => (Family::Calls, replica_agreement::PROPERTY),
         MessageBeforeCommit => (Family::Calls, calls::MESSAGES),
         ReservationsOutOfOrder => (Family::Calls, calls::PROGRESS),
+        LateConfirmationIgnored | HeardPeerTrusted | RelayNeedsReplica => {
+            (Family::Networks, availability::PROPERTY)
+        }
         RemovedKeyAccepted => (Family::Keys, "keys"),
     }
 }

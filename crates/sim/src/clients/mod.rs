@@ -143,6 +143,7 @@ impl World {
         }
         let Some((waiter, host)) = self.waiters.remove(&reply_id) else { return };
         self.check_outcome(host, reply_id, reply);
+        self.check_availability(reply_id, Some(reply));
         match waiter {
             Waiter::Client { operation, client } => {
                 let Operation { key, call, .. } = self.history.operations()[operation];
@@ -176,6 +177,7 @@ impl World {
     }
 
     pub(crate) fn time_out(&mut self, reply_id: u64) {
+        self.check_availability(reply_id, None);
         match self.waiters.remove(&reply_id) {
             Some((Waiter::Client { operation, client }, _)) => {
                 self.answered(operation, client, Answer::Unknown)

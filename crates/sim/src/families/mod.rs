@@ -3,5 +3,6 @@
 pub(crate) mod keys;
 pub mod move_kill;
 pub mod moves;
+pub mod networks;
 pub(crate) mod splits;
 pub(crate) mod unsure;

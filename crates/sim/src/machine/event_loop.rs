@@ -63,8 +63,9 @@ impl World {
         self.note_wrong_clocks(number);
         let host = &mut self.hosts[number];
         let incarnation = host.incarnation;
-        if host.paused_until > self.now {
-            return self.queue.push(host.paused_until, SimEvent::Turn(number, incarnation));
+        let runs_at = host.paused_until.max(host.sickness.next_turn(self.now));
+        if runs_at > self.now {
+            return self.queue.push(runs_at, SimEvent::Turn(number, incarnation));
         }
         let now = host.clock.now(self.now);
         let Some(running) = host.running() else { return };
@@ -153,6 +154,7 @@ impl World {
             let after = Duration::from_micros(self.rng.clients.between(20, 400));
             self.schedule(after, SimEvent::Replied(reply_id.0, Box::new(reply)));
         }
+        let read_delay = self.hosts[number].sickness.at(self.now).reads;
         for job in effects.reads {
             // Some reads run immediately, others on another thread.
             let after = Duration::from_micros(if self.rng.machines.chance(1, 2) {
@@ -160,7 +162,7 @@ impl World {
             } else {
                 self.rng.machines.below(1_000)
             });
-            self.schedule(after, SimEvent::Read(number, incarnation, Box::new(job)));
+            self.schedule(after + read_delay, SimEvent::Read(number, incarnation, Box::new(job)));
         }
         for QuestionJob { from, number: asked, question } in effects.questions {
             self.pass_to_sentinel(number, &question);
@@ -169,7 +171,7 @@ impl World {
         self.pass_to_executor(number, effects.calls, effects.garbage, effects.due_hashes);
         for job in effects.scans {
             let after = Duration::from_micros(self.rng.machines.below(2_000));
-            self.schedule(after, SimEvent::Scan(number, incarnation, Box::new(job)));
+            self.schedule(after + read_delay, SimEvent::Scan(number, incarnation, Box::new(job)));
         }
         if let Some(running) = self.hosts[number].running() {
             running.log_queue.extend(effects.log);
@@ -291,9 +293,16 @@ impl World {
         let mut larges: Vec<(Pipe, Option<GroupId>, Bytes)> = Vec::new();
         for (node, message) in messages {
             self.watch_message(&message);
-            if matches!(message, PeerMessage::LogEnds(_) | PeerMessage::StandingAsk(_))
-                && !Feature::UnsureReplicas.is_allowed_at(self.scenario.formats.max)
-            {
+            let feature = match message {
+                PeerMessage::LogEnds(_) | PeerMessage::StandingAsk(_) => {
+                    Some(Feature::UnsureReplicas)
+                }
+                PeerMessage::Heartbeat(_) => Some(Feature::Echoes),
+                PeerMessage::RelayedScan(_) => Some(Feature::RelayedScans),
+                PeerMessage::NeededEntries(_) => Some(Feature::NeededEntries),
+                _ => None,
+            };
+            if feature.is_some_and(|feature| !feature.is_allowed_at(self.scenario.formats.max)) {
                 self.fail("messages", format!("the format level does not allow {message:?}"));
             }
             let Some(to) = (0..self.hosts.len())

@@ -4,6 +4,7 @@
 use crate::calls::Services;
 use crate::clients::history::Moment;
 use crate::machine::clock::Clock;
+use crate::machine::sickness::Sickness;
 use bytes::Bytes;
 use flotilla_control::ControlState;
 use flotilla_node::boot::Boot;
@@ -33,6 +34,7 @@ pub struct Host {
     pub slow_disk: (Moment, u64),
     /// Until this time, the apply thread is slower by this factor.
     pub slow_store: (Moment, u64),
+    pub sickness: Sickness,
     /// Whether it has started before.
     pub exists: bool,
     /// Its data directory was lost, so it joins with `--replace`.

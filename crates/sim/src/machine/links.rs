@@ -27,6 +27,7 @@ impl World {
         };
         let mut latency =
             Self::draw(&mut self.rng.network, self.scenario.link) + Duration::from_nanos(extra);
+        latency += self.link_delay(pipe, frame.len());
         latency += match pipe.stream {
             Stream::Main => Duration::ZERO,
             Stream::Large => {

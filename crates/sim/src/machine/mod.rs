@@ -5,5 +5,6 @@ pub(crate) mod event_loop;
 pub mod host;
 pub(crate) mod links;
 pub mod network;
+pub mod sickness;
 pub(crate) mod startup;
 pub mod threads;

@@ -71,6 +71,10 @@ pub struct Network {
     /// The number of active cuts per direction.
     cuts: BTreeMap<(HostNumber, HostNumber), u32>,
     next_connection: u64,
+    /// Of single slow links.
+    round_trips: BTreeMap<(HostNumber, HostNumber), Duration>,
+    /// Until when a pipe of a thin link is busy with earlier frames.
+    busy_until: BTreeMap<Pipe, Moment>,
 }
 
 fn pair(a: HostNumber, b: HostNumber) -> (HostNumber, HostNumber) {
@@ -157,6 +161,21 @@ impl Network {
         self.in_flight
             .get(&pipe)
             .is_some_and(|frames| frames.iter().any(|frame| frame.group == Some(group)))
+    }
+
+    pub fn set_round_trip(&mut self, a: HostNumber, b: HostNumber, time: Duration) {
+        self.round_trips.insert(pair(a, b), time);
+    }
+
+    pub(crate) fn round_trip(&self, a: HostNumber, b: HostNumber) -> Duration {
+        self.round_trips.get(&pair(a, b)).copied().unwrap_or_default()
+    }
+
+    /// Returns how long a frame that needs the pipe for `time` takes, with its wait.
+    pub(crate) fn occupy(&mut self, pipe: Pipe, time: Duration, now: Moment) -> Duration {
+        let until = self.busy_until.entry(pipe).or_default();
+        *until = now.max(*until) + time;
+        until.since(now)
     }
 
     /// Returns the next frame that has arrived.

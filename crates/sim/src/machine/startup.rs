@@ -1,10 +1,12 @@
 //! Starts the node of a machine. It carries out the same steps as the server, with simulated disks
 //! and connections.
 
+use super::host::Host;
 use crate::clients::history::Moment;
 use crate::coverage::Capability;
 use crate::machine::host::{Process, Running};
 use crate::machine::network::HostNumber;
+use crate::scenario::Scenario;
 use crate::world::{SimEvent, Waiter, World};
 use flotilla_control::PlacementStatus;
 use flotilla_control::{ControlState, WAS_REMOVED};
@@ -14,7 +16,7 @@ use flotilla_node::{Event, Node, ReplyId, StoreWorker};
 use flotilla_protocol::request::{FailureReason, JoinRequest, NodeProfile, Reply, Request};
 use flotilla_state_machine::ApplyError;
 use flotilla_storage::disk::SimulatedDisk;
-use flotilla_storage::log::{LogBatch, LogError, RaftLog, Recovered};
+use flotilla_storage::log::{AppliedIndexes, ClosedLog, LogBatch, LogError, RaftLog, Recovered};
 use flotilla_storage::store::{RecentStore, SimulatedStore, StoreError, layout};
 use flotilla_types::{ClusterId, NodeId, ReplicaKey};
 use std::time::Duration;
@@ -35,7 +37,7 @@ impl World {
         self.trace.note(self.now, "start", &[number as u64], || format!("n{}", number + 1));
         // The first start records the damage in a new segment, so later starts must succeed.
         let flipped_file = host.flipped_file.take();
-        let (log, recovered) = match RaftLog::open(host.disk.clone(), self.scenario.log.clone()) {
+        let (log, recovered) = match open_log(host, &self.scenario) {
             Ok(opened) => opened,
             Err(error)
                 if flipped_file.as_ref().is_some_and(|file| error.to_string().contains(file)) =>
@@ -166,7 +168,7 @@ impl World {
     ) -> Result<(RaftLog<SimulatedDisk>, Recovered), LogError> {
         log.append(batch).and_then(|()| log.sync())?;
         drop(log);
-        RaftLog::open(self.hosts[number].disk.clone(), self.scenario.log.clone())
+        open_log(&self.hosts[number], &self.scenario)
     }
 
     fn run_node(
@@ -332,4 +334,23 @@ impl World {
             other => self.hosts[number].process = other,
         }
     }
+}
+
+/// Like a server, it leaves out the applied entries if all do not fit into the memory.
+fn open_log(
+    host: &Host,
+    scenario: &Scenario,
+) -> Result<(RaftLog<SimulatedDisk>, Recovered), LogError> {
+    let applied = |entry_bytes| {
+        if entry_bytes <= scenario.node.memory.entry_bytes() as u64 {
+            return AppliedIndexes::new();
+        }
+        let states = StoreWorker::open(host.store.clone(), None)
+            .map(|(_, states)| states)
+            .unwrap_or_default();
+        states.into_iter().filter_map(|(key, state)| Some((key, state.ok()?.applied.0))).collect()
+    };
+    let (closed, recovered) =
+        ClosedLog::read_unapplied(host.disk.clone(), scenario.log.clone(), applied)?;
+    Ok((closed.open()?, recovered))
 }

@@ -9,10 +9,11 @@ use crate::verdict;
 use crate::world::{SimEvent, World};
 use bytes::Bytes;
 use flotilla_node::store_worker::ReadAttempt;
-use flotilla_node::turn::effect::RangeJob;
+use flotilla_node::turn::effect::{LogRead, RangeJob};
 use flotilla_node::{Event, ReadJob, ReplyTo, StoreEvent, StoreJob, run_range, run_read};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_state_machine::{Lookahead, Prefetcher, ReplicaState};
+use flotilla_storage::log::LocatedEntries;
 use flotilla_storage::log::LogRecord;
 use flotilla_storage::store::simulated::InjectedFault;
 use flotilla_storage::store::{StateStore, StoreError, layout};
@@ -80,6 +81,7 @@ impl World {
         let host = &mut self.hosts[number];
         let incarnation = host.incarnation;
         let slow = host.slow_disk;
+        let sickness = host.sickness.at(now);
         let Some(running) = host.running() else { return };
         if running.log_busy.is_some() || running.log_queue.is_empty() {
             return;
@@ -107,6 +109,13 @@ impl World {
                 failed = Some(error);
                 break;
             }
+            for LogRead { replica, range } in job.reads {
+                // Meanwhile the log may purge the entries, and reuse their segment.
+                let wait = Duration::from_micros(self.rng.machines.below(10_000)) + sickness.reads;
+                let located = Box::new(running.log.locate(replica, range));
+                self.queue
+                    .push(now + wait, SimEvent::LogRead(number, incarnation, replica, located));
+            }
             let bytes = job.batch.records.iter().map(entry_bytes).sum();
             running.log_busy_bytes = running.log_busy_bytes.max(bytes);
             busy = (job.number, busy.1 | job.must_sync);
@@ -122,7 +131,7 @@ impl World {
             return self.log_failed(number, &error);
         }
         let mut latency = if busy.1 {
-            Self::draw(&mut self.rng.machines, self.scenario.disk)
+            Self::draw(&mut self.rng.machines, self.scenario.disk) + sickness.syncs
         } else {
             Duration::from_micros(5)
         };
@@ -155,6 +164,17 @@ impl World {
         let end = running.log.synced_end();
         self.deliver(number, Event::LogSynced { job, end });
         self.begin_log_job(number);
+    }
+
+    pub(crate) fn read_log(
+        &mut self,
+        number: HostNumber,
+        replica: ReplicaKey,
+        located: &LocatedEntries,
+    ) {
+        let entries = located.read(&self.hosts[number].disk).map_err(|error| error.to_string());
+        self.coverage.capability(Capability::LogRead, self.now);
+        self.deliver(number, Event::LogRead { replica, entries });
     }
 
     pub(crate) fn begin_store_job(&mut self, number: HostNumber) {

@@ -1,6 +1,8 @@
 //! Tests of single situations with whole nodes.
 
+mod bad_links;
 mod busy_move;
+mod catching_up;
 mod clock_jump;
 mod contention;
 mod control_changes;
@@ -25,8 +27,10 @@ mod reused_tickets;
 mod rewrites;
 mod routed_calls;
 mod sentinel;
+mod sick_nodes;
 mod slow_hosts;
 mod stale_reads;
+mod steady_clients;
 mod traffic;
 mod transactions;
 mod unsure;

@@ -102,7 +102,7 @@ impl Cluster {
             if applied(&self.world) >= last {
                 break;
             }
-            self.run_for(Duration::from_micros(10));
+            self.run_for(Duration::from_nanos(1));
         }
         self.world.network.cut(self.leader, host);
         self.run_for(Duration::from_millis(300));

@@ -12,7 +12,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-fn start(seed: u64, hosts: usize) -> World {
+pub(super) fn start(seed: u64, hosts: usize) -> World {
     let mut world = World::new(seed, Scenario::quiet(hosts, 2), Lines::Dropped);
     world.healed = true;
     world.load = Load::Nothing;
@@ -49,7 +49,7 @@ fn send(world: &mut World, host: HostNumber, line: &'static str) -> Rc<RefCell<S
     received
 }
 
-fn master_at(world: &mut World, host: HostNumber) -> Option<HostNumber> {
+pub(super) fn master_at(world: &mut World, host: HostNumber) -> Option<HostNumber> {
     let reply = send(world, host, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster").take();
     assert!(reply.starts_with('*'), "{reply:?}");
     (0..world.hosts.len()).find(|host| reply.contains(&format!("\nn{}\r", host + 1)))

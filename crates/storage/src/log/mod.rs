@@ -49,6 +49,7 @@ mod error;
 mod format;
 pub mod fuzzing;
 mod injection;
+mod located;
 mod moving;
 mod presence;
 mod read;
@@ -65,6 +66,7 @@ mod verify;
 
 pub use error::LogError;
 pub use injection::{batch_ranges, damage_tail, remove_newest_segment, stated_bytes};
+pub use located::LocatedEntries;
 pub use presence::KnownSegments;
 pub use record::{InstallPhase, InstallRecord, LogBatch, LogRecord, RecordLayout};
 pub use recovery::{

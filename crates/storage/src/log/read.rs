@@ -38,7 +38,7 @@ impl Window {
     }
 
     /// For reading a few batches.
-    fn narrow() -> Window {
+    pub(super) fn narrow() -> Window {
         Window { window_bytes: 64 << 10, ..Window::default() }
     }
 

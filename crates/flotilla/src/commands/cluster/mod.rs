@@ -1,5 +1,6 @@
 //! `flotilla cluster`: shows and manages nodes and shards. Each subcommand has its own file.
 
+mod avoid_slow_nodes;
 mod drain;
 mod finish_upgrade;
 mod join_token;
@@ -52,6 +53,8 @@ enum ClusterCommand {
     /// Move a shard's leadership to another node.
     #[command(after_help = "Example: flotilla cluster leader 7 --to n2")]
     Leader(leader::LeaderArgs),
+    /// Choose whether leaders and Sentinel clients leave sick and distant nodes.
+    AvoidSlowNodes(avoid_slow_nodes::AvoidSlowNodesArgs),
     /// Split a shard, or all of them. Shards also split automatically.
     #[command(after_help = "Examples:
   flotilla cluster split 7
@@ -104,6 +107,7 @@ impl ClusterArgs {
             ClusterCommand::Drain(args) => args.run().await?,
             ClusterCommand::Replace(args) => args.run().await?,
             ClusterCommand::Leader(args) => args.run().await?,
+            ClusterCommand::AvoidSlowNodes(args) => args.run().await?,
             ClusterCommand::Split(args) => args.run().await?,
             ClusterCommand::Merge(args) => args.run().await?,
             ClusterCommand::Rebalance(command) => command.run().await?,

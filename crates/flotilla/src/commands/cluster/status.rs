@@ -77,6 +77,8 @@ fn text(status: &ClusterStatus) -> String {
         format!("{}: {}", health.level, health.summary),
     ];
     lines.extend(health.problems.iter().map(|problem| format!("- {problem}")));
+    let verdicts = status.members().filter_map(|node| node.verdict.as_ref());
+    lines.extend(verdicts.filter(|one| !one.is_sick()).map(|distant| distant.detail.clone()));
     if !status.authoritative {
         lines.push(format!(
             "{} cannot reach the leader of the control group; this is its local view",

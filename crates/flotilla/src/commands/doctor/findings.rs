@@ -2,9 +2,11 @@
 
 use super::facts::{Facts, NodeFacts};
 use super::settings;
+use super::slow_nodes;
 use crate::commands::cluster::status::insecure_nodes;
 use flotilla_client::ClientError;
 use flotilla_protocol::health::{HealthLevel, LATE_BACKUP, LATE_STANDBY};
+use flotilla_protocol::verdict::Symptom;
 use indicatif::{HumanBytes, HumanDuration};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -55,7 +57,8 @@ const CAUSES: [Check; 8] = [
     ("disk latency", disk_latency),
     ("disk space", disk_space),
 ];
-const OTHERS: [Check; 9] = [
+const OTHERS: [Check; 10] = [
+    ("round trips", |facts| (Vec::new(), slow_nodes::longest_round_trip(&facts.status))),
     ("sentinels", sentinels),
     ("restore points", restore_points),
     ("open files", open_files),
@@ -90,6 +93,7 @@ pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
         .into_iter()
         .flatten()
         .chain(settings::warnings(facts))
+        .chain(slow_nodes::warnings(&facts.status))
         .collect()
 }
 
@@ -297,6 +301,13 @@ fn links(facts: &Facts) -> Judgement {
         facts.is_linked(a, b) == Some(false) || facts.is_linked(b, a) == Some(false)
     };
     let problem = |(a, b): &(&str, &str)| {
+        let verdicts = [a, b].map(|name| facts.status.node(name)?.verdict.as_ref());
+        // Links that come and go are not the work of a firewall.
+        if let Some(verdict) =
+            verdicts.into_iter().flatten().find(|one| one.cause == Symptom::UnsteadyLinks.as_str())
+        {
+            return (format!("{a} and {b} have lost their link"), verdict.detail.clone());
+        }
         let at_a = address(a);
         let at_b = address(b);
         let test = |address: &str| {
@@ -393,7 +404,9 @@ fn fix_without_leader(facts: &Facts) -> &'static str {
 fn replicas(facts: &Facts) -> Judgement {
     let health = &facts.status.health;
     let problems = if health.level == HealthLevel::Ok { [].iter() } else { health.problems.iter() };
-    let own = problems.filter(|problem| !is_late_point(problem));
+    let own = problems.filter(|problem| {
+        !is_late_point(problem) && !slow_nodes::is_verdict(problem, &facts.status)
+    });
     (own.map(|problem| split_problem(problem)).collect(), Some(health.summary.clone()))
 }
 
@@ -407,7 +420,7 @@ fn is_late_point(problem: &str) -> bool {
 }
 
 /// Separates a problem of the status from its fix.
-fn split_problem(problem: &str) -> (String, String) {
+pub(super) fn split_problem(problem: &str) -> (String, String) {
     let (text, fix) = problem
         .split_once(": ")
         .unwrap_or((problem, "run `flotilla doctor` again in a few seconds"));

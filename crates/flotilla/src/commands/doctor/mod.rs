@@ -6,6 +6,7 @@
 mod facts;
 mod findings;
 mod settings;
+mod slow_nodes;
 
 #[cfg(test)]
 mod tests;

@@ -1,11 +1,22 @@
-//! Decides on requests to move the leader of a shard.
+//! Decides on requests that move leaders.
 
 use super::review::{Decision, Refused, Review, progress, refusal};
 use flotilla_control::ControlCommand;
+use flotilla_control::verdicts::VerdictChange;
 use flotilla_protocol::admin::LeaderTask;
 use flotilla_types::{GroupId, NodeId, ShardId};
 
 impl Review<'_> {
+    pub(super) fn decide_avoidance(&self, is_on: bool) -> Decision {
+        if self.cx.control.verdicts.is_on() == is_on {
+            return progress(&serde_json::json!({"on": is_on}), true);
+        }
+        Decision::Propose(
+            ControlCommand::ChangeVerdicts(VerdictChange::Switch { is_on }),
+            Vec::new(),
+        )
+    }
+
     pub(super) fn decide_leader(&self, shard: u32, to: Option<&str>) -> Result<Decision, Refused> {
         let (group, to) = self.choose_leader(shard, to)?;
         let record = &self.cx.control.groups[&group];
@@ -52,7 +63,8 @@ impl Review<'_> {
         let record = &control.groups[&group];
         let leader = self.observed.groups.get(&group).map(|report| report.leader);
         let is_up = |node: NodeId| self.observed.is_up(node);
-        let may_lead = |node: NodeId| is_up(node) && control.is_active(node);
+        let may_lead =
+            |node: NodeId| is_up(node) && control.is_active(node) && !control.verdicts.avoids(node);
         let voters = || record.voters.iter().map(|member| member.node);
         if let Some(name) = to {
             let node = self.find_member(name)?.0;
@@ -65,6 +77,12 @@ impl Review<'_> {
             }
             if !is_up(node) {
                 return Err(refusal(format!("{name} is down: start it, or name another node")));
+            }
+            if let Some(verdict) = control.verdicts.of(node) {
+                return Err(refusal(format!(
+                    "leaders avoid {name}, because {verdict}: name another node, or run `flotilla \
+                     cluster avoid-slow-nodes off`"
+                )));
             }
             if !may_lead(node) {
                 return Err(refusal(format!("{name} is being drained: name another node")));

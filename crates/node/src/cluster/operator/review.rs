@@ -58,6 +58,7 @@ impl<'a> Review<'a> {
             AdminAction::SetRebalancing { paused, bytes_per_second } => {
                 Ok(self.decide_rebalancing(*paused, *bytes_per_second))
             }
+            AdminAction::AvoidSlowNodes { is_on } => Ok(self.decide_avoidance(*is_on)),
             AdminAction::NoteBackup { point } => Ok(self.decide_backup_note(*point)),
             &AdminAction::SetKeyspaceEvents { classes, only_adds } => {
                 Ok(self.decide_keyspace_events(classes, only_adds))
@@ -181,6 +182,7 @@ impl<'a> Review<'a> {
             | AdminAction::NoteBackup { .. }
             | AdminAction::SetKeyspaceEvents { .. }
             | AdminAction::NotePoint { .. }
+            | AdminAction::AvoidSlowNodes { .. }
             | AdminAction::Recover { .. } => Ok(nothing()),
         };
         described.unwrap_or_else(|refused| refused)

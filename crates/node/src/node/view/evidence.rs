@@ -8,6 +8,7 @@ use crate::cluster_health::{
 use crate::shards::group_view::GroupView;
 use flotilla_control::NodeState;
 use flotilla_protocol::report::{Report, ScrubResult};
+use flotilla_protocol::verdict::VerdictStatus;
 use flotilla_types::{GroupId, IdMap, IdSet, Membership, NodeId};
 use std::collections::BTreeMap;
 
@@ -33,6 +34,10 @@ impl View<'_> {
                 name: record.profile.name.clone(),
                 unreachable_for: cx.peers.unconfirmed_for(id, now),
                 degraded: cx.peers.degraded(id, now),
+                sickness: self
+                    .verdict_on(id)
+                    .filter(VerdictStatus::is_sick)
+                    .map(|sick| sick.detail),
                 runs_twice: cx.peers.duplicates.contains(id, now),
                 has_stranger: cx.peers.strangers.contains(id, now),
                 takes_replicas: record.state == NodeState::Active && record.profile.weight > 0,

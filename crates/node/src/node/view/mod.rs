@@ -10,11 +10,17 @@ use crate::shards::Shards;
 use crate::turn::{Context, LocalReplica};
 use flotilla_control::NodeState;
 use flotilla_protocol::access::{Rights, TokenHash};
+use flotilla_protocol::probes::Probes;
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::sentinel::Observation;
 use flotilla_protocol::status::Location;
+use flotilla_protocol::verdict::VerdictStatus;
 use flotilla_state_machine::recoveries_before;
 use flotilla_types::{ColdSort, GroupId, Key, NodeId, Timestamp};
+use std::time::Duration;
+
+/// A node that has reached no leader for this long is not ready.
+const NO_LEADER_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The cluster and this node, as of the last event of the node.
 #[derive(Clone, Copy)]
@@ -79,6 +85,7 @@ impl View<'_> {
         Observation {
             other_members: control.members().map(|(id, _)| id).filter(|id| id != me).collect(),
             unreachable: self.unreachable_members(),
+            avoided: control.verdicts.avoided().collect(),
             is_cut_off: self.is_cut_off(),
             is_ready: self.is_ready(),
             is_active: control.node_record(*me).is_some_and(|own| own.state == NodeState::Active),
@@ -139,16 +146,34 @@ impl View<'_> {
 
     /// Whether this node can serve requests. At first it must know the leaders of all groups, and
     /// its replicas must catch up. So a rolling restart does not stop the next node too early.
-    /// Later it stays ready as long as it knows any, so that a partial outage does not spread to
+    /// Later it stays ready while it reaches any, so that a partial outage does not spread to
     /// the shards that still serve.
     pub fn is_ready(&self) -> bool {
         if self.cx.is_shutting_down || !self.shards.has_caught_up(self.cx) {
             return false;
         }
-        let mut groups = self.cx.control.groups.keys();
-        let has_settled = self.cx.now.instant.saturating_since(self.cx.started) >= JOIN_TIME;
-        let knows = |group: &GroupId| self.leader_of(*group).is_some();
-        if has_settled { groups.any(knows) } else { groups.all(knows) }
+        let now = self.cx.now.instant;
+        if now < self.cx.started + JOIN_TIME {
+            let is_led = |group: &GroupId| {
+                self.leader_of(*group).is_some_and(|node| self.is_reachable(node))
+            };
+            return self.cx.control.groups.keys().all(is_led);
+        }
+        self.shards.reaches_a_leader(self.cx)
+            || self.router.leader_reached_at().is_some_and(|at| now < at + NO_LEADER_TIME_MAX)
+    }
+
+    /// The verdict on a node. Voters of the control group also know findings without a verdict.
+    pub fn verdict_on(&self, node: NodeId) -> Option<VerdictStatus> {
+        let judge = &self.cluster.judge;
+        let verdict = self.cx.control.verdicts.of(node);
+        let finding = judge.finding(node, self.cx.now.instant).or(verdict)?;
+        Some(finding.status(&self.name_of(node), verdict.is_some(), judge.is_well(node)))
+    }
+
+    /// What this node has measured. `None` in its first seconds, and without other nodes.
+    pub fn probes(&self) -> Option<Probes> {
+        self.cx.peers.probes()
     }
 
     /// The shard of a key, and the nodes that have it.

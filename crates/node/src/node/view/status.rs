@@ -12,7 +12,7 @@ use flotilla_protocol::status::{
     RebalancingStatus, ReplicaStatus, ScrubProgress, ScrubStatus, ShardStatus,
 };
 use flotilla_types::{
-    ColdSort, GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, Role, ShardId, Slots,
+    ColdSort, Feature, GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, Role, ShardId, Slots,
 };
 
 /// The shards of one node.
@@ -71,6 +71,7 @@ impl View<'_> {
                 bytes_per_second: control.move_bytes_per_second,
                 throttled: (1..MOVE_BYTES_PER_SECOND).contains(&control.move_bytes_per_second),
             },
+            avoid_slow_nodes: control.allows(Feature::Verdicts) && control.verdicts.is_on(),
             seen_by: self.name_of(self.cx.me),
             authoritative: self.shards.control_group().leads,
             health: assess(&evidence),
@@ -179,6 +180,8 @@ impl View<'_> {
             replicas: counts.replicas,
             leaders: counts.leaders,
             bytes: if id == cx.me { self.shards.bytes() } else { reported_bytes },
+            probes: last.filter(|_| is_reachable).and_then(|report| report.probes),
+            verdict: self.verdict_on(id),
             figures: if is_reachable { last.map(|report| report.figures.clone()) } else { None },
         }
     }

@@ -74,7 +74,7 @@ impl Shards {
         leader: &Replica,
         cx: &Context,
     ) -> Option<usize> {
-        if !self.has_room(cx) || self.usage.slow_voters.holds_back(leader.key().group) {
+        if !self.has_room(cx) {
             return None;
         }
         let memory = &cx.config.memory;

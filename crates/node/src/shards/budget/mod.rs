@@ -2,12 +2,12 @@
 //!
 //! Pressure travels backwards. A slow store or log leaves no room for entries, so followers drop
 //! appends and leaders hold writes back (`entries`). The writes then wait, and are refused only if
-//! too many do (`waiting`). After each checkpoint, `purge` frees entries again, and `slow_voters`
-//! gives followers the time to fetch them first.
+//! too many do (`waiting`). After each checkpoint, `purge` frees entries again. Those that a
+//! member lacks (`needed`) stay in the log on disk.
 
 mod entries;
+pub(super) mod needed;
 pub(super) mod purge;
-mod slow_voters;
 pub(super) mod waiting;
 
 use super::replica::Replica;
@@ -21,7 +21,6 @@ use flotilla_protocol::request::Request;
 use flotilla_protocol::session::KEPT_BYTES_MAX;
 use flotilla_types::Instant;
 use flotilla_types::Transaction;
-use slow_voters::SlowVoters;
 use std::collections::VecDeque;
 
 /// Sums over all replicas. Each tick counts them again, so a request never has to.
@@ -45,7 +44,6 @@ pub(super) struct Usage {
     has_held_writes: bool,
     /// At most one for each group, oldest first.
     dropped: VecDeque<DroppedAppend>,
-    slow_voters: SlowVoters,
 }
 
 impl Usage {

@@ -1,33 +1,19 @@
-//! Purges the entries that a checkpoint contains, from memory and from the log.
+//! Frees the entries that a checkpoint contains (decision 88).
 //!
-//! Some are retained for other replicas, since a replica that lacks purged entries needs a
-//! snapshot. The least useful ones go first, until the rest fits into `retained_bytes`.
+//! Memory keeps only a short tail of them. The log on disk also keeps those that other members
+//! need, since a replica that lacks purged entries needs a snapshot. If they do not fit, the least
+//! useful ones go first.
 
+use super::needed::{Members, needed_after};
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::shards::replication::log_queue::LogQueue;
 use crate::shards::snapshot::sender::Transfers;
 use crate::turn::Context;
+use flotilla_consensus::EVICTED_ENTRY_BYTES;
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{ColdSort, IdMap, LogIndex, ReplicaKey};
 use std::cmp::Reverse;
-
-/// The entries that a step of the purge gives up.
-#[derive(Clone, Copy)]
-enum Step {
-    /// In groups above their fair part, those that no responding replica needs.
-    UnneededInLargeGroups,
-    /// Those that all members have, except for a short tail.
-    Replicated,
-    /// Those that no responding replica needs.
-    Unneeded,
-    All,
-}
-
-/// The part of the share for members that are down, and for the followers of a later leader.
-fn spare_bytes(cx: &Context) -> usize {
-    cx.config.memory.retained_bytes / 4
-}
 
 struct Plan<'a> {
     replica: &'a Replica,
@@ -36,88 +22,102 @@ struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    fn retained_bytes(&self) -> usize {
+    fn kept_bytes(&self) -> usize {
         self.replica.group.bytes_between(self.through, self.persisted)
     }
+
+    /// The memory of the kept entries once they are evicted.
+    fn index_bytes(&self) -> usize {
+        let first = self.through.next().max(self.replica.group.first_index());
+        self.persisted.next().0.saturating_sub(first.0) as usize * EVICTED_ENTRY_BYTES
+    }
+
+    fn raise(&mut self, through: LogIndex) {
+        self.through = through.clamp(self.through, self.persisted);
+    }
+}
+
+/// What each replica keeps in any case, for the followers of a later leader.
+pub(super) fn tail_bytes(replicas: &Replicas, cx: &Context) -> usize {
+    replicas.fair_part(cx.config.memory.retained_bytes / 4)
+}
+
+/// The entries after this one have at most `bytes`.
+fn before_tail(replica: &Replica, bytes: usize) -> LogIndex {
+    let raft = &replica.group;
+    let point = raft.purge_point(bytes);
+    if raft.bytes_between(point, raft.last_index()) > bytes { point.next() } else { point }
 }
 
 /// The store has synced the entries up to `indexes`.
 pub(crate) fn purge_entries(
     indexes: &IdMap<ReplicaKey, LogIndex>,
+    kept_bytes_max: usize,
     replicas: &mut Replicas,
     log: &mut LogQueue,
     transfers: &Transfers,
     cx: &Context,
 ) {
-    for (key, through) in choose_purges(indexes, replicas, transfers, cx) {
-        assert!(through <= indexes[&key], "{key} would purge entries that the store may lose");
-        if let Some(replica) = replicas.find_mut(key)
-            && through >= replica.group.first_index()
-            && let Some(term) = replica.group.term_at(through)
-        {
-            log.push_without_sync(LogRecord::Purge { replica: key, through, term });
-            replica.group.purge(through);
-        }
+    let memory_bytes = 2 * tail_bytes(replicas, cx);
+    for (key, through) in choose_purges(indexes, kept_bytes_max, replicas, transfers, cx) {
+        let persisted = indexes[&key];
+        assert!(through <= persisted, "{key} would purge entries that the store may lose");
+        let Some(replica) = replicas.find_mut(key) else { continue };
+        purge(replica, through, log);
+        replica.group.evict(persisted.min(before_tail(replica, memory_bytes)));
+    }
+}
+
+/// A checkpoint must contain the entries.
+pub(crate) fn purge(replica: &mut Replica, through: LogIndex, log: &mut LogQueue) {
+    if through >= replica.group.first_index()
+        && let Some(term) = replica.group.term_at(through)
+    {
+        log.push_without_sync(LogRecord::Purge { replica: replica.key(), through, term });
+        replica.group.purge(through);
     }
 }
 
 fn choose_purges(
     indexes: &IdMap<ReplicaKey, LogIndex>,
+    kept_bytes_max: usize,
     replicas: &Replicas,
     transfers: &Transfers,
     cx: &Context,
 ) -> Vec<(ReplicaKey, LogIndex)> {
+    let share = cx.config.memory.retained_bytes;
+    let unneeded = |members, replica: &Replica| {
+        before_tail(replica, tail_bytes(replicas, cx))
+            .min(needed_after(members, replica, transfers, cx))
+    };
     let mut plans = Vec::new();
     for (key, persisted) in indexes {
-        if let Some(replica) = replicas.find(*key)
-            && !replica.receiver.is_installing()
-        {
-            plans.push(Plan { replica, persisted: *persisted, through: LogIndex(0) });
+        let Some(replica) = replicas.find(*key).filter(|one| !one.receiver.is_installing()) else {
+            continue;
+        };
+        let mut plan = Plan { replica, persisted: *persisted, through: LogIndex(0) };
+        plan.raise(unneeded(Members::All, replica));
+        // A member that is down gets a snapshot if that is much smaller.
+        if plan.kept_bytes() > (share / 4).max(replica.snapshot_bytes() as usize * 2) {
+            plan.raise(unneeded(Members::Answering, replica));
         }
+        plans.push(plan);
     }
-    let share = cx.config.memory.retained_bytes;
-    let steps = [
-        (Step::UnneededInLargeGroups, spare_bytes(cx)),
-        (Step::Replicated, 0),
-        (Step::Unneeded, share),
-        (Step::All, share),
-    ];
-    let mut retained_bytes: usize = plans.iter().map(Plan::retained_bytes).sum();
-    for (step, bytes_max) in steps {
+    let mut kept_bytes: usize = plans.iter().map(Plan::kept_bytes).sum();
+    let mut index_bytes: usize = plans.iter().map(Plan::index_bytes).sum();
+    for spared in [Some(Members::Answering), None] {
         // The largest go first, so that few groups need snapshots.
-        plans.cold_sort_by_key(|plan| Reverse(plan.retained_bytes()));
+        plans.cold_sort_by_key(|plan| Reverse(plan.kept_bytes()));
         for plan in &mut plans {
-            if retained_bytes <= bytes_max {
+            if kept_bytes <= kept_bytes_max && index_bytes <= share / 2 {
                 break;
             }
-            retained_bytes -= plan.retained_bytes();
-            plan.through = purge_point(plan, step, replicas, transfers, cx)
-                .clamp(plan.through, plan.persisted);
-            retained_bytes += plan.retained_bytes();
+            kept_bytes -= plan.kept_bytes();
+            index_bytes -= plan.index_bytes();
+            plan.raise(spared.map_or(plan.persisted, |members| unneeded(members, plan.replica)));
+            kept_bytes += plan.kept_bytes();
+            index_bytes += plan.index_bytes();
         }
     }
     plans.iter().map(|plan| (plan.replica.key(), plan.through)).collect()
-}
-
-fn purge_point(
-    plan: &Plan,
-    step: Step,
-    replicas: &Replicas,
-    transfers: &Transfers,
-    cx: &Context,
-) -> LogIndex {
-    let replica = plan.replica;
-    let tail_bytes = replicas.fair_part(spare_bytes(cx));
-    let before_tail = replica.group.purge_point(tail_bytes);
-    match step {
-        Step::Replicated => before_tail.min(replica.matched_by_all()),
-        Step::UnneededInLargeGroups if plan.retained_bytes() <= tail_bytes => plan.through,
-        Step::UnneededInLargeGroups | Step::Unneeded => {
-            let matched = replica.matched_by_others(cx.now.instant).unwrap_or(before_tail);
-            // The receiver of a snapshot needs all later entries.
-            let sent = transfers.oldest_index(replica.key().group);
-            sent.map_or(matched, |sent| sent.min(matched))
-        }
-        Step::All => plan.persisted,
-    }
 }

@@ -1,8 +1,10 @@
 //! Drives Raft's timers, replaces dead leaders early, and reacts to changes of the leader.
 
+use crate::config::TICK;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::shards::replica::waiting::Wake;
+use crate::turn::Fitness;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_consensus::RaftRole;
@@ -79,7 +81,11 @@ impl Shards {
             let is_chosen = match replica.forget_dead_leader(cx) {
                 Some(lost) => {
                     let voters = replica.group.membership().voters.values().copied();
-                    let survivors: Vec<NodeId> = voters.filter(|node| *node != lost).collect();
+                    let mut survivors: Vec<NodeId> = voters.filter(|node| *node != lost).collect();
+                    let is_wanted = |node: &NodeId| !cx.control.verdicts.avoids(*node);
+                    if survivors.iter().any(is_wanted) {
+                        survivors.retain(is_wanted);
+                    }
                     let number = replica.key().group.0 as usize;
                     !survivors.is_empty() && survivors[number % survivors.len()] == me
                 }
@@ -122,14 +128,14 @@ impl Shards {
         }
     }
 
-    /// One tick for each replica. On a degraded node, they campaign later if another node can lead.
+    /// One tick for each replica. They campaign later if a fitter node can lead.
     pub(in crate::shards) fn tick_replicas(&mut self, missed: usize, cx: &Context) {
-        let others =
-            cx.peers.degraded(cx.me, cx.now.instant).map(|_| cx.peers.able_to_lead(cx.now.instant));
+        let own = cx.fitness(cx.me);
+        let round_trip_ticks = (cx.peers.latency_max().as_nanos() / TICK.as_nanos()) as usize;
         self.replicas.update_each(|replica| {
-            let yields = others.as_ref().is_some_and(|able| {
-                replica.group.membership().voters.values().any(|node| able.contains(node))
-            });
+            let voters = &replica.group.membership().voters;
+            let yields = own != Fitness::Fit && voters.values().any(|node| cx.fitness(*node) > own);
+            replica.group.set_round_trip_ticks(round_trip_ticks);
             replica.group.add_missed_ticks(missed);
             match &mut replica.leader {
                 Some(leader) if leader.ticks_to_skip > 0 => leader.ticks_to_skip -= 1,

@@ -1,8 +1,9 @@
-//! Hands leaderships over to other voters: when this node is degraded, damaged or stopping.
+//! Hands leaderships over to other voters: when this node is unfit, damaged or stopping.
 
 use crate::shards::replica::table::Replicas;
 use crate::shards::snapshot::sender::Transfers;
 use crate::turn::Context;
+use crate::turn::Fitness;
 use flotilla_types::{GroupId, IdMap, Instant, NodeId, ReplicaId};
 use std::time::Duration;
 
@@ -27,14 +28,15 @@ impl HandOvers {
             .is_none_or(|at| cx.now.instant.saturating_since(*at) > TRANSFER_COOLDOWN)
     }
 
-    /// Hands over the groups that another node can lead, if this node is degraded.
-    pub(crate) fn begin_if_degraded(
+    /// Hands over the groups that a fitter node can lead.
+    pub(crate) fn begin_if_unfit(
         &mut self,
         replicas: &mut Replicas,
         transfers: &Transfers,
         cx: &Context,
     ) {
-        if cx.peers.degraded(cx.me, cx.now.instant).is_none() || cx.is_shutting_down {
+        let own = cx.fitness(cx.me);
+        if own == Fitness::Fit || cx.is_shutting_down {
             return;
         }
         let can_hand_over = |group: &GroupId| {
@@ -44,7 +46,10 @@ impl HandOvers {
             }
             let successor = best_successor(*group, replicas, cx);
             self.is_due(*group, cx)
-                && successor.is_some_and(|(_, node)| cx.peers.can_lead(node, cx.now.instant))
+                && successor.is_some_and(|(id, node)| {
+                    let is_urgent = own == Fitness::Unfit;
+                    cx.fitness(node) > own && (is_urgent || replicas[group].group.is_caught_up(id))
+                })
         };
         let led = replicas
             .iter()
@@ -64,7 +69,7 @@ pub(super) fn transfer(group: GroupId, to: ReplicaId, replicas: &mut Replicas) {
     }
 }
 
-/// The voter that should lead a group instead of this node: one that can lead before others,
+/// The voter that should lead a group instead of this node: the fittest one,
 /// then the one with the longest log.
 pub(super) fn best_successor(
     group: GroupId,
@@ -76,9 +81,8 @@ pub(super) fn best_successor(
         |id: ReplicaId| replica.group.progress(id).filter(|p| p.recently_active && !p.in_snapshot);
     let others =
         replica.group.membership().voters.iter().filter(|(id, _)| **id != replica.key().replica);
-    let candidates = others.filter_map(|(id, node)| {
-        Some((cx.peers.can_lead(*node, cx.now.instant), progress(*id)?.matched, *id, *node))
-    });
+    let candidates = others
+        .filter_map(|(id, node)| Some((cx.fitness(*node), progress(*id)?.matched, *id, *node)));
     candidates.max().map(|(_, _, id, node)| (id, node))
 }
 

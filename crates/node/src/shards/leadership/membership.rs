@@ -9,9 +9,10 @@ use crate::shards::repair::damage::Repairs;
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::turn::Context;
+use crate::turn::Fitness;
 use bytes::Bytes;
 use flotilla_control::{GroupRecord, Step, next_step};
-use flotilla_types::{GroupId, Instant, MembershipChange, NodeId, ReplicaId};
+use flotilla_types::{GroupId, Instant, MembershipChange, NodeId, ReplicaId, Role};
 use std::time::Duration;
 
 /// A node that was just connected gets no leadership for this long.
@@ -28,7 +29,7 @@ fn choose_step(leader: &Replica, record: &GroupRecord, cx: &Context) -> Option<S
             && leader.group.is_caught_up(id)
             && leader.node_of(id).is_some_and(has_settled)
     };
-    let can_lead = |node: NodeId| cx.peers.can_lead(node, now);
+    let can_lead = |node: NodeId| cx.is_fit(node);
     let membership = leader.group.membership();
     next_step(
         record,
@@ -74,7 +75,11 @@ pub(crate) fn reconcile_members(
         if !is_current && confirmed.is_none_or(|at| at <= leader.since) {
             continue;
         }
-        let can_lead = |node: NodeId| cx.peers.can_lead(node, cx.now.instant);
+        // A verdict must not keep a replica from moving.
+        let stays = record.role_of(replica.key().replica) == Some(Role::Voter)
+            && !replica.group.membership().is_joint();
+        let needed = if stays { Fitness::Fit } else { Fitness::Avoided };
+        let can_lead = |node: NodeId| cx.fitness(node) >= needed;
         match choose_step(replica, record, cx) {
             Some(Step::Propose(change)) => propose_membership(group, &change, replicas),
             Some(Step::LeaveJoint) => {

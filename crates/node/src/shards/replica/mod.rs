@@ -86,6 +86,8 @@ pub(crate) struct Replica {
     pub(super) freshness: Freshness,
     pub(super) receiver: Receiver,
     pub(super) catch_up: Option<CatchUp>,
+    /// The entries after this index are needed by another member, as a leader said at that time.
+    pub(super) needed_after: Option<(LogIndex, Instant)>,
     pub(super) slot_stats: SlotStats,
     pub(super) scrub: Option<OwnScrub>,
 }
@@ -112,6 +114,7 @@ impl Replica {
             freshness: Freshness::default(),
             leader_clock: LeaderClock::default(),
             catch_up: None,
+            needed_after: None,
             scrub: None,
             diverged: false,
             is_read_only: false,
@@ -291,34 +294,6 @@ impl Replica {
 
     pub(crate) fn may_serve_scans(&self) -> bool {
         self.is_leader() && !self.diverged && !self.group.is_transferring()
-    }
-
-    /// The index up to which all other replicas that answer this leader have its log. `None` if it
-    /// has not heard any. Replicas that need a snapshot do not count. On followers, the end of the
-    /// log: only a leader sends entries.
-    pub(crate) fn matched_by_others(&self, now: Instant) -> Option<LogIndex> {
-        let Some(leader) = &self.leader else { return Some(self.group.last_index()) };
-        let answering = leader
-            .heard
-            .keys()
-            .filter(|id| self.is_heard(**id, now))
-            .filter_map(|id| self.group.progress(*id));
-        answering
-            .filter(|progress| !progress.in_snapshot && !progress.needs_snapshot)
-            .map(|progress| progress.matched)
-            .min()
-    }
-
-    /// The index up to which all other members have this leader's log, also members that are down.
-    /// On followers, the end of the log.
-    pub(crate) fn matched_by_all(&self) -> LogIndex {
-        let others =
-            self.group.membership().members().into_keys().filter(|id| *id != self.key.replica);
-        others
-            .filter_map(|id| self.group.progress(id))
-            .map(|progress| progress.matched)
-            .min()
-            .unwrap_or_else(|| self.group.last_index())
     }
 
     /// Whether a replica answers this leader.

@@ -1,9 +1,9 @@
-//! Slows the writes of a shard whose new replica cannot catch up with them (decision 32).
+//! Slows the writes of a shard whose replica cannot catch up with them (decision 32).
 //!
 //! The Raft log keeps a limited number of bytes. If clients write more during a snapshot, the
 //! replica needs another one, and so on. From the second snapshot on, writes therefore need credit,
-//! which the replica earns with its progress. The same holds if it lags for long after a snapshot.
-//! Voters never slow writes in this way, and neither does a replica that makes no progress.
+//! which the replica earns with its progress. The same holds if a new one lags for long after its
+//! snapshot. A voter that is not fit never slows writes, nor does a replica without progress.
 
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
@@ -26,10 +26,10 @@ const BYTES_PER_MS_MIN: u64 = 64;
 /// About what a snapshot has for each key, besides the key and its value.
 const ROW_OVERHEAD: u64 = 32;
 
-/// A leader's view of a learner that is to become a voter, and lags.
+/// A leader's view of a voter that needs a snapshot, or of a future voter that lags.
 #[derive(Debug)]
 pub(crate) struct CatchUp {
-    learner: ReplicaId,
+    member: ReplicaId,
     /// As of the last tick.
     last: Reading,
     progress_at: Instant,
@@ -37,6 +37,7 @@ pub(crate) struct CatchUp {
     snapshot_at: Instant,
     /// Snapshots after which it still lacked purged entries.
     wasted_snapshots: u32,
+
     /// The bytes that clients may write. `None`: there is no limit.
     credit: Option<i64>,
 }
@@ -56,9 +57,9 @@ fn needs_credit(request: &Request) -> bool {
 }
 
 impl CatchUp {
-    fn new(learner: ReplicaId, last: Reading) -> CatchUp {
+    fn new(member: ReplicaId, last: Reading) -> CatchUp {
         CatchUp {
-            learner,
+            member,
             last,
             progress_at: last.at,
             snapshot_at: last.at,
@@ -82,7 +83,7 @@ impl CatchUp {
         }
     }
 
-    fn update(&mut self, reading: Reading, leader: &Replica, cx: &Context) {
+    fn update(&mut self, reading: Reading, leader: &Replica, kept_bytes: usize) {
         let now = reading.at;
         let last = std::mem::replace(&mut self.last, reading);
         let sent_bytes = reading.snapshot_bytes.saturating_sub(last.snapshot_bytes);
@@ -90,6 +91,8 @@ impl CatchUp {
         if sent_bytes > 0 || has_advanced {
             self.progress_at = now;
         }
+        let is_voter = leader.group.membership().voters.contains_key(&self.member);
+
         if reading.needs_snapshot {
             self.snapshot_at = now;
             let had_data = reading.matched > LogIndex(0);
@@ -98,7 +101,8 @@ impl CatchUp {
             }
         }
 
-        let is_outrun = self.wasted_snapshots > 0 || now - self.snapshot_at >= LAG_TIME_MAX;
+        let is_outrun =
+            self.wasted_snapshots > 0 || (!is_voter && now - self.snapshot_at >= LAG_TIME_MAX);
         if !is_outrun || now - self.progress_at >= STALLED_AFTER {
             self.credit = None;
             return;
@@ -106,10 +110,8 @@ impl CatchUp {
         let earned = if last.needs_snapshot {
             // A whole snapshot earns a part of what the log keeps. Other shards need the log too,
             // so each further try earns half as much.
-            let kept_bytes = cx.config.memory.retained_bytes as u64 / 2;
-            let budget = kept_bytes.unbounded_shr(self.wasted_snapshots);
-            let total = leader.applied().bytes() + leader.applied().keys() * ROW_OVERHEAD;
-            sent_bytes.saturating_mul(budget) / total.max(1)
+            let budget = (kept_bytes as u64 / 2).unbounded_shr(self.wasted_snapshots);
+            sent_bytes.saturating_mul(budget) / leader.snapshot_bytes().max(1)
         } else {
             leader.group.bytes_between(last.matched, reading.matched) as u64 / 2
         };
@@ -119,7 +121,13 @@ impl CatchUp {
 }
 
 impl Replica {
-    fn lagging_learner(&self, cx: &Context) -> Option<ReplicaId> {
+    /// An estimate.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        self.applied().bytes() + self.applied().keys() * ROW_OVERHEAD
+    }
+
+    /// `known` was the result of the last tick.
+    fn lagging_member(&self, known: Option<ReplicaId>, cx: &Context) -> Option<ReplicaId> {
         if !self.is_leader() {
             return None;
         }
@@ -127,8 +135,13 @@ impl Replica {
             let record = cx.control.groups.get(&self.key().group);
             record.is_some_and(|record| record.voters.iter().any(|voter| voter.replica == id))
         };
-        let mut learners = self.group.membership().learners.keys().copied();
-        learners.find(|id| is_desired(*id) && !self.group.is_caught_up(*id))
+        let is_copied =
+            |id| known == Some(id) || self.group.progress(id).is_some_and(|one| one.in_snapshot);
+        let members = self.group.membership();
+        let voters =
+            members.voters.iter().filter(|(id, node)| is_copied(**id) && cx.is_fit(**node));
+        let mut ids = members.learners.iter().chain(voters).map(|(id, _)| *id);
+        ids.find(|id| is_desired(*id) && !self.group.is_caught_up(*id))
     }
 
     fn is_slowed(&self) -> bool {
@@ -140,6 +153,7 @@ impl Replica {
 pub(crate) fn pace_writes(
     replicas: &mut Replicas,
     transfers: &Transfers,
+    kept_bytes: usize,
     scans: &mut ScanParts,
     cx: &Context,
     turn: &mut Turn,
@@ -147,24 +161,24 @@ pub(crate) fn pace_writes(
     replicas.update_each(|replica| {
         let was_slowed = replica.is_slowed();
         let known = replica.catch_up.take();
-        if let Some(learner) = replica.lagging_learner(cx)
-            && let Some(progress) = replica.group.progress(learner)
+        if let Some(member) = replica.lagging_member(known.as_ref().map(|known| known.member), cx)
+            && let Some(progress) = replica.group.progress(member)
         {
             let reading = Reading {
                 at: cx.now.instant,
                 matched: progress.matched,
                 needs_snapshot: progress.in_snapshot || progress.needs_snapshot,
-                snapshot_bytes: transfers.bytes_sent(replica.key().group, learner),
+                snapshot_bytes: transfers.bytes_sent(replica.key().group, member),
             };
-            let known = known.filter(|known| known.learner == learner);
-            let mut catch_up = known.unwrap_or_else(|| CatchUp::new(learner, reading));
-            catch_up.update(reading, replica, cx);
+            let known = known.filter(|known| known.member == member);
+            let mut catch_up = known.unwrap_or_else(|| CatchUp::new(member, reading));
+            catch_up.update(reading, replica, kept_bytes);
             replica.catch_up = Some(catch_up);
         }
         if was_slowed {
             replica.wake(Wake::Credit, scans, cx, turn);
         } else if replica.is_slowed() {
-            let line = "writes are slowed until a new replica has caught up: `flotilla \
+            let line = "writes are slowed until a replica has caught up: `flotilla \
                         cluster rebalance limit` sets the speed of its snapshot";
             turn.notify(Notice::warning(line).of_group(replica.key().group));
         }

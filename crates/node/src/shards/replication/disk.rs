@@ -1,7 +1,7 @@
 //! The condition of this node's disk, as the log and the store report it.
 
-use crate::turn::Turn;
 use crate::turn::effect::Notice;
+use crate::turn::{Context, Turn};
 
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
@@ -13,6 +13,7 @@ pub(crate) struct Disk {
     is_log_full: bool,
     /// A table of the store cannot be compacted.
     has_damaged_table: bool,
+    free_bytes: Option<u64>,
 }
 
 impl Disk {
@@ -38,6 +39,17 @@ impl Disk {
 
     pub(crate) fn handle_reserve(&mut self, is_spent: bool) {
         self.is_reserve_spent = is_spent;
+    }
+
+    pub(crate) fn note_free_bytes(&mut self, bytes: Option<u64>) {
+        self.free_bytes = bytes;
+    }
+
+    /// The limit for the entries that the log keeps after their checkpoint.
+    pub(crate) fn kept_bytes_max(&self, cx: &Context) -> usize {
+        // The files of the log can take six times the size of the entries.
+        let room = if self.is_full() { 0 } else { self.free_bytes.unwrap_or(u64::MAX) / 6 };
+        (room.min(cx.config.kept_log_bytes) as usize).max(cx.config.memory.retained_bytes)
     }
 
     pub(crate) fn note_log_synced(&mut self) {

@@ -1,7 +1,7 @@
 //! Log records of the current turn, and messages that wait until they are on disk (decision 2).
 
 use crate::shards::replica::Replica;
-use crate::turn::effect::LogJob;
+use crate::turn::effect::{LogJob, LogRead};
 use flotilla_consensus::{ENTRY_OVERHEAD, Message};
 use flotilla_storage::log::{InstallPhase, LogBatch, LogRecord};
 use flotilla_types::ReplicaKey;
@@ -22,6 +22,7 @@ pub(crate) struct LogQueue {
     /// Whether this turn's job has entries that were proposed here.
     has_proposals: bool,
     held: Vec<Held>,
+    reads: Vec<LogRead>,
     /// Number of the last job sent.
     sent: u64,
     synced: u64,
@@ -65,6 +66,10 @@ impl LogQueue {
     /// Adds a record that may be lost in a crash.
     pub(crate) fn push_without_sync(&mut self, record: LogRecord) {
         self.batch.records.push(record);
+    }
+
+    pub(crate) fn read(&mut self, read: LogRead) {
+        self.reads.push(read);
     }
 
     pub(crate) fn require_sync(&mut self) {
@@ -138,7 +143,7 @@ impl LogQueue {
     /// Ends the turn. Returns its job, if there is anything to write or to wait for.
     pub(crate) fn take_job(&mut self) -> Option<LogJob> {
         self.accepted_bytes = 0;
-        if self.batch.records.is_empty() && self.held.is_empty() {
+        if self.batch.records.is_empty() && self.held.is_empty() && self.reads.is_empty() {
             return None;
         }
         self.sent += 1;
@@ -151,6 +156,7 @@ impl LogQueue {
             batch: std::mem::take(&mut self.batch),
             must_sync: std::mem::take(&mut self.must_sync),
             format_level: 0,
+            reads: std::mem::take(&mut self.reads),
         })
     }
 

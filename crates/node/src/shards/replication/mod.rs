@@ -6,5 +6,6 @@ pub(crate) mod checkpoints;
 pub(crate) mod disk;
 pub(crate) mod fast_followers;
 pub(crate) mod log_queue;
+pub(crate) mod log_reads;
 pub(crate) mod raft;
 pub(crate) mod write_batch;

@@ -31,6 +31,9 @@ impl Shards {
             self.take_ready(group, ready, cx, turn);
         }
         let Some(replica) = self.replicas.get_mut(&group) else { return };
+        for first in replica.group.take_wanted() {
+            self.log_reads.want(group, first);
+        }
         for follower in replica.group.snapshots_needed() {
             self.transfers.begin(group, follower, &self.replicas, cx, turn);
         }

@@ -14,14 +14,16 @@ use flotilla_consensus::{
 };
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::FailureReason;
-use flotilla_types::{GroupId, IdMap, IdSet, NodeId, planted_bug};
+use flotilla_types::{GroupId, IdMap, IdSet, Instant, NodeId, planted_bug};
 use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Checks in progress at once. Later reads wait for the next one.
 const CHECKS_MAX: usize = 2;
-/// After this time, the reads of a check join another one.
-const CHECK_TIMEOUT: Duration = Duration::from_millis(200);
+/// A question may be lost, so this often a new check covers the reads of older ones too.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(200);
+/// Until then, the answers to those checks still count. It is longer than any working round trip.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reads of all groups led here that wait for a leadership check.
 pub(crate) struct Reads {
@@ -31,6 +33,7 @@ pub(crate) struct Reads {
     /// Reads with the number of their check, in order.
     asked: IdMap<GroupId, VecDeque<(u64, Waiting)>>,
     resolved: Vec<ResolvedRead>,
+    repeat_at: Instant,
 }
 
 impl Reads {
@@ -40,6 +43,7 @@ impl Reads {
             waiting: IdSet::new(),
             asked: IdMap::new(),
             resolved: Vec::new(),
+            repeat_at: Instant::ZERO,
         }
     }
 
@@ -157,7 +161,14 @@ impl Reads {
     }
 
     pub(crate) fn expire(&mut self, cx: &Context, turn: &mut Turn) {
-        self.checks.expire(cx.now.instant, CHECK_TIMEOUT, &mut self.resolved);
+        let mut timeout = CHECK_TIMEOUT;
+        planted_bug!(cx, LateConfirmationIgnored, timeout = REPEAT_INTERVAL);
+        self.checks.expire(cx.now.instant, timeout, &mut self.resolved);
+        if cx.now.instant >= self.repeat_at {
+            self.repeat_at = cx.now.instant + REPEAT_INTERVAL;
+            self.asked.retain(|_, reads| !reads.is_empty());
+            self.waiting.extend(self.asked.keys());
+        }
         for reads in self.asked.values_mut() {
             reads.retain(|(_, read)| {
                 !read.expire(cx.now.instant, FailureReason::NoQuorum, NOT_CONFIRMED, turn)

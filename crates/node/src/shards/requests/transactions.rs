@@ -16,12 +16,13 @@ pub(crate) fn drive_transactions(replicas: &mut Replicas, cx: &Context, turn: &m
 }
 
 fn seems_leaderless(replicas: &Replicas, group: GroupId, cx: &Context) -> bool {
-    if let Some(replica) = replicas.get(&group)
-        && replica.is_initialized()
-    {
-        return replica.election.leaderless_since().is_some();
-    }
     let Some(record) = cx.control.groups.get(&group) else { return false };
     let reachable = record.voters.iter().filter(|voter| cx.is_reachable(voter.node)).count();
-    2 * reachable <= record.voters.len()
+    let lacks_majority = 2 * reachable <= record.voters.len();
+    let Some(replica) = replicas.get(&group).filter(|replica| replica.is_initialized()) else {
+        return lacks_majority;
+    };
+    // A voter that this node does not reach may lead the others.
+    let may_be_relayed = !lacks_majority && reachable < record.voters.len();
+    replica.election.leaderless_since().is_some() && !may_be_relayed
 }

@@ -47,6 +47,12 @@ struct Incoming {
     transfer: u64,
     next_number: u32,
     chunk_at: Instant,
+    /// The number of chunks that the store has handled.
+    stored: u32,
+    /// Since when the store works on the next one.
+    storing_since: Instant,
+    /// The end of the last rest.
+    rested_at: Instant,
     /// The size of the last chunk.
     chunk_bytes: usize,
     generation: u32,
@@ -85,7 +91,7 @@ pub(crate) struct Received {
     pub(crate) taken: PeerMessage,
 }
 
-/// Each incoming snapshot has one chunk in memory, and any number of nodes may send one.
+/// Each incoming snapshot has a window of chunks in memory, and any number of nodes may send one.
 pub(crate) fn has_room_for_snapshot(group: GroupId, replicas: &Replicas, cx: &Context) -> bool {
     let others = replicas.values().filter(|replica| replica.key().group != group);
     // A snapshot that a majority needs does not wait for those that obey the rate limit.
@@ -95,7 +101,8 @@ pub(crate) fn has_room_for_snapshot(group: GroupId, replicas: &Replicas, cx: &Co
     let active = incoming.filter(|one| cx.now.instant - one.chunk_at < TRANSFER_TIMEOUT);
     // The first chunks are small, and later ones may contain large values.
     let reserved_bytes = 4 * cx.config.snapshot_chunk_bytes;
-    let bytes: usize = active.map(|one| one.chunk_bytes.max(reserved_bytes)).sum();
+    let window = |one: &Incoming| cx.copy_window(cx.peers.latency_of(one.from));
+    let bytes: usize = active.map(|one| one.chunk_bytes.max(reserved_bytes).max(window(one))).sum();
     group == GroupId::CONTROL || bytes < cx.config.memory.link_bytes
 }
 
@@ -135,6 +142,9 @@ impl Receiver {
                 transfer,
                 next_number: 0,
                 chunk_at: now,
+                stored: 0,
+                storing_since: now,
+                rested_at: now,
                 chunk_bytes: 0,
                 generation: self.next_generation,
                 finish: None,
@@ -146,6 +156,9 @@ impl Receiver {
         if incoming.from != from || incoming.transfer != transfer || incoming.next_number != number
         {
             return false;
+        }
+        if incoming.stored == number {
+            incoming.storing_since = now;
         }
         incoming.next_number += 1;
         incoming.chunk_at = now;
@@ -186,19 +199,24 @@ impl Receiver {
         let taken = PeerMessage::SnapshotTaken {
             group: self.replica.group,
             transfer: incoming.transfer,
-            number: incoming.next_number - 1,
+            number: incoming.stored,
             accepted,
         };
+        incoming.stored += 1;
+        let took = now - std::mem::replace(&mut incoming.storing_since, now);
         let from = incoming.from;
         if !accepted {
             self.abort(turn);
             turn.send(from, taken);
             return None;
         }
-        let Some((message, state)) = incoming.finish.take() else {
+        let Some((message, state)) =
+            incoming.finish.take_if(|_| incoming.stored == incoming.next_number)
+        else {
             if transfers.has_clients(now) {
-                let rest = ((now - incoming.chunk_at) * RESTS_PER_CHUNK).min(REST_MAX);
-                transfers.rest(now + rest, from, taken);
+                let earliest = now.max(incoming.rested_at + took);
+                incoming.rested_at = (earliest + took * RESTS_PER_CHUNK).min(now + REST_MAX);
+                transfers.rest(incoming.rested_at, from, taken);
             } else {
                 turn.send(from, taken);
             }

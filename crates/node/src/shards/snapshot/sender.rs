@@ -1,8 +1,10 @@
 //! Sends snapshots to followers that lack purged entries.
 //!
 //! The sender opens a view of its rows, offers Raft the view's index, and sends the rows in chunks.
-//! It reads the next chunk while the receiver stores the last one, as long as the chunks of all
-//! transfers fit into the share of the links. Raft's own snapshot message travels with the last
+//! It reads the next chunk while the receiver stores the last one, and a long link has several in
+//! flight. The chunks of all transfers must fit into the share of the links.
+//!
+//! Raft's own snapshot message travels with the last
 //! chunk: the receiver's Raft must not get it before all rows are there. Each transfer is reported
 //! to Raft exactly once.
 //!
@@ -19,8 +21,8 @@ use flotilla_consensus::{Message, SnapshotMeta};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::report::Sending;
 use flotilla_state_machine::SnapshotRead;
-use flotilla_types::{GroupId, IdMap, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey};
-use std::collections::BTreeMap;
+use flotilla_types::{Feature, GroupId, IdMap, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// A transfer without progress ends after this time, and Raft asks for another one.
@@ -81,16 +83,28 @@ struct Outgoing {
     /// Since when the next chunk waits for its turn to be read.
     read_due_at: Option<Instant>,
     is_reading: bool,
-    /// The size of the chunk in flight.
-    in_flight_bytes: usize,
+    /// The sizes of the chunks that the receiver has not acknowledged yet.
+    in_flight: VecDeque<usize>,
     /// The number of the next chunk to send.
     number: u32,
-    /// The receiver has not acknowledged the last chunk yet.
-    in_flight: bool,
+
     last_sent: bool,
     progress_at: Instant,
     began: Instant,
     bytes_done: u64,
+}
+
+impl Outgoing {
+    fn in_flight_bytes(&self) -> usize {
+        self.in_flight.iter().sum()
+    }
+
+    /// The first chunk goes alone, because the receiver may refuse the snapshot.
+    fn has_room_for(&self, chunk: &SnapshotRead, cx: &Context) -> bool {
+        let window = cx.copy_window(cx.peers.latency_of(self.node));
+        let fits = self.number > 1 && self.in_flight_bytes() + chunk.bytes.len() <= window;
+        self.in_flight.is_empty() || (fits && cx.control.allows(Feature::SnapshotWindows))
+    }
 }
 
 /// Whether the leader can commit nothing until this voter, or another one, has caught up.
@@ -137,7 +151,7 @@ impl Transfers {
     /// Memory of the chunks that wait to be sent or acknowledged.
     pub(crate) fn bytes(&self) -> usize {
         let ready_bytes = |o: &Outgoing| o.ready.as_ref().map_or(0, |chunk| chunk.bytes.len());
-        self.outgoing.values().map(|o| ready_bytes(o) + o.in_flight_bytes).sum()
+        self.outgoing.values().map(|o| ready_bytes(o) + o.in_flight_bytes()).sum()
     }
 
     /// Reads the chunk that has waited longest. Any chunk may contain a value of the largest size,
@@ -234,9 +248,9 @@ impl Transfers {
             ready: None,
             read_due_at: Some(cx.now.instant),
             is_reading: false,
-            in_flight_bytes: 0,
+
             number: 0,
-            in_flight: false,
+            in_flight: VecDeque::new(),
             last_sent: false,
             progress_at: cx.now.instant,
             began: cx.now.instant,
@@ -314,7 +328,10 @@ impl Transfers {
     fn send_chunk(&mut self, transfer: u64, cx: &Context, turn: &mut Turn) {
         let Some(outgoing) = self.outgoing.get_mut(&transfer) else { return };
         let last = match &outgoing.ready {
-            Some(chunk) if !outgoing.in_flight && (!chunk.last || outgoing.message.is_some()) => {
+            Some(chunk)
+                if outgoing.has_room_for(chunk, cx)
+                    && (!chunk.last || outgoing.message.is_some()) =>
+            {
                 chunk.last
             }
             _ => return,
@@ -326,7 +343,7 @@ impl Transfers {
             return;
         }
         let Some(chunk) = outgoing.ready.take() else { return };
-        outgoing.in_flight_bytes = chunk.bytes.len();
+        outgoing.in_flight.push_back(chunk.bytes.len());
         outgoing.bytes_done += chunk.bytes.len() as u64;
         // Such a debt could stop all moves for hours.
         if !outgoing.is_urgent {
@@ -348,7 +365,7 @@ impl Transfers {
             finish,
         };
         outgoing.number += 1;
-        outgoing.in_flight = true;
+
         outgoing.last_sent = last;
         if !last {
             outgoing.read_due_at = Some(cx.now.instant);
@@ -378,13 +395,13 @@ impl Transfers {
     /// Sends the chunks that had to wait.
     pub(crate) fn pace(&mut self, cx: &Context, turn: &mut Turn) {
         self.rate_limit.refill(cx.control.move_bytes_per_second, cx.now.instant);
-        let waits =
-            |(_, outgoing): &(&u64, &Outgoing)| outgoing.ready.is_some() && !outgoing.in_flight;
+        let waits = |(_, outgoing): &(&u64, &Outgoing)| outgoing.ready.is_some();
         let waiting: Vec<u64> =
             self.outgoing.iter().filter(waits).map(|(transfer, _)| *transfer).collect();
         for transfer in waiting {
             if self.rate_limit.allowance() == 0
                 && let Some(held) = self.outgoing.get_mut(&transfer)
+                && held.in_flight.is_empty()
             {
                 // The rate limit holds it back, not the receiver.
                 held.progress_at = cx.now.instant;
@@ -402,20 +419,17 @@ impl Transfers {
     ) {
         let ChunkAck { from, transfer, number, accepted } = ack;
         let Some(outgoing) = self.outgoing.get_mut(&transfer) else { return };
-        if outgoing.node != from
-            || !outgoing.in_flight
-            || number.checked_add(1) != Some(outgoing.number)
-        {
+        let oldest = outgoing.number - outgoing.in_flight.len() as u32;
+        if outgoing.node != from || !(oldest..outgoing.number).contains(&number) {
             return;
         }
-        outgoing.in_flight = false;
-        outgoing.in_flight_bytes = 0;
+        outgoing.in_flight.drain(..=(number - oldest) as usize);
         outgoing.progress_at = cx.now.instant;
         if !accepted {
             let until = cx.now.instant + REFUSED_PAUSE;
             self.paused.insert((outgoing.source.group, outgoing.to), until);
             self.end(transfer, false, replicas, turn);
-        } else if outgoing.last_sent {
+        } else if outgoing.last_sent && outgoing.in_flight.is_empty() {
             turn.stats.snapshots_sent += 1;
             self.end(transfer, true, replicas, turn);
         } else {
@@ -486,7 +500,7 @@ impl Transfers {
     pub(crate) fn expire(&mut self, replicas: &mut Replicas, cx: &Context, turn: &mut Turn) {
         let age = |at: Instant| cx.now.instant.saturating_since(at);
         let is_stalled = |outgoing: &Outgoing| {
-            let waits_for_turn = outgoing.read_due_at.is_some() && !outgoing.in_flight;
+            let waits_for_turn = outgoing.read_due_at.is_some() && outgoing.in_flight.is_empty();
             !waits_for_turn && age(outgoing.progress_at) > TRANSFER_TIMEOUT
         };
         self.end_where(is_stalled, replicas, turn);
@@ -532,9 +546,9 @@ mod tests {
             }),
             read_due_at: None,
             is_reading: false,
-            in_flight_bytes: 0,
+
             number: 0,
-            in_flight: false,
+            in_flight: VecDeque::new(),
             last_sent: false,
             progress_at: at(0).instant,
             began: at(0).instant,
@@ -552,7 +566,7 @@ mod tests {
             Outgoing {
                 position,
                 number: 1,
-                in_flight: true,
+                in_flight: [0].into(),
                 last_sent: true,
                 ..outgoing(SHARD.group)
             },

@@ -6,6 +6,7 @@ use flotilla_protocol::message::DegradedReason;
 /// The other voters answer.
 fn hear_voters(test: &mut TestShards) {
     for peer in [2, 3] {
+        test.cx.peers.note_heard(NodeId(peer), test.cx.now.instant);
         test.handle_raft(SHARD.group, accepted(peer, 2));
     }
 }
@@ -44,7 +45,7 @@ fn sender_of_a_snapshot_hands_over_only_if_its_disk_hangs() {
         let signs = crate::peers::Signs { oldest_log_job: Some(1), ..Default::default() };
         (0..200).find(|_| {
             test.cx.peers.watch_own_health(signs, &mut test.turn.effects, test.cx.now);
-            test.shards.hand_overs.begin_if_degraded(
+            test.shards.hand_overs.begin_if_unfit(
                 &mut test.shards.replicas,
                 &test.shards.transfers,
                 &test.cx,

@@ -23,6 +23,7 @@ fn log_keeps_entries_for_slow_followers_within_its_limit() {
     // accepted.
     let purged_of = |shards: u32, keep_bytes: usize, accepted_up_to: &[(u64, u64)], later: u64| {
         let mut test = TestShards::leading(shards, keep_bytes);
+        test.cx.config.kept_log_bytes = 0;
         (0..4).for_each(|_| drop(test.propose(1000)));
         test.at(later);
         for (follower, index) in accepted_up_to {
@@ -41,14 +42,14 @@ fn log_keeps_entries_for_slow_followers_within_its_limit() {
     let one_behind = [(2, 6), (3, 4)];
     let one_down = [(2, 6)];
     assert_eq!(purged(1 << 20, &one_behind, 0), 2, "all entries fit");
-    assert_eq!(purged(3000, &both, 0), 7, "no follower lacks the purged entries");
-    assert_eq!(purged(3000, &one_behind, 0), 5, "a follower that answers lacks the later ones");
+    assert_eq!(purged(1500, &both, 0), 6, "only the tail stays if no follower lacks any");
+    assert_eq!(purged(1500, &one_behind, 0), 5, "a follower that answers lacks the later ones");
     assert_eq!(
         purged(2500, &[(2, 6), (3, 2)], 0),
         3,
         "also if it lacks more than the group's share"
     );
-    assert_eq!(purged(3000, &one_down, 5), 7, "a follower that does not answer does not count");
+    assert_eq!(purged(1500, &one_down, 5), 6, "a snapshot is smaller for one that is down");
     assert_eq!(purged_of(8, 5000, &one_down, 5), 3, "all shards together are small");
     assert_eq!(purged(1000, &one_behind, 0), 5, "only the entries that it lacks must fit");
     assert_eq!(purged(500, &one_behind, 0), 7, "they do not fit: the follower gets a snapshot");
@@ -71,7 +72,7 @@ fn new_leader_keeps_its_log_for_a_follower_that_has_only_answered_heartbeats() {
 
 #[test]
 fn log_keeps_nothing_for_a_follower_that_needs_a_snapshot() {
-    let mut test = TestShards::leading(1, 2500);
+    let mut test = TestShards::leading(1, 1000);
     (0..4).for_each(|_| drop(test.propose(1000)));
     test.handle_raft(SHARD.group, accepted(2, 6));
     test.turn();

@@ -28,6 +28,10 @@ pub(super) struct Directory {
     own: Announcement,
     peers: IdMap<NodeId, Peer>,
     pub(super) referrals: Referrals,
+    /// They are named only if no other node serves.
+    avoided: Vec<NodeId>,
+    /// When this node was last the choice for each bucket.
+    chosen_at: IdMap<Bucket, Instant>,
     phase: Phase,
     observed: Instant,
     first_observed: Option<Instant>,
@@ -80,6 +84,8 @@ impl Directory {
         Directory {
             own,
             peers: IdMap::new(),
+            avoided: Vec::new(),
+            chosen_at: IdMap::new(),
             phase: Phase::CutOff,
             observed: Instant::ZERO,
             first_observed: None,
@@ -125,7 +131,9 @@ impl Directory {
     ) -> impl Iterator<Item = (&Announcement, bool)> {
         let peers = self.peers().map(|peer| (&peer.announcement, peer.is_up));
         let others = peers.chain([(&self.own, true)]).filter(move |(other, _)| other.node != node);
-        others.map(|(other, is_up)| (other, is_up && other.is_serving))
+        others.map(|(other, is_up)| {
+            (other, is_up && other.is_serving && !self.avoided.contains(&other.node))
+        })
     }
 
     pub(super) fn observed_at(&self) -> Instant {
@@ -137,10 +145,30 @@ impl Directory {
         self.phase == Phase::CutOff && !self.own.choices.is_empty()
     }
 
+    /// The buckets whose clients should now leave this node because of its verdict, each once. By
+    /// then, all Sentinels name their new node.
+    pub(super) fn take_dismissed(&mut self, now: Instant) -> Vec<Bucket> {
+        let Announcement { node, choices, .. } = &self.own;
+        let own = choices.iter().filter(|(_, choice)| choice.node == *node);
+        self.chosen_at.extend(own.map(|(bucket, _)| (*bucket, now)));
+        if !self.avoided.contains(node) {
+            return Vec::new();
+        }
+        let left = self.chosen_at.extract_if(|_, at| now >= *at + LEARN_TIME_MAX);
+        left.map(|(bucket, _)| bucket).collect()
+    }
+
     /// Changes whenever subscribers or other Sentinels must be notified.
     pub(super) fn visible_state(&self) -> impl PartialEq + use<> {
         let peers: Vec<_> = self.live_peers().map(|peer| (peer.node, peer.is_serving)).collect();
-        (self.phase, self.is_learning(), self.own.is_serving, self.own.choices.clone(), peers)
+        (
+            self.phase,
+            self.is_learning(),
+            self.own.is_serving,
+            self.own.choices.clone(),
+            peers,
+            self.avoided.clone(),
+        )
     }
 
     /// `None` also if the bucket has no node yet, or if this process has just been paused.
@@ -184,6 +212,7 @@ impl Directory {
                 peer.is_up = false;
             }
         }
+        self.avoided.clone_from(&seen.avoided);
         self.phase = self.next_phase(seen, now);
         self.observed = self.observed.max(now);
         self.first_observed.get_or_insert(now);
@@ -227,7 +256,10 @@ impl Directory {
     }
 
     fn serving(&self) -> impl Iterator<Item = &Announcement> {
-        self.live_peers().chain([&self.own]).filter(|sentinel| sentinel.is_serving)
+        let all = || self.live_peers().chain([&self.own]).filter(|sentinel| sentinel.is_serving);
+        let is_wanted = |sentinel: &Announcement| !self.avoided.contains(&sentinel.node);
+        let has_choice = all().any(is_wanted);
+        all().filter(move |sentinel| is_wanted(sentinel) || !has_choice)
     }
 
     /// By rendezvous hashing, so Sentinels that choose at the same time choose the same node.

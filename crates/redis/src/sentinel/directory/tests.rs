@@ -51,6 +51,7 @@ impl Network {
                 let (linked, unreachable): (Vec<_>, Vec<_>) =
                     others.clone().partition(|other| self.is_linked([node, other.0]));
                 let seen = Observation {
+                    avoided: Vec::new(),
                     other_members: others.collect(),
                     is_cut_off: linked.len() < unreachable.len(),
                     unreachable,

@@ -56,7 +56,7 @@ const PAUSES_MAX: usize = 100;
 /// With more, a write first compacts tables itself. The engine stores their number in one byte.
 const RUNS_MAX: usize = 220;
 const RUNS_END: usize = 255;
-const TABLES: &str = "tables";
+pub const TABLES: &str = "tables";
 /// The number of the current list of tables, and its checksum.
 const CURRENT: &str = "current";
 

@@ -21,6 +21,8 @@ const COMMITTED_REMINDER: Duration = Duration::from_secs(10);
 const PREPARED_TIME_MAX: Duration = Duration::from_secs(5);
 /// Requests do not wait for an older transaction if one of its participants has no leader.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
+/// These two times grow by this many round trips: for a prepare and a decision, through a relay.
+pub(super) const ROUND_TRIPS_MAX: u32 = 8;
 
 pub(crate) const LOCKS_FULL: &str = "the shard has too many open transactions: try again shortly, \
                                      or raise --memory-bytes if they are large";
@@ -207,14 +209,15 @@ impl Locks {
                 turn.send(node, PeerMessage::Finish(id, participants.to_vec()));
             }
         };
-        let is_available =
-            |node| node == cx.me || (cx.peers.is_linked(node) && cx.is_reachable(node));
+
         for (id, holder) in self.holders.iter_mut().filter(|(_, holder)| holder.is_prepared) {
-            if now - holder.since >= STUCK_AFTER {
+            if now - holder.since >= cx.plus_round_trips(STUCK_AFTER, ROUND_TRIPS_MAX) {
                 let mut participants = holder.participants.iter().copied();
                 holder.stuck_on = participants.find(|group| leaderless.contains(group));
             }
-            if !is_available(id.coordinator) || now - holder.since >= PREPARED_TIME_MAX {
+            if !cx.is_reachable(id.coordinator)
+                || now - holder.since >= cx.plus_round_trips(PREPARED_TIME_MAX, ROUND_TRIPS_MAX)
+            {
                 ask(cx.me, *id, &holder.participants);
             } else if holder.remind_at <= now {
                 holder.remind_at = now + PREPARED_REMINDER;
@@ -228,7 +231,7 @@ impl Locks {
             *remind_at = now + COMMITTED_REMINDER;
             if cx.is_removed(id.coordinator) && cx.control.allows(Feature::Fences) {
                 ask(cx.me, *id, participants);
-            } else if is_available(id.coordinator) {
+            } else if cx.is_reachable(id.coordinator) {
                 ask(id.coordinator, *id, participants);
             }
         }

@@ -19,6 +19,8 @@ use std::sync::Arc;
 
 /// In one shard.
 const RESERVATIONS_MAX: usize = 1_000;
+/// The holder may need this many to reserve the keys of other shards, and to send its commit.
+const ROUND_TRIPS_MAX: u32 = 4;
 
 /// Invariant: `keys` has exactly the keys of `granted`. [`Reservations::end`] asserts that none is
 /// left over.
@@ -153,7 +155,7 @@ impl WaitingRequests {
         turn.stats.reservations += 1;
         all.bytes += part.transaction.memory_bytes();
         all.keys.extend(part.transaction.keys().map(|key| (key.clone(), id)));
-        let until = cx.now.instant + RESERVATION_TIME;
+        let until = cx.now.instant + cx.plus_round_trips(RESERVATION_TIME, ROUND_TRIPS_MAX);
         let reservation = Reservation { holder, part: part.clone(), until, stage: Stage::Granted };
         all.granted.insert(id, reservation);
         self.answer_reservations(shard, cx, turn);
@@ -161,7 +163,7 @@ impl WaitingRequests {
 
     pub(crate) fn renew_reservation(&mut self, id: ReservationId, now: Instant) {
         if let Some(reservation) = self.reservations.granted.get_mut(&id) {
-            reservation.until = now + RESERVATION_TIME;
+            reservation.until = reservation.until.max(now + RESERVATION_TIME);
         }
     }
 

@@ -1,0 +1,77 @@
+//! Compares the probes of one node with the medians of all nodes.
+
+use flotilla_protocol::probes::{
+    MachineSample, Micros, Probes, ROUND_TRIP_FLOOR, SLOW_FACTOR, median,
+};
+use flotilla_protocol::verdict::{Finding, Symptom};
+use std::time::Duration;
+
+/// A machine that is quicker is never called slow.
+const FLOOR: Micros = Micros(20_000);
+/// Load explains no probe that takes longer.
+const BUSY_TIME_MAX: Micros = Micros(200_000);
+/// A node that uses less in a second is not busy, however idle the others are.
+const BUSY_CPU_MIN: Micros = Micros(50_000);
+const BUSY_DISK_BYTES_MIN: u64 = 1 << 20;
+
+/// For a node that is slower than these, they are also the medians of the others.
+pub(super) struct Medians {
+    machine: MachineSample,
+    round_trip: Micros,
+}
+
+impl Medians {
+    pub(super) fn of(all: &[Probes]) -> Medians {
+        Medians {
+            machine: MachineSample::median(all.iter().map(|one| &one.machine)),
+            round_trip: median(all.iter().map(|one| one.round_trip)),
+        }
+    }
+
+    /// A slow processor comes first, because it slows the other probes too.
+    pub(super) fn finding(&self, node: &Probes) -> Option<Finding> {
+        let links = if node.is_steady { Symptom::Distance } else { Symptom::UnsteadyLinks };
+        let symptoms = [Symptom::SlowProcessor, Symptom::SlowSyncs, Symptom::SlowReads, links];
+        let mut figures = symptoms.into_iter().map(|symptom| self.figures(symptom, node));
+        let slow = figures.find(|figures| figures.own.duration() > limit(figures))?;
+        (slow.own >= BUSY_TIME_MAX || !self.is_busy(slow.symptom, node)).then_some(slow)
+    }
+
+    /// A figure near its limit must not move leaders back and forth.
+    pub(super) fn has_recovered(&self, symptom: Symptom, node: &Probes) -> bool {
+        let figures = self.figures(symptom, node);
+        figures.own.duration() <= limit(&figures) / 2
+    }
+
+    /// A hot node gets more done than the others, and a starved one less.
+    pub(super) fn is_busy(&self, symptom: Symptom, node: &Probes) -> bool {
+        let own = node.machine;
+        match symptom {
+            Symptom::SlowProcessor | Symptom::UnsteadyLinks => {
+                own.cpu >= BUSY_CPU_MIN && own.cpu.0 / 3 >= self.machine.cpu.0 / 2
+            }
+            Symptom::SlowSyncs | Symptom::SlowReads | Symptom::Stalls => {
+                own.disk_bytes >= BUSY_DISK_BYTES_MIN
+                    && own.disk_bytes / 3 >= self.machine.disk_bytes / 2
+            }
+            Symptom::Distance | Symptom::Outages => false,
+        }
+    }
+
+    fn figures(&self, symptom: Symptom, node: &Probes) -> Finding {
+        let (own, others) = match symptom {
+            Symptom::SlowProcessor => (node.machine.wake, self.machine.wake),
+            Symptom::SlowSyncs => (node.machine.sync, self.machine.sync),
+            Symptom::SlowReads => (node.machine.read, self.machine.read),
+            Symptom::UnsteadyLinks | Symptom::Distance => (node.round_trip, self.round_trip),
+            Symptom::Outages | Symptom::Stalls => Default::default(),
+        };
+        Finding { symptom, own, others }
+    }
+}
+
+fn limit(figures: &Finding) -> Duration {
+    let is_of_links = matches!(figures.symptom, Symptom::UnsteadyLinks | Symptom::Distance);
+    let floor = if is_of_links { ROUND_TRIP_FLOOR } else { FLOOR };
+    floor.duration().max(figures.others.duration() * SLOW_FACTOR)
+}

@@ -1,0 +1,148 @@
+//! The judge, with made-up probes.
+
+use super::{Judge, Sighting, VerdictChange, Verdicts};
+use flotilla_protocol::probes::{Micros, Probes};
+use flotilla_protocol::verdict::Symptom;
+use flotilla_types::{IdMap, Instant, NodeId};
+use std::time::Duration;
+
+#[derive(Default)]
+struct Court {
+    judge: Judge,
+    verdicts: Verdicts,
+    members: IdMap<NodeId, Sighting>,
+    now: Instant,
+}
+
+fn ms(ms: u32) -> Micros {
+    Micros(ms * 1_000)
+}
+
+fn healthy() -> Sighting {
+    Sighting { is_up: true, probes: Some(Probes::default()), ..Sighting::default() }
+}
+
+impl Court {
+    fn of(nodes: u64) -> Court {
+        let members = (1..=nodes).map(|node| (NodeId(node), healthy())).collect();
+        Court { members, ..Court::default() }
+    }
+
+    fn probes(&mut self, node: u64) -> &mut Probes {
+        self.members.entry(NodeId(node)).or_default().probes.get_or_insert_default()
+    }
+
+    /// Returns the verdicts at the end.
+    fn wait(&mut self, seconds: u32) -> Vec<(u64, Symptom)> {
+        for _ in 0..2 * seconds {
+            self.now = self.now + Duration::from_millis(500);
+            self.judge.watch(&self.members, &self.verdicts, self.now);
+            if let Some(change) = self.judge.decide(&self.verdicts, self.now) {
+                self.verdicts.apply(change, &mut Vec::new());
+            }
+        }
+        let verdict = |node: NodeId| Some((node.0, self.verdicts.of(node)?.symptom));
+        self.verdicts.avoided().filter_map(verdict).collect()
+    }
+
+    fn fail(&mut self, node: u64) -> Vec<(u64, Symptom)> {
+        self.members.insert(NodeId(node), Sighting { has_outage: true, ..Sighting::default() });
+        self.wait(2);
+        self.members.insert(NodeId(node), healthy());
+        self.wait(6)
+    }
+}
+
+#[test]
+fn only_a_minority_that_is_much_slower_is_judged() {
+    for (syncs, judged) in [
+        (&[0, 0, 19][..], 0),
+        (&[1, 1, 21], 1),
+        (&[1, 70, 300], 0),
+        (&[300, 300, 300], 0),
+        (&[1, 300], 0),
+        (&[1, 1, 300, 300], 1),
+        (&[1, 1, 1, 300, 300], 2),
+    ] {
+        let mut court = Court::of(syncs.len() as u64);
+        for (node, sync) in (1..).zip(syncs) {
+            court.probes(node).machine.sync = ms(*sync);
+            court.wait(1);
+        }
+        assert_eq!(court.wait(10).len(), judged, "{syncs:?}");
+    }
+}
+
+#[test]
+fn hot_node_is_busy_unless_it_is_very_slow() {
+    let mut court = Court::of(3);
+    let hot = &mut court.probes(1).machine;
+    (hot.wake, hot.sync, hot.cpu) = (ms(60), ms(60), ms(400));
+    let compacting = &mut court.probes(2).machine;
+    (compacting.read, compacting.disk_bytes) = (ms(100), 50 << 20);
+    assert_eq!(court.wait(60), []);
+    court.probes(2).machine.read = ms(400);
+    assert_eq!(court.wait(4), [(2, Symptom::SlowReads)]);
+}
+
+#[test]
+fn each_relapse_doubles_the_wait_until_a_good_hour() {
+    let mut court = Court::of(3);
+    for (good, wait) in
+        [(0, 30), (0, 60), (0, 120), (0, 240), (0, 480), (0, 960), (0, 960), (3_600, 30)]
+    {
+        court.wait(good);
+        court.probes(1).machine.sync = ms(300);
+        court.wait(4);
+        court.probes(1).machine.sync = ms(1);
+        assert_eq!(court.wait(wait), [(1, Symptom::SlowSyncs)]);
+        assert_eq!(court.wait(1), []);
+    }
+}
+
+#[test]
+fn neither_missing_probes_nor_a_figure_near_the_limit_lift_a_verdict() {
+    let mut court = Court::of(3);
+    court.probes(1).machine.sync = ms(300);
+    court.wait(4);
+    court.probes(1).machine.sync = ms(15);
+    assert_eq!(court.wait(100).len(), 1);
+    court.members.insert(NodeId(1), Sighting { probes: None, ..healthy() });
+    assert_eq!(court.wait(100).len(), 1);
+    court.members.remove(&NodeId(3));
+    assert_eq!(court.wait(1), []);
+}
+
+#[test]
+fn second_outage_gives_a_verdict_unless_most_nodes_have_failed() {
+    let mut court = Court::of(3);
+    assert_eq!(court.fail(1), []);
+    court.wait(300);
+    assert_eq!(court.fail(1), []);
+    assert_eq!(court.fail(1), [(1, Symptom::Outages)]);
+    assert_eq!(court.wait(30), []);
+    court.fail(2);
+    assert_eq!(court.fail(2), []);
+}
+
+#[test]
+fn sick_node_displaces_a_distant_one() {
+    let mut court = Court::of(3);
+    *court.probes(1) = Probes { round_trip: ms(70), is_steady: true, ..Probes::default() };
+    assert_eq!(court.wait(4), [(1, Symptom::Distance)]);
+    court.probes(2).machine.read = ms(400);
+    assert_eq!(court.wait(5), [(2, Symptom::SlowReads)]);
+    assert_eq!(court.judge.decide(&court.verdicts, court.now), None);
+}
+
+#[test]
+fn switch_lifts_verdicts_and_keeps_findings() {
+    let mut court = Court::of(3);
+    court.probes(1).machine.wake = ms(80);
+    court.wait(4);
+    court.verdicts.apply(VerdictChange::Switch { is_on: false }, &mut Vec::new());
+    assert_eq!(court.wait(10), []);
+    assert!(court.judge.finding(NodeId(1), court.now).is_some());
+    court.verdicts.apply(VerdictChange::Switch { is_on: true }, &mut Vec::new());
+    assert_eq!(court.wait(1), [(1, Symptom::SlowProcessor)]);
+}

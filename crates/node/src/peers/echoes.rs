@@ -1,0 +1,108 @@
+//! The content of heartbeats: whether a link works in both directions, and how long it takes
+//! (decision 86). Each direction is a connection of its own, so hearing a peer proves little.
+
+use super::round_trips::RoundTrips;
+use super::{Peers, SILENCE_MAX};
+use crate::turn::event::Now;
+use bytes::Bytes;
+use flotilla_control::ControlState;
+use flotilla_protocol::heartbeat::{Echo, Heartbeat};
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::probes::Micros;
+use flotilla_types::{Feature, Instant, NodeId};
+
+/// With a wrong MTU, this blocks a new connection before anything relies on it.
+const PADDING: &[u8] = &[0; 16 << 10];
+
+/// What the heartbeats of one peer have shown.
+#[derive(Debug, Default)]
+pub(super) struct Echoes {
+    /// The time in its last heartbeat and the arrival, until they are echoed.
+    received: Option<(Instant, Instant)>,
+    /// Set while it does not hear this node, or has not answered on a new connection.
+    pub(super) unanswered_since: Option<Instant>,
+    pub(super) round_trips: RoundTrips,
+    /// Its own figures, as in [`Heartbeat`].
+    pub(super) round_trip_max: Option<Micros>,
+    pub(super) sync: Micros,
+}
+
+impl Echoes {
+    pub(super) fn handle_link_down(&mut self) {
+        self.received = None;
+    }
+}
+
+impl Peers {
+    /// A link is up. Returns its first heartbeat.
+    pub(crate) fn greet(&mut self, peer: NodeId, control: &ControlState, now: Now) -> PeerMessage {
+        let missed_since = self.unreachable_since(peer, now.instant);
+        self.handle_link_up(peer, now.instant);
+        if !control.allows(Feature::Echoes) {
+            return PeerMessage::Clock { wall: now.wall };
+        }
+        let contact = self.members.get_mut(&peer).expect("it was just heard");
+        contact.echoes.unanswered_since = missed_since;
+        let padding = Bytes::from_static(PADDING);
+        PeerMessage::Heartbeat(Heartbeat { is_question: true, padding, ..self.echo(peer, now) })
+    }
+
+    /// A question asks for a heartbeat in return.
+    pub(super) fn heartbeat(
+        &mut self,
+        peer: NodeId,
+        is_question: bool,
+        control: &ControlState,
+        now: Now,
+    ) -> PeerMessage {
+        if control.allows(Feature::Echoes) {
+            PeerMessage::Heartbeat(Heartbeat { is_question, ..self.echo(peer, now) })
+        } else if is_question {
+            PeerMessage::Probe { wall: now.wall }
+        } else {
+            PeerMessage::Clock { wall: now.wall }
+        }
+    }
+
+    fn echo(&mut self, peer: NodeId, now: Now) -> Heartbeat {
+        let contact = self.members.get_mut(&peer);
+        let hears_receiver = contact.as_ref().is_none_or(|one| !one.is_silent(now.instant));
+        let received = contact.and_then(|contact| contact.echoes.received.take());
+        Heartbeat {
+            wall: now.wall,
+            is_question: false,
+            sent_at: now.instant,
+            echo: received
+                .map(|(sent_at, at)| Echo { sent_at, held: Micros::of(now.instant - at) }),
+            hears_receiver,
+            round_trip_max: self.probes.round_trip_max.unwrap_or(Micros::MAX),
+            sync: self.probes().unwrap_or_default().machine.sync,
+            padding: Bytes::new(),
+        }
+    }
+
+    /// Returns the answer, if it needs one.
+    pub(crate) fn handle_heartbeat(
+        &mut self,
+        from: NodeId,
+        heartbeat: &Heartbeat,
+        now: Now,
+    ) -> Option<PeerMessage> {
+        let echoes = &mut self.members.get_mut(&from)?.echoes;
+        echoes.received = Some((heartbeat.sent_at, now.instant));
+        echoes.round_trip_max = Some(heartbeat.round_trip_max);
+        echoes.sync = heartbeat.sync;
+        let link = self.links.get(&from).filter(|link| link.is_up)?;
+        let has_just_woken = self.woke_at.is_some_and(|at| now.instant < at + SILENCE_MAX);
+        if let Some(Echo { sent_at, held }) = heartbeat.echo
+            && (link.since..=now.instant).contains(&sent_at)
+        {
+            echoes.unanswered_since = None;
+            let round_trip = (now.instant - sent_at).saturating_sub(held.duration());
+            echoes.round_trips.note(Micros::of(round_trip), now.instant);
+        } else if !heartbeat.hears_receiver && !has_just_woken {
+            echoes.unanswered_since.get_or_insert(now.instant.saturating_sub(SILENCE_MAX));
+        }
+        heartbeat.is_question.then(|| PeerMessage::Heartbeat(self.echo(from, now)))
+    }
+}
