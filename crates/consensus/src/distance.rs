@@ -1,6 +1,6 @@
 //! Lets elections and transfers succeed when a round trip takes most of an election timeout
 //! (decision 86). Heartbeats arrive equally often at any distance, so followers notice a dead
-//! leader as soon as ever. Below one tick, nothing here has an effect.
+//! leader equally soon. Below one tick, nothing here has an effect.
 
 use crate::{Group, Message, MessageKind, RaftRole};
 use flotilla_types::Term;

@@ -23,7 +23,7 @@ impl Group {
         LogIndex(self.raw.raft.store().last_evicted())
     }
 
-    pub fn evicted_count(&self) -> usize {
+    pub(crate) fn evicted_count(&self) -> usize {
         (self.last_evicted().0 + 1).saturating_sub(self.first_index().0) as usize
     }
 

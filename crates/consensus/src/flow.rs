@@ -196,7 +196,6 @@ impl Group {
     /// entry.
     pub(crate) fn send_entries(&mut self, follower: u64) {
         let messages_max = self.config.inflight_messages_max;
-        let bytes_max = self.config.inflight_bytes_max;
         loop {
             let raft = &self.raw.raft;
             let Some(progress) = self.tracked(follower) else { return };
@@ -209,7 +208,7 @@ impl Group {
             let in_flight = unanswered.saturating_sub(unsent);
             let first = unsent - self.bytes_after(next);
             let message = first.max(self.config.message_bytes_max as usize).min(unsent);
-            if in_flight > 0 && in_flight + message > bytes_max {
+            if in_flight > 0 && in_flight + message > self.window_bytes(next) {
                 break;
             }
             self.raw.raft.adjust_max_inflight_msgs(follower, messages_max);
@@ -220,6 +219,18 @@ impl Group {
             }
         }
         self.limit_window(follower);
+    }
+
+    /// A follower that is far behind gets entries faster than it applies them, and then drops all
+    /// that are in flight. So it gets only as many as the link needs.
+    fn window_bytes(&self, next: u64) -> usize {
+        let bytes_max = self.config.inflight_bytes_max;
+        let is_far_behind = next <= self.last_evicted().0;
+        if is_far_behind {
+            bytes_max / 4 * (1 + self.distance.round_trip_ticks).min(4)
+        } else {
+            bytes_max
+        }
     }
 
     /// Whether to hide an answer to a heartbeat from the library. The library would conclude that

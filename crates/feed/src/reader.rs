@@ -48,6 +48,8 @@ pub(crate) struct Reader {
     slots: Slots,
     filter: Filter,
     page_bytes: u32,
+    /// For the pages of lists.
+    pub(crate) list_bytes: u32,
     seed: u64,
     since: Instant,
     contacts: Vec<Contact>,
@@ -161,6 +163,7 @@ impl Reader {
             slots,
             filter,
             page_bytes,
+            list_bytes: page_bytes,
             seed,
             in_flight: Vec::new(),
             page: None,
@@ -448,7 +451,7 @@ impl Reader {
             slots: cursor.slots,
             filter: self.filter.clone(),
             after: cursor.listed.cursor(),
-            bytes_max: self.page_bytes,
+            bytes_max: self.list_bytes,
             is_for_restore: false,
         };
         let request = requests::list(cursor.shard, request);

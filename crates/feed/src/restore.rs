@@ -44,6 +44,15 @@ pub struct Restore {
     blocks: IdMap<ShardId, ShardBlocks>,
     /// Closed shards neither split nor merge.
     map: Arc<SlotMap>,
+    /// On long links, several blocks share a step.
+    unsent: IdMap<ShardId, Unsent>,
+    unsent_bytes: usize,
+}
+
+/// The changes of a shard after the state `expected`.
+struct Unsent {
+    expected: RestoreState,
+    changes: Vec<KeyChange>,
 }
 
 #[derive(Default)]
@@ -99,6 +108,8 @@ impl Restore {
             start: RestoreState { backup, began: node.time(), block: 0, point: None },
             node,
             blocks: IdMap::new(),
+            unsent: IdMap::new(),
+            unsent_bytes: 0,
         }
     }
 
@@ -215,6 +226,7 @@ impl Restore {
         let number = block.number;
         let mut parts = IdMap::<ShardId, Vec<KeyChange>>::new();
         for range in block.discarded {
+            self.flush().await?;
             for (shard, slots) in self.map.parts_of(even_range(range, block.ranges_total)) {
                 if self.blocks[&shard].loaded < number {
                     self.delete(shard, slots).await?;
@@ -225,7 +237,11 @@ impl Restore {
         for change in block.changes {
             parts.entry(self.map.shard_of(&change.key)).or_default().push(change);
         }
-        self.load_parts(number, parts).await
+        self.add_parts(number, parts);
+        if self.unsent_bytes >= self.node.copy_bytes() as usize {
+            self.flush().await?;
+        }
+        Ok(())
     }
 
     async fn load_parts(
@@ -233,26 +249,51 @@ impl Restore {
         number: u64,
         parts: IdMap<ShardId, Vec<KeyChange>>,
     ) -> Result<(), FeedError> {
-        let mut requests = Vec::new();
+        self.flush().await?;
+        self.add_parts(number, parts);
+        self.flush().await
+    }
+
+    fn add_parts(&mut self, number: u64, parts: IdMap<ShardId, Vec<KeyChange>>) {
         for (shard, changes) in parts {
             let expected = self.expected(shard);
             let blocks = self.blocks.entry(shard).or_default();
             if blocks.loaded < number {
-                requests.push(requests::restore(
-                    shard,
-                    RestoreStep::Load { expected, block: number, changes },
-                ));
+                let sizes = changes
+                    .iter()
+                    .map(|one| size_of_val(one) + one.key.as_bytes().len() + one.value.len());
+                self.unsent_bytes += sizes.sum::<usize>();
+                let unsent =
+                    self.unsent.entry(shard).or_insert(Unsent { expected, changes: Vec::new() });
+                unsent.changes.extend(changes);
             }
             blocks.last = number;
         }
-        self.apply(requests, |state| state.block >= number).await
+    }
+
+    async fn flush(&mut self) -> Result<(), FeedError> {
+        self.unsent_bytes = 0;
+        let mut steps = Vec::new();
+        let mut numbers = Vec::new();
+        for (shard, Unsent { expected, changes }) in std::mem::take(&mut self.unsent) {
+            let block = self.blocks[&shard].last;
+            numbers.push(block);
+            steps.push(requests::restore(shard, RestoreStep::Load { expected, block, changes }));
+        }
+        for (state, number) in self.send(steps).await?.into_iter().zip(numbers) {
+            if self.own(state).is_none_or(|state| state.block < number) {
+                return Err(FeedError::Invalid(WAS_CHANGED.to_owned()));
+            }
+        }
+        Ok(())
     }
 
     /// Opens the shards.
     ///
     /// # Errors
     /// If keys are missing, or a shard does not answer.
-    pub async fn finish(self, end: &End) -> Result<(), FeedError> {
+    pub async fn finish(mut self, end: &End) -> Result<(), FeedError> {
+        self.flush().await?;
         let states = self.states().await?;
         let now = self.node.time();
         // If a shard is open, an earlier attempt has counted, and clients may have written since.

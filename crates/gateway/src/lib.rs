@@ -106,6 +106,11 @@ pub trait Gateway {
         64 << 10
     }
 
+    /// What a backup or a restore should move in one step, if the nodes are far apart.
+    fn copy_bytes(&self) -> u32 {
+        0
+    }
+
     fn has_fault(&self, _fault: PlantedFault) -> bool {
         false
     }

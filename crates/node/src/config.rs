@@ -16,7 +16,7 @@ pub const TICK: Duration = Duration::from_millis(30);
 pub struct NodeConfig {
     pub memory: MemoryBudget,
     /// The entries that the log on disk keeps for members that lack them, while it has room.
-    pub kept_log_bytes: u64,
+    pub kept_log_bytes_max: u64,
     /// The longest time between two checkpoints if there is something to write.
     pub persist_interval: Duration,
     /// From this load on, leaders defer entries for the followers that a quorum does not need.
@@ -70,7 +70,7 @@ impl Default for NodeConfig {
     fn default() -> NodeConfig {
         NodeConfig {
             memory: MemoryBudget::default(),
-            kept_log_bytes: 128 << 20,
+            kept_log_bytes_max: 128 << 20,
             persist_interval: Duration::from_secs(600),
             busy_writes_per_tick: 3,
             busy_writes_per_batch: 4,

@@ -9,7 +9,7 @@ use flotilla_types::{Instant, Timestamp};
 pub struct Heartbeat {
     pub wall: Timestamp,
     /// Asks for a heartbeat in return.
-    pub is_question: bool,
+    pub needs_reply: bool,
     /// On the sender's monotonic clock.
     pub sent_at: Instant,
     pub echo: Option<Echo>,

@@ -20,10 +20,19 @@ pub enum Symptom {
     SlowSyncs,
     SlowReads,
     UnsteadyLinks,
-    /// The only one that is no fault.
+    /// The only one that is not a fault.
     Distance,
     Outages,
     Stalls,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VerdictStage {
+    /// The node has no verdict.
+    Found,
+    Avoided,
+    /// It still has the verdict, but no longer the symptom.
+    Recovering,
 }
 
 /// A finding in the status document.
@@ -50,11 +59,11 @@ impl Finding {
         self.symptom != Symptom::Distance
     }
 
-    /// `is_over`: the node still has the verdict, but no longer the symptom.
-    pub fn status(&self, name: &str, avoided: bool, is_over: bool) -> VerdictStatus {
+    pub fn status(&self, name: &str, stage: VerdictStage) -> VerdictStatus {
+        let avoided = stage != VerdictStage::Found;
         let kind = if self.is_sick() { "sick" } else { "distant" };
-        let detail = if is_over {
-            format!("{name} was {kind} ({self}): it leads shards again when it has stayed well")
+        let detail = if stage == VerdictStage::Recovering {
+            format!("{name} was {kind} ({self}): it leads shards again if it stays healthy")
         } else {
             let effect = if avoided {
                 "other nodes lead its shards if they can"
@@ -75,8 +84,8 @@ impl fmt::Display for Finding {
             Symptom::SlowReads => "a read from its disk takes",
             Symptom::UnsteadyLinks => "some round trips to a majority take",
             Symptom::Distance => "a round trip to a majority takes",
-            Symptom::Outages => return f.write_str("it has failed twice in five minutes"),
-            Symptom::Stalls => return f.write_str("its disk has stalled twice in five minutes"),
+            Symptom::Outages => return f.write_str("it has failed repeatedly"),
+            Symptom::Stalls => return f.write_str("its disk has stalled repeatedly"),
         };
         write!(f, "{work} {}, against {} on the others", self.own, self.others)
     }

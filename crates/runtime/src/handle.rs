@@ -175,6 +175,10 @@ impl Gateway for NodeHandle {
         self.with_node(|node| node.route_of(group))
     }
 
+    fn copy_bytes(&self) -> u32 {
+        self.with_node(|node| node.view().copy_bytes()) as u32
+    }
+
     fn cluster(&self) -> ClusterId {
         self.with_node(|node| node.control().cluster)
     }

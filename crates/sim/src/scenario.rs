@@ -188,7 +188,7 @@ impl Scenario {
             scenario.formats.max = 3;
         }
         // Otherwise few replicas would ever need a snapshot.
-        scenario.node.kept_log_bytes = [0, 16 << 10, 0, 1 << 20][seed as usize % 4];
+        scenario.node.kept_log_bytes_max = [0, 16 << 10, 0, 1 << 20][seed as usize % 4];
         if seed % 7 == 3 && family != Family::Networks {
             // No timer and no reused number may repeat a write.
             scenario.node.session_sweep_interval = Duration::from_millis(100);

@@ -6,30 +6,37 @@ use std::time::Duration;
 const MEMORY: Duration = Duration::from_secs(300);
 /// A shorter break does not end a failure.
 const BREAK_MIN: Duration = Duration::from_secs(1);
+/// A repetition counts for this long after its end: longer than the judge takes to confirm it.
+const REPEATING_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Failures {
     last_seen: Option<Instant>,
     /// Whether the last one followed an earlier one within [`MEMORY`].
     is_repetition: bool,
+    /// Whether the node was seen to work again. A gap in the observations does not show that.
+    has_ended: bool,
 }
 
 impl Failures {
     /// The node is failing now.
     pub(super) fn note(&mut self, now: Instant) {
-        if !self.seen_within(BREAK_MIN, now) {
+        if std::mem::take(&mut self.has_ended) {
             self.is_repetition = self.is_recent(now);
         }
         self.last_seen = Some(now);
+    }
+
+    pub(super) fn note_working(&mut self, now: Instant) {
+        self.has_ended |= !self.seen_within(BREAK_MIN, now);
     }
 
     pub(super) fn is_recent(&self, now: Instant) -> bool {
         self.seen_within(MEMORY, now)
     }
 
-    /// It holds for a little longer than the failure, which may have cost the control leader.
     pub(super) fn is_repeating(&self, now: Instant) -> bool {
-        self.is_repetition && self.seen_within(5 * BREAK_MIN, now)
+        self.is_repetition && self.seen_within(REPEATING_TIME, now)
     }
 
     fn seen_within(&self, time: Duration, now: Instant) -> bool {

@@ -14,6 +14,10 @@ const CONFIRM_TIME: Duration = Duration::from_secs(3);
 /// A node must be well for this long to lead again. Each relapse doubles it, up to 16 minutes.
 const RETURN_TIME: Duration = Duration::from_secs(30);
 const DOUBLINGS_MAX: u8 = 5;
+/// After this time just below the limit, that counts as the normal figure of the node.
+const STABLE_TIME: Duration = Duration::from_secs(300);
+/// A verdict changes its cause only to one that has lasted this long.
+const NEW_CAUSE_TIME: Duration = Duration::from_secs(10);
 const FORGET_TIME: Duration = Duration::from_secs(3_600);
 /// Of two nodes, neither can be outvoted.
 const NODES_MIN: usize = 3;
@@ -40,6 +44,10 @@ struct Case {
     stalls: Failures,
     /// The latest finding, and since when there has been one.
     suspected: Option<(Finding, Instant)>,
+    /// Since when that finding has had the same symptom.
+    symptom_since: Instant,
+    /// Since when it is below all limits, and since when it counts as recovered.
+    clear_since: Option<Instant>,
     well_since: Option<Instant>,
 }
 
@@ -55,19 +63,24 @@ impl Judge {
             let seen = members[node];
             let slowness = seen.probes.and_then(|own| medians.finding(&own));
             let repetition = case.repetition(now);
-            let finding = slowness
-                .filter(|_| probes.len() >= NODES_MIN)
-                .or(repetition.filter(|_| are_failures_rare));
-            let since = case.suspected.map_or(now, |(_, since)| since);
-            case.suspected = finding.map(|finding| (finding, since));
+            case.suspect(
+                match slowness {
+                    Some(_) if probes.len() >= NODES_MIN => slowness,
+                    _ if are_failures_rare => repetition,
+                    _ => None,
+                },
+                now,
+            );
 
             let has_recovered = |own: Probes| {
                 verdicts
                     .of(*node)
                     .is_none_or(|verdict| medians.has_recovered(verdict.symptom, &own))
             };
-            let is_well =
-                slowness.or(repetition).is_none() && seen.probes.is_some_and(has_recovered);
+            let is_clear = slowness.or(repetition).is_none() && seen.probes.is_some();
+            case.clear_since = is_clear.then(|| case.clear_since.unwrap_or(now));
+            let is_stable = case.clear_since.is_some_and(|since| now >= since + STABLE_TIME);
+            let is_well = is_stable || (is_clear && seen.probes.is_some_and(has_recovered));
             case.well_since = is_well.then(|| case.well_since.unwrap_or(now));
         }
     }
@@ -85,11 +98,15 @@ impl Judge {
             let case = self.cases.entry(*node).or_default();
             if seen.has_outage && sees_majority {
                 case.outages.note(now);
+            } else if seen.is_up {
+                case.outages.note_working(now);
             }
             if seen.has_stall
                 && seen.probes.is_some_and(|own| !medians.is_busy(Symptom::Stalls, &own))
             {
                 case.stalls.note(now);
+            } else if seen.is_up && !seen.has_stall {
+                case.stalls.note_working(now);
             }
             case.is_up = seen.is_up;
         }
@@ -115,14 +132,16 @@ impl Judge {
             return verdicts.avoided().next().map(VerdictChange::Forget);
         }
         let mut records = verdicts.records.iter();
-        let ended = records.find_map(|(node, record)| self.end(*node, record, now));
+        if let Some(lift) = records.find_map(|(node, one)| self.choose_lift(*node, one, now)) {
+            return Some(lift);
+        }
         let found = self.cases.keys().filter_map(|node| Some((*node, self.finding(*node, now)?)));
         let (sick, distant): (Vec<_>, Vec<_>) = found.partition(|(_, finding)| finding.is_sick());
         let mut found = sick.into_iter().chain(distant);
-        ended.or_else(|| found.find_map(|(node, finding)| self.give(node, finding, verdicts)))
+        found.find_map(|(node, finding)| self.choose_verdict(node, finding, verdicts, now))
     }
 
-    fn end(&self, node: NodeId, record: &Record, now: Instant) -> Option<VerdictChange> {
+    fn choose_lift(&self, node: NodeId, record: &Record, now: Instant) -> Option<VerdictChange> {
         let Some(case) = self.cases.get(&node) else { return Some(VerdictChange::Forget(node)) };
         let well_for = now.saturating_since(case.well_since?);
         if record.verdict.is_none() {
@@ -132,9 +151,16 @@ impl Judge {
         (well_for >= wait).then_some(VerdictChange::Lift(node))
     }
 
-    fn give(&self, node: NodeId, finding: Finding, verdicts: &Verdicts) -> Option<VerdictChange> {
+    fn choose_verdict(
+        &self,
+        node: NodeId,
+        finding: Finding,
+        verdicts: &Verdicts,
+        now: Instant,
+    ) -> Option<VerdictChange> {
         if let Some(verdict) = verdicts.of(node) {
-            let is_outdated = verdict.symptom != finding.symptom;
+            let is_outdated = verdict.symptom != finding.symptom
+                && now >= self.cases[&node].symptom_since + NEW_CAUSE_TIME;
             return is_outdated.then_some(VerdictChange::Give(node, finding));
         }
         let is_usable = |(other, case): &(&NodeId, &Case)| {
@@ -144,16 +170,27 @@ impl Judge {
         if 2 * usable > self.cases.len() {
             return Some(VerdictChange::Give(node, finding));
         }
+        if !finding.is_sick() || 2 * (usable + 1) <= self.cases.len() {
+            return None;
+        }
         // A sick node displaces a distant one.
         let is_distant = |other: &NodeId| {
             self.cases[other].is_up && verdicts.of(*other).is_some_and(|one| !one.is_sick())
         };
-        let makes_room = finding.is_sick() && 2 * (usable + 1) > self.cases.len();
-        verdicts.avoided().find(is_distant).filter(|_| makes_room).map(VerdictChange::Forget)
+
+        verdicts.avoided().find(is_distant).map(VerdictChange::Forget)
     }
 }
 
 impl Case {
+    fn suspect(&mut self, finding: Option<Finding>, now: Instant) {
+        if self.suspected.map(|(before, _)| before.symptom) != finding.map(|one| one.symptom) {
+            self.symptom_since = now;
+        }
+        let since = self.suspected.map_or(now, |(_, since)| since);
+        self.suspected = finding.map(|finding| (finding, since));
+    }
+
     fn repetition(&self, now: Instant) -> Option<Finding> {
         let kinds = [(self.outages, Symptom::Outages), (self.stalls, Symptom::Stalls)];
         let (_, symptom) = kinds.into_iter().find(|(failures, _)| failures.is_repeating(now))?;

@@ -146,3 +146,22 @@ fn switch_lifts_verdicts_and_keeps_findings() {
     court.verdicts.apply(VerdictChange::Switch { is_on: true }, &mut Vec::new());
     assert_eq!(court.wait(1), [(1, Symptom::SlowProcessor)]);
 }
+
+#[test]
+fn one_outage_is_not_counted_again_after_a_time_without_a_majority() {
+    let mut court = Court::of(3);
+    court.members.insert(NodeId(1), Sighting { has_outage: true, ..Sighting::default() });
+    for second in [healthy(), Sighting::default(), healthy()] {
+        court.members.insert(NodeId(2), second);
+        assert_eq!(court.wait(5), []);
+    }
+}
+
+#[test]
+fn node_whose_normal_figure_is_near_the_limit_returns_in_the_end() {
+    let mut court = Court::of(3);
+    court.probes(1).machine.sync = ms(300);
+    assert_eq!(court.wait(4).len(), 1);
+    court.probes(1).machine.sync = ms(15);
+    assert_eq!(court.wait(335), []);
+}

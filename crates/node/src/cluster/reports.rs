@@ -141,11 +141,15 @@ impl Reports {
         let sighting = |node| {
             let is_up = cx.is_reachable(node) || is_reached_by_others(node);
             let last = self.last(node);
+            // On a long link, its first report arrives before its first echo.
+            let is_starting = self.fresh(node, now).is_some_and(|report| report.probes.is_none());
             // The reports of a node that loses packets have gaps.
             let recent = last.filter(|(at, _)| now < *at + REPORT_TIMEOUT);
             Sighting {
                 is_up,
-                has_outage: !is_up && last.is_some_and(|(_, report)| !report.shutting_down),
+                has_outage: !is_up
+                    && !is_starting
+                    && last.is_some_and(|(_, report)| !report.shutting_down),
                 has_stall: cx.peers.degraded(node, now) == Some(DegradedReason::SlowDisk),
                 probes: recent.and_then(|(_, report)| report.probes),
             }

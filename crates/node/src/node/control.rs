@@ -6,6 +6,7 @@ use crate::turn::{ControlApplied, FollowUp};
 use bytes::Bytes;
 use flotilla_control::{ControlChange, ControlState};
 use flotilla_protocol::admin::REMOVED;
+use flotilla_protocol::verdict::VerdictStage;
 use flotilla_types::{GroupId, NodeId, planted_bug};
 use std::sync::Arc;
 
@@ -173,7 +174,7 @@ fn verdict_notices(before: &ControlState, after: &ControlState) -> impl Iterator
     changed.map(|node| {
         let name = after.name_of(node);
         match after.verdicts.of(node) {
-            Some(verdict) => Notice::warning(verdict.status(&name, true, false).detail),
+            Some(verdict) => Notice::warning(verdict.status(&name, VerdictStage::Avoided).detail),
             None => Notice::info(format!("leaders no longer avoid {name}")),
         }
     })

@@ -44,20 +44,19 @@ impl Peers {
         let contact = self.members.get_mut(&peer).expect("it was just heard");
         contact.echoes.unanswered_since = missed_since;
         let padding = Bytes::from_static(PADDING);
-        PeerMessage::Heartbeat(Heartbeat { is_question: true, padding, ..self.echo(peer, now) })
+        PeerMessage::Heartbeat(Heartbeat { needs_reply: true, padding, ..self.echo(peer, now) })
     }
 
-    /// A question asks for a heartbeat in return.
     pub(super) fn heartbeat(
         &mut self,
         peer: NodeId,
-        is_question: bool,
+        needs_reply: bool,
         control: &ControlState,
         now: Now,
     ) -> PeerMessage {
         if control.allows(Feature::Echoes) {
-            PeerMessage::Heartbeat(Heartbeat { is_question, ..self.echo(peer, now) })
-        } else if is_question {
+            PeerMessage::Heartbeat(Heartbeat { needs_reply, ..self.echo(peer, now) })
+        } else if needs_reply {
             PeerMessage::Probe { wall: now.wall }
         } else {
             PeerMessage::Clock { wall: now.wall }
@@ -70,7 +69,7 @@ impl Peers {
         let received = contact.and_then(|contact| contact.echoes.received.take());
         Heartbeat {
             wall: now.wall,
-            is_question: false,
+            needs_reply: false,
             sent_at: now.instant,
             echo: received
                 .map(|(sent_at, at)| Echo { sent_at, held: Micros::of(now.instant - at) }),
@@ -103,6 +102,6 @@ impl Peers {
         } else if !heartbeat.hears_receiver && !has_just_woken {
             echoes.unanswered_since.get_or_insert(now.instant.saturating_sub(SILENCE_MAX));
         }
-        heartbeat.is_question.then(|| PeerMessage::Heartbeat(self.echo(from, now)))
+        heartbeat.needs_reply.then(|| PeerMessage::Heartbeat(self.echo(from, now)))
     }
 }

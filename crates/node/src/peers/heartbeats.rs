@@ -106,8 +106,8 @@ impl Peers {
                 Partners::Only(nodes) => nodes.contains(peer) || leader == Some(*peer),
             });
         for peer in partners {
-            let is_question = self.monitor(peer, now);
-            effects.messages.push((peer, self.heartbeat(peer, is_question, control, now)));
+            let needs_reply = self.monitor(peer, now);
+            effects.messages.push((peer, self.heartbeat(peer, needs_reply, control, now)));
         }
         if others.is_empty() {
             return;

@@ -17,8 +17,7 @@ use std::time::Duration;
 
 /// A log job that takes this long, in ticks of a running process, is a stall of the disk: 750 ms.
 const STALL_TICKS: u32 = 25;
-/// After this time, the disk may hang. The store may take this long for one job.
-const HANG_TICKS: u32 = 3 * STALL_TICKS;
+
 /// A read that takes this long may hang.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);
 /// A process whose timer comes later than this was paused.
@@ -171,12 +170,17 @@ impl LeaderEligibility {
         self.own
     }
 
+    /// After this time, the disk may hang. The store may take this long for one job.
+    fn hang_ticks(&self) -> u32 {
+        3 * self.stall_ticks
+    }
+
     /// Whether the only problem is a disk that is slow, but makes progress.
     fn has_busy_disk(&self) -> bool {
         self.own == Some(DegradedReason::SlowDisk)
             && !self.has_hanging_read
-            && !lasts(self.oldest_log_job, HANG_TICKS)
-            && !lasts(self.oldest_apply, 3 * HANG_TICKS)
+            && !lasts(self.oldest_log_job, self.hang_ticks())
+            && !lasts(self.oldest_apply, 3 * self.hang_ticks())
     }
 
     /// Checks the signs. Returns whether the peers must be notified that this node is degraded.
@@ -212,7 +216,7 @@ impl LeaderEligibility {
         }
         self.oldest_log_job = aged(self.oldest_log_job, oldest);
         if lasts(self.oldest_log_job, self.stall_ticks)
-            || lasts(self.oldest_apply, 3 * self.stall_ticks)
+            || lasts(self.oldest_apply, self.hang_ticks())
             || self.has_hanging_read
         {
             self.slow = Some((DegradedReason::SlowDisk, now + DEGRADED_TIME));

@@ -48,6 +48,10 @@ impl Peers {
         self.probes.latency_max
     }
 
+    pub(crate) fn has_slow_link(&self) -> bool {
+        self.probes.summary.is_some_and(|probes| probes.round_trip_max > ROUND_TRIP_FLOOR)
+    }
+
     /// One of the partners of `peer` through which it is much quicker to reach than directly.
     pub(crate) fn detour_to(
         &self,

@@ -163,7 +163,7 @@ impl Peers {
                 let why = match is_linked {
                     false => "no connection",
                     true if contact.is_silent(now) => "it sends nothing",
-                    true => "nothing arrives there",
+                    true => "it receives nothing from this node",
                 };
                 format!("has been unreachable for {}: {why}", time_in_words(silence))
             } else {

@@ -1,6 +1,7 @@
 //! Asks who leads a group, if neither a replica here nor the answers to clients show that.
 //!
-//! An inquiry is a read that any leader answers at once from its memory.
+//! An inquiry is a read that any leader answers at once from its memory: that of a cursor, which
+//! needs `Feature::LongCalls`.
 
 use super::{Forwarded, Hop, Local, Router};
 use crate::turn::effect::{ReplyTo, Waiter};
@@ -11,8 +12,8 @@ use flotilla_types::{Feature, GroupId, IdMap, Instant, NodeId};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// No task has this number.
-pub(super) const NOBODY: ReplyTo = ReplyTo::Task { task: 0, participant: 0 };
+/// Marks an inquiry. No task has this number, so its failures are dropped.
+pub(super) const INQUIRER: ReplyTo = ReplyTo::Task { task: 0, participant: 0 };
 const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -50,7 +51,15 @@ impl Router {
         }
         for (group, hop) in hops {
             let request = Request::ReadShard(group, Arc::new(ShardRead::LoadCursor(0)));
-            self.forward(hop, group, Waiter::new(NOBODY, now + TIMEOUT), request, local, cx, turn);
+            self.forward(
+                hop,
+                group,
+                Waiter::new(INQUIRER, now + TIMEOUT),
+                request,
+                local,
+                cx,
+                turn,
+            );
         }
     }
 
@@ -60,7 +69,7 @@ impl Router {
         for sent in
             self.forwarded.values().take_while(|sent| cx.now.instant >= sent.sent_at + INTERVAL)
         {
-            if sent.is_direct() && local.replica_of(sent.group).is_none() {
+            if sent.waits_at_leader() && local.replica_of(sent.group).is_none() {
                 hops.insert(sent.group, Hop::direct(sent.node));
             }
         }
@@ -81,7 +90,7 @@ impl Router {
         }
         self.note_leader_reached(cx.now.instant);
         for (_, sent) in self.forwarded.range_mut(..id) {
-            if sent.group == group && sent.is_direct() && sent.node != leader {
+            if sent.group == group && sent.waits_at_leader() && sent.node != leader {
                 sent.superseded_at.get_or_insert(cx.now.instant);
                 self.has_new_leaders = true;
             }
@@ -91,7 +100,7 @@ impl Router {
 
 impl Forwarded {
     /// Whether a client waits for its node as the leader. A relay notices a new leader itself.
-    fn is_direct(&self) -> bool {
-        !self.is_relayed && !self.request.is_watch() && self.waiter.to != NOBODY
+    fn waits_at_leader(&self) -> bool {
+        !self.is_relayed && !self.request.is_watch() && self.waiter.to != INQUIRER
     }
 }

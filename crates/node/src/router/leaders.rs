@@ -4,6 +4,7 @@ use super::Hop;
 use super::{CutOff, Local, RELAY_PAUSE, Router};
 use crate::turn::Context;
 use flotilla_protocol::request::Request;
+use flotilla_types::Feature;
 use flotilla_types::{GroupId, IdSet, Instant, NodeId, planted_bug};
 use std::time::Duration;
 
@@ -68,13 +69,16 @@ impl Router {
             planted_bug!(cx, RelayNeedsReplica, return Some(Hop::direct(node)));
             return Some(relay(node));
         }
-        let records = [group].into_iter().filter_map(|group| cx.control.groups.get(&group));
-        let voters = records.flat_map(|record| &record.voters).map(|voter| voter.node);
-        let detour = cx
-            .peers
-            .detour_to(node, voters, cx.now.instant)
-            .filter(|_| cx.now.instant >= self.no_detours_until);
-        Some(detour.map_or(Hop::direct(node), relay))
+        Some(self.detour(group, node, cx).map_or(Hop::direct(node), relay))
+    }
+
+    /// A voter through which the leader is much quicker to reach.
+    fn detour(&self, group: GroupId, leader: NodeId, cx: &Context) -> Option<NodeId> {
+        if !cx.peers.has_slow_link() || cx.now.instant < self.no_detours_until {
+            return None;
+        }
+        let voters = cx.control.groups.get(&group)?.voters.iter().map(|voter| voter.node);
+        cx.peers.detour_to(leader, voters, cx.now.instant)
     }
 
     /// The node that would get a request for the group now, if it responds.
@@ -122,10 +126,15 @@ impl Router {
         {
             return None;
         }
-        let members =
-            self.hints.get(&group).copied().into_iter().chain(self.next_to_ask(group, cx.me, cx));
-        let others = cx.control.members().map(|(node, _)| node);
-        members.chain(others).find(|node| *node != cx.me && cx.is_reachable(*node))
+        let is_usable = |node: &NodeId| *node != cx.me && cx.is_reachable(*node);
+        let hint = self.hints.get(&group).copied().filter(is_usable);
+        if let Some(node) = hint.or_else(|| self.next_to_ask(group, cx.me, cx).filter(is_usable)) {
+            return Some(node);
+        }
+        // No member is reachable, so the other nodes take turns.
+        let others: Vec<NodeId> = cx.peers.linked().into_iter().filter(is_usable).collect();
+        let turns = cx.now.instant.as_nanos() / RELAY_PAUSE.as_nanos() as u64;
+        others.get((turns as usize).checked_rem(others.len())?).copied()
     }
 
     pub(super) fn note_relay_tried(&mut self, group: GroupId, cx: &Context) {
@@ -141,11 +150,13 @@ impl Router {
         group: GroupId,
         from: NodeId,
         leader: Option<NodeId>,
+        local: Local,
         cx: &Context,
     ) {
         let direct = leader.filter(|node| cx.is_reachable(*node));
         self.hints.insert(group, direct.unwrap_or(from));
-        if direct.is_some() {
+        let is_leader = leader.is_none() && cx.control.allows(Feature::Echoes);
+        if direct.is_some() || (is_leader && local.replica_of(group).is_none()) {
             self.cut_off.remove(&group);
         } else if let Some(found) = self.cut_off.get_mut(&group) {
             found.has_relay = true;

@@ -324,9 +324,9 @@ impl Router {
             }
             reply => {
                 if !matches!(request, Request::GetStale { .. }) {
-                    self.note_answer(group, from, leader, cx);
+                    self.note_answer(group, from, leader, local, cx);
                 }
-                if waiter.to == inquiries::NOBODY {
+                if waiter.to == inquiries::INQUIRER {
                     self.handle_inquiry_answer(group, id, leader.unwrap_or(from), &reply, cx);
                 } else if let ReplyTo::Peer { node, id } = waiter.to {
                     turn.send(node, PeerMessage::Reply { id, reply, leader: Some(from) });

@@ -226,13 +226,15 @@ impl Router {
         let mut by_node: IdMap<NodeId, Vec<GroupId>> = IdMap::new();
         for group in due {
             let is_here = local.replica_of(group).is_some_and(|replica| replica.may_serve_scans);
-            match self.next_hop(group, None, local, cx) {
-                _ if is_here => by_node.entry(cx.me).or_default().push(group),
-                Some(hop) if hop.is_relay && cx.control.allows(Feature::RelayedScans) => {
-                    self.scans.ask(number, hop, vec![group], cx, turn)
-                }
-                Some(hop) => by_node.entry(hop.node).or_default().push(group),
-                None => {}
+            if is_here {
+                by_node.entry(cx.me).or_default().push(group);
+            } else if let Some(hop) = self.next_hop(group, None, local, cx)
+                && hop.is_relay
+                && cx.control.allows(Feature::RelayedScans)
+            {
+                self.scans.ask(number, hop, vec![group], cx, turn);
+            } else if let Some(leader) = self.reachable_leader_of(group, local, cx) {
+                by_node.entry(leader).or_default().push(group);
             }
         }
         for (node, groups) in by_node {

@@ -170,9 +170,10 @@ impl Shards {
 
     pub(crate) fn handle_disk_room(&mut self, is_low: bool, turn: &mut Turn) {
         self.disk.handle_room(is_low, turn);
-        // Only a checkpoint purges the entries that the log keeps for others.
-        if is_low && self.replicas.values().any(|replica| replica.group.evicted_count() > 0) {
-            self.checkpoints.note_applied(1);
+        if is_low {
+            for replica in self.replicas.values_mut().filter(|one| !one.receiver.is_installing()) {
+                purge::purge(replica, replica.group.last_evicted(), &mut self.log);
+            }
         }
     }
 

@@ -173,11 +173,11 @@ impl Shards {
         self.find_expired(cx, turn);
         self.scrubs.step(&self.apply, cx, turn);
         self.transfers.pace(cx, turn);
-        let kept_bytes = self.disk.kept_bytes_max(cx);
+        let kept_bytes_max = self.disk.kept_bytes_max(cx);
         catch_up::pace_writes(
             &mut self.replicas,
             &self.transfers,
-            kept_bytes,
+            kept_bytes_max,
             &mut self.scans,
             cx,
             turn,
@@ -195,7 +195,7 @@ impl Shards {
         self.outages.report(&self.replicas, cx, turn);
         requests::transactions::drive_transactions(&mut self.replicas, cx, turn);
         requests::sessions::sweep_sessions(&mut self.replicas, cx, turn);
-        self.hand_overs.begin_if_unfit(&mut self.replicas, &self.transfers, cx);
+        self.hand_overs.begin_unless_fit(&mut self.replicas, &self.transfers, cx);
         membership::reconcile_members(
             confirmed,
             &mut self.replicas,

@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// Besides two round trips.
 const LAG_MAX: Duration = Duration::from_secs(2);
+/// A node that has needed no snapshot for this long may lag further, because it may just be slow.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Readiness {
@@ -22,6 +24,8 @@ pub(crate) enum Readiness {
         /// The start, or the last time at which a replica that was behind had a leader. Groups are
         /// repaired a few at a time, so the next one may begin soon after it.
         last_led: Instant,
+        /// The start, or the last time at which a snapshot was arriving.
+        last_copied: Instant,
     },
     /// Replicas that arrive later do not change this.
     CaughtUp,
@@ -31,22 +35,28 @@ impl Readiness {
     /// A new node that only adds capacity has nothing to wait for.
     pub(crate) fn at_start(has_replicas: bool, cx: &Context) -> Readiness {
         if has_replicas || groups_that_need_vote(cx).next().is_some() {
-            Readiness::CatchingUp { last_led: cx.started }
+            Readiness::CatchingUp { last_led: cx.started, last_copied: cx.started }
         } else {
             Readiness::CaughtUp
         }
     }
 
     pub(super) fn current(&self, replicas: &Replicas, cx: &Context) -> Readiness {
-        let Readiness::CatchingUp { last_led } = *self else { return Readiness::CaughtUp };
-        let stale = replicas.values().filter(|replica| !follows_log(replica, cx));
+        let Readiness::CatchingUp { last_led, mut last_copied } = *self else {
+            return Readiness::CaughtUp;
+        };
+        if replicas.values().any(|replica| replica.receiver.is_receiving()) {
+            last_copied = cx.now.instant;
+        }
+        let may_lag = cx.now.instant >= last_copied + PATIENCE;
+        let stale = replicas.values().filter(|replica| !follows_log(replica, may_lag, cx));
         let without_vote =
             groups_that_need_vote(cx).filter(|group| !replicas.get(group).is_some_and(votes));
         let behind: Vec<GroupId> =
             stale.map(|replica| replica.key().group).chain(without_vote).collect();
         let mut replicas = behind.iter().filter_map(|group| replicas.get(group));
-        if replicas.any(|replica| replica.group.leader().is_some()) {
-            Readiness::CatchingUp { last_led: cx.now.instant }
+        if replicas.any(|replica| replica.leader_node().is_some_and(|node| cx.is_reachable(node))) {
+            Readiness::CatchingUp { last_led: cx.now.instant, last_copied }
         } else if behind.is_empty() || cx.now.instant.saturating_since(last_led) >= JOIN_TIME {
             Readiness::CaughtUp
         } else {
@@ -55,8 +65,8 @@ impl Readiness {
     }
 }
 
-fn follows_log(replica: &Replica, cx: &Context) -> bool {
-    let is_recent = |at| cx.now.instant <= at + cx.plus_round_trips(LAG_MAX, 2);
+fn follows_log(replica: &Replica, may_lag: bool, cx: &Context) -> bool {
+    let is_recent = |at| may_lag || cx.now.instant <= at + cx.plus_round_trips(LAG_MAX, 2);
     !replica.group.is_unsure() && current_at(replica, cx).is_some_and(is_recent)
 }
 

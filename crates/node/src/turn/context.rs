@@ -120,6 +120,11 @@ impl Context {
         let bytes = latency.as_millis() as usize * COPY_BYTES_PER_MS;
         bytes.min(COPY_WINDOW_MAX).min(self.config.memory.link_bytes)
     }
+
+    /// The same for a copy that waits for each page, and may make one entry of it.
+    pub(crate) fn copy_bytes(&self) -> usize {
+        self.copy_window(self.peers.latency_max()).min(self.config.memory.unsynced_bytes / 2)
+    }
 }
 
 /// What a replica on this node knows of its group. Requests are routed by it.

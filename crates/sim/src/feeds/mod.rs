@@ -156,6 +156,15 @@ impl Gateway for Port {
         self.page_bytes
     }
 
+    /// As on a local network, or as on a long link.
+    fn copy_bytes(&self) -> u32 {
+        if self.page_bytes.ilog2().is_multiple_of(2) {
+            0
+        } else {
+            (16 * self.page_bytes).min(64 << 10)
+        }
+    }
+
     fn has_fault(&self, fault: PlantedFault) -> bool {
         self.plant == Some(fault)
     }

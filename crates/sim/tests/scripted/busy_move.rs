@@ -24,7 +24,7 @@ fn cluster() -> World {
     let mut scenario = quiet(4, 1);
     scenario.node.memory.retained_bytes = 512 << 10;
     scenario.node.memory.checkpoint_bytes = 256 << 10;
-    scenario.node.kept_log_bytes = 0;
+    scenario.node.kept_log_bytes_max = 0;
     scenario.node.snapshot_chunk_bytes = 16 << 10;
     scenario.link = Latency { min_us: 10_000, max_us: 11_000 };
     let mut world = start(scenario);
@@ -83,7 +83,7 @@ fn only_a_snapshot_that_a_majority_needs_ignores_the_rate_limit() {
         let mut scenario = Scenario { replicas: hosts as u32, ..quiet(hosts, 1) };
         scenario.node.memory.retained_bytes = 128 << 10;
         scenario.node.memory.checkpoint_bytes = 64 << 10;
-        scenario.node.kept_log_bytes = 0;
+        scenario.node.kept_log_bytes_max = 0;
         scenario.node.snapshot_chunk_bytes = 16 << 10;
         let mut world = start(scenario);
         let bytes_per_second = Some(1 << 10);

@@ -15,12 +15,12 @@ use std::time::Duration;
 const VALUE_BYTES: usize = 8 << 10;
 
 /// A follower misses 2 MiB, of which the memory keeps a 32nd. Returns it and the leader.
-fn miss_writes(kept_log_bytes: u64) -> (World, HostNumber, HostNumber) {
+fn miss_writes(kept_log_bytes_max: u64) -> (World, HostNumber, HostNumber) {
     let mut scenario = quiet(3, 1);
     scenario.node.memory.retained_bytes = 128 << 10;
     scenario.node.memory.checkpoint_bytes = 64 << 10;
     scenario.node.snapshot_chunk_bytes = 32 << 10;
-    scenario.node.kept_log_bytes = kept_log_bytes;
+    scenario.node.kept_log_bytes_max = kept_log_bytes_max;
     let mut world = start(scenario);
     let first = leader(&world, GROUP).expect("a leader");
     let away = (first + 1) % 3;
@@ -90,15 +90,15 @@ fn unreadable_log_is_replaced_by_a_snapshot() {
 
 #[test]
 fn slow_snapshot_is_followed_by_the_log_or_slows_the_writes() {
-    for (kept_log_bytes, snapshots) in [(3 << 19, 1..2), (256 << 10, 2..4)] {
-        let (mut world, away, _) = miss_writes(kept_log_bytes);
+    for (kept_log_bytes_max, snapshots) in [(3 << 19, 1..2), (256 << 10, 2..4)] {
+        let (mut world, away, _) = miss_writes(kept_log_bytes_max);
         let limit = Some(400 << 10);
         world.request_as_operator(AdminAction::SetRebalancing {
             paused: None,
             bytes_per_second: limit,
         });
         let installed = catch_up(&mut world, away);
-        assert!(snapshots.contains(&installed), "{installed} with {kept_log_bytes}");
+        assert!(snapshots.contains(&installed), "{installed} with {kept_log_bytes_max}");
     }
 }
 
@@ -110,4 +110,30 @@ fn snapshot_does_not_wait_a_round_trip_for_each_chunk() {
     assert_eq!(catch_up(&mut world, away), 1);
     // It has 64 chunks.
     assert!(world.now.since(began) < seconds(3), "{:?}", world.now.since(began));
+}
+
+#[test]
+fn full_disk_drops_the_entries_that_it_keeps_for_others() {
+    let (mut world, away, first) = miss_writes(8 << 20);
+    for is_low in [true, false] {
+        world.deliver(first, flotilla_node::Event::DiskRoom { is_low });
+    }
+    assert_eq!(catch_up(&mut world, away), 1);
+}
+
+#[test]
+fn node_that_always_lags_becomes_ready_in_the_end() {
+    let mut world = start(quiet(3, 1));
+    let first = leader(&world, GROUP).unwrap();
+    let slow = (first + 1) % 3;
+    world.kill(slow, false);
+    put(&mut world, first, 0);
+    world.hosts[slow].sickness.syncs = seconds(3);
+    world.start(slow);
+    let ready_at = (0..400).find(|number| {
+        put(&mut world, first, *number);
+        run_for(&mut world, Duration::from_millis(200));
+        world.hosts[slow].running().unwrap().node.view().is_ready()
+    });
+    assert!(ready_at > Some(250), "{ready_at:?}");
 }

@@ -14,6 +14,7 @@ use flotilla_protocol::probes::Probes;
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::sentinel::Observation;
 use flotilla_protocol::status::Location;
+use flotilla_protocol::verdict::VerdictStage;
 use flotilla_protocol::verdict::VerdictStatus;
 use flotilla_state_machine::recoveries_before;
 use flotilla_types::{ColdSort, GroupId, Key, NodeId, Timestamp};
@@ -167,13 +168,26 @@ impl View<'_> {
     pub fn verdict_on(&self, node: NodeId) -> Option<VerdictStatus> {
         let judge = &self.cluster.judge;
         let verdict = self.cx.control.verdicts.of(node);
-        let finding = judge.finding(node, self.cx.now.instant).or(verdict)?;
-        Some(finding.status(&self.name_of(node), verdict.is_some(), judge.is_well(node)))
+        let found = judge.finding(node, self.cx.now.instant);
+        let (finding, stage) = match verdict {
+            None => (found?, VerdictStage::Found),
+            Some(verdict) if judge.is_well(node) => (verdict, VerdictStage::Recovering),
+            Some(verdict) => {
+                let latest = found.filter(|found| found.symptom == verdict.symptom);
+                (latest.unwrap_or(verdict), VerdictStage::Avoided)
+            }
+        };
+        Some(finding.status(&self.name_of(node), stage))
     }
 
     /// What this node has measured. `None` in its first seconds, and without other nodes.
     pub fn probes(&self) -> Option<Probes> {
         self.cx.peers.probes()
+    }
+
+    /// The size of a page that keeps the longest link busy.
+    pub fn copy_bytes(&self) -> usize {
+        self.cx.copy_bytes()
     }
 
     /// The shard of a key, and the nodes that have it.

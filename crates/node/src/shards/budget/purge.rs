@@ -103,21 +103,33 @@ fn choose_purges(
         }
         plans.push(plan);
     }
+    shrink(&mut plans, kept_bytes_max, cx, &|plan| unneeded(Members::Answering, plan.replica));
+    shrink(&mut plans, kept_bytes_max, cx, &|plan| plan.persisted);
+    plans.iter().map(|plan| (plan.replica.key(), plan.through)).collect()
+}
+
+/// Raises plans to `point` until the kept entries fit into the log, and their index into memory.
+fn shrink(
+    plans: &mut [Plan],
+    kept_bytes_max: usize,
+    cx: &Context,
+    point: &dyn Fn(&Plan) -> LogIndex,
+) {
+    // The other half is for the tails.
+    let index_bytes_max = cx.config.memory.retained_bytes / 2;
     let mut kept_bytes: usize = plans.iter().map(Plan::kept_bytes).sum();
     let mut index_bytes: usize = plans.iter().map(Plan::index_bytes).sum();
-    for spared in [Some(Members::Answering), None] {
-        // The largest go first, so that few groups need snapshots.
-        plans.cold_sort_by_key(|plan| Reverse(plan.kept_bytes()));
-        for plan in &mut plans {
-            if kept_bytes <= kept_bytes_max && index_bytes <= share / 2 {
-                break;
-            }
-            kept_bytes -= plan.kept_bytes();
-            index_bytes -= plan.index_bytes();
-            plan.raise(spared.map_or(plan.persisted, |members| unneeded(members, plan.replica)));
-            kept_bytes += plan.kept_bytes();
-            index_bytes += plan.index_bytes();
+
+    // The largest go first, so that few groups need snapshots.
+    plans.cold_sort_by_key(|plan| Reverse(plan.kept_bytes()));
+    for plan in plans {
+        if kept_bytes <= kept_bytes_max && index_bytes <= index_bytes_max {
+            break;
         }
+        kept_bytes -= plan.kept_bytes();
+        index_bytes -= plan.index_bytes();
+        plan.raise(point(plan));
+        kept_bytes += plan.kept_bytes();
+        index_bytes += plan.index_bytes();
     }
-    plans.iter().map(|plan| (plan.replica.key(), plan.through)).collect()
 }

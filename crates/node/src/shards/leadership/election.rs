@@ -14,6 +14,15 @@ use flotilla_types::{GroupId, NodeId, Timestamp};
 const EXPIRY_SOON_MS: u64 = 1_000;
 
 impl Replica {
+    /// To the farthest member that is reachable.
+    fn round_trip_ticks(&self, cx: &Context) -> usize {
+        let members = self.group.membership();
+        let nodes = members.voters.values().chain(members.learners.values());
+        let latencies =
+            nodes.filter(|node| cx.is_reachable(**node)).map(|node| cx.peers.latency_of(*node));
+        (latencies.max().unwrap_or_default().as_nanos() / TICK.as_nanos()) as usize
+    }
+
     /// Forgets the leader if its process has ended, and returns its node. A replica with a leader
     /// grants no votes.
     pub(crate) fn forget_dead_leader(&mut self, cx: &Context) -> Option<NodeId> {
@@ -82,9 +91,9 @@ impl Shards {
                 Some(lost) => {
                     let voters = replica.group.membership().voters.values().copied();
                     let mut survivors: Vec<NodeId> = voters.filter(|node| *node != lost).collect();
-                    let is_wanted = |node: &NodeId| !cx.control.verdicts.avoids(*node);
-                    if survivors.iter().any(is_wanted) {
-                        survivors.retain(is_wanted);
+                    let has_no_verdict = |node: &NodeId| !cx.control.verdicts.avoids(*node);
+                    if survivors.iter().any(has_no_verdict) {
+                        survivors.retain(has_no_verdict);
                     }
                     let number = replica.key().group.0 as usize;
                     !survivors.is_empty() && survivors[number % survivors.len()] == me
@@ -131,11 +140,15 @@ impl Shards {
     /// One tick for each replica. They campaign later if a fitter node can lead.
     pub(in crate::shards) fn tick_replicas(&mut self, missed: usize, cx: &Context) {
         let own = cx.fitness(cx.me);
-        let round_trip_ticks = (cx.peers.latency_max().as_nanos() / TICK.as_nanos()) as usize;
+        let is_far = cx.peers.latency_max() >= TICK;
         self.replicas.update_each(|replica| {
             let voters = &replica.group.membership().voters;
             let yields = own != Fitness::Fit && voters.values().any(|node| cx.fitness(*node) > own);
-            replica.group.set_round_trip_ticks(round_trip_ticks);
+            replica.group.set_round_trip_ticks(if is_far {
+                replica.round_trip_ticks(cx)
+            } else {
+                0
+            });
             replica.group.add_missed_ticks(missed);
             match &mut replica.leader {
                 Some(leader) if leader.ticks_to_skip > 0 => leader.ticks_to_skip -= 1,

@@ -29,7 +29,7 @@ impl HandOvers {
     }
 
     /// Hands over the groups that a fitter node can lead.
-    pub(crate) fn begin_if_unfit(
+    pub(crate) fn begin_unless_fit(
         &mut self,
         replicas: &mut Replicas,
         transfers: &Transfers,

@@ -184,10 +184,10 @@ fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Requ
     if !replica.is_leader() || replica.is_restoring() || cx.is_shutting_down {
         return None;
     }
-    // Each page takes several round trips, and becomes one entry.
-    let window = cx.copy_window(cx.peers.latency_max()).min(cx.config.memory.unsynced_bytes / 2);
+
     let page = |group, phase, bytes: u64| {
-        let bytes_max = bytes.min(window.max(2 * cx.config.snapshot_chunk_bytes) as u64) as u32;
+        let bytes_max =
+            bytes.min(cx.copy_bytes().max(2 * cx.config.snapshot_chunk_bytes) as u64) as u32;
         read(group, ShardRead::Page(PageRequest { serial: own.serial, phase, bytes_max }))
     };
     // A damaged target cannot load pages. If the source has released the slots, they have no owner

@@ -3,13 +3,14 @@
 //! The Raft log keeps a limited number of bytes. If clients write more during a snapshot, the
 //! replica needs another one, and so on. From the second snapshot on, writes therefore need credit,
 //! which the replica earns with its progress. The same holds if a new one lags for long after its
-//! snapshot. A voter that is not fit never slows writes, nor does a replica without progress.
+//! snapshot. A sick or degraded voter never slows writes, nor does a replica without progress.
 
 use crate::shards::replica::Replica;
 use crate::shards::replica::table::Replicas;
 use crate::shards::replica::waiting::Wake;
 use crate::shards::requests::scan::ScanParts;
 use crate::shards::snapshot::sender::Transfers;
+use crate::turn::Fitness;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::ENTRY_OVERHEAD;
@@ -37,7 +38,6 @@ pub(crate) struct CatchUp {
     snapshot_at: Instant,
     /// Snapshots after which it still lacked purged entries.
     wasted_snapshots: u32,
-
     /// The bytes that clients may write. `None`: there is no limit.
     credit: Option<i64>,
 }
@@ -83,7 +83,7 @@ impl CatchUp {
         }
     }
 
-    fn update(&mut self, reading: Reading, leader: &Replica, kept_bytes: usize) {
+    fn update(&mut self, reading: Reading, leader: &Replica, kept_bytes_max: usize) {
         let now = reading.at;
         let last = std::mem::replace(&mut self.last, reading);
         let sent_bytes = reading.snapshot_bytes.saturating_sub(last.snapshot_bytes);
@@ -110,7 +110,7 @@ impl CatchUp {
         let earned = if last.needs_snapshot {
             // A whole snapshot earns a part of what the log keeps. Other shards need the log too,
             // so each further try earns half as much.
-            let budget = (kept_bytes as u64 / 2).unbounded_shr(self.wasted_snapshots);
+            let budget = (kept_bytes_max as u64 / 2).unbounded_shr(self.wasted_snapshots);
             sent_bytes.saturating_mul(budget) / leader.snapshot_bytes().max(1)
         } else {
             leader.group.bytes_between(last.matched, reading.matched) as u64 / 2
@@ -137,9 +137,13 @@ impl Replica {
         };
         let is_copied =
             |id| known == Some(id) || self.group.progress(id).is_some_and(|one| one.in_snapshot);
+        let is_healthy = |node| {
+            let is_sick = cx.control.verdicts.of(node).is_some_and(|verdict| verdict.is_sick());
+            !is_sick && cx.fitness(node) > Fitness::Unfit
+        };
         let members = self.group.membership();
         let voters =
-            members.voters.iter().filter(|(id, node)| is_copied(**id) && cx.is_fit(**node));
+            members.voters.iter().filter(|(id, node)| is_copied(**id) && is_healthy(**node));
         let mut ids = members.learners.iter().chain(voters).map(|(id, _)| *id);
         ids.find(|id| is_desired(*id) && !self.group.is_caught_up(*id))
     }
@@ -153,7 +157,7 @@ impl Replica {
 pub(crate) fn pace_writes(
     replicas: &mut Replicas,
     transfers: &Transfers,
-    kept_bytes: usize,
+    kept_bytes_max: usize,
     scans: &mut ScanParts,
     cx: &Context,
     turn: &mut Turn,
@@ -172,7 +176,7 @@ pub(crate) fn pace_writes(
             };
             let known = known.filter(|known| known.member == member);
             let mut catch_up = known.unwrap_or_else(|| CatchUp::new(member, reading));
-            catch_up.update(reading, replica, kept_bytes);
+            catch_up.update(reading, replica, kept_bytes_max);
             replica.catch_up = Some(catch_up);
         }
         if was_slowed {

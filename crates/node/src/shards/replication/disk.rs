@@ -49,7 +49,8 @@ impl Disk {
     pub(crate) fn kept_bytes_max(&self, cx: &Context) -> usize {
         // The files of the log can take six times the size of the entries.
         let room = if self.is_full() { 0 } else { self.free_bytes.unwrap_or(u64::MAX) / 6 };
-        (room.min(cx.config.kept_log_bytes) as usize).max(cx.config.memory.retained_bytes)
+        let share = cx.config.memory.retained_bytes as u64;
+        room.clamp(share / 4, cx.config.kept_log_bytes_max.max(share)) as usize
     }
 
     pub(crate) fn note_log_synced(&mut self) {

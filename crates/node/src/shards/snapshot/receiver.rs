@@ -118,7 +118,6 @@ impl Receiver {
         Receiver { replica, next_generation: used_generation + 1, incoming: None, install: None }
     }
 
-    #[cfg(test)]
     pub(crate) fn is_receiving(&self) -> bool {
         self.incoming.is_some()
     }

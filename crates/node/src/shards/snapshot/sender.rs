@@ -87,7 +87,6 @@ struct Outgoing {
     in_flight: VecDeque<usize>,
     /// The number of the next chunk to send.
     number: u32,
-
     last_sent: bool,
     progress_at: Instant,
     began: Instant,
@@ -248,7 +247,6 @@ impl Transfers {
             ready: None,
             read_due_at: Some(cx.now.instant),
             is_reading: false,
-
             number: 0,
             in_flight: VecDeque::new(),
             last_sent: false,
@@ -546,7 +544,6 @@ mod tests {
             }),
             read_due_at: None,
             is_reading: false,
-
             number: 0,
             in_flight: VecDeque::new(),
             last_sent: false,

@@ -45,7 +45,7 @@ fn sender_of_a_snapshot_hands_over_only_if_its_disk_hangs() {
         let signs = crate::peers::Signs { oldest_log_job: Some(1), ..Default::default() };
         (0..200).find(|_| {
             test.cx.peers.watch_own_health(signs, &mut test.turn.effects, test.cx.now);
-            test.shards.hand_overs.begin_if_unfit(
+            test.shards.hand_overs.begin_unless_fit(
                 &mut test.shards.replicas,
                 &test.shards.transfers,
                 &test.cx,

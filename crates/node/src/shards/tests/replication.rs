@@ -23,7 +23,7 @@ fn log_keeps_entries_for_slow_followers_within_its_limit() {
     // accepted.
     let purged_of = |shards: u32, keep_bytes: usize, accepted_up_to: &[(u64, u64)], later: u64| {
         let mut test = TestShards::leading(shards, keep_bytes);
-        test.cx.config.kept_log_bytes = 0;
+        test.cx.config.kept_log_bytes_max = 0;
         (0..4).for_each(|_| drop(test.propose(1000)));
         test.at(later);
         for (follower, index) in accepted_up_to {

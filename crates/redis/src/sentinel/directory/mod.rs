@@ -19,6 +19,9 @@ const BUCKETS: u64 = 64;
 pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// An announcement is valid for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
+/// A node with a verdict is named only after all others have been silent for this long. And for
+/// this long after a failure, a node cannot take clients from one that serves.
+const LOST_TIME: Duration = Duration::from_secs(20);
 /// Within this time, each Sentinel that is reachable has been heard.
 const LEARN_TIME_MAX: Duration = Duration::from_millis(1500);
 /// After such a gap between two observations, the others may have given up on this node.
@@ -44,6 +47,8 @@ pub(super) struct Peer {
     pub(super) announcement: Announcement,
     pub(super) is_up: bool,
     heard: Instant,
+    /// When it was last down.
+    lost: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -198,7 +203,8 @@ impl Directory {
             return;
         }
         if announcement.master_name == self.own.master_name {
-            self.peers.insert(node, Peer { announcement, is_up: true, heard: now });
+            let lost = self.peers.get(&node).and_then(|peer| peer.lost);
+            self.peers.insert(node, Peer { announcement, is_up: true, heard: now, lost });
         } else {
             self.peers.remove(&node);
         }
@@ -210,6 +216,7 @@ impl Directory {
         for (node, peer) in &mut self.peers {
             if seen.unreachable.contains(node) || now.saturating_since(peer.heard) >= SILENCE_MAX {
                 peer.is_up = false;
+                peer.lost = Some(now);
             }
         }
         self.avoided.clone_from(&seen.avoided);
@@ -257,9 +264,15 @@ impl Directory {
 
     fn serving(&self) -> impl Iterator<Item = &Announcement> {
         let all = || self.live_peers().chain([&self.own]).filter(|sentinel| sentinel.is_serving);
-        let is_wanted = |sentinel: &Announcement| !self.avoided.contains(&sentinel.node);
-        let has_choice = all().any(is_wanted);
-        all().filter(move |sentinel| is_wanted(sentinel) || !has_choice)
+        let has_no_verdict = |sentinel: &Announcement| !self.avoided.contains(&sentinel.node);
+        // A sick node loses sight of the others again and again, although they serve.
+        let has_just_served = |peer: &Peer| {
+            peer.announcement.is_serving
+                && has_no_verdict(&peer.announcement)
+                && self.observed < peer.heard + LOST_TIME
+        };
+        let has_choice = all().any(has_no_verdict) || self.peers().any(has_just_served);
+        all().filter(move |sentinel| has_no_verdict(sentinel) || !has_choice)
     }
 
     /// By rendezvous hashing, so Sentinels that choose at the same time choose the same node.
@@ -275,7 +288,20 @@ impl Directory {
             return;
         }
         let serving: IdSet<NodeId> = self.serving().map(|sentinel| sentinel.node).collect();
-        let known = self.live_peers().chain([&self.own]).flat_map(|sentinel| &sentinel.choices);
+        let is_served = |bucket| {
+            self.own
+                .choices
+                .get(bucket)
+                .is_some_and(|own| own.epoch > 0 && serving.contains(&own.node))
+        };
+        let of_peers = self.peers().filter(|peer| peer.is_up).flat_map(|peer| {
+            let Announcement { node, choices, .. } = &peer.announcement;
+            let has_just_failed = peer.lost.is_some_and(|at| self.observed < at + LOST_TIME);
+            choices.iter().filter(move |(bucket, choice)| {
+                !(has_just_failed && choice.node == *node && is_served(*bucket))
+            })
+        });
+        let known = of_peers.chain(&self.own.choices);
         let mut choices = IdMap::new();
         for (&bucket, &choice) in known.filter(|(_, choice)| serving.contains(&choice.node)) {
             let greatest = choices.entry(bucket).or_insert(choice);

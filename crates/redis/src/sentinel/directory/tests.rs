@@ -8,6 +8,7 @@ struct Network {
     directories: Vec<Directory>,
     broken_links: BTreeSet<[u64; 2]>,
     frozen: Option<u64>,
+    avoided: Vec<NodeId>,
     now: Instant,
 }
 
@@ -27,8 +28,13 @@ impl Network {
     /// Each bucket has asked the last Sentinel.
     fn new(size: u64) -> Network {
         let directories = (0..size).map(started).collect();
-        let mut network =
-            Network { directories, broken_links: [].into(), frozen: None, now: Instant::ZERO };
+        let mut network = Network {
+            directories,
+            broken_links: [].into(),
+            frozen: None,
+            avoided: Vec::new(),
+            now: Instant::ZERO,
+        };
         network.run(20);
         network.ask(size - 1);
         network.run(1);
@@ -51,7 +57,7 @@ impl Network {
                 let (linked, unreachable): (Vec<_>, Vec<_>) =
                     others.clone().partition(|other| self.is_linked([node, other.0]));
                 let seen = Observation {
-                    avoided: Vec::new(),
+                    avoided: self.avoided.clone(),
                     other_members: others.collect(),
                     is_cut_off: linked.len() < unreachable.len(),
                     unreachable,
@@ -180,5 +186,34 @@ fn node_disconnects_clients_only_if_one_has_used_a_sentinel() {
         assert_eq!(network.directories[0].strands_clients(), was_asked);
         network.broken_links.clear();
         network.ask(1);
+    }
+}
+
+#[test]
+fn node_with_a_verdict_dismisses_its_clients_once_and_is_only_the_last_choice() {
+    let mut network = Network::new(3);
+    let own = network.ask(0).iter().filter(|node| **node == 0).count();
+    assert_eq!(network.directories[0].take_dismissed(network.now), []);
+    network.avoided = vec![NodeId(0)];
+    for dismissed in [0, own, 0] {
+        network.run(10);
+        assert!(!network.ask(0).contains(&0));
+        assert_eq!(network.directories[0].take_dismissed(network.now).len(), dismissed);
+    }
+    network.directories[1].handle_stop();
+    network.broken_links.insert([0, 2]);
+    network.run(50);
+    assert!(network.ask(0).is_empty());
+    network.run(200);
+    assert_eq!(network.ask(0), [0; BUCKETS as usize]);
+}
+
+#[test]
+fn node_whose_links_come_and_go_does_not_win_its_clients_back() {
+    let mut network = Network::new(3);
+    for broken in [&[[0, 1], [0, 2]][..], &[], &[[0, 1]], &[]] {
+        network.broken_links = broken.iter().copied().collect();
+        network.run(20);
+        assert!(!network.ask(1).contains(&0) && !network.ask(2).contains(&0));
     }
 }

@@ -5,7 +5,7 @@
 //! key, so nothing starves. The commit of a reservation takes over its place.
 
 use super::WaitingRequests;
-use super::locks::ROUND_TRIPS_MAX;
+use super::locks::TRANSACTION_ROUND_TRIPS;
 use super::locks::{Holder, LOCKS_FULL};
 use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
 use crate::shards::replica::serving::Serving;
@@ -252,7 +252,7 @@ impl WaitingRequests {
         let lowest = request.prepare().and_then(|prepare| prepare.participants.first());
         let has_locks = lowest.is_some_and(|group| *group != shard.key.group);
         if has_locks {
-            time.min(cx.plus_round_trips(WAIT_WITH_LOCKS_MAX, ROUND_TRIPS_MAX))
+            time.min(cx.plus_round_trips(WAIT_WITH_LOCKS_MAX, TRANSACTION_ROUND_TRIPS))
         } else {
             time
         }

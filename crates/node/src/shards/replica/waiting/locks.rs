@@ -22,7 +22,7 @@ const PREPARED_TIME_MAX: Duration = Duration::from_secs(5);
 /// Requests do not wait for an older transaction if one of its participants has no leader.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
 /// These two times grow by this many round trips: for a prepare and a decision, through a relay.
-pub(super) const ROUND_TRIPS_MAX: u32 = 8;
+pub(super) const TRANSACTION_ROUND_TRIPS: u32 = 8;
 
 pub(crate) const LOCKS_FULL: &str = "the shard has too many open transactions: try again shortly, \
                                      or raise --memory-bytes if they are large";
@@ -211,12 +211,13 @@ impl Locks {
         };
 
         for (id, holder) in self.holders.iter_mut().filter(|(_, holder)| holder.is_prepared) {
-            if now - holder.since >= cx.plus_round_trips(STUCK_AFTER, ROUND_TRIPS_MAX) {
+            if now - holder.since >= cx.plus_round_trips(STUCK_AFTER, TRANSACTION_ROUND_TRIPS) {
                 let mut participants = holder.participants.iter().copied();
                 holder.stuck_on = participants.find(|group| leaderless.contains(group));
             }
             if !cx.is_reachable(id.coordinator)
-                || now - holder.since >= cx.plus_round_trips(PREPARED_TIME_MAX, ROUND_TRIPS_MAX)
+                || now - holder.since
+                    >= cx.plus_round_trips(PREPARED_TIME_MAX, TRANSACTION_ROUND_TRIPS)
             {
                 ask(cx.me, *id, &holder.participants);
             } else if holder.remind_at <= now {

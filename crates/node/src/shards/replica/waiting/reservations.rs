@@ -20,7 +20,7 @@ use std::sync::Arc;
 /// In one shard.
 const RESERVATIONS_MAX: usize = 1_000;
 /// The holder may need this many to reserve the keys of other shards, and to send its commit.
-const ROUND_TRIPS_MAX: u32 = 4;
+const RESERVATION_ROUND_TRIPS: u32 = 4;
 
 /// Invariant: `keys` has exactly the keys of `granted`. [`Reservations::end`] asserts that none is
 /// left over.
@@ -155,7 +155,7 @@ impl WaitingRequests {
         turn.stats.reservations += 1;
         all.bytes += part.transaction.memory_bytes();
         all.keys.extend(part.transaction.keys().map(|key| (key.clone(), id)));
-        let until = cx.now.instant + cx.plus_round_trips(RESERVATION_TIME, ROUND_TRIPS_MAX);
+        let until = cx.now.instant + cx.plus_round_trips(RESERVATION_TIME, RESERVATION_ROUND_TRIPS);
         let reservation = Reservation { holder, part: part.clone(), until, stage: Stage::Granted };
         all.granted.insert(id, reservation);
         self.answer_reservations(shard, cx, turn);
