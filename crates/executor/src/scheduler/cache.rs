@@ -105,6 +105,10 @@ impl Cache {
         stored.filter(|stored| !stored.head.is_expired(local.clock)).into()
     }
 
+    pub(super) fn contains(&self, key: &Key) -> bool {
+        self.lock().rows.contains_key(key)
+    }
+
     pub(super) fn value(&self, key: &Key) -> Option<Bytes> {
         Some(self.lock().rows.get(key)?.stored.as_ref()?.value.clone())
     }

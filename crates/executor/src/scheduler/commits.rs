@@ -11,6 +11,7 @@
 
 use super::batch::{CommitBatch, Member};
 use super::call::RunEffect;
+use super::queue::COMMIT_KEYS_MAX;
 use super::{Event, Scheduler};
 use crate::fetch::{self, Fetched};
 use crate::stats;
@@ -147,8 +148,28 @@ impl Scheduler {
             return self.refuse_abandoned(batch);
         }
         stats::add(&self.stats.commits, 1);
+        if batch.commit.written.len() > COMMIT_KEYS_MAX {
+            self.shrink(&mut batch);
+        }
         let reply = batch.send(&*self.host, &self.options.limits);
         self.spawn(async move { Event::Committed(batch, reply.await) });
+    }
+
+    /// Frees memory before the node copies a commit of many rows. Those would only flood the cache,
+    /// so it keeps the rows that replace a known version, or whose version a reply may need.
+    fn shrink(&self, batch: &mut CommitBatch) {
+        let requests = batch.members.iter().map(|member| &member.call.request);
+        let first_keys: BTreeSet<Key> = requests.filter_map(|call| call.keys().next()).collect();
+        let commit = &mut batch.commit;
+        commit.written.retain(|Written { key, .. }| {
+            first_keys.contains(key)
+                || self.cache.contains(key)
+                || self.contention.is_contended(key)
+        });
+        commit.written.shrink_to_fit();
+        commit.keys.truncate(COMMIT_KEYS_MAX);
+        commit.keys.shrink_to_fit();
+        commit.guessed = Vec::new();
     }
 
     pub(super) fn handle_committed(

@@ -9,7 +9,7 @@ use flotilla_types::{Instant, Key};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Calls with further keys of a commit do not wait for it. Their checks fail instead.
-const COMMIT_KEYS_MAX: usize = 16_384;
+pub(super) const COMMIT_KEYS_MAX: usize = 16_384;
 
 #[derive(Default)]
 pub(super) struct Queue {

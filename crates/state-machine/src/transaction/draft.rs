@@ -164,6 +164,8 @@ impl<S: StateStore> EntryApplier<'_, S> {
         space: u32,
     ) -> Result<Draft, StoreError> {
         let mut draft = Draft::new(start);
+        draft.results.reserve_exact(operations.len());
+        draft.writes.reserve_exact(operations.iter().filter_map(Operation::mutation).count());
         for operation in operations {
             let key = operation.key();
             let mut current = match draft.overlay.get(key) {

@@ -16,6 +16,8 @@ use std::sync::Arc;
 
 /// Follows the coordinator in the key of the row that fences it.
 const FENCE_ROW: u64 = 0;
+/// The locks of this many keys are sorted first. Their tree then needs half of the memory.
+pub const BULK_KEYS_MIN: usize = 1_000;
 
 /// Invariant: `locked` and `request_ids` are those of the prepared transactions, and each belongs
 /// to only one. The applier asserts that for each prepare.
@@ -134,7 +136,12 @@ impl OpenTransactions {
 
     fn insert(&mut self, id: TransactionId, open: Arc<OpenTransaction>, rows: usize) {
         if let Some(transaction) = open.prepared() {
-            self.locked.extend(transaction.keys().cloned());
+            let keys = transaction.keys().cloned();
+            if self.locked.is_empty() && transaction.then.len() >= BULK_KEYS_MIN {
+                self.locked = keys.collect();
+            } else {
+                self.locked.extend(keys);
+            }
             self.request_ids.extend(transaction.request_id);
         }
         self.open.insert(id, (open, rows));
