@@ -37,6 +37,11 @@ pub(super) async fn serve(
     };
     let Some(socket) = open(&server.options, socket).await? else { return Ok(()) };
     let listed = server.shared.tools.clients.add(client_id(server, client), addresses, task);
+    if let Some(sentinel) = server.shared.sentinel.get() {
+        let is_reader =
+            sentinel.expects_reader(addresses.client.ip(), server.node.clock().instant());
+        listed.details().is_reader = is_reader;
+    }
     let buffers = listed.buffers();
     let user = Box::new(Access::new(server, client, addresses.client.ip(), socket.client_key()));
     let tools = Box::new(Observer::new(server, listed));

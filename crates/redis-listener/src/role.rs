@@ -40,6 +40,10 @@ pub(crate) fn has_tie_breaker(bytes: &[u8]) -> bool {
 }
 
 impl KnownRole {
+    pub(crate) fn is_referred(&self) -> bool {
+        self.is_referred
+    }
+
     pub(crate) fn present(&mut self, client: IpAddr, sentinel: &Sentinel, now: Instant) -> Role {
         self.is_referred |= sentinel.is_referred(client, Expectation::OneMaster);
         if self.is_referred { sentinel.role_for(client, now) } else { Role::Master }

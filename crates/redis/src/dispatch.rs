@@ -228,7 +228,11 @@ impl Session<'_> {
                 self.has_ended |= self.tools.is_killed();
                 return reply;
             }
-            Parsed::Server(call) => return Ok(self.tools.run_server(call, &mut *self.user).await),
+            Parsed::Server(call) => {
+                let reply = self.tools.run_server(call, &mut *self.user).await;
+                self.has_ended |= self.tools.is_killed();
+                return Ok(reply);
+            }
             Parsed::Tracking(call) => return self.run_tracking(call).await,
             Parsed::Reply(reply) => return Ok(reply),
             Parsed::Connection(_) if self.user.has_failed_too_often() => {

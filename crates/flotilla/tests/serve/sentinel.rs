@@ -179,6 +179,35 @@ fn node_that_is_cut_off_closes_its_sentinel_and_disconnects_its_clients() {
     agreed_master(&cluster, &[0, 1, 2]);
 }
 
+#[test]
+fn readers_leave_a_replica_that_is_cut_off_before_its_direct_clients() {
+    const GREETING: &str = "CLIENT SETINFO lib-name SE.Redis\r\nINFO replication\r\nPING";
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let cluster = start(dir.path(), 3);
+    let master = agreed_master(&cluster, &[0, 1, 2]);
+    let replica = (master + 1) % 3;
+    let connect = |lines: &str| {
+        let mut client = Client::send(cluster.spec(replica).resp, lines);
+        client.skip_to("+PONG");
+        client
+    };
+    let mut direct = connect("PING");
+    ask(&cluster, replica, "SENTINEL MASTERS");
+    let of_all_nodes = connect(GREETING);
+    ask(&cluster, replica, "CLIENT SETINFO lib-name redis-py\r\nSENTINEL SLAVES mymaster");
+    let reader = connect("PING");
+
+    for node in [master, (master + 2) % 3] {
+        cluster.signal(node, libc::SIGSTOP);
+    }
+    reader.read_until_closed();
+    of_all_nodes.read_until_closed();
+    direct.0.get_mut().write_all(b"PING\r\n").expect("sent");
+    direct.skip_to("+PONG");
+    let replies = exchange(cluster.redis_addresses()[replica], GREETING).unwrap_or_default();
+    assert!(!replies.contains("PONG"), "{replies}");
+}
+
 /// StackExchange.Redis connects to all nodes, and spreads its commands over the masters.
 #[test]
 fn client_that_uses_all_masters_has_only_one() {

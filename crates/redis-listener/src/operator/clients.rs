@@ -73,6 +73,8 @@ pub(crate) struct Details {
     pub(crate) messages: Option<UnreadProbe>,
     /// Only if the client must not have two masters.
     pub(crate) known_role: Option<KnownRole>,
+    /// Whether a Sentinel had just listed this node as a replica to the client's address.
+    pub(crate) is_reader: bool,
     /// `None` before the client authenticates.
     pub(super) user: Option<String>,
     pub(super) status: Status,
@@ -194,6 +196,15 @@ impl Clients {
             count += 1;
         }
         count
+    }
+
+    pub(crate) fn close_readers(&self) {
+        for entry in lock(&self.0).values() {
+            let details = lock(&entry.details);
+            if details.is_reader || details.uses_all_nodes() {
+                entry.task.abort();
+            }
+        }
     }
 
     pub(crate) fn close_with_outdated_roles(
@@ -321,6 +332,11 @@ impl Entry {
 }
 
 impl Details {
+    /// Whether it is StackExchange.Redis with Sentinels.
+    pub(super) fn uses_all_nodes(&self) -> bool {
+        self.known_role.as_ref().is_some_and(KnownRole::is_referred)
+    }
+
     fn user_name(&self) -> &str {
         self.user.as_deref().unwrap_or(DEFAULT_USER)
     }

@@ -107,6 +107,11 @@ impl Tools for Observer<'_> {
         let may_read_all = |rights: &Rights| rights.allows_all_keys(KeyAccess::Read);
         Box::pin(async move {
             let role = role::role_in(&call, &self.listed, self.server).await;
+            // It ignores the flags of replicas, and reads from each that completes its greeting.
+            if self.listed.details().uses_all_nodes() {
+                let sentinel = self.server.shared.sentinel.get();
+                self.is_killed |= sentinel.is_some_and(|sentinel| sentinel.strands_clients());
+            }
             info::run(call, role, user.rights().is_some_and(may_read_all), self.server).await
         })
     }

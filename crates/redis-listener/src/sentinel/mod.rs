@@ -20,6 +20,9 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
+/// The other Sentinels may notice a cut this much later, and list this node until then.
+const READER_DELAY: Duration = Duration::from_millis(300);
+
 pub struct SentinelSocket {
     pub listener: Listener,
     /// HOST:PORT.
@@ -79,6 +82,20 @@ impl SentinelShared {
         }
     }
 
+    /// Readers need no failover, so they leave a node that is cut off before its other clients.
+    async fn dismiss_readers(&self) {
+        loop {
+            let changed = self.sentinel.changed();
+            if self.sentinel.strands_clients() {
+                tokio::time::sleep(READER_DELAY).await;
+                if self.sentinel.strands_clients() {
+                    self.redis.tools.clients.close_readers();
+                }
+            }
+            changed.await;
+        }
+    }
+
     /// Runs the server of the calling thread.
     pub fn serve(self: Arc<Self>, queue: ConnectionQueue, node: NodeHandle) -> Task {
         let is_draining = watch::Sender::new(false);
@@ -96,7 +113,11 @@ impl SentinelShared {
         Box::pin(async move {
             let close_clients =
                 |matches: &dyn Fn(IpAddr) -> bool| self.redis.tools.clients.close_from(matches);
-            tokio::join!(self.sentinel.monitor(&node, &close_clients), self.follow_changes(&node));
+            tokio::join!(
+                self.sentinel.monitor(&node, &close_clients),
+                self.follow_changes(&node),
+                self.dismiss_readers()
+            );
         })
     }
 

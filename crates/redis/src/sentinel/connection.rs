@@ -22,6 +22,7 @@ use flotilla_commands::{OperatorCommand, TrackingCommand};
 use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::sentinel::Bucket;
 use flotilla_types::{Space, Timestamp};
+use futures_util::future::join;
 use std::pin::Pin;
 use tokio::sync::futures::Notified;
 
@@ -205,12 +206,16 @@ impl<'a> SentinelConnection<'a> {
         if self.needs_one_master {
             sentinel.refer(self.client.address, Expectation::OneMaster, node).await;
         }
-        if (asks_for("replicas") || asks_for("slaves"))
-            && sentinel.lists_replicas
-            && checks_roles(&self.library)
-        {
+        let asks_for_replicas = asks_for("replicas") || asks_for("slaves");
+        if !asks_for_replicas || !sentinel.lists_replicas {
+            return;
+        }
+        let reader = sentinel.refer(self.client.address, Expectation::LiveReplica, node);
+        if checks_roles(&self.library) {
             let expectation = Expectation::Replicas { library: &self.library };
-            sentinel.refer(self.client.address, expectation, node).await;
+            join(reader, sentinel.refer(self.client.address, expectation, node)).await;
+        } else {
+            reader.await;
         }
     }
 

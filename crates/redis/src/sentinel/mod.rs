@@ -85,6 +85,11 @@ impl Sentinel {
         directory.is_learning() || directory.knows_a_node()
     }
 
+    /// Whether the node is cut off, and may have clients that a Sentinel has sent to it.
+    pub fn strands_clients(&self) -> bool {
+        self.directory().strands_clients()
+    }
+
     /// Never take the node's lock while holding this one: the node's loop takes it too.
     fn directory(&self) -> MutexGuard<'_, Directory> {
         self.directory.lock().expect("no thread panics with this lock")

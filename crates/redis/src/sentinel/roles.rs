@@ -25,6 +25,8 @@ pub enum Expectation<'a> {
     OneMaster,
     /// It has just asked for replicas, and checks the role of the one that it chooses.
     Replicas { library: &'a str },
+    /// It has just asked for replicas, with any library. So it can leave one that fails.
+    LiveReplica,
 }
 
 /// The referrals of this Sentinel, with their ends.
@@ -48,6 +50,7 @@ impl Expectation<'_> {
         let subject = match self {
             // No library has a space in its name.
             Expectation::OneMaster => "one master",
+            Expectation::LiveReplica => "live replica",
             Expectation::Replicas { library } => match library.split('(').next() {
                 // These name themselves only to Redis.
                 None | Some("redis-client" | "redis-rb") => "",
@@ -61,7 +64,7 @@ impl Expectation<'_> {
         match self {
             // Such a client pings its Sentinels every minute.
             Expectation::OneMaster => Duration::from_secs(600),
-            Expectation::Replicas { .. } => Duration::from_secs(5),
+            Expectation::Replicas { .. } | Expectation::LiveReplica => Duration::from_secs(5),
         }
     }
 }
@@ -115,6 +118,12 @@ impl Sentinel {
         let mut peers = directory.peers().filter(|peer| peer.is_up || is_lasting);
         directory.referrals.0.contains_key(&referral)
             || peers.any(|peer| peer.announcement.referrals.binary_search(&referral).is_ok())
+    }
+
+    /// Whether a new connection from this address is probably one to a replica.
+    pub fn expects_reader(&self, client: IpAddr, now: Instant) -> bool {
+        self.is_referred(client, Expectation::LiveReplica)
+            && matches!(self.role_for(client, now), Role::ReplicaOf(Some(_)))
     }
 
     /// The role of this node for a referred client.
