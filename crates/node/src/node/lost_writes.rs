@@ -10,6 +10,10 @@ use crate::turn::Context;
 use flotilla_protocol::message::{LogEnds, LogPosition, PeerMessage};
 use flotilla_storage::log::{LogEnd, Recovered, Tail};
 use flotilla_types::{Feature, IdMap, IdSet, NodeId, planted_bug};
+use std::collections::BTreeSet;
+
+/// For each peer. Beyond this, the oldest end counts as confirmed.
+const UNCONFIRMED_MAX: usize = 64;
 
 /// Why the files may lack writes of an earlier process, if they may.
 pub(super) fn find_in_files(recovered: &Recovered, cx: &Context) -> Option<String> {
@@ -50,10 +54,34 @@ pub(super) struct KnownEnds {
 struct Exchange {
     received: LogPosition,
     sent: Option<LogPosition>,
-    /// The highest end that this process has sent to the peer, or heard back from it.
-    known: LogPosition,
+    /// The highest end that this process has started with, or heard back from the peer.
+    confirmed: LogPosition,
+    /// The later ends that it has sent. The highest one alone would hide a revert, because the log
+    /// can grow past the lost end before the node notices that its links are broken.
+    unconfirmed: BTreeSet<LogPosition>,
     /// The peer has not said yet on the present link what it remembers.
     is_awaited: bool,
+}
+
+impl Exchange {
+    fn note_sent(&mut self, end: LogPosition) {
+        self.sent = Some(end);
+        self.unconfirmed.insert(end);
+        if self.unconfirmed.len() > UNCONFIRMED_MAX
+            && let Some(&oldest) = self.unconfirmed.first()
+        {
+            self.confirm(oldest);
+        }
+    }
+
+    fn confirm(&mut self, end: LogPosition) {
+        self.confirmed = self.confirmed.max(end);
+        self.unconfirmed.retain(|sent| *sent > self.confirmed);
+    }
+
+    fn may_have_sent(&self, end: LogPosition) -> bool {
+        end <= self.confirmed || self.unconfirmed.contains(&end)
+    }
 }
 
 fn position(end: LogEnd) -> LogPosition {
@@ -125,8 +153,7 @@ impl Node {
         if let Some(exchange) = self.known_ends.heard.get_mut(&peer) {
             // The peer must keep its evidence until the log here has the mark.
             if !exchange.is_awaited && !self.shards.is_unsure_mark_unsynced() {
-                exchange.sent = Some(self.known_ends.synced);
-                exchange.known = exchange.known.max(self.known_ends.synced);
+                exchange.note_sent(self.known_ends.synced);
             }
             ends = LogEnds {
                 own: exchange.sent,
@@ -158,7 +185,7 @@ impl Node {
             None if let Some(reason) = known_ends.find_loss(from, &ends, cx) => {
                 shards.become_unsure(&reason, cx, turn);
             }
-            Some(exchange) if ends.remembered > exchange.known => {
+            Some(exchange) if !exchange.may_have_sent(ends.remembered) => {
                 let name = cx.control.name_of(from);
                 let reason = format!("its machine was reverted ({name} remembers a later state)");
                 shards.become_unsure_again(&reason, cx, turn);
@@ -166,7 +193,7 @@ impl Node {
             _ => {}
         }
         let exchange = known_ends.heard.entry(from).or_default();
-        exchange.known = exchange.known.max(ends.remembered).max(start);
+        exchange.confirm(ends.remembered.max(start));
         exchange.is_awaited = false;
         if let Some(end) = ends.own {
             exchange.received = end;
@@ -185,5 +212,35 @@ impl Node {
                 forward.term = None;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(segment: u64) -> LogPosition {
+        LogPosition { segment, offset: 0 }
+    }
+
+    #[test]
+    fn writes_after_a_revert_do_not_hide_the_lost_end() {
+        let mut exchange = Exchange::default();
+        exchange.note_sent(at(1));
+        exchange.note_sent(at(3));
+        assert_eq!(
+            [1, 2, 3, 4].map(|end| exchange.may_have_sent(at(end))),
+            [true, false, true, false]
+        );
+    }
+
+    #[test]
+    fn silent_peer_may_remember_any_sent_end() {
+        let mut exchange = Exchange::default();
+        for end in 1..200 {
+            exchange.note_sent(at(end));
+        }
+        assert_eq!(exchange.unconfirmed.len(), UNCONFIRMED_MAX);
+        assert!((1..200).all(|end| exchange.may_have_sent(at(end))));
     }
 }
