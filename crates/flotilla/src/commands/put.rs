@@ -65,7 +65,8 @@ impl PutArgs {
             request = request.header("if-none-match", "*");
         }
         let request = request.in_database(self.database.space());
-        let response = self.target.client().send(&request).await?;
+        let sent = self.target.client().send(&request).await;
+        let response = sent.map_err(|error| self.target.explain(error))?;
         if response.status == 412 && self.if_absent {
             return Err(anyhow!("the key already exists").into());
         }

@@ -60,7 +60,8 @@ impl GetArgs {
             None => {
                 let request = self.request(if self.stale { "?consistency=stale" } else { "" })?;
                 let retry = Retry::first_request(self.target.timeout);
-                retry.send(&self.target.client(), &request).await?
+                let sent = retry.send(&self.target.client(), &request).await;
+                sent.map_err(|error| self.target.explain(error))?
             }
         };
         if response.status == 304 {
