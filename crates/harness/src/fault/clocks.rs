@@ -39,14 +39,25 @@ int clock_gettime(clockid_t clock, struct timespec *at) {
 "#;
 
 pub fn prepare(directory: &Path, specs: &mut [NodeSpec]) -> anyhow::Result<()> {
-    let library = compile_library(directory, "clock", CLOCK_SOURCE)?;
+    let library = compile(directory)?;
     for (node, spec) in specs.iter_mut().enumerate() {
-        let path = offset_file(directory, node);
-        fs::write(&path, 0i64.to_le_bytes())?;
+        let path = create_offset_file(directory, node)?;
         spec.environment.push(("LD_PRELOAD".into(), library.clone().into()));
         spec.environment.push(("CLOCK_OFFSET_FILE".into(), path.into()));
     }
     Ok(())
+}
+
+/// Returns the value for `LD_PRELOAD`.
+pub fn compile(directory: &Path) -> anyhow::Result<PathBuf> {
+    compile_library(directory, "clock", CLOCK_SOURCE)
+}
+
+/// Returns the value for `CLOCK_OFFSET_FILE`.
+pub fn create_offset_file(directory: &Path, node: usize) -> anyhow::Result<PathBuf> {
+    let path = offset_file(directory, node);
+    fs::write(&path, 0i64.to_le_bytes())?;
+    Ok(path)
 }
 
 fn offset_file(directory: &Path, node: usize) -> PathBuf {

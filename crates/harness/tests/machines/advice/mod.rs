@@ -1,6 +1,8 @@
 //! Makes mistakes on the README's three machines, and runs the commands that `doctor`,
 //! `cluster status` and refused starts print, word for word.
 
+mod upkeep;
+
 use super::{Machines, WAIT_MAX, read, readme_commands};
 use flotilla_harness::networks::{Cut, Direction};
 use flotilla_local_cluster::polling::wait_blocking;
@@ -113,7 +115,9 @@ fn replace_each_node(flags: &str) {
     site.heal(1, &format!("{} {}", site.lines[1], quoted(&refusal, "--name")));
 
     site.lose_disk(2);
-    site.wait_for(2, DOCTOR, "no node runs on this machine");
+    for line in [DOCTOR, "flotilla get key --timeout 1s", "flotilla put key other --timeout 1s"] {
+        site.wait_for(2, line, "no node runs on this machine");
+    }
     let advice = site.wait_for(0, DOCTOR, "`flotilla serve");
     site.heal(2, &quoted(&advice, "flotilla serve"));
 
