@@ -199,19 +199,17 @@ impl Attempt {
             let needs_resolve = !participant.has_ended()
                 && (participant.answer == Answer::Silent || self.decision.is_some());
             let group = participant.group;
-            match (participant.contact, &self.client) {
+            match (participant.contact, &mut self.client) {
                 (Contact::Unsent, Some(client)) if may_prepare || !client.may_wait() => {
                     participant.contact = Contact::Preparing;
-                    let step = ShardWrite::Prepare(Prepare {
-                        id: self.id,
-                        participants: client.groups.clone(),
-                        part: client.parts[at].clone(),
-                        may_wait: client.may_wait(),
+                    let participants = client.groups.clone();
+                    let may_wait = client.may_wait();
+                    let step = client.parts[at].share(|part| {
+                        ShardWrite::Prepare(Prepare { id: self.id, participants, part, may_wait })
                     });
                     // The rest of the time is for a query.
                     let expires = now + (client.waiter.expires - now) * 9 / 10;
-                    let request =
-                        Request::WriteShard(group, Arc::new(step)).with_privileges(client.holds);
+                    let request = Request::WriteShard(group, step).with_privileges(client.holds);
                     send(task, at, request, expires, turn);
                 }
                 (Contact::Idle, _) if needs_resolve => {

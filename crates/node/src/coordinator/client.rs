@@ -1,5 +1,6 @@
 //! The transaction of a client: split into a part for each shard, with the results merged again.
 
+use super::shared_part::SharedPart;
 use super::space::Grant;
 use crate::memory::MemoryBudget;
 use crate::turn::effect::Waiter;
@@ -21,7 +22,7 @@ pub(super) struct Client {
     pub(super) waiter: Waiter,
     /// The participants in rising order, and their parts.
     pub(super) groups: Vec<GroupId>,
-    pub(super) parts: Vec<Part>,
+    pub(super) parts: Vec<SharedPart>,
     /// The participant of each operation of `otherwise` and of `then`.
     order: [Vec<usize>; 2],
     pub(super) is_read_only: bool,
@@ -83,7 +84,23 @@ fn first_get_bytes(transaction: &Transaction, memory: &MemoryBudget) -> usize {
     FIRST_GET_BYTES.min(memory.result_bytes_max() / gets)
 }
 
-fn space_of(parts: &[Part]) -> usize {
+/// Takes the participant of each check and operation. Growing lists would waste up to half of their
+/// memory.
+fn reserve_exactly(parts: &mut [Transaction], checks: impl Iterator<Item = usize>, then: &[usize]) {
+    let mut counts = vec![(0, 0); parts.len()];
+    for at in checks {
+        counts[at].0 += 1;
+    }
+    for at in then {
+        counts[*at].1 += 1;
+    }
+    for (part, (checks, then)) in parts.iter_mut().zip(counts) {
+        part.checks.reserve_exact(checks);
+        part.then.reserve_exact(then);
+    }
+}
+
+fn space_of(parts: &[SharedPart]) -> usize {
     parts.iter().map(|part| readers(part) * part.value_bytes_max as usize).sum()
 }
 
@@ -103,6 +120,9 @@ impl Client {
         let order = [&otherwise, &then].map(|branch| {
             branch.iter().map(|operation| place(operation.key())).collect::<Vec<_>>()
         });
+        if checks.len() + then.len() > Transaction::OPERATIONS_MAX {
+            reserve_exactly(&mut parts, checks.iter().map(|check| place(&check.key)), &order[1]);
+        }
         for check in checks {
             parts[place(&check.key)].checks.push(check);
         }
@@ -121,7 +141,7 @@ impl Client {
                 value_bytes_max: (gets * get_bytes).max(FIRST_BYTES_MIN) as u32,
             }
         };
-        let parts: Vec<Part> = parts.into_iter().map(part).collect();
+        let parts: Vec<_> = parts.into_iter().map(part).map(SharedPart::new).collect();
         Client {
             needs: vec![None; parts.len()],
             space: space_of(&parts),
@@ -259,10 +279,12 @@ impl Client {
     ) {
         let mut results: Vec<_> = results.map(Vec::into_iter).collect();
         let order = &self.order[usize::from(succeeded)];
-        let Some(results) = order.iter().map(|at| results[*at].next()).collect() else {
+        let mut merged = Vec::with_capacity(order.len());
+        merged.extend(order.iter().map_while(|at| results[*at].next()));
+        if merged.len() < order.len() {
             return self.fail(Failure::votes_lost(), turn);
-        };
-        let result = TransactionResult { succeeded, results };
+        }
+        let result = TransactionResult { succeeded, results: merged };
         if self.is_read_only && result.lacks_values() {
             return self.fail(Failure::votes_lost(), turn);
         }

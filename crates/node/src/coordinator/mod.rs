@@ -12,6 +12,7 @@ mod key_queue;
 #[cfg(test)]
 mod model;
 mod read;
+mod shared_part;
 mod space;
 #[cfg(test)]
 mod tests;
@@ -147,7 +148,7 @@ impl Coordinator {
         }
     }
 
-    fn start(&mut self, client: Client, cx: &Context, turn: &mut Turn) {
+    fn start(&mut self, mut client: Client, cx: &Context, turn: &mut Turn) {
         if needs_space(&client) {
             self.space.push(client);
             self.start_waiting(cx, turn);
@@ -155,8 +156,7 @@ impl Coordinator {
             && !client.is_read_only
         {
             let task = turn.next_number();
-            let request =
-                Request::WriteShard(group, Arc::new(ShardWrite::Run(client.parts[0].clone())));
+            let request = Request::WriteShard(group, client.parts[0].share(ShardWrite::Run));
             send(task, 0, request.with_privileges(client.holds), client.waiter.expires, turn);
             self.runs.insert(task, client);
         } else if client.is_read_only && !client.is_contended {

@@ -5,7 +5,7 @@ use super::client::Client;
 use super::send;
 use crate::turn::Turn;
 use flotilla_protocol::request::{Reply, Request};
-use flotilla_protocol::transaction::{ShardRead, ShardReply, Vote};
+use flotilla_protocol::transaction::{Part, ShardRead, ShardReply, Vote};
 use std::sync::Arc;
 
 /// If the keys change in each round, the transaction locks them.
@@ -48,7 +48,7 @@ impl Read {
         self.missing = self.seen.len();
         self.has_changed = false;
         for (at, part) in self.client.parts.iter().enumerate() {
-            let read = ShardRead::Part { part: part.clone(), known: self.seen[at].0 };
+            let read = ShardRead::Part { part: Part::clone(part), known: self.seen[at].0 };
             let request = Request::ReadShard(self.client.groups[at], Arc::new(read));
             send(task, at, request, self.client.waiter.expires, turn);
         }

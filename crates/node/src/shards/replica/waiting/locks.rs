@@ -6,7 +6,7 @@
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::transaction::{Prepare, TransactionId};
-use flotilla_state_machine::transaction::open::OpenTransaction;
+use flotilla_state_machine::transaction::open::{BULK_KEYS_MIN, OpenTransaction};
 use flotilla_types::{Feature, GroupId, IdSet, Instant, Key, KeyRange, Slots};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -121,17 +121,28 @@ impl Locks {
 
     pub(crate) fn lock(&mut self, prepare: &Prepare, now: Instant) -> &mut Holder {
         let Prepare { id, participants, part, .. } = prepare;
-        self.keys.extend(part.transaction.keys().map(|key| (key.clone(), *id)));
+        let locks = part.transaction.keys().map(|key| (key.clone(), *id));
+        let is_bulk = self.keys.is_empty() && part.transaction.then.len() >= BULK_KEYS_MIN;
+        if is_bulk {
+            self.keys = locks.collect();
+        } else {
+            self.keys.extend(locks);
+        }
         self.holders.entry(*id).or_insert_with(|| {
             let bytes = part.transaction.memory_bytes();
             self.bytes += bytes;
+            let keys = if is_bulk {
+                self.keys.keys().cloned().collect()
+            } else {
+                part.transaction.keys().cloned().collect()
+            };
             Box::new(Holder {
                 participants: participants.clone(),
                 is_prepared: false,
                 is_decided: false,
                 stuck_on: None,
                 current_at: None,
-                keys: part.transaction.keys().cloned().collect(),
+                keys,
                 bytes,
                 since: now,
                 remind_at: now + PREPARED_REMINDER,
