@@ -1,4 +1,5 @@
-//! Memory limits for child processes, as a container has them. They include the page cache.
+//! Memory limits and CPU quotas for child processes, as a container has them. Memory includes the
+//! page cache.
 //!
 //! Each cgroup is created below that of this process, so the limits of the harness still apply.
 //! With cgroup v2, the harness must be alone in its cgroup: start it with
@@ -23,6 +24,7 @@ enum Version {
 pub struct OwnCgroup {
     path: PathBuf,
     version: Version,
+    controller: &'static str,
     /// In v2, a cgroup with limited children can have no process. So this process moves to a child.
     leaf: Option<Cgroup>,
 }
@@ -34,14 +36,27 @@ pub struct Cgroup {
 }
 
 impl OwnCgroup {
+    /// For [`OwnCgroup::limited`].
     pub fn find() -> anyhow::Result<OwnCgroup> {
+        OwnCgroup::find_with("memory")
+    }
+
+    /// For [`OwnCgroup::throttle`].
+    pub fn find_for_cpu() -> anyhow::Result<OwnCgroup> {
+        OwnCgroup::find_with("cpu")
+    }
+
+    fn find_with(controller: &'static str) -> anyhow::Result<OwnCgroup> {
         let memberships = fs::read_to_string("/proc/self/cgroup")?;
-        let (version, path) = locate(&memberships).context("this process has no memory cgroup")?;
-        let mut own = OwnCgroup { path, version, leaf: None };
-        if version == Version::V2 && !read(&own.path, CONTROLLERS)?.contains("memory") {
+        let (version, path) = locate(&memberships, controller)
+            .with_context(|| format!("this process has no {controller} cgroup"))?;
+        let mut own = OwnCgroup { path, version, controller, leaf: None };
+        if version == Version::V2
+            && !read(&own.path, CONTROLLERS)?.split_whitespace().any(|name| name == controller)
+        {
             let leaf = own.leaf.insert(own.create("harness")?);
             write(&leaf.path, PROCESSES, std::process::id())?;
-            write(&own.path, CONTROLLERS, "+memory")
+            write(&own.path, CONTROLLERS, format!("+{controller}"))
                 .context("start the harness with `systemd-run --scope -p Delegate=yes`")?;
         }
         Ok(own)
@@ -50,7 +65,7 @@ impl OwnCgroup {
     /// Whether [`OwnCgroup::find`] needs this process to be alone in its cgroup.
     pub fn must_be_alone() -> bool {
         let memberships = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        matches!(locate(&memberships), Some((Version::V2, _)))
+        matches!(locate(&memberships, "memory"), Some((Version::V2, _)))
     }
 
     /// A child with this much memory, and no swap.
@@ -67,6 +82,19 @@ impl OwnCgroup {
         Ok(child)
     }
 
+    /// Moves a running process to a child in which it gets this share of one core.
+    pub fn throttle(&self, process: u32, percent: u8) -> anyhow::Result<Cgroup> {
+        let child = self.create(&process.to_string())?;
+        let quota = match self.version {
+            Version::V1 => "cpu.cfs_quota_us",
+            Version::V2 => "cpu.max",
+        };
+        // In microseconds of the default period, which is 100 ms.
+        write(&child.path, quota, u32::from(percent) * 1000)?;
+        write(&child.path, PROCESSES, process)?;
+        Ok(child)
+    }
+
     fn create(&self, name: &str) -> anyhow::Result<Cgroup> {
         let path = self.path.join(format!("flotilla-{}-{name}", std::process::id()));
         fs::create_dir(&path).with_context(|| format!("creating {}", path.display()))?;
@@ -77,7 +105,7 @@ impl OwnCgroup {
 impl Drop for OwnCgroup {
     fn drop(&mut self) {
         if self.leaf.is_some() {
-            let _ = write(&self.path, CONTROLLERS, "-memory");
+            let _ = write(&self.path, CONTROLLERS, format!("-{}", self.controller));
             let _ = write(&self.path, PROCESSES, std::process::id());
         }
     }
@@ -108,10 +136,12 @@ impl Drop for Cgroup {
     }
 }
 
-/// Finds the memory cgroup in the content of `/proc/self/cgroup`.
-fn locate(memberships: &str) -> Option<(Version, PathBuf)> {
-    if let Some((_, path)) = memberships.lines().find_map(|line| line.split_once(":memory:/")) {
-        return Some((Version::V1, Path::new(ROOT).join("memory").join(path)));
+/// Finds the cgroup of a controller in the content of `/proc/self/cgroup`.
+fn locate(memberships: &str, controller: &str) -> Option<(Version, PathBuf)> {
+    for (names, path) in memberships.lines().filter_map(|line| line.split_once(":/")) {
+        if names.split([':', ',']).any(|name| name == controller) {
+            return Some((Version::V1, Path::new(ROOT).join(controller).join(path)));
+        }
     }
     let path = memberships.lines().find_map(|line| line.strip_prefix("0::/"))?;
     Some((Version::V2, Path::new(ROOT).join(path)))

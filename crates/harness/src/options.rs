@@ -66,6 +66,7 @@ pub struct Options {
     pub memory_mib: u64,
     /// Size of all keys and values. The default is four times `--memory-mib` (`cold`), or ten times
     /// (`backup-memory`). For `large-commands`, the size of each large section, by default 320.
+    /// For `catch-up`, the data that is missed or copied, by default 100.
     #[arg(long)]
     pub data_mib: Option<u64>,
     /// Length of keys (`cold`, `many-keys`).
@@ -157,6 +158,12 @@ pub struct Options {
     /// of speed, `cold`, `idle`, and runs with faults).
     #[arg(long, value_name = "FILE")]
     pub previous: Option<PathBuf>,
+    /// These nodes run `--previous`, such as n1,n3 (runs with sick or distant nodes).
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "previous")]
+    pub previous_nodes: Vec<String>,
+    /// Cases at the same time, each on its own cluster (runs with sick or distant nodes).
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    pub clusters: u8,
     /// Also measure this build of Flotilla, under its file name (comparisons of speed, `idle`).
     /// Can be repeated.
     #[arg(long, value_name = "FILE")]

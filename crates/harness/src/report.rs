@@ -41,6 +41,14 @@ impl Report {
         }
     }
 
+    /// Adds the report of one case.
+    pub fn add_part(&mut self, case: &str, report: Report) {
+        let named = |text: String| format!("{case}: {text}");
+        self.figures.extend(report.figures.into_iter().map(|(name, value)| (named(name), value)));
+        self.faults.extend(report.faults.into_iter().map(named));
+        self.missed_bars.extend(report.missed_bars.into_iter().map(named));
+    }
+
     pub fn require(&mut self, holds: bool, fault: impl Into<String>) {
         if !holds {
             self.faults.push(fault.into());

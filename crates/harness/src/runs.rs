@@ -12,6 +12,7 @@ use crate::scenario::compare_types::{instructions, lasting, sizes};
 use crate::scenario::failover::{
     clock_jump, expiry_events, job_queues, locks, sentinel, soak, survivors,
 };
+use crate::scenario::health::{catch_up, distance, healthy_nodes, one_way, sick_node};
 use crate::scenario::limits::{backlogs, commands, linear};
 use crate::scenario::{
     apps, bulk, cold, compare_etcd, compare_redis, compare_types, dashboard, idle, large_set,
@@ -349,6 +350,36 @@ pub const RUNS: &[Run] = &[
         about: "BullMQ, Celery and a consumer group under faults (root, apps/install)",
         options: "--duration 20m --pause 8s --think-time 100ms",
         kind: Custom(|context, report| Box::pin(job_queues::run(context, report))),
+    },
+    Run {
+        name: "sick-node",
+        about: "one node with a slow disk, processor or link, against that node killed (root, cc)",
+        options: "--pause 30s --duration 24s --settle-time-max 0s --clusters 5",
+        kind: Custom(|context, report| Box::pin(sick_node::run(context, report))),
+    },
+    Run {
+        name: "healthy-nodes",
+        about: "no verdict under overload, with a hot key, or on equally slow disks (root, cc)",
+        options: "--duration 30m",
+        kind: Custom(|context, report| Box::pin(healthy_nodes::run(context, report))),
+    },
+    Run {
+        name: "one-way",
+        about: "links that are cut or stuck in one direction (root, cc)",
+        options: "--duration 20s --clusters 6",
+        kind: Custom(|context, report| Box::pin(one_way::run(context, report))),
+    },
+    Run {
+        name: "distance",
+        about: "commands, failover, split, join and backup with long round trips (root, cc)",
+        options: "--clusters 3 --settle-time-max 3m",
+        kind: Custom(|context, report| Box::pin(distance::run(context, report))),
+    },
+    Run {
+        name: "catch-up",
+        about: "missed writes, rates of copies at 70 ms, and rolling restarts (root, cc)",
+        options: "--pause 10s --settle-time-max 3m",
+        kind: Custom(|context, report| Box::pin(catch_up::run(context, report))),
     },
     Run {
         name: "soak",

@@ -3,7 +3,7 @@
 use crate::node_client::NodeClient;
 use crate::options::RunContext;
 use crate::redis_client::RedisClient;
-use crate::slow_disk::syncs;
+use crate::slow_disk::calls;
 use anyhow::{Context, ensure};
 use flotilla_client::{Connection, encode_command};
 use flotilla_load::process_cpu::{processor_time_between, processor_times};
@@ -63,7 +63,7 @@ impl OtherStore {
             OtherStore::Kvrocks => KVROCKS_SETTINGS,
             _ => REDIS_SETTINGS,
         };
-        let environment = syncs::environment(&context)?;
+        let environment = calls::environment(&context)?;
         let start = async |directory: &Path| {
             Servers::single(self.program(), settings, &environment, directory).await
         };

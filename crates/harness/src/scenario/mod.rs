@@ -10,6 +10,7 @@ pub mod compare_redis;
 pub mod compare_types;
 pub mod dashboard;
 pub mod failover;
+pub mod health;
 pub mod idle;
 pub mod large_set;
 pub mod limits;

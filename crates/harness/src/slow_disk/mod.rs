@@ -4,8 +4,8 @@
 //! wait at once. Only child processes may use the file system: if this process were killed while it
 //! waited for its own disk, it would never end.
 
+pub mod calls;
 mod fuse;
-pub mod syncs;
 
 use crate::programs::{output, run};
 use anyhow::Context;

@@ -154,6 +154,13 @@ fn cut_off() {
 }
 
 #[test]
+#[ignore = "needs root, iproute2, iptables and cc"]
+fn one_way_cut_causes_no_error_and_slow_syncs_get_a_verdict() {
+    expect_no_faults("one-way --only firewall --duration 5s");
+    expect_no_faults("sick-node --only syncs --pause 0s --duration 1s --settle-time-max 2m");
+}
+
+#[test]
 #[ignore = "needs apt's package lists"]
 fn resize() {
     expect_no_faults("resize --clients 8 --packages 1000 --pause 1s");

@@ -10,7 +10,7 @@ use crate::options::{Options, RunContext};
 use crate::redis_client::{RedisClient, last_text};
 use crate::report::Summary;
 use crate::servers::Servers;
-use crate::slow_disk::syncs;
+use crate::slow_disk::calls;
 use crate::workload::app::App;
 use crate::workload::ranking::add_members;
 use anyhow::{Context, ensure};
@@ -52,7 +52,7 @@ impl Store {
         context: &RunContext,
     ) -> anyhow::Result<Store> {
         let options = &context.options;
-        let environment = syncs::environment(context)?;
+        let environment = calls::environment(context)?;
         let mut clusters = Vec::new();
         for number in 1..=count {
             let mut specs = context.subdirectory(&format!("cluster-{number}"))?.redis_specs()?;

@@ -1,11 +1,18 @@
 //! A network namespace for each node, joined by a bridge. `iptables` cuts connections between
-//! nodes. Needs root.
+//! nodes, a [`router`] makes their links slow or lossy, and a [`proxy`] makes them stuck. Needs
+//! root.
+
+pub mod proxy;
+pub mod router;
 
 use crate::programs::run;
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use flotilla_local_cluster::NodeSpec;
 use flotilla_local_cluster::cluster::flags;
+use std::fs::File;
+use std::io;
 use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd;
 use std::path::Path;
 
 pub const HTTP_PORT: u16 = 7070;
@@ -30,6 +37,13 @@ pub enum Direction {
     Out,
 }
 
+/// The connections that one node opens to the peer port of another. They carry its messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Link {
+    pub from: usize,
+    pub to: usize,
+}
+
 /// Removed when dropped. The number of the subnet is in all names, so that several runs can exist
 /// at the same time.
 #[derive(Debug)]
@@ -49,7 +63,7 @@ impl Networks {
         let namespaces = (0..count).map(|node| format!("flotilla{subnet}n{node}")).collect();
         let networks = Networks { namespaces, bridge: format!("flotilla{subnet}"), subnet };
         let bridge = networks.bridge.as_str();
-        run("ip", &["addr", "add", &format!("10.77.{subnet}.1/24"), "dev", bridge])?;
+        run("ip", &["addr", "add", &format!("{}/24", networks.bridge_address()), "dev", bridge])?;
         run("ip", &["link", "set", bridge, "up"])?;
         for (node, namespace) in networks.namespaces.iter().enumerate() {
             let (link, address) = (networks.link(node), format!("{}/24", networks.address(node)));
@@ -68,6 +82,10 @@ impl Networks {
 
     pub fn address(&self, node: usize) -> Ipv4Addr {
         [10, 77, self.subnet, 10 + node as u8].into()
+    }
+
+    fn bridge_address(&self) -> Ipv4Addr {
+        [10, 77, self.subnet, 1].into()
     }
 
     fn link(&self, node: usize) -> String {
@@ -116,6 +134,37 @@ impl Networks {
         self.change_rules(cut, "-D")
     }
 
+    /// Drops the packets of one link. The opposite link still works.
+    pub fn block(&self, link: Link) -> anyhow::Result<()> {
+        let rule = format!("-s {} -p tcp --dport {PEER_PORT} -j DROP", self.address(link.from));
+        self.run_in(link.to, &format!("iptables -w -A INPUT {rule}"))
+    }
+
+    /// Opens a socket or a device in the network of a node.
+    #[expect(unsafe_code, reason = "std cannot enter a namespace")]
+    pub fn open_in<T: Send>(
+        &self,
+        node: usize,
+        open: impl FnOnce() -> io::Result<T> + Send,
+    ) -> anyhow::Result<T> {
+        let namespace = File::open(Path::new("/run/netns").join(&self.namespaces[node]))?;
+        let enter_and_open = || {
+            // SAFETY: the call uses no memory, and affects only this thread.
+            if unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) } != 0 {
+                return Err(io::Error::last_os_error());
+            }
+            open()
+        };
+        let opened = std::thread::scope(|scope| scope.spawn(enter_and_open).join());
+        Ok(opened.map_err(|_| anyhow!("the thread in the namespace panicked"))??)
+    }
+
+    fn run_in(&self, node: usize, command: &str) -> anyhow::Result<()> {
+        let mut arguments = vec!["netns", "exec", &self.namespaces[node]];
+        arguments.extend(command.split_whitespace());
+        run("ip", &arguments)
+    }
+
     fn change_rules(&self, cut: &Cut, action: &str) -> anyhow::Result<()> {
         let others = cut
             .others
@@ -127,13 +176,9 @@ impl Networks {
             [("INPUT", "-s", Direction::Out), ("OUTPUT", "-d", Direction::In)]
         {
             if cut.direction != other_direction {
-                let namespace = &self.namespaces[cut.node];
-                run(
-                    "ip",
-                    &[
-                        "netns", "exec", namespace, "iptables", "-w", action, chain, side, &others,
-                        "-j", "DROP",
-                    ],
+                self.run_in(
+                    cut.node,
+                    &format!("iptables -w {action} {chain} {side} {others} -j DROP"),
                 )?;
             }
         }
