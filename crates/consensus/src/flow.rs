@@ -8,8 +8,7 @@
 use crate::Group;
 use crate::entry_cache::{ENTRY_OVERHEAD, entry_bytes};
 use crate::message::Message;
-use flotilla_types::LogIndex;
-use flotilla_types::{NodeId, ReplicaId};
+use flotilla_types::{LogIndex, NodeId, ReplicaId};
 use raft::{ProgressState, StateRole};
 
 /// Deferring more bytes for a follower would save nothing: the cost per message no longer matters.

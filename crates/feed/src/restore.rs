@@ -538,7 +538,14 @@ mod tests {
     fn rows_of_level_3_are_refused_at_an_earlier_level() {
         let node = Rc::new(Splitting { restore: None, now: Cell::default() });
         let start = RestoreState { backup: 7, began: Timestamp(1), block: 0, point: None };
-        let mut restore = Restore { map: node.slots(), node, start, blocks: IdMap::new() };
+        let mut restore = Restore {
+            unsent: IdMap::new(),
+            unsent_bytes: 0,
+            map: node.slots(),
+            node,
+            start,
+            blocks: IdMap::new(),
+        };
         let pages = Pages { id: 1, slot: Slot(1) };
         let head = |format| KeyChange {
             kind: ChangeKind::Create,

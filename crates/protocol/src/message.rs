@@ -689,4 +689,25 @@ mod tests {
             assert_encoding(&message, bytes);
         }
     }
+
+    #[test]
+    fn messages_of_level_4_keep_their_encoding() {
+        use crate::heartbeat::Echo;
+        use crate::probes::Micros;
+        let heartbeat = Heartbeat {
+            wall: Timestamp(2),
+            needs_reply: true,
+            sent_at: Instant::from_nanos(3),
+            echo: Some(Echo { sent_at: Instant::from_nanos(4), held: Micros(5) }),
+            hears_receiver: false,
+            round_trip_max: Micros(6),
+            sync: Micros(7),
+            padding: Bytes::from_static(b"p"),
+        };
+        let bytes = b"\x28\x02\0\0\0\0\0\0\0\x01\x03\0\0\0\0\0\0\0\x01\x04\0\0\0\0\0\0\0\
+                      \x05\0\0\0\0\x06\0\0\0\x07\0\0\0\x01\0\0\0p";
+        assert_encoding(&PeerMessage::Heartbeat(heartbeat), bytes);
+        let needed = PeerMessage::NeededEntries(vec![(GroupId(2), LogIndex(3))]);
+        assert_encoding(&needed, b"\x2a\x01\0\0\0\x02\0\0\0\x03\0\0\0\0\0\0\0");
+    }
 }

@@ -22,8 +22,7 @@ use flotilla_node::turn::effect::{Effects, Notice, NoticeLevel, ReadJob, ReplyTo
 use flotilla_node::turn::event::{Event, ReplyId, StoreEvent};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::Reply;
-use flotilla_storage::store::CheckpointAdvice;
-use flotilla_storage::store::StateStore;
+use flotilla_storage::store::{CheckpointAdvice, StateStore};
 use flotilla_types::{Feature, Instant};
 use std::collections::VecDeque;
 use std::io;

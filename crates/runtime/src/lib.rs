@@ -55,10 +55,9 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::SystemTime;
 use storage::Store;
-use threads::ProbeThread;
 use threads::{
-    LogNumbers, LogThread, PacerInputs, ReadPools, Readers, Rotation, StoreContext, StoreNumbers,
-    StoreThread,
+    LogNumbers, LogThread, PacerInputs, ProbeThread, ReadPools, Readers, Rotation, StoreContext,
+    StoreNumbers, StoreThread,
 };
 
 /// A running node, as the loop's thread sees it. Other threads have only a [`NodeHandle`].

@@ -1,9 +1,11 @@
 //! The judge, with made-up probes.
 
 use super::{Judge, Sighting, VerdictChange, Verdicts};
+use crate::{ControlCommand, ControlState, Inventory};
 use flotilla_protocol::probes::{Micros, Probes};
-use flotilla_protocol::verdict::Symptom;
-use flotilla_types::{IdMap, Instant, NodeId};
+use flotilla_protocol::request::NodeProfile;
+use flotilla_protocol::verdict::{Finding, Symptom};
+use flotilla_types::{ClusterId, IdMap, Instant, NodeId};
 use std::time::Duration;
 
 #[derive(Default)]
@@ -164,4 +166,26 @@ fn node_whose_normal_figure_is_near_the_limit_returns_in_the_end() {
     assert_eq!(court.wait(4).len(), 1);
     court.probes(1).machine.sync = ms(15);
     assert_eq!(court.wait(335), []);
+}
+
+/// Format 6 of the control state. Later releases must read these bytes.
+#[test]
+fn stored_verdicts_keep_their_bytes() {
+    const NODE: &[u8] = b"\x07\0\0\0\0\0\0\0";
+    const FINDING: &[u8] = b"\x01\xe0\x93\x04\0\xe8\x03\0\0";
+    let command = [b"\x03\x1c\0", NODE, FINDING].concat();
+    let profile = NodeProfile::new("n1", "", "h:1");
+    let mut state = ControlState::genesis(ClusterId(1), NodeId(7), profile, 1, 1);
+    state.apply(&ControlCommand::decode(command.into()).unwrap());
+    let verdict = Finding { symptom: Symptom::SlowSyncs, own: ms(300), others: ms(1) };
+    assert_eq!(state.verdicts.of(NodeId(7)), Some(verdict));
+
+    let plain = ControlState { verdicts: Verdicts::default(), ..state.clone() }.encode();
+    let stored =
+        [b"\x06", &plain[1..], b"\0\0\0\0\x01\0\0\0", NODE, b"\x01", FINDING, b"\0"].concat();
+    assert_eq!(state.encode(), stored);
+    assert_eq!(ControlState::decode(stored.into()).unwrap(), state);
+    let inventory =
+        Inventory { control: state, reaches: vec![], under_way: vec![], replicas: vec![] };
+    assert_eq!(Inventory::decode(inventory.encode()).unwrap(), inventory);
 }

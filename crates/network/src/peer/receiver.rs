@@ -16,8 +16,7 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::Instant;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 /// The size of a read buffer follows the traffic, within these limits.
 pub(super) const BUFFER_BYTES_MIN: usize = 2 << 10;

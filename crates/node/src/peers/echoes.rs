@@ -105,3 +105,46 @@ impl Peers {
         heartbeat.needs_reply.then(|| PeerMessage::Heartbeat(self.echo(from, now)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{at, control};
+
+    const IDS: [NodeId; 2] = [NodeId(1), NodeId(2)];
+
+    fn receive(
+        to: &mut Peers,
+        from: NodeId,
+        message: PeerMessage,
+        seconds: u64,
+    ) -> Option<PeerMessage> {
+        let PeerMessage::Heartbeat(heartbeat) = message else { panic!("{message:?}") };
+        to.note_heard(from, at(seconds).instant);
+        to.handle_heartbeat(from, &heartbeat, at(seconds))
+    }
+
+    #[test]
+    fn link_counts_from_its_first_echo_until_nothing_arrives() {
+        let [mut one, mut two] = IDS.map(|id| Peers::new(id, at(0).instant));
+        let greeting = one.greet(IDS[1], &control(), at(5));
+        assert!(greeting.encoded_bytes_about() > 9_000, "it must not fit into one packet");
+        receive(&mut one, IDS[1], two.greet(IDS[0], &control(), at(5)), 5);
+        assert_eq!(one.unreachable_since(IDS[1], at(5).instant), Some(at(0).instant));
+
+        receive(&mut one, IDS[1], receive(&mut two, IDS[0], greeting, 5).unwrap(), 5);
+        assert_eq!(one.unreachable_since(IDS[1], at(5).instant), None);
+
+        // No heartbeat arrives, but until second 20, parts of a large value do.
+        two.note_heard(IDS[0], at(20).instant);
+        for (seconds, since) in [(20, None), (21, Some(at(20).instant))] {
+            receive(
+                &mut one,
+                IDS[1],
+                two.heartbeat(IDS[0], false, &control(), at(seconds)),
+                seconds,
+            );
+            assert_eq!(one.unreachable_since(IDS[1], at(seconds).instant), since);
+        }
+    }
+}

@@ -1,11 +1,9 @@
 //! Finds the leader of a group, or a node that can relay requests to it.
 
-use super::Hop;
-use super::{CutOff, Local, RELAY_PAUSE, Router};
+use super::{CutOff, Hop, Local, RELAY_PAUSE, Router};
 use crate::turn::Context;
 use flotilla_protocol::request::Request;
-use flotilla_types::Feature;
-use flotilla_types::{GroupId, IdSet, Instant, NodeId, planted_bug};
+use flotilla_types::{Feature, GroupId, IdSet, Instant, NodeId, planted_bug};
 use std::time::Duration;
 
 /// How long a request waits after a node that knew no leader refused it.

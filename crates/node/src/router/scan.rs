@@ -11,8 +11,7 @@
 //! Memory: a node reads [`SCANS_MAX`] pages at once, and keeps up to [`SCANS_KEPT_MAX`]. Each part
 //! has at most the requested bytes, or one item. The memory budget for replies lowers both limits.
 
-use super::Hop;
-use super::{Local, Router, merge};
+use super::{Hop, Local, Router, merge};
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, FollowUp, PartId, ScanPartRequest, Turn};
 use flotilla_protocol::message::{PeerMessage, ScanForward};

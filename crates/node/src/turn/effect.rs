@@ -12,9 +12,9 @@ use flotilla_state_machine::{
 use flotilla_storage::disk::Disk;
 use flotilla_storage::log::{LogBatch, LogError, RaftLog};
 use flotilla_storage::store::layout::RowPrefix;
-use flotilla_types::Feature;
 use flotilla_types::{
-    GroupId, IdSet, Instant, Key, LogIndex, NodeId, ReplicaKey, ShardId, Timestamp, WriteTicket,
+    Feature, GroupId, IdSet, Instant, Key, LogIndex, NodeId, ReplicaKey, ShardId, Timestamp,
+    WriteTicket,
 };
 use std::ops::Range;
 use std::sync::Arc;

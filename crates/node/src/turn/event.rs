@@ -10,8 +10,9 @@ use flotilla_state_machine::{ExpiredKeys, GroupApplied, SharedView, SnapshotRead
 use flotilla_storage::log::LogEnd;
 use flotilla_storage::store::CheckpointAdvice;
 use flotilla_storage::store::layout::RowPrefix;
-use flotilla_types::Entry;
-use flotilla_types::{GroupId, IdMap, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Timestamp};
+use flotilla_types::{
+    Entry, GroupId, IdMap, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Timestamp,
+};
 
 /// The time of an event, by the node's two clocks.
 #[derive(Clone, Copy, Debug)]

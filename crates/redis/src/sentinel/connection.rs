@@ -5,8 +5,7 @@ use super::events::Subscriber;
 use super::queries::{View, no_master};
 use super::roles::checks_roles;
 use super::steering::Steering;
-use super::{Expectation, needs_one_master};
-use super::{Sentinel, SentinelNode};
+use super::{Expectation, Sentinel, SentinelNode, needs_one_master};
 use crate::DEFAULT_USER;
 use crate::REDIS_VERSION;
 use crate::tracking::Tracking;
@@ -15,10 +14,9 @@ use core::net::IpAddr;
 use flotilla_api::Token;
 use flotilla_api::redis::{Frame, Protocol, Reader, Value};
 use flotilla_commands::{
-    ClientCommand, Command, ConnectionCommand, Credentials, Flags, Limits, Parsed, PubSubCommand,
-    ServerCommand,
+    ClientCommand, Command, ConnectionCommand, Credentials, Flags, Limits, OperatorCommand, Parsed,
+    PubSubCommand, ServerCommand, TrackingCommand,
 };
-use flotilla_commands::{OperatorCommand, TrackingCommand};
 use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::sentinel::Bucket;
 use flotilla_types::{Space, Timestamp};

@@ -1,7 +1,6 @@
 //! Passes what the node knows to the directory, and exchanges announcements with other nodes.
 
-use super::directory::bucket_of;
-use super::directory::{ANNOUNCE_INTERVAL, Master};
+use super::directory::{ANNOUNCE_INTERVAL, Master, bucket_of};
 use super::{Sentinel, SentinelNode};
 use bytes::Bytes;
 use core::net::IpAddr;

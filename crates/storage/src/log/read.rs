@@ -5,8 +5,7 @@
 
 use super::format::Format;
 use super::state::{Extent, RecordLocation};
-use super::{LogError, RaftLog, Segment};
-use super::{record, sector, segment};
+use super::{LogError, RaftLog, Segment, record, sector, segment};
 use crate::disk::Disk;
 use bytes::Bytes;
 use flotilla_types::wire::Reader;

@@ -1,8 +1,7 @@
 //! Judges the facts. Each check is a pure function.
 
 use super::facts::{Facts, NodeFacts};
-use super::settings;
-use super::slow_nodes;
+use super::{settings, slow_nodes};
 use crate::commands::cluster::status::insecure_nodes;
 use flotilla_client::ClientError;
 use flotilla_protocol::health::{HealthLevel, LATE_BACKUP, LATE_STANDBY};

@@ -2,6 +2,8 @@ use super::facts::{Facts, NodeFacts};
 use super::findings::findings;
 use flotilla_client::{ClientError, Endpoint};
 use flotilla_protocol::health::HealthLevel;
+use flotilla_protocol::probes::{Micros, Probes};
+use flotilla_protocol::verdict::{Finding, Symptom, VerdictStage};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -399,5 +401,32 @@ fn slow_disk_does_not_hide_a_late_standby() {
     assert_eq!(
         Vec::from_iter(problems.map(|finding| finding.check)),
         ["disk latency", "restore points"]
+    );
+}
+
+#[test]
+fn sick_node_and_slow_link_are_only_warnings() {
+    let mut facts = healthy();
+    let finding =
+        Finding { symptom: Symptom::SlowReads, own: Micros(400_000), others: Micros(300) };
+    let verdict = finding.status("n3", VerdictStage::Avoided);
+    let status = &mut facts.status;
+    status.health.level = HealthLevel::Degraded;
+    status.health.problems.push(verdict.detail.clone());
+    status.nodes[2].verdict = Some(verdict);
+    for (one, other) in [(0, 1), (1, 0)] {
+        let farthest = Some(status.nodes[other].id);
+        status.nodes[one].probes =
+            Some(Probes { round_trip_max: Micros(90_000), farthest, ..Probes::default() });
+    }
+    assert!(findings(&facts).iter().all(|finding| finding.fix.is_none()));
+    let texts: Vec<String> =
+        super::findings::warnings(&facts).into_iter().map(|one| one.text).collect();
+    assert_eq!(
+        texts,
+        [
+            "n3 is sick (a read from its disk takes 400 ms, against 0.3 ms on the others)",
+            "up to 90 ms, between n1 and n2"
+        ]
     );
 }

@@ -16,11 +16,9 @@ use crate::shards::replica::table::Replicas;
 use crate::shards::replica::waiting::locks::LOCKS_FULL;
 use crate::turn::Context;
 use entries::DroppedAppend;
-use flotilla_protocol::request::Cause;
-use flotilla_protocol::request::Request;
+use flotilla_protocol::request::{Cause, Request};
 use flotilla_protocol::session::KEPT_BYTES_MAX;
-use flotilla_types::Instant;
-use flotilla_types::Transaction;
+use flotilla_types::{Instant, Transaction};
 use std::collections::VecDeque;
 
 /// Sums over all replicas. Each tick counts them again, so a request never has to.

@@ -4,9 +4,8 @@ use crate::config::TICK;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::shards::replica::waiting::Wake;
-use crate::turn::Fitness;
 use crate::turn::effect::Notice;
-use crate::turn::{Context, FollowUp, Turn};
+use crate::turn::{Context, Fitness, FollowUp, Turn};
 use flotilla_consensus::RaftRole;
 use flotilla_types::{GroupId, NodeId, Timestamp};
 

@@ -2,8 +2,7 @@
 
 use crate::shards::replica::table::Replicas;
 use crate::shards::snapshot::sender::Transfers;
-use crate::turn::Context;
-use crate::turn::Fitness;
+use crate::turn::{Context, Fitness};
 use flotilla_types::{GroupId, IdMap, Instant, NodeId, ReplicaId};
 use std::time::Duration;
 

@@ -5,8 +5,7 @@
 //! key, so nothing starves. The commit of a reservation takes over its place.
 
 use super::WaitingRequests;
-use super::locks::TRANSACTION_ROUND_TRIPS;
-use super::locks::{Holder, LOCKS_FULL};
+use super::locks::{Holder, LOCKS_FULL, TRANSACTION_ROUND_TRIPS};
 use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
 use crate::shards::replica::serving::Serving;
 use crate::turn::effect::Waiter;
