@@ -79,22 +79,28 @@ async fn measure(
     site.cluster.wait_settled().await?;
 
     let file = context.directory.join("backup").display().to_string();
-    let backup = rate(bytes, follower(&site).await?.run(&["backup", &file])).await?;
+    let backup = command_rate(&site, &["backup", &file], bytes, time_max).await?;
     let split = rate(bytes / 2, site.split()).await?;
     report.add_faults(site.cluster.stop());
 
     let mut empty = Site::create(&context.subdirectory("restored")?, NODES, FLAGS)?;
     empty.start(NODES).await?;
     delay(&empty)?;
-    let restore = rate(bytes, follower(&empty).await?.run(&["restore", &file])).await?;
+    let restore = command_rate(&empty, &["restore", &file], bytes, time_max).await?;
     report.add_faults(empty.cluster.stop());
     Ok(Rates { tcp, snapshot, backup, split, restore })
 }
 
-/// Its commands use a node that does not lead the shard, so that their data crosses a link.
-async fn follower(site: &Site) -> anyhow::Result<Cluster> {
+/// The command uses a node that does not lead the shard, so that its data crosses a link.
+async fn command_rate(
+    site: &Site,
+    arguments: &[&str],
+    bytes: u64,
+    time_max: Duration,
+) -> anyhow::Result<f64> {
     let node = (site.cluster.leader_of("key").await? + 1) % NODES;
-    Ok(Cluster::new(site.cluster.binary(), vec![site.cluster.spec(node).clone()]))
+    let follower = Cluster::new(site.cluster.binary(), vec![site.cluster.spec(node).clone()]);
+    tokio::time::timeout(time_max, rate(bytes, follower.run(arguments))).await?
 }
 
 async fn rate<T>(bytes: u64, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<f64> {

@@ -44,21 +44,13 @@ async fn run_case(
     let mut rng = Rng::new(options.seed);
     let mut clients = || Clients::start(&addresses[1..], Data::SMALL, MIXED, &mut rng);
     step("failover", clients(), report, site.fail_over(0)).await;
-    let mut launch = async |node| {
-        site.launch(node)?;
-        site.cluster.wait_ready(node).await?;
-        let has_replicas = |view: &ClusterStatus| {
-            view.is_settled()
-                && view.node(site.cluster.name(node)).is_some_and(|node| node.replicas > 0)
-        };
-        site.cluster.operator().wait_until(options.settle_time_max, has_replicas).await.map(drop)
-    };
-    step("restart", clients(), report, launch(0)).await;
-    step("join", clients(), report, launch(joiner)).await;
+    let time_max = options.settle_time_max;
+    step("restart", clients(), report, launch(&mut site, 0, time_max)).await;
     step("split", clients(), report, site.split()).await;
+    step("join", clients(), report, launch(&mut site, joiner, time_max)).await;
     let file = context.directory.join("backup").display().to_string();
     let backup = async {
-        site.cluster.run(&["backup", &file]).await?;
+        timeout(time_max, site.cluster.run(&["backup", &file])).await??;
         site.cluster.run(&["restore", "--dry-run", &file]).await.map(drop)
     };
     step("backup", clients(), report, backup).await;
@@ -66,6 +58,17 @@ async fn run_case(
     timeline.check_verdicts(report, |_| true);
     report.add_faults(site.cluster.stop());
     Ok(())
+}
+
+/// Starts a node, and waits until it has its replicas.
+async fn launch(site: &mut Site, node: usize, time_max: Duration) -> anyhow::Result<()> {
+    site.launch(node)?;
+    site.cluster.wait_ready(node).await?;
+    let name = site.cluster.name(node);
+    let has_replicas = |view: &ClusterStatus| {
+        view.is_settled() && view.node(name).is_some_and(|node| node.replicas > 0)
+    };
+    site.cluster.operator().wait_until(time_max, has_replicas).await.map(drop)
 }
 
 async fn step(

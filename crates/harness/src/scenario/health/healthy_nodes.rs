@@ -99,6 +99,8 @@ async fn bench(context: &RunContext, site: &Site, load: &str) -> anyhow::Result<
         &site.cluster.endpoints(),
     ]);
     command.arg(format!("--duration={}ms", duration.as_millis())).stdout(File::create(&output)?);
+    let redis: Vec<_> = site.cluster.redis_addresses().iter().map(ToString::to_string).collect();
+    command.args(["--redis", &redis.join(",")]);
     let mut child = spawn_bound(&mut command)?;
     let has_ended = async || !matches!(child.try_wait(), Ok(None));
     wait_for("the end of the load", duration + START_TIME_MAX, has_ended).await?;

@@ -94,7 +94,12 @@ impl Sickness {
         match self {
             Syncs => disk.set(Call::Sync, Duration::from_millis(300))?,
             Reads => disk.set(Call::Read, Duration::from_millis(400))?,
-            HangingReads => disk.set(Call::Read, Duration::from_hours(24))?,
+            HangingReads => {
+                // If a quick disk hangs at once, the whole node stops answering, like a dead one.
+                disk.set(Call::Read, Duration::from_millis(10))?;
+                sleep(OUTAGE_TIME).await;
+                disk.set(Call::Read, Duration::from_hours(24))?;
+            }
             Processor => site.throttle(cgroup, VICTIM, 1)?,
             Distance => shape(Shape::round_trip_ms(300))?,
             Loss => shape(Shape { loss_percent: 20, ..Shape::PERFECT })?,

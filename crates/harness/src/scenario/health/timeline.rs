@@ -63,7 +63,6 @@ impl Timeline {
         timeline.task.spawn_local(async move {
             loop {
                 let next = sleep(INTERVAL);
-                let second = began.elapsed().as_secs();
                 let mut named_by = Vec::new();
                 for (name, sentinel) in &sentinels {
                     if named_master(*sentinel).await == Some(suspect.ip()) {
@@ -74,6 +73,7 @@ impl Timeline {
                     Ok(response) => serde_json::from_slice(&response.body).unwrap_or_default(),
                     Err(_) => Value::Null,
                 };
+                let second = began.elapsed().as_secs();
                 let observation =
                     Observation { second, named_by, is_ready: is_ready(suspect).await, status };
                 let line = serde_json::to_string(&observation).expect("plain data");
