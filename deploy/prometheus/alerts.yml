@@ -242,7 +242,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} is much slower than the other nodes, or fails often"
+          summary: Node {{ $labels.instance }} is much slower than the others, or fails often
           description: >-
             Other nodes lead its shards. `flotilla cluster status` names the cause
             (docs/operations/troubleshooting.md, "A node is slow").

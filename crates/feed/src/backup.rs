@@ -167,7 +167,7 @@ impl Backup {
     /// If the backup cannot be completed.
     pub async fn next_block(&mut self) -> Result<Block, FeedError> {
         let node = Rc::clone(&self.reader.node);
-        self.reader.list_bytes = node.copy_bytes().max(4 * node.page_bytes());
+        self.reader.list_bytes_max = node.copy_bytes();
         let deadline = node.now() + BLOCK_TIME;
         let ranges_total = self.progress.ranges.len() as u32;
         let mut changes = Vec::new();

@@ -16,6 +16,7 @@ use flotilla_gateway::{Gateway, Pending, TypedRequest, requests};
 use flotilla_protocol::migration::Departure;
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::restore::ShardState;
+use flotilla_protocol::step_size::StepSize;
 use flotilla_protocol::watch::{
     Filter, KeyChange, ListPage, ListRequest, Listed, Position, WatchRequest, Watched,
 };
@@ -48,8 +49,9 @@ pub(crate) struct Reader {
     slots: Slots,
     filter: Filter,
     page_bytes: u32,
-    /// For the pages of lists.
-    pub(crate) list_bytes: u32,
+    /// The pages of lists may grow up to this size.
+    pub(crate) list_bytes_max: u32,
+    list_size: StepSize,
     seed: u64,
     since: Instant,
     contacts: Vec<Contact>,
@@ -163,7 +165,8 @@ impl Reader {
             slots,
             filter,
             page_bytes,
-            list_bytes: page_bytes,
+            list_bytes_max: 0,
+            list_size: StepSize::default(),
             seed,
             in_flight: Vec::new(),
             page: None,
@@ -446,12 +449,17 @@ impl Reader {
     }
 
     fn request_page(&mut self, at: usize, route: NodeId) {
+        let bytes_max = self.list_size.begin(
+            self.page_bytes as usize,
+            self.list_bytes_max as usize,
+            self.node.now(),
+        );
         let cursor = &self.cursors[at];
         let request = ListRequest {
             slots: cursor.slots,
             filter: self.filter.clone(),
             after: cursor.listed.cursor(),
-            bytes_max: self.list_bytes,
+            bytes_max: bytes_max as u32,
             is_for_restore: false,
         };
         let request = requests::list(cursor.shard, request);

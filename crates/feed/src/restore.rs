@@ -15,6 +15,7 @@ use flotilla_protocol::counts::KeyCount;
 use flotilla_protocol::keyspace::{SlotMap, even_range};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::restore::{RestoreState, RestoreStep, ShardState};
+use flotilla_protocol::step_size::StepSize;
 use flotilla_protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest};
 use flotilla_types::{
     Feature, FieldTimes, IdMap, Pages, Purpose, ShardId, Slots, VERSION_MARGIN, Version,
@@ -46,13 +47,16 @@ pub struct Restore {
     map: Arc<SlotMap>,
     /// On long links, several blocks share a step.
     unsent: IdMap<ShardId, Unsent>,
-    unsent_bytes: usize,
+    /// The step leaves when this is used up.
+    room_bytes: usize,
+    step_size: StepSize,
 }
 
 /// The changes of a shard after the state `expected`.
 struct Unsent {
     expected: RestoreState,
-    changes: Vec<KeyChange>,
+    /// By the number of their block.
+    changes: Vec<(u64, Vec<KeyChange>)>,
 }
 
 #[derive(Default)]
@@ -109,7 +113,8 @@ impl Restore {
             node,
             blocks: IdMap::new(),
             unsent: IdMap::new(),
-            unsent_bytes: 0,
+            room_bytes: 0,
+            step_size: StepSize::default(),
         }
     }
 
@@ -238,7 +243,7 @@ impl Restore {
             parts.entry(self.map.shard_of(&change.key)).or_default().push(change);
         }
         self.add_parts(number, parts);
-        if self.unsent_bytes >= self.node.copy_bytes() as usize {
+        if self.room_bytes == 0 {
             self.flush().await?;
         }
         Ok(())
@@ -249,7 +254,6 @@ impl Restore {
         number: u64,
         parts: IdMap<ShardId, Vec<KeyChange>>,
     ) -> Result<(), FeedError> {
-        self.flush().await?;
         self.add_parts(number, parts);
         self.flush().await
     }
@@ -262,29 +266,40 @@ impl Restore {
                 let sizes = changes
                     .iter()
                     .map(|one| size_of_val(one) + one.key.as_bytes().len() + one.value.len());
-                self.unsent_bytes += sizes.sum::<usize>();
+                self.room_bytes = self.room_bytes.saturating_sub(sizes.sum());
                 let unsent =
                     self.unsent.entry(shard).or_insert(Unsent { expected, changes: Vec::new() });
-                unsent.changes.extend(changes);
+                unsent.changes.push((number, changes));
             }
             blocks.last = number;
         }
     }
 
+    /// Another attempt may divide the blocks differently, and load some of them first.
     async fn flush(&mut self) -> Result<(), FeedError> {
-        self.unsent_bytes = 0;
-        let mut steps = Vec::new();
-        let mut numbers = Vec::new();
-        for (shard, Unsent { expected, changes }) in std::mem::take(&mut self.unsent) {
-            let block = self.blocks[&shard].last;
-            numbers.push(block);
-            steps.push(requests::restore(shard, RestoreStep::Load { expected, block, changes }));
-        }
-        for (state, number) in self.send(steps).await?.into_iter().zip(numbers) {
-            if self.own(state).is_none_or(|state| state.block < number) {
-                return Err(FeedError::Invalid(WAS_CHANGED.to_owned()));
+        while !self.unsent.is_empty() {
+            let steps = self.unsent.iter().map(|(shard, Unsent { expected, changes })| {
+                let changes = changes.iter().flat_map(|(_, changes)| changes.clone()).collect();
+                let block = self.blocks[shard].last;
+                requests::restore(*shard, RestoreStep::Load { expected: *expected, block, changes })
+            });
+            let states = self.send(steps).await?;
+            for ((shard, mut unsent), state) in
+                std::mem::take(&mut self.unsent).into_iter().zip(states)
+            {
+                let Some(state) = self.own(state).filter(|own| own.block > unsent.expected.block)
+                else {
+                    return Err(FeedError::Invalid(WAS_CHANGED.to_owned()));
+                };
+                unsent.expected.block = state.block;
+                unsent.changes.retain(|(number, _)| *number > state.block);
+                if !unsent.changes.is_empty() {
+                    self.unsent.insert(shard, unsent);
+                }
             }
         }
+        let max = self.node.copy_bytes() as usize;
+        self.room_bytes = self.step_size.begin(max / 16, max, self.node.now());
         Ok(())
     }
 
@@ -540,7 +555,8 @@ mod tests {
         let start = RestoreState { backup: 7, began: Timestamp(1), block: 0, point: None };
         let mut restore = Restore {
             unsent: IdMap::new(),
-            unsent_bytes: 0,
+            room_bytes: 0,
+            step_size: StepSize::default(),
             map: node.slots(),
             node,
             start,

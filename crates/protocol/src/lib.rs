@@ -34,6 +34,7 @@ pub mod sentinel;
 pub mod session;
 pub mod stats;
 pub mod status;
+pub mod step_size;
 pub mod transaction;
 pub mod verdict;
 pub mod watch;

@@ -485,8 +485,10 @@ mod tests {
     fn each_seed_has_three_kinds_of_faults_for_a_minute() {
         for seed in 0..2_000 {
             let scenario = Scenario::draw(seed, None, None);
+            // The phases of `networks` have their own faults.
             assert!(
-                scenario.faults.iter().collect::<BTreeSet<_>>().len() >= 3,
+                scenario.family == Family::Networks
+                    || scenario.faults.iter().collect::<BTreeSet<_>>().len() >= 3,
                 "seed {seed}: {:?}",
                 scenario.faults
             );

@@ -173,7 +173,7 @@ fn node_whose_normal_figure_is_near_the_limit_returns_in_the_end() {
 fn stored_verdicts_keep_their_bytes() {
     const NODE: &[u8] = b"\x07\0\0\0\0\0\0\0";
     const FINDING: &[u8] = b"\x01\xe0\x93\x04\0\xe8\x03\0\0";
-    let command = [b"\x03\x1c\0", NODE, FINDING].concat();
+    let command = [b"\x03\x1b\0", NODE, FINDING].concat();
     let profile = NodeProfile::new("n1", "", "h:1");
     let mut state = ControlState::genesis(ClusterId(1), NodeId(7), profile, 1, 1);
     state.apply(&ControlCommand::decode(command.into()).unwrap());

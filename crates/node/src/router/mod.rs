@@ -323,7 +323,9 @@ impl Router {
                 self.park_or_refuse(group, waiter, request, cx.now.instant + UNSENT_PAUSE, turn);
             }
             reply => {
-                if !matches!(request, Request::GetStale { .. }) {
+                // A relay may have failed by itself.
+                let is_of_leader = leader.is_some() || !matches!(reply, Reply::Failed(_));
+                if is_of_leader && !matches!(request, Request::GetStale { .. }) {
                     self.note_answer(group, from, leader, local, cx);
                 }
                 if waiter.to == inquiries::INQUIRER {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// Besides two round trips.
 const LAG_MAX: Duration = Duration::from_secs(2);
-/// A node that has needed no snapshot for this long may lag further, because it may just be slow.
+/// A node that has had all it missed for this long may lag further: it may just be slow.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +24,7 @@ pub(crate) enum Readiness {
         /// The start, or the last time at which a replica that was behind had a leader. Groups are
         /// repaired a few at a time, so the next one may begin soon after it.
         last_led: Instant,
-        /// The start, or the last time at which a snapshot was arriving.
+        /// The start, or the last time at which a snapshot or the missed entries were arriving.
         last_copied: Instant,
     },
     /// Replicas that arrive later do not change this.
@@ -45,7 +45,10 @@ impl Readiness {
         let Readiness::CatchingUp { last_led, mut last_copied } = *self else {
             return Readiness::CaughtUp;
         };
-        if replicas.values().any(|replica| replica.receiver.is_receiving()) {
+        let lacks_backlog = |replica: &Replica| {
+            replica.receiver.is_receiving() || current_at(replica, cx).is_none()
+        };
+        if replicas.values().filter(|replica| is_led(replica, cx)).any(lacks_backlog) {
             last_copied = cx.now.instant;
         }
         let may_lag = cx.now.instant >= last_copied + PATIENCE;
@@ -55,7 +58,7 @@ impl Readiness {
         let behind: Vec<GroupId> =
             stale.map(|replica| replica.key().group).chain(without_vote).collect();
         let mut replicas = behind.iter().filter_map(|group| replicas.get(group));
-        if replicas.any(|replica| replica.leader_node().is_some_and(|node| cx.is_reachable(node))) {
+        if replicas.any(|replica| is_led(replica, cx)) {
             Readiness::CatchingUp { last_led: cx.now.instant, last_copied }
         } else if behind.is_empty() || cx.now.instant.saturating_since(last_led) >= JOIN_TIME {
             Readiness::CaughtUp
@@ -63,6 +66,12 @@ impl Readiness {
             *self
         }
     }
+}
+
+/// A learner keeps naming a dead leader.
+fn is_led(replica: &Replica, cx: &Context) -> bool {
+    replica.receiver.is_receiving()
+        || replica.leader_node().is_some_and(|node| cx.is_reachable(node))
 }
 
 fn follows_log(replica: &Replica, may_lag: bool, cx: &Context) -> bool {

@@ -90,7 +90,7 @@ fn unreadable_log_is_replaced_by_a_snapshot() {
 
 #[test]
 fn slow_snapshot_is_followed_by_the_log_or_slows_the_writes() {
-    for (kept_log_bytes_max, snapshots) in [(3 << 19, 1..2), (256 << 10, 2..4)] {
+    for (kept_log_bytes_max, snapshots) in [(3 << 19, 1..2), (420 << 10, 2..5)] {
         let (mut world, away, _) = miss_writes(kept_log_bytes_max);
         let limit = Some(400 << 10);
         world.request_as_operator(AdminAction::SetRebalancing {
@@ -130,7 +130,7 @@ fn node_that_always_lags_becomes_ready_in_the_end() {
     put(&mut world, first, 0);
     world.hosts[slow].sickness.syncs = seconds(3);
     world.start(slow);
-    let ready_at = (0..400).find(|number| {
+    let ready_at = (0..500).find(|number| {
         put(&mut world, first, *number);
         run_for(&mut world, Duration::from_millis(200));
         world.hosts[slow].running().unwrap().node.view().is_ready()

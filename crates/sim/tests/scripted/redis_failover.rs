@@ -95,7 +95,9 @@ impl Cluster {
         let is_on_strings = commands.len() > 1 && commands.contains(&words("INCR n"));
         let last = applied(&self.world) + 1 + u64::from(is_on_strings);
         self.world.add_client(host, async move |client| {
-            shared.set(Some(client.open().pipeline(commands).await))
+            let mut connection = client.open();
+            connection.divides_writes = false;
+            shared.set(Some(connection.pipeline(commands).await))
         });
 
         for _ in 0..100_000 {

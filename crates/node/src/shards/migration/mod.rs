@@ -19,6 +19,7 @@ use flotilla_protocol::migration::{
 };
 use flotilla_protocol::report::SlotReport;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::step_size::StepSize;
 use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
 use flotilla_protocol::watch::Position;
 use flotilla_state_machine::unused_version;
@@ -62,6 +63,7 @@ struct Migrator {
     next_release_at: Instant,
     since: Instant,
     copied_bytes: u64,
+    page_size: StepSize,
 }
 
 fn step(group: GroupId, step: MigrationStep) -> Request {
@@ -175,7 +177,11 @@ fn incoming(replica: &Replica, cx: &Context) -> Option<Migration> {
     (is_incoming && replica.ownership().may_abort(record.migration)).then_some(record.migration)
 }
 
-/// `copy_bytes` is what the rate limit allows.
+fn page_bytes_min(cx: &Context) -> usize {
+    2 * cx.config.snapshot_chunk_bytes
+}
+
+/// `copy_bytes` is what the link and the rate limit allow.
 fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Request> {
     let group = replica.key().group;
     let own = replica.ownership();
@@ -186,8 +192,7 @@ fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Requ
     }
 
     let page = |group, phase, bytes: u64| {
-        let bytes_max =
-            bytes.min(cx.copy_bytes().max(2 * cx.config.snapshot_chunk_bytes) as u64) as u32;
+        let bytes_max = bytes as u32;
         read(group, ShardRead::Page(PageRequest { serial: own.serial, phase, bytes_max }))
     };
     // A damaged target cannot load pages. If the source has released the slots, they have no owner
@@ -201,7 +206,7 @@ fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Requ
         (Phase::Receiving(migration, _), _) => {
             Some(page(migration.source.group(), own.phase.clone(), copy_bytes))
         }
-        (Phase::Cleaning(_), _) => Some(page(group, own.phase.clone(), u64::MAX)),
+        (Phase::Cleaning(_), _) => Some(page(group, own.phase.clone(), page_bytes_min(cx) as u64)),
         (_, Some(record))
             if record.stage == Stage::Copying && own.number < record.migration.number =>
         {
@@ -258,7 +263,11 @@ impl Migrations {
             }
             migrator.pace = None;
             migrator.asked_at = cx.now.instant;
-            let Some(request) = next_request(replica, transfers.allowance(cx), cx) else {
+            let bytes =
+                migrator.page_size.begin(page_bytes_min(cx), cx.copy_bytes(), cx.now.instant);
+            let Some(request) =
+                next_request(replica, transfers.allowance(cx).min(bytes as u64), cx)
+            else {
                 return false;
             };
             migrator.send(request, cx, turn);

@@ -20,7 +20,7 @@ pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// An announcement is valid for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// A node with a verdict is named only after all others have been silent for this long. And for
-/// this long after a failure, a node cannot take clients from one that serves.
+/// this long after it has lost clients, it does not choose itself for them.
 const LOST_TIME: Duration = Duration::from_secs(20);
 /// Within this time, each Sentinel that is reachable has been heard.
 const LEARN_TIME_MAX: Duration = Duration::from_millis(1500);
@@ -47,8 +47,6 @@ pub(super) struct Peer {
     pub(super) announcement: Announcement,
     pub(super) is_up: bool,
     heard: Instant,
-    /// When it was last down.
-    lost: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,10 +151,7 @@ impl Directory {
     /// The buckets whose clients should now leave this node because of its verdict, each once. By
     /// then, all Sentinels name their new node.
     pub(super) fn take_dismissed(&mut self, now: Instant) -> Vec<Bucket> {
-        let Announcement { node, choices, .. } = &self.own;
-        let own = choices.iter().filter(|(_, choice)| choice.node == *node);
-        self.chosen_at.extend(own.map(|(bucket, _)| (*bucket, now)));
-        if !self.avoided.contains(node) {
+        if !self.avoided.contains(&self.own.node) {
             return Vec::new();
         }
         let left = self.chosen_at.extract_if(|_, at| now >= *at + LEARN_TIME_MAX);
@@ -203,8 +198,7 @@ impl Directory {
             return;
         }
         if announcement.master_name == self.own.master_name {
-            let lost = self.peers.get(&node).and_then(|peer| peer.lost);
-            self.peers.insert(node, Peer { announcement, is_up: true, heard: now, lost });
+            self.peers.insert(node, Peer { announcement, is_up: true, heard: now });
         } else {
             self.peers.remove(&node);
         }
@@ -216,7 +210,6 @@ impl Directory {
         for (node, peer) in &mut self.peers {
             if seen.unreachable.contains(node) || now.saturating_since(peer.heard) >= SILENCE_MAX {
                 peer.is_up = false;
-                peer.lost = Some(now);
             }
         }
         self.avoided.clone_from(&seen.avoided);
@@ -233,6 +226,8 @@ impl Directory {
         self.own.is_serving =
             self.was_ready && seen.is_active && !seen.is_cut_off && !self.is_stopping;
         self.revise_choices();
+        let own = self.own.choices.iter().filter(|(_, choice)| choice.node == self.own.node);
+        self.chosen_at.extend(own.map(|(bucket, _)| (*bucket, now)));
     }
 
     pub(super) fn handle_stop(&mut self) {
@@ -279,7 +274,12 @@ impl Directory {
     fn choose_node(&self, bucket: Bucket) -> Option<NodeId> {
         let salt = Rng::new(bucket.0.into()).next_u64();
         let nodes = self.serving().map(|sentinel| sentinel.node);
-        nodes.max_by_key(|node| Rng::new(node.0 ^ salt).next_u64())
+        // If this node loses sight of its successor, the fault is probably its own again.
+        let has_just_lost =
+            self.chosen_at.get(&bucket).is_some_and(|at| self.observed < *at + LOST_TIME);
+        nodes.max_by_key(|node| {
+            (*node != self.own.node || !has_just_lost, Rng::new(node.0 ^ salt).next_u64())
+        })
     }
 
     /// Adopts the greater choices of the others, and replaces the nodes that no longer serve.
@@ -288,20 +288,7 @@ impl Directory {
             return;
         }
         let serving: IdSet<NodeId> = self.serving().map(|sentinel| sentinel.node).collect();
-        let is_served = |bucket| {
-            self.own
-                .choices
-                .get(bucket)
-                .is_some_and(|own| own.epoch > 0 && serving.contains(&own.node))
-        };
-        let of_peers = self.peers().filter(|peer| peer.is_up).flat_map(|peer| {
-            let Announcement { node, choices, .. } = &peer.announcement;
-            let has_just_failed = peer.lost.is_some_and(|at| self.observed < at + LOST_TIME);
-            choices.iter().filter(move |(bucket, choice)| {
-                !(has_just_failed && choice.node == *node && is_served(*bucket))
-            })
-        });
-        let known = of_peers.chain(&self.own.choices);
+        let known = self.live_peers().chain([&self.own]).flat_map(|sentinel| &sentinel.choices);
         let mut choices = IdMap::new();
         for (&bucket, &choice) in known.filter(|(_, choice)| serving.contains(&choice.node)) {
             let greatest = choices.entry(bucket).or_insert(choice);

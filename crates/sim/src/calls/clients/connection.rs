@@ -18,6 +18,8 @@ pub struct Connection<'a> {
     client: &'a Client,
     served: flotilla_redis::Connection<'a>,
     socket: Socket,
+    /// Whether some writes arrive in two pieces.
+    pub divides_writes: bool,
     /// In RESP3, they arrive between the replies.
     pushes: Vec<Value>,
 }
@@ -27,7 +29,13 @@ impl Client {
     pub fn open(&self) -> Connection<'_> {
         let user = Box::new(Admin(Arc::clone(&self.caller)));
         let served = flotilla_redis::Connection::new(&self.service, user, Box::new(NoTools));
-        Connection { client: self, served, pushes: Vec::new(), socket: Socket::new(&self.service) }
+        Connection {
+            client: self,
+            served,
+            pushes: Vec::new(),
+            divides_writes: true,
+            socket: Socket::new(&self.service),
+        }
     }
 }
 
@@ -105,6 +113,7 @@ impl Connection<'_> {
             command.write(Protocol::Resp2, &mut bytes);
         }
         let cut = bytes.len().min(port.below(4 * bytes.len() as u64) as usize);
+        let cut = if self.divides_writes { cut } else { bytes.len() };
         for piece in [&bytes[..cut], &bytes[cut..]] {
             let received = self.served.receive(piece, port.time(), &mut self.socket).await;
             received.expect("the socket never fills");

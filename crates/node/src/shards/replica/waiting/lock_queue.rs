@@ -5,7 +5,7 @@
 //! key, so nothing starves. The commit of a reservation takes over its place.
 
 use super::WaitingRequests;
-use super::locks::{Holder, LOCKS_FULL, TRANSACTION_ROUND_TRIPS};
+use super::locks::{Holder, LOCKS_FULL};
 use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
 use crate::shards::replica::serving::Serving;
 use crate::turn::effect::Waiter;
@@ -250,11 +250,7 @@ impl WaitingRequests {
         planted_bug!(cx, UnorderedWaits, return time);
         let lowest = request.prepare().and_then(|prepare| prepare.participants.first());
         let has_locks = lowest.is_some_and(|group| *group != shard.key.group);
-        if has_locks {
-            time.min(cx.plus_round_trips(WAIT_WITH_LOCKS_MAX, TRANSACTION_ROUND_TRIPS))
-        } else {
-            time
-        }
+        if has_locks { time.min(WAIT_WITH_LOCKS_MAX) } else { time }
     }
 
     /// Runs, routes or refuses the queued requests that cannot wait any longer.

@@ -22,7 +22,7 @@ const PREPARED_TIME_MAX: Duration = Duration::from_secs(5);
 /// Requests do not wait for an older transaction if one of its participants has no leader.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
 /// These two times grow by this many round trips: for a prepare and a decision, through a relay.
-pub(super) const TRANSACTION_ROUND_TRIPS: u32 = 8;
+const TRANSACTION_ROUND_TRIPS: u32 = 8;
 
 pub(crate) const LOCKS_FULL: &str = "the shard has too many open transactions: try again shortly, \
                                      or raise --memory-bytes if they are large";
