@@ -91,9 +91,7 @@ impl Cluster {
             views.map(|(_, view)| view.applied.0).max().expect("a replica")
         };
         self.run_for(seconds(3));
-        // The first attempt of a transaction on long strings only asks for the space of its reply.
-        let is_on_strings = commands.len() > 1 && commands.contains(&words("INCR n"));
-        let last = applied(&self.world) + 1 + u64::from(is_on_strings);
+        let last = applied(&self.world) + 1;
         self.world.add_client(host, async move |client| {
             let mut connection = client.open();
             connection.divides_writes = false;

@@ -193,6 +193,7 @@ fn node_disconnects_clients_only_if_one_has_used_a_sentinel() {
 fn node_with_a_verdict_dismisses_its_clients_once_and_is_only_the_last_choice() {
     let mut network = Network::new(3);
     let own = network.ask(0).iter().filter(|node| **node == 0).count();
+    network.run(1);
     assert_eq!(network.directories[0].take_dismissed(network.now), []);
     network.avoided = vec![NodeId(0)];
     for dismissed in [0, own, 0] {
