@@ -19,34 +19,40 @@ const JOBS: usize = 4;
 /// The first seed of the search. It found the bug when this test was written.
 fn first_seed(fault: PlantedFault) -> u64 {
     match fault {
-        PlantedFault::AbortOnSilence => 8,
-        PlantedFault::AcknowledgeBeforeSync => 23,
-        PlantedFault::DeleteEarly => 19,
+        PlantedFault::AbortOnSilence => 2,
+        PlantedFault::AcknowledgeBeforeSync => 6,
+        PlantedFault::BlocksNotChecked => 3,
+        PlantedFault::DeleteEarly => 3,
+        PlantedFault::ErrorWithoutChecks => 1,
         PlantedFault::ExpiredKeysKept => 11,
         PlantedFault::ForgottenRemovalsIgnored => 3,
-        PlantedFault::KeyNotReadyAfterFailedTry => 3,
-        PlantedFault::LatePrepare => 11,
-        PlantedFault::LoneVoterSendsBeforeSync => 60,
+        PlantedFault::HeardPeerTrusted => 9,
+        PlantedFault::KeyNotReadyAfterFailedTry => 1,
+        PlantedFault::LateConfirmationIgnored => 1,
+        PlantedFault::LoadsPastPoint => 6,
         PlantedFault::MultiNotTracked => 3,
-        PlantedFault::OldRowsKept => 33,
-        PlantedFault::OneReading => 97,
-        PlantedFault::PreparedIgnored => 25,
-        PlantedFault::ReadAnsweredByEarlierRound => 16,
+        PlantedFault::OldRowsKept => 11,
+        PlantedFault::OneReading => 57,
+        PlantedFault::PreparedIgnored => 15,
+        PlantedFault::PurgeBeforeCheckpoint => 1,
         PlantedFault::ReceiptNotChecked => 8,
-        PlantedFault::ReleaseIgnoresLocks => 10,
+        PlantedFault::RefusedDeleteDeletes => 1,
+        PlantedFault::RelayNeedsReplica => 1,
         PlantedFault::ReseedUnderOldReplicaId => 2,
-        PlantedFault::ResendPrepare => 8,
-        PlantedFault::ResultsNotCopied => 6,
+        PlantedFault::ResendPrepare => 2,
+        PlantedFault::ResultsNotCopied => 1,
+        PlantedFault::RetryIgnoresRecord => 1,
         PlantedFault::SessionNotInCheckpoint => 15,
-        PlantedFault::SnapshotSwitchedBeforeDurable => 12,
-        PlantedFault::StaleTime => 2,
+        PlantedFault::SnapshotSwitchedBeforeDurable => 8,
+        PlantedFault::StaleTime => 1,
         PlantedFault::StartNotConfirmed => 10,
-        PlantedFault::TornIsUnsure => 4,
+        PlantedFault::SweepWithoutCheck => 1,
+        PlantedFault::TableNotInSnapshot => 4,
         PlantedFault::TrackersNotClosed => 6,
         PlantedFault::UnknownCommitRunAgain => 8,
+        PlantedFault::UnorderedWaits => 1,
         PlantedFault::UnsureAsksOneVoter => 3,
-        PlantedFault::VoteNotPersisted => 2,
-        PlantedFault::WriteDuringRestore => 2,
+        PlantedFault::VoteNotPersisted => 3,
         _ => 0,
     }
 }
@@ -103,6 +109,15 @@ fn node_starts_without_the_record_of_a_removal() {
 #[ignore = "long"]
 fn source_of_a_split_counts_its_keys_after_a_delayed_page() {
     pass(577, Variant { family: Some(Family::Calls), ..Variant::default() });
+}
+
+/// The leader fails while the only voter with all entries has slow turns.
+#[test]
+#[ignore = "long"]
+fn slow_turns_do_not_delay_an_election() {
+    for seed in [1002, 1013] {
+        pass(seed, Variant { family: Some(Family::Networks), ..Variant::default() });
+    }
 }
 
 fn pass(seed: u64, variant: Variant) -> Outcome {

@@ -1,6 +1,6 @@
 //! The periodic work of the node: ticks, reports, and moving groups towards the control state.
 
-use super::{Node, TICK};
+use super::{Node, PAUSE_MIN, TICK};
 use crate::peers::{Partners, Signs};
 use crate::turn::effect::StoreJob;
 use flotilla_protocol::message::PeerMessage;
@@ -30,6 +30,10 @@ impl Node {
         }
         self.answer_status_requests();
         self.release_held();
+        let dropped = ticks_late - u128::from(missed);
+        if (1..PAUSE_MIN.as_nanos() / TICK.as_nanos()).contains(&dropped) {
+            self.shards.make_up_ticks(dropped as usize, &self.cx);
+        }
         self.tick_parts(missed);
         if now >= self.next_reconcile {
             self.next_reconcile = now + RECONCILE_INTERVAL;

@@ -22,6 +22,11 @@ impl Replica {
         (latencies.max().unwrap_or_default().as_nanos() / TICK.as_nanos()) as usize
     }
 
+    fn has_fitter_voter(&self, own: Fitness, cx: &Context) -> bool {
+        let mut voters = self.group.membership().voters.values();
+        own != Fitness::Fit && voters.any(|node| cx.fitness(*node) > own)
+    }
+
     /// Forgets the leader if its process has ended, and returns its node. A replica with a leader
     /// grants no votes.
     pub(crate) fn forget_dead_leader(&mut self, cx: &Context) -> Option<NodeId> {
@@ -141,8 +146,7 @@ impl Shards {
         let own = cx.fitness(cx.me);
         let is_far = cx.peers.latency_max() >= TICK;
         self.replicas.update_each(|replica| {
-            let voters = &replica.group.membership().voters;
-            let yields = own != Fitness::Fit && voters.values().any(|node| cx.fitness(*node) > own);
+            let yields = replica.has_fitter_voter(own, cx);
             replica.group.set_round_trip_ticks(if is_far {
                 replica.round_trip_ticks(cx)
             } else {
@@ -153,6 +157,32 @@ impl Shards {
                 Some(leader) if leader.ticks_to_skip > 0 => leader.ticks_to_skip -= 1,
                 _ if yields => replica.group.tick_patiently(),
                 _ => replica.group.tick(),
+            }
+            replica.update_role(cx);
+            replica.has_work()
+        });
+    }
+
+    /// A node with slow turns drops ticks, which stretches its timeouts. That must not delay an
+    /// election, which may need its vote. So followers of an unreachable leader get these ticks.
+    pub(crate) fn make_up_ticks(&mut self, count: usize, cx: &Context) {
+        let own = cx.fitness(cx.me);
+        self.replicas.update_each(|replica| {
+            let is_abandoned = replica.group.role() == RaftRole::Follower
+                && replica.leader_node().is_some_and(|leader| !cx.is_reachable(leader));
+            if !is_abandoned {
+                return false;
+            }
+            let yields = replica.has_fitter_voter(own, cx);
+            for _ in 0..count {
+                if yields {
+                    replica.group.tick_patiently()
+                } else {
+                    replica.group.tick()
+                }
+                if replica.group.role() != RaftRole::Follower {
+                    break;
+                }
             }
             replica.update_role(cx);
             replica.has_work()

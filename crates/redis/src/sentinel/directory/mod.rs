@@ -277,9 +277,14 @@ impl Directory {
         // If this node loses sight of its successor, the fault is probably its own again.
         let has_just_lost =
             self.chosen_at.get(&bucket).is_some_and(|at| self.observed < *at + LOST_TIME);
-        nodes.max_by_key(|node| {
-            (*node != self.own.node || !has_just_lost, Rng::new(node.0 ^ salt).next_u64())
-        })
+        let may_serve = |peer: &Peer| {
+            peer.announcement.is_serving
+                && !self.avoided.contains(&peer.announcement.node)
+                && self.observed < peer.heard + SILENCE_MAX
+        };
+        let stands_back = has_just_lost && self.peers().any(may_serve);
+        let nodes = nodes.filter(|node| *node != self.own.node || !stands_back);
+        nodes.max_by_key(|node| Rng::new(node.0 ^ salt).next_u64())
     }
 
     /// Adopts the greater choices of the others, and replaces the nodes that no longer serve.

@@ -223,3 +223,29 @@ fn node_whose_links_come_and_go_does_not_win_its_clients_back() {
     network.run(250);
     network.assert_all_answer(&after);
 }
+
+#[test]
+fn node_that_is_about_to_be_cut_off_again_does_not_name_itself() {
+    let mut network = Network::new(3);
+    let bucket = Bucket(network.ask(0).iter().position(|node| *node == 0).unwrap() as u8);
+    for broken in [&[][..], &[[0, 1], [0, 2]], &[]] {
+        network.broken_links = broken.iter().copied().collect();
+        network.run(20);
+    }
+    let others = vec![NodeId(1), NodeId(2)];
+    let seen = Observation {
+        avoided: Vec::new(),
+        other_members: others.iter().copied().collect(),
+        unreachable: others,
+        is_cut_off: false,
+        is_ready: true,
+        is_active: true,
+    };
+    // If it keeps its quorum through nodes without a Sentinel, it is the only choice.
+    for step in 1..50 {
+        let now = network.now + STEP * step;
+        network.directories[0].handle_observation(&seen, now);
+        let is_named = network.directories[0].master_of(bucket, now).is_some();
+        assert_eq!(is_named, STEP * step >= SILENCE_MAX, "step {step}");
+    }
+}
