@@ -16,7 +16,6 @@ use flotilla_host::metrics::Exposition;
 use flotilla_node::Node;
 use flotilla_node::turn::event::{Event, ReplyId};
 use flotilla_protocol::keyspace::SlotMap;
-use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{NodeProfile, Reply, Request};
 use flotilla_protocol::sentinel::Observation;
 use flotilla_protocol::status::Figures;
@@ -66,8 +65,7 @@ impl NodeHandle {
 
     /// Passes a control state to the node as if the member `from` had sent it.
     pub fn receive_control_copy(&self, from: NodeId, state: &ControlState) {
-        let messages = vec![PeerMessage::ControlCopy(state.encode())];
-        self.0.inbox.push(Event::Messages { from, messages });
+        self.0.inbox.push(Event::SeedState { member: from, state: state.encode() });
     }
 
     /// Sets the figures in this node's reports. The loop sets the free disk space.

@@ -208,6 +208,7 @@ impl Node {
             }
             Event::Stranger { peer } => cx.peers.strangers.note(peer, cx.now.instant),
             Event::Duplicate { peer } => cx.peers.duplicates.note(peer, cx.now.instant),
+            Event::SeedState { member, state } => self.handle_control_copy(member, state),
             Event::Removed { by } => {
                 if cluster.control_copy.trusts_removal(by, &shards.control_group(), cx) {
                     turn.effects.fatal =

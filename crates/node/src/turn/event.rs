@@ -47,6 +47,8 @@ pub enum Event {
     Duplicate { peer: NodeId },
     /// A node of another cluster, or with another key, has answered at this member's address.
     Stranger { peer: NodeId },
+    /// A seed's control state, which names this member. It came over HTTP, so it proves no link.
+    SeedState { member: NodeId, state: Bytes },
     /// Another node reports that this one was removed from the cluster.
     Removed { by: NodeId },
     /// This log job and all earlier ones are on disk.

@@ -155,3 +155,18 @@ fn node_stores_that_it_has_the_only_voter() {
         assert_eq!(test.node.identity.control == test.leader.encode(), is_stored, "{voters:?}");
     }
 }
+
+#[test]
+fn state_of_a_seed_does_not_make_a_silent_member_reachable() {
+    let mut test = Test::at_level(3);
+    test.set_rate();
+    test.seconds = 5;
+    // Otherwise, the jump in time would count as a pause of this node.
+    test.node.cx.now = at(5);
+    test.handle(Event::SeedState { member: NodeId(2), state: test.leader.encode() });
+    assert_eq!(*test.node.control(), test.leader);
+    assert!(!test.node.cx.is_reachable(NodeId(2)));
+
+    test.receive(2, PeerMessage::ControlCopy(test.leader.encode()));
+    assert!(test.node.cx.is_reachable(NodeId(2)));
+}
