@@ -124,6 +124,13 @@ fn slow_turns_do_not_delay_an_election() {
     }
 }
 
+/// The leader of a participant does not reach the coordinator, which is 500 ms away.
+#[test]
+#[ignore = "long"]
+fn transaction_through_a_relay_is_not_aborted() {
+    pass(1141, Variant { family: Some(Family::Networks), ..Variant::default() });
+}
+
 fn pass(seed: u64, variant: Variant) -> Outcome {
     let outcome = run_seed(seed, variant, Lines::Dropped);
     assert_eq!(outcome.violation, None, "seed {seed} of {}, {variant:?}", outcome.family.name());

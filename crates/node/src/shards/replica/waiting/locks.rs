@@ -3,11 +3,12 @@
 //!
 //! The rows of the state machine define the locks. This is a copy for the node's loop.
 
+use crate::peers::SILENCE_MAX;
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::transaction::{Prepare, TransactionId};
 use flotilla_state_machine::transaction::open::{BULK_KEYS_MIN, OpenTransaction};
-use flotilla_types::{Feature, GroupId, IdSet, Instant, Key, KeyRange, Slots};
+use flotilla_types::{Feature, GroupId, IdSet, Instant, Key, KeyRange, NodeId, Slots};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -52,6 +53,19 @@ pub(crate) struct Holder {
     bytes: usize,
     since: Instant,
     remind_at: Instant,
+}
+
+impl Holder {
+    /// How long the leader leaves the transaction to its coordinator.
+    fn time_for(&self, coordinator: NodeId, cx: &Context) -> Duration {
+        let time = match cx.peers.unreachable_since(coordinator, cx.now.instant) {
+            None => PREPARED_TIME_MAX,
+            // The prepare has come through a relay, and so will the decision.
+            Some(lost) if self.since >= lost + SILENCE_MAX => STUCK_AFTER,
+            Some(_) => return Duration::ZERO,
+        };
+        cx.plus_round_trips(time, TRANSACTION_ROUND_TRIPS)
+    }
 }
 
 impl Locks {
@@ -226,10 +240,7 @@ impl Locks {
                 let mut participants = holder.participants.iter().copied();
                 holder.stuck_on = participants.find(|group| leaderless.contains(group));
             }
-            if !cx.is_reachable(id.coordinator)
-                || now - holder.since
-                    >= cx.plus_round_trips(PREPARED_TIME_MAX, TRANSACTION_ROUND_TRIPS)
-            {
+            if now - holder.since >= holder.time_for(id.coordinator, cx) {
                 ask(cx.me, *id, &holder.participants);
             } else if holder.remind_at <= now {
                 holder.remind_at = now + PREPARED_REMINDER;
