@@ -37,7 +37,7 @@ const LOAD_AFTER_FAULTS: Duration = Duration::from_secs(3);
 /// With a leader, expired keys are deleted after this time.
 const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(2);
 /// Minimum of acknowledged writes, and of reads that found a value, in a minute of faults.
-const SERVED_MIN: u64 = 50;
+pub(crate) const SERVED_MIN: u64 = 50;
 
 /// The content of the stores at the end of a run.
 #[derive(Default)]

@@ -21,8 +21,12 @@ impl World {
         if !is_founded {
             return self.fail(crate::checkers::availability::PROPERTY, "the nodes do not join");
         }
-        for _ in 0..PHASES {
-            self.run_phase();
+        for phase in 0..2 * PHASES {
+            // Clients get little done at a distance, or while they wait for a mute node.
+            let (writes, reads) = self.history.served();
+            if phase < PHASES || writes.min(reads) < verdict::SERVED_MIN {
+                self.run_phase();
+            }
         }
     }
 
