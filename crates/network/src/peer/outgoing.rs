@@ -186,7 +186,7 @@ impl Shared {
         state.waiting.clear();
         for ((group, transfer), number) in std::mem::take(&mut state.transfers) {
             let refusal = PeerMessage::SnapshotTaken { group, transfer, number, accepted: false };
-            self.remote.deliver(vec![refusal]);
+            self.remote.answer_instead(refusal);
         }
     }
 

@@ -52,6 +52,10 @@ impl Remote {
         (self.events)(Event::Messages { from: self.node, messages });
     }
 
+    pub(super) fn answer_instead(&self, answer: PeerMessage) {
+        (self.events)(Event::Unsent { to: self.node, answer: Box::new(answer) });
+    }
+
     /// Reports a message that was never queued. Taking it ensures that it is not sent later.
     pub(super) fn refuse(&self, message: PeerMessage) {
         self.count(|stats| stats.messages_dropped += 1);

@@ -30,7 +30,7 @@ pub(super) fn event(to: NodeId, message: &PeerMessage) -> Option<Event> {
         }
         _ => return None,
     };
-    Some(Event::Messages { from: to, messages: vec![answer] })
+    Some(Event::Unsent { to, answer: Box::new(answer) })
 }
 
 /// Whether a failure would be shorter.

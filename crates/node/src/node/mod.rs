@@ -201,6 +201,7 @@ impl Node {
                 }
                 self.known_ends.note_heard(from, &self.cx);
             }
+            Event::Unsent { to, answer } => self.handle_message(to, *answer),
             Event::LinkUp { peer } => self.handle_link_up(peer),
             Event::LinkDown { peer, refused } => self.handle_link_down(peer, refused),
             Event::PeerAt { peer, address } => {

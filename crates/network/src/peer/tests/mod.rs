@@ -79,6 +79,7 @@ impl End {
                 let names: Vec<String> = messages.iter().map(short).collect();
                 format!("from {}: {}", from.0, names.join(", "))
             }
+            Event::Unsent { to, answer } => format!("for {}: {}", to.0, short(&answer)),
             Event::PeerAt { peer, address } => format!("{} at {address}", peer.0),
             Event::Removed { by } => format!("removed by {}", by.0),
             Event::AppendUnsent { group, to } => format!("unsent {}/{}", group.0, to.0),
@@ -343,7 +344,7 @@ fn link_recovers_after_peer_restarts() {
         assert_eq!(refused, "down 2 refused=true");
         a.links.send(NodeId(2), gone(1));
         a.links.send(NodeId(2), forward(3));
-        assert_eq!(a.next().await, "from 2: failed 3 Overloaded not-applied");
+        assert_eq!(a.next().await, "for 2: failed 3 Overloaded not-applied");
         let listener = bind(address.parse().expect("an address")).expect("the port is free again");
         let b = End::on(2, listener, |_| ());
         b.links.set_peers(vec![(a.node, a.address.clone())]);
@@ -377,7 +378,7 @@ fn queue_for_slow_peer_is_limited() {
         assert!(pending < (200 << 10) && forwards > 1000, "{forwards} in {pending} bytes");
         assert_eq!(
             a.next().await,
-            format!("from 2: failed {} Overloaded not-applied", forwards - 1)
+            format!("for 2: failed {} Overloaded not-applied", forwards - 1)
         );
         let dropped = counted(&a).messages_dropped;
         a.links.send(NodeId(2), gone(1));
@@ -419,7 +420,7 @@ fn snapshot_transfer_fails_with_its_connection() {
         a.send(&b, chunk(0));
         assert_eq!(b.next().await, "from 1: chunk 9/0");
         b.kill();
-        while a.next().await != "from 2: taken 9/0 false" {}
+        while a.next().await != "for 2: taken 9/0 false" {}
     });
 }
 

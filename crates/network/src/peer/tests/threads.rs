@@ -57,7 +57,7 @@ fn request_for_a_stalled_thread_is_either_refused_or_sent_in_order() {
         for id in 0..=accepted {
             a.send(&b, forward(id));
         }
-        assert_eq!(a.next().await, format!("from 2: failed {accepted} Overloaded not-applied"));
+        assert_eq!(a.next().await, format!("for 2: failed {accepted} Overloaded not-applied"));
         drop(stalled);
 
         let mut next_id = 0;
