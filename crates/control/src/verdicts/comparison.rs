@@ -8,6 +8,8 @@ use std::time::Duration;
 
 /// A machine that is quicker is never called slow.
 const FLOOR: Micros = Micros(20_000);
+/// A longer round trip is spent in queues.
+const DISTANCE_MAX: Micros = Micros(1_000_000);
 /// Load explains no probe that takes longer.
 const BUSY_TIME_MAX: Micros = Micros(200_000);
 /// A node that uses less in a second is not busy, however idle the others are.
@@ -30,7 +32,8 @@ impl Medians {
 
     /// A slow processor comes first, because it slows the other probes too.
     pub(super) fn finding(&self, node: &Probes) -> Option<Finding> {
-        let links = if node.is_steady { Symptom::Distance } else { Symptom::UnsteadyLinks };
+        let is_distant = node.is_steady && node.round_trip <= DISTANCE_MAX;
+        let links = if is_distant { Symptom::Distance } else { Symptom::UnsteadyLinks };
         let symptoms = [Symptom::SlowProcessor, Symptom::SlowSyncs, Symptom::SlowReads, links];
         let mut figures = symptoms.into_iter().map(|symptom| self.figures(symptom, node));
         let slow = figures.find(|figures| figures.own.duration() > limit(figures))?;

@@ -6,8 +6,11 @@ use flotilla_types::Instant;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Without an echo for this long, a link has no figure.
+/// If its next echo is this late, a link has no figure.
 const FRESH_TIME: Duration = Duration::from_secs(5);
+
+/// A late echo stands for the seconds that it took, but one pause must not change the median.
+const SECONDS_PER_ECHO_MAX: u64 = WINDOW as u64 / 3;
 
 #[derive(Debug, Default)]
 pub(super) struct RoundTrips {
@@ -32,11 +35,14 @@ impl RoundTrips {
             second.worst = second.worst.max(time);
             return;
         }
-        if self.seconds.len() == WINDOW {
-            self.usual = Some(median(self.seconds.iter().map(|second| second.worst)));
-            self.seconds.pop_back();
+        let gap = self.seconds.front().map_or(Duration::ZERO, |last| now - last.began);
+        for _ in 0..gap.min(time.duration()).as_secs().clamp(1, SECONDS_PER_ECHO_MAX) {
+            if self.seconds.len() == WINDOW {
+                self.usual = Some(median(self.seconds.iter().map(|second| second.worst)));
+                self.seconds.pop_back();
+            }
+            self.seconds.push_front(Second { began: now, best: time, worst: time });
         }
-        self.seconds.push_front(Second { began: now, best: time, worst: time });
     }
 
     /// The time that the link needs even without loss and queues.
@@ -46,7 +52,8 @@ impl RoundTrips {
 
     /// The worst round trip of a usual second.
     pub(super) fn usual(&self, now: Instant) -> Option<Micros> {
-        self.usual.filter(|_| now < self.seconds[0].began + FRESH_TIME)
+        self.usual
+            .filter(|_| now < self.seconds[0].began + FRESH_TIME + self.seconds[0].worst.duration())
     }
 
     /// Whether even the best recent round trip is about as slow as the usual worst one.
@@ -56,5 +63,25 @@ impl RoundTrips {
 
     fn best_of(&self, seconds: usize) -> Micros {
         self.seconds.iter().take(seconds).map(|second| second.best).min().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_late_echoes_make_a_link_slow_but_one_does_not() {
+        let (mut link, mut now) = (RoundTrips::default(), Instant::ZERO);
+        let (quick, slow) = (Micros(100), Micros(8_000_000));
+        let mut echo = |time: Micros| {
+            now = now + time.duration().max(Duration::from_secs(1));
+            link.note(time, now);
+            link.usual(now + time.duration())
+        };
+        for _ in 0..WINDOW {
+            echo(quick);
+        }
+        assert_eq!([echo(slow), echo(slow)], [Some(quick), Some(slow)]);
     }
 }

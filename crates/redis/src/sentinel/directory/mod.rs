@@ -33,7 +33,9 @@ pub(super) struct Directory {
     pub(super) referrals: Referrals,
     /// They are named only if no other node serves.
     avoided: Vec<NodeId>,
-    /// When this node was last the choice for each bucket.
+    /// With or without a Sentinel.
+    members: usize,
+    /// When this node was last the choice for each bucket, or has lost a peer soon after that.
     chosen_at: IdMap<Bucket, Instant>,
     phase: Phase,
     observed: Instant,
@@ -88,6 +90,7 @@ impl Directory {
             own,
             peers: IdMap::new(),
             avoided: Vec::new(),
+            members: 1,
             chosen_at: IdMap::new(),
             phase: Phase::CutOff,
             observed: Instant::ZERO,
@@ -207,11 +210,20 @@ impl Directory {
 
     pub(super) fn handle_observation(&mut self, seen: &Observation, now: Instant) {
         self.peers.retain(|node, _| seen.other_members.contains(node));
+        let mut has_lost_peer = false;
         for (node, peer) in &mut self.peers {
             if seen.unreachable.contains(node) || now.saturating_since(peer.heard) >= SILENCE_MAX {
-                peer.is_up = false;
+                has_lost_peer |= std::mem::take(&mut peer.is_up) && peer.announcement.is_serving;
             }
         }
+        if has_lost_peer {
+            // On thin links, this repeats, and the verdict may never arrive.
+            self.chosen_at
+                .values_mut()
+                .filter(|at| now < **at + LOST_TIME)
+                .for_each(|at| *at = now);
+        }
+        self.members = seen.other_members.len() + 1;
         self.avoided.clone_from(&seen.avoided);
         self.phase = self.next_phase(seen, now);
         self.observed = self.observed.max(now);
@@ -277,12 +289,17 @@ impl Directory {
         // If this node loses sight of its successor, the fault is probably its own again.
         let has_just_lost =
             self.chosen_at.get(&bucket).is_some_and(|at| self.observed < *at + LOST_TIME);
-        let may_serve = |peer: &Peer| {
-            peer.announcement.is_serving
-                && !self.avoided.contains(&peer.announcement.node)
-                && self.observed < peer.heard + SILENCE_MAX
+        let served_within = |time| {
+            let has_served = |peer: &&Peer| {
+                peer.announcement.is_serving
+                    && !self.avoided.contains(&peer.announcement.node)
+                    && self.observed < peer.heard + time
+            };
+            self.peers().filter(has_served).count()
         };
-        let stands_back = has_just_lost && self.peers().any(may_serve);
+        // If a majority had failed, this node would be cut off.
+        let stands_back = has_just_lost
+            && (served_within(SILENCE_MAX) > 0 || 2 * served_within(LOST_TIME) > self.members);
         let nodes = nodes.filter(|node| *node != self.own.node || !stands_back);
         nodes.max_by_key(|node| Rng::new(node.0 ^ salt).next_u64())
     }

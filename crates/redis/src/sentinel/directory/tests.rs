@@ -226,26 +226,30 @@ fn node_whose_links_come_and_go_does_not_win_its_clients_back() {
 
 #[test]
 fn node_that_is_about_to_be_cut_off_again_does_not_name_itself() {
+    assert_stands_back(3, LOST_TIME);
+    // If it can keep its quorum through nodes without a Sentinel, it is the only choice.
+    assert_stands_back(5, SILENCE_MAX);
+}
+
+fn assert_stands_back(members: u64, time: Duration) {
     let mut network = Network::new(3);
-    let bucket = Bucket(network.ask(0).iter().position(|node| *node == 0).unwrap() as u8);
+    let bucket = Bucket(network.ask(0).iter().position(|node| *node == 0).expect("a bucket") as u8);
     for broken in [&[][..], &[[0, 1], [0, 2]], &[]] {
         network.broken_links = broken.iter().copied().collect();
         network.run(20);
     }
-    let others = vec![NodeId(1), NodeId(2)];
     let seen = Observation {
         avoided: Vec::new(),
-        other_members: others.iter().copied().collect(),
-        unreachable: others,
+        other_members: (1..members).map(NodeId).collect(),
+        unreachable: vec![NodeId(1), NodeId(2)],
         is_cut_off: false,
         is_ready: true,
         is_active: true,
     };
-    // If it keeps its quorum through nodes without a Sentinel, it is the only choice.
-    for step in 1..50 {
+    for step in 1..250 {
         let now = network.now + STEP * step;
         network.directories[0].handle_observation(&seen, now);
         let is_named = network.directories[0].master_of(bucket, now).is_some();
-        assert_eq!(is_named, STEP * step >= SILENCE_MAX, "step {step}");
+        assert_eq!(is_named, STEP * step >= time, "step {step}");
     }
 }
