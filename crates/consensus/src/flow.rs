@@ -220,8 +220,8 @@ impl Group {
         self.limit_window(follower);
     }
 
-    /// A follower that is far behind gets entries faster than it applies them, and then drops all
-    /// that are in flight. So it gets only as many as the link needs.
+    /// A follower that is far behind gets entries faster than it applies them, and must keep or
+    /// drop all that are in flight. So it gets only as many as the link needs.
     fn window_bytes(&self, next: u64) -> usize {
         let bytes_max = self.config.inflight_bytes_max;
         let is_far_behind = next <= self.last_evicted().0;

@@ -119,6 +119,11 @@ impl Message {
         self.0.entries.last().map(|entry| (LogIndex(entry.index), Term(entry.term)))
     }
 
+    /// Whether all its entries are committed already.
+    pub fn is_committed(&self) -> bool {
+        self.last_entry().is_some_and(|(index, _)| index.0 <= self.0.commit)
+    }
+
     pub fn entry_count(&self) -> usize {
         self.0.entries.len()
     }

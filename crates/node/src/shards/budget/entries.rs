@@ -15,14 +15,31 @@ use std::time::Duration;
 
 /// Within this time, heartbeats report all commits.
 const STALL_TIME: Duration = Duration::from_millis(500);
+/// Each append searches those that wait.
+const KEPT_MAX: usize = 256;
 
-/// An append to request again when there is room.
+/// An append that had no room.
 #[derive(Debug)]
-pub(super) struct DroppedAppend {
+pub(super) struct WaitingAppend {
     from: NodeId,
     group: GroupId,
     bytes: usize,
-    reminders: [Message; 2],
+    content: Content,
+}
+
+#[derive(Debug)]
+enum Content {
+    /// A replica that catches up gets entries faster than it applies them. Its late answer slows the
+    /// leader down.
+    Kept(Box<Message>),
+    /// Reminders, which request it again.
+    Dropped(Box<[Message; 2]>),
+}
+
+impl WaitingAppend {
+    fn is_kept(&self) -> bool {
+        matches!(self.content, Content::Kept(_))
+    }
 }
 
 impl Usage {
@@ -116,13 +133,14 @@ impl Shards {
         uncommitted_bytes + bytes <= self.replicas.fair_part(cx.config.memory.unapplied_bytes)
     }
 
-    /// Counts the entries of an append. Returns `None` if it is dropped for lack of room.
+    /// Counts the entries of an append. Returns `None` if it has no room.
     pub(in crate::shards) fn admit_append(
         &mut self,
         from: NodeId,
         group: GroupId,
         append: Message,
         cx: &Context,
+        turn: &mut Turn,
     ) -> Option<Message> {
         // A duplicate needs no room, and dropping it would cause another one.
         if let Some((index, term)) = append.last_entry()
@@ -132,18 +150,34 @@ impl Shards {
             return Some(append);
         }
         let bytes = append.entries_bytes() + append.entry_count() * ENTRY_OVERHEAD;
-        let has_room = self.has_room_for_append(group, bytes, cx);
-        let dropped = &mut self.usage.dropped;
-        if !has_room {
-            let latest = DroppedAppend { from, group, bytes, reminders: append.into_reminders() };
-            match dropped.iter_mut().find(|earlier| earlier.group == group) {
-                Some(earlier) => *earlier = latest,
-                None => dropped.push_back(latest),
-            }
-            return None;
+        let follows_kept = self.usage.waiting.iter().any(|one| one.group == group && one.is_kept());
+        if !follows_kept && self.has_room_for_append(group, bytes, cx) {
+            // The answer to this append reports any gap.
+            self.usage.waiting.retain(|earlier| earlier.group != group);
+            self.count_append(group, bytes, cx);
+            return Some(append);
         }
-        // The answer to this append reports any gap.
-        dropped.retain(|earlier| earlier.group != group);
+        let waiting = &mut self.usage.waiting;
+        let kept_bytes: usize =
+            waiting.iter().filter(|one| one.is_kept()).map(|one| one.bytes).sum();
+        let dropped = waiting.iter().position(|one| one.group == group && !one.is_kept());
+        let fits =
+            kept_bytes + bytes <= cx.config.memory.link_bytes / 2 && waiting.len() < KEPT_MAX;
+        let content = if fits && dropped.is_none() && (follows_kept || append.is_committed()) {
+            Content::Kept(Box::new(append))
+        } else {
+            turn.stats.appends_dropped += 1;
+            Content::Dropped(Box::new(append.into_reminders()))
+        };
+        let latest = WaitingAppend { from, group, bytes, content };
+        match dropped {
+            Some(at) => waiting[at] = latest,
+            None => waiting.push_back(latest),
+        }
+        None
+    }
+
+    fn count_append(&mut self, group: GroupId, bytes: usize, cx: &Context) {
         let is_full = self.usage.entry_bytes >= self.entry_bytes_max(cx);
         if !is_full || !self.fits_reserve(group, bytes, cx) {
             self.usage.advanced_at = cx.now.instant;
@@ -153,7 +187,6 @@ impl Shards {
         if !self.log.has_unsynced_proposals() {
             self.write_batch.release(&mut self.replicas);
         }
-        Some(append)
     }
 
     /// Continues the work that waited for room. Call this when entries were synced, applied or
@@ -166,18 +199,26 @@ impl Shards {
         // More would only be dropped again.
         let mut requested_bytes = self.log.pending_bytes();
         while requested_bytes <= cx.config.memory.unsynced_bytes
-            && let Some(next) = self.usage.dropped.front()
+            && let Some(next) = self.usage.waiting.front()
             && self.has_room_for_append(next.group, next.bytes, cx)
-            && let Some(append) = self.usage.dropped.pop_front()
+            && let Some(append) = self.usage.waiting.pop_front()
         {
-            let DroppedAppend { from, group, bytes, reminders } = append;
-            // A reminder must not revive a leader that the replica has given up on.
+            let WaitingAppend { from, group, bytes, content } = append;
+            // It must not revive a leader that the replica has given up on.
             if self.replicas.get(&group).and_then(Replica::leader_node) != Some(from) {
                 continue;
             }
             requested_bytes += bytes;
-            for reminder in reminders {
-                self.handle_raft(from, group, reminder, cx, turn);
+            match content {
+                Content::Kept(append) => {
+                    self.count_append(group, bytes, cx);
+                    self.step_raft(from, group, *append, cx, turn);
+                }
+                Content::Dropped(reminders) => {
+                    for reminder in *reminders {
+                        self.handle_raft(from, group, reminder, cx, turn);
+                    }
+                }
             }
         }
     }

@@ -15,7 +15,7 @@ use super::requests::has_request_id;
 use crate::shards::replica::table::Replicas;
 use crate::shards::replica::waiting::locks::LOCKS_FULL;
 use crate::turn::Context;
-use entries::DroppedAppend;
+use entries::WaitingAppend;
 use flotilla_protocol::request::{Cause, Request};
 use flotilla_protocol::session::KEPT_BYTES_MAX;
 use flotilla_types::{Instant, Transaction};
@@ -40,8 +40,8 @@ pub(super) struct Usage {
     advanced_at: Instant,
     /// Whether writes wait for room.
     has_held_writes: bool,
-    /// At most one for each group, oldest first.
-    dropped: VecDeque<DroppedAppend>,
+    /// Oldest first. Only the last one of a group can be dropped.
+    waiting: VecDeque<WaitingAppend>,
 }
 
 impl Usage {

@@ -165,13 +165,23 @@ impl Shards {
         }
         let admitted = match message.entry_count() {
             0 => Some(message),
-            _ => self.admit_append(from, group, message, cx),
+            _ => self.admit_append(from, group, message, cx, turn),
         };
-        let Some(message) = admitted else {
-            turn.stats.appends_dropped += 1;
-            return;
-        };
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        if let Some(message) = admitted {
+            self.step_raft(from, group, message, cx, turn);
+        }
+    }
+
+    pub(in crate::shards) fn step_raft(
+        &mut self,
+        from: NodeId,
+        group: GroupId,
+        message: Message,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let key = ReplicaKey { group, replica: message.to() };
+        let Some(replica) = self.replicas.find_mut(key) else { return };
         // The sender may be the leader that this replica could not find.
         if replica.note_sender(message.from(), from) {
             self.replicas.mark_dirty(group);

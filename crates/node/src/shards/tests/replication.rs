@@ -83,30 +83,48 @@ fn log_keeps_nothing_for_a_follower_that_needs_a_snapshot() {
     assert_eq!(test.shard().group.first_index(), LogIndex(7));
 }
 
+fn append_of_4_000_bytes(index: u64, commit: u64) -> Message {
+    let term_before = if index == 2 { 1_u64 } else { 2 };
+    let [term_before, index_before, commit, term] =
+        [term_before, index - 1, commit, 2].map(u64::to_le_bytes);
+    message(
+        2,
+        1,
+        &[
+            &term_before,
+            &index_before,
+            &commit,
+            &[1, 0, 0, 0],
+            &term,
+            &[0],
+            &4_000_u32.to_le_bytes(),
+            &[0; 4_000],
+        ],
+    )
+}
+
+#[test]
+fn follower_that_catches_up_keeps_appends_until_it_has_room() {
+    let mut test = TestShards::following(with_memory(|memory| memory.unsynced_bytes = 10_000), 1);
+    test.cx.config.memory.link_bytes = 20_000;
+    test.handle_raft(SHARD.group, heartbeat(2));
+    test.turn();
+    for index in 2..8 {
+        test.handle_raft(SHARD.group, append_of_4_000_bytes(index, 100));
+    }
+    assert_eq!(test.shard().group.last_index(), LogIndex(4));
+    assert_eq!(test.turn.stats.appends_dropped, 1, "two fit into half of the links' memory");
+    let job = test.flush().log.expect("entries were written");
+    test.sync_log(job.number);
+    assert_eq!(test.shard().group.last_index(), LogIndex(6));
+}
+
 #[test]
 fn follower_with_slow_disk_drops_appends_and_answers_heartbeats() {
     let mut test = TestShards::following(with_memory(|memory| memory.unsynced_bytes = 10_000), 1);
     test.handle_raft(SHARD.group, heartbeat(2));
     test.turn();
-    let append = |index: u64| {
-        let term_before = if index == 2 { 1_u64 } else { 2 };
-        let [term_before, index_before, commit, term] =
-            [term_before, index - 1, 1, 2].map(u64::to_le_bytes);
-        message(
-            2,
-            1,
-            &[
-                &term_before,
-                &index_before,
-                &commit,
-                &[1, 0, 0, 0],
-                &term,
-                &[0],
-                &4_000_u32.to_le_bytes(),
-                &[0; 4_000],
-            ],
-        )
-    };
+    let append = |index| append_of_4_000_bytes(index, 1);
     let mut jobs = Vec::new();
     for index in 2..10 {
         test.handle_raft(SHARD.group, append(index));
