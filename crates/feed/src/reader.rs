@@ -7,9 +7,10 @@
 //! When slots leave a shard, its history says where they went. The reader follows them there, with
 //! the same position.
 //!
-//! A reader keeps one page of the list, and the replies to its requests for changes. These requests
-//! share the size of a few pages. Each reply can exceed its size by one value, so the server counts
-//! large values for all readers together. A refused reply is requested again.
+//! A reader keeps one page of the list (two on long links), and the replies to its requests for
+//! changes. These requests share the size of a few pages. Each reply can exceed its size by one
+//! value, so the server counts large values for all readers together. A refused reply is requested
+//! again.
 
 use crate::bookmark::{self, ShardCursor};
 use flotilla_gateway::{Gateway, Pending, TypedRequest, requests};
@@ -20,7 +21,7 @@ use flotilla_protocol::step_size::StepSize;
 use flotilla_protocol::watch::{
     Filter, KeyChange, ListPage, ListRequest, Listed, Position, WatchRequest, Watched,
 };
-use flotilla_types::{ColdSort, Instant, NodeId, ShardId, Slots, Timestamp, planted_bug};
+use flotilla_types::{ColdSort, Instant, Key, NodeId, ShardId, Slots, Timestamp, planted_bug};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -353,10 +354,28 @@ impl Reader {
         {
             self.cursors[at].position = page.position;
             self.cursors[at].clock = page.clock;
+            self.request_ahead(at, &page.listed);
             let updates =
                 page.keys.into_iter().map(Update::List).chain([Update::EndPage(page.listed)]);
             self.ready.extend(updates.map(|update| (at, update)));
         }
+    }
+
+    /// On a long link, the next page travels while the caller takes this one.
+    fn request_ahead(&mut self, at: usize, listed: &Listed) {
+        if self.list_bytes_max > self.page_bytes
+            && *listed != Listed::All
+            && !self.is_behind()
+            && !self.contacts[at].is_busy
+            && !self.contacts[at].is_in_doubt
+            && let Some(route) = self.node.route_of(self.cursors[at].shard.group())
+        {
+            self.request_page(at, route, listed.cursor());
+        }
+    }
+
+    fn is_behind(&self) -> bool {
+        self.contacts.iter().any(|contact| contact.has_more && contact.failing_since.is_none())
     }
 
     /// Waits for one reply, at most until `deadline`. All items must have been taken. It is safe to
@@ -400,9 +419,7 @@ impl Reader {
         // follow their changes.
         let listing =
             self.cursors.iter().position(|cursor| matches!(cursor.listed, Listed::Through(_)));
-        let is_behind =
-            self.contacts.iter().any(|contact| contact.has_more && contact.failing_since.is_none());
-        let mut may_list = !is_behind
+        let mut may_list = !self.is_behind()
             && self.page.is_none()
             && self.in_flight.iter().all(|sent| sent.kind != RequestKind::List);
         for at in 0..self.cursors.len() {
@@ -429,7 +446,7 @@ impl Reader {
                 let only = (contact.refused_by == Some(route)).then_some(at);
                 batches.entry(Batch { route, waits, only }).or_default().push(at);
             } else if may_list && listing.is_none_or(|own| own == at) {
-                self.request_page(at, route);
+                self.request_page(at, route, cursor.listed.cursor());
                 may_list = false;
             }
         }
@@ -448,7 +465,7 @@ impl Reader {
         retry_at
     }
 
-    fn request_page(&mut self, at: usize, route: NodeId) {
+    fn request_page(&mut self, at: usize, route: NodeId, after: Option<Key>) {
         let bytes_max = self.list_size.begin(
             self.page_bytes as usize,
             self.list_bytes_max as usize,
@@ -458,7 +475,7 @@ impl Reader {
         let request = ListRequest {
             slots: cursor.slots,
             filter: self.filter.clone(),
-            after: cursor.listed.cursor(),
+            after,
             bytes_max: bytes_max as u32,
             is_for_restore: false,
         };

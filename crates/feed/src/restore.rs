@@ -5,6 +5,7 @@
 //! what a shard already has.
 
 mod files;
+mod steps;
 
 pub use files::{FileLoad, FileStep, Phase, Progress};
 
@@ -15,7 +16,6 @@ use flotilla_protocol::counts::KeyCount;
 use flotilla_protocol::keyspace::{SlotMap, even_range};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::restore::{RestoreState, RestoreStep, ShardState};
-use flotilla_protocol::step_size::StepSize;
 use flotilla_protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest};
 use flotilla_types::{
     Feature, FieldTimes, IdMap, Pages, Purpose, ShardId, Slots, VERSION_MARGIN, Version,
@@ -45,18 +45,7 @@ pub struct Restore {
     blocks: IdMap<ShardId, ShardBlocks>,
     /// Closed shards neither split nor merge.
     map: Arc<SlotMap>,
-    /// On long links, several blocks share a step.
-    unsent: IdMap<ShardId, Unsent>,
-    /// The step leaves when this is used up.
-    room_bytes: usize,
-    step_size: StepSize,
-}
-
-/// The changes of a shard after the state `expected`.
-struct Unsent {
-    expected: RestoreState,
-    /// By the number of their block.
-    changes: Vec<(u64, Vec<KeyChange>)>,
+    steps: steps::Steps,
 }
 
 #[derive(Default)]
@@ -112,9 +101,7 @@ impl Restore {
             start: RestoreState { backup, began: node.time(), block: 0, point: None },
             node,
             blocks: IdMap::new(),
-            unsent: IdMap::new(),
-            room_bytes: 0,
-            step_size: StepSize::default(),
+            steps: steps::Steps::default(),
         }
     }
 
@@ -243,10 +230,7 @@ impl Restore {
             parts.entry(self.map.shard_of(&change.key)).or_default().push(change);
         }
         self.add_parts(number, parts);
-        if self.room_bytes == 0 {
-            self.flush().await?;
-        }
-        Ok(())
+        self.send_if_full().await
     }
 
     async fn load_parts(
@@ -256,51 +240,6 @@ impl Restore {
     ) -> Result<(), FeedError> {
         self.add_parts(number, parts);
         self.flush().await
-    }
-
-    fn add_parts(&mut self, number: u64, parts: IdMap<ShardId, Vec<KeyChange>>) {
-        for (shard, changes) in parts {
-            let expected = self.expected(shard);
-            let blocks = self.blocks.entry(shard).or_default();
-            if blocks.loaded < number {
-                let sizes = changes
-                    .iter()
-                    .map(|one| size_of_val(one) + one.key.as_bytes().len() + one.value.len());
-                self.room_bytes = self.room_bytes.saturating_sub(sizes.sum());
-                let unsent =
-                    self.unsent.entry(shard).or_insert(Unsent { expected, changes: Vec::new() });
-                unsent.changes.push((number, changes));
-            }
-            blocks.last = number;
-        }
-    }
-
-    /// Another attempt may divide the blocks differently, and load some of them first.
-    async fn flush(&mut self) -> Result<(), FeedError> {
-        while !self.unsent.is_empty() {
-            let steps = self.unsent.iter().map(|(shard, Unsent { expected, changes })| {
-                let changes = changes.iter().flat_map(|(_, changes)| changes.clone()).collect();
-                let block = self.blocks[shard].last;
-                requests::restore(*shard, RestoreStep::Load { expected: *expected, block, changes })
-            });
-            let states = self.send(steps).await?;
-            for ((shard, mut unsent), state) in
-                std::mem::take(&mut self.unsent).into_iter().zip(states)
-            {
-                let Some(state) = self.own(state).filter(|own| own.block > unsent.expected.block)
-                else {
-                    return Err(FeedError::Invalid(WAS_CHANGED.to_owned()));
-                };
-                unsent.expected.block = state.block;
-                unsent.changes.retain(|(number, _)| *number > state.block);
-                if !unsent.changes.is_empty() {
-                    self.unsent.insert(shard, unsent);
-                }
-            }
-        }
-        let max = self.node.copy_bytes() as usize;
-        self.room_bytes = self.step_size.begin(max / 16, max, self.node.now());
-        Ok(())
     }
 
     /// Opens the shards.
@@ -554,9 +493,7 @@ mod tests {
         let node = Rc::new(Splitting { restore: None, now: Cell::default() });
         let start = RestoreState { backup: 7, began: Timestamp(1), block: 0, point: None };
         let mut restore = Restore {
-            unsent: IdMap::new(),
-            room_bytes: 0,
-            step_size: StepSize::default(),
+            steps: steps::Steps::default(),
             map: node.slots(),
             node,
             start,

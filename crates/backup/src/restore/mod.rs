@@ -191,27 +191,24 @@ impl RestoreArgs {
 
 /// Whether the cluster is certainly empty, or closed by an unfinished restore.
 async fn serves_no_keys(client: &Client) -> bool {
-    for database in Space::databases().map(Space::number) {
-        let path = format!("/v1/kv?limit=1&keys_only=true&db={database}");
-        let mut retry = Retry::new(client.timeout());
-        let response = loop {
-            match client
-                .send(&Request::new(Method::GET, &path))
-                .await
-                .and_then(Response::into_success)
-            {
-                Ok(response) => break response,
-                Err(ClientError::Refused(response)) if has_no_more_keys(&response) => return true,
-                Err(error) if error.is_temporary() && retry.pause().await => {}
-                Err(_) => return false,
-            }
-        };
-        let page: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
-        if !page["items"].as_array().is_some_and(Vec::is_empty) || !page["cursor"].is_null() {
-            return false;
+    let checks = Space::databases().map(|space| serves_none_in(space.number(), client));
+    futures_util::future::join_all(checks).await.into_iter().all(|is_empty| is_empty)
+}
+
+async fn serves_none_in(database: u8, client: &Client) -> bool {
+    let path = format!("/v1/kv?limit=1&keys_only=true&db={database}");
+    let mut retry = Retry::new(client.timeout());
+    let response = loop {
+        match client.send(&Request::new(Method::GET, &path)).await.and_then(Response::into_success)
+        {
+            Ok(response) => break response,
+            Err(ClientError::Refused(response)) if has_no_more_keys(&response) => return true,
+            Err(error) if error.is_temporary() && retry.pause().await => {}
+            Err(_) => return false,
         }
-    }
-    true
+    };
+    let page: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    page["items"].as_array().is_some_and(Vec::is_empty) && page["cursor"].is_null()
 }
 
 /// Before an upgrade is finished, there are no further databases.
