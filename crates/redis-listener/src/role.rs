@@ -75,7 +75,11 @@ pub(crate) async fn role_in(
         ServerCommand::Info(sections) => sections.is_empty() || !library.is_empty(),
         _ => return Role::Master,
     };
+    // These check once, in their greeting. Later questions are those of the application.
+    let has_checked = ["ioredis", "iovalkey"].iter().any(|name| library.starts_with(name))
+        && std::mem::replace(&mut listed.details().has_asked_for_role, true);
     let expects_replicas = may_check_replica
+        && !has_checked
         && sentinel.is_referred(client, Expectation::Replicas { library: &library });
     if !expects_replicas && listed.details().known_role.is_none() {
         return Role::Master;

@@ -269,7 +269,9 @@ fn listed_replicas_have_that_role_for_the_client_that_has_asked() {
             );
             assert_eq!(nodes_with(&cluster, &format!("{name}\r\n{check}"), "slave\r"), others);
         }
-        for direct in ["INFO replication", "CLIENT SETINFO lib-name other\r\nROLE"] {
+        let after_greeting = "CLIENT SETINFO lib-name ioredis\r\nINFO\r\nROLE";
+        for direct in [after_greeting, "INFO replication", "CLIENT SETINFO lib-name other\r\nROLE"]
+        {
             assert_eq!(nodes_with(&cluster, direct, "master\r"), [0, 1, 2]);
         }
     }

@@ -74,6 +74,7 @@ pub(crate) struct Details {
     pub(crate) known_role: Option<KnownRole>,
     /// Whether a Sentinel had just listed this node as a replica to the client's address.
     pub(crate) is_reader: bool,
+    pub(crate) has_asked_for_role: bool,
     /// `None` before the client authenticates.
     pub(super) user: Option<String>,
     pub(super) status: Status,
