@@ -40,7 +40,12 @@ fn databases_and_collections_get_upgrade_unfinished_until_the_upgrade_ends() {
     // An export skips the databases that the cluster refuses.
     cluster.command_of(current_binary(), "export again.ndjson");
 
-    cluster.finish_upgrade();
+    let advice = cluster.wait_for("the advice of the status", || {
+        let (_, status) = cluster.try_command(current_binary(), "cluster status");
+        let (_, rest) = status.split_once("now with `flotilla ")?;
+        Some(rest.split_once('`')?.0.to_owned())
+    });
+    cluster.command_of(current_binary(), &format!("{advice} --timeout 60s"));
     for (line, body) in REQUESTS {
         cluster.ask(line, "", body.as_bytes());
     }

@@ -49,7 +49,7 @@ fn inside(cgroup: &Cgroup, line: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs root, iproute2, e2fsprogs and cc"]
+#[ignore = "needs root, iproute2, e2fsprogs, sysstat and cc"]
 fn scarce_resources() {
     if OwnCgroup::must_be_alone() && std::env::var_os("HAS_OWN_CGROUP").is_none() {
         let mut again = Command::new("systemd-run");
@@ -65,6 +65,7 @@ fn scarce_resources() {
     site.wait_for(0, "sh -c 'flotilla put key precious && echo stored'", "stored");
     few_files(&mut site, &usual);
     little_memory(&mut site, &usual, [&small, &shared]);
+    large_cache(&mut site, &usual);
     slow_and_full_disks(&mut site, &usual);
 }
 
@@ -91,6 +92,20 @@ fn little_memory(site: &mut Site, usual: &str, [small, shared]: [&Cgroup; 2]) {
     site.wait_until_passed("memory");
 }
 
+fn large_cache(site: &mut Site, usual: &str) {
+    let small = format!("{usual} --memory-bytes 64MiB");
+    site.heal(2, &format!("{small} --store-cache-bytes 1GiB"));
+    let load = "flotilla bench mixed --keys 4000 --value-size 32KiB --connections 4 --duration 3s";
+    site.wait_for(
+        0,
+        &format!("sh -c '{load}; {DOCTOR}'"),
+        "remove settings such as --store-cache-bytes",
+    );
+    site.heal(2, &small);
+    site.run(0, load);
+    site.wait_until_passed("memory");
+}
+
 fn slow_and_full_disks(site: &mut Site, usual: &str) {
     let home = site.machines.directory(2);
     let library = compile_library(&home, "slow", SLOW_DISK_SOURCE).expect("a C compiler");
@@ -98,7 +113,9 @@ fn slow_and_full_disks(site: &mut Site, usual: &str) {
     site.heal(2, &line);
     site.script(2, "touch slow");
     let under_load = format!("sh -c 'flotilla put load 1; {DOCTOR}'");
-    site.wait_for(0, &under_load, "move its data directory to a faster one");
+    let advice = site.wait_for(0, &under_load, "move its data directory to a faster one");
+    // Without a count, it would not end.
+    site.wait_for(2, &format!("{} 1", quoted(&advice, "iostat")), "%util");
     site.kill(2);
     let _disk = LoopDisk::create(&home.join("image"), &home.join("fast"), 1 << 30).expect("a disk");
     site.script(2, "mv data fast; ln -s fast/data data");
@@ -123,6 +140,43 @@ fn outdated_clock_certificate_release_and_backup() {
     wrong_clock(&mut site, &usual);
     earlier_release(&mut site, &usual);
     expiring_certificate(&mut site, &usual);
+}
+
+#[test]
+#[ignore = "needs root, iproute2 and cc"]
+fn jump_of_all_clocks_and_late_standby() {
+    let mut site = Site::start("");
+    let home = site.machines.directory(0);
+    let library = clocks::compile(&home).expect("a C compiler");
+    let offset = clocks::create_offset_file(&home, 0).expect("a file");
+    let clock = format!("LD_PRELOAD={} CLOCK_OFFSET_FILE={}", library.display(), offset.display());
+    for machine in [1, 2] {
+        site.heal(machine, &format!("env {clock} {}", site.lines[machine]));
+    }
+    clocks::set_offset(&home, 0, 300).expect("a file");
+    site.wait_for(0, DOCTOR, "correct the clocks of a majority");
+    site.wait_for(0, "sh -c 'flotilla put key precious --ttl 1h && echo stored'", "stored");
+    clocks::set_offset(&home, 0, 0).expect("a file");
+    let later = format!("sh -c '{DOCTOR} >report; grep -q \"of a majority\" report || cat report'");
+    site.wait_for(0, &later, "to reset it, restore a backup into a new cluster");
+
+    site.spawn(0, "flotilla backup --follow archive --spool-dir . --interval 500ms");
+    site.wait_for(0, &format!("{STATUS} --json"), "late_after_ms");
+    site.spawn(0, "flotilla serve --data-dir new --http-addr 127.0.0.1:7080");
+    let new = |line: &str| format!("{line} --endpoint http://127.0.0.1:7080");
+    let follow = new("flotilla restore --follow archive --alert-after 4s");
+    let standby = site.spawn(0, &follow);
+    site.wait_for(0, &new(&format!("{STATUS} --json")), "late_after_ms");
+    site.kill(standby);
+    site.wait_for(0, &new(DOCTOR), "check `flotilla restore --follow`");
+    let standby = site.spawn(0, &follow);
+    site.wait_for(0, &new(STATUS), "ok: ");
+    site.kill(standby);
+
+    site.script(0, &new("flotilla restore --promote archive"));
+    site.wait_for(0, &new("flotilla get key"), "precious");
+    let report = site.wait_for(0, &new(DOCTOR), "1 of 1 responding");
+    assert!(!report.contains("ahead"), "{report}");
 }
 
 fn late_backup(site: &mut Site) {
