@@ -151,6 +151,10 @@ pub enum ControlCommand {
     },
     /// Needs `Feature::Verdicts`.
     ChangeVerdicts(VerdictChange),
+    /// Needs `Feature::LeaderPreference`.
+    PreferLeaders {
+        names: Vec<String>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,6 +15,8 @@ const FORMAT_WITH_UNSURE: u8 = 3;
 const FORMAT_WITH_EXTRAS: u8 = 4;
 /// The same, and then its verdicts. From format level 4.
 const FORMAT_WITH_VERDICTS: u8 = 5;
+/// The same, and then its leader preference. From format level 4.
+const FORMAT_WITH_PREFERENCE: u8 = 6;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Inventory {
@@ -59,6 +61,12 @@ impl Inventory {
     pub fn encode(&self) -> Bytes {
         let unsure = self.replicas.iter().filter(|replica| replica.is_unsure);
         let unsure: Vec<ReplicaKey> = unsure.map(|replica| replica.key).collect();
+        if !self.control.leader_preference.is_empty() {
+            let ControlState { verdicts, leader_preference, .. } = &self.control;
+            let extras = self.control.extras().unwrap_or_default();
+            let parts = (self, unsure, extras, verdicts, leader_preference);
+            return encode_with_format(FORMAT_WITH_PREFERENCE, &parts);
+        }
         if self.control.verdicts != Verdicts::default() {
             let extras = self.control.extras().unwrap_or_default();
             let parts = (self, unsure, extras, &self.control.verdicts);
@@ -75,6 +83,13 @@ impl Inventory {
 
     pub fn decode(bytes: Bytes) -> Result<Inventory, DecodeError> {
         let (mut inventory, unsure): (Inventory, Vec<ReplicaKey>) = match bytes.first() {
+            Some(&FORMAT_WITH_PREFERENCE) => {
+                let (plain, unsure, extras, verdicts, leader_preference): (Inventory, _, _, _, _) =
+                    decode_with_format(FORMAT_WITH_PREFERENCE, "inventory", bytes)?;
+                let control = plain.control.with_extras(extras);
+                let control = ControlState { verdicts, leader_preference, ..control };
+                (Inventory { control, ..plain }, unsure)
+            }
             Some(&FORMAT_WITH_VERDICTS) => {
                 let (plain, unsure, extras, verdicts): (Inventory, _, _, _) =
                     decode_with_format(FORMAT_WITH_VERDICTS, "inventory", bytes)?;

@@ -13,6 +13,7 @@ mod moves;
 mod observed;
 pub mod placement;
 pub mod planner;
+mod preference;
 mod progress;
 pub mod reconcile;
 mod recovery;

@@ -20,6 +20,8 @@ pub struct Observed {
     pub free_bytes: IdMap<NodeId, u64>,
     /// Nodes that refuse the snapshots of new shard replicas.
     pub full: IdSet<NodeId>,
+    /// Nodes that have found themselves unfit to lead.
+    pub degraded: IdSet<NodeId>,
     /// All nodes that are up have a control state of at least this epoch.
     pub epoch_min: u64,
 }

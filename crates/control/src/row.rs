@@ -28,6 +28,8 @@ const FORMAT: u8 = 4;
 const FORMAT_WITH_EXTRAS: u8 = 5;
 /// The same, and then its verdicts. From format level 4.
 const FORMAT_WITH_VERDICTS: u8 = 6;
+/// The same, and then its leader preference. From format level 4.
+const FORMAT_WITH_PREFERENCE: u8 = 7;
 
 /// The fields of format level 3. Until one is set, the state keeps its earlier encoding.
 #[derive(Default, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -106,6 +108,7 @@ impl ControlState {
             join_tokens: self.join_tokens.clone(),
             layout: self.layout.clone(),
             verdicts: self.verdicts.clone(),
+            leader_preference: self.leader_preference.clone(),
             ..*self
         }
     }
@@ -145,6 +148,11 @@ impl ControlState {
 
     /// Encodes the whole state, for other nodes and for the identity.
     pub fn encode(&self) -> Bytes {
+        if !self.leader_preference.is_empty() {
+            let extras = self.extras().unwrap_or_default();
+            let parts = (self, extras, &self.verdicts, &self.leader_preference);
+            return encode_with_format(FORMAT_WITH_PREFERENCE, &parts);
+        }
         if self.verdicts != Verdicts::default() {
             let parts = (self, self.extras().unwrap_or_default(), &self.verdicts);
             return encode_with_format(FORMAT_WITH_VERDICTS, &parts);
@@ -160,6 +168,12 @@ impl ControlState {
     }
 
     fn decode_part(what: &'static str, bytes: Bytes) -> Result<ControlState, DecodeError> {
+        if bytes.first() == Some(&FORMAT_WITH_PREFERENCE) {
+            let (state, extras, verdicts, leader_preference) =
+                decode_with_format(FORMAT_WITH_PREFERENCE, what, bytes)?;
+            let state = ControlState::with_extras(state, extras);
+            return Ok(ControlState { verdicts, leader_preference, ..state });
+        }
         if bytes.first() == Some(&FORMAT_WITH_VERDICTS) {
             let (state, extras, verdicts) = decode_with_format(FORMAT_WITH_VERDICTS, what, bytes)?;
             return Ok(ControlState { verdicts, ..ControlState::with_extras(state, extras) });

@@ -75,6 +75,9 @@ pub struct ControlState {
     pub archive_points: ArchivePoints,
     #[borsh(skip)]
     pub verdicts: Verdicts,
+    /// The nodes or zones that should lead the shards, in order.
+    #[borsh(skip)]
+    pub leader_preference: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -184,6 +187,7 @@ impl ControlState {
             keyspace_events: None,
             archive_points: ArchivePoints::default(),
             verdicts: Verdicts::default(),
+            leader_preference: Vec::new(),
             nodes: IdMap::from([(node, NodeRecord { epoch, profile, state: NodeState::Active })]),
             groups: (0..=shards).map(group).collect(),
             next_replica: u64::from(shards) + 2,
@@ -270,6 +274,7 @@ impl ControlState {
                 self.apply_refound_shard(*number, *expected_epochs, &mut rows)
             }
             ControlCommand::ChangeVerdicts(change) => Ok(self.verdicts.apply(*change, &mut rows)),
+            ControlCommand::PreferLeaders { names } => Ok(self.apply_preference(names, &mut rows)),
             ControlCommand::DropShard { shard } => Ok(self.apply_drop_shard(*shard, &mut rows)),
             ControlCommand::RequestShards { total } => {
                 self.layout.shards_requested = *total;

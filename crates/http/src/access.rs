@@ -258,6 +258,7 @@ pub(super) fn check_access(
         | Route::RequestShards
         | Route::Rebalance
         | Route::AvoidSlowNodes
+        | Route::PreferLeaders
         | Route::Recover
         | Route::JoinTokens
         | Route::JoinTokenCreate

@@ -65,6 +65,8 @@ pub(super) enum Route<'a> {
     Rebalance,
     /// `POST /v1/cluster/avoid-slow-nodes`
     AvoidSlowNodes,
+    /// `POST /v1/cluster/prefer-leaders`
+    PreferLeaders,
     /// `POST /v1/cluster/recover`
     Recover,
     /// `POST /v1/cluster/authority`
@@ -192,6 +194,7 @@ impl<'a> Route<'a> {
                 (Route::JoinTokenCreate, method == Method::POST, "GET, HEAD, POST")
             }
             "/v1/cluster/split" => (Route::RequestShards, method == Method::POST, "POST"),
+            "/v1/cluster/prefer-leaders" => (Route::PreferLeaders, method == Method::POST, "POST"),
             "/v1/cluster/avoid-slow-nodes" => {
                 (Route::AvoidSlowNodes, method == Method::POST, "POST")
             }
@@ -294,6 +297,7 @@ impl<'a> Route<'a> {
             | Route::ShardLeader(_)
             | Route::Rebalance
             | Route::AvoidSlowNodes
+            | Route::PreferLeaders
             | Route::Recover
             | Route::ShardSplit(_)
             | Route::ShardMerge(_)
@@ -354,6 +358,7 @@ impl<'a> Route<'a> {
             Route::ShardMerge(_) => Some(&["timeout", "with", "dry_run"]),
             Route::RequestShards => Some(&["timeout", "total", "dry_run"]),
             Route::AvoidSlowNodes => Some(&["timeout", "on"]),
+            Route::PreferLeaders => Some(&["timeout", "names"]),
             Route::Rebalance => Some(&["timeout", "paused", "bytes_per_second", "dry_run"]),
             Route::Recover => Some(&["timeout", "plan", "dry_run"]),
             Route::AuthorityRotate => Some(&["timeout", "finish"]),

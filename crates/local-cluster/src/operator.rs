@@ -91,6 +91,7 @@ impl Operator {
     }
 
     /// Waits until no replica moves and all nodes have equal shares of replicas and leaders.
+    /// With `prefer-leaders`, the leaders must be on the preferred nodes instead.
     pub async fn wait_balanced(
         &mut self,
         nodes: usize,
@@ -102,10 +103,15 @@ impl Operator {
             let has_damage = view.members().any(|node| {
                 matches!(node.degraded.as_deref(), Some("damaged-store" | "stuck-store"))
             });
+            let are_leaders_placed = if view.prefer_leaders.is_empty() {
+                is_even(|node| node.leaders)
+            } else {
+                view.shards_led_elsewhere() == 0
+            };
             view.members().count() == nodes
                 && view.is_settled()
                 && is_even(|node| node.replicas)
-                && (has_damage || is_even(|node| node.leaders))
+                && (has_damage || are_leaders_placed)
         };
         self.wait_until(time_max, is_balanced).await.context("the cluster is not balanced")
     }

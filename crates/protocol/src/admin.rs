@@ -121,6 +121,11 @@ pub enum AdminAction {
     AvoidSlowNodes {
         is_on: bool,
     },
+    /// Choose the nodes or zones that lead, in order. Needs `Feature::LeaderPreference`.
+    PreferLeaders {
+        /// Without any, leaders are spread.
+        names: Vec<String>,
+    },
 }
 
 /// How a user proves who it is.

@@ -17,6 +17,8 @@ pub struct Observation {
     pub unreachable: Vec<NodeId>,
     /// The nodes with a verdict, which may include this one.
     pub avoided: Vec<NodeId>,
+    /// The healthy nodes that `prefer-leaders` names. The lowest rank is the best.
+    pub ranks: IdMap<NodeId, usize>,
     pub is_cut_off: bool,
     pub is_ready: bool,
     /// It is neither draining nor leaving.

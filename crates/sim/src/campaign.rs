@@ -3,9 +3,11 @@
 use crate::checkers::Violation;
 use crate::clients::history::Moment;
 use crate::coverage::Coverage;
+use crate::families::preference;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::world::World;
+use flotilla_protocol::request::Formats;
 use flotilla_types::PlantedFault;
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -42,6 +44,8 @@ pub struct Variant {
     /// `None`: the seed selects it.
     pub family: Option<Family>,
     pub without_scrubs: bool,
+    /// Leaders stay spread, whatever the seed.
+    pub without_preference: bool,
     /// Number of machines and shards. `None`: the seed selects them.
     pub size: Option<(usize, u32)>,
 }
@@ -95,7 +99,14 @@ pub fn run_seed(seed: u64, variant: Variant, lines: Lines) -> Outcome {
         scenario.grows = hosts > 1;
     }
     let family = scenario.family;
+    let preferred = preference::draw_names(seed, &scenario).filter(|_| !variant.without_preference);
+    if preferred.is_some() {
+        scenario.formats = Formats::SUPPORTED;
+    }
     let mut world = World::new(seed, scenario, lines);
+    if let Some(names) = preferred {
+        world.prefer_leaders(names);
+    }
     let violation = guarded(|| world.run());
     let calls = world.calls.take().unwrap_or_default();
     Outcome {

@@ -49,6 +49,9 @@ struct Arguments {
     /// Disable scrubs
     #[arg(long)]
     without_scrubs: bool,
+    /// Keep the leaders spread, also in the seeds that have a preferred node
+    #[arg(long)]
+    without_preference: bool,
     /// Print every event
     #[arg(long, requires = "seed")]
     trace: bool,
@@ -178,6 +181,7 @@ fn main() -> ExitCode {
         plant: arguments.plant,
         family: arguments.family,
         without_scrubs: arguments.without_scrubs,
+        without_preference: arguments.without_preference,
         size,
     };
     if let Some(seed) = arguments.seed {
@@ -387,7 +391,8 @@ fn fault_to_find(variant: Variant) -> Option<PlantedFault> {
 /// must pass without the bug.
 fn is_failure(outcome: &Outcome, variant: Variant) -> bool {
     let Some(fault) = fault_to_find(variant) else { return outcome.violation.is_some() };
-    let without = Variant { plant: None, family: Some(outcome.family), ..variant };
+    let without =
+        Variant { plant: None, family: Some(outcome.family), without_preference: true, ..variant };
     is_found(fault, outcome.violation.as_ref())
         && run_seed(outcome.seed, without, Lines::Dropped).violation.is_none()
 }

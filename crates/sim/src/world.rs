@@ -89,6 +89,8 @@ pub enum SimEvent {
     TimeOut(u64),
     /// An operator asks for a split or a merge.
     Reshard,
+    /// An operator asks for leaders on these nodes or zones.
+    PreferLeaders(Vec<String>),
     /// The next fault starts.
     Fault,
     EndFault(Ending),
@@ -372,6 +374,7 @@ impl World {
             SimEvent::TimeOut(reply_id) => self.time_out(reply_id),
             SimEvent::Fault => self.fault(),
             SimEvent::Reshard => self.reshard(),
+            SimEvent::PreferLeaders(names) => self.prefer_leaders(names),
             SimEvent::EndFault(ending) => self.end_fault(ending),
             SimEvent::KillVictims => self.kill_victims(),
             // The process has ended.

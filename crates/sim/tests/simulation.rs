@@ -84,21 +84,21 @@ fn scripts_and_executors_repeat_their_trace() {
 #[test]
 #[ignore = "long"]
 fn merged_shard_may_stay_for_a_removed_coordinator() {
-    pass(755, Variant { family: Some(Family::Split), ..Variant::default() });
+    pass(755, Variant { family: Some(Family::Split), ..spread() });
 }
 
 /// Each conflict takes about three seconds, so a call must reserve before its third.
 #[test]
 #[ignore = "long"]
 fn call_with_slow_conflicts_does_not_starve() {
-    pass(1475, Variant { family: Some(Family::Calls), ..Variant::default() });
+    pass(1475, Variant { family: Some(Family::Calls), ..spread() });
 }
 
 /// A shard elects its leader in the last tenth of a transaction's time.
 #[test]
 #[ignore = "long"]
 fn lost_vote_is_recovered_until_the_deadline() {
-    pass(4335, Variant::default());
+    pass(4335, spread());
 }
 
 /// A bad sector destroys the record of a removal, so the log has a replica without rows.
@@ -128,7 +128,11 @@ fn slow_turns_do_not_delay_an_election() {
 #[test]
 #[ignore = "long"]
 fn transaction_through_a_relay_is_not_aborted() {
-    pass(1141, Variant { family: Some(Family::Networks), ..Variant::default() });
+    pass(1141, Variant { family: Some(Family::Networks), ..spread() });
+}
+
+fn spread() -> Variant {
+    Variant { without_preference: true, ..Variant::default() }
 }
 
 fn pass(seed: u64, variant: Variant) -> Outcome {

@@ -64,10 +64,14 @@ pub enum Feature {
     RelayedScans,
     /// Nodes report their probes, and the control state has verdicts on them.
     Verdicts,
+    /// The control state names the nodes and zones that should lead.
+    LeaderPreference,
     /// Leaders tell their followers which entries another member still needs.
     NeededEntries,
     /// A snapshot has several chunks in flight.
     SnapshotWindows,
+    /// A call names the key whose leader runs it.
+    CallRoutes,
 }
 
 impl Feature {
@@ -105,7 +109,9 @@ impl Feature {
             | Feature::Echoes
             | Feature::RelayedScans
             | Feature::Verdicts
+            | Feature::LeaderPreference
             | Feature::NeededEntries
+            | Feature::CallRoutes
             | Feature::SnapshotWindows => 4,
         }
     }

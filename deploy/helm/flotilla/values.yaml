@@ -36,6 +36,10 @@ spread:
   zones: preferred
   machines: preferred
 
+# The pods or zones that lead the shards, in order, such as [flotilla-0, flotilla-1].
+# [] spreads the leaders again. With null, the chart leaves the cluster's setting alone.
+preferLeaders: null
+
 disruptionBudget:
   enabled: true
   maxUnavailable: 1

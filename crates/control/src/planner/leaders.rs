@@ -30,7 +30,10 @@ impl Planner<'_> {
             record.preferred_leader.is_some_and(|n| self.is_active(n) && !self.observed.is_up(n))
         };
         let open = |(group, record): &(&GroupId, &GroupRecord)| {
-            self.settled.contains(group) && !untouched.contains(group) && !waits(record)
+            let has_successor = || self.state.preferred_voters(**group, self.observed).is_some();
+            self.settled.contains(group)
+                && !untouched.contains(group)
+                && (!waits(record) || has_successor())
         };
         // The control group and shards without slots are assigned separately, because they cause
         // almost no load.
@@ -57,8 +60,25 @@ impl Planner<'_> {
         leaders.into_iter().filter_map(changed).collect()
     }
 
+    /// Moves only the leaders that break the operator's preference. That does not wait for the
+    /// moves of other groups, which can take hours.
+    pub(super) fn gather_leaders(&self, untouched: &IdSet<GroupId>) -> Vec<ControlCommand> {
+        let gather = |group: &GroupId| {
+            let voters = self.state.preferred_voters(*group, self.observed)?;
+            let record = &self.state.groups[group];
+            if record.preferred_leader.is_some_and(|node| voters.contains(&node)) {
+                return None;
+            }
+            Some(record.prefer_leader(*group, voters[group.0 as usize % voters.len()]))
+        };
+        self.settled.iter().filter(|group| !untouched.contains(group)).filter_map(gather).collect()
+    }
+
     /// Damaged voters are candidates only if the group has no others.
     fn electorate(&self, group: GroupId, record: &GroupRecord) -> Electorate {
+        if let Some(voters) = self.state.preferred_voters(group, self.observed) {
+            return Electorate { voters, present: record.preferred_leader };
+        }
         let is_intact = |member: &&Member| {
             !self.observed.damaged.contains(&ReplicaKey { group, replica: member.replica })
         };

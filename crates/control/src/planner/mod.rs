@@ -6,7 +6,7 @@
 //! 1. Confirm the removal of replicas that are no longer in the Raft configuration of their group.
 //! 2. Change the desired members of groups that differ from `placement::assign`, a few at a time. A
 //!    group is in motion until its leader reports the desired members. Then it can change again.
-//! 3. If no group is in motion, spread the leaders evenly.
+//! 3. If no group is in motion, spread the leaders evenly, within the operator's preference.
 //! 4. Remove leaving nodes without replicas.
 //!
 //! **The number of voters is always odd.** An even voter raises the quorum but not the number of
@@ -109,6 +109,9 @@ impl PlanCache {
         commands.extend(planner.remove_emptied());
         if is_balanced {
             commands.extend(planner.move_leaders(&confirmed, &mut self.leaders));
+        } else {
+            let changed = commands.iter().filter_map(ControlCommand::group).collect();
+            commands.extend(planner.gather_leaders(&changed));
         }
         commands.truncate(limits.commands_max);
         commands

@@ -115,7 +115,9 @@ impl<'a> Resharding<'a> {
             let led = records.clone().filter(|(_, record)| record.preferred_leader == Some(**node));
             (is_overloaded, led.count())
         };
-        let leader = *voters.iter().min_by_key(rank).expect("the source has a usable node");
+        let preferred = self.state.most_preferred(voters.iter().copied());
+        let candidates = preferred.as_ref().unwrap_or(&voters);
+        let leader = *candidates.iter().min_by_key(rank).expect("the source has a usable node");
         Ok(MigrationPlan { source, slots, target: Target::New { voters, learners, leader }, rule })
     }
 

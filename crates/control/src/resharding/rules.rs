@@ -159,7 +159,10 @@ impl Resharding<'_> {
             .iter()
             .map(|(node, load)| (100 * load * weights / weight(node) / total.max(1), *node))
             .max();
+        // No split evens out the load of a node that an operator prefers to other leaders.
+        let ranks = || loads.keys().map(|node| self.state.leader_rank(*node));
         let overloaded = match busiest {
+            _ if ranks().min() != ranks().max() => None,
             Some((percent, node)) if percent > BUSY_PERCENT && total >= LOAD_MIN => Some(node),
             _ => None,
         };

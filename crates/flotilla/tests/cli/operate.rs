@@ -40,3 +40,23 @@ fn drain_replace_and_leader_change_the_cluster() {
             .then_some(())
     });
 }
+
+#[test]
+fn preferred_node_leads_all_shards() {
+    let cluster = TestCluster::start(3);
+    assert_eq!(cluster.command(&["prefer-leaders", "n2", "n3"]), "leaders prefer n2, then n3\n");
+    let line = "leaders prefer n2, then n3; n2 leads 8 of 8 shards\n";
+    wait_for("leaders on n2", || cluster.command(&["status"]).contains(line).then_some(()));
+    for (arguments, expected) in [
+        (["prefer-leaders", "n9"], "unknown node or zone \"n9\"; the members are n1, n2, n3"),
+        (["prefer-leaders", "n1,n1"], "repeated name"),
+        (["prefer-leaders", "a,b,c,d,e,f,g,h,i,j,k,l,m,n,o,p,q"], "more than 16 names"),
+        (["prefer-leaders", ""], "a value is required"),
+        (["leader", "0"], "cannot lead s0"),
+    ] {
+        let (code, _, error) = cluster.run(&["cluster", arguments[0], arguments[1]]);
+        assert!(code != 0 && error.contains(expected), "{arguments:?}: {error}");
+    }
+    cluster.command(&["prefer-leaders", "--none"]);
+    assert_eq!(cluster.command(&["prefer-leaders"]), "leaders are spread over all nodes\n");
+}

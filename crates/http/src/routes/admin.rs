@@ -13,6 +13,7 @@ use std::str::FromStr;
 use std::time::UNIX_EPOCH;
 
 const LOG_TARGET: &str = "flotilla_server::http::routes::admin";
+const PREFERRED_NAMES_MAX: usize = 16;
 
 /// `DELETE /v1/cluster/nodes/{name}`
 pub(super) async fn remove_node(
@@ -74,6 +75,23 @@ pub(super) async fn rebalance(request: &HttpRequest<'_>) -> Result<Response, Pro
 pub(super) async fn avoid_slow_nodes(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     required(request, "on")?;
     run(request, AdminAction::AvoidSlowNodes { is_on: is_set(request, "on")? }).await
+}
+
+/// `POST /v1/cluster/prefer-leaders`
+pub(super) async fn prefer_leaders(request: &HttpRequest<'_>) -> Result<Response, Problem> {
+    let mut names: Vec<String> = Vec::new();
+    for name in required(request, "names")?.split_terminator(',') {
+        if names.iter().any(|earlier| earlier == name) {
+            let detail = format!("repeated name {name:?}: give it once");
+            return Err(Problem::new(ErrorCode::BadParameter, detail));
+        }
+        if names.len() == PREFERRED_NAMES_MAX {
+            let detail = format!("more than {PREFERRED_NAMES_MAX} names: name zones instead");
+            return Err(Problem::new(ErrorCode::BadParameter, detail));
+        }
+        names.push(name.to_owned());
+    }
+    run(request, AdminAction::PreferLeaders { names }).await
 }
 
 /// `?bytes_per_second=`

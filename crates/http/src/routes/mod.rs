@@ -85,6 +85,7 @@ pub(super) async fn respond(
         Route::ShardMerge(id) => Box::pin(admin::merge_shards(request, id)).await,
         Route::RequestShards => Box::pin(admin::request_shards(request)).await,
         Route::AvoidSlowNodes => Box::pin(admin::avoid_slow_nodes(request)).await,
+        Route::PreferLeaders => Box::pin(admin::prefer_leaders(request)).await,
         Route::Rebalance => Box::pin(admin::rebalance(request)).await,
         Route::Recover => Box::pin(admin::recover(request)).await,
         Route::AuthorityRotate => Box::pin(admin::rotate_authority(request)).await,

@@ -108,6 +108,9 @@ impl Reports {
             if matches!(degraded, Some(DegradedReason::DiskFull | DegradedReason::StuckStore)) {
                 observed.full.insert(*node);
             }
+            if degraded.is_some() {
+                observed.degraded.insert(*node);
+            }
             observed.nodes.insert(*node, health);
         }
         for (group, led) in reports().flat_map(|report| &report.groups) {

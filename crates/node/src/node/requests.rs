@@ -39,15 +39,12 @@ impl Node {
             let detail = Feature::Calls.refusal("this command");
             return turn.refuse(waiter.to, FailureReason::Forbidden, detail);
         }
-        if let Request::Admin(AdminRequest { action: AdminAction::AvoidSlowNodes { .. }, .. }) =
-            request
-            && !cx.control.allows(Feature::Verdicts)
+        if let Request::Admin(AdminRequest { action, .. }) = &request
+            && let Some(feature) = feature_of(action)
+            && !cx.control.allows(feature)
         {
-            return turn.refuse(
-                waiter.to,
-                FailureReason::Forbidden,
-                Feature::Verdicts.refusal("this setting"),
-            );
+            let detail = feature.refusal("this setting");
+            return turn.refuse(waiter.to, FailureReason::Forbidden, detail);
         }
         if let Request::Join(join) = &request {
             // The nodes must find each other before they can agree on a new address.
@@ -159,5 +156,14 @@ fn for_new_owner(request: Request) -> Option<Request> {
         Request::WriteShard(..) | Request::ReadShard(..) | Request::GetBatch(..) => None,
         Request::Privileged(_, commit) => for_new_owner(*commit),
         request => Some(request),
+    }
+}
+
+/// The feature without which other nodes cannot decode the action.
+fn feature_of(action: &AdminAction) -> Option<Feature> {
+    match action {
+        AdminAction::AvoidSlowNodes { .. } => Some(Feature::Verdicts),
+        AdminAction::PreferLeaders { .. } => Some(Feature::LeaderPreference),
+        _ => None,
     }
 }

@@ -75,7 +75,7 @@ impl ClusterStatus {
     }
 }
 
-fn voters(shard: &ShardStatus) -> impl Iterator<Item = &str> {
+pub(super) fn voters(shard: &ShardStatus) -> impl Iterator<Item = &str> {
     let voters = shard.replicas.iter().filter(|replica| replica.role == "voter");
     voters.map(|replica| replica.node.as_str())
 }

@@ -61,6 +61,9 @@ pub struct ClusterStatus {
     /// Whether leaders and the clients of Sentinels leave sick and distant nodes.
     #[serde(default)]
     pub avoid_slow_nodes: bool,
+    /// The nodes or zones that should lead the shards, in order. Empty if leaders are spread.
+    #[serde(default)]
+    pub prefer_leaders: Vec<String>,
     /// The node that answers.
     pub seen_by: String,
     /// Whether that node leads the control group. Otherwise, its view may be old.
@@ -239,6 +242,21 @@ impl ClusterStatus {
 
     pub fn node(&self, name: &str) -> Option<&NodeStatus> {
         self.nodes.iter().find(|node| node.name == name)
+    }
+
+    /// The first place in `prefer_leaders` that has this member or its zone.
+    pub fn leader_rank(&self, name: &str) -> Option<usize> {
+        let node = self.members().find(|node| node.name == name)?;
+        self.prefer_leaders.iter().position(|one| *one == node.name || *one == node.zone)
+    }
+
+    /// The number of shards that have a voter with a better rank than their leader.
+    pub fn shards_led_elsewhere(&self) -> usize {
+        let is_elsewhere = |shard: &&ShardStatus| {
+            let best = json::voters(shard).filter_map(|node| self.leader_rank(node)).min();
+            best != shard.leader.as_ref().and_then(|node| self.leader_rank(node))
+        };
+        self.shards.iter().filter(is_elsewhere).count()
     }
 
     /// Whether all members are up, and each shard has a leader and all its replicas. No replica

@@ -133,6 +133,7 @@ fn decode_header(reader: &mut Reader) -> Result<ControlState, DecodeError> {
     reader.u32("format level")?;
     Ok(ControlState {
         verdicts: Default::default(),
+        leader_preference: Vec::new(),
         cluster,
         shards_min: shards,
         layout: Layout::even(shards),

@@ -4,5 +4,6 @@ pub(crate) mod keys;
 pub mod move_kill;
 pub mod moves;
 pub mod networks;
+pub(crate) mod preference;
 pub(crate) mod splits;
 pub(crate) mod unsure;

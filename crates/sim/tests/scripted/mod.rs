@@ -17,6 +17,7 @@ mod memory;
 mod migrations;
 mod only_replica;
 mod partners;
+mod preferred_leaders;
 mod redis_failover;
 mod removed_coordinator;
 mod replacement;

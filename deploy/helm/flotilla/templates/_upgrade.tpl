@@ -1,7 +1,7 @@
 {{/* Changes when an upgrade can restart the nodes. */}}
 {{- define "flotilla.podChecksum" -}}
 {{- $values := omit .Values "size" "allowShrink" "allowDegradedUpgrade" "disruptionBudget" }}
-{{- $values = omit $values "metrics" "backup" "global" "enabled" }}
+{{- $values = omit $values "metrics" "backup" "global" "enabled" "preferLeaders" }}
 {{- list .Chart.Version .Chart.AppVersion $values | toJson | sha256sum }}
 {{- end }}
 

@@ -10,6 +10,7 @@ mod merge;
 mod migrations;
 mod nodes;
 mod pre_stop;
+pub(super) mod prefer_leaders;
 mod rebalance;
 mod recover;
 mod remove;
@@ -55,6 +56,11 @@ enum ClusterCommand {
     Leader(leader::LeaderArgs),
     /// Choose whether leaders and Sentinel clients leave sick and distant nodes.
     AvoidSlowNodes(avoid_slow_nodes::AvoidSlowNodesArgs),
+    /// Choose the nodes or zones that lead the shards.
+    #[command(after_help = "Examples:
+  flotilla cluster prefer-leaders n1 n2    # n2 leads while n1 cannot
+  flotilla cluster prefer-leaders --none")]
+    PreferLeaders(prefer_leaders::PreferLeadersArgs),
     /// Split a shard, or all of them. Shards also split automatically.
     #[command(after_help = "Examples:
   flotilla cluster split 7
@@ -108,6 +114,7 @@ impl ClusterArgs {
             ClusterCommand::Replace(args) => args.run().await?,
             ClusterCommand::Leader(args) => args.run().await?,
             ClusterCommand::AvoidSlowNodes(args) => args.run().await?,
+            ClusterCommand::PreferLeaders(args) => args.run().await?,
             ClusterCommand::Split(args) => args.run().await?,
             ClusterCommand::Merge(args) => args.run().await?,
             ClusterCommand::Rebalance(command) => command.run().await?,

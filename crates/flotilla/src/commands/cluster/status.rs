@@ -85,6 +85,7 @@ fn text(status: &ClusterStatus) -> String {
             status.seen_by
         ));
     }
+    lines.extend(super::prefer_leaders::summary(status));
     lines.extend(status.upgrade.as_ref().map(upgrade_line));
     match status.continuous_backup {
         Some(last) => lines.push(format!("continuous backup: last point {}", age(last.point_ms))),

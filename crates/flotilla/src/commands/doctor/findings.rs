@@ -2,6 +2,7 @@
 
 use super::facts::{Facts, NodeFacts};
 use super::{settings, slow_nodes};
+use crate::commands::cluster::prefer_leaders;
 use crate::commands::cluster::status::insecure_nodes;
 use flotilla_client::ClientError;
 use flotilla_protocol::health::{HealthLevel, LATE_BACKUP, LATE_STANDBY};
@@ -56,7 +57,8 @@ const CAUSES: [Check; 8] = [
     ("disk latency", disk_latency),
     ("disk space", disk_space),
 ];
-const OTHERS: [Check; 10] = [
+const OTHERS: [Check; 11] = [
+    ("leaders", |facts| (Vec::new(), prefer_leaders::summary(&facts.status))),
     ("round trips", |facts| (Vec::new(), slow_nodes::longest_round_trip(&facts.status))),
     ("sentinels", sentinels),
     ("restore points", restore_points),
@@ -88,12 +90,21 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
 
 /// Risks that an operator may have accepted, so they do not change the exit code.
 pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
-    [old_api(facts), plain_clients(facts), second_cluster(facts)]
+    [old_api(facts), plain_clients(facts), second_cluster(facts), unknown_preference(facts)]
         .into_iter()
         .flatten()
         .chain(settings::warnings(facts))
         .chain(slow_nodes::warnings(&facts.status))
         .collect()
+}
+
+fn unknown_preference(facts: &Facts) -> Option<Finding> {
+    let is_known =
+        |name: &str| facts.status.members().any(|node| node.name == name || node.zone == name);
+    let name = facts.status.prefer_leaders.iter().find(|name| !is_known(name))?;
+    let text = format!("leaders prefer {name}, but no member has this name or zone");
+    let fix = "run `flotilla cluster prefer-leaders` with other names, or with --none";
+    Some(Finding { check: "leaders", text, fix: Some(fix.to_owned()) })
 }
 
 fn second_cluster(facts: &Facts) -> Option<Finding> {

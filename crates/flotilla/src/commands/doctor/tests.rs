@@ -405,6 +405,15 @@ fn slow_disk_does_not_hide_a_late_standby() {
 }
 
 #[test]
+fn preference_for_a_removed_node_is_a_warning() {
+    let mut facts = healthy();
+    facts.status.prefer_leaders = vec!["n1".to_owned(), "n9".to_owned()];
+    assert!(findings(&facts).iter().any(|one| one.check == "leaders" && one.fix.is_none()));
+    let warnings = super::findings::warnings(&facts);
+    assert_eq!(warnings[0].text, "leaders prefer n9, but no member has this name or zone");
+}
+
+#[test]
 fn sick_node_and_slow_link_are_only_warnings() {
     let mut facts = healthy();
     let finding =

@@ -1,10 +1,11 @@
 //! Decides on requests that move leaders.
 
-use super::review::{Decision, Refused, Review, progress, refusal};
+use super::review::{Decision, Refused, Review, progress, refusal, reply};
 use flotilla_control::ControlCommand;
 use flotilla_control::verdicts::VerdictChange;
-use flotilla_protocol::admin::LeaderTask;
+use flotilla_protocol::admin::{AdminStatus, LeaderTask};
 use flotilla_types::{GroupId, NodeId, ShardId};
+use std::collections::BTreeSet;
 
 impl Review<'_> {
     pub(super) fn decide_avoidance(&self, is_on: bool) -> Decision {
@@ -15,6 +16,25 @@ impl Review<'_> {
             ControlCommand::ChangeVerdicts(VerdictChange::Switch { is_on }),
             Vec::new(),
         )
+    }
+
+    pub(super) fn decide_preference(&self, names: &[String]) -> Result<Decision, Refused> {
+        let control = &self.cx.control;
+        if control.leader_preference == names {
+            return Ok(progress(&serde_json::json!({"names": names}), true));
+        }
+        let profiles = || control.members().map(|(_, record)| &record.profile);
+        let nodes: BTreeSet<&str> = profiles().map(|profile| profile.name.as_str()).collect();
+        let zones: BTreeSet<&str> = profiles().map(|profile| profile.zone.as_str()).collect();
+        let is_known = |name: &str| nodes.contains(name) || zones.contains(name);
+        if let Some(name) = names.iter().find(|name| !is_known(name)) {
+            let [nodes, zones] = [nodes, zones].map(|all| Vec::from_iter(all).join(", "));
+            let detail = format!(
+                "unknown node or zone {name:?}; the members are {nodes}; the zones are {zones}"
+            );
+            return Err(reply(AdminStatus::UnknownNode, detail));
+        }
+        Ok(Decision::Propose(ControlCommand::PreferLeaders { names: names.to_vec() }, Vec::new()))
     }
 
     pub(super) fn decide_leader(&self, shard: u32, to: Option<&str>) -> Result<Decision, Refused> {
@@ -43,7 +63,8 @@ impl Review<'_> {
         };
         let unbalances =
             led_by(from).count() * weight(to) < (led_by(to).count() + 1) * weight(from);
-        if !unbalances || !control.is_active(from) {
+        let have_same_rank = control.leader_rank(from) == control.leader_rank(to);
+        if !unbalances || !have_same_rank || !control.is_active(from) {
             return None;
         }
         let (group, record) = led_by(to).find(|(_, record)| record.has_voter_on(from))?;
@@ -66,6 +87,20 @@ impl Review<'_> {
         let may_lead =
             |node: NodeId| is_up(node) && control.is_active(node) && !control.verdicts.avoids(node);
         let voters = || record.voters.iter().map(|member| member.node);
+        // The planner would undo a move to any other node.
+        let preferred = control.preferred_voters(group, &self.observed);
+        let is_allowed = |node| preferred.as_ref().is_none_or(|nodes| nodes.contains(&node));
+        let check_preference = |node| {
+            if is_allowed(node) {
+                return Ok((group, node));
+            }
+            Err(refusal(format!(
+                "leaders prefer {}, so {} cannot lead {shard}: change that with `flotilla cluster \
+                 prefer-leaders`",
+                control.leader_preference.join(", then "),
+                control.name_of(node)
+            )))
+        };
         if let Some(name) = to {
             let node = self.find_member(name)?.0;
             if !record.has_voter_on(node) {
@@ -87,7 +122,7 @@ impl Review<'_> {
             if !may_lead(node) {
                 return Err(refusal(format!("{name} is being drained: name another node")));
             }
-            return Ok((group, node));
+            return check_preference(node);
         }
         // A repeated request must not choose yet another node.
         if let Some(chosen) = record.preferred_leader.filter(|node| Some(*node) != leader) {
@@ -98,9 +133,9 @@ impl Review<'_> {
         };
         let others = voters().filter(|node| Some(*node) != leader && may_lead(*node));
         let node = others
-            .min_by_key(|node| led(*node))
+            .min_by_key(|node| (!is_allowed(*node), led(*node)))
             .ok_or_else(|| refusal(format!("no other node with a vote in {shard} is up")))?;
-        Ok((group, node))
+        check_preference(node)
     }
 
     pub(super) fn leader_task(&self, group: GroupId, to: NodeId) -> LeaderTask {

@@ -59,6 +59,7 @@ impl<'a> Review<'a> {
                 Ok(self.decide_rebalancing(*paused, *bytes_per_second))
             }
             AdminAction::AvoidSlowNodes { is_on } => Ok(self.decide_avoidance(*is_on)),
+            AdminAction::PreferLeaders { names } => self.decide_preference(names),
             AdminAction::NoteBackup { point } => Ok(self.decide_backup_note(*point)),
             &AdminAction::SetKeyspaceEvents { classes, only_adds } => {
                 Ok(self.decide_keyspace_events(classes, only_adds))
@@ -183,6 +184,7 @@ impl<'a> Review<'a> {
             | AdminAction::SetKeyspaceEvents { .. }
             | AdminAction::NotePoint { .. }
             | AdminAction::AvoidSlowNodes { .. }
+            | AdminAction::PreferLeaders { .. }
             | AdminAction::Recover { .. } => Ok(nothing()),
         };
         described.unwrap_or_else(|refused| refused)

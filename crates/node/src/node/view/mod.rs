@@ -82,10 +82,12 @@ impl View<'_> {
     /// The facts from which this node's Sentinel chooses.
     pub fn observation(&self) -> Observation {
         let Context { me, control, .. } = self.cx;
+        let ranks = control.members().filter_map(|(id, _)| Some((id, control.leader_rank(id)?)));
         Observation {
             other_members: control.members().map(|(id, _)| id).filter(|id| id != me).collect(),
             unreachable: self.unreachable_members(),
             avoided: control.verdicts.avoided().collect(),
+            ranks: ranks.filter(|(id, _)| self.cx.is_fit(*id)).collect(),
             is_cut_off: self.is_cut_off(),
             is_ready: self.is_ready(),
             is_active: control.node_record(*me).is_some_and(|own| own.state == NodeState::Active),

@@ -99,6 +99,8 @@ impl Shards {
                     if survivors.iter().any(has_no_verdict) {
                         survivors.retain(has_no_verdict);
                     }
+                    let fit = survivors.iter().copied().filter(|node| cx.is_fit(*node));
+                    let survivors = cx.control.most_preferred(fit).unwrap_or(survivors);
                     let number = replica.key().group.0 as usize;
                     !survivors.is_empty() && survivors[number % survivors.len()] == me
                 }

@@ -4,6 +4,8 @@
 //! and keeps it while that node serves. Each Sentinel adopts the greatest choice among those whose
 //! node serves by its own knowledge. It never overrules a choice that it cannot adopt, so a broken
 //! link between two nodes does not send clients back and forth.
+//!
+//! Nodes that `prefer-leaders` names are chosen first, and claim the buckets of the others.
 
 #[cfg(test)]
 mod tests;
@@ -12,6 +14,7 @@ use super::roles::Referrals;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use flotilla_protocol::sentinel::{Announcement, Bucket, Choice, Observation};
 use flotilla_types::{IdMap, IdSet, Instant, NodeId, Rng};
+use std::cmp::Reverse;
 use std::time::Duration;
 
 const BUCKETS: u64 = 64;
@@ -22,6 +25,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// A node with a verdict is named only after all others have been silent for this long. And for
 /// this long after it has lost clients, it does not choose itself for them.
 const LOST_TIME: Duration = Duration::from_secs(20);
+/// A preferred node claims buckets after it has served and reached all members for this long.
+const STEADY_TIME: Duration = Duration::from_secs(20);
 /// Within this time, each Sentinel that is reachable has been heard.
 const LEARN_TIME_MAX: Duration = Duration::from_millis(1500);
 /// After such a gap between two observations, the others may have given up on this node.
@@ -33,6 +38,10 @@ pub(super) struct Directory {
     pub(super) referrals: Referrals,
     /// They are named only if no other node serves.
     avoided: Vec<NodeId>,
+    /// See [`Observation::ranks`].
+    ranks: IdMap<NodeId, usize>,
+    /// The last claim of buckets, or the last reason against one.
+    steady_since: Instant,
     /// With or without a Sentinel.
     members: usize,
     /// When this node was last the choice for each bucket, or has lost a peer soon after that.
@@ -90,6 +99,8 @@ impl Directory {
             own,
             peers: IdMap::new(),
             avoided: Vec::new(),
+            ranks: IdMap::new(),
+            steady_since: Instant::ZERO,
             members: 1,
             chosen_at: IdMap::new(),
             phase: Phase::CutOff,
@@ -237,7 +248,16 @@ impl Directory {
         self.was_ready |= seen.is_ready;
         self.own.is_serving =
             self.was_ready && seen.is_active && !seen.is_cut_off && !self.is_stopping;
+        let reaches_all = self.phase == Phase::Current && seen.unreachable.is_empty();
+        if !reaches_all || has_lost_peer || !self.own.is_serving || self.ranks != seen.ranks {
+            self.steady_since = now;
+        }
+        self.ranks.clone_from(&seen.ranks);
         self.revise_choices();
+        if now >= self.steady_since + STEADY_TIME {
+            self.steady_since = now;
+            self.claim_buckets();
+        }
         let own = self.own.choices.iter().filter(|(_, choice)| choice.node == self.own.node);
         self.chosen_at.extend(own.map(|(bucket, _)| (*bucket, now)));
     }
@@ -301,7 +321,23 @@ impl Directory {
         let stands_back = has_just_lost
             && (served_within(SILENCE_MAX) > 0 || 2 * served_within(LOST_TIME) > self.members);
         let nodes = nodes.filter(|node| *node != self.own.node || !stands_back);
-        nodes.max_by_key(|node| Rng::new(node.0 ^ salt).next_u64())
+        nodes.max_by_key(|node| (Reverse(self.rank(*node)), Rng::new(node.0 ^ salt).next_u64()))
+    }
+
+    fn rank(&self, node: NodeId) -> usize {
+        self.ranks.get(&node).copied().unwrap_or(usize::MAX)
+    }
+
+    /// Buckets outlive their clients, so a preferred node would otherwise get no client after its
+    /// first restart.
+    fn claim_buckets(&mut self) {
+        let node = self.own.node;
+        for (bucket, choice) in self.own.choices.clone() {
+            if self.rank(node) < self.rank(choice.node) && self.choose_node(bucket) == Some(node) {
+                let epoch = choice.epoch.saturating_add(1);
+                self.own.choices.insert(bucket, Choice { epoch, node });
+            }
+        }
     }
 
     /// Adopts the greater choices of the others, and replaces the nodes that no longer serve.

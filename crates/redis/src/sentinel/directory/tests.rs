@@ -9,6 +9,7 @@ struct Network {
     broken_links: BTreeSet<[u64; 2]>,
     frozen: Option<u64>,
     avoided: Vec<NodeId>,
+    ranks: IdMap<NodeId, usize>,
     now: Instant,
 }
 
@@ -33,6 +34,7 @@ impl Network {
             broken_links: [].into(),
             frozen: None,
             avoided: Vec::new(),
+            ranks: IdMap::new(),
             now: Instant::ZERO,
         };
         network.run(20);
@@ -58,6 +60,7 @@ impl Network {
                     others.clone().partition(|other| self.is_linked([node, other.0]));
                 let seen = Observation {
                     avoided: self.avoided.clone(),
+                    ranks: self.ranks.clone(),
                     other_members: others.collect(),
                     is_cut_off: linked.len() < unreachable.len(),
                     unreachable,
@@ -102,6 +105,22 @@ fn clients_are_spread_and_all_sentinels_agree() {
             assert!(count > 256 / size / 3, "node {node} of {size} has {count} clients");
         }
     }
+}
+
+#[test]
+fn preferred_node_claims_buckets_only_while_it_reaches_all_members() {
+    let mut network = Network::new(3);
+    network.ranks = [(NodeId(0), 0), (NodeId(1), 1)].into();
+    network.run(210);
+    network.assert_all_answer(&[0; 64]);
+    network.broken_links.insert([0, 2]);
+    network.run(300);
+    network.assert_all_answer(&[1; 64]);
+    network.broken_links.clear();
+    network.run(190);
+    network.assert_all_answer(&[1; 64]);
+    network.run(20);
+    network.assert_all_answer(&[0; 64]);
 }
 
 #[test]
@@ -240,6 +259,7 @@ fn assert_stands_back(members: u64, time: Duration) {
     }
     let seen = Observation {
         avoided: Vec::new(),
+        ranks: IdMap::new(),
         other_members: (1..members).map(NodeId).collect(),
         unreachable: vec![NodeId(1), NodeId(2)],
         is_cut_off: false,
