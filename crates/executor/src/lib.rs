@@ -36,5 +36,5 @@ pub use host::{Host, Options};
 pub use purger::purge;
 pub use read::{read, read_with};
 pub use receipt::call_with_receipt;
-pub use scheduler::{Executor, SlowResult, SlowRun};
+pub use scheduler::{Executor, SharedState, SlowResult, SlowRun};
 pub use stats::Stats;

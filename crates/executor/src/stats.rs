@@ -1,4 +1,4 @@
-//! The counters and gauges of an executor. Other threads read them for metrics.
+//! The counters and gauges of a node's executors. Other threads read them for metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -27,8 +27,19 @@ pub struct Stats {
     pub waiting_calls: AtomicU64,
     pub waiting_bytes: AtomicU64,
     pub cache_bytes: AtomicU64,
-    /// The Lua states of both threads.
+    /// The Lua states of all threads.
     pub script_bytes: AtomicU64,
+}
+
+/// The amount that one thread contributes to a gauge.
+#[derive(Default)]
+pub(crate) struct GaugePart(u64);
+
+impl GaugePart {
+    pub(crate) fn set(&mut self, gauge: &AtomicU64, value: usize) {
+        let before = std::mem::replace(&mut self.0, value as u64);
+        gauge.fetch_add(self.0.wrapping_sub(before), Relaxed);
+    }
 }
 
 pub(crate) fn add(counter: &AtomicU64, amount: usize) {

@@ -84,6 +84,8 @@ pub fn with_version(reply: &[u8], version: Version) -> Option<Bytes> {
 #[derive(Clone, Debug)]
 pub struct CallJob {
     pub id: u64,
+    /// See [`RoutedCall::key`].
+    pub key: Option<Key>,
     pub body: Bytes,
     /// At this time, the node answers that the outcome is unknown.
     pub expires: Instant,

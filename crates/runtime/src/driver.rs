@@ -6,7 +6,7 @@
 //! share the turn, its log write and its messages.
 
 use crate::disk_pace::DiskPace;
-use crate::executor::ExecutorThreads;
+use crate::executor::{ExecutorThreads, executor_count};
 use crate::mailbox::Report;
 use crate::relay::{Delivery, Outbox, Relay};
 use crate::reply_table::ThreadNumber;
@@ -55,7 +55,7 @@ pub struct Driver {
     _calls: JoinSet<()>,
     connection_threads: Vec<Spawner>,
     executor: Option<ExecutorThreads>,
-    /// One for each relay. The first one is the executor's.
+    /// One for each relay. Those of the executors come first.
     outboxes: Vec<Outbox>,
     /// When the node needs its next timer event, as of the last turn.
     next_timer: Instant,
@@ -151,10 +151,12 @@ impl Driver {
 
     /// Call this before any other thread gets a relay.
     pub fn start_executor(&mut self, options: Options) -> io::Result<()> {
-        assert!(self.outboxes.is_empty(), "the executor has the first relay");
+        assert!(self.outboxes.is_empty(), "the executors have the first relays");
         let store = Arc::new(self.readers.store().clone());
         let stats = Arc::clone(&self.runtime.executor);
-        self.executor = Some(ExecutorThreads::start(self.add_relay(), store, options, stats)?);
+        let count = executor_count(self.connection_threads.len(), self.runtime.memory.total_bytes);
+        let relays = (0..count).map(|_| self.add_relay()).collect();
+        self.executor = Some(ExecutorThreads::start(relays, store, options, stats)?);
         Ok(())
     }
 
@@ -466,8 +468,8 @@ impl Driver {
         }
         let moment = self.checked_at.pop_front().expect("it is not empty");
         self.runtime.handle.reply_table().fail_overdue(moment);
-        let is_idle = self.executor.as_ref().is_some_and(|executor| executor.is_idle(moment));
-        for outbox in self.outboxes.iter_mut().skip(usize::from(is_idle)) {
+        let idle = self.executor.as_ref().map_or(0, |executor| executor.idle_count(moment));
+        for outbox in self.outboxes.iter_mut().skip(idle) {
             outbox.push(Delivery::FailOverdue(moment));
         }
     }

@@ -124,6 +124,7 @@ impl Runtime {
         let links = Links::new(parts.link_options, mailbox.event_sink(), parts.rng)?;
         let context = StoreContext {
             budget: memory,
+            spare_cores: parts.connection_threads.len(),
             failure: data_dir.store_failure(),
             unread: unread.clone(),
             clock,

@@ -195,3 +195,27 @@ fn stop_finishes_the_requests_of_all_threads_and_frees_the_data() {
         server.stop().await;
     });
 }
+
+#[test]
+fn executors_share_a_queue_and_the_thread_for_slow_calls() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_node(directory.path()).await;
+        let mut clients = JoinSet::new();
+        for (number, mut client) in redis_clients(address).await.into_iter().enumerate() {
+            clients.spawn_local(async move {
+                let slow = "for i=1,5e6 do end return 1".replace(' ', "--[[]]");
+                client.expect(&format!("EVAL {slow} 1 own{number} -> :1")).await;
+                let push = "redis.call('RPUSH',KEYS[2],KEYS[1]);return(1)";
+                for job in 0..20 {
+                    client.expect(&format!("EVAL {push} 2 job{number}:{job} queue -> :1")).await;
+                }
+            });
+        }
+        clients.join_all().await;
+        Client::open(address).await.expect("LLEN queue -> :80").await;
+        let response = http_clients(&server).await[0].request(&get("/metrics", "")).await;
+        assert!(metric(response.text(), "flotilla_scripts_total") >= 84);
+        assert_eq!(metric(response.text(), "flotilla_call_conflicts_total"), 0);
+        server.stop().await;
+    });
+}

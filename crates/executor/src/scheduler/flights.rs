@@ -6,15 +6,22 @@
 
 use flotilla_types::{IdMap, Instant, ShardId};
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// A commit that takes longer is stalled, unless this node leads all its shards.
 const STALL_TIME: Duration = Duration::from_millis(500);
 
-#[derive(Default)]
+/// The commits of one executor.
 pub(super) struct Flights {
     by_number: BTreeMap<u64, Flight>,
     last_number: u64,
+    all: Arc<Mutex<AllFlights>>,
+}
+
+/// The sums over the executors of a node.
+#[derive(Default)]
+pub(super) struct AllFlights {
     total: Load,
     stalled: Load,
     /// The number of stalled commits that may wait for each shard.
@@ -56,22 +63,39 @@ impl Load {
 }
 
 impl Flights {
+    pub(super) fn new(all: Arc<Mutex<AllFlights>>) -> Flights {
+        Flights { by_number: BTreeMap::new(), last_number: 0, all }
+    }
+
+    /// Whether this executor has a commit that is not stalled.
+    pub(super) fn has_own(&self) -> bool {
+        self.by_number.values().rev().any(|flight| !flight.is_stalled)
+    }
+
+    /// The commits of the node that are not stalled.
+    pub(super) fn active(&self) -> Load {
+        let all = lock(&self.all);
+        let mut load = all.total;
+        load.exclude(all.stalled);
+        load
+    }
+
     pub(super) fn total(&self) -> Load {
-        self.total
+        lock(&self.all).total
     }
 
     pub(super) fn stalled(&self) -> Load {
-        self.stalled
+        lock(&self.all).stalled
     }
 
     pub(super) fn is_stalled(&self, shard: ShardId) -> bool {
-        self.stalled_shards.contains_key(&shard)
+        lock(&self.all).stalled_shards.contains_key(&shard)
     }
 
     /// Returns the number for [`Flights::end`].
     pub(super) fn begin(&mut self, load: Load, shards: Vec<ShardId>, now: Instant) -> u64 {
         self.last_number += 1;
-        self.total.include(load);
+        lock(&self.all).total.include(load);
         let flight = Flight { since: now, load, shards, is_stalled: false };
         self.by_number.insert(self.last_number, flight);
         self.last_number
@@ -84,17 +108,18 @@ impl Flights {
 
     pub(super) fn end(&mut self, number: u64) {
         let flight = self.by_number.remove(&number).expect("each commit ends once");
-        self.total.exclude(flight.load);
+        let mut all = lock(&self.all);
+        all.total.exclude(flight.load);
         if !flight.is_stalled {
             return;
         }
-        self.stalled.exclude(flight.load);
+        all.stalled.exclude(flight.load);
         for shard in flight.shards {
-            if let Some(count) = self.stalled_shards.get_mut(&shard) {
+            if let Some(count) = all.stalled_shards.get_mut(&shard) {
                 *count -= 1;
             }
         }
-        self.stalled_shards.retain(|_, count| *count > 0);
+        all.stalled_shards.retain(|_, count| *count > 0);
     }
 
     /// Once the stalled commits have `bytes_max`, further ones count as usual.
@@ -106,7 +131,7 @@ impl Flights {
     ) {
         let old = self.by_number.values_mut().take_while(|flight| now >= flight.since + STALL_TIME);
         for flight in old.filter(|flight| !flight.is_stalled) {
-            if self.stalled.bytes() >= bytes_max {
+            if lock(&self.all).stalled.bytes() >= bytes_max {
                 return;
             }
             if flight.shards.iter().all(|shard| leads(*shard)) {
@@ -114,10 +139,15 @@ impl Flights {
             }
             flight.shards.retain(|shard| !leads(*shard));
             flight.is_stalled = true;
-            self.stalled.include(flight.load);
+            let mut all = lock(&self.all);
+            all.stalled.include(flight.load);
             for shard in &flight.shards {
-                *self.stalled_shards.entry(*shard).or_default() += 1;
+                *all.stalled_shards.entry(*shard).or_default() += 1;
             }
         }
     }
+}
+
+fn lock(all: &Mutex<AllFlights>) -> MutexGuard<'_, AllFlights> {
+    all.lock().expect("no holder of this lock panics")
 }

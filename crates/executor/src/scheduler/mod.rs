@@ -1,6 +1,7 @@
 //! Queues calls, runs them in passes, and commits their batches.
 //!
-//! One future owns all state. Requests to the node are tasks, and each ends with an [`Event`].
+//! One future owns all state besides the [`SharedState`]. Requests to the node are tasks, and each
+//! ends with an [`Event`].
 //!
 //! ```text
 //! arrivals ─> queue ─> passes ─> commits ─> answer
@@ -23,24 +24,29 @@ mod commits;
 mod contention;
 mod fetches;
 mod flights;
+mod gathering;
 mod passes;
 mod queue;
 mod recipients;
 mod reserving;
 mod rows;
+mod shared;
 mod shedding;
 mod slow;
+mod slow_thread;
 #[cfg(test)]
 mod tests;
 mod waiting_rows;
 mod watched;
 
+pub use shared::SharedState;
 pub use slow::{SlowResult, SlowRun};
 
 use crate::fetch::Fetched;
 use crate::pools::CallPools;
 use crate::purger::Purger;
 use crate::reservation::Reservation;
+use crate::stats::GaugePart;
 use crate::sweeper::sweep;
 use crate::{Host, Options, Stats, stats};
 use arrivals::Arrivals;
@@ -64,21 +70,21 @@ use slow::SlowLane;
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 /// How often late calls are answered and old rows dropped. An idle executor has no timer.
 const TICK: Duration = Duration::from_millis(100);
 
-/// A handle of the executor of a node. Passes run within its future, so it needs its own thread.
+/// A handle of an executor. Passes run within its future, so it needs its own thread.
 #[derive(Clone)]
 pub struct Executor(Rc<Inbox>);
 
 struct Inbox {
     host: Rc<dyn Host>,
     options: Options,
-    stats: Arc<Stats>,
+    shared: SharedState,
     jobs: RefCell<Vec<CallJob>>,
     waker: AtomicWaker,
     purger: Purger,
@@ -100,7 +106,9 @@ struct Scheduler {
     contention: Contention,
     flights: Flights,
     /// The earliest time of the next run, in microseconds.
-    next_micros: u64,
+    next_micros: Arc<Mutex<u64>>,
+    waiting_calls: GaugePart,
+    script_bytes: GaugePart,
     has_timer: bool,
 }
 
@@ -120,10 +128,16 @@ enum Event {
 }
 
 impl Executor {
+    /// The only executor of its node.
     pub fn new(host: Rc<dyn Host>, options: Options, stats: Arc<Stats>) -> Executor {
+        Executor::sharing(host, options, SharedState::new(&options, stats))
+    }
+
+    /// One of several executors. Each needs its own seed.
+    pub fn sharing(host: Rc<dyn Host>, options: Options, shared: SharedState) -> Executor {
         let jobs = RefCell::default();
         let purger = Purger::default();
-        Executor(Rc::new(Inbox { host, options, stats, jobs, waker: AtomicWaker::new(), purger }))
+        Executor(Rc::new(Inbox { host, options, shared, jobs, waker: AtomicWaker::new(), purger }))
     }
 
     /// The result goes to [`Host::answer`].
@@ -144,7 +158,7 @@ impl Executor {
             let mut scheduler = Scheduler::new(&inbox);
             let calls = poll_fn(|cx| scheduler.poll(&inbox, cx));
             let host = &*inbox.host;
-            join3(calls, sweep(host, &inbox.stats), inbox.purger.run(host)).await;
+            join3(calls, sweep(host, &inbox.shared.stats), inbox.purger.run(host)).await;
         }
     }
 }
@@ -152,21 +166,24 @@ impl Executor {
 impl Scheduler {
     fn new(inbox: &Inbox) -> Scheduler {
         let options = inbox.options;
+        let shared = inbox.shared.clone();
         Scheduler {
             host: inbox.host.clone(),
             options,
-            stats: inbox.stats.clone(),
+            stats: shared.stats,
             scripts: Rc::new(Scripts::new(options.scripts_bytes_max)),
             rng: Rng::new(options.seed),
             tasks: FuturesUnordered::new(),
             arrivals: Arrivals::new(options.waiting_bytes_max),
-            gains: CallPools::new(options.waiting_bytes_max, options.fetch_bytes_max),
+            gains: shared.gains,
             queue: Queue::default(),
-            slow: SlowLane::default(),
-            cache: Cache::new(options.cache_bytes_max),
+            slow: SlowLane::new(shared.slow_thread),
+            cache: shared.cache,
             contention: Contention::default(),
-            flights: Flights::default(),
-            next_micros: 0,
+            flights: Flights::new(shared.flights),
+            next_micros: shared.next_micros,
+            waiting_calls: GaugePart::default(),
+            script_bytes: GaugePart::default(),
             has_timer: false,
         }
     }
@@ -185,10 +202,10 @@ impl Scheduler {
         if self.can_run() {
             cx.waker().wake_by_ref();
         }
-        stats::set(&self.stats.waiting_calls, self.arrivals.calls());
+        self.waiting_calls.set(&self.stats.waiting_calls, self.arrivals.calls());
         stats::set(&self.stats.waiting_bytes, self.arrivals.bytes() + self.gains.used());
         stats::set(&self.stats.cache_bytes, self.cache.bytes());
-        stats::set(&self.stats.script_bytes, self.scripts.bytes() + self.slow.script_bytes());
+        self.script_bytes.set(&self.stats.script_bytes, self.scripts.bytes());
         Poll::Pending
     }
 
@@ -196,20 +213,20 @@ impl Scheduler {
         self.queue.has_ready() && self.has_room_for_batches()
     }
 
+    /// An executor without commits may always run a pass, so that the others cannot starve it.
     fn has_room_for_batches(&self) -> bool {
-        let bytes = self.flights.total().commit_bytes - self.flights.stalled().commit_bytes;
-        bytes <= self.options.waiting_bytes_max
+        !self.flights.has_own()
+            || self.flights.active().commit_bytes <= self.options.waiting_bytes_max
     }
 
     fn has_room_for_large_batch(&self) -> bool {
-        let bytes = self.flights.total().large_bytes - self.flights.stalled().large_bytes;
-        bytes <= self.options.waiting_bytes_max
+        self.flights.active().large_bytes <= self.options.waiting_bytes_max
     }
 
     fn handle_events(&mut self, cx: &mut Context) {
         loop {
             self.start_timer();
-            self.start_slow_run();
+            self.start_slow_run(cx.waker());
             let Poll::Ready(Some(event)) = self.tasks.poll_next_unpin(cx) else { return };
             match event {
                 Event::RenewalsEnded => {}

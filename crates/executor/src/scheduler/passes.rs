@@ -161,10 +161,11 @@ impl Scheduler {
     pub(super) fn choose_time(&mut self, call: &PendingCall, local_store: &dyn LocalStore) -> u64 {
         let clock = call.keys().first().and_then(|key| local_store.clock(key));
         let mut micros = self.host.time().max(clock.unwrap_or_default()).0.saturating_mul(1000);
-        if self.next_micros.saturating_sub(micros) <= AHEAD_MICROS_MAX {
-            micros = micros.max(self.next_micros);
+        let mut next_micros = self.next_micros.lock().expect("no holder of this lock panics");
+        if next_micros.saturating_sub(micros) <= AHEAD_MICROS_MAX {
+            micros = micros.max(*next_micros);
         }
-        self.next_micros = micros.saturating_add(call.request.commands.len() as u64);
+        *next_micros = micros.saturating_add(call.request.commands.len() as u64);
         micros
     }
 }

@@ -22,7 +22,7 @@ const SAMPLE_AGE_MAX: Duration = Duration::from_secs(1);
 /// The time that the latest calls have needed on the second thread.
 #[derive(Default)]
 pub(super) struct Pace {
-    /// With the numbers of their calls.
+    /// With the ids of their calls.
     times: VecDeque<(u64, Duration)>,
     began: Instant,
     ended: Instant,
@@ -89,10 +89,12 @@ impl Scheduler {
     /// Refuses the slow calls that would run too late. `ran` has just had a run with this result.
     pub(super) fn shed_slow_calls(&mut self, ran: &PendingCall, result: &Result<CallReply, Delay>) {
         let mut refused = Vec::new();
-        if let Some(median) = self.slow.pace.median() {
+        let median = self.slow.thread().pace.median();
+        let equal_calls_max = self.slow.thread().pace.equal_calls_max(ran, result);
+        if let Some(median) = median {
             refused.extend(self.slow.take_surplus(calls_max(median)));
         }
-        if let Some(count_max) = self.slow.pace.equal_calls_max(ran, result)
+        if let Some(count_max) = equal_calls_max
             && self.arrivals.calls() > count_max
         {
             let followers = self.queue.followers(ran, usize::MAX);

@@ -7,7 +7,7 @@ use super::batch::Member;
 use super::cache::Cache;
 use super::passes::QUICK_TIME;
 use super::rows::Rows;
-use super::shedding::Pace;
+use super::slow_thread::{Claim, SlowThread};
 use super::waiting_rows::{WaitLimits, WaitingRows};
 use super::{Event, PendingCall, Scheduler};
 use crate::fetch::Fetched;
@@ -18,13 +18,13 @@ use flotilla_commands::{
 };
 use flotilla_types::{EventClasses, Instant, Key, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::Waker;
 use std::time::Duration;
 
 /// A run ends this long before the deadline of its call, which leaves no time for a commit.
 const END_MARGIN: Duration = Duration::from_millis(200);
 
-#[derive(Default)]
 pub(super) struct SlowLane {
     /// By overruns and number. Calls with a reservation go first, because other writers wait.
     waiting: BTreeMap<(u32, u64), Box<PendingCall>>,
@@ -32,8 +32,11 @@ pub(super) struct SlowLane {
     is_running: bool,
     /// The call of that run. At its deadline it is answered, while its outcome is still certain.
     running: Option<Box<PendingCall>>,
-    pub(super) pace: Pace,
-    script_bytes: usize,
+    thread: Arc<Mutex<SlowThread>>,
+    /// The number by which the thread knows this executor.
+    executor: usize,
+    has_claim: bool,
+    has_thread: bool,
 }
 
 /// A pass with one call.
@@ -61,16 +64,42 @@ pub struct SlowResult {
 }
 
 impl SlowLane {
-    pub(super) fn script_bytes(&self) -> usize {
-        self.script_bytes
+    pub(super) fn new(thread: Arc<Mutex<SlowThread>>) -> SlowLane {
+        let executor = thread.lock().expect("no holder of this lock panics").add_executor();
+        SlowLane {
+            waiting: BTreeMap::new(),
+            is_running: false,
+            running: None,
+            thread,
+            executor,
+            has_claim: false,
+            has_thread: false,
+        }
+    }
+
+    pub(super) fn thread(&self) -> MutexGuard<'_, SlowThread> {
+        self.thread.lock().expect("no holder of this lock panics")
+    }
+
+    fn update_claim(&mut self, waker: &Waker) {
+        let claim = self.waiting.first_key_value().map(|((overruns, _), call)| Claim {
+            first: (*overruns, call.id),
+            calls: self.waiting.len(),
+            waker: waker.clone(),
+        });
+        if self.has_claim || claim.is_some() {
+            self.has_claim = claim.is_some();
+            self.thread().set_claim(self.executor, claim);
+        }
     }
 
     fn has_holder(&self) -> bool {
         self.waiting.values().next().is_some_and(|call| call.reservation.is_some())
     }
 
-    /// Takes the calls that would run after the first `count`.
+    /// Takes the calls that would run after the first `count` of the node.
     pub(super) fn take_surplus(&mut self, count: usize) -> impl Iterator<Item = Box<PendingCall>> {
+        let count = self.thread().share_of(self.executor, count);
         (count..self.waiting.len()).filter_map(|_| Some(self.waiting.pop_last()?.1))
     }
 
@@ -122,7 +151,7 @@ impl Scheduler {
     pub(super) fn run_slowly(&mut self, mut call: Box<PendingCall>) {
         self.queue.enter_key_queues(&mut call);
         // Other writers must not wait while the thread runs another call.
-        if !self.can_start_slow_run() || self.slow.has_holder() {
+        if !self.can_start_slow_run() || self.slow.has_holder() || self.slow.thread().is_taken() {
             call.reservation = None;
         }
         let overruns = if call.reservation.is_some() { 0 } else { call.overruns };
@@ -134,11 +163,22 @@ impl Scheduler {
     }
 
     /// Starts the next run, unless the thread is busy or its commit would have no room.
-    pub(super) fn start_slow_run(&mut self) {
-        if !self.can_start_slow_run() {
+    pub(super) fn start_slow_run(&mut self, waker: &Waker) {
+        self.slow.update_claim(waker);
+        // The end of a large commit wakes only its own executor, so that keeps the thread.
+        if self.slow.has_thread
+            && !self.slow.is_running
+            && (self.has_room_for_large_batch() || !self.flights.has_own())
+        {
+            self.slow.has_thread = false;
+            self.slow.thread().release(self.slow.executor);
+        }
+        let is_ready = self.slow.has_claim && self.can_start_slow_run();
+        if !is_ready || !self.slow.thread().take(self.slow.executor) {
             return;
         }
-        let Some((_, call)) = self.slow.waiting.pop_first() else { return };
+        let (_, call) = self.slow.waiting.pop_first().expect("a claim has a call");
+        self.slow.has_thread = true;
         self.slow.is_running = true;
         if self.lacks_reservation(&call, &BTreeSet::new()) {
             self.reserve(call);
@@ -156,7 +196,7 @@ impl Scheduler {
                 Event::RenewalsEnded
             });
         }
-        self.slow.pace.begin_run(self.host.now());
+        self.slow.thread().pace.begin_run(self.host.now());
         stats::add(&self.stats.runs, 1);
         stats::add(&self.stats.slow_runs, 1);
         let host = self.host.clone();
@@ -185,10 +225,10 @@ impl Scheduler {
     pub(super) fn handle_slow_result(&mut self, run: SlowResult) {
         let call = self.slow.running.take();
         self.slow.is_running = false;
-        self.slow.script_bytes = run.script_bytes;
+        self.slow.thread().script_bytes.set(&self.stats.script_bytes, run.script_bytes);
         let Some(mut call) = call else { return };
         call.cpu_time += run.cpu_time;
-        self.slow.pace.end_run(call.number, run.result.is_ok(), self.host.now());
+        self.slow.thread().pace.end_run(call.id, run.result.is_ok(), self.host.now());
         self.shed_slow_calls(&call, &run.result);
         if self.host.now() + END_MARGIN >= call.deadline {
             return self.answer_late(call);

@@ -39,7 +39,8 @@ impl Calls {
             .insert(id, Running { waiter, recipient, may_write: call.may_write, deposed_at: None });
         let Waiter { expires, ticket, .. } = waiter;
         let recipient = call.recipient.filter(|_| call.key.is_none());
-        turn.effects.calls.push(CallJob { id, body: call.body, expires, ticket, recipient });
+        let RoutedCall { key, body, .. } = call;
+        turn.effects.calls.push(CallJob { id, key, body, expires, ticket, recipient });
     }
 
     /// Such a call runs on its client's node, without being routed.

@@ -44,6 +44,8 @@ use std::time::Duration;
 #[derive(Clone)]
 pub(crate) struct StoreContext {
     pub(crate) budget: MemoryBudget,
+    /// How many threads may share work that needs only the CPU. 0 on a small machine.
+    pub(crate) spare_cores: usize,
     pub(crate) failure: StoreFailure,
     pub(crate) unread: UnreadReplies,
     pub(crate) clock: Clock,

@@ -2,7 +2,10 @@
 //!
 //! The apply thread times its own reads of tables. When they wait for the disk, it passes the next
 //! rows of its jobs to the pool and waits until they are in the caches. While the disk stays slow,
-//! it does so at the first miss of each batch of jobs. A warm node never prefetches.
+//! it does so at the first miss of each batch of jobs.
+//!
+//! Finding a row in the page cache is still most of the work of a put. So a node with spare cores
+//! also prefetches while its batches find many rows in tables.
 
 use super::pace::has_waited;
 use super::pool::Lane;
@@ -17,6 +20,8 @@ use std::time::Instant;
 
 /// A single slow read may only have lost the CPU.
 const WAITS_MIN: usize = 2;
+/// Without waits for the disk, fewer rows are not worth waking a thread.
+const TASK_ROWS_MIN: usize = 8;
 /// The space that a usual row and its block take in the caches.
 const CACHED_ROW_BYTES: usize = 8 << 10;
 /// More rows would not keep the pool busier, but would delay the first results.
@@ -26,6 +31,12 @@ pub(super) struct PoolPrefetcher<S> {
     store: S,
     pools: Arc<ReadPools>,
     window_rows: usize,
+    spare_cores: usize,
+    /// Whether the last prefetch had work for several cores, and no row was absent since.
+    has_many_rows: bool,
+    /// The rows that the apply thread has found since the batch began or it prefetched, minus the
+    /// absent ones. A prefetch does not cache those.
+    finds: usize,
     /// Whether the last prefetch waited for the disk.
     is_slow: bool,
     /// The apply thread's reads of tables in this batch of jobs.
@@ -50,7 +61,7 @@ impl Sleeps {
     }
 }
 
-/// One prefetch. Each of its reads owns a reference, and the last one reports the end.
+/// One prefetch. Each of its tasks owns a reference, and the last one reports the end.
 struct Window<S> {
     store: S,
     has_waited: AtomicBool,
@@ -65,6 +76,9 @@ impl<S: StateStore> PoolPrefetcher<S> {
             store,
             pools,
             window_rows,
+            spare_cores: 0,
+            has_many_rows: false,
+            finds: 0,
             is_slow: false,
             reads: 0,
             waits: 0,
@@ -72,9 +86,17 @@ impl<S: StateStore> PoolPrefetcher<S> {
         }
     }
 
-    fn read<T>(&mut self, lookahead: &mut Lookahead, get: impl FnOnce(&S) -> T) -> T {
+    pub(super) fn with_spare_cores(self, spare_cores: usize) -> PoolPrefetcher<S> {
+        PoolPrefetcher { spare_cores, ..self }
+    }
+
+    fn read(
+        &mut self,
+        lookahead: &mut Lookahead,
+        get: impl FnOnce(&S) -> Result<Option<Bytes>, StoreError>,
+    ) -> Result<Option<Bytes>, StoreError> {
         if self.reads == 0 {
-            if self.is_slow {
+            if self.is_slow || self.has_many_rows {
                 self.prefetch(lookahead);
             }
             self.sleeps = Sleeps::now();
@@ -88,6 +110,15 @@ impl<S: StateStore> PoolPrefetcher<S> {
                 self.prefetch(lookahead);
             }
         }
+        if matches!(found, Ok(Some(_))) {
+            self.finds += 1;
+        } else {
+            self.finds = self.finds.saturating_sub(1);
+            self.has_many_rows = false;
+        }
+        if self.spare_cores > 0 && self.finds >= TASK_ROWS_MIN {
+            self.prefetch(lookahead);
+        }
         found
     }
 
@@ -97,7 +128,15 @@ impl<S: StateStore> PoolPrefetcher<S> {
         let mut rows: Vec<Vec<u8>> = cold.take(self.window_rows).collect();
         rows.sort_unstable();
         rows.dedup();
+        self.finds = 0;
+        let cores = self.spare_cores.min(rows.len() / TASK_ROWS_MIN);
+        self.has_many_rows = cores > 1;
+        let waits_for_disk = self.is_slow || self.waits >= WAITS_MIN;
+        if !waits_for_disk && !self.has_many_rows {
+            return;
+        }
         self.pools.prefetched_rows.fetch_add(rows.len() as u64, Relaxed);
+        let task_rows = if waits_for_disk { 1 } else { rows.len().div_ceil(cores) };
         // A single row needs no other thread.
         let Some(own_row) = rows.pop() else { return };
         let (ended, end) = mpsc::channel();
@@ -106,11 +145,12 @@ impl<S: StateStore> PoolPrefetcher<S> {
             has_waited: AtomicBool::new(false),
             ended,
         });
-        for row in rows {
+        while !rows.is_empty() {
+            let task = rows.split_off(rows.len().saturating_sub(task_rows));
             let window = Arc::clone(&window);
-            self.pools.small.push(Lane::Store, move |_| window.read(&row));
+            self.pools.small.push(Lane::Store, move |_| window.read(&task));
         }
-        window.read(&own_row);
+        window.read(&[own_row]);
         self.is_slow = end.recv().expect("a window reports its end when it is dropped");
     }
 }
@@ -119,6 +159,7 @@ impl<S: StateStore> Prefetcher for PoolPrefetcher<S> {
     fn restart(&mut self) {
         self.reads = 0;
         self.waits = 0;
+        self.finds = 0;
     }
 
     fn get(&mut self, row: &[u8], lookahead: &mut Lookahead) -> Result<Option<Bytes>, StoreError> {
@@ -135,12 +176,14 @@ impl<S: StateStore> Prefetcher for PoolPrefetcher<S> {
 }
 
 impl<S: StateStore> Window<S> {
-    fn read(self: Arc<Self>, row: &[u8]) {
+    fn read(self: Arc<Self>, rows: &[Vec<u8>]) {
         let mut sleeps = Sleeps::now();
         let began = Instant::now();
-        // The apply thread meets an error again, and reports it.
-        let _ = self.store.get(row);
-        if has_waited(began.elapsed()) && sleeps.have_grown() {
+        for row in rows {
+            // The apply thread meets an error again, and reports it.
+            let _ = self.store.get(row);
+        }
+        if has_waited(began.elapsed() / rows.len() as u32) && sleeps.have_grown() {
             self.has_waited.store(true, Relaxed);
         }
     }

@@ -48,9 +48,10 @@ impl StoreThread {
         context: StoreContext,
         pacer_inputs: PacerInputs,
     ) -> StoreThread {
-        let StoreContext { budget, failure, unread, clock, mailbox } = context;
+        let StoreContext { budget, spare_cores, failure, unread, clock, mailbox } = context;
         let store = worker.store().clone();
-        worker.set_prefetcher(PoolPrefetcher::new(store, readers.pools(), budget.cache_bytes));
+        let prefetcher = PoolPrefetcher::new(store, readers.pools(), budget.cache_bytes);
+        worker.set_prefetcher(prefetcher.with_spare_cores(spare_cores));
         let effort_bytes_max = budget.checkpoint_bytes as u64 / 2;
         let numbers = StoreNumbers::default();
         numbers.disk_bytes.set(worker.store().disk_bytes());

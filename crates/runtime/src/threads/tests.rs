@@ -136,6 +136,7 @@ impl Setup {
         let data_dir = DataDir::open(directory.path(), Formats::SUPPORTED, 1).expect("it is empty");
         let context = StoreContext {
             budget: MemoryBudget::of(96 << 20),
+            spare_cores: 0,
             failure: data_dir.store_failure(),
             unread: UnreadReplies::new(&Pools::uniform(1 << 20)),
             clock: Clock::default(),
@@ -269,4 +270,17 @@ fn cold_rows_of_writes_are_read_in_parallel_and_once() {
     assert!(setup.readers.pools().prefetched_rows() >= 90);
     let (reply, _) = setup.readers.run(setup.get(100)).expect("it is cached");
     assert!(is_value(&reply, 20));
+}
+
+#[test]
+fn spare_cores_read_old_rows_without_a_slow_disk() {
+    let setup = Setup::new(1..101, 10);
+    let store = setup.store.rows.clone();
+    let (mut worker, _) = StoreWorker::open(store.clone(), None).expect("it is intact");
+    let prefetcher = PoolPrefetcher::new(store, setup.readers.pools(), 64 << 20);
+    worker.set_prefetcher(prefetcher.with_spare_cores(4));
+    let job = puts(3, 1..101, 20);
+    worker.look_ahead([&job]);
+    assert!(matches!(worker.run(job), Some(StoreEvent::Applied(_))));
+    assert_eq!(setup.readers.pools().prefetched_rows(), 100);
 }

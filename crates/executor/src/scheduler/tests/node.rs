@@ -140,6 +140,7 @@ impl Rig {
         let id = self.state().next_id();
         self.executor.submit(CallJob {
             id,
+            key: None,
             recipient: None,
             body,
             ticket,
@@ -169,6 +170,7 @@ impl Rig {
                 self.executor.submit(CallJob {
                     id,
                     recipient: None,
+                    key: call.key,
                     body: call.body,
                     ticket: None,
                     expires: state.now + TIMEOUT,
