@@ -42,6 +42,12 @@ pub struct Options {
     /// Also run a Celery worker with its default settings (`failover`).
     #[arg(long)]
     pub celery: bool,
+    /// Make the victim of each fault the preferred leader first (`failover`).
+    #[arg(long)]
+    pub prefer_leaders: bool,
+    /// The clocks of the nodes run this many times slower (`round-trips`).
+    #[arg(long, default_value_t = 150, value_parser = clap::value_parser!(u8).range(1..))]
+    pub slowdown: u8,
     /// Number of faults, or of measurements.
     #[arg(long, default_value_t = 1)]
     pub rounds: usize,

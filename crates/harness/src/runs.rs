@@ -12,7 +12,7 @@ use crate::scenario::compare_types::{instructions, lasting, sizes};
 use crate::scenario::failover::{
     clock_jump, expiry_events, job_queues, locks, sentinel, soak, survivors,
 };
-use crate::scenario::health::{catch_up, distance, healthy_nodes, one_way, sick_node};
+use crate::scenario::health::{catch_up, distance, healthy_nodes, one_way, round_trips, sick_node};
 use crate::scenario::limits::{backlogs, commands, linear};
 use crate::scenario::{
     apps, bulk, cold, compare_etcd, compare_redis, compare_types, dashboard, idle, large_set,
@@ -380,6 +380,13 @@ pub const RUNS: &[Run] = &[
         about: "missed writes, rates of copies at 70 ms, and rolling restarts (root, cc)",
         options: "--pause 10s --settle-time-max 3m",
         kind: Custom(|context, report| Box::pin(catch_up::run(context, report))),
+    },
+    Run {
+        name: "round-trips",
+        about: "round trips and commits that commands, pipelines and queues wait for (root, cc, \
+                apps/install)",
+        options: "--rounds 5 --clusters 6",
+        kind: Custom(|context, report| Box::pin(round_trips::run(context, report))),
     },
     Run {
         name: "soak",

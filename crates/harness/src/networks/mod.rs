@@ -140,6 +140,14 @@ impl Networks {
         self.run_in(link.to, &format!("iptables -w -A INPUT {rule}"))
     }
 
+    /// Later connections of the node send a burst at once, without pacing or slow start.
+    pub fn open_tcp_windows(&self, node: usize) -> anyhow::Result<()> {
+        let route = format!("10.77.{}.0/24 dev eth0", self.subnet);
+        let settings = "congctl reno initcwnd 1000 initrwnd 1000";
+        self.run_in(node, &format!("ip route replace {route} {settings}"))?;
+        self.open_in(node, || std::fs::write("/proc/sys/net/ipv4/tcp_slow_start_after_idle", "0"))
+    }
+
     /// Opens a socket or a device in the network of a node.
     #[expect(unsafe_code, reason = "std cannot enter a namespace")]
     pub fn open_in<T: Send>(

@@ -112,3 +112,11 @@ fn compare_instructions() {
     );
     assert!(figures["pipelined-get: instructions"].as_f64() > Some(1000.0), "{figures}");
 }
+
+#[test]
+#[ignore = "needs root"]
+fn round_trips() {
+    let figures = figures("round-trips --only commands-preferred --rounds 1 --slowdown 20");
+    let count = &figures["commands-preferred: SET at the leader, C"];
+    assert!(count.as_f64() >= Some(1.0), "links or syncs are not slowed: {figures}");
+}

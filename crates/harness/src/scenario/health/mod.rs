@@ -9,6 +9,7 @@ mod copy_rates;
 pub mod distance;
 pub mod healthy_nodes;
 pub mod one_way;
+pub mod round_trips;
 pub mod sick_node;
 mod site;
 mod timeline;

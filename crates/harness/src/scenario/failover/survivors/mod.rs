@@ -6,6 +6,7 @@ mod client;
 use super::job_queues::{PLAIN_CELERY, Queue};
 use crate::node_client::NodeClient;
 use crate::options::{Options, RunContext};
+use crate::preferred;
 use crate::progress::log;
 use crate::redis_client::RedisClient;
 use crate::report::{Report, Summary};
@@ -162,15 +163,12 @@ impl Run<'_> {
     /// Chooses a leader, and waits until the clients have left it. Also returns the tags of the
     /// shards that it leads.
     async fn choose_victim(&mut self, round: usize) -> anyhow::Result<(usize, Vec<String>)> {
-        let nodes = self.cluster.size();
         let mut operator = self.cluster.operator();
-        operator.wait_balanced(nodes, self.options.settle_time_max).await?;
-        let mut candidates: Vec<usize> = (round..round + nodes).map(|node| node % nodes).collect();
-        if let Some(spared) = self.celery_node {
-            candidates.insert(0, self.cluster.leader_of(PLAIN_CELERY.key).await?);
-            candidates.retain(|node| *node != spared);
-        }
-        for victim in candidates {
+        for victim in self.candidates(round).await? {
+            if self.options.prefer_leaders {
+                let time_max = self.options.settle_time_max;
+                preferred::gather_leaders(&self.cluster, victim, time_max).await?;
+            }
             self.shared.victim.set(victim);
             self.wait_for_all_keys().await?;
             if self.celery_node.is_some() && self.celery_hits == 0 {
@@ -189,6 +187,24 @@ impl Run<'_> {
             }
         }
         anyhow::bail!("no node that may fail leads a shard: raise --shards")
+    }
+
+    /// The nodes that may fail next, in order.
+    async fn candidates(&self, round: usize) -> anyhow::Result<Vec<usize>> {
+        let nodes = self.cluster.size();
+        let starting_at = |first: usize| (first..first + nodes).map(move |node| node % nodes);
+        if self.options.prefer_leaders {
+            // The nodes take turns, because leaders avoid a single node that fails repeatedly.
+            let next = starting_at(self.shared.victim.get() + 1);
+            return Ok(next.filter(|node| Some(*node) != self.celery_node).collect());
+        }
+        self.cluster.operator().wait_balanced(nodes, self.options.settle_time_max).await?;
+        let mut candidates: Vec<usize> = starting_at(round).collect();
+        if let Some(spared) = self.celery_node {
+            candidates.insert(0, self.cluster.leader_of(PLAIN_CELERY.key).await?);
+            candidates.retain(|node| *node != spared);
+        }
+        Ok(candidates)
     }
 
     /// Its leader may have moved to the node of the worker, which never fails.
