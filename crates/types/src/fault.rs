@@ -74,6 +74,8 @@ crate::listed_enum! {
         UnorderedWaits,
         /// A get does not wait for a prepared transaction.
         ReadIgnoresLock,
+        /// A get passes a transaction whose decision is proposed, as writes do.
+        ReadPassesDecidedHolder,
         /// A scan does not wait for a prepared transaction.
         ScanIgnoresLock,
         /// A snapshot does not contain the rows of transactions.

@@ -75,6 +75,7 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         | DeleteBeforeAnswer
         | ResendPrepare
         | ReadIgnoresLock
+        | ReadPassesDecidedHolder
         | ScanIgnoresLock
         | KeyExpiresWhileLocked
         | RetryIgnoresRecord => (Family::Transactions, serializability::PROPERTY),

@@ -68,13 +68,9 @@ struct Pending {
     cost: Cost,
     /// Set at the first tick.
     refuse_at: Option<Instant>,
-}
-
-impl Pending {
-    /// A prepare has locked its keys, and only its entry releases them.
-    fn is_refusable(&self) -> bool {
-        self.request.prepare().is_none()
-    }
+    /// A prepare has locked its keys, and only its entry releases them. Later writes may rely on a
+    /// decision.
+    is_refusable: bool,
 }
 
 /// A proposed entry, and a waiter for each of its mutations. A waiter whose time ran out is `None`.
@@ -114,7 +110,12 @@ impl Clients {
 
     pub(crate) fn add_write(&mut self, waiter: Waiter, request: Request, cost: Cost) {
         self.in_flight.include(cost);
-        self.pending.push(Pending { waiter, request, cost, refuse_at: None });
+        let is_refusable = request.prepare().is_none();
+        self.pending.push(Pending { waiter, request, cost, refuse_at: None, is_refusable });
+    }
+
+    pub(super) fn keep_last_write(&mut self) {
+        self.pending.last_mut().expect("a write was just added").is_refusable = false;
     }
 
     pub(crate) fn has_pending(&self) -> bool {
@@ -136,19 +137,19 @@ impl Clients {
     /// cannot be refused, and its abort waits behind it.
     pub(crate) fn next_write_fits(&self, reserve_bytes: usize, now: Instant) -> bool {
         let Some(next) = self.pending.first() else { return false };
-        let is_overdue_prepare = !next.is_refusable() && next.waiter.expires <= now;
+        let is_overdue_prepare = !next.is_refusable && next.waiter.expires <= now;
         is_overdue_prepare || next.request.bytes() <= reserve_bytes
     }
 
     /// The writes that wait here and can still be refused as not applied.
     pub(super) fn refusable_writes(&self) -> impl Iterator<Item = (&Waiter, &Request)> {
-        let pending = self.pending.iter().filter(|write| write.is_refusable());
+        let pending = self.pending.iter().filter(|write| write.is_refusable);
         pending.map(|write| (&write.waiter, &write.request))
     }
 
     /// Removes those of the refusable writes for which `refuse` returns true.
     pub(super) fn remove_writes(&mut self, mut refuse: impl FnMut(&Waiter) -> bool) {
-        let is_refused = |write: &mut Pending| write.is_refusable() && refuse(&write.waiter);
+        let is_refused = |write: &mut Pending| write.is_refusable && refuse(&write.waiter);
         for write in self.pending.extract_if(.., is_refused) {
             self.in_flight.exclude(write.cost);
         }
@@ -173,6 +174,14 @@ impl Clients {
             }
         }
         self.pending.len()
+    }
+
+    /// Among the first `count` pending writes.
+    pub(crate) fn decisions_among(&self, count: usize) -> usize {
+        self.pending[..count]
+            .iter()
+            .filter(|write| !write.is_refusable && write.request.prepare().is_none())
+            .count()
     }
 
     /// The first `count` pending writes were proposed as one entry.
@@ -371,7 +380,7 @@ impl Clients {
     fn expire_pending(&mut self, now: Instant, turn: &mut Turn) {
         let is_late = |write: &mut Pending| {
             let patience = write.waiter.expires.saturating_since(now) * 3 / 4;
-            write.is_refusable() && now >= *write.refuse_at.get_or_insert(now + patience)
+            write.is_refusable && now >= *write.refuse_at.get_or_insert(now + patience)
         };
         for write in self.pending.extract_if(.., is_late) {
             self.in_flight.exclude(write.cost);

@@ -62,10 +62,12 @@ impl Shards {
                 return false;
             }
         };
+        // The next prepare of their keys must not wait for the commit of decisions.
+        let writes = count - replica.clients.decisions_among(count);
         replica.clients.note_proposed(count, index, term, time, bytes);
         self.usage.note_proposed(bytes);
         self.log.note_proposal(bytes);
-        self.write_batch.add(group, index, count, bytes);
+        self.write_batch.add(group, index, writes, bytes);
         self.fast_followers.note_writes(count);
         turn.stats.proposals += 1;
         turn.stats.mutations += count as u64;

@@ -12,7 +12,7 @@ use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
 use flotilla_protocol::call::ReservationId;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
-use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
+use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite, TransactionId};
 use flotilla_protocol::watch::{ListRequest, Spaces};
 use flotilla_types::{Instant, Key, KeyRange, planted_bug};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +40,8 @@ struct Entry {
     /// The key that last blocked the request. Its other keys are checked only when this one is
     /// free, because a transaction can have thousands.
     blocker: Option<Key>,
+    /// The first prepared transaction that a get has met.
+    awaited: Option<TransactionId>,
 }
 
 impl LockQueue {
@@ -88,7 +90,7 @@ impl LockQueue {
     }
 
     /// Whether an entry before `number` waits for the key.
-    fn has(&self, key: &Key, number: u64) -> bool {
+    pub(super) fn has(&self, key: &Key, number: u64) -> bool {
         self.keys.range((key.clone(), 0)..(key.clone(), number)).next().is_some()
             || self.ranges.range(..number).any(|(_, range)| range.has_key(key))
     }
@@ -142,6 +144,11 @@ fn is_read_of_client(waiting: &Waiting) -> bool {
 fn is_first_attempt(waiting: &Waiting) -> bool {
     let Waiting::Request(_, request) = waiting else { return false };
     request.prepare().is_some_and(|prepare| !prepare.may_wait)
+}
+
+pub(super) fn decided_by(request: &Request) -> Option<TransactionId> {
+    let Request::WriteShard(_, step) = request else { return None };
+    if let ShardWrite::Resolve(id, Some(_)) = **step { Some(id) } else { None }
 }
 
 /// Why a request cannot run now.
@@ -222,7 +229,7 @@ impl WaitingRequests {
             return self.run(waiting, shard, cx, turn);
         }
         let until = now + Self::begin_wait(&waiting, shard, cx);
-        let mut entry = Entry { number, waiting, until, blocker: None };
+        let mut entry = Entry { number, waiting, until, blocker: None, awaited: None };
         match self.judge(&mut entry, shard, cx, turn) {
             Verdict::Wait if self.has_space_for(&entry.waiting, shard) => self.queue.push(entry),
             verdict => self.end_wait(entry.waiting, verdict, shard, cx, turn),
@@ -296,12 +303,19 @@ impl WaitingRequests {
         turn: &mut Turn,
     ) -> Verdict {
         self.yield_reservation(entry, shard, cx, turn);
-        let Entry { number, waiting, until, blocker } = entry;
+        let Entry { number, waiting, until, blocker, awaited } = entry;
         let Some(obstacle) = self.find_obstacle(waiting, *number, blocker, shard, cx) else {
             return Verdict::Run;
         };
         if !shard.is_leader() {
             return Verdict::Route;
+        }
+        // Its successors were not prepared when the get was confirmed, so the get can go first.
+        if let (Obstacle::Holder(holder), Waiting::Request(_, Request::Get { .. })) =
+            (&obstacle, &waiting)
+            && *awaited.get_or_insert(holder.id) != holder.id
+        {
+            return Verdict::Run;
         }
         let is_first_attempt = is_first_attempt(waiting);
         let may_wait = match obstacle {
@@ -389,6 +403,11 @@ impl WaitingRequests {
                     planted_bug!(cx, ReadIgnoresLock, return None);
                     let mut holders =
                         request.get_keys().iter().filter_map(|key| self.locks.holder(key));
+                    planted_bug!(cx, ReadPassesDecidedHolder, {
+                        return holders
+                            .find(|one| one.is_prepared && !one.is_ending)
+                            .map(Obstacle::Holder);
+                    });
                     return holders.find(|holder| holder.is_prepared).map(Obstacle::Holder);
                 }
                 // Such a step may release locks.
@@ -421,8 +440,12 @@ impl WaitingRequests {
         };
         match conflict {
             Conflict::EarlierRequest => Some(Obstacle::Queue),
-            _ => self.locks.holder(blocker.as_ref()?).map(Obstacle::Holder),
+            _ => self.holder_for(request, blocker.as_ref()?).map(Obstacle::Holder),
         }
+    }
+
+    fn holder_for(&self, request: &Request, key: &Key) -> Option<&Holder> {
+        if request.is_write() { self.locks.holder_for_write(key) } else { self.locks.holder(key) }
     }
 
     /// `number` is the place of the request in the queue.
@@ -438,7 +461,7 @@ impl WaitingRequests {
             Some(id) => holds != Some(id) && (blocks_keys || request.is_write()),
             None => blocks_keys && holds.is_none() && self.queue.has(key, number),
         };
-        match self.locks.holder(key) {
+        match self.holder_for(request, key) {
             Some(Holder { is_decided: false, stuck_on: Some(_), .. }) => {
                 Some(Conflict::StuckHolder)
             }
@@ -521,6 +544,10 @@ impl WaitingRequests {
         if !shard.clients.in_flight().has_room_for(cost) && request.prepare().is_none() {
             return self.rewrites.delay(waiter, request, cost);
         }
+        let is_relied_on = decided_by(&request).is_some_and(|id| self.locks.note_ending(id));
         shard.clients.add_write(waiter, request, cost);
+        if is_relied_on {
+            shard.clients.keep_last_write();
+        }
     }
 }

@@ -2,6 +2,9 @@
 //! about to prepare.
 //!
 //! The rows of the state machine define the locks. This is a copy for the node's loop.
+//!
+//! A write may follow a decision into the log before that is applied (decision 91). Reads do not go
+//! through the log, so for them a key keeps its holder until then.
 
 use crate::peers::SILENCE_MAX;
 use crate::turn::{Context, FollowUp, Turn};
@@ -31,6 +34,8 @@ pub(crate) const LOCKS_FULL: &str = "the shard has too many open transactions: t
 #[derive(Debug, Default)]
 pub(crate) struct Locks {
     keys: BTreeMap<Key, TransactionId>,
+    /// The prepares that have passed the holder of a key. None of them is applied.
+    successors: BTreeMap<Key, TransactionId>,
     holders: BTreeMap<TransactionId, Box<Holder>>,
     bytes: usize,
     /// Their participants, and the time of the next reminder.
@@ -40,11 +45,14 @@ pub(crate) struct Locks {
 /// A transaction with locks.
 #[derive(Debug)]
 pub(crate) struct Holder {
+    pub(super) id: TransactionId,
     pub(crate) participants: Vec<GroupId>,
     /// Whether its prepare is applied. Before that, no client can have seen its effect.
     pub(crate) is_prepared: bool,
     /// Its decision has arrived, so it waits for no other transaction.
     pub(crate) is_decided: bool,
+    /// This leader proposes that decision before all later writes.
+    pub(super) is_ending: bool,
     /// A participant without a leader.
     pub(crate) stuck_on: Option<GroupId>,
     /// The last moment at which its keys are known to have had their latest values here.
@@ -73,6 +81,14 @@ impl Locks {
         self.keys.get(key).map(|id| &*self.holders[id])
     }
 
+    /// The transaction that would have the key when a new write is applied.
+    pub(super) fn holder_for_write(&self, key: &Key) -> Option<&Holder> {
+        match self.successors.get(key) {
+            Some(id) => Some(&self.holders[id]),
+            None => self.holder(key).filter(|holder| !(holder.is_prepared && holder.is_ending)),
+        }
+    }
+
     pub(crate) fn holder_in(&self, range: &KeyRange) -> Option<&Holder> {
         // A bound may be empty, or longer than any key.
         let start = Key::in_space(range.space, range.start.clone())
@@ -89,6 +105,10 @@ impl Locks {
     pub(crate) fn holder_in_slots(&self, slots: Slots) -> Option<&Holder> {
         let inside = self.keys.iter().filter(|(key, _)| slots.has_key(key));
         inside.map(|(_, id)| &*self.holders[id]).max_by_key(|holder| holder.stuck_on)
+    }
+
+    pub(super) fn keys_of(&self, id: TransactionId) -> &[Key] {
+        self.holders.get(&id).map_or(&[], |holder| &holder.keys)
     }
 
     pub(crate) fn holder_count(&self) -> usize {
@@ -133,14 +153,28 @@ impl Locks {
         stuck.map(|holder| holder.bytes).sum()
     }
 
-    pub(crate) fn lock(&mut self, prepare: &Prepare, now: Instant) -> &mut Holder {
+    /// Takes the locks of a prepare that the leader will propose.
+    pub(crate) fn lock(&mut self, prepare: &Prepare, now: Instant) {
+        self.add(prepare, false, now);
+    }
+
+    fn add(&mut self, prepare: &Prepare, is_applied: bool, now: Instant) -> &mut Holder {
         let Prepare { id, participants, part, .. } = prepare;
         let locks = part.transaction.keys().map(|key| (key.clone(), *id));
         let is_bulk = self.keys.is_empty() && part.transaction.then.len() >= BULK_KEYS_MIN;
         if is_bulk {
             self.keys = locks.collect();
         } else {
-            self.keys.extend(locks);
+            for (key, id) in locks {
+                if !is_applied && self.keys.get(&key).is_some_and(|holder| *holder != id) {
+                    self.successors.insert(key, id);
+                    continue;
+                }
+                if self.successors.get(&key) == Some(&id) {
+                    self.successors.remove(&key);
+                }
+                self.keys.insert(key, id);
+            }
         }
         self.holders.entry(*id).or_insert_with(|| {
             let bytes = part.transaction.memory_bytes();
@@ -151,9 +185,11 @@ impl Locks {
                 part.transaction.keys().cloned().collect()
             };
             Box::new(Holder {
+                id: *id,
                 participants: participants.clone(),
                 is_prepared: false,
                 is_decided: false,
+                is_ending: false,
                 stuck_on: None,
                 current_at: None,
                 keys,
@@ -170,14 +206,35 @@ impl Locks {
         for key in &holder.keys {
             if self.keys.get(key) == Some(&id) {
                 self.keys.remove(key);
+                self.keys.extend(self.successors.remove_entry(key));
+            } else if self.successors.get(key) == Some(&id) {
+                self.successors.remove(key);
             }
         }
+    }
+
+    pub(super) fn note_prepared(
+        &mut self,
+        prepare: &Prepare,
+        current_at: Option<Instant>,
+        now: Instant,
+    ) {
+        let holder = self.add(prepare, true, now);
+        holder.is_prepared = true;
+        holder.current_at = current_at;
     }
 
     pub(crate) fn note_decided(&mut self, id: TransactionId) {
         if let Some(holder) = self.holders.get_mut(&id) {
             holder.is_decided = true;
         }
+    }
+
+    /// Its decision is the next write. Returns whether later ones rely on that.
+    pub(super) fn note_ending(&mut self, id: TransactionId) -> bool {
+        self.holders
+            .get_mut(&id)
+            .is_some_and(|holder| !std::mem::replace(&mut holder.is_ending, true))
     }
 
     /// The state machine has changed a transaction. Before that, the replica was last current at
@@ -191,10 +248,7 @@ impl Locks {
     ) {
         match open {
             Some(OpenTransaction::Prepared { prepare, .. }) => {
-                let holder = self.lock(prepare, now);
-                holder.is_prepared = true;
-                holder.current_at = current_at;
-                return;
+                return self.note_prepared(prepare, current_at, now);
             }
             Some(OpenTransaction::Committed { participants, .. }) => {
                 self.committed.insert(id, (participants.clone(), now + COMMITTED_REMINDER));
@@ -206,8 +260,9 @@ impl Locks {
         self.unlock(id);
     }
 
-    /// Releases the locks that this replica took in advance, as the leader.
+    /// Undoes what this replica did in advance, as the leader.
     pub(crate) fn drop_proposed(&mut self) {
+        self.holders.values_mut().for_each(|holder| holder.is_ending = false);
         let proposed: Vec<TransactionId> = self
             .holders
             .iter()

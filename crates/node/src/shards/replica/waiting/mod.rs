@@ -10,6 +10,8 @@
 
 mod lock_queue;
 pub(crate) mod locks;
+#[cfg(test)]
+mod model;
 mod reservations;
 pub(crate) mod rewrites;
 #[cfg(test)]
@@ -61,7 +63,12 @@ impl WaitingRequests {
     ) {
         match waiting {
             Waiting::Request(waiter, request) if request.is_write() => {
-                self.admit_write(waiter, request, shard, cx, turn)
+                let decided = lock_queue::decided_by(&request).filter(|_| self.queue.len() > 0);
+                self.admit_write(waiter, request, shard, cx, turn);
+                let mut freed = decided.into_iter().flat_map(|id| self.locks.keys_of(id));
+                if freed.any(|key| self.queue.has(key, u64::MAX)) {
+                    self.wake_queue(shard, cx, turn);
+                }
             }
             read => self.pass_locks(read, shard, cx, turn),
         }

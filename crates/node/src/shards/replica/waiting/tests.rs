@@ -10,7 +10,9 @@ use crate::turn::event::ReplyId;
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_protocol::call::ReservationId;
 use flotilla_protocol::request::{FailureReason, Reply, Request};
-use flotilla_protocol::transaction::{Part, Prepare, ShardRead, TransactionId};
+use flotilla_protocol::transaction::{
+    Decision, Part, Prepare, ShardRead, ShardWrite, TransactionId,
+};
 use flotilla_types::{Edit, Instant, Key, Mutation, NodeId, Operation, Outcome, Transaction};
 use std::sync::Arc;
 
@@ -49,7 +51,7 @@ impl LoneLeader {
             part: part(name),
             may_wait: true,
         };
-        self.replica.waiting.locks.lock(&prepare, self.cx.now.instant).is_prepared = true;
+        self.replica.waiting.locks.note_prepared(&prepare, None, self.cx.now.instant);
     }
 
     fn wake(&mut self, cause: Wake) {
@@ -100,6 +102,29 @@ fn locked_key_is_neither_read_nor_written_until_its_transaction_ends() {
     leader.replica.waiting.locks.update(TRANSACTION, None, None, Instant::ZERO);
     leader.wake(Wake::Applied { may_free_keys: true });
     assert_eq!(leader.admitted(), [key("b"), key("a")]);
+    assert_eq!(leader.turn.effects.reads.len(), 1);
+}
+
+#[test]
+fn prepare_passes_a_decision_and_a_get_waits_for_one_holder() {
+    let mut leader = LoneLeader::new();
+    leader.lock("a");
+    let id = TransactionId { number: 2, ..TRANSACTION };
+    let next = Prepare { id, participants: vec![SHARD.group], part: part("a"), may_wait: true };
+    let step = |step| Request::WriteShard(SHARD.group, Arc::new(step));
+    leader.admit(step(ShardWrite::Prepare(next.clone())));
+    assert_eq!(leader.admitted(), []);
+    leader.admit(step(ShardWrite::Resolve(TRANSACTION, Some(Decision::Abort))));
+    assert_eq!(leader.admitted(), [key("a")]);
+    assert_eq!(leader.replica.refusable_requests().count(), 0);
+    leader.admit(Request::Get { key: key("a") });
+    assert!(leader.turn.effects.reads.is_empty());
+
+    leader.replica.waiting.locks.update(TRANSACTION, None, None, Instant::ZERO);
+    leader.replica.waiting.locks.note_prepared(&next, None, Instant::ZERO);
+    leader.wake(Wake::Applied { may_free_keys: true });
+    assert_eq!(leader.turn.effects.reads.len(), 1);
+    leader.admit(Request::Get { key: key("a") });
     assert_eq!(leader.turn.effects.reads.len(), 1);
 }
 
