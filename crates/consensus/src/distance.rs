@@ -3,7 +3,7 @@
 //! leader equally soon. Below one tick, nothing here has an effect.
 
 use crate::{Group, Message, MessageKind, RaftRole};
-use flotilla_types::Term;
+use flotilla_types::{ReplicaId, Term};
 use raft::INVALID_ID;
 
 #[derive(Debug, Default)]
@@ -11,8 +11,8 @@ pub(crate) struct Distance {
     pub(crate) round_trip_ticks: usize,
     /// The remaining ticks in which a leader expects no answer yet.
     grace_ticks: usize,
-    /// The last term in which this replica has let a rival go first.
-    yielded_in: Term,
+    /// The rivals that this replica has let go first, with its term then.
+    yielded: Vec<(Term, ReplicaId)>,
     /// A leader's commit index two to four round trips ago, and the next such index.
     commits: [Option<u64>; 2],
 }
@@ -51,26 +51,29 @@ impl Group {
 
     /// Most campaigns would cross on the way, and split the vote. So a replica that will grant a
     /// pre-vote waits for that election, and of two pre-candidates the lesser one does. It waits
-    /// only once per term, because the rival may have no majority.
+    /// only once per term and rival, because that one may have no majority.
     pub(crate) fn yield_to_rival(&mut self, message: &Message) {
         let term = self.term();
         if self.distance.round_trip_ticks == 0
             || message.kind() != MessageKind::PreVote
             || message.term() <= term
-            || self.distance.yielded_in == term
+            || self.distance.yielded.contains(&(term, message.from()))
         {
             return;
         }
         let Some(end) = message.candidate_end() else { return };
         let misses_leader = self.leader().is_none()
             || self.raw.raft.election_elapsed >= self.config.election_ticks_min;
+        self.distance.yielded.retain(|(then, _)| *then == term);
         let yields = match self.role() {
-            RaftRole::Follower => misses_leader && end >= self.end(),
+            RaftRole::Follower => {
+                misses_leader && end >= self.end() && self.distance.yielded.is_empty()
+            }
             RaftRole::PreCandidate => (end, message.from()) > (self.end(), self.replica()),
             RaftRole::Candidate | RaftRole::Leader => false,
         };
         if yields {
-            self.distance.yielded_in = term;
+            self.distance.yielded.push((term, message.from()));
             self.raw.raft.become_follower(term.0, INVALID_ID);
         }
     }
