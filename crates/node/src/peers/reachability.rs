@@ -109,6 +109,14 @@ impl Peers {
         if is_confirmed { None } else { Some(Duration::ZERO) }
     }
 
+    /// Whether most links deliver seconds late, so that this node has old news. Needs
+    /// `Feature::Echoes`.
+    pub(crate) fn has_late_links(&self, now: Instant) -> bool {
+        let monitored = || self.members.values().filter(|peer| peer.monitored_since.is_some());
+        let late = monitored().filter(|peer| !peer.echoes.round_trips.is_prompt(now)).count();
+        late > (monitored().count() / 2).max(1) && self.links.values().any(|link| link.is_up)
+    }
+
     /// The links for a report: those that are broken, and the monitored ones that work.
     pub(crate) fn known_links(
         &self,

@@ -56,6 +56,13 @@ impl RoundTrips {
             .filter(|_| now < self.seconds[0].began + FRESH_TIME + self.seconds[0].worst.duration())
     }
 
+    /// Whether a recent echo has taken less than a second.
+    pub(super) fn is_prompt(&self, now: Instant) -> bool {
+        self.seconds.front().is_some_and(|last| {
+            now < last.began + FRESH_TIME / 2 && last.best.duration().as_secs() == 0
+        })
+    }
+
     /// Whether even the best recent round trip is about as slow as the usual worst one.
     pub(super) fn is_steady(&self) -> bool {
         self.usual.is_some_and(|usual| usual.0 / 2 < self.best_of(WINDOW / 2).0)

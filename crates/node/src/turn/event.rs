@@ -60,8 +60,8 @@ pub enum Event {
     },
     /// An append was dropped, because the connection was full or broken.
     AppendUnsent { group: GroupId, to: ReplicaId },
-    /// A request or a chunk has failed on its link. The link answers for the peer, which is not heard
-    /// by that.
+    /// A request or a chunk has failed on its link. The link answers for the peer, which is not
+    /// heard by that.
     Unsent { to: NodeId, answer: Box<PeerMessage> },
     /// The disk is full. The log thread repeats the job until there is space, then reports
     /// [`Event::LogSynced`].

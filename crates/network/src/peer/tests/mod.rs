@@ -75,6 +75,8 @@ impl End {
         match self.event().await {
             Event::LinkUp { peer } => format!("up {}", peer.0),
             Event::LinkDown { peer, refused } => format!("down {} refused={refused}", peer.0),
+            // A large message takes long to arrive.
+            Event::Messages { messages, .. } if messages.is_empty() => Box::pin(self.next()).await,
             Event::Messages { from, messages } => {
                 let names: Vec<String> = messages.iter().map(short).collect();
                 format!("from {}: {}", from.0, names.join(", "))

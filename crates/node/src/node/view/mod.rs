@@ -16,7 +16,7 @@ use flotilla_protocol::sentinel::Observation;
 use flotilla_protocol::status::Location;
 use flotilla_protocol::verdict::{VerdictStage, VerdictStatus};
 use flotilla_state_machine::recoveries_before;
-use flotilla_types::{ColdSort, GroupId, Key, NodeId, Timestamp};
+use flotilla_types::{ColdSort, Feature, GroupId, Key, NodeId, Timestamp};
 use std::time::Duration;
 
 /// A node that has reached no leader for this long is not ready.
@@ -87,6 +87,8 @@ impl View<'_> {
             other_members: control.members().map(|(id, _)| id).filter(|id| id != me).collect(),
             unreachable: self.unreachable_members(),
             avoided: control.verdicts.avoided().collect(),
+            has_late_links: control.allows(Feature::Echoes)
+                && self.cx.peers.has_late_links(self.cx.now.instant),
             ranks: ranks.filter(|(id, _)| self.cx.is_fit(*id)).collect(),
             is_cut_off: self.is_cut_off(),
             is_ready: self.is_ready(),

@@ -29,8 +29,8 @@ pub(super) struct WaitingAppend {
 
 #[derive(Debug)]
 enum Content {
-    /// A replica that catches up gets entries faster than it applies them. Its late answer slows the
-    /// leader down.
+    /// A replica that catches up gets entries faster than it applies them. Its late answer slows
+    /// the leader down.
     Kept(Box<Message>),
     /// Reminders, which request it again.
     Dropped(Box<[Message; 2]>),
@@ -163,7 +163,9 @@ impl Shards {
         let dropped = waiting.iter().position(|one| one.group == group && !one.is_kept());
         let fits =
             kept_bytes + bytes <= cx.config.memory.link_bytes / 2 && waiting.len() < KEPT_MAX;
-        let content = if fits && dropped.is_none() && (follows_kept || append.is_committed()) {
+        // The control group must not wait behind the shards of a stuck store.
+        let catches_up = group != GroupId::CONTROL && (follows_kept || append.is_committed());
+        let content = if fits && dropped.is_none() && catches_up {
             Content::Kept(Box::new(append))
         } else {
             turn.stats.appends_dropped += 1;

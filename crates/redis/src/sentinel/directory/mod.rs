@@ -42,9 +42,8 @@ pub(super) struct Directory {
     ranks: IdMap<NodeId, usize>,
     /// The last claim of buckets, or the last reason against one.
     steady_since: Instant,
-    /// With or without a Sentinel.
-    members: usize,
-    /// When this node was last the choice for each bucket, or has lost a peer soon after that.
+
+    /// When this node was last the choice for each bucket.
     chosen_at: IdMap<Bucket, Instant>,
     phase: Phase,
     observed: Instant,
@@ -52,6 +51,7 @@ pub(super) struct Directory {
     /// A node is not ready during some elections, which must not move its clients.
     was_ready: bool,
     is_stopping: bool,
+    has_late_links: bool,
 }
 
 pub(super) struct Peer {
@@ -101,7 +101,7 @@ impl Directory {
             avoided: Vec::new(),
             ranks: IdMap::new(),
             steady_since: Instant::ZERO,
-            members: 1,
+
             chosen_at: IdMap::new(),
             phase: Phase::CutOff,
             observed: Instant::ZERO,
@@ -109,6 +109,7 @@ impl Directory {
             referrals: Referrals::default(),
             was_ready: false,
             is_stopping: false,
+            has_late_links: false,
         }
     }
 
@@ -221,21 +222,13 @@ impl Directory {
 
     pub(super) fn handle_observation(&mut self, seen: &Observation, now: Instant) {
         self.peers.retain(|node, _| seen.other_members.contains(node));
-        let mut has_lost_peer = false;
         for (node, peer) in &mut self.peers {
             if seen.unreachable.contains(node) || now.saturating_since(peer.heard) >= SILENCE_MAX {
-                has_lost_peer |= std::mem::take(&mut peer.is_up) && peer.announcement.is_serving;
+                peer.is_up = false;
             }
         }
-        if has_lost_peer {
-            // On thin links, this repeats, and the verdict may never arrive.
-            self.chosen_at
-                .values_mut()
-                .filter(|at| now < **at + LOST_TIME)
-                .for_each(|at| *at = now);
-        }
-        self.members = seen.other_members.len() + 1;
         self.avoided.clone_from(&seen.avoided);
+        self.has_late_links = seen.has_late_links;
         self.phase = self.next_phase(seen, now);
         self.observed = self.observed.max(now);
         self.first_observed.get_or_insert(now);
@@ -249,7 +242,7 @@ impl Directory {
         self.own.is_serving =
             self.was_ready && seen.is_active && !seen.is_cut_off && !self.is_stopping;
         let reaches_all = self.phase == Phase::Current && seen.unreachable.is_empty();
-        if !reaches_all || has_lost_peer || !self.own.is_serving || self.ranks != seen.ranks {
+        if !reaches_all || seen.has_late_links || !self.own.is_serving || self.ranks != seen.ranks {
             self.steady_since = now;
         }
         self.ranks.clone_from(&seen.ranks);
@@ -309,17 +302,12 @@ impl Directory {
         // If this node loses sight of its successor, the fault is probably its own again.
         let has_just_lost =
             self.chosen_at.get(&bucket).is_some_and(|at| self.observed < *at + LOST_TIME);
-        let served_within = |time| {
-            let has_served = |peer: &&Peer| {
-                peer.announcement.is_serving
-                    && !self.avoided.contains(&peer.announcement.node)
-                    && self.observed < peer.heard + time
-            };
-            self.peers().filter(has_served).count()
+        let may_serve = |peer: &Peer| {
+            peer.announcement.is_serving
+                && !self.avoided.contains(&peer.announcement.node)
+                && self.observed < peer.heard + SILENCE_MAX
         };
-        // If a majority had failed, this node would be cut off.
-        let stands_back = has_just_lost
-            && (served_within(SILENCE_MAX) > 0 || 2 * served_within(LOST_TIME) > self.members);
+        let stands_back = self.has_late_links || (has_just_lost && self.peers().any(may_serve));
         let nodes = nodes.filter(|node| *node != self.own.node || !stands_back);
         nodes.max_by_key(|node| (Reverse(self.rank(*node)), Rng::new(node.0 ^ salt).next_u64()))
     }

@@ -59,6 +59,7 @@ impl Network {
                 let (linked, unreachable): (Vec<_>, Vec<_>) =
                     others.clone().partition(|other| self.is_linked([node, other.0]));
                 let seen = Observation {
+                    has_late_links: false,
                     avoided: self.avoided.clone(),
                     ranks: self.ranks.clone(),
                     other_members: others.collect(),
@@ -245,12 +246,12 @@ fn node_whose_links_come_and_go_does_not_win_its_clients_back() {
 
 #[test]
 fn node_that_is_about_to_be_cut_off_again_does_not_name_itself() {
-    assert_stands_back(3, LOST_TIME);
+    assert_stands_back(true, Duration::MAX);
     // If it can keep its quorum through nodes without a Sentinel, it is the only choice.
-    assert_stands_back(5, SILENCE_MAX);
+    assert_stands_back(false, SILENCE_MAX);
 }
 
-fn assert_stands_back(members: u64, time: Duration) {
+fn assert_stands_back(has_late_links: bool, time: Duration) {
     let mut network = Network::new(3);
     let bucket = Bucket(network.ask(0).iter().position(|node| *node == 0).expect("a bucket") as u8);
     for broken in [&[][..], &[[0, 1], [0, 2]], &[]] {
@@ -260,7 +261,8 @@ fn assert_stands_back(members: u64, time: Duration) {
     let seen = Observation {
         avoided: Vec::new(),
         ranks: IdMap::new(),
-        other_members: (1..members).map(NodeId).collect(),
+        has_late_links,
+        other_members: (1..3).map(NodeId).collect(),
         unreachable: vec![NodeId(1), NodeId(2)],
         is_cut_off: false,
         is_ready: true,
