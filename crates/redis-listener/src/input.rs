@@ -58,6 +58,7 @@ impl<'a> Input<'a> {
         self.bytes.clear();
         let read = pin!(socket.read_buf(&mut self.bytes)).poll(cx);
         if read.is_ready() {
+            self.read_rest(socket, cx);
             // One short read, such as the end of a large value, only halves the size.
             let desired = (2 * self.bytes.len()).max(self.desired_bytes / 2);
             self.desired_bytes = desired.next_power_of_two().clamp(BYTES_MIN, BYTES_MAX);
@@ -65,7 +66,20 @@ impl<'a> Input<'a> {
         } else if may_grow {
             self.bytes = Vec::new();
         }
-        read
+        read.map_ok(|_| self.bytes.len())
+    }
+
+    /// Commands that have arrived together should run together.
+    fn read_rest(&mut self, socket: &mut (impl AsyncRead + Unpin), cx: &mut Context<'_>) {
+        while let length = self.bytes.len()
+            && length == self.bytes.capacity()
+            && length < BYTES_MAX
+            && self.budget.has_space((PARSED_FACTOR + 1) * 2 * length)
+        {
+            self.bytes.reserve_exact(length);
+            // After an error, the next read fails too, or finds the end.
+            let _ = pin!(socket.read_buf(&mut self.bytes)).poll(cx);
+        }
     }
 
     fn count(&mut self) {

@@ -80,7 +80,7 @@ async fn send(
     session: &Session<'_>,
 ) -> Result<CallReply, Failure> {
     if !request.is_read_only() {
-        return send_write(request, origin, session).await;
+        return send_by_hot_key(request, origin, session).await;
     }
     let service = session.service;
     let node = &*service.node;
@@ -95,6 +95,28 @@ async fn send(
         return Err(Failure::too_many_unread());
     }
     Ok(reply)
+}
+
+async fn send_by_hot_key(
+    request: &mut CallRequest,
+    origin: Origin,
+    session: &Session<'_>,
+) -> Result<CallReply, Failure> {
+    let running = session.service.begin_write(|| request.keys());
+    request.route = running.as_ref().and_then(|write| write.route().cloned());
+    let result = send_write(request, origin, session).await;
+    let Some((route, running)) = request.route.take().zip(running) else { return result };
+    match &result {
+        Ok(_) => running.note_success(),
+        // A call must not fail for a key that it does not need.
+        Err(failure)
+            if failure.outcome == Outcome::NotApplied && request.keys().all(|key| key != route) =>
+        {
+            return Box::pin(send_write(request, origin, session)).await;
+        }
+        Err(_) => {}
+    }
+    result
 }
 
 /// Sends a call that may write.

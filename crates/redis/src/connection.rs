@@ -87,7 +87,14 @@ impl<'a> Connection<'a> {
                     break;
                 }
             }
-            let alone = self.pipeline.add(self.session.accept(frame));
+            let mut alone = self.pipeline.add(self.session.accept(frame), &mut self.session);
+            if let Some(command) = alone.take_if(|command| self.pipeline.would_begin_group(command))
+            {
+                transport.note_parsed(input, 0);
+                Box::pin(self.pipeline.run(&mut self.session, transport)).await?;
+                self.make_room(transport).await?;
+                alone = self.pipeline.add(command, &mut self.session);
+            }
             if alone.is_none() && !self.pipeline.is_full() && !self.running.is_long() {
                 continue;
             }

@@ -260,16 +260,21 @@ impl Session<'_> {
         reply
     }
 
-    /// See [`Multi::exec`].
-    async fn exec(&mut self, transport: &mut dyn Transport) -> Result<Option<Vec<Parsed>>, Value> {
-        let began = self.service.node.now();
-        let multi = self.multi.end("EXEC")?;
-        // The rights may have changed since the commands were queued.
+    /// The rights may have changed since the commands were queued.
+    pub(crate) fn check_queued_rights(&mut self, multi: &Multi) -> Result<(), Value> {
         for queued in multi.queued() {
             self.user
                 .check_rights("exec", queued.command, &queued.words, &queued.parsed)
                 .map_err(exec_abort)?;
         }
+        Ok(())
+    }
+
+    /// See [`Multi::exec`].
+    async fn exec(&mut self, transport: &mut dyn Transport) -> Result<Option<Vec<Parsed>>, Value> {
+        let began = self.service.node.now();
+        let multi = self.multi.end("EXEC")?;
+        self.check_queued_rights(&multi)?;
         let presence = Rc::clone(&self.presence);
         let commands = presence.poll_during(pin!(multi.exec(self)), transport).await;
         self.service.stats.durations.record(self.service.node.now() - began);

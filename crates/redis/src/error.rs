@@ -33,7 +33,8 @@ impl BatchError {
     }
 
     pub(crate) fn lacks_space(&self) -> bool {
-        matches!(self, BatchError::Failed(failure) if failure.lacks_space())
+        let BatchError::Failed(failure) = self else { return false };
+        failure.lacks_space() && failure.outcome == Outcome::NotApplied
     }
 
     pub(crate) fn is_disk_full(&self) -> bool {

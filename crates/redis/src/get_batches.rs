@@ -11,6 +11,7 @@ use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{Key, OperationResult, ShardId};
 use futures_util::future::{FutureExt, Shared};
 use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// The batches that are not sent yet, sorted by shard. None is empty.
@@ -27,19 +28,37 @@ struct OpenBatch {
 
 /// Set when the batch is sent.
 type Answer = OnceCell<Shared<Pending<Results>>>;
-/// Each get takes its own result.
-type Results = Rc<Result<RefCell<Vec<Option<OperationResult>>>, Failure>>;
+type Results = Rc<Result<Vec<Option<OperationResult>>, Failure>>;
 
 /// One get in a batch.
+#[derive(Clone)]
 pub(crate) struct JoinedGet {
     answer: Rc<Answer>,
     index: usize,
 }
 
 impl Service {
-    /// After at most half of [`KEYS_MAX`] calls, the caller must call [`Service::send_batches`].
-    /// Its gets of one key then share a batch, which reads them in order.
-    pub(crate) fn join_batch(&self, shard: ShardId, key: Key, value_bytes: usize) -> JoinedGet {
+    /// The caller must then call [`Service::send_batches`]. Its gets of one key share a batch, so a
+    /// later one never returns an older value.
+    pub(crate) fn join_batches(
+        &self,
+        gets: &[(ShardId, &Key)],
+        value_bytes: usize,
+    ) -> Vec<JoinedGet> {
+        let join =
+            |(shard, key): &(ShardId, &Key)| self.join_batch(*shard, (*key).clone(), value_bytes);
+        if gets.len() <= KEYS_MAX / 2 && gets.len() * value_bytes <= VALUE_BYTES_MAX / 2 {
+            return gets.iter().map(join).collect();
+        }
+        let mut joined = BTreeMap::new();
+        let join_once = |get| {
+            self.send_full_batches();
+            joined.entry(get).or_insert_with(|| join(get)).clone()
+        };
+        gets.iter().map(join_once).collect()
+    }
+
+    fn join_batch(&self, shard: ShardId, key: Key, value_bytes: usize) -> JoinedGet {
         let mut open = self.get_batches.0.borrow_mut();
         let at = open.binary_search_by_key(&shard, |batch| batch.shard).unwrap_or_else(|at| {
             open.insert(
@@ -56,14 +75,18 @@ impl Service {
         joined
     }
 
-    /// Sends all batches, after the other ready connections have joined them.
-    pub(crate) async fn send_batches(&self) {
+    fn send_full_batches(&self) {
         let is_full = |batch: &mut OpenBatch| {
             batch.keys.len() >= KEYS_MAX / 2 || batch.bytes >= VALUE_BYTES_MAX / 4
         };
         for batch in self.get_batches.0.borrow_mut().extract_if(.., is_full) {
             self.send_batch(batch);
         }
+    }
+
+    /// Sends all batches, after the other ready connections have joined them.
+    pub(crate) async fn send_batches(&self) {
+        self.send_full_batches();
         yield_once().await;
         for batch in self.get_batches.0.borrow_mut().drain(..) {
             self.send_batch(batch);
@@ -72,7 +95,7 @@ impl Service {
 
     fn send_batch(&self, OpenBatch { shard, keys, answer, .. }: OpenBatch) {
         let sent = self.submit(requests::get_batch(shard, keys));
-        let results = async { sent?.await.map(RefCell::new) };
+        let results = async { sent?.await };
         let is_first = answer.set(results.map(Rc::new).boxed_local().shared()).is_ok();
         assert!(is_first, "a batch is sent once");
     }
@@ -86,7 +109,7 @@ impl JoinedGet {
             answer.clone().await;
         }
         match &**answer.peek().expect("it was just awaited") {
-            Ok(results) => Ok(results.borrow_mut().get_mut(self.index).and_then(Option::take)),
+            Ok(results) => Ok(results.get(self.index).cloned().flatten()),
             // Another request would only wait as long again.
             Err(failure)
                 if matches!(failure.reason, FailureReason::NoQuorum | FailureReason::Timeout) =>

@@ -37,6 +37,7 @@ mod functions;
 mod get_batches;
 mod held_memory;
 mod host;
+mod hot_keys;
 pub mod info_text;
 mod keyspace;
 mod multi;

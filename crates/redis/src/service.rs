@@ -1,6 +1,7 @@
 //! The state that connections share: [`Shared`] for all threads, and [`Service`] for one.
 
 use crate::get_batches::GetBatches;
+use crate::hot_keys::HotKeys;
 use crate::script_cache::ScriptCache;
 use crate::{Blocked, Node, Stats, Subscribers};
 use flotilla_commands::CallLimits;
@@ -36,6 +37,7 @@ pub struct Shared {
     huge_commands: PoolQueue,
     pub(crate) scripts: ScriptCache,
     blocked: Blocked,
+    pub(crate) hot_keys: HotKeys,
 }
 
 pub struct Service {
@@ -55,6 +57,7 @@ impl Shared {
             huge_commands: PoolQueue::new(pools[PoolId::HugeCommands].clone()),
             scripts: ScriptCache::new(settings.script_cache_bytes),
             blocked: Blocked::default(),
+            hot_keys: HotKeys::default(),
             settings,
         })
     }

@@ -13,6 +13,8 @@ use std::sync::Arc;
 const FORMAT: u8 = 1;
 /// Begins a call with the fields of format level 3. These follow, and then a call of [`FORMAT`].
 const FORMAT_WITH_SPACE: u8 = 2;
+/// Begins a call with a route. That follows, and then one of the other formats.
+const FORMAT_ROUTED: u8 = 5;
 /// Begins a signed call. One of the other formats follows.
 const FORMAT_SIGNED: u8 = 4;
 /// Begins a call with functions. These follow, and then a call of a lower format.
@@ -24,6 +26,9 @@ impl CallRequest {
     pub fn encode(&self) -> Bytes {
         let word_bytes: usize = self.words().map(|word| 8 + word.len()).sum();
         let mut out = BytesMut::with_capacity(FIXED_BYTES + word_bytes);
+        if let Some(route) = &self.route {
+            out.write_value(&(FORMAT_ROUTED, route));
+        }
         if self.is_signed {
             out.put_u8(FORMAT_SIGNED);
         }
@@ -53,6 +58,7 @@ impl CallRequest {
 
     pub fn decode(bytes: Bytes) -> Result<CallRequest, DecodeError> {
         let mut r = Reader::new(bytes);
+        let route = if r.skip_if(FORMAT_ROUTED) { Some(r.value("route")?) } else { None };
         let is_signed = r.skip_if(FORMAT_SIGNED);
         let functions =
             if r.skip_if(FORMAT_WITH_FUNCTIONS) { r.value("functions")? } else { BTreeMap::new() };
@@ -64,6 +70,7 @@ impl CallRequest {
         let mut r = open(r.rest())?;
         let request = CallRequest {
             is_signed,
+            route,
             absent_since,
             reply_space,
             caller: Arc::new(Caller {

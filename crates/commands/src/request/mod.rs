@@ -46,6 +46,9 @@ pub struct CallRequest {
     pub is_all_or_nothing: bool,
     /// Whether its commit names the connection, for `NOLOOP`. Needs `Feature::CommandEvents`.
     pub is_signed: bool,
+    /// Replaces the usual routing key, and need not be one of its keys. Needs
+    /// `Feature::CallRoutes`.
+    pub route: Option<Key>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,6 +122,7 @@ impl CallRequest {
             waited_ms: None,
             is_all_or_nothing: false,
             is_signed: false,
+            route: None,
         }
     }
 
@@ -155,7 +159,11 @@ impl CallRequest {
     /// the key that woke it. It runs at that key's leader, where all its rivals are put in order.
     pub fn routing_key(&self) -> Option<Key> {
         let is_woken_pop = self.waited_ms.is_some() && self.commands.len() > 1;
-        if is_woken_pop { self.keys().last() } else { self.keys().next() }
+        if is_woken_pop {
+            self.keys().last()
+        } else {
+            self.route.clone().or_else(|| self.keys().next())
+        }
     }
 
     /// Whether it only reads, and has no script. It can then run on the client's node.

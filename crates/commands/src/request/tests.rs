@@ -85,3 +85,12 @@ fn unresolved_command_gets_its_own_error() {
     assert_eq!(request.keys().count(), 1);
     assert_eq!(store.call(&request), done(expected));
 }
+
+#[test]
+fn route_replaces_the_first_key() {
+    let plain = MemoryStore::default().request(vec![MemoryStore::words("LPOP k")]);
+    let routed = CallRequest { route: Key::new("r").ok(), ..plain.clone() };
+    assert_eq!(routed.routing_key(), routed.route);
+    assert_eq!(routed.encode(), [&b"\x05\x01\0\0\0r"[..], &plain.encode()].concat());
+    assert_eq!(CallRequest::decode(routed.encode()), Ok(routed));
+}

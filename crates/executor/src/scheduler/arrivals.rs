@@ -1,31 +1,27 @@
 //! Admits calls within the limits of an executor, and answers them.
 
 use super::call::RunEffect;
-use super::{Event, PendingCall, Scheduler};
+use super::gathering::Gathering;
+use super::{PendingCall, Scheduler};
 use crate::pools::CallPools;
 use crate::stats;
 use flotilla_commands::{CallReply, CallRequest};
 use flotilla_protocol::call::CallJob;
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{Key, Permit, SMALL_BYTES_MAX};
-use std::cmp::Reverse;
-use std::time::Duration;
 
 const CALLS_MAX: usize = 10_000;
-/// How long the try of a woken client waits for those from other nodes. Otherwise the leader's own
-/// clients would get every element.
-const GATHERING_TIME: Duration = Duration::from_millis(2);
 
 /// The calls without an answer.
 pub(super) struct Arrivals {
     calls: usize,
     pools: CallPools,
-    gathered: Vec<PendingCall>,
+    pub(super) gathering: Gathering,
 }
 
 impl Arrivals {
-    pub(super) fn new(bytes_max: usize) -> Arrivals {
-        Arrivals { calls: 0, pools: CallPools::new(bytes_max, bytes_max), gathered: Vec::new() }
+    pub(super) fn new(pools: CallPools) -> Arrivals {
+        Arrivals { calls: 0, pools, gathering: Gathering::default() }
     }
 
     pub(super) fn calls(&self) -> usize {
@@ -55,20 +51,14 @@ impl Scheduler {
             PendingCall::new(&job, request, seed, admission, self.gains.permit(), self.host.now());
         self.arrivals.calls += 1;
 
-        if call.request.waited_ms.is_none() {
-            return self.queue.add(call);
-        }
-        if self.arrivals.gathered.is_empty() {
-            self.after(GATHERING_TIME, Event::Gathered);
-        }
-        self.arrivals.gathered.push(call);
+        self.queue_or_gather(call);
     }
 
     fn accept(&self, job: &CallJob) -> Result<(CallRequest, Permit), Failure> {
         let request = decode(job)?;
         let admission = self.find_room(PendingCall::bytes_of(job, &request))?;
         if job.ticket.is_some() {
-            self.check_shards(request.keys())?;
+            self.check_shards(request.keys().chain(request.route.clone()))?;
         }
         Ok((request, admission))
     }
@@ -102,13 +92,6 @@ impl Scheduler {
         match keys.find(|key| !has_leader(key) || self.flights.is_stalled(slots.shard_of(key))) {
             Some(key) => Err(Failure::no_leader(slots.shard_of(&key).group())),
             None => Ok(()),
-        }
-    }
-
-    pub(super) fn handle_gathered(&mut self) {
-        self.arrivals.gathered.sort_by_key(|call| Reverse(call.request.waited_ms));
-        for call in std::mem::take(&mut self.arrivals.gathered) {
-            self.queue.add(call);
         }
     }
 

@@ -174,7 +174,7 @@ impl Scheduler {
             scripts: Rc::new(Scripts::new(options.scripts_bytes_max)),
             rng: Rng::new(options.seed),
             tasks: FuturesUnordered::new(),
-            arrivals: Arrivals::new(options.waiting_bytes_max),
+            arrivals: Arrivals::new(shared.waiting),
             gains: shared.gains,
             queue: Queue::default(),
             slow: SlowLane::new(shared.slow_thread),

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 #[derive(Clone)]
 pub struct SharedState {
     pub(super) stats: Arc<Stats>,
+    pub(super) waiting: CallPools,
     pub(super) gains: CallPools,
     pub(super) cache: Cache,
     pub(super) flights: Arc<Mutex<AllFlights>>,
@@ -22,6 +23,7 @@ impl SharedState {
     pub fn new(options: &Options, stats: Arc<Stats>) -> SharedState {
         SharedState {
             stats,
+            waiting: CallPools::new(options.waiting_bytes_max, options.waiting_bytes_max),
             gains: CallPools::new(options.waiting_bytes_max, options.fetch_bytes_max),
             cache: Cache::new(options.cache_bytes_max),
             flights: Arc::default(),

@@ -62,6 +62,15 @@ impl Multi {
         self.queue.as_deref().unwrap_or_default()
     }
 
+    pub(crate) fn into_queued(self) -> Vec<Queued> {
+        self.queue.unwrap_or_default()
+    }
+
+    /// Whether `EXEC` would run its commands in any case.
+    pub(crate) fn is_unconditional(&self) -> bool {
+        self.is_open() && self.watched.is_empty() && self.error.is_none()
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.data_bytes + self.operations * QUEUED_OPERATION_BYTES + self.words * size_of::<Bytes>()
     }

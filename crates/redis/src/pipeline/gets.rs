@@ -1,5 +1,6 @@
 //! Answers a pipeline of gets from batches that it shares with other connections.
 
+use super::window::READS_MAX;
 use super::{Pipeline, Queued};
 use crate::{Replies, Session};
 use flotilla_types::{Feature, Key, Operation, ShardId};
@@ -17,10 +18,14 @@ impl Queued {
 }
 
 impl Pipeline<'_> {
+    pub(super) fn leading_gets(&self) -> impl Iterator<Item = (ShardId, &Key)> {
+        self.commands.iter().map_while(Queued::as_get)
+    }
+
     pub(super) fn can_batch_gets(&self) -> bool {
         self.commands.len() > 1
             && self.window.value_bytes() <= VALUE_BYTES_MAX
-            && self.commands.iter().all(|command| command.as_get().is_some())
+            && self.leading_gets().count() >= self.commands.len().min(READS_MAX)
             && self.service.node.allows(Feature::GetBatches)
     }
 
@@ -32,11 +37,7 @@ impl Pipeline<'_> {
         }
         let service = self.service;
         let value_bytes = self.window.value_bytes();
-        let join = |command: &Queued| {
-            let (shard, key) = command.as_get().expect("all commands are gets");
-            service.join_batch(shard, key.clone(), value_bytes)
-        };
-        let joined: Vec<_> = self.commands.iter().map(join).collect();
+        let joined = service.join_batches(&Vec::from_iter(self.leading_gets()), value_bytes);
         service.send_batches().await;
         replies.reserve(joined.len() * value_bytes);
         let mut answered = 0;
@@ -55,6 +56,10 @@ impl Pipeline<'_> {
             };
             session.append_reply(command.invocation.command, reply, replies);
             answered += 1;
+            // A repeated key makes the replies larger than their batches.
+            if replies.counted_bytes() > 0 && service.unread().is_crowded() {
+                break;
+            }
         }
         self.commands.drain(..answered);
     }

@@ -6,9 +6,12 @@
 //! Batches are `transactions`, which are faster and exist at every format level. If one of the
 //! commands needs an executor, all batches are `calls` instead. A run of only `gets` first tries
 //! the requests that connections share.
+//!
+//! A `MULTI` or a command on several shards cannot be divided. These form a `group` instead.
 
 mod calls;
 mod gets;
+mod group;
 mod transactions;
 mod window;
 
@@ -31,6 +34,10 @@ const KEPT_COMMANDS_MAX: usize = 16;
 
 pub(crate) struct Pipeline<'a> {
     service: &'a Service,
+    /// It runs before `commands`.
+    group: group::Group,
+    /// These replies follow those to the group.
+    owed: group::OwedReplies,
     commands: Vec<Queued>,
     /// As of the first command. If it changed in between, two commands with the same key could run
     /// in parallel.
@@ -101,6 +108,8 @@ impl<'a> Pipeline<'a> {
     pub(crate) fn new(service: &'a Service) -> Pipeline<'a> {
         Pipeline {
             service,
+            group: group::Group::default(),
+            owed: group::OwedReplies::default(),
             commands: Vec::new(),
             slots: service.node.slots(),
             window: Window::new(service),
@@ -110,15 +119,19 @@ impl<'a> Pipeline<'a> {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.commands.is_empty()
+        self.commands.is_empty() && self.group.is_empty()
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.window.is_full()
+        self.window.is_full() || self.group.is_full()
     }
 
     /// Returns a command that must run alone, after the earlier ones.
-    pub(crate) fn add(&mut self, Accepted { parsed, invocation }: Accepted) -> Option<Accepted> {
+    pub(crate) fn add(
+        &mut self,
+        Accepted { parsed, invocation }: Accepted,
+        session: &mut Session<'_>,
+    ) -> Option<Accepted> {
         if self.is_empty() {
             self.slots = self.service.node.slots();
         }
@@ -133,7 +146,7 @@ impl<'a> Pipeline<'a> {
                 self.window.add_call(&invocation);
                 None
             }
-            parsed => return Some(Accepted { parsed, invocation }),
+            parsed => return self.add_to_group(Accepted { parsed, invocation }, session),
         };
         self.commands.push(Queued { invocation, plan });
         None
@@ -152,10 +165,33 @@ impl<'a> Pipeline<'a> {
         session: &mut Session<'_>,
         transport: &mut dyn Transport,
     ) -> Result<(), TransportError> {
-        let Some(first) = self.commands.first() else { return Ok(()) };
-        session.tools.begin(&first.invocation.words);
-        let count = self.commands.len();
+        if self.is_empty() {
+            return Ok(());
+        }
         let _space = self.window.begin_run();
+        if !self.group.is_empty() {
+            Box::pin(self.run_group(session, transport)).await?;
+            if group::is_cut_short(session, transport) {
+                self.commands.clear();
+                return Ok(());
+            }
+        }
+        if !self.commands.is_empty() {
+            self.run_commands(session, transport).await?;
+        }
+        self.window.end_run(std::mem::take(&mut self.result_bytes));
+        self.append_owed_replies(session, transport.replies());
+        Ok(())
+    }
+
+    async fn run_commands(
+        &mut self,
+        session: &mut Session<'_>,
+        transport: &mut dyn Transport,
+    ) -> Result<(), TransportError> {
+        session.tools.begin(&self.commands[0].invocation.words);
+        let count = self.commands.len();
+
         if self.can_batch_gets() {
             self.run_batched_gets(transport.replies(), session).await;
         }
@@ -165,7 +201,7 @@ impl<'a> Pipeline<'a> {
             Box::pin(self.run_as::<CallRequest>(session, transport)).await?;
         }
         self.commands.shrink_to(KEPT_COMMANDS_MAX);
-        self.window.end_run(std::mem::take(&mut self.result_bytes));
+
         let time = session.tools.end(count);
         self.service.stats.durations.record(time);
         session.presence.note_run(time, transport).await;
@@ -231,7 +267,9 @@ impl<'a> Pipeline<'a> {
 
     /// Takes the first commands. Returns their batches, and the place of each command.
     fn divide<B: Batch>(&mut self, session: &mut Session<'_>) -> (Vec<B>, Vec<Placed<B::Part>>) {
-        let lanes = B::lanes(&self.commands, &self.slots, self.service);
+        let has_many_gets = self.leading_gets().nth(window::READS_MAX).is_some();
+        let count = if has_many_gets { self.window.single_gets_max() } else { self.commands.len() };
+        let lanes = B::lanes(&self.commands[..count], &self.slots, self.service);
         assert!(!lanes.is_empty(), "each run makes progress");
         let mut batches =
             Vec::with_capacity(lanes.iter().filter(|lane| **lane == Lane::Own).count());

@@ -3,8 +3,7 @@
 use crate::Service;
 use bytes::Bytes;
 use flotilla_commands::Invocation;
-use flotilla_protocol::get_batch;
-use flotilla_types::{Change, Operation, Permit, SMALL_BYTES_MAX, ShardId, Transaction};
+use flotilla_types::{Change, Operation, Permit, SMALL_BYTES_MAX, ShardId};
 
 const OPERATIONS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 1 << 20;
@@ -13,7 +12,8 @@ const REWRITES_MAX: usize = 32;
 /// The number of parallel reads follows the size of recent values, so that their replies need at
 /// most about [`READ_BYTES`].
 const READS_FIRST: usize = 4;
-const READS_MAX: usize = get_batch::KEYS_MAX / 2;
+/// Only gets in batches can be more.
+pub(super) const READS_MAX: usize = 64;
 const READ_BYTES: usize = 8 << 20;
 
 pub(super) struct Window<'a> {
@@ -29,10 +29,10 @@ struct Size {
     operations: usize,
     bytes: usize,
     reads: usize,
-    rewrites: usize,
-    /// By the last bits of the shard. All values of a transaction must fit into its results.
-    gets: [u8; 32],
-    gets_max: usize,
+    gets: usize,
+    /// By the last bits of the shard.
+    rewrites: [u16; 16],
+    rewrites_max: usize,
 }
 
 /// Whether a command with these operations must run alone.
@@ -57,14 +57,20 @@ impl<'a> Window<'a> {
         self.size.bytes += operation.data_bytes();
         match operation.mutation() {
             None => self.size.reads += 1,
-            Some(mutation) if matches!(mutation.change, Change::Edit(_)) => self.size.rewrites += 1,
+            Some(mutation) if matches!(mutation.change, Change::Edit(_)) => {
+                let rewrites = &mut self.size.rewrites[shard.0 as usize % 16];
+                *rewrites += 1;
+                self.size.rewrites_max = self.size.rewrites_max.max(usize::from(*rewrites));
+            }
             Some(_) => {}
         }
-        if operation.is_get() {
-            let gets = &mut self.size.gets[shard.0 as usize % 32];
-            *gets += 1;
-            self.size.gets_max = self.size.gets_max.max(usize::from(*gets));
-        }
+        self.size.gets += usize::from(operation.is_get());
+    }
+
+    pub(super) fn add_gets(&mut self, count: usize) {
+        self.size.operations += count;
+        self.size.reads += count;
+        self.size.gets += count;
     }
 
     pub(super) fn add_call(&mut self, Invocation { command, words }: &Invocation) {
@@ -73,19 +79,23 @@ impl<'a> Window<'a> {
         self.size.reads += usize::from(command.is_read_only());
     }
 
+    /// For the gets that batches have left out. Their values may be larger than expected.
+    pub(super) fn single_gets_max(&self) -> usize {
+        if self.service.unread().is_crowded() { 1 } else { READS_MAX }
+    }
+
     pub(super) fn value_bytes(&self) -> usize {
         self.value_bytes
     }
 
     pub(super) fn is_full(&self) -> bool {
-        let Size { operations, bytes, reads, rewrites, gets_max, .. } = self.size;
+        let Size { operations, bytes, reads, gets, rewrites_max, .. } = self.size;
         operations >= OPERATIONS_MAX
             || bytes >= BYTES_MAX
             || reads >= self.reads_max
             || !self.has_memory_for(reads + 1)
-            || rewrites >= REWRITES_MAX
-            || (gets_max + 1) * self.service.settings().value_bytes_max
-                > Transaction::RESULT_BYTES_MAX
+            || (reads >= READS_MAX && gets < operations)
+            || rewrites_max >= REWRITES_MAX
     }
 
     /// Small results are never refused. So while memory is short, few of them are read at a time.
@@ -118,7 +128,7 @@ impl<'a> Window<'a> {
         self.value_bytes = result_bytes.div_ceil(reads);
         let fitting = READ_BYTES.min(self.service.reply_share()) / self.value_bytes;
         // A few small values say little about the next ones, so the number grows in steps.
-        let grown = self.reads_max.max(4 * reads).min(READS_MAX);
+        let grown = self.reads_max.max(4 * reads).min(OPERATIONS_MAX);
         self.reads_max = fitting.clamp(1, grown);
     }
 }

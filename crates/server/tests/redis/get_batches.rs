@@ -25,6 +25,12 @@ fn pipelined_gets_have_the_replies_of_single_ones_and_few_reads() {
             let reads = server.metric("flotilla_reads_inline_total").await - before;
             assert!((1..=reads_max).contains(&reads), "{reads}");
         }
+        let many = ["GET a; GET b; GET none"; 300].join("; ");
+        let expected = vec![client.pipeline("GET a; GET b; GET none").await; 300].join("; ");
+        client.pipeline(&many).await;
+        let before = server.metric("flotilla_reads_inline_total").await;
+        assert_eq!(client.pipeline(&many).await, expected);
+        assert!(server.metric("flotilla_reads_inline_total").await - before <= 10);
         server.stop().await;
     });
 }

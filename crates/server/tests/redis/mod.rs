@@ -10,6 +10,7 @@ mod databases;
 mod events;
 mod figures;
 mod get_batches;
+mod groups;
 mod many_keys;
 mod operator;
 mod pubsub;

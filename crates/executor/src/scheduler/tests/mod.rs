@@ -294,6 +294,25 @@ fn longest_waiting_client_is_served_first() {
 }
 
 #[test]
+fn woken_client_waits_only_for_the_nodes_that_have_asked_lately() {
+    let mut rig = Rig::new();
+    let wake = |rig: &mut Rig, node, ms| {
+        let body = CallRequest { waited_ms: Some(ms), ..request("INCR a") }.encode();
+        let id = rig.submit_with(body, tickets::ticket(node));
+        rig.settle();
+        id
+    };
+    wake(&mut rig, 1, 5);
+    rig.advance(2);
+    let alone = wake(&mut rig, 1, 5);
+    assert_eq!(rig.value(alone), Integer(2));
+    for count in [3, 5] {
+        let ids = [wake(&mut rig, 2, 5), wake(&mut rig, 1, 900)];
+        assert_eq!(ids.map(|id| rig.value(id)), [count + 1, count].map(Integer));
+    }
+}
+
+#[test]
 fn only_last_writer_of_a_commit_gets_the_version() {
     let mut rig = Rig::new();
     let body = CallRequest { is_all_or_nothing: true, ..request("RPUSH a x") }.encode();

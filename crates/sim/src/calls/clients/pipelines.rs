@@ -44,6 +44,7 @@ struct Command {
     key: usize,
     other: usize,
     item: String,
+    is_in_multi: bool,
 }
 
 #[derive(Default)]
@@ -53,14 +54,30 @@ struct Model {
 }
 
 impl Command {
-    fn draw(mix: &[Kind], client: &Client) -> Command {
+    fn draw(mix: &[Kind], has_multis: bool, client: &Client) -> Command {
         let below = |end: usize| client.port.below(end as u64) as usize;
         let kind = mix[below(mix.len())];
-        Command { kind, key: below(KEYS), other: below(KEYS), item: below(1_000).to_string() }
+        let (key, other, item) = (below(KEYS), below(KEYS), below(1_000));
+        Command {
+            kind,
+            key,
+            other,
+            item: item.to_string(),
+            is_in_multi: has_multis && item % 2 == 0,
+        }
+    }
+
+    fn lines(&self, name: &str) -> Vec<String> {
+        let line = self.line(name);
+        if self.is_in_multi {
+            vec!["MULTI".to_owned(), line, "EXEC".to_owned()]
+        } else {
+            vec![line]
+        }
     }
 
     fn line(&self, name: &str) -> String {
-        let Command { kind, key, other, item } = self;
+        let Command { kind, key, other, item, .. } = self;
         match kind {
             Kind::Append => format!("APPEND {name}/{key}/string {item}"),
             Kind::Get => format!("GET {name}/{key}/string"),
@@ -74,7 +91,7 @@ impl Command {
 }
 
 impl Model {
-    fn run(&mut self, Command { kind, key, other, item }: Command) -> Value {
+    fn run(&mut self, Command { kind, key, other, item, .. }: Command) -> Value {
         let get = |key: usize| self.strings[key].as_ref().map_or(Value::Null, Value::bulk);
         match kind {
             Kind::Get => get(key),
@@ -112,10 +129,13 @@ pub(super) async fn step(client: &Client) {
             MIXES[port.below(MIXES.len() as u64) as usize]
         };
         let count = 2 + port.below(COMMANDS_MAX - 1);
-        let commands: Vec<_> = (0..count).map(|_| Command::draw(mix, client)).collect();
-        let lines: Vec<_> = commands.iter().map(|command| command.line(&name)).collect();
+        let commands: Vec<_> = (0..count).map(|_| Command::draw(mix, round == 1, client)).collect();
+        let lines: Vec<_> = commands.iter().flat_map(|command| command.lines(&name)).collect();
         let replies = connection.pipeline(lines.iter().map(|line| words(line)).collect()).await;
-        for (at, (command, reply)) in commands.into_iter().zip(replies).enumerate() {
+        let mut replies = replies.into_iter();
+        for (at, command) in commands.into_iter().enumerate() {
+            let is_in_multi = command.is_in_multi;
+            let Some(reply) = replies.nth(if is_in_multi { 2 } else { 0 }) else { break };
             let reply = match reply {
                 Ok(reply) => reply,
                 Err(Outcome::NotApplied) => continue,
@@ -123,6 +143,7 @@ pub(super) async fn step(client: &Client) {
                 Err(Outcome::Unknown) => return,
             };
             let expected = model.run(command);
+            let expected = if is_in_multi { Value::Array(vec![expected]) } else { expected };
             if reply != expected {
                 let detail = format!("command {at} of {lines:?} got {reply:?}, not {expected:?}");
                 return client.calls.fail(PIPELINES, detail);
