@@ -84,8 +84,9 @@ async fn measure(
     report.add_faults(site.cluster.stop());
 
     let mut empty = Site::create(&context.subdirectory("restored")?, NODES, FLAGS)?;
-    empty.start(NODES).await?;
+    // TCP would take ten seconds to forget a shorter round trip.
     delay(&empty)?;
+    empty.start(NODES).await?;
     let restore = command_rate(&empty, &["restore", &file], bytes, time_max).await?;
     report.add_faults(empty.cluster.stop());
     Ok(Rates { tcp, snapshot, backup, split, restore })

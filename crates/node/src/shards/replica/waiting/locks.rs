@@ -57,6 +57,8 @@ pub(crate) struct Holder {
     pub(crate) stuck_on: Option<GroupId>,
     /// The last moment at which its keys are known to have had their latest values here.
     pub(crate) current_at: Option<Instant>,
+    /// Otherwise its prepare came through the log, possibly long after it was sent.
+    has_arrived_here: bool,
     keys: Vec<Key>,
     bytes: usize,
     since: Instant,
@@ -69,7 +71,7 @@ impl Holder {
         let time = match cx.peers.unreachable_since(coordinator, cx.now.instant) {
             None => PREPARED_TIME_MAX,
             // The prepare has come through a relay, and so will the decision.
-            Some(lost) if self.since >= lost + SILENCE_MAX => STUCK_AFTER,
+            Some(lost) if self.has_arrived_here && self.since >= lost + SILENCE_MAX => STUCK_AFTER,
             Some(_) => return Duration::ZERO,
         };
         cx.plus_round_trips(time, TRANSACTION_ROUND_TRIPS)
@@ -190,6 +192,7 @@ impl Locks {
                 is_prepared: false,
                 is_decided: false,
                 is_ending: false,
+                has_arrived_here: !is_applied,
                 stuck_on: None,
                 current_at: None,
                 keys,
