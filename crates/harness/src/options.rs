@@ -42,7 +42,8 @@ pub struct Options {
     /// Also run a Celery worker with its default settings (`failover`).
     #[arg(long)]
     pub celery: bool,
-    /// Make the victim of each fault the preferred leader first (`failover`).
+    /// Gather the leaders on the victim of each fault (`failover`), or with all clients on the
+    /// first node (`compare-types`).
     #[arg(long)]
     pub prefer_leaders: bool,
     /// The clocks of the nodes run this many times slower (`round-trips`).

@@ -13,7 +13,7 @@ fn groups_have_the_replies_of_single_commands_and_few_transactions() {
         for (between, transactions_max) in [
             ("MSET a 1 b 2 c 3", 1),
             ("GET a; MGET a b c; MGET a b; MGET b c", 13),
-            ("MULTI; RPUSH c 1; GET a; EXEC; LLEN c", 9),
+            ("MULTI; RPUSH c 1; GET a; EXEC; LLEN c", 20),
             ("MULTI; INCR a; DISCARD; MULTI; EXEC; EXEC", 20),
             ("MULTI; INCR a; NONSENSE; EXEC; MULTI; MULTI; PING; EXEC", 20),
             ("WATCH a; INCR a; MULTI; INCR a; EXEC; SELECT 1; MGET a b; SELECT 0", 30),

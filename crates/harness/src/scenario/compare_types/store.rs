@@ -7,6 +7,7 @@ use super::generator::{Cycle, Request};
 use super::http;
 use super::loads::{Data, PIPELINE_DEPTH, READS, REPLICATED, SCRIPTS, Work};
 use crate::options::{Options, RunContext};
+use crate::preferred::gather_leaders;
 use crate::redis_client::{RedisClient, last_text};
 use crate::report::Summary;
 use crate::servers::Servers;
@@ -61,9 +62,14 @@ impl Store {
             }
             let cluster = Cluster::start(&context.binary, specs).await?;
             cluster.operator().wait_balanced(options.nodes, options.settle_time_max).await?;
+            if options.prefer_leaders {
+                gather_leaders(&cluster, 0, options.settle_time_max).await?;
+            }
             clusters.push(cluster);
         }
-        let addresses = clusters.iter().flat_map(Cluster::redis_addresses).collect();
+        let used = if options.prefer_leaders { 1 } else { options.nodes };
+        let addresses =
+            clusters.iter().flat_map(|one| one.redis_addresses().into_iter().take(used)).collect();
         Ok(Store { clusters, ..Store::new(name, addresses, context) })
     }
 
