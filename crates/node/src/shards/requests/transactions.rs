@@ -3,6 +3,10 @@
 use crate::shards::replica::table::Replicas;
 use crate::turn::{Context, Turn};
 use flotilla_types::GroupId;
+use std::time::Duration;
+
+/// Enough for the longest links, also before their round trips are measured.
+const ELECTION_TIME_MAX: Duration = Duration::from_secs(4);
 
 /// Asks the coordinators to finish the open transactions of the shards led here. This node
 /// finishes those whose coordinator is unreachable or late.
@@ -24,5 +28,6 @@ fn seems_leaderless(replicas: &Replicas, group: GroupId, cx: &Context) -> bool {
     };
     // A voter that this node does not reach may lead the others.
     let may_be_relayed = !lacks_majority && reachable < record.voters.len();
-    replica.election.leaderless_since().is_some() && !may_be_relayed
+    let Some(since) = replica.election.leaderless_since() else { return false };
+    !may_be_relayed && (lacks_majority || cx.now.instant >= since + ELECTION_TIME_MAX)
 }
