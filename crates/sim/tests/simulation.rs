@@ -131,11 +131,12 @@ fn transaction_through_a_relay_is_not_aborted() {
     pass(1141, Variant { family: Some(Family::Networks), ..spread() });
 }
 
-/// At 500 ms, the former leader hears nothing, and campaigns before the two others.
+/// At a distance, the former leader hears nothing, and campaigns before the two others.
 #[test]
 #[ignore = "long"]
 fn deaf_rival_does_not_split_the_vote() {
     pass(342, Variant { family: Some(Family::Networks), ..spread() });
+    pass(129, Variant { family: Some(Family::Networks), ..Variant::default() });
 }
 
 fn spread() -> Variant {

@@ -6,6 +6,7 @@
 //! its group is still being written.
 
 use super::log_queue::Held;
+use crate::config::TICK;
 use crate::shards::Shards;
 use crate::shards::replica::leader::Heard;
 use crate::shards::snapshot::receiver::{Install, Received};
@@ -192,6 +193,10 @@ impl Shards {
         }
         let candidate_end = message.candidate_end();
         if candidate_end.is_some() {
+            // At a distance, replicas let a rival go first. This one would not even get the answer.
+            if cx.peers.latency_max() >= TICK && !cx.is_reachable(from) {
+                return;
+            }
             replica.forget_dead_leader(cx);
         }
         let sender = message.from();
