@@ -159,7 +159,11 @@ impl Judge {
         now: Instant,
     ) -> Option<VerdictChange> {
         if let Some(verdict) = verdicts.of(node) {
+            // A slow processor delays the echoes too.
+            let is_explained = (verdict.symptom, finding.symptom)
+                == (Symptom::SlowProcessor, Symptom::UnsteadyLinks);
             let is_outdated = verdict.symptom != finding.symptom
+                && !is_explained
                 && now >= self.cases[&node].symptom_since + NEW_CAUSE_TIME;
             return is_outdated.then_some(VerdictChange::Give(node, finding));
         }

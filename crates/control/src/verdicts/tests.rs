@@ -189,3 +189,15 @@ fn stored_verdicts_keep_their_bytes() {
         Inventory { control: state, reaches: vec![], under_way: vec![], replicas: vec![] };
     assert_eq!(Inventory::decode(inventory.encode()).unwrap(), inventory);
 }
+
+#[test]
+fn round_trips_of_seconds_are_a_fault_of_the_links_or_of_the_processor() {
+    for (wake, cause) in [(0, Symptom::UnsteadyLinks), (90, Symptom::SlowProcessor)] {
+        let mut court = Court::of(3);
+        *court.probes(1) = Probes { round_trip: ms(3_000), is_steady: true, ..Probes::default() };
+        court.probes(1).machine.wake = ms(wake);
+        court.wait(5);
+        court.probes(1).machine.wake = ms(0);
+        assert_eq!(court.wait(20), [(1, cause)]);
+    }
+}

@@ -24,6 +24,8 @@ const READ_TIME_MAX: Duration = Duration::from_secs(2);
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// A second pause within this time marks the node as degraded.
 const PAUSES_WITHIN: Duration = Duration::from_secs(10);
+/// If most nodes have had such pauses within this time, the cause is their load.
+const COMMON_PAUSES_TIME: Duration = Duration::from_secs(600);
 /// A clock that differs from the median by more is wrong.
 const CLOCK_OFFSET_MS_MAX: u64 = 1_000;
 /// It must differ for this long: after a pause or a slow link, the last messages from the peers
@@ -72,6 +74,8 @@ pub(super) struct LeaderEligibility {
     next_message: Instant,
     /// Degraded peers, and when they last reported it.
     peers: IdMap<NodeId, (DegradedReason, Instant)>,
+    /// When each node, also this one, was last degraded by its pauses.
+    pausing: IdMap<NodeId, Instant>,
 }
 
 /// The oldest unfinished job of the log or the store.
@@ -90,11 +94,20 @@ impl Peers {
 
     /// Why a node should not lead. For this node: as of the last tick.
     pub(crate) fn degraded(&self, node: NodeId, now: Instant) -> Option<DegradedReason> {
-        if node == self.me {
+        let reason = if node == self.me {
             self.leader_eligibility.own()
         } else {
             self.leader_eligibility.peer(node, now)
-        }
+        };
+        reason
+            .filter(|reason| *reason != DegradedReason::StandsStill || !self.are_pauses_common(now))
+    }
+
+    /// Leaderships would then only go around.
+    fn are_pauses_common(&self, now: Instant) -> bool {
+        let times = self.leader_eligibility.pausing.values();
+        let count = times.filter(|at| now < **at + COMMON_PAUSES_TIME).count();
+        count > 1 && 2 * count > self.members.len() + 1
     }
 
     pub(crate) fn handle_degraded(&mut self, from: NodeId, reason: DegradedReason, now: Instant) {
@@ -108,7 +121,7 @@ impl Peers {
         let usual_ticks = self.probes.sync_of_others.0 / TICK.as_micros() as u32;
         self.leader_eligibility.stall_ticks = STALL_TICKS.max(SLOW_FACTOR * usual_ticks);
         self.leader_eligibility.has_hanging_read = self.probes.last_read() >= READ_TIME_MAX;
-        let before = self.leader_eligibility.own();
+        let before = self.degraded(self.me, now.instant);
         let is_due = self.leader_eligibility.watch(signs, offset_ms, now.instant);
         let Some(reason) = self.leader_eligibility.own() else {
             if before.is_some() {
@@ -116,7 +129,9 @@ impl Peers {
             }
             return;
         };
-        if before != Some(reason) && reason != DegradedReason::ShuttingDown {
+        self.leader_eligibility.note_pauses(self.me, reason, now.instant);
+        let counts = self.degraded(self.me, now.instant).is_some();
+        if counts && before != Some(reason) && reason != DegradedReason::ShuttingDown {
             effects.notices.push(hand_over_notice(reason, offset_ms));
         }
         if is_due {
@@ -153,6 +168,7 @@ impl LeaderEligibility {
             own: None,
             next_message: now,
             peers: IdMap::new(),
+            pausing: IdMap::new(),
         }
     }
 
@@ -164,6 +180,13 @@ impl LeaderEligibility {
 
     fn note_peer(&mut self, peer: NodeId, reason: DegradedReason, now: Instant) {
         self.peers.insert(peer, (reason, now));
+        self.note_pauses(peer, reason, now);
+    }
+
+    fn note_pauses(&mut self, node: NodeId, reason: DegradedReason, now: Instant) {
+        if reason == DegradedReason::StandsStill {
+            self.pausing.insert(node, now);
+        }
     }
 
     fn own(&self) -> Option<DegradedReason> {
@@ -193,9 +216,11 @@ impl LeaderEligibility {
             Signs { is_shutting_down: true, .. } => Some(DegradedReason::ShuttingDown),
             Signs { has_full_disk: true, .. } => Some(DegradedReason::DiskFull),
             Signs { has_stuck_store: true, .. } => Some(DegradedReason::StuckStore),
-            _ if let Some((reason, _)) = self.slow => Some(reason),
+            _ if let Some((reason @ DegradedReason::SlowDisk, _)) = self.slow => Some(reason),
             _ if self.wrong_clock.is_some() => Some(DegradedReason::WrongClock),
-            _ => signs.has_damaged_table.then_some(DegradedReason::DamagedStore),
+            Signs { has_damaged_table: true, .. } => Some(DegradedReason::DamagedStore),
+            // Pauses come last, because they may be ignored.
+            _ => self.slow.map(|(reason, _)| reason),
         };
         let before = std::mem::replace(&mut self.own, reason);
         let is_due = reason.is_some() && (before != reason || now >= self.next_message);
@@ -311,5 +336,18 @@ mod tests {
             matches!(eligibility.slow, Some((DegradedReason::StandsStill, _))),
             "{eligibility:?}"
         );
+    }
+
+    #[test]
+    fn pauses_count_only_while_most_nodes_have_none() {
+        let mut peers = Peers::new(NodeId(1), at(0));
+        for node in [2, 3] {
+            peers.note_heard(NodeId(node), at(0));
+        }
+        let mut counts = |node, ms| {
+            peers.handle_degraded(NodeId(node), DegradedReason::StandsStill, at(ms));
+            peers.degraded(NodeId(node), at(ms)).is_some()
+        };
+        assert_eq!([counts(2, 0), counts(3, 60_000), counts(3, 600_000)], [true, false, true]);
     }
 }
