@@ -149,8 +149,13 @@ impl Directory {
     ) -> impl Iterator<Item = (&Announcement, bool)> {
         let peers = self.peers().map(|peer| (&peer.announcement, peer.is_up));
         let others = peers.chain([(&self.own, true)]).filter(move |(other, _)| other.node != node);
-        others.map(|(other, is_up)| {
-            (other, is_up && other.is_serving && !self.avoided.contains(&other.node))
+        let serving: Vec<_> =
+            others.map(|(other, is_up)| (other, is_up && other.is_serving)).collect();
+        // Many readers fail without a replica, so a slow one is better than none.
+        let has_choice =
+            serving.iter().any(|(other, serves)| *serves && !self.avoided.contains(&other.node));
+        serving.into_iter().map(move |(other, serves)| {
+            (other, serves && !(has_choice && self.avoided.contains(&other.node)))
         })
     }
 

@@ -275,3 +275,15 @@ fn assert_stands_back(has_late_links: bool, time: Duration) {
         assert_eq!(is_named, STEP * step >= time, "step {step}");
     }
 }
+
+#[test]
+fn node_with_a_verdict_is_a_replica_only_if_no_other_serves() {
+    let mut network = Network::new(3);
+    network.avoided = vec![NodeId(2)];
+    for replica in [1, 2] {
+        network.run(10);
+        let listed = network.directories[0].nodes_besides(NodeId(0)).filter(|(_, serves)| *serves);
+        assert_eq!(Vec::from_iter(listed.map(|(one, _)| one.node)), [NodeId(replica)]);
+        network.directories[1].handle_stop();
+    }
+}
