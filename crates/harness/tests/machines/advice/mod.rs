@@ -41,7 +41,14 @@ impl Site {
             site.machines.start(machine, &site.lines[machine], "has joined");
         }
         site.wait_healthy();
+        // These tests kill one node again and again, and would wait for the end of its verdict.
+        site.succeed(0, "flotilla cluster avoid-slow-nodes off");
         site
+    }
+
+    #[track_caller]
+    fn succeed(&self, machine: usize, line: &str) {
+        self.wait_for(machine, &format!("sh -c '{line} && echo succeeded'"), "succeeded");
     }
 
     /// Runs a command to its end, and returns what it has printed.
@@ -103,7 +110,7 @@ impl Site {
 
 fn replace_each_node(flags: &str) {
     let mut site = Site::start(flags);
-    site.run(0, "flotilla put key precious");
+    site.succeed(0, "flotilla put key precious");
 
     site.lose_disk(0);
     let refusal = site.run(0, &site.lines[0]);
@@ -176,7 +183,7 @@ fn wrong_settings() {
 #[ignore = "needs root, iproute2 and iptables"]
 fn failed_links_files_and_machines() {
     let mut site = Site::start("");
-    site.run(0, "flotilla put key precious");
+    site.succeed(0, "flotilla put key precious");
     let cut = Cut { node: 0, others: vec![2], direction: Direction::Both };
     site.machines.networks.cut(&cut).expect("iptables");
     site.wait_for(1, STATUS, "cannot reach each other");

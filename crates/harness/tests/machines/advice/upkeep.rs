@@ -62,7 +62,7 @@ fn scarce_resources() {
     let shared = own.limited("shared", 1 << 30).expect("a cgroup");
     let mut site = Site::start("");
     let usual = site.lines[2].clone();
-    site.wait_for(0, "sh -c 'flotilla put key precious && echo stored'", "stored");
+    site.succeed(0, "flotilla put key precious");
     few_files(&mut site, &usual);
     little_memory(&mut site, &usual, [&small, &shared]);
     large_cache(&mut site, &usual);
@@ -155,7 +155,7 @@ fn jump_of_all_clocks_and_late_standby() {
     }
     clocks::set_offset(&home, 0, 300).expect("a file");
     site.wait_for(0, DOCTOR, "correct the clocks of a majority");
-    site.wait_for(0, "sh -c 'flotilla put key precious --ttl 1h && echo stored'", "stored");
+    site.succeed(0, "flotilla put key precious --ttl 1h");
     clocks::set_offset(&home, 0, 0).expect("a file");
     let later = format!("sh -c '{DOCTOR} >report; grep -q \"of a majority\" report || cat report'");
     site.wait_for(0, &later, "to reset it, restore a backup into a new cluster");
