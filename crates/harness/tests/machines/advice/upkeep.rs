@@ -94,8 +94,8 @@ fn little_memory(site: &mut Site, usual: &str, [small, shared]: [&Cgroup; 2]) {
 
 fn large_cache(site: &mut Site, usual: &str) {
     let small = format!("{usual} --memory-bytes 96MiB");
-    site.heal(2, &format!("{small} --store-cache-bytes 1GiB"));
-    let load = "flotilla bench mixed --keys 6000 --value-size 32KiB --connections 16 --duration 3s";
+    site.heal(2, &format!("{small} --store-cache-bytes 1GiB --watch-history-bytes 1GiB"));
+    let load = "flotilla bench mixed --keys 4000 --value-size 32KiB --connections 16 --duration 3s";
     site.wait_for(
         0,
         &format!("sh -c '{load}; {DOCTOR}'"),
