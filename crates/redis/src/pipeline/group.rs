@@ -26,7 +26,7 @@ const MEMBER_BYTES_MAX: usize = 64 << 10;
 const OPERATIONS_MAX: usize = 256;
 /// A member on one shard takes no locks. Only so many save more than the locks of a group cost.
 const LOCKING_MEMBERS_MIN: usize = 16;
-/// Reads are joined while recent values are no larger.
+/// Reads are joined only if recent values average at most this size.
 const VALUE_BYTES_MAX: usize = 1 << 10;
 
 #[derive(Default)]

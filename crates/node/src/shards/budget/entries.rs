@@ -206,7 +206,7 @@ impl Shards {
             && let Some(append) = self.usage.waiting.pop_front()
         {
             let WaitingAppend { from, group, bytes, content } = append;
-            // It must not revive a leader that the replica has given up on.
+            // An old append must not make the replica follow a former leader again.
             if self.replicas.get(&group).and_then(Replica::leader_node) != Some(from) {
                 continue;
             }
