@@ -164,6 +164,7 @@ fn jump_of_all_clocks_and_late_standby() {
     site.wait_for(0, &format!("{STATUS} --json"), "late_after_ms");
     site.spawn(0, "flotilla serve --data-dir new --http-addr 127.0.0.1:7080");
     let new = |line: &str| format!("{line} --endpoint http://127.0.0.1:7080");
+    site.wait_for(0, &new(STATUS), "ok: ");
     let follow = new("flotilla restore --follow archive --alert-after 4s");
     let standby = site.spawn(0, &follow);
     site.wait_for(0, &new(&format!("{STATUS} --json")), "late_after_ms");
