@@ -125,7 +125,7 @@ fn source_of_a_split_counts_its_keys_after_a_delayed_page() {
 #[test]
 #[ignore = "long"]
 fn slow_turns_do_not_delay_an_election() {
-    for seed in [1002, 1013] {
+    for seed in [1002, 1013, 1261] {
         pass(seed, Variant { family: Some(Family::Networks), ..Variant::default() });
     }
 }

@@ -105,7 +105,8 @@ impl Peers {
 
     /// Leaderships would then only go around.
     fn are_pauses_common(&self, now: Instant) -> bool {
-        let times = self.leader_eligibility.pausing.values();
+        let nodes = self.members.keys().chain([&self.me]);
+        let times = nodes.filter_map(|node| self.leader_eligibility.pausing.get(node));
         let count = times.filter(|at| now < **at + COMMON_PAUSES_TIME).count();
         count > 1 && 2 * count > self.members.len() + 1
     }
@@ -235,7 +236,9 @@ impl LeaderEligibility {
         self.last_timer = now;
         if delay >= PAUSE_MIN {
             let before = self.last_pause.replace(now);
-            if before.is_some_and(|before| now.saturating_since(before) <= PAUSES_WITHIN) {
+            if before.is_some_and(|before| now.saturating_since(before) <= PAUSES_WITHIN)
+                && !matches!(self.slow, Some((DegradedReason::SlowDisk, _)))
+            {
                 self.slow = Some((DegradedReason::StandsStill, now + DEGRADED_TIME));
             }
         }

@@ -112,9 +112,10 @@ impl Peers {
     /// Whether most links deliver seconds late, so that this node has old news. Needs
     /// `Feature::Echoes`.
     pub(crate) fn has_late_links(&self, now: Instant) -> bool {
-        let monitored = || self.members.values().filter(|peer| peer.monitored_since.is_some());
-        let late = monitored().filter(|peer| !peer.echoes.round_trips.is_prompt(now)).count();
-        late > (monitored().count() / 2).max(1) && self.links.values().any(|link| link.is_up)
+        let monitored = || self.members.iter().filter(|(_, peer)| peer.monitored_since.is_some());
+        let linked = || monitored().filter(|(node, _)| self.is_linked(**node));
+        let late = linked().filter(|(_, peer)| !peer.echoes.round_trips.is_prompt(now)).count();
+        monitored().count() > 1 && 2 * late > linked().count()
     }
 
     /// The links for a report: those that are broken, and the monitored ones that work.

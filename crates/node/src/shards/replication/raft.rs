@@ -198,6 +198,10 @@ impl Shards {
                 return;
             }
             replica.forget_dead_leader(cx);
+            // It has stepped down. A node with slow turns would notice that late.
+            if replica.leader_node() == Some(from) && message.term() > replica.group.term() {
+                replica.group.forget_leader();
+            }
         }
         let sender = message.from();
         let term = message.term();
