@@ -67,6 +67,13 @@ impl Router {
             planted_bug!(cx, RelayNeedsReplica, return Some(Hop::direct(node)));
             return Some(relay(node));
         }
+        // A learner keeps a former leader until it hears the next one.
+        if self.cut_off.contains_key(&group)
+            && local.replica_of(group).is_some_and(|replica| replica.voter_term.is_none())
+        {
+            let hint = self.hints.get(&group).copied().filter(|hint| cx.is_reachable(*hint));
+            return Some(relay(hint.unwrap_or(node)));
+        }
         Some(self.detour(group, node, cx).map_or(Hop::direct(node), relay))
     }
 

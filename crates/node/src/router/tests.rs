@@ -228,6 +228,14 @@ fn requests_of_learner_reach_leader_behind_broken_connection() {
 }
 
 #[test]
+fn former_leader_of_a_learner_relays_to_the_next_one() {
+    let mut test = TestRouter::new(Some(LocalReplica { voter_term: None, ..follower_of(2) }));
+    test.cx.peers.handle_link_down(NodeId(3), at(0).instant);
+    test.router.note_not_leader(SHARD.group, NodeId(2), Some(NodeId(3)), &test.cx);
+    assert!(matches!(test.route(1, get(), 5)[..], [(NodeId(2), Forward { may_relay: true, .. })]));
+}
+
+#[test]
 fn one_request_at_a_time_looks_for_relay() {
     let mut test = TestRouter::new(Some(LEADERLESS));
     let first = test.route(1, get(), 4);
