@@ -45,4 +45,24 @@ fn other_cluster_does_not_stop_a_node_with_data() {
         String::from_utf8_lossy(&status).find("the address of n1 answers as another cluster")
     });
     assert_eq!(block_on(first.get("/v1/kv/k")).expect("it serves"), "v");
+
+    cluster.kill(0);
+    let length = cluster.output(0).len();
+    cluster.restart(0);
+    cluster.wait_for("a warning", || cluster.output(0).get(length..)?.find("expects a member at"));
+    assert_eq!(cluster.wait_for("a read", || block_on(first.get("/v1/kv/k")).ok()), "v");
+}
+
+#[test]
+fn unused_cluster_also_yields_after_a_restart() {
+    let mut cluster = lose_first_node();
+    cluster.kill_all();
+    cluster.restart(0);
+    cluster.wait_for("a second cluster", || block_on(client(cluster.spec(0)).get("/v1/kv")).ok());
+    cluster.kill(0);
+    for node in [1, 2, 0] {
+        cluster.restart(node);
+    }
+    assert_eq!(exit_code(&mut cluster.nodes.take_process(0).expect("a process")), Some(1));
+    assert!(cluster.output(0).contains("--replace --join"));
 }

@@ -164,10 +164,10 @@ async fn start_and_serve(
     let runtime = driver.runtime();
     let https_works = start.wait_for_https(runtime.handle());
     let _tasks = start.spawn_tasks(&runtime, sockets.peer, key, data_dir.clone());
-    let has_created = started.kind == StartKind::CreatedCluster;
+
     let mut claim = None;
     let yield_to_claim = async {
-        claim = second_cluster::watch(&runtime, &start.config, has_created).await;
+        claim = second_cluster::watch(&runtime, &start.config).await;
         if claim.is_some() {
             runtime.stop();
         }

@@ -5,10 +5,12 @@
 
 use super::error::ServerError;
 use flotilla_config::ServerConfig;
+use flotilla_gateway::requests;
 use flotilla_host::data_dir::DataDir;
 use flotilla_host::progress::StartProgress;
 use flotilla_network::peer::{self, Claim};
 use flotilla_network::tls::NodeKey;
+use flotilla_protocol::counts::KeyCount;
 use flotilla_runtime::Runtime;
 use flotilla_runtime::handle::NodeHandle;
 use std::time::Duration;
@@ -17,6 +19,7 @@ use tokio::time::timeout;
 
 /// A member dials again after at most 1.25 s, and repeats an unanswered packet after 1 s.
 const LISTEN_TIME: Duration = Duration::from_millis(2_800);
+const READ_TIME_MAX: Duration = Duration::from_secs(30);
 
 pub(super) async fn check_before_creating(
     config: &ServerConfig,
@@ -34,19 +37,14 @@ pub(super) async fn check_before_creating(
     }
 }
 
-/// Returns a claim for which the node must stop. Only the process that has created a cluster knows
-/// that it has no data.
-pub(super) async fn watch(
-    runtime: &Runtime,
-    config: &ServerConfig,
-    has_created: bool,
-) -> Option<Claim> {
+/// Returns a claim for which the node must stop.
+pub(super) async fn watch(runtime: &Runtime, config: &ServerConfig) -> Option<Claim> {
     // A port that the system has chosen is a member's only by chance.
     if config.peer_addr.port() == 0 {
         return None;
     }
     let claim = runtime.links().claimed().await;
-    if has_created && is_unused(runtime.handle(), config) {
+    if was_never_used(runtime.handle(), config).await {
         return Some(claim);
     }
     // A member with a new node-key is claimed by its own cluster.
@@ -72,6 +70,22 @@ pub(super) fn give_up(
         data_dir.clear(config.formats.min)?;
     }
     Err(refusal(claim, config))
+}
+
+/// The versions of the shards show the writes of earlier processes. In doubt, there were some.
+async fn was_never_used(node: &NodeHandle, config: &ServerConfig) -> bool {
+    if !is_unused(node, config) {
+        return false;
+    }
+    for (shard, slots) in node.slots().iter() {
+        let state = requests::shard_state(shard, slots).send(node, READ_TIME_MAX).await;
+        if !state.is_ok_and(|state| {
+            state.position.0 == 0 && state.keys == KeyCount::default() && !state.has_locks
+        }) {
+            return false;
+        }
+    }
+    is_unused(node, config)
 }
 
 fn is_unused(node: &NodeHandle, config: &ServerConfig) -> bool {

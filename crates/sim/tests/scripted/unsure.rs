@@ -310,3 +310,19 @@ fn running_node_is_unsure_if_a_peer_remembers_more_than_it_has_said() {
     world.deliver(0, Event::Messages { from, messages });
     assert_is_unsure_for_a_while(&mut world);
 }
+
+/// As after a revert: the log reaches the end that a peer remembers before the links break.
+#[test]
+fn writes_of_a_node_that_hears_nothing_do_not_hide_a_lost_end() {
+    let mut world = start(quiet(3, 1));
+    put(&mut world, 0);
+    let host = leader(&world, GROUP).expect("a leader");
+    (0..3).for_each(|other| world.network.cut(other, host));
+    request(&mut world, host, Request::Write(Mutation::put(key(), "w")), seconds(1));
+    let end = world.hosts[host].running().expect("it runs").log.synced_end();
+    let remembered = LogPosition { segment: end.segment, offset: end.offset };
+    let messages = vec![PeerMessage::LogEnds(LogEnds { own: None, remembered, is_question: true })];
+    let from = world.hosts[(host + 1) % 3].node_id().expect("it runs");
+    world.deliver(host, Event::Messages { from, messages });
+    assert!(world.run_until_true(seconds(1), World::has_unsure_replicas));
+}
