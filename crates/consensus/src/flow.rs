@@ -15,6 +15,7 @@ use raft::{ProgressState, StateRole};
 const DEFERRED_BYTES_MAX: usize = 64 << 10;
 /// A larger entry is not resent while it may be in flight.
 const LARGE_ENTRY_BYTES: usize = 64 << 10;
+const PROBE_BYTES: u64 = 1 << 10;
 /// A replica that lacks this many entries or bytes has not caught up.
 const CAUGHT_UP_ENTRIES: u64 = 1_000;
 const CAUGHT_UP_BYTES: usize = 4 << 20;
@@ -145,6 +146,18 @@ impl Group {
         } else if accepts {
             self.announce_large_commit(follower, before);
         }
+        result
+    }
+
+    /// The library repeats its probe after each such answer. Full messages would pile up on a thin
+    /// link.
+    pub(crate) fn step_heartbeat_answer(&mut self, answer: Message) -> raft::Result<()> {
+        let bytes_max = self.raw.raft.max_msg_size;
+        if self.replicating(answer.from().0).is_none() {
+            self.raw.raft.max_msg_size = bytes_max.min(PROBE_BYTES);
+        }
+        let result = self.raw.step(answer.0);
+        self.raw.raft.max_msg_size = bytes_max;
         result
     }
 

@@ -243,11 +243,10 @@ impl Group {
         self.yield_to_rival(&message);
         let from = message.from();
         let snapshot = message.snapshot_meta();
-        let is_append_answer = message.kind() == MessageKind::AppendAnswer;
-        let result = if is_append_answer {
-            self.step_append_answer(message)
-        } else {
-            self.raw.step(message.0)
+        let result = match message.kind() {
+            MessageKind::AppendAnswer => self.step_append_answer(message),
+            MessageKind::HeartbeatAnswer => self.step_heartbeat_answer(message),
+            _ => self.raw.step(message.0),
         };
         self.redraw_if_changed(before);
         // The library uses the membership of a snapshot before the snapshot is installed.

@@ -117,6 +117,28 @@ fn limit_applies_while_a_follower_catches_up() {
 }
 
 #[test]
+fn heartbeats_that_overtake_a_probe_do_not_repeat_the_whole_backlog() {
+    let mut cluster = three_voters();
+    cluster.cut.insert(2);
+    propose(&mut cluster, 200, 500);
+    cluster.settle();
+    cluster.cut.clear();
+    cluster.group(1).report_unreachable(ReplicaId(2));
+    let mut sent = Vec::new();
+    for _ in 0..2 * ELECTION_TICKS_MIN {
+        cluster.group(1).tick();
+        cluster.work();
+        for _ in 0..2 {
+            cluster.deliver();
+            cluster.work();
+        }
+        sent.extend(appends(&cluster));
+        cluster.network.clear();
+    }
+    assert!(sent.len() > 1 && sent.iter().sum::<usize>() < 200 * 500, "{sent:?}");
+}
+
+#[test]
 fn lost_appends_are_resent_after_an_election_timeout() {
     let mut cluster = three_voters();
     propose(&mut cluster, MIB, 8);
