@@ -159,12 +159,12 @@ impl Judge {
         now: Instant,
     ) -> Option<VerdictChange> {
         if let Some(verdict) = verdicts.of(node) {
-            // A slow processor delays the echoes too.
-            let is_explained = (verdict.symptom, finding.symptom)
-                == (Symptom::SlowProcessor, Symptom::UnsteadyLinks);
-            let is_outdated = verdict.symptom != finding.symptom
-                && !is_explained
-                && now >= self.cases[&node].symptom_since + NEW_CAUSE_TIME;
+            let is_outdated = match (verdict.symptom, finding.symptom) {
+                // A slow processor delays the echoes too, and its own probe shows it only at times.
+                (Symptom::SlowProcessor, Symptom::UnsteadyLinks) => false,
+                (Symptom::UnsteadyLinks, Symptom::SlowProcessor) => true,
+                (old, new) => old != new && now >= self.cases[&node].symptom_since + NEW_CAUSE_TIME,
+            };
             return is_outdated.then_some(VerdictChange::Give(node, finding));
         }
         let is_usable = |(other, case): &(&NodeId, &Case)| {
