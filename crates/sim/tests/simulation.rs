@@ -121,6 +121,13 @@ fn source_of_a_split_counts_its_keys_after_a_delayed_page() {
     pass(577, Variant { family: Some(Family::Calls), ..Variant::default() });
 }
 
+/// The first node loses the file of its log that has the joins of all others.
+#[test]
+#[ignore = "long"]
+fn first_node_does_not_take_itself_for_the_only_one() {
+    pass(832, Variant { family: Some(Family::Feeds), ..Variant::default() });
+}
+
 /// The leader fails while the only voter with all entries has slow turns.
 #[test]
 #[ignore = "long"]

@@ -215,6 +215,10 @@ impl Shards {
         self.unsure.begin(reason, &mut self.replicas, &mut self.repairs, &mut self.log, cx, turn);
     }
 
+    pub(crate) fn listen_for_members(&mut self, cx: &Context) {
+        self.unsure.listen_for_members(cx.now.instant);
+    }
+
     /// For a loss while this process runs, which an earlier mark does not cover.
     pub(crate) fn become_unsure_again(&mut self, reason: &str, cx: &Context, turn: &mut Turn) {
         self.unsure = UnsureReplicas::default();
