@@ -394,7 +394,7 @@ groups:
             "Take backups").
 
       - alert: FlotillaContinuousBackupLate
-        expr: time() - max by (job) (flotilla_continuous_backup_late_timestamp_seconds{job="flotilla"} > 0) > 0
+        expr: time() - (max by (job, archive) (flotilla_archive_late_timestamp_seconds{job="flotilla", role="backup"}) or on (job) max by (job) (flotilla_continuous_backup_late_timestamp_seconds{job="flotilla"} > 0)) > 0
         for: 1m
         labels:
           severity: warning
@@ -404,8 +404,19 @@ groups:
             Check flotilla backup --follow and its target. If you have ended it, run flotilla backup --unfollow
             (docs/operations/backup.md, "When the target fails").
 
+      - alert: FlotillaArchiveWarning
+        expr: min by (job, archive) (flotilla_archive_warning{job="flotilla"}) > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A base, a check or the retention of an archive fails'
+          description: >-
+            flotilla cluster status names the cause
+            (docs/operations/backup.md, "When the target fails").
+
       - alert: FlotillaStandbyLate
-        expr: time() - max by (job) (flotilla_standby_late_timestamp_seconds{job="flotilla"} > 0) > 0
+        expr: time() - (max by (job, archive) (flotilla_archive_late_timestamp_seconds{job="flotilla", role="standby"}) or on (job) max by (job) (flotilla_standby_late_timestamp_seconds{job="flotilla"} > 0)) > 0
         for: 1m
         labels:
           severity: warning

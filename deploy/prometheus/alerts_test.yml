@@ -201,6 +201,19 @@ tests:
         exp_samples:
           - { labels: '{alertname="FlotillaContinuousBackupLate"}', value: 1 }
 
+  - name: one of two archives is late, and the other keeps a warning
+    interval: 1m
+    input_series:
+      - { series: 'flotilla_archive_late_timestamp_seconds{job="flotilla", role="backup", archive="a"}', values: 600x70 }
+      - { series: 'flotilla_archive_late_timestamp_seconds{job="flotilla", role="backup", archive="b"}', values: 600+60x70 }
+      - { series: 'flotilla_archive_warning{job="flotilla", role="backup", archive="b"}', values: 1x70 }
+    promql_expr_test:
+      - expr: count by (alertname, archive) (ALERTS{archive!="", alertstate="firing"})
+        eval_time: 65m
+        exp_samples:
+          - { labels: '{alertname="FlotillaContinuousBackupLate", archive="a"}', value: 1 }
+          - { labels: '{alertname="FlotillaArchiveWarning", archive="b"}', value: 1 }
+
   - name: a standby starts and is late
     interval: 1m
     input_series:

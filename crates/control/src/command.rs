@@ -10,7 +10,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_protocol::access::Authority;
 use flotilla_protocol::request::NodeProfile;
-use flotilla_protocol::status::{ArchiveRole, PointStatus};
+use flotilla_protocol::status::{ArchiveRole, ArchiveStatus, PointStatus};
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
 use flotilla_types::{EventClasses, GroupId, NodeId, ReplicaId, ShardId, Timestamp};
 
@@ -154,6 +154,13 @@ pub enum ControlCommand {
     /// Needs `Feature::LeaderPreference`.
     PreferLeaders {
         names: Vec<String>,
+    },
+    /// Like `NotePoint`, for an archive with a name. Needs `Feature::NamedArchives`.
+    NoteArchive(ArchiveStatus),
+    /// Needs `Feature::NamedArchives`.
+    ForgetArchive {
+        role: ArchiveRole,
+        name: String,
     },
 }
 

@@ -2,7 +2,6 @@
 //! encodings"). A recovery is planned by them.
 
 use crate::ControlState;
-use crate::verdicts::Verdicts;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
@@ -13,10 +12,8 @@ const FORMAT: u8 = 2;
 const FORMAT_WITH_UNSURE: u8 = 3;
 /// The same, and then the extras of the control state.
 const FORMAT_WITH_EXTRAS: u8 = 4;
-/// The same, and then its verdicts. From format level 4.
-const FORMAT_WITH_VERDICTS: u8 = 5;
-/// The same, and then its leader preference. From format level 4.
-const FORMAT_WITH_PREFERENCE: u8 = 6;
+/// The same, and then its fields of format level 4.
+const FORMAT_WITH_LEVEL_4: u8 = 5;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Inventory {
@@ -61,16 +58,9 @@ impl Inventory {
     pub fn encode(&self) -> Bytes {
         let unsure = self.replicas.iter().filter(|replica| replica.is_unsure);
         let unsure: Vec<ReplicaKey> = unsure.map(|replica| replica.key).collect();
-        if !self.control.leader_preference.is_empty() {
-            let ControlState { verdicts, leader_preference, .. } = &self.control;
-            let extras = self.control.extras().unwrap_or_default();
-            let parts = (self, unsure, extras, verdicts, leader_preference);
-            return encode_with_format(FORMAT_WITH_PREFERENCE, &parts);
-        }
-        if self.control.verdicts != Verdicts::default() {
-            let extras = self.control.extras().unwrap_or_default();
-            let parts = (self, unsure, extras, &self.control.verdicts);
-            return encode_with_format(FORMAT_WITH_VERDICTS, &parts);
+        if let Some(level_4) = self.control.level_4() {
+            let parts = (self, unsure, self.control.extras().unwrap_or_default(), level_4);
+            return encode_with_format(FORMAT_WITH_LEVEL_4, &parts);
         }
         if let Some(extras) = self.control.extras() {
             return encode_with_format(FORMAT_WITH_EXTRAS, &(self, unsure, extras));
@@ -83,17 +73,10 @@ impl Inventory {
 
     pub fn decode(bytes: Bytes) -> Result<Inventory, DecodeError> {
         let (mut inventory, unsure): (Inventory, Vec<ReplicaKey>) = match bytes.first() {
-            Some(&FORMAT_WITH_PREFERENCE) => {
-                let (plain, unsure, extras, verdicts, leader_preference): (Inventory, _, _, _, _) =
-                    decode_with_format(FORMAT_WITH_PREFERENCE, "inventory", bytes)?;
-                let control = plain.control.with_extras(extras);
-                let control = ControlState { verdicts, leader_preference, ..control };
-                (Inventory { control, ..plain }, unsure)
-            }
-            Some(&FORMAT_WITH_VERDICTS) => {
-                let (plain, unsure, extras, verdicts): (Inventory, _, _, _) =
-                    decode_with_format(FORMAT_WITH_VERDICTS, "inventory", bytes)?;
-                let control = ControlState { verdicts, ..plain.control.with_extras(extras) };
+            Some(&FORMAT_WITH_LEVEL_4) => {
+                let (plain, unsure, extras, level_4): (Inventory, _, _, _) =
+                    decode_with_format(FORMAT_WITH_LEVEL_4, "inventory", bytes)?;
+                let control = plain.control.with_extras(extras).with_level_4(level_4);
                 (Inventory { control, ..plain }, unsure)
             }
             Some(&FORMAT_WITH_EXTRAS) => {

@@ -4,6 +4,7 @@
 //! has the actual members. The planner of the control leader changes the desired members, and the
 //! leader of each group changes the actual ones step by step ([`next_step`]).
 
+mod archives;
 mod change;
 mod command;
 mod group;

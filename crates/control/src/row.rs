@@ -7,7 +7,7 @@ use crate::state::ControlState;
 use crate::verdicts::Verdicts;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
-use flotilla_protocol::status::ArchivePoints;
+use flotilla_protocol::status::{ArchivePoints, ArchiveStatus};
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
 use flotilla_types::{EventClasses, GroupId, IdMap, NodeId, SLOT_COUNT};
 use std::collections::BTreeMap;
@@ -26,16 +26,22 @@ pub enum RowKey {
 const FORMAT: u8 = 4;
 /// The header or the whole state, and then its [`Extras`].
 const FORMAT_WITH_EXTRAS: u8 = 5;
-/// The same, and then its verdicts. From format level 4.
-const FORMAT_WITH_VERDICTS: u8 = 6;
-/// The same, and then its leader preference. From format level 4.
-const FORMAT_WITH_PREFERENCE: u8 = 7;
+/// The same, and then its [`Level4`].
+const FORMAT_WITH_LEVEL_4: u8 = 6;
 
 /// The fields of format level 3. Until one is set, the state keeps its earlier encoding.
 #[derive(Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Extras {
     keyspace_events: Option<EventClasses>,
     archive_points: ArchivePoints,
+}
+
+/// The fields of format level 4, likewise.
+#[derive(Default, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct Level4 {
+    verdicts: Verdicts,
+    leader_preference: Vec<String>,
+    named_archives: Vec<ArchiveStatus>,
 }
 
 /// Earlier builds wrote the state without its last fields.
@@ -109,6 +115,7 @@ impl ControlState {
             layout: self.layout.clone(),
             verdicts: self.verdicts.clone(),
             leader_preference: self.leader_preference.clone(),
+            named_archives: self.named_archives.clone(),
             ..*self
         }
     }
@@ -148,14 +155,9 @@ impl ControlState {
 
     /// Encodes the whole state, for other nodes and for the identity.
     pub fn encode(&self) -> Bytes {
-        if !self.leader_preference.is_empty() {
-            let extras = self.extras().unwrap_or_default();
-            let parts = (self, extras, &self.verdicts, &self.leader_preference);
-            return encode_with_format(FORMAT_WITH_PREFERENCE, &parts);
-        }
-        if self.verdicts != Verdicts::default() {
-            let parts = (self, self.extras().unwrap_or_default(), &self.verdicts);
-            return encode_with_format(FORMAT_WITH_VERDICTS, &parts);
+        if let Some(level_4) = self.level_4() {
+            let parts = (self, self.extras().unwrap_or_default(), level_4);
+            return encode_with_format(FORMAT_WITH_LEVEL_4, &parts);
         }
         match self.extras() {
             None => encode_with_format(FORMAT, self),
@@ -168,15 +170,9 @@ impl ControlState {
     }
 
     fn decode_part(what: &'static str, bytes: Bytes) -> Result<ControlState, DecodeError> {
-        if bytes.first() == Some(&FORMAT_WITH_PREFERENCE) {
-            let (state, extras, verdicts, leader_preference) =
-                decode_with_format(FORMAT_WITH_PREFERENCE, what, bytes)?;
-            let state = ControlState::with_extras(state, extras);
-            return Ok(ControlState { verdicts, leader_preference, ..state });
-        }
-        if bytes.first() == Some(&FORMAT_WITH_VERDICTS) {
-            let (state, extras, verdicts) = decode_with_format(FORMAT_WITH_VERDICTS, what, bytes)?;
-            return Ok(ControlState { verdicts, ..ControlState::with_extras(state, extras) });
+        if bytes.first() == Some(&FORMAT_WITH_LEVEL_4) {
+            let (state, extras, level_4) = decode_with_format(FORMAT_WITH_LEVEL_4, what, bytes)?;
+            return Ok(ControlState::with_extras(state, extras).with_level_4(level_4));
         }
         if bytes.first() != Some(&FORMAT_WITH_EXTRAS) {
             return decode_with_format(FORMAT, what, bytes);
@@ -194,6 +190,20 @@ impl ControlState {
     pub(super) fn with_extras(self, extras: Extras) -> ControlState {
         let Extras { keyspace_events, archive_points } = extras;
         ControlState { keyspace_events, archive_points, ..self }
+    }
+
+    pub(super) fn level_4(&self) -> Option<Level4> {
+        let fields = Level4 {
+            verdicts: self.verdicts.clone(),
+            leader_preference: self.leader_preference.clone(),
+            named_archives: self.named_archives.clone(),
+        };
+        (fields != Level4::default()).then_some(fields)
+    }
+
+    pub(super) fn with_level_4(self, fields: Level4) -> ControlState {
+        let Level4 { verdicts, leader_preference, named_archives } = fields;
+        ControlState { verdicts, leader_preference, named_archives, ..self }
     }
 
     pub(super) fn check_complete(mut self) -> Result<ControlState, DecodeError> {

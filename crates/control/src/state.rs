@@ -19,7 +19,7 @@ use crate::verdicts::Verdicts;
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_protocol::access::Authority;
 use flotilla_protocol::request::NodeProfile;
-use flotilla_protocol::status::{ArchivePoints, ArchiveRole, PointStatus};
+use flotilla_protocol::status::{ArchivePoints, ArchiveStatus};
 use flotilla_types::{
     ClusterId, EventClasses, Feature, GroupId, IdMap, IdSet, Member, NodeId, ReplicaId, ReplicaKey,
     Timestamp,
@@ -78,6 +78,8 @@ pub struct ControlState {
     /// The nodes or zones that should lead the shards, in order.
     #[borsh(skip)]
     pub leader_preference: Vec<String>,
+    #[borsh(skip)]
+    pub named_archives: Vec<ArchiveStatus>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -188,6 +190,7 @@ impl ControlState {
             archive_points: ArchivePoints::default(),
             verdicts: Verdicts::default(),
             leader_preference: Vec::new(),
+            named_archives: Vec::new(),
             nodes: IdMap::from([(node, NodeRecord { epoch, profile, state: NodeState::Active })]),
             groups: (0..=shards).map(group).collect(),
             next_replica: u64::from(shards) + 2,
@@ -260,6 +263,16 @@ impl ControlState {
                 rows.push(RowKey::Header);
                 Ok(ControlAnswer::Accepted)
             }
+            ControlCommand::NoteArchive(status) => {
+                self.apply_archive(status);
+                rows.push(RowKey::Header);
+                Ok(ControlAnswer::Accepted)
+            }
+            ControlCommand::ForgetArchive { role, name } => {
+                self.apply_archive_end(*role, name);
+                rows.push(RowKey::Header);
+                Ok(ControlAnswer::Accepted)
+            }
             ControlCommand::SetMoveRate { bytes_per_second } => {
                 Ok(self.apply_move_rate(*bytes_per_second, &mut rows))
             }
@@ -308,18 +321,6 @@ impl ControlState {
             }
         }
         Applied { answer, rows }
-    }
-
-    fn apply_point(&mut self, role: ArchiveRole, point: Option<PointStatus>) {
-        match role {
-            ArchiveRole::Standby => self.archive_points.standby = point,
-            ArchiveRole::Backup => {
-                self.archive_points.backup = point;
-                if let Some(point) = point {
-                    self.last_backup = Timestamp(point.point_ms);
-                }
-            }
-        }
     }
 
     fn stamp(&mut self, row: RowKey) {

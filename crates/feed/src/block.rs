@@ -169,6 +169,11 @@ impl BlockReader {
         self.buffer.extend_from_slice(bytes);
     }
 
+    /// The bytes after the last complete block.
+    pub(crate) fn rest(&self) -> &[u8] {
+        &self.buffer
+    }
+
     /// Drops an incomplete block, before another node sends it again.
     pub fn drop_rest(&mut self) {
         self.buffer.clear();

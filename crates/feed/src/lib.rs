@@ -49,7 +49,7 @@ pub enum FeedError {
     Expired,
     #[error("{0}")]
     NotEmpty(&'static str),
-    #[error("this backup was already restored here: to restore it again, use a new cluster")]
+    #[error("this backup was already restored here: to restore it again, first run FLUSHALL")]
     AlreadyRestored,
     /// Trying again will not help.
     #[error("{0}")]

@@ -28,6 +28,8 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const RETRY_TIME_MAX: Duration = Duration::from_secs(45);
+/// A shard refuses to close if it has changed since it was read, as while it frees pages.
+const START_ROUNDS_MAX: usize = 20;
 /// The clocks of two clusters may differ by this much.
 const CLOCK_ERROR_MS: u64 = 5_000;
 const HAS_KEYS: &str =
@@ -115,12 +117,17 @@ impl Restore {
         }
         // The step of an interrupted attempt may still arrive. So one shard starts first, and
         // decides which attempt all continue.
-        for count in [1, usize::MAX] {
+        for _ in 0..START_ROUNDS_MAX {
             restore.adopt(&states);
-            if let Some(steps) = restore.start_steps(&states) {
-                restore.send(steps.into_iter().take(count)).await?;
-                states = restore.states().await?;
+            let Some(mut steps) = restore.start_steps(&states).filter(|steps| !steps.is_empty())
+            else {
+                break;
+            };
+            if steps.len() == states.len() {
+                steps.truncate(1);
             }
+            restore.send(steps).await?;
+            states = restore.states().await?;
         }
         if let Some(blocks) = restore.loaded_blocks(&states) {
             restore.blocks = blocks;
@@ -136,7 +143,7 @@ impl Restore {
     async fn delete_internal_keys(&self, states: &[ShardState]) -> Result<(), FeedError> {
         for ((shard, slots), state) in self.map.iter().zip(states) {
             if self.blocks[&shard].loaded == 0 && state.keys.internal > 0 {
-                self.delete(shard, slots).await?;
+                self.delete(shard, slots, 1).await?;
             }
         }
         Ok(())
@@ -187,26 +194,19 @@ impl Restore {
     /// Why the restore could not close all shards.
     fn obstacle(&self, states: &[ShardState]) -> FeedError {
         let is_empty = states.iter().all(|state| state.keys.databases == 0);
-        let mut restores = states.iter().filter_map(|state| state.restore);
-        match restores.find(|state| self.own(Some(*state)).is_none()) {
-            Some(other) if other.is_closed() => FeedError::NotEmpty(HAS_OTHER),
-            Some(other) if other.backup == self.start.backup => FeedError::AlreadyRestored,
-            _ if is_empty => FeedError::Failed(Failure::migrating()),
-            _ => FeedError::NotEmpty(HAS_KEYS),
+        let mut others = states
+            .iter()
+            .filter_map(|state| state.restore)
+            .filter(|state| self.own(Some(*state)).is_none());
+        if others.clone().any(RestoreState::is_closed) {
+            FeedError::NotEmpty(HAS_OTHER)
+        } else if is_empty {
+            FeedError::Failed(Failure::migrating())
+        } else if others.any(|other| other.backup == self.start.backup) {
+            FeedError::AlreadyRestored
+        } else {
+            FeedError::NotEmpty(HAS_KEYS)
         }
-    }
-
-    fn check_features(&self, block: &Block) -> Result<(), FeedError> {
-        for (feature, is_needed) in [
-            (Feature::DeferredRemovals, is_deferred_removal as fn(&KeyChange) -> bool),
-            (Feature::FieldDeadlines, has_field_deadlines),
-            (Feature::Functions, is_library),
-        ] {
-            if !self.node.allows(feature) && block.changes.iter().any(is_needed) {
-                return Err(FeedError::Invalid(feature.refusal("this backup")));
-            }
-        }
-        Ok(())
     }
 
     /// Call this for each block, in order.
@@ -214,14 +214,17 @@ impl Restore {
     /// # Errors
     /// If a shard does not take it. Then a new attempt must begin.
     pub async fn load(&mut self, block: Block) -> Result<(), FeedError> {
-        self.check_features(&block)?;
+        if let Some(feature) = block.newest_feature().filter(|feature| !self.node.allows(*feature))
+        {
+            return Err(FeedError::Invalid(feature.refusal("this backup")));
+        }
         let number = block.number;
         let mut parts = IdMap::<ShardId, Vec<KeyChange>>::new();
         for range in block.discarded {
             self.flush().await?;
             for (shard, slots) in self.map.parts_of(even_range(range, block.ranges_total)) {
                 if self.blocks[&shard].loaded < number {
-                    self.delete(shard, slots).await?;
+                    self.delete(shard, slots, number).await?;
                 }
                 parts.entry(shard).or_default();
             }
@@ -303,10 +306,10 @@ impl Restore {
         RestoreState { block: self.blocks[&shard].last, ..self.start }
     }
 
-    /// Deletes keys between two blocks, page by page.
-    async fn delete(&self, shard: ShardId, slots: Slots) -> Result<(), FeedError> {
+    /// Deletes keys before the block with this number, page by page.
+    async fn delete(&self, shard: ShardId, slots: Slots, number: u64) -> Result<(), FeedError> {
         let filter = Filter { keys_only: true, ..BackupFormat::of(&*self.node).filter() };
-        let expected = self.expected(shard);
+        let mut expected = self.expected(shard);
         let mut list = ListRequest {
             slots,
             filter,
@@ -320,9 +323,14 @@ impl Restore {
             let delete = |key| KeyChange { kind: ChangeKind::Delete, ..key };
             let changes = page.keys.into_iter().map(delete).collect();
             let load = RestoreStep::Load { expected, block: expected.block, changes };
-            self.send([requests::restore(shard, load)]).await?;
-            if list.after.is_none() {
-                return Ok(());
+            match self.own(self.send([requests::restore(shard, load)]).await?.remove(0)) {
+                // Another attempt has loaded a file that this one skips, so the shard has ignored the step.
+                Some(state) if state.is_closed() && state != expected && state.block < number => {
+                    expected = state;
+                    list.after = None;
+                }
+                _ if list.after.is_none() => return Ok(()),
+                _ => {}
             }
         }
     }
@@ -360,6 +368,21 @@ impl Restore {
             results.push(retry.run(node, attempt).await?);
         }
         Ok(results)
+    }
+}
+
+impl Block {
+    /// A feature of the highest level that its rows need, beyond those of its format.
+    pub fn newest_feature(&self) -> Option<Feature> {
+        let tests = [
+            (Feature::DeferredRemovals, is_deferred_removal as fn(&KeyChange) -> bool),
+            (Feature::FieldDeadlines, has_field_deadlines),
+            (Feature::Functions, is_library),
+        ];
+        tests
+            .into_iter()
+            .find(|(_, is_needed)| self.changes.iter().any(is_needed))
+            .map(|(feature, _)| feature)
     }
 }
 

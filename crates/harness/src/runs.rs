@@ -7,7 +7,7 @@ use crate::fault::{
 use crate::fault_run::{self, Nodes};
 use crate::options::{Options, RunContext};
 use crate::report::Report;
-use crate::scenario::archive::{cost, memory, points, standby};
+use crate::scenario::archive::{cost, growth, memory, points, standby};
 use crate::scenario::compare_types::{instructions, lasting, sizes};
 use crate::scenario::failover::{
     clock_jump, expiry_events, job_queues, locks, sentinel, soak, survivors,
@@ -196,6 +196,12 @@ pub const RUNS: &[Run] = &[
         about: "puts with and without a continuous backup, in turns; the lag of a standby",
         options: "--rounds 3 --duration 11s --keys 100000 --value-bytes 256",
         kind: Custom(|context, report| Box::pin(cost::run(context, report))),
+    },
+    Run {
+        name: "backup-growth",
+        about: "the size of an archive and the time of a restore, with changes of one collection",
+        options: "--nodes 1 --keys 63440 --duration 120s",
+        kind: Custom(|context, report| Box::pin(growth::run(context, report))),
     },
     Run {
         name: "backup-memory",

@@ -339,6 +339,9 @@ impl<'a> Route<'a> {
                 "keys",
                 "internal_keys",
                 "position",
+                "name",
+                "base_ms",
+                "warning",
             ]),
             Route::Restore => {
                 Some(&["timeout", "restore", "file", "previous", "checksum", "blocks", "last"])

@@ -1,7 +1,7 @@
 //! Requests of operators and their results.
 
 use super::access::{Authority, Rights, TokenHash};
-use super::status::{ArchiveRole, PointStatus};
+use super::status::{ArchiveRole, ArchiveStatus, PointStatus};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::{EventClasses, ShardId, Timestamp};
@@ -125,6 +125,13 @@ pub enum AdminAction {
     PreferLeaders {
         /// Without any, leaders are spread.
         names: Vec<String>,
+    },
+    /// Like `NotePoint`, for an archive with a name. Needs `Feature::NamedArchives`.
+    NoteArchive(ArchiveStatus),
+    /// Needs `Feature::NamedArchives`.
+    ForgetArchive {
+        role: ArchiveRole,
+        name: String,
     },
 }
 

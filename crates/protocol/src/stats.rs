@@ -41,7 +41,6 @@ pub struct NodeStats {
     pub history_bytes: u64,
     /// The restore point of the last complete backup; 0 if there is none.
     pub last_backup_ms: u64,
-    pub archive_points: crate::status::ArchivePoints,
     /// How far the time that this node uses is ahead of its wall clock.
     pub time_ahead_ms: u64,
     /// The most that the clock of a shard led here is ahead of that time.

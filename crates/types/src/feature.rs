@@ -72,6 +72,8 @@ pub enum Feature {
     SnapshotWindows,
     /// A call names the key whose leader runs it.
     CallRoutes,
+    /// Each archive has its own record, and its files can store the differences of pages.
+    NamedArchives,
 }
 
 impl Feature {
@@ -112,6 +114,7 @@ impl Feature {
             | Feature::LeaderPreference
             | Feature::NeededEntries
             | Feature::CallRoutes
+            | Feature::NamedArchives
             | Feature::SnapshotWindows => 4,
         }
     }

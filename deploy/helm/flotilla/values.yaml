@@ -96,6 +96,17 @@ backup:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 512Mi}
 
+# With an archive, a new cluster becomes its standby. The fields are like those of `backup`.
+standby:
+  s3Url: ""
+  existingClaim: ""
+  # How far it stays behind, such as 1h.
+  delay: ""
+  envSecret: ""
+  serviceAccountName: ""
+  extraArgs: []
+  resources: {}
+
 # More flags of `flotilla serve`, such as [--log-format=json].
 extraArgs: []
 podAnnotations: {}

@@ -167,25 +167,39 @@ fn duration(name: &str, value: &[u8], max: Duration, max_text: &str) -> Result<D
     )
 }
 
-/// Parses a duration in a parameter, flag or setting: a whole number with `ms`, `s`, `m`, `h` or
-/// `d`. Without a unit, it is in seconds.
+/// Parses a duration in a parameter, flag or setting: whole numbers with `w`, `d`, `h`, `m`, `s` or
+/// `ms`, in this order, such as `1h30m`. A number alone is in seconds.
 ///
 /// # Errors
 /// If it is invalid or too long. The message does not repeat the text.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let invalid = || "expected a whole number with ms, s, m, h or d, such as 30s".to_owned();
-    let (digits, unit) =
-        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let millis_per_unit = match unit {
-        "ms" => 1,
-        "" | "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return Err(invalid()),
-    };
-    let count = digits.parse::<u64>().map_err(|_| invalid())?;
-    count.checked_mul(millis_per_unit).map(Duration::from_millis).ok_or_else(invalid)
+    milliseconds(text).map(Duration::from_millis).ok_or_else(invalid)
+}
+
+fn milliseconds(mut text: &str) -> Option<u64> {
+    const UNITS: [(&str, u64); 6] = [
+        ("w", 604_800_000),
+        ("d", 86_400_000),
+        ("h", 3_600_000),
+        ("m", 60_000),
+        ("s", 1_000),
+        ("ms", 1),
+    ];
+    let is_digit = |c: char| c.is_ascii_digit();
+    if text.chars().all(is_digit) {
+        return text.parse::<u64>().ok()?.checked_mul(1_000);
+    }
+    let mut units = UNITS.into_iter();
+    let mut total = 0u64;
+    while !text.is_empty() {
+        let (digits, rest) = text.split_at(text.find(|c| !is_digit(c))?);
+        let (unit, rest) = rest.split_at(rest.find(is_digit).unwrap_or(rest.len()));
+        let (_, factor) = units.find(|(name, _)| *name == unit)?;
+        total = total.checked_add(digits.parse::<u64>().ok()?.checked_mul(factor)?)?;
+        text = rest;
+    }
+    Some(total)
 }
 
 #[cfg(test)]

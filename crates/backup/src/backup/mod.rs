@@ -3,9 +3,9 @@
 
 mod blocks;
 mod follow;
-pub(super) mod points;
-mod spool;
 
+use crate::record::STATUS_PATH;
+use crate::store::location::{self, Kind};
 use crate::store::{S3, create_partial, s3_path};
 use anyhow::{Context, anyhow, ensure};
 use blocks::Blocks;
@@ -18,6 +18,7 @@ use flotilla_console::output::{print_line, warn};
 use flotilla_console::resume::interruption;
 use flotilla_console::{CommandError, Target, block_on, clock};
 use flotilla_feed::{End, Sequel};
+use flotilla_protocol::status::ClusterStatus;
 use follow::FollowOptions;
 use indicatif::{
     HumanBytes, HumanCount, HumanDuration, ProgressBar, ProgressFinish, ProgressStyle,
@@ -125,7 +126,7 @@ fn check_replacement(
     ensure!(
         end.keys.databases > 0 || old_bytes <= Some(bytes),
         "the cluster is empty, so {} was not replaced: delete it first, or did you mean `restore`?",
-        path.display()
+        location::display(path)
     );
     Ok(())
 }
@@ -136,12 +137,19 @@ impl BackupArgs {
     }
 
     async fn execute(self) -> Result<ExitCode, CommandError> {
-        let Some(file) = self.file.as_deref() else { return follow::unfollow(&self).await };
+        let Some(file) = self.file.as_deref().filter(|_| !self.following.unfollow) else {
+            return follow::unfollow(&self).await;
+        };
+        if self.following.new_base {
+            return follow::request_base(&self, file).await;
+        }
+
         if self.following.follow {
             return follow::run(&self, file).await;
         }
         let object = s3_path(file)?.map(S3::open).transpose()?;
-        let context = || format!("cannot write {}", file.display());
+        location::check_target(file, object.as_ref(), Kind::Single).await?;
+        let context = || format!("cannot write {}", location::display(file));
         let is_stdout = file == Path::new("-");
         if is_stdout && stdout().is_terminal() {
             return Err(CommandError::Usage(
@@ -212,7 +220,10 @@ impl BackupArgs {
         object: &S3,
         name: &Path,
     ) -> anyhow::Result<(End, u64)> {
-        let mut upload = object.upload().await?;
+        let status = ClusterStatus::from_json(
+            &nodes.send(&Request::new(Method::GET, STATUS_PATH)).await?.body,
+        )?;
+        let mut upload = object.upload(status.shards.iter().map(|shard| shard.bytes).sum()).await?;
         let interruption = interruption()?;
         let saving = async {
             let (end, bytes) = self.copy(nodes, async |block| upload.write(block).await).await?;

@@ -1,62 +1,45 @@
 //! `flotilla restore` of one point of an archive. A promotion is the same: it only begins with a
 //! cluster that has most of the files.
 
-use super::loader::{Loader, is_conflict, read_standby, verify};
+use super::loader::last_reachable;
+use super::loader::{Loader, is_conflict, verify};
+use super::serves_no_keys;
 use super::{RestoreArgs, STALL_TIME_MAX, inspection, standby, without_archive};
-use crate::backup::points::{clear_record, format_time, parse_time};
-use crate::backup::{describe, progress_bar};
+use crate::backup::progress_bar;
+use crate::points::{find, format_time};
+use crate::record;
 use crate::store::{Outage, Store};
-use anyhow::{Context, anyhow, ensure};
-use clap::Args;
-use flotilla_api::http::parse_duration;
+use anyhow::{anyhow, ensure};
+use flotilla_client::{Method, Request};
 use flotilla_console::CommandError;
+use flotilla_console::clock;
 use flotilla_console::failover::Failover;
 use flotilla_console::output::{print_line, warn};
 use flotilla_console::resume::interruption;
+use flotilla_feed::archive::ArchiveError::{Damaged, Forked, Missing, UnknownFormat, Unreadable};
 use flotilla_feed::archive::{Archive, ArchiveError, Point};
+use flotilla_feed::archive::{LOG_DIRECTORY, Unpacker};
 use flotilla_feed::{End, Phase, Progress};
 use flotilla_protocol::counts::KeyCount;
-use flotilla_protocol::status::ArchiveRole;
-use flotilla_types::Timestamp;
+use flotilla_protocol::status::{ArchiveRole, ClusterStatus};
 use indicatif::ProgressBar;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 /// A standby that still gets new points may overtake a promotion this often.
 const CONFLICTS_MAX: u32 = 20;
+/// Beyond two intervals, the time after which a silent writer has probably ended.
+const WRITER_SILENCE_MS: u64 = 2_000;
 
-#[derive(Args, Debug)]
-#[command(next_help_heading = "Archives")]
-pub(super) struct ArchiveOptions {
-    /// Use the last point at or before this time: 2026-12-29T14:05:00Z, "10m ago", or Unix time in
-    /// milliseconds [default: the last point].
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    at: Option<Timestamp>,
-    /// Also create the users of that point, with their tokens.
-    #[arg(long, conflicts_with = "dry_run")]
-    users: bool,
-    /// Make the cluster a standby: keep running, and load each new point.
-    #[arg(long, conflicts_with_all = ["at", "users", "promote", "dry_run"])]
-    follow: bool,
-    /// Load only points of at least this age.
-    #[arg(long, requires = "follow", value_name = "TIME", value_parser = parse_duration)]
-    pub(super) delay: Option<Duration>,
-    /// The standby reports a problem if a point is overdue by this much.
-    #[arg(long, requires = "follow", value_name = "TIME", default_value = "2m")]
-    #[arg(value_parser = parse_duration)]
-    pub(super) alert_after: Duration,
-    /// Load the remaining files into a standby, and open it to clients. Stop the primary first.
-    #[arg(long, conflicts_with = "dry_run")]
-    promote: bool,
-    /// If the archive is lost: do not read it, and open the standby at the point that it has.
-    #[arg(long, requires = "promote", conflicts_with_all = ["at", "users", "follow", "dry_run"])]
-    without_archive: bool,
-}
-
-impl ArchiveOptions {
-    pub(super) fn is_used(&self) -> bool {
-        self.at.is_some() || self.users || self.follow || self.promote
-    }
+struct PointRestore<'a> {
+    args: &'a RestoreArgs,
+    loader: Loader,
+    /// The point that it has announced.
+    chosen: Option<Point>,
+    /// This command has seen the cluster closed, with a loaded file. Such a restore cannot be
+    /// canceled, so only then is an open cluster its result, and not that of an earlier one.
+    has_begun: bool,
+    may_be_closed: bool,
 }
 
 pub(super) async fn run(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
@@ -67,18 +50,18 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
         return conclude(args, &mut nodes, (end, 0)).await;
     }
     let archive = Archive(Store::open(&args.file)?);
-    if args.dry_run && options.at.is_none() {
-        return inspection::run(&archive, args.json).await;
+    if options.list || args.dry_run && options.at.is_none() {
+        return inspection::run(&archive, args).await;
     }
     if args.dry_run {
         let point = find(&archive, options.at).await?;
-        let bytes = verify(&archive, &archive.plan(None, point).await?).await?;
-        print_line(&describe("the point is intact:", &(end_of(point), bytes), args.json))?;
+        let bytes = verify(&archive, &mut archive.plan(None, point).await?).await?;
+        print_line(&options.describe("the point is intact:", &(end_of(point), bytes), args.json))?;
         return Ok(ExitCode::SUCCESS);
     }
     let retry_for = if options.follow { Duration::MAX } else { args.retry_for };
     let nodes = Failover::new(&args.target, STALL_TIME_MAX, retry_for).await?;
-    let mut loader = Loader { archive, nodes };
+    let loader = Loader { unpacker: Unpacker::new(&archive.0), archive, nodes };
     let interruption = interruption()?;
     if options.follow {
         return tokio::select! {
@@ -86,13 +69,14 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
             result = standby::run(args, loader) => result,
         };
     }
-    let (point, bytes) = tokio::select! {
-        () = interruption.notified() => Err(anyhow!(
-            "interrupted; if the restore has begun, clients get 503 until you run it again"
-        )),
-        result = restore(args, &mut loader) => result.map_err(add_advice),
-    }?;
-    conclude(args, &mut loader.nodes, (end_of(point), bytes)).await
+    let mut restore =
+        PointRestore { args, loader, chosen: None, has_begun: false, may_be_closed: false };
+    let result = tokio::select! {
+        () = interruption.notified() => Err(anyhow!("interrupted")),
+        result = restore.run() => result,
+    };
+    let (point, bytes) = result.map_err(|error| restore.explain(error))?;
+    conclude(args, &mut restore.loader.nodes, (end_of(point), bytes)).await
 }
 
 async fn conclude(
@@ -100,7 +84,7 @@ async fn conclude(
     nodes: &mut Failover,
     restored: (End, u64),
 ) -> Result<ExitCode, CommandError> {
-    if let Err(error) = clear_record(nodes, ArchiveRole::Standby).await {
+    if let Err(error) = record::clear(nodes, ArchiveRole::Standby, None).await {
         warn(format!("the cluster is open, but its status may show a standby: {error:#}"));
     }
     args.print_result(&restored)
@@ -115,111 +99,214 @@ fn end_of(point: Point) -> End {
 }
 
 pub(super) fn add_advice(error: anyhow::Error) -> anyhow::Error {
-    use ArchiveError::{Damaged, Forked, Missing, UnknownFormat};
     match error.downcast_ref() {
-        Some(Missing(_) | Damaged(_) | UnknownFormat(_) | Forked(_)) => {
+        Some(Missing(_) | Damaged(_) | UnknownFormat(_) | Forked(_) | Unreadable(_)) => {
             anyhow!("{error}; --dry-run lists the points that can be restored")
         }
         _ => error,
     }
 }
 
-async fn find(archive: &Archive<Store>, at: Option<Timestamp>) -> anyhow::Result<Point> {
-    let point = archive.find_point(at.unwrap_or(Timestamp(u64::MAX))).await?;
-    let name = &archive.0.name;
-    point.with_context(|| match at.map(format_time) {
-        Some(at) => format!("{name} has no restore point at or before {at}: see --dry-run"),
-        None => format!("{name} is not a backup, and has no restore point"),
-    })
-}
+impl PointRestore<'_> {
+    fn explain(&self, error: anyhow::Error) -> anyhow::Error {
+        let is_refused = is_conflict(&error) && !self.has_begun;
+        let error = add_advice(error);
+        let Some(point) = self.chosen.filter(|_| self.may_be_closed && !is_refused) else {
+            return error;
+        };
+        anyhow!(
+            "{error:#}; if the restore has begun, clients get 503 until you run it again with \
+             --at {}",
+            format_time(point.time)
+        )
+    }
 
-/// Returns the point, and the size of the files that were loaded.
-async fn restore(args: &RestoreArgs, loader: &mut Loader) -> anyhow::Result<(Point, u64)> {
-    let mut progress = loader.progress().await?;
-    let is_loading = progress.is_some_and(|progress| progress.phase == Phase::Loading);
-    if is_loading && !args.archive.promote {
+    async fn progress(&mut self) -> anyhow::Result<Option<Progress>> {
+        let progress = self.loader.progress().await?;
+        self.has_begun |= progress.is_some_and(|own| own.phase != Phase::Done && own.touched > 0);
+        Ok(progress)
+    }
+
+    /// Returns the point, and the size of the files that were loaded.
+    async fn run(&mut self) -> anyhow::Result<(Point, u64)> {
+        let mut progress = self.progress().await?;
+        self.check_start(progress).await?;
+        let mut last_change = Instant::now();
+        let mut outage = Outage::default();
+        let mut conflicts = 0;
+        loop {
+            let error = match self.attempt(progress).await {
+                Ok(restored) => return Ok(restored),
+                Err(error) => error,
+            };
+            let is_outage = matches!(error.downcast_ref(), Some(ArchiveError::Unavailable(_)));
+            if !is_outage && !is_conflict(&error) {
+                return Err(self.with_reachable_point(error, progress).await);
+            }
+            let before = std::mem::replace(&mut progress, self.progress().await?);
+            if progress != before {
+                last_change = Instant::now();
+            }
+            if is_outage && self.has_begun && last_change.elapsed() < self.args.retry_for {
+                outage.wait(&error).await;
+            } else if progress != before && conflicts < CONFLICTS_MAX {
+                conflicts += 1;
+            } else {
+                return Err(error);
+            }
+        }
+    }
+
+    async fn check_start(&mut self, progress: Option<Progress>) -> anyhow::Result<()> {
+        let options = &self.args.archive;
+        if progress.is_none_or(|own| own.phase != Phase::Loading) {
+            return Ok(());
+        }
+        let ClusterStatus { standby, archives, .. } =
+            record::read_status(&mut self.loader.nodes).await?;
+        let was_attempted = standby.is_none()
+            || archives.iter().any(|own| own.role == ArchiveRole::Standby && own.warning.is_some());
         ensure!(
-            read_standby(&mut loader.nodes).await?.is_none(),
+            standby.is_none() || options.promote,
             "the cluster is a standby: use --follow to keep it one, or --promote to open it"
         );
-    }
-    // Only then does an open cluster mean that the work is done.
-    let mut has_begun = progress.is_some_and(|progress| progress.phase != Phase::Done);
-    let mut last_change = Instant::now();
-    let mut outage = Outage::default();
-    let mut conflicts = 0;
-    loop {
-        let error = match attempt(&args.archive, loader, progress, has_begun).await {
-            Ok(restored) => return Ok(restored),
-            Err(error) => error,
-        };
-        let is_outage = matches!(error.downcast_ref(), Some(ArchiveError::Unavailable(_)));
-        if !is_outage && !is_conflict(&error) {
-            return Err(error);
-        }
-        let before = std::mem::replace(&mut progress, loader.progress().await?);
-        if progress != before {
-            has_begun = true;
-            last_change = Instant::now();
-        }
-        if is_outage && has_begun && last_change.elapsed() < args.retry_for {
-            outage.wait(&error).await;
-        } else if progress != before && conflicts < CONFLICTS_MAX {
-            conflicts += 1;
-        } else {
-            return Err(error);
-        }
-    }
-}
-
-async fn attempt(
-    options: &ArchiveOptions,
-    loader: &mut Loader,
-    progress: Option<Progress>,
-    has_begun: bool,
-) -> anyhow::Result<(Point, u64)> {
-    let archive = &loader.archive;
-    let mut point = find(archive, options.at).await?;
-    let own = match progress {
-        Some(own) if archive.is_source_of(own, point).await? => Some(own),
-        _ => None,
-    };
-    ensure!(
-        own.is_some() || !options.promote,
-        "the cluster is not a standby of {}: check --endpoint, or restore without --promote",
-        archive.0.name
-    );
-    // Once a shard has opened, the restore must end at that shard's point.
-    let has_final_point = |progress: &Progress| match progress.phase {
-        Phase::Loading => false,
-        Phase::Opening => true,
-        Phase::Done => has_begun || options.promote,
-    };
-    if let Some(own) = own.filter(has_final_point) {
-        let chosen = archive.final_point(own).await?;
         ensure!(
-            has_begun || chosen == point,
-            "the cluster is not a standby: it was already opened at the point {0}; to add the \
-             users of that point, run this command with --at {0} --users",
-            format_time(chosen.time)
+            !was_attempted || !options.at.is_some_and(|at| at.is_age),
+            "a restore is unfinished, and the age in --at now means a later time: give an \
+             exact one, such as the point that the first attempt has printed"
         );
-        ensure!(chosen.file <= point.file, ArchiveError::Passed);
-        point = chosen;
-        if own.phase == Phase::Done {
-            if options.users {
-                loader.create_users(point).await?;
+        Ok(())
+    }
+
+    async fn with_reachable_point(
+        &mut self,
+        error: anyhow::Error,
+        progress: Option<Progress>,
+    ) -> anyhow::Error {
+        if let Some(Missing(_) | Damaged(_) | UnknownFormat(_) | Unreadable(_)) =
+            error.downcast_ref()
+            && self.has_begun
+            && let Some(point) = last_reachable(&self.loader.archive, progress).await
+            && Some(point) != self.chosen
+        {
+            // The error must name only one time.
+            self.chosen = None;
+            let time = format_time(point.time);
+            return anyhow!(
+                "{error}: wait for that file, restore a later base into a new cluster, or end at \
+                 the last reachable point with --at {time}"
+            );
+        }
+        error
+    }
+
+    async fn attempt(&mut self, progress: Option<Progress>) -> anyhow::Result<(Point, u64)> {
+        let options = &self.args.archive;
+        let archive = &self.loader.archive;
+        // Only the promotion to the last point must keep up with its standby.
+        let mut point = match self.chosen {
+            Some(point) if options.at.is_some() || !options.promote => point,
+            _ => find(archive, options.at).await?,
+        };
+        let own = match progress {
+            Some(own) if archive.is_source_of(own).await? => Some(own),
+            _ => None,
+        };
+        ensure!(
+            own.is_some() || !options.promote,
+            "the cluster is not a standby of {}: check --endpoint, or restore without --promote",
+            archive.0.name
+        );
+        if let Some(own) = own
+            && own.phase != Phase::Loading
+            && (self.has_begun || options.promote)
+        {
+            point = self.final_point(own, point).await?;
+            if own.phase == Phase::Done {
+                if options.users {
+                    self.loader.create_users(point).await?;
+                }
+                warn("an earlier attempt has already opened the cluster: nothing was loaded now");
+                return Ok((point, 0));
             }
-            warn("an earlier attempt has already opened the cluster");
-            return Ok((point, 0));
+        }
+
+        if self.chosen.replace(point) != Some(point) {
+            self.announce(point).await;
+            if options.promote && options.at.is_some() {
+                self.record_promotion(point).await;
+            }
+        }
+        let mut plan = archive.plan(progress, point).await?;
+        let bytes = verify(archive, &mut plan).await?;
+        self.may_be_closed = true;
+        self.loader.load(&plan, Phase::Loading, &progress_bar(Some(bytes), "restoring")).await?;
+        self.has_begun = true;
+        // Not earlier, because a cluster that refuses the restore must not change.
+        if options.users {
+            self.loader.create_users(point).await?;
+        }
+        self.loader.load(&plan.rest(), Phase::Done, &ProgressBar::hidden()).await?;
+        Ok((point, bytes))
+    }
+
+    /// Once a shard has opened, the restore must end at that shard's point.
+    async fn final_point(&self, progress: Progress, wanted: Point) -> anyhow::Result<Point> {
+        let options = &self.args.archive;
+        let point = self.loader.archive.final_point(progress).await?;
+        let time = format_time(point.time);
+        if self.has_begun {
+            // The archive may have grown since the first attempt of a promotion.
+            ensure!(
+                point == wanted || options.promote && options.at.is_none(),
+                "another attempt has begun to open the cluster: complete it with --at {time}"
+            );
+            return Ok(point);
+        }
+        ensure!(
+            point == wanted,
+            "the cluster is not a standby: it was already opened at the point {time}; to add the \
+             users of that point, run this command with --at {time} --users"
+        );
+        ensure!(
+            point.keys == 0 || !serves_no_keys(self.loader.nodes.client()).await,
+            "the cluster is not a standby, and has no keys any more: restore without --promote"
+        );
+        Ok(point)
+    }
+
+    /// Lets the next attempt know of this one. The promotion does not depend on it.
+    async fn record_promotion(&self, point: Point) -> Option<()> {
+        let nodes = &self.loader.nodes;
+        let response =
+            nodes.send_once(&Request::new(Method::GET, record::STATUS_PATH)).await.ok()?;
+        let archives = ClusterStatus::from_json(&response.body).ok()?.archives;
+        let mut standby = archives
+            .into_iter()
+            .find(|own| own.role == ArchiveRole::Standby && !own.name.is_empty())?;
+        standby.warning =
+            Some(format!("a promotion has begun, with --at {}", format_time(point.time)));
+        nodes.send_once(&record::request(&standby, true)).await.ok().map(drop)
+    }
+
+    async fn announce(&self, point: Point) {
+        warn(format!("restoring the point {} (keys: {})", format_time(point.time), point.keys));
+        let archive = &self.loader.archive;
+        if self.args.archive.promote
+            && let Some((name, file)) =
+                archive.list(LOG_DIRECTORY, point.file).await.unwrap_or_default().pop()
+            && let Ok(header) = archive.header(name).await
+        {
+            let stored_at =
+                header.point.map_or(file.stored_at, |last| last.time.max(file.stored_at));
+            let age_ms = clock::now().0.saturating_sub(stored_at.0);
+            if age_ms <= 2 * header.interval_ms + WRITER_SILENCE_MS {
+                warn(format!(
+                    "the archive was still being written {} s ago: if the primary runs, stop it, \
+                     or both clusters will accept writes",
+                    age_ms / 1_000
+                ));
+            }
         }
     }
-    let plan = archive.plan(progress, point).await?;
-    let bytes = verify(archive, &plan).await?;
-    loader.load(&plan, Phase::Loading, &progress_bar(Some(bytes), "restoring")).await?;
-    // Not earlier, because a cluster that refuses the restore must not change.
-    if options.users {
-        loader.create_users(point).await?;
-    }
-    loader.load(&plan.rest(), Phase::Done, &ProgressBar::hidden()).await?;
-    Ok((point, bytes))
 }

@@ -1,24 +1,48 @@
-//! `flotilla restore --dry-run` of an archive: its points, gaps and damaged files.
+//! `flotilla restore --dry-run` and `--list` of an archive: its points, gaps and damaged files.
 
-use crate::backup::points::{format_time, point_json};
+use super::RestoreArgs;
 use crate::backup::progress_bar;
+use crate::points::{format_time, point_json};
 use crate::store::Store;
 use anyhow::anyhow;
 use flotilla_console::CommandError;
 use flotilla_console::output::print_line;
 use flotilla_feed::archive::{Archive, Inspection, Point};
+use flotilla_types::Timestamp;
+use indicatif::ProgressBar;
 use indicatif::{HumanBytes, HumanCount};
 use serde_json::json;
 use std::process::ExitCode;
+use std::time::Duration;
 
-pub(super) async fn run(archive: &Archive<Store>, json: bool) -> Result<ExitCode, CommandError> {
-    let bar = progress_bar(None, "verifying");
-    let found = archive.inspect(|bytes| bar.inc(bytes)).await?;
-    drop(bar);
-    print_line(&if json { to_json(&found) } else { to_text(&found) })?;
+const PROBLEMS_MAX: usize = 20;
+
+pub(super) async fn run(
+    archive: &Archive<Store>,
+    args: &RestoreArgs,
+) -> Result<ExitCode, CommandError> {
+    let options = &args.archive;
+    let found = if options.list {
+        let times =
+            options.since.unwrap_or_default()..=options.until.unwrap_or(Timestamp(u64::MAX));
+        if times.is_empty() {
+            return Err(CommandError::Usage("--since is later than --until".to_owned()));
+        }
+        let bar = ProgressBar::new_spinner().with_message("listing");
+        bar.enable_steady_tick(Duration::from_millis(200));
+        archive.overview(times).await?
+    } else {
+        let bar = progress_bar(None, "verifying");
+        archive.inspect(|bytes| bar.inc(bytes)).await?
+    };
+    let text = || format!("{}\n{}", to_text(&found), summary(&found, options.list));
+    print_line(&if args.json { to_json(&found) } else { text() })?;
     let name = &archive.0.name;
     match found.problems.first() {
         Some(first) => Err(anyhow!("only the listed points can be restored: {first}").into()),
+        None if found.points.is_empty() && options.until.is_some() => {
+            Err(anyhow!("{name} has no restore point before --until").into())
+        }
         None if found.points.is_empty() => Err(anyhow!("{name} has no restore point").into()),
         None => Ok(ExitCode::SUCCESS),
     }
@@ -31,6 +55,7 @@ fn to_json(found: &Inspection) -> String {
         "gaps": Vec::from_iter(gaps),
         "problems": Vec::from_iter(found.problems.iter().map(ToString::to_string)),
         "files": found.files,
+        "unread_files": found.unread_files,
         "bytes": found.bytes,
     });
     document.to_string()
@@ -65,9 +90,7 @@ fn to_text(found: &Inspection) -> String {
     let is_gap = |before: &Point, after: &Point| found.gaps.contains(&[before.time, after.time]);
     let peaks = peaks(&found.points);
     let ranges = found.points.chunk_by(|before, after| {
-        !is_gap(before, after)
-            && !peaks.contains(&before.file)
-            && after.keys >= before.keys.div_ceil(2)
+        !is_gap(before, after) && !peaks.contains(&before.file) && !before.differs_greatly(*after)
     });
     let mut lines = vec![format!("{:24}  {:24}  {:>7}  KEYS AT THE END", "FROM", "TO", "POINTS")];
     let mut previous = None;
@@ -81,11 +104,30 @@ fn to_text(found: &Inspection) -> String {
             lines.push(format!("{}  {from}  {:>7}", format_time(previous.time), "gap"));
         }
         let to = format_time(last.time);
-        lines.push(format!("{from}  {to}  {:>7}  {}", range.len(), HumanCount(last.keys)));
+        let count = match found.unread_files {
+            0 => range.len().to_string(),
+            _ => format!("~{}", last.file - first.file + 1),
+        };
+        lines.push(format!("{from}  {to}  {count:>7}  {}", HumanCount(last.keys)));
     }
-    lines.extend(found.problems.iter().map(ToString::to_string));
-    lines.push(format!("intact files: {} ({})", HumanCount(found.files), HumanBytes(found.bytes)));
+    lines.extend(found.problems.iter().take(PROBLEMS_MAX).map(ToString::to_string));
+    if found.problems.len() > PROBLEMS_MAX {
+        lines.push(format!("--json lists all {} problems", found.problems.len()));
+    }
     lines.join("\n")
+}
+
+fn summary(found: &Inspection, is_overview: bool) -> String {
+    let files = HumanCount(found.files);
+    match found.unread_files {
+        _ if !is_overview => format!("intact files: {files} ({})", HumanBytes(found.bytes)),
+        0 => "not verified: use --dry-run with --at for that".to_owned(),
+        unread => format!(
+            "sampled {files} of {} files, and verified none; a short event may be missing, so \
+             look closer with --since and --until",
+            HumanCount(found.files + unread)
+        ),
+    }
 }
 
 #[cfg(test)]

@@ -1,27 +1,31 @@
 //! Sends the files and the users of an archive to a cluster.
 
 use crate::backup::progress_bar;
+use crate::record::read_status;
 use crate::store::Store;
 use anyhow::Context;
+use bytes::Bytes;
 use flotilla_client::{ClientError, Method, Request};
 use flotilla_console::failover::Failover;
 use flotilla_console::output::warn;
+use flotilla_feed::archive::Unpacker;
 use flotilla_feed::archive::{Archive, ArchiveError, ArchiveFile, FileName, Plan, Point};
 use flotilla_feed::{FileStep, Phase, Progress};
-use flotilla_protocol::status::{ClusterStatus, PointStatus};
-use futures_util::TryStreamExt;
+use flotilla_protocol::status::PointStatus;
+use flotilla_types::Timestamp;
 use indicatif::ProgressBar;
 use serde_json::{Map, Value};
 
 pub(super) struct Loader {
     pub(super) archive: Archive<Store>,
     pub(super) nodes: Failover,
+    pub(super) unpacker: Unpacker,
 }
 
 /// Returns the size of the plan's files.
-pub(super) async fn verify(archive: &Archive<Store>, plan: &Plan) -> Result<u64, ArchiveError> {
+pub(super) async fn verify(archive: &Archive<Store>, plan: &mut Plan) -> Result<u64, ArchiveError> {
     let bar = progress_bar(None, "verifying");
-    archive.verify(plan, |bytes| bar.inc(bytes)).await?;
+    archive.prepare(plan, |bytes| bar.inc(bytes)).await?;
     Ok(bar.position())
 }
 
@@ -38,6 +42,7 @@ fn status_of(error: &anyhow::Error) -> Option<u16> {
 fn parse_progress(document: &Value) -> Option<Progress> {
     Some(Progress {
         restore: document["restore"].as_str()?.parse().ok()?,
+        began: Timestamp(document["began_ms"].as_u64().unwrap_or(0)),
         loaded: document["loaded"].as_u64()?,
         touched: document["touched"].as_u64()?,
         checksum: document["checksum"].as_u64()?,
@@ -62,8 +67,7 @@ pub(super) async fn read_progress(nodes: &mut Failover) -> anyhow::Result<Option
 
 /// The record of a standby, which exists from its first point until its promotion.
 pub(super) async fn read_standby(nodes: &mut Failover) -> anyhow::Result<Option<PointStatus>> {
-    let status = nodes.send(&Request::new(Method::GET, "/v1/cluster")).await?;
-    Ok(ClusterStatus::from_json(&status.body)?.standby)
+    Ok(read_status(nodes).await?.standby)
 }
 
 impl Loader {
@@ -78,30 +82,21 @@ impl Loader {
         phase: Phase,
         bar: &ProgressBar,
     ) -> anyhow::Result<ArchiveFile> {
-        let mut files = self.archive.read_all(&plan.files);
+        let Loader { archive, nodes, unpacker } = self;
         let mut last = None;
-        while let Some(file) = files.try_next().await? {
-            let step = plan.step(&file.header, phase);
-            while let Err(error) = self.send(&file, step).await {
-                self.nodes.handle(error).await?;
+        let load_file = async |file: ArchiveFile, step: Option<FileStep>, blocks: Vec<Bytes>| {
+            while let Some(step) = step
+                && let Err(error) = send(nodes, step, &blocks).await
+            {
+                nodes.handle(error.into()).await?;
             }
-            self.nodes.note_progress();
+            nodes.note_progress();
             bar.inc(file.bytes);
-            last = Some(file);
-        }
+            last = Some(file).filter(|file| plan.files.last() == Some(&file.header.name));
+            anyhow::Ok(())
+        };
+        archive.load(plan, phase, unpacker, load_file).await?;
         Ok(last.expect("a plan has a file"))
-    }
-
-    async fn send(&self, file: &ArchiveFile, step: FileStep) -> anyhow::Result<()> {
-        let mut blocks = file.encoded_blocks();
-        let request = self.nodes.pin(step_request(step, blocks.len()));
-        let mut failure = None;
-        let next = async || blocks.next()?.map_err(|error| failure = Some(error)).ok();
-        let response = self.nodes.client().upload(&request, next).await;
-        match failure {
-            Some(error) => Err(error.into()),
-            None => Ok(response.map(drop)?),
-        }
     }
 
     /// Existing users stay as they are: one of them runs this command.
@@ -128,4 +123,29 @@ impl Loader {
         }
         Ok(())
     }
+}
+
+async fn send(nodes: &Failover, step: FileStep, blocks: &[Bytes]) -> Result<(), ClientError> {
+    let request = nodes.pin(step_request(step, blocks.len()));
+    let mut blocks = blocks.iter().cloned();
+    nodes.client().upload(&request, async || blocks.next()).await.map(drop)
+}
+
+/// The last point to which a standby has all files in a row.
+pub(super) async fn last_reachable(
+    archive: &Archive<Store>,
+    progress: Option<Progress>,
+) -> Option<Point> {
+    let loaded = progress?.loaded_file()?;
+    let mut point = archive.header(FileName::Log(loaded)).await.ok()?.point?;
+    // A file also needs the earlier ones of its chain.
+    let mut unpacker = Unpacker::new(&archive.0);
+    for name in (loaded + 1..).map(FileName::Log) {
+        let Ok(file) = archive.read(name).await else { break };
+        if archive.unpack(&mut unpacker, &file, &mut drop).await.is_err() {
+            break;
+        }
+        point = file.header.point?;
+    }
+    archive.plan(progress, point).await.is_ok().then_some(point)
 }

@@ -13,7 +13,7 @@ const NO_STANDBY: &str = "the cluster is not a standby, or has not reached its f
 pub(super) async fn promote(nodes: &mut Failover) -> anyhow::Result<End> {
     let recorded = read_standby(nodes).await?.context(NO_STANDBY)?;
     let point = recorded.loaded.context(NO_STANDBY)?;
-    let Progress { restore, loaded, touched, checksum, phase } =
+    let Progress { restore, loaded, touched, checksum, phase, .. } =
         read_progress(nodes).await?.context(NO_STANDBY)?;
     ensure!(
         loaded == point.file && touched == point.file,
@@ -25,6 +25,7 @@ pub(super) async fn promote(nodes: &mut Failover) -> anyhow::Result<End> {
         positions: vec![Position(point.position)],
     };
     if phase == Phase::Done {
+        ensure!(point.keys == 0 || !super::serves_no_keys(nodes.client()).await, NO_STANDBY);
         return Ok(end);
     }
     // The shards have the changes of the file, so its point is enough.

@@ -1,10 +1,14 @@
 //! An archive in a directory. A file gets its name only when it is complete and synced.
 
 use bytes::Bytes;
+use flotilla_feed::archive::ListedFile;
 use flotilla_feed::archive::{BASE_DIRECTORY, LOG_DIRECTORY};
+use flotilla_types::Timestamp;
+use std::ffi::OsString;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 use tempfile::NamedTempFile;
 
 const PARTIAL_PREFIX: &str = "flotilla-";
@@ -60,13 +64,47 @@ impl Directory {
         Ok(tokio::task::spawn_blocking(move || work(&root, &path)).await??)
     }
 
-    /// Returns the names of the files.
-    pub(super) async fn list(&self, directory: &str) -> anyhow::Result<Vec<String>> {
-        let list = |root: &Path, path: &Path| {
-            let entries = if_present(root, path.read_dir())?.into_iter().flatten();
-            entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    pub(super) async fn list(
+        &self,
+        directory: &str,
+        start: &str,
+    ) -> anyhow::Result<Vec<ListedFile>> {
+        let prefix = directory.to_owned();
+        let start = OsString::from(start);
+        let list = move |root: &Path, path: &Path| {
+            let mut files = Vec::new();
+            for entry in if_present(root, path.read_dir())?.into_iter().flatten() {
+                let name = entry?.file_name();
+                if name <= start {
+                    continue;
+                }
+                // If this fails, a read will name the cause.
+                let metadata = path.join(&name).metadata().ok();
+                let since_1970 = metadata
+                    .as_ref()
+                    .and_then(|own| own.modified().ok()?.duration_since(UNIX_EPOCH).ok());
+                files.push(ListedFile {
+                    path: format!("{prefix}/{}", name.display()),
+                    bytes: metadata.map_or(0, |own| own.len()),
+                    stored_at: Timestamp(since_1970.unwrap_or_default().as_millis() as u64),
+                });
+            }
+            Ok(files)
         };
         self.run(directory, list).await
+    }
+
+    /// Whether a read has failed although the file's directory works.
+    pub(super) async fn concerns_one_file(&self, path: &str, error: &anyhow::Error) -> bool {
+        use ErrorKind::{Interrupted, NotFound, OutOfMemory, StaleNetworkFileHandle, TimedOut};
+        let kind = error.downcast_ref().map(io::Error::kind);
+        !matches!(
+            kind,
+            None | Some(Interrupted | NotFound | OutOfMemory | StaleNetworkFileHandle | TimedOut)
+        ) && self
+            .run(path, |root, path| path.parent().unwrap_or(root).read_dir().map(drop))
+            .await
+            .is_ok()
     }
 
     pub(super) async fn read(
@@ -74,19 +112,31 @@ impl Directory {
         path: &str,
         bytes_max: Option<u64>,
     ) -> anyhow::Result<Option<Bytes>> {
-        let read = move |root: &Path, path: &Path| {
-            let Some(file) = if_present(root, File::open(path))? else { return Ok(None) };
-            let length = file.metadata()?.len().min(bytes_max.unwrap_or(super::FILE_BYTES_MAX));
-            let mut bytes = Vec::with_capacity(length as usize);
-            file.take(length).read_to_end(&mut bytes)?;
-            Ok(Some(bytes.into()))
+        let open = |root: &Path, path: &Path| {
+            if_present(root, File::open(path))?
+                .map(|file| Ok((file.metadata()?.len(), file)))
+                .transpose()
         };
-        self.run(path, read).await
+        let Some((length, file)) = self.run(path, open).await? else { return Ok(None) };
+        let length = length.min(bytes_max.unwrap_or(super::FILE_BYTES_MAX));
+        // Otherwise each of the other threads would keep such a buffer.
+        let mut bytes = Vec::with_capacity(length as usize);
+        self.run(path, move |_, _| {
+            file.take(length).read_to_end(&mut bytes).map(|_| Some(bytes.into()))
+        })
+        .await
     }
 
     /// Returns false if the file exists.
     pub(super) async fn create(&self, path: &str, bytes: Bytes) -> anyhow::Result<bool> {
         let create = move |root: &Path, path: &Path| {
+            if let Some(parent) = path.parent()
+                && !parent.exists()
+                && root.join(super::MARKER).exists()
+            {
+                fs::create_dir_all(parent)?;
+                File::open(root)?.sync_all()?;
+            }
             let mut partial = create_partial(root)?;
             partial.write_all(&bytes)?;
             partial.as_file().sync_all()?;

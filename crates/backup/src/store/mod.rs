@@ -1,17 +1,21 @@
 //! Where backups are stored: in a directory, or in a bucket of S3.
 
 mod directory;
+pub(crate) mod location;
 mod s3;
+mod scratch;
 
 pub(crate) use directory::create_partial;
+pub(crate) use location::s3_path;
 pub(crate) use s3::S3;
+pub(crate) use scratch::ScratchSpace;
 
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use directory::Directory;
 use flotilla_console::CommandError;
 use flotilla_console::output::warn;
-use flotilla_feed::archive::{ArchiveError, FileName, Files};
+use flotilla_feed::archive::{ArchiveError, FileName, Files, ListedFile, Scratch};
 use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -28,6 +32,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct Store {
     /// As the user has written it.
     pub(crate) name: String,
+    pub(crate) scratch: ScratchSpace,
     backend: Backend,
     lock: Option<File>,
 }
@@ -53,24 +58,6 @@ impl Outage {
     }
 }
 
-/// The bucket and the key, if the location is a URL. A mistyped one must not become a directory.
-pub(crate) fn s3_path(location: &Path) -> Result<Option<&str>, CommandError> {
-    match location.to_str().and_then(|text| text.split_once("://")) {
-        None => Ok(None),
-        Some(("s3", path)) if !path.split('/').next().is_some_and(is_bucket) => {
-            Err(CommandError::Usage("invalid bucket: expected s3://BUCKET/NAME".to_owned()))
-        }
-        Some(("s3", path)) => Ok(Some(path)),
-        Some((scheme, _)) => Err(CommandError::Usage(format!(
-            "{scheme}:// is not supported: use a path, or s3://BUCKET/NAME with AWS_ENDPOINT_URL"
-        ))),
-    }
-}
-
-fn is_bucket(name: &str) -> bool {
-    !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
-}
-
 impl Store {
     pub(crate) fn open(location: &Path) -> Result<Store, CommandError> {
         let backend = match s3_path(location)? {
@@ -83,8 +70,15 @@ impl Store {
             }
             None => Backend::Directory(Directory(location.to_owned())),
         };
-        let name = location.to_string_lossy().trim_end_matches('/').to_owned();
-        Ok(Store { name, backend, lock: None })
+        let scratch = ScratchSpace { directory: std::env::temp_dir(), bytes_max: u64::MAX };
+        Ok(Store { name: location::display(location), scratch, backend, lock: None })
+    }
+
+    pub(crate) fn bucket(&self) -> Option<&S3> {
+        match &self.backend {
+            Backend::S3(s3) => Some(s3),
+            Backend::Directory(_) => None,
+        }
     }
 
     /// Whether [`Store::prepare`] has excluded other writers.
@@ -114,6 +108,13 @@ impl Store {
         Ok(())
     }
 
+    /// It may have been deleted with other files. An empty directory may be a lost mount instead.
+    pub(crate) async fn renew_marker(&self) {
+        if self.bucket().is_some() {
+            let _ = self.create(MARKER, MARKER_TEXT.into()).await;
+        }
+    }
+
     /// Stores a file, however long that takes. Fails only if another writer has created it.
     pub(crate) async fn add(&self, name: FileName, bytes: Bytes) -> anyhow::Result<()> {
         let path = name.to_string();
@@ -135,7 +136,8 @@ impl Store {
         }
     }
 
-    async fn create(&self, path: &str, bytes: Bytes) -> Result<bool, ArchiveError> {
+    /// Returns false if the file exists.
+    pub(crate) async fn create(&self, path: &str, bytes: Bytes) -> Result<bool, ArchiveError> {
         let result = match &self.backend {
             Backend::Directory(directory) => directory.create(path, bytes).await,
             Backend::S3(s3) => s3.create(path, bytes).await,
@@ -153,13 +155,16 @@ impl Store {
 }
 
 impl Files for Store {
-    async fn list(&self, path: &str) -> Result<Vec<String>, ArchiveError> {
+    async fn list(&self, path: &str, start: &str) -> Result<Vec<ListedFile>, ArchiveError> {
         let result = match &self.backend {
-            Backend::Directory(directory) => directory.list(path).await,
-            Backend::S3(s3) => s3.list(path).await,
+            Backend::Directory(directory) => directory.list(path, start).await,
+            Backend::S3(s3) => s3.list(path, start).await,
         };
-        let names = result.map_err(|error| self.failure("list", path, &error))?;
-        Ok(names.into_iter().map(|name| format!("{path}/{name}")).collect())
+        result.map_err(|error| self.failure("list", path, &error))
+    }
+
+    fn scratch(&self) -> Box<dyn Scratch> {
+        self.scratch.open()
     }
 
     async fn read(
@@ -171,7 +176,16 @@ impl Files for Store {
             Backend::Directory(directory) => directory.read(path, bytes_max).await,
             Backend::S3(s3) => s3.read(path, bytes_max).await,
         };
-        result.map_err(|error| self.failure("read", path, &error))
+        let error = match result {
+            Ok(bytes) => return Ok(bytes),
+            Err(error) => error,
+        };
+        let concerns_file = match &self.backend {
+            Backend::Directory(directory) => directory.concerns_one_file(path, &error).await,
+            Backend::S3(s3) => s3.concerns_one_file(&error).await,
+        };
+        let failure = self.failure("read", path, &error);
+        Err(if concerns_file { ArchiveError::Unreadable(failure.to_string()) } else { failure })
     }
 
     async fn delete(&self, path: &str) -> Result<(), ArchiveError> {

@@ -182,7 +182,7 @@ fn stored_verdicts_keep_their_bytes() {
 
     let plain = ControlState { verdicts: Verdicts::default(), ..state.clone() }.encode();
     let stored =
-        [b"\x06", &plain[1..], b"\0\0\0\0\x01\0\0\0", NODE, b"\x01", FINDING, b"\0"].concat();
+        [b"\x06", &plain[1..], b"\0\0\0\0\x01\0\0\0", NODE, b"\x01", FINDING, &[0; 9]].concat();
     assert_eq!(state.encode(), stored);
     assert_eq!(ControlState::decode(stored.into()).unwrap(), state);
     let inventory =
@@ -195,8 +195,9 @@ fn round_trips_of_seconds_are_a_fault_of_the_links_or_of_the_processor() {
     for (wake, cause) in [(0, Symptom::UnsteadyLinks), (90, Symptom::SlowProcessor)] {
         let mut court = Court::of(3);
         *court.probes(1) = Probes { round_trip: ms(3_000), is_steady: true, ..Probes::default() };
-        court.probes(1).machine.wake = ms(wake);
         court.wait(5);
+        court.probes(1).machine.wake = ms(wake);
+        court.wait(2);
         court.probes(1).machine.wake = ms(0);
         assert_eq!(court.wait(20), [(1, cause)]);
     }

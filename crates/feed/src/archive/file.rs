@@ -9,6 +9,8 @@ use flotilla_types::Timestamp;
 use xxhash_rust::xxh3::xxh3_64;
 
 const MAGIC: &[u8] = b"FLOTARC1";
+/// From format level 4, in the log.
+const PACKED_MAGIC: &[u8] = b"FLOTARC2";
 pub(super) const HEADER_BYTES_MAX: u64 = 256;
 /// Limits the plan of a restore. Such a base has 16 TiB.
 const PARTS_MAX: u64 = 1 << 20;
@@ -27,6 +29,9 @@ pub struct Header {
     /// The desired time between points.
     pub interval_ms: u64,
     pub(super) checksum: u64,
+    /// The first file to whose rows this one may refer. Only `FLOTARC2` has it.
+    #[borsh(skip)]
+    pub(super) chain_start: Option<u64>,
 }
 
 /// A restore point.
@@ -103,8 +108,9 @@ impl Header {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let fields = borsh::to_vec(self).expect("a header has only numbers");
-        let mut out = MAGIC.to_vec();
+        let mut fields = borsh::to_vec(self).expect("a header has only numbers");
+        fields.extend(self.chain_start.iter().flat_map(|start| start.to_le_bytes()));
+        let mut out = if self.chain_start.is_some() { PACKED_MAGIC } else { MAGIC }.to_vec();
         put_section(&mut out, &fields);
         out.put_u64_le(xxh3_64(&fields));
         assert!(out.len() as u64 <= HEADER_BYTES_MAX, "readers fetch only this much");
@@ -113,15 +119,26 @@ impl Header {
 
     /// Leaves the body in `bytes`.
     pub(super) fn decode(name: FileName, bytes: &mut Bytes) -> Result<Header, ArchiveError> {
-        if !bytes.starts_with(MAGIC) {
+        let is_packed = bytes.starts_with(PACKED_MAGIC);
+        if !is_packed && !bytes.starts_with(MAGIC) {
             return Err(ArchiveError::UnknownFormat(name));
         }
         bytes.advance(MAGIC.len());
         take_section(bytes)
             .filter(|fields| bytes.try_get_u64_le() == Ok(xxh3_64(fields)))
-            .and_then(|fields| borsh::from_slice::<Header>(&fields).ok())
+            .and_then(|fields| Header::from_fields(&fields, is_packed))
             .filter(|header| header.name == name && header.is_plausible())
             .ok_or(ArchiveError::Damaged(name))
+    }
+
+    fn from_fields(fields: &[u8], is_packed: bool) -> Option<Header> {
+        if !is_packed {
+            return borsh::from_slice(fields).ok();
+        }
+        let (header, start): (Header, u64) = borsh::from_slice(fields).ok()?;
+        (1..=header.name.number())
+            .contains(&start)
+            .then_some(Header { chain_start: Some(start), ..header })
     }
 
     fn is_plausible(&self) -> bool {
@@ -149,20 +166,20 @@ impl ArchiveFile {
         }
     }
 
-    /// The blocks as a node has sent them.
-    pub fn encoded_blocks(&self) -> impl ExactSizeIterator<Item = Result<Bytes, ArchiveError>> {
-        self.blocks.iter().map(|section| self.decompress(section))
-    }
-
-    pub fn blocks(&self) -> impl Iterator<Item = Result<Block, ArchiveError>> {
+    /// Each block as it is stored, and the bytes that complete it.
+    pub(super) fn sections(&self) -> impl Iterator<Item = Result<(Block, Vec<u8>), ArchiveError>> {
         self.blocks.iter().map(|section| self.decode_block(section))
     }
 
-    fn decode_block(&self, section: &[u8]) -> Result<Block, ArchiveError> {
+    pub(super) fn last_block(&self) -> Result<Block, ArchiveError> {
+        Ok(self.decode_block(self.blocks.last().expect("a file has a block"))?.0)
+    }
+
+    fn decode_block(&self, section: &[u8]) -> Result<(Block, Vec<u8>), ArchiveError> {
         let mut reader = BlockReader::for_part();
         reader.push(&self.decompress(section)?);
         match reader.next_block() {
-            Ok(Some((block, _))) => Ok(block),
+            Ok(Some((block, _))) => Ok((block, reader.rest().to_vec())),
             _ => Err(ArchiveError::Damaged(self.header.name)),
         }
     }
@@ -178,8 +195,7 @@ impl ArchiveFile {
     /// # Errors
     /// If its last block is invalid.
     pub fn sequel(&self) -> Result<Sequel, ArchiveError> {
-        let last = self.blocks.last().expect("a file has a block");
-        Ok(self.decode_block(last)?.sequel)
+        Ok(self.last_block()?.sequel)
     }
 
     /// The users as JSON, in a file of the log.

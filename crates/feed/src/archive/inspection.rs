@@ -15,10 +15,29 @@ pub struct Inspection {
     /// Of consecutive missing files of the log, it has only the first.
     pub problems: Vec<ArchiveError>,
     pub files: u64,
+    /// Those that an overview has skipped.
+    pub unread_files: u64,
     pub bytes: u64,
 }
 
+pub(super) fn is_gap(from: Timestamp, to: Timestamp, interval_ms: u64) -> bool {
+    to.0.saturating_sub(from.0) > interval_ms.saturating_mul(3).saturating_add(1_000)
+}
+
 impl Inspection {
+    pub(super) fn of_log(names: &[FileName]) -> Inspection {
+        let holes = names.windows(2).filter(|pair| pair[0].next() != pair[1]);
+        let problems = holes.map(|pair| ArchiveError::Missing(pair[0].next())).collect();
+        Inspection { problems, ..Inspection::default() }
+    }
+
+    /// Retention deletes the start of the log, but never a file that the last point needs.
+    pub(super) fn check_start(&mut self, last: Option<Point>, names: &[FileName]) {
+        let first_needed = last.map(|last| FileName::Log(last.base.after + 1));
+        self.problems
+            .extend(first_needed.filter(|name| *name < names[0]).map(ArchiveError::Missing));
+    }
+
     /// Returns the header if the file is intact.
     fn add_file(
         &mut self,
@@ -40,10 +59,9 @@ impl Inspection {
         }
     }
 
-    fn add_point(&mut self, point: Point, interval_ms: u64) {
-        let distance_ms_max = interval_ms.saturating_mul(3).saturating_add(1_000);
+    pub(super) fn add_point(&mut self, point: Point, interval_ms: u64) {
         if let Some(last) = self.points.last()
-            && point.time.0.saturating_sub(last.time.0) > distance_ms_max
+            && is_gap(last.time, point.time, interval_ms)
         {
             self.gaps.push([last.time, point.time]);
         }
@@ -55,10 +73,7 @@ impl<F: Files> Archive<F> {
     /// Reports the size of each file that it has read. Fails only if the store does.
     pub async fn inspect(&self, mut on_file: impl FnMut(u64)) -> Result<Inspection, ArchiveError> {
         let names = self.names(LOG_DIRECTORY).await?;
-        let mut found = Inspection::default();
-        for pair in names.windows(2).filter(|pair| pair[0].next() != pair[1]) {
-            found.problems.push(ArchiveError::Missing(pair[0].next()));
-        }
+        let mut found = Inspection::of_log(&names);
         let mut previous: Option<Header> = None;
         // The log is complete from the file after this one up to the current file.
         let mut intact_after = 0;
@@ -85,13 +100,7 @@ impl<F: Files> Archive<F> {
                 found.add_point(point, header.interval_ms);
             }
         }
-        // Retention deletes the start of the log, but never a file that the last point needs.
-        if let Some(last) = previous.and_then(|header| header.point) {
-            let first_needed = FileName::Log(last.base.after + 1);
-            if first_needed < names[0] {
-                found.problems.push(ArchiveError::Missing(first_needed));
-            }
-        }
+        found.check_start(previous.and_then(|header| header.point), &names);
         Ok(found)
     }
 

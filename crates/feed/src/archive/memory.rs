@@ -1,15 +1,21 @@
 //! A store in memory, for tests and the simulation.
 
 use super::{ArchiveError, FileName, Files};
+use super::{ListedFile, Scratch};
 use bytes::Bytes;
 use flotilla_types::PlantedFault;
+use flotilla_types::Timestamp;
+use std::cell::Cell;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::io::{self, Cursor, Read, Write};
 
 #[derive(Clone, Default)]
 pub struct MemoryFiles {
     pub files: RefCell<BTreeMap<String, Bytes>>,
     pub plant: Option<PlantedFault>,
+    pub scratch_bytes: usize,
+    pub reads: Cell<u64>,
 }
 
 impl MemoryFiles {
@@ -20,8 +26,21 @@ impl MemoryFiles {
 }
 
 impl Files for MemoryFiles {
-    async fn list(&self, directory: &str) -> Result<Vec<String>, ArchiveError> {
-        Ok(self.files.borrow().keys().filter(|path| path.starts_with(directory)).cloned().collect())
+    async fn list(&self, directory: &str, start: &str) -> Result<Vec<ListedFile>, ArchiveError> {
+        let files = self.files.borrow();
+        let own = files
+            .range(format!("{directory}/{start}")..)
+            .take_while(|(path, _)| path.starts_with(directory));
+        let listed = own.map(|(path, bytes)| ListedFile {
+            path: path.clone(),
+            bytes: bytes.len() as u64,
+            stored_at: Timestamp(0),
+        });
+        Ok(listed.collect())
+    }
+
+    fn scratch(&self) -> Box<dyn Scratch> {
+        Box::new(Cursor::new(vec![0; self.scratch_bytes].into_boxed_slice()))
     }
 
     async fn read(
@@ -29,6 +48,7 @@ impl Files for MemoryFiles {
         path: &str,
         bytes_max: Option<u64>,
     ) -> Result<Option<Bytes>, ArchiveError> {
+        self.reads.update(|reads| reads + 1);
         let end = bytes_max.map_or(usize::MAX, |bytes| bytes as usize);
         Ok(self.files.borrow().get(path).map(|bytes| bytes.slice(..end.min(bytes.len()))))
     }
@@ -40,5 +60,17 @@ impl Files for MemoryFiles {
 
     fn has_fault(&self, fault: PlantedFault) -> bool {
         self.plant == Some(fault)
+    }
+}
+
+impl Scratch for Cursor<Box<[u8]>> {
+    fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.set_position(offset);
+        self.write_all(bytes)
+    }
+
+    fn read_at(&mut self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        self.set_position(offset);
+        self.read_exact(bytes)
     }
 }

@@ -5,21 +5,31 @@
 //! log. Files never change, and there is no manifest: each header names the last point and its
 //! base.
 
+mod difference;
 mod file;
 mod inspection;
+mod loading;
 mod memory;
 mod name;
+mod needed;
+mod overview;
+mod packing;
 mod plan;
 mod retention;
+mod shelf;
 #[cfg(test)]
 mod tests;
 mod writer;
 
 pub use file::{ArchiveFile, Base, Header, Point};
 pub use inspection::Inspection;
+pub use loading::Outdated;
 pub use memory::MemoryFiles;
 pub use name::{BASE_DIRECTORY, FileName, LOG_DIRECTORY};
+pub use needed::NeededFiles;
+pub use packing::Unpacker;
 pub use plan::Plan;
+pub use shelf::Scratch;
 pub use writer::FileWriter;
 
 use bytes::Bytes;
@@ -28,6 +38,10 @@ use futures_util::{Stream, StreamExt, stream};
 
 /// Hides the latency of a remote store. Each of these files is in memory.
 const READS_MAX: usize = 4;
+const SMALL_READS_MAX: usize = 32;
+const SMALL_FILE_BYTES: u64 = 128 << 10;
+/// A standby that is far behind reports a point after this many files.
+const REACH_FILES: u64 = 512;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ArchiveError {
@@ -37,6 +51,9 @@ pub enum ArchiveError {
     Damaged(FileName),
     #[error("{0} is damaged, or was written by a newer release")]
     UnknownFormat(FileName),
+    /// The store works, but not for this file. The text names it.
+    #[error("{0}")]
+    Unreadable(String),
     #[error(
         "{} does not continue {}: one is from another writer",
         FileName::Log(*.0),
@@ -45,7 +62,10 @@ pub enum ArchiveError {
     Forked(u64),
     #[error("the cluster is restoring another backup: complete that one, or use a new cluster")]
     OtherRestore,
-    #[error("the cluster is already past this point: choose a later one, or use a new cluster")]
+    #[error(
+        "the cluster is already past this point: complete the restore at a later one, and run \
+         FLUSHALL before the next; or use a new cluster"
+    )]
     Passed,
     #[error("the archive has lost files that the cluster has loaded: use a new cluster")]
     Rewritten,
@@ -54,15 +74,25 @@ pub enum ArchiveError {
     Unavailable(String),
 }
 
-/// The store of an archive. Its only error is [`ArchiveError::Unavailable`].
+pub struct ListedFile {
+    pub path: String,
+    pub bytes: u64,
+    /// By the clock of the store.
+    pub stored_at: Timestamp,
+}
+
+/// The store of an archive. It fails with [`ArchiveError::Unavailable`], and a read also with
+/// [`ArchiveError::Unreadable`].
 #[expect(async_fn_in_trait, reason = "all callers run on one thread")]
 pub trait Files {
-    /// The paths of the files in a directory, in any order.
-    async fn list(&self, directory: &str) -> Result<Vec<String>, ArchiveError>;
+    /// The files in a directory whose names come after `start`, in any order.
+    async fn list(&self, directory: &str, start: &str) -> Result<Vec<ListedFile>, ArchiveError>;
     /// A file or its start; `None` if it does not exist.
     async fn read(&self, path: &str, bytes_max: Option<u64>)
     -> Result<Option<Bytes>, ArchiveError>;
     async fn delete(&self, path: &str) -> Result<(), ArchiveError>;
+
+    fn scratch(&self) -> Box<dyn Scratch>;
 
     fn has_fault(&self, _: PlantedFault) -> bool {
         false
@@ -71,15 +101,29 @@ pub trait Files {
 
 /// Reads an archive. Each method fails if the store does, or if a file that it needs is missing or
 /// damaged.
+#[derive(Default)]
 pub struct Archive<F>(pub F);
 
 impl<F: Files> Archive<F> {
-    /// In order, and without foreign files.
+    /// The files whose names begin with at least this number: in order, and without foreign files.
+    pub async fn list(
+        &self,
+        directory: &str,
+        first: u64,
+    ) -> Result<Vec<(FileName, ListedFile)>, ArchiveError> {
+        let start = if first > 1 { format!("{first:012}") } else { String::new() };
+        Ok(with_names(self.0.list(directory, &start).await?))
+    }
+
     async fn names(&self, directory: &str) -> Result<Vec<FileName>, ArchiveError> {
-        let paths = self.0.list(directory).await?;
-        let mut names: Vec<_> = paths.iter().filter_map(|path| FileName::parse(path)).collect();
-        names.sort_unstable();
-        Ok(names)
+        Ok(self.list(directory, 0).await?.into_iter().map(|(name, _)| name).collect())
+    }
+
+    fn headers(
+        &self,
+        names: &[FileName],
+    ) -> impl Stream<Item = Result<Header, ArchiveError>> + Unpin {
+        stream::iter(names).map(|name| self.header(*name)).buffered(SMALL_READS_MAX)
     }
 
     pub async fn header(&self, name: FileName) -> Result<Header, ArchiveError> {
@@ -92,12 +136,24 @@ impl<F: Files> Archive<F> {
         ArchiveFile::decode(name, bytes.ok_or(ArchiveError::Missing(name))?)
     }
 
-    /// Reads a few files ahead.
+    /// Reads many small files ahead, or a few large ones.
     pub fn read_all(
         &self,
         names: &[FileName],
     ) -> impl Stream<Item = Result<ArchiveFile, ArchiveError>> + Unpin {
-        stream::iter(names).map(|name| self.read(*name)).buffered(READS_MAX)
+        let starts = stream::iter(names).map(move |name| async move {
+            (*name, self.0.read(&name.to_string(), Some(SMALL_FILE_BYTES)).await)
+        });
+        let files = starts.buffered(SMALL_READS_MAX).map(move |(name, start)| async move {
+            // A request that has waited behind large files may have timed out.
+            match start {
+                Ok(Some(all)) if (all.len() as u64) < SMALL_FILE_BYTES => {
+                    ArchiveFile::decode(name, all)
+                }
+                _ => self.read(name).await,
+            }
+        });
+        files.buffered(READS_MAX)
     }
 
     pub async fn last_file(&self) -> Result<Option<FileName>, ArchiveError> {
@@ -113,7 +169,7 @@ impl<F: Files> Archive<F> {
         let is_final = |header: &Header| is_exact(header) || time == Timestamp(u64::MAX);
         let mut found = None;
         while !found.as_ref().is_some_and(is_final)
-            && let Some((at, last)) = self.last_intact(rest).await?
+            && let Some((at, last)) = self.first_intact(rest, (0..rest.len()).rev()).await?
         {
             let start = rest[..at].partition_point(|name| name.number() < last.ordered_since);
             let in_run = if last.is_after(time) {
@@ -144,23 +200,30 @@ impl<F: Files> Archive<F> {
     ) -> Result<Option<Header>, ArchiveError> {
         let mut found = None;
         while !names.is_empty() {
-            let (earlier, later) = names.split_at(names.len().div_ceil(2));
-            names = later;
-            match self.last_intact(earlier).await? {
-                Some((at, header)) if header.is_after(time) => names = &earlier[..at],
-                Some((_, header)) => found = Some(header),
-                None => {}
-            }
+            let middle = names.len() / 2;
+            // A long run of files can be unreadable, so the steps grow.
+            let steps = (0..8).chain((3..32).map(|power| 1 << power)).map(|step| middle + step);
+            let last = names.len() - 1;
+            let tries = steps.take_while(|at| *at < last).chain([last]);
+            names = match self.first_intact(names, tries).await? {
+                Some((at, header)) if header.is_after(time) => &names[..at],
+                Some((at, header)) => {
+                    found = Some(header);
+                    &names[at + 1..]
+                }
+                None => &names[..middle],
+            };
         }
         Ok(found)
     }
 
-    async fn last_intact(
+    async fn first_intact(
         &self,
         names: &[FileName],
+        tries: impl Iterator<Item = usize>,
     ) -> Result<Option<(usize, Header)>, ArchiveError> {
-        for (at, name) in names.iter().enumerate().rev() {
-            match self.header(*name).await {
+        for at in tries {
+            match self.header(names[at]).await {
                 Ok(header) => return Ok(Some((at, header))),
                 Err(error @ ArchiveError::Unavailable(_)) => return Err(error),
                 Err(_) => {}
@@ -169,24 +232,47 @@ impl<F: Files> Archive<F> {
         Ok(None)
     }
 
-    /// The point after this one, if it is stored yet. Unlike a search, this lists no directory.
-    pub async fn next_point(&self, after: Point) -> Result<Option<Point>, ArchiveError> {
-        let mut last = self.header(FileName::Log(after.file)).await?;
-        loop {
-            let header = match self.header(last.name.next()).await {
-                Err(ArchiveError::Missing(_)) => return Ok(None),
-                result => result?,
-            };
-            header.check_follows(&last)?;
-            planted_bug!(
-                self.0,
-                LoadsPastPoint,
-                return Ok(Some(Point { file: header.name.number(), ..after }))
-            );
-            if let Some(point) = header.own_point() {
-                return Ok(Some(point));
+    /// A point after this one to which all files are stored, if one is due. The further behind the
+    /// caller is, the more points it skips. Unlike a search, this lists no directory.
+    pub async fn next_point(
+        &self,
+        after: Point,
+        is_due: impl Fn(Point) -> bool,
+    ) -> Result<Option<Point>, ArchiveError> {
+        let mut found = None;
+        let mut files = 0;
+        while found.is_none() || files < REACH_FILES {
+            let count = (2 * files).clamp(1, SMALL_READS_MAX as u64);
+            let names =
+                Vec::from_iter((1..=count).map(|at| FileName::Log(after.file + files + at)));
+            let mut headers = self.headers(&names);
+            while let Some(header) = headers.next().await {
+                let header = match header {
+                    Err(error) if found.is_some() || matches!(error, ArchiveError::Missing(_)) => {
+                        return Ok(found);
+                    }
+                    result => result?,
+                };
+                planted_bug!(
+                    self.0,
+                    LoadsPastPoint,
+                    return Ok(Some(Point { file: header.name.number(), ..after }))
+                );
+                match header.own_point() {
+                    Some(point) if !is_due(point) => return Ok(found),
+                    point => found = point.or(found),
+                }
             }
-            last = header;
+            files += count;
         }
+        Ok(found)
     }
+}
+
+fn with_names(files: Vec<ListedFile>) -> Vec<(FileName, ListedFile)> {
+    let mut named = Vec::from_iter(
+        files.into_iter().filter_map(|file| Some((FileName::parse(&file.path)?, file))),
+    );
+    named.sort_unstable_by_key(|(name, _)| *name);
+    named
 }

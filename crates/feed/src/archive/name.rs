@@ -52,6 +52,14 @@ impl FileName {
         ordinal.checked_sub(NUMBER_END)
     }
 
+    /// Whether no point from this base on needs the file.
+    pub(super) fn is_replaced_by(self, base: super::Base) -> bool {
+        match self {
+            FileName::Log(number) => number <= base.after,
+            FileName::Base { after, .. } => after < base.after,
+        }
+    }
+
     pub(super) fn next(self) -> FileName {
         match self {
             FileName::Log(number) => FileName::Log(number + 1),

@@ -1,18 +1,31 @@
 //! Chooses the files that take a cluster to a restore point.
 //!
 //! The number of a restore is that of the archive plus the first point of its base. So the shards
-//! know both, even after retention has deleted that base.
+//! know both, even after retention has deleted that base. A restore that omits outdated rows also
+//! has its target in that number, because it cannot end earlier.
 
+use super::LOG_DIRECTORY;
 use super::name::NUMBER_END;
 use super::{Archive, ArchiveError, FileName, Files, Header, Point};
-use crate::restore::{FileStep, Phase, Progress};
+use super::{ArchiveFile, Outdated};
+use crate::restore::{Phase, Progress};
+use flotilla_types::Timestamp;
 use futures_util::StreamExt;
+
+/// Within these limits, a number with a target still shows its archive.
+const TARGET_FIRST_POINT_END: u64 = 1 << 24;
+const TARGET_FILES_END: u64 = 1 << 17;
 
 #[derive(Debug)]
 pub struct Plan {
-    restore: u64,
+    pub(super) restore: u64,
+    /// The rows that are outdated at this file may be left out.
+    pub(super) target: Option<FileName>,
+    /// The number that makes the point its target, if it is still free to choose one.
+    pub(super) restore_with_target: Option<u64>,
+    pub(super) outdated: Outdated,
     /// The ordinal of the last file that the cluster has.
-    loaded: u64,
+    pub(super) loaded: u64,
     /// Ends with the file of the point, even if that is loaded.
     pub files: Vec<FileName>,
 }
@@ -22,30 +35,27 @@ impl Plan {
     #[must_use]
     pub fn rest(&self) -> Plan {
         let last = *self.files.last().expect("a plan has the file of its point");
-        Plan { restore: self.restore, loaded: last.ordinal(), files: vec![last] }
-    }
-
-    /// The step for one of its files. If `phase` is `Done`, the last one opens the shards.
-    pub fn step(&self, header: &Header, phase: Phase) -> FileStep {
-        let file = header.name.ordinal();
-        let at = self
-            .files
-            .binary_search_by_key(&file, |name| name.ordinal())
-            .expect("a file of the plan");
-        FileStep {
-            restore: self.restore,
-            after: self.files[..at].last().map_or(self.loaded, |name| name.ordinal()),
-            file,
-            checksum: header.checksum,
-            is_last: phase == Phase::Done && at + 1 == self.files.len(),
-        }
+        Plan { loaded: last.ordinal(), files: vec![last], outdated: Outdated::default(), ..*self }
     }
 }
 
 impl Progress {
-    /// The first point that the restore can reach; `None` if it is not one of this archive.
-    fn first_point(self, archive: u64) -> Option<u64> {
-        Some(self.restore.wrapping_sub(archive)).filter(|file| (1..NUMBER_END).contains(file))
+    /// The first point of the restore's base, and its target. `None` if it is not a restore of this
+    /// archive.
+    fn points(self, archive: u64) -> Option<(u64, Option<u64>)> {
+        let number = self.restore.wrapping_sub(archive);
+        match (number % NUMBER_END, number / NUMBER_END) {
+            (first @ 1.., 0) => Some((first, None)),
+            (first @ 1..TARGET_FIRST_POINT_END, files @ ..TARGET_FILES_END) => {
+                Some((first, Some(first + files)))
+            }
+            _ => None,
+        }
+    }
+
+    /// The last file of the log that all shards have.
+    pub fn loaded_file(self) -> Option<u64> {
+        FileName::log_number(self.loaded)
     }
 }
 
@@ -55,14 +65,18 @@ impl<F: Files> Archive<F> {
         self.header(name).await?.own_point().ok_or(ArchiveError::Damaged(name))
     }
 
-    /// Whether the restore is one of the archive that has this point.
-    pub async fn is_source_of(
-        &self,
-        progress: Progress,
-        point: Point,
-    ) -> Result<bool, ArchiveError> {
-        let header = self.header(FileName::Log(point.file)).await?;
-        Ok(progress.first_point(header.archive).is_some())
+    /// Whether the restore is one of this archive.
+    pub async fn is_source_of(&self, progress: Progress) -> Result<bool, ArchiveError> {
+        // A short listing usually suffices.
+        for first in [progress.loaded_file().unwrap_or(0), 0] {
+            let names = Vec::from_iter(
+                self.list(LOG_DIRECTORY, first).await?.into_iter().map(|(name, _)| name),
+            );
+            if let Some((_, header)) = self.first_intact(&names, (0..names.len()).rev()).await? {
+                return Ok(progress.points(header.archive).is_some());
+            }
+        }
+        Ok(false)
     }
 
     /// The point at which a restore of this archive has opened shards.
@@ -78,17 +92,20 @@ impl<F: Files> Archive<F> {
         point: Point,
     ) -> Result<Plan, ArchiveError> {
         let last = FileName::Log(point.file);
-        let archive = self.header(last).await?.archive;
-        let progress =
-            progress.filter(|progress| progress.phase != Phase::Done).unwrap_or(Progress {
-                restore: archive.wrapping_add(point.base.first_point),
-                loaded: 0,
-                touched: 0,
-                checksum: 0,
-                phase: Phase::Loading,
-            });
-        let first_point = progress.first_point(archive).ok_or(ArchiveError::OtherRestore)?;
-        if point.file < first_point || last.ordinal() < progress.touched {
+        let Header { archive, chain_start, .. } = self.header(last).await?;
+        let progress = progress.filter(|progress| progress.phase != Phase::Done);
+        // Release 0.4.0 knows no targets, but it cannot read a chain either.
+        let may_choose = progress.is_none() && chain_start.is_some();
+        let progress = progress.unwrap_or(Progress {
+            began: Timestamp(0),
+            restore: archive.wrapping_add(point.base.first_point),
+            loaded: 0,
+            touched: 0,
+            checksum: 0,
+            phase: Phase::Loading,
+        });
+        let (first_point, target) = progress.points(archive).ok_or(ArchiveError::OtherRestore)?;
+        if point.file < target.unwrap_or(first_point) || last.ordinal() < progress.touched {
             return Err(ArchiveError::Passed);
         }
         if progress.touched > 0 {
@@ -105,7 +122,17 @@ impl<F: Files> Archive<F> {
         };
         files.extend((after + 1..point.file).map(FileName::Log));
         files.push(last);
-        Ok(Plan { restore: progress.restore, loaded: progress.loaded, files })
+        let Progress { restore, loaded, .. } = progress;
+        let with_target = restore.wrapping_add((point.file - first_point) * NUMBER_END);
+        let is_valid = Progress { restore: with_target, ..progress }.points(archive).is_some();
+        Ok(Plan {
+            restore,
+            target: target.map(FileName::Log),
+            restore_with_target: (may_choose && is_valid).then_some(with_target),
+            outdated: Outdated::default(),
+            loaded,
+            files,
+        })
     }
 
     /// If the newest files are lost, the writer creates different ones with the same names.
@@ -127,13 +154,12 @@ impl<F: Files> Archive<F> {
         if progress.has_checksum(checksum) { Ok(()) } else { Err(ArchiveError::Rewritten) }
     }
 
-    /// Reads all files of the plan, and reports the size of each. A cluster that began with an
-    /// incomplete plan would be stuck between two points.
-    pub async fn verify(
+    /// Reads all files of the plan, and passes each on.
+    pub async fn verify<E: From<ArchiveError>>(
         &self,
         plan: &Plan,
-        mut on_file: impl FnMut(u64),
-    ) -> Result<(), ArchiveError> {
+        mut take: impl AsyncFnMut(ArchiveFile) -> Result<(), E>,
+    ) -> Result<(), E> {
         let mut previous: Option<Header> = None;
         let mut files = self.read_all(&plan.files);
         while let Some(file) = files.next().await.transpose()? {
@@ -141,7 +167,7 @@ impl<F: Files> Archive<F> {
                 file.header.check_follows(previous)?;
             }
             previous = Some(file.header);
-            on_file(file.bytes);
+            take(file).await?;
         }
         Ok(())
     }

@@ -1,7 +1,10 @@
-//! Deletes the files that no kept point needs. Only the writer of the archive may do this.
+//! Deletes the files that no kept point needs. Each decision stays right, however late it takes
+//! effect.
 
+use super::Base;
 use super::{
-    Archive, ArchiveError, BASE_DIRECTORY, FileName, Files, Header, LOG_DIRECTORY, Point, READS_MAX,
+    Archive, ArchiveError, BASE_DIRECTORY, FileName, Files, Header, LOG_DIRECTORY, Point,
+    SMALL_READS_MAX,
 };
 use flotilla_types::Timestamp;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -19,22 +22,26 @@ impl<F: Files> Archive<F> {
         let Some(oldest) = self.oldest_kept(&names, stored, kept).await? else { return Ok(0) };
         names.extend(self.names(BASE_DIRECTORY).await?);
         // The log goes first. After an interruption, its start shows which bases have expired.
-        names.retain(|name| match *name {
-            FileName::Log(number) => number <= oldest.base.after,
-            FileName::Base { after, .. } => after < oldest.base.after,
-        });
+        names.retain(|name| name.is_replaced_by(oldest.base));
         if !names.is_empty() {
-            self.verify(&self.plan(None, oldest).await?, |_| ()).await?;
+            self.verify(&self.plan(None, oldest).await?, async |_| Ok::<_, ArchiveError>(()))
+                .await?;
         }
         self.delete_own(&names, stored).await
     }
 
-    /// Deletes the parts of interrupted bases. `stored` must name the last complete base.
-    pub async fn delete_unfinished(&self, stored: &Header) -> Result<u64, ArchiveError> {
+    /// Deletes the parts of interrupted bases between `previous` and the base of `stored`, which
+    /// must have followed it directly. No point can come to name those.
+    pub async fn delete_unfinished(
+        &self,
+        previous: Base,
+        stored: &Header,
+    ) -> Result<u64, ArchiveError> {
         let Some(Point { base, .. }) = stored.point else { return Ok(0) };
-        let mut names = self.names(BASE_DIRECTORY).await?;
-        names.retain(|name| matches!(*name, FileName::Base { after, .. } if after > base.after));
-        self.delete_own(&names, stored).await
+        let listed = self.list(BASE_DIRECTORY, previous.after + 1).await?;
+        let names =
+            listed.into_iter().map(|(name, _)| name).filter(|name| name.is_replaced_by(base));
+        self.delete_own(&Vec::from_iter(names), stored).await
     }
 
     /// Searches from the oldest file on, so that a clock that jumps back expires nothing early.
@@ -46,7 +53,7 @@ impl<F: Files> Archive<F> {
     ) -> Result<Option<Point>, ArchiveError> {
         let mut oldest = None;
         let mut headers =
-            stream::iter(log).map(|name| self.own_header(*name, stored)).buffered(READS_MAX);
+            stream::iter(log).map(|name| self.own_header(*name, stored)).buffered(SMALL_READS_MAX);
         while let Some(header) = headers.try_next().await? {
             match header.and_then(|header| header.own_point()) {
                 Some(point) if point.time <= *kept.start() => oldest = Some(point),

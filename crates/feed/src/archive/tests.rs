@@ -1,7 +1,11 @@
 use super::ArchiveError::{Damaged, Forked, Missing};
 use super::FileName::Log;
 use super::*;
-use crate::{BackupFormat, Block, End, FileStep, Phase, Progress, Sequel};
+use crate::BlockReader;
+use crate::{BackupFormat, Block, End, Phase, Progress, Sequel};
+use flotilla_protocol::counts::KeyCount;
+use flotilla_protocol::watch::{ChangeKind, KeyChange};
+use flotilla_types::{Pages, Slot, Tag, Version};
 use futures_util::FutureExt;
 use std::time::Duration;
 
@@ -19,7 +23,19 @@ fn run<T>(work: impl Future<Output = T>) -> T {
 
 /// With time 0, the file has no point.
 fn write(files: &MemoryFiles, writer: &mut FileWriter, backup: u64, time: u64) -> Header {
-    let end = End { point: Timestamp(time), keys: Default::default(), positions: Vec::new() };
+    write_rows(files, writer, backup, time, Vec::new())
+}
+
+/// The point counts the changes as its keys.
+fn write_rows(
+    files: &MemoryFiles,
+    writer: &mut FileWriter,
+    backup: u64,
+    time: u64,
+    changes: Vec<KeyChange>,
+) -> Header {
+    let keys = KeyCount { databases: changes.len() as u64, internal: 0 };
+    let end = End { point: Timestamp(time), keys, positions: Vec::new() };
     let id = vec![7];
     let block = Block {
         format: BackupFormat::Continuous,
@@ -27,10 +43,10 @@ fn write(files: &MemoryFiles, writer: &mut FileWriter, backup: u64, time: u64) -
         number: 5,
         ranges_total: 1,
         discarded: Vec::new(),
-        changes: Vec::new(),
+        changes,
         sequel: if time == 0 { Sequel::More { id, keys: 0 } } else { Sequel::Point { id, end } },
     };
-    writer.push(&block, &block.encode());
+    writer.push(block);
     let (header, bytes) = writer.finish(b"[]");
     files.create(header.name, bytes);
     header
@@ -82,6 +98,42 @@ impl Rig {
     fn plan(&self, progress: Option<Progress>, time: u64) -> Result<Plan, ArchiveError> {
         let point = run(self.archive.find_point(Timestamp(time)))?.unwrap();
         run(self.archive.plan(progress, point))
+    }
+
+    /// The progress within a file.
+    fn within(&self, plan: &Plan, at: usize) -> Progress {
+        let header = run(self.archive.header(plan.files[at])).unwrap();
+        Progress {
+            restore: plan.restore,
+            began: Timestamp(0),
+            loaded: plan.files[at - 1].ordinal(),
+            touched: header.name.ordinal(),
+            checksum: header.checksum,
+            phase: Phase::Loading,
+        }
+    }
+
+    fn store(&mut self, time: u64, rows: Vec<KeyChange>) {
+        self.last = Some(write_rows(&self.archive.0, &mut self.log, self.id, time, rows));
+    }
+
+    /// Also returns the rows that a cluster gets.
+    fn load(&self, progress: Option<Progress>, time: u64) -> (Plan, Vec<KeyChange>) {
+        let mut plan = self.plan(progress, time).unwrap();
+        run(self.archive.prepare(&mut plan, drop)).unwrap();
+        let mut rows = Vec::new();
+        let send = async |_, _, blocks: Vec<Bytes>| {
+            let mut reader = BlockReader::for_part();
+            reader.push(&blocks.concat());
+            while let Some((block, _)) = reader.next_block().unwrap() {
+                rows.extend(block.changes);
+            }
+            Ok::<_, ArchiveError>(())
+        };
+        run(self.archive.load(&plan, Phase::Done, &mut Unpacker::new(&self.archive.0), send))
+            .unwrap();
+        rows.sort_by_key(|row| row.key.clone());
+        (plan, rows)
     }
 
     fn inspect(&self) -> (Vec<u64>, Vec<ArchiveError>) {
@@ -141,19 +193,8 @@ fn base_serves_only_points_after_its_end() {
 fn restore_keeps_its_base_and_never_goes_back() {
     let rig = Rig::with_bases();
     let plan = rig.plan(None, 60).unwrap();
-    let step =
-        |name: &FileName| plan.step(&run(rig.archive.header(*name)).unwrap(), Phase::Loading);
-    let steps = Vec::from_iter(plan.files.iter().map(step));
-    let within = |at: usize| {
-        let step = steps[at];
-        Some(Progress {
-            restore: step.restore,
-            loaded: step.after,
-            touched: step.file,
-            checksum: step.checksum,
-            phase: Phase::Loading,
-        })
-    };
+    let states = Vec::from_iter((1..6).map(|at| rig.within(&plan, at)));
+    let within = |at: usize| Some(states[at - 1]);
     assert_eq!(rig.plan(within(1), 70).unwrap().files[..2], [part(2, 2), Log(3)]);
     assert_eq!(rig.plan(within(1), 30).err(), Some(ArchiveError::Passed));
     assert_eq!(rig.plan(within(5), 50).err(), Some(ArchiveError::Passed));
@@ -176,7 +217,7 @@ fn bad_file_is_named_and_costs_the_points_until_the_next_base() {
     assert_eq!(rig.inspect(), (vec![], vec![Missing(Log(1))]));
     rig.archive.0.create(Log(1), Rig::new(1).points(&[11]).take(Log(1)));
     assert_eq!(rig.inspect(), (vec![1], vec![Forked(2)]));
-    assert_eq!(run(rig.archive.verify(&rig.plan(None, 20).unwrap(), |_| ())), Err(Forked(2)));
+    assert_eq!(run(rig.archive.prepare(&mut rig.plan(None, 20).unwrap(), drop)), Err(Forked(2)));
 }
 
 #[test]
@@ -216,22 +257,108 @@ fn wrong_clock_neither_hastens_nor_stops_retention() {
 }
 
 #[test]
-fn only_the_unfinished_base_is_deleted() {
-    let rig = Rig::with_bases().base(80);
-    assert_eq!(run(rig.archive.delete_unfinished(&rig.last.unwrap())), Ok(2));
-    assert_eq!(rig.inspect(), (Vec::from_iter(1..=8), vec![]));
+fn late_writer_deletes_only_the_unfinished_base_before_its_own() {
+    let rig = Rig::with_bases();
+    let previous = rig.last.unwrap().point.unwrap().base;
+    write(&rig.archive.0, &mut FileWriter::base(&rig.last.unwrap(), 9), 9, 0);
+    let rig = rig.points(&[80]).base(90).points(&[100]);
+    let late = rig.last.unwrap();
+    let rig = rig.base(110).points(&[120]);
+    assert_eq!(run(rig.archive.delete_unfinished(previous, &late)), Ok(1));
+    assert_eq!(rig.inspect(), (Vec::from_iter(1..=12), vec![]));
 }
 
 #[test]
 fn restore_does_not_cross_a_file_that_was_written_again() {
     let rig = Rig::new(1).points(&[10, 20]);
-    let FileStep { restore, file, checksum, .. } =
-        rig.plan(None, 20).unwrap().step(&rig.last.unwrap(), Phase::Loading);
     let progress =
-        Some(Progress { restore, loaded: file, touched: file, checksum, phase: Phase::Loading });
+        Some(Progress { loaded: Log(2).ordinal(), ..rig.within(&rig.plan(None, 20).unwrap(), 1) });
     assert_eq!(rig.points(&[30]).plan(progress, 30).unwrap().files, [Log(3)]);
     let rewritten = Rig::new(1).points(&[10, 21, 30]);
     for time in [21, 30] {
         assert_eq!(rewritten.plan(progress, time).err(), Some(ArchiveError::Rewritten));
     }
+}
+
+fn pages(count: u64, version: u64) -> Vec<KeyChange> {
+    let page = |number: u64| KeyChange {
+        kind: ChangeKind::Update,
+        key: Pages { id: 1, slot: Slot(0) }.key(number),
+        version: Version(version),
+        tag: Tag::default(),
+        deadline: None,
+        value: format!("{number} has some text before {version}, and some after it").into(),
+    };
+    (0..count).map(page).collect()
+}
+
+#[test]
+fn restore_loads_each_row_once_and_then_cannot_end_earlier() {
+    let mut rig = Rig::new(1);
+    rig.log.pack(&rig.archive.0);
+    for time in 1..=5 {
+        rig.store(time, [pages(9, 0), pages(9, time)].concat());
+    }
+    assert!(run(rig.archive.read(Log(5))).unwrap().last_block().unwrap().changes.is_empty());
+    let (plan, rows) = rig.load(None, 4);
+    assert_eq!(rows, pages(9, 4));
+    let interrupted = Some(rig.within(&plan, 1));
+    assert_eq!(rig.plan(interrupted, 3).err(), Some(ArchiveError::Passed));
+    assert_eq!(rig.load(interrupted, 4).1, rows);
+    assert_eq!(rig.load(interrupted, 5).1.len(), 18, "it can still end at either point");
+}
+
+#[test]
+fn pages_beyond_the_memory_and_a_full_temporary_file_are_restored() {
+    let mut rig = Rig::new(1);
+    rig.archive.0.scratch_bytes = 200 * shelf::PLACE_BYTES;
+    rig.log.pack(&rig.archive.0);
+    for (time, count) in [(1, 16_500), (2, 16_700), (3, 16_700)] {
+        rig.store(time, pages(count, time));
+    }
+    for time in [2, 3] {
+        assert!(rig.load(None, time).1 == pages(16_700, time));
+    }
+}
+
+#[test]
+fn writer_notices_each_lost_or_cut_file_also_after_its_restart() {
+    let point = Rig::with_bases().last.unwrap().point.unwrap();
+    for name in point.files() {
+        let rig = Rig::with_bases();
+        let running = NeededFiles::default();
+        let check = |needed: &NeededFiles| run(needed.check(&rig.archive, point, 9));
+        assert_eq!(check(&running), Ok(()));
+        let bytes = rig.take(name);
+        assert_eq!(check(&running), Err(Missing(name)));
+        rig.archive.0.create(name, bytes.slice(..bytes.len() - 1));
+        assert_eq!(check(&running), Err(Damaged(name)));
+        assert_eq!(check(&NeededFiles::default()), Err(Damaged(name)));
+        rig.archive.0.create(name, [&rig.take(name)[..], b"?"].concat().into());
+        let _ = check(&running);
+        assert_eq!(check(&running), Err(Damaged(name)), "its size is right again");
+    }
+}
+
+#[test]
+fn overview_and_search_read_few_headers() {
+    let mut rig = Rig::new(1);
+    for file in 1..=8_000 {
+        let time = 10 * file + if file > 7_003 { 5_000 } else { 0 };
+        rig.store(time, pages((!(5_004..5_207).contains(&file)).into(), 1));
+    }
+    rig.take(Log(7_777));
+    let found = run(rig.archive.overview(Timestamp(0)..=Timestamp(u64::MAX))).unwrap();
+    let ranges = found.points.chunk_by(|one, next| one.keys == next.keys);
+    assert_eq!(
+        Vec::from_iter(ranges.map(|range| range.last().unwrap().file)),
+        [5_003, 5_206, 7_776]
+    );
+    assert_eq!(found.gaps, [[Timestamp(70_030), Timestamp(75_040)]]);
+    assert_eq!(found.problems, [Missing(Log(7_777))]);
+    assert!(rig.archive.0.reads.take() < 1_100);
+
+    (1..6_000).for_each(|file| rig.cut(Log(file), 0));
+    assert_eq!(rig.find(60_015), Ok(Some(6_001)));
+    assert!(rig.archive.0.reads.get() < 600, "not each of the cut files");
 }

@@ -1,22 +1,39 @@
-//! Cuts the blocks of a continuous backup into files.
+//! Cuts the blocks of a continuous backup into files. A file has only the last version of each row.
 
+use super::Files;
 use super::file::put_section;
+use super::packing::Packer;
 use super::{Base, FileName, Header, Point};
+use crate::End;
 use crate::block::{Block, Sequel};
 use crate::restore::FileLoad;
 use bytes::Bytes;
+use flotilla_protocol::keyspace::even_range;
+use flotilla_protocol::watch::KeyChange;
+use flotilla_types::{Key, Purpose};
 use lz4_flex::compress_prepend_size;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
+
+/// A node has the memory for a block of this size, and one more value.
+const BLOCK_BYTES: usize = 256 << 10;
+/// A standby that restarts reads its chain again. So a chain ends when it has this size, and is
+/// also much larger than its shelf.
+const CHAIN_BYTES_MIN: usize = 16 << 20;
+const CHAIN_SHELVES_MAX: usize = 8;
 
 /// Writes the log, or one base.
 pub struct FileWriter {
     /// Of the current file.
     header: Header,
-    body: Vec<u8>,
-    /// Before compression.
-    block_bytes: usize,
-    blocks: u64,
+    /// The last block, with the discarded ranges of the whole file and without changes.
+    last: Option<Block>,
+    rows: BTreeMap<Key, KeyChange>,
+    row_bytes: usize,
+    largest_block_bytes: usize,
+    packer: Option<Packer>,
+    chain_bytes: usize,
     new_base: Option<Base>,
 }
 
@@ -49,8 +66,18 @@ impl FileWriter {
             ordered_since: 1,
             interval_ms: 0,
             checksum: 0,
+            chain_start: None,
         };
-        FileWriter { header, body: Vec::new(), block_bytes: 0, blocks: 0, new_base: None }
+        FileWriter {
+            header,
+            last: None,
+            rows: BTreeMap::new(),
+            row_bytes: 0,
+            largest_block_bytes: 0,
+            packer: None,
+            chain_bytes: 0,
+            new_base: None,
+        }
     }
 
     fn continue_after(&mut self, last: Header) {
@@ -66,16 +93,52 @@ impl FileWriter {
         self.new_base = Some(Base { after, id, parts: part, ..Base::default() });
     }
 
-    /// Adds a block, which is `encoded` so.
-    pub fn push(&mut self, block: &Block, encoded: &[u8]) {
+    /// Stores differences from now on. Needs `Feature::NamedArchives`.
+    pub fn pack(&mut self, files: &impl Files) {
+        self.packer.get_or_insert_with(|| Packer::new(files.scratch()));
+    }
+
+    /// The next file refers to no earlier one. A base can replace the log only up to such a place.
+    pub fn end_chain(&mut self) {
+        if let Some(packer) = &mut self.packer {
+            packer.clear();
+            packer.edited_bytes = 0;
+        }
+    }
+
+    /// The size of the rows that it has stored as differences since [`FileWriter::end_chain`].
+    pub fn edited_bytes(&self) -> u64 {
+        self.packer.as_ref().map_or(0, |packer| packer.edited_bytes)
+    }
+
+    pub fn push(&mut self, mut block: Block) {
         assert!(self.header.own_point().is_none(), "a file ends at its point");
         if self.header.name == FileName::Log(1) {
             self.header.archive = block.backup;
         }
-        put_section(&mut self.body, &compress_prepend_size(encoded));
-        self.block_bytes += encoded.len();
-        self.blocks += 1;
-        let Sequel::Point { end, .. } = &block.sequel else { return };
+        for range in &block.discarded {
+            let slots = even_range(*range, block.ranges_total);
+            self.rows.retain(|key, _| !slots.has_key(key));
+        }
+        self.add_rows(std::mem::take(&mut block.changes));
+        block.discarded.extend(self.last.take().into_iter().flat_map(|last| last.discarded));
+        if let Sequel::Point { end, .. } = &block.sequel {
+            self.note_point(end);
+        }
+        self.last = Some(block);
+    }
+
+    /// A removal stays even if the row was created in this file, because a base may have the row.
+    fn add_rows(&mut self, rows: Vec<KeyChange>) {
+        let bytes = rows.iter().map(KeyChange::bytes).sum();
+        self.largest_block_bytes = self.largest_block_bytes.max(bytes);
+        for row in rows.into_iter().filter(|row| row.kind.removes() || !is_transient(&row.key)) {
+            self.row_bytes += row.bytes();
+            self.row_bytes -= self.rows.insert(row.key.clone(), row).map_or(0, |old| old.bytes());
+        }
+    }
+
+    fn note_point(&mut self, end: &End) {
         let file = self.header.name.number();
         let time = end.point;
         if self.header.is_after(time) {
@@ -90,21 +153,71 @@ impl FileWriter {
 
     /// Whether the file has reached a point, or this size before compression.
     pub fn is_due(&self, bytes_max: usize) -> bool {
-        self.header.own_point().is_some()
-            || self.block_bytes >= bytes_max
-            || self.blocks == FileLoad::BLOCKS_MAX
+        self.header.own_point().is_some() || self.row_bytes >= bytes_max
     }
 
     /// Returns the file, and begins the next one.
     pub fn finish(&mut self, users: &[u8]) -> (Header, Bytes) {
-        assert!(self.block_bytes > 0, "a file has a block");
-        let mut bytes = std::mem::take(&mut self.body);
+        self.choose_chain();
+        let mut bytes = Vec::new();
+        for block in self.take_blocks() {
+            let section = match &mut self.packer {
+                Some(packer) => packer.pack(block),
+                None => block.encode(),
+            };
+            put_section(&mut bytes, &compress_prepend_size(&section));
+        }
         put_section(&mut bytes, &compress_prepend_size(users));
         let header = Header { checksum: xxh3_64(&bytes), ..self.header };
         bytes.splice(..0, header.encode());
-        self.block_bytes = 0;
-        self.blocks = 0;
+        self.chain_bytes += bytes.len();
         self.continue_after(header);
         (header, bytes.into())
     }
+
+    fn choose_chain(&mut self) {
+        let Some(packer) = &mut self.packer else { return self.header.chain_start = None };
+        let bytes_max = CHAIN_BYTES_MIN + CHAIN_SHELVES_MAX * packer.bytes();
+        if packer.bytes() == 0 || self.chain_bytes > bytes_max {
+            packer.clear();
+            self.chain_bytes = 0;
+            self.header.chain_start = Some(self.header.name.number());
+        }
+    }
+
+    fn take_blocks(&mut self) -> Vec<Block> {
+        let Block { format, backup, number, ranges_total, discarded, sequel, .. } =
+            self.last.take().expect("a file has a block");
+        let empty = |at: usize| Block {
+            format,
+            backup,
+            number: number + at as u64,
+            ranges_total,
+            discarded: Vec::new(),
+            changes: Vec::new(),
+            sequel: Sequel::More { id: Vec::new(), keys: 0 },
+        };
+        // Like the blocks of the node, unless that takes many.
+        let bytes_max = self.largest_block_bytes.max(std::mem::take(&mut self.row_bytes) / 8);
+        let mut blocks = Vec::new();
+        let mut block = Block { discarded, ..empty(0) };
+        let mut bytes = 0;
+        for row in std::mem::take(&mut self.rows).into_values() {
+            if bytes >= bytes_max.min(BLOCK_BYTES) {
+                blocks.push(block);
+                block = empty(blocks.len());
+                bytes = 0;
+            }
+            bytes += row.bytes();
+            block.changes.push(row);
+        }
+        blocks.push(Block { sequel, ..block });
+        assert!(blocks.len() as u64 <= FileLoad::BLOCKS_MAX, "a restore numbers them");
+        blocks
+    }
+}
+
+/// The commit that writes such a row also deletes it.
+fn is_transient(key: &Key) -> bool {
+    [Purpose::Message, Purpose::Events].into_iter().any(|own| key.internal_name(own).is_some())
 }

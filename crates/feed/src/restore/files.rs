@@ -12,6 +12,7 @@ use crate::FeedError;
 use crate::block::{BackupFormat, Block, End, Sequel};
 use flotilla_gateway::Gateway;
 use flotilla_protocol::restore::RestoreState;
+use flotilla_types::Timestamp;
 use std::rc::Rc;
 
 const INDEX_BITS: u32 = 12;
@@ -24,6 +25,8 @@ const ORDINAL_END: u64 = u64::MAX >> ORDINAL_SHIFT;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     pub restore: u64,
+    /// Distinguishes restores with the same number.
+    pub began: Timestamp,
     /// All shards have the files up to this one.
     pub loaded: u64,
     /// No shard has a part of a later file.
@@ -125,6 +128,7 @@ impl Progress {
         };
         Ok(Some(Progress {
             restore: last.backup,
+            began: last.began,
             loaded: last_complete(lowest),
             touched: highest >> ORDINAL_SHIFT,
             checksum: short_checksum(highest >> INDEX_BITS),

@@ -79,11 +79,13 @@ If the lock is lost, the command is stopped and the exit code is 1.")]
   flotilla restore monday.backup
   flotilla restore s3://backups/prod --at '10m ago'
   flotilla restore --follow s3://backups/prod
-If it is interrupted, the same command continues.")]
+If it is interrupted, run it again; for an archive, with the time that it has printed as --at.")]
     Restore(restore::RestoreArgs),
     /// Write keys and values to a file, one JSON object per line.
-    #[command(after_help = "Example: flotilla export keys.ndjson
-If it is interrupted, the same command continues.")]
+    #[command(after_help = "Examples:
+  flotilla export keys.ndjson
+  flotilla export --from s3://backups/prod --at '10m ago' --prefix cart:42
+If an export from a cluster is interrupted, the same command continues.")]
     Export(export::ExportArgs),
     /// Import keys and values from Redis, JSON, CSV, or an export of Flotilla, Consul or etcd.
     #[command(after_help = "Examples:

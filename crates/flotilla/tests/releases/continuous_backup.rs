@@ -56,3 +56,18 @@ fn standby_opens_without_its_archive_and_is_no_standby_afterwards() {
     }
     assert_eq!(standby.json("/v1/users").to_string(), "[]");
 }
+
+#[test]
+fn archive_with_differences_and_the_settings_of_level_4_open_whole() {
+    let mut primary = TestCluster::unpack("level-4", "one-archive");
+    let mut expected = start_with(&mut primary, current_binary());
+    let status = primary.json("/v1/cluster");
+    assert_eq!(status["archives"][0]["name"], "prod");
+    assert!(status["prefer_leaders"][0] == "n1" && status["avoid_slow_nodes"] == false);
+    let mut empty = TestCluster::new(1);
+    let mut restored = start_with(&mut empty, current_binary());
+    empty.command_of(current_binary(), &format!("restore {}", primary.path("archive").display()));
+    restored.assert_equals(&mut expected);
+    let (_, board) = empty.try_command(current_binary(), "export --prefix board");
+    assert!(board.contains(r#""member":"m2","score":102"#), "{board}");
+}

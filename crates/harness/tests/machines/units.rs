@@ -13,8 +13,12 @@ fn systemd_accepts_all_units_without_a_warning() {
     let machines = Machines::create(1);
     machines.set_hosts("");
     fs::create_dir(machines.directory(0)).expect("created");
-    let daily = ["backup/flotilla-backup.service", "backup/flotilla-backup.timer"];
-    for unit in ["debian/flotilla.service", CONTINUOUS_BACKUP].into_iter().chain(daily) {
+    let others = [
+        "backup/flotilla-standby.service",
+        "backup/flotilla-backup.service",
+        "backup/flotilla-backup.timer",
+    ];
+    for unit in ["debian/flotilla.service", CONTINUOUS_BACKUP].into_iter().chain(others) {
         let file = Path::new(DEPLOY).join(unit);
         let text = read(&file).replace("/usr/bin/flotilla", &machines.binary.to_string_lossy());
         let name = file.file_name().expect("a file");

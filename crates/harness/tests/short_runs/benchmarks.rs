@@ -45,6 +45,12 @@ fn figures(command: &str) -> serde_json::Value {
 
 #[test]
 #[ignore = "long"]
+fn backup_growth() {
+    expect_no_faults("backup-growth --keys 1000 --duration 1s");
+}
+
+#[test]
+#[ignore = "long"]
 fn backup_cost() {
     expect_no_faults(
         "backup-cost --nodes 1 --shards 2 --clients 4 --duration 500ms --rounds 1 --keys 100",

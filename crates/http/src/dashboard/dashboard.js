@@ -244,10 +244,14 @@ function showCluster() {
   draw("moves", [cluster.moves, cluster.migrations, cluster.rebalancing], drawMoves);
 }
 
-function formatBackup({ last_backup_ms: last, continuous_backup: continuous, standby }) {
+function formatBackup({ last_backup_ms: last, continuous_backup: continuous, standby, archives = [] }) {
   const age = (ms) => `${formatTime(Math.max(0, nodeTime() - ms))} ago`;
-  if (standby) return `Standby: last point ${age(standby.point_ms)}`;
-  if (continuous) return `Continuous backup: last point ${age(continuous.point_ms)}`;
+  const describe = ({ role, name, point_ms: point }) =>
+    `${role === "standby" ? "Standby" : "Continuous backup"}: ` +
+    `${point ? `last point ${age(point)}` : "no point yet"}${name ? ` (${name})` : ""}`;
+  if (archives.length) return archives.map(describe).join("; ");
+  if (standby) return describe({ ...standby, role: "standby" });
+  if (continuous) return describe(continuous);
   return `Last backup: ${last ? age(last) : "none"}`;
 }
 

@@ -10,7 +10,7 @@ use flotilla_api::http::{CLUSTER_HEADER, parse_duration};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::{Backup, BlockReader, FileLoad, FileStep, Progress};
 use flotilla_protocol::admin::AdminAction;
-use flotilla_protocol::status::{ArchiveRole, LoadedPoint, PointStatus};
+use flotilla_protocol::status::{ArchiveRole, ArchiveStatus, LoadedPoint, PointStatus};
 use flotilla_types::{Feature, Outcome};
 use hyper::StatusCode;
 use hyper::header::HeaderName;
@@ -55,15 +55,41 @@ pub(super) fn point_note(
     let role = role.ok_or_else(|| {
         Problem::new(ErrorCode::BadParameter, "invalid role: expected backup or standby")
     })?;
-    let point = match point_ms {
-        0 => None,
-        _ => Some(PointStatus {
-            point_ms,
-            late_after_ms: number(request, "late_after_ms")?,
-            loaded: loaded_point(request)?,
-        }),
+    let point = || {
+        let late_after_ms = number(request, "late_after_ms")?;
+        Ok::<_, Problem>(PointStatus { point_ms, late_after_ms, loaded: loaded_point(request)? })
     };
-    Ok(Some(AdminAction::NotePoint { role, point }))
+    let Some(name) = short_text(request, "name")? else {
+        let point = (point_ms > 0).then(point).transpose()?;
+        return Ok(Some(AdminAction::NotePoint { role, point }));
+    };
+    request.require_feature(Feature::NamedArchives, "the name of an archive")?;
+    let is_waiting = role == ArchiveRole::Standby && point().is_ok_and(|own| own.late_after_ms > 0);
+    if point_ms == 0 && !is_waiting {
+        return Ok(Some(AdminAction::ForgetArchive { role, name }));
+    }
+    if name.is_empty() {
+        return Err(Problem::new(ErrorCode::BadParameter, "invalid name: it is empty"));
+    }
+    let base_ms = request.query.value("base_ms").map(|_| number(request, "base_ms")).transpose()?;
+    let warning = short_text(request, "warning")?;
+    Ok(Some(AdminAction::NoteArchive(ArchiveStatus {
+        role,
+        name,
+        point: point()?,
+        base_ms,
+        warning,
+    })))
+}
+
+fn short_text(request: &HttpRequest<'_>, parameter: &str) -> Result<Option<String>, Problem> {
+    let Some(text) = request.query.text(parameter)? else { return Ok(None) };
+    let max = ArchiveStatus::TEXT_BYTES_MAX;
+    if text.len() <= max && !text.contains(char::is_control) {
+        return Ok(Some(text.to_owned()));
+    }
+    let detail = format!("invalid {parameter}: expected up to {max} bytes of printable text");
+    Err(Problem::new(ErrorCode::BadParameter, detail))
 }
 
 fn loaded_point(request: &HttpRequest<'_>) -> Result<Option<LoadedPoint>, Problem> {
@@ -83,11 +109,12 @@ pub(super) async fn progress(request: &HttpRequest<'_>) -> Result<Response, Prob
     let reading = Progress::read(request.gateway());
     let progress =
         request.server.until(request.deadline(), reading).await?.map_err(feed_problem)?;
-    let document = progress.map(|Progress { restore, loaded, touched, checksum, phase }| {
+    let document = progress.map(|Progress { restore, began, loaded, touched, checksum, phase }| {
         // The number of a restore is too large for many readers of JSON.
         let restore = restore.to_string();
         json!({
-            "restore": restore, "loaded": loaded, "touched": touched, "checksum": checksum,
+            "restore": restore,
+            "began_ms": began.0, "loaded": loaded, "touched": touched, "checksum": checksum,
             "phase": phase.as_str(),
         })
     });

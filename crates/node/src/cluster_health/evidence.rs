@@ -3,7 +3,7 @@
 
 use super::{JOIN_TIME, SUSPECT_TIME};
 use flotilla_protocol::message::DegradedReason;
-use flotilla_protocol::status::ArchivePoints;
+use flotilla_protocol::status::ArchiveStatus;
 use flotilla_types::{GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, Timestamp};
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub struct Evidence {
     /// Whether nodes were removed: the cluster may have had more than now.
     pub has_shrunk: bool,
     pub time: Timestamp,
-    pub archive_points: ArchivePoints,
+    pub archives: Vec<ArchiveStatus>,
     pub nodes: IdMap<NodeId, NodeEvidence>,
     pub groups: IdMap<GroupId, GroupEvidence>,
     /// The new shards of splits that have lost a founder. They own no keys.

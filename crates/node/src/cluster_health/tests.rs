@@ -3,7 +3,7 @@
 
 use super::*;
 use flotilla_protocol::message::DegradedReason;
-use flotilla_protocol::status::PointStatus;
+use flotilla_protocol::status::{ArchiveRole, ArchiveStatus, PointStatus};
 use flotilla_types::{IdMap, IdSet, Member, ShardId, Timestamp};
 use proptest::prelude::*;
 
@@ -49,7 +49,7 @@ fn cluster(count: u64, groups: &[&[u64]]) -> Evidence {
         has_shrunk: false,
         unfounded: Default::default(),
         time: Timestamp(0),
-        archive_points: Default::default(),
+        archives: Vec::new(),
         nodes: (1..=count).map(node).collect(),
         groups: (0..).map(GroupId).zip(groups.iter().map(|group| voters(group))).collect(),
     }
@@ -396,18 +396,18 @@ proptest! {
 
 #[test]
 fn standby_and_continuous_backup_are_healthy_until_they_are_late() {
-    let point = Some(PointStatus { point_ms: 0, late_after_ms: 30_000, loaded: None });
+    let point = PointStatus { point_ms: 1, late_after_ms: 30_000, loaded: None };
     let mut primary = cluster(3, THREE);
-    primary.archive_points.backup = point;
+    primary.archives.push(ArchiveStatus::new(ArchiveRole::Backup, String::new(), point));
     expect(&primary, HealthLevel::Ok, 1, &[]);
-    primary.time = Timestamp(40_000);
+    primary.time = Timestamp(40_001);
     expect(&primary, HealthLevel::Degraded, 1, &["no restore point for the last 40 s"]);
 
     let mut standby = cluster(3, THREE);
     standby.groups.get_mut(&GroupId(1)).unwrap().is_restoring = true;
     expect(&standby, HealthLevel::Down, 1, &["a restore is incomplete"]);
-    standby.archive_points.standby = point;
+    standby.archives.push(ArchiveStatus::new(ArchiveRole::Standby, String::new(), point));
     expect(&standby, HealthLevel::Ok, 1, &["standby of 3 nodes"]);
-    standby.time = Timestamp(40_000);
+    standby.time = Timestamp(40_001);
     expect(&standby, HealthLevel::Degraded, 1, &["the standby is 40 s behind"]);
 }

@@ -39,6 +39,7 @@ use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::report::Figures;
 use flotilla_protocol::stats::NodeStats;
 use flotilla_storage::log::Recovered;
+use flotilla_storage::log::Tail;
 use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey, Rng, ShardId, Slots, Term, Timestamp};
 use lost_writes::KnownEnds;
 use requests::HeldRequest;
@@ -116,6 +117,7 @@ impl Node {
         let run = rng.next_u64();
         let mut turn = Turn::starting_at(run >> 16);
         let loss = lost_writes::find_in_files(&recovered, &cx);
+        let lacks_segment = matches!(recovered.tail, Tail::MissingSegment { .. });
         let mut node = Node {
             known_ends: KnownEnds::new(&cx),
             router: Router::new(run as u32),
@@ -135,6 +137,9 @@ impl Node {
             cx,
             turn,
         };
+        if lacks_segment {
+            node.shards.listen_for_members(&node.cx);
+        }
         if let Some(reason) = loss {
             node.shards.become_unsure(&reason, &node.cx, &mut node.turn);
         }
@@ -337,7 +342,7 @@ impl Node {
         stats.time_ahead_ms = time.0.saturating_sub(self.cx.now.wall.0);
         stats.shard_clock_ahead_ms = self.shards.clock_ahead_ms(time, &self.cx);
         stats.last_backup_ms = self.cx.control.last_backup.0;
-        stats.archive_points = self.cx.control.archive_points;
+
         stats.shards = self.cx.slots.shard_count().into();
         stats.migrations = self.cx.control.layout.ended;
         stats.scan_bytes = self.router.scan_bytes() as u64;

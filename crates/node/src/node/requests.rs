@@ -164,6 +164,9 @@ fn feature_of(action: &AdminAction) -> Option<Feature> {
     match action {
         AdminAction::AvoidSlowNodes { .. } => Some(Feature::Verdicts),
         AdminAction::PreferLeaders { .. } => Some(Feature::LeaderPreference),
+        AdminAction::NoteArchive(_) | AdminAction::ForgetArchive { .. } => {
+            Some(Feature::NamedArchives)
+        }
         _ => None,
     }
 }

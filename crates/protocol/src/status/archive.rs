@@ -4,7 +4,10 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 
 /// What a cluster does with an archive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize,
+)]
+#[serde(rename_all = "lowercase")]
 pub enum ArchiveRole {
     Backup,
     Standby,
@@ -15,6 +18,7 @@ pub enum ArchiveRole {
     Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize,
 )]
 pub struct PointStatus {
+    /// 0 while a standby waits for its first point.
     pub point_ms: u64,
     /// Without a newer point, the cluster reports a problem after this time.
     pub late_after_ms: u64,
@@ -35,6 +39,21 @@ pub struct LoadedPoint {
     pub position: u64,
 }
 
+/// What one `--follow` command has last reported.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
+pub struct ArchiveStatus {
+    pub role: ArchiveRole,
+    /// Empty if the command has given none.
+    pub name: String,
+    #[serde(flatten)]
+    pub point: PointStatus,
+    /// The time of the last base.
+    pub base_ms: Option<u64>,
+    /// What the command has failed to do.
+    pub warning: Option<String>,
+}
+
+/// The records without a name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ArchivePoints {
     /// The last point that is stored in the archive.
@@ -60,5 +79,14 @@ impl ArchivePoints {
             ArchiveRole::Backup => self.backup,
             ArchiveRole::Standby => self.standby,
         }
+    }
+}
+
+impl ArchiveStatus {
+    /// Of its name, and of its warning.
+    pub const TEXT_BYTES_MAX: usize = 256;
+
+    pub fn new(role: ArchiveRole, name: String, point: PointStatus) -> ArchiveStatus {
+        ArchiveStatus { role, name, point, base_ms: None, warning: None }
     }
 }

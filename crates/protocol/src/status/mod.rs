@@ -10,7 +10,7 @@ use crate::health::Health;
 use crate::probes::Probes;
 pub use crate::report::Figures;
 use crate::verdict::VerdictStatus;
-pub use archive::{ArchivePoints, ArchiveRole, LoadedPoint, PointStatus};
+pub use archive::{ArchivePoints, ArchiveRole, ArchiveStatus, LoadedPoint, PointStatus};
 use bytes::Bytes;
 use flotilla_types::{ClusterId, NodeId, ShardId};
 pub use hot_keys::{HotKeyStatus, without_hot_keys};
@@ -32,6 +32,9 @@ pub struct ClusterStatus {
     /// Newer features wait for the end of an upgrade. Null if there is none.
     #[serde(default)]
     pub upgrade: Option<UpgradeStatus>,
+    /// Decides which features the cluster has. 0 from a node of 0.4.0 or earlier.
+    #[serde(default)]
+    pub format_level: u32,
     /// Whether `rotate-ca` has added an authority, and not retired the old one yet.
     #[serde(default)]
     pub rotating_ca: bool,
@@ -44,6 +47,9 @@ pub struct ClusterStatus {
     /// The last point that `restore --follow` has loaded.
     #[serde(default)]
     pub standby: Option<PointStatus>,
+    /// The same for each archive. `continuous_backup` is the one that is late first.
+    #[serde(default)]
+    pub archives: Vec<ArchiveStatus>,
     pub control: ControlStatus,
     /// Members, by name.
     pub nodes: Vec<NodeStatus>,

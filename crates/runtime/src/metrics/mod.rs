@@ -3,6 +3,7 @@
 //! The number of time series does not grow with load: the label `peer` has one value per member.
 //! There are no metrics per shard, which would be too many series. `/v1/cluster` shows shards.
 
+mod archives;
 mod executor;
 mod memory;
 mod probes;
@@ -75,6 +76,7 @@ pub(crate) fn write_node_metrics(runtime: &Runtime, exposition: &mut Exposition)
     write_scrubs(exposition, &node);
     write_links(exposition, runtime);
     probes::write(exposition, runtime);
+    runtime.handle.read_control(|control| archives::write(exposition, control));
     write_loop(exposition, &driver);
     memory::write(exposition, &node, runtime);
     write_disk(exposition, runtime);
@@ -189,21 +191,6 @@ fn write_requests(
             "flotilla_last_backup_timestamp_seconds",
             "Restore point of the last complete backup, or 0.",
             node.last_backup_ms / 1_000,
-        ),
-        Sample::gauge(
-            "flotilla_continuous_backup_late_timestamp_seconds",
-            "When the continuous backup is late unless it stores another point, or 0.",
-            node.archive_points.backup.map_or(0, |last| last.late_after_ms / 1_000),
-        ),
-        Sample::gauge(
-            "flotilla_standby_point_timestamp_seconds",
-            "Last restore point that this standby has loaded, or 0.",
-            node.archive_points.standby.map_or(0, |last| last.point_ms / 1_000),
-        ),
-        Sample::gauge(
-            "flotilla_standby_late_timestamp_seconds",
-            "When this standby is late unless it loads another point, or 0.",
-            node.archive_points.standby.map_or(0, |last| last.late_after_ms / 1_000),
         ),
         Sample::gauge(
             "flotilla_requests_in_flight",

@@ -184,6 +184,10 @@ async fn metrics_of_cluster(directory: &Path) -> BTreeMap<String, Family> {
         config(&dir("n2"), |s| (s.name, s.join) = (Some("n2".to_owned()), Some(first.url())));
     let second = start(join).await.expect("n2 joins");
     second.put("k", "v").await;
+    for role in ["backup", "standby"] {
+        let times = "restore_point_ms=1&late_after_ms=9000000000000";
+        first.ask_until(200, "POST", &format!("/v1/backup?role={role}&name=a&{times}"), "").await;
+    }
     assert_eq!(first.ask("GET", "/v1/kv/absent", "").await.0, 404);
     let is_complete = |text: &str| {
         text.contains("flotilla_link_up{peer=\"n2\"} 1") && text.contains("flotilla_certificate_")

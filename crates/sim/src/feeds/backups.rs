@@ -203,7 +203,7 @@ pub(super) async fn check_restored(
     }
 }
 
-fn intruder() -> Key {
+pub(super) fn intruder() -> Key {
     Key::new("intruder").expect("a key")
 }
 

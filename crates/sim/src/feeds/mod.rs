@@ -39,7 +39,7 @@ pub(crate) struct Feeds {
     is_ending: Rc<Cell<bool>>,
     /// The longest complete backup.
     backup: Rc<RefCell<Vec<Block>>>,
-    archive: Rc<RefCell<Vec<archives::StoredFile>>>,
+    archive: Rc<archives::Bucket>,
 }
 
 struct Task {
@@ -181,8 +181,10 @@ impl World {
         let latest = self.calls.as_ref().map(|_| Moment(0) + self.scenario.fault_time * 2 / 3);
         self.spawn(BACKUP, |port| backups::back_up(port, longest, latest));
         if archives::is_in(&self.scenario) {
-            let stored = Rc::clone(&self.feeds.archive);
-            self.spawn(BACKUP, |port| archives::follow(port, stored));
+            for is_second in [false, true] {
+                let bucket = Rc::clone(&self.feeds.archive);
+                self.spawn(BACKUP, |port| archives::follow(port, bucket, is_second));
+            }
         }
     }
 

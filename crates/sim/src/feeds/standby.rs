@@ -1,24 +1,34 @@
 //! A standby follows an archive whose primary dies after a random file. The promotion may race with
-//! the standby, and both are killed anywhere.
+//! the standby, and both are killed anywhere. The cluster is then emptied, and restored again.
 
 use super::archives::{Stop, StoredFile, replay};
 use super::backups::check_restored;
+use super::backups::intruder;
 use super::{BACKUP, Port};
 use crate::checkers::Violation;
 use crate::world::World;
+use bytes::Bytes;
+use flotilla_feed::archive::Unpacker;
 use flotilla_feed::archive::{Archive, ArchiveError, FileName, MemoryFiles, Plan, Point};
+use flotilla_feed::{BlockReader, FeedError, FileStep};
 use flotilla_feed::{FileLoad, Phase, Progress};
-use flotilla_types::Timestamp;
+use flotilla_gateway::Gateway;
+use flotilla_protocol::request::{Reply, Request};
+use flotilla_types::Change;
+use flotilla_types::{Key, Mutation, Timestamp};
+use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// Limits the length of a run.
 const FILES_MAX: u64 = 24;
+const DELETE_TIME_MAX: Duration = Duration::from_secs(10);
 
 type Shared = Rc<Archive<MemoryFiles>>;
 
 impl World {
     pub(super) fn promote_elsewhere(&mut self) -> Result<(), Violation> {
-        let mut files = self.feeds.archive.take();
+        let mut files = self.feeds.archive.stored.take();
         let is_start = |at: &usize| {
             let (header, _) = files[*at];
             let is_short = |Point { file, base, .. }| base.parts + file - base.after <= FILES_MAX;
@@ -60,23 +70,29 @@ async fn repeat<T>(port: &Port, command: impl AsyncFn() -> Result<T, Stop>) -> R
         match port.interrupt(50 << port.below(10), command()).await {
             Some(Ok(result)) => return Ok(result),
             Some(Err(Stop::Violation(detail))) => return Err(detail),
-            Some(Err(Stop::Feed(_))) | None => {}
+            Some(Err(Stop::Feed(_) | Stop::Displaced)) | None => {}
         }
     }
 }
 
-async fn load(port: &Rc<Port>, archive: &Shared, plan: &Plan, phase: Phase) -> Result<(), Stop> {
-    for name in &plan.files {
-        let stored = archive.read(*name).await?;
-        let step = plan.step(&stored.header, phase);
-        let blocks: Vec<_> = stored.blocks().collect();
+async fn load(
+    port: &Rc<Port>,
+    archive: &Shared,
+    plan: &mut Plan,
+    phase: Phase,
+) -> Result<(), Stop> {
+    archive.prepare(plan, drop).await?;
+    let send = async |_, step: Option<FileStep>, blocks: Vec<Bytes>| {
+        let Some(step) = step else { return Ok(()) };
         let mut file = FileLoad::begin(port.clone(), step, blocks.len() as u64).await?;
-        for block in blocks {
-            file.load(block?).await?;
+        let mut reader = BlockReader::for_part();
+        reader.push(&blocks.concat());
+        while let Some((block, _)) = reader.next_block().expect("consecutive blocks") {
+            file.load(block).await?;
         }
-        file.finish().await?;
-    }
-    Ok(())
+        Ok(file.finish().await?)
+    };
+    archive.load(plan, phase, &mut Unpacker::new(&archive.0), send).await
 }
 
 async fn follow(port: Rc<Port>, archive: Shared) -> Result<(), String> {
@@ -88,7 +104,7 @@ async fn follow(port: Rc<Port>, archive: Shared) -> Result<(), String> {
                 return Ok(());
             }
             let next = match loaded {
-                Some(loaded) => archive.next_point(loaded).await?,
+                Some(loaded) => archive.next_point(loaded, |_| true).await?,
                 None => Some(last_point(&archive).await?),
             };
             let Some(point) = next else {
@@ -98,7 +114,7 @@ async fn follow(port: Rc<Port>, archive: Shared) -> Result<(), String> {
             match archive.plan(progress, point).await {
                 // The promotion is ahead.
                 Err(ArchiveError::Passed) => {}
-                plan => load(&port, &archive, &plan?, Phase::Loading).await?,
+                plan => load(&port, &archive, &mut plan?, Phase::Loading).await?,
             }
             loaded = Some(point);
         }
@@ -124,10 +140,70 @@ async fn promote(port: Rc<Port>, archive: Shared) -> Result<(), String> {
         if progress.phase == Phase::Done {
             return replay(&archive, point).await;
         }
-        let plan = archive.plan(Some(progress), point).await?;
-        load(&port, &archive, &plan, Phase::Loading).await?;
-        load(&port, &archive, &plan.rest(), Phase::Done).await?;
+        let mut plan = archive.plan(Some(progress), point).await?;
+        load(&port, &archive, &mut plan, Phase::Loading).await?;
+        load(&port, &archive, &mut plan.rest(), Phase::Done).await?;
     };
     let (keys, end) = repeat(&port, command).await?;
-    check_restored(&port, keys, &end).await
+    check_restored(&port, keys.clone(), &end).await?;
+    // The uploads and the standby must have ended.
+    while Rc::strong_count(&archive) > 1 {
+        port.sleep(300).await;
+    }
+    let names = keys.into_keys().filter(|key| !key.space().is_internal());
+    delete_all(&port, names.chain([intruder()]).collect()).await;
+    restore_again(&port, &archive).await
+}
+
+/// Waits for the end of the faults, so that no request arrives after the next restore.
+async fn delete_all(port: &Port, mut keys: Vec<Key>) {
+    while !port.is_ending.get() {
+        port.sleep(300).await;
+    }
+    while !keys.is_empty() {
+        port.reconnect().await;
+        let delete = |key: Key| {
+            let mutation = Mutation::new(key.clone(), Change::Delete);
+            (port.send(Request::Write(mutation), DELETE_TIME_MAX), key)
+        };
+        for (reply, key) in Vec::from_iter(keys.drain(..keys.len().min(64)).map(delete)) {
+            if let Reply::Failed(_) = reply.await {
+                keys.push(key);
+            }
+        }
+    }
+}
+
+/// After each interruption, the operator chooses another point.
+async fn restore_again(port: &Rc<Port>, archive: &Shared) -> Result<(), String> {
+    let points = archive.inspect(drop).await.map_err(|error| error.to_string())?.points;
+    let points = &points[points.len().saturating_sub(4)..];
+    let has_begun = Cell::new(false);
+    let command = async || loop {
+        let progress = Progress::read(port.clone()).await?;
+        let point = match progress {
+            Some(progress) if has_begun.get() && progress.phase != Phase::Loading => {
+                let point = archive.final_point(progress).await?;
+                if progress.phase == Phase::Done {
+                    return replay(archive, point).await;
+                }
+                point
+            }
+            _ => points[port.below(points.len() as u64) as usize],
+        };
+        let mut plan = match archive.plan(progress, point).await {
+            Err(ArchiveError::Passed) => continue,
+            plan => plan?,
+        };
+        match load(port, archive, &mut plan, Phase::Loading).await {
+            Err(Stop::Feed(error @ FeedError::AlreadyRestored)) => {
+                return Err(Stop::Violation(format!("an empty cluster says: {error}")));
+            }
+            result => result?,
+        }
+        has_begun.set(true);
+        load(port, archive, &mut plan.rest(), Phase::Done).await?;
+    };
+    let (keys, end) = repeat(port, command).await?;
+    check_restored(port, keys, &end).await
 }

@@ -4,13 +4,16 @@ mod object;
 
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
+use flotilla_feed::archive::ListedFile;
+use flotilla_types::Timestamp;
 use futures_util::TryStreamExt;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::path::Path;
 use object_store::{
     ClientConfigKey, Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, RetryConfig,
 };
 use std::env;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 /// For one request with its body. A full file needs 140 kB/s.
@@ -22,6 +25,9 @@ const SECRETS: [&str; 2] = ["AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 /// An object, or the prefix of an archive.
 pub(crate) struct S3 {
     client: AmazonS3,
+    /// A bucket with Object Lock requires checksums, and some other stores refuse them.
+    with_checksums: OnceLock<AmazonS3>,
+    builder: Box<AmazonS3Builder>,
     key: Path,
     has_conditions: bool,
 }
@@ -32,13 +38,18 @@ impl S3 {
         let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
         check_variables(|name| env::var(name).ok())?;
         let timeout = env::var("AWS_TIMEOUT").unwrap_or(TIMEOUT.to_owned());
-        let builder = AmazonS3Builder::from_env()
+        let mut builder = AmazonS3Builder::from_env()
             .with_bucket_name(bucket)
             .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), timeout)
             .with_retry(RetryConfig { retry_timeout: RETRY_TIME_MAX, ..RetryConfig::default() })
             // Not all compatible stores have it.
             .with_disable_bulk_delete(true);
+        if let Some(url) = token_service(|name| env::var(name).ok()) {
+            builder = builder.with_config(AmazonS3ConfigKey::StsEndpoint, url);
+        }
         Ok(S3 {
+            with_checksums: OnceLock::new(),
+            builder: Box::new(builder.clone()),
             client: builder.build().map_err(explain).context("cannot set up S3")?,
             key: Path::parse(key).context("invalid name in the bucket")?,
             has_conditions: true,
@@ -50,32 +61,68 @@ impl S3 {
         self.has_conditions = false;
     }
 
+    fn writer(&self) -> &AmazonS3 {
+        self.with_checksums.get().unwrap_or(&self.client)
+    }
+
+    /// Turns checksums on if a write has failed for lack of one. Returns whether to repeat it.
+    fn learn_from(&self, error: &Error) -> bool {
+        let text = error.to_string().to_ascii_lowercase();
+        let may_need = ["content-md5", "contentmd5", "object lock", "<code>invalidrequest<"]
+            .iter()
+            .any(|part| text.contains(part));
+        let builder = self.builder.clone().with_checksum_algorithm(Checksum::SHA256);
+        may_need && builder.build().is_ok_and(|client| self.with_checksums.set(client).is_ok())
+    }
+
+    /// Whether a read has failed for a reason that other objects may not have.
+    pub(super) async fn concerns_one_file(&self, error: &anyhow::Error) -> bool {
+        let text = error.to_string();
+        text.starts_with("InvalidObjectState")
+            || text.starts_with("KMS.") && !text.contains("Throttling")
+            || text.starts_with("AccessDenied") && self.read(super::MARKER, Some(1)).await.is_ok()
+    }
+
     fn key_of(&self, path: &str) -> Path {
         self.key.parts().chain(path.split('/').map(Into::into)).collect()
     }
 
-    /// Returns the rest of each key.
-    pub(super) async fn list(&self, directory: &str) -> anyhow::Result<Vec<String>> {
+    pub(super) async fn list(
+        &self,
+        directory: &str,
+        start: &str,
+    ) -> anyhow::Result<Vec<ListedFile>> {
         // The library repeats a failed request, but not one whose response breaks off.
         for _ in 1..LIST_TRIES_MAX {
-            match self.list_once(directory).await {
+            match self.list_once(directory, start).await {
                 Err(error) if error.to_string().contains("list response") => {}
                 result => return result,
             }
         }
-        self.list_once(directory).await
+        self.list_once(directory, start).await
     }
 
     /// A page has up to 1,000 keys.
-    async fn list_once(&self, directory: &str) -> anyhow::Result<Vec<String>> {
-        let directory = self.key_of(directory);
-        let prefix = format!("{directory}/");
-        let mut objects = self.client.list(Some(&directory));
-        let mut names = Vec::new();
+    async fn list_once(&self, directory: &str, start: &str) -> anyhow::Result<Vec<ListedFile>> {
+        let key = self.key_of(directory);
+        let prefix = format!("{key}/");
+        let mut objects = match start {
+            "" => self.client.list(Some(&key)),
+            _ => self
+                .client
+                .list_with_offset(Some(&key), &self.key_of(&format!("{directory}/{start}"))),
+        };
+        let mut files = Vec::new();
         while let Some(object) = objects.try_next().await.map_err(explain)? {
-            names.extend(object.location.as_ref().strip_prefix(&prefix).map(str::to_owned));
+            // Retention relies on the start, so a store must not be able to ignore it.
+            let name = object.location.as_ref().strip_prefix(&prefix).filter(|name| *name > start);
+            files.extend(name.map(|name| ListedFile {
+                path: format!("{directory}/{name}"),
+                bytes: object.size,
+                stored_at: Timestamp(object.last_modified.timestamp_millis().max(0) as u64),
+            }));
         }
-        Ok(names)
+        Ok(files)
     }
 
     pub(super) async fn read(
@@ -103,7 +150,16 @@ impl S3 {
             return Ok(false);
         }
         let mode = if self.has_conditions { PutMode::Create } else { PutMode::Overwrite };
-        match self.client.put_opts(&self.key_of(path), bytes.into(), mode.into()).await {
+        let put = async || {
+            self.writer()
+                .put_opts(&self.key_of(path), bytes.clone().into(), mode.clone().into())
+                .await
+        };
+        let result = match put().await {
+            Err(error) if self.learn_from(&error) => put().await,
+            result => result,
+        };
+        match result {
             Ok(_) => Ok(true),
             Err(Error::AlreadyExists { .. }) => Ok(false),
             Err(error) if element(&error.to_string(), "Code") == Some("NotImplemented") => {
@@ -119,6 +175,13 @@ impl S3 {
             Err(error) => Err(explain(error)),
         }
     }
+}
+
+/// The token of a web identity must not go to Amazon if the store is another one.
+fn token_service(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    let is_amazon = |url: &String| url.contains(".amazonaws.com") || url.contains(".api.aws");
+    variable("AWS_ENDPOINT_URL_STS")
+        .or_else(|| variable("AWS_ENDPOINT_URL").filter(|url| !is_amazon(url)))
 }
 
 /// Finds the mistakes that the library would not explain.
@@ -179,7 +242,7 @@ fn redact(text: &str, secrets: impl Iterator<Item = String>) -> String {
         (Some(code), None) => code.to_owned(),
         _ => text.to_owned(),
     };
-    for start in ["<", "webidentitytoken=", "x-amz-security-token"] {
+    for start in ["<", "%3f", "secret_access_key=", "webidentitytoken=", "x-amz-security-token"] {
         text.truncate(text.to_ascii_lowercase().find(start).unwrap_or(text.len()));
     }
     for secret in secrets.filter(|secret| !secret.is_empty()) {
@@ -217,5 +280,13 @@ mod tests {
                 check_variables(|asked| (asked == name).then(|| value.to_owned())).unwrap_err();
             assert!(error.to_string().contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn token_goes_to_the_service_of_the_store() {
+        let service =
+            |url: &str| token_service(|name| (name == "AWS_ENDPOINT_URL").then(|| url.to_owned()));
+        assert_eq!(service("https://127.0.0.1:9").as_deref(), Some("https://127.0.0.1:9"));
+        assert_eq!(service("https://s3.eu-west-1.amazonaws.com"), None);
     }
 }

@@ -11,7 +11,9 @@ use clap::Args;
 use flotilla_api::printable::{self, escape_controls};
 use flotilla_backup::backup::time_ahead;
 use flotilla_config::loopback::is_loopback;
-use flotilla_protocol::status::{ClusterStatus, HotSlot, MoveStatus, UpgradeStatus};
+use flotilla_protocol::status::{
+    ArchiveRole, ArchiveStatus, ClusterStatus, HotSlot, MoveStatus, UpgradeStatus,
+};
 use flotilla_types::ByteSize;
 use indicatif::{HumanBytes, HumanDuration};
 use std::io::IsTerminal;
@@ -87,11 +89,10 @@ fn text(status: &ClusterStatus) -> String {
     }
     lines.extend(super::prefer_leaders::summary(status));
     lines.extend(status.upgrade.as_ref().map(upgrade_line));
-    match status.continuous_backup {
-        Some(last) => lines.push(format!("continuous backup: last point {}", age(last.point_ms))),
-        None => lines.extend(status.last_backup_ms.map(backup_line)),
+    if status.continuous_backup.is_none() {
+        lines.extend(status.last_backup_ms.map(backup_line));
     }
-    lines.extend(status.standby.map(|last| format!("standby: last point {}", age(last.point_ms))));
+    lines.extend(archive_lines(status));
     if status.rotating_ca {
         lines.push(
             "the old certificate authority is still valid: retire it with `flotilla cluster \
@@ -201,6 +202,29 @@ fn hot_slot_lines(HotSlot { slot, shard, by, percent, hottest_keys }: &HotSlot) 
         lines.push(format!("{:>5}% of its load{database}: {name}{rest}", key.percent));
     }
     lines
+}
+
+fn archive_lines(status: &ClusterStatus) -> Vec<String> {
+    let mut archives = status.archives.clone();
+    // A node of 0.4.0 has no list.
+    if archives.is_empty() {
+        for (role, point) in
+            ArchiveRole::ALL.into_iter().zip([status.continuous_backup, status.standby])
+        {
+            archives.extend(point.map(|point| ArchiveStatus::new(role, String::new(), point)));
+        }
+    }
+    let line = |ArchiveStatus { role, name, point, warning, .. }| {
+        let title = if role == ArchiveRole::Backup { "continuous backup" } else { "standby" };
+        let mut line = match point.point_ms {
+            0 => format!("{title}: no point yet"),
+            ms => format!("{title}: last point {}", age(ms)),
+        };
+        line.extend((!name.is_empty()).then(|| format!(" ({name})")));
+        line.extend(warning.map(|warning| format!("; {warning}")));
+        line
+    };
+    archives.into_iter().map(line).collect()
 }
 
 #[cfg(test)]

@@ -45,7 +45,10 @@ fn damaged_log_file_is_named_and_costs_only_later_points() {
         assert!(code == 1 && error.contains(name), "{code}: {error}");
         assert_eq!(listed_points(&serde_json::from_str(&listing).unwrap()).unwrap(), [first]);
         copy.fail(&format!("restore {target}"), name);
-        copy.fail(&format!("restore --follow {target}"), name);
+        // A standby waits for a missing file.
+        if file.exists() {
+            copy.fail(&format!("restore --follow {target}"), name);
+        }
         assert_eq!(copy.succeed("export"), "");
     });
     site.assert_restored_by(&target);

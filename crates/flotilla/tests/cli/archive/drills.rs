@@ -19,7 +19,7 @@ fn commands<const COUNT: usize>(heading: &str) -> [&'static str; COUNT] {
 }
 
 /// A key of each type, in two databases.
-fn fill(site: &Site) {
+pub(super) fn fill(site: &Site) {
     let mut redis = site.redis();
     for line in [
         "SET string v PXAT 4102444800123",
@@ -38,6 +38,22 @@ fn start_backup(site: &Site, command: &str) -> Follower {
     let mut backup = site.follow(&format!("{command} {INTERVAL}"));
     catch_up(&mut backup);
     backup
+}
+
+#[test]
+fn undo_a_del() {
+    let [back_up] = commands("Continuous backup");
+    let [export, import] = commands("Drill: undo a DEL");
+    let site = Site::small().with_s3(MockS3::start().address);
+    let mut backup = start_backup(&site, back_up);
+    site.redis().run("MSET cart:42 lost other old");
+    let good = catch_up(&mut backup);
+    site.redis().run("DEL cart:42");
+    site.redis().run("SET other new");
+    catch_up(&mut backup);
+    site.succeed(&export.replace("\"10m ago\"", &good.to_string()));
+    site.succeed(import);
+    assert_eq!(site.succeed("scan"), "cart:42\tlost\nother\tnew");
 }
 
 #[test]

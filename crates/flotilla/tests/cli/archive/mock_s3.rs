@@ -1,5 +1,5 @@
 //! The bucket `backups` and a token service on loopback. A rule decides how each request fails.
-//! The mock checks no signatures, and has no multipart uploads: SeaweedFS covers those.
+//! The mock checks no signatures, and its uploads have one part: SeaweedFS covers those.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use percent_encoding::percent_decode_str;
@@ -56,6 +56,7 @@ struct Response {
 struct State {
     objects: BTreeMap<String, Vec<u8>>,
     requests: Vec<Request>,
+    part: Option<Vec<u8>>,
     rule: Box<dyn FnMut(&Request) -> Action + Send>,
 }
 
@@ -95,7 +96,12 @@ impl MockS3 {
         let rule = Box::new(|_: &Request| Action::Serve);
         let mock = Arc::new(MockS3 {
             address: listener.local_addr().expect("an address"),
-            state: Mutex::new(State { objects: BTreeMap::new(), requests: Vec::new(), rule }),
+            state: Mutex::new(State {
+                objects: BTreeMap::new(),
+                requests: Vec::new(),
+                part: None,
+                rule,
+            }),
             new_rule: Condvar::new(),
         });
         let server = mock.clone();
@@ -173,6 +179,20 @@ impl State {
         let must_be_new =
             request.header("if-none-match") == Some("*") && action != Action::IgnoreCondition;
         match (request.method.as_str(), self.objects.get(key)) {
+            (method, _) if request.query.contains_key("uploadId") => {
+                match (method, self.part.take()) {
+                    ("PUT", _) => {
+                        self.part = Some(body);
+                        Response::new(200, "")
+                    }
+                    ("POST", Some(part)) => {
+                        self.objects.insert(key.to_owned(), part);
+                        Response::new(200, "<Result><ETag>1</ETag></Result>")
+                    }
+                    _ => request.error(404, "NoSuchUpload"),
+                }
+            }
+            ("POST", _) => Response::new(200, "<Result><UploadId>1</UploadId></Result>"),
             ("PUT", Some(_)) if must_be_new => request.error(412, "PreconditionFailed"),
             ("PUT", _) => {
                 self.objects.insert(key.to_owned(), body);

@@ -3,13 +3,17 @@
 mod credentials;
 mod damage;
 mod drills;
+mod export;
 mod mock_s3;
 mod outages;
+mod repeats;
 mod retention;
 mod s3;
 mod seaweedfs;
 mod site;
 mod standby;
+mod targets;
+mod upkeep;
 
 /// The archive of most tests with S3.
 const PROD: &str = "s3://backups/prod";

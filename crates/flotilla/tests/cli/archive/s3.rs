@@ -94,6 +94,46 @@ fn store_without_conditional_writes_needs_the_flag() {
 }
 
 #[test]
+fn bucket_with_object_lock_takes_both_kinds_of_backup() {
+    let s3 = MockS3::start();
+    s3.set_rule(|request| match (&*request.method, request.header("x-amz-checksum-sha256")) {
+        ("PUT", None) => Action::Refuse(400, "InvalidRequest"),
+        _ => Action::Serve,
+    });
+    let site = Site::small().with_s3(s3.address);
+    site.succeed("put k v");
+    stop(&mut site.back_up(PROD));
+    site.succeed("backup s3://backups/monday");
+    site.assert_restored_by(PROD);
+    site.assert_restored_by("s3://backups/monday");
+}
+
+#[test]
+fn single_backup_survives_a_slow_part_and_a_lost_completion() {
+    let s3 = MockS3::start();
+    let mut faults =
+        vec![Action::FailAfterwards, Action::Serve, Action::Refuse(400, "RequestTimeout")];
+    s3.set_rule(move |request| {
+        request.query.get("uploadId").and_then(|_| faults.pop()).unwrap_or(Action::Serve)
+    });
+    let site = Site::small().with_s3(s3.address);
+    site.succeed("put k v");
+    site.succeed(&format!("backup {PROD}"));
+    site.assert_restored_by(PROD);
+
+    s3.set_rule(|request| {
+        if request.method == "POST" && request.query.contains_key("uploadId") {
+            Action::Refuse(404, "NoSuchUpload")
+        } else {
+            Action::Serve
+        }
+    });
+    site.fail(&format!("backup {PROD}"), "NoSuchUpload");
+    s3.set_rule(|_| Action::Refuse(400, "ExpiredToken"));
+    site.fail(&format!("restore {PROD}"), "ExpiredToken");
+}
+
+#[test]
 fn bucket_refuses_a_second_writer() {
     race_two_writers(&Site::small().with_s3(MockS3::start().address), PROD);
 }

@@ -1,8 +1,10 @@
 //! Late and delayed standbys, and the users of a restored cluster.
 
 use super::site::{Site, catch_up, stop, wait_for_events};
+use crate::wait_for;
 use flotilla_api::redis::Value;
 use flotilla_local_cluster::follower::now_ms;
+use std::fs;
 
 const PROBLEM: &str = "check `flotilla restore --follow`";
 const METRIC: &str = "flotilla_standby_late_timestamp_seconds";
@@ -75,4 +77,67 @@ fn users_of_the_point_are_restored_only_on_request() {
     site.fail("put shop/1 w", "permission denied");
     site.variables.insert("FLOTILLA_TOKEN", old_admin);
     site.fail("get shop/1", "token");
+}
+
+#[test]
+fn standby_without_a_first_point_raises_the_alert_and_refuses_an_open_cluster() {
+    let site = Site::small();
+    let mut standby = site.follow("restore --follow mistyped --alert-after 1s");
+    site.wait_for_alert("has no point yet", METRIC);
+    stop(&mut standby);
+    site.succeed("backup --unfollow mistyped");
+    site.wait_for_no_alert(PROBLEM, METRIC);
+    site.succeed("put k v");
+    site.fail("restore --follow mistyped", "the cluster has keys");
+}
+
+#[test]
+fn standby_waits_for_a_late_file_and_then_loads_many_at_once() {
+    let [primary, site] = [Site::small(), Site::small()];
+    let target = primary.path("archive");
+    let mut backup = primary.back_up(&target);
+    primary.succeed("put k v");
+    wait_for_events(&mut backup, "point", 6);
+    stop(&mut backup);
+    let points = backup.points().unwrap();
+    let file = |number: usize| format!("{target}/log/{number:012}.flotilla");
+    let deliver = |number| fs::rename(file(number) + ".late", file(number)).unwrap();
+    for number in 2..=points.len() {
+        fs::rename(file(number), file(number) + ".late").unwrap();
+    }
+    let standby = site.follow(&format!("restore --follow {target}"));
+    wait_for("the first point", || standby.points().unwrap().pop());
+    (3..=points.len()).for_each(deliver);
+    site.fail(&format!("restore --promote {target}"), "the last reachable point with --at");
+    let by_age = format!("restore --promote {target} --at 0ago");
+    site.fail(&by_age, "is missing");
+
+    deliver(2);
+    assert_eq!(
+        wait_for("the rest", || standby.points().unwrap().get(1).copied()),
+        points[points.len() - 1]
+    );
+    site.fail(&by_age, "now means a later time");
+
+    let backup = primary.follow(&format!("backup --follow {target} --interval 1m"));
+    wait_for("a point", || backup.points().unwrap().pop());
+    let (code, _, warning) = site.run(&format!("restore --promote {target}"));
+    assert!(code == 0 && warning.contains("still being written"), "{warning}");
+    site.succeed(&format!("restore --follow {target}"));
+}
+
+/// Like the points of a primary whose clocks have jumped back.
+#[test]
+fn delay_also_holds_for_points_that_arrive_with_an_old_time() {
+    let [primary, site] = [Site::small(), Site::small()];
+    let mut backup = primary.back_up("archive");
+    wait_for_events(&mut backup, "point", 8);
+    stop(&mut backup);
+    fs::create_dir(site.path("copy")).unwrap();
+    let standby = site.follow("restore --follow copy --delay 2s");
+    wait_for("its start", || standby.errors().find("waiting"));
+    let arrival_ms = now_ms();
+    fs::rename(primary.path("archive/log"), site.path("copy/log")).unwrap();
+    wait_for("a point", || standby.points().unwrap().pop());
+    assert!(now_ms() >= arrival_ms + 2_000);
 }

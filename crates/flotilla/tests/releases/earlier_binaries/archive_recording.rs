@@ -5,6 +5,7 @@ use crate::cluster::TestCluster;
 use crate::releases::collections::start_with;
 use crate::releases::continuous_backup::{LATER_WRITE, start_with_all_types};
 use crate::releases::{current_binary, redis_7_4};
+use flotilla_local_cluster::follower::Follower;
 use flotilla_local_cluster::spawn_bound;
 use std::fs;
 use std::process::{Command, Stdio};
@@ -49,6 +50,44 @@ fn standby_with_archive() -> TestCluster {
     redis.run(LATER_WRITE);
     follow(&primary, &backup, "continuous_backup", || true);
     standby
+}
+
+#[test]
+#[ignore = "writes to the source tree"]
+fn record_packed_archive() {
+    record("level-4", "one-archive", node_with_packed_archive);
+}
+
+fn node_with_packed_archive() -> TestCluster {
+    let mut cluster = TestCluster::new(1);
+    let mut redis = start_with_all_types(&mut cluster);
+    redis.run(&format!(
+        "ZADD board{}",
+        String::from_iter((0..500).map(|at| format!(" {at} m{at}")))
+    ));
+    for line in ["cluster prefer-leaders n1", "cluster avoid-slow-nodes off"] {
+        cluster.command_of(current_binary(), line);
+    }
+    let mut command = Command::new(current_binary());
+    command
+        .args([
+            "backup",
+            "--follow",
+            "--name=prod",
+            "--interval=1s",
+            "--endpoint",
+            &cluster.endpoints(),
+        ])
+        .arg(cluster.path("archive"));
+    let logs = tempfile::tempdir().expect("a directory");
+    let mut backup = Follower::start(command, &logs.path().join("backup")).expect("it runs");
+    for member in 0..3 {
+        redis.run(&format!("ZINCRBY board 100 m{member}"));
+        crate::block_on(backup.catch_up(crate::WAIT_MAX)).expect("a point");
+    }
+    drop(backup);
+    cluster.kill_all();
+    cluster
 }
 
 #[test]

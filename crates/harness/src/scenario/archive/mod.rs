@@ -1,6 +1,7 @@
 //! Continuous backups and standbys, with an archive in a directory.
 
 pub mod cost;
+pub mod growth;
 pub mod memory;
 pub mod points;
 pub mod standby;

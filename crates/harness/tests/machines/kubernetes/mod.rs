@@ -262,6 +262,11 @@ fn backup_pod_of_the_chart_stores_restore_points() {
     api.assert_refuses(&helm("upgrade --reuse-values", to_s3), "two targets");
     api.run(&helm("upgrade", to_s3));
     api.assert_admits(&api.get("deployment/kv-flotilla-backup")["spec"]);
+
+    api.run(&helm("upgrade", "--set standby.s3Url=s3://bucket/kv,standby.delay=1h"));
+    let standby = &api.get("job/kv-flotilla-standby-3")["spec"];
+    api.assert_admits(standby);
+    assert_eq!(standby["template"]["spec"]["containers"][0]["args"][3], "--delay=1h");
 }
 
 fn create_token(machines: &Machines, line: &str, prefix: &str) -> String {

@@ -6,7 +6,7 @@ use crate::turn::Context;
 use bytes::Bytes;
 use flotilla_control::{Change, ControlCommand, NodeState, Observed};
 use flotilla_protocol::admin::{AdminAction, AdminReply, AdminStatus, NodeTask, PlannedChange};
-use flotilla_protocol::status::{ArchiveRole, PointStatus};
+use flotilla_protocol::status::{ArchiveRole, ArchiveStatus, PointStatus};
 use flotilla_types::{EventClasses, GroupId, NodeId, ShardId, Timestamp};
 use serde::Serialize;
 
@@ -65,6 +65,8 @@ impl<'a> Review<'a> {
                 Ok(self.decide_keyspace_events(classes, only_adds))
             }
             AdminAction::NotePoint { role, point } => Ok(self.decide_point_note(*role, *point)),
+            AdminAction::NoteArchive(status) => Ok(self.decide_archive_note(status)),
+            AdminAction::ForgetArchive { role, name } => Ok(self.decide_archive_end(*role, name)),
             AdminAction::Split { shard, slot } => self.decide_split(ShardId(*shard), *slot),
             AdminAction::Merge { shards } => self.decide_merge(shards.map(ShardId)),
             AdminAction::RequestShards { total } => self.decide_request_shards(*total),
@@ -108,16 +110,56 @@ impl<'a> Review<'a> {
         Decision::Propose(ControlCommand::NoteBackup { point }, Vec::new())
     }
 
-    /// Like [`Review::decide_backup_note`].
     fn decide_point_note(&self, role: ArchiveRole, point: Option<PointStatus>) -> Decision {
-        let recorded = self.cx.control.archive_points.of(role);
-        let is_outdated = point.zip(recorded).is_some_and(|(point, recorded)| {
-            point.point_ms < recorded.point_ms && recorded.point_ms <= self.cx.time().0
-        });
-        if point == recorded || is_outdated {
+        let control = &self.cx.control;
+        let is_known = match (point, control.archive_points.of(role)) {
+            (Some(point), Some(recorded)) => point == recorded || self.is_outdated(point, recorded),
+            (Some(_), None) => false,
+            (None, _) => control.most_urgent_point(role).is_none(),
+        };
+        if is_known {
             return Decision::Answer(reply(AdminStatus::Done, "{}"));
         }
         Decision::Propose(ControlCommand::NotePoint { role, point }, Vec::new())
+    }
+
+    fn decide_archive_end(&self, role: ArchiveRole, name: &str) -> Decision {
+        if !self.cx.control.archives().iter().any(|own| own.role == role && own.name == name) {
+            return Decision::Answer(reply(AdminStatus::Done, "{}"));
+        }
+        Decision::Propose(ControlCommand::ForgetArchive { role, name: name.to_owned() }, Vec::new())
+    }
+
+    fn decide_archive_note(&self, status: &ArchiveStatus) -> Decision {
+        // A standby that still runs must not erase the sign of an interrupted promotion.
+        let mut archives = self.cx.control.named_archives.iter();
+        let standby =
+            archives.find(|own| own.role == status.role && own.role == ArchiveRole::Standby);
+        let warning = status.warning.clone().or_else(|| standby?.warning.clone());
+        let status = &ArchiveStatus { warning, ..status.clone() };
+        let prevails = |recorded: &ArchiveStatus| match status.point.point_ms {
+            _ if recorded.role != status.role => false,
+            // A standby that restarts must neither postpone its alert nor forget its point.
+            0 => recorded.name == status.name || recorded.point.point_ms > 0,
+            _ => {
+                recorded == status
+                    || recorded.name == status.name
+                        && self.is_outdated(status.point, recorded.point)
+            }
+        };
+        if self.cx.control.archives().iter().any(prevails) {
+            return Decision::Answer(reply(AdminStatus::Done, "{}"));
+        }
+        Decision::Propose(ControlCommand::NoteArchive(status.clone()), Vec::new())
+    }
+
+    /// Like [`Review::decide_backup_note`]. The times of a standby are those of another cluster.
+    fn is_outdated(&self, point: PointStatus, recorded: PointStatus) -> bool {
+        let has_later_file =
+            point.loaded.zip(recorded.loaded).is_some_and(|(new, old)| new.file > old.file);
+        !has_later_file
+            && point.point_ms < recorded.point_ms
+            && recorded.point_ms <= self.cx.time().0
     }
 
     pub(super) fn find_member(&self, name: &str) -> Result<(NodeId, NodeState), Refused> {
@@ -183,6 +225,8 @@ impl<'a> Review<'a> {
             | AdminAction::NoteBackup { .. }
             | AdminAction::SetKeyspaceEvents { .. }
             | AdminAction::NotePoint { .. }
+            | AdminAction::NoteArchive(_)
+            | AdminAction::ForgetArchive { .. }
             | AdminAction::AvoidSlowNodes { .. }
             | AdminAction::PreferLeaders { .. }
             | AdminAction::Recover { .. } => Ok(nothing()),

@@ -95,7 +95,7 @@ impl View<'_> {
         Evidence {
             seen_by: cx.me,
             time: cx.time(),
-            archive_points: cx.control.archive_points,
+            archives: cx.control.archives(),
             control_has_leader: has_answered
                 && control_leader.is_some_and(|node| {
                     nodes.get(&node).is_some_and(|node| node.unreachable_for.is_none())

@@ -8,8 +8,8 @@ use flotilla_control::{
 };
 use flotilla_protocol::report::{GroupReport, Median, Sending};
 use flotilla_protocol::status::{
-    ClusterStatus, ControlStatus, HotKeyStatus, HotSlot, LastScrubStatus, MoveStatus, NodeStatus,
-    RebalancingStatus, ReplicaStatus, ScrubProgress, ScrubStatus, ShardStatus,
+    ArchiveRole, ClusterStatus, ControlStatus, HotKeyStatus, HotSlot, LastScrubStatus, MoveStatus,
+    NodeStatus, RebalancingStatus, ReplicaStatus, ScrubProgress, ScrubStatus, ShardStatus,
 };
 use flotilla_types::{
     ColdSort, Feature, GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, Role, ShardId, Slots,
@@ -59,8 +59,12 @@ impl View<'_> {
             hot_slots,
             upgrade: control.upgrade_status(self.cx.time()),
             last_backup_ms: Some(control.last_backup.0).filter(|ms| *ms > 0),
-            continuous_backup: control.archive_points.backup,
-            standby: control.archive_points.standby,
+            continuous_backup: control.most_urgent_point(ArchiveRole::Backup),
+            standby: control
+                .most_urgent_point(ArchiveRole::Standby)
+                .filter(|point| point.point_ms > 0),
+            archives: control.archives(),
+            format_level: control.format_level,
             rotating_ca: control.authorities.len() > 1,
             control: self.control_status(&observed),
             nodes: self.nodes_by_name(&observed, &evidence),

@@ -12,10 +12,11 @@ use flotilla_api::http::{Item, write_item, write_item_with};
 use flotilla_api::printable::describe_key;
 use flotilla_client::{Client, Retry};
 use flotilla_commands::collections::summarize;
-use flotilla_commands::transfer::write_items;
+use flotilla_commands::transfer::{self, write_items};
 use flotilla_input::part::{Part, Splitter};
 use flotilla_types::Key;
 use std::io::{Seek, Write};
+use std::ops::Range;
 use tempfile::SpooledTempFile;
 
 const MEMORY_BYTES_MAX: usize = 32 << 20;
@@ -40,7 +41,9 @@ pub(super) async fn write(
         let downloaded = Rows::download(client, key, progress).await;
         progress.bytes = bytes_before;
         match downloaded {
-            Ok(rows) => return write_rows(&rows, out, progress).await.with_context(context),
+            Ok(rows) => {
+                return write_rows(&rows, &(0..0), out, progress).await.with_context(context);
+            }
             Err(error) => {
                 // Even a refusal is temporary here: the key may have been replaced or deleted.
                 let retry = retry.get_or_insert_with(|| Retry::new(RETRY_FOR));
@@ -53,8 +56,10 @@ pub(super) async fn write(
     }
 }
 
-async fn write_rows(
+/// Omits the deadlines of fields that are in `revived`.
+pub(super) async fn write_rows(
     rows: &Rows,
+    revived: &Range<u64>,
     out: &mut impl Write,
     progress: &mut Progress,
 ) -> anyhow::Result<()> {
@@ -71,7 +76,10 @@ async fn write_rows(
     let mut splitter = Splitter::new(head.tag.value_type);
     let mut json = b"[".to_vec();
     for items in rows.items() {
-        for item in items? {
+        for mut item in items? {
+            if let transfer::Item::Hash { expires_at_ms, .. } = &mut item {
+                expires_at_ms.take_if(|ms| revived.contains(ms));
+            }
             json.truncate(1);
             write_items(&mut json, &[item]);
             if let Some(part) = splitter.push(&json[1..]) {

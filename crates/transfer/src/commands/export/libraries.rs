@@ -29,12 +29,7 @@ pub(super) async fn write(client: &Client, out: &mut impl Write) -> anyhow::Resu
     for Listed { name } in list.libraries {
         let path = format!("/v1/functions/{}", encode_segment(name.as_bytes()));
         let Some(code) = get(client, &path, ErrorCode::LibraryAbsent).await? else { continue };
-        let mut line = LINE_START.to_vec();
-        write_json_string(&mut line, &name);
-        line.push(b',');
-        write_bytes_field(&mut line, "code", &code.body);
-        line.extend_from_slice(b"}\n");
-        out.write_all(&line).context("cannot write")?;
+        write_line(out, &name, &code.body)?;
     }
     Ok(())
 }
@@ -46,4 +41,13 @@ async fn get(client: &Client, path: &str, absent: ErrorCode) -> anyhow::Result<O
         return Ok(None);
     }
     Ok(Some(response.into_success()?))
+}
+
+pub(super) fn write_line(out: &mut impl Write, name: &str, code: &[u8]) -> anyhow::Result<()> {
+    let mut line = LINE_START.to_vec();
+    write_json_string(&mut line, name);
+    line.push(b',');
+    write_bytes_field(&mut line, "code", code);
+    line.extend_from_slice(b"}\n");
+    out.write_all(&line).context("cannot write")
 }

@@ -5,9 +5,11 @@
 //! The same command continues after the last complete key.
 
 mod collection;
+mod from_backup;
 mod gaps;
 mod libraries;
 mod page_file;
+mod row_sorter;
 mod rows;
 
 use super::scan::RangeArgs;
@@ -18,6 +20,7 @@ use clap::Args;
 use flotilla_api::ErrorCode;
 use flotilla_api::http::parse_database;
 use flotilla_api::printable::describe_key;
+use flotilla_backup::replay::ReplayArgs;
 use flotilla_client::{Client, ClientError};
 use flotilla_console::output::{EscapedJson, warn};
 use flotilla_console::resume::{interruption, is_stream, load, remove, save, with_suffix};
@@ -49,10 +52,15 @@ pub struct ExportArgs {
     #[arg(long, value_name = "NUMBER", value_parser = parse_database)]
     db: Option<Space>,
     /// Leave out damaged keys and report where, in shards with fewer than three voters.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["from", "at", "single", "archive", "include_expired"])]
     skip_damaged: bool,
     #[command(flatten)]
     target: Target,
+    #[command(flatten)]
+    backup: ReplayArgs,
+    /// Also export the keys and fields that have expired since the point, without their deadlines.
+    #[arg(long, requires = "from")]
+    include_expired: bool,
 }
 
 /// The range of a partial file.
@@ -95,14 +103,19 @@ impl ExportArgs {
     }
 
     async fn execute(self) -> Result<ExitCode, CommandError> {
-        let ExportArgs { file, range, db, skip_damaged, target } = self;
+        let ExportArgs { file, range, db, skip_damaged, target, backup, include_expired } = self;
         let request = ScanRequest { skips_damaged: skip_damaged, ..range.request() };
         let spaces = Space::databases().filter(|space| db.is_none_or(|db| db == *space));
         let scans: Vec<_> = spaces.map(|space| ScanRequest { space, ..request.clone() }).collect();
         let has_all_keys = [request.prefix, request.start, request.end].iter().all(Vec::is_empty);
         let selection = Selection { scans, has_libraries: has_all_keys && db.is_none() };
+        let file = file.filter(|file| file != Path::new("-"));
+        if let Some(replay) = backup.open().await? {
+            from_backup::export(replay, &selection, include_expired, file.as_deref()).await?;
+            return Ok(ExitCode::SUCCESS);
+        }
         let client = target.client();
-        match file.filter(|file| file != Path::new("-")) {
+        match file {
             None => write_stream(&client, &selection, std::io::stdout().lock()).await?,
             // A pipe or a device must not be replaced.
             Some(path) if is_stream(&path) => {
@@ -280,10 +293,7 @@ async fn write(
     shows_progress: bool,
 ) -> anyhow::Result<()> {
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
-    let shows_progress = shows_progress && std::io::stderr().is_terminal();
-    let now = Instant::now();
-    let bar = if shows_progress { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
-    let mut progress = Progress { bar, start: now, shown_at: now, keys: 0, bytes: 0 };
+    let mut progress = Progress::new(shows_progress);
     for request in &selection.scans {
         match write_database(client, request, &mut out, &mut progress).await {
             Err(error) if lacks_database(request.space, &error) => break,
@@ -349,6 +359,13 @@ fn write_line(out: &mut impl Write, space: Space, object: &[u8]) -> std::io::Res
 }
 
 impl Progress {
+    fn new(shows_progress: bool) -> Progress {
+        let shows_progress = shows_progress && std::io::stderr().is_terminal();
+        let now = Instant::now();
+        let bar = if shows_progress { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
+        Progress { bar, start: now, shown_at: now, keys: 0, bytes: 0 }
+    }
+
     fn show(&mut self) {
         if self.shown_at.elapsed() >= PROGRESS_INTERVAL {
             self.shown_at = Instant::now();

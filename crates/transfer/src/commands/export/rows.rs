@@ -14,16 +14,27 @@ use flotilla_protocol::watch::KeyChange;
 use flotilla_types::{Key, KeyHead, Pages, Stored};
 use std::cell::Cell;
 use std::io;
+use std::rc::Rc;
 
 /// A collection as of one moment.
 pub(super) struct Rows {
     head: KeyChange,
-    pages: PageFile,
+    pages: Rc<PageFile>,
     /// [`Source`] can only report that a page is missing.
     read_error: Cell<Option<io::Error>>,
 }
 
+/// Distinguishes the pages of several collections in one file. Their checksums settle collisions.
+pub(super) fn page_number(key: &Key) -> Option<u64> {
+    Pages::of_key(key)
+        .map(|(pages, number)| number.wrapping_add((pages.id ^ pages.id >> 64) as u64))
+}
+
 impl Rows {
+    pub(super) fn new(head: KeyChange, pages: Rc<PageFile>) -> Rows {
+        Rows { head, pages, read_error: Cell::new(None) }
+    }
+
     pub(super) async fn download(
         client: &Client,
         key: &Key,
@@ -39,9 +50,9 @@ impl Rows {
             while let Some((block, _)) = blocks.next_block().map_err(describe)? {
                 for row in block.changes {
                     if row.key == *key {
-                        return Ok(Rows { head: row, pages, read_error: Cell::new(None) });
+                        return Ok(Rows::new(row, Rc::new(pages)));
                     }
-                    let (_, number) = Pages::of_key(&row.key).context("invalid response")?;
+                    let number = page_number(&row.key).context("invalid response")?;
                     pages.add(number, &row.value).context(SPOOL_ERROR)?;
                 }
             }
@@ -79,7 +90,7 @@ impl Source for Rows {
     }
 
     fn page(&self, key: &Key, is_valid: &dyn Fn(&[u8]) -> bool) -> Option<Bytes> {
-        let (_, number) = Pages::of_key(key)?;
+        let number = page_number(key)?;
         self.pages.find(number, is_valid).unwrap_or_else(|error| {
             self.read_error.set(Some(error));
             None

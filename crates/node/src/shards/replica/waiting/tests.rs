@@ -205,3 +205,23 @@ fn large_prepared_transaction_refuses_only_other_large_ones() {
     locks.note_decided(TRANSACTION);
     assert!(!locks.is_full_for(&large, &leader.cx));
 }
+
+/// A prepare that has come through the log does not show that its coordinator has a relay.
+#[test]
+fn inherited_prepare_of_a_lost_coordinator_is_finished_at_once() {
+    for is_inherited in [true, false] {
+        let LoneLeader { mut replica, mut cx, mut turn } = LoneLeader::new();
+        cx.peers.handle_link_up(NodeId(2), at(0).instant);
+        cx.peers.handle_link_down(NodeId(2), at(1).instant);
+        cx.now = at(20);
+        let id = TransactionId { coordinator: NodeId(2), ..TRANSACTION };
+        let prepare =
+            Prepare { id, participants: vec![SHARD.group], part: part("a"), may_wait: true };
+        if !is_inherited {
+            replica.waiting.locks.lock(&prepare, cx.now.instant);
+        }
+        replica.waiting.locks.note_prepared(&prepare, None, cx.now.instant);
+        replica.waiting.drive_transactions(&Default::default(), &cx, &mut turn);
+        assert_eq!(matches!(turn.follow_ups.pop(), Some(FollowUp::Finish(..))), is_inherited);
+    }
+}
