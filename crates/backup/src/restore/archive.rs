@@ -290,7 +290,11 @@ impl PointRestore<'_> {
     }
 
     async fn announce(&self, point: Point) {
-        warn(format!("restoring the point {} (keys: {})", format_time(point.time), point.keys));
+        let line =
+            format!("restoring the point {} (keys: {})", format_time(point.time), point.keys);
+        if self.args.json || print_line(&line).is_err() {
+            warn(line);
+        }
         let archive = &self.loader.archive;
         if self.args.archive.promote
             && let Some((name, file)) =

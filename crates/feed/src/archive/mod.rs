@@ -195,24 +195,29 @@ impl<F: Files> Archive<F> {
     /// The last intact header that is not after `time`, among files whose times rise.
     async fn bisect(
         &self,
-        mut names: &[FileName],
+        names: &[FileName],
         time: Timestamp,
     ) -> Result<Option<Header>, ArchiveError> {
         let mut found = None;
-        while !names.is_empty() {
+        let mut ranges = vec![names];
+        while let Some(names) = ranges.pop() {
+            let Some(last) = names.len().checked_sub(1) else { continue };
             let middle = names.len() / 2;
             // A long run of files can be unreadable, so the steps grow.
             let steps = (0..8).chain((3..32).map(|power| 1 << power)).map(|step| middle + step);
-            let last = names.len() - 1;
+
             let tries = steps.take_while(|at| *at < last).chain([last]);
-            names = match self.first_intact(names, tries).await? {
-                Some((at, header)) if header.is_after(time) => &names[..at],
+            ranges.push(&names[..middle]);
+            match self.first_intact(names, tries).await? {
+                Some((at, header)) if header.is_after(time) => {
+                    ranges.extend(names.get(middle + 1..at))
+                }
                 Some((at, header)) => {
                     found = Some(header);
-                    &names[at + 1..]
+                    ranges = vec![&names[at + 1..]];
                 }
-                None => &names[..middle],
-            };
+                None => {}
+            }
         }
         Ok(found)
     }

@@ -174,6 +174,7 @@ mod tests {
                 let named: BTreeSet<&str> = named
                     .filter(|name| !headers.contains(name))
                     .map(|name| name.trim_start_matches("watched_").trim_start_matches("item_"))
+                    .map(|name| name.trim_start_matches("archive_"))
                     .collect();
                 let taken: BTreeSet<&str> = route(method, &path)
                     .parameters()

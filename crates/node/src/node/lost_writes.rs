@@ -10,6 +10,10 @@ use crate::turn::Context;
 use flotilla_protocol::message::{LogEnds, LogPosition, PeerMessage};
 use flotilla_storage::log::{LogEnd, Recovered, Tail};
 use flotilla_types::{Feature, IdMap, IdSet, NodeId, planted_bug};
+use std::collections::BTreeSet;
+
+/// For each peer. Beyond this, the oldest end counts as confirmed.
+const UNCONFIRMED_MAX: usize = 64;
 
 /// Why the files may lack writes of an earlier process, if they may.
 pub(super) fn find_in_files(recovered: &Recovered, cx: &Context) -> Option<String> {
@@ -38,6 +42,9 @@ pub(super) fn find_in_files(recovered: &Recovered, cx: &Context) -> Option<Strin
 #[derive(Debug)]
 pub(super) struct KnownEnds {
     synced: LogPosition,
+    /// The end when a peer was last heard. A reverted machine hears nothing on its old links, so it
+    /// announces no new end that could hide the lost one.
+    to_send: LogPosition,
     /// Whether the process started at a format level at which all peers answer.
     awaits_peers: bool,
     /// The peers that have said what they remember of earlier processes.
@@ -50,13 +57,34 @@ pub(super) struct KnownEnds {
 struct Exchange {
     received: LogPosition,
     sent: Option<LogPosition>,
-    /// The end of the log when the peer was last heard. A reverted machine hears nothing on its
-    /// old links, so it announces no new end that could hide the lost one.
-    to_send: LogPosition,
-    /// The highest end that this process has started with, sent, or heard back from the peer.
-    highest: LogPosition,
+    /// The highest end that this process has started with, or heard back from the peer.
+    confirmed: LogPosition,
+    /// The later ends that it has sent. The highest one alone would hide a revert, because the log
+    /// can grow past the lost end before the node notices that its links are broken.
+    unconfirmed: BTreeSet<LogPosition>,
     /// The peer has not said yet on the present link what it remembers.
     is_awaited: bool,
+}
+
+impl Exchange {
+    fn note_sent(&mut self, end: LogPosition) {
+        self.sent = Some(end);
+        self.unconfirmed.insert(end);
+        if self.unconfirmed.len() > UNCONFIRMED_MAX
+            && let Some(&oldest) = self.unconfirmed.first()
+        {
+            self.confirm(oldest);
+        }
+    }
+
+    fn confirm(&mut self, end: LogPosition) {
+        self.confirmed = self.confirmed.max(end);
+        self.unconfirmed.retain(|sent| *sent > self.confirmed);
+    }
+
+    fn may_have_sent(&self, end: LogPosition) -> bool {
+        end <= self.confirmed || self.unconfirmed.contains(&end)
+    }
 }
 
 fn position(end: LogEnd) -> LogPosition {
@@ -66,8 +94,10 @@ fn position(end: LogEnd) -> LogPosition {
 impl KnownEnds {
     pub(super) fn new(cx: &Context) -> KnownEnds {
         let log = cx.config.log_at_start;
+        let synced = log.map(|log| position(log.end)).unwrap_or_default();
         KnownEnds {
-            synced: log.map(|log| position(log.end)).unwrap_or_default(),
+            synced,
+            to_send: synced,
             awaits_peers: log.is_some() && cx.control.allows(Feature::UnsureReplicas),
             heard: IdMap::new(),
             heard_before_upgrade: IdSet::new(),
@@ -80,11 +110,9 @@ impl KnownEnds {
 
     /// Call this after handling messages of the peer.
     pub(super) fn note_heard(&mut self, peer: NodeId, cx: &Context) {
+        self.to_send = self.synced;
         if !cx.control.allows(Feature::UnsureReplicas) {
             self.heard_before_upgrade.insert(peer);
-        }
-        if let Some(exchange) = self.heard.get_mut(&peer) {
-            exchange.to_send = self.synced;
         }
     }
 
@@ -131,8 +159,7 @@ impl Node {
         if let Some(exchange) = self.known_ends.heard.get_mut(&peer) {
             // The peer must keep its evidence until the log here has the mark.
             if !exchange.is_awaited && !self.shards.is_unsure_mark_unsynced() {
-                exchange.sent = Some(exchange.to_send);
-                exchange.highest = exchange.highest.max(exchange.to_send);
+                exchange.note_sent(self.known_ends.to_send);
             }
             ends = LogEnds {
                 own: exchange.sent,
@@ -150,12 +177,8 @@ impl Node {
         }
         let partners = self.shards.member_nodes();
         for peer in self.cx.peers.linked() {
-            let is_due = |exchange: &Exchange| {
-                exchange
-                    .sent
-                    .is_none_or(|sent| sent != exchange.to_send && partners.contains(&peer))
-            };
-            if self.known_ends.heard.get(&peer).is_none_or(is_due) {
+            let sent = self.known_ends.heard.get(&peer).and_then(|exchange| exchange.sent);
+            if sent.is_none_or(|sent| sent != self.known_ends.to_send && partners.contains(&peer)) {
                 self.send_log_ends(peer);
             }
         }
@@ -168,16 +191,16 @@ impl Node {
             None if let Some(reason) = known_ends.find_loss(from, &ends, cx) => {
                 shards.become_unsure(&reason, cx, turn);
             }
-            Some(exchange) if ends.remembered > exchange.highest => {
+            Some(exchange) if !exchange.may_have_sent(ends.remembered) => {
                 let name = cx.control.name_of(from);
                 let reason = format!("its machine was reverted ({name} remembers a later state)");
                 shards.become_unsure_again(&reason, cx, turn);
             }
             _ => {}
         }
+        known_ends.to_send = known_ends.synced;
         let exchange = known_ends.heard.entry(from).or_default();
-        exchange.highest = exchange.highest.max(ends.remembered).max(start);
-        exchange.to_send = known_ends.synced;
+        exchange.confirm(ends.remembered.max(start));
         exchange.is_awaited = false;
         if let Some(end) = ends.own {
             exchange.received = end;
@@ -196,5 +219,35 @@ impl Node {
                 forward.term = None;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(segment: u64) -> LogPosition {
+        LogPosition { segment, offset: 0 }
+    }
+
+    #[test]
+    fn writes_after_a_revert_do_not_hide_the_lost_end() {
+        let mut exchange = Exchange::default();
+        exchange.note_sent(at(1));
+        exchange.note_sent(at(3));
+        assert_eq!(
+            [1, 2, 3, 4].map(|end| exchange.may_have_sent(at(end))),
+            [true, false, true, false]
+        );
+    }
+
+    #[test]
+    fn silent_peer_may_remember_any_sent_end() {
+        let mut exchange = Exchange::default();
+        for end in 1..200 {
+            exchange.note_sent(at(end));
+        }
+        assert_eq!(exchange.unconfirmed.len(), UNCONFIRMED_MAX);
+        assert!((1..200).all(|end| exchange.may_have_sent(at(end))));
     }
 }
