@@ -324,7 +324,8 @@ impl Restore {
             let changes = page.keys.into_iter().map(delete).collect();
             let load = RestoreStep::Load { expected, block: expected.block, changes };
             match self.own(self.send([requests::restore(shard, load)]).await?.remove(0)) {
-                // Another attempt has loaded a file that this one skips, so the shard has ignored the step.
+                // Another attempt has loaded a file that this one skips, so the shard has ignored
+                // the step.
                 Some(state) if state.is_closed() && state != expected && state.block < number => {
                     expected = state;
                     list.after = None;

@@ -38,7 +38,7 @@ fn first_seed(fault: PlantedFault) -> u64 {
         PlantedFault::MarkerAfterRename => 1,
         PlantedFault::MultiNotTracked => 3,
         PlantedFault::OldRowsKept => 33,
-        PlantedFault::OneReading => 162,
+        PlantedFault::OneReading => 197,
         PlantedFault::PreparedIgnored => 29,
         PlantedFault::PreparedTicketIgnored => 3,
         PlantedFault::PurgeBeforeCheckpoint => 1,
