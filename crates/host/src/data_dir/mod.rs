@@ -21,6 +21,7 @@ pub use conversion::CONVERTED_FORMAT;
 pub use damaged_store::StoreFailure;
 
 use flotilla_protocol::request::Formats;
+use flotilla_storage::disk::FileLock;
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
@@ -111,13 +112,13 @@ impl DataDir {
 
     /// Excludes other starts until the file is dropped. Unlike the lock of the log, this one needs
     /// no file, and stays in place while a conversion replaces the log.
-    pub fn lock_start(path: &Path) -> Result<File, DataDirError> {
+    pub fn lock_start(path: &Path) -> Result<FileLock, DataDirError> {
         fs::create_dir_all(path).map_err(failed("create the data directory", path))?;
         let directory = File::open(path).map_err(failed("open the data directory", path))?;
         match directory.try_lock() {
             Err(TryLockError::WouldBlock) => Err(DataDirError::InUse(path.display().to_string())),
             // Some network file systems lock only files.
-            Ok(()) | Err(TryLockError::Error(_)) => Ok(directory),
+            Ok(()) | Err(TryLockError::Error(_)) => Ok(FileLock(directory)),
         }
     }
 

@@ -33,6 +33,17 @@ pub struct DiskFile {
     path: PathBuf,
 }
 
+/// A locked file. Closing it would not release the lock while a child process is starting,
+/// because that has a copy of each descriptor.
+#[derive(Debug)]
+pub struct FileLock(pub File);
+
+impl Drop for FileLock {
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
+}
+
 impl FileDisk {
     /// The exact path. [`Disk::path`] is for messages: it replaces bytes that are not UTF-8.
     pub(crate) fn dir(&self) -> &Path {
@@ -131,16 +142,16 @@ impl DiskFile {
 
 impl Disk for FileDisk {
     type File = DiskFile;
-    type Lock = DiskFile;
+    type Lock = FileLock;
 
     /// Uses flock, which the operating system releases when the process ends.
-    fn lock(&self) -> Result<DiskFile, DiskError> {
+    fn lock(&self) -> Result<FileLock, DiskError> {
         let mut options = OpenOptions::new();
         // A reader uses the existing lock file: flock does not need write access.
         options.read(true).write(!self.is_read_only).create(!self.is_read_only).truncate(false);
         let lock = self.opened(&options, LOCK_NAME, "open lock file")?;
         match lock.file.try_lock() {
-            Ok(()) => Ok(lock),
+            Ok(()) => Ok(FileLock(lock.file)),
             Err(TryLockError::WouldBlock) => Err(DiskError::Locked { path: self.path(LOCK_NAME) }),
             Err(TryLockError::Error(source)) => {
                 lock.on(Err(source), "lock", 0).map(|()| unreachable!("an error stays one"))
@@ -234,5 +245,21 @@ impl Disk for FileDisk {
 
     fn path(&self, name: &str) -> String {
         self.dir.join(name).display().to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lock_ends_although_its_descriptor_has_a_copy() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = FileDisk::open(directory.path()).unwrap();
+        let lock = disk.lock().unwrap();
+        let _inherited = lock.0.try_clone().unwrap();
+        assert!(matches!(disk.lock(), Err(DiskError::Locked { .. })));
+        drop(lock);
+        disk.lock().unwrap();
     }
 }

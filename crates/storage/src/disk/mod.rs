@@ -17,6 +17,7 @@ mod simulated;
 mod simulated_content;
 
 pub use file_disk::FileDisk;
+pub use file_disk::FileLock;
 pub use known_files::{KnownFiles, LostFile};
 pub use simulated::{SectorFault, SimulatedDisk};
 
