@@ -51,11 +51,12 @@ impl Medians {
         let own = node.machine;
         match symptom {
             Symptom::SlowProcessor | Symptom::UnsteadyLinks => {
-                own.cpu >= BUSY_CPU_MIN && is_much_more(own.cpu.0.into(), self.machine.cpu.0.into())
+                // Under equal quotas, the followers of a hot leader use nearly as much as it can.
+                own.cpu >= BUSY_CPU_MIN && own.cpu.0 / 11 >= self.machine.cpu.0 / 10
             }
             Symptom::SlowSyncs | Symptom::SlowReads | Symptom::Stalls => {
                 own.disk_bytes >= BUSY_DISK_BYTES_MIN
-                    && is_much_more(own.disk_bytes, self.machine.disk_bytes)
+                    && own.disk_bytes / 3 >= self.machine.disk_bytes / 2
             }
             Symptom::Distance | Symptom::Outages => false,
         }
@@ -77,9 +78,4 @@ fn limit(figures: &Finding) -> Duration {
     let is_of_links = matches!(figures.symptom, Symptom::UnsteadyLinks | Symptom::Distance);
     let floor = if is_of_links { ROUND_TRIP_FLOOR } else { FLOOR };
     floor.duration().max(figures.others.duration() * SLOW_FACTOR)
-}
-
-/// 1.5 times as much.
-fn is_much_more(own: u64, median: u64) -> bool {
-    own / 3 >= median / 2
 }

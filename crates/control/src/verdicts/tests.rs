@@ -88,6 +88,19 @@ fn hot_node_is_busy_unless_it_is_very_slow() {
 }
 
 #[test]
+fn hot_node_at_a_common_quota_is_busy() {
+    let mut court = Court::of(3);
+    for node in 1..=3 {
+        court.probes(node).machine.cpu = ms(250);
+    }
+    let hot = &mut court.probes(1).machine;
+    (hot.wake, hot.cpu) = (ms(60), ms(300));
+    assert_eq!(court.wait(60), []);
+    court.probes(1).machine.cpu = ms(250);
+    assert_eq!(court.wait(4), [(1, Symptom::SlowProcessor)]);
+}
+
+#[test]
 fn each_relapse_doubles_the_wait_until_a_good_hour() {
     let mut court = Court::of(3);
     for (good, wait) in
