@@ -134,6 +134,8 @@ error_codes! {
     Timeout = "timeout", 504, exit 1, "retry", "Timeout";
     /// Reads and deletes may still work.
     DiskFull = "disk_full", 507, exit 1, "fix", "Disk full";
+    /// The database has reached its quota. Reads and deletes still work.
+    DatabaseFull = "database_full", 507, exit 1, "fix", "Database full";
 }
 
 impl ErrorCode {

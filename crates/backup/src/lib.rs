@@ -8,4 +8,5 @@ mod points;
 mod record;
 pub mod replay;
 pub mod restore;
+mod settings;
 mod store;

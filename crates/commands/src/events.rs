@@ -47,6 +47,7 @@ impl Event {
     pub const PERSIST: Event = Event::new(EventClasses::GENERIC, "persist");
     pub const SET: Event = Event::new(EventClasses::STRING, "set");
     pub const EXPIRED: Event = Event::new(EventClasses::EXPIRED, "expired");
+    pub const EVICTED: Event = Event::new(EventClasses::EVICTED, "evicted");
     /// Redis has it in the class `h`, and Valkey in `x`.
     pub const FIELDS_EXPIRED: Event =
         Event::new(EventClasses::HASH.union(EventClasses::EXPIRED), "hexpired");

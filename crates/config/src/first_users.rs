@@ -87,7 +87,7 @@ fn rights_of(role: &str) -> Option<Rights> {
     let all_keys = || vec![Bytes::new()];
     match role {
         "admin" => Some(Rights::ADMIN),
-        "data" => Some(Rights { is_admin: false, read: all_keys(), write: all_keys() }),
+        "data" => Some(Rights { read: all_keys(), write: all_keys(), ..Rights::default() }),
         "metrics" => Some(Rights::default()),
         _ => None,
     }

@@ -9,10 +9,11 @@ use crate::verdicts::VerdictChange;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_protocol::access::Authority;
+use flotilla_protocol::databases::Limit;
 use flotilla_protocol::request::NodeProfile;
 use flotilla_protocol::status::{ArchiveRole, ArchiveStatus, PointStatus};
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
-use flotilla_types::{EventClasses, GroupId, NodeId, ReplicaId, ShardId, Timestamp};
+use flotilla_types::{EventClasses, GroupId, NodeId, ReplicaId, ShardId, Space, Timestamp};
 
 /// Ends the text of [`Refusal::NodeRemoved`]. A joining node gets its refusal only as text.
 pub const WAS_REMOVED: &str = "was removed from the cluster";
@@ -161,6 +162,11 @@ pub enum ControlCommand {
     ForgetArchive {
         role: ArchiveRole,
         name: String,
+    },
+    /// Needs `Feature::DatabaseSettings`.
+    SetLimit {
+        database: Space,
+        limit: Option<Limit>,
     },
 }
 

@@ -84,7 +84,7 @@ mod tests {
 
         let plain = ControlState { leader_preference: Vec::new(), ..state.clone() };
         assert_eq!(plain.encode()[0], 4);
-        let stored = [b"\x06", &plain.encode()[1..], &[0; 8], NAMES, &[0; 4]].concat();
+        let stored = [b"\x06", &plain.encode()[1..], &[0; 8], NAMES, &[0; 12]].concat();
         assert_eq!(state.encode(), stored);
         let rows = state.row_keys().map(|key| (key, state.encode_row(key).unwrap()));
         assert_eq!(ControlState::from_rows(rows).unwrap(), state);
@@ -95,7 +95,7 @@ mod tests {
             under_way: vec![],
             replicas: vec![],
         });
-        let sent = [b"\x05", &plain.encode()[1..], &[0; 12], NAMES, &[0; 4]].concat();
+        let sent = [b"\x05", &plain.encode()[1..], &[0; 12], NAMES, &[0; 12]].concat();
         assert_eq!(inventory.encode(), sent);
         assert_eq!(Inventory::decode(sent.into()).unwrap(), inventory);
     }

@@ -2,6 +2,7 @@
 //! users. A command only writes the rows that it changes (docs/internals/formats.md,
 //! "Control commands and control rows").
 
+use crate::databases::DatabaseSettings;
 use crate::layout::Layout;
 use crate::state::ControlState;
 use crate::verdicts::Verdicts;
@@ -42,6 +43,7 @@ pub(super) struct Level4 {
     verdicts: Verdicts,
     leader_preference: Vec<String>,
     named_archives: Vec<ArchiveStatus>,
+    databases: DatabaseSettings,
 }
 
 /// Earlier builds wrote the state without its last fields.
@@ -116,6 +118,7 @@ impl ControlState {
             verdicts: self.verdicts.clone(),
             leader_preference: self.leader_preference.clone(),
             named_archives: self.named_archives.clone(),
+            databases: self.databases.clone(),
             ..*self
         }
     }
@@ -197,13 +200,14 @@ impl ControlState {
             verdicts: self.verdicts.clone(),
             leader_preference: self.leader_preference.clone(),
             named_archives: self.named_archives.clone(),
+            databases: self.databases.clone(),
         };
         (fields != Level4::default()).then_some(fields)
     }
 
     pub(super) fn with_level_4(self, fields: Level4) -> ControlState {
-        let Level4 { verdicts, leader_preference, named_archives } = fields;
-        ControlState { verdicts, leader_preference, named_archives, ..self }
+        let Level4 { verdicts, leader_preference, named_archives, databases } = fields;
+        ControlState { verdicts, leader_preference, named_archives, databases, ..self }
     }
 
     pub(super) fn check_complete(mut self) -> Result<ControlState, DecodeError> {

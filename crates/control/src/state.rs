@@ -9,6 +9,7 @@
 //! These facts change too often to be replicated.
 
 use crate::command::{ControlAnswer, ControlCommand, Refusal};
+use crate::databases::DatabaseSettings;
 use crate::group::{GroupRecord, GroupRecovery, PlacementStatus};
 use crate::layout::Layout;
 use crate::placement::NodeWeight;
@@ -80,6 +81,8 @@ pub struct ControlState {
     pub leader_preference: Vec<String>,
     #[borsh(skip)]
     pub named_archives: Vec<ArchiveStatus>,
+    #[borsh(skip)]
+    pub databases: DatabaseSettings,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -191,6 +194,7 @@ impl ControlState {
             verdicts: Verdicts::default(),
             leader_preference: Vec::new(),
             named_archives: Vec::new(),
+            databases: DatabaseSettings::default(),
             nodes: IdMap::from([(node, NodeRecord { epoch, profile, state: NodeState::Active })]),
             groups: (0..=shards).map(group).collect(),
             next_replica: u64::from(shards) + 2,
@@ -288,6 +292,9 @@ impl ControlState {
             }
             ControlCommand::ChangeVerdicts(change) => Ok(self.verdicts.apply(*change, &mut rows)),
             ControlCommand::PreferLeaders { names } => Ok(self.apply_preference(names, &mut rows)),
+            ControlCommand::SetLimit { database, limit } => {
+                Ok(self.apply_limit(*database, *limit, &mut rows))
+            }
             ControlCommand::DropShard { shard } => Ok(self.apply_drop_shard(*shard, &mut rows)),
             ControlCommand::RequestShards { total } => {
                 self.layout.shards_requested = *total;

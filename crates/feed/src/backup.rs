@@ -15,6 +15,7 @@ use flotilla_protocol::counts::KeyCount;
 use flotilla_protocol::keyspace::{SlotMap, even_range, shard_of};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::restore::ShardState;
+use flotilla_protocol::watch::ChangeKind;
 use flotilla_types::{Instant, SLOT_COUNT, ShardId, Slots, Timestamp, planted_bug};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
@@ -178,7 +179,10 @@ impl Backup {
                 break None;
             }
             match self.reader.take() {
-                Some(Item::Change(change)) => {
+                Some(Item::Change(mut change)) => {
+                    if change.kind == ChangeKind::Evict {
+                        change.kind = ChangeKind::Delete;
+                    }
                     if self.format == BackupFormat::Strings && change.has_space_or_type() {
                         return Err(FeedError::Invalid(NEWER_DATA.to_owned()));
                     }

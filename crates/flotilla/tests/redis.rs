@@ -88,6 +88,16 @@ impl Redis {
         }
     }
 
+    /// Of the selected database.
+    pub(crate) fn memory_usage(&mut self) -> u64 {
+        let keys = self.words("KEYS *");
+        let usage = |key| match self.run(&format!("MEMORY USAGE {key}")) {
+            Value::Integer(bytes) => bytes as u64,
+            _ => 0,
+        };
+        keys.into_iter().map(usage).sum()
+    }
+
     fn contents(&mut self) -> BTreeMap<String, String> {
         let mut contents = BTreeMap::new();
         for database in 0..16 {

@@ -30,7 +30,7 @@ pub struct Options {
     /// The binary to test. The default is $FLOTILLA_BINARY, or a build in the harness's profile.
     #[arg(long, value_name = "FILE")]
     pub binary: Option<PathBuf>,
-    /// Nodes that get SIGKILL (`failover`, `restore-points`).
+    /// Nodes that get SIGKILL (`failover`, `restore-points`, `cache`).
     #[arg(long, default_value_t = 20)]
     pub kills: usize,
     /// Leaders that get SIGSTOP (`failover`).
@@ -73,7 +73,8 @@ pub struct Options {
     pub memory_mib: u64,
     /// Size of all keys and values. The default is four times `--memory-mib` (`cold`), or ten times
     /// (`backup-memory`). For `large-commands`, the size of each large section, by default 320.
-    /// For `catch-up`, the data that is missed or copied, by default 100.
+    /// For `catch-up`, the data that is missed or copied, by default 100. For `cache`, its
+    /// limit, with the same default.
     #[arg(long)]
     pub data_mib: Option<u64>,
     /// Length of keys (`cold`, `many-keys`).
@@ -134,7 +135,7 @@ pub struct Options {
     /// Size of the values of `--ballast-keys` and `--load-mib`.
     #[arg(long, default_value_t = 4 << 10)]
     pub ballast_value_bytes: usize,
-    /// Data written while nodes join and leave.
+    /// Data written while nodes join and leave, or into the cache (`cache`).
     #[arg(long, default_value_t = 0)]
     pub load_mib: u64,
     /// Limit of each node for data of moves, splits and merges. 0: no limit.

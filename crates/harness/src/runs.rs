@@ -10,7 +10,7 @@ use crate::report::Report;
 use crate::scenario::archive::{cost, growth, memory, points, standby};
 use crate::scenario::compare_types::{instructions, lasting, sizes};
 use crate::scenario::failover::{
-    clock_jump, expiry_events, job_queues, locks, sentinel, soak, survivors,
+    cache, clock_jump, expiry_events, job_queues, locks, sentinel, soak, survivors,
 };
 use crate::scenario::health::{catch_up, distance, healthy_nodes, one_way, round_trips, sick_node};
 use crate::scenario::limits::{backlogs, commands, linear};
@@ -356,6 +356,12 @@ pub const RUNS: &[Run] = &[
         about: "BullMQ, Celery and a consumer group under faults (root, apps/install)",
         options: "--duration 20m --pause 8s --think-time 100ms",
         kind: Custom(|context, report| Box::pin(job_queues::run(context, report))),
+    },
+    Run {
+        name: "cache",
+        about: "a cache overflows on small disks, beside BullMQ and a backup (root, apps/install)",
+        options: "--load-mib 3815 --clients 8 --value-bytes 4000 --kills 0 --think-time 50ms",
+        kind: Custom(|context, report| Box::pin(cache::run(context, report))),
     },
     Run {
         name: "sick-node",

@@ -205,13 +205,18 @@ pub(super) fn check_access(
             "credentials are required: set FLOTILLA_TOKEN, or send Authorization: Bearer TOKEN",
         )),
     };
+    if let Some(rights) = rights.filter(|rights| rights.is_confined()) {
+        check_database(route, query, rights)?;
+    }
     // Each new route needs a decision, so there is no default.
     match route {
         Route::Livez | Route::Readyz | Route::Authority | Route::OpenApi | Route::Dashboard(_) => {
             Ok(())
         }
         Route::WrongMethod(_) | Route::Unknown => Ok(()),
-        Route::Cluster | Route::Locate(_) | Route::Stats | Route::Metrics => require(&|_| true),
+        Route::Cluster | Route::Locate(_) | Route::Stats | Route::Metrics | Route::Databases => {
+            require(&|_| true)
+        }
         Route::Batch | Route::Transaction => require(&|rights| *rights != Rights::default()),
         Route::Libraries | Route::LibraryGet(_) => require(&|rights| *rights != Rights::default()),
         Route::LibraryPut(_) | Route::LibraryDelete(_) => {
@@ -219,16 +224,16 @@ pub(super) fn check_access(
         }
         Route::KvGet(key) => {
             let key = decode_key(key)?;
-            require(&|rights| rights.allows_key(KeyAccess::Read, key.as_bytes()))
+            require(&|rights| rights.allows_name(KeyAccess::Read, key.as_bytes()))
         }
         Route::KvPut(key) | Route::KvDelete(key) => {
             let key = decode_key(key)?;
-            require(&|rights| rights.allows_key(KeyAccess::Write, key.as_bytes()))
+            require(&|rights| rights.allows_name(KeyAccess::Write, key.as_bytes()))
         }
         // The response has the sum, which depends on the earlier value.
         Route::KvIncrement(key) => {
             let key = decode_key(key)?;
-            let allows = |rights: &Rights, access| rights.allows_key(access, key.as_bytes());
+            let allows = |rights: &Rights, access| rights.allows_name(access, key.as_bytes());
             require(&|rights| allows(rights, KeyAccess::Read) && allows(rights, KeyAccess::Write))
         }
         Route::Scan => {
@@ -242,7 +247,7 @@ pub(super) fn check_access(
 
         Route::DeleteRange => {
             let range = parse_range(query)?.unwrap_or_default();
-            require(&|rights| rights.allows_range(KeyAccess::Write, &range))
+            require(&|rights| rights.allows_names(KeyAccess::Write, &range))
         }
         Route::Join => require(&|_| caller.is_some_and(|caller| caller.kind != CallerKind::Client)),
         // Only for administrators.
@@ -266,6 +271,8 @@ pub(super) fn check_access(
         | Route::Upgrade
         | Route::Users
         | Route::UserCreate
+        | Route::UserUpdate(_)
+        | Route::DatabaseSet(_)
         | Route::UserRotate(_)
         | Route::UserDelete(_) => require(&|_| false),
     }
@@ -276,6 +283,20 @@ pub(super) fn forbidden() -> Problem {
         ErrorCode::Forbidden,
         "permission denied: ask an administrator for a token with this right",
     )
+}
+
+/// Covers each route with the parameter `db`. The slot of a key is the same in all databases.
+fn check_database(route: Route<'_>, query: &Query, rights: &Rights) -> Result<(), Problem> {
+    let has_keys = route.parameters().is_some_and(|names| names.contains(&"db"))
+        && !matches!(route, Route::Locate(_));
+    if !has_keys || rights.databases.contains(query.database()?) {
+        return Ok(());
+    }
+    let detail = format!(
+        "permission denied in database {}: choose one of this user's with --db, or db= over HTTP",
+        query.database()?.number()
+    );
+    Err(Problem::new(ErrorCode::Forbidden, detail))
 }
 
 #[cfg(test)]

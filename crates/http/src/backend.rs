@@ -9,9 +9,10 @@ use flotilla_control::User;
 use flotilla_gateway::Gateway;
 use flotilla_listener::access::Users;
 use flotilla_protocol::access::{Authority, TokenHash};
+use flotilla_protocol::databases::DatabaseStatus;
 use flotilla_protocol::request::{Failure, JoinRequest};
 use flotilla_protocol::status::{Figures, Location};
-use flotilla_types::{Key, NodeId};
+use flotilla_types::{DatabaseSet, Key, NodeId};
 use futures_util::future::LocalBoxFuture;
 use std::collections::BTreeMap;
 use std::io;
@@ -57,6 +58,9 @@ pub trait Backend: Users + 'static {
 
     /// The users by name.
     fn users(&self) -> BTreeMap<String, User>;
+
+    /// Those of the databases that have keys or a limit.
+    fn databases(&self, visible: DatabaseSet) -> Vec<DatabaseStatus>;
 
     /// Why a put of the key would fail now, if this is known without its value. Clients with
     /// `Expect: 100-continue` then do not send the value.

@@ -12,10 +12,11 @@ use flotilla_host::random::random_bytes;
 use flotilla_listener::Users;
 use flotilla_network::tls;
 use flotilla_protocol::access::{Authority, Rights, TokenHash};
+use flotilla_protocol::databases::DatabaseStatus;
 use flotilla_protocol::request::{Failure, JoinRequest};
 use flotilla_protocol::status::{Figures, Location};
 use flotilla_runtime::handle::NodeHandle;
-use flotilla_types::{Key, NodeId, Timestamp};
+use flotilla_types::{DatabaseSet, Key, NodeId, Timestamp};
 use futures_util::future::LocalBoxFuture;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -124,6 +125,10 @@ impl Backend for NodeBackend {
 
     fn users(&self) -> BTreeMap<String, User> {
         self.node().read_control(|control| control.users.clone())
+    }
+
+    fn databases(&self, visible: DatabaseSet) -> Vec<DatabaseStatus> {
+        self.node().databases(visible)
     }
 
     fn refusal_of_put(&self, key: &Key) -> Option<Failure> {

@@ -225,6 +225,7 @@ pub(super) fn problem_of(failure: Failure) -> Problem {
         FailureReason::Timeout | FailureReason::TicketRefused { .. } => ErrorCode::Timeout,
         FailureReason::Overloaded => ErrorCode::Overloaded,
         FailureReason::DiskFull => ErrorCode::DiskFull,
+        FailureReason::DatabaseFull => ErrorCode::DatabaseFull,
         FailureReason::Damaged => ErrorCode::Damaged,
         FailureReason::ShuttingDown => ErrorCode::ShuttingDown,
         FailureReason::Forbidden => ErrorCode::Forbidden,

@@ -73,10 +73,16 @@ pub(super) enum Route<'a> {
     AuthorityRotate,
     /// `POST /v1/cluster/upgrade`
     Upgrade,
+    /// `GET /v1/databases`
+    Databases,
+    /// `PUT /v1/databases/{number}`
+    DatabaseSet(&'a str),
     /// `GET /v1/users`
     Users,
     /// `POST /v1/users`
     UserCreate,
+    /// `POST /v1/users/{name}/rights`
+    UserUpdate(&'a str),
     /// `POST /v1/users/{name}/rotate`
     UserRotate(&'a str),
     /// `DELETE /v1/users/{name}`
@@ -211,6 +217,7 @@ impl<'a> Route<'a> {
             "/dashboard.js" => (Route::Dashboard(DashboardFile::Script), read, "GET, HEAD"),
             "/style.css" => (Route::Dashboard(DashboardFile::Style), read, "GET, HEAD"),
             "/v1/functions" => (Route::Libraries, read, "GET, HEAD"),
+            "/v1/databases" => (Route::Databases, read, "GET, HEAD"),
             "/v1/stats" => (Route::Stats, read, "GET, HEAD"),
             "/v1/kv" if method == Method::DELETE => (Route::DeleteRange, true, ""),
             "/v1/kv" => (Route::Scan, read, "GET, HEAD, DELETE"),
@@ -231,12 +238,15 @@ impl<'a> Route<'a> {
         if is_method { route } else { Route::WrongMethod(allow) }
     }
 
-    /// The route of a path that names a node, a user or a shard, with its only method.
+    /// The route of a path that names a node, a database, a user or a shard, with its only method.
     fn of_named(path: &'a str) -> Option<(Route<'a>, &'static str)> {
         const NODES: &str = "/v1/cluster/nodes/";
         const USERS: &str = "/v1/users/";
         const SHARDS: &str = "/v1/shards/";
-        let prefix = [NODES, USERS, SHARDS].into_iter().find(|prefix| path.starts_with(prefix))?;
+        const DATABASES: &str = "/v1/databases/";
+        let prefix = [NODES, DATABASES, USERS, SHARDS]
+            .into_iter()
+            .find(|prefix| path.starts_with(prefix))?;
         let rest = &path[prefix.len()..];
         let (name, action) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         if name.is_empty() {
@@ -246,6 +256,8 @@ impl<'a> Route<'a> {
             (NODES, "") => Some((Route::NodeRemove(name), "DELETE")),
             (NODES, "/drain") => Some((Route::NodeDrain(name), "POST")),
             (USERS, "") => Some((Route::UserDelete(name), "DELETE")),
+            (DATABASES, "") => Some((Route::DatabaseSet(name), "PUT")),
+            (USERS, "/rights") => Some((Route::UserUpdate(name), "POST")),
             (USERS, "/rotate") => Some((Route::UserRotate(name), "POST")),
             (SHARDS, "/leader") => Some((Route::ShardLeader(name), "POST")),
             (SHARDS, "/split") => Some((Route::ShardSplit(name), "POST")),
@@ -291,7 +303,9 @@ impl<'a> Route<'a> {
             Route::Backup | Route::BackupRecord | Route::RestoreProgress | Route::Restore => {
                 RouteKind::Admin
             }
-            Route::Cluster | Route::Join | Route::Locate(_) | Route::Stats => RouteKind::Cluster,
+            Route::Cluster | Route::Join | Route::Locate(_) | Route::Databases | Route::Stats => {
+                RouteKind::Cluster
+            }
             Route::NodeRemove(_)
             | Route::NodeDrain(_)
             | Route::ShardLeader(_)
@@ -309,6 +323,8 @@ impl<'a> Route<'a> {
             | Route::Users
             | Route::UserCreate
             | Route::UserRotate(_)
+            | Route::UserUpdate(_)
+            | Route::DatabaseSet(_)
             | Route::UserDelete(_) => RouteKind::Admin,
             Route::Livez
             | Route::Readyz
@@ -370,7 +386,8 @@ impl<'a> Route<'a> {
             Route::UserRotate(_) => Some(&["timeout", "now"]),
             Route::JoinTokenCreate => Some(&["timeout", "expires", "rotate"]),
             Route::KvDelete(_) | Route::Locate(_) => Some(&["timeout", "db"]),
-            Route::Join => Some(&["timeout"]),
+            Route::Databases | Route::UserUpdate(_) | Route::Join => Some(&["timeout"]),
+            Route::DatabaseSet(_) => Some(&["timeout", "bytes_max", "cache", "force"]),
             Route::Stats => Some(&["timeout", "counts"]),
             Route::JoinTokens
             | Route::RestoreProgress

@@ -38,6 +38,7 @@ pub fn report_seed() -> Bytes {
         figures: Figures::default(),
         unsure: Vec::new(),
         probes: Some(Default::default()),
+        usage: Default::default(),
         hot_keys: Default::default(),
     }
     .encode()

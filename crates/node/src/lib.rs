@@ -44,3 +44,5 @@ pub use store_worker::{
 };
 pub use turn::effect::{Effects, QuestionJob, ReadJob, ReplyTo, StoreJob};
 pub use turn::event::{Event, Now, ReplyId, StoreEvent};
+
+pub use shards::databases::room::DiskUse;

@@ -2,9 +2,10 @@
 
 use super::access::{Authority, Rights, TokenHash};
 use super::status::{ArchiveRole, ArchiveStatus, PointStatus};
+use crate::databases::Limit;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{EventClasses, ShardId, Timestamp};
+use flotilla_types::{EventClasses, ShardId, Space, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -132,6 +133,18 @@ pub enum AdminAction {
     ForgetArchive {
         role: ArchiveRole,
         name: String,
+    },
+    /// Needs `Feature::DatabaseSettings`, like the next one.
+    SetLimit {
+        database: Space,
+        limit: Option<Limit>,
+        /// The database is empty, or the operator accepts that a cache evicts its keys.
+        may_lose_keys: bool,
+    },
+    /// Replace the rights of a user, and keep its token.
+    UpdateUser {
+        name: String,
+        rights: Rights,
     },
 }
 

@@ -136,13 +136,23 @@ pub struct ReservationId(pub u64);
 pub struct Privileges {
     /// It goes before the writes that wait for this reservation.
     pub reservation: Option<ReservationId>,
-    /// It only removes or moves items, so it may use a part of the reserve of a full disk.
-    pub is_removal: bool,
+    pub relief: Relief,
+}
+
+/// Why a commit may pass although space is short.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Relief {
+    #[default]
+    None,
+    /// It only removes or moves items. It passes a quota, and may use a part of a disk's reserve.
+    Removal,
+    /// It adds no bytes, or records what it has removed. It passes only a quota.
+    Drain,
 }
 
 impl From<ReservationId> for Privileges {
     fn from(id: ReservationId) -> Privileges {
-        Privileges { reservation: Some(id), is_removal: false }
+        Privileges { reservation: Some(id), relief: Relief::None }
     }
 }
 
@@ -164,7 +174,7 @@ mod tests {
     fn requests_keep_their_encoding() {
         let call = RoutedCall::new(Key::new("k").ok(), true, BODY);
         let step = Request::WriteShard(GroupId(2), Arc::new(ShardWrite::Forget(Vec::new())));
-        let removal = Privileges { reservation: None, is_removal: true };
+        let removal = Privileges { reservation: None, relief: Relief::Removal };
         let release = Request::ReadShard(GroupId(2), Arc::new(ShardRead::Release(ID)));
         let renew = ShardRead::Renew(ReservationId(7));
         assert_eq!(borsh::to_vec(&renew).unwrap(), b"\x0d\x07\0\0\0\0\0\0\0");

@@ -44,6 +44,8 @@ pub enum FailureReason {
         node: NodeId,
         done: u64,
     },
+    /// A database has reached its quota.
+    DatabaseFull,
 }
 
 /// Tells apart failures that have the same reason.

@@ -14,6 +14,7 @@ pub mod access;
 pub mod admin;
 pub mod call;
 pub mod counts;
+pub mod databases;
 pub mod deadlines;
 mod failure;
 pub mod get_batch;

@@ -6,6 +6,7 @@ use super::call::Question;
 use super::request::{Failure, Reply, Request};
 use super::scan::{ScanItem, ScanPart, ScanRequest};
 use super::transaction::TransactionId;
+use crate::databases::{Allowances, Total};
 use crate::heartbeat::Heartbeat;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Bytes, BytesMut};
@@ -180,6 +181,8 @@ pub enum PeerMessage {
     RelayedScan(ScanForward),
     /// For groups that the sender leads: a member lacks the entries after this index.
     NeededEntries(Vec<(GroupId, LogIndex)>),
+    /// From the control leader. Needs `Feature::DatabaseSettings`.
+    Allowances(Allowances),
 }
 
 /// The first message on a link. Partners also get it with a heartbeat if the log has grown.
@@ -343,6 +346,7 @@ impl PeerMessage {
             | PeerMessage::Probe { .. }
             | PeerMessage::Heartbeat(_)
             | PeerMessage::NeededEntries(_)
+            | PeerMessage::Allowances(_)
             | PeerMessage::ClusterTime { .. }
             | PeerMessage::Unreachable(_)
             | PeerMessage::LogEnds(_)
@@ -393,6 +397,9 @@ impl PeerMessage {
                 part.chunk.items.iter().map(ScanItem::bytes).sum()
             }
             PeerMessage::NeededEntries(groups) => size_of_val(&groups[..]),
+            PeerMessage::Allowances(all) => {
+                (all.totals.len() + all.shards.len()) * size_of::<Total>()
+            }
             PeerMessage::Unreachable(nodes) => nodes.len() * size_of::<NodeId>(),
             _ => 0,
         };
@@ -512,6 +519,7 @@ impl PeerMessage {
             PeerMessage::Heartbeat(heartbeat) => out.write_value(&(40u8, heartbeat)),
             PeerMessage::RelayedScan(scan) => out.write_value(&(41u8, scan)),
             PeerMessage::NeededEntries(groups) => out.write_value(&(42u8, groups)),
+            PeerMessage::Allowances(allowances) => out.write_value(&(43u8, allowances)),
         }
     }
 
@@ -621,6 +629,7 @@ impl PeerMessage {
             40 => PeerMessage::Heartbeat(r.value("heartbeat")?),
             41 => PeerMessage::RelayedScan(r.value("scan")?),
             42 => PeerMessage::NeededEntries(r.value("needed entries")?),
+            43 => PeerMessage::Allowances(r.value("allowances")?),
             other => return Err(DecodeError::Invalid("message kind", u64::from(other))),
         })
     }

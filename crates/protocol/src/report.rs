@@ -2,6 +2,7 @@
 //!
 //! Reports are neither replicated nor stored. The latest one counts.
 
+use crate::databases::UsageReport;
 use crate::probes::Probes;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -23,6 +24,8 @@ const FORMAT_WITH_UNSURE: u8 = 11;
 const FORMAT_WITH_HOT_KEYS: u8 = 12;
 /// The same, followed by [`Report::probes`]. Needs `Feature::Verdicts`.
 const FORMAT_WITH_PROBES: u8 = 13;
+/// The same with optional probes, followed by [`Report::usage`].
+const FORMAT_WITH_USAGE: u8 = 14;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Report {
@@ -50,6 +53,8 @@ pub struct Report {
     pub hot_keys: IdMap<GroupId, Vec<HotKey>>,
     #[borsh(skip)]
     pub probes: Option<Probes>,
+    #[borsh(skip)]
+    pub usage: UsageReport,
 }
 
 /// A key with much of the load of its slot.
@@ -267,6 +272,10 @@ impl Report {
     pub fn encode(&self) -> Bytes {
         let clocks = self.groups.iter().map(|(group, one)| (*group, one.slots.clock_ahead_ms));
         let ahead: IdMap<GroupId, u64> = clocks.filter(|(_, ms)| *ms > 0).collect();
+        if self.usage != UsageReport::default() {
+            let parts = (self, ahead, &self.unsure, &self.hot_keys, self.probes, &self.usage);
+            return encode_with_format(FORMAT_WITH_USAGE, &parts);
+        }
         if let Some(probes) = &self.probes {
             let parts = (self, ahead, &self.unsure, &self.hot_keys, probes);
             return encode_with_format(FORMAT_WITH_PROBES, &parts);
@@ -286,6 +295,11 @@ impl Report {
 
     pub fn decode(bytes: Bytes) -> Result<Report, DecodeError> {
         let (mut report, ahead): (Report, IdMap<GroupId, u64>) = match bytes.first() {
+            Some(&FORMAT_WITH_USAGE) => {
+                let (report, ahead, unsure, hot_keys, probes, usage) =
+                    decode_with_format(FORMAT_WITH_USAGE, "report", bytes)?;
+                (Report { unsure, hot_keys, probes, usage, ..report }, ahead)
+            }
             Some(&FORMAT_WITH_PROBES) => {
                 let (report, ahead, unsure, hot_keys, probes) =
                     decode_with_format(FORMAT_WITH_PROBES, "report", bytes)?;
@@ -366,6 +380,7 @@ mod tests {
             is_restoring: false,
         };
         Report {
+            usage: UsageReport::default(),
             probes: None,
             at: Instant::ZERO,
             epoch: 1,

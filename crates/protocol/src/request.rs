@@ -16,7 +16,7 @@ use bytes::{Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{
     Change, Edit, GroupId, Instant, Key, Lifetime, Mutation, MutationResult, NodeId,
-    OperationResult, Tag, Timestamp, Transaction, TransactionResult, Version,
+    OperationResult, Space, Tag, Timestamp, Transaction, TransactionResult, Version,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -273,6 +273,15 @@ impl Request {
             !matches!(write.change, Change::Delete | Change::Expire) && !write.is_touch()
         };
         self.copies_rows() || self.has_mutation(may_grow)
+    }
+
+    /// Whether it may add bytes to this database.
+    pub fn adds_to(&self, database: Space) -> bool {
+        self.has_mutation(|write| {
+            let removes = matches!(write.change, Change::Delete | Change::Expire)
+                || matches!(write.as_edit(), Some(Edit::Detach | Edit::Touch));
+            write.key.space() == database && !removes && !write.keeps_value()
+        })
     }
 
     /// Whether its effect depends on the time.

@@ -8,6 +8,7 @@ use super::migration::{MigrationStep, Page, PageRequest};
 use super::restore::{RestoreState, RestoreStep, ShardState};
 use super::session::{SessionStep, Settled};
 use super::watch::{KeyChange, ListPage, ListRequest, WatchRequest, Watched};
+use crate::databases::{Candidate, DatabaseStep};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
@@ -55,6 +56,8 @@ pub enum ShardWrite {
     Fence(Vec<TransactionId>),
     /// Needs `Feature::Sessions`.
     Session(SessionStep),
+    /// Needs `Feature::DatabaseSettings`.
+    Database(DatabaseStep),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -144,6 +147,8 @@ pub enum ShardReply {
     Counts(Box<DatabaseCounts>),
     Deadlines(Box<DeadlinePage>),
     Settled(Settled),
+    /// Keys in their order, which may start over at the first key.
+    Candidates(Vec<Candidate>),
 }
 
 /// Whether the checks of a part hold, and the results of each branch that may still run.
@@ -183,6 +188,7 @@ impl ShardWrite {
             | ShardWrite::Fence(_)
             | ShardWrite::Restore(_)
             | ShardWrite::Session(_)
+            | ShardWrite::Database(_)
             | ShardWrite::Migrate(_) => None,
         }
     }
@@ -196,6 +202,10 @@ impl ShardWrite {
             ShardWrite::Migrate(MigrationStep::Load(page)) => page.bytes(),
             ShardWrite::Forget(ids) | ShardWrite::Fence(ids) => ids.len() * ID_BYTES,
             ShardWrite::Session(step) => step.bytes(),
+            ShardWrite::Database(step) => {
+                ID_BYTES
+                    + step.evicted_keys().map(|key| ID_BYTES + key.as_bytes().len()).sum::<usize>()
+            }
             _ => ID_BYTES + self.transaction().map_or(0, Transaction::memory_bytes),
         }
     }

@@ -47,6 +47,8 @@ pub enum ChangeKind {
     Deadline,
     Delete,
     Expire,
+    /// From a cache. Backups store it as `Delete`.
+    Evict,
 }
 
 /// The keys of a watch.
@@ -157,7 +159,7 @@ impl ChangeKind {
         match self {
             ChangeKind::Create => 1,
             ChangeKind::Update | ChangeKind::Deadline => 0,
-            ChangeKind::Delete | ChangeKind::Expire => -1,
+            ChangeKind::Delete | ChangeKind::Expire | ChangeKind::Evict => -1,
         }
     }
 

@@ -10,7 +10,7 @@ use flotilla_api::redis::Value;
 use flotilla_commands::ServerCommand;
 use flotilla_redis::info_text::{host_and_port, lines, long_id};
 use flotilla_redis::sentinel::Role;
-use flotilla_types::{ColdCollect, IdMap, NodeId, SLOT_COUNT};
+use flotilla_types::{ColdCollect, DatabaseSet, IdMap, NodeId, SLOT_COUNT};
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
@@ -23,17 +23,27 @@ struct Primary {
     ranges: Vec<[i64; 2]>,
 }
 
+/// `visible` has the databases of a user who may count their keys.
 pub(super) async fn run(
     call: ServerCommand,
     role: Role,
-    may_count_keys: bool,
+    visible: Option<DatabaseSet>,
     server: &RedisServer,
 ) -> Value {
     match call {
         ServerCommand::Info(sections) => {
-            let keys =
-                if may_count_keys { statistics::count_keys(&sections, server).await } else { None };
-            statistics::info(&sections, keys, &role, server)
+            let keys = if visible.is_some() {
+                statistics::count_keys(&sections, server).await
+            } else {
+                None
+            };
+            statistics::info(
+                &sections,
+                keys,
+                visible.unwrap_or(DatabaseSet::of(&[])),
+                &role,
+                server,
+            )
         }
         ServerCommand::Config(patterns) => settings::get(&patterns, server),
         ServerCommand::Role => crate::role::describe(&role),

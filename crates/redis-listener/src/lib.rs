@@ -159,8 +159,8 @@ impl RedisShared {
         node.count_subscribers(move |channel, is_sharded| counted.count(channel, is_sharded));
         node.answer_questions(Topic::Subscribers, move |question| subscribers.answer(question));
         let cached = shared.subscribers().clone();
-        node.answer_questions(Topic::Flush, move |_| {
-            cached.invalidate_all();
+        node.answer_questions(Topic::Flush, move |question| {
+            cached.handle_flush(&question);
             Bytes::new()
         });
         let flushed = Arc::clone(&shared);

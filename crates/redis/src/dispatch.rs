@@ -84,7 +84,7 @@ impl Session<'_> {
         if command.has(Flags::WATCH) && matches!(parsed, Parsed::Reply(_)) {
             self.multi.note_failed_watch();
         }
-        self.user.check_rights(command.name, command, words, &parsed)?;
+        self.user.check_rights(command.name, command, words, &parsed, database)?;
         self.check_format_level(command, &parsed)?;
         if self.protocol == Protocol::Resp2 && !self.subscriptions.is_empty() {
             parsed = pubsub::restrict(command, words, parsed)?;
@@ -212,7 +212,9 @@ impl Session<'_> {
                 let is_flush =
                     matches!(call, KeyspaceCommand::FlushAll | KeyspaceCommand::FlushDatabase);
                 if is_flush {
-                    tracking::announce_flush(service).await;
+                    let database =
+                        matches!(call, KeyspaceCommand::FlushDatabase).then_some(self.database);
+                    tracking::announce_flush(database, service).await;
                 }
                 let reply = keyspace::run(call, self.database, service).await;
                 if is_flush {
@@ -262,9 +264,13 @@ impl Session<'_> {
 
     /// The rights may have changed since the commands were queued.
     pub(crate) fn check_queued_rights(&mut self, multi: &Multi) -> Result<(), Value> {
+        let mut database = self.database;
         for queued in multi.queued() {
+            if let Parsed::Connection(ConnectionCommand::Select(selected)) = queued.parsed {
+                database = selected;
+            }
             self.user
-                .check_rights("exec", queued.command, &queued.words, &queued.parsed)
+                .check_rights("exec", queued.command, &queued.words, &queued.parsed, database)
                 .map_err(exec_abort)?;
         }
         Ok(())

@@ -51,7 +51,12 @@ impl BatchError {
             BatchError::Refused(error) => ErrorKind::of(error) != Some(ErrorKind::TryAgain),
             BatchError::Failed(Failure { reason, outcome, .. }) => {
                 *outcome == Outcome::NotApplied
-                    && matches!(reason, FailureReason::DiskFull | FailureReason::TooLarge)
+                    && matches!(
+                        reason,
+                        FailureReason::DatabaseFull
+                            | FailureReason::DiskFull
+                            | FailureReason::TooLarge
+                    )
             }
         }
     }

@@ -31,8 +31,8 @@ pub(crate) struct Subscriptions {
 
 /// Channels have the rights of keys. Notifications and lists are filtered instead.
 pub(crate) fn is_allowed(call: &PubSubCommand, rights: &Rights) -> bool {
-    let may_read = |channel: &Bytes| rights.allows_key(KeyAccess::Read, channel);
-    let may_match = |pattern: Pattern| rights.allows_range(KeyAccess::Read, &pattern.range());
+    let may_read = |channel: &Bytes| rights.allows_name(KeyAccess::Read, channel);
+    let may_match = |pattern: Pattern| rights.allows_names(KeyAccess::Read, &pattern.range());
     match call {
         PubSubCommand::Subscribe(kind, names) => names.iter().all(|name| match kind {
             _ if is_filtered(*kind, name) => true,
@@ -94,7 +94,7 @@ impl Subscriptions {
                 Err(closed) => break closed.reason(),
             };
             match user.rights() {
-                Some(rights) if rights.allows_key(KeyAccess::Read, delivery.subject()) => {
+                Some(rights) if delivery.is_visible_with(rights) => {
                     return Poll::Ready(Some(push_of(&delivery, unread)));
                 }
                 Some(_) if is_filtered(delivery.kind(), delivery.name()) => {}
@@ -142,7 +142,7 @@ impl Session<'_> {
                     ask(Census::WithPrefix(kind, pattern.range().start), self.service).await?;
                 let rights = self.user.rights().cloned().unwrap_or_default();
                 let is_listed = |name: &Bytes| {
-                    rights.allows_key(KeyAccess::Read, name) && pattern.matches(name)
+                    rights.allows_name(KeyAccess::Read, name) && pattern.matches(name)
                 };
                 Value::Array(found.into_keys().filter(is_listed).map(Value::Bulk).collect())
             }

@@ -166,6 +166,7 @@ impl Service {
             | FailureReason::Timeout => "TRYAGAIN",
             FailureReason::Restoring | FailureReason::Restored(_) => "LOADING",
             FailureReason::DiskFull => "MISCONF",
+            FailureReason::DatabaseFull => "OOM",
             FailureReason::Damaged | FailureReason::TooLarge | FailureReason::Forbidden => {
                 // `Stats::count_error` recognizes only the other codes as failures.
                 self.stats.failures.increment();

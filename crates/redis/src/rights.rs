@@ -3,9 +3,10 @@
 use crate::{User, pubsub};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::OperatorCommand;
-use flotilla_commands::{Command, Flags, KeyspaceCommand, Parsed, ScriptCacheCommand};
-use flotilla_types::{KeyAccess, KeyRange, Rights};
+use flotilla_commands::{
+    Command, Flags, KeyspaceCommand, OperatorCommand, Parsed, ScriptCacheCommand,
+};
+use flotilla_types::{KeyAccess, KeyRange, Rights, Space};
 
 impl dyn User + '_ {
     /// The audit log shows a refusal as one of `audited`.
@@ -15,7 +16,13 @@ impl dyn User + '_ {
         command: &Command,
         words: &[Bytes],
         parsed: &Parsed,
+        database: Space,
     ) -> Result<(), Value> {
+        if let Some(rights) = self.rights().filter(|rights| rights.is_confined())
+            && let Some(error) = refusal_of_database(rights, command, words, parsed, database)
+        {
+            return Err(self.refuse(audited, 403, &error));
+        }
         // Each new kind of command needs a decision, so there is no default.
         let is_allowed = match parsed {
             Parsed::ScriptCache(ScriptCacheCommand::Flush) => {
@@ -65,7 +72,7 @@ impl dyn User + '_ {
                         (KeyAccess::Write, KeyRange::default())
                     }
                 };
-                self.rights().is_some_and(|rights| rights.allows_range(access, &range))
+                self.rights().is_some_and(|rights| rights.allows_names(access, &range))
             }
         };
         let error = match parsed {
@@ -100,7 +107,7 @@ fn allows_declared_keys(rights: &Rights, command: &Command, words: &[Bytes]) -> 
         return true;
     }
     if command.has(Flags::PUBLISH) {
-        return rights.allows_key(KeyAccess::Write, &words[1]);
+        return rights.allows_name(KeyAccess::Write, &words[1]);
     }
     let is_blocking = command.has(Flags::BLOCKING);
     let writes_elsewhere = command.has(Flags::OPTIONAL_STORE);
@@ -108,13 +115,37 @@ fn allows_declared_keys(rights: &Rights, command: &Command, words: &[Bytes]) -> 
     let writes_all = command.has(Flags::WRITE) && (is_blocking || has_one_key) && !writes_elsewhere;
     let reads_all = command.is_read_only() || is_blocking;
     command.keys(words).all(|key| {
-        let may_read = rights.allows_key(KeyAccess::Read, key);
-        let may_write = rights.allows_key(KeyAccess::Write, key);
+        let may_read = rights.allows_name(KeyAccess::Read, key);
+        let may_write = rights.allows_name(KeyAccess::Write, key);
         match (may_read, may_write) {
             (true, true) => true,
             (true, false) => !writes_all,
             (false, true) => !reads_all,
             (false, false) => false,
         }
+    })
+}
+
+/// Any user may select any database: a client begins in database 0, and one whose `SELECT` failed
+/// would write to the wrong one.
+fn refusal_of_database(
+    rights: &Rights,
+    command: &Command,
+    words: &[Bytes],
+    parsed: &Parsed,
+    database: Space,
+) -> Option<String> {
+    let uses_keys = match parsed {
+        Parsed::Keyspace(KeyspaceCommand::FlushAll) => {
+            return Some("NOPERM No permissions to flush all databases: use FLUSHDB".to_owned());
+        }
+        Parsed::Keyspace(_) => true,
+        _ => !command.has(Flags::PUBSUB) && command.keys(words).next().is_some(),
+    };
+    (uses_keys && !rights.databases.contains(database)).then(|| {
+        format!(
+            "NOPERM No permissions to access database {}: select one of this user's",
+            database.number()
+        )
     })
 }

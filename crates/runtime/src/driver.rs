@@ -18,6 +18,7 @@ use flotilla_executor::Options;
 use flotilla_gateway::Pending;
 use flotilla_host::async_thread::{Spawner, TaskQueue, spawn_in};
 use flotilla_host::disk_space::DiskSpace;
+use flotilla_node::DiskUse;
 use flotilla_node::turn::effect::{Effects, Notice, NoticeLevel, ReadJob, ReplyTo};
 use flotilla_node::turn::event::{Event, ReplyId, StoreEvent};
 use flotilla_protocol::message::PeerMessage;
@@ -427,8 +428,12 @@ impl Driver {
             }
         }
         self.runtime.disk_space.set(self.disk_space.found());
-        self.shared.node.lock().figures_mut().disk_free_bytes =
-            self.disk_space.found().map(|space| space.free);
+        let disk = self.disk_space.found().map(|space| DiskUse {
+            free_bytes: space.free,
+            total_bytes: space.total,
+            store_bytes: self.readers.store().disk_bytes(),
+        });
+        self.shared.node.lock().note_disk_use(disk);
         let advice = self.readers.store().checkpoint_advice();
         if std::mem::replace(&mut self.advice, advice) != advice {
             self.runtime.inbox.push(Event::Store(StoreEvent::Advice(advice)));

@@ -7,10 +7,11 @@
 use crate::handle::NodeHandle;
 use flotilla_control::ControlState;
 use flotilla_protocol::access::{Rights, TokenHash};
+use flotilla_protocol::databases::DatabaseStatus;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::status::{ClusterStatus, Location};
-use flotilla_types::{Key, NodeId, ShardId, Timestamp};
+use flotilla_types::{DatabaseSet, Key, NodeId, ShardId, Timestamp};
 use std::sync::Arc;
 
 impl NodeHandle {
@@ -84,6 +85,15 @@ impl NodeHandle {
 
     pub fn locate(&self, key: &Key) -> Location {
         self.with_node(|node| node.view().locate(key))
+    }
+
+    /// Those of the databases that have keys or a limit.
+    pub fn databases(&self, visible: DatabaseSet) -> Vec<DatabaseStatus> {
+        let mut all = self.with_node(|node| node.view().databases());
+        all.retain(|one| {
+            flotilla_types::Space::database(one.db).is_some_and(|space| visible.contains(space))
+        });
+        all
     }
 
     pub fn cluster_status(&self) -> ClusterStatus {

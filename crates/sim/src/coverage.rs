@@ -58,6 +58,8 @@ flotilla_types::listed_enum! {
         Repeat,
         /// A key with a TTL was read after it had expired.
         Expiry,
+        /// A cache evicted a key.
+        Eviction,
         /// A node answered a forwarded request.
         Forward,
         /// A leader read entries from its disk for a follower.

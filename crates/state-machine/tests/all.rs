@@ -2,6 +2,7 @@
 //! longer.
 
 mod check_rows;
+mod evictions;
 mod full_disk;
 mod scrub;
 mod sessions;

@@ -31,23 +31,23 @@ const HASH: Tag = Tag::of(ValueType::Hash);
 const LARGE_LIST: Tag = Tag { value_type: ValueType::List, has_pages: true };
 const PAGES: Pages = Pages { id: 5, slot: Slot(258) };
 
-struct Shard {
+pub(crate) struct Shard {
     applier: Applier<SimulatedStore>,
     clock: Timestamp,
 }
 
 impl Shard {
-    fn new() -> Shard {
+    pub(crate) fn new() -> Shard {
         let (mut applier, _) = Applier::open(SimulatedStore::new(), Default::default()).unwrap();
         applier.create(REPLICA, ReplicaState::new(Membership::default())).unwrap();
         Shard { applier, clock: Timestamp(1) }
     }
 
-    fn state(&self) -> &ReplicaState {
+    pub(crate) fn state(&self) -> &ReplicaState {
         self.applier.state(REPLICA).unwrap()
     }
 
-    fn apply(&mut self, fill: impl FnOnce(&mut MutationBatch) -> bool) -> GroupApplied {
+    pub(crate) fn apply(&mut self, fill: impl FnOnce(&mut MutationBatch) -> bool) -> GroupApplied {
         let mut batch = MutationBatch::default();
         assert!(fill(&mut batch));
         let index = self.state().applied.0.next();
@@ -60,7 +60,7 @@ impl Shard {
         applied
     }
 
-    fn write(&mut self, mutation: &Mutation) -> GroupApplied {
+    pub(crate) fn write(&mut self, mutation: &Mutation) -> GroupApplied {
         self.apply(|batch| batch.push(mutation))
     }
 
@@ -72,7 +72,7 @@ impl Shard {
         })
     }
 
-    fn get(&self, key: &Key) -> Option<(Tag, Bytes)> {
+    pub(crate) fn get(&self, key: &Key) -> Option<(Tag, Bytes)> {
         let found = get_at(self.applier.store(), self.state().row_prefix(REPLICA), key, self.clock);
         found.unwrap().map(|(head, value)| (head.tag, value))
     }
@@ -95,7 +95,7 @@ impl Shard {
         rows
     }
 
-    fn copy_by_snapshot(&self) -> Shard {
+    pub(crate) fn copy_by_snapshot(&self) -> Shard {
         let view = self.applier.store().view().unwrap();
         let mut reader = SnapshotReader::open(view, REPLICA).unwrap().unwrap();
         let mut copy = Shard { clock: self.clock, ..Shard::new() };
@@ -118,7 +118,7 @@ fn findings(rows: &[(Vec<u8>, Vec<u8>)]) -> Vec<String> {
     found
 }
 
-fn key(space: u8) -> Key {
+pub(crate) fn key(space: u8) -> Key {
     Key::in_space(Space::decode(space).unwrap(), "k").unwrap()
 }
 

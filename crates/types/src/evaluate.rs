@@ -1,8 +1,8 @@
 //! The effect of a mutation on its key, as a pure function.
 
 use crate::{
-    Change, Edit, KeyHead, Lifetime, Mutation, MutationResult, Pages, Tag, Timestamp, Ttl, Version,
-    WriteRefusal, float, parse_integer,
+    Change, Edit, Key, KeyHead, Lifetime, Mutation, MutationResult, Pages, Tag, Timestamp, Ttl,
+    Version, WriteRefusal, float, parse_integer,
 };
 use bytes::Bytes;
 
@@ -14,6 +14,14 @@ pub struct Stored {
 }
 
 impl Stored {
+    /// The bytes that count for its database, as in `MEMORY USAGE`. A head must be loaded.
+    #[inline]
+    pub fn usage(&self, key: &Key) -> u64 {
+        key.as_bytes().len() as u64
+            + u64::from(self.head.value_bytes)
+            + Pages::bytes_below(self.head.tag, &self.value)
+    }
+
     /// The value must be loaded.
     pub fn pages(&self) -> Option<Pages> {
         Pages::of(self.head.tag, &self.value)

@@ -20,6 +20,7 @@ impl EventClasses {
     pub const HASH: EventClasses = EventClasses(1 << 4);
     pub const SORTED_SET: EventClasses = EventClasses(1 << 5);
     pub const EXPIRED: EventClasses = EventClasses(1 << 6);
+    pub const EVICTED: EventClasses = EventClasses(1 << 7);
     pub const STREAM: EventClasses = EventClasses(1 << 8);
     pub const NEW_KEY: EventClasses = EventClasses(1 << 10);
     /// The channels that are named after keys.
@@ -35,7 +36,7 @@ impl EventClasses {
         .union(Self::EXPIRED)
         .union(Self::KEYSPACE)
         .union(Self::KEYEVENT);
-    /// The letter `A`. It includes evictions and modules, which never have an event here.
+    /// The letter `A`. It includes modules, which never have an event here.
     const ALL: EventClasses = EventClasses(Self::NEW_KEY.0 - 1);
 
     /// # Errors

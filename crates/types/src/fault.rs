@@ -82,6 +82,11 @@ crate::listed_enum! {
         RowsNotInSnapshot,
         /// An expired key is deleted although a prepared transaction uses it.
         KeyExpiresWhileLocked,
+        /// A cache chooses its victims in the next database.
+        EvictionFromWrongDatabase,
+        /// An eviction deletes a key that was written after the leader chose it.
+        EvictionIgnoresVersion,
+
         /// A transaction with a known idempotency key runs again.
         RetryIgnoresRecord,
         /// A watch request waits although the history has changes for it.

@@ -74,6 +74,8 @@ pub enum Feature {
     CallRoutes,
     /// Each archive has its own record, and its files can store the differences of pages.
     NamedArchives,
+    /// Databases have counted bytes, limits and their own users.
+    DatabaseSettings,
 }
 
 impl Feature {
@@ -115,6 +117,7 @@ impl Feature {
             | Feature::NeededEntries
             | Feature::CallRoutes
             | Feature::NamedArchives
+            | Feature::DatabaseSettings
             | Feature::SnapshotWindows => 4,
         }
     }

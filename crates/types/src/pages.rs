@@ -1,5 +1,6 @@
 //! Where the pages of a large collection are stored.
 
+use crate::{FieldTimes, page};
 use crate::{Key, KeyRange, Purpose, SLOT_COUNT, Slot, Tag};
 
 const ID_BYTES: usize = size_of::<u128>();
@@ -21,6 +22,12 @@ impl Pages {
     /// The pages of a value, if it has any.
     pub fn of(tag: Tag, value: &[u8]) -> Option<Pages> {
         if tag.has_pages { Pages::decode(value) } else { None }
+    }
+
+    /// The size of the pages below a head, which its roots know. 0 for any other value.
+    #[inline]
+    pub fn bytes_below(tag: Tag, value: &[u8]) -> u64 {
+        if tag.has_pages { sum_of_roots(value).unwrap_or(0) } else { 0 }
     }
 
     /// The inverse of [`Pages::key`]. `None` for other keys.
@@ -72,4 +79,32 @@ impl Pages {
     pub fn marker(&self, head_slot: Slot) -> Key {
         Key::internal(Purpose::Garbage, head_slot, &self.id.to_le_bytes())
     }
+}
+
+/// The format of a head is in docs/internals/formats.md.
+fn sum_of_roots(head: &[u8]) -> Option<u64> {
+    const PAGING_BYTES: usize = 16;
+    const STALE_BYTES: usize = 40;
+    let (format, rest) = head.get(Pages::BYTES..)?.split_first()?;
+    let optional_bytes = match *format {
+        Pages::STALE_HEAD_FORMAT => STALE_BYTES,
+        FieldTimes::HEAD_FORMAT => FieldTimes::BYTES,
+        FieldTimes::STALE_HEAD_FORMAT => FieldTimes::BYTES + STALE_BYTES,
+        _ => 0,
+    };
+    let mut rest = rest.get(PAGING_BYTES + optional_bytes..)?;
+    let mut sum = take_root(&mut rest)?;
+    let _metadata = page::read_bytes(&mut rest)?;
+    while !rest.is_empty() {
+        sum = sum.checked_add(take_root(&mut rest)?)?;
+    }
+    // No disk is that large, and sums cannot overflow.
+    (sum < 1 << 48).then_some(sum)
+}
+
+fn take_root(rest: &mut &[u8]) -> Option<u64> {
+    let _level = rest.split_off_first()?;
+    let totals = page::totals(rest);
+    rest.split_off(..=totals.end)?;
+    Some(totals.bytes_below)
 }

@@ -1,11 +1,15 @@
-//! The rights of a user. They are the same in all databases.
+//! The rights of a user. Its prefixes are the same in all its databases.
 
-use crate::{Change, Check, Expected, KeyRange, Operation, Transaction};
+use crate::{Change, Check, Expected, Key, KeyRange, Operation, Space, Transaction};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
+use std::io;
+
+/// Replaces the flag of an administrator in the encoding. The databases follow.
+const CONFINED: u8 = 2;
 
 /// What a user may do. Any user may see the status and the metrics of the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rights {
     /// Everything, including all keys.
     pub is_admin: bool,
@@ -13,6 +17,30 @@ pub struct Rights {
     pub read: Vec<Bytes>,
     /// Prefixes of the keys that the user may write.
     pub write: Vec<Bytes>,
+    /// An administrator has all. Fewer need `Feature::DatabaseSettings`.
+    pub databases: DatabaseSet,
+}
+
+/// By default, it has all databases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct DatabaseSet {
+    /// One bit for each database.
+    missing: u16,
+}
+
+impl DatabaseSet {
+    pub const ALL: DatabaseSet = DatabaseSet { missing: 0 };
+
+    pub fn of(databases: &[Space]) -> DatabaseSet {
+        DatabaseSet {
+            missing: databases.iter().fold(u16::MAX, |bits, one| bits & !(1 << one.number())),
+        }
+    }
+
+    #[inline]
+    pub fn contains(self, space: Space) -> bool {
+        u32::from(self.missing) >> space.number() & 1 == 0
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,14 +50,26 @@ pub enum KeyAccess {
 }
 
 impl Rights {
-    pub const ADMIN: Rights = Rights { is_admin: true, read: Vec::new(), write: Vec::new() };
+    pub const ADMIN: Rights =
+        Rights { is_admin: true, read: Vec::new(), write: Vec::new(), databases: DatabaseSet::ALL };
 
-    pub fn allows_key(&self, access: KeyAccess, key: &[u8]) -> bool {
-        self.is_admin || self.prefixes(access).iter().any(|prefix| key.starts_with(prefix))
+    pub fn is_confined(&self) -> bool {
+        self.databases != DatabaseSet::ALL
+    }
+
+    #[inline]
+    pub fn allows_key(&self, access: KeyAccess, key: &Key) -> bool {
+        self.is_admin
+            || self.databases.contains(key.space()) && self.allows_name(access, key.as_bytes())
+    }
+
+    /// For a channel, or for a key whose database is checked separately.
+    pub fn allows_name(&self, access: KeyAccess, name: &[u8]) -> bool {
+        self.is_admin || self.prefixes(access).iter().any(|prefix| name.starts_with(prefix))
     }
 
     pub fn allows_operation(&self, operation: &Operation) -> bool {
-        let allows = |access| self.allows_key(access, operation.key().as_bytes());
+        let allows = |access| self.allows_key(access, operation.key());
         match operation.mutation().map(|mutation| &mutation.change) {
             None => allows(KeyAccess::Read),
             // The result has the sum, which depends on the earlier value.
@@ -41,7 +81,7 @@ impl Rights {
     /// Checks both branches. A writer may compare versions, which its writes show anyway.
     pub fn allows_transaction(&self, transaction: &Transaction) -> bool {
         let allows_check = |Check { key, expected }: &Check| {
-            let allows = |access| self.allows_key(access, key.as_bytes());
+            let allows = |access| self.allows_key(access, key);
             allows(KeyAccess::Read)
                 || (allows(KeyAccess::Write) && !matches!(expected, Expected::Value(_)))
         };
@@ -52,13 +92,18 @@ impl Rights {
     /// Whether one prefix covers the whole range. Otherwise, a result could show that there are
     /// other keys.
     pub fn allows_range(&self, access: KeyAccess, range: &KeyRange) -> bool {
+        self.databases.contains(range.space) && self.allows_names(access, range)
+    }
+
+    /// Like [`Rights::allows_name`], for a range.
+    pub fn allows_names(&self, access: KeyAccess, range: &KeyRange) -> bool {
         let covers =
             |prefix: &Bytes| KeyRange::of_prefix(prefix).in_space(range.space).covers(range);
         self.is_admin || self.prefixes(access).iter().any(covers)
     }
 
     pub fn allows_all_keys(&self, access: KeyAccess) -> bool {
-        self.allows_range(access, &KeyRange::default())
+        !self.is_confined() && self.allows_range(access, &KeyRange::default())
     }
 
     fn prefixes(&self, access: KeyAccess) -> &[Bytes] {
@@ -66,6 +111,29 @@ impl Rights {
             KeyAccess::Read => &self.read,
             KeyAccess::Write => &self.write,
         }
+    }
+}
+
+impl BorshSerialize for Rights {
+    fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        if self.is_confined() {
+            assert!(!self.is_admin, "an administrator has all databases");
+            (CONFINED, self.databases).serialize(writer)?;
+        } else {
+            self.is_admin.serialize(writer)?;
+        }
+        (&self.read, &self.write).serialize(writer)
+    }
+}
+
+impl BorshDeserialize for Rights {
+    fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Rights> {
+        let (is_admin, databases) = match u8::deserialize_reader(reader)? {
+            CONFINED => (false, DatabaseSet::deserialize_reader(reader)?),
+            flag => (bool::try_from_slice(&[flag])?, DatabaseSet::ALL),
+        };
+        let (read, write) = BorshDeserialize::deserialize_reader(reader)?;
+        Ok(Rights { is_admin, read, write, databases })
     }
 }
 
@@ -80,9 +148,9 @@ mod tests {
     #[test]
     fn rights_end_at_their_prefixes() {
         let rights = Rights {
-            is_admin: false,
             read: vec!["shop/".into(), "config/".into()],
             write: vec!["shop/cart/".into()],
+            ..Rights::default()
         };
         for (key, reads, writes) in [
             ("shop/1", true, false),
@@ -91,8 +159,8 @@ mod tests {
             ("other", false, false),
         ] {
             let found = (
-                rights.allows_key(KeyAccess::Read, key.as_bytes()),
-                rights.allows_key(KeyAccess::Write, key.as_bytes()),
+                rights.allows_name(KeyAccess::Read, key.as_bytes()),
+                rights.allows_name(KeyAccess::Write, key.as_bytes()),
             );
             assert_eq!(found, (reads, writes), "{key}");
         }
@@ -113,8 +181,21 @@ mod tests {
         let all = Rights { read: vec![Bytes::new()], ..Rights::default() };
         assert!(
             all.allows_range(KeyAccess::Read, &KeyRange::default())
-                && !all.allows_key(KeyAccess::Write, b"a")
+                && !all.allows_name(KeyAccess::Write, b"a")
         );
         assert!(Rights::ADMIN.allows_range(KeyAccess::Write, &KeyRange::default()));
+    }
+
+    #[test]
+    fn only_confined_rights_have_a_new_encoding() {
+        let databases = DatabaseSet::of(&[Space::database(1).unwrap()]);
+        for (rights, start) in [
+            (Rights::ADMIN, &[1][..]),
+            (Rights { databases, ..Rights::default() }, &[2, 0xfd, 0xff]),
+        ] {
+            let bytes = [start, &[0; 8]].concat();
+            assert_eq!(borsh::to_vec(&rights).unwrap(), bytes);
+            assert_eq!(Rights::try_from_slice(&bytes).unwrap(), rights);
+        }
     }
 }

@@ -66,6 +66,11 @@ impl Space {
         self.0
     }
 
+    /// Its position in an array with one element for each space.
+    pub fn index(self) -> usize {
+        self.0.into()
+    }
+
     pub fn is_default(self) -> bool {
         self == Space::DEFAULT
     }

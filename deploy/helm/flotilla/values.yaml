@@ -40,6 +40,15 @@ spread:
 # [] spreads the leaders again. With null, the chart leaves the cluster's setting alone.
 preferLeaders: null
 
+# Caches and quotas, such as {"1": {bytesMax: 2GiB, cache: true}, "2": {bytesMax: 20GiB}}.
+# A database that has keys becomes a cache only with `force: true`. `bytesMax: none` removes a
+# limit. The chart leaves the other databases alone.
+databases: {}
+
+# The only databases of the user `app`, such as [0, 1]. [] gives it all again. With null, the
+# chart leaves its rights alone.
+appDatabases: null
+
 disruptionBudget:
   enabled: true
   maxUnavailable: 1

@@ -1,24 +1,20 @@
 //! `flotilla restore` of one point of an archive. A promotion is the same: it only begins with a
 //! cluster that has most of the files.
 
-use super::loader::last_reachable;
-use super::loader::{Loader, is_conflict, verify};
-use super::serves_no_keys;
-use super::{RestoreArgs, STALL_TIME_MAX, inspection, standby, without_archive};
+use super::loader::{Loader, is_conflict, last_reachable, verify};
+use super::{RestoreArgs, STALL_TIME_MAX, inspection, serves_no_keys, standby, without_archive};
 use crate::backup::progress_bar;
 use crate::points::{find, format_time};
 use crate::record;
 use crate::store::{Outage, Store};
 use anyhow::{anyhow, ensure};
 use flotilla_client::{Method, Request};
-use flotilla_console::CommandError;
-use flotilla_console::clock;
 use flotilla_console::failover::Failover;
 use flotilla_console::output::{print_line, warn};
 use flotilla_console::resume::interruption;
+use flotilla_console::{CommandError, clock};
 use flotilla_feed::archive::ArchiveError::{Damaged, Forked, Missing, UnknownFormat, Unreadable};
-use flotilla_feed::archive::{Archive, ArchiveError, Point};
-use flotilla_feed::archive::{LOG_DIRECTORY, Unpacker};
+use flotilla_feed::archive::{Archive, ArchiveError, LOG_DIRECTORY, Point, Unpacker};
 use flotilla_feed::{End, Phase, Progress};
 use flotilla_protocol::counts::KeyCount;
 use flotilla_protocol::status::{ArchiveRole, ClusterStatus};
@@ -76,6 +72,9 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
         result = restore.run() => result,
     };
     let (point, bytes) = result.map_err(|error| restore.explain(error))?;
+    if !options.users {
+        restore.loader.name_limits(point).await;
+    }
     conclude(args, &mut restore.loader.nodes, (end_of(point), bytes)).await
 }
 

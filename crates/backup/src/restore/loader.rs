@@ -2,19 +2,19 @@
 
 use crate::backup::progress_bar;
 use crate::record::read_status;
+use crate::settings::{Settings, StoredLimit};
 use crate::store::Store;
 use anyhow::Context;
 use bytes::Bytes;
 use flotilla_client::{ClientError, Method, Request};
 use flotilla_console::failover::Failover;
 use flotilla_console::output::warn;
-use flotilla_feed::archive::Unpacker;
-use flotilla_feed::archive::{Archive, ArchiveError, ArchiveFile, FileName, Plan, Point};
+use flotilla_feed::archive::{Archive, ArchiveError, ArchiveFile, FileName, Plan, Point, Unpacker};
 use flotilla_feed::{FileStep, Phase, Progress};
 use flotilla_protocol::status::PointStatus;
 use flotilla_types::Timestamp;
 use indicatif::ProgressBar;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 pub(super) struct Loader {
     pub(super) archive: Archive<Store>,
@@ -99,11 +99,36 @@ impl Loader {
         Ok(last.expect("a plan has a file"))
     }
 
-    /// Existing users stay as they are: one of them runs this command.
+    async fn settings_at(&self, point: Point) -> anyhow::Result<Settings> {
+        Settings::decode(&self.archive.read(FileName::Log(point.file)).await?.users()?)
+    }
+
+    /// For a restore without them. A cache without its limit would fill the disks.
+    pub(super) async fn name_limits(&self, point: Point) {
+        for StoredLimit { db, bytes_max, cache } in
+            self.settings_at(point).await.unwrap_or_default().databases
+        {
+            let flag = if cache { " --cache --yes" } else { "" };
+            warn(format!(
+                "only --users restores limits: run `flotilla db set {db} --bytes-max \
+                 {bytes_max}{flag}`"
+            ));
+        }
+    }
+
+    /// Also sets the limits of databases. Existing users stay as they are: one of them runs this
+    /// command.
     pub(super) async fn create_users(&mut self, point: Point) -> anyhow::Result<()> {
-        let users = self.archive.read(FileName::Log(point.file)).await?.users()?;
-        let users: Vec<Map<String, Value>> =
-            serde_json::from_slice(&users).context("the archive has invalid users")?;
+        let Settings { users, databases } = self.settings_at(point).await?;
+        for StoredLimit { db, bytes_max, cache } in databases {
+            let path = format!("/v1/databases/{db}?bytes_max={bytes_max}&cache={cache}&force=true");
+            match self.nodes.send(&Request::new(Method::PUT, path)).await {
+                Err(error) if is_conflict(&error) => {
+                    warn(format!("the limit of database {db} was not restored: {error}"))
+                }
+                result => drop(result?),
+            }
+        }
         for mut user in users {
             user.remove("has_certificate");
             let user = Value::from(user);

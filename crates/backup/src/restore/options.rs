@@ -34,7 +34,7 @@ pub(super) struct ArchiveOptions {
     /// If a bucket has both under this name: use the archive, not the single backup.
     #[arg(long)]
     archive: bool,
-    /// Also create the users of that point, with their tokens.
+    /// Also create the users of that point, with their tokens, and set the limits of databases.
     #[arg(long, conflicts_with = "dry_run")]
     pub(super) users: bool,
     /// Make the cluster a standby: keep running, and load each new point.

@@ -108,6 +108,7 @@ impl Context<'_> {
         let mut values = Vec::with_capacity(request.commands.len());
         let mut bytes = 0;
         for invocation in &request.commands {
+            self.has_command_written = false;
             let mut value = self.run_invocation(invocation)?;
             if request.is_all_or_nothing && matches!(value, Value::Error(_)) {
                 return Err(value.into());

@@ -62,7 +62,11 @@ impl Context<'_> {
     }
 
     fn query(&mut self, pattern: Pattern) -> Result<KeyQuery, Stop> {
-        if !self.caller().rights.allows_range(KeyAccess::Read, &pattern.range()) {
+        if !self
+            .caller()
+            .rights
+            .allows_range(KeyAccess::Read, &pattern.range().in_space(self.space))
+        {
             return Err(self
                 .deny("all keys: SCAN and KEYS work with a pattern that begins with your prefix"));
         }

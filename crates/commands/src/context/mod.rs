@@ -27,7 +27,7 @@ use crate::{
 };
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, Value};
-use flotilla_types::{Feature, KeyAccess, PlantedFault, Rng, Space, Timestamp};
+use flotilla_types::{Feature, Key, KeyAccess, PlantedFault, Rng, Space, Timestamp};
 use memory::Memory;
 
 /// Further notes of the same kind are dropped.
@@ -61,6 +61,8 @@ pub struct Context<'a> {
     is_expiring: bool,
     /// Whether a command has written anything else.
     has_own_writes: bool,
+    /// Whether the current command of the client has written a key. A script is one command.
+    has_command_written: bool,
 }
 
 impl<'a> Context<'a> {
@@ -93,6 +95,7 @@ impl<'a> Context<'a> {
             removal_work: RemovalWork::default(),
             is_expiring: false,
             has_own_writes: false,
+            has_command_written: false,
         }
     }
 
@@ -179,7 +182,7 @@ impl<'a> Context<'a> {
     }
 
     /// Fails unless the caller has this right.
-    pub fn require(&mut self, access: KeyAccess, key: &[u8]) -> Result<(), Stop> {
+    pub fn require(&mut self, access: KeyAccess, key: &Key) -> Result<(), Stop> {
         let is_allowed = self.is_expiring || self.caller().rights.allows_key(access, key);
         if is_allowed { Ok(()) } else { Err(self.deny("a key")) }
     }

@@ -48,7 +48,7 @@ impl Row {
 
 impl Context<'_> {
     pub fn get(&mut self, key: &Key) -> Result<Option<Row>, Stop> {
-        self.require(KeyAccess::Read, key.as_bytes())?;
+        self.require(KeyAccess::Read, key)?;
         let id = self.read(key)?;
         if self.command.has(Flags::READ_ONLY | Flags::OPTIONAL_STORE | Flags::FIELD_DEADLINES) {
             self.overlay.note_returned(id);
@@ -76,7 +76,7 @@ impl Context<'_> {
         value: Bytes,
         lifetime: Lifetime,
     ) -> Result<(), Stop> {
-        self.require(KeyAccess::Write, key.as_bytes())?;
+        self.require(KeyAccess::Write, key)?;
         let id = if lifetime == Lifetime::Keep { self.read(key)? } else { self.touch(key)? };
         let ttl = match lifetime {
             Lifetime::Keep => self.overlay.entry(id).row.as_ref().and_then(|row| row.ttl),
@@ -100,7 +100,7 @@ impl Context<'_> {
 
     /// Whether a key exists that the caller may write. As with `SETNX`, that right suffices.
     pub fn is_taken(&mut self, key: &Key) -> Result<bool, Stop> {
-        self.require(KeyAccess::Write, key.as_bytes())?;
+        self.require(KeyAccess::Write, key)?;
         let id = self.read(key)?;
         Ok(self.overlay.entry(id).row.is_some())
     }
@@ -248,14 +248,20 @@ impl Context<'_> {
     pub(super) fn write(&mut self, id: EntryId, row: Option<Row>) -> Result<(), Stop> {
         self.charge(ROW_UNITS + row.as_ref().map_or(0, |row| row.value.len() / 64))?;
         if !self.is_expiring {
-            self.note_own_write(row.as_ref());
+            self.note_own_write(id, row.as_ref());
         }
         self.note_write(id, row.as_ref());
         self.overlay.write(id, row);
         self.check_commit()
     }
 
-    fn note_own_write(&mut self, row: Option<&Row>) {
+    fn note_own_write(&mut self, id: EntryId, row: Option<&Row>) {
+        if !self.has_command_written && !self.overlay.entry(id).key.space().is_internal() {
+            self.has_command_written = true;
+            if row.is_some() && !self.command.has(Flags::REMOVES_ITEMS) {
+                self.overlay.note_added_first();
+            }
+        }
         self.has_own_writes = true;
         if row.is_some()
             && !self.command.has(Flags::REMOVES_ITEMS)

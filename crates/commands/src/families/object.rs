@@ -68,7 +68,7 @@ fn encoding(key: &Key, row: &Row) -> Result<Value, Stop> {
 }
 
 fn not_tracked(_: &Key, _: &Row) -> Result<Value, Stop> {
-    Err(Stop::error("idle time and access frequency are not tracked: keys are never evicted"))
+    Err(Stop::error("idle time and access frequency are not tracked"))
 }
 
 fn usage(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {

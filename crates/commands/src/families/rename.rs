@@ -75,7 +75,7 @@ fn copy(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
 }
 
 fn read_source(cx: &mut Context, from: &Key, to: &Key) -> Result<Option<Row>, Stop> {
-    cx.require(KeyAccess::Write, to.as_bytes())?;
+    cx.require(KeyAccess::Write, to)?;
     cx.get(from)
 }
 

@@ -29,6 +29,10 @@ pub struct Commit {
     pub bytes: usize,
     /// Whether they do more than delete keys, and remove or move items.
     pub adds_data: bool,
+    /// Whether the first write of one of their commands does that.
+    pub(super) adds_first: bool,
+    /// At least the bytes that they add.
+    pub(super) growth: isize,
     /// Whether their replies may have the only copy of data that they remove or replace.
     pub takes_data: bool,
     /// The keys that they may have created and removed again. The transaction does not show that.
@@ -84,6 +88,14 @@ impl Heads {
 }
 
 impl Commit {
+    /// Whether a database at its quota admits it. A worker takes a job before it writes its lock.
+    pub fn drains(&self) -> bool {
+        let mut databases =
+            self.written.iter().map(|row| row.key.space()).filter(|space| !space.is_internal());
+        let first = databases.next();
+        (!self.adds_first || self.growth <= 0) && databases.all(|space| Some(space) == first)
+    }
+
     pub(super) fn add_check(&mut self, entry: &Entry, local_store: &dyn LocalStore) {
         self.keys.push(entry.key.clone());
         let expected = match entry.base {
@@ -103,6 +115,7 @@ impl Commit {
 
     /// Removes a head without a garbage marker. These operations come first.
     pub(super) fn detach(&mut self, entry: &mut Entry, local_store: &dyn LocalStore) {
+        self.growth -= bytes_of(entry.base.row());
         let old_version = std::mem::replace(&mut entry.base, Base::Absent).version();
         self.written.push(Written {
             key: entry.key.clone(),
@@ -119,6 +132,7 @@ impl Commit {
         let Some(writer) = entry.writer else { return };
         let start = self.transaction.then.len();
         let mut old = entry.base.row();
+        self.growth += bytes_of(entry.row.as_ref()) - bytes_of(old);
         let mut may_exist = old.is_some() || matches!(entry.base, Base::Unread);
         if old.is_none() && entry.row.is_none() && !entry.key.space().is_internal() {
             self.transient.push(entry.key.clone());
@@ -199,4 +213,9 @@ fn change(old: Option<&Row>, new: &Row) -> Change {
 
 fn edit(edit: Edit) -> Change {
     Change::Edit(Box::new(edit))
+}
+
+/// Without the key, so that a rename adds nothing. Even an empty value counts.
+fn bytes_of(row: Option<&Row>) -> isize {
+    row.map_or(0, |row| 1 + row.value.len() as isize)
 }

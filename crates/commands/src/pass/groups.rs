@@ -12,6 +12,7 @@ pub(super) struct Load {
     pub(super) calls: usize,
     pub(super) bytes: usize,
     pub(super) adds_data: bool,
+    pub(super) adds_first: bool,
     pub(super) takes_data: bool,
     /// Whether it has taken an unknown key for absent, or an absent watched key for unwritten.
     pub(super) has_guessed: bool,
@@ -44,6 +45,7 @@ impl Groups {
             sum.calls += other.calls;
             sum.bytes += other.bytes;
             sum.adds_data |= other.adds_data;
+            sum.adds_first |= other.adds_first;
             sum.takes_data |= other.takes_data;
             sum.has_guessed |= other.has_guessed;
             sum.is_repeated |= other.is_repeated;

@@ -198,6 +198,7 @@ impl<'a> Pass<'a> {
             calls: 1,
             bytes: self.overlay.added_bytes(),
             adds_data: self.overlay.usage().adds_data,
+            adds_first: self.overlay.usage().adds_first,
             takes_data: self.overlay.usage().takes_data || self.overlay.usage().replaces_data,
             has_guessed: !attempt.request.absent_since.is_empty()
                 || touched.clone().any(|entry| matches!(entry.base, Base::Guessed)),
@@ -214,6 +215,7 @@ impl<'a> Pass<'a> {
         let empty = |load: &Load| Commit {
             bytes: load.bytes,
             adds_data: load.adds_data,
+            adds_first: load.adds_first,
             takes_data: load.takes_data,
             ..Commit::default()
         };

@@ -69,6 +69,7 @@ pub(crate) struct Usage {
     pub(crate) read_bytes: usize,
     /// See [`super::Commit::adds_data`].
     pub(crate) adds_data: bool,
+    pub(crate) adds_first: bool,
     /// Whether its reply may have data that it has removed.
     pub(crate) takes_data: bool,
     removes_data: bool,
@@ -255,6 +256,10 @@ impl Overlay {
 
     pub(crate) fn note_expired_fields(&mut self) {
         self.usage.has_expired_fields = true;
+    }
+
+    pub(crate) fn note_added_first(&mut self) {
+        self.usage.adds_first = true;
     }
 
     pub(crate) fn note_added_data(&mut self) {

@@ -205,7 +205,7 @@ fn command_without_a_right_is_noted_and_changes_nothing() {
     store.call(&request(&store, "MSET own 1 read 1 write 1; RPUSH own-list x"));
     let before = store.rows().clone();
     let prefixes = |other: &'static str| vec!["own".into(), other.into()];
-    let rights = Rights { is_admin: false, read: prefixes("read"), write: prefixes("write") };
+    let rights = Rights { read: prefixes("read"), write: prefixes("write"), ..Rights::default() };
     store.caller = Arc::new(Caller { user: "user".into(), rights, client: 1 });
     for text in [
         "get write",

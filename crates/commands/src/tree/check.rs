@@ -1,8 +1,8 @@
 //! Checks the structure of all trees in a store, for tests.
 
 use super::Head;
-use super::page::{LEAF, entries, totals};
 use crate::MemoryStore;
+use flotilla_types::page::{LEAF, entries, totals};
 use flotilla_types::{ColdCollect, Pages, ValueType};
 use std::collections::BTreeSet;
 use xxhash_rust::xxh3::xxh3_64;

@@ -4,8 +4,8 @@
 //! ever change. A page is deleted after all pages below it, and the marker last. So a missing page
 //! stands for a finished subtree, and any leader can continue from the marker alone.
 
-use super::page::{Child, entries};
 use bytes::{BufMut, Bytes};
+use flotilla_types::page::{Child, entries};
 use flotilla_types::wire::{DecodeError, Reader};
 use flotilla_types::{Key, Pages, Stored};
 use xxhash_rust::xxh3::xxh3_64;

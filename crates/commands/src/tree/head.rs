@@ -1,9 +1,9 @@
 //! The format of a head: the value in the row of a collection's key (docs/internals/formats.md).
 
 use super::index::Stale;
-use super::page::{END, LEAF, items, read_bytes, totals, write_bytes};
 use super::{Item, Tree};
 use bytes::{BufMut, Bytes};
+use flotilla_types::page::{END, LEAF, items, read_bytes, totals, write_bytes};
 use flotilla_types::wire::{DecodeError, Reader};
 use flotilla_types::{FieldTimes, Pages, Tag};
 

@@ -8,10 +8,10 @@
 //! 1. Each item of the primary tree has an entry. So none is stale if the lengths are equal.
 //! 2. While an entry is stale, the head has a [`Stale`] whose bounds include its primary key.
 
-use super::page::totals;
 use super::removal::freeable_items;
 use super::{Collection, Item, State, Tree, gather};
 use crate::{Context, Stop};
+use flotilla_types::page::totals;
 use std::ops::{Range, RangeInclusive};
 
 /// A call examines this many entries for each item that it may free at once. They are adjacent, so

@@ -11,7 +11,7 @@ pub(crate) mod check;
 mod detached;
 mod head;
 mod index;
-mod page;
+
 mod path;
 mod read;
 mod removal;
@@ -31,7 +31,7 @@ pub(crate) use search::{Batches, Best};
 
 use crate::{Context, Event, Lifetime, Row, Stop};
 use bytes::Bytes;
-use flotilla_types::{FieldTimes, Key, Tag, ValueType, planted_bug};
+use flotilla_types::{FieldTimes, Key, Tag, ValueType, page, planted_bug};
 use head::{Paging, Root, TREES_MAX};
 use read::Parts;
 use rows::{Changes, PAGE_WORK, Rows};

@@ -1,8 +1,8 @@
 //! The pages that the last search has passed. The splice that follows it need not verify them
 //! again, nor read their entries from the start.
 
-use super::page::Child;
 use bytes::Bytes;
+use flotilla_types::page::Child;
 use std::cell::RefCell;
 
 #[derive(Debug, Default)]

@@ -2,10 +2,10 @@
 
 use super::Item;
 use super::head::Root;
-use super::page::{Child, Content, Entry, LEAF, entries};
 use super::path::{Path, Place, Visit};
 use crate::Stop;
 use bytes::Bytes;
+use flotilla_types::page::{Child, Content, Entry, LEAF, entries};
 use std::cmp::Ordering;
 use std::ops::Range;
 

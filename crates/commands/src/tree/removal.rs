@@ -3,10 +3,10 @@
 //! A small removal deletes its pages at once. A large one rewrites only the pages at both ends of
 //! the range, and detaches the subtrees between them for the sweeper.
 
-use super::page::entries;
 use super::read::{Source, within};
 use super::{Collection, Item, Tree, gather};
 use crate::{Context, Stop};
+use flotilla_types::page::entries;
 use flotilla_types::{Feature, ValueType};
 use std::ops::Range;
 

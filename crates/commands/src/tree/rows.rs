@@ -3,13 +3,13 @@
 use super::detached::{self, Subtree};
 use super::head::{Head, Paging};
 use super::index::IndexChanges;
-use super::page::{Child, entries};
 use super::path::Path;
 use super::read::{Source, gather, walk};
 use super::removal::Disposal;
 use super::splice::Sink;
 use crate::{Context, Stop};
 use bytes::Bytes;
+use flotilla_types::page::{Child, entries};
 use flotilla_types::{Key, Pages, Tag};
 use std::collections::BTreeMap;
 use std::ops::Deref;

@@ -5,12 +5,12 @@
 //! tree are different: they fill and drain completely, so a queue never moves an item.
 
 use super::head::{LEVEL_MAX, Root};
-use super::page::{
-    Child, Entry, LEAF, Totals, entries, entries_from, totals, write_child, write_item,
-};
 use super::read::{Source, gather, within};
 use crate::Stop;
 use bytes::Bytes;
+use flotilla_types::page::{
+    Child, Entry, LEAF, Totals, entries, entries_from, totals, write_child, write_item,
+};
 use std::ops::Range;
 
 pub(super) trait Sink: Source {

@@ -195,7 +195,7 @@ fn stored_verdicts_keep_their_bytes() {
 
     let plain = ControlState { verdicts: Verdicts::default(), ..state.clone() }.encode();
     let stored =
-        [b"\x06", &plain[1..], b"\0\0\0\0\x01\0\0\0", NODE, b"\x01", FINDING, &[0; 9]].concat();
+        [b"\x06", &plain[1..], b"\0\0\0\0\x01\0\0\0", NODE, b"\x01", FINDING, &[0; 17]].concat();
     assert_eq!(state.encode(), stored);
     assert_eq!(ControlState::decode(stored.into()).unwrap(), state);
     let inventory =

@@ -5,10 +5,9 @@ use super::call::RunEffect;
 use super::flights::Load;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
-use flotilla_commands::reply_not_kept;
-use flotilla_commands::{CallLimits, CallReply, Commit, Written};
+use flotilla_commands::{CallLimits, CallReply, Commit, Written, reply_not_kept};
 use flotilla_gateway::{Gateway, Pending, requests};
-use flotilla_protocol::call::Privileges;
+use flotilla_protocol::call::{Privileges, Relief};
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::session::{KEPT_BYTES_MAX, kept_length_max};
 use flotilla_types::{
@@ -194,10 +193,14 @@ impl CommitBatch {
         let mut checks = self.checks().to_vec();
         checks.extend(self.members.iter().flat_map(Member::watch_checks));
         // Only a call that was refused asks for this privilege, which rules out the fastest path.
-        let is_removal = !self.commit.adds_data && self.members[0].call.is_alone;
-        let privileges = Privileges { reservation: None, is_removal };
+        let relief = match &self.members[0].call {
+            call if call.is_alone && !self.commit.adds_data => Relief::Removal,
+            call if call.has_met_quota && self.commit.drains() => Relief::Drain,
+            _ => Relief::None,
+        };
+        let privileges = Privileges { reservation: None, relief };
         if !self.was_reserved
-            && !is_removal
+            && relief == Relief::None
             && let Some(write) = take_single_write(&checks, &mut then)
         {
             return Box::pin(requests::write_as_transaction(write).send(node, timeout));

@@ -72,6 +72,8 @@ pub(super) struct PendingCall {
     /// Whether it shares no commit, because one was refused, or other watchers kept it from
     /// committing.
     pub(super) is_alone: bool,
+    /// Whether a database at its quota has refused it.
+    pub(super) has_met_quota: bool,
     pub(super) has_awaited_leader: bool,
     /// Whether it cannot run without the result of its last fetch.
     pub(super) needs_supply: bool,
@@ -126,6 +128,7 @@ impl PendingCall {
             fetched_rows: 0,
             short_fetches: 0,
             is_alone: false,
+            has_met_quota: false,
             has_awaited_leader: false,
             needs_supply: false,
             reservation: None,

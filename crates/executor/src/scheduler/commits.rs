@@ -6,6 +6,7 @@
 //! | a guess or a check was wrong | fetches the keys, and runs the calls again |
 //! | not applied | runs each call alone, so that each gets its own result |
 //! | a disk is full | likewise, and a call that adds no data may then use the reserve |
+//! | a database is full | likewise, and a call that drains it then passes |
 //! | a ticket was refused | returns the calls of that node to it, and runs the others again |
 //! | unknown | tells that to the calls that wrote, and runs only the others again |
 
@@ -276,7 +277,10 @@ impl Scheduler {
         let may_use_reserve = failure.reason == FailureReason::DiskFull
             && !batch.commit.adds_data
             && !batch.members[0].call.is_alone;
-        let may_pass_alone = batch.members.len() > 1 || may_use_reserve;
+        let is_at_quota = failure.reason == FailureReason::DatabaseFull;
+        let may_drain =
+            is_at_quota && batch.commit.drains() && !batch.members[0].call.has_met_quota;
+        let may_pass_alone = batch.members.len() > 1 || may_use_reserve || may_drain;
         // To avoid a deadlock, the holder of a reservation does not wait for every lock.
         // Nor does a commit wait for all of a long reservation.
         let has_yielded = failure.reason == FailureReason::Locked
@@ -296,6 +300,7 @@ impl Scheduler {
                 Outcome::NotApplied if has_yielded => call.conflicts += 1,
                 Outcome::NotApplied if may_pass_alone && !call.is_late(self.host.now()) => {
                     call.is_alone = true;
+                    call.has_met_quota |= is_at_quota;
                 }
                 _ => {
                     self.answer(call, Err(failure.clone()));

@@ -4,6 +4,7 @@
 mod bench;
 mod check;
 mod cluster;
+mod db;
 mod del;
 mod demo;
 mod doctor;
@@ -81,11 +82,12 @@ If the lock is lost, the command is stopped and the exit code is 1.")]
   flotilla restore --follow s3://backups/prod
 If it is interrupted, run it again; for an archive, with the time that it has printed as --at.")]
     Restore(restore::RestoreArgs),
-    /// Write keys and values to a file, one JSON object per line.
+    /// Write keys and values to a file, as JSON lines or as commands for Redis.
     #[command(after_help = "Examples:
   flotilla export keys.ndjson
+  flotilla export --format resp | redis-cli --pipe
   flotilla export --from s3://backups/prod --at '10m ago' --prefix cart:42
-If an export from a cluster is interrupted, the same command continues.")]
+If a JSON export from a cluster is interrupted, the same command continues.")]
     Export(export::ExportArgs),
     /// Import keys and values from Redis, JSON, CSV, or an export of Flotilla, Consul or etcd.
     #[command(after_help = "Examples:
@@ -104,6 +106,8 @@ If the import of a file is interrupted, the same command continues.")]
         after_help = "Example: flotilla doctor --endpoint http://10.0.0.1:7070,http://10.0.0.2:7070"
     )]
     Doctor(doctor::DoctorArgs),
+    /// Show the sizes of databases, and set quotas and caches.
+    Db(db::DbArgs),
     /// Manage users and their tokens.
     User(user::UserArgs),
     /// Verify the data directory of a stopped node.
@@ -145,6 +149,7 @@ impl Command {
             Command::Import(args) => args.run(),
             Command::Cluster(args) => block_on(args.run()),
             Command::Doctor(args) => block_on(args.run()),
+            Command::Db(args) => block_on(args.run()),
             Command::User(args) => block_on(args.run()),
             Command::Check(args) => args.run(),
             Command::Bench(args) => block_on(args.run()),

@@ -5,10 +5,11 @@ use anyhow::Context;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
-use flotilla_api::http::encode_segment;
+use flotilla_api::http::{encode_segment, parse_database};
 use flotilla_api::printable;
 use flotilla_client::{Method, Request, key_files};
 use flotilla_console::output::warn;
+use flotilla_types::Space;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -27,18 +28,25 @@ enum UserCommand {
   flotilla user create prometheus    # may only see metrics and the status of the cluster")]
     Create {
         name: String,
-        /// Prefix of the keys that the user may read. '' means all keys.
-        #[arg(long, value_name = "PREFIX")]
-        read: Vec<String>,
-        /// Prefix of the keys that the user may write. This does not include reading them.
-        #[arg(long, value_name = "PREFIX")]
-        write: Vec<String>,
-        /// Allow everything.
-        #[arg(long)]
-        admin: bool,
+        #[command(flatten)]
+        rights: RightsArgs,
+
         /// Client certificate of the user, instead of a token.
         #[arg(long, value_name = "FILE")]
         cert: Option<PathBuf>,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Replace all rights of a user. It keeps its token.
+    #[command(after_help = "Example: flotilla user update shop --db 1 --read '' --write ''")]
+    Update {
+        name: String,
+        #[command(flatten)]
+        rights: RightsArgs,
+        /// Allow only metrics and the status of the cluster.
+        #[arg(long, conflicts_with_all = ["read", "write", "admin", "db"])]
+        #[arg(required_unless_present_any = ["read", "write", "admin", "db"])]
+        none: bool,
         #[command(flatten)]
         target: Target,
     },
@@ -70,25 +78,62 @@ enum UserCommand {
     },
 }
 
+#[derive(Args, Debug)]
+struct RightsArgs {
+    /// Prefix of the keys that the user may read. '' means all keys.
+    #[arg(long, value_name = "PREFIX")]
+    read: Vec<String>,
+    /// Prefix of the keys that the user may write. This does not include reading them.
+    #[arg(long, value_name = "PREFIX")]
+    write: Vec<String>,
+    /// Allow everything.
+    #[arg(long)]
+    admin: bool,
+    /// A database to which these rights are limited, from 0 to 15 [default: all].
+    #[arg(long, value_name = "NUMBER", value_parser = parse_database, value_delimiter = ',')]
+    #[arg(conflicts_with = "admin")]
+    db: Vec<Space>,
+}
+
+impl RightsArgs {
+    fn into_json(self) -> Value {
+        let RightsArgs { read, write, admin, db } = self;
+        if read.iter().chain(&write).any(|prefix| prefix.ends_with('*')) {
+            warn(
+                "* is not a wildcard: a prefix covers all keys that start with it, and '' \
+                         covers all keys",
+            );
+        }
+        let mut rights = json!({"admin": admin, "read": read, "write": write});
+        // Earlier releases refuse the field.
+        if !db.is_empty() {
+            rights["databases"] = db.into_iter().map(Space::number).collect();
+        }
+        rights
+    }
+}
+
 impl UserArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
         match self.command {
-            UserCommand::Create { name, read, write, admin, cert, target } => {
-                if read.iter().chain(&write).any(|prefix| prefix.ends_with('*')) {
-                    warn(
-                        "* is not a wildcard: a prefix covers all keys that start with it, and '' \
-                         covers all keys",
-                    );
-                }
-                let user = json!({
-                    "name": name, "admin": admin, "read": read, "write": write,
-                    "certificate": read_certificate(cert)?,
-                });
+            UserCommand::Create { name, rights, cert, target } => {
+                let mut user = rights.into_json();
+                user["name"] = name.into();
+                user["certificate"] = read_certificate(cert)?.into();
                 print_token(
                     &target,
                     Request::new(Method::POST, "/v1/users").body(user.to_string()),
                 )
                 .await?;
+            }
+            UserCommand::Update { name, rights, target, .. } => {
+                let path = format!("/v1/users/{}/rights", encode_segment(name.as_bytes()));
+                let mut user = rights.into_json();
+                target
+                    .send_with_retries(&Request::new(Method::POST, path).body(user.to_string()))
+                    .await?;
+                user["name"] = name.into();
+                list(&vec![user])?;
             }
             UserCommand::List { json, target } => {
                 let body = target.client().get("/v1/users").await?;
@@ -166,7 +211,13 @@ fn list(users: &Vec<Value>) -> Result<(), CommandError> {
             if rights.is_empty() { "status and metrics".to_owned() } else { rights.join(", ") };
         let login = if user["has_certificate"] == true { " (client certificate)" } else { "" };
         let name = printable::escape_controls(user["name"].as_str().unwrap_or_default());
-        print_line(&format!("{name}{login}: {rights}"))?;
+        let numbers = user["databases"].as_array().into_iter().flatten().filter_map(Value::as_u64);
+        let scope = match Vec::from_iter(numbers.map(|number| number.to_string())).as_slice() {
+            [] => String::new(),
+            [only] => format!("; only in database {only}"),
+            all => format!("; only in databases {}", all.join(", ")),
+        };
+        print_line(&format!("{name}{login}: {rights}{scope}"))?;
     }
     Ok(())
 }

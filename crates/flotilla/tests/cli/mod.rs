@@ -7,6 +7,7 @@ mod chaos;
 mod check;
 mod collections;
 mod commands;
+mod databases;
 mod doctor;
 mod expiry;
 mod field_deadlines;

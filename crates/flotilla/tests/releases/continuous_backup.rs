@@ -66,7 +66,15 @@ fn archive_with_differences_and_the_settings_of_level_4_open_whole() {
     assert!(status["prefer_leaders"][0] == "n1" && status["avoid_slow_nodes"] == false);
     let mut empty = TestCluster::new(1);
     let mut restored = start_with(&mut empty, current_binary());
-    empty.command_of(current_binary(), &format!("restore {}", primary.path("archive").display()));
+    empty.command_of(
+        current_binary(),
+        &format!("restore {} --users", primary.path("archive").display()),
+    );
+    for cluster in [&primary, &empty] {
+        assert_eq!(cluster.json("/v1/users")[0]["databases"][0], 9);
+        assert!(cluster.try_command(current_binary(), "db list").1.contains("cache of 8MiB"));
+        cluster.wait_for_counted_bytes();
+    }
     restored.assert_equals(&mut expected);
     let (_, board) = empty.try_command(current_binary(), "export --prefix board");
     assert!(board.contains(r#""member":"m2","score":102"#), "{board}");

@@ -2,7 +2,7 @@
 
 use super::collections::start_with;
 use super::content::{Content, Preserved};
-use super::{RELEASE_02, RELEASE_03, current_binary};
+use super::{RELEASE_02, RELEASE_03, RELEASE_04, current_binary};
 use crate::cluster::TestCluster;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -77,5 +77,29 @@ fn redis_7_4_is_announced_and_accepted_only_after_the_upgrade() {
             stream.read_line(&mut reply).expect("a reply");
             assert_eq!(reply.contains("finish-upgrade"), is_refused, "{line}: {reply}");
         }
+    }
+}
+
+#[test]
+fn databases_are_counted_limited_and_confined_only_after_the_upgrade() {
+    let mut cluster = TestCluster::unpack(RELEASE_04, "one-types");
+    let mut redis = start_with(&mut cluster, current_binary());
+    let lines = [
+        "db list",
+        "db set 9 --bytes-max 1GiB",
+        "user create u --db 1 --read=",
+        "user update u --read=",
+    ];
+    for line in lines {
+        let (code, output) = cluster.try_command(current_binary(), line);
+        assert!(code == 1 && output.contains("finish-upgrade"), "{line}: {output}");
+    }
+
+    redis.run("SET before 1");
+    cluster.finish_upgrade();
+    redis.run("APPEND before 23");
+    cluster.wait_for_counted_bytes();
+    for line in lines {
+        cluster.command_of(current_binary(), line);
     }
 }

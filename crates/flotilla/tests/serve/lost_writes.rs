@@ -45,6 +45,11 @@ fn has_key(client: &Client, key: &str) -> Option<bool> {
 
 impl Nodes {
     fn start() -> Nodes {
+        Nodes::start_with_mib(0)
+    }
+
+    /// The first node logs this much before the others join.
+    fn start_with_mib(count: usize) -> Nodes {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let first = spec("n1", dir.path(), None);
         let [second, third] = ["n2", "n3"].map(|name| spec(name, dir.path(), Some(&first)));
@@ -52,7 +57,11 @@ impl Nodes {
         for spec in &mut specs {
             spec.flags = vec!["--shards=1".into()];
         }
-        let processes = specs.each_ref().map(start_ready);
+        let first = start_ready(&specs[INTACT]);
+        for _ in 0..count {
+            wait_for("a write", || try_put(&specs[INTACT], "filler", &"x".repeat(1 << 20)));
+        }
+        let processes = [first, start_ready(&specs[VICTIM]), start_ready(&specs[LAGGING])];
         wait_healthy(&specs[INTACT]);
         Nodes { specs, processes, dir }
     }
@@ -298,4 +307,19 @@ fn write_survives_the_loss_of_any_file() {
         println!("{file}: {:?}", nodes.lose_file(&file).lines().last());
     }
     panic!("too many files");
+}
+
+#[test]
+fn first_node_does_not_serve_alone_without_the_file_that_has_the_joins() {
+    let mut nodes = Nodes::start_with_mib(17);
+    nodes.kill_all();
+    nodes.specs.swap(INTACT, VICTIM);
+    let newest = nodes.files_of_victim().into_iter().rfind(|file| file.ends_with(".log"));
+    fs::remove_file(newest.unwrap()).unwrap();
+    nodes.restart(VICTIM);
+    let first = &nodes.specs[VICTIM];
+    wait_for("a node that knows the others", || {
+        assert_eq!(try_put(first, "k", "alone"), None);
+        fs::read_to_string(&first.output).ok()?.find("wait for answers from")
+    });
 }

@@ -57,3 +57,9 @@ fn failover() {
         "failover --kills 1 --freezes 1 --freeze-time 4s --clients 24 --think-time 20ms --celery",
     );
 }
+
+#[test]
+#[ignore = "needs root, e2fsprogs and crates/harness/apps/install"]
+fn cache() {
+    expect_no_faults("cache --only hashes --data-mib 16 --load-mib 48 --shards 2 --clients 2");
+}

@@ -173,6 +173,24 @@ async function loadMetrics() {
   const text = await (await request("metrics")).text();
   showMemory(text);
   showCalls(text);
+  showDatabases(text);
+}
+
+function showDatabases(text) {
+  const databases = {};
+  const lines = text.matchAll(/^flotilla_database_(\w+)\{db="(\d+)"\} (\d+)$/gm);
+  for (const [, name, db, value] of lines) (databases[db] ??= {})[name] = Number(value);
+  const figure = ([db, one]) => {
+    const evicted = `, ${one.evicted_keys_total.toLocaleString("en")} evicted`;
+    const keys = `${one.keys.toLocaleString("en")} keys${one.is_cache ? evicted : ""}`;
+    const label = `${one.is_cache ? "cache" : "database"} ${db}: ${keys}`;
+    const limit = one.max_bytes > 0 ? ` of ${formatBytes(one.max_bytes)}` : "";
+    const size = formatBytes(one.bytes) + limit;
+    return make("div", null, make("dt", null, label), make("dd", null, size));
+  };
+  const entries = Object.entries(databases);
+  byId("databases").parentElement.hidden = entries.length === 0;
+  draw("databases", entries, () => entries.map(figure));
 }
 
 const CALL_RATES = {

@@ -7,6 +7,7 @@ mod batch;
 mod cluster;
 mod collection;
 mod dashboard;
+mod databases;
 mod delete_range;
 mod functions;
 pub mod join;
@@ -63,6 +64,8 @@ pub(super) async fn respond(
         | Route::BackupRecord
         | Route::Restore
         | Route::RestoreProgress
+        | Route::Databases
+        | Route::DatabaseSet(_)
         | Route::Users
         | Route::UserCreate
             if let Err(problem) = archive::check_cluster(request) =>
@@ -90,6 +93,9 @@ pub(super) async fn respond(
         Route::Recover => Box::pin(admin::recover(request)).await,
         Route::AuthorityRotate => Box::pin(admin::rotate_authority(request)).await,
         Route::Upgrade => Box::pin(admin::finish_upgrade(request)).await,
+        Route::Databases => databases::list(request),
+        Route::DatabaseSet(number) => Box::pin(databases::set(request, number)).await,
+        Route::UserUpdate(name) => Box::pin(users::update(request, name, body)).await,
         Route::Users => users::list(request),
         Route::UserCreate => Box::pin(users::create(request, body)).await,
         Route::UserRotate(name) => Box::pin(users::rotate(request, name, body)).await,
@@ -97,7 +103,7 @@ pub(super) async fn respond(
         Route::Stats => Box::pin(stats::get(request)).await,
         Route::Livez => Ok(monitoring::livez()),
         Route::Readyz => monitoring::readyz(request.server),
-        Route::Metrics => Ok(Box::pin(monitoring::metrics(request.server)).await),
+        Route::Metrics => Ok(Box::pin(monitoring::metrics(request)).await),
         Route::Authority => monitoring::authorities(request.server),
         Route::OpenApi => openapi::document(request),
         Route::Dashboard(file) => Ok(file.response()),

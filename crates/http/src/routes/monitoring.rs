@@ -1,6 +1,7 @@
 //! `GET /livez`, `/readyz`, `/ca.pem` and `/metrics`.
 
 use crate::HttpServer;
+use crate::request::HttpRequest;
 use crate::response::Response;
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_host::metrics::{CONTENT_TYPE, Exposition, Sample};
@@ -31,7 +32,8 @@ pub(super) fn authorities(server: &HttpServer) -> Result<Response, Problem> {
     ))
 }
 
-pub(super) async fn metrics(server: &HttpServer) -> Response {
+pub(super) async fn metrics(request: &HttpRequest<'_>) -> Response {
+    let server = request.server;
     let mut exposition = Exposition::default();
     server.shared.metrics.sum().write(&mut exposition, &server.options.redis_metrics.sum());
     let dropped = server.options.audit.as_ref().map_or(0, AuditLog::dropped);
@@ -51,6 +53,9 @@ pub(super) async fn metrics(server: &HttpServer) -> Response {
         u64::from(server.options.has_plain_network_listener),
     ));
     write_settings(&mut exposition, server);
+    if server.backend.starting().is_none() {
+        super::databases::write_metrics(&mut exposition, request);
+    }
     let text = exposition.into_text() + &server.backend.metrics().await;
     Response::new(StatusCode::OK, CONTENT_TYPE, text)
 }

@@ -84,7 +84,10 @@ mod tests {
             Route::Upgrade => Route::Locate("x"),
             Route::Locate(_) => Route::Users,
             Route::Users => Route::UserCreate,
-            Route::UserCreate => Route::UserRotate("x"),
+            Route::UserCreate => Route::UserUpdate("x"),
+            Route::UserUpdate(_) => Route::Databases,
+            Route::Databases => Route::DatabaseSet("x"),
+            Route::DatabaseSet(_) => Route::UserRotate("x"),
             Route::UserRotate(_) => Route::UserDelete("x"),
             Route::UserDelete(_) => Route::Stats,
             Route::Stats => Route::Livez,
@@ -110,6 +113,7 @@ mod tests {
                 .replace("{name}", "x")
                 .replace("{shard}", "x")
                 .replace("{library}", "x")
+                .replace("{number}", "x")
                 .replace("{user}", "x");
             let methods: BTreeSet<&str> =
                 METHODS.into_iter().filter(|method| item.get(method).is_some()).collect();
@@ -158,6 +162,7 @@ mod tests {
                 .replace("{name}", "x")
                 .replace("{shard}", "x")
                 .replace("{library}", "x")
+                .replace("{number}", "x")
                 .replace("{user}", "x");
             for method in METHODS {
                 let Some(operation) = item.get(method) else { continue };
@@ -174,7 +179,7 @@ mod tests {
                 let named: BTreeSet<&str> = named
                     .filter(|name| !headers.contains(name))
                     .map(|name| name.trim_start_matches("watched_").trim_start_matches("item_"))
-                    .map(|name| name.trim_start_matches("archive_"))
+                    .map(|name| name.trim_start_matches("archive_").trim_start_matches("database_"))
                     .collect();
                 let taken: BTreeSet<&str> = route(method, &path)
                     .parameters()

@@ -14,6 +14,7 @@ use flotilla_host::random::random_bytes;
 use flotilla_network::tls::client_key;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::admin::{AdminAction, Credentials};
+use flotilla_types::{DatabaseSet, Space};
 use hyper::StatusCode;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -29,6 +30,9 @@ const PREFIXES_MAX: usize = 16;
 #[serde(deny_unknown_fields)]
 struct UserDocument {
     name: String,
+    /// Without it, the user has all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    databases: Option<Vec<u8>>,
     #[serde(default)]
     admin: bool,
     #[serde(default)]
@@ -46,6 +50,15 @@ struct UserDocument {
     /// The same for the key of its certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     certificate_hash: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct RightsDocument {
+    admin: bool,
+    read: Vec<String>,
+    write: Vec<String>,
+    databases: Option<Vec<u8>>,
 }
 
 /// The body of a rotation, which may be empty.
@@ -79,7 +92,6 @@ pub(super) async fn create(
     request: &HttpRequest<'_>,
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
-    let invalid = |detail: String| Problem::new(ErrorCode::BadBody, detail);
     let body = request.read_body(body, BODY_BYTES_MAX).await?;
     let user: UserDocument = JsonBody::decode("user", &body)?.parse()?;
     let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
@@ -89,19 +101,8 @@ pub(super) async fn create(
             user.name
         )));
     }
-    if user.read.len().max(user.write.len()) > PREFIXES_MAX {
-        return Err(invalid(format!(
-            "a user can have up to {PREFIXES_MAX} prefixes to read and to write"
-        )));
-    }
-    request.audit(format!(
-        "user {}: admin {}, read {:?}, write {:?}",
-        user.name, user.admin, user.read, user.write
-    ));
-    let prefixes = |texts: Vec<String>| texts.into_iter().map(Bytes::from).collect();
-    let rights =
-        Rights { is_admin: user.admin, read: prefixes(user.read), write: prefixes(user.write) };
-    let name = user.name;
+    let UserDocument { name, admin, read, write, databases, .. } = user;
+    let rights = rights_of(request, &name, RightsDocument { admin, read, write, databases })?;
     let (credentials, token) = match (user.certificate, user.token_hash, user.certificate_hash) {
         (certificate, None, None) => new_credentials(certificate.as_deref())?,
         (None, Some(hash), None) => (Credentials::Token(parse_hash(&hash)?), None),
@@ -113,6 +114,59 @@ pub(super) async fn create(
     };
     let action = AdminAction::CreateUser { name: name.clone(), rights, credentials };
     with_token(admin::run(request, action).await?, &name, token.as_ref())
+}
+
+/// `POST /v1/users/{name}/rights`
+pub(super) async fn update(
+    request: &HttpRequest<'_>,
+    name: &str,
+    body: &mut RequestBody,
+) -> Result<Response, Problem> {
+    let body = request.read_body(body, BODY_BYTES_MAX).await?;
+    let name = decode_segment(name)?;
+    let rights = rights_of(request, &name, JsonBody::decode("rights", &body)?.parse()?)?;
+    super::databases::check_level(request)?;
+    admin::run(request, AdminAction::UpdateUser { name, rights }).await
+}
+
+fn invalid(detail: String) -> Problem {
+    Problem::new(ErrorCode::BadBody, detail)
+}
+
+/// Also notes them in the audit log.
+fn rights_of(
+    request: &HttpRequest<'_>,
+    name: &str,
+    document: RightsDocument,
+) -> Result<Rights, Problem> {
+    let RightsDocument { admin, read, write, databases } = document;
+    if read.len().max(write.len()) > PREFIXES_MAX {
+        return Err(invalid(format!(
+            "a user can have up to {PREFIXES_MAX} prefixes to read and to write"
+        )));
+    }
+    let listed =
+        databases.as_ref().map_or_else(String::new, |numbers| format!(", databases {numbers:?}"));
+    request.audit(format!("user {name}: admin {admin}, read {read:?}, write {write:?}{listed}"));
+    let prefixes = |texts: Vec<String>| texts.into_iter().map(Bytes::from).collect();
+    let rights = Rights {
+        is_admin: admin,
+        read: prefixes(read),
+        write: prefixes(write),
+        databases: DatabaseSet::ALL,
+    };
+    let Some(numbers) = databases else { return Ok(rights) };
+    super::databases::check_level(request)?;
+    let detail =
+        match numbers.into_iter().map(Space::database).collect::<Option<Vec<_>>>().as_deref() {
+            None | Some([]) => "invalid databases: expected one or more numbers from 0 to 15",
+            _ if admin => "an administrator always has all databases",
+            _ if rights == Rights::default() => {
+                "databases alone give no rights: add prefixes to read and write, '' for all keys"
+            }
+            Some(spaces) => return Ok(Rights { databases: DatabaseSet::of(spaces), ..rights }),
+        };
+    Err(invalid(detail.to_owned()))
 }
 
 /// `POST /v1/users/{name}/rotate`
@@ -184,9 +238,11 @@ fn document_of(name: String, User { rights, has_certificate, .. }: &User) -> Use
     let texts = |prefixes: &[Bytes]| {
         prefixes.iter().map(|prefix| String::from_utf8_lossy(prefix).into_owned()).collect()
     };
+    let own = Space::databases().filter(|space| rights.databases.contains(*space));
     UserDocument {
         name,
         admin: rights.is_admin,
+        databases: rights.is_confined().then(|| own.map(Space::number).collect()),
         read: texts(&rights.read),
         write: texts(&rights.write),
         certificate: None,

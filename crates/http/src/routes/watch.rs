@@ -138,7 +138,7 @@ impl Events {
             WatchEvent::Change(change) => match change.kind {
                 ChangeKind::Create | ChangeKind::Update => "put",
                 ChangeKind::Deadline => "ttl",
-                ChangeKind::Delete => "delete",
+                ChangeKind::Delete | ChangeKind::Evict => "delete",
                 ChangeKind::Expire => "expire",
             },
         };

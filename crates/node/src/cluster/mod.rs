@@ -3,6 +3,7 @@
 //! | Module | Content |
 //! |---|---|
 //! | `reports` | the latest reports of all nodes |
+//! | `allowances` | each shard's part of the limits of databases |
 //! | `control_copy` | whether this node's copy of the control state is the latest |
 //! | `control_sender`, `control_receiver` | how nodes update these copies |
 //! | `join`, `operator` | requests of new nodes and of operators |
@@ -12,6 +13,7 @@
 //! Nothing here must survive a restart. The control state and the Raft configurations are enough
 //! for a new leader to continue.
 
+mod allowances;
 mod control_copy;
 mod control_receiver;
 pub(crate) mod control_sender;
@@ -34,6 +36,7 @@ use flotilla_control::{
     ControlAnswer, ControlCommand, Inventory, Observed, PlanCache, PlanLimits, Resharder,
     replace_damaged,
 };
+use flotilla_protocol::databases::Allowances;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::report::Report;
 use flotilla_protocol::request::{FailureReason, Request};
@@ -58,6 +61,7 @@ pub(crate) struct Cluster {
     surveys: Surveys,
     plan_cache: PlanCache,
     resharder: Resharder,
+    last_allowances: (Instant, Allowances),
     pub(crate) judge: Judge,
     status_requests: StatusRequests,
 }
@@ -74,6 +78,7 @@ impl Cluster {
             surveys: Surveys::default(),
             plan_cache: PlanCache::default(),
             resharder: Resharder::default(),
+            last_allowances: Default::default(),
             judge: Judge::default(),
             status_requests: StatusRequests::default(),
         }

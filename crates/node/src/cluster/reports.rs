@@ -2,6 +2,7 @@
 //! by them.
 
 use crate::turn::Context;
+use flotilla_control::databases::Usages;
 use flotilla_control::verdicts::Sighting;
 use flotilla_control::{NodeHealth, Observed};
 use flotilla_protocol::message::DegradedReason;
@@ -24,6 +25,8 @@ pub(crate) struct Reports {
     led_before: BTreeMap<GroupId, (Instant, GroupReport)>,
     /// Since when a group has replicas that lag.
     lagging_since: IdMap<GroupId, Instant>,
+    /// Each shard keeps its last figures while it has no leader.
+    pub(super) usages: Usages,
     /// Since when this node can judge which others are down.
     watching_since: Instant,
     last_watch: Instant,
@@ -42,6 +45,7 @@ impl Reports {
             latest: IdMap::new(),
             led_before: BTreeMap::new(),
             lagging_since: IdMap::new(),
+            usages: Usages::default(),
             watching_since: now,
             last_watch: now,
         }
@@ -50,8 +54,13 @@ impl Reports {
     /// Records a report, and returns whether the groups that the node leads, or their members, have
     /// changed.
     pub(super) fn add(&mut self, from: NodeId, report: Report, now: Instant) -> bool {
+        self.usages.rooms.remove(&from);
+        self.usages.rooms.extend(report.usage.room.map(|room| (from, room)));
         for (group, led) in &report.groups {
             self.led_before.remove(group);
+            self.usages
+                .shards
+                .insert(*group, report.usage.shards.get(group).cloned().unwrap_or_default());
             if led.lagging.is_empty() {
                 self.lagging_since.remove(group);
             } else {
@@ -208,6 +217,8 @@ impl Reports {
     pub(super) fn watch(&mut self, cx: &Context) {
         let now = cx.now.instant;
         self.led_before.retain(|group, _| !cx.control.is_dropped(*group));
+        self.usages.shards.retain(|group, _| !cx.control.is_dropped(*group));
+        self.usages.rooms.retain(|node, _| now < self.latest[node].0 + REPORT_TIMEOUT);
         let was_paused = now.saturating_since(self.last_watch) > REPORT_TIMEOUT;
         self.last_watch = now;
         let is_heard = |node| self.health_of(node, cx) == NodeHealth::Up;

@@ -85,6 +85,7 @@ impl TestCluster {
     /// A node reports that it leads these groups.
     fn hear(&mut self, node: u64, led: IdMap<GroupId, GroupReport>) {
         let report = Report {
+            usage: Default::default(),
             probes: None,
             unsure: Vec::new(),
             hot_keys: Default::default(),

@@ -44,6 +44,11 @@ impl MemoryBudget {
         self.reply_bytes / 16
     }
 
+    /// The bits that show which keys of caches were read.
+    pub fn read_mark_bytes(&self) -> usize {
+        self.total_bytes / 128
+    }
+
     /// The commands behind a blocked one. They stay for long, so they get only a part of the pool.
     pub fn blocked_backlog_bytes(&self) -> usize {
         self.reply_bytes / 4

@@ -103,7 +103,8 @@ impl Node {
         let peers_before = cx.peers.list(&cx.control);
         let has_new_access = control.users != cx.control.users
             || control.authorities != cx.control.authorities
-            || control.join_tokens != cx.control.join_tokens;
+            || control.join_tokens != cx.control.join_tokens
+            || control.databases != cx.control.databases;
         // A start must know the level before it works with any peer.
         let has_new_level = control.format_level != cx.control.format_level;
         let has_new_layout = control.layout != cx.control.layout;

@@ -54,6 +54,9 @@ impl Node {
             FollowUp::Answered { task, reply, .. } if shards.has_migration_task(task) => {
                 shards.handle_migration_reply(task, reply, cx, turn)
             }
+            FollowUp::Answered { task, reply, .. } if shards.has_database_task(task) => {
+                shards.handle_database_reply(task, reply, cx, turn)
+            }
             FollowUp::Answered { task, participant, reply } => {
                 self.coordinator.handle_reply(task, participant, reply, cx, turn)
             }

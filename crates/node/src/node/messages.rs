@@ -27,6 +27,7 @@ impl Node {
                 shards.handle_snapshot_taken(from, transfer, number, accepted, cx, turn);
             }
             PeerMessage::LeaderCommits(commits) => shards.handle_commits(from, commits, cx, turn),
+            PeerMessage::Allowances(allowances) => shards.handle_allowances(allowances, cx),
             PeerMessage::NeededEntries(groups) => shards.handle_needed_entries(groups, cx),
             PeerMessage::Digest { group, replica, index, hash } => {
                 shards.handle_digest(group, replica, index, hash, turn)

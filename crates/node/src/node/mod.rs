@@ -27,6 +27,7 @@ use crate::coordinator::Coordinator;
 use crate::peers::Peers;
 use crate::router::Router;
 use crate::shards::Shards;
+use crate::shards::databases::room::DiskUse;
 use crate::shards::group_view::GroupView;
 use crate::store_worker::{LocalRows, RowSource, StoredStates};
 use crate::turn::effect::{Effects, ReplyTo, Waiter};
@@ -38,7 +39,7 @@ use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::report::Figures;
 use flotilla_protocol::stats::NodeStats;
-use flotilla_storage::log::{Recovered, Tail};
+use flotilla_storage::log::Recovered;
 use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey, Rng, ShardId, Slots, Term, Timestamp};
 use lost_writes::KnownEnds;
 use requests::HeldRequest;
@@ -116,7 +117,7 @@ impl Node {
         let run = rng.next_u64();
         let mut turn = Turn::starting_at(run >> 16);
         let loss = lost_writes::find_in_files(&recovered, &cx);
-        let lacks_segment = matches!(recovered.tail, Tail::MissingSegment { .. });
+
         let mut node = Node {
             known_ends: KnownEnds::new(&cx),
             router: Router::new(run as u32),
@@ -136,9 +137,7 @@ impl Node {
             cx,
             turn,
         };
-        if lacks_segment {
-            node.shards.listen_for_members(&node.cx);
-        }
+
         if let Some(reason) = loss {
             node.shards.become_unsure(&reason, &node.cx, &mut node.turn);
         }
@@ -152,6 +151,12 @@ impl Node {
     /// The measurements of the process, for the next reports.
     pub fn figures_mut(&mut self) -> &mut Figures {
         &mut self.figures
+    }
+
+    /// Caches give way according to these figures.
+    pub fn note_disk_use(&mut self, disk: Option<DiskUse>) {
+        self.figures.disk_free_bytes = disk.map(|disk| disk.free_bytes);
+        self.shards.note_disk_use(disk);
     }
 
     fn set_time(&mut self, now: Now) {

@@ -163,6 +163,12 @@ fn for_new_owner(request: Request) -> Option<Request> {
 fn feature_of(action: &AdminAction) -> Option<Feature> {
     match action {
         AdminAction::AvoidSlowNodes { .. } => Some(Feature::Verdicts),
+        AdminAction::SetLimit { .. } | AdminAction::UpdateUser { .. } => {
+            Some(Feature::DatabaseSettings)
+        }
+        AdminAction::CreateUser { rights, .. } if rights.is_confined() => {
+            Some(Feature::DatabaseSettings)
+        }
         AdminAction::PreferLeaders { .. } => Some(Feature::LeaderPreference),
         AdminAction::NoteArchive(_) | AdminAction::ForgetArchive { .. } => {
             Some(Feature::NamedArchives)

@@ -44,6 +44,9 @@ impl Node {
             self.report();
             let Node { cx, turn, shards, cluster, .. } = self;
             cluster.plan(&shards.control_group(), cx, turn);
+            if let Some(allowances) = cluster.send_allowances(&shards.control_group(), cx, turn) {
+                shards.handle_allowances(allowances, cx);
+            }
             turn.effects.store.push(StoreJob::Sweep);
         }
     }

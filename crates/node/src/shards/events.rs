@@ -303,6 +303,7 @@ impl Shards {
 
     pub(super) fn handle_persisted(&mut self, indexes: &IdMap<ReplicaKey, LogIndex>, cx: &Context) {
         self.checkpoints.finish();
+        self.first_growth.note_checkpoint(indexes);
         let kept_bytes_max = self.disk.kept_bytes_max(cx);
         purge::purge_entries(
             indexes,

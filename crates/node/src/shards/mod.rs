@@ -12,6 +12,7 @@
 //! | `requests` | reads, writes, scans and expiry |
 //! | `replication` | the path of an entry: to the log, to the followers and to the store |
 //! | `budget` | keeps entries and waiting requests within their shares of the memory |
+//! | `databases` | the sizes of databases, quotas, and the evictions of caches |
 //! | `leadership` | elections, and the desired members and leader of each group |
 //! | `snapshot` | snapshots for replicas that lack purged entries |
 //! | `migration` | splits and merges |
@@ -22,6 +23,7 @@
 
 mod budget;
 mod condition;
+pub(crate) mod databases;
 mod events;
 mod executor;
 mod group_set;
@@ -44,6 +46,8 @@ mod stats;
 mod tests;
 mod watch;
 
+use crate::shards::databases::Databases;
+use crate::shards::repair::first_growth::FirstGrowth;
 use crate::shards::replication::log_reads::LogReads;
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, ScanPartRequest, Turn};
@@ -95,6 +99,8 @@ pub(crate) struct Shards {
     recoveries: Recoveries,
     repairs: Repairs,
     unsure: UnsureReplicas,
+    first_growth: FirstGrowth,
+    databases: Databases,
     hand_overs: HandOvers,
     outages: Outages,
     ticks: usize,
@@ -171,6 +177,7 @@ impl Shards {
         self.expire_requests(cx, turn);
         self.watches.tick(&self.replicas, cx);
         self.find_expired(cx, turn);
+        self.tick_limits(cx, turn);
         self.scrubs.step(&self.apply, cx, turn);
         self.transfers.pace(cx, turn);
         let kept_bytes_max = self.disk.kept_bytes_max(cx);
@@ -196,27 +203,26 @@ impl Shards {
         requests::transactions::drive_transactions(&mut self.replicas, cx, turn);
         requests::sessions::sweep_sessions(&mut self.replicas, cx, turn);
         self.hand_overs.begin_unless_fit(&mut self.replicas, &self.transfers, cx);
-        membership::reconcile_members(
-            confirmed,
-            &mut self.replicas,
-            &mut self.hand_overs,
-            &self.repairs,
-            cx,
-        );
+        if self.store_first_growth(cx, turn) {
+            membership::reconcile_members(
+                confirmed,
+                &mut self.replicas,
+                &mut self.hand_overs,
+                &self.repairs,
+                cx,
+            );
+        }
         self.scrubs.begin_and_end(&mut self.replicas, &self.apply, &self.disk, cx, turn);
         self.ask_about_orphans(cx, turn);
         self.begin_recoveries(cx, turn);
         self.create_founders(cx, turn);
+        self.complete_tallies(cx, turn);
         self.migrations.begin(&self.replicas, cx);
     }
 
     /// The node may have lost writes before its start. `reason` follows "because" in the log.
     pub(crate) fn become_unsure(&mut self, reason: &str, cx: &Context, turn: &mut Turn) {
         self.unsure.begin(reason, &mut self.replicas, &mut self.repairs, &mut self.log, cx, turn);
-    }
-
-    pub(crate) fn listen_for_members(&mut self, cx: &Context) {
-        self.unsure.listen_for_members(cx.now.instant);
     }
 
     /// For a loss while this process runs, which an earlier mark does not cover.

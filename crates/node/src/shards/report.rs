@@ -63,6 +63,7 @@ impl Shards {
             hot_keys: self.hot_keys(&groups, cx),
             groups,
             figures: Figures::default(),
+            usage: self.report_usage(cx),
             probes: cx.peers.probes().filter(|_| cx.control.allows(Feature::Verdicts)),
             unsure: self.unsure.report(&self.replicas, &self.repairs, cx),
         }

@@ -42,6 +42,8 @@ impl Shards {
             recoveries: Recoveries::default(),
             repairs: Repairs::new(recovered),
             unsure: Default::default(),
+            first_growth: Default::default(),
+            databases: Default::default(),
             hand_overs: HandOvers::default(),
             outages: Outages::default(),
             ticks: 0,

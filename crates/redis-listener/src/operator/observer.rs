@@ -6,9 +6,8 @@
 use super::Listed;
 use super::monitor::Monitor;
 use super::slow_log::{Run, Sample};
-use crate::role;
 use crate::role::Greeting;
-use crate::{RedisServer, info};
+use crate::{RedisServer, info, role};
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{
@@ -16,7 +15,7 @@ use flotilla_commands::{
 };
 use flotilla_redis::sentinel::{Role, needs_one_master};
 use flotilla_redis::{Status, Tools, UnreadProbe, User};
-use flotilla_types::{KeyAccess, Rights, Space};
+use flotilla_types::{KeyAccess, KeyRange, Rights, Space};
 use futures_util::future::LocalBoxFuture;
 use std::cell::Cell;
 use std::task::{Context, Poll, ready};
@@ -104,7 +103,9 @@ impl Tools for Observer<'_> {
         call: ServerCommand,
         user: &'a mut dyn User,
     ) -> LocalBoxFuture<'a, Value> {
-        let may_read_all = |rights: &Rights| rights.allows_all_keys(KeyAccess::Read);
+        let may_read_all =
+            |rights: &&Rights| rights.allows_names(KeyAccess::Read, &KeyRange::default());
+        let visible = user.rights().filter(may_read_all).map(|rights| rights.databases);
         Box::pin(async move {
             let role = role::role_in(&call, &self.listed, self.server).await;
             // It ignores the flags of replicas, and reads from each that completes its greeting.
@@ -112,7 +113,7 @@ impl Tools for Observer<'_> {
                 let sentinel = self.server.shared.sentinel.get();
                 self.is_killed |= sentinel.is_some_and(|sentinel| sentinel.strands_clients());
             }
-            info::run(call, role, user.rights().is_some_and(may_read_all), self.server).await
+            info::run(call, role, visible, self.server).await
         })
     }
 

@@ -11,9 +11,11 @@ use flotilla_host::metrics::Counter;
 use flotilla_host::process::{own_cpu_times, peak_resident_bytes, resident_bytes};
 use flotilla_listener::redis_metrics::RedisMetrics;
 use flotilla_protocol::counts::DatabaseCounts;
+use flotilla_protocol::databases::DatabaseStatus;
 use flotilla_redis::TrackingCounts;
 use flotilla_redis::info_text::{is_named, is_shown, lines};
 use flotilla_redis::sentinel::Role;
+use flotilla_types::{DatabaseSet, Space};
 use std::cell::Cell;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -51,6 +53,7 @@ pub(crate) async fn count_keys(asked: &[Bytes], server: &RedisServer) -> Option<
 pub(crate) fn info(
     asked: &[Bytes],
     keys: Option<DatabaseCounts>,
+    visible: DatabaseSet,
     role: &Role,
     server: &RedisServer,
 ) -> Value {
@@ -58,22 +61,24 @@ pub(crate) fn info(
     let baseline = lock(&server.shared.tools.baseline);
     let metrics = server.options.redis_metrics.sum();
     let expiring = server.shared.tools.expiring.latest();
+    let databases = || server.node.databases(visible);
     let sections: [(&str, &dyn Fn() -> String); _] = [
         ("Server", &|| identity(server)),
         ("Clients", &|| clients(&metrics, server)),
-        ("Memory", &|| memory(server)),
+        ("Memory", &|| memory(server) + &sizes(&databases())),
         // The Raft log is an append-only file.
         ("Persistence", &|| "loading:0 aof_enabled:1".to_owned()),
         ("Stats", &|| {
             totals(&metrics, &baseline.metrics)
                 + &expiry(&expiring, &baseline, server)
+                + &evictions(&databases())
                 + &subscriptions(server)
         }),
         ("Replication", &|| crate::role::fields(role)),
         ("CPU", &cpu),
         ("Commandstats", &|| commands(&metrics, &baseline.metrics)),
         ("Cluster", &|| "cluster_enabled:0".to_owned()),
-        ("Keyspace", &|| keyspace(keys.unwrap_or_default(), &expiring)),
+        ("Keyspace", &|| keyspace(keys.unwrap_or_default(), visible, &expiring)),
     ];
     let shown = sections.iter().filter(|(name, _)| is_shown(name, asked));
     let texts: Vec<String> =
@@ -110,7 +115,7 @@ fn clients(metrics: &RedisMetrics, server: &RedisServer) -> String {
     )
 }
 
-/// `maxmemory` limits the data in Redis. Here, only the disk does.
+/// `maxmemory` limits the data in Redis. Here, each database may have its own limit.
 fn memory(server: &RedisServer) -> String {
     let resident = resident_bytes().unwrap_or_default();
     let sizes = [
@@ -122,6 +127,19 @@ fn memory(server: &RedisServer) -> String {
     let sizes = sizes.map(|(name, bytes)| format!("{name}:{bytes} {name}_human:{}", human(bytes)));
     let scripts = server.service.shared().scripts().count();
     format!("{} maxmemory_policy:noeviction number_of_cached_scripts:{scripts}", sizes.join(" "))
+}
+
+fn sizes(databases: &[DatabaseStatus]) -> String {
+    let mut fields = String::new();
+    for DatabaseStatus { db, bytes, bytes_max, .. } in databases {
+        fields +=
+            &format!(" used_bytes_db{db}:{bytes} max_bytes_db{db}:{}", bytes_max.unwrap_or(0));
+    }
+    fields
+}
+
+fn evictions(databases: &[DatabaseStatus]) -> String {
+    format!("evicted_keys:{} ", databases.iter().map(|one| one.evicted_keys).sum::<u64>())
 }
 
 fn human(bytes: u64) -> String {
@@ -147,7 +165,7 @@ fn totals(metrics: &RedisMetrics, baseline: &RedisMetrics) -> String {
     let misses = since(&metrics.stats.misses, &baseline.stats.misses);
     format!(
         "total_connections_received:{connections} total_commands_processed:{commands} \
-         instantaneous_ops_per_sec:{rate} evicted_keys:0 keyspace_hits:{hits} \
+         instantaneous_ops_per_sec:{rate} keyspace_hits:{hits} \
          keyspace_misses:{misses} total_net_input_bytes:{received} total_net_output_bytes:{sent} \
          rejected_connections:{refused} total_error_replies:{errors} "
     )
@@ -198,9 +216,12 @@ fn expiry(expiring: &Counted, baseline: &Baseline, server: &RedisServer) -> Stri
     format!("expired_keys:{expired} expires_age_seconds:{seconds} ")
 }
 
-fn keyspace(counts: DatabaseCounts, expiring: &Counted) -> String {
+fn keyspace(counts: DatabaseCounts, visible: DatabaseSet, expiring: &Counted) -> String {
     let mut fields = String::new();
-    for (number, keys) in counts.into_iter().enumerate().filter(|(_, keys)| *keys > 0) {
+    for (space, keys) in
+        Space::databases().zip(counts).filter(|(space, keys)| *keys > 0 && visible.contains(*space))
+    {
+        let number = space.index();
         let deadlines = expiring.counts.0[number];
         // The count of keys may be the newer one.
         let expires = deadlines.keys.min(keys);

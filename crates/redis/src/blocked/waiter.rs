@@ -198,7 +198,7 @@ fn group_of(awaited: Awaited, Invocation { command, words }: &Invocation) -> Opt
 }
 
 fn is_transient(failure: &Failure) -> bool {
-    use FailureReason::{Damaged, DiskFull, Forbidden, TooLarge};
+    use FailureReason::{Damaged, DatabaseFull, DiskFull, Forbidden, TooLarge};
     failure.outcome == Outcome::NotApplied
-        && !matches!(failure.reason, Damaged | DiskFull | Forbidden | TooLarge)
+        && !matches!(failure.reason, Damaged | DatabaseFull | DiskFull | Forbidden | TooLarge)
 }

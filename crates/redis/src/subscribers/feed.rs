@@ -181,7 +181,7 @@ async fn deliver_notice(
     {
         let mut registry = subscribers.lock();
         if notice.is_write {
-            *work += registry.trackers.invalidate(notice.key.to_bytes(), notice.signer, origin);
+            *work += registry.trackers.invalidate(&notice.key, notice.signer, origin);
         }
         if !registry.has_subscriptions(Feed::Keys) {
             return;

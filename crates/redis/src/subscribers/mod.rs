@@ -74,6 +74,7 @@ pub enum Closed {
     Expired,
     Unavailable,
     UserDeleted,
+    OtherDatabases,
 }
 
 impl Closed {
@@ -86,6 +87,7 @@ impl Closed {
                 "this node has missed messages: if this repeats, raise --watch-history-bytes"
             }
             Closed::Unavailable => "a shard has had no leader for 10 s",
+            Closed::OtherDatabases => "the databases of its user have changed",
             Closed::UserDeleted => "its credentials are no longer valid",
         }
     }

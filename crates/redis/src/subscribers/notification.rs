@@ -99,6 +99,7 @@ fn derived_event(change: &KeyChange) -> Option<Event> {
         ChangeKind::Deadline if change.deadline.is_some() => Event::EXPIRE,
         ChangeKind::Deadline => Event::PERSIST,
         ChangeKind::Delete => Event::DEL,
+        ChangeKind::Evict => Event::EVICTED,
         ChangeKind::Expire if change.is_expiry_of_fields() => Event::DEL,
         ChangeKind::Expire => Event::EXPIRED,
     })

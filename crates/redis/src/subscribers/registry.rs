@@ -11,7 +11,9 @@ use bytes::Bytes;
 use flotilla_commands::{Message, SubscriptionKind};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_protocol::watch::Position;
-use flotilla_types::{ColdCollect, Key, Permit, Pool, PoolId, Pools, Slot, Slots};
+use flotilla_types::{
+    ColdCollect, Key, KeyAccess, Permit, Pool, PoolId, Pools, Rights, Slot, Slots,
+};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
@@ -491,9 +493,12 @@ impl Delivery {
         &self.subscription.name
     }
 
-    /// What the user must be allowed to read: the key of a notification, or else the channel.
-    pub fn subject(&self) -> &[u8] {
-        self.content.key.as_ref().map_or(&self.message().channel, Key::as_bytes)
+    /// The user must be allowed to read the key of a notification, or else the channel.
+    pub fn is_visible_with(&self, rights: &Rights) -> bool {
+        match &self.content.key {
+            Some(key) => rights.allows_key(KeyAccess::Read, key),
+            None => rights.allows_name(KeyAccess::Read, &self.message().channel),
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use flotilla_commands::Caller;
 use flotilla_gateway::Gateway;
 use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_types::{DatabaseSet, Space};
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
@@ -14,6 +15,7 @@ pub(crate) struct Tracker {
     all: Subscribers,
     number: u64,
     pub(crate) inbox: Arc<Inbox>,
+    pub(crate) databases: DatabaseSet,
 }
 
 /// A connection that may get the invalidations of others.
@@ -21,6 +23,7 @@ pub(crate) struct RedirectTarget {
     all: Subscribers,
     id: u64,
     pub(crate) inbox: Arc<Inbox>,
+    pub(crate) databases: DatabaseSet,
 }
 
 impl Subscribers {
@@ -28,25 +31,30 @@ impl Subscribers {
         self.lock().trackers.counts()
     }
 
-    /// Tells all caching clients to drop all keys.
-    pub fn invalidate_all(&self) {
-        self.lock().trackers.invalidate_all();
+    /// Tells the caching clients that may use the flushed database to drop all keys. The question
+    /// is empty if all databases are flushed.
+    pub fn handle_flush(&self, question: &[u8]) {
+        self.lock().trackers.invalidate_all(question.first().copied().and_then(Space::database));
     }
 
     /// # Errors
     /// If the watch of keys must start, and a shard does not answer.
-    pub(crate) async fn add_tracker(&self, node: Rc<dyn Gateway>) -> Result<Tracker, Failure> {
+    pub(crate) async fn add_tracker(
+        &self,
+        databases: DatabaseSet,
+        node: Rc<dyn Gateway>,
+    ) -> Result<Tracker, Failure> {
         let mut start = None;
         // The second round has a start.
         loop {
-            if let Some(tracker) = self.try_add_tracker(start) {
+            if let Some(tracker) = self.try_add_tracker(start, databases) {
                 return Ok(tracker);
             }
             start = Some(Start::read(Feed::Keys, &node).await?);
         }
     }
 
-    fn try_add_tracker(&self, start: Option<Start>) -> Option<Tracker> {
+    fn try_add_tracker(&self, start: Option<Start>, databases: DatabaseSet) -> Option<Tracker> {
         let mut registry = self.lock();
         if registry.trackers.is_empty() {
             registry.begin_feed(&mut start?);
@@ -54,8 +62,9 @@ impl Subscribers {
         let inbox = registry.trackers.new_inbox();
         Some(Tracker {
             all: self.clone(),
-            number: registry.trackers.add(Arc::clone(&inbox)),
+            number: registry.trackers.add(Arc::clone(&inbox), databases),
             inbox,
+            databases,
         })
     }
 
@@ -66,7 +75,9 @@ impl Subscribers {
             all: self.clone(),
             id: caller.client,
             inbox: trackers.new_inbox(),
+            databases: caller.rights.databases,
         });
+        target.databases = caller.rights.databases;
         trackers.targets.insert(target.id, (caller.user.clone(), Arc::downgrade(&target.inbox)));
     }
 

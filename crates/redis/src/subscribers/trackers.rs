@@ -8,9 +8,8 @@ use super::feed::Start;
 use super::inbox::{Inbox, Invalidation};
 use super::registry::{Origin, bytes_of_start};
 use bytes::Bytes;
-use flotilla_types::{Permit, Pool, PoolId, Pools};
-use std::collections::btree_set;
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::{DatabaseSet, Key, Permit, Pool, PoolId, Pools, Space};
+use std::collections::{BTreeMap, BTreeSet, btree_set};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
@@ -48,6 +47,7 @@ pub(super) struct Trackers {
 
 struct Client {
     inbox: Arc<Inbox>,
+    databases: DatabaseSet,
     keys: BTreeSet<Bytes>,
     prefixes: Vec<Bytes>,
     /// It is not notified of the writes of this connection.
@@ -96,10 +96,15 @@ impl Trackers {
 
     /// The watch of keys must be running. Returns the client's number. Once the client is closed,
     /// calls with that number do nothing.
-    pub(super) fn add(&mut self, inbox: Arc<Inbox>) -> u64 {
+    pub(super) fn add(&mut self, inbox: Arc<Inbox>, databases: DatabaseSet) -> u64 {
         self.next_number += 1;
-        let client =
-            Client { inbox, keys: BTreeSet::new(), prefixes: Vec::new(), ignored_signer: None };
+        let client = Client {
+            inbox,
+            databases,
+            keys: BTreeSet::new(),
+            prefixes: Vec::new(),
+            ignored_signer: None,
+        };
         self.clients.insert(self.next_number, client);
         self.next_number
     }
@@ -170,11 +175,14 @@ impl Trackers {
     }
 
     /// Tells the clients of a key that it has changed. Returns their number.
-    pub(super) fn invalidate(&mut self, key: Bytes, signer: Option<u64>, origin: Origin) -> usize {
+    pub(super) fn invalidate(&mut self, key: &Key, signer: Option<u64>, origin: Origin) -> usize {
         let is_notified = |number: &u64| {
-            signer.is_none()
-                || self.clients.get(number).is_some_and(|client| client.ignored_signer != signer)
+            self.clients.get(number).is_some_and(|client| {
+                client.databases.contains(key.space())
+                    && (signer.is_none() || client.ignored_signer != signer)
+            })
         };
+        let key = key.to_bytes();
         let mut count = 0;
         for (length, prefixes) in self.prefixes.range(..=key.len()) {
             for ((_, number), start) in prefixes.range(all_clients_of(key.slice(..length))) {
@@ -200,8 +208,12 @@ impl Trackers {
         self.forget((key, number));
     }
 
-    pub(super) fn invalidate_all(&mut self) {
-        for number in self.clients.keys().copied().collect::<Vec<_>>() {
+    pub(super) fn invalidate_all(&mut self, flushed: Option<Space>) {
+        let affected = self
+            .clients
+            .iter()
+            .filter(|(_, client)| flushed.is_none_or(|space| client.databases.contains(space)));
+        for number in affected.map(|(number, _)| *number).collect::<Vec<_>>() {
             self.forget_keys(number);
             self.client(number).inbox.push(Invalidation::All);
         }
@@ -300,11 +312,11 @@ mod tests {
     fn flush_frees_keys_in_steps_and_spares_those_that_are_read_again() {
         let pools = Pools::uniform(16 << 20);
         let mut trackers = Trackers::new(&pools);
-        let number = trackers.add(trackers.new_inbox());
+        let number = trackers.add(trackers.new_inbox(), DatabaseSet::ALL);
         for name in 0..10 * STEP_KEYS {
             trackers.track(number, name.to_string().as_bytes());
         }
-        trackers.invalidate_all();
+        trackers.invalidate_all(None);
         trackers.track(number, b"7");
         assert!(clean(&mut trackers) >= 10);
         assert_eq!(trackers.keys, BTreeSet::from([("7".into(), number)]));
@@ -316,7 +328,7 @@ mod tests {
         let pools = Pools::uniform(POOL_BYTES);
         let mut trackers = Trackers::new(&pools);
         let inbox = trackers.new_inbox();
-        let number = trackers.add(Arc::clone(&inbox));
+        let number = trackers.add(Arc::clone(&inbox), DatabaseSet::ALL);
         let mut cached = BTreeSet::new();
         for name in 0..10_000 {
             let key = Bytes::from(name.to_string());

@@ -42,7 +42,8 @@ impl Session<'_> {
             self.tracking.on.take().expect("tracking is on").tracker
         } else {
             check_prefixes(&[], &options.prefixes)?;
-            let added = subscribers.add_tracker(service.node.clone()).await;
+            let added =
+                subscribers.add_tracker(caller.rights.databases, service.node.clone()).await;
             let tracker = added.map_err(|failure| service.failure_reply(failure))?;
             self.add_prefixes(&tracker, &options.prefixes).await?;
             tracker

@@ -13,7 +13,7 @@ use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{Command, Flags, Parsed, TrackingCommand, TrackingMode, TrackingOptions};
 use flotilla_gateway::requests;
 use flotilla_protocol::call::{Question, Topic};
-use flotilla_types::{Feature, KEY_BYTES_MAX, KeyAccess};
+use flotilla_types::{DatabaseSet, Feature, KEY_BYTES_MAX, KeyAccess, Space};
 use std::sync::Weak;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -90,7 +90,7 @@ impl Tracking {
             }
             // A command can name keys that it never reads, if only because of a wrong argument.
             if tracks_keys
-                && user.rights().is_some_and(|rights| rights.allows_key(KeyAccess::Read, key))
+                && user.rights().is_some_and(|rights| rights.allows_name(KeyAccess::Read, key))
             {
                 on.tracker.track(key);
             }
@@ -162,6 +162,9 @@ impl Session<'_> {
     }
 
     fn poll_inboxes(&mut self, cx: &Context<'_>) -> Poll<Result<Value, Closed>> {
+        if let Some(on) = &self.tracking.on {
+            check_databases(&mut *self.user, on.tracker.databases)?;
+        }
         while let Some(on) = &mut self.tracking.on
             && let Poll::Ready(invalidation) = on.tracker.inbox.poll_next(cx)?
         {
@@ -183,6 +186,7 @@ impl Session<'_> {
         while let Some(target) = &self.tracking.target
             && let Poll::Ready(invalidation) = target.inbox.poll_next(cx)?
         {
+            check_databases(&mut *self.user, target.databases)?;
             if may_see(&mut *self.user, &invalidation)?
                 && let Some(push) = self.push_for(invalidation)
             {
@@ -237,9 +241,12 @@ impl Enabled {
 
 /// Lets the caching clients of all nodes drop their keys at once. Those that they read again
 /// during the flush are invalidated as usual.
-pub(crate) async fn announce_flush(service: &Service) {
+pub(crate) async fn announce_flush(database: Option<Space>, service: &Service) {
     if service.node.allows(Feature::CommandEvents) {
-        let question = Question { topic: Topic::Flush, body: Bytes::new() };
+        let question = Question {
+            topic: Topic::Flush,
+            body: database.map(Space::number).into_iter().collect(),
+        };
         let _ = requests::ask_all_nodes(question).send(&*service.node, FLUSH_NOTICE_TIME).await;
     }
 }
@@ -250,5 +257,14 @@ fn may_read(command: &Command) -> bool {
 
 fn may_see(user: &mut dyn User, invalidation: &Invalidation) -> Result<bool, Closed> {
     let Invalidation::Key(key) = invalidation else { return Ok(true) };
-    Ok(user.rights().ok_or(Closed::UserDeleted)?.allows_key(KeyAccess::Read, key))
+    Ok(user.rights().ok_or(Closed::UserDeleted)?.allows_name(KeyAccess::Read, key))
+}
+
+/// An invalidation names no database, so a connection gets those of its user's at its start.
+fn check_databases(user: &mut dyn User, expected: DatabaseSet) -> Result<(), Closed> {
+    if user.rights().is_some_and(|rights| rights.databases != expected) {
+        Err(Closed::OtherDatabases)
+    } else {
+        Ok(())
+    }
 }

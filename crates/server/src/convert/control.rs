@@ -134,6 +134,7 @@ fn decode_header(reader: &mut Reader) -> Result<ControlState, DecodeError> {
     Ok(ControlState {
         verdicts: Default::default(),
         leader_preference: Vec::new(),
+        databases: Default::default(),
         named_archives: Vec::new(),
         cluster,
         shards_min: shards,

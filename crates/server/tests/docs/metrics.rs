@@ -190,7 +190,9 @@ async fn metrics_of_cluster(directory: &Path) -> BTreeMap<String, Family> {
     }
     assert_eq!(first.ask("GET", "/v1/kv/absent", "").await.0, 404);
     let is_complete = |text: &str| {
-        text.contains("flotilla_link_up{peer=\"n2\"} 1") && text.contains("flotilla_certificate_")
+        text.contains("flotilla_link_up{peer=\"n2\"} 1")
+            && text.contains("flotilla_certificate_")
+            && text.contains("flotilla_database_")
     };
     // The threads publish their counters once per second.
     let mut text = first.ask_until(200, "GET", "/metrics", "").await;

@@ -28,7 +28,7 @@ fn each_route_needs_its_right() {
         let both = user(
             &server,
             4,
-            Rights { read: vec!["a/".into()], write: vec!["a/".into()], is_admin: false },
+            Rights { read: vec!["a/".into()], write: vec!["a/".into()], ..Rights::default() },
         );
         let admin = user(&server, 5, Rights::ADMIN);
         let unknown =
@@ -248,7 +248,7 @@ fn only_admins_change_the_cluster() {
         let all_keys = user(
             &server,
             1,
-            Rights { read: vec!["".into()], write: vec!["".into()], is_admin: false },
+            Rights { read: vec!["".into()], write: vec!["".into()], ..Rights::default() },
         );
         let posts = "cluster/join-tokens cluster/rebalance cluster/recover cluster/authority \
                      cluster/upgrade cluster/nodes/n/drain shards/0/leader shards/0/split \
@@ -274,7 +274,7 @@ fn random_requests_reach_only_keys_within_the_prefixes() {
         let token = user(
             &server,
             1,
-            Rights { read: vec!["b".into()], write: vec!["bb".into()], is_admin: false },
+            Rights { read: vec!["b".into()], write: vec!["bb".into()], ..Rights::default() },
         );
         let mut rng = Rng::new(1);
         for _ in 0..100 {

@@ -8,14 +8,15 @@ use flotilla_host::clock::Clock;
 use flotilla_http::Backend;
 use flotilla_listener::Users;
 use flotilla_protocol::access::{Authority, Rights, TokenHash};
+use flotilla_protocol::databases::DatabaseStatus;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request};
 use flotilla_protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
 use flotilla_protocol::status::{Figures, Location};
 use flotilla_protocol::transaction::{Part, ShardRead, ShardReply, Vote};
 use flotilla_types::{
-    Change, ClusterId, GroupId, Instant, Key, Mutation, MutationResult, NodeId, OperationResult,
-    RequestId, ShardId, Tag, Timestamp, TransactionResult, Version, WriteRefusal,
+    Change, ClusterId, DatabaseSet, GroupId, Instant, Key, Mutation, MutationResult, NodeId,
+    OperationResult, RequestId, ShardId, Tag, Timestamp, TransactionResult, Version, WriteRefusal,
 };
 use futures_util::future::LocalBoxFuture;
 use std::cell::{Cell, RefCell};
@@ -98,6 +99,10 @@ impl Backend for FakeNode {
 
     fn users(&self) -> BTreeMap<String, User> {
         BTreeMap::new()
+    }
+
+    fn databases(&self, _: DatabaseSet) -> Vec<DatabaseStatus> {
+        Vec::new()
     }
 
     fn set_figures(&self, _figures: Figures) {}

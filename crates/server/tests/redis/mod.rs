@@ -6,6 +6,7 @@ mod applications;
 mod blocking;
 mod caching;
 mod calls;
+mod confinement;
 mod databases;
 mod events;
 mod figures;
@@ -107,6 +108,24 @@ impl Client {
     }
 }
 
+/// A line with the right number of arguments.
+fn example(command: &Command) -> String {
+    let mut words = Vec::from_iter(command.name.split('|').map(Bytes::from));
+    if command.name == "xreadgroup" {
+        words.extend(["group", "g", "c"].map(Bytes::from));
+    }
+    if command.name.starts_with("xread") {
+        words.push("streams".into());
+    }
+    while Command::find(&words).is_err() {
+        words.push("1".into());
+    }
+    if command.has(Flags::RUNS_SCRIPT) {
+        words.push("key".into());
+    }
+    String::from_utf8(words.join(&b' ')).expect("text")
+}
+
 #[test]
 fn users_need_tls_a_token_and_rights() {
     on_one_thread(async |directory| {
@@ -148,20 +167,7 @@ fn users_need_tls_a_token_and_rights() {
         for command in Command::all()
             .filter(|command| !command.has(Flags::NO_AUTH) && !command.has(Flags::CONTAINER))
         {
-            let mut words = Vec::from_iter(command.name.split('|').map(Bytes::from));
-            if command.name == "xreadgroup" {
-                words.extend(["group", "g", "c"].map(Bytes::from));
-            }
-            if command.name.starts_with("xread") {
-                words.push("streams".into());
-            }
-            while Command::find(&words).is_err() {
-                words.push("1".into());
-            }
-            if command.has(Flags::RUNS_SCRIPT) {
-                words.push("key".into());
-            }
-            let words = String::from_utf8(words.join(&b' ')).expect("text");
+            let words = example(command);
             assert!(anonymous.ask(&words).await.contains("NOAUTH"), "{words}");
             // A confined user has its own libraries.
             if command.has(Flags::READ_ONLY | Flags::WRITE) && !words.starts_with("function") {

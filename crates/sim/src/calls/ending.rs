@@ -1,7 +1,7 @@
 //! After the faults, the clients must finish, blocked ones must be woken, a rush must make progress
 //! and all garbage must be swept. Then the observations are checked.
 
-use super::clients::{documents, fields, jobs, ledger, messages, rush, trims};
+use super::clients::{documents, evictions, fields, jobs, ledger, messages, rush, trims};
 use super::{BLOCKING, FIELDS, MESSAGES, PAGES, PROGRESS};
 use crate::checkers::Violation;
 use crate::world::World;
@@ -52,6 +52,7 @@ impl World {
         let has_sessions = Feature::Sessions.is_allowed_at(self.scenario.formats.max);
         vec![
             calls.ledger.borrow().check(),
+            evictions::check(calls, &self.feeds.truth.borrow()),
             calls.jobs.borrow().check(has_sessions, self.time_lost.is_none()),
             messages::check(calls, &self.feeds.truth.borrow()),
         ]

@@ -28,7 +28,7 @@ use clients::jobs::Jobs;
 use clients::ledger::Ledger;
 use clients::messages::Subscription;
 use flotilla_node::LocalRows;
-use flotilla_types::{GroupId, Transaction};
+use flotilla_types::{GroupId, Key, Transaction, Version};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,11 +44,13 @@ pub(crate) const PIPELINES: &str = "pipelines";
 pub(crate) const WATCHED_KEYS: &str = "watched keys";
 pub(crate) const DISCONNECTS: &str = "disconnects";
 pub(crate) const CACHES: &str = "caches";
+pub(crate) const EVICTIONS: &str = "evictions";
 const EVENTS: &str = "keyspace events";
 /// A run of this family can continue after a violation of these properties.
 pub(crate) const PROPERTIES: &[&str] = &[
     CACHES,
     EVENTS,
+    EVICTIONS,
     COUNTERS,
     SCRIPTS,
     PAGES,
@@ -76,6 +78,8 @@ pub struct Calls {
     /// The highest acknowledged value of each key that clients cache.
     cached_counts: RefCell<BTreeMap<String, i64>>,
     ledger: RefCell<Ledger>,
+    /// All keys that leaders have considered for an eviction.
+    pub(crate) candidates: RefCell<BTreeSet<(Key, Version)>>,
     jobs: RefCell<Jobs>,
     loads: RefCell<Loads>,
     subscriptions: RefCell<Vec<Subscription>>,

@@ -2,13 +2,15 @@
 //! end the rows.
 
 use crate::clients::history::Moment;
+use crate::coverage::Capability;
 use crate::machine::threads::read_state;
 use crate::verdict::views;
 use crate::world::World;
+use flotilla_protocol::counts::DatabaseCounts;
 use flotilla_protocol::watch::{ChangeKind, KeyChange, Position};
 use flotilla_state_machine::GroupApplied;
 use flotilla_state_machine::read::key;
-use flotilla_types::{Key, ReplicaKey, Slot, Slots, Timestamp};
+use flotilla_types::{Key, Pages, ReplicaKey, Slot, Slots, Timestamp};
 use std::collections::BTreeMap;
 
 /// Each as a list would have it.
@@ -114,11 +116,11 @@ impl World {
         self.observe_slots(applied);
         for run in applied.changes.iter().flatten() {
             for change in run.changes().filter(|change| change.position <= applied.position) {
-                if !self.feeds.truth.borrow_mut().add(
-                    change.position,
-                    &run.expand(&change, false),
-                    self.now,
-                ) {
+                let expanded = run.expand(&change, false);
+                if expanded.kind == ChangeKind::Evict {
+                    self.coverage.capability(Capability::Eviction, self.now);
+                }
+                if !self.feeds.truth.borrow_mut().add(change.position, &expanded, self.now) {
                     self.fail(
                         super::WATCH,
                         format!(
@@ -159,6 +161,15 @@ impl World {
                 ))
             };
             compare(&expected.keys().filter_map(row).collect(), &expected)?;
+            if let Some(tally) = state.tally.filter(|tally| tally.is_counted)
+                && tally.bytes != bytes_of(&expected)
+            {
+                return Err(format!(
+                    "{} has {tally:?}, but its changes lead to {:?}",
+                    view.group,
+                    bytes_of(&expected)
+                ));
+            }
             if state.keys != expected.len() as u64 {
                 return Err(format!(
                     "{} has {} keys, but its changes lead to {}",
@@ -170,4 +181,15 @@ impl World {
         }
         Ok(())
     }
+}
+
+fn bytes_of(keys: &Keys) -> DatabaseCounts {
+    let mut sums = DatabaseCounts::default();
+    for KeyChange { key, tag, value, .. } in
+        keys.values().filter(|row| !row.key.space().is_internal())
+    {
+        sums[key.space().index()] +=
+            (key.as_bytes().len() + value.len()) as u64 + Pages::bytes_below(*tag, value);
+    }
+    sums
 }

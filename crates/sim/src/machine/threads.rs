@@ -12,6 +12,8 @@ use flotilla_node::store_worker::ReadAttempt;
 use flotilla_node::turn::effect::{LogRead, RangeJob};
 use flotilla_node::{Event, ReadJob, ReplyTo, StoreEvent, StoreJob, run_range, run_read};
 use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::request::Reply;
+use flotilla_protocol::transaction::ShardReply;
 use flotilla_state_machine::{Lookahead, Prefetcher, ReplicaState};
 use flotilla_storage::log::{LocatedEntries, LogRecord};
 use flotilla_storage::store::simulated::InjectedFault;
@@ -406,6 +408,17 @@ impl World {
             return self.queue.push(at, SimEvent::Scan(number, incarnation, job));
         }
         for event in run_range(*job) {
+            if let Some(calls) = &self.calls
+                && let Event::Store(StoreEvent::PartRead {
+                    reply: Reply::Shard(ShardReply::Candidates(found)),
+                    ..
+                }) = &event
+            {
+                calls
+                    .candidates
+                    .borrow_mut()
+                    .extend(found.iter().map(|one| (one.key.clone(), one.version)));
+            }
             self.deliver(number, event);
         }
     }

@@ -12,12 +12,13 @@ const RUN_BYTES: usize = 32 << 10;
 /// The range of the limit for the changes of one job.
 const JOB_BYTES_MIN: usize = 2 * ENTRY_BYTES_MAX;
 const JOB_BYTES_MAX: usize = 256 << 20;
-const KINDS: [ChangeKind; 5] = [
+const KINDS: [ChangeKind; 6] = [
     ChangeKind::Create,
     ChangeKind::Update,
     ChangeKind::Deadline,
     ChangeKind::Delete,
     ChangeKind::Expire,
+    ChangeKind::Evict,
 ];
 
 /// Consecutive changes of one shard.
@@ -73,7 +74,7 @@ impl Recorder {
             value: &[],
         };
         let Some(Stored { head, value }) = &write.after else {
-            let kind = if expired.is_some() { ChangeKind::Expire } else { ChangeKind::Delete };
+            let kind = if expired.is_some() { ChangeKind::Expire } else { write.kind };
             return self.push(&removal(position, kind, write.version));
         };
         if let Some(old) = expired {
@@ -81,10 +82,8 @@ impl Recorder {
         }
         let kind = if write.before.is_none() || expired.is_some() {
             ChangeKind::Create
-        } else if write.keeps_value {
-            ChangeKind::Deadline
         } else {
-            ChangeKind::Update
+            write.kind
         };
         self.push(&RecordedChange {
             position,

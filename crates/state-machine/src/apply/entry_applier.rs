@@ -95,6 +95,9 @@ impl<S: StateStore> EntryApplier<'_, S> {
         if mutations.notes_removals() {
             self.loaded.removals.enable(self.loaded.state.version);
         }
+        if mutations.begins_tally() {
+            self.loaded.state.begin_tally();
+        }
         let mut answers = Vec::new();
         while let Some(item) = mutations.next_item().map_err(stop)? {
             let limit = mutations.rewrite_limit();

@@ -5,6 +5,7 @@ use super::EntryError;
 use super::entry_applier::EntryApplier;
 use super::write::Write;
 use bytes::Bytes;
+use flotilla_protocol::watch::ChangeKind;
 use flotilla_storage::store::StateStore;
 use flotilla_types::{
     Change, Edit, KeyHead, Mutation, Pages, Slot, Stored, Tag, Version, planted_bug,
@@ -45,7 +46,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
             after: Some(Stored { head, value }),
             version,
             clock: self.loaded.state.clock,
-            keeps_value: false,
+            kind: ChangeKind::Update,
             garbage: None,
         })
     }

@@ -7,6 +7,7 @@ use crate::maintenance::scrub::ScrubMark;
 use crate::transaction::open::TransactionChange;
 use flotilla_control::{ControlAnswer, ControlChange, ControlState};
 use flotilla_protocol::counts::SpaceCounts;
+use flotilla_protocol::databases::Tally;
 use flotilla_protocol::migration::Departure;
 use flotilla_protocol::ownership::Ownership;
 use flotilla_protocol::request::Reply;
@@ -71,6 +72,7 @@ pub struct GroupApplied {
     pub has_new_marker: bool,
     /// The bytes in keys and values.
     pub bytes: u64,
+    pub tally: Option<Tally>,
     /// The shard's clock.
     pub clock: Timestamp,
     /// The earliest deadline that these entries set.
@@ -105,6 +107,7 @@ impl GroupApplied {
             spaces: SpaceCounts::default(),
             has_new_marker: false,
             bytes: 0,
+            tally: None,
             clock: Timestamp(0),
             deadline: None,
             effort: Effort::default(),

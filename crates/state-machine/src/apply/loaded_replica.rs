@@ -9,6 +9,7 @@ use crate::format::state::ReplicaState;
 use crate::sessions::SessionTable;
 use crate::transaction::draft::Creations;
 use flotilla_protocol::counts::SpaceCounts;
+use flotilla_protocol::databases::Tally;
 use flotilla_protocol::ownership::Ownership;
 use flotilla_protocol::restore::RestoreState;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowPrefix};
@@ -54,6 +55,7 @@ pub(super) struct Counters {
     keys: u64,
     spaces: SpaceCounts,
     bytes: u64,
+    tally: Option<Tally>,
 }
 
 impl LoadedReplica {
@@ -75,7 +77,8 @@ impl LoadedReplica {
     }
 
     pub(super) fn counters(&self) -> Counters {
-        let ReplicaState { version, clock, hash, keys, spaces, bytes, restore, .. } = self.state;
+        let ReplicaState { version, clock, hash, keys, spaces, bytes, tally, restore, .. } =
+            self.state;
         Counters {
             version,
             clock,
@@ -83,6 +86,7 @@ impl LoadedReplica {
             keys,
             spaces,
             bytes,
+            tally,
             restore,
             ownership: self.state.ownership.clone(),
         }
@@ -114,7 +118,8 @@ impl LoadedReplica {
     pub(super) fn roll_back(&mut self, counters: Counters) {
         self.sessions.roll_back();
         self.removals.roll_back();
-        let Counters { version, clock, hash, keys, spaces, bytes, restore, ownership } = counters;
+        let Counters { version, clock, hash, keys, spaces, bytes, tally, restore, ownership } =
+            counters;
         self.state = ReplicaState {
             version,
             clock,
@@ -122,6 +127,7 @@ impl LoadedReplica {
             keys,
             spaces,
             bytes,
+            tally,
             restore,
             ownership,
             ..self.state.clone()

@@ -89,6 +89,7 @@ fn keys_of_step(step: ShardWrite) -> Vec<Key> {
         }
         ShardWrite::Restore(RestoreStep::Load { changes, .. }) => keys_of(changes),
         ShardWrite::Migrate(MigrationStep::Load(page)) => keys_of(page.changes),
+        ShardWrite::Database(step) => step.evicted_keys().cloned().collect(),
         // The prepare has already read the rows of a commit.
         ShardWrite::Resolve(..) => Vec::new(),
         ShardWrite::Forget(_)

@@ -13,6 +13,7 @@
 
 pub mod changes;
 pub mod converted;
+mod databases;
 pub(super) mod effort;
 pub(super) mod entry_applier;
 pub(super) mod expiry;

@@ -8,7 +8,7 @@ use super::row_reader::RowFate;
 use super::{EntryError, LoadedReplica, StopReason};
 use crate::read::key::read_chunks;
 use crate::transaction::draft::rewritten_bytes;
-use flotilla_protocol::watch::{KeyChange, Position};
+use flotilla_protocol::watch::{ChangeKind, KeyChange, Position};
 use flotilla_storage::store::layout::{self, RowPrefix};
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{
@@ -24,13 +24,22 @@ pub(crate) struct Write {
     pub(crate) after: Option<Stored>,
     pub(crate) version: Version,
     pub(crate) clock: Timestamp,
-    pub(crate) keeps_value: bool,
+    /// What watches see, unless the key is new or has expired.
+    pub(crate) kind: ChangeKind,
     /// The pages that lose their head.
     pub(crate) garbage: Option<Pages>,
 }
 
+pub(crate) fn kind_of(mutation: &Mutation, after: Option<&Stored>) -> ChangeKind {
+    match after {
+        None => ChangeKind::Delete,
+        Some(_) if mutation.keeps_value() => ChangeKind::Deadline,
+        Some(_) => ChangeKind::Update,
+    }
+}
+
 /// The bytes that the key adds to the counters.
-fn bytes_of(key: &Key, head: Option<KeyHead>) -> u64 {
+pub(super) fn bytes_of(key: &Key, head: Option<KeyHead>) -> u64 {
     head.map_or(0, |head| key.as_bytes().len() as u64 + u64::from(head.value_bytes))
 }
 
@@ -82,9 +91,9 @@ impl<S: StateStore> EntryApplier<'_, S> {
         }
         if let KeyUpdate::Set(after) = update {
             let garbage = self.garbage_of(&mutation, old.as_ref(), after.as_ref());
-            let keeps_value = mutation.keeps_value();
+            let kind = kind_of(&mutation, after.as_ref());
             let key = mutation.key;
-            self.write(Write { key, before, after, version, clock, keeps_value, garbage })?;
+            self.write(Write { key, before, after, version, clock, kind, garbage })?;
         }
         Ok(result)
     }
@@ -146,6 +155,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         let head = after.as_ref().map(|stored| stored.head);
         self.index_deadline(&key, before, head);
         self.count_write(&key, before, head)?;
+        self.tally_write(&key, before, after.as_ref())?;
         self.overlay.set(key, after);
         Ok(())
     }

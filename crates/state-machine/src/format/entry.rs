@@ -6,9 +6,8 @@
 
 use bytes::{Bytes, BytesMut};
 use flotilla_protocol::transaction::ShardWrite;
-use flotilla_types::Feature;
 use flotilla_types::wire::{DecodeError, Reader, Write};
-use flotilla_types::{Mutation, Timestamp, WriteTicket};
+use flotilla_types::{Feature, Mutation, Timestamp, WriteTicket};
 
 /// The most mutations in one entry.
 pub const ENTRY_KEYS_MAX: usize = 1000;
@@ -20,7 +19,7 @@ const REUSED_BYTES_MAX: usize = 256 << 10;
 const FORMAT: u8 = 1;
 /// From the first such entry on, the shard notes its removals.
 const FORMAT_WITH_REMOVALS: u8 = 2;
-/// The same, and sessions keep partial results.
+/// The same, sessions keep partial results, and the shard has a tally.
 const FORMAT_WITH_PARTIAL_RESULTS: u8 = 3;
 const HEADER_BYTES: usize = 9;
 /// Begins a step. No mutation begins with it.
@@ -177,6 +176,10 @@ impl Mutations {
 
     pub fn notes_removals(&self) -> bool {
         self.format >= FORMAT_WITH_REMOVALS
+    }
+
+    pub fn begins_tally(&self) -> bool {
+        self.format >= FORMAT_WITH_PARTIAL_RESULTS
     }
 
     pub fn keeps_partial_results(&self) -> bool {

@@ -6,6 +6,7 @@ use crate::transaction::open::OpenTransactions;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_control::ControlState;
 use flotilla_protocol::counts::{KeyCount, SpaceCounts};
+use flotilla_protocol::databases::Tally;
 use flotilla_protocol::ownership::Ownership;
 use flotilla_protocol::restore::RestoreState;
 use flotilla_storage::store::layout::RowPrefix;
@@ -24,6 +25,8 @@ const FORMAT: u8 = 3;
 const FORMAT_WITH_SLOTS: u8 = 4;
 /// Of a shard with keys outside of database 0. Their numbers follow, then another format.
 const FORMAT_WITH_SPACES: u8 = 5;
+/// From format level 4. The tally follows, then another format.
+const FORMAT_WITH_TALLY: u8 = 6;
 
 /// Invariants: `generation` <= `generation_highest`. All replicas with the same applied index have
 /// the same state, except for `generation`, `generation_highest` and `filed_under`.
@@ -54,6 +57,8 @@ pub struct ReplicaState {
     pub spaces: SpaceCounts,
     /// The bytes in keys and values.
     pub bytes: u64,
+    /// `None` until the first entry of format level 4.
+    pub tally: Option<Tally>,
     pub restore: Option<RestoreState>,
     pub ownership: Ownership,
     /// Only in the control group, after the first snapshot. Stored in separate rows.
@@ -78,6 +83,7 @@ impl ReplicaState {
             keys: 0,
             spaces: SpaceCounts::default(),
             bytes: 0,
+            tally: None,
             restore: None,
             ownership: Ownership::default(),
             control: None,
@@ -87,6 +93,11 @@ impl ReplicaState {
 
     pub fn key_count(&self) -> KeyCount {
         self.spaces.split(self.keys)
+    }
+
+    pub(crate) fn begin_tally(&mut self) -> &mut Tally {
+        let keys = self.key_count().databases;
+        self.tally.get_or_insert_with(|| Tally::beginning_with(keys))
     }
 
     /// The location of the current rows.
@@ -103,6 +114,9 @@ impl ReplicaState {
     }
 
     pub fn encode_into(&self, out: &mut BytesMut) {
+        if let Some(tally) = &self.tally {
+            out.write_value(&(FORMAT_WITH_TALLY, tally));
+        }
         if !self.spaces.is_empty() {
             out.write_value(&(FORMAT_WITH_SPACES, self.spaces));
         }
@@ -160,6 +174,7 @@ impl ReplicaState {
     pub fn decode(bytes: Bytes) -> Result<ReplicaState, DecodeError> {
         let mut reader = Reader::new(bytes);
         let r = &mut reader;
+        let tally = r.skip_if(FORMAT_WITH_TALLY).then(|| r.value("tally")).transpose()?;
         let has_spaces = r.skip_if(FORMAT_WITH_SPACES);
         let spaces = if has_spaces { r.value("keys by space")? } else { SpaceCounts::default() };
         let has_slots = match r.u8("state format")? {
@@ -182,6 +197,7 @@ impl ReplicaState {
             keys: r.u64("keys")?,
             spaces,
             bytes: r.u64("bytes")?,
+            tally,
             filed_under: Some(ReplicaId(r.u64("replica id of the rows")?))
                 .filter(|replica| replica.0 != 0),
             membership: Membership::decode(r)?,

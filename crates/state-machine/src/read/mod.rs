@@ -1,5 +1,6 @@
 //! Reads rows without changing them.
 
+pub mod databases;
 mod deadlines;
 pub mod key;
 pub(crate) mod pages;

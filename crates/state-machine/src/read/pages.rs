@@ -8,7 +8,9 @@ use super::key::read_chunks;
 use super::scan::{Row, SharedView, Source};
 use crate::ReplicaState;
 use crate::apply::{Applier, LoadedReplica};
+use crate::read::databases::CandidateSearch;
 use bytes::Bytes;
+use flotilla_protocol::databases::Tally;
 use flotilla_protocol::deadlines::DeadlineRequest;
 use flotilla_protocol::migration::{Copied, Pace, Page, PageEnd};
 use flotilla_protocol::request::Reply;
@@ -45,8 +47,15 @@ pub enum PageJob {
     },
     /// Counts keys with a deadline.
     Deadlines(DeadlineRequest),
+    /// Reads all keys, to find the bytes that the shard's tally lacks.
+    Count,
+    Candidates(CandidateSearch),
     /// Finds foreign rows.
-    Clean { serial: u64, after: Option<Key>, bytes_max: u32 },
+    Clean {
+        serial: u64,
+        after: Option<Key>,
+        bytes_max: u32,
+    },
 }
 
 /// The result of a [`PageJob`] on the apply thread.
@@ -65,10 +74,10 @@ pub struct PageRead {
 
 /// The rows of a replica at one moment.
 #[derive(Debug)]
-struct Rows {
+pub(super) struct Rows {
     replica: ReplicaKey,
-    row_prefix: RowPrefix,
-    view: SharedView,
+    pub(super) row_prefix: RowPrefix,
+    pub(super) view: SharedView,
     /// The spaces that may have keys, in order.
     spaces: Vec<Space>,
 }
@@ -78,6 +87,8 @@ enum ReadKind {
     List(ListRequest, Position, Timestamp),
     Sizes(Option<Key>),
     Deadlines(DeadlineRead),
+    Count(Box<Tally>),
+    Candidates(CandidateSearch, Slots),
     /// `open` replaces the end of the page if the list ends.
     Copy {
         request: ListRequest,
@@ -125,6 +136,12 @@ impl<S: StateStore> Applier<S> {
                 return Some(Ok(PageStart::Done(loaded.moved())));
             }
             PageJob::Deadlines(request) => ReadKind::Deadlines(DeadlineRead::new(request, loaded)),
+            PageJob::Count => {
+                ReadKind::Count(Box::new(state.tally.filter(|tally| !tally.is_counted)?))
+            }
+            PageJob::Candidates(search) => {
+                ReadKind::Candidates(search, state.ownership.slots.unwrap_or(Slots::ALL))
+            }
             PageJob::Sizes(after) => ReadKind::Sizes(after),
             PageJob::Clean { serial, after, bytes_max } => ReadKind::Clean {
                 serial,
@@ -185,6 +202,12 @@ impl PageRead {
             }
             ReadKind::Deadlines(read) => {
                 Reply::Shard(ShardReply::Deadlines(Box::new(read.run(&*rows.view.0)?)))
+            }
+            ReadKind::Count(tally) => {
+                Reply::Shard(ShardReply::Counts(Box::new(rows.bytes_before(&tally)?)))
+            }
+            ReadKind::Candidates(search, slots) => {
+                Reply::Shard(ShardReply::Candidates(rows.candidates(search, slots)?))
             }
             ReadKind::Sizes(after) => {
                 let mut sizes = Vec::new();
@@ -249,7 +272,7 @@ impl Rows {
     }
 
     /// Like [`Source::walk`], through one space after the other.
-    fn walk(
+    pub(super) fn walk(
         &self,
         filter: &Filter,
         after: Option<&Key>,

@@ -4,7 +4,7 @@
 use crate::apply::entry_applier::EntryApplier;
 use crate::apply::overlay::Overlay;
 use crate::apply::removals::RemovalIndex;
-use crate::apply::write::Write;
+use crate::apply::write::{Write, kind_of};
 use crate::apply::{EntryError, LoadedReplica};
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_protocol::transaction::{Part, ShardReply, Vote};
@@ -232,11 +232,11 @@ impl<S: StateStore> EntryApplier<'_, S> {
             draft.writes.push(Write {
                 key: key.clone(),
                 garbage: self.garbage_of(mutation, current.as_ref(), after.as_ref()),
+                kind: kind_of(mutation, after.as_ref()),
                 before: current.map(|stored| stored.head),
                 after,
                 version: draft.version,
                 clock: draft.clock,
-                keeps_value: mutation.keeps_value(),
             });
         }
         Ok(result)

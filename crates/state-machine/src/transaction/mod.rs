@@ -53,6 +53,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 Ok(Reply::Shard(ShardReply::Restored(self.loaded.state.restore)))
             }
             ShardWrite::Migrate(step) => self.apply_migration(step).map(|()| Reply::Absent),
+            ShardWrite::Database(step) => self.apply_database_step(step).map(|()| Reply::Absent),
             ShardWrite::Session(step) => Ok(self.apply_session_step(step)),
             ShardWrite::Forget(ids) => {
                 for id in ids {

@@ -2,6 +2,7 @@
 {{- define "flotilla.podChecksum" -}}
 {{- $values := omit .Values "size" "allowShrink" "allowDegradedUpgrade" "disruptionBudget" }}
 {{- $values = omit $values "metrics" "backup" "global" "enabled" "preferLeaders" }}
+{{- $values = omit $values "databases" "appDatabases" }}
 {{- list .Chart.Version .Chart.AppVersion $values | toJson | sha256sum }}
 {{- end }}
 

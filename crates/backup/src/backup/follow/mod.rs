@@ -15,9 +15,9 @@ use super::blocks::Blocks;
 use super::{BackupArgs, progress_bar};
 use crate::points::{format_time, point_event};
 use crate::record::{Level, name_of};
-use crate::store::ScratchSpace;
-use crate::store::Store;
+use crate::settings::{DATABASES_PATH, Settings, USERS_PATH};
 use crate::store::location::{Kind, check_target};
+use crate::store::{ScratchSpace, Store};
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use flotilla_client::{ClientError, Method, Request};
@@ -25,8 +25,9 @@ use flotilla_console::failover::{Failover, SILENCE_MAX};
 use flotilla_console::output::{print_line, warn};
 use flotilla_console::resume::interruption;
 use flotilla_console::{CommandError, clock};
-use flotilla_feed::archive::NeededFiles;
-use flotilla_feed::archive::{Archive, ArchiveError, FileName, FileWriter, Header, Point};
+use flotilla_feed::archive::{
+    Archive, ArchiveError, FileName, FileWriter, Header, NeededFiles, Point,
+};
 use flotilla_feed::{Block, BlockError};
 use spool::Spool;
 use std::cell::Cell;
@@ -39,7 +40,6 @@ use tokio::time::{sleep, timeout};
 /// Before compression. Readers and writers have a few files in memory.
 const FILE_BYTES: usize = 16 << 20;
 
-const USERS_PATH: &str = "/v1/users?hashes=true";
 /// After the cluster has given up, for example because the backup cannot keep up.
 const FAILURE_PAUSE: Duration = Duration::from_secs(30);
 /// For the files that wait when the command is stopped.
@@ -176,8 +176,9 @@ impl Follower<'_> {
         &self,
         last: Option<Header>,
         id: Option<Vec<u8>>,
-        mut users: Bytes,
+        users: Bytes,
     ) -> anyhow::Result<()> {
+        let mut settings = Settings::decode(&users)?;
         let mut nodes = self.nodes.fork();
         let mut blocks = self.blocks(id);
         let mut writer = FileWriter::log(last, self.args.following.interval);
@@ -197,12 +198,17 @@ impl Follower<'_> {
                 // If the node has just failed, the users of the last point are better than a delay.
                 if let Ok(response) = nodes.send_once(&Request::new(Method::GET, USERS_PATH)).await
                 {
-                    users = response.body;
+                    settings.set_users(&response.body);
                 }
                 if self.level.has_names(&nodes).await {
                     writer.pack(&self.archive.0);
+                    if let Ok(response) =
+                        nodes.send_once(&Request::new(Method::GET, DATABASES_PATH)).await
+                    {
+                        settings.set_databases(&response.body);
+                    }
                 }
-                let (header, file) = writer.finish(&users);
+                let (header, file) = writer.finish(&settings.encode());
                 if let Some(request) = chain_request.take_if(|_| header.own_point().is_some()) {
                     writer.end_chain();
                     let _ = request.send(header);

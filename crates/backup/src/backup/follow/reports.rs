@@ -18,7 +18,8 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// An archive with few files and frequent points is checked more often.
 const CHECK_TIME_PER_FILE: Duration = Duration::from_millis(100);
-const REMOTE_READS_MAX: usize = 128;
+/// In S3, each check opens this many files, or a third of them. So all are opened in two minutes.
+const REMOTE_READS_MIN: usize = 128;
 
 pub(crate) async fn unfollow(args: &BackupArgs) -> Result<ExitCode, CommandError> {
     let mut nodes = Failover::new(&args.target, SILENCE_MAX, args.retry_for).await?;
@@ -57,7 +58,11 @@ impl Follower<'_> {
     }
 
     pub(super) async fn check(&self, point: Point) {
-        let usual = if self.archive.0.bucket().is_some() { REMOTE_READS_MAX } else { usize::MAX };
+        let usual = if self.archive.0.bucket().is_some() {
+            point.files().count().div_ceil(3).max(REMOTE_READS_MIN)
+        } else {
+            usize::MAX
+        };
         let reads_max = self.args.following.check_files.unwrap_or(usual);
         let requested = self.read_requests(point).await.unwrap_or(0);
         let result = self.needed.check(&self.archive, point, reads_max).await;

@@ -197,7 +197,7 @@ fn get_and_remove(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop
 
 fn purge(cx: &mut Context, arguments: &Arguments) -> Result<Value, Stop> {
     let key = arguments.key()?;
-    cx.require(KeyAccess::Write, key.as_bytes())?;
+    cx.require(KeyAccess::Write, &key)?;
     Hash::purge(cx, &key).map(|()| Value::OK)
 }
 

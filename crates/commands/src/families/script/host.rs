@@ -87,7 +87,7 @@ impl Host for CallHost<'_, '_> {
         };
         let rights = &self.cx.caller().rights;
         if command.has(Flags::PUBLISH) {
-            return Some(rights.allows_key(KeyAccess::Write, &words[1]));
+            return Some(rights.allows_name(KeyAccess::Write, &words[1]));
         }
         let value_bytes_max = self.cx.limits().value_bytes_max;
         let limits = Limits { value_bytes_max, now: self.cx.now() };
@@ -95,8 +95,9 @@ impl Host for CallHost<'_, '_> {
             Parsed::Keys(plan) => plan.operations.iter().all(|each| rights.allows_operation(each)),
             _ if command.has(Flags::ADMIN | Flags::FLUSH) => rights.is_admin,
             _ => command.keys(words).all(|key| {
-                rights.allows_key(KeyAccess::Read, key)
-                    && (command.is_read_only() || rights.allows_key(KeyAccess::Write, key))
+                rights.databases.contains(self.cx.space())
+                    && rights.allows_name(KeyAccess::Read, key)
+                    && (command.is_read_only() || rights.allows_name(KeyAccess::Write, key))
             }),
         })
     }

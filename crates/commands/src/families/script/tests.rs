@@ -17,7 +17,7 @@ fn reply(store: &mut MemoryStore, script: &str) -> String {
 
 fn app() -> Arc<Caller> {
     let read = vec!["app:".into(), "shared:".into()];
-    let rights = Rights { is_admin: false, read, write: vec!["app:".into()] };
+    let rights = Rights { read, write: vec!["app:".into()], ..Rights::default() };
     Arc::new(Caller { user: "app".into(), rights, client: 1 })
 }
 

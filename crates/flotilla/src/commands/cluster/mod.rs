@@ -19,7 +19,7 @@ mod rotate_ca;
 mod shards;
 mod split;
 pub(super) mod status;
-mod table;
+pub(super) mod table;
 mod task;
 
 use super::{CommandError, Target, print};

@@ -5,7 +5,7 @@ use flotilla_api::printable::escape_controls;
 const SHORT_ROWS_MAX: usize = 10;
 
 /// The first row of every table.
-pub(super) fn header<const N: usize>(names: [&str; N]) -> Vec<String> {
+pub(crate) fn header<const N: usize>(names: [&str; N]) -> Vec<String> {
     names.map(str::to_owned).to_vec()
 }
 
@@ -28,7 +28,7 @@ pub(super) fn short_table<const N: usize>(
 }
 
 /// Aligns the columns.
-pub(super) fn table(rows: &[Vec<String>]) -> String {
+pub(crate) fn table(rows: &[Vec<String>]) -> String {
     let escape = |row: &Vec<String>| row.iter().map(|cell| escape_controls(cell)).collect();
     let rows: Vec<Vec<String>> = rows.iter().map(escape).collect();
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);

@@ -1,7 +1,7 @@
 //! Judges the facts. Each check is a pure function.
 
 use super::facts::{Facts, NodeFacts};
-use super::{settings, slow_nodes};
+use super::{databases, settings, slow_nodes};
 use crate::commands::cluster::prefer_leaders;
 use crate::commands::cluster::status::insecure_nodes;
 use flotilla_client::ClientError;
@@ -94,6 +94,7 @@ pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
         .into_iter()
         .flatten()
         .chain(settings::warnings(facts))
+        .chain(databases::warnings(facts))
         .chain(slow_nodes::warnings(&facts.status))
         .collect()
 }
@@ -516,8 +517,10 @@ fn disk_space(facts: &Facts) -> Judgement {
             HumanBytes(*free as u64),
             HumanBytes(*total as u64)
         );
-        let fix = "delete other files, enlarge the file system, or start another node with --join"
-            .to_owned();
+        let mut fix =
+            "delete other files, enlarge the file system, or start another node with --join"
+                .to_owned();
+        fix.extend(databases::advice_for_disk(facts));
         (*free < DISK_FREE_MIN.min(total / 5.0)).then_some((text, fix))
     };
     (

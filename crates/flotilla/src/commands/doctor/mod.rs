@@ -3,6 +3,7 @@
 //! [`Facts`] collects the responses, [`findings`] judges them. It only reads, and needs neither a
 //! quorum nor all nodes.
 
+mod databases;
 mod facts;
 mod findings;
 mod settings;

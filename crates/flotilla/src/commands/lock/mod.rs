@@ -7,6 +7,7 @@ use super::{CommandError, Database, Target};
 use anyhow::{Context, anyhow};
 use clap::Args;
 use flotilla_api::http::{TTL_MAX, parse_duration};
+use flotilla_client::ClientError;
 use flotilla_console::output::warn;
 use indicatif::{ProgressBar, ProgressFinish};
 use job::{Job, Signals};
@@ -53,6 +54,7 @@ impl LockArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
         let mut lease =
             Lease::new(&self.target, self.database.space(), &self.name, self.ttl).await?;
+        self.refuse_cache().await?;
         let mut signals = Signals::new()?;
         let acquired = tokio::select! {
             acquired = self.acquire(&mut lease) => acquired,
@@ -73,6 +75,25 @@ impl LockArgs {
             warn(format!("cannot release the lock, so it stays until its lease ends: {error:#}"));
         }
         Ok(result?)
+    }
+
+    async fn refuse_cache(&self) -> anyhow::Result<()> {
+        let db = self.database.space().number();
+        let databases = match super::db::read(&self.target).await {
+            // Earlier releases and format levels have no caches.
+            Err(error)
+                if let Some(ClientError::Refused(response)) = error.downcast_ref()
+                    && response.status < 500 =>
+            {
+                return Ok(());
+            }
+            databases => databases.context("cannot acquire the lock")?,
+        };
+        anyhow::ensure!(
+            !databases.iter().any(|one| one.db == db && one.may_evict),
+            "database {db} is a cache, and an evicted lock gets a second holder: use another --db"
+        );
+        Ok(())
     }
 
     async fn acquire(&self, lease: &mut Lease) -> anyhow::Result<Attempt> {

@@ -2,10 +2,11 @@
 
 use super::PROD;
 use super::mock_s3::{Action, MockS3};
-use super::site::{Site, catch_up, stop};
+use super::site::{Site, catch_up, stop, wait_for_events};
 use crate::wait_for;
 use flotilla_types::Rng;
 use std::fs;
+use std::time::{Duration, Instant};
 
 const FIRST: &str = "log/000000000001.flotilla";
 const METRIC: &str = "flotilla_continuous_backup_late_timestamp_seconds";
@@ -89,4 +90,29 @@ fn live_archive_does_not_hide_a_dead_one() {
     site.succeed("backup --unfollow dead");
     site.wait_for_no_alert("/dead)", METRIC);
     assert_eq!(archives(), 2);
+}
+
+#[test]
+fn bucket_that_loses_each_base_gets_its_marker_again_and_ever_fewer_bases() {
+    let s3 = MockS3::start();
+    let site = Site::small().with_s3(s3.address);
+    let mut backup = site.back_up(PROD);
+    s3.take_requests();
+    let began = Instant::now();
+    s3.set_rule(|request| {
+        let is_lost = request.path.ends_with(FIRST) || request.path.contains("/base/");
+        if is_lost && request.method != "PUT" {
+            Action::Refuse(404, "NoSuchKey")
+        } else {
+            Action::Serve
+        }
+    });
+    wait_for_events(&mut backup, "base", 3);
+    // A slow machine only adds to the pauses.
+    assert!(began.elapsed() >= Duration::from_secs(3 + 15));
+    assert!(
+        s3.take_requests()
+            .iter()
+            .any(|one| one.method == "PUT" && one.path.ends_with("flotilla-archive"))
+    );
 }

@@ -9,6 +9,7 @@ mod redis_cluster;
 mod relay;
 mod sentinel;
 mod source;
+mod way_back;
 
 use super::bad_gateway::Loss;
 use super::key_files::Identity;

@@ -65,7 +65,12 @@ fn node_with_packed_archive() -> TestCluster {
         "ZADD board{}",
         String::from_iter((0..500).map(|at| format!(" {at} m{at}")))
     ));
-    for line in ["cluster prefer-leaders n1", "cluster avoid-slow-nodes off"] {
+    for line in [
+        "cluster prefer-leaders n1",
+        "cluster avoid-slow-nodes off",
+        "db set 9 --cache --bytes-max 8MiB",
+        "user create shop --db 9 --read=",
+    ] {
         cluster.command_of(current_binary(), line);
     }
     let mut command = Command::new(current_binary());

@@ -42,8 +42,10 @@ pub(super) struct Kind {
     pub(super) may_lose: bool,
 }
 
+pub(super) const BULLMQ: Kind =
+    Kind { name: "bullmq", file: "queues/bullmq_queue.js", key: "bull:jobs:wait", may_lose: false };
 const KINDS: &[Kind] = &[
-    Kind { name: "bullmq", file: "queues/bullmq_queue.js", key: "bull:jobs:wait", may_lose: false },
+    BULLMQ,
     Kind { name: "celery", file: "queues/celery_queue.py", key: "celery", may_lose: true },
     Kind { name: "group", file: "queues/consumer_group.py", key: "orders", may_lose: false },
 ];

@@ -1,5 +1,6 @@
 //! Locks, queues and subscribers of the Redis protocol, while nodes fail.
 
+pub mod cache;
 pub mod clock_jump;
 pub mod expiry_events;
 pub mod job_queues;

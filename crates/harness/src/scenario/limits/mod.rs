@@ -5,7 +5,7 @@ pub mod backlogs;
 pub mod commands;
 pub mod linear;
 mod nodes;
-mod template;
+pub(super) mod template;
 
 use crate::options::Options;
 use crate::progress::log;

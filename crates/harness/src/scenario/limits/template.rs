@@ -14,7 +14,7 @@ use flotilla_types::Rng;
 
 pub(super) type Words = Vec<Vec<u8>>;
 
-pub(super) fn encode(line: &str, step: u64) -> Vec<Vec<u8>> {
+pub(in crate::scenario) fn encode(line: &str, step: u64) -> Vec<Vec<u8>> {
     expand(line, step).iter().map(|words| encode_command(words)).collect()
 }
 

@@ -269,6 +269,29 @@ fn backup_pod_of_the_chart_stores_restore_points() {
     assert_eq!(standby["template"]["spec"]["containers"][0]["args"][3], "--delay=1h");
 }
 
+#[test]
+#[ignore = "needs root, iproute2, openssl, Helm, Kubernetes and etcd"]
+fn jobs_of_the_chart_store_its_settings() {
+    let api = ApiServer::start();
+    let mut machines = install(&api, "--set shards=1");
+    for pod in 0..3 {
+        machines.start_pod(pod);
+    }
+    api.assert_refuses(&helm("template", "--set databases.1.cache=true"), "bytesMax");
+    let values = "databases.1.cache=true,databases.1.bytesMax=8MiB,appDatabases={1}";
+    api.run(&helm("template", &format!("--set {values} -s templates/settings.yaml > jobs.yaml")));
+    api.run("kubectl create -f jobs.yaml");
+    machines.wait_for_failover();
+    for name in ["db-1", "rights"] {
+        let job = api.get(&format!("job/kv-flotilla-{name}"));
+        api.assert_admits(&job["spec"]);
+        machines.prepare_pod(CLIENT, &api, &job);
+        machines.output(CLIENT, POD);
+    }
+    machines.repeat(0, "flotilla db list", "cache of 8MiB");
+    machines.repeat(0, "flotilla user list", "only in databases 1");
+}
+
 fn create_token(machines: &Machines, line: &str, prefix: &str) -> String {
     let printed = machines.repeat(0, line, prefix);
     printed.split_whitespace().find(|word| word.starts_with(prefix)).expect("a token").to_owned()

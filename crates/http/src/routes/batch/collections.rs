@@ -35,7 +35,7 @@ impl Batch {
         let refused = |problem| failed(problem, Some(Outcome::NotApplied));
         let key = put.key.clone();
         // The result of an append depends on the content.
-        if put.is_append && !self.caller.rights.allows_key(KeyAccess::Read, key.as_bytes()) {
+        if put.is_append && !self.caller.rights.allows_key(KeyAccess::Read, &key) {
             return refused(forbidden());
         }
         let required_version = put.if_version.map(Version);

@@ -27,7 +27,7 @@ const COMMON_TIME_MAX: Duration = Duration::from_millis(250);
 
 impl Batch {
     pub(super) fn combine_gets(&self, chains: Vec<Chain>) -> VecDeque<Job> {
-        let may_read = |key: &Key| self.caller.rights.allows_key(KeyAccess::Read, key.as_bytes());
+        let may_read = |key: &Key| self.caller.rights.allows_key(KeyAccess::Read, key);
         let slots = self.node.slots();
         let mut jobs = VecDeque::new();
         let mut last_of_shard = BTreeMap::new();

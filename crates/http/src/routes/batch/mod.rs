@@ -182,7 +182,7 @@ impl Batch {
     async fn run_one(&self, place: usize, op: BatchOp) -> BatchResult {
         let is_write = op.is_write();
         let access = if is_write { KeyAccess::Write } else { KeyAccess::Read };
-        if !self.caller.rights.allows_key(access, op.key().as_bytes()) {
+        if !self.caller.rights.allows_key(access, op.key()) {
             return failed(forbidden(), is_write.then_some(Outcome::NotApplied));
         }
         match op {

@@ -7,6 +7,7 @@
 //!
 //! Requests are decided one at a time: two that are safe alone may not be safe together.
 
+mod databases;
 mod leaders;
 mod nodes;
 mod rebalancing;

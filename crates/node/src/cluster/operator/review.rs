@@ -60,6 +60,10 @@ impl<'a> Review<'a> {
             }
             AdminAction::AvoidSlowNodes { is_on } => Ok(self.decide_avoidance(*is_on)),
             AdminAction::PreferLeaders { names } => self.decide_preference(names),
+            &AdminAction::SetLimit { database, limit, may_lose_keys } => {
+                self.decide_limit(database, limit, may_lose_keys)
+            }
+            AdminAction::UpdateUser { name, rights } => self.decide_update_user(name, rights),
             AdminAction::NoteBackup { point } => Ok(self.decide_backup_note(*point)),
             &AdminAction::SetKeyspaceEvents { classes, only_adds } => {
                 Ok(self.decide_keyspace_events(classes, only_adds))
@@ -229,6 +233,8 @@ impl<'a> Review<'a> {
             | AdminAction::ForgetArchive { .. }
             | AdminAction::AvoidSlowNodes { .. }
             | AdminAction::PreferLeaders { .. }
+            | AdminAction::SetLimit { .. }
+            | AdminAction::UpdateUser { .. }
             | AdminAction::Recover { .. } => Ok(nothing()),
         };
         described.unwrap_or_else(|refused| refused)

@@ -75,6 +75,26 @@ impl Review<'_> {
         }
     }
 
+    fn find_user(&self, name: &str) -> Result<&User, Refused> {
+        self.cx
+            .control
+            .users
+            .get(name)
+            .ok_or_else(|| reply(AdminStatus::UnknownUser, format!("unknown user {name}")))
+    }
+
+    pub(super) fn decide_update_user(
+        &self,
+        name: &str,
+        rights: &Rights,
+    ) -> Result<Decision, Refused> {
+        let user = self.find_user(name)?;
+        if user.rights == *rights {
+            return Ok(done(name));
+        }
+        Ok(set(name, Some(User { rights: rights.clone(), ..user.clone() })))
+    }
+
     pub(super) fn decide_rotate_token(
         &self,
         name: &str,
@@ -82,10 +102,7 @@ impl Review<'_> {
         is_urgent: bool,
     ) -> Result<Decision, Refused> {
         self.check_unused(name, credentials)?;
-        let users = &self.cx.control.users;
-        let user = users
-            .get(name)
-            .ok_or_else(|| reply(AdminStatus::UnknownUser, format!("unknown user {name}")))?;
+        let user = self.find_user(name)?;
         let token = credentials.hash();
         if user.token == token {
             return Ok(done(name));

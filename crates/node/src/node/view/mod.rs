@@ -10,6 +10,7 @@ use crate::shards::Shards;
 use crate::turn::{Context, LocalReplica};
 use flotilla_control::NodeState;
 use flotilla_protocol::access::{Rights, TokenHash};
+use flotilla_protocol::databases::DatabaseStatus;
 use flotilla_protocol::probes::Probes;
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::sentinel::Observation;
@@ -191,6 +192,11 @@ impl View<'_> {
     /// The size of a page that keeps the longest link busy.
     pub fn copy_bytes(&self) -> usize {
         self.cx.copy_bytes()
+    }
+
+    /// The databases with keys or a limit, as the control leader last described them.
+    pub fn databases(&self) -> Vec<DatabaseStatus> {
+        self.shards.database_statuses(self.cx)
     }
 
     /// The shard of a key, and the nodes that have it.

@@ -17,8 +17,7 @@ use flotilla_types::{ColdSort, GroupId, IdSet, Instant, NodeId, ReplicaKey};
 use std::time::Duration;
 
 const ASK_INTERVAL: Duration = Duration::from_millis(200);
-/// Each running member has dialed this node within this time.
-const LISTEN_TIME: Duration = Duration::from_secs(3);
+
 /// After this time, the log names the nodes that have not answered.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 /// After this time without all answers, a replica is replaced if its group has a quorum without it.
@@ -29,8 +28,6 @@ pub(crate) struct UnsureReplicas {
     /// The log job with the mark. A run needs only one: it covers all losses before the start.
     marked_in: Option<u64>,
     round: Option<Round>,
-    /// Until then, a node that knows no other member does not conclude that it is alone.
-    listens_until: Instant,
 }
 
 /// Lasts until all replicas are sure.
@@ -78,11 +75,6 @@ impl UnsureReplicas {
         });
     }
 
-    /// A whole file of the log can have had the joins of all other nodes.
-    pub(crate) fn listen_for_members(&mut self, now: Instant) {
-        self.listens_until = now + LISTEN_TIME;
-    }
-
     /// Whether a crash now would lose the mark.
     pub(crate) fn is_mark_unsynced(&self, log: &LogQueue) -> bool {
         self.marked_in.is_some_and(|job| job > log.synced_job())
@@ -98,9 +90,7 @@ impl UnsureReplicas {
     ) {
         let Some(round) = &mut self.round else { return };
         let now = cx.now.instant;
-        if now < self.listens_until && cx.control.nodes.len() == 1 {
-            return;
-        }
+
         let is_ask_due = now >= round.next_ask;
         if is_ask_due {
             round.next_ask = now + ASK_INTERVAL;

@@ -1,6 +1,7 @@
 //! The state machine of a replica, as the node's loop last heard of it from the apply thread.
 
 use flotilla_protocol::counts::{Size, SpaceCounts};
+use flotilla_protocol::databases::Tally;
 use flotilla_protocol::restore::RestoreState;
 use flotilla_state_machine::{GroupApplied, IdempotencyUsage, ReplicaState};
 use flotilla_types::{LogIndex, Term, Timestamp};
@@ -17,6 +18,7 @@ pub(crate) struct Applied {
     keys: u64,
     spaces: SpaceCounts,
     bytes: u64,
+    tally: Option<Tally>,
     idempotency: IdempotencyUsage,
     session_bytes: usize,
     restore: Option<RestoreState>,
@@ -34,6 +36,7 @@ impl Applied {
             keys: state.keys,
             spaces: state.spaces,
             bytes: state.bytes,
+            tally: state.tally,
             idempotency: self.idempotency,
             session_bytes: self.session_bytes,
             restore: state.restore,
@@ -54,6 +57,7 @@ impl Applied {
             keys: result.keys,
             spaces: result.spaces,
             bytes: result.bytes,
+            tally: result.tally,
             idempotency: result.idempotency,
             session_bytes: result.session_bytes,
             restore: result.restore,
@@ -90,6 +94,10 @@ impl Applied {
     /// The bytes of all keys and values.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub(crate) fn tally(&self) -> Option<&Tally> {
+        self.tally.as_ref()
     }
 
     pub(crate) fn size(&self) -> Size {

@@ -22,6 +22,7 @@ use super::replication::catch_up::CatchUp;
 use super::requests::lag::Freshness;
 use super::snapshot::receiver::{Install, Receiver};
 use super::watch::history::History;
+use crate::shards::databases::share::Share;
 use crate::time::leader_clock::LeaderClock;
 use crate::turn::{Context, Turn};
 use applied::Applied;
@@ -86,6 +87,8 @@ pub(crate) struct Replica {
     pub(super) freshness: Freshness,
     pub(super) receiver: Receiver,
     pub(super) catch_up: Option<CatchUp>,
+    /// One for each database with a limit.
+    pub(super) shares: Vec<Share>,
     /// The entries after this index are needed by another member, as a leader said at that time.
     pub(super) needed_after: Option<(LogIndex, Instant)>,
     pub(super) slot_stats: SlotStats,
@@ -114,6 +117,7 @@ impl Replica {
             freshness: Freshness::default(),
             leader_clock: LeaderClock::default(),
             catch_up: None,
+            shares: Vec::new(),
             needed_after: None,
             scrub: None,
             diverged: false,

@@ -46,6 +46,13 @@ impl TouchedKeys {
         for bit in write.keys().map(KeyBit::of) {
             self.0[bit.word] |= bit.mask;
         }
+        if let Request::WriteShard(_, step) = write
+            && let ShardWrite::Database(step) = &**step
+        {
+            for bit in step.evicted_keys().map(KeyBit::of) {
+                self.0[bit.word] |= bit.mask;
+            }
+        }
     }
 
     pub(super) fn may_contain(&self, bit: KeyBit) -> bool {
@@ -67,6 +74,7 @@ fn affects_all_keys(write: &Request) -> bool {
         | ShardWrite::Prepare(_)
         | ShardWrite::Forget(_)
         | ShardWrite::Fence(_)
+        | ShardWrite::Database(_)
         | ShardWrite::Session(_) => false,
     }
 }

@@ -202,7 +202,7 @@ impl Replica {
             && expiry.is_overdue(self.applied().clock(), self.time(cx), cx)
     }
 
-    fn may_expire_keys(&self, cx: &Context) -> bool {
+    pub(in crate::shards) fn may_expire_keys(&self, cx: &Context) -> bool {
         let is_ready = self.group.serves_reads() && !self.receiver.is_installing();
         // A later block of a restore may extend a deadline.
         let is_suspended = cx.is_shutting_down || cx.is_paused() || self.is_restoring();

@@ -15,7 +15,7 @@ use super::replica::clients::Waiting;
 use super::replica::load::Load;
 use crate::shards::replica::waiting::Wake;
 use crate::turn::{Context, ControlGroup, LocalReplica, LocalRequest, Turn};
-use flotilla_protocol::call::{Privileges, ReservationId};
+use flotilla_protocol::call::{Privileges, Relief, ReservationId};
 use flotilla_protocol::migration::MigrationStep;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite};
@@ -187,6 +187,12 @@ impl Shards {
                     }
                     turn.refuse(waiter.to, reason, detail);
                 }
+                None if privileges.relief == Relief::None
+                    && let Some(failure) =
+                        replica.shares.iter().find_map(|share| share.refusal(&request)) =>
+                {
+                    turn.answer(waiter.to, Reply::Failed(failure))
+                }
                 None => {
                     replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn);
                     self.replicas.mark_dirty(group);
@@ -251,8 +257,11 @@ impl Shards {
                           `flotilla cluster status`";
             return Some((FailureReason::Damaged, detail));
         }
-        let lacks_room =
-            if privileges.is_removal { self.disk.is_reserve_spent() } else { self.disk.is_low() };
+        let lacks_room = if privileges.relief == Relief::Removal {
+            self.disk.is_reserve_spent()
+        } else {
+            self.disk.is_low()
+        };
         if self.disk.is_log_full() || (lacks_room && request.needs_room()) {
             return Some((FailureReason::DiskFull, DISK_FULL));
         }

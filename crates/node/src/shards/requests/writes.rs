@@ -176,6 +176,7 @@ impl Shards {
         if let Some(replica) = self.replicas.get_mut(&group) {
             replica.run_reads(&mut self.scans, cx, turn);
         }
+        self.enforce_limits(group, cx, turn);
         self.leave_if_removed(group, cx, turn);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::turn::event::StoreEvent;
-use flotilla_protocol::call::Privileges;
+use flotilla_protocol::call::{Privileges, Relief};
 use flotilla_protocol::request::{FailureReason, Reply};
 use flotilla_state_machine::IdempotencyUsage;
 use flotilla_types::{Change, Mutation, Outcome, RequestId, Timestamp};
@@ -103,7 +103,8 @@ fn delete_passes_on_a_full_disk_although_the_checkpoint_does_not_end() {
 #[test]
 fn removals_leave_the_end_of_the_reserve_to_deletes() {
     for (is_spent, expected) in [(false, [1, 0, 0]), (true, [1, 1, 0])] {
-        let removal = put(1).with_privileges(Privileges { reservation: None, is_removal: true });
+        let removal =
+            put(1).with_privileges(Privileges { reservation: None, relief: Relief::Removal });
         let delete = Request::Write(Mutation::new(Key::new("k").expect("short"), Change::Delete));
         let refusals = [put(1), removal, delete].map(|request| {
             let mut test = TestShards::leading(1, 1 << 20);

@@ -18,6 +18,8 @@ pub(crate) struct History {
     clock: Timestamp,
     marks: Vec<Mark>,
     runs: VecDeque<ChangeRun>,
+    /// For each run, the bytes that all histories of the node had got before its job.
+    offsets: VecDeque<u64>,
     departures: VecDeque<Departure>,
 }
 
@@ -71,19 +73,31 @@ impl History {
         runs: Vec<ChangeRun>,
         departures: Vec<Departure>,
         end: Position,
+        offset: u64,
     ) {
+        self.offsets.extend(runs.iter().map(|_| offset));
         self.departures.extend(departures);
         self.runs.extend(runs);
         self.end = end;
     }
 
+    /// The offset of the first change after this position, if there is one and none is missing.
+    pub(super) fn offset_after(&self, position: Position) -> Option<u64> {
+        self.offsets
+            .get(self.runs.partition_point(|run| run.last <= position))
+            .copied()
+            .filter(|_| position >= self.start)
+    }
+
     pub(crate) fn drop_through(&mut self, position: Position) {
         while let Some(run) = self.runs.pop_front_if(|run| run.last <= position) {
             self.start = self.start.max(run.last);
+            self.offsets.pop_front();
         }
         self.departures.retain(|departure| departure.position > self.start);
         if self.runs.capacity() > 4 * self.runs.len() + 64 {
             self.runs.shrink_to_fit();
+            self.offsets.shrink_to_fit();
         }
     }
 

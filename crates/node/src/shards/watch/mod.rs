@@ -5,11 +5,13 @@
 //! when it wakes, its positions can move to the ends of the histories. It must wake before either
 //! stops being true.
 
+mod backups;
 pub(crate) mod history;
 
 use crate::shards::replica::table::Replicas;
 use crate::turn::effect::ReplyTo;
 use crate::turn::{Context, Turn};
+use backups::Backups;
 use bytes::Bytes;
 use flotilla_protocol::request::{FailureReason, Reply};
 use flotilla_protocol::transaction::ShardReply;
@@ -51,6 +53,7 @@ pub(crate) struct Watches {
     new_bytes: usize,
     /// The answers so far have used the time until then.
     paced_until: Instant,
+    pub(crate) backups: Backups,
 }
 
 #[derive(Debug)]
@@ -113,13 +116,15 @@ impl Watches {
             return;
         };
         replica.history.advance_clock(applied.clock, &applied.marks);
+        let offset = self.backups.added_bytes;
         for run in &runs {
             let bytes = run.bytes() + RUN_OVERHEAD;
             self.runs.push_back((group, run.last, bytes));
             self.history_bytes += bytes;
             self.new_bytes += bytes;
+            self.backups.added_bytes += bytes as u64;
         }
-        replica.history.extend(runs, std::mem::take(&mut applied.departures), end);
+        replica.history.extend(runs, std::mem::take(&mut applied.departures), end, offset);
     }
 
     fn wake_key(&mut self, group: GroupId, space: Space, key: &[u8], replicas: &Replicas) {
@@ -177,6 +182,7 @@ impl Watches {
             let mut budget =
                 Budget { bytes: request.bytes_max as usize, changes: TURN_CHANGES_MAX };
             let shards = read_histories(&request, replicas, &mut budget, cx);
+            self.backups.note_answer(&request, &shards, cx);
             changes += TURN_CHANGES_MAX - budget.changes + REQUEST_CHANGES;
             if request.wait_ms > 0 && shards.iter().all(|shard| is_quiet(shard, cx)) {
                 self.begin_wait(to, request, now);

@@ -6,6 +6,7 @@ mod counters;
 mod disconnects;
 pub(super) mod documents;
 mod events;
+pub(super) mod evictions;
 pub(super) mod fields;
 pub(super) mod functions;
 pub(super) mod jobs;
@@ -145,6 +146,7 @@ impl Listener {
             Box::pin(self.connect().repeat(disconnects::step)),
             Box::pin(self.connect().repeat(counters::step)),
             Box::pin(self.connect().repeat(trims::step)),
+            Box::pin(self.connect().repeat(evictions::step)),
         ]
     }
 }

@@ -2,6 +2,7 @@
 //! second one finds their pages.
 
 use super::collection::write_rows;
+use super::output::{Format, write_to};
 use super::page_file::PageFile;
 use super::row_sorter::{RowSorter, SortedRows};
 use super::rows::{Rows, page_number};
@@ -13,17 +14,14 @@ use flotilla_api::printable::describe_key;
 use flotilla_backup::replay::Replay;
 use flotilla_commands::functions::{Catalog, Owner};
 use flotilla_console::clock;
-use flotilla_console::output::{EscapedJson, warn};
-use flotilla_console::resume::{is_stream, remove, with_suffix};
+use flotilla_console::output::warn;
 use flotilla_feed::Block;
 use flotilla_protocol::keyspace::even_range;
 use flotilla_protocol::watch::KeyChange;
 use flotilla_types::{Key, KeyHead, Pages, Purpose, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{BufWriter, IsTerminal, Write, stdout};
+use std::io::{BufWriter, Write};
 use std::ops::Range;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::rc::Rc;
 
@@ -58,43 +56,17 @@ pub(super) async fn export(
     selection: &Selection,
     include_expired: bool,
     path: Option<&Path>,
+    format: Format,
 ) -> anyhow::Result<()> {
     let source = replay.location.canonicalize().ok();
-    let found = Found::read(replay, selection, include_expired);
-    let Some(path) = path else {
-        let is_terminal = stdout().is_terminal();
-        let out: &mut dyn Write =
-            if is_terminal { &mut EscapedJson::new(stdout()) } else { &mut stdout() };
-        return found.await?.write(out, !is_terminal).await;
-    };
-    let context = || format!("cannot write {}", path.display());
     ensure!(
-        source.is_none() || path.canonicalize().ok() != source,
+        source.is_none() || path.and_then(|path| path.canonicalize().ok()) != source,
         "the export would replace its backup: name another file"
     );
-    if is_stream(path) {
-        let mut stream = File::options().append(true).open(path).with_context(context)?;
-        let is_terminal = stream.is_terminal();
-        let out: &mut dyn Write =
-            if is_terminal { &mut EscapedJson::new(stream) } else { &mut stream };
-        return found.await?.write(out, !is_terminal).await;
-    }
-    // An export from a cluster must not continue this file.
-    let partial = with_suffix(path, ".partial");
-    let state = with_suffix(&partial, ".export");
-    if state.exists() {
-        remove(&state)?;
-    }
-    let mut file = File::options()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&partial)
-        .with_context(context)?;
-    let written = async { found.await?.write(&mut file, true).await };
-    written.await.inspect_err(|_| _ = remove(&partial))?;
-    file.sync_all().and_then(|()| std::fs::rename(&partial, path)).with_context(context)
+    write_to(path, format, async |out, shows_progress| {
+        Found::read(replay, selection, include_expired).await?.write(out, shows_progress).await
+    })
+    .await
 }
 
 impl Found {
@@ -200,6 +172,9 @@ impl Found {
 
 fn write_libraries(rows: &BTreeMap<Key, Bytes>, out: &mut impl Write) -> anyhow::Result<()> {
     let damaged = "the libraries of functions are damaged, or in the format of a newer release";
+    if rows.keys().any(|key| matches!(Owner::of_catalog(key), Some(Owner::User(_)))) {
+        warn("left out libraries that belong to one user");
+    }
     let row = rows.get(&Owner::Shared.catalog_key()).cloned();
     for library in Catalog::decode(Owner::Shared, row).context(damaged)?.libraries() {
         let code = rows.get(&Owner::Shared.code_key(&library.sha)).context(damaged)?;

@@ -8,7 +8,9 @@ mod collection;
 mod from_backup;
 mod gaps;
 mod libraries;
+mod output;
 mod page_file;
+mod resp;
 mod row_sorter;
 mod rows;
 
@@ -22,12 +24,13 @@ use flotilla_api::http::parse_database;
 use flotilla_api::printable::describe_key;
 use flotilla_backup::replay::ReplayArgs;
 use flotilla_client::{Client, ClientError};
-use flotilla_console::output::{EscapedJson, warn};
+use flotilla_console::output::warn;
 use flotilla_console::resume::{interruption, is_stream, load, remove, save, with_suffix};
 use flotilla_console::{CommandError, Target, block_on};
 use flotilla_types::{ClusterId, Key, Space};
 use gaps::{GapSearch, damage_of};
 use indicatif::{HumanBytes, HumanCount, ProgressBar};
+use output::{Format, write_to};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{BufWriter, IsTerminal, Read, Seek, SeekFrom, Write};
@@ -46,6 +49,9 @@ const SPOOL_ERROR: &str = "cannot write a temporary file: set TMPDIR to a direct
 pub struct ExportArgs {
     /// The file; standard output by default.
     file: Option<PathBuf>,
+    /// What to write.
+    #[arg(long, value_enum, default_value_t = Format::Ndjson)]
+    format: Format,
     #[command(flatten)]
     range: RangeArgs,
     /// Only this database, from 0 to 15 [default: all].
@@ -103,7 +109,8 @@ impl ExportArgs {
     }
 
     async fn execute(self) -> Result<ExitCode, CommandError> {
-        let ExportArgs { file, range, db, skip_damaged, target, backup, include_expired } = self;
+        let ExportArgs { file, format, range, db, skip_damaged, target, backup, include_expired } =
+            self;
         let request = ScanRequest { skips_damaged: skip_damaged, ..range.request() };
         let spaces = Space::databases().filter(|space| db.is_none_or(|db| db == *space));
         let scans: Vec<_> = spaces.map(|space| ScanRequest { space, ..request.clone() }).collect();
@@ -111,19 +118,21 @@ impl ExportArgs {
         let selection = Selection { scans, has_libraries: has_all_keys && db.is_none() };
         let file = file.filter(|file| file != Path::new("-"));
         if let Some(replay) = backup.open().await? {
-            from_backup::export(replay, &selection, include_expired, file.as_deref()).await?;
+            from_backup::export(replay, &selection, include_expired, file.as_deref(), format)
+                .await?;
             return Ok(ExitCode::SUCCESS);
         }
         let client = target.client();
-        match file {
-            None => write_stream(&client, &selection, std::io::stdout().lock()).await?,
-            // A pipe or a device must not be replaced.
-            Some(path) if is_stream(&path) => {
-                let stream = File::options().append(true).open(&path);
-                let stream = stream.with_context(|| format!("cannot write {}", path.display()))?;
-                write_stream(&client, &selection, stream).await?;
+        match file.as_deref() {
+            Some(path) if format == Format::Ndjson && !is_stream(path) => {
+                write_file(path, &target, db, selection.clone()).await?
             }
-            Some(path) => write_file(&path, &target, db, selection.clone()).await?,
+            path => {
+                write_to(path, format, async |out, shows_progress| {
+                    write(&client, &selection, out, shows_progress).await
+                })
+                .await?
+            }
         }
         if skip_damaged {
             report_gaps(&client, selection.scans).await?;
@@ -383,17 +392,6 @@ impl Progress {
             HumanCount(rate as u64)
         )
     }
-}
-
-/// A terminal gets neither control characters nor a progress bar.
-async fn write_stream(
-    client: &Client,
-    selection: &Selection,
-    mut out: impl Write + IsTerminal,
-) -> anyhow::Result<()> {
-    let is_terminal = out.is_terminal();
-    let out: &mut dyn Write = if is_terminal { &mut EscapedJson::new(out) } else { &mut out };
-    write(client, selection, out, !is_terminal).await
 }
 
 #[cfg(test)]

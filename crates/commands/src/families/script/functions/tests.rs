@@ -26,7 +26,7 @@ fn call(store: &mut MemoryStore) -> String {
 
 fn user(name: &'static str, read: &'static str, write: &[&'static str]) -> Arc<Caller> {
     let write = write.iter().copied().map(Bytes::from).collect();
-    let rights = Rights { is_admin: false, read: vec![read.into()], write };
+    let rights = Rights { read: vec![read.into()], write, ..Rights::default() };
     Arc::new(Caller { user: name.into(), rights, client: 1 })
 }
 

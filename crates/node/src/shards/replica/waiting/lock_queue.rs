@@ -14,7 +14,7 @@ use flotilla_protocol::call::ReservationId;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite, TransactionId};
 use flotilla_protocol::watch::{ListRequest, Spaces};
-use flotilla_types::{Instant, Key, KeyRange, planted_bug};
+use flotilla_types::{Instant, Key, KeyRange, Space, planted_bug};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -163,6 +163,8 @@ enum Obstacle<'a> {
     Hold,
     /// A new replica cannot catch up with the writes.
     CatchUp,
+    /// The writers of a database with a limit are slowed.
+    Limit(Space),
 }
 
 /// What blocks one key. The strongest reason not to wait comes first.
@@ -201,6 +203,14 @@ impl Obstacle<'_> {
             }
             Obstacle::CatchUp => {
                 let detail = "writes are slowed until a new replica has caught up: try again";
+                return Failure::not_applied(FailureReason::Overloaded, detail);
+            }
+            Obstacle::Limit(database) => {
+                let detail = format!(
+                    "writes to database {} wait for space or for a backup: try again, or see \
+                     `flotilla db list`",
+                    database.number()
+                );
                 return Failure::not_applied(FailureReason::Overloaded, detail);
             }
             Obstacle::OldClock => {
@@ -330,7 +340,7 @@ impl WaitingRequests {
                 return Verdict::Refuse(Obstacle::Queue.failure());
             }
             Obstacle::UnknownLocks | Obstacle::Hold | Obstacle::CatchUp => true,
-            Obstacle::OldClock => true,
+            Obstacle::OldClock | Obstacle::Limit(_) => true,
             Obstacle::Holder(holder) => {
                 holder.stuck_on.is_none() && (holder.is_decided || !is_first_attempt)
             }
@@ -391,6 +401,9 @@ impl WaitingRequests {
         if let Waiting::Request(_, request) = waiting {
             if shard.catch_up.as_ref().is_some_and(|catch_up| catch_up.delays(request, cx)) {
                 return Some(Obstacle::CatchUp);
+            }
+            if let Some(share) = shard.shares.iter().find(|share| share.delays(request, cx)) {
+                return Some(Obstacle::Limit(share.database));
             }
             if let Some(slots) = shard.released_by(request) {
                 planted_bug!(cx, ReleaseIgnoresLocks, return None);
@@ -492,6 +505,9 @@ impl WaitingRequests {
         shard.adapt_deadlines(&mut request, cx);
         if let Some(catch_up) = &mut shard.catch_up {
             catch_up.charge(&request);
+        }
+        for share in &mut *shard.shares {
+            share.note_request(&request, shard.group.last_index().next());
         }
         if !request.is_write() {
             turn.stats.reads += request.count() as u64;

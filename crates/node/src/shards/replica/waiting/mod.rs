@@ -47,7 +47,7 @@ pub(crate) enum Wake {
     },
     /// The holder of a reservation has sent its commit, or has given up.
     Released(ReservationId),
-    /// A new replica has made progress, so writes have new credit.
+    /// Writes that were slowed for a replica or a database may continue.
     Credit,
     LeadershipLost,
 }

@@ -11,51 +11,52 @@ const ITEM: u64 = 0;
 const CHILD: u64 = 1;
 const CHILD_WITH_PREFIX: u64 = 2;
 /// Ends a root inside a head. No entry begins with it.
-pub(super) const END: u8 = 3;
+pub const END: u8 = 3;
 
 /// The level of a leaf. The page of one large item has level 0.
-pub(super) const LEAF: u8 = 1;
+pub const LEAF: u8 = 1;
 
 /// What a parent knows of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Child {
-    pub(super) number: u64,
+pub struct Child {
+    pub number: u64,
     /// The items in and below it.
-    pub(super) count: u64,
+    pub count: u64,
     /// Its size, with all pages below it.
-    pub(super) bytes: u64,
-    pub(super) checksum: u64,
+    pub bytes: u64,
+    pub checksum: u64,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Entry<'a> {
+pub struct Entry<'a> {
     /// For a child, the key of its first item.
-    pub(super) key: &'a [u8],
+    pub key: &'a [u8],
     /// Whether `key` is only the beginning of that key.
-    pub(super) is_prefix: bool,
-    pub(super) content: Content<'a>,
+    pub is_prefix: bool,
+    pub content: Content<'a>,
     /// Its bytes in the page.
-    pub(super) span: Range<usize>,
+    pub span: Range<usize>,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Content<'a> {
+pub enum Content<'a> {
     Value(&'a [u8]),
     Child(Child),
 }
 
 /// The sums over the entries of a page.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Totals {
-    pub(super) count: u64,
-    pub(super) bytes_below: u64,
+pub struct Totals {
+    pub count: u64,
+    pub bytes_below: u64,
     /// Where the last valid entry ends.
-    pub(super) end: usize,
+    pub end: usize,
 }
 
 impl Totals {
     /// Those of a page, by what its parent knows.
-    pub(super) fn of_child(child: &Child, page: &[u8]) -> Totals {
+    #[inline]
+    pub fn of_child(child: &Child, page: &[u8]) -> Totals {
         Totals {
             count: child.count,
             bytes_below: child.bytes.saturating_sub(page.len() as u64),
@@ -63,13 +64,15 @@ impl Totals {
         }
     }
 
-    pub(super) fn add(&mut self, other: Totals) {
+    #[inline]
+    pub fn add(&mut self, other: Totals) {
         self.count = self.count.saturating_add(other.count);
         self.bytes_below = self.bytes_below.saturating_add(other.bytes_below);
         self.end += other.end;
     }
 
-    pub(super) fn subtract(&mut self, other: Totals) {
+    #[inline]
+    pub fn subtract(&mut self, other: Totals) {
         self.count = self.count.saturating_sub(other.count);
         self.bytes_below = self.bytes_below.saturating_sub(other.bytes_below);
         self.end = self.end.saturating_sub(other.end);
@@ -81,7 +84,7 @@ impl<'a> Entry<'a> {
     ///
     /// A command reads hundreds of entries. Inlined, each loop computes only the fields it uses.
     #[inline(always)]
-    pub(super) fn at(page: &'a [u8], offset: usize) -> Option<Entry<'a>> {
+    pub fn at(page: &'a [u8], offset: usize) -> Option<Entry<'a>> {
         let mut rest = page.get(offset..)?;
         let first = read_number(&mut rest)?;
         let key = rest.split_off(..usize::try_from(first >> 2).ok()?)?;
@@ -99,25 +102,29 @@ impl<'a> Entry<'a> {
         Some(Entry { key, is_prefix, content, span: offset..page.len() - rest.len() })
     }
 
-    pub(super) fn child(&self) -> Option<Child> {
+    #[inline]
+    pub fn child(&self) -> Option<Child> {
         match self.content {
             Content::Value(_) => None,
             Content::Child(child) => Some(child),
         }
     }
 
-    pub(super) fn count(&self) -> u64 {
+    #[inline]
+    pub fn count(&self) -> u64 {
         self.child().map_or(1, |child| child.count)
     }
 }
 
 /// Stops at invalid bytes. Callers notice that by the counts.
-pub(super) fn entries(page: &[u8]) -> impl Iterator<Item = Entry<'_>> {
+#[inline]
+pub fn entries(page: &[u8]) -> impl Iterator<Item = Entry<'_>> {
     entries_from(page, 0)
 }
 
 /// An entry must begin at `offset`.
-pub(super) fn entries_from(page: &[u8], offset: usize) -> impl Iterator<Item = Entry<'_>> {
+#[inline]
+pub fn entries_from(page: &[u8], offset: usize) -> impl Iterator<Item = Entry<'_>> {
     Entries { page, offset }
 }
 
@@ -138,14 +145,16 @@ impl<'a> Iterator for Entries<'a> {
 }
 
 /// The keys and values that are stored in the page itself.
-pub(super) fn items(page: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+#[inline]
+pub fn items(page: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     entries(page).filter_map(|entry| match entry.content {
         Content::Value(value) => Some((entry.key, value)),
         Content::Child(_) => None,
     })
 }
 
-pub(super) fn totals(page: &[u8]) -> Totals {
+#[inline]
+pub fn totals(page: &[u8]) -> Totals {
     let mut totals = Totals::default();
     for entry in entries(page) {
         let bytes = entry.child().map_or(0, |child| child.bytes);
@@ -156,7 +165,8 @@ pub(super) fn totals(page: &[u8]) -> Totals {
     totals
 }
 
-pub(super) fn write_item(key: &[u8], value: &[u8], out: &mut Vec<u8>) {
+#[inline]
+pub fn write_item(key: &[u8], value: &[u8], out: &mut Vec<u8>) {
     out.reserve(key.len() + value.len() + 8);
     write_number((key.len() as u64) << 2 | ITEM, out);
     out.extend_from_slice(key);
@@ -167,7 +177,7 @@ pub(super) fn write_item(key: &[u8], value: &[u8], out: &mut Vec<u8>) {
 ///
 /// Any prefix of the first key is correct, because a search for a key with that prefix reads the
 /// page. Two bytes more than the first two keys have in common make that rare.
-pub(super) fn write_child(
+pub fn write_child(
     number: u64,
     page: &[u8],
     totals: Totals,
@@ -191,18 +201,20 @@ pub(super) fn write_child(
     out.extend_from_slice(&xxh3_64(page).to_le_bytes());
 }
 
-pub(super) fn write_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+#[inline]
+pub fn write_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     write_number(bytes.len() as u64, out);
     out.extend_from_slice(bytes);
 }
 
 #[inline(always)]
-pub(super) fn read_bytes<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub fn read_bytes<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(read_number(rest)?).ok()?;
     rest.split_off(..length)
 }
 
 /// LEB128.
+#[inline]
 fn write_number(mut number: u64, out: &mut Vec<u8>) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);

@@ -1,0 +1,160 @@
+//! `flotilla db`: the sizes of databases, their quotas, and caches.
+
+use super::cluster::table::{header, table};
+use crate::commands::{CommandError, Target};
+use anyhow::{Context, anyhow};
+use clap::{Args, Subcommand};
+use flotilla_api::http::parse_database;
+use flotilla_client::{Method, Request};
+use flotilla_console::output::{print_json, print_line, print_text, warn};
+use flotilla_protocol::databases::{DatabaseStatus, Limit};
+use flotilla_types::{ByteSize, Space};
+use indicatif::HumanBytes;
+use std::io::{IsTerminal, stderr, stdin};
+use std::process::ExitCode;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// For the shards to confirm the end of a cache.
+const POLLS_MAX: usize = 120;
+
+#[derive(Args, Debug)]
+pub(crate) struct DbArgs {
+    #[command(subcommand)]
+    command: DbCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum DbCommand {
+    /// List the databases that have keys or a limit.
+    List {
+        /// Print the JSON of the HTTP API.
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Replace the limit of a database.
+    #[command(after_help = "Examples:
+  flotilla db set 1 --cache --bytes-max 2GiB    # evicts
+  flotilla db set 2 --bytes-max 20GiB           # refuses new data")]
+    Set(SetArgs),
+}
+
+#[derive(Args, Debug)]
+struct SetArgs {
+    /// From 0 to 15.
+    #[arg(value_parser = parse_database)]
+    number: Space,
+    /// The limit for its keys and values, before compression and replication.
+    #[arg(long, value_name = "SIZE", required_unless_present = "none")]
+    bytes_max: Option<ByteSize>,
+    /// At the limit, evict the least recently used keys instead of refusing new data.
+    #[arg(long)]
+    cache: bool,
+    /// Do not ask before a database with keys becomes a cache.
+    #[arg(long)]
+    yes: bool,
+    /// Remove the limit.
+    #[arg(long, conflicts_with_all = ["bytes_max", "cache"])]
+    none: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl DbArgs {
+    pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
+        match self.command {
+            DbCommand::Set(args) => args.run().await?,
+            DbCommand::List { json: true, target } => {
+                print_json(&target.client().get("/v1/databases").await?)?
+            }
+            DbCommand::List { json: false, target } => list(&read(&target).await?)?,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+pub(super) async fn read(target: &Target) -> anyhow::Result<Vec<DatabaseStatus>> {
+    let response = target.send_with_retries(&Request::new(Method::GET, "/v1/databases")).await?;
+    serde_json::from_slice(&response.body).context("invalid response")
+}
+
+fn describe(limit: Option<Limit>) -> String {
+    match limit {
+        None => "no limit".to_owned(),
+        Some(Limit { bytes_max, is_cache: true }) => format!("cache of {}", ByteSize(bytes_max)),
+        Some(Limit { bytes_max, is_cache: false }) => format!("quota of {}", ByteSize(bytes_max)),
+    }
+}
+
+fn list(databases: &[DatabaseStatus]) -> Result<(), CommandError> {
+    let mut rows = vec![header(["DB", "KEYS", "BYTES", "EVICTED", "LIMIT"])];
+    for one in databases {
+        let note = match one.bytes_allowed {
+            _ if one.may_evict && !one.cache => "; some shards may still evict".to_owned(),
+            Some(allowed) if Some(allowed) < one.bytes_max => {
+                format!("; the disks leave it {}", ByteSize(allowed))
+            }
+            Some(allowed) if !one.cache && one.bytes >= allowed => "; full".to_owned(),
+            _ => String::new(),
+        };
+        rows.push(vec![
+            one.db.to_string(),
+            one.keys.to_string(),
+            HumanBytes(one.bytes).to_string(),
+            one.evicted_keys.to_string(),
+            describe(one.limit()) + &note,
+        ]);
+    }
+    if databases.iter().any(|one| !one.counted) {
+        warn("these figures are old or incomplete: some shards are down, or are still counting");
+    }
+    print_text(&table(&rows))
+}
+
+impl SetArgs {
+    async fn run(mut self) -> Result<(), CommandError> {
+        let db = self.number.number();
+        let limit = self.bytes_max.map(|size| Limit { bytes_max: size.0, is_cache: self.cache });
+        if self.cache && db == 0 {
+            warn("clients use database 0 by default: keep jobs, sessions and locks out of a cache");
+        }
+        if self.cache && !self.yes && stdin().is_terminal() && stderr().is_terminal() {
+            self.yes = self.confirm().await?;
+        }
+        let size = self.bytes_max.map_or("none".to_owned(), |size| size.0.to_string());
+        let path =
+            format!("/v1/databases/{db}?bytes_max={size}&cache={}&force={}", self.cache, self.yes);
+        let request = Request::new(Method::PUT, path);
+        for _ in 0..POLLS_MAX {
+            if self.target.send_with_retries(&request).await?.status == 200 {
+                return print_line(&format!("database {db}: {}", describe(limit)));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Err(anyhow!(
+            "the setting is stored, but some shards may still evict: run this again when \
+             `flotilla cluster status` is ok"
+        )
+        .into())
+    }
+
+    /// Returns false if there is nothing to ask.
+    async fn confirm(&self) -> anyhow::Result<bool> {
+        let is_at_risk =
+            |one: &DatabaseStatus| one.db == self.number.number() && one.keys > 0 && !one.cache;
+        let Some(DatabaseStatus { db, keys, .. }) =
+            read(&self.target).await?.into_iter().find(is_at_risk)
+        else {
+            return Ok(false);
+        };
+        warn(format!(
+            "database {db} has {keys} keys, and a cache may evict any: type yes to continue"
+        ));
+        let mut answer = String::new();
+        stdin().read_line(&mut answer).context("cannot read the answer")?;
+        anyhow::ensure!(["y", "yes"].contains(&answer.trim()), "nothing was changed");
+        Ok(true)
+    }
+}

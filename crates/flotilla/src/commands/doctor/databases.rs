@@ -1,0 +1,48 @@
+//! Names the databases that fill a disk or their quota.
+
+use super::facts::Facts;
+use super::findings::Finding;
+use flotilla_types::{ByteSize, Space};
+use indicatif::HumanBytes;
+
+fn figure(facts: &Facts, name: &str, db: u8) -> u64 {
+    let series = format!("flotilla_database_{name}{{db=\"{db}\"}}");
+    facts
+        .responses()
+        .find_map(|(_, node)| node.metrics.get(&series))
+        .map_or(0, |value| *value as u64)
+}
+
+/// Caches give way by themselves.
+fn lasting(facts: &Facts) -> impl Iterator<Item = (u64, u8)> {
+    (0..Space::DATABASES)
+        .filter(|db| figure(facts, "is_cache", *db) == 0)
+        .map(|db| (figure(facts, "bytes", db), db))
+        .filter(|(bytes, _)| *bytes > 0)
+}
+
+pub(super) fn advice_for_disk(facts: &Facts) -> Option<String> {
+    let (bytes, db) = lasting(facts).max()?;
+    Some(format!(
+        "; database {db} is the largest, with {}: delete keys there, or limit it with `flotilla db \
+         set {db} --bytes-max SIZE`, and add --cache if it may lose keys",
+        HumanBytes(bytes)
+    ))
+}
+
+pub(super) fn warnings(facts: &Facts) -> impl Iterator<Item = Finding> {
+    lasting(facts).filter_map(|(bytes, db)| {
+        let quota = figure(facts, "max_bytes", db);
+        (quota > 0 && bytes >= quota - quota / 10).then(|| Finding {
+            check: "databases",
+            text: format!(
+                "database {db} has {} of its quota of {}",
+                HumanBytes(bytes),
+                ByteSize(quota)
+            ),
+            fix: Some(format!(
+                "delete data, or raise it with `flotilla db set {db} --bytes-max SIZE`"
+            )),
+        })
+    })
+}

@@ -1,0 +1,282 @@
+//! Enforces the limits of databases in the shards led here (decision 93).
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `share` | a shard's part of one limit: which writes wait, and which are refused |
+//! | `victims`, `read_marks` | which keys a cache evicts |
+//! | `usage`, `room` | the sizes of databases, and what the disk can give to caches |
+
+mod read_marks;
+pub(crate) mod room;
+pub(crate) mod share;
+mod usage;
+mod victims;
+
+use crate::shards::Shards;
+use crate::shards::replica::Replica;
+use crate::shards::replica::waiting::Wake;
+use crate::turn::effect::{ReplyTo, StoreJob, Waiter};
+use crate::turn::{Context, FollowUp, Turn};
+use flotilla_protocol::databases::{Allowances, Candidate, DatabaseStep};
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_protocol::transaction::{ShardReply, ShardWrite};
+use flotilla_state_machine::PageJob;
+use flotilla_types::{Feature, GroupId, Instant, ReplicaKey, Space, planted_bug};
+use room::DiskUse;
+use share::{Share, Surroundings};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const STEP_TIME_MAX: Duration = Duration::from_secs(10);
+/// The first count reads a whole shard.
+const COUNT_TIME_MAX: Duration = Duration::from_hours(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const DAMAGE_PAUSE: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(crate) struct Databases {
+    latest: Allowances,
+    received_at: Instant,
+    disk: Option<DiskUse>,
+    /// By the numbers of their requests.
+    tasks: BTreeMap<u64, Task>,
+}
+
+/// A request in flight, or the pause after its failure.
+#[derive(Debug)]
+struct Task {
+    group: GroupId,
+    chore: Chore,
+    until: Instant,
+}
+
+/// A shard does each of these one step at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Chore {
+    Count,
+    Fence,
+    Evict(Space),
+}
+
+impl Databases {
+    fn is_running(&self, group: GroupId, chore: Chore) -> bool {
+        self.tasks.values().any(|task| (task.group, task.chore) == (group, chore))
+    }
+
+    fn begin(&mut self, task: Task, turn: &mut Turn) -> ReplyTo {
+        let number = turn.next_number();
+        self.tasks.insert(number, task);
+        ReplyTo::Task { task: number, participant: 0 }
+    }
+
+    fn read(
+        &mut self,
+        replica: ReplicaKey,
+        chore: Chore,
+        job: PageJob,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let until =
+            cx.now.instant + if chore == Chore::Count { COUNT_TIME_MAX } else { STEP_TIME_MAX };
+        let to = self.begin(Task { group: replica.group, chore, until }, turn);
+        turn.effects.store.push(StoreJob::ReadPage { to, replica, job: Box::new(job) });
+    }
+
+    fn propose(
+        &mut self,
+        group: GroupId,
+        chore: Chore,
+        step: DatabaseStep,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let until = cx.now.instant + STEP_TIME_MAX;
+        let waiter = Waiter::new(self.begin(Task { group, chore, until }, turn), until);
+        turn.follow_ups.push(FollowUp::Send {
+            waiter,
+            request: Request::WriteShard(group, Arc::new(ShardWrite::Database(step))),
+        });
+    }
+}
+
+impl Replica {
+    /// A shard from after the end of a cache may lack its fence. But a node that knows the shard
+    /// also knows of that end.
+    fn may_do_chores(&self, cx: &Context) -> bool {
+        self.may_expire_keys(cx)
+            && self.accepts_writes()
+            && cx.control.groups.contains_key(&self.key().group)
+    }
+}
+
+impl Shards {
+    pub(crate) fn note_disk_use(&mut self, disk: Option<DiskUse>) {
+        self.databases.disk = disk;
+    }
+
+    pub(crate) fn handle_allowances(&mut self, allowances: Allowances, cx: &Context) {
+        self.databases.latest = allowances;
+        self.databases.received_at = cx.now.instant;
+    }
+
+    /// Gives the shards their fences, and counts those from an earlier release, one at a time.
+    pub(super) fn complete_tallies(&mut self, cx: &Context, turn: &mut Turn) {
+        if !cx.control.allows(Feature::DatabaseSettings) || self.is_store_stuck(cx) {
+            return;
+        }
+        let databases = &mut self.databases;
+        let fence = cx.control.databases.fence();
+        for (&group, replica) in
+            self.replicas.iter().filter(|(_, replica)| replica.may_do_chores(cx))
+        {
+            let tally = replica.tally();
+            // Any step begins the tally of an idle shard.
+            if tally.fence < fence || (!tally.is_counted && replica.applied().tally().is_none()) {
+                if !databases.is_running(group, Chore::Fence) {
+                    databases.propose(group, Chore::Fence, DatabaseStep::Fence(fence), cx, turn);
+                }
+            } else if !tally.is_counted
+                && databases.tasks.values().all(|task| task.chore != Chore::Count)
+            {
+                databases.read(replica.key(), Chore::Count, PageJob::Count, cx, turn);
+            }
+        }
+    }
+
+    /// Followers keep their shares too, so that a new leader enforces them at once.
+    pub(super) fn tick_limits(&mut self, cx: &Context, turn: &mut Turn) {
+        self.databases.tasks.retain(|_, task| cx.now.instant < task.until);
+        let limits = &cx.control.databases.limits;
+        for replica in self.replicas.values_mut() {
+            replica.shares.retain(|share| limits.get(&share.database) == Some(&share.limit));
+        }
+        if limits.is_empty() {
+            return;
+        }
+        let backup_lags = self.watches.backups.is_lagging(&self.replicas, cx);
+        let own_rate = self
+            .databases
+            .disk
+            .map(|disk| disk.bytes_per_second(self.bytes()) / self.replicas.len().max(1) as u64);
+        let mark_bytes_max =
+            self.replicas.fair_part(cx.config.memory.read_mark_bytes()) / limits.len();
+        let Databases { latest, received_at, .. } = &self.databases;
+        for (&group, replica) in
+            self.replicas.iter_mut().filter(|(group, _)| **group != GroupId::CONTROL)
+        {
+            for (&database, &limit) in limits {
+                if replica.shares.iter().all(|share| share.database != database) {
+                    let share = Share::new(database, limit, replica.usage_of(database).bytes, cx);
+                    replica.shares.push(share);
+                }
+            }
+            for share in &mut replica.shares {
+                let is_current = latest
+                    .totals
+                    .get(&share.database)
+                    .is_some_and(|total| total.limit == Some(share.limit));
+                let granted = latest
+                    .shards
+                    .get(&(group, share.database))
+                    .filter(|_| is_current)
+                    .map(|allowance| (*received_at, *allowance));
+                share.tick(Surroundings { granted, own_rate, backup_lags, mark_bytes_max }, cx);
+            }
+        }
+        for group in self.replicas.led() {
+            self.enforce_limits(group, cx, turn);
+        }
+    }
+
+    /// Begins the evictions that are due, and admits the writes that have waited.
+    pub(super) fn enforce_limits(&mut self, group: GroupId, cx: &Context, turn: &mut Turn) {
+        if cx.control.databases.limits.is_empty() {
+            return;
+        }
+        let is_stuck = self.is_store_stuck(cx);
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        let mut shares = std::mem::take(&mut replica.shares);
+        let mut has_room = false;
+        for share in &mut shares {
+            has_room |=
+                share.note_applied(replica.usage_of(share.database), replica.applied().index());
+            let chore = Chore::Evict(share.database);
+            if !is_stuck
+                && replica.may_do_chores(cx)
+                && !self.databases.is_running(group, chore)
+                && let Some(mut search) = share.next_search()
+            {
+                planted_bug!(
+                    cx,
+                    EvictionFromWrongDatabase,
+                    search.database =
+                        Space::database(search.database.number() + 1).unwrap_or_default()
+                );
+                self.databases.read(replica.key(), chore, PageJob::Candidates(search), cx, turn);
+            }
+        }
+        replica.shares = shares;
+        if has_room && replica.waiting.lock_waiters() > 0 {
+            replica.wake(Wake::Credit, &mut self.scans, cx, turn);
+            self.replicas.mark_dirty(group);
+        }
+    }
+
+    pub(crate) fn has_database_task(&self, number: u64) -> bool {
+        self.databases.tasks.contains_key(&number)
+    }
+
+    pub(crate) fn handle_database_reply(
+        &mut self,
+        number: u64,
+        reply: Reply,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some(Task { group, chore, .. }) = self.databases.tasks.remove(&number) else { return };
+        let pause = match &reply {
+            Reply::Failed(Failure { reason: FailureReason::Damaged, .. }) => DAMAGE_PAUSE,
+            _ => RETRY_PAUSE,
+        };
+        let step = match (chore, reply) {
+            (Chore::Count, Reply::Shard(ShardReply::Counts(bytes))) => {
+                Some(DatabaseStep::Count(bytes))
+            }
+            (Chore::Evict(database), Reply::Shard(ShardReply::Candidates(found)))
+                if !found.is_empty() =>
+            {
+                self.choose_victims(group, database, found, cx)
+            }
+            (_, Reply::Absent) => None,
+            _ => {
+                self.databases.begin(Task { group, chore, until: cx.now.instant + pause }, turn);
+                return;
+            }
+        };
+        match step {
+            Some(step) => self.databases.propose(group, chore, step, cx, turn),
+            None => self.enforce_limits(group, cx, turn),
+        }
+    }
+
+    fn choose_victims(
+        &mut self,
+        group: GroupId,
+        database: Space,
+        found: Vec<Candidate>,
+        cx: &Context,
+    ) -> Option<DatabaseStep> {
+        // The step's epoch must be one at which the database is a cache. Shares follow a tick
+        // later.
+        let limit = cx.control.databases.limits.get(&database).filter(|limit| limit.is_cache)?;
+        let replica = self.replicas.get_mut(&group).filter(|replica| replica.may_do_chores(cx))?;
+        let share = replica
+            .shares
+            .iter_mut()
+            .find(|share| (share.database, share.limit) == (database, *limit))?;
+        let keys = share.choose_victims(found, replica.history.end().version());
+        (!keys.is_empty()).then_some(DatabaseStep::Evict { epoch: cx.control.epoch, keys })
+    }
+}

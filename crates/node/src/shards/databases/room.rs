@@ -1,0 +1,70 @@
+//! What a disk can give to caches.
+//!
+//! An eviction frees nothing until the store has merged its tables, and a merge needs free space
+//! (decision 29). So the size of caches follows the space without garbage, and their rate of writes
+//! follows the space that is free now.
+
+use flotilla_protocol::databases::CacheRoom;
+
+const MIB: u64 = 1 << 20;
+/// A large store frees its garbage in small merges.
+const MERGE_BYTES_MAX: u64 = 1 << 30;
+/// For the next file of the log.
+const SLACK_BYTES: u64 = 64 * MIB;
+/// A byte of a cache also needs space for its garbage, and for its copy in a merge.
+const SPACE_FACTOR: u64 = 4;
+/// At their rate, writers would use the spare space in this many seconds.
+const SPARE_SECONDS: u64 = 4;
+/// The same for the space of the merge. They never stop, because only writes cause some merges.
+const MERGE_SECONDS: u64 = 60;
+const BYTES_PER_SECOND_MIN: u64 = MIB;
+
+/// The file system of the data directory.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskUse {
+    pub free_bytes: u64,
+    pub total_bytes: u64,
+    /// The files of the store, with their garbage.
+    pub store_bytes: u64,
+}
+
+fn merge_bytes(data_bytes: u64) -> u64 {
+    (data_bytes + data_bytes / 2).min(MERGE_BYTES_MAX) + SLACK_BYTES
+}
+
+impl DiskUse {
+    /// Without the reserve, below which all databases refuse writes, and a margin.
+    fn usable_bytes(self) -> u64 {
+        self.free_bytes.saturating_sub((self.total_bytes / 7).min(300 * MIB))
+    }
+
+    pub(super) fn bytes_per_second(self, data_bytes: u64) -> u64 {
+        let spare = self.usable_bytes().saturating_sub(merge_bytes(data_bytes));
+        (spare / SPARE_SECONDS + self.usable_bytes() / MERGE_SECONDS).max(BYTES_PER_SECOND_MIN)
+    }
+
+    pub(super) fn room(self, cache_bytes: u64, other_bytes: u64) -> CacheRoom {
+        let without_caches = self.usable_bytes() + self.store_bytes.saturating_sub(other_bytes);
+        CacheRoom {
+            bytes: without_caches.saturating_sub(merge_bytes(other_bytes)) / SPACE_FACTOR,
+            bytes_per_second: self.bytes_per_second(cache_bytes + other_bytes),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn garbage_slows_a_cache_and_other_data_shrinks_it() {
+        let room = |garbage: u64, others: u64| {
+            let store_bytes = (100 + garbage + others) * MIB;
+            let disk =
+                DiskUse { free_bytes: 768 * MIB - store_bytes, total_bytes: 1 << 30, store_bytes };
+            let room = disk.room(100 * MIB, others * MIB);
+            (room.bytes / MIB, room.bytes_per_second / MIB)
+        };
+        assert_eq!([room(0, 0), room(320, 0), room(0, 200)], [(139, 85), (139, 3), (14, 5)]);
+    }
+}

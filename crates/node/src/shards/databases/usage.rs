@@ -1,0 +1,108 @@
+//! The sizes of databases, in reports and for clients.
+
+use super::Databases;
+use super::share::SILENCE_MAX;
+use crate::shards::Shards;
+use crate::shards::replica::Replica;
+use crate::turn::Context;
+use flotilla_protocol::databases::{
+    CacheRoom, DatabaseStatus, DatabaseUsage, ShardUsage, Tally, Total, UsageReport, portion,
+};
+use flotilla_types::{Feature, Space};
+
+impl Replica {
+    pub(super) fn tally(&self) -> Tally {
+        self.applied()
+            .tally()
+            .copied()
+            .unwrap_or_else(|| Tally::beginning_with(self.applied().database_keys()))
+    }
+
+    /// During a migration, foreign keys are taken to have the mean size.
+    pub(super) fn usage_of(&self, database: Space) -> DatabaseUsage {
+        let at = database.index();
+        let size = self.applied().size();
+        let keys = size.minus(self.ownership().foreign_size()).by_database()[at];
+        let counted = self.applied().tally().filter(|tally| tally.is_counted);
+        let recent =
+            self.shares.iter().find(|share| share.database == database).map(|share| share.usage);
+        DatabaseUsage {
+            keys,
+            bytes: counted
+                .map_or(0, |tally| portion(tally.bytes[at], keys, size.by_database()[at])),
+            evicted_keys: counted.map_or(0, |tally| tally.evicted_keys[at]),
+            ..recent.unwrap_or_default()
+        }
+    }
+
+    fn usage(&self) -> ShardUsage {
+        let tally = self.tally();
+        let all = Space::databases().map(|database| (database, self.usage_of(database)));
+        ShardUsage {
+            is_uncounted: !tally.is_counted,
+            fence: tally.fence,
+            databases: all.filter(|(_, usage)| *usage != DatabaseUsage::default()).collect(),
+        }
+    }
+}
+
+impl Shards {
+    pub(in crate::shards) fn report_usage(&self, cx: &Context) -> UsageReport {
+        if !cx.control.allows(Feature::DatabaseSettings) {
+            return UsageReport::default();
+        }
+        let led = self.replicas.iter().filter(|(_, replica)| replica.is_leader());
+        let shards = led
+            .map(|(group, replica)| (*group, replica.usage()))
+            .filter(|(_, usage)| *usage != ShardUsage::default())
+            .collect();
+        UsageReport { shards, room: self.cache_room(cx) }
+    }
+
+    fn cache_room(&self, cx: &Context) -> Option<CacheRoom> {
+        let (caches, others): (Vec<_>, Vec<_>) =
+            Space::databases().partition(|one| cx.control.databases.is_cache(*one));
+        let disk = self.databases.disk.filter(|_| !caches.is_empty())?;
+        let mut cache_bytes = 0;
+        let mut other_bytes = 0;
+        for replica in self.replicas.values() {
+            let tally = replica.tally();
+            let sum = |databases: &[Space]| {
+                databases.iter().map(|one| tally.bytes[one.index()]).sum::<u64>()
+            };
+            if tally.is_counted {
+                cache_bytes += sum(&caches);
+                other_bytes += sum(&others);
+            } else {
+                other_bytes += replica.applied().bytes();
+            }
+        }
+        Some(disk.room(cache_bytes, other_bytes))
+    }
+
+    pub(crate) fn database_statuses(&self, cx: &Context) -> Vec<DatabaseStatus> {
+        let Databases { latest, received_at, .. } = &self.databases;
+        let status = |database: Space| {
+            let limit = cx.control.databases.limits.get(&database).copied();
+            let total = latest.totals.get(&database).copied().or(limit.map(|_| Total::default()))?;
+            let cache = cx.control.databases.is_cache(database);
+            let bytes_max = limit.map(|limit| limit.bytes_max);
+            Some(DatabaseStatus {
+                db: database.number(),
+                keys: total.keys,
+                bytes: total.bytes,
+                counted: latest.is_counted && cx.now.instant < *received_at + SILENCE_MAX,
+                cache,
+                may_evict: cache || total.may_evict,
+                bytes_max,
+                bytes_allowed: if cache && total.limit == limit {
+                    Some(total.bytes_allowed)
+                } else {
+                    bytes_max
+                },
+                evicted_keys: total.evicted_keys,
+            })
+        };
+        Space::databases().filter_map(status).collect()
+    }
+}

@@ -1,0 +1,76 @@
+//! The destination and the format of an export that cannot be continued.
+
+use super::resp::RespWriter;
+use anyhow::{Context, ensure};
+use flotilla_console::output::{EscapedJson, warn};
+use flotilla_console::resume::{is_stream, remove, with_suffix};
+use std::fs::File;
+use std::io::{IsTerminal, Write, stdout};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Format {
+    /// One JSON object per line, for `flotilla import`.
+    Ndjson,
+    /// Commands for `redis-cli --pipe`.
+    Resp,
+}
+
+/// `export` writes JSON lines, and is told whether it may show its progress. A file gets its name
+/// only when it is complete.
+pub(super) async fn write_to(
+    path: Option<&Path>,
+    format: Format,
+    export: impl AsyncFnOnce(&mut dyn Write, bool) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let Some(path) = path else {
+        return write_as(format, stdout().is_terminal(), &mut stdout().lock(), export).await;
+    };
+    let context = || format!("cannot write {}", path.display());
+    // A pipe or a device must not be replaced.
+    if is_stream(path) {
+        let mut stream = File::options().append(true).open(path).with_context(context)?;
+        return write_as(format, stream.is_terminal(), &mut stream, export).await;
+    }
+    // Another export must not continue this file.
+    let partial = with_suffix(path, ".partial");
+    let state = with_suffix(&partial, ".export");
+    if state.exists() {
+        remove(&state)?;
+    }
+    let mut file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&partial)
+        .with_context(context)?;
+    write_as(format, false, &mut file, export).await.inspect_err(|_| _ = remove(&partial))?;
+    file.sync_all().and_then(|()| std::fs::rename(&partial, path)).with_context(context)
+}
+
+/// A terminal gets neither control characters nor a progress bar.
+async fn write_as(
+    format: Format,
+    is_terminal: bool,
+    out: &mut dyn Write,
+    export: impl AsyncFnOnce(&mut dyn Write, bool) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    match format {
+        Format::Ndjson if is_terminal => export(&mut EscapedJson::new(out), false).await,
+        Format::Ndjson => export(out, true).await,
+        Format::Resp => {
+            ensure!(
+                !is_terminal,
+                "this format is binary: name a file, or add `| redis-cli --pipe`"
+            );
+            let mut writer = RespWriter::new(out);
+            export(&mut writer, true).await?;
+            for note in writer.notes() {
+                warn(note);
+            }
+            Ok(())
+        }
+    }
+}
