@@ -35,7 +35,7 @@ pub struct Replay {
     /// `None` for a single backup.
     point: Option<(Archive<Store>, Point)>,
     /// Known after the first reading.
-    outdated: Outdated,
+    outdated: Option<Outdated>,
 }
 
 impl ReplayArgs {
@@ -50,7 +50,7 @@ impl ReplayArgs {
             ));
         }
         let chosen = (self.archive || self.at.is_some()).then_some(Kind::Archive);
-        let mut replay = Replay { location, point: None, outdated: Outdated::default() };
+        let mut replay = Replay { location, point: None, outdated: None };
         if source_kind(&replay.location, chosen.or(self.single.then_some(Kind::Single))).await?
             == Kind::Archive
         {
@@ -73,23 +73,27 @@ impl Replay {
         let Some((archive, point)) = &self.point else {
             return Ok(Source::open(&self.location, "reading")?.read(take)?.0.point);
         };
-        let outdated = &mut self.outdated;
+        let is_first = self.outdated.is_none();
+        let outdated = self.outdated.take().unwrap_or_default();
+        let mut found = Outdated::default();
         let bar = progress_bar(None, "reading");
         let mut unpacker = Unpacker::new(&archive.0);
         let read_file = async |file: ArchiveFile| {
             let mut result = Ok(());
-            let mut pass_on = |mut block| {
-                outdated.remove_from(file.header.name, &mut block);
-                outdated.note(file.header.name, &block);
+            let mut pass_on = |block| {
+                if is_first {
+                    found.note(file.header.name, &block);
+                }
                 if result.is_ok() {
                     result = take(block);
                 }
             };
-            archive.unpack(&mut unpacker, &file, &mut pass_on).await?;
+            archive.unpack_without(&outdated, &mut unpacker, &file, &mut pass_on).await?;
             bar.inc(file.bytes);
             result
         };
         archive.verify(&archive.plan(None, *point).await?, read_file).await?;
+        self.outdated = Some(if is_first { found } else { outdated });
         Ok(point.time)
     }
 }

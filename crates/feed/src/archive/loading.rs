@@ -35,10 +35,8 @@ impl Outdated {
         }
     }
 
-    pub fn remove_from(&self, file: FileName, block: &mut Block) {
-        block
-            .changes
-            .retain(|row| self.last_files.get(&hash_of(&row.key)) <= Some(&file.ordinal()));
+    pub(super) fn contains(&self, file: FileName, hash: u128) -> bool {
+        self.last_files.get(&hash) > Some(&file.ordinal())
     }
 }
 
@@ -88,13 +86,12 @@ impl<F: Files> Archive<F> {
             let is_last = plan.files.last() == Some(&name);
             let mut is_needed = is_last || after == plan.loaded;
             let mut blocks = Vec::new();
-            let mut add = |mut block: Block| {
-                plan.outdated.remove_from(name, &mut block);
+            let mut add = |block: Block| {
                 is_needed |= !block.changes.is_empty() || !block.discarded.is_empty();
                 blocks.push(block.encode().into());
             };
             if name.ordinal() > plan.loaded {
-                self.unpack(unpacker, &file, &mut add).await?;
+                self.unpack_without(&plan.outdated, unpacker, &file, &mut add).await?;
             } else {
                 add(Block { changes: Vec::new(), ..file.last_block()? });
             }

@@ -5,6 +5,7 @@
 //! log. Files never change, and there is no manifest: each header names the last point and its
 //! base.
 
+mod deferred;
 mod difference;
 mod file;
 mod inspection;

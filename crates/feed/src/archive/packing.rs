@@ -3,6 +3,8 @@
 //! The writer tells readers which rows to put on their shelf. A later version of such a row names
 //! only its place and its edits. The files that share a shelf are a *chain*.
 
+use super::Outdated;
+use super::deferred::DeferredEdits;
 use super::difference::{self, put_bytes, put_number, take_bytes, take_number};
 use super::shelf::{self, PLACE_BYTES, PLACES_MAX, Scratch, Shelf};
 use super::{Archive, ArchiveError, ArchiveFile, FileName, Files, Header};
@@ -32,6 +34,7 @@ pub(super) struct Packer {
 /// Reads files, fastest in their order.
 pub struct Unpacker {
     shelf: Shelf,
+    deferred: DeferredEdits,
     /// The shelf is as this file has left it.
     last: Option<Header>,
     /// The key in each place, if it applies no edits.
@@ -149,11 +152,20 @@ fn take_place(bytes: &mut &[u8]) -> Option<usize> {
     take_number(bytes).map(|place| place as usize).filter(|place| *place < PLACES_MAX)
 }
 
-fn edit(old: Option<KeyChange>, edited: &mut &[u8]) -> Option<KeyChange> {
-    let old = old?;
-    let version = Version(old.version.0.wrapping_add(take_number(edited)?));
-    let value = difference::apply(&old.value, take_bytes(edited)?)?.into();
-    Some(KeyChange { kind: ChangeKind::Update, version, value, ..old }).filter(shelf::fits)
+fn take_edit<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let start = *bytes;
+    take_number(bytes)?;
+    take_bytes(bytes)?;
+    Some(&start[..start.len() - bytes.len()])
+}
+
+fn apply_edits(old: Option<KeyChange>, mut edits: &[u8]) -> Option<KeyChange> {
+    let mut row = KeyChange { kind: ChangeKind::Update, ..old? };
+    while !edits.is_empty() {
+        row.version.0 = row.version.0.wrapping_add(take_number(&mut edits)?);
+        row.value = difference::apply(&row.value, take_bytes(&mut edits)?)?.into();
+    }
+    Some(row).filter(shelf::fits)
 }
 
 fn skip_edit(key: Option<Key>, edited: &mut &[u8]) -> Option<KeyChange> {
@@ -172,7 +184,12 @@ fn skip_edit(key: Option<Key>, edited: &mut &[u8]) -> Option<KeyChange> {
 
 impl Unpacker {
     pub fn new(files: &impl Files) -> Unpacker {
-        Unpacker { shelf: Shelf::new(files.scratch()), last: None, keys: None }
+        Unpacker {
+            shelf: Shelf::new(files.scratch()),
+            deferred: DeferredEdits::default(),
+            last: None,
+            keys: None,
+        }
     }
 
     /// It is quicker, but an edited row has only its key and a usual size.
@@ -195,6 +212,7 @@ impl Unpacker {
     fn unpack(
         &mut self,
         file: &ArchiveFile,
+        is_needed: &dyn Fn(u128) -> bool,
         take: &mut dyn FnMut(Block),
     ) -> Result<(), ArchiveError> {
         let header = file.header;
@@ -205,7 +223,7 @@ impl Unpacker {
         for section in file.sections() {
             let (mut block, rest) = section?;
             if header.chain_start.is_some() {
-                self.complete(&mut block, &rest, header.name)?;
+                self.complete(&mut block, &rest, header.name, is_needed)?;
             }
             take(block);
         }
@@ -219,6 +237,7 @@ impl Unpacker {
         block: &mut Block,
         mut rest: &[u8],
         name: FileName,
+        is_needed: &dyn Fn(u128) -> bool,
     ) -> Result<(), ArchiveError> {
         let damaged = || ArchiveError::Damaged(name);
         let mut edited = take_bytes(&mut rest).ok_or_else(damaged)?;
@@ -231,7 +250,13 @@ impl Unpacker {
                 );
                 continue;
             }
-            let row = edit(self.shelf.get(place)?, &mut edited).ok_or_else(damaged)?;
+            let edit = take_edit(&mut edited).ok_or_else(damaged)?;
+            let hash = self.deferred.push(place, edit).ok_or_else(damaged)?;
+            if !is_needed(hash) && !self.deferred.is_full(place) {
+                continue;
+            }
+            let row = apply_edits(self.shelf.get(place)?, &self.deferred.take(place))
+                .ok_or_else(damaged)?;
             self.shelf.set(place, &row)?;
             block.changes.push(row);
         }
@@ -244,6 +269,8 @@ impl Unpacker {
             if let Some(keys) = &mut self.keys {
                 keys.resize(keys.len().max(place + 1), None);
                 keys[place] = Some(row.key.clone());
+            } else {
+                self.deferred.reset(place, hash_of(&row.key));
             }
         }
         Ok(())
@@ -258,11 +285,26 @@ impl<F: Files> Archive<F> {
         file: &ArchiveFile,
         take: &mut dyn FnMut(Block),
     ) -> Result<(), ArchiveError> {
+        self.unpack_without(&Outdated::default(), unpacker, file, take).await
+    }
+
+    /// The same without the outdated rows.
+    pub async fn unpack_without(
+        &self,
+        outdated: &Outdated,
+        unpacker: &mut Unpacker,
+        file: &ArchiveFile,
+        take: &mut dyn FnMut(Block),
+    ) -> Result<(), ArchiveError> {
         let lacking = unpacker.lacking(&file.header);
         let mut files = self.read_all(&lacking);
         while let Some(earlier) = files.try_next().await? {
-            unpacker.unpack(&earlier, &mut drop)?;
+            unpacker.unpack(&earlier, &|_| false, &mut drop)?;
         }
-        unpacker.unpack(file, take)
+        let is_needed = |hash| !outdated.contains(file.header.name, hash);
+        unpacker.unpack(file, &is_needed, &mut |mut block| {
+            block.changes.retain(|row| is_needed(hash_of(&row.key)));
+            take(block);
+        })
     }
 }
