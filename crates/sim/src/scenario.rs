@@ -55,6 +55,8 @@ flotilla_types::listed_enum! {
         Unsure,
         /// Long distances, lasting cuts and sick machines, under which requests must succeed.
         Networks,
+        /// Like `calls`, with only a job queue and a cache that overflows.
+        Evictions,
     }
 }
 
@@ -66,7 +68,11 @@ impl Family {
 
     /// Whether an operator splits and merges shards.
     pub(crate) fn reshards(self) -> bool {
-        matches!(self, Family::Split | Family::Calls)
+        self == Family::Split || self.has_calls()
+    }
+
+    pub(crate) fn has_calls(self) -> bool {
+        matches!(self, Family::Calls | Family::Evictions)
     }
 }
 
@@ -315,7 +321,10 @@ impl Scenario {
                     merge_delay: ms(rng.between(1_000, 5_000)),
                 });
             }
-            Family::Calls => {
+            Family::Calls | Family::Evictions => {
+                if self.family == Family::Evictions {
+                    self.formats = Formats::SUPPORTED;
+                }
                 self.workload.clients = 1;
                 self.shards = rng.between(2, 4) as u32;
                 self.fault_interval = ms(rng.between(800, 2_500));
@@ -448,7 +457,11 @@ fn draw_faults(scenario: &Scenario, rng: &mut Rng) -> Vec<Fault> {
         Family::Wipes => vec![Wipe, Wipe, Wipe, Isolation, Crash],
         Family::Snapshots => vec![Crash, PowerCut, Isolation, Isolation, Pause, SlowStore],
         Family::Forwarding => vec![Reconnect, Reconnect, Reconnect, Crash, Delay, Loss],
-        Family::Transactions | Family::Feeds | Family::Split | Family::Calls => {
+        Family::Transactions
+        | Family::Feeds
+        | Family::Split
+        | Family::Calls
+        | Family::Evictions => {
             vec![Reconnect, Reconnect, Crash, Isolation, Pause, OneWayCut, Operator]
         }
         Family::Retries => vec![Isolation, Isolation, Pause, SlowStore, Crash],
@@ -494,7 +507,7 @@ mod tests {
             );
             // A seed of `feeds` has two clusters, and less time for each.
             let seconds_min = match scenario.family {
-                Family::Calls => 12,
+                Family::Calls | Family::Evictions => 12,
                 Family::Feeds | Family::Split => 20,
                 _ => 60,
             };

@@ -51,7 +51,7 @@ struct Stores {
 impl World {
     /// Runs to the end and returns the first violation.
     pub fn run(&mut self) -> Option<Violation> {
-        if self.scenario.family == Family::Calls {
+        if self.scenario.family.has_calls() {
             self.calls = Some(Default::default());
         }
         if self.scenario.family.reshards() {

@@ -4,6 +4,7 @@
 use super::clients::{documents, evictions, fields, jobs, ledger, messages, rush, trims};
 use super::{BLOCKING, FIELDS, MESSAGES, PAGES, PROGRESS};
 use crate::checkers::Violation;
+use crate::scenario::Family;
 use crate::world::World;
 use flotilla_types::Feature;
 use std::time::Duration;
@@ -39,7 +40,9 @@ impl World {
         self.wait_for(PAGES, SWEEP_TIME_MAX, |world| {
             documents::find_garbage(&world.feeds.truth.borrow().keys())
         });
-        self.rush();
+        if self.scenario.family == Family::Calls {
+            self.rush();
+        }
         self.add_client(0, ledger::read_all);
         self.add_client(0, jobs::read_all);
         self.add_client(0, documents::read_all);

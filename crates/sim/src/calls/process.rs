@@ -123,7 +123,7 @@ impl World {
             port.calls.has_sentinels.then(|| sentinel::start(&port, number, running.node.id()));
         running.services = Some(Services {
             sentinel,
-            clients: listener.usual_clients().into_iter().collect(),
+            clients: listener.usual_clients(self.scenario.family).into_iter().collect(),
             background: FuturesUnordered::new(),
             listener,
             port,

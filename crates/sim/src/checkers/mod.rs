@@ -107,7 +107,7 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         | ForgottenRemovalsIgnored
         | VersionOfRemovalNoted => (Family::Calls, calls::WATCHED_KEYS),
         DisconnectIgnored | AbandonedPopSent => (Family::Calls, calls::DISCONNECTS),
-        EvictionFromWrongDatabase | EvictionIgnoresVersion => (Family::Calls, calls::EVICTIONS),
+        EvictionFromWrongDatabase | EvictionIgnoresVersion => (Family::Evictions, calls::EVICTIONS),
         TrackersNotClosed | MultiNotTracked => (Family::Calls, calls::CACHES),
         ReceiptNotChecked => (Family::Calls, calls::JOBS),
         CancelledTicketAccepted | PreparedTicketIgnored | ResultsForgottenSilently | RunIgnored => {

@@ -26,7 +26,7 @@ pub(super) async fn step(client: &Client) {
         let action = AdminAction::SetLimit {
             database: Space::database(CACHE).expect("a database"),
             limit,
-            may_lose_keys: true,
+            is_cache_allowed: true,
         };
         drop(
             requests::admin(AdminRequest { action, dry_run: false, token: None })

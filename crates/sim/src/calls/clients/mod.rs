@@ -20,6 +20,7 @@ mod watched_keys;
 use super::Calls;
 use super::port::Port;
 use super::socket::SocketState;
+use crate::scenario::Family;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::Caller;
@@ -130,7 +131,14 @@ impl Listener {
         }
     }
 
-    pub(super) fn usual_clients(self: &Rc<Self>) -> Vec<Pending<()>> {
+    pub(super) fn usual_clients(self: &Rc<Self>, family: Family) -> Vec<Pending<()>> {
+        if family == Family::Evictions {
+            return vec![
+                Box::pin(self.connect().repeat(evictions::step)),
+                Box::pin(self.connect().repeat(jobs::produce)),
+                Box::pin(self.connect().repeat(jobs::work)),
+            ];
+        }
         vec![
             Box::pin(self.connect().repeat(caches::read)),
             Box::pin(self.connect().repeat(caches::write)),
@@ -146,7 +154,6 @@ impl Listener {
             Box::pin(self.connect().repeat(disconnects::step)),
             Box::pin(self.connect().repeat(counters::step)),
             Box::pin(self.connect().repeat(trims::step)),
-            Box::pin(self.connect().repeat(evictions::step)),
         ]
     }
 }
