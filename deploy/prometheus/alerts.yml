@@ -223,6 +223,19 @@ groups:
             smaller file system, puts are refused. Free space, or add disks or nodes
             (docs/operations/troubleshooting.md, "Full disk").
 
+      - alert: FlotillaQuotaNearlyFull
+        expr: >-
+          max by (job, db) (flotilla_database_bytes / (flotilla_database_max_bytes > 0)
+          and flotilla_database_is_cache == 0) > 0.9
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Database {{ $labels.db }} has used {{ $value | humanizePercentage }} of its quota
+          description: >-
+            At its quota, it refuses new data. Delete data, or raise the quota
+            (docs/guides/cache-beside-queue.md, "Quotas").
+
       - alert: FlotillaDiskFullSoon
         expr: >-
           predict_linear(flotilla_disk_free_bytes[6h], 86400) < 268435456

@@ -229,3 +229,21 @@ tests:
         eval_time: 13m
         exp_samples:
           - { labels: '{alertname="FlotillaStandbyLate"}', value: 1 }
+
+  - name: a full quota raises an alert, and a full cache does not
+    interval: 1m
+    input_series:
+      - { series: 'flotilla_database_bytes{job="flotilla", db="0"}', values: 95+0x9 }
+      - { series: 'flotilla_database_max_bytes{job="flotilla", db="0"}', values: 0+0x9 }
+      - { series: 'flotilla_database_is_cache{job="flotilla", db="0"}', values: 0+0x9 }
+      - { series: 'flotilla_database_bytes{job="flotilla", db="1"}', values: 95+0x9 }
+      - { series: 'flotilla_database_max_bytes{job="flotilla", db="1"}', values: 100+0x9 }
+      - { series: 'flotilla_database_is_cache{job="flotilla", db="1"}', values: 1+0x9 }
+      - { series: 'flotilla_database_bytes{job="flotilla", db="2"}', values: 95+0x9 }
+      - { series: 'flotilla_database_max_bytes{job="flotilla", db="2"}', values: 100+0x9 }
+      - { series: 'flotilla_database_is_cache{job="flotilla", db="2"}', values: 0+0x9 }
+    promql_expr_test:
+      - expr: count by (db) (ALERTS{alertname="FlotillaQuotaNearlyFull", alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{db="2"}', value: 1 }

@@ -11,6 +11,7 @@
 //! A check and its addition are not one atomic step. Each thread can therefore exceed a limit by
 //! one piece of a body.
 
+use crate::DatabaseLanes;
 use flotilla_protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
 use flotilla_types::{Permit, Pool, PoolId, Pools, SMALL_BYTES_MAX};
 use std::sync::Arc;
@@ -38,6 +39,7 @@ pub struct Admission {
     /// Each connection has a reference.
     connections: Arc<()>,
     receive_buffers: Pool,
+    pub lanes: DatabaseLanes,
 }
 
 #[derive(Debug)]
@@ -90,6 +92,7 @@ impl Admission {
             refused: AtomicU64::new(0),
         });
         Arc::new(Admission {
+            lanes: DatabaseLanes::new(requests.small.bytes_max() / 4),
             receive_buffers: limits.pools[PoolId::ReceiveBuffers].clone(),
             requests,
             connections: Arc::default(),

@@ -12,9 +12,11 @@
 //! | [`ranges`] | the operations of many requests: lists, counts and deletes keys |
 //! | `retry` | repeats an operation, and follows slots that have moved |
 //! | `admission`, `unread_replies` | limit the requests of clients, and their replies |
+//! | `database_lanes` | keeps the writers of one database from taking all of that memory |
 //! | `pool_queue` | lets requests wait for memory in order |
 
 mod admission;
+mod database_lanes;
 mod pool_queue;
 pub mod ranges;
 pub mod requests;
@@ -25,6 +27,7 @@ mod typed;
 mod unread_replies;
 
 pub use admission::{Admission, AdmissionLimits, ConnectionPermit, RequestPermit};
+pub use database_lanes::{DatabaseLanes, LanePermit};
 pub use pool_queue::{PoolQueue, QueuePermit};
 pub use retry::{Retry, follow_slots, timeout_at, yield_once};
 pub use typed::{PendingReply, PendingResult, ReplySlots, TypedRequest};
@@ -33,7 +36,8 @@ pub use unread_replies::{LARGE_CALL_BYTES, UnreadReplies};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Formats, Reply, Request};
 use flotilla_types::{
-    ClusterId, EventClasses, Feature, GroupId, Instant, NodeId, PlantedFault, ShardId, Timestamp,
+    ClusterId, EventClasses, Feature, GroupId, Instant, NodeId, PlantedFault, ShardId, Space,
+    Timestamp,
 };
 use std::pin::Pin;
 use std::sync::Arc;
@@ -94,6 +98,11 @@ pub trait Gateway {
     /// The setting `notify-keyspace-events`, as far as this node knows it.
     fn keyspace_events(&self) -> Option<EventClasses> {
         None
+    }
+
+    /// Whether the database is a cache, or has a quota.
+    fn has_limit(&self, _database: Space) -> bool {
+        false
     }
 
     /// Whether a split or a merge is planned or in progress.

@@ -13,9 +13,9 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use flotilla_api::http::{Query, decode_key_in, parse_if_match, parse_if_none_match};
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_gateway::{Gateway, PendingResult, RequestPermit, TypedRequest};
+use flotilla_gateway::{Gateway, LanePermit, PendingResult, RequestPermit, TypedRequest};
 use flotilla_protocol::access::TokenHash;
-use flotilla_types::{Condition, Feature, Key, RequestId, Space};
+use flotilla_types::{Condition, Feature, Key, RequestId, SMALL_BYTES_MAX, Space};
 use hyper::Method;
 use hyper::header::{
     ACCEPT, CONTENT_RANGE, EXPECT, HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH,
@@ -47,6 +47,7 @@ pub(super) struct HttpRequest<'a> {
     began: Instant,
     /// The permit from the body, until the request is submitted.
     permit: Cell<Option<RequestPermit>>,
+    lane: Cell<Option<LanePermit>>,
 }
 
 /// Whether the method may change data. Errors of such requests need an outcome.
@@ -109,6 +110,7 @@ impl<'a> HttpRequest<'a> {
             parts,
             began,
             permit: Cell::new(None),
+            lane: Cell::new(None),
         };
         if !space.is_default() {
             request.require_feature(Feature::Calls, "a database other than 0")?;
@@ -147,6 +149,13 @@ impl<'a> HttpRequest<'a> {
         body: &mut RequestBody,
         bytes_max: usize,
     ) -> Result<Bytes, Problem> {
+        let length = body.length().unwrap_or(bytes_max);
+        if length > SMALL_BYTES_MAX && self.gateway().has_limit(self.space) {
+            let lane =
+                Box::pin(self.server.admission.lanes.enter(self.space, length, &*self.gateway()))
+                    .await;
+            self.lane.set(Some(lane));
+        }
         let has_arrived = body.has_arrived();
         let read = pin!(body.read(
             bytes_max,

@@ -47,6 +47,11 @@ impl RequestBody {
         self.is_read
     }
 
+    /// `None` if the client has not announced it.
+    pub(super) fn length(&self) -> Option<usize> {
+        self.incoming.size_hint().exact().map(|bytes| bytes as usize)
+    }
+
     /// Whether reading it cannot block.
     pub(super) fn has_arrived(&self) -> bool {
         matches!(self.incoming, Either::Right(_))

@@ -139,7 +139,7 @@ pub enum AdminAction {
         database: Space,
         limit: Option<Limit>,
         /// The database is empty, or the operator accepts that a cache evicts its keys.
-        may_lose_keys: bool,
+        is_cache_allowed: bool,
     },
     /// Replace the rights of a user, and keep its token.
     UpdateUser {

@@ -68,8 +68,8 @@ pub struct DatabaseUsage {
     pub bytes: u64,
     pub evicted_keys: u64,
     /// These two are bytes of about the last second, and 0 without a limit.
-    pub just_written: u64,
-    pub just_evicted: u64,
+    pub recently_written_bytes: u64,
+    pub recently_evicted_bytes: u64,
 }
 
 /// What the disk of a node can give to all caches together.
@@ -107,7 +107,8 @@ pub struct Total {
 pub struct Allowance {
     pub bytes: u64,
     pub bytes_per_second: Option<u64>,
-    /// Otherwise the database has room elsewhere, and writers wait for the next allowance.
+    /// Whether a quota has reached its limit, or a cache is close to it. If not, writers beyond
+    /// `bytes` wait for the next allowance.
     pub is_full: bool,
 }
 

@@ -9,6 +9,7 @@ use crate::{Service, Session, Tools, Transport, TransportError, User, blocking};
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Reader, Value};
 use flotilla_commands::{Command, Flags, Parsed};
+use flotilla_gateway::LanePermit;
 use flotilla_types::{SMALL_BYTES_MAX, Timestamp};
 use std::future::poll_fn;
 
@@ -22,6 +23,7 @@ pub struct Connection<'a> {
     pipeline: Pipeline<'a>,
     running: CommandMemory<'a>,
     held: HeldMemory,
+    lane: Option<LanePermit>,
 }
 
 impl<'a> Connection<'a> {
@@ -37,6 +39,7 @@ impl<'a> Connection<'a> {
             pipeline: Pipeline::new(service),
             running: CommandMemory::new(service),
             held: HeldMemory::default(),
+            lane: None,
         }
     }
 
@@ -58,6 +61,7 @@ impl<'a> Connection<'a> {
     pub fn free_input(&mut self) {
         self.reader = Reader::default();
         self.session.tracking = Tracking::default();
+        self.lane = None;
         self.held = HeldMemory::default();
         self.running.release();
     }
@@ -74,6 +78,13 @@ impl<'a> Connection<'a> {
     ) -> Result<(), TransportError> {
         self.session.limits.now = now;
         self.session.subscriptions.end_series();
+        let bytes = self.reader.bytes() + input.len();
+        if bytes > SMALL_BYTES_MAX
+            && self.lane.is_none()
+            && self.service.node.has_limit(self.session.database)
+        {
+            Box::pin(self.enter_lane(bytes)).await;
+        }
         while !self.has_ended() && !input.is_empty() {
             let is_unauthenticated = self.session.user.rights().is_none();
             self.reader.is_stranger = is_unauthenticated;
@@ -122,8 +133,16 @@ impl<'a> Connection<'a> {
         self.pipeline.run(&mut self.session, transport).await?;
         self.running.release();
         self.count_held_bytes().await;
+        if self.reader.bytes() <= SMALL_BYTES_MAX {
+            self.lane = None;
+        }
         self.session.append_invalidations(transport.replies());
         self.make_room(transport).await
+    }
+
+    async fn enter_lane(&mut self, bytes: usize) {
+        let lanes = &self.service.settings().admission.lanes;
+        self.lane = Some(lanes.enter(self.session.database, bytes, &*self.service.node).await);
     }
 
     /// Counts a command, if that needs no wait.
@@ -214,6 +233,7 @@ impl<'a> Connection<'a> {
             Parsed::Reply(reply) => transport.replies().push(reply, self.session.protocol),
             Parsed::Block(command) => {
                 // It counts its own memory, and must not keep that of requests.
+                self.lane = None;
                 self.running.release();
                 self.count_held_bytes().await;
                 // Waiting for keys does not make a command slow.

@@ -144,7 +144,7 @@ fn refusal_of_database(
     };
     (uses_keys && !rights.databases.contains(database)).then(|| {
         format!(
-            "NOPERM No permissions to access database {}: select one of this user's",
+            "NOPERM No permissions to access database {}: this user is confined to others",
             database.number()
         )
     })

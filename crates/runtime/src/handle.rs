@@ -197,6 +197,10 @@ impl Gateway for NodeHandle {
         self.copy().keyspace_events
     }
 
+    fn has_limit(&self, database: flotilla_types::Space) -> bool {
+        self.copy().limited.contains(&database)
+    }
+
     fn has_migrations(&self) -> bool {
         self.with_node(|node| !node.control().layout.migrations.is_empty())
     }

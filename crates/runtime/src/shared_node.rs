@@ -7,6 +7,7 @@ use flotilla_control::ControlState;
 use flotilla_node::Node;
 use flotilla_protocol::access::{Rights, TokenHash};
 use flotilla_protocol::keyspace::SlotMap;
+use flotilla_types::Space;
 use flotilla_types::{EventClasses, Instant, Timestamp};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,6 +33,8 @@ pub(super) struct NodeCopy {
     pub(super) epoch: u64,
     pub(super) format_level: u32,
     pub(super) keyspace_events: Option<EventClasses>,
+    /// The databases with a limit.
+    pub(super) limited: Vec<Space>,
     pub(super) slots: Arc<SlotMap>,
     /// By the hash of the token. Only valid tokens are added, which limits the size.
     users: BTreeMap<[u8; 32], KnownUser>,
@@ -82,7 +85,16 @@ impl NodeCopy {
     fn new(node: &Node, version: u64) -> NodeCopy {
         let slots = Arc::clone(node.slots());
         let ControlState { epoch, format_level, keyspace_events, .. } = *node.control();
-        NodeCopy { version, epoch, format_level, keyspace_events, slots, users: BTreeMap::new() }
+        let limited = node.control().databases.limits.keys().copied().collect();
+        NodeCopy {
+            version,
+            epoch,
+            limited,
+            format_level,
+            keyspace_events,
+            slots,
+            users: BTreeMap::new(),
+        }
     }
 
     pub(super) fn refresh(&mut self, node: &SharedNode) {

@@ -45,7 +45,7 @@ preferLeaders: null
 # limit. The chart leaves the other databases alone.
 databases: {}
 
-# The only databases of the user `app`, such as [0, 1]. [] gives it all again. With null, the
+# The only databases of the user `app`, such as [0, 1]. [] restores all of them. With null, the
 # chart leaves its rights alone.
 appDatabases: null
 

@@ -73,7 +73,7 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
     };
     let (point, bytes) = result.map_err(|error| restore.explain(error))?;
     if !options.users {
-        restore.loader.name_limits(point).await;
+        restore.loader.warn_about_skipped_limits(point).await;
     }
     conclude(args, &mut restore.loader.nodes, (end_of(point), bytes)).await
 }
@@ -223,7 +223,7 @@ impl PointRestore<'_> {
             point = self.final_point(own, point).await?;
             if own.phase == Phase::Done {
                 if options.users {
-                    self.loader.create_users(point).await?;
+                    self.loader.restore_settings(point).await?;
                 }
                 warn("an earlier attempt has already opened the cluster: nothing was loaded now");
                 return Ok((point, 0));
@@ -243,7 +243,7 @@ impl PointRestore<'_> {
         self.has_begun = true;
         // Not earlier, because a cluster that refuses the restore must not change.
         if options.users {
-            self.loader.create_users(point).await?;
+            self.loader.restore_settings(point).await?;
         }
         self.loader.load(&plan.rest(), Phase::Done, &ProgressBar::hidden()).await?;
         Ok((point, bytes))

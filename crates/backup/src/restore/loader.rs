@@ -104,7 +104,7 @@ impl Loader {
     }
 
     /// For a restore without them. A cache without its limit would fill the disks.
-    pub(super) async fn name_limits(&self, point: Point) {
+    pub(super) async fn warn_about_skipped_limits(&self, point: Point) {
         for StoredLimit { db, bytes_max, cache } in
             self.settings_at(point).await.unwrap_or_default().databases
         {
@@ -116,9 +116,9 @@ impl Loader {
         }
     }
 
-    /// Also sets the limits of databases. Existing users stay as they are: one of them runs this
-    /// command.
-    pub(super) async fn create_users(&mut self, point: Point) -> anyhow::Result<()> {
+    /// The limits of databases, and the users. Existing users stay as they are: one of them runs
+    /// this command.
+    pub(super) async fn restore_settings(&mut self, point: Point) -> anyhow::Result<()> {
         let Settings { users, databases } = self.settings_at(point).await?;
         for StoredLimit { db, bytes_max, cache } in databases {
             let path = format!("/v1/databases/{db}?bytes_max={bytes_max}&cache={cache}&force=true");

@@ -258,7 +258,9 @@ impl Context<'_> {
     fn note_own_write(&mut self, id: EntryId, row: Option<&Row>) {
         if !self.has_command_written && !self.overlay.entry(id).key.space().is_internal() {
             self.has_command_written = true;
-            if row.is_some() && !self.command.has(Flags::REMOVES_ITEMS) {
+            let sets_only_deadlines =
+                self.command.has(Flags::FIELD_DEADLINES) && self.command.name != "hsetex";
+            if row.is_some() && !self.command.has(Flags::REMOVES_ITEMS) && !sets_only_deadlines {
                 self.overlay.note_added_first();
             }
         }

@@ -31,7 +31,7 @@ pub struct Commit {
     pub adds_data: bool,
     /// Whether the first write of one of their commands does that.
     pub(super) adds_first: bool,
-    /// At least the bytes that they add.
+    /// An upper bound on the bytes that they add.
     pub(super) growth: isize,
     /// Whether their replies may have the only copy of data that they remove or replace.
     pub takes_data: bool,
@@ -93,7 +93,8 @@ impl Commit {
         let mut databases =
             self.written.iter().map(|row| row.key.space()).filter(|space| !space.is_internal());
         let first = databases.next();
-        (!self.adds_first || self.growth <= 0) && databases.all(|space| Some(space) == first)
+        let is_new_data = self.adds_first && self.growth > 0;
+        !is_new_data && databases.all(|space| Some(space) == first)
     }
 
     pub(super) fn add_check(&mut self, entry: &Entry, local_store: &dyn LocalStore) {

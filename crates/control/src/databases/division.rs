@@ -7,6 +7,12 @@ use flotilla_protocol::databases::{
 use flotilla_types::{GroupId, IdMap, NodeId, Space};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// A cache counts as full within this part of its limit.
+const CACHE_HEADROOM_PART: u64 = 8;
+/// Granting half of the free bytes alone would never reach the limit.
+const GRANT_MIN_PART: u64 = 64;
+const SHIFT_MAX_PART: u64 = 16;
+
 /// What the leaders and the running nodes have last reported.
 #[derive(Debug, Default)]
 pub struct Usages {
@@ -112,20 +118,23 @@ fn divide_one(
 ) -> Vec<Allowance> {
     let limit = total.bytes_allowed;
     let count = shards.len() as u64;
-    let written: u64 = shards.iter().map(|shard| shard.just_written).sum();
-    let evicted: u64 = shards.iter().map(|shard| shard.just_evicted).sum();
+    let written: u64 = shards.iter().map(|shard| shard.recently_written_bytes).sum();
+    let evicted: u64 = shards.iter().map(|shard| shard.recently_evicted_bytes).sum();
     // A quarter is spread evenly, because writes can begin anywhere.
     let even_weight = written / 3 / count + 1;
     let by_writes = |bytes, shard: &DatabaseUsage| {
-        portion(bytes, shard.just_written + even_weight, written + count * even_weight)
+        portion(bytes, shard.recently_written_bytes + even_weight, written + count * even_weight)
     };
-    let is_full =
-        if is_cache { total.bytes + evicted >= limit - limit / 8 } else { total.bytes >= limit };
+    let is_full = if is_cache {
+        total.bytes + evicted >= limit - limit / CACHE_HEADROOM_PART
+    } else {
+        total.bytes >= limit
+    };
     let sizes = if is_cache && is_full {
         divide_full_cache(limit, evicted, shards)
     } else {
-        // Reports lag, so the last grant may already be spent. The addition reaches the limit.
-        let grant = limit.saturating_sub(total.bytes) / 2 + limit / 64;
+        // Reports lag, so the last grant may already be spent.
+        let grant = limit.saturating_sub(total.bytes) / 2 + limit / GRANT_MIN_PART;
         shards.iter().map(|shard| shard.bytes + by_writes(grant, shard)).collect()
     };
     let allowance = |(bytes, shard)| Allowance {
@@ -141,13 +150,14 @@ fn divide_one(
 fn divide_full_cache(limit: u64, evicted: u64, shards: &[DatabaseUsage]) -> Vec<u64> {
     let even = limit / shards.len() as u64;
     // One shard grows before the others have shrunk, so the steps are small.
-    let shifted = evicted.min(limit / 16);
+    let shifted = evicted.min(limit / SHIFT_MAX_PART);
     let floor = |shard: &DatabaseUsage| (shard.bytes + even / 16).min(even / 4);
-    let wish = |shard: &DatabaseUsage| {
-        (shard.bytes + portion(shifted, shard.just_evicted, evicted)).saturating_sub(floor(shard))
+    let desired = |shard: &DatabaseUsage| {
+        (shard.bytes + portion(shifted, shard.recently_evicted_bytes, evicted))
+            .saturating_sub(floor(shard))
             + 1
     };
     let rest = limit - shards.iter().map(floor).sum::<u64>();
-    let wishes = shards.iter().map(wish).sum();
-    shards.iter().map(|shard| floor(shard) + portion(rest, wish(shard), wishes)).collect()
+    let desired_total = shards.iter().map(desired).sum();
+    shards.iter().map(|shard| floor(shard) + portion(rest, desired(shard), desired_total)).collect()
 }

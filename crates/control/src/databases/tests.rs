@@ -40,7 +40,7 @@ fn full_cache_shifts_to_the_writes_and_keeps_a_floor() {
             let usage = shard.databases.get_mut(&DB).unwrap();
             let wanted = usage.bytes + if group.0 == 1 { 50 * MIB } else { 0 };
             usage.bytes = wanted.min(allowed);
-            usage.just_evicted = wanted - usage.bytes;
+            usage.recently_evicted_bytes = wanted - usage.bytes;
         }
     }
     assert_eq!(

@@ -94,7 +94,7 @@ fn list(databases: &[DatabaseStatus]) -> Result<(), CommandError> {
         let note = match one.bytes_allowed {
             _ if one.may_evict && !one.cache => "; some shards may still evict".to_owned(),
             Some(allowed) if Some(allowed) < one.bytes_max => {
-                format!("; the disks leave it {}", ByteSize(allowed))
+                format!("; limited to {} by disk space", ByteSize(allowed))
             }
             Some(allowed) if !one.cache && one.bytes >= allowed => "; full".to_owned(),
             _ => String::new(),
@@ -122,6 +122,14 @@ impl SetArgs {
         }
         if self.cache && !self.yes && stdin().is_terminal() && stderr().is_terminal() {
             self.yes = self.confirm().await?;
+        }
+        if limit.is_some()
+            && !self.cache
+            && read(&self.target).await?.iter().any(|one| one.db == db && one.cache)
+        {
+            warn(format!(
+                "database {db} will refuse writes at its limit: add --cache to keep evicting"
+            ));
         }
         let size = self.bytes_max.map_or("none".to_owned(), |size| size.0.to_string());
         let path =

@@ -39,13 +39,14 @@ enum UserCommand {
     },
     /// Replace all rights of a user. It keeps its token.
     #[command(after_help = "Example: flotilla user update shop --db 1 --read '' --write ''")]
+    #[command(group = clap::ArgGroup::new("any").required(true).multiple(true)
+        .args(["read", "write", "admin", "db", "none"]))]
     Update {
         name: String,
         #[command(flatten)]
         rights: RightsArgs,
         /// Allow only metrics and the status of the cluster.
         #[arg(long, conflicts_with_all = ["read", "write", "admin", "db"])]
-        #[arg(required_unless_present_any = ["read", "write", "admin", "db"])]
         none: bool,
         #[command(flatten)]
         target: Target,
@@ -126,7 +127,10 @@ impl UserArgs {
                 )
                 .await?;
             }
-            UserCommand::Update { name, rights, target, .. } => {
+            UserCommand::Update { name, rights, none, target } => {
+                if rights.db.is_empty() && !rights.admin && !none {
+                    warn("without --db, these rights hold in all databases");
+                }
                 let path = format!("/v1/users/{}/rights", encode_segment(name.as_bytes()));
                 let mut user = rights.into_json();
                 target

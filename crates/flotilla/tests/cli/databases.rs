@@ -70,6 +70,7 @@ fn full_database_refuses_only_its_own_new_data_and_can_be_drained() {
     let cluster = TestCluster::small();
     set(&cluster, "2 --bytes-max 1MiB");
     let mut redis = select(&cluster, 2);
+    redis.run("HSET hash field 1");
     let push = format!("RPUSH jobs {}", "x".repeat(10_000));
     let is_full = |reply| matches!(reply, Value::Error(text) if text.starts_with("OOM"));
     let pushed = (0..200).position(|_| is_full(redis.try_run(&push))).unwrap();
@@ -87,6 +88,7 @@ fn full_database_refuses_only_its_own_new_data_and_can_be_drained() {
     assert!(cluster.run(&["doctor"]).1.contains("flotilla db set 2 --bytes-max"));
     for line in [
         "EXPIRE jobs 1000",
+        "HEXPIRE hash 1000 FIELDS 1 field",
         "LMOVE jobs active LEFT RIGHT",
         "EVAL redis.call('RPOPLPUSH','jobs','active')redis.call('SET','lock',1) 0",
         "BLPOP jobs 0",
@@ -114,6 +116,7 @@ fn bad_settings_change_nothing() {
     }
     assert!(list(&cluster).iter().all(|one| one.limit().is_none()));
     assert!(db(&cluster, "set 0 --cache --bytes-max 1GiB").2.contains("locks"));
+    assert!(db(&cluster, "set 0 --bytes-max 2GiB").2.contains("add --cache"));
 }
 
 #[test]
@@ -135,4 +138,49 @@ fn bytes_follow_large_collections_and_splits() {
     cluster.command(&["split", "--total", "5"]);
     redis.run("DEL other");
     cluster.wait_for_counted_bytes();
+}
+
+/// Sends each line on its own connection, all at once. Returns the errors.
+fn run_together(cluster: &TestCluster, lines: impl Iterator<Item = (u8, String)>) -> Vec<Value> {
+    let clients = Vec::from_iter(lines.map(|(database, line)| (select(cluster, database), line)));
+    let threads = Vec::from_iter(
+        clients
+            .into_iter()
+            .map(|(mut redis, line)| std::thread::spawn(move || redis.try_run(&line))),
+    );
+    let replies = threads.into_iter().map(|thread| thread.join().expect("a reply"));
+    replies.filter(|reply| matches!(reply, Value::Error(_))).collect()
+}
+
+#[test]
+fn writers_that_have_waited_do_not_pass_a_full_quota() {
+    let cluster = TestCluster::small();
+    let value = "x".repeat(50_000);
+    let mut source = select(&cluster, 0);
+    for number in 0..60 {
+        source.run(&format!("RPUSH k{number} {value}"));
+    }
+    for database in [1, 2] {
+        set(&cluster, &format!("{database} --bytes-max 1MiB"));
+        let line = |number| {
+            if database == 1 {
+                (1, format!("SET k{number} {value}"))
+            } else {
+                (0, format!("MOVE k{number} 2"))
+            }
+        };
+        run_together(&cluster, (0..60).map(line));
+        let bytes = select(&cluster, database).memory_usage();
+        assert!((MIB / 4..MIB * 3 / 2).contains(&bytes), "{bytes} in {database}");
+    }
+}
+
+#[test]
+fn waiting_writers_of_a_cache_leave_memory_to_other_databases() {
+    let cluster = TestCluster::start_with(1, &["--shards=2", "--request-bytes-max=2MiB"]);
+    set(&cluster, "1 --cache --bytes-max 1MiB");
+    let value = "x".repeat(60_000);
+    let lines =
+        (1..=60).map(|number| (u8::from(number % 15 > 0), format!("SET {{t}}{number} {value}")));
+    assert_eq!(run_together(&cluster, lines), []);
 }

@@ -182,11 +182,14 @@ function showDatabases(text) {
   for (const [, name, db, value] of lines) (databases[db] ??= {})[name] = Number(value);
   const figure = ([db, one]) => {
     const evicted = `, ${one.evicted_keys_total.toLocaleString("en")} evicted`;
-    const keys = `${one.keys.toLocaleString("en")} keys${one.is_cache ? evicted : ""}`;
+    const noun = one.keys === 1 ? "key" : "keys";
+    const keys = `${one.keys.toLocaleString("en")} ${noun}${one.is_cache ? evicted : ""}`;
     const label = `${one.is_cache ? "cache" : "database"} ${db}: ${keys}`;
     const limit = one.max_bytes > 0 ? ` of ${formatBytes(one.max_bytes)}` : "";
-    const size = formatBytes(one.bytes) + limit;
-    return make("div", null, make("dt", null, label), make("dd", null, size));
+    const isFull = !one.is_cache && one.max_bytes > 0 && one.bytes >= one.max_bytes;
+    const size = formatBytes(one.bytes) + limit + (isFull ? ", full" : "");
+    const style = isFull ? { class: "warn" } : null;
+    return make("div", null, make("dt", null, label), make("dd", style, size));
   };
   const entries = Object.entries(databases);
   byId("databases").parentElement.hidden = entries.length === 0;

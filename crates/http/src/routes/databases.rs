@@ -25,13 +25,7 @@ fn visible(request: &HttpRequest<'_>) -> Vec<DatabaseStatus> {
 }
 
 pub(super) fn check_level(request: &HttpRequest<'_>) -> Result<(), Problem> {
-    if request.gateway().allows(Feature::DatabaseSettings) {
-        return Ok(());
-    }
-    Err(Problem::new(
-        ErrorCode::UpgradeUnfinished,
-        Feature::DatabaseSettings.refusal("this request"),
-    ))
+    request.require_feature(Feature::DatabaseSettings, "this request")
 }
 
 /// `GET /v1/databases`
@@ -52,22 +46,22 @@ pub(super) async fn set(request: &HttpRequest<'_>, number: &str) -> Result<Respo
     let node = request.gateway();
     let listed = || request.server.backend.databases(DatabaseSet::of(&[database])).pop();
     let is_cache = limit.is_some_and(|limit| limit.is_cache);
-    let mut may_lose_keys = admin::is_set(request, "force")?;
-    if is_cache && !may_lose_keys && !listed().is_some_and(|old| old.cache) {
+    let mut is_cache_allowed = admin::is_set(request, "force")?;
+    if is_cache && !is_cache_allowed && !listed().is_some_and(|old| old.cache) {
         let time_limit = ranges::TimeLimit::PerRequest(request.time_left()?);
         let first =
             ranges::KeyPages::new(&*node, KeyRange::all(database), time_limit).next(1).await;
-        may_lose_keys =
+        is_cache_allowed =
             first.map_err(crate::response::problem_of)?.is_none_or(|keys| keys.is_empty());
     }
     let response =
-        admin::run(request, AdminAction::SetLimit { database, limit, may_lose_keys }).await?;
+        admin::run(request, AdminAction::SetLimit { database, limit, is_cache_allowed }).await?;
     if response.status == StatusCode::OK {
         let is_listed = async || {
-            (listed().map_or((None, false), |new| (new.limit(), new.may_evict))
-                == (limit, is_cache))
-                .then_some(())
-                .ok_or(())
+            let status = listed();
+            let shows_limit = status.and_then(|status| status.limit()) == limit;
+            let may_evict = status.is_some_and(|status| status.may_evict);
+            if shows_limit && may_evict == is_cache { Ok(()) } else { Err(()) }
         };
         let _ = Retry {
             is_temporary: |()| true,
@@ -93,7 +87,7 @@ fn parse_limit(request: &HttpRequest<'_>) -> Result<Option<Limit>, Problem> {
     };
     if !(Limit::BYTES_MIN..=Limit::BYTES_MAX).contains(&size.0) {
         let [least, most] = [Limit::BYTES_MIN, Limit::BYTES_MAX].map(ByteSize);
-        return Err(invalid(format!("invalid limit {size}: expected {least} to {most}, or none")));
+        return Err(invalid(format!("invalid limit {size}: expected {least} to {most}")));
     }
     Ok(Some(Limit { bytes_max: size.0, is_cache }))
 }

@@ -247,7 +247,7 @@ impl Router {
     ) {
         let Forward { id, expires_in_ms, group, term, may_relay, ticket, request } = forward;
         let expires = cx.now.instant + Duration::from_millis(u64::from(expires_in_ms));
-        let waiter = Waiter { to: ReplyTo::Peer { node: from, id }, expires, ticket };
+        let waiter = Waiter { ticket, ..Waiter::new(ReplyTo::Peer { node: from, id }, expires) };
         let replica = local.replica_of(group).unwrap_or_default();
         let may_serve = replica.is_leader && !replica.is_transferring && !cx.is_shutting_down;
         if may_serve || (replica.may_serve_stale && matches!(request, Request::GetStale { .. })) {

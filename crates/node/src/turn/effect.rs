@@ -194,11 +194,13 @@ pub(crate) struct Waiter {
     pub(crate) expires: Instant,
     /// Set if a session waits for a write, on this node or another.
     pub(crate) ticket: Option<WriteTicket>,
+    /// Its write drains a database, so a full quota admits it.
+    pub(crate) passes_quota: bool,
 }
 
 impl Waiter {
     pub(crate) fn new(to: ReplyTo, expires: Instant) -> Waiter {
-        Waiter { to, expires, ticket: None }
+        Waiter { to, expires, ticket: None, passes_quota: false }
     }
 
     pub(crate) fn is_of_peer(&self) -> bool {

@@ -132,6 +132,7 @@ fn events_and_invalidations_follow_the_rights_and_an_update_keeps_the_token() {
             .await
             .expect("DBSIZE -> :0\nSELECT 1 -> +OK\nGET own -> -NOPERM")
             .await;
+        Client::open(address).await.expect("SELECT 1 -> +OK\nSET secret 1 -> +OK").await;
         assert_eq!(cache.reply().await, "closed");
         server.stop().await;
     });

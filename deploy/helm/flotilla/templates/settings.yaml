@@ -6,7 +6,7 @@
 {{- range $db, $limit := .Values.databases }}
 {{- $size := printf "--bytes-max=%s" $limit.bytesMax }}
 {{- $args := list "db" "set" $db (eq $limit.bytesMax "none" | ternary "--none" $size) }}
-{{- if $limit.cache }}{{ $args = append $args "--cache" }}{{ end }}
+{{- if and $limit.cache (ne $limit.bytesMax "none") }}{{ $args = append $args "--cache" }}{{ end }}
 {{- if $limit.force }}{{ $args = append $args "--yes" }}{{ end }}
 {{- $_ := set $commands (printf "db-%s" $db) $args }}
 {{- end }}

@@ -33,10 +33,11 @@ pub(super) fn advice_for_disk(facts: &Facts) -> Option<String> {
 pub(super) fn warnings(facts: &Facts) -> impl Iterator<Item = Finding> {
     lasting(facts).filter_map(|(bytes, db)| {
         let quota = figure(facts, "max_bytes", db);
+        let effect = if bytes >= quota { ", and refuses new data" } else { "" };
         (quota > 0 && bytes >= quota - quota / 10).then(|| Finding {
             check: "databases",
             text: format!(
-                "database {db} has {} of its quota of {}",
+                "database {db} has {} of its quota of {}{effect}",
                 HumanBytes(bytes),
                 ByteSize(quota)
             ),

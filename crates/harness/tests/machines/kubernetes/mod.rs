@@ -289,7 +289,7 @@ fn jobs_of_the_chart_store_its_settings() {
         machines.output(CLIENT, POD);
     }
     machines.repeat(0, "flotilla db list", "cache of 8MiB");
-    machines.repeat(0, "flotilla user list", "only in databases 1");
+    machines.repeat(0, "flotilla user list", "only in database 1");
 }
 
 fn create_token(machines: &Machines, line: &str, prefix: &str) -> String {

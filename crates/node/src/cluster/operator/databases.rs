@@ -11,12 +11,12 @@ impl Review<'_> {
         &self,
         database: Space,
         limit: Option<Limit>,
-        may_lose_keys: bool,
+        is_cache_allowed: bool,
     ) -> Result<Decision, Refused> {
         let control = &self.cx.control;
         let db = database.number();
         let is_cache = limit.is_some_and(|limit| limit.is_cache);
-        if is_cache && !control.databases.is_cache(database) && !may_lose_keys {
+        if is_cache && !control.databases.is_cache(database) && !is_cache_allowed {
             return Err(refusal(format!(
                 "database {db} has keys, and a cache may evict any of them: confirm with --yes, or \
                  force=true over HTTP"

@@ -60,8 +60,8 @@ impl<'a> Review<'a> {
             }
             AdminAction::AvoidSlowNodes { is_on } => Ok(self.decide_avoidance(*is_on)),
             AdminAction::PreferLeaders { names } => self.decide_preference(names),
-            &AdminAction::SetLimit { database, limit, may_lose_keys } => {
-                self.decide_limit(database, limit, may_lose_keys)
+            &AdminAction::SetLimit { database, limit, is_cache_allowed } => {
+                self.decide_limit(database, limit, is_cache_allowed)
             }
             AdminAction::UpdateUser { name, rights } => self.decide_update_user(name, rights),
             AdminAction::NoteBackup { point } => Ok(self.decide_backup_note(*point)),

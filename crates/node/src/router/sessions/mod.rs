@@ -97,7 +97,7 @@ impl Sessions {
         let expires = write.client.expires;
         let ticket = session.open(write, cx);
         let to = ReplyTo::Session { group, number: ticket.number };
-        Waiter { to, expires, ticket: Some(ticket) }
+        Waiter { ticket: Some(ticket), ..Waiter::new(to, expires) }
     }
 
     pub(crate) fn handle_reply(

@@ -2,13 +2,13 @@
 //!
 //! | Module | Content |
 //! |---|---|
-//! | `share` | a shard's part of one limit: which writes wait, and which are refused |
+//! | `limiter` | a shard's part of one limit: which writes wait, and which are refused |
 //! | `victims`, `read_marks` | which keys a cache evicts |
 //! | `usage`, `room` | the sizes of databases, and what the disk can give to caches |
 
+pub(crate) mod limiter;
 mod read_marks;
 pub(crate) mod room;
-pub(crate) mod share;
 mod usage;
 mod victims;
 
@@ -17,13 +17,13 @@ use crate::shards::replica::Replica;
 use crate::shards::replica::waiting::Wake;
 use crate::turn::effect::{ReplyTo, StoreJob, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
-use flotilla_protocol::databases::{Allowances, Candidate, DatabaseStep};
+use flotilla_protocol::databases::{Allowance, Allowances, Candidate, DatabaseStep};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{ShardReply, ShardWrite};
 use flotilla_state_machine::PageJob;
 use flotilla_types::{Feature, GroupId, Instant, ReplicaKey, Space, planted_bug};
-use room::DiskUse;
-use share::{Share, Surroundings};
+use limiter::{Limiter, TickInput};
+use room::{DiskUse, RecentSpace};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +39,7 @@ pub(crate) struct Databases {
     latest: Allowances,
     received_at: Instant,
     disk: Option<DiskUse>,
+    space: RecentSpace,
     /// By the numbers of their requests.
     tasks: BTreeMap<u64, Task>,
 }
@@ -60,6 +61,13 @@ enum Chore {
 }
 
 impl Databases {
+    /// With the time of its arrival. It must be based on the present limit.
+    fn allowance_for(&self, group: GroupId, limiter: &Limiter) -> Option<(Instant, Allowance)> {
+        let total = self.latest.totals.get(&limiter.database)?;
+        let allowance = self.latest.shards.get(&(group, limiter.database))?;
+        (total.limit == Some(limiter.limit)).then_some((self.received_at, *allowance))
+    }
+
     fn is_running(&self, group: GroupId, chore: Chore) -> bool {
         self.tasks.values().any(|task| (task.group, task.chore) == (group, chore))
     }
@@ -102,6 +110,15 @@ impl Databases {
 }
 
 impl Replica {
+    fn add_missing_limiters(&mut self, cx: &Context) {
+        for (&database, &limit) in &cx.control.databases.limits {
+            if self.limiters.iter().all(|limiter| limiter.database != database) {
+                let limiter = Limiter::new(database, limit, self.usage_of(database).bytes, cx);
+                self.limiters.push(limiter);
+            }
+        }
+    }
+
     /// A shard from after the end of a cache may lack its fence. But a node that knows the shard
     /// also knows of that end.
     fn may_do_chores(&self, cx: &Context) -> bool {
@@ -133,7 +150,8 @@ impl Shards {
         {
             let tally = replica.tally();
             // Any step begins the tally of an idle shard.
-            if tally.fence < fence || (!tally.is_counted && replica.applied().tally().is_none()) {
+            let needs_tally = !tally.is_counted && replica.applied().tally().is_none();
+            if tally.fence < fence || needs_tally {
                 if !databases.is_running(group, Chore::Fence) {
                     databases.propose(group, Chore::Fence, DatabaseStep::Fence(fence), cx, turn);
                 }
@@ -145,15 +163,20 @@ impl Shards {
         }
     }
 
-    /// Followers keep their shares too, so that a new leader enforces them at once.
+    /// Followers keep their limiters too, so that a new leader enforces them at once.
     pub(super) fn tick_limits(&mut self, cx: &Context, turn: &mut Turn) {
         self.databases.tasks.retain(|_, task| cx.now.instant < task.until);
         let limits = &cx.control.databases.limits;
         for replica in self.replicas.values_mut() {
-            replica.shares.retain(|share| limits.get(&share.database) == Some(&share.limit));
+            replica
+                .limiters
+                .retain(|limiter| limits.get(&limiter.database) == Some(&limiter.limit));
         }
         if limits.is_empty() {
             return;
+        }
+        if let Some(disk) = self.databases.disk {
+            self.databases.space.note(disk, cx.now.instant);
         }
         let backup_lags = self.watches.backups.is_lagging(&self.replicas, cx);
         let own_rate = self
@@ -162,27 +185,14 @@ impl Shards {
             .map(|disk| disk.bytes_per_second(self.bytes()) / self.replicas.len().max(1) as u64);
         let mark_bytes_max =
             self.replicas.fair_part(cx.config.memory.read_mark_bytes()) / limits.len();
-        let Databases { latest, received_at, .. } = &self.databases;
+
         for (&group, replica) in
             self.replicas.iter_mut().filter(|(group, _)| **group != GroupId::CONTROL)
         {
-            for (&database, &limit) in limits {
-                if replica.shares.iter().all(|share| share.database != database) {
-                    let share = Share::new(database, limit, replica.usage_of(database).bytes, cx);
-                    replica.shares.push(share);
-                }
-            }
-            for share in &mut replica.shares {
-                let is_current = latest
-                    .totals
-                    .get(&share.database)
-                    .is_some_and(|total| total.limit == Some(share.limit));
-                let granted = latest
-                    .shards
-                    .get(&(group, share.database))
-                    .filter(|_| is_current)
-                    .map(|allowance| (*received_at, *allowance));
-                share.tick(Surroundings { granted, own_rate, backup_lags, mark_bytes_max }, cx);
+            replica.add_missing_limiters(cx);
+            for limiter in &mut replica.limiters {
+                let granted = self.databases.allowance_for(group, limiter);
+                limiter.tick(TickInput { granted, own_rate, backup_lags, mark_bytes_max }, cx);
             }
         }
         for group in self.replicas.led() {
@@ -197,16 +207,16 @@ impl Shards {
         }
         let is_stuck = self.is_store_stuck(cx);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
-        let mut shares = std::mem::take(&mut replica.shares);
+        let mut limiters = std::mem::take(&mut replica.limiters);
         let mut has_room = false;
-        for share in &mut shares {
+        for limiter in &mut limiters {
             has_room |=
-                share.note_applied(replica.usage_of(share.database), replica.applied().index());
-            let chore = Chore::Evict(share.database);
+                limiter.note_applied(replica.usage_of(limiter.database), replica.applied().index());
+            let chore = Chore::Evict(limiter.database);
             if !is_stuck
                 && replica.may_do_chores(cx)
                 && !self.databases.is_running(group, chore)
-                && let Some(mut search) = share.next_search()
+                && let Some(mut search) = limiter.next_search()
             {
                 planted_bug!(
                     cx,
@@ -217,7 +227,7 @@ impl Shards {
                 self.databases.read(replica.key(), chore, PageJob::Candidates(search), cx, turn);
             }
         }
-        replica.shares = shares;
+        replica.limiters = limiters;
         if has_room && replica.waiting.lock_waiters() > 0 {
             replica.wake(Wake::Credit, &mut self.scans, cx, turn);
             self.replicas.mark_dirty(group);
@@ -268,15 +278,15 @@ impl Shards {
         found: Vec<Candidate>,
         cx: &Context,
     ) -> Option<DatabaseStep> {
-        // The step's epoch must be one at which the database is a cache. Shares follow a tick
+        // The step's epoch must be one at which the database is a cache. Limiters follow a tick
         // later.
         let limit = cx.control.databases.limits.get(&database).filter(|limit| limit.is_cache)?;
         let replica = self.replicas.get_mut(&group).filter(|replica| replica.may_do_chores(cx))?;
-        let share = replica
-            .shares
+        let limiter = replica
+            .limiters
             .iter_mut()
-            .find(|share| (share.database, share.limit) == (database, *limit))?;
-        let keys = share.choose_victims(found, replica.history.end().version());
+            .find(|limiter| (limiter.database, limiter.limit) == (database, *limit))?;
+        let keys = limiter.choose_victims(found, replica.history.end().version());
         (!keys.is_empty()).then_some(DatabaseStep::Evict { epoch: cx.control.epoch, keys })
     }
 }

@@ -5,6 +5,8 @@
 //! follows the space that is free now.
 
 use flotilla_protocol::databases::CacheRoom;
+use flotilla_types::Instant;
+use std::time::Duration;
 
 const MIB: u64 = 1 << 20;
 /// A large store frees its garbage in small merges.
@@ -18,6 +20,7 @@ const SPARE_SECONDS: u64 = 4;
 /// The same for the space of the merge. They never stop, because only writes cause some merges.
 const MERGE_SECONDS: u64 = 60;
 const BYTES_PER_SECOND_MIN: u64 = MIB;
+const PEAK_PERIOD: Duration = Duration::from_secs(15);
 
 /// The file system of the data directory.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +29,28 @@ pub struct DiskUse {
     pub total_bytes: u64,
     /// The files of the store, with their garbage.
     pub store_bytes: u64,
+}
+
+/// The output of a running merge is neither free nor a part of the store, and must not empty the
+/// caches. So this keeps the largest sum of the two, from this period and the last one.
+#[derive(Debug, Default)]
+pub(super) struct RecentSpace {
+    peaks: [u64; 2],
+    period_end: Instant,
+}
+
+impl RecentSpace {
+    pub(super) fn note(&mut self, disk: DiskUse, now: Instant) {
+        if now >= self.period_end {
+            *self = RecentSpace { peaks: [0, self.peaks[0]], period_end: now + PEAK_PERIOD };
+        }
+        self.peaks[0] = self.peaks[0].max(disk.free_bytes + disk.store_bytes);
+    }
+
+    pub(super) fn with_merges(&self, disk: DiskUse) -> DiskUse {
+        let used = self.peaks[0].max(self.peaks[1]).saturating_sub(disk.free_bytes);
+        DiskUse { store_bytes: disk.store_bytes.max(used), ..disk }
+    }
 }
 
 fn merge_bytes(data_bytes: u64) -> u64 {
@@ -66,5 +91,17 @@ mod tests {
             (room.bytes / MIB, room.bytes_per_second / MIB)
         };
         assert_eq!([room(0, 0), room(320, 0), room(0, 200)], [(139, 85), (139, 3), (14, 5)]);
+    }
+
+    #[test]
+    fn only_a_lasting_loss_of_space_shrinks_a_cache() {
+        let mut recent = RecentSpace::default();
+        let sizes = [(0, 668), (16, 468), (32, 468)].map(|(second, free)| {
+            let disk =
+                DiskUse { free_bytes: free * MIB, total_bytes: 1 << 30, store_bytes: 100 * MIB };
+            recent.note(disk, Instant::ZERO + Duration::from_secs(second));
+            recent.with_merges(disk).room(100 * MIB, 0).bytes / MIB
+        });
+        assert_eq!(sizes, [139, 139, 89]);
     }
 }

@@ -1,7 +1,7 @@
 //! The sizes of databases, in reports and for clients.
 
 use super::Databases;
-use super::share::SILENCE_MAX;
+use super::limiter::SILENCE_MAX;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::turn::Context;
@@ -24,8 +24,11 @@ impl Replica {
         let size = self.applied().size();
         let keys = size.minus(self.ownership().foreign_size()).by_database()[at];
         let counted = self.applied().tally().filter(|tally| tally.is_counted);
-        let recent =
-            self.shares.iter().find(|share| share.database == database).map(|share| share.usage);
+        let recent = self
+            .limiters
+            .iter()
+            .find(|limiter| limiter.database == database)
+            .map(|limiter| limiter.usage);
         DatabaseUsage {
             keys,
             bytes: counted
@@ -77,7 +80,7 @@ impl Shards {
                 other_bytes += replica.applied().bytes();
             }
         }
-        Some(disk.room(cache_bytes, other_bytes))
+        Some(self.databases.space.with_merges(disk).room(cache_bytes, other_bytes))
     }
 
     pub(crate) fn database_statuses(&self, cx: &Context) -> Vec<DatabaseStatus> {

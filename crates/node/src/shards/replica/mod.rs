@@ -22,7 +22,7 @@ use super::replication::catch_up::CatchUp;
 use super::requests::lag::Freshness;
 use super::snapshot::receiver::{Install, Receiver};
 use super::watch::history::History;
-use crate::shards::databases::share::Share;
+use crate::shards::databases::limiter::Limiter;
 use crate::time::leader_clock::LeaderClock;
 use crate::turn::{Context, Turn};
 use applied::Applied;
@@ -88,7 +88,7 @@ pub(crate) struct Replica {
     pub(super) receiver: Receiver,
     pub(super) catch_up: Option<CatchUp>,
     /// One for each database with a limit.
-    pub(super) shares: Vec<Share>,
+    pub(super) limiters: Vec<Limiter>,
     /// The entries after this index are needed by another member, as a leader said at that time.
     pub(super) needed_after: Option<(LogIndex, Instant)>,
     pub(super) slot_stats: SlotStats,
@@ -117,7 +117,7 @@ impl Replica {
             freshness: Freshness::default(),
             leader_clock: LeaderClock::default(),
             catch_up: None,
-            shares: Vec::new(),
+            limiters: Vec::new(),
             needed_after: None,
             scrub: None,
             diverged: false,

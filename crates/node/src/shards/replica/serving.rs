@@ -1,7 +1,7 @@
 //! The parts of a replica that a request uses once it may run.
 
 use super::Replica;
-use crate::shards::databases::share::Share;
+use crate::shards::databases::limiter::Limiter;
 use crate::shards::replica::applied::Applied;
 use crate::shards::replica::clients::Clients;
 use crate::shards::replica::ownership::Hold;
@@ -39,7 +39,7 @@ pub(super) struct Serving<'a> {
     pub(super) expiry: Option<&'a Expiry>,
     pub(super) hold: &'a mut Hold,
     pub(super) catch_up: Option<&'a mut CatchUp>,
-    pub(super) shares: &'a mut [Share],
+    pub(super) limiters: &'a mut [Limiter],
     pub(super) clients: &'a mut Clients,
     pub(super) scans: &'a mut ScanParts,
 }
@@ -60,7 +60,7 @@ impl Replica {
             expiry: self.leader.as_ref().map(|leader| &leader.expiry),
             hold: &mut self.hold,
             catch_up: self.catch_up.as_mut(),
-            shares: &mut self.shares,
+            limiters: &mut self.limiters,
             clients: &mut self.clients,
             scans,
         };

@@ -14,6 +14,7 @@ use super::replica::Replica;
 use super::replica::clients::Waiting;
 use super::replica::load::Load;
 use crate::shards::replica::waiting::Wake;
+use crate::turn::effect::Waiter;
 use crate::turn::{Context, ControlGroup, LocalReplica, LocalRequest, Turn};
 use flotilla_protocol::call::{Privileges, Relief, ReservationId};
 use flotilla_protocol::migration::MigrationStep;
@@ -187,13 +188,9 @@ impl Shards {
                     }
                     turn.refuse(waiter.to, reason, detail);
                 }
-                None if privileges.relief == Relief::None
-                    && let Some(failure) =
-                        replica.shares.iter().find_map(|share| share.refusal(&request)) =>
-                {
-                    turn.answer(waiter.to, Reply::Failed(failure))
-                }
                 None => {
+                    let waiter =
+                        Waiter { passes_quota: privileges.relief != Relief::None, ..waiter };
                     replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn);
                     self.replicas.mark_dirty(group);
                 }

@@ -99,7 +99,9 @@ impl<'a> RespWriter<'a> {
             ),
         ];
         all.into_iter().filter(|(finds, _)| finds.count > 0).map(
-            |(Finds { count, first_key }, text)| format!("{text} ({count}, first in {first_key})"),
+            |(Finds { count, first_key }, text)| {
+                format!("note: {text} ({count}, such as in {first_key})")
+            },
         )
     }
 

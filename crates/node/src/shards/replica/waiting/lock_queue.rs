@@ -165,6 +165,7 @@ enum Obstacle<'a> {
     CatchUp,
     /// The writers of a database with a limit are slowed.
     Limit(Space),
+    FullQuota(Failure),
 }
 
 /// What blocks one key. The strongest reason not to wait comes first.
@@ -218,6 +219,7 @@ impl Obstacle<'_> {
                 return Failure::not_applied(FailureReason::NoQuorum, detail);
             }
             Obstacle::Hold => return Failure::migrating(),
+            Obstacle::FullQuota(failure) => return failure.clone(),
             Obstacle::Queue => "other requests wait for the same keys: try again".to_owned(),
         };
         Failure::not_applied(FailureReason::Locked, detail)
@@ -345,6 +347,7 @@ impl WaitingRequests {
                 holder.stuck_on.is_none() && (holder.is_decided || !is_first_attempt)
             }
             Obstacle::Queue => !is_first_attempt,
+            Obstacle::FullQuota(_) => false,
         };
         if may_wait && cx.now.instant < *until {
             Verdict::Wait
@@ -398,12 +401,19 @@ impl WaitingRequests {
         if shard.waits_for_clock(waiting, cx) {
             return Some(Obstacle::OldClock);
         }
-        if let Waiting::Request(_, request) = waiting {
+        if let Waiting::Request(waiter, request) = waiting {
             if shard.catch_up.as_ref().is_some_and(|catch_up| catch_up.delays(request, cx)) {
                 return Some(Obstacle::CatchUp);
             }
-            if let Some(share) = shard.shares.iter().find(|share| share.delays(request, cx)) {
-                return Some(Obstacle::Limit(share.database));
+            for limiter in &*shard.limiters {
+                if limiter.delays(request, cx) {
+                    return Some(Obstacle::Limit(limiter.database));
+                }
+                if !waiter.passes_quota
+                    && let Some(failure) = limiter.refusal(request)
+                {
+                    return Some(Obstacle::FullQuota(failure));
+                }
             }
             if let Some(slots) = shard.released_by(request) {
                 planted_bug!(cx, ReleaseIgnoresLocks, return None);
@@ -506,8 +516,8 @@ impl WaitingRequests {
         if let Some(catch_up) = &mut shard.catch_up {
             catch_up.charge(&request);
         }
-        for share in &mut *shard.shares {
-            share.note_request(&request, shard.group.last_index().next());
+        for limiter in &mut *shard.limiters {
+            limiter.note_request(&request, shard.group.last_index().next());
         }
         if !request.is_write() {
             turn.stats.reads += request.count() as u64;

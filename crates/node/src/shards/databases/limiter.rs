@@ -1,11 +1,13 @@
-//! A shard's part of the limit of one database.
+//! Enforces a shard's part of the limit of one database.
 
 use super::victims::{SAMPLE_FACTOR, Victims};
 use crate::turn::Context;
 use flotilla_protocol::databases::{Allowance, Candidate, DatabaseUsage, Limit, portion};
 use flotilla_protocol::request::{Failure, FailureReason, Request};
 use flotilla_state_machine::read::databases::CandidateSearch;
-use flotilla_types::{ByteSize, Instant, Key, LogIndex, Operation, Space, Transaction, Version};
+use flotilla_types::{
+    ByteSize, Edit, Instant, Key, LogIndex, Operation, Pages, Space, Transaction, Version,
+};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -19,12 +21,12 @@ const ADVANCE_BYTES_MAX: u64 = 256 << 10;
 const HALF_LIFE: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
-pub(crate) struct Share {
+pub(crate) struct Limiter {
     pub(crate) database: Space,
     pub(super) limit: Limit,
     allowance: Allowance,
     granted_at: Instant,
-    is_silent: bool,
+    is_allowance_stale: bool,
     /// As of the last applied entry.
     pub(super) usage: DatabaseUsage,
     /// The admitted bytes, by the entry that probably has them.
@@ -38,7 +40,7 @@ pub(crate) struct Share {
 }
 
 /// What the node knows at a tick.
-pub(super) struct Surroundings {
+pub(super) struct TickInput {
     pub(super) granted: Option<(Instant, Allowance)>,
     /// What this node's disk can take for one shard, in bytes per second.
     pub(super) own_rate: Option<u64>,
@@ -46,17 +48,17 @@ pub(super) struct Surroundings {
     pub(super) mark_bytes_max: usize,
 }
 
-impl Share {
+impl Limiter {
     /// Until its first allowance, a shard keeps its bytes, and may grow to an even part.
-    pub(super) fn new(database: Space, limit: Limit, bytes: u64, cx: &Context) -> Share {
+    pub(super) fn new(database: Space, limit: Limit, bytes: u64, cx: &Context) -> Limiter {
         let even = limit.bytes_max / u64::from(cx.slots.shard_count());
         let now = cx.now.instant;
-        Share {
+        Limiter {
             database,
             limit,
             allowance: Allowance { bytes: bytes.max(even), ..Allowance::default() },
             granted_at: now,
-            is_silent: false,
+            is_allowance_stale: false,
             usage: DatabaseUsage { bytes, ..DatabaseUsage::default() },
             unapplied: VecDeque::new(),
             credit: 0,
@@ -67,30 +69,31 @@ impl Share {
         }
     }
 
-    pub(super) fn tick(&mut self, around: Surroundings, cx: &Context) {
+    pub(super) fn tick(&mut self, around: TickInput, cx: &Context) {
         let now = cx.now.instant;
         if let Some(granted) = around.granted {
             (self.granted_at, self.allowance) = granted;
         }
-        self.is_silent = now >= self.granted_at.max(cx.awake_since) + SILENCE_MAX;
+        self.is_allowance_stale = now >= self.granted_at.max(cx.awake_since) + SILENCE_MAX;
         if now >= self.halved_at + HALF_LIFE {
             self.halved_at = now;
-            self.usage.just_written /= 2;
-            self.usage.just_evicted /= 2;
+            self.usage.recently_written_bytes /= 2;
+            self.usage.recently_evicted_bytes /= 2;
         }
         if !self.limit.is_cache {
             return;
         }
         self.backup_lags = around.backup_lags;
         self.victims.marks.plan_size(self.usage.keys, around.mark_bytes_max);
-        if self.is_silent {
+        if self.is_allowance_stale {
             self.allowance.bytes_per_second = around.own_rate;
         }
         let Some(rate) = self.allowance.bytes_per_second else {
             self.credit = 0;
             return;
         };
-        let elapsed_ms = (now - std::mem::replace(&mut self.ticked_at, now)).as_millis() as u64;
+        let elapsed_ms = (now - self.ticked_at).as_millis() as u64;
+        self.ticked_at = now;
         self.credit = self
             .credit
             .saturating_add_unsigned(portion(rate, elapsed_ms, 1_000))
@@ -99,10 +102,10 @@ impl Share {
 
     /// Returns whether writers have waited for these entries, and may continue.
     pub(super) fn note_applied(&mut self, usage: DatabaseUsage, index: LogIndex) -> bool {
-        let was_closed = self.is_closed();
+        let was_throttled = self.is_throttled();
         self.usage = DatabaseUsage { keys: usage.keys, bytes: usage.bytes, ..self.usage };
         self.unapplied.retain(|(entry, _)| *entry > index);
-        was_closed && !self.is_closed()
+        was_throttled && !self.is_throttled()
     }
 
     fn expected_bytes(&self) -> u64 {
@@ -110,7 +113,7 @@ impl Share {
     }
 
     fn is_full(&self) -> bool {
-        if self.is_silent {
+        if self.is_allowance_stale {
             self.usage.bytes > self.allowance.bytes
         } else {
             self.allowance.is_full
@@ -118,7 +121,7 @@ impl Share {
     }
 
     /// Whether writers wait. Those of a full quota are refused instead, unless they drain it.
-    fn is_closed(&self) -> bool {
+    fn is_throttled(&self) -> bool {
         let allowed = self.allowance.bytes;
         if !self.limit.is_cache {
             return !self.is_full() && self.expected_bytes() > allowed;
@@ -130,7 +133,8 @@ impl Share {
 
     pub(crate) fn delays(&self, request: &Request, cx: &Context) -> bool {
         // A backup needs a moment without writes and locks, and a prepare has locks elsewhere.
-        let must_wait = if cx.is_paused() { request.prepare().is_none() } else { self.is_closed() };
+        let must_wait =
+            if cx.is_paused() { request.prepare().is_none() } else { self.is_throttled() };
         must_wait && request.adds_to(self.database)
     }
 
@@ -140,7 +144,7 @@ impl Share {
         }
         let db = self.database.number();
         let quota = ByteSize(self.limit.bytes_max);
-        let detail = if self.is_silent {
+        let detail = if self.is_allowance_stale {
             format!(
                 "a shard has used its part of the quota of database {db}, and reaches no control \
                  leader: see `flotilla cluster status`"
@@ -166,10 +170,11 @@ impl Share {
         }
         let bytes =
             request.transaction().map_or_else(|| request.bytes(), Transaction::data_bytes) as u64;
-        self.usage.just_written += bytes;
+        self.usage.recently_written_bytes += bytes;
         if self.allowance.bytes_per_second.is_some() {
             self.credit -= bytes as i64;
         }
+        let bytes = bytes + request.transaction().map_or(0, |one| moved_bytes(one, self.database));
         // A new leader may have replaced later entries.
         self.unapplied.retain(|(entry, _)| *entry <= next);
         match self.unapplied.back_mut() {
@@ -203,7 +208,7 @@ impl Share {
         version: Version,
     ) -> Vec<(Key, Version)> {
         let chosen = self.victims.choose(found, self.surplus(), version);
-        self.usage.just_evicted += chosen.iter().map(|victim| victim.bytes).sum::<u64>();
+        self.usage.recently_evicted_bytes += chosen.iter().map(|victim| victim.bytes).sum::<u64>();
         chosen.into_iter().map(|victim| (victim.key, victim.version)).collect()
     }
 }
@@ -215,4 +220,23 @@ fn read_keys(request: &Request) -> impl Iterator<Item = &Key> {
         transaction.checks.iter().map(|check| &check.key).chain(reads.map(Operation::key))
     });
     request.get_keys().iter().chain(of_transaction)
+}
+
+/// `MOVE` writes only the head of a large collection, but its pages enter the database too.
+fn moved_bytes(transaction: &Transaction, database: Space) -> u64 {
+    let mut is_move = false;
+    let mut bytes = 0;
+    for operation in transaction.operations() {
+        let Operation::Write(write) = operation else { continue };
+        match write.as_edit() {
+            Some(Edit::Detach) => is_move |= write.key.space() != database,
+            Some(Edit::Store { tag, prefix: 0, middle, suffix: 0, .. })
+                if write.key.space() == database =>
+            {
+                bytes += Pages::bytes_below(*tag, middle)
+            }
+            _ => {}
+        }
+    }
+    if is_move { bytes } else { 0 }
 }
