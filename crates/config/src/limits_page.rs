@@ -1,4 +1,4 @@
-//! Generates the tables of docs/reference/limits.md. `UPDATE_GOLDENFILES=1` rewrites them.
+//! Generates the tables of limits in the docs. `UPDATE_GOLDENFILES=1` rewrites them.
 
 #![allow(clippy::disallowed_methods, reason = "it reads and rewrites a file")]
 
@@ -12,7 +12,7 @@ use flotilla_node::memory::{MemoryBudget, PoolLimit};
 use flotilla_redis::channel_bytes;
 use flotilla_types::{KEY_BYTES_MAX, PoolId, Transaction};
 
-const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/limits.md");
+const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
 const CONTAINERS_MIB: [u64; 3] = [256, 1 << 10, 8 << 10];
 const MEMORY: &str = "`--memory-bytes`";
 const REQUESTS: &str = "`--request-bytes-max`";
@@ -149,24 +149,29 @@ fn sum_table() -> String {
 }
 
 #[test]
-fn page_has_the_values_of_the_code() {
-    let stored = std::fs::read_to_string(PATH).expect("the page");
+fn pages_have_the_values_of_the_code() {
+    check_page(
+        "reference/limits.md",
+        [("commands", command_table()), ("calls", call_table()), ("node", node_table())],
+    );
+    check_page(
+        "internals/memory.md",
+        [("shares", share_table()), ("pools", pool_table()), ("sums", sum_table())],
+    );
+}
+
+fn check_page(name: &str, tables: [(&str, String); 3]) {
+    let path = format!("{DOCS}/{name}");
+    let stored = std::fs::read_to_string(&path).expect("the page");
     let mut page = stored.clone();
-    for (name, table) in [
-        ("commands", command_table()),
-        ("calls", call_table()),
-        ("node", node_table()),
-        ("shares", share_table()),
-        ("pools", pool_table()),
-        ("sums", sum_table()),
-    ] {
+    for (name, table) in tables {
         let marker = format!("<!-- generated: {name} -->\n");
         let (before, rest) = page.split_once(&marker).expect("a marker");
         let (_, after) = rest.split_once("\n\n").expect("an empty line after the table");
         page = format!("{before}{marker}{table}\n{after}");
     }
     if std::env::var("UPDATE_GOLDENFILES").is_ok() {
-        std::fs::write(PATH, page).expect("a writable page");
+        std::fs::write(path, page).expect("a writable page");
     } else {
         assert!(page == stored, "run this test with UPDATE_GOLDENFILES=1 to get:\n{page}");
     }

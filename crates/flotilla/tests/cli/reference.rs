@@ -8,6 +8,28 @@ const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/cl
 /// The rest of the page is generated.
 const MARKER: &str = "<!-- generated: help -->\n";
 
+/// The introduction explains these options once. Each is known by the start of its description.
+const SHARED_OPTIONS: [&str; 5] = [
+    "  URLs of one or more nodes.",
+    "  How long to wait for the cluster,",
+    "  Token of a user, if",
+    "  Certificate authority of the cluster,",
+    "  Print help",
+];
+
+fn without_shared_options(help: &str) -> String {
+    let mut options: Vec<String> = Vec::new();
+    for line in help.lines().map(str::trim_end) {
+        match options.last_mut() {
+            // A description is indented more than a flag.
+            Some(option) if line.starts_with("        ") => *option += &format!("\n{line}"),
+            _ => options.push(line.to_owned()),
+        }
+    }
+    options.retain(|option| SHARED_OPTIONS.iter().all(|shared| !option.contains(shared)));
+    (options.join("\n") + "\n\n").replace("Options:\n\n", "").trim_end().to_owned()
+}
+
 /// Adds a section for the command, and one for each of its subcommands.
 fn add_sections(command: &str, sections: &mut Vec<String>) {
     let arguments = Vec::from_iter(command.split(' ').skip(1));
@@ -17,7 +39,7 @@ fn add_sections(command: &str, sections: &mut Vec<String>) {
     assert_eq!(code, 0, "{command}: {error}");
 
     let heading = if arguments.len() > 1 { "###" } else { "##" };
-    let text = Vec::from_iter(help.lines().map(str::trim_end)).join("\n");
+    let text = without_shared_options(&help);
     sections.push(format!("{heading} {command}\n```text\n{text}\n```\n"));
 
     let list = help.lines().skip_while(|line| *line != "Commands:").skip(1);

@@ -188,7 +188,7 @@ fn converted_node_serves_old_commands_and_refuses_old_servers() {
     cluster.refusal(0, old);
     cluster.nodes.spec_mut(0).data_dir.pop();
 
-    let page = include_str!("../../../../../docs/operations/upgrade.md");
+    let page = include_str!("../../../../../docs/operations/upgrade-old-releases.md");
     let way_back = page.lines().skip_while(|line| *line != "    cd DIR &&").skip(1).take(3);
     let script = way_back.collect::<String>();
     let status = Command::new("sh").args(["-c", &script]).current_dir(cluster.path("n1")).status();
