@@ -1,43 +1,57 @@
 //! The writers of a database with a limit may wait long at their shards, and keep their memory
-//! meanwhile. So each such database gets only a part of it. Further writers wait before the node
-//! reads their requests.
+//! meanwhile. So once the running requests of such a database have their part of it, the node waits
+//! before it reads further ones. Incomplete requests do not count, so a slow client stops no other.
 
-use crate::{Gateway, timeout_at};
-use flotilla_types::Space;
-use std::sync::Arc;
+use crate::{Gateway, timeout_at, yield_once};
+use flotilla_types::{Permit, Pool, Space};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Mutex;
 
-/// The size of a request is not known in advance, so each counts in whole units.
-const UNIT_BYTES: usize = 64 << 10;
-/// Clients that stop within a request must not stop the others forever.
-const WAIT_MAX: Duration = Duration::from_secs(5);
-
-#[derive(Debug)]
-pub struct DatabaseLanes {
-    units: usize,
-    lanes: Vec<Arc<Semaphore>>,
-}
+/// The number of connections limits smaller requests, and most reads are among them.
+const COUNTED_BYTES_MIN: usize = 1 << 10;
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
-pub struct LanePermit {
-    _units: Option<OwnedSemaphorePermit>,
+pub struct DatabaseLanes(Vec<Lane>);
+
+#[derive(Debug)]
+pub struct Lane {
+    running: Pool,
+    /// The first waiter has it.
+    turn: Mutex<()>,
 }
 
 impl DatabaseLanes {
     pub(crate) fn new(bytes_each: usize) -> DatabaseLanes {
-        let units = bytes_each.div_ceil(UNIT_BYTES);
-        DatabaseLanes {
-            units,
-            lanes: Space::databases().map(|_| Arc::new(Semaphore::new(units))).collect(),
-        }
+        DatabaseLanes(
+            Space::databases()
+                .map(|_| Lane { running: Pool::new(bytes_each), turn: Mutex::new(()) })
+                .collect(),
+        )
     }
 
-    pub async fn enter(&self, database: Space, bytes: usize, node: &dyn Gateway) -> LanePermit {
-        let units = bytes.div_ceil(UNIT_BYTES).min(self.units) as u32;
-        let acquired = Arc::clone(&self.lanes[database.index()]).acquire_many_owned(units);
-        LanePermit {
-            _units: timeout_at(node, node.now() + WAIT_MAX, acquired).await.and_then(Result::ok),
-        }
+    /// `None` if a request of this size needs none.
+    #[inline]
+    pub fn of(&self, database: Space, bytes: usize, node: &dyn Gateway) -> Option<&Lane> {
+        (bytes >= COUNTED_BYTES_MIN && node.has_limit(database)).then(|| &self.0[database.index()])
+    }
+}
+
+impl Lane {
+    /// After `time_max`, the request meets only the limits of the whole node.
+    pub async fn wait_for_room(&self, time_max: Duration, node: &dyn Gateway) {
+        let room = async {
+            let _turn = self.turn.lock().await;
+            // The previous waiter first reads the rest of its request.
+            yield_once().await;
+            while self.running.available() == 0 {
+                node.sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout_at(node, node.now() + time_max, room).await;
+    }
+
+    pub fn charge(&self, bytes: usize) -> Permit {
+        self.running.charge(bytes)
     }
 }

@@ -27,7 +27,7 @@ mod typed;
 mod unread_replies;
 
 pub use admission::{Admission, AdmissionLimits, ConnectionPermit, RequestPermit};
-pub use database_lanes::{DatabaseLanes, LanePermit};
+pub use database_lanes::{DatabaseLanes, Lane};
 pub use pool_queue::{PoolQueue, QueuePermit};
 pub use retry::{Retry, follow_slots, timeout_at, yield_once};
 pub use typed::{PendingReply, PendingResult, ReplySlots, TypedRequest};

@@ -13,9 +13,9 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use flotilla_api::http::{Query, decode_key_in, parse_if_match, parse_if_none_match};
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_gateway::{Gateway, LanePermit, PendingResult, RequestPermit, TypedRequest};
+use flotilla_gateway::{Gateway, PendingResult, RequestPermit, TypedRequest};
 use flotilla_protocol::access::TokenHash;
-use flotilla_types::{Condition, Feature, Key, RequestId, SMALL_BYTES_MAX, Space};
+use flotilla_types::{Condition, Feature, Key, Permit, RequestId, Space};
 use hyper::Method;
 use hyper::header::{
     ACCEPT, CONTENT_RANGE, EXPECT, HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH,
@@ -47,7 +47,7 @@ pub(super) struct HttpRequest<'a> {
     began: Instant,
     /// The permit from the body, until the request is submitted.
     permit: Cell<Option<RequestPermit>>,
-    lane: Cell<Option<LanePermit>>,
+    lane: Cell<Option<Permit>>,
 }
 
 /// Whether the method may change data. Errors of such requests need an outcome.
@@ -150,11 +150,11 @@ impl<'a> HttpRequest<'a> {
         bytes_max: usize,
     ) -> Result<Bytes, Problem> {
         let length = body.length().unwrap_or(bytes_max);
-        if length > SMALL_BYTES_MAX && self.gateway().has_limit(self.space) {
-            let lane =
-                Box::pin(self.server.admission.lanes.enter(self.space, length, &*self.gateway()))
-                    .await;
-            self.lane.set(Some(lane));
+        let node = self.gateway();
+        let lane = self.server.admission.lanes.of(self.space, length, &*node);
+        if let Some(lane) = lane {
+            let time_max = self.memory_deadline().saturating_duration_since(Instant::now());
+            Box::pin(lane.wait_for_room(time_max, &*node)).await;
         }
         let has_arrived = body.has_arrived();
         let read = pin!(body.read(
@@ -172,6 +172,7 @@ impl<'a> HttpRequest<'a> {
         self.connection.phase.set(Phase::Node);
         let (bytes, permit) = read?;
         self.permit.set(permit);
+        self.lane.set(lane.map(|lane| lane.charge(bytes.len())));
         self.server.metrics.count_bytes_in(bytes.len() as u64);
         Ok(bytes)
     }

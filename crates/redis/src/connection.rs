@@ -4,13 +4,14 @@ use crate::command_memory::{CommandMemory, Cost, too_large};
 use crate::dispatch::Accepted;
 use crate::held_memory::{Held, HeldMemory};
 use crate::pipeline::Pipeline;
+use crate::requests::MEMORY_WAIT_MAX;
 use crate::tracking::Tracking;
 use crate::{Service, Session, Tools, Transport, TransportError, User, blocking};
 use bytes::Bytes;
 use flotilla_api::redis::{Frame, Reader, Value};
 use flotilla_commands::{Command, Flags, Parsed};
-use flotilla_gateway::LanePermit;
-use flotilla_types::{SMALL_BYTES_MAX, Timestamp};
+use flotilla_gateway::Lane;
+use flotilla_types::{Permit, SMALL_BYTES_MAX, Timestamp};
 use std::future::poll_fn;
 
 /// Within one read, a transaction may grow by this much before it is counted again.
@@ -23,7 +24,7 @@ pub struct Connection<'a> {
     pipeline: Pipeline<'a>,
     running: CommandMemory<'a>,
     held: HeldMemory,
-    lane: Option<LanePermit>,
+    lane: Option<Permit>,
 }
 
 impl<'a> Connection<'a> {
@@ -79,11 +80,13 @@ impl<'a> Connection<'a> {
         self.session.limits.now = now;
         self.session.subscriptions.end_series();
         let bytes = self.reader.bytes() + input.len();
-        if bytes > SMALL_BYTES_MAX
-            && self.lane.is_none()
-            && self.service.node.has_limit(self.session.database)
-        {
-            Box::pin(self.enter_lane(bytes)).await;
+        let lanes = &self.service.settings().admission.lanes;
+        if let Some(lane) = lanes.of(self.session.database, bytes, &*self.service.node) {
+            // Finishing a large command frees its memory soonest.
+            if self.reader.bytes() <= SMALL_BYTES_MAX {
+                Box::pin(self.wait_for_lane(lane, transport)).await;
+            }
+            self.lane = Some(lane.charge(bytes));
         }
         while !self.has_ended() && !input.is_empty() {
             let is_unauthenticated = self.session.user.rights().is_none();
@@ -132,17 +135,17 @@ impl<'a> Connection<'a> {
         transport.note_parsed(input, self.reader.bytes());
         self.pipeline.run(&mut self.session, transport).await?;
         self.running.release();
+        self.lane = None;
         self.count_held_bytes().await;
-        if self.reader.bytes() <= SMALL_BYTES_MAX {
-            self.lane = None;
-        }
         self.session.append_invalidations(transport.replies());
         self.make_room(transport).await
     }
 
-    async fn enter_lane(&mut self, bytes: usize) {
-        let lanes = &self.service.settings().admission.lanes;
-        self.lane = Some(lanes.enter(self.session.database, bytes, &*self.service.node).await);
+    async fn wait_for_lane(&self, lane: &Lane, transport: &mut dyn Transport) {
+        let node = &*self.service.node;
+        let began = node.now();
+        lane.wait_for_room(MEMORY_WAIT_MAX, node).await;
+        self.session.presence.note_run(node.now() - began, transport).await;
     }
 
     /// Counts a command, if that needs no wait.

@@ -179,8 +179,10 @@ fn writers_that_have_waited_do_not_pass_a_full_quota() {
 fn waiting_writers_of_a_cache_leave_memory_to_other_databases() {
     let cluster = TestCluster::start_with(1, &["--shards=2", "--request-bytes-max=2MiB"]);
     set(&cluster, "1 --cache --bytes-max 1MiB");
-    let value = "x".repeat(60_000);
-    let lines =
-        (1..=60).map(|number| (u8::from(number % 15 > 0), format!("SET {{t}}{number} {value}")));
-    assert_eq!(run_together(&cluster, lines), []);
+    for (count, bytes) in [(60, 60_000), (320, 7_000)] {
+        let value = "x".repeat(bytes);
+        let lines = (1..=count)
+            .map(|number| (u8::from(number % 15 > 0), format!("SET {{t}}{number} {value}")));
+        assert_eq!(run_together(&cluster, lines), []);
+    }
 }
