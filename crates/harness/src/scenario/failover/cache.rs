@@ -78,6 +78,8 @@ async fn run_case(context: &RunContext, load: &Load) -> anyhow::Result<String> {
     let ratio = peak as f64 / limit as f64;
     ensure!(ratio < 1.25, "the cache reached {ratio:.2} times its limit");
 
+    // Until now, the split may have followed the ascending keys.
+    cluster.wait_settled().await?;
     queue.app.close_input();
     queue.drain(options).await?;
     ensure!(queue.app.last_errors().is_empty(), "BullMQ: {}", queue.app.last_errors());
@@ -148,7 +150,8 @@ impl Load {
             log(format!("killing {}", cluster.name(victim)));
             cluster.kill(&[victim]);
             reach(2 * round + 2).await;
-            cluster.launch_missing().await?;
+            cluster.launch(victim)?;
+            cluster.wait_ready(victim).await?;
         }
         Ok(())
     }
