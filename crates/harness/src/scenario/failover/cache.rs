@@ -9,6 +9,7 @@ use crate::redis_client::RedisClient;
 use crate::report::Report;
 use crate::scenario::archive::Archive;
 use crate::scenario::limits::template;
+use crate::workload::app::App;
 use anyhow::{Context, ensure};
 use flotilla_local_cluster::cluster::Cluster;
 use flotilla_local_cluster::operator::{POLL_INTERVAL, shard_of, split_path};
@@ -64,7 +65,8 @@ async fn run_case(context: &RunContext, load: &Load) -> anyhow::Result<String> {
     let mut backup = Archive::new(context).start_backup(&cluster, "--keep 1s")?;
     backup.catch_up(options.settle_time_max).await?;
     let address = cluster.redis_addresses()[0];
-    let mut queue = Queue::start(&BULLMQ, context, address, options.think_time)?;
+    let line = format!("{} {} defaults", BULLMQ.file, options.think_time.as_millis());
+    let mut queue = Queue { kind: &BULLMQ, app: App::start(context, &line, &[address])? };
     queue.wait_for("a job", options, |queue| Ok(queue.counts()?.completed > 0)).await?;
 
     let began = Instant::now();
