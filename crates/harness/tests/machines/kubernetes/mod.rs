@@ -279,7 +279,8 @@ fn jobs_of_the_chart_store_its_settings() {
     }
     api.assert_refuses(&helm("template", "--set databases.1.cache=true"), "bytesMax");
     let values = "databases.1.cache=true,databases.1.bytesMax=8MiB,appDatabases={1}";
-    api.run(&helm("template", &format!("--set {values} -s templates/settings.yaml > jobs.yaml")));
+    let jobs = api.run(&helm("template", &format!("--set {values} -s templates/settings.yaml")));
+    api.write("jobs.yaml", &jobs);
     api.run("kubectl create -f jobs.yaml");
     machines.wait_for_failover();
     for name in ["db-1", "rights"] {
