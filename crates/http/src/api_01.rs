@@ -1,4 +1,4 @@
-//! The API of release 0.1, where it contradicts today's (docs/operations/upgrade.md,
+//! The API of release 0.1, where it contradicts today's (docs/operations/upgrade-old-releases.md,
 //! "The API of 0.1").
 //!
 //! An upgrade must not cut off a cluster's clients to close a risk that the cluster already had. So

@@ -1,8 +1,8 @@
 //! Every pool of a node, with its limit and its overdraft. The listeners' pools, the metrics and
-//! the tables of docs/reference/limits.md come from this list.
+//! the tables of docs/internals/memory.md come from this list.
 //!
 //! Each kind of client has its own pool, so that it cannot starve another kind (decision 35). The
-//! limits of a part can therefore exceed its share. docs/reference/limits.md states the sum.
+//! limits of a part can therefore exceed its share. docs/internals/memory.md states the sum.
 
 use super::{MIB, MemoryBudget};
 use flotilla_types::{PoolId, Pools, Transaction};

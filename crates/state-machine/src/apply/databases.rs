@@ -28,7 +28,8 @@ impl<S: StateStore> EntryApplier<'_, S> {
             _ => bytes_of(key, before),
         };
         let new = after.map_or(0, |new| new.usage(key));
-        let bytes = &mut self.loaded.state.begin_tally().bytes[key.space().index()];
+        let tally = self.loaded.state.tally.as_mut().expect("checked above");
+        let bytes = &mut tally.bytes[key.space().index()];
         *bytes = bytes.wrapping_add(new).wrapping_sub(old);
         Ok(())
     }

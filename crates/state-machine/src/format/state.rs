@@ -115,7 +115,8 @@ impl ReplicaState {
 
     pub fn encode_into(&self, out: &mut BytesMut) {
         if let Some(tally) = &self.tally {
-            out.write_value(&(FORMAT_WITH_TALLY, tally));
+            out.put_u8(FORMAT_WITH_TALLY);
+            encode_tally(tally, out);
         }
         if !self.spaces.is_empty() {
             out.write_value(&(FORMAT_WITH_SPACES, self.spaces));
@@ -212,6 +213,15 @@ impl ReplicaState {
         }
         Ok(state)
     }
+}
+
+/// Writes its derived encoding in a few copies, because each applied batch stores it.
+fn encode_tally(tally: &Tally, out: &mut BytesMut) {
+    let Tally { bytes, is_counted, evicted_keys, fence } = tally;
+    out.extend_from_slice(bytes.map(u64::to_le_bytes).as_flattened());
+    out.extend_from_slice(&[u8::from(*is_counted)]);
+    out.extend_from_slice(evicted_keys.map(u64::to_le_bytes).as_flattened());
+    out.extend_from_slice(&fence.to_le_bytes());
 }
 
 #[cfg(test)]

@@ -40,7 +40,14 @@ impl Replica {
 
     fn usage(&self) -> ShardUsage {
         let tally = self.tally();
-        let all = Space::databases().map(|database| (database, self.usage_of(database)));
+        let keys = self.applied().size().by_database();
+        let is_used = |one: &Space| {
+            keys[one.index()] > 0
+                || tally.evicted_keys[one.index()] > 0
+                || !self.limiters.is_empty()
+        };
+        let all =
+            Space::databases().filter(is_used).map(|database| (database, self.usage_of(database)));
         ShardUsage {
             is_uncounted: !tally.is_counted,
             fence: tally.fence,
