@@ -63,3 +63,13 @@ fn failover() {
 fn cache() {
     expect_no_faults("cache --only hashes --data-mib 16 --load-mib 48 --shards 2 --clients 2");
 }
+
+/// Unoptimized and beside three other runs, its scripts need their whole timeout.
+#[test]
+#[ignore = "needs root, a memory cgroup and crates/harness/apps/install"]
+fn backlogs() {
+    expect_no_faults(
+        "backlogs --nodes 1 --jobs 7000 --results 8000 --keys 34000 --moved-mb 17 \
+         --subscriptions 20000 --list-mb 70",
+    );
+}

@@ -294,15 +294,6 @@ fn large_commands() {
 }
 
 #[test]
-#[ignore = "needs root, a memory cgroup and crates/harness/apps/install"]
-fn backlogs() {
-    expect_no_faults_in_cgroups(
-        "backlogs --nodes 1 --jobs 7000 --results 8000 --keys 34000 --moved-mb 17 \
-         --subscriptions 20000 --list-mb 70",
-    );
-}
-
-#[test]
 #[ignore = "needs root, e2fsprogs, /dev/fuse and a memory cgroup"]
 fn linear_work() {
     expect_no_faults_in_cgroups("linear-work --keys 200 --nodes 1 --clients 4");
