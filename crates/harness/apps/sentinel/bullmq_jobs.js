@@ -8,6 +8,12 @@ const tls = ca && { tls: { ca }, sentinelTLS: { ca }, enableTLSForSentinelMode: 
 const timeouts = { connectTimeout: TIMEOUT_MS, sentinelCommandTimeout: TIMEOUT_MS };
 const connection = { name, sentinels, password, failoverDetector: true, ...timeouts, ...tls };
 
+// ioredis subscribes again after a reconnect, and does not handle the failure of that command.
+process.on("unhandledRejection", (error) => {
+  if (!String(error).includes("Connection is closed")) throw error;
+  logError(error);
+});
+
 /** @param {import("bullmq").Job<number>} job */
 const work = (job) => complete(job.data);
 // A job whose worker got no reply has stalled. By default, its second stall fails it.
