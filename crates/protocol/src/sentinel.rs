@@ -20,6 +20,8 @@ pub struct Observation {
     /// The healthy nodes that `prefer-leaders` names. The lowest rank is the best.
     pub ranks: IdMap<NodeId, usize>,
     pub is_cut_off: bool,
+    /// Most members have fallen silent, so it is probably about to be cut off.
+    pub is_losing_contact: bool,
     /// Its news of the others is seconds old, and may lack a verdict on itself.
     pub has_late_links: bool,
     pub is_ready: bool,

@@ -109,6 +109,11 @@ impl Peers {
         if is_confirmed { None } else { Some(Duration::ZERO) }
     }
 
+    /// Peers that fall silent together become unreachable up to one heartbeat apart.
+    pub(crate) fn is_falling_silent(&self, node: NodeId, now: Instant) -> bool {
+        self.members.get(&node).is_some_and(|peer| peer.is_silent(now + SILENCE_MAX / 2))
+    }
+
     /// Whether most links deliver seconds late, so that this node has old news. Needs
     /// `Feature::Echoes`.
     pub(crate) fn has_late_links(&self, now: Instant) -> bool {

@@ -113,3 +113,21 @@ fn sentinel_that_is_cut_off_names_no_node() {
         assert_eq!(master_at(&mut world, old), None);
     }
 }
+
+#[test]
+fn sentinel_that_is_being_cut_off_takes_no_client_from_a_healthy_node() {
+    for mut world in clusters() {
+        let master = master_at(&mut world, 0).expect("a master");
+        let victim = (master + 1) % world.hosts.len();
+        let messages = send(&mut world, victim, "SUBSCRIBE +switch-master");
+        world.network.cut(master, victim);
+        run_for(&mut world, Duration::from_millis(200));
+        for other in (0..world.hosts.len()).filter(|other| *other != victim) {
+            world.network.cut(victim, other);
+            world.network.cut(other, victim);
+        }
+        run_for(&mut world, seconds(5));
+        assert!(!messages.borrow().contains("mymaster"), "{messages:?}");
+        assert_eq!(master_at(&mut world, victim), None);
+    }
+}

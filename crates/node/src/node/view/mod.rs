@@ -75,6 +75,14 @@ impl View<'_> {
         2 * reached <= members().count() && !has_leader
     }
 
+    fn is_losing_contact(&self) -> bool {
+        let Context { control, peers, now, .. } = self.cx;
+        let is_heard =
+            |node| self.is_reachable(node) && !peers.is_falling_silent(node, now.instant);
+        let heard = control.members().filter(|(node, _)| is_heard(*node)).count();
+        2 * heard < control.members().count()
+    }
+
     pub fn unreachable_members(&self) -> Vec<NodeId> {
         let members = self.cx.control.members().map(|(id, _)| id);
         members.filter(|id| !self.is_reachable(*id)).collect()
@@ -92,6 +100,7 @@ impl View<'_> {
                 && self.cx.peers.has_late_links(self.cx.now.instant),
             ranks: ranks.filter(|(id, _)| self.cx.is_fit(*id)).collect(),
             is_cut_off: self.is_cut_off(),
+            is_losing_contact: self.is_losing_contact(),
             is_ready: self.is_ready(),
             is_active: control.node_record(*me).is_some_and(|own| own.state == NodeState::Active),
         }

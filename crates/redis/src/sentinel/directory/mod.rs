@@ -227,8 +227,11 @@ impl Directory {
 
     pub(super) fn handle_observation(&mut self, seen: &Observation, now: Instant) {
         self.peers.retain(|node, _| seen.other_members.contains(node));
+        // Otherwise it would take the clients of healthy nodes, just before it is cut off.
+        let can_judge = seen.is_cut_off || !seen.is_losing_contact;
         for (node, peer) in &mut self.peers {
-            if seen.unreachable.contains(node) || now.saturating_since(peer.heard) >= SILENCE_MAX {
+            let is_lost = can_judge && seen.unreachable.contains(node);
+            if is_lost || now.saturating_since(peer.heard) >= SILENCE_MAX {
                 peer.is_up = false;
             }
         }
