@@ -49,6 +49,30 @@ fn report(state: &ControlState, group: u32) -> GroupReport {
 }
 
 #[test]
+fn split_waits_for_each_founder_on_a_healthy_node() {
+    let mut state = new_cluster();
+    let node = NodeId(1);
+    let mut observed = Observed {
+        groups: [(GroupId(1), report(&state, 1))].into(),
+        nodes: [(node, NodeHealth::Up)].into(),
+        epoch_min: u64::MAX,
+        ..Observed::default()
+    };
+    let slots = Slots { start: 2048, end: 4096 };
+    let plan = Resharding::new(&state, &observed).plan_split(ShardId(0), slots, Rule::Operator);
+    state.apply(&ControlCommand::StartMigration(plan.unwrap()));
+    let record = &state.layout.migrations[0];
+    let founder = record.founders.replica_on(node).unwrap();
+    for (lagging, degraded, begins) in
+        [(vec![], vec![], true), (vec![founder], vec![], false), (vec![founder], vec![node], true)]
+    {
+        observed.groups.insert(GroupId(5), GroupReport { lagging, ..report(&state, 5) });
+        observed.degraded = degraded.into_iter().collect();
+        assert_eq!(Resharding::new(&state, &observed).advance(record).is_some(), begins);
+    }
+}
+
+#[test]
 fn migration_starts_only_if_all_copies_fit_on_the_disk() {
     let mut state = new_cluster();
     let node = NodeId(1);

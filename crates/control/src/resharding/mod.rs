@@ -12,8 +12,7 @@ use crate::state::{ControlState, NodeState, Rebalancing};
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::migration::Migration;
 use flotilla_protocol::report::GroupReport;
-use flotilla_types::Feature;
-use flotilla_types::{IdMap, IdSet, Instant, NodeId, ShardId, Slots};
+use flotilla_types::{Feature, IdMap, IdSet, Instant, NodeId, ShardId, Slots};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -172,14 +171,25 @@ impl<'a> Resharding<'a> {
             && self.report(source).is_some_and(|report| report.slots.released < number)
     }
 
-    fn advance(&self, record: &MigrationRecord) -> Option<ControlCommand> {
+    /// Whether the target has a leader, and each of its founders on a healthy node runs. Later, a
+    /// shard that lacks one can no longer be founded again.
+    fn has_founders(&self, record: &MigrationRecord) -> bool {
+        let Some(report) = self.report(record.migration.target) else { return false };
+        let Observed { full, degraded, .. } = self.observed;
+        let mut late = report.lagging.iter().filter_map(|id| record.founders.voters.get(id));
+        late.all(|node| {
+            !self.observed.is_up(*node) || full.contains(node) || degraded.contains(node)
+        })
+    }
+
+    pub(crate) fn advance(&self, record: &MigrationRecord) -> Option<ControlCommand> {
         let Migration { number, source, target, .. } = record.migration;
         let expected_epochs = self.state.epochs_of(record.migration);
         let is_due = match record.stage {
             Stage::Planned if self.needs_new_founders(record.migration) => {
                 return Some(ControlCommand::RefoundShard { number, expected_epochs });
             }
-            Stage::Planned => self.observed.epoch_min >= number && self.report(target).is_some(),
+            Stage::Planned => self.observed.epoch_min >= number && self.has_founders(record),
             Stage::Copying => match self.report(target)?.slots {
                 slots if slots.finished == number && slots.released != number => {
                     return Some(ControlCommand::RestartMigration { number, expected_epochs });
