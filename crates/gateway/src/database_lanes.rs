@@ -33,7 +33,8 @@ impl DatabaseLanes {
     /// `None` if a request of this size needs none.
     #[inline]
     pub fn of(&self, database: Space, bytes: usize, node: &dyn Gateway) -> Option<&Lane> {
-        (bytes >= COUNTED_BYTES_MIN && node.has_limit(database)).then(|| &self.0[database.index()])
+        (bytes >= COUNTED_BYTES_MIN && node.limit_of(database).is_some())
+            .then(|| &self.0[database.index()])
     }
 }
 

@@ -33,6 +33,7 @@ pub use retry::{Retry, follow_slots, timeout_at, yield_once};
 pub use typed::{PendingReply, PendingResult, ReplySlots, TypedRequest};
 pub use unread_replies::{LARGE_CALL_BYTES, UnreadReplies};
 
+use flotilla_protocol::databases::Limit;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Formats, Reply, Request};
 use flotilla_types::{
@@ -100,9 +101,9 @@ pub trait Gateway {
         None
     }
 
-    /// Whether the database is a cache, or has a quota.
-    fn has_limit(&self, _database: Space) -> bool {
-        false
+    /// `None` unless the database is a cache or has a quota.
+    fn limit_of(&self, _database: Space) -> Option<Limit> {
+        None
     }
 
     /// Whether a split or a merge is planned or in progress.

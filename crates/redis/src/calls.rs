@@ -10,7 +10,7 @@ use flotilla_commands::{CallReply, CallRequest, Note, reply_bytes};
 use flotilla_executor::{call_for, call_with_receipt, read};
 use flotilla_gateway::{LARGE_CALL_BYTES, Retry};
 use flotilla_protocol::call::Recipient;
-use flotilla_protocol::request::{Cause, Failure};
+use flotilla_protocol::request::{Cause, Failure, FailureReason};
 use flotilla_types::{Feature, Outcome};
 use std::time::Duration;
 
@@ -64,6 +64,7 @@ async fn send_with_scripts(
     match reply {
         CallReply::Done(answer) if answer.values.len() == request.commands.len() => {
             log_notes(answer.notes, session);
+            session.returned_jobs.note_call(request, &answer.values);
             Ok(answer.values)
         }
         CallReply::WatchFailed => Err(BatchError::WatchFailed),
@@ -80,7 +81,21 @@ async fn send(
     session: &Session<'_>,
 ) -> Result<CallReply, Failure> {
     if !request.is_read_only() {
-        return send_by_hot_key(request, origin, session).await;
+        let result = send_by_hot_key(request, origin, session).await;
+        if matches!(
+            result,
+            Err(Failure {
+                reason: FailureReason::DatabaseFull | FailureReason::DiskFull,
+                outcome: Outcome::NotApplied,
+                ..
+            })
+        ) && session.service.node.allows(Feature::DatabaseSettings)
+            && session.returned_jobs.is_return(request)
+        {
+            request.returns_job = true;
+            return Box::pin(send_write(request, origin, session)).await;
+        }
+        return result;
     }
     let service = session.service;
     let node = &*service.node;

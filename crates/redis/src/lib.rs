@@ -21,6 +21,7 @@
 //! | `keyspace` | `SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL` |
 //! | `requests`, `error` | passes operations on strings to the node; turns failures into replies |
 //! | `calls`, `script_cache` | passes scripts and collection commands to executors; script texts |
+//! | `returned_jobs` | which calls of a worker pass a full quota |
 //! | `functions` | finds the libraries of the functions in a call |
 //! | [`sentinel`] | a second service, where clients ask for a live node |
 //! | [`info_text`] | the notation of `INFO` |
@@ -46,6 +47,7 @@ mod presence;
 mod pubsub;
 mod replies;
 mod requests;
+mod returned_jobs;
 mod rights;
 mod script_cache;
 pub mod sentinel;

@@ -3,6 +3,7 @@
 use crate::multi::Multi;
 use crate::presence::Presence;
 use crate::pubsub::Subscriptions;
+use crate::returned_jobs::ReturnedJobs;
 use crate::tracking::Tracking;
 use crate::{Replies, Service, Status, Tools, User};
 use bytes::Bytes;
@@ -23,6 +24,7 @@ pub struct Session<'a> {
     pub(crate) presence: Rc<Presence>,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) tracking: Tracking,
+    pub(crate) returned_jobs: ReturnedJobs,
     pub(crate) protocol: Protocol,
     pub(crate) database: Space,
     /// The connection closes after the replies so far.
@@ -45,6 +47,7 @@ impl<'a> Session<'a> {
             presence: Rc::new(Presence::new(Rc::clone(&service.node))),
             subscriptions: Subscriptions::default(),
             tracking: Tracking::default(),
+            returned_jobs: ReturnedJobs::default(),
             protocol: Protocol::default(),
             database: Space::DEFAULT,
             has_ended: false,

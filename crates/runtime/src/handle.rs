@@ -15,13 +15,14 @@ use flotilla_host::clock::Clock;
 use flotilla_host::metrics::Exposition;
 use flotilla_node::Node;
 use flotilla_node::turn::event::{Event, ReplyId};
+use flotilla_protocol::databases::Limit;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{NodeProfile, Reply, Request};
 use flotilla_protocol::sentinel::Observation;
 use flotilla_protocol::status::Figures;
 use flotilla_redis::sentinel::SentinelNode;
 use flotilla_types::{
-    ClusterId, EventClasses, GroupId, Instant, NodeId, Pools, ShardId, Timestamp,
+    ClusterId, EventClasses, GroupId, Instant, NodeId, Pools, ShardId, Space, Timestamp,
 };
 use std::cell::{RefCell, RefMut};
 use std::rc::Rc;
@@ -197,8 +198,8 @@ impl Gateway for NodeHandle {
         self.copy().keyspace_events
     }
 
-    fn has_limit(&self, database: flotilla_types::Space) -> bool {
-        self.copy().limited.contains(&database)
+    fn limit_of(&self, database: Space) -> Option<Limit> {
+        self.copy().limits.get(&database).copied()
     }
 
     fn has_migrations(&self) -> bool {

@@ -6,9 +6,9 @@
 use flotilla_control::ControlState;
 use flotilla_node::Node;
 use flotilla_protocol::access::{Rights, TokenHash};
+use flotilla_protocol::databases::Limit;
 use flotilla_protocol::keyspace::SlotMap;
-use flotilla_types::Space;
-use flotilla_types::{EventClasses, Instant, Timestamp};
+use flotilla_types::{EventClasses, Instant, Space, Timestamp};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -34,7 +34,7 @@ pub(super) struct NodeCopy {
     pub(super) format_level: u32,
     pub(super) keyspace_events: Option<EventClasses>,
     /// The databases with a limit.
-    pub(super) limited: Vec<Space>,
+    pub(super) limits: BTreeMap<Space, Limit>,
     pub(super) slots: Arc<SlotMap>,
     /// By the hash of the token. Only valid tokens are added, which limits the size.
     users: BTreeMap<[u8; 32], KnownUser>,
@@ -85,11 +85,11 @@ impl NodeCopy {
     fn new(node: &Node, version: u64) -> NodeCopy {
         let slots = Arc::clone(node.slots());
         let ControlState { epoch, format_level, keyspace_events, .. } = *node.control();
-        let limited = node.control().databases.limits.keys().copied().collect();
+        let limits = node.control().databases.limits.clone();
         NodeCopy {
             version,
             epoch,
-            limited,
+            limits,
             format_level,
             keyspace_events,
             slots,

@@ -17,9 +17,9 @@ commands! {
         "pexpire", -3, ONE, [WRITE, FAST], "key milliseconds [NX|XX|GT|LT]",
             "Sets the time to live", Parse(|a| expire(a, Millis));
         "expireat", -3, ONE, [WRITE, FAST], "key unix-seconds [NX|XX|GT|LT]",
-            "Sets the deadline", Parse(|a| expire(a, UnixSeconds));
+            "Sets the expiry time", Parse(|a| expire(a, UnixSeconds));
         "pexpireat", -3, ONE, [WRITE, FAST], "key unix-milliseconds [NX|XX|GT|LT]",
-            "Sets the deadline", Parse(|a| expire(a, UnixMillis));
+            "Sets the expiry time", Parse(|a| expire(a, UnixMillis));
         "ttl", 2, ONE, [READ_ONLY, FAST], "key",
             "Returns the time to live in seconds",
             Parse(|a| a.each(Head, Shape::Ttl { unit_ms: 1000 }));
@@ -27,13 +27,13 @@ commands! {
             "Returns the time to live in milliseconds",
             Parse(|a| a.each(Head, Shape::Ttl { unit_ms: 1 }));
         "expiretime", 2, ONE, [READ_ONLY, FAST], "key",
-            "Returns the deadline in seconds",
+            "Returns the expiry time in seconds",
             Parse(|a| a.each(Head, Shape::Deadline { unit_ms: 1000 }));
         "pexpiretime", 2, ONE, [READ_ONLY, FAST], "key",
-            "Returns the deadline in milliseconds",
+            "Returns the expiry time in milliseconds",
             Parse(|a| a.each(Head, Shape::Deadline { unit_ms: 1 }));
         "persist", 2, ONE, [WRITE, FAST], "key",
-            "Removes the deadline", Parse(|a| a.each(persist, Shape::Changed));
+            "Removes the expiry time", Parse(|a| a.each(persist, Shape::Changed));
     }
 }
 

@@ -17,7 +17,7 @@ commands! {
         "move", 3, ONE, [WRITE, FAST], "key database",
             "Moves a key to another database if it is absent there", Run(move_to_database);
         "copy", -3, TWO, [WRITE, DENY_OOM], "source destination [DB database] [REPLACE]",
-            "Copies a value with its deadline", Run(copy),
+            "Copies a value with its expiry time", Run(copy),
             event: EventRule::Generic("copy_to");
     }
 }

@@ -13,6 +13,8 @@ use std::sync::Arc;
 const FORMAT: u8 = 1;
 /// Begins a call with the fields of format level 3. These follow, and then a call of [`FORMAT`].
 const FORMAT_WITH_SPACE: u8 = 2;
+/// Begins a call that returns a job. One of the other formats follows.
+const FORMAT_RETURNING: u8 = 6;
 /// Begins a call with a route. That follows, and then one of the other formats.
 const FORMAT_ROUTED: u8 = 5;
 /// Begins a signed call. One of the other formats follows.
@@ -26,6 +28,9 @@ impl CallRequest {
     pub fn encode(&self) -> Bytes {
         let word_bytes: usize = self.words().map(|word| 8 + word.len()).sum();
         let mut out = BytesMut::with_capacity(FIXED_BYTES + word_bytes);
+        if self.returns_job {
+            out.put_u8(FORMAT_RETURNING);
+        }
         if let Some(route) = &self.route {
             out.write_value(&(FORMAT_ROUTED, route));
         }
@@ -58,6 +63,7 @@ impl CallRequest {
 
     pub fn decode(bytes: Bytes) -> Result<CallRequest, DecodeError> {
         let mut r = Reader::new(bytes);
+        let returns_job = r.skip_if(FORMAT_RETURNING);
         let route = if r.skip_if(FORMAT_ROUTED) { Some(r.value("route")?) } else { None };
         let is_signed = r.skip_if(FORMAT_SIGNED);
         let functions =
@@ -71,6 +77,7 @@ impl CallRequest {
         let request = CallRequest {
             is_signed,
             route,
+            returns_job,
             absent_since,
             reply_space,
             caller: Arc::new(Caller {

@@ -49,6 +49,9 @@ pub struct CallRequest {
     /// Replaces the usual routing key, and need not be one of its keys. Needs
     /// `Feature::CallRoutes`.
     pub route: Option<Key>,
+    /// A worker stores a job that it has taken, which counts as a move. Needs
+    /// `Feature::DatabaseSettings`.
+    pub returns_job: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,6 +126,7 @@ impl CallRequest {
             is_all_or_nothing: false,
             is_signed: false,
             route: None,
+            returns_job: false,
         }
     }
 

@@ -94,3 +94,11 @@ fn route_replaces_the_first_key() {
     assert_eq!(routed.encode(), [&b"\x05\x01\0\0\0r"[..], &plain.encode()].concat());
     assert_eq!(CallRequest::decode(routed.encode()), Ok(routed));
 }
+
+#[test]
+fn call_that_returns_a_job_has_its_own_format() {
+    let plain = MemoryStore::default().request(vec![MemoryStore::words("ZADD retry 1 job")]);
+    let returning = CallRequest { returns_job: true, ..plain.clone() };
+    assert_eq!(returning.encode(), [&[6][..], &plain.encode()].concat());
+    assert_eq!(CallRequest::decode(returning.encode()), Ok(returning));
+}

@@ -35,7 +35,7 @@ impl Arrivals {
 
 impl Scheduler {
     pub(super) fn admit(&mut self, job: CallJob) {
-        let (request, admission) = match self.accept(&job) {
+        let (request, admission, share) = match self.accept(&job) {
             Ok(accepted) => accepted,
             Err(failure) => {
                 stats::add(&self.stats.refusals, 1);
@@ -47,20 +47,22 @@ impl Scheduler {
             stats::add(&self.stats.scripts, 1);
         }
         let seed = self.rng.next_u64();
-        let call =
+        let mut call =
             PendingCall::new(&job, request, seed, admission, self.gains.permit(), self.host.now());
+        call.share = share;
         self.arrivals.calls += 1;
 
         self.queue_or_gather(call);
     }
 
-    fn accept(&self, job: &CallJob) -> Result<(CallRequest, Permit), Failure> {
+    fn accept(&self, job: &CallJob) -> Result<(CallRequest, Permit, Option<Permit>), Failure> {
         let request = decode(job)?;
         let admission = self.find_room(PendingCall::bytes_of(job, &request))?;
         if job.ticket.is_some() {
             self.check_shards(request.keys().chain(request.route.clone()))?;
         }
-        Ok((request, admission))
+        let share = self.share_for_call(&request, admission.bytes())?;
+        Ok((request, admission, share))
     }
 
     /// The last call may exceed the limit on bytes, so that a large one is never starved.

@@ -12,7 +12,7 @@ use flotilla_protocol::request::Failure;
 use flotilla_protocol::session::{KEPT_BYTES_MAX, kept_length_max};
 use flotilla_types::{
     Check, Condition, Edit, Expected, Feature, Instant, KeptReply, Match, Mutation, Operation,
-    OperationResult, Purpose, Transaction, TransactionResult, Version, planted_bug,
+    OperationResult, Permit, Purpose, Transaction, TransactionResult, Version, planted_bug,
 };
 
 /// The memory of a key's queue and check, which a commit does not count.
@@ -28,6 +28,8 @@ pub(super) struct CommitBatch {
     pub(super) commit: Commit,
     /// Its memory, with the replies.
     pub(super) bytes: usize,
+    /// The same in the share of cache databases.
+    pub(super) share: Option<Permit>,
     /// Its number in `Flights`.
     pub(super) flight: u64,
     /// The latest one of its calls. The node answers for a call whose own has passed.
@@ -116,6 +118,7 @@ impl CommitBatch {
             commit,
             flight: 0,
             bytes,
+            share: None,
             deadline: Instant::ZERO,
             is_local: false,
             was_reserved: false,
@@ -145,6 +148,11 @@ impl CommitBatch {
 
     pub(super) fn checks(&self) -> &[Check] {
         &self.commit.transaction.checks
+    }
+
+    /// For a batch of one call. A job that a worker returns is no new data.
+    pub(super) fn adds_data(&self) -> bool {
+        self.commit.adds_data && !self.members[0].call.request.returns_job
     }
 
     pub(super) fn has_error(&self) -> bool {
@@ -194,7 +202,7 @@ impl CommitBatch {
         checks.extend(self.members.iter().flat_map(Member::watch_checks));
         // Only a call that was refused asks for this privilege, which rules out the fastest path.
         let relief = match &self.members[0].call {
-            call if call.is_alone && !self.commit.adds_data => Relief::Removal,
+            call if call.is_alone && !self.adds_data() => Relief::Removal,
             call if call.has_met_quota && self.commit.drains() => Relief::Drain,
             _ => Relief::None,
         };

@@ -44,6 +44,8 @@ pub(super) struct PendingCall {
     pub(super) seed: u64,
     /// The memory that it was admitted with.
     pub(super) admission: Permit,
+    /// The same in the share of cache databases.
+    pub(super) share: Option<Permit>,
     /// The memory that it has gained since.
     pub(super) permit: CallPermit,
     /// From then on, one conflict is enough to reserve all its keys.
@@ -112,6 +114,7 @@ impl PendingCall {
             seed,
             admission,
             permit,
+            share: None,
             urgent_at: now + time * 2 / 10,
             last_start: now + time * 8 / 10,
             deadline: now + time * 19 / 20,

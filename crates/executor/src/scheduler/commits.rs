@@ -49,6 +49,7 @@ impl Scheduler {
             } else {
                 Ok(())
             };
+            let room = room.and_then(|()| self.add_to_share(&mut batch));
             batch.flight = self.flights.begin(batch.load(), shards, self.host.now());
             match room {
                 Ok(()) => self.start_batch(Box::new(batch)),
@@ -275,11 +276,12 @@ impl Scheduler {
 
     fn handle_failure(&mut self, batch: Box<CommitBatch>, failure: &Failure) {
         let may_use_reserve = failure.reason == FailureReason::DiskFull
-            && !batch.commit.adds_data
+            && !batch.adds_data()
             && !batch.members[0].call.is_alone;
         let is_at_quota = failure.reason == FailureReason::DatabaseFull;
-        let may_drain =
-            is_at_quota && batch.commit.drains() && !batch.members[0].call.has_met_quota;
+        let may_drain = is_at_quota
+            && (batch.commit.drains() || batch.members[0].call.request.returns_job)
+            && !batch.members[0].call.has_met_quota;
         let may_pass_alone = batch.members.len() > 1 || may_use_reserve || may_drain;
         // To avoid a deadlock, the holder of a reservation does not wait for every lock.
         // Nor does a commit wait for all of a long reservation.

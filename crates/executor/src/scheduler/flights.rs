@@ -4,7 +4,7 @@
 //! counted apart, so that they do not stop the calls of other shards. In return, no further call
 //! for their shards is accepted while memory is short.
 
-use flotilla_types::{IdMap, Instant, ShardId};
+use flotilla_types::{IdMap, Instant, Pool, ShardId};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -26,6 +26,8 @@ pub(super) struct AllFlights {
     stalled: Load,
     /// The number of stalled commits that may wait for each shard.
     stalled_shards: IdMap<ShardId, usize>,
+    /// It only counts. `cache_share` has the limits.
+    of_caches: Option<Pool>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -78,6 +80,10 @@ impl Flights {
         let mut load = all.total;
         load.exclude(all.stalled);
         load
+    }
+
+    pub(super) fn of_caches(&self) -> Pool {
+        lock(&self.all).of_caches.get_or_insert_with(|| Pool::new(0)).clone()
     }
 
     pub(super) fn total(&self) -> Load {

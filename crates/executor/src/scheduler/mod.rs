@@ -19,6 +19,7 @@
 mod arrivals;
 mod batch;
 mod cache;
+mod cache_share;
 mod call;
 mod commits;
 mod contention;

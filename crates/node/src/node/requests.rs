@@ -4,7 +4,7 @@ use super::Node;
 use crate::cluster::recovery::RecoverRequest;
 use crate::turn::effect::{ReplyTo, Waiter};
 use flotilla_protocol::admin::{AdminAction, AdminRequest};
-use flotilla_protocol::call::Privileges;
+use flotilla_protocol::call::{Privileges, Relief};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::ShardWrite;
@@ -131,9 +131,10 @@ impl Node {
                 Arc::make_mut(&mut cx.slots).assign(migration.slots, migration.target);
             }
         }
+
         let is_local = matches!(waiter.to, ReplyTo::Local(_));
         let has_time = waiter.expires > cx.now.instant + 2 * super::TICK;
-        let retry = if is_local && has_time { for_new_owner(request) } else { None };
+        let retry = if is_local && has_time { for_new_owner(request, waiter.relief) } else { None };
         let Some(request) = retry else {
             return turn.answer(waiter.to, Reply::Failed(Failure::moved(released)));
         };
@@ -148,13 +149,18 @@ impl Node {
 }
 
 /// The request to route again after its slots have moved. `None`: the client has chosen the shard.
-fn for_new_owner(request: Request) -> Option<Request> {
+fn for_new_owner(request: Request, relief: Relief) -> Option<Request> {
     match request {
         Request::WriteShard(_, ref step) if let ShardWrite::Run(part) = &**step => {
-            Some(Request::Transaction(Box::new(part.transaction.clone())))
+            // A reservation is only valid at its shard.
+            let privileges = Privileges { reservation: None, relief };
+            Some(
+                Request::Transaction(Box::new(part.transaction.clone()))
+                    .with_privileges(privileges),
+            )
         }
         Request::WriteShard(..) | Request::ReadShard(..) | Request::GetBatch(..) => None,
-        Request::Privileged(_, commit) => for_new_owner(*commit),
+        Request::Privileged(privileges, commit) => for_new_owner(*commit, privileges.relief),
         request => Some(request),
     }
 }

@@ -2,7 +2,7 @@
 //! results as events.
 
 use bytes::Bytes;
-use flotilla_protocol::call::{CallJob, Question};
+use flotilla_protocol::call::{CallJob, Question, Relief};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{LinkSecurity, Reply};
 use flotilla_protocol::transaction::ShardRead;
@@ -194,13 +194,13 @@ pub(crate) struct Waiter {
     pub(crate) expires: Instant,
     /// Set if a session waits for a write, on this node or another.
     pub(crate) ticket: Option<WriteTicket>,
-    /// Its write drains a database, so a full quota admits it.
-    pub(crate) passes_quota: bool,
+    /// Why its write may pass although space is short.
+    pub(crate) relief: Relief,
 }
 
 impl Waiter {
     pub(crate) fn new(to: ReplyTo, expires: Instant) -> Waiter {
-        Waiter { to, expires, ticket: None, passes_quota: false }
+        Waiter { to, expires, ticket: None, relief: Relief::None }
     }
 
     pub(crate) fn is_of_peer(&self) -> bool {

@@ -7,10 +7,12 @@ use flotilla_commands::{LocalStore, Scripts};
 use flotilla_executor::{Host, SlowResult, SlowRun, first_rows};
 use flotilla_gateway::{Gateway, Pending};
 use flotilla_node::{Event, RowSource};
+use flotilla_protocol::databases::Limit;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, Reply, Request};
 use flotilla_types::{
-    ClusterId, EventClasses, GroupId, IdMap, IdSet, Instant, NodeId, ShardId, Slots, Timestamp,
+    ClusterId, EventClasses, GroupId, IdMap, IdSet, Instant, NodeId, ShardId, Slots, Space,
+    Timestamp,
 };
 use std::cell::RefCell;
 use std::future::pending;
@@ -172,6 +174,10 @@ impl Gateway for ExecutorHost {
 
     fn is_dropped(&self, shard: ShardId) -> bool {
         self.node.is_dropped(shard)
+    }
+
+    fn limit_of(&self, database: Space) -> Option<Limit> {
+        self.node.limit_of(database)
     }
 
     fn format_level(&self) -> u32 {

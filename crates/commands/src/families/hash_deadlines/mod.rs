@@ -25,26 +25,26 @@ commands! {
             "Sets the time to live of fields", Run(|cx, a| expire(cx, a, Millis));
         "hexpireat", -6, ONE, [WRITE, FAST, FIELD_DEADLINES],
             "key unix-seconds [NX|XX|GT|LT] FIELDS count field...",
-            "Sets the deadline of fields", Run(|cx, a| expire(cx, a, UnixSeconds));
+            "Sets the expiry time of fields", Run(|cx, a| expire(cx, a, UnixSeconds));
         "hpexpireat", -6, ONE, [WRITE, FAST, FIELD_DEADLINES],
             "key unix-milliseconds [NX|XX|GT|LT] FIELDS count field...",
-            "Sets the deadline of fields", Run(|cx, a| expire(cx, a, UnixMillis));
+            "Sets the expiry time of fields", Run(|cx, a| expire(cx, a, UnixMillis));
         "httl", -5, ONE, [READ_ONLY, FAST, FIELD_DEADLINES], "key FIELDS count field...",
             "Returns the time to live of fields in seconds", Run(|cx, a| times(cx, a, Seconds));
         "hpttl", -5, ONE, [READ_ONLY, FAST, FIELD_DEADLINES], "key FIELDS count field...",
             "Returns the time to live of fields in milliseconds", Run(|cx, a| times(cx, a, Millis));
         "hexpiretime", -5, ONE, [READ_ONLY, FAST, FIELD_DEADLINES], "key FIELDS count field...",
-            "Returns the deadline of fields in seconds", Run(|cx, a| times(cx, a, UnixSeconds));
+            "Returns the expiry time of fields in seconds", Run(|cx, a| times(cx, a, UnixSeconds));
         "hpexpiretime", -5, ONE, [READ_ONLY, FAST, FIELD_DEADLINES], "key FIELDS count field...",
-            "Returns the deadline of fields in milliseconds", Run(|cx, a| times(cx, a, UnixMillis));
+            "Returns the expiry time of fields in ms", Run(|cx, a| times(cx, a, UnixMillis));
         "hpersist", -5, ONE, [WRITE, FAST, FIELD_DEADLINES], "key FIELDS count field...",
-            "Removes the deadline of fields", Run(persist);
+            "Removes the expiry time of fields", Run(persist);
         "hsetex", -6, ONE, [WRITE, DENY_OOM, FAST, FIELD_DEADLINES],
             "key [NX|XX] [FNX|FXX] [EX|PX|EXAT|PXAT time|KEEPTTL] FIELDS count field value...",
-            "Sets fields with their deadline", Run(set);
+            "Sets fields with their expiry time", Run(set);
         "hgetex", -5, ONE, [WRITE, FAST, FIELD_DEADLINES],
             "key [EX|PX|EXAT|PXAT time|PERSIST] FIELDS count field...",
-            "Returns values, and changes their deadline", Run(get_and_expire);
+            "Returns values, and changes their expiry time", Run(get_and_expire);
         "hgetdel", -5, ONE, [WRITE, FAST, POP, FIELD_DEADLINES], "key FIELDS count field...",
             "Returns values, and removes their fields", Run(get_and_remove),
             event: EventRule::Edits("hdel");

@@ -11,7 +11,7 @@ mod tickets;
 use flotilla_api::redis::Value::{self, Integer};
 use flotilla_commands::{CallReply, CallRequest};
 use flotilla_protocol::request::{Failure, FailureReason, Request};
-use flotilla_types::Outcome;
+use flotilla_types::{Outcome, Space};
 use node::{Replica, Rig, key, request};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -201,6 +201,24 @@ fn calls_beyond_the_limits_are_refused() {
     assert_eq!(rig.failure(ids[10_000]).reason, FailureReason::Overloaded);
     assert_eq!(rig.value(ids[9_999]), Integer(10_000));
     assert_eq!(count(&rig.stats.commits), 10, "a batch has at most 1,000 calls");
+}
+
+#[test]
+fn waiting_commits_of_a_cache_stop_no_other_database() {
+    for command in ["INCR k#", "INCR hot", "SETRANGE k# 20000 x"] {
+        let mut rig = Rig::with(|options| options.waiting_bytes_max = 100_000);
+        rig.state().cache = Some(Space::DEFAULT);
+        let first = rig.submit(command);
+        for number in 0..500 {
+            rig.submit(&command.replace('#', &number.to_string()));
+            rig.poll();
+        }
+        let waiting = std::mem::take(&mut rig.state().requests);
+        let other = CallRequest { space: Space::database(1).unwrap(), ..request("INCR job") };
+        assert_eq!(rig.value(rig.submit_body(other.encode())), Integer(1), "{command}");
+        rig.state().requests = waiting;
+        assert!(matches!(rig.value(first), Integer(_)));
+    }
 }
 
 #[test]

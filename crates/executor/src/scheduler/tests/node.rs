@@ -8,6 +8,7 @@ use flotilla_commands::{
 };
 use flotilla_gateway::{Gateway, Pending};
 use flotilla_protocol::call::CallJob;
+use flotilla_protocol::databases::Limit;
 use flotilla_protocol::keyspace::SlotMap;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::scan::{ScanItem, ScanPage, ScanRequest};
@@ -46,6 +47,7 @@ pub(super) struct State {
     pub(super) failure: Option<(Key, Failure)>,
     /// Writes are refused, unless they are removals.
     pub(super) has_full_disk: bool,
+    pub(super) cache: Option<Space>,
     /// Another client increments it before each write without a reservation.
     pub(super) hot: Option<Key>,
     /// While this is set, slow runs do not end.
@@ -434,6 +436,10 @@ impl Gateway for Node {
     fn route_of(&self, group: GroupId) -> Option<NodeId> {
         let state = self.0.borrow();
         (state.has_stale_route || !state.is_down(group)).then_some(NodeId(1))
+    }
+
+    fn limit_of(&self, database: Space) -> Option<Limit> {
+        (self.0.borrow().cache == Some(database)).then_some(Limit { bytes_max: 0, is_cache: true })
     }
 
     fn format_level(&self) -> u32 {

@@ -6,7 +6,7 @@ use flotilla_protocol::databases::{Allowance, Candidate, DatabaseUsage, Limit, p
 use flotilla_protocol::request::{Failure, FailureReason, Request};
 use flotilla_state_machine::read::databases::CandidateSearch;
 use flotilla_types::{
-    ByteSize, Edit, Instant, Key, LogIndex, Operation, Pages, Space, Transaction, Version,
+    ByteSize, Edit, Instant, Key, LogIndex, Operation, Pages, Slots, Space, Transaction, Version,
 };
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,6 +18,8 @@ const MARGIN_PART: u64 = 12;
 /// An eviction frees this part of the allowance in advance, so that not each write needs one.
 const ADVANCE_PART: u64 = 64;
 const ADVANCE_BYTES_MAX: u64 = 256 << 10;
+/// Within this time, the allowances follow a split or a merge.
+const RESHARDING_TIME: Duration = Duration::from_secs(2);
 const HALF_LIFE: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -27,6 +29,9 @@ pub(crate) struct Limiter {
     allowance: Allowance,
     granted_at: Instant,
     is_allowance_stale: bool,
+    slots: Option<Slots>,
+    /// The bytes that the shard had when its slots changed, and until when it may keep them.
+    kept: (u64, Instant),
     /// As of the last applied entry.
     pub(super) usage: DatabaseUsage,
     /// The admitted bytes, by the entry that probably has them.
@@ -59,6 +64,8 @@ impl Limiter {
             allowance: Allowance { bytes: bytes.max(even), ..Allowance::default() },
             granted_at: now,
             is_allowance_stale: false,
+            slots: None,
+            kept: (0, now),
             usage: DatabaseUsage { bytes, ..DatabaseUsage::default() },
             unapplied: VecDeque::new(),
             credit: 0,
@@ -98,6 +105,17 @@ impl Limiter {
             .credit
             .saturating_add_unsigned(portion(rate, elapsed_ms, 1_000))
             .min((rate / 4) as i64);
+    }
+
+    /// The keys that arrive with new slots are no surplus.
+    pub(super) fn note_slots(&mut self, slots: Option<Slots>, bytes: u64, now: Instant) {
+        if std::mem::replace(&mut self.slots, slots) != slots {
+            self.kept = (bytes, now + RESHARDING_TIME);
+        }
+        let (kept_bytes, until) = self.kept;
+        if self.granted_at < until {
+            self.allowance.bytes = self.allowance.bytes.max(kept_bytes);
+        }
     }
 
     /// Returns whether writers have waited for these entries, and may continue.

@@ -210,8 +210,9 @@ impl Shards {
         let mut limiters = std::mem::take(&mut replica.limiters);
         let mut has_room = false;
         for limiter in &mut limiters {
-            has_room |=
-                limiter.note_applied(replica.usage_of(limiter.database), replica.applied().index());
+            let usage = replica.usage_of(limiter.database);
+            limiter.note_slots(replica.ownership().slots, usage.bytes, cx.now.instant);
+            has_room |= limiter.note_applied(usage, replica.applied().index());
             let chore = Chore::Evict(limiter.database);
             if !is_stuck
                 && replica.may_do_chores(cx)

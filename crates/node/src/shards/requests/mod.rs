@@ -189,8 +189,7 @@ impl Shards {
                     turn.refuse(waiter.to, reason, detail);
                 }
                 None => {
-                    let waiter =
-                        Waiter { passes_quota: privileges.relief != Relief::None, ..waiter };
+                    let waiter = Waiter { relief: privileges.relief, ..waiter };
                     replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn);
                     self.replicas.mark_dirty(group);
                 }

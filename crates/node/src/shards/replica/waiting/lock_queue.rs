@@ -10,7 +10,7 @@ use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
 use crate::shards::replica::serving::Serving;
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
-use flotilla_protocol::call::ReservationId;
+use flotilla_protocol::call::{Relief, ReservationId};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite, TransactionId};
 use flotilla_protocol::watch::{ListRequest, Spaces};
@@ -409,7 +409,7 @@ impl WaitingRequests {
                 if limiter.delays(request, cx) {
                     return Some(Obstacle::Limit(limiter.database));
                 }
-                if !waiter.passes_quota
+                if waiter.relief == Relief::None
                     && let Some(failure) = limiter.refusal(request)
                 {
                     return Some(Obstacle::FullQuota(failure));

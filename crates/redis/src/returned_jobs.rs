@@ -1,0 +1,84 @@
+//! Recognizes the calls with which a worker stores a job that it has taken (decision 94).
+//!
+//! Sidekiq and Celery pop a job, and then write it elsewhere with a second call. If a quota or a
+//! low disk refused that call, the job would be lost. Queues that move jobs in one step need no
+//! entry here.
+
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_commands::{CallRequest, Invocation};
+use memchr::memmem;
+use std::cell::Cell;
+use xxhash_rust::xxh3::xxh3_64;
+
+const SIDEKIQ_ID: &[u8] = b"\"jid\":\"";
+
+#[derive(Default)]
+pub(crate) struct ReturnedJobs {
+    /// The id of the job that this connection has last taken out of Sidekiq's schedule. Only that
+    /// tells its push from one of a producer.
+    due: Cell<Option<u64>>,
+}
+
+impl ReturnedJobs {
+    /// Call this after each successful call.
+    pub(crate) fn note_call(&self, call: &CallRequest, replies: &[Value]) {
+        if let [Invocation { command, words }] = &call.commands[..]
+            && let [reply] = replies
+            && let Some(job) = match reply {
+                Value::Bulk(job) if call.has_script() => Some(job),
+                // Early versions use no script.
+                Value::Integer(1) if words[0].eq_ignore_ascii_case(b"zrem") => words.last(),
+                _ => None,
+            }
+            && command.keys(words).any(|key| key.ends_with(b"schedule") || key.ends_with(b"retry"))
+        {
+            self.due.set(sidekiq_id(job));
+        }
+    }
+
+    /// Whether the call returns a job, and has no other command than those that go with that.
+    pub(crate) fn is_return(&self, call: &CallRequest) -> bool {
+        let roles = || call.commands.iter().map(|invocation| self.role_of(&invocation.words));
+        roles().all(|role| role.is_some()) && roles().any(|role| role == Some(Role::Return))
+    }
+
+    /// Keys may have a prefix.
+    fn role_of(&self, words: &[Bytes]) -> Option<Role> {
+        let [name, key, .., last] = words else { return None };
+        let id = sidekiq_id(last);
+        let is_queue = memmem::find(key, b"queue:").is_some();
+        match (&name.to_ascii_lowercase()[..], id) {
+            // Sidekiq: the job has failed, is due, or was interrupted by a shutdown.
+            (b"zadd", Some(_)) if key.ends_with(b"retry") || key.ends_with(b"dead") => {
+                Some(Role::Return)
+            }
+            (b"lpush", Some(_)) if is_queue && id == self.due.get() => Some(Role::Return),
+            (b"rpush", Some(_)) if is_queue => Some(Role::Return),
+            (b"sadd", _) if key.ends_with(b"queues") => Some(Role::Companion),
+            (b"zremrangebyscore" | b"zremrangebyrank", _) => Some(Role::Companion),
+            // Celery keeps the task until its worker acknowledges it, and pushes a retry anew.
+            (b"zadd", _) if key.ends_with(b"unacked_index") => Some(Role::Return),
+            (b"lpush", _) if is_celery_retry(last) => Some(Role::Return),
+            (b"hset", _) if key.ends_with(b"unacked") => Some(Role::Companion),
+            _ => None,
+        }
+    }
+}
+
+#[derive(PartialEq, Eq)]
+enum Role {
+    Return,
+    Companion,
+}
+
+/// A hash of it. The job's arguments come earlier, and may have a field of the same name.
+fn sidekiq_id(job: &[u8]) -> Option<u64> {
+    let rest = &job[memmem::rfind(job, SIDEKIQ_ID)? + SIDEKIQ_ID.len()..];
+    rest.split(|byte| *byte == b'"').next().map(xxh3_64)
+}
+
+fn is_celery_retry(task: &[u8]) -> bool {
+    let has = |text: &str| memmem::find(task, text.as_bytes()).is_some();
+    has(r#""delivery_tag": "#) && has(r#""retries": "#) && !has(r#""retries": 0"#)
+}
