@@ -165,6 +165,9 @@ impl ErrorCode {
     }
 }
 
+/// Begins the detail of [`ErrorCode::Forbidden`] if the user lacks the whole database.
+pub const FOREIGN_DATABASE: &str = "permission denied in database";
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -14,7 +14,7 @@ pub mod secret;
 pub mod text;
 mod token;
 
-pub use error_code::ErrorCode;
+pub use error_code::{ErrorCode, FOREIGN_DATABASE};
 pub use openapi::OPENAPI;
 pub use outcome::{EXPIRES_HEADER, LAG_HEADER, OUTCOME_HEADER, TYPE_HEADER, parse_outcome};
 pub use problem::{CONTENT_TYPE as PROBLEM_CONTENT_TYPE, Problem};

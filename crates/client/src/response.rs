@@ -2,7 +2,7 @@
 
 use crate::{ClientError, Endpoint};
 use bytes::Bytes;
-use flotilla_api::{OUTCOME_HEADER, parse_outcome};
+use flotilla_api::{ErrorCode, OUTCOME_HEADER, parse_outcome};
 use flotilla_types::Outcome;
 use http_body_util::BodyExt;
 use hyper::HeaderMap;
@@ -48,6 +48,12 @@ impl Response {
             }
         };
         let outcome = match self.outcome() {
+            _ if self
+                .problem()
+                .is_some_and(|problem| problem.code == ErrorCode::NoRoute.as_str()) =>
+            {
+                "; the node may run an earlier release"
+            }
             Some(Outcome::Unknown) => "; the write may have been applied",
             Some(Outcome::NotApplied) => "; nothing was changed",
             None => "",
@@ -78,7 +84,7 @@ pub struct ProblemDocument {
     #[serde(default)]
     title: String,
     #[serde(default)]
-    detail: String,
+    pub detail: String,
 }
 
 impl ProblemDocument {

@@ -60,8 +60,9 @@ pub struct Settings {
     /// --advertise-resp if both listen on the same host].
     #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_SENTINEL")]
     pub advertise_sentinel: Option<String>,
-    /// Further host names of the HTTP API, such as that of a load balancer; IP addresses, localhost
-    /// and advertised names always work.
+    /// Further names or addresses under which clients reach this node, such as that of a load
+    /// balancer. HTTP accepts them, and they enter the certificate of the HTTP, Redis and Sentinel
+    /// ports.
     #[arg(long, value_name = "NAME,NAME", env = "FLOTILLA_HOST_NAMES", value_delimiter = ',')]
     #[serde(deserialize_with = "list")]
     pub host_names: Option<Vec<String>>,
@@ -94,8 +95,8 @@ pub struct Settings {
     #[arg(long, env = "FLOTILLA_INSECURE", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub insecure: Option<bool>,
-    /// Certificate of the HTTP API, with its chain, as PEM. By default, the cluster's own authority
-    /// issues one.
+    /// Certificate of the HTTP, Redis and Sentinel ports, with its chain, as PEM. By default, the
+    /// cluster's own CA issues one.
     #[arg(long, value_name = "FILE", env = "FLOTILLA_TLS_CERT", hide_env_values = true)]
     pub tls_cert: Option<PathBuf>,
     /// Private key of --tls-cert. Both files are read again when they change.

@@ -1,7 +1,6 @@
 //! The cluster, database and key that a client command addresses.
 
-use crate::CommandError;
-use crate::demo_note;
+use crate::{CommandError, demo_note};
 use anyhow::Context;
 use bytes::Bytes;
 use clap::Args;
@@ -10,6 +9,7 @@ use flotilla_api::http::{encode_key, parse_database, parse_duration};
 use flotilla_client::{
     Authorities, Client, ClientError, Endpoint, Method, Request, Response, Retry, key_files,
 };
+use flotilla_protocol::databases::DatabaseStatus;
 use flotilla_protocol::status::ClusterStatus;
 use flotilla_server::LocalNode;
 use flotilla_types::{ClusterId, KEY_BYTES_MAX, Space};
@@ -62,6 +62,22 @@ impl Database {
 }
 
 impl Target {
+    /// For a command that loads keys into this database, or into any. It does not wait long, and
+    /// leaves errors to that command.
+    pub async fn warn_about_caches(&self, database: Option<Space>) {
+        let client = self.client().with_timeout(self.timeout.min(Duration::from_secs(2)));
+        let body = client.get("/v1/databases").await.unwrap_or_default();
+        let all: Vec<DatabaseStatus> = serde_json::from_slice(&body).unwrap_or_default();
+        for DatabaseStatus { db, cache, .. } in all {
+            if cache && database.is_none_or(|one| one.number() == db) {
+                crate::output::warn(format!(
+                    "database {db} is a cache, and may evict keys that are loaded into it: \
+                     `flotilla db set {db} --none` ends that"
+                ));
+            }
+        }
+    }
+
     /// The nodes, each with the token that it gets.
     pub fn endpoints(&self) -> Vec<Endpoint> {
         let local = LocalNode::all();

@@ -11,7 +11,7 @@ use crate::routes::parse_filter;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_api::http::{Query, ScanParameters, decode_key, parse_range};
-use flotilla_api::{ErrorCode, Problem, Token};
+use flotilla_api::{ErrorCode, FOREIGN_DATABASE, Problem, Token};
 use flotilla_listener::access::{Identity, LOCAL_USER, USERS_UNKNOWN, identify};
 use flotilla_protocol::access::{KeyAccess, Rights, TokenHash};
 use flotilla_types::{KeyRange, NodeId};
@@ -293,7 +293,7 @@ fn check_database(route: Route<'_>, query: &Query, rights: &Rights) -> Result<()
         return Ok(());
     }
     let detail = format!(
-        "permission denied in database {}: choose one of this user's with --db, or db= over HTTP",
+        "{FOREIGN_DATABASE} {}: choose one of this user's with --db, or db= over HTTP",
         query.database()?.number()
     );
     Err(Problem::new(ErrorCode::Forbidden, detail))

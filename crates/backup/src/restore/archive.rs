@@ -65,6 +65,9 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
             result = standby::run(args, loader) => result,
         };
     }
+    if !options.users {
+        args.target.warn_about_caches(None).await;
+    }
     let mut restore =
         PointRestore { args, loader, chosen: None, has_begun: false, may_be_closed: false };
     let result = tokio::select! {
@@ -223,6 +226,7 @@ impl PointRestore<'_> {
             point = self.final_point(own, point).await?;
             if own.phase == Phase::Done {
                 if options.users {
+                    self.loader.check_settings(point).await?;
                     self.loader.restore_settings(point).await?;
                 }
                 warn("an earlier attempt has already opened the cluster: nothing was loaded now");
@@ -230,12 +234,16 @@ impl PointRestore<'_> {
             }
         }
 
+        if options.users {
+            self.loader.check_settings(point).await?;
+        }
         if self.chosen.replace(point) != Some(point) {
             self.announce(point).await;
             if options.promote && options.at.is_some() {
                 self.record_promotion(point).await;
             }
         }
+        let archive = &self.loader.archive;
         let mut plan = archive.plan(progress, point).await?;
         let bytes = verify(archive, &mut plan).await?;
         self.may_be_closed = true;

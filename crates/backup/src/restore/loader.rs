@@ -1,14 +1,12 @@
-//! Sends the files and the users of an archive to a cluster.
+//! Sends the files of an archive to a cluster.
 
 use crate::backup::progress_bar;
 use crate::record::read_status;
-use crate::settings::{Settings, StoredLimit};
 use crate::store::Store;
 use anyhow::Context;
 use bytes::Bytes;
 use flotilla_client::{ClientError, Method, Request};
 use flotilla_console::failover::Failover;
-use flotilla_console::output::warn;
 use flotilla_feed::archive::{Archive, ArchiveError, ArchiveFile, FileName, Plan, Point, Unpacker};
 use flotilla_feed::{FileStep, Phase, Progress};
 use flotilla_protocol::status::PointStatus;
@@ -34,7 +32,7 @@ pub(super) fn is_conflict(error: &anyhow::Error) -> bool {
     matches!(status_of(error), Some(400 | 409))
 }
 
-fn status_of(error: &anyhow::Error) -> Option<u16> {
+pub(super) fn status_of(error: &anyhow::Error) -> Option<u16> {
     let Some(ClientError::Refused(response)) = error.downcast_ref() else { return None };
     Some(response.status)
 }
@@ -97,56 +95,6 @@ impl Loader {
         };
         archive.load(plan, phase, unpacker, load_file).await?;
         Ok(last.expect("a plan has a file"))
-    }
-
-    async fn settings_at(&self, point: Point) -> anyhow::Result<Settings> {
-        Settings::decode(&self.archive.read(FileName::Log(point.file)).await?.users()?)
-    }
-
-    /// For a restore without them. A cache without its limit would fill the disks.
-    pub(super) async fn warn_about_skipped_limits(&self, point: Point) {
-        for StoredLimit { db, bytes_max, cache } in
-            self.settings_at(point).await.unwrap_or_default().databases
-        {
-            let flag = if cache { " --cache --yes" } else { "" };
-            warn(format!(
-                "only --users restores limits: run `flotilla db set {db} --bytes-max \
-                 {bytes_max}{flag}`"
-            ));
-        }
-    }
-
-    /// The limits of databases, and the users. Existing users stay as they are: one of them runs
-    /// this command.
-    pub(super) async fn restore_settings(&mut self, point: Point) -> anyhow::Result<()> {
-        let Settings { users, databases } = self.settings_at(point).await?;
-        for StoredLimit { db, bytes_max, cache } in databases {
-            let path = format!("/v1/databases/{db}?bytes_max={bytes_max}&cache={cache}&force=true");
-            match self.nodes.send(&Request::new(Method::PUT, path)).await {
-                Err(error) if is_conflict(&error) => {
-                    warn(format!("the limit of database {db} was not restored: {error}"))
-                }
-                result => drop(result?),
-            }
-        }
-        for mut user in users {
-            user.remove("has_certificate");
-            let user = Value::from(user);
-            let request = Request::new(Method::POST, "/v1/users")
-                .header("content-type", "application/json")
-                .body(user.to_string());
-            match self.nodes.send(&request).await {
-                Ok(_) => self.nodes.note_progress(),
-                Err(error) if status_of(&error) == Some(409) => {
-                    warn(format!("user {} exists, and keeps its token and rights", user["name"]))
-                }
-                Err(error) if is_conflict(&error) => {
-                    warn(format!("user {} was not restored: {error}", user["name"]))
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
     }
 }
 

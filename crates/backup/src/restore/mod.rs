@@ -5,6 +5,7 @@ mod delay;
 mod inspection;
 mod loader;
 mod options;
+mod settings;
 pub(crate) mod source;
 mod standby;
 mod without_archive;
@@ -22,11 +23,9 @@ use flotilla_console::failover::Failover;
 use flotilla_console::output::print_line;
 use flotilla_console::resume::interruption;
 use flotilla_console::{CommandError, Target, block_on};
-use flotilla_feed::End;
-use flotilla_feed::Phase;
+use flotilla_feed::{End, Phase};
 use flotilla_input::refuse_redis_directory;
-use flotilla_types::Space;
-use flotilla_types::{Feature, Timestamp};
+use flotilla_types::{Feature, Space, Timestamp};
 use options::ArchiveOptions;
 use source::Source;
 use std::cell::Cell;
@@ -95,6 +94,7 @@ impl RestoreArgs {
         {
             return Err(anyhow!(feature.refusal("this backup")).into());
         }
+        self.target.warn_about_caches(None).await;
         let interruption = interruption()?;
         let has_sent = Cell::new(false);
         let result = tokio::select! {

@@ -1,9 +1,14 @@
 //! `flotilla db`: caches, quotas, and the bytes of databases.
 
 use super::TestCluster;
+use crate::block_on;
 use crate::redis::Redis;
 use flotilla_api::redis::Value;
+use flotilla_client::encode_command;
 use flotilla_protocol::databases::DatabaseStatus;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
+use std::time::{Duration, Instant};
 
 const MIB: u64 = 1 << 20;
 
@@ -25,6 +30,10 @@ fn select(cluster: &TestCluster, database: u8) -> Redis {
     let mut redis = Redis::at(cluster.redis_address());
     redis.run(&format!("SELECT {database}"));
     redis
+}
+
+fn is_full(reply: Value) -> bool {
+    matches!(reply, Value::Error(text) if text.starts_with("OOM"))
 }
 
 impl TestCluster {
@@ -72,7 +81,7 @@ fn full_database_refuses_only_its_own_new_data_and_can_be_drained() {
     let mut redis = select(&cluster, 2);
     redis.run("HSET hash field 1");
     let push = format!("RPUSH jobs {}", "x".repeat(10_000));
-    let is_full = |reply| matches!(reply, Value::Error(text) if text.starts_with("OOM"));
+
     let pushed = (0..200).position(|_| is_full(redis.try_run(&push))).unwrap();
     assert!((100..130).contains(&pushed), "{pushed}");
     assert_eq!(redis.run("LLEN jobs"), Value::Integer(pushed as i64));
@@ -97,6 +106,87 @@ fn full_database_refuses_only_its_own_new_data_and_can_be_drained() {
         redis.run(line);
     }
     cluster.wait_for("room", || (redis.try_run(&push) == Value::Integer(11)).then_some(()));
+}
+
+#[test]
+fn workers_put_their_jobs_back_into_a_full_database_while_producers_are_refused() {
+    let cluster = TestCluster::replicated();
+    let [mut worker, mut other] = [0, 0].map(|database| select(&cluster, database));
+    let job = |id| format!(r#"{{"args":[{{"jid":"0"}}],"jid":"{id}"}}"#);
+    let [first, second, new] = [1, 2, 3].map(job);
+    other.run(&format!("ZADD schedule 1 {first} 2 {second}"));
+    other.run(&format!("MSET a {0} b {0}", "x".repeat(900_000)));
+    set(&cluster, "0 --bytes-max 1MiB");
+    for key in ["app:retry", "dead", "queue:q", "schedule", "unacked"] {
+        cluster.wait_for("a refusal", || {
+            is_full(other.try_run(&format!("RPUSH {{{key}}} x"))).then_some(())
+        });
+    }
+    for (take, job) in [
+        ("EVAL return(redis.call('ZPOPMIN',KEYS[1])[1]) 1 schedule".to_owned(), &first),
+        (format!("ZREM schedule {second}"), &second),
+    ] {
+        worker.run(&take);
+        for line in [
+            format!("LPUSH queue:q {new}"),
+            format!("ZADD schedule 1 {new}"),
+            "ZADD app:retry 1 x".into(),
+            "HSET unacked a b".into(),
+        ] {
+            assert!(is_full(worker.try_run(&line)), "{line}");
+        }
+        worker.commit(["SADD queues q".into(), format!("LPUSH queue:q {job}")]);
+    }
+    assert_eq!(worker.run("RPOP queue:q"), Value::bulk(&first));
+    // A pool of connections may give the worker another one.
+    other.run(&format!("ZADD app:retry 1 {first}"));
+    other.run(&format!("RPUSH queue:q {first}"));
+    other.commit([format!("ZADD dead 1 {first}"), "ZREMRANGEBYRANK dead 0 -10000".into()]);
+    other.commit(["ZADD unacked_index 1 tag".into(), "HSET unacked tag task".into()]);
+    for (retries, start) in [(0, b'-'), (1, b':')] {
+        let task = format!(r#"{{"retries": {retries}, "delivery_tag": "tag"}}"#);
+        let mut socket = select(&cluster, 0).into_socket();
+        socket.write_all(&encode_command(&["LPUSH", "celery", &task])).unwrap();
+        let mut reply = [0];
+        socket.read_exact(&mut reply).unwrap();
+        assert_eq!(reply, [start]);
+    }
+    for line in ["MULTI", &format!("ZADD dead 1 {second}"), "SET new data"] {
+        other.run(line);
+    }
+    assert!(is_full(other.try_run("EXEC")));
+}
+
+#[test]
+fn confined_user_exports_and_imports_its_own_databases() {
+    let cluster = TestCluster::small();
+    for database in 0..4 {
+        select(&cluster, database).run(&format!("SET key{database} v"));
+    }
+    let token = cluster.succeed(&[
+        "user",
+        "create",
+        "shop",
+        "--db=1",
+        "--db=3",
+        "--read=key",
+        "--write=key",
+    ]);
+    let export = |flag| cluster.run(&["export", "--token", token.trim(), flag]);
+    let (code, lines, error) = export("--prefix=key");
+    assert_eq!((code, lines.lines().count()), (0, 2), "{error}");
+    assert!(lines.contains("key1") && lines.contains("key3"), "{lines}");
+    assert!(error.contains("this user lacks: 0, 2, 4"), "{error}");
+    let file = cluster.path("own.ndjson");
+    std::fs::write(&file, lines).unwrap();
+    set(&cluster, "3 --cache --bytes-max 1MiB --yes");
+    let (code, _, error) =
+        cluster.run(&["import", "--token", token.trim(), file.to_str().unwrap()]);
+    assert!(code == 0 && error.contains("database 3 is a cache"), "{error}");
+    for flag in ["--db=2", "--prefix=other"] {
+        let (code, _, error) = export(flag);
+        assert!(code != 0 && error.contains("permission denied"), "{error}");
+    }
 }
 
 #[test]
@@ -185,4 +275,62 @@ fn waiting_writers_of_a_cache_leave_memory_to_other_databases() {
             .map(|number| (u8::from(number % 15 > 0), format!("SET {{t}}{number} {value}")));
         assert_eq!(run_together(&cluster, lines), []);
     }
+}
+
+/// A request of 300 KB takes all memory of database 1.
+fn cluster_with_narrow_lane() -> TestCluster {
+    let cluster = TestCluster::start_with(1, &["--shards=1", "--request-bytes-max=2MiB"]);
+    set(&cluster, "1 --bytes-max 1GiB");
+    cluster
+}
+
+fn send(cluster: &TestCluster, bytes: &[u8]) -> TcpStream {
+    let mut socket = select(cluster, 1).into_socket();
+    socket.write_all(bytes).expect("sent");
+    socket
+}
+
+#[test]
+fn paused_uploads_stop_no_other_writer_of_their_database() {
+    let cluster = cluster_with_narrow_lane();
+    let value = "x".repeat(60_000);
+    let start = &encode_command(&["SET", "paused", &value])[..50_000];
+    let _uploads = Vec::from_iter((0..10).map(|_| send(&cluster, start)));
+    let mut redis = select(&cluster, 1);
+    let began = Instant::now();
+    // Behind the uploads, each would wait for 5 s.
+    for _ in 0..20 {
+        redis.run(&format!("SET k {value}"));
+        assert!(began.elapsed() < Duration::from_mins(1));
+    }
+}
+
+#[test]
+fn client_that_leaves_while_its_database_is_busy_pops_nothing() {
+    let cluster = cluster_with_narrow_lane();
+    let mut redis = select(&cluster, 1);
+    redis.run("RPUSH jobs job");
+    let endless = ["EVAL", "while true do end", "1", "busy", &"x".repeat(300_000)];
+    let _busy = send(&cluster, &encode_command(&endless));
+    cluster.wait_for("the script", || {
+        let metrics = block_on(cluster.nodes.client().get("/metrics")).ok()?;
+        String::from_utf8_lossy(&metrics).contains("flotilla_scripts_total 1").then_some(())
+    });
+    let commands = format!("SET result {}\r\nLPOP jobs\r\n", "x".repeat(2_000));
+    let mut leaving = send(&cluster, commands.as_bytes());
+    leaving.shutdown(Shutdown::Write).unwrap();
+    leaving.read_to_end(&mut Vec::new()).unwrap();
+    assert_eq!(redis.run("LLEN jobs"), Value::Integer(1));
+}
+
+#[test]
+fn split_keeps_the_keys_of_a_nearly_full_cache() {
+    let cluster = TestCluster::start_with(1, &["--shards=1"]);
+    let mut redis = select(&cluster, 1);
+    redis.commit((0..950).map(|number| format!("SET k{number} {}", "x".repeat(1_000))));
+    set(&cluster, "1 --cache --bytes-max 1MiB --yes");
+    cluster.wait_for_counted_bytes();
+    cluster.command(&["split", "--total", "2"]);
+    cluster.wait_for_counted_bytes();
+    assert_eq!(redis.run("DBSIZE"), Value::Integer(950));
 }

@@ -19,10 +19,17 @@ const SHARED_OPTIONS: [&str; 5] = [
 
 fn without_shared_options(help: &str) -> String {
     let mut options: Vec<String> = Vec::new();
-    for line in help.lines().map(str::trim_end) {
+    let lines = Vec::from_iter(help.lines().map(str::trim_end));
+    // The long form of the help has empty lines within and between options.
+    let is_gap = |at: usize| {
+        lines[at].is_empty() && lines.get(at + 1).is_some_and(|next| next.starts_with(' '))
+    };
+    for (at, &line) in lines.iter().enumerate() {
         match options.last_mut() {
             // A description is indented more than a flag.
-            Some(option) if line.starts_with("        ") => *option += &format!("\n{line}"),
+            Some(option) if line.starts_with("        ") || is_gap(at) => {
+                *option += &format!("\n{line}")
+            }
             _ => options.push(line.to_owned()),
         }
     }

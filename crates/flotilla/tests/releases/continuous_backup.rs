@@ -66,10 +66,12 @@ fn archive_with_differences_and_the_settings_of_level_4_open_whole() {
     assert!(status["prefer_leaders"][0] == "n1" && status["avoid_slow_nodes"] == false);
     let mut empty = TestCluster::new(1);
     let mut restored = start_with(&mut empty, current_binary());
+    empty.command_of(current_binary(), "db set 0 --cache --bytes-max 1MiB");
     empty.command_of(
         current_binary(),
         &format!("restore {} --users", primary.path("archive").display()),
     );
+    assert!(!empty.try_command(current_binary(), "db list").1.contains("cache of 1MiB"));
     for cluster in [&primary, &empty] {
         assert_eq!(cluster.json("/v1/users")[0]["databases"][0], 9);
         assert!(cluster.try_command(current_binary(), "db list").1.contains("cache of 8MiB"));

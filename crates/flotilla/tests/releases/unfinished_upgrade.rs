@@ -89,11 +89,18 @@ fn databases_are_counted_limited_and_confined_only_after_the_upgrade() {
         "db set 9 --bytes-max 1GiB",
         "user create u --db 1 --read=",
         "user update u --read=",
+        "cluster avoid-slow-nodes off",
+        "cluster prefer-leaders n1",
     ];
     for line in lines {
         let (code, output) = cluster.try_command(current_binary(), line);
         assert!(code == 1 && output.contains("finish-upgrade"), "{line}: {output}");
+        assert!(output.contains("upgrade_unfinished"), "{line}: {output}");
     }
+    let newer = TestCluster::unpack("level-4", "one-archive");
+    let restore = format!("restore {} --users", newer.path("archive").display());
+    let (code, output) = cluster.try_command(current_binary(), &restore);
+    assert!(code == 1 && output.contains("without --users"), "{output}");
 
     redis.run("SET before 1");
     cluster.finish_upgrade();

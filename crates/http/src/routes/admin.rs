@@ -7,7 +7,7 @@ use flotilla_api::http::{MOVE_RATE_MIN, decode_segment, parse_move_rate};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_gateway::requests;
 use flotilla_protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus, RemovalMode};
-use flotilla_types::{ByteSize, Timestamp};
+use flotilla_types::{ByteSize, Feature, Timestamp};
 use hyper::StatusCode;
 use std::str::FromStr;
 use std::time::UNIX_EPOCH;
@@ -74,6 +74,7 @@ pub(super) async fn rebalance(request: &HttpRequest<'_>) -> Result<Response, Pro
 /// `POST /v1/cluster/avoid-slow-nodes`
 pub(super) async fn avoid_slow_nodes(request: &HttpRequest<'_>) -> Result<Response, Problem> {
     required(request, "on")?;
+    request.require_feature(Feature::Verdicts, "this setting")?;
     run(request, AdminAction::AvoidSlowNodes { is_on: is_set(request, "on")? }).await
 }
 
@@ -91,6 +92,7 @@ pub(super) async fn prefer_leaders(request: &HttpRequest<'_>) -> Result<Response
         }
         names.push(name.to_owned());
     }
+    request.require_feature(Feature::LeaderPreference, "this setting")?;
     run(request, AdminAction::PreferLeaders { names }).await
 }
 

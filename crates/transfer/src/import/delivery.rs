@@ -45,7 +45,7 @@ impl Deliveries {
         let name = endpoint.to_string();
         let mut delivery = self.known().get(&name).copied();
         if delivery.is_none()
-            && let Some(found) = probe(client).await?
+            && let Some(found) = probe(client, &batch).await?
         {
             self.known().insert(name, found);
             delivery = Some(found);
@@ -67,9 +67,10 @@ impl Deliveries {
 }
 
 /// `None` if the endpoint is too slow to tell.
-async fn probe(client: &Client) -> Result<Option<Delivery>, ClientError> {
+async fn probe(client: &Client, batch: &Request) -> Result<Option<Delivery>, ClientError> {
     for wait in WAITS {
-        let empty = batch_request().body("{\"ops\":[]}\n");
+        // The user may have only the database of this batch.
+        let empty = batch.clone().body("{\"ops\":[]}\n");
         let (response, continued_after) = client.probe_continue(empty, wait).await?;
         // 417 is "Expectation Failed".
         if response.status == 417 {

@@ -12,6 +12,7 @@ use anyhow::{Context, bail};
 use flotilla_api::http::PutOp;
 use flotilla_client::{Retry, is_temporary};
 use flotilla_commands::transfer::{Item, parse_items};
+use flotilla_console::clock;
 use flotilla_console::output::warn;
 use flotilla_input::part::Part;
 use flotilla_types::{Key, ValueType};
@@ -19,6 +20,7 @@ use indicatif::{HumanCount, ProgressBar};
 
 /// A smaller collection has so few pages that the order of its items does not matter.
 const UNSORTED_PARTS: u64 = 3;
+const CLOCK_ERROR_MS_MAX: u64 = 60_000;
 
 /// A collection whose last part is not written yet.
 pub(super) struct Upload {
@@ -29,9 +31,11 @@ pub(super) struct Upload {
     length: u64,
     /// The key exists, and must not be changed.
     is_skipped: bool,
-    /// The version and the length of such a hash change between its parts. It needs no condition,
+    /// The version and the length of such a hash change between its parts. It only has to exist,
     /// because a repeated part changes nothing.
     has_expiring_fields: bool,
+    /// When all written parts have expired. If the key vanishes earlier, it has lost items.
+    expires_at_ms: u64,
     sorter: Option<Sorter>,
     bar: ProgressBar,
 }
@@ -51,6 +55,7 @@ impl Upload {
             length: 0,
             is_skipped: false,
             has_expiring_fields: false,
+            expires_at_ms: 0,
             sorter: None,
             bar,
         }
@@ -98,9 +103,8 @@ impl Upload {
         if !self.is_skipped {
             self.write(put, part, added, count).await?;
         }
-        if self.has_expiring_fields {
-            self.if_version = None;
-        }
+        let ends = items.iter().map(|item| item.expires_at_ms().unwrap_or(u64::MAX));
+        self.expires_at_ms = ends.fold(self.expires_at_ms, u64::max);
         if self.is_skipped && part.is_last {
             count.skipped += 1;
             let present = self.present(put, part).await?;
@@ -127,12 +131,25 @@ impl Upload {
         let mut retry = Retry::new(self.plan.retry_for);
         let mut may_be_written = false;
         loop {
-            match self.send(put, part).await {
+            let result = self.send(put, part).await;
+            // The last part gives the key its own deadline.
+            let own_end = put.expires_at_ms.filter(|_| may_be_written).unwrap_or(u64::MAX);
+            let must_exist = own_end.min(self.expires_at_ms) > clock::now().0 + CLOCK_ERROR_MS_MAX;
+            match result {
+                Ok(result) if result.status == 201 && must_exist => break,
                 Ok(result) if result.status != 412 => {
                     self.if_version = Some(result.version.unwrap_or(0));
                     count.expired += u64::from(part.is_last && result.expired);
                     count.written += u64::from(part.is_last && !result.expired);
                     return Ok(());
+                }
+                Ok(_)
+                    if self.has_expiring_fields && part.number > 1 && self.if_version.is_some() =>
+                {
+                    if must_exist && self.present(put, part).await?.is_none() {
+                        break;
+                    }
+                    self.if_version = None;
                 }
                 Ok(_) if !may_be_written => break,
                 Ok(_) => {
@@ -159,7 +176,10 @@ impl Upload {
             }
         }
         if part.number > 1 {
-            bail!("the key has changed in the cluster since its previous part was written");
+            bail!(
+                "the key has changed in the cluster since its previous part was written, or a \
+                 cache has evicted it"
+            );
         }
         self.is_skipped = true;
         Ok(())

@@ -206,3 +206,34 @@ fn only_absent_skips_existing_keys() {
         assert!(bodies.borrow()[0].contains("\"if_version\":0"));
     });
 }
+
+#[test]
+fn hash_with_expiring_fields_is_not_continued_after_its_eviction() {
+    run(async {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let plan = import(listener.local_addr().unwrap().into(), false).plan.clone();
+        tokio::task::spawn_local(async move {
+            for statuses in [&[][..], &[200]] {
+                respond(accept(&listener).await.0, statuses).await;
+            }
+            let (stream, body) = accept(&listener).await;
+            respond(stream, if body.contains("if_version") { &[412] } else { &[200] }).await;
+            let (mut stream, _) = listener.accept().await.unwrap();
+            read_through(&mut stream, "\r\n\r\n").await;
+            let response = "HTTP/1.1 404 Not Found\r\n\
+                            content-type: application/problem+json\r\n\
+                            \r\n{\"code\":\"key_absent\"}";
+            stream.write_all(response.as_bytes()).await.unwrap();
+        });
+        let mut upload = parts::Upload::new(plan, ProgressBar::hidden());
+        let mut add = async |number| {
+            let part = Part { value_type: flotilla_types::ValueType::Hash, number, is_last: false };
+            let items = r#"[{"field":"f","value":"v","expires_at_ms":4102444800000}]"#;
+            let put = Put { kind: Kind::Items(part), ..put(number, "k", items) };
+            upload.add(&put, part, &mut ImportCount::default()).await
+        };
+        add(1).await.unwrap();
+        let error = add(2).await.unwrap_err();
+        assert!(error.to_string().contains("evicted"), "{error:#}");
+    });
+}

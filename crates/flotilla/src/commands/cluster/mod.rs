@@ -75,7 +75,7 @@ enum ClusterCommand {
     /// Print the command with which a new node joins, or in a pipe its token.
     #[command(after_help = "Example: flotilla cluster join-token --expires 7d")]
     JoinToken(join_token::JoinTokenArgs),
-    /// Print the certificate of the cluster's authority, which clients need for https://.
+    /// Print the certificate of the cluster's CA, which clients need for https://.
     #[command(after_help = "Example: flotilla cluster ca > ca.pem")]
     Ca {
         #[command(flatten)]

@@ -7,7 +7,7 @@ use flotilla_client::{Method, Request};
 
 #[derive(Args, Debug)]
 pub(super) struct RotateCaArgs {
-    /// Delete the old authority, after all clients have the new one.
+    /// Delete the old CA, after all clients have the new one.
     #[arg(long)]
     finish: bool,
     #[command(flatten)]

@@ -439,3 +439,17 @@ fn sick_node_and_slow_link_are_only_warnings() {
         ]
     );
 }
+
+#[test]
+fn full_disk_names_the_largest_database_that_is_no_cache() {
+    let mut facts = healthy();
+    facts.set("n2", "flotilla_disk_free_bytes", 1e6);
+    for (name, db, value) in
+        [("bytes", 0, GIB), ("bytes", 1, 9.0 * GIB), ("is_cache", 1, 1.0), ("bytes", 2, 3.0 * GIB)]
+    {
+        facts.node("n1").metrics.insert(format!("flotilla_database_{name}{{db=\"{db}\"}}"), value);
+    }
+    let fix: String = findings(&facts).into_iter().filter_map(|finding| finding.fix).collect();
+    assert!(fix.contains("database 2 is the largest, with 3.00 GiB"), "{fix}");
+    assert!(fix.contains("`flotilla db set 2 --bytes-max SIZE`"), "{fix}");
+}

@@ -19,9 +19,9 @@ use crate::item::Item;
 use crate::scan::{Scan, ScanRequest};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
-use flotilla_api::ErrorCode;
 use flotilla_api::http::parse_database;
 use flotilla_api::printable::describe_key;
+use flotilla_api::{ErrorCode, FOREIGN_DATABASE};
 use flotilla_backup::replay::ReplayArgs;
 use flotilla_client::{Client, ClientError};
 use flotilla_console::output::warn;
@@ -64,7 +64,7 @@ pub struct ExportArgs {
     target: Target,
     #[command(flatten)]
     backup: ReplayArgs,
-    /// Also export the keys and fields that have expired since the point, without their deadlines.
+    /// Also export the keys and fields that have expired since the point, without their TTLs.
     #[arg(long, requires = "from")]
     include_expired: bool,
 }
@@ -162,6 +162,7 @@ async fn report_gaps(client: &Client, scans: Vec<ScanRequest>) -> anyhow::Result
                 }
             }
             Err(error) if lacks_database(space, &error) => break,
+            Err(error) if is_foreign(&error) => {}
             Err(error) => {
                 warn(format!("the export is written, but its gaps are unknown: {error:#}"));
                 break;
@@ -176,6 +177,12 @@ fn lacks_database(space: Space, error: &anyhow::Error) -> bool {
     let Some(ClientError::Refused(response)) = error.downcast_ref() else { return false };
     let codes = [ErrorCode::UnknownParameter, ErrorCode::UpgradeUnfinished].map(ErrorCode::as_str);
     !space.is_default() && response.problem().is_some_and(|problem| codes.contains(&&*problem.code))
+}
+
+/// Whether the user is confined to other databases.
+fn is_foreign(error: &anyhow::Error) -> bool {
+    let Some(ClientError::Refused(response)) = error.downcast_ref() else { return false };
+    response.problem().is_some_and(|problem| problem.detail.starts_with(FOREIGN_DATABASE))
 }
 
 async fn write_file(
@@ -303,11 +310,20 @@ async fn write(
 ) -> anyhow::Result<()> {
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
     let mut progress = Progress::new(shows_progress);
+    let mut foreign = Vec::new();
     for request in &selection.scans {
+        let keys_before = progress.keys;
+        let may_skip = foreign.len() + 1 < selection.scans.len();
         match write_database(client, request, &mut out, &mut progress).await {
             Err(error) if lacks_database(request.space, &error) => break,
+            Err(error) if may_skip && progress.keys == keys_before && is_foreign(&error) => {
+                foreign.push(request.space.number().to_string())
+            }
             written => written?,
         }
+    }
+    if !foreign.is_empty() {
+        warn(format!("left out the databases that this user lacks: {}", foreign.join(", ")));
     }
     if selection.has_libraries {
         let may_skip = selection.scans.iter().any(|scan| scan.skips_damaged);

@@ -14,8 +14,7 @@ use flotilla_client::{Authorities, key_files};
 use flotilla_console::output::{print_line, warn};
 use flotilla_console::resume::{interruption, is_stream};
 use flotilla_console::{CommandError, Target, block_on};
-use flotilla_input::refuse_redis_directory;
-use flotilla_input::{InputOptions, Record, Records, Source};
+use flotilla_input::{InputOptions, Record, Records, Source, refuse_redis_directory};
 use flotilla_types::Space;
 use indicatif::{HumanCount, ProgressBar, ProgressFinish, ProgressStyle};
 use state::StateFile;
@@ -106,6 +105,9 @@ impl ImportArgs {
     }
 
     async fn execute(self) -> Result<ExitCode, CommandError> {
+        if !self.dry_run {
+            self.target.warn_about_caches(self.db).await;
+        }
         if let Some(url) = &self.from {
             redis::run(&self, url).await?;
             return Ok(ExitCode::SUCCESS);
