@@ -74,7 +74,7 @@ pub struct Options {
     /// Size of all keys and values. The default is four times `--memory-mib` (`cold`), or ten times
     /// (`backup-memory`). For `large-commands`, the size of each large section, by default 320.
     /// For `catch-up`, the data that is missed or copied, by default 100. For `cache`, its
-    /// limit, with the same default.
+    /// limit, with the same default; for `soak`, 16.
     #[arg(long)]
     pub data_mib: Option<u64>,
     /// Length of keys (`cold`, `many-keys`).

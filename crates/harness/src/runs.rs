@@ -402,7 +402,7 @@ pub const RUNS: &[Run] = &[
     },
     Run {
         name: "soak",
-        about: "applications, a backup and a standby while nodes fail, join and leave (root, \
+        about: "applications, a backup and a standby on a bad network, while nodes fail (root, \
                 apps/install)",
         options: "--duration 90m --nodes 5 --pause 10s --tellers 16 --think-time 50ms \
                   --ballast-keys 20000",

@@ -47,12 +47,20 @@ pub struct LoadPlan {
     pub key_count: u64,
     pub distribution: Distribution,
     pub value_bytes: usize,
+    /// Each key gets its own value, so that a store cannot compress them. Only for HTTP puts.
+    pub has_distinct_values: bool,
     /// Sends each request to the leader of the key's shard.
     pub leaders: Option<ShardMap>,
     pub token: Option<Token>,
     /// For HTTPS.
     pub authorities: Option<Authorities>,
     pub seed: u64,
+}
+
+pub fn fill_randomly(value: &mut [u8], rng: &mut Rng) {
+    for part in value.chunks_mut(8) {
+        part.copy_from_slice(&rng.next_u64().to_le_bytes()[..part.len()]);
+    }
 }
 
 impl LoadPlan {
@@ -78,6 +86,7 @@ pub(crate) fn plan_for(target: SocketAddr) -> LoadPlan {
         key_count: 100,
         distribution: Distribution::Zipfian,
         value_bytes: 10,
+        has_distinct_values: false,
         leaders: None,
         token: None,
         authorities: None,

@@ -4,6 +4,7 @@ use crate::LoadPlan;
 use crate::keys::key_of;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use flotilla_types::Rng;
 use std::net::SocketAddr;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +22,8 @@ pub enum Protocol {
 pub struct Requests {
     put: Template,
     get: Template,
+    /// At the end of a put, this many bytes depend on its key.
+    distinct_bytes: usize,
 }
 
 /// The bytes around the keys.
@@ -38,6 +41,7 @@ impl Requests {
         let key_bytes = key_of(0).len();
         match protocol {
             Protocol::Redis { .. } => Requests {
+                distinct_bytes: 0,
                 put: template(
                     format!("*3\r\n$3\r\nSET\r\n${key_bytes}\r\n"),
                     [format!("\r\n${value_bytes}\r\n").as_bytes(), &value, b"\r\n"].concat(),
@@ -61,7 +65,7 @@ impl Requests {
                     format!("{end}]}}"),
                 ];
                 let put = Template(parts.map(String::into_bytes).into());
-                Requests { get: put.clone(), put }
+                Requests { get: put.clone(), put, distinct_bytes: 0 }
             }
             Protocol::Flotilla => {
                 let put_tail = format!(
@@ -71,6 +75,7 @@ impl Requests {
                 Requests {
                     put: template("PUT /v1/kv/".into(), [put_tail.as_bytes(), &value].concat()),
                     get: template("GET /v1/kv/".into(), get_tail.into_bytes()),
+                    distinct_bytes: if plan.has_distinct_values { value_bytes } else { 0 },
                 }
             }
         }
@@ -86,8 +91,13 @@ impl Requests {
         let Template(parts) = if is_put { &self.put } else { &self.get };
         buffer.extend_from_slice(&parts[0]);
         for part in &parts[1..] {
-            append_key(buffer, choose());
+            let number = choose();
+            append_key(buffer, number);
             buffer.extend_from_slice(part);
+            if is_put {
+                let start = buffer.len() - self.distinct_bytes;
+                crate::fill_randomly(&mut buffer[start..], &mut Rng::new(number));
+            }
         }
     }
 }

@@ -158,6 +158,7 @@ impl BenchArgs {
             (_, false) => (self.redis.clone(), Protocol::Redis { pipeline: self.pipeline.into() }),
         };
         Ok(LoadPlan {
+            has_distinct_values: false,
             targets,
             protocol,
             connections: usize::from(self.connections),

@@ -136,8 +136,16 @@ impl Networks {
 
     /// Drops the packets of one link. The opposite link still works.
     pub fn block(&self, link: Link) -> anyhow::Result<()> {
+        self.change_link(link, "-A")
+    }
+
+    pub fn unblock(&self, link: Link) -> anyhow::Result<()> {
+        self.change_link(link, "-D")
+    }
+
+    fn change_link(&self, link: Link, action: &str) -> anyhow::Result<()> {
         let rule = format!("-s {} -p tcp --dport {PEER_PORT} -j DROP", self.address(link.from));
-        self.run_in(link.to, &format!("iptables -w -A INPUT {rule}"))
+        self.run_in(link.to, &format!("iptables -w {action} INPUT {rule}"))
     }
 
     /// Later connections of the node send a burst at once, without pacing or slow start.

@@ -250,7 +250,7 @@ fn apps() {
 fn soak() {
     expect_no_faults_in_cgroups(
         "soak --duration 1s --nodes 3 --shards 2 --pause 1s --tellers 2 --think-time 200ms \
-         --ballast-keys 100 --only bullmq",
+         --ballast-keys 100 --data-mib 1 --only bullmq",
     );
 }
 

@@ -45,6 +45,11 @@ impl Archive {
         point_ms(&result_of(self.command_for(cluster, &format!("restore {flags}"))).await?)
     }
 
+    /// No other key may begin with this one.
+    pub(super) async fn export_key(&self, key: &str, flags: &str) -> anyhow::Result<Value> {
+        output_of(self.command(&format!("export --prefix {key} {flags} --from"))).await
+    }
+
     /// Fails unless all files are intact.
     pub(super) async fn points(&self) -> anyhow::Result<Vec<u64>> {
         listed_points(&result_of(self.command("restore --dry-run")).await?)
@@ -84,7 +89,12 @@ impl Archive {
 }
 
 async fn result_of(mut command: Command) -> anyhow::Result<Value> {
-    let output = tokio::task::spawn_blocking(move || command.arg("--json").output()).await??;
+    command.arg("--json");
+    output_of(command).await
+}
+
+async fn output_of(mut command: Command) -> anyhow::Result<Value> {
+    let output = tokio::task::spawn_blocking(move || command.output()).await??;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(serde_json::from_slice(&output.stdout)?)
 }

@@ -144,6 +144,7 @@ impl Store {
 
     pub fn plan(&self, options: &Options, read_percent: u8, connections: usize) -> LoadPlan {
         LoadPlan {
+            has_distinct_values: true,
             targets: self.addresses.clone(),
             protocol: match self.api {
                 Api::Redis => Protocol::Redis { pipeline: 1 },

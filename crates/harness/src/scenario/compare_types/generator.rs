@@ -14,6 +14,8 @@ use tokio::task::JoinSet;
 const ITEM: &[u8] = b"########";
 /// In a command, a random number.
 const RANDOM: &[u8] = b"????????";
+/// In a command, a random byte.
+pub(super) const NOISE: char = '~';
 const LAST_REPLY_TIME_MAX: Duration = Duration::from_secs(120);
 const FILL_CONNECTIONS: usize = 12;
 const FILL_DEPTH: usize = 200;
@@ -29,6 +31,7 @@ pub(super) struct Request {
     wait: Vec<u8>,
     item_offsets: Vec<usize>,
     random_offsets: Vec<usize>,
+    noise: std::ops::Range<usize>,
 }
 
 #[derive(Debug, Default)]
@@ -48,11 +51,14 @@ impl Request {
         let encode = |line: &str| encode_command(&line.split_whitespace().collect::<Vec<_>>());
         let bytes: Vec<u8> = text.split(';').flat_map(encode).collect();
         let find = |mark| (0..bytes.len()).filter(|at| bytes[*at..].starts_with(mark)).collect();
+        let start = bytes.iter().position(|byte| char::from(*byte) == NOISE).unwrap_or(0);
+        let length = bytes[start..].iter().take_while(|byte| char::from(**byte) == NOISE).count();
         Request {
             commands: text.split(';').count(),
             wait: Vec::new(),
             item_offsets: find(ITEM),
             random_offsets: find(RANDOM),
+            noise: start..start + length,
             bytes,
         }
     }
@@ -105,6 +111,7 @@ impl Request {
         for &offset in &self.random_offsets {
             write_digits(rng.next_u64(), &mut self.bytes[offset..][..RANDOM.len()]);
         }
+        flotilla_load::fill_randomly(&mut self.bytes[self.noise.clone()], rng);
         &self.bytes
     }
 }

@@ -75,12 +75,9 @@ impl Store {
 
     fn new(name: &str, addresses: Vec<SocketAddr>, context: &RunContext) -> Store {
         let options = &context.options;
-        let mut rng = Rng::new(options.seed);
-        // Each write must change its value, or a store could skip it.
-        let mut value = "????????".to_owned();
-        while value.len() < options.value_bytes {
-            value.push(char::from(b'a' + rng.below(26) as u8));
-        }
+        let rng = Rng::new(options.seed);
+        // A store can neither compress such values, nor skip a write.
+        let value = super::generator::NOISE.to_string().repeat(options.value_bytes);
         Store {
             name: name.to_owned(),
             context: context.clone(),

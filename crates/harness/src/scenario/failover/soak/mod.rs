@@ -1,15 +1,17 @@
 //! The life of an application, for `cargo xtask soak`. Job queues find their node through Sentinel,
 //! clients transfer money and leave receipts that expire, and a continuous backup feeds a standby.
-//! One node at a time fails, joins or leaves, so each shard always has a majority. In the end the
-//! whole site is lost, and the standby is promoted.
+//! The nodes are in three zones, 1 ms apart. One at a time fails, falls sick, joins or leaves, so
+//! each shard always has a majority. In the end the site is lost, and the standby is promoted.
 
+mod faults;
 mod outages;
 mod site;
+mod tenant;
 mod trends;
 
 use super::job_queues::{HOLD_FILE, Queue};
 use super::sentinel::KINDS;
-use crate::check::ledger::Ledger;
+use crate::check::ledger::{Ledger, session_key};
 use crate::options::{Options, RunContext};
 use crate::progress::log;
 use crate::redis_client::RedisClient;
@@ -18,18 +20,21 @@ use crate::scenario::archive::Archive;
 use crate::workload::app::App;
 use crate::workload::ballast;
 use crate::workload::transfers::{RECEIPTS, Transfers};
-use anyhow::ensure;
+use anyhow::{Context, ensure};
+use faults::Fault;
 use flotilla_local_cluster::cluster::{Cluster, redis_specs};
 use flotilla_local_cluster::follower::{Follower, now_ms};
 use flotilla_local_cluster::operator::POLL_INTERVAL;
 use flotilla_local_cluster::polling::poll;
-use site::{Fault, Site};
+use outages::FailedCommand;
+use site::Site;
 use std::fs;
 use std::time::Instant;
+use tenant::Tenant;
 use trends::Trends;
 
 /// Not a divisor of the number of faults, so that each kind of fault meets a backlog.
-const BACKLOG_EVERY: usize = 3;
+const BACKLOG_EVERY: usize = 4;
 
 struct Soak<'a> {
     context: &'a RunContext,
@@ -45,13 +50,15 @@ struct Soak<'a> {
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
     let mut soak = Soak::start(context, report).await?;
+    let tenant = Tenant::create(&soak.site, &context.options).await?;
     let mut trends = Trends::new(&soak);
     tokio::select! {
-        result = soak.inject() => report.case("faults", result),
+        result = soak.inject(&tenant) => report.case("faults", result),
+        Err(error) = tenant.run() => return Err(error),
         Err(error) = trends.record() => return Err(error),
     }
     // The figures of a long run matter most if it fails.
-    if let Err(error) = soak.finish(trends, report).await {
+    if let Err(error) = soak.finish(trends, tenant.errors.take(), report).await {
         report.faults.push(format!("{error:#}"));
     }
     Ok(())
@@ -88,7 +95,7 @@ impl<'a> Soak<'a> {
     }
 
     /// Even a short run has each kind of fault.
-    async fn inject(&mut self) -> anyhow::Result<String> {
+    async fn inject(&mut self, tenant: &Tenant) -> anyhow::Result<String> {
         let options = &self.context.options;
         let hold = self.context.directory.join(HOLD_FILE);
         let began = Instant::now();
@@ -101,7 +108,12 @@ impl<'a> Soak<'a> {
             if has_backlog {
                 fs::remove_file(&hold)?;
             }
-            self.site.inject(Fault::ALL[self.faults % Fault::ALL.len()], &self.transfers).await?;
+            let set_addresses = |addresses: Vec<_>| {
+                tenant.addresses.replace(addresses.clone());
+                self.transfers.set_addresses(addresses);
+            };
+            self.site.inject(Fault::ALL[self.faults % Fault::ALL.len()], set_addresses).await?;
+            self.transfers.wait_for_progress(options.settle_time_max).await?;
             self.faults += 1;
             wait_for_jobs(&mut self.queues, options).await?;
             self.backup.check_running()?;
@@ -134,25 +146,56 @@ impl<'a> Soak<'a> {
         Ok(())
     }
 
-    async fn finish(mut self, trends: Trends, report: &mut Report) -> anyhow::Result<()> {
+    async fn finish(
+        mut self,
+        trends: Trends,
+        mut errors: Vec<FailedCommand>,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
         let options = &self.context.options;
         self.drain_queues(report).await?;
         let caught_up = self.loader.catch_up(options.settle_time_max).await;
         report.case("standby", caught_up.map(|_| "it has caught up".to_owned()));
+        let cache = poll(options.settle_time_max, POLL_INTERVAL, async || {
+            tenant::check_cache(&self.site).await
+        });
+        report.case("cache", cache.await);
         log("losing the site");
         self.site.lose();
         let ledger = self.transfers.stop().await;
-        self.site.outages.report_errors(&ledger, report);
+        report.figure("acknowledged transfers", ledger.acknowledged());
+        errors.extend(failed_transfers(&ledger));
+        self.site.outages.report_errors(&errors, report);
         if let Err(error) = trends.report(&ledger, &self.site.outages, options, report) {
             report.faults.push(format!("{error:#}"));
         }
         report.require(self.site.memory_kills()? == 0, "a node was killed for lack of memory");
         let promoted = self.promote(&ledger, report).await;
         report.case("promoted standby", promoted);
+        report.case("earlier point", self.restore_earlier_point(&ledger).await);
         self.site.cluster.launch_missing().await?;
         report.case("primary", check(&self.site.cluster, &ledger, now_ms(), options).await);
         report.add_faults([self.site.cluster.stop(), self.standby.stop()].concat());
         Ok(())
+    }
+
+    /// Also exports one key of that point.
+    async fn restore_earlier_point(&self, ledger: &Ledger) -> anyhow::Result<String> {
+        let RunContext { binary, options, .. } = self.context;
+        let points = self.archive.points().await?;
+        let at = format!("--at {}", points.get(points.len() / 2).context("no point")?);
+        let specs = redis_specs(&self.context.subdirectory("restored")?.directory, 1)?;
+        let mut cluster = Cluster::start(binary, specs).await?;
+        let point = self.archive.restore(&cluster, &at).await?;
+        let text = check(&cluster, ledger, point, options).await?;
+        let key = session_key(0);
+        let restored =
+            RedisClient::new(cluster.redis_addresses()[0]).texts(&["MGET", &key]).await?;
+        let exported = self.archive.export_key(&key, &at).await?;
+        ensure!(exported["value"] == restored[0], "exported {exported}, but restored {restored:?}");
+        let faults = cluster.stop();
+        ensure!(faults.is_empty(), faults.join("; "));
+        Ok(format!("{text}; the export of {key} is equal"))
     }
 
     async fn promote(&mut self, ledger: &Ledger, report: &mut Report) -> anyhow::Result<String> {
@@ -163,6 +206,14 @@ impl<'a> Soak<'a> {
         let point = self.archive.promote(&self.standby, &mut self.loader).await?;
         check(&self.standby, ledger, point, &self.context.options).await
     }
+}
+
+fn failed_transfers(ledger: &Ledger) -> impl Iterator<Item = FailedCommand> {
+    ledger.sessions.iter().filter_map(|session| {
+        let last = session.transfers.last()?;
+        let time_ms = last.sent_ms..last.ended_ms;
+        Some(FailedCommand { node: session.node, time_ms, error: last.error.clone()? })
+    })
 }
 
 async fn wait_for_jobs(queues: &mut [Queue], options: &Options) -> anyhow::Result<()> {

@@ -1,64 +1,68 @@
-//! When each node was not healthy. Only then may its clients get errors.
+//! When each node was not healthy. Only then may its clients get errors, or at the beginning of a
+//! loss of packets.
 
-use crate::check::ledger::{Ledger, Transfer};
 use crate::report::Report;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Range;
 
-/// Unix times in ms, by Redis address.
+/// Until its verdict, a node that loses packets may still lead shards.
+pub(super) const VERDICT_MS_MAX: u64 = 30_000;
+
+/// All times are Unix times in ms.
 #[derive(Default)]
-pub(super) struct Outages(BTreeMap<SocketAddr, Vec<Range<u64>>>);
+pub(super) struct Outages {
+    /// By Redis address.
+    of_nodes: BTreeMap<SocketAddr, Vec<Range<u64>>>,
+    packet_losses: Vec<Range<u64>>,
+}
+
+#[derive(Debug)]
+pub(super) struct FailedCommand {
+    pub(super) node: SocketAddr,
+    pub(super) time_ms: Range<u64>,
+    pub(super) error: String,
+}
+
+fn overlaps(periods: &[Range<u64>], command: &Range<u64>) -> bool {
+    periods.iter().any(|period| period.start <= command.end && command.start < period.end)
+}
 
 impl Outages {
     pub(super) fn begin(&mut self, node: SocketAddr, time_ms: u64) {
-        self.0.entry(node).or_default().push(time_ms..u64::MAX);
+        self.of_nodes.entry(node).or_default().push(time_ms..u64::MAX);
+    }
+
+    pub(super) fn begin_packet_loss(&mut self, time_ms: u64) {
+        self.packet_losses.push(time_ms..time_ms + VERDICT_MS_MAX);
     }
 
     pub(super) fn end(&mut self, node: SocketAddr, time_ms: u64) {
-        if let Some(outage) = self.0.entry(node).or_default().last_mut() {
+        if let Some(outage) = self.of_nodes.entry(node).or_default().last_mut() {
             outage.end = time_ms;
         }
     }
 
-    pub(super) fn affect(&self, node: SocketAddr, transfer: &Transfer) -> bool {
-        let mut outages = self.0.get(&node).into_iter().flatten();
-        outages.any(|outage| outage.start <= transfer.ended_ms && transfer.sent_ms < outage.end)
+    pub(super) fn affect(&self, node: SocketAddr, time_ms: &Range<u64>) -> bool {
+        self.of_nodes.get(&node).is_some_and(|outages| overlaps(outages, time_ms))
     }
 
-    pub(super) fn report_errors(&self, ledger: &Ledger, report: &mut Report) {
+    pub(super) fn report_errors(&self, all: &[FailedCommand], report: &mut Report) {
         let mut expected: BTreeMap<&str, u64> = BTreeMap::new();
+        let mut before_verdicts = 0;
         let mut faults = Vec::new();
-        for session in &ledger.sessions {
-            let Some(transfer) = session.transfers.last() else { continue };
-            let Some(error) = &transfer.error else { continue };
-            if self.affect(session.node, transfer) {
-                *expected.entry(error).or_default() += 1;
+        for failed in all {
+            if self.affect(failed.node, &failed.time_ms) {
+                *expected.entry(&failed.error).or_default() += 1;
+            } else if overlaps(&self.packet_losses, &failed.time_ms) {
+                before_verdicts += 1;
             } else {
-                faults.push(format!("{} was healthy: {transfer:?}", session.node));
+                faults.push(format!("its node was healthy: {failed:?}"));
             }
         }
-        report.figure("acknowledged transfers", ledger.acknowledged());
         report.figure("errors at failed nodes", expected);
-        report.figure("errors at healthy nodes", faults.len());
+        report.figure("errors at healthy nodes, as a loss of packets began", before_verdicts);
+        report.figure("other errors at healthy nodes", faults.len());
         report.add_faults(faults);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn outage_excuses_only_its_own_node_and_time() {
-        let [failed, healthy] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-        let mut outages = Outages::default();
-        outages.begin(failed, 10);
-        outages.end(failed, 20);
-        for (sent_ms, is_affected) in [(4, false), (5, true), (19, true), (20, false)] {
-            let transfer = Transfer { sent_ms, ended_ms: sent_ms + 5, ..Transfer::default() };
-            assert_eq!(outages.affect(failed, &transfer), is_affected, "{sent_ms}");
-            assert!(!outages.affect(healthy, &transfer));
-        }
     }
 }

@@ -1,14 +1,16 @@
 //! The primary of the long run, and its faults. Each node has a *machine*: a network namespace and
 //! a memory cgroup. One more machine is vacant, for the next node that joins.
 
-use super::outages::Outages;
+use super::faults::Fault;
+use super::outages::{Outages, VERDICT_MS_MAX};
 use crate::cgroup::{Cgroup, OwnCgroup};
-use crate::networks::Networks;
+use crate::networks::router::{Router, Shape};
+use crate::networks::{Link, Networks};
 use crate::options::RunContext;
 use crate::progress::log;
 use crate::redis_client::{Credentials, RedisClient};
 use crate::scenario::archive::{CA_FILE, kill_all};
-use crate::workload::transfers::Transfers;
+use crate::slow_disk::calls::{Call, SlowCalls};
 use anyhow::{Context, ensure};
 use flotilla_client::Authorities;
 use flotilla_local_cluster::NodeSpec;
@@ -20,23 +22,14 @@ use flotilla_types::Rng;
 use serde_json::json;
 use std::cell::RefCell;
 use std::fs;
+use std::net::SocketAddr;
 use std::rc::Rc;
+use std::time::Duration;
 use tokio::time::sleep;
 
 const SENTINEL_PORT: u16 = 26379;
-
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Fault {
-    Kill,
-    Freeze,
-    CutOff,
-    /// A new node joins, and an old one is removed.
-    Replace,
-}
-
-impl Fault {
-    pub(super) const ALL: [Fault; 4] = [Fault::Kill, Fault::Freeze, Fault::CutOff, Fault::Replace];
-}
+const BETWEEN_ZONES: Shape = Shape::round_trip_ms(1);
+const FLAP_TIME: Duration = Duration::from_secs(8);
 
 /// The fields are in the order in which they must be dropped.
 pub(super) struct Site<'a> {
@@ -52,7 +45,9 @@ pub(super) struct Site<'a> {
     vacant: usize,
     names_used: usize,
     rng: Rng,
-    networks: Networks,
+    disks: Vec<SlowCalls>,
+    router: Router,
+    networks: Rc<Networks>,
     cgroups: Vec<Cgroup>,
     _parent: OwnCgroup,
 }
@@ -62,10 +57,19 @@ impl<'a> Site<'a> {
         let options = &context.options;
         ensure!(options.nodes >= 3, "--nodes must be at least 3");
         let parent = OwnCgroup::find()?;
-        let networks = Networks::create(options.nodes + 1)?;
+        let networks = Rc::new(Networks::create(options.nodes + 1)?);
+        let router = Router::create(&networks, options.seed)?;
+        router.shape_all(BETWEEN_ZONES)?;
         let mut machines = networks.specs(&context.subdirectory("primary")?.directory);
         let mut cgroups = Vec::new();
-        for spec in &mut machines {
+        let mut disks = Vec::new();
+        for (machine, spec) in machines.iter_mut().enumerate() {
+            // Alone in its zone, the first node keeps all shards, so its disk space is comparable.
+            let zone = if machine == 0 { 0 } else { 1 + machine % 2 };
+            spec.flags.push(format!("--zone=zone{zone}").into());
+            let disk = SlowCalls::create(&context.directory, &format!("disk{machine}"))?;
+            spec.environment.extend(disk.environment());
+            disks.push(disk);
             let cgroup = parent.limited(&spec.name, options.memory_mib << 20)?;
             spec.wrapper.splice(..0, cgroup.wrapper());
             cgroups.push(cgroup);
@@ -78,7 +82,7 @@ impl<'a> Site<'a> {
         machines[0].flags.extend(options.shards.map(|count| format!("--shards={count}").into()));
         let mut cluster = Cluster::start(&context.binary, machines[..options.nodes].into()).await?;
         cluster.secure().await?;
-        let user = json!({"name": "app", "read": [""], "write": [""]});
+        let user = json!({"name": "app", "read": [""], "write": [""], "databases": [0]});
         let token = cluster.create_user(&user).await?;
         let pem = cluster.client().get("/ca.pem").await?;
         fs::write(cluster.directory().join(CA_FILE), &pem)?;
@@ -94,6 +98,8 @@ impl<'a> Site<'a> {
             vacant: options.nodes,
             names_used: options.nodes,
             rng: Rng::new(options.seed),
+            disks,
+            router,
             networks,
             cgroups,
             _parent: parent,
@@ -113,51 +119,102 @@ impl<'a> Site<'a> {
     }
 
     /// Returns when the cluster has recovered.
-    pub(super) async fn inject(&mut self, fault: Fault, clients: &Transfers) -> anyhow::Result<()> {
-        let options = &self.context.options;
+    pub(super) async fn inject(
+        &mut self,
+        fault: Fault,
+        set_addresses: impl Fn(Vec<SocketAddr>),
+    ) -> anyhow::Result<()> {
         // The first node never restarts, so a leak shows in its memory.
         let first = u64::from(matches!(fault, Fault::Kill | Fault::Replace));
         let node = (first + self.rng.below(self.cluster.size() as u64 - first)) as usize;
         let address = self.cluster.redis_addresses()[node];
-        let machine = self.machines.iter().position(|spec| spec.resp == Some(address));
-        let machine = machine.expect("each node has a machine");
+        let machine = self.machine_of(node);
         log(format!("{fault:?} {} at {} ms", self.cluster.name(node), now_ms()));
         if let Fault::Replace = fault {
             self.add_node().await?;
-            clients.set_addresses(self.cluster.redis_addresses());
+            set_addresses(self.cluster.redis_addresses());
         }
         if self.named_host().await? == address.ip().to_string() {
             self.faults_of_named_node += 1;
         }
-        self.outages.begin(address, now_ms());
+        if fault.loses_packets() {
+            self.outages.begin_packet_loss(now_ms());
+        }
+        if fault != Fault::OneWay {
+            self.outages.begin(address, now_ms());
+        }
+        // In a short run, a verdict can follow the end of its cause, and close connections.
+        let earliest_end_ms = if fault.is_sickness() { now_ms() + VERDICT_MS_MAX } else { 0 };
+        self.inflict(fault, node).await?;
+        set_addresses(self.cluster.redis_addresses());
+        self.cluster.launch_missing().await?;
+        self.processes.replace(self.cluster.process_ids());
+        if fault != Fault::OneWay && machine != self.vacant {
+            self.outages.end(address, now_ms().max(earliest_end_ms));
+        }
+        Ok(())
+    }
+
+    fn machine_of(&self, node: usize) -> usize {
+        let address = self.cluster.spec(node).http;
+        self.machines.iter().position(|spec| spec.http == address).expect("each node has a machine")
+    }
+
+    async fn inflict(&mut self, fault: Fault, node: usize) -> anyhow::Result<()> {
+        let time = fault.duration(self.context.options.pause);
+        let machine = self.machine_of(node);
         match fault {
             Fault::Kill => {
                 self.cluster.kill(&[node]);
-                sleep(options.pause).await;
+                sleep(time).await;
             }
             Fault::Freeze => {
                 self.cluster.signal(node, libc::SIGSTOP);
-                sleep(options.pause).await;
+                sleep(time).await;
                 self.cluster.signal(node, libc::SIGCONT);
             }
-            Fault::CutOff => {
-                let cut = self.networks.isolation(machine);
-                self.networks.cut(&cut)?;
-                sleep(options.pause).await;
-                self.networks.heal(&cut)?;
+            Fault::SlowSyncs => {
+                self.disks[machine].set(Call::Sync, Duration::from_millis(300))?;
+                sleep(time).await;
+                self.disks[machine].set(Call::Sync, Duration::ZERO)?;
+            }
+            Fault::CutOff => self.cut_off(machine, time).await?,
+            Fault::Flapping => {
+                for _ in 0..time.as_secs().div_ceil(FLAP_TIME.as_secs()) {
+                    sleep(FLAP_TIME * 5 / 8).await;
+                    self.cut_off(machine, FLAP_TIME * 3 / 8).await?;
+                }
+            }
+            Fault::OneWay => {
+                let link =
+                    Link { from: self.machine_of((node + 1) % self.cluster.size()), to: machine };
+                self.networks.block(link)?;
+                sleep(time).await;
+                self.networks.unblock(link)?;
+            }
+            Fault::Distance => self.shape(machine, Shape::round_trip_ms(300), time).await?,
+            Fault::PacketLoss => {
+                self.shape(machine, Shape { loss_percent: 20, ..BETWEEN_ZONES }, time).await?
             }
             Fault::Replace => {
                 self.remove_node(node).await?;
                 self.vacant = machine;
-                clients.set_addresses(self.cluster.redis_addresses());
             }
         }
-        self.cluster.launch_missing().await?;
-        self.processes.replace(self.cluster.process_ids());
-        if machine != self.vacant {
-            self.outages.end(address, now_ms());
-        }
-        clients.wait_for_progress(options.settle_time_max).await
+        Ok(())
+    }
+
+    async fn cut_off(&self, machine: usize, time: Duration) -> anyhow::Result<()> {
+        let cut = self.networks.isolation(machine);
+        self.networks.cut(&cut)?;
+        sleep(time).await;
+        self.networks.heal(&cut)
+    }
+
+    async fn shape(&self, machine: usize, shape: Shape, time: Duration) -> anyhow::Result<()> {
+        self.router.shape(machine, shape)?;
+        sleep(time).await;
+        self.router.shape(machine, BETWEEN_ZONES)
     }
 
     /// The applications have the address of the harness, so they get the same answer.

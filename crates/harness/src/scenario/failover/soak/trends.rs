@@ -103,7 +103,7 @@ impl Trends {
             for transfer in &session.transfers {
                 let second = transfer.sent_ms.saturating_sub(self.began_ms) / 1_000;
                 if let Some(latencies) = seconds.get_mut(second as usize)
-                    && !outages.affect(session.node, transfer)
+                    && !outages.affect(session.node, &(transfer.sent_ms..transfer.ended_ms))
                 {
                     latencies.push(transfer.ended_ms.saturating_sub(transfer.sent_ms) as f64);
                 }
