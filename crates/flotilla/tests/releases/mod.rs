@@ -24,6 +24,7 @@ const RELEASE_02: &str = "438c30b";
 /// A release that records its own fixtures cannot know its commit.
 const RELEASE_03: &str = "0.3.0";
 const RELEASE_04: &str = "0.4.0";
+const RELEASE_05: &str = "0.5.0";
 
 fn current_source() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")

@@ -1,7 +1,9 @@
 //! Directories, backups and exports that earlier releases wrote.
 
 use super::content::{Content, Preserved};
-use super::{RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, archive, current_binary, replicas};
+use super::{
+    RELEASE_01, RELEASE_02, RELEASE_03, RELEASE_04, RELEASE_05, archive, current_binary, replicas,
+};
 use crate::cluster::TestCluster;
 
 /// Starts the stopped nodes with this release, and compares them with their content.
@@ -67,14 +69,16 @@ fn three_nodes_of_03_open_whole() {
 }
 
 #[test]
-fn single_node_of_04_opens_whole() {
+fn single_node_of_04_or_05_opens_whole() {
     assert_fixtures_open(RELEASE_04, &["one-stopped", "one-killed"]);
+    assert_fixtures_open(RELEASE_05, &["one-stopped", "one-killed"]);
 }
 
 #[test]
 #[ignore = "long"]
-fn three_nodes_of_04_open_whole() {
+fn three_nodes_of_04_or_05_open_whole() {
     assert_fixtures_open(RELEASE_04, &["three-stopped", "three-killed"]);
+    assert_fixtures_open(RELEASE_05, &["three-stopped", "three-killed"]);
 }
 
 #[test]
@@ -156,7 +160,9 @@ fn exports_and_backups_load_whole() {
         (RELEASE_03, "import", "export.ndjson", Preserved::Deadlines),
         (RELEASE_03, "restore", "all.backup", Preserved::Versions),
         (RELEASE_04, "import", "export.ndjson", Preserved::Deadlines),
+        (RELEASE_05, "import", "export.ndjson", Preserved::Deadlines),
         (RELEASE_04, "restore", "all.backup", Preserved::Versions),
+        (RELEASE_05, "restore", "all.backup", Preserved::Versions),
     ] {
         let source = TestCluster::unpack(release, "one-killed");
         let mut cluster = TestCluster::new(1);
