@@ -44,6 +44,10 @@ impl KnownRole {
         self.is_referred
     }
 
+    pub(crate) fn is_replica(&self) -> bool {
+        self.is_master == Some(false)
+    }
+
     pub(crate) fn present(&mut self, client: IpAddr, sentinel: &Sentinel, now: Instant) -> Role {
         self.is_referred |= sentinel.is_referred(client, Expectation::OneMaster);
         if self.is_referred { sentinel.role_for(client, now) } else { Role::Master }

@@ -244,6 +244,11 @@ fn client_that_uses_all_masters_has_only_one() {
     block_on(cluster.launch_missing()).expect("it restarts");
     assert_eq!(nodes_with(&cluster, GREETING, "role:master"), [new]);
 
+    let mut late = Client::send(cluster.spec(old).resp, GREETING);
+    late.skip_to("role:slave");
+    late.0.get_mut().write_all(b"GET __Booksleeve_TieBreak\r\n").unwrap();
+    late.read_until_closed();
+
     let direct = format!("{GREETING}\r\nGET __Booksleeve_TieBreak");
     for lines in [&direct, "INFO replication", "INFO"] {
         assert_eq!(nodes_with(&cluster, lines, "role:master"), [0, 1, 2], "{lines}");

@@ -255,6 +255,10 @@ fn list(entries: &[Arc<Entry>]) -> Value {
 }
 
 impl Listed<'_> {
+    pub(crate) fn close(&self) {
+        self.entry.task.abort();
+    }
+
     pub(crate) fn id(&self) -> u64 {
         self.entry.id
     }

@@ -65,7 +65,11 @@ impl<'a> Observer<'a> {
     fn look_for_tie_breaker(&self, bytes: &[u8]) {
         if self.greeting.get() == Greeting::StackExchange && role::has_tie_breaker(bytes) {
             self.greeting.set(Greeting::DirectStackExchange);
-            self.listed.details().known_role = None;
+            let known = self.listed.details().known_role.take();
+            // Its greeting came in pieces. It would not write for a minute, so it must greet again.
+            if known.is_some_and(|known| known.is_replica()) {
+                self.listed.close();
+            }
         }
     }
 
