@@ -34,6 +34,8 @@ const DISCARDED_BYTES_MAX: usize = 256 << 20;
 
 /// While a command runs, the listener reads this far ahead to find the end of the input.
 const LOOKAHEAD_BYTES_MAX: usize = 64 << 10;
+/// A stopping server still runs the rest of a pipeline that has arrived in pieces.
+const LAST_READS_MAX: u8 = 2;
 
 pub(super) struct SocketTransport<'a> {
     pub(super) socket: ClientSocket,
@@ -42,6 +44,8 @@ pub(super) struct SocketTransport<'a> {
     backlog: Backlog<'a>,
     /// The socket has taken nothing for [`STALL_TIME`].
     is_stalled: bool,
+    /// While the server shuts down.
+    last_reads: u8,
     server: &'a RedisServer,
     activity: &'a Activity,
 }
@@ -56,7 +60,16 @@ impl<'a> SocketTransport<'a> {
         let replies = Replies::new(server.unread.clone(), Arc::clone(&server.metrics.stats))
             .with_stop_flag(server.is_draining.clone());
         let backlog = Backlog::new(&server.backlogs);
-        SocketTransport { socket, replies, buffers, backlog, is_stalled: false, server, activity }
+        SocketTransport {
+            socket,
+            replies,
+            buffers,
+            backlog,
+            is_stalled: false,
+            last_reads: 0,
+            server,
+            activity,
+        }
     }
 
     /// Sends replies and pushes until there is more input. Returns 0 at its end, or if the server
@@ -69,7 +82,10 @@ impl<'a> SocketTransport<'a> {
     ) -> io::Result<usize> {
         poll_fn(|cx| {
             let is_flushed = self.poll_pushes(cx, session)?.is_ready();
-            let read = if self.server.is_draining.get() || session.has_ended() {
+            let is_draining = self.server.is_draining.get();
+            self.last_reads += u8::from(is_draining);
+            let has_ended = session.has_ended() || self.replies.is_cut_short();
+            let mut read = if has_ended || self.last_reads > LAST_READS_MAX {
                 Poll::Ready(Ok(0))
             } else if let Some(chunk) = self.backlog.pop() {
                 input.set(chunk);
@@ -77,6 +93,9 @@ impl<'a> SocketTransport<'a> {
             } else {
                 input.poll_read(&mut self.socket, cx)
             };
+            if is_draining && read.is_pending() {
+                read = Poll::Ready(Ok(0));
+            }
             self.buffers.note_input_capacity(input.capacity());
             self.note(if is_flushed { wait } else { Wait::ClientToRead }, read)
         })

@@ -116,7 +116,7 @@ impl Replies {
         }
     }
 
-    pub(crate) fn is_cut_short(&self) -> bool {
+    pub fn is_cut_short(&self) -> bool {
         self.is_cut_short
     }
 

@@ -309,3 +309,17 @@ fn command_that_outlasts_its_stopping_node_gets_no_error() {
         assert!(!replies.contains('-'), "{replies}");
     }
 }
+
+/// Predis 1 sends each command of a pipeline alone, and hangs if it gets only some replies.
+#[test]
+fn stopping_node_finishes_a_pipeline_that_came_in_pieces() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = start(dir.path(), 1);
+    let mut client = Client::send(cluster.spec(0).resp, "EVAL 'for i=1,1e7 do end' 1 k");
+    wait_for("the script", || {
+        exchange(cluster.redis_addresses()[0], "CLIENT LIST").ok()?.find("cmd=eval")
+    });
+    client.0.get_mut().write_all(b"INCR n\r\n").unwrap();
+    cluster.stop_one(0);
+    client.skip_to(":1");
+}

@@ -28,5 +28,6 @@ work = app.task(complete, name="work")
 if __name__ == "__main__":
     arguments = "--app celery_tasks --quiet worker -c1 --without-mingle --without-gossip"
     worker = subprocess.Popen([sys.executable, "-m", "celery", *arguments.split()])
-    produce(work.delay, OperationalError)
+    # If a reconnect fails too, kombu can use the channel that it has closed.
+    produce(work.delay, (OperationalError, AttributeError))
     sys.exit(worker.wait())
