@@ -57,7 +57,7 @@ impl ReturnedJobs {
             (b"rpush", Some(_)) if is_queue => Some(Role::Return),
             (b"sadd", _) if key.ends_with(b"queues") => Some(Role::Companion),
             (b"zremrangebyscore" | b"zremrangebyrank", _) => Some(Role::Companion),
-            // Celery keeps the task until its worker acknowledges it, and pushes a retry anew.
+            // Celery keeps the task until its worker acknowledges it, and pushes each retry.
             (b"zadd", _) if key.ends_with(b"unacked_index") => Some(Role::Return),
             (b"lpush", _) if is_celery_retry(last) => Some(Role::Return),
             (b"hset", _) if key.ends_with(b"unacked") => Some(Role::Companion),

@@ -150,7 +150,7 @@ impl CommitBatch {
         &self.commit.transaction.checks
     }
 
-    /// For a batch of one call. A job that a worker returns is no new data.
+    /// For a batch of one call. A job that a worker returns is not new data.
     pub(super) fn adds_data(&self) -> bool {
         self.commit.adds_data && !self.members[0].call.request.returns_job
     }

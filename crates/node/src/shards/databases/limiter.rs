@@ -107,7 +107,7 @@ impl Limiter {
             .min((rate / 4) as i64);
     }
 
-    /// The keys that arrive with new slots are no surplus.
+    /// The keys that arrive with new slots do not count as surplus.
     pub(super) fn note_slots(&mut self, slots: Option<Slots>, bytes: u64, now: Instant) {
         if std::mem::replace(&mut self.slots, slots) != slots {
             self.kept = (bytes, now + RESHARDING_TIME);
