@@ -174,15 +174,31 @@ impl Judge {
         if 2 * usable > self.cases.len() {
             return Some(VerdictChange::Give(node, finding));
         }
-        if !finding.is_sick() || 2 * (usable + 1) <= self.cases.len() {
+        if 2 * (usable + 1) <= self.cases.len() {
             return None;
         }
-        // A sick node displaces a distant one.
-        let is_distant = |other: &NodeId| {
-            self.cases[other].is_up && verdicts.of(*other).is_some_and(|one| !one.is_sick())
-        };
+        self.make_room(node, finding, verdicts, now)
+    }
 
-        verdicts.avoided().find(is_distant).map(VerdictChange::Forget)
+    /// A slow node displaces one that only waits for its relapses, and a sick one a distant one.
+    fn make_room(
+        &self,
+        node: NodeId,
+        finding: Finding,
+        verdicts: &Verdicts,
+        now: Instant,
+    ) -> Option<VerdictChange> {
+        let others = || verdicts.avoided().filter(|other| self.cases[other].is_up);
+        let recovered = others().filter_map(|other| Some((self.cases[&other].well_since?, other)));
+        // A node that is always distant must not undo the waits of all others.
+        if let Some((since, other)) = recovered.min()
+            && now >= since + RETURN_TIME
+            && (finding.is_sick() || self.cases[&node].symptom_since > since)
+        {
+            return Some(VerdictChange::Lift(other));
+        }
+        let is_distant = |other: &NodeId| verdicts.of(*other).is_some_and(|one| !one.is_sick());
+        others().find(is_distant).filter(|_| finding.is_sick()).map(VerdictChange::Forget)
     }
 }
 

@@ -148,6 +148,25 @@ fn sick_node_displaces_a_distant_one() {
     court.probes(2).machine.read = ms(400);
     assert_eq!(court.wait(5), [(2, Symptom::SlowReads)]);
     assert_eq!(court.judge.decide(&court.verdicts, court.now), None);
+    for (read, seconds) in [(0, 35), (400, 5), (0, 50)] {
+        court.probes(2).machine.read = ms(read);
+        court.wait(seconds);
+    }
+    assert_eq!(court.wait(1), [(2, Symptom::SlowReads)], "its relapse counts");
+}
+
+#[test]
+fn slow_node_displaces_one_that_has_been_well_for_30_s() {
+    let mut court = Court::of(3);
+    for good in [100, 100, 10] {
+        court.probes(1).machine.sync = ms(300);
+        court.wait(4);
+        court.probes(1).machine.sync = ms(1);
+        court.wait(good);
+    }
+    court.probes(2).machine.read = ms(400);
+    assert_eq!(court.wait(15), [(1, Symptom::SlowSyncs)]);
+    assert_eq!(court.wait(7), [(2, Symptom::SlowReads)]);
 }
 
 #[test]
