@@ -25,6 +25,9 @@ use std::time::Duration;
 const BLOCK_TIME: Duration = Duration::from_secs(1);
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// A continuous backup skips points for this long, which outlasts a slow leader. Across regions,
+/// the first pause is always too short.
+const SKIP_TIME_MAX: Duration = Duration::from_secs(30);
 /// For a shard without a leader, and for the restore point.
 const PATIENCE: Duration = Duration::from_secs(600);
 /// How often a range may be listed again.
@@ -156,6 +159,7 @@ impl Backup {
     }
 
     fn seek_next_point(&mut self) {
+        self.pause = FIRST_PAUSE;
         self.point = None;
         self.first_try = None;
         self.reader.ends = None;
@@ -339,7 +343,7 @@ impl Backup {
         Ok(())
     }
 
-    /// A continuous backup pauses writes only if it must, and never lengthens the pause.
+    /// A continuous backup pauses writes only if it must.
     async fn find_point(
         &mut self,
         map: &SlotMap,
@@ -354,7 +358,8 @@ impl Backup {
         let _ = requests::pause(self.pause).send(&*node, PAUSE_MAX).await;
         let found = self.read_until_equal(map, states, self.pause).await;
         let _ = requests::pause(Duration::ZERO).send(&*node, PAUSE_MAX).await;
-        if found.is_err() && self.interval.is_none() {
+        let is_overdue = self.first_try.is_some_and(|first| node.now() >= first + SKIP_TIME_MAX);
+        if found.is_err() && (self.interval.is_none() || is_overdue) {
             self.pause = PAUSE_MAX.min(2 * self.pause);
         }
         found

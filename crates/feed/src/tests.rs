@@ -56,15 +56,35 @@ struct RolledBack {
     slots: Slots,
     now: Rc<Cell<Instant>>,
     knows_time: bool,
+    /// It has locks, unless writes pause for this long.
+    drain_ms: u32,
+    pause_ms: Cell<u32>,
+}
+
+impl RolledBack {
+    fn new(slots: Slots) -> RolledBack {
+        RolledBack {
+            slots,
+            now: Rc::default(),
+            knows_time: true,
+            drain_ms: 0,
+            pause_ms: Cell::new(0),
+        }
+    }
 }
 
 impl Gateway for RolledBack {
     fn send(&self, request: Request, _timeout: Duration) -> Pending<Reply> {
+        if let Request::Pause(ms) = request {
+            self.pause_ms.set(ms);
+        }
         let refusal = |reason| Reply::Failed(Failure::not_applied(reason, ""));
         let read = if let Request::ReadShard(_, read) = &request { Some(&**read) } else { None };
         Box::pin(ready(match read {
             Some(ShardRead::State(slots)) if self.slots.covers(*slots) => {
-                Reply::Shard(ShardReply::State(Box::new(state(1, 2, Position(0)))))
+                let has_locks = self.pause_ms.get() < self.drain_ms;
+                let state = ShardState { has_locks, ..state(1, 2, Position(0)) };
+                Reply::Shard(ShardReply::State(Box::new(state)))
             }
             Some(ShardRead::State(_)) => refusal(FailureReason::Moved(0)),
             _ => refusal(FailureReason::Timeout),
@@ -107,7 +127,7 @@ impl Gateway for RolledBack {
 
 /// The node, and an id from before the rollback.
 fn roll_back(slots: Slots) -> (Rc<dyn Gateway>, Vec<u8>) {
-    let node: Rc<dyn Gateway> = Rc::new(RolledBack { slots, now: Rc::default(), knows_time: true });
+    let node: Rc<dyn Gateway> = Rc::new(RolledBack::new(slots));
     let mut reader = Reader::new(Rc::clone(&node), Filter::default(), 1);
     reader.cursors = vec![cursor(1)];
     (node, reader.id())
@@ -160,8 +180,22 @@ fn backup_continues_after_most_shards_were_merged() {
     run(Backup::open_continuous(node, 1, Duration::from_secs(1), Some(&id)));
 }
 
+#[test]
+fn continuous_backup_pauses_longer_after_30_s_without_a_point() {
+    let node: Rc<dyn Gateway> =
+        Rc::new(RolledBack { drain_ms: 900, ..RolledBack::new(Slots::ALL) });
+    let id = backup_id(&node, vec![cursor(0)]);
+    let interval = Duration::from_secs(1);
+    let mut backup = run(Backup::open_continuous(Rc::clone(&node), 1, interval, Some(&id)));
+    for _ in 0..2 {
+        let began = node.now();
+        assert!((0..100).any(|_| !matches!(run(backup.next_block()).sequel, Sequel::More { .. })));
+        assert!((30..45).contains(&(node.now() - began).as_secs()));
+    }
+}
+
 fn node_without_the_time() -> Rc<dyn Gateway> {
-    Rc::new(RolledBack { slots: Slots::ALL, now: Rc::default(), knows_time: false })
+    Rc::new(RolledBack { knows_time: false, ..RolledBack::new(Slots::ALL) })
 }
 
 #[test]
