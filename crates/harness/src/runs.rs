@@ -404,7 +404,8 @@ pub const RUNS: &[Run] = &[
         name: "soak",
         about: "applications, a backup and a standby on a bad network, while nodes fail (root, \
                 apps/install)",
-        options: "--duration 90m --nodes 5 --pause 10s --tellers 16 --think-time 50ms \
+        // With this pause, each third of the run has about four rounds of all faults.
+        options: "--duration 90m --nodes 5 --pause 9s --tellers 16 --think-time 100ms \
                   --ballast-keys 20000",
         kind: Custom(|context, report| Box::pin(soak::run(context, report))),
     },

@@ -10,7 +10,7 @@ use flotilla_client::encode_command;
 use flotilla_local_cluster::follower::now_ms;
 use flotilla_local_cluster::polling::wait_for;
 use flotilla_types::Rng;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -77,6 +77,10 @@ impl Transfers {
     pub async fn wait_for_progress(&self, time_max: Duration) -> anyhow::Result<()> {
         let goal = self.shared.acknowledged.get() + self.tasks.len();
         wait_for("transfers", time_max, async || self.shared.acknowledged.get() > goal).await
+    }
+
+    pub fn ledger(&self) -> Ref<'_, Ledger> {
+        self.shared.ledger.borrow()
     }
 
     pub async fn stop(&mut self) -> Ledger {

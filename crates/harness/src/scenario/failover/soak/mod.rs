@@ -100,6 +100,7 @@ impl<'a> Soak<'a> {
         let hold = self.context.directory.join(HOLD_FILE);
         let began = Instant::now();
         while self.faults < Fault::ALL.len() || began.elapsed() < options.duration {
+            let began_ms = now_ms();
             let has_backlog = self.faults.is_multiple_of(BACKLOG_EVERY);
             if has_backlog {
                 fs::write(&hold, "")?;
@@ -118,6 +119,7 @@ impl<'a> Soak<'a> {
             wait_for_jobs(&mut self.queues, options).await?;
             self.backup.check_running()?;
             self.loader.catch_up(options.settle_time_max).await?;
+            self.log_progress(tenant, began_ms);
         }
         Ok(format!(
             "{} in {:.0?}, in turn {:?}; {} hit the node of the job queues",
@@ -126,6 +128,17 @@ impl<'a> Soak<'a> {
             Fault::ALL,
             self.site.faults_of_named_node
         ))
+    }
+
+    /// Shows early that a long run will fail.
+    fn log_progress(&self, tenant: &Tenant, since_ms: u64) {
+        let ledger = self.transfers.ledger();
+        log(format!("recovered, with {} transfers so far", ledger.acknowledged()));
+        for failed in failed_transfers(&ledger).chain(tenant.errors.borrow().clone()) {
+            if failed.time_ms.end >= since_ms && !self.site.outages.excuse(&failed) {
+                log(format!("its node was healthy: {failed:?}"));
+            }
+        }
     }
 
     async fn drain_queues(&mut self, report: &mut Report) -> anyhow::Result<()> {

@@ -17,7 +17,7 @@ pub(super) struct Outages {
     packet_losses: Vec<Range<u64>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct FailedCommand {
     pub(super) node: SocketAddr,
     pub(super) time_ms: Range<u64>,
@@ -47,6 +47,10 @@ impl Outages {
         self.of_nodes.get(&node).is_some_and(|outages| overlaps(outages, time_ms))
     }
 
+    pub(super) fn excuse(&self, failed: &FailedCommand) -> bool {
+        self.affect(failed.node, &failed.time_ms) || overlaps(&self.packet_losses, &failed.time_ms)
+    }
+
     pub(super) fn report_errors(&self, all: &[FailedCommand], report: &mut Report) {
         let mut expected: BTreeMap<&str, u64> = BTreeMap::new();
         let mut before_verdicts = 0;
@@ -54,7 +58,7 @@ impl Outages {
         for failed in all {
             if self.affect(failed.node, &failed.time_ms) {
                 *expected.entry(&failed.error).or_default() += 1;
-            } else if overlaps(&self.packet_losses, &failed.time_ms) {
+            } else if self.excuse(failed) {
                 before_verdicts += 1;
             } else {
                 faults.push(format!("its node was healthy: {failed:?}"));

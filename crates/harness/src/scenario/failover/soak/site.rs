@@ -143,16 +143,23 @@ impl<'a> Site<'a> {
         if fault != Fault::OneWay {
             self.outages.begin(address, now_ms());
         }
-        // In a short run, a verdict can follow the end of its cause, and close connections.
-        let earliest_end_ms = if fault.is_sickness() { now_ms() + VERDICT_MS_MAX } else { 0 };
+        let verdict_by_ms = now_ms() + VERDICT_MS_MAX;
         self.inflict(fault, node).await?;
         set_addresses(self.cluster.redis_addresses());
         self.cluster.launch_missing().await?;
         self.processes.replace(self.cluster.process_ids());
         if fault != Fault::OneWay && machine != self.vacant {
-            self.outages.end(address, now_ms().max(earliest_end_ms));
+            // A verdict closes connections, also just after the end of its cause.
+            let is_sick = fault.is_sickness() || self.has_verdict(node).await?;
+            self.outages.end(address, now_ms().max(if is_sick { verdict_by_ms } else { 0 }));
         }
         Ok(())
+    }
+
+    async fn has_verdict(&self, node: usize) -> anyhow::Result<bool> {
+        let status = self.cluster.wait_settled().await?;
+        let name = self.cluster.name(node);
+        Ok(status.members().any(|member| member.name == name && member.verdict.is_some()))
     }
 
     fn machine_of(&self, node: usize) -> usize {
