@@ -6,10 +6,13 @@ use flotilla_commands::{CallReply, CallRequest};
 use flotilla_gateway::{Gateway, TypedRequest, requests};
 use flotilla_protocol::call::{Recipient, RoutedCall};
 use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_types::Key;
+use std::borrow::Borrow;
 use std::time::Duration;
 
-/// A script needs over 6 s of CPU time to reach its limit, and a busy machine takes longer.
-const SCRIPT_TIMEOUT: Duration = Duration::from_secs(20);
+/// A script needs over 6 s of CPU time to reach its limit, and a busy machine takes longer. The
+/// queue for a locked key must outlast a slow leader (decision 95).
+const LONG_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends the call at once, not when the future is polled.
 pub fn call(
@@ -26,7 +29,7 @@ pub fn call_for(
     request: &CallRequest,
 ) -> impl Future<Output = Result<CallReply, Failure>> + use<> {
     let call = RoutedCall { recipient, ..routed(request) };
-    let body = requests::call(call).send(node, timeout_of(request));
+    let body = requests::call(call).send(node, timeout_of(node, request));
     async move { reply_of(body.await?) }
 }
 
@@ -39,8 +42,21 @@ fn routed(request: &CallRequest) -> RoutedCall {
     RoutedCall { has_receipt: request.receipt.is_some(), ..call }
 }
 
-pub fn timeout_of(request: &CallRequest) -> Duration {
-    if request.has_script() { SCRIPT_TIMEOUT } else { TIMEOUT_DEFAULT }
+pub fn timeout_of(node: &dyn Gateway, request: &CallRequest) -> Duration {
+    if request.has_script() { LONG_TIMEOUT } else { write_timeout(node, request.keys()) }
+}
+
+/// The time that a Redis command gets to write these keys.
+pub fn write_timeout(node: &dyn Gateway, keys: impl Iterator<Item: Borrow<Key>>) -> Duration {
+    let mut keys = keys.peekable();
+    let (Some(first), Some(_)) = (keys.next(), keys.peek()) else { return TIMEOUT_DEFAULT };
+    let slots = node.slots();
+    let shard = slots.shard_of(first.borrow());
+    if keys.all(|key| slots.shard_of(key.borrow()) == shard) {
+        TIMEOUT_DEFAULT
+    } else {
+        LONG_TIMEOUT
+    }
 }
 
 pub fn reply_of(body: Bytes) -> Result<CallReply, Failure> {

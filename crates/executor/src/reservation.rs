@@ -22,6 +22,8 @@ const VALUE_BYTES_MAX: u32 = 256 << 10;
 /// The writes that wait for it must not time out.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
 const RENEWED_TIME_MAX: Duration = Duration::from_secs(5);
+/// Long enough for the reservation of a dead holder to end.
+const OPTIONAL_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Dropping it releases the keys.
 pub(crate) struct Reservation {
@@ -36,11 +38,12 @@ pub(crate) struct Reservation {
 
 impl Reservation {
     /// Reserves the keys, and returns the rows of those that their leaders could read. It stops at
-    /// the first shard that refuses. `id` is random.
+    /// the first shard that refuses. `id` is random. Only the `needed` shards get the whole timeout.
     pub(crate) async fn acquire(
         node: Rc<dyn Gateway>,
         id: u64,
         keys: Vec<Key>,
+        needed: IdSet<ShardId>,
         timeout: Duration,
     ) -> (Reservation, Vec<(Key, OperationResult)>) {
         let deadline = node.now() + timeout;
@@ -53,14 +56,26 @@ impl Reservation {
             life: Rc::default(),
         };
         let mut rows = Vec::new();
+        let mut renewed_at = reservation.since;
         for (shard, keys) in shards {
             reservation.shards.insert(shard);
             let reserve = requests::reserve(shard, reservation.id, keys.clone(), VALUE_BYTES_MAX);
             let time = deadline.saturating_since(reservation.node.now());
+            let time = if needed.contains(&shard) { time } else { time.min(OPTIONAL_WAIT_MAX) };
             match reserve.send(&*reservation.node, time).await {
                 Ok(LimitedRows::Read(results)) => rows.extend(keys.into_iter().zip(results)),
                 Ok(LimitedRows::NeedSpace(_)) => {}
                 Err(_) => break,
+            }
+            // At a distance, the first shards would give up before the last one has answered.
+            let now = reservation.node.now();
+            if now >= renewed_at + RESERVATION_TIME {
+                // Its time in a queue does not count. Earlier shards were not renewed meanwhile.
+                reservation.since = now;
+            }
+            if now >= renewed_at + RENEWAL_INTERVAL && now < reservation.since + RENEWED_TIME_MAX {
+                renewed_at = now;
+                renew(&*reservation.node, reservation.id, &reservation.shards);
             }
         }
         (reservation, rows)
@@ -78,10 +93,8 @@ impl Reservation {
         let life = Rc::downgrade(&self.life);
         let end = self.since + RENEWED_TIME_MAX;
         async move {
-            while node.allows(Feature::LongCalls) && life.strong_count() > 0 && node.now() < end {
-                for shard in &shards {
-                    drop(requests::renew(*shard, id).send(&*node, RESERVATION_TIME));
-                }
+            while life.strong_count() > 0 && node.now() < end {
+                renew(&*node, id, &shards);
                 node.sleep(RENEWAL_INTERVAL).await;
             }
         }
@@ -119,6 +132,12 @@ impl Drop for Reservation {
         for shard in &self.shards {
             drop(requests::release(*shard, self.id).send(&*self.node, RESERVATION_TIME));
         }
+    }
+}
+
+fn renew(node: &dyn Gateway, id: ReservationId, shards: &IdSet<ShardId>) {
+    for shard in shards.iter().filter(|_| node.allows(Feature::LongCalls)) {
+        drop(requests::renew(*shard, id).send(node, RESERVATION_TIME));
     }
 }
 

@@ -13,6 +13,11 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{GroupId, Key, NodeId, OperationResult, Slots, Transaction};
+use std::time::Duration;
+
+/// The longest wait of a transaction with locks in lower shards. Their leaders abort it after 5 s,
+/// and with it all older attempts of its node that wait in the same shard.
+pub const WAIT_WITH_LOCKS_MAX: Duration = Duration::from_secs(3);
 
 /// The number of [`ShardWrite::Run`] in the derived encoding.
 const RUN: u8 = 0;

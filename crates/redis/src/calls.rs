@@ -1,6 +1,7 @@
 //! Passes commands to an executor as one call, with the scripts and the space that it needs.
 
 use crate::error::BatchError;
+use crate::hot_keys::RunningWrite;
 use crate::requests::{CROWDED_REPLY_BYTES_MAX, MEMORY_WAIT_MAX};
 use crate::script_cache::CallScripts;
 use crate::{Service, Session, functions};
@@ -120,14 +121,17 @@ async fn send_by_hot_key(
     let running = session.service.begin_write(|| request.keys());
     request.route = running.as_ref().and_then(|write| write.route().cloned());
     let result = send_write(request, origin, session).await;
-    let Some((route, running)) = request.route.take().zip(running) else { return result };
+    let route = request.route.take();
     match &result {
-        Ok(_) => running.note_success(),
-        // A call must not fail for a key that it does not need.
-        Err(failure)
-            if failure.outcome == Outcome::NotApplied && request.keys().all(|key| key != route) =>
-        {
-            return Box::pin(send_write(request, origin, session)).await;
+        Ok(_) => running.iter().for_each(RunningWrite::note_success),
+        Err(failure) if failure.outcome == Outcome::NotApplied => {
+            // A call must not fail for a key that it does not need, or for a slow node that has its
+            // verdict by now (decision 95).
+            let has_foreign_route =
+                route.is_some_and(|route| request.keys().all(|key| key != route));
+            if has_foreign_route || failure.reason == FailureReason::Locked {
+                return Box::pin(send_write(request, origin, session)).await;
+            }
         }
         Err(_) => {}
     }
@@ -146,6 +150,7 @@ pub(crate) async fn send_write(
     }
     let node = &*service.node;
     let recipient = presence.recipient_of(request);
+
     let attempt = async || {
         if node.allows(Feature::Sessions) {
             send_in_session(request, recipient.clone(), session).await

@@ -5,6 +5,7 @@ use crate::command_memory::too_large;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_commands::{Shape, reply_bytes};
+use flotilla_executor::write_timeout;
 use flotilla_gateway::{PendingResult, RequestPermit, TypedRequest, requests};
 use flotilla_protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
 use flotilla_types::{Operation, OperationResult, Outcome, Transaction, TransactionResult};
@@ -84,7 +85,11 @@ impl Service {
 
     pub(crate) fn submit<T>(&self, typed: TypedRequest<T>) -> Result<PendingResult<T>, Failure> {
         let permit = self.admit(typed.request().bytes())?;
-        Ok(typed.send_admitted(&*self.node, permit, TIMEOUT_DEFAULT))
+        let timeout = match typed.request().transaction() {
+            Some(write) if !write.is_read_only() => write_timeout(&*self.node, write.keys()),
+            _ => TIMEOUT_DEFAULT,
+        };
+        Ok(typed.send_admitted(&*self.node, permit, timeout))
     }
 
     pub(crate) fn admit(&self, bytes: usize) -> Result<RequestPermit, Failure> {

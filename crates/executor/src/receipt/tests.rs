@@ -70,7 +70,7 @@ impl Gateway for FakeNode {
     }
 
     fn slots(&self) -> Arc<SlotMap> {
-        unreachable!()
+        SlotMap::even(1).into()
     }
 
     fn is_dropped(&self, _: ShardId) -> bool {

@@ -128,7 +128,8 @@ impl Scheduler {
             "the call has waited too long for its keys".to_owned()
         };
         let detail = format!("{cause}: nothing was applied");
-        self.answer(call, Err(Failure::not_applied(FailureReason::Timeout, detail)));
+        let reason = if call.is_slow() { FailureReason::Timeout } else { FailureReason::Locked };
+        self.answer(call, Err(Failure::not_applied(reason, detail)));
     }
 }
 

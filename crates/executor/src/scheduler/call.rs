@@ -48,8 +48,7 @@ pub(super) struct PendingCall {
     pub(super) share: Option<Permit>,
     /// The memory that it has gained since.
     pub(super) permit: CallPermit,
-    /// From then on, one conflict is enough to reserve all its keys.
-    pub(super) urgent_at: Instant,
+    pub(super) arrived_at: Instant,
     /// No run starts later, so that its commit has time.
     pub(super) last_start: Instant,
     /// Its requests end here, shortly before the node would answer for it.
@@ -115,7 +114,7 @@ impl PendingCall {
             admission,
             permit,
             share: None,
-            urgent_at: now + time * 2 / 10,
+            arrived_at: now,
             last_start: now + time * 8 / 10,
             deadline: now + time * 19 / 20,
             number: 0,

@@ -258,13 +258,15 @@ impl Scheduler {
         mut batch: Box<CommitBatch>,
         rows: Result<Fetched, Failure>,
     ) {
+        let now = self.host.now();
+        let age = now - batch.members[0].call.arrived_at;
         if let Ok(rows) = &rows {
             for Check { key, expected } in batch.checks() {
                 if let Some(row) = rows.rows.get(key)
                     && *expected != state_of(row.as_ref())
                 {
                     let version = row.as_ref().map(|stored| stored.head.version);
-                    self.contention.note_conflict(key, version, self.host.now());
+                    self.contention.note_conflict(key, version, age, now);
                 }
             }
         }

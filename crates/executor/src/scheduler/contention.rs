@@ -1,7 +1,7 @@
 //! Finds the keys that other writers keep changing.
 //!
 //! A key whose check fails twice in a second is contended, until no other writer has changed it for
-//! a second.
+//! a second. Calls that take longer notice changes less often, so their time counts instead.
 
 use flotilla_types::{Instant, Key, Version};
 use std::collections::BTreeMap;
@@ -15,11 +15,12 @@ const KEYS_MAX: usize = 1024;
 pub(super) struct Contention(BTreeMap<Key, Record>);
 
 struct Record {
-    /// When a change by another writer was last noticed.
-    changed_at: Instant,
+    /// Unless a change by another writer is noticed before.
+    quiet_at: Instant,
     /// The last version that this executor has read or written.
     version: Option<Version>,
     is_contended: bool,
+    is_awaited: bool,
 }
 
 impl Contention {
@@ -31,16 +32,34 @@ impl Contention {
         self.0.get(key).is_some_and(|record| record.is_contended)
     }
 
-    pub(super) fn note_conflict(&mut self, key: &Key, version: Option<Version>, now: Instant) {
-        let is_contended = self.0.contains_key(key);
-        if is_contended || self.0.len() < KEYS_MAX {
-            self.0.insert(key.unshared(), Record { changed_at: now, version, is_contended });
+    /// `age` is that of the call.
+    pub(super) fn note_conflict(
+        &mut self,
+        key: &Key,
+        version: Option<Version>,
+        age: Duration,
+        now: Instant,
+    ) {
+        let is_known = self.0.contains_key(key);
+        if is_known || self.0.len() < KEYS_MAX {
+            let is_contended = is_known || age >= QUIET_TIME;
+            let quiet_at = now + QUIET_TIME.max(2 * age);
+            self.0.insert(
+                key.unshared(),
+                Record { quiet_at, version, is_contended, is_awaited: false },
+            );
         }
     }
 
-    pub(super) fn note_read(&mut self, key: &Key, version: Option<Version>, now: Instant) {
+    pub(super) fn note_read(
+        &mut self,
+        key: &Key,
+        version: Option<Version>,
+        age: Duration,
+        now: Instant,
+    ) {
         if let Some(record) = self.0.get_mut(key).filter(|record| record.version != version) {
-            record.changed_at = now;
+            record.quiet_at = now + QUIET_TIME.max(2 * age);
             record.version = version;
         }
     }
@@ -51,7 +70,20 @@ impl Contention {
         }
     }
 
+    /// A key stays contended while its reservation waits.
+    pub(super) fn note_reserving<'a>(
+        &mut self,
+        keys: impl Iterator<Item = &'a Key>,
+        is_waiting: bool,
+    ) {
+        for key in keys {
+            if let Some(record) = self.0.get_mut(key) {
+                record.is_awaited = is_waiting;
+            }
+        }
+    }
+
     pub(super) fn expire(&mut self, now: Instant) {
-        self.0.retain(|_, record| now - record.changed_at < QUIET_TIME);
+        self.0.retain(|_, record| now < record.quiet_at || record.is_awaited);
     }
 }

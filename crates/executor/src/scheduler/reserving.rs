@@ -14,8 +14,8 @@ const CONFLICTS_MAX: u32 = 3;
 const FOLLOWERS_MAX: usize = 128;
 /// The keys of further followers are left out.
 const KEYS_MAX: usize = 1024;
-/// Long enough for the reservation of a dead holder to end.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+/// After this time, one conflict is enough to reserve all keys.
+const URGENT_AFTER: Duration = Duration::from_secs(2);
 
 impl Scheduler {
     /// The keys that the call should reserve.
@@ -24,7 +24,8 @@ impl Scheduler {
         call: &'a PendingCall,
     ) -> impl Iterator<Item = &'a Key> {
         // On slow links, further conflicts would use up the time of the call.
-        let is_urgent = call.conflicts > 0 && (call.is_slow() || self.host.now() >= call.urgent_at);
+        let is_urgent = call.conflicts > 0
+            && (call.is_slow() || self.host.now() >= call.arrived_at + URGENT_AFTER);
         let wants_all = call.conflicts >= CONFLICTS_MAX || is_urgent;
         call.keys_to_reserve().filter(move |key| wants_all || self.contention.is_contended(key))
     }
@@ -32,6 +33,8 @@ impl Scheduler {
     /// The call is in the queues of its keys, so later ones wait for it.
     pub(super) fn reserve(&mut self, mut call: Box<PendingCall>) {
         let mut keys: BTreeSet<Key> = self.contended_keys(&call).cloned().collect();
+        let slots = self.host.slots();
+        let needed = keys.iter().map(|key| slots.shard_of(key)).collect();
         for follower in self.queue.followers(&call, FOLLOWERS_MAX) {
             if keys.len() < KEYS_MAX && !follower.is_slow() {
                 keys.extend(self.contended_keys(follower).cloned());
@@ -39,11 +42,18 @@ impl Scheduler {
         }
         let mut has_leader = self.leader_test();
         let reachable = keys.iter().filter(|key| has_leader(key)).cloned().collect();
+        self.contention.note_reserving(keys.iter(), true);
         call.reserved_keys = keys;
         stats::add(&self.stats.reservations, 1);
-        let timeout = WAIT_MAX.min(call.last_start - self.host.now());
-        let granted =
-            Reservation::acquire(self.host.clone(), self.rng.next_u64(), reachable, timeout);
+        // A commit without it would wait in the same queues, and then block them in vain.
+        let timeout = call.last_start - self.host.now();
+        let granted = Reservation::acquire(
+            self.host.clone(),
+            self.rng.next_u64(),
+            reachable,
+            needed,
+            timeout,
+        );
         self.spawn(async move {
             let (reservation, rows) = granted.await;
             let mut fetched = Fetched::default();
@@ -62,8 +72,10 @@ impl Scheduler {
     ) {
         let now = self.host.now();
         for (key, stored) in &rows.rows {
-            self.contention.note_read(key, stored.as_ref().map(|stored| stored.head.version), now);
+            let version = stored.as_ref().map(|stored| stored.head.version);
+            self.contention.note_read(key, version, now - call.arrived_at, now);
         }
+        self.contention.note_reserving(call.reserved_keys.iter(), false);
         call.pins.extend(self.keep(rows).ok());
 
         call.reservation = Some(held);

@@ -7,7 +7,7 @@ use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
 use flotilla_protocol::call::Privileges;
 use flotilla_protocol::request::{Failure, FailureReason, Reply};
-use flotilla_protocol::transaction::{Part, ShardReply};
+use flotilla_protocol::transaction::{Part, ShardReply, WAIT_WITH_LOCKS_MAX};
 use flotilla_types::{
     ByteSize, GroupId, Instant, Operation, OperationResult, Outcome, Transaction, TransactionResult,
 };
@@ -42,6 +42,8 @@ pub(super) struct Client {
     pub(super) permit: Option<Grant>,
     /// It waits for space until then.
     pub(super) start_by: Instant,
+    /// When its last attempt began.
+    pub(super) attempted_at: Instant,
 }
 
 /// The number of branches that return values.
@@ -157,12 +159,21 @@ impl Client {
             has_grown: false,
             permit: None,
             start_by: cx.now.instant + (waiter.expires - cx.now.instant) * 3 / 4,
+            attempted_at: cx.now.instant,
         }
     }
 
     /// Whether its prepares wait for locks. Reserved keys in a higher shard would risk a deadlock.
     pub(super) fn may_wait(&self) -> bool {
         self.is_contended && self.holds.reservation.is_none()
+    }
+
+    /// Whether a shard has refused it only to free its other locks, and it has time for another
+    /// wait. A key whose holder is stuck refuses at once, and an executor reserves its keys instead.
+    pub(super) fn may_wait_again(&self, now: Instant) -> bool {
+        now >= self.attempted_at + WAIT_WITH_LOCKS_MAX / 2
+            && now + 2 * WAIT_WITH_LOCKS_MAX < self.waiter.expires
+            && self.parts.iter().all(|part| part.transaction.kept_replies().next().is_none())
     }
 
     pub(super) fn has_many_keys(&self) -> bool {

@@ -181,11 +181,12 @@ impl Coordinator {
 
     fn start_attempt(
         &mut self,
-        client: Client,
+        mut client: Client,
         place: QueuePosition,
         cx: &Context,
         turn: &mut Turn,
     ) {
+        client.attempted_at = cx.now.instant;
         self.last_number += 1;
         let id = TransactionId { coordinator: cx.me, run: self.run, number: self.last_number };
         let attempt =
@@ -380,6 +381,7 @@ impl Coordinator {
             {
                 client.is_contended = true
             }
+            Some(_) if is_locked && client.may_wait() && client.may_wait_again(now) => {}
             Some(Reply::Failed(failure)) => {
                 self.park_or_fail(client, failure, now, turn);
                 return None;

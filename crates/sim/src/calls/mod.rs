@@ -74,6 +74,8 @@ pub struct Calls {
     /// Clients begin no new work.
     is_ending: Cell<bool>,
     has_sentinels: bool,
+    /// Executors have pages of the usual size, and enough memory.
+    pub has_usual_sizes: Cell<bool>,
     has_events: OnceCell<bool>,
     /// The highest acknowledged value of each key that clients cache.
     cached_counts: RefCell<BTreeMap<String, i64>>,

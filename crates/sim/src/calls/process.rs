@@ -114,7 +114,15 @@ impl World {
         let view = View::of(&running.node, &store, &calls);
         let reactor = Reactor::new(Arc::clone(running.node.slots()));
         reactor.advance(now, Some(&running.node));
-        let options = draw_options(&mut rng);
+        let mut options = draw_options(&mut rng);
+        if calls.has_usual_sizes.get() {
+            options = Options {
+                limits: CallLimits::default(),
+                waiting_bytes_max: 1 << 20,
+                cache_bytes_max: 1 << 20,
+                ..options
+            };
+        }
         let port = Rc::new(Port::new(calls, options, self.scenario.plant, reactor, view, rng));
         let executor = Executor::new(port.clone(), options, Arc::default());
         port.spawn(executor.run());

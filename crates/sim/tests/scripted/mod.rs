@@ -28,6 +28,7 @@ mod reused_tickets;
 mod rewrites;
 mod routed_calls;
 mod sentinel;
+mod sick_hot_key;
 mod sick_nodes;
 mod slow_hosts;
 mod stale_reads;

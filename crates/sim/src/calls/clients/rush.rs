@@ -2,9 +2,10 @@
 
 use super::{Client, words};
 use crate::calls::PROGRESS;
+use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::{Protocol, Value};
 use flotilla_commands::{CallReply, CallRequest, Invocation};
-use flotilla_executor::{reply_of, timeout_of};
+use flotilla_executor::reply_of;
 use flotilla_gateway::requests;
 use flotilla_protocol::call::RoutedCall;
 use flotilla_protocol::request::FailureReason;
@@ -27,9 +28,9 @@ pub(in crate::calls) async fn run(client: Client) {
             CallRequest::new(client.caller.clone(), Space::DEFAULT, Protocol::Resp2, commands);
         // A connection would send all these calls to one executor.
         let call = requests::call(RoutedCall::new(None, true, request.encode()));
-        let reply = call.send(&*client.port, timeout_of(&request)).await.and_then(reply_of);
+        let reply = call.send(&*client.port, TIMEOUT_DEFAULT).await.and_then(reply_of);
         if let Err(failure) = &reply
-            && failure.reason == FailureReason::Timeout
+            && matches!(failure.reason, FailureReason::Timeout | FailureReason::Locked)
         {
             return client.calls.fail(PROGRESS, format!("a call has starved: {}", failure.detail));
         }

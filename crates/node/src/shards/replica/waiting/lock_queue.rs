@@ -12,16 +12,15 @@ use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
 use flotilla_protocol::call::{Relief, ReservationId};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
-use flotilla_protocol::transaction::{ShardRead, ShardReply, ShardWrite, TransactionId};
+use flotilla_protocol::transaction::{
+    ShardRead, ShardReply, ShardWrite, TransactionId, WAIT_WITH_LOCKS_MAX,
+};
 use flotilla_protocol::watch::{ListRequest, Spaces};
 use flotilla_types::{Instant, Key, KeyRange, Space, planted_bug};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const WAITING_MAX: usize = 10_000;
-/// The longest wait of a transaction with locks in lower shards. Their leaders abort it after 5 s,
-/// and with it all older attempts of its node that wait here.
-const WAIT_WITH_LOCKS_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(crate) struct LockQueue {
