@@ -38,7 +38,8 @@ pub(crate) struct Reservation {
 
 impl Reservation {
     /// Reserves the keys, and returns the rows of those that their leaders could read. It stops at
-    /// the first shard that refuses. `id` is random. Only the `needed` shards get the whole timeout.
+    /// the first shard that refuses. `id` is random. Only the `needed` shards get the whole
+    /// timeout.
     pub(crate) async fn acquire(
         node: Rc<dyn Gateway>,
         id: u64,

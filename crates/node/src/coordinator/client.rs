@@ -169,7 +169,8 @@ impl Client {
     }
 
     /// Whether a shard has refused it only to free its other locks, and it has time for another
-    /// wait. A key whose holder is stuck refuses at once, and an executor reserves its keys instead.
+    /// wait. A key whose holder is stuck refuses at once, and an executor reserves its keys
+    /// instead.
     pub(super) fn may_wait_again(&self, now: Instant) -> bool {
         now >= self.attempted_at + WAIT_WITH_LOCKS_MAX / 2
             && now + 2 * WAIT_WITH_LOCKS_MAX < self.waiter.expires
