@@ -28,6 +28,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A continuous backup skips points for this long, which outlasts a slow leader. Across regions,
 /// the first pause is always too short.
 const SKIP_TIME_MAX: Duration = Duration::from_secs(30);
+/// Even with a long interval, the pause must reach its maximum within [`PATIENCE`].
+const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
 /// For a shard without a leader, and for the restore point.
 const PATIENCE: Duration = Duration::from_secs(600);
 /// How often a range may be listed again.
@@ -327,11 +329,12 @@ impl Backup {
             Ok(states) => self.find_point(&map, states).await,
             Err(error) => Err(error),
         };
-        self.next_try = node.now() + self.interval.unwrap_or(5 * self.pause);
+        let mut wait = self.interval.unwrap_or(5 * self.pause);
         if found.is_err() {
             // Even with a short interval, writes must run most of the time.
-            self.next_try = self.next_try.max(node.now() + 5 * self.pause);
+            wait = wait.min(RETRY_TIME_MAX).max(5 * self.pause);
         }
+        self.next_try = node.now() + wait;
         match found {
             Ok((time, states)) => {
                 self.reader.ends = Some(owners.iter().map(|at| states[*at].position).collect());

@@ -194,6 +194,18 @@ fn continuous_backup_pauses_longer_after_30_s_without_a_point() {
     }
 }
 
+#[test]
+fn long_interval_does_not_delay_the_next_try_for_a_point() {
+    let node: Rc<dyn Gateway> =
+        Rc::new(RolledBack { drain_ms: 1_900, ..RolledBack::new(Slots::ALL) });
+    let id = backup_id(&node, vec![cursor(0)]);
+    let interval = Duration::from_secs(3_600);
+    let mut backup = run(Backup::open_continuous(Rc::clone(&node), 1, interval, Some(&id)));
+    let began = node.now();
+    assert!((0..200).any(|_| !matches!(run(backup.next_block()).sequel, Sequel::More { .. })));
+    assert!((30..90).contains(&(node.now() - began).as_secs()));
+}
+
 fn node_without_the_time() -> Rc<dyn Gateway> {
     Rc::new(RolledBack { knows_time: false, ..RolledBack::new(Slots::ALL) })
 }
