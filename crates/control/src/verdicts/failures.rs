@@ -3,7 +3,9 @@
 use flotilla_types::Instant;
 use std::time::Duration;
 
-const MEMORY: Duration = Duration::from_secs(300);
+pub(super) const MEMORY: Duration = Duration::from_secs(300);
+/// For a node that flaps. What other nodes did minutes ago does not explain that.
+pub(super) const SHORT_MEMORY: Duration = Duration::from_secs(60);
 /// A shorter break does not end a failure.
 const BREAK_MIN: Duration = Duration::from_secs(1);
 /// A repetition counts for this long after its end: longer than the judge takes to confirm it.
@@ -12,8 +14,8 @@ const REPEATING_TIME: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Failures {
     last_seen: Option<Instant>,
-    /// Whether the last one followed an earlier one within [`MEMORY`].
-    is_repetition: bool,
+    /// The time between the last two failures.
+    last_break: Option<Duration>,
     /// Whether the node was seen to work again. A gap in the observations does not show that.
     has_ended: bool,
 }
@@ -22,7 +24,7 @@ impl Failures {
     /// The node is failing now.
     pub(super) fn note(&mut self, now: Instant) {
         if std::mem::take(&mut self.has_ended) {
-            self.is_repetition = self.is_recent(now);
+            self.last_break = self.last_seen.map(|at| now.saturating_since(at));
         }
         self.last_seen = Some(now);
     }
@@ -31,15 +33,11 @@ impl Failures {
         self.has_ended |= !self.seen_within(BREAK_MIN, now);
     }
 
-    pub(super) fn is_recent(&self, now: Instant) -> bool {
-        self.seen_within(MEMORY, now)
+    pub(super) fn is_repeating(&self, memory: Duration, now: Instant) -> bool {
+        self.last_break.is_some_and(|time| time < memory) && self.seen_within(REPEATING_TIME, now)
     }
 
-    pub(super) fn is_repeating(&self, now: Instant) -> bool {
-        self.is_repetition && self.seen_within(REPEATING_TIME, now)
-    }
-
-    fn seen_within(&self, time: Duration, now: Instant) -> bool {
+    pub(super) fn seen_within(&self, time: Duration, now: Instant) -> bool {
         self.last_seen.is_some_and(|at| now < at + time)
     }
 }

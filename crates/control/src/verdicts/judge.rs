@@ -2,7 +2,7 @@
 //! can decide at once.
 
 use super::comparison::Medians;
-use super::failures::Failures;
+use super::failures::{Failures, MEMORY, SHORT_MEMORY};
 use super::{Record, VerdictChange, Verdicts};
 use flotilla_protocol::probes::{Micros, Probes};
 use flotilla_protocol::verdict::{Finding, Symptom};
@@ -57,16 +57,17 @@ impl Judge {
         let probes: Vec<Probes> = members.values().filter_map(|seen| seen.probes).collect();
         let medians = Medians::of(&probes);
         self.note_failures(members, &medians, now);
-        let has_failed = |case: &&Case| case.outages.is_recent(now) || case.stalls.is_recent(now);
-        let are_failures_rare = 2 * self.cases.values().filter(has_failed).count() < members.len();
+        let are_failures_rare = self.are_failures_rare(MEMORY, now);
+        let are_rare_lately = self.are_failures_rare(SHORT_MEMORY, now);
         for (node, case) in &mut self.cases {
             let seen = members[node];
             let slowness = seen.probes.and_then(|own| medians.finding(&own));
             let repetition = case.repetition(now);
+            let flaps_alone = are_rare_lately && case.outages.is_repeating(SHORT_MEMORY, now);
             case.suspect(
                 match slowness {
                     Some(_) if probes.len() >= NODES_MIN => slowness,
-                    _ if are_failures_rare => repetition,
+                    _ if are_failures_rare || flaps_alone => repetition,
                     _ => None,
                 },
                 now,
@@ -83,6 +84,13 @@ impl Judge {
             let is_well = is_stable || (is_clear && seen.probes.is_some_and(has_recovered));
             case.well_since = is_well.then(|| case.well_since.unwrap_or(now));
         }
+    }
+
+    fn are_failures_rare(&self, memory: Duration, now: Instant) -> bool {
+        let has_failed = |case: &&Case| {
+            case.outages.seen_within(memory, now) || case.stalls.seen_within(memory, now)
+        };
+        2 * self.cases.values().filter(has_failed).count() < self.cases.len()
     }
 
     fn note_failures(
@@ -213,7 +221,8 @@ impl Case {
 
     fn repetition(&self, now: Instant) -> Option<Finding> {
         let kinds = [(self.outages, Symptom::Outages), (self.stalls, Symptom::Stalls)];
-        let (_, symptom) = kinds.into_iter().find(|(failures, _)| failures.is_repeating(now))?;
+        let (_, symptom) =
+            kinds.into_iter().find(|(failures, _)| failures.is_repeating(MEMORY, now))?;
         Some(Finding { symptom, own: Micros(0), others: Micros(0) })
     }
 }

@@ -141,6 +141,19 @@ fn second_outage_gives_a_verdict_unless_most_nodes_have_failed() {
 }
 
 #[test]
+fn earlier_outages_of_other_nodes_do_not_excuse_one_that_flaps() {
+    for nodes in [3, 5] {
+        let mut court = Court::of(nodes);
+        for node in 1..=nodes {
+            court.fail(node);
+        }
+        court.wait(60);
+        assert_eq!(court.fail(1), []);
+        assert_eq!(court.fail(1), [(1, Symptom::Outages)]);
+    }
+}
+
+#[test]
 fn sick_node_displaces_a_distant_one() {
     let mut court = Court::of(3);
     *court.probes(1) = Probes { round_trip: ms(70), is_steady: true, ..Probes::default() };
