@@ -124,9 +124,7 @@ impl<'a> Site<'a> {
         fault: Fault,
         set_addresses: impl Fn(Vec<SocketAddr>),
     ) -> anyhow::Result<()> {
-        // The first node never restarts, so a leak shows in its memory.
-        let first = u64::from(matches!(fault, Fault::Kill | Fault::Replace));
-        let node = (first + self.rng.below(self.cluster.size() as u64 - first)) as usize;
+        let node = self.choose_victim(fault).await?;
         let address = self.cluster.redis_addresses()[node];
         let machine = self.machine_of(node);
         log(format!("{fault:?} {} at {} ms", self.cluster.name(node), now_ms()));
@@ -150,16 +148,31 @@ impl<'a> Site<'a> {
         self.processes.replace(self.cluster.process_ids());
         if fault != Fault::OneWay && machine != self.vacant {
             // A verdict closes connections, also just after the end of its cause.
-            let is_sick = fault.is_sickness() || self.has_verdict(node).await?;
+            let is_sick = fault.is_sickness() || self.nodes_with_verdicts().await?.contains(&node);
             self.outages.end(address, now_ms().max(if is_sick { verdict_by_ms } else { 0 }));
         }
         Ok(())
     }
 
-    async fn has_verdict(&self, node: usize) -> anyhow::Result<bool> {
+    async fn choose_victim(&mut self, fault: Fault) -> anyhow::Result<usize> {
+        let spared = match fault {
+            // The first node never restarts, so a leak shows in its memory.
+            Fault::Kill | Fault::Replace => vec![0],
+            // They lead no shard, so chance would give some parts of the run milder faults.
+            _ if fault.is_sickness() => self.nodes_with_verdicts().await?,
+            _ => Vec::new(),
+        };
+        let nodes = Vec::from_iter((0..self.cluster.size()).filter(|node| !spared.contains(node)));
+        self.rng.pick(&nodes).copied().context("all nodes have a verdict")
+    }
+
+    async fn nodes_with_verdicts(&self) -> anyhow::Result<Vec<usize>> {
         let status = self.cluster.wait_settled().await?;
-        let name = self.cluster.name(node);
-        Ok(status.members().any(|member| member.name == name && member.verdict.is_some()))
+        let has_verdict = |node: &usize| {
+            let name = self.cluster.name(*node);
+            status.members().any(|member| member.name == name && member.verdict.is_some())
+        };
+        Ok((0..self.cluster.size()).filter(has_verdict).collect())
     }
 
     fn machine_of(&self, node: usize) -> usize {

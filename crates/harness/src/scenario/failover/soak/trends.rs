@@ -123,6 +123,7 @@ fn thirds<T>(seconds: &[T]) -> [&[T]; 3] {
 fn report_stalls(latencies_ms: &[Vec<f64>], report: &mut Report) {
     let summaries = thirds(latencies_ms).map(|seconds| Summary::of(seconds.concat()));
     let counts = summaries.map(|summary| summary.count);
+    report.figure("median transfer at a healthy node, ms, by third", summaries.map(|s| s.median));
     report.figure("slowest transfer at a healthy node, ms, by third", summaries.map(|s| s.worst));
     report.figure("transfers at healthy nodes, by third", counts);
     report.ratio("time per transfer, growth", counts[1] as f64 / counts[2] as f64, ..=GROWTH_MAX);
