@@ -43,11 +43,14 @@ impl World {
         let Some(write) = self.awaited_writes.remove(&reply_id) else { return };
         let Reply::Failed(failure) = reply else { return };
         let machine = &mut self.hosts[host];
-        let is_late = machine.clock.now(self.now).instant >= write.expires;
+        let now = machine.clock.now(self.now);
+        let is_late = now.instant >= write.expires;
         if failure.outcome != Outcome::Unknown || is_late || machine.removal_requested.is_some() {
             return;
         }
-        let has_gone_back = machine.past.has_gone_back;
+        // A write gets its ticket when it is sent, and the clock can go back while it waits.
+        let has_gone_back =
+            machine.past.has_gone_back || now.wall.0 < machine.past.earlier_write_time_max;
         let Some(running) = machine.running() else { return };
         let control = running.node.control();
         // After a restart with an earlier time, the first tickets are below those of the last run.
