@@ -162,6 +162,13 @@ fn deaf_rival_does_not_split_the_vote() {
     pass(129, Variant { family: Some(Family::Networks), ..Variant::default() });
 }
 
+/// A restarted node's clock goes back after a write has arrived, and before it gets its ticket.
+#[test]
+#[ignore = "long"]
+fn result_may_be_forgotten_if_the_clock_goes_back_while_a_write_waits() {
+    pass(5744, Variant { family: Some(Family::Elections), ..Variant::default() });
+}
+
 fn spread() -> Variant {
     Variant { without_preference: true, ..Variant::default() }
 }

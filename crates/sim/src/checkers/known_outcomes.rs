@@ -22,12 +22,6 @@ pub(crate) struct AwaitedWrite {
 impl World {
     pub(crate) fn note_write(&mut self, host: HostNumber, event: &Event) {
         let Event::Request { reply_id, request, expires } = event else { return };
-        let wall = self.hosts[host].clock.now(self.now).wall.0;
-        let past = &mut self.hosts[host].past;
-        if request.may_change_something() {
-            past.write_time_max = past.write_time_max.max(wall);
-            past.has_gone_back |= wall < past.earlier_write_time_max;
-        }
         let Some(running) = self.hosts[host].running() else { return };
         let control = running.node.control();
         if is_covered(request) && control.allows(Feature::Sessions) {
@@ -39,18 +33,26 @@ impl World {
         }
     }
 
+    /// A first ticket has the time of the turn that handles its write, not that of the arrival.
+    pub(crate) fn note_time_of_writes(&mut self, host: HostNumber) {
+        let machine = &mut self.hosts[host];
+        if machine.running().is_some_and(|running| running.inbox.iter().any(is_write)) {
+            let wall = machine.clock.now(self.now).wall.0;
+            let past = &mut machine.past;
+            past.write_time_max = past.write_time_max.max(wall);
+            past.has_gone_back |= wall < past.earlier_write_time_max;
+        }
+    }
+
     pub(crate) fn check_outcome(&mut self, host: HostNumber, reply_id: u64, reply: &Reply) {
         let Some(write) = self.awaited_writes.remove(&reply_id) else { return };
         let Reply::Failed(failure) = reply else { return };
         let machine = &mut self.hosts[host];
-        let now = machine.clock.now(self.now);
-        let is_late = now.instant >= write.expires;
+        let is_late = machine.clock.now(self.now).instant >= write.expires;
         if failure.outcome != Outcome::Unknown || is_late || machine.removal_requested.is_some() {
             return;
         }
-        // A write gets its ticket when it is sent, and the clock can go back while it waits.
-        let has_gone_back =
-            machine.past.has_gone_back || now.wall.0 < machine.past.earlier_write_time_max;
+        let has_gone_back = machine.past.has_gone_back;
         let Some(running) = machine.running() else { return };
         let control = running.node.control();
         // After a restart with an earlier time, the first tickets are below those of the last run.
@@ -67,6 +69,10 @@ impl World {
             self.fail(PROPERTY, detail);
         }
     }
+}
+
+fn is_write(event: &Event) -> bool {
+    matches!(event, Event::Request { request, .. } if request.may_change_something())
 }
 
 /// The outcome of a transaction with a request id also depends on earlier requests. That of a

@@ -61,12 +61,14 @@ impl World {
     /// out.
     pub(crate) fn turn(&mut self, number: HostNumber) {
         self.note_wrong_clocks(number);
-        let host = &mut self.hosts[number];
+        let host = &self.hosts[number];
         let incarnation = host.incarnation;
         let runs_at = host.paused_until.max(host.sickness.next_turn(self.now));
         if runs_at > self.now {
             return self.queue.push(runs_at, SimEvent::Turn(number, incarnation));
         }
+        self.note_time_of_writes(number);
+        let host = &mut self.hosts[number];
         let now = host.clock.now(self.now);
         let Some(running) = host.running() else { return };
         running.turn_scheduled = false;
