@@ -1,6 +1,7 @@
 //! Settings of a Raft group in one process.
 
 use crate::ConsensusError;
+use flotilla_types::failure_detection::{ELECTION_TICKS_MAX, ELECTION_TICKS_MIN, HEARTBEAT_TICKS};
 use flotilla_types::{PlantedFault, ReplicaId};
 
 /// Settings of one replica. Times are in ticks; the defaults assume ticks of 30 ms. All limits are
@@ -35,9 +36,9 @@ impl Default for GroupConfig {
     fn default() -> GroupConfig {
         GroupConfig {
             replica: ReplicaId(0),
-            election_ticks_min: 21,
-            election_ticks_max: 42,
-            heartbeat_ticks: 7,
+            election_ticks_min: ELECTION_TICKS_MIN,
+            election_ticks_max: ELECTION_TICKS_MAX,
+            heartbeat_ticks: HEARTBEAT_TICKS,
             uncommitted_bytes_max: 32 << 20,
             committed_bytes_per_ready_max: 4 << 20,
             message_bytes_max: 256 << 10,

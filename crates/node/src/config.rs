@@ -8,9 +8,6 @@ use flotilla_storage::log::{LogEnd, RaftLog};
 use flotilla_types::PlantedFault;
 use std::time::Duration;
 
-/// One Raft tick.
-pub const TICK: Duration = Duration::from_millis(30);
-
 /// Settings that can differ between nodes. The control group has the settings of the cluster.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {

@@ -24,6 +24,7 @@ use flotilla_node::turn::event::{Event, ReplyId, StoreEvent};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::Reply;
 use flotilla_storage::store::{CheckpointAdvice, StateStore};
+use flotilla_types::failure_detection::LATE_TIMER_MIN;
 use flotilla_types::{Feature, Instant};
 use std::collections::VecDeque;
 use std::io;
@@ -42,8 +43,6 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 const OVERDUE_CHECKS: usize = 6;
 /// For checks of the disk, the threads and overdue replies.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// If the timer is this late, the process was probably paused.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// After a pause, the loop waits at most this long for the connection threads.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_millis(50);
 
@@ -200,7 +199,7 @@ impl Driver {
             if now >= timer_due {
                 // After a pause, the sockets are read first.
                 tokio::task::yield_now().await;
-                if now.saturating_since(timer_due) >= PAUSE_MIN {
+                if now.saturating_since(timer_due) >= LATE_TIMER_MIN {
                     read_sockets(&self.connection_threads).await;
                 }
             }

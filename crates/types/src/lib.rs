@@ -8,6 +8,7 @@ mod edit;
 mod entry;
 mod evaluate;
 mod event_classes;
+pub mod failure_detection;
 mod fault;
 mod feature;
 mod field_times;

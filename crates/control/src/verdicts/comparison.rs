@@ -14,6 +14,9 @@ const DISTANCE_MAX: Micros = Micros(1_000_000);
 const BUSY_TIME_MAX: Micros = Micros(200_000);
 /// A node that uses less in a second is not busy, however idle the others are.
 const BUSY_CPU_MIN: Micros = Micros(50_000);
+/// A busy node uses at least this many tenths of the median CPU time. The margin is small, because
+/// under equal quotas the followers of a hot leader use nearly as much as that leader can.
+const BUSY_CPU_TENTHS: u32 = 11;
 const BUSY_DISK_BYTES_MIN: u64 = 1 << 20;
 
 /// For a node that is slower than these, they are also the medians of the others.
@@ -51,8 +54,7 @@ impl Medians {
         let own = node.machine;
         match symptom {
             Symptom::SlowProcessor | Symptom::UnsteadyLinks => {
-                // Under equal quotas, the followers of a hot leader use nearly as much as it can.
-                own.cpu >= BUSY_CPU_MIN && own.cpu.0 / 11 >= self.machine.cpu.0 / 10
+                own.cpu >= BUSY_CPU_MIN && own.cpu.0 / BUSY_CPU_TENTHS >= self.machine.cpu.0 / 10
             }
             Symptom::SlowSyncs | Symptom::SlowReads | Symptom::Stalls => {
                 own.disk_bytes >= BUSY_DISK_BYTES_MIN

@@ -15,6 +15,7 @@ use flotilla_node::turn::effect::PeerAddress;
 use flotilla_node::turn::event::Event;
 use flotilla_protocol::message::{Channel, PeerMessage};
 use flotilla_types::GroupId;
+use flotilla_types::failure_detection::{DIAL_BACKOFF_MAX, DIAL_JITTER_PERCENT};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -28,9 +29,8 @@ use tokio::time::timeout;
 
 const LOG_TARGET: &str = "flotilla_server::peer::outgoing";
 
-/// The first wait between dials. It doubles up to [`BACKOFF_MAX`].
+/// The first wait between dials. It doubles up to [`DIAL_BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// More transfers than a node sends at the same time.
 const TRANSFERS_MAX: usize = 64;
 
@@ -275,7 +275,7 @@ impl Dialer {
             ended = shared.thread.run(sender.run()) => ended.flatten(),
         };
         // After short connections, the backoff continues to grow.
-        if since.elapsed() > BACKOFF_MAX {
+        if since.elapsed() > DIAL_BACKOFF_MAX {
             self.backoff = BACKOFF_MIN;
         }
         let Err(error) = ended else {
@@ -305,10 +305,10 @@ impl Dialer {
             }
             NotConnected::Removed => {
                 self.links.report(Event::Removed { by: peer });
-                self.backoff = BACKOFF_MAX;
+                self.backoff = DIAL_BACKOFF_MAX;
             }
             // A new member is unknown only for a moment.
-            NotConnected::Unknown if self.backoff < BACKOFF_MAX => {}
+            NotConnected::Unknown if self.backoff < DIAL_BACKOFF_MAX => {}
             NotConnected::Unknown => self.links.warn_once(format!(
                 "node {peer} at {address} does not know this node's key: was the data directory \
                  restored without its file node-key?"
@@ -319,15 +319,16 @@ impl Dialer {
                 }
                 let line = format!("node {peer} at {address} refuses the link: {reason}");
                 self.links.warn_once(line);
-                self.backoff = BACKOFF_MAX;
+                self.backoff = DIAL_BACKOFF_MAX;
             }
         }
     }
 
     async fn back_off(&mut self) {
-        let jitter = 0.75 + 0.5 * self.links.0.rng.borrow_mut().unit();
+        let share = f64::from(DIAL_JITTER_PERCENT) / 100.0;
+        let jitter = 1.0 - share + 2.0 * share * self.links.0.rng.borrow_mut().unit();
         let wait = self.backoff.mul_f64(jitter);
-        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+        self.backoff = (self.backoff * 2).min(DIAL_BACKOFF_MAX);
         let _ = timeout(wait, self.shared.work.notified()).await;
     }
 }

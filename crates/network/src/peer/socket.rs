@@ -4,14 +4,13 @@
 //! acknowledgements, the receiver by keepalive probes. Quiet connections are rarely probed, because
 //! their number grows with the square of the nodes.
 
+use flotilla_types::failure_detection::UNACKNOWLEDGED_TIME_MAX;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-/// The connection ends if sent bytes are not acknowledged in this time.
-const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_millis(2500);
 /// Time without traffic until the first probe, and the time for its answer.
 const BUSY_PROBE_AFTER: Duration = Duration::from_secs(1);
 const BUSY_PROBE_INTERVAL: Duration = Duration::from_secs(1);

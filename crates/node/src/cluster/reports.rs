@@ -7,14 +7,10 @@ use flotilla_control::verdicts::Sighting;
 use flotilla_control::{NodeHealth, Observed};
 use flotilla_protocol::message::DegradedReason;
 use flotilla_protocol::report::{GroupReport, Report};
+use flotilla_types::failure_detection::{DOWN_AFTER, REPORT_FRESH_TIME};
 use flotilla_types::{GroupId, IdMap, Instant, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// A node that has not reported for this long counts as down.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// An older report does not show the present state: nodes report every 500 ms.
-const FRESH_TIME: Duration = Duration::from_millis(1_500);
 
 #[derive(Debug)]
 pub(crate) struct Reports {
@@ -89,13 +85,12 @@ impl Reports {
     /// The last report of a node, if it still shows the present state.
     pub(crate) fn fresh(&self, node: NodeId, now: Instant) -> Option<&Report> {
         let (at, report) = self.last(node)?;
-        (now.saturating_since(at) < FRESH_TIME).then_some(report)
+        (now.saturating_since(at) < REPORT_FRESH_TIME).then_some(report)
     }
 
     /// Whether a node has reported to this process, or had enough time to do so.
     pub(super) fn has_waited_for(&self, node: NodeId, cx: &Context) -> bool {
-        self.latest.contains_key(&node)
-            || cx.now.instant.saturating_since(cx.started) >= REPORT_TIMEOUT
+        self.latest.contains_key(&node) || cx.now.instant.saturating_since(cx.started) >= DOWN_AFTER
     }
 
     /// Combines the reports for the planner.
@@ -156,7 +151,7 @@ impl Reports {
             // On a long link, its first report arrives before its first echo.
             let is_starting = self.fresh(node, now).is_some_and(|report| report.probes.is_none());
             // The reports of a node that loses packets have gaps.
-            let recent = last.filter(|(at, _)| now < *at + REPORT_TIMEOUT);
+            let recent = last.filter(|(at, _)| now < *at + DOWN_AFTER);
             Sighting {
                 is_up,
                 has_outage: !is_up
@@ -172,7 +167,7 @@ impl Reports {
     fn health_of(&self, node: NodeId, cx: &Context) -> NodeHealth {
         let now = cx.now.instant;
         let heard = self.last(node).map(|(at, _)| at);
-        if node == cx.me || heard.is_some_and(|at| now.saturating_since(at) < REPORT_TIMEOUT) {
+        if node == cx.me || heard.is_some_and(|at| now.saturating_since(at) < DOWN_AFTER) {
             return NodeHealth::Up;
         }
         let silent_since = heard.unwrap_or(cx.started).max(self.watching_since);
@@ -218,8 +213,8 @@ impl Reports {
         let now = cx.now.instant;
         self.led_before.retain(|group, _| !cx.control.is_dropped(*group));
         self.usages.shards.retain(|group, _| !cx.control.is_dropped(*group));
-        self.usages.rooms.retain(|node, _| now < self.latest[node].0 + REPORT_TIMEOUT);
-        let was_paused = now.saturating_since(self.last_watch) > REPORT_TIMEOUT;
+        self.usages.rooms.retain(|node, _| now < self.latest[node].0 + DOWN_AFTER);
+        let was_paused = now.saturating_since(self.last_watch) > DOWN_AFTER;
         self.last_watch = now;
         let is_heard = |node| self.health_of(node, cx) == NodeHealth::Up;
         let heard = cx.control.members().filter(|(node, _)| is_heard(*node)).count();

@@ -5,10 +5,10 @@
 //! reports therefore wait for the next round, and share it.
 
 use super::reports::Reports;
-use crate::peers::SILENCE_MAX;
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
 use flotilla_protocol::message::PeerMessage;
+use flotilla_types::failure_detection::SILENCE_MAX;
 use flotilla_types::{Instant, NodeId};
 use std::time::Duration;
 

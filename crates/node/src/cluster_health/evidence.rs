@@ -1,9 +1,10 @@
 //! What a node knows of the cluster, from its connections, its replicas and the reports of other
 //! nodes.
 
-use super::{JOIN_TIME, SUSPECT_TIME};
+use super::JOIN_TIME;
 use flotilla_protocol::message::DegradedReason;
 use flotilla_protocol::status::ArchiveStatus;
+use flotilla_types::failure_detection::DOWN_AFTER;
 use flotilla_types::{GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, Timestamp};
 use std::time::Duration;
 
@@ -117,7 +118,7 @@ impl NodeEvidence {
         match self.unreachable_for {
             _ if self.is_joining() => "joining",
             None => "up",
-            Some(time) if time < SUSPECT_TIME => "suspect",
+            Some(time) if time < DOWN_AFTER => "suspect",
             Some(_) => "down",
         }
     }

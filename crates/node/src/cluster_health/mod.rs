@@ -34,8 +34,6 @@ use tolerance::tolerated_losses;
 /// Shards without a leader, replicas that lag and links that are broken for less than this are no
 /// problem yet.
 pub(crate) const TRANSITION_TIME: Duration = Duration::from_secs(2);
-/// A node that is unreachable for longer is down, not suspect.
-pub(crate) const SUSPECT_TIME: Duration = Duration::from_secs(3);
 /// A member without replicas is expected to connect within this time.
 pub(crate) const JOIN_TIME: Duration = Duration::from_secs(10);
 /// Counts of shards.

@@ -1,9 +1,10 @@
 //! Describes each failure with the next step, and summarizes the health in one line.
 
 use super::words::{NAMES_MAX, names, shards_in_words, time_in_words};
-use super::{Evidence, JOIN_TIME, NodeEvidence, SUSPECT_TIME, ShardHealth, TRANSITION_TIME};
+use super::{Evidence, JOIN_TIME, NodeEvidence, ShardHealth, TRANSITION_TIME};
 use flotilla_protocol::health::HealthLevel;
 use flotilla_protocol::message::DegradedReason;
+use flotilla_types::failure_detection::DOWN_AFTER;
 use flotilla_types::{ColdSort, GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -180,7 +181,7 @@ pub(super) fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String
                  that process, then run `flotilla doctor`"
             )),
             _ if node.is_joining() => {}
-            Some(time) if time < SUSPECT_TIME => problems.push(format!("{name} does not answer")),
+            Some(time) if time < DOWN_AFTER => problems.push(format!("{name} does not answer")),
             // Perhaps this node is the one that is cut off.
             Some(time) if !evidence.control_has_leader => problems.push(format!(
                 "{} has not reached {name} for {}: start {name}, or repair the network",

@@ -22,7 +22,6 @@ use crate::boot::Identity;
 use crate::boot::check::StartError;
 use crate::cluster::Cluster;
 use crate::config::NodeConfig;
-pub use crate::config::TICK;
 use crate::coordinator::Coordinator;
 use crate::peers::Peers;
 use crate::router::Router;
@@ -40,6 +39,8 @@ use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::report::Figures;
 use flotilla_protocol::stats::NodeStats;
 use flotilla_storage::log::Recovered;
+pub use flotilla_types::failure_detection::TICK;
+use flotilla_types::failure_detection::{FREEZE_MIN, PAUSE_MIN};
 use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey, Rng, ShardId, Slots, Term, Timestamp};
 use lost_writes::KnownEnds;
 use requests::HeldRequest;
@@ -47,18 +48,12 @@ use std::sync::Arc;
 use std::time::Duration;
 pub use view::View;
 
-/// A process that has handled no event for this long was paused or starved. It still has to read
-/// the messages that arrived meanwhile.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// After this time with only heartbeats and reports, a node wakes up once per heartbeat instead of
 /// once per tick.
 const IDLE_AFTER: Duration = Duration::from_secs(2);
 
 /// The time between two batches of answers to watches.
 const WATCH_PAUSE: Duration = Duration::from_micros(100);
-
-/// Such a pause can take the time that a write needs to learn its outcome.
-const FREEZE_MIN: Duration = Duration::from_secs(2);
 
 pub struct Node {
     cx: Context,

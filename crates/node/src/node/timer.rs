@@ -1,17 +1,16 @@
 //! The periodic work of the node: ticks, reports, and moving groups towards the control state.
 
-use super::{Node, PAUSE_MIN, TICK};
+use super::{Node, TICK};
 use crate::peers::{Partners, Signs};
 use crate::turn::effect::StoreJob;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::report::Report;
 use flotilla_protocol::request::Reply;
+use flotilla_types::failure_detection::{PAUSE_MIN, REPORT_INTERVAL};
 use std::time::Duration;
 
 /// How often the node compares its groups with the control state.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(100);
-/// How often each node reports, and the control group's leader plans.
-const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Node {
     pub(super) fn handle_timer(&mut self) {

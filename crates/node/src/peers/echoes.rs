@@ -1,14 +1,15 @@
 //! The content of heartbeats: whether a link works in both directions, and how long it takes
 //! (decision 86). Each direction is a connection of its own, so hearing a peer proves little.
 
+use super::Peers;
 use super::round_trips::RoundTrips;
-use super::{Peers, SILENCE_MAX};
 use crate::turn::event::Now;
 use bytes::Bytes;
 use flotilla_control::ControlState;
 use flotilla_protocol::heartbeat::{Echo, Heartbeat};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::probes::Micros;
+use flotilla_types::failure_detection::SILENCE_MAX;
 use flotilla_types::{Feature, Instant, NodeId};
 
 /// With a wrong MTU, this blocks a new connection before anything relies on it.

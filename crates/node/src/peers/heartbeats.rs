@@ -12,16 +12,15 @@
 //! A monitored peer that sends no heartbeats gets probes, which it answers. So two nodes need not
 //! agree on whether they are partners.
 
-use super::{Peers, SILENCE_MAX};
+use super::Peers;
 use crate::turn::effect::Effects;
 use crate::turn::event::Now;
 use flotilla_control::ControlState;
 use flotilla_protocol::message::PeerMessage;
+use flotilla_types::failure_detection::{PROBE_AFTER, SILENCE_MAX};
 use flotilla_types::{Feature, IdSet, Instant, NodeId};
 use std::time::Duration;
 
-/// A monitored peer gets a probe if its last clock is this old. Heartbeats are more frequent.
-const PROBE_AFTER: Duration = Duration::from_millis(300);
 /// The time between two probes of links that are not monitored.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the control leader repeats its list of unreachable members, unless it is empty.

@@ -7,11 +7,11 @@
 //! leaderships to it.
 
 use super::Peers;
-use crate::config::TICK;
 use crate::turn::effect::{Effects, Notice};
 use crate::turn::event::Now;
 use flotilla_protocol::message::{DegradedReason, PeerMessage};
 use flotilla_protocol::probes::SLOW_FACTOR;
+use flotilla_types::failure_detection::{PAUSE_MIN, TICK};
 use flotilla_types::{IdMap, Instant, NodeId};
 use std::time::Duration;
 
@@ -20,8 +20,6 @@ const STALL_TICKS: u32 = 25;
 
 /// A read that takes this long may hang.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);
-/// A process whose timer comes later than this was paused.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// A second pause within this time marks the node as degraded.
 const PAUSES_WITHIN: Duration = Duration::from_secs(10);
 /// If most nodes have had such pauses within this time, the cause is their load.

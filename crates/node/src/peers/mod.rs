@@ -24,7 +24,6 @@ use leader_eligibility::LeaderEligibility;
 pub(crate) use leader_eligibility::Signs;
 use probes::OwnProbes;
 use reachability::Contact;
-pub(crate) use reachability::SILENCE_MAX;
 use refusals::Refusals;
 use std::time::Duration;
 

@@ -9,11 +9,9 @@ use crate::cluster_health::{JOIN_TIME, time_in_words};
 use crate::peers::echoes::Echoes;
 use crate::turn::effect::{Effects, Notice};
 use flotilla_control::ControlState;
+use flotilla_types::failure_detection::SILENCE_MAX;
 use flotilla_types::{IdMap, IdSet, Instant, NodeId};
 use std::time::Duration;
-
-/// A monitored peer that sends nothing for this long is unreachable.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// When a member was last heard.
 #[derive(Debug)]

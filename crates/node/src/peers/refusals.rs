@@ -1,10 +1,7 @@
 //! Members for which a handshake has recently failed, for one reason.
 
+use flotilla_types::failure_detection::REDIAL_TIME_MAX;
 use flotilla_types::{IdMap, Instant, NodeId};
-use std::time::Duration;
-
-/// A refused process dials again within this time, unless it has ended.
-const REDIAL_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The time of each member's last refusal.
 #[derive(Debug, Default)]

@@ -3,14 +3,12 @@
 use super::{CutOff, Hop, Local, RELAY_PAUSE, Router};
 use crate::turn::Context;
 use flotilla_protocol::request::Request;
+use flotilla_types::failure_detection::RELAY_AFTER;
 use flotilla_types::{Feature, GroupId, IdSet, Instant, NodeId, planted_bug};
 use std::time::Duration;
 
 /// How long a request waits after a node that knew no leader refused it.
 const NO_LEADER_PAUSE: Duration = Duration::from_millis(40);
-/// Other nodes relay requests after this node has missed a shard's leader for this long, which is
-/// longer than an election.
-const RELAY_AFTER: Duration = Duration::from_millis(1_500);
 /// A large request waits this much longer before it tries a relay that has not answered yet.
 const LARGE_PAUSE: Duration = Duration::from_millis(750);
 

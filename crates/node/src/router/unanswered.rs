@@ -6,11 +6,10 @@ use super::{FORMER_LEADER_TIME, Forwarded, Local, Parked, Router};
 use crate::turn::effect::ReplyTo;
 use crate::turn::{Context, Turn};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_types::failure_detection::ELECTION_TIME_MAX;
 use flotilla_types::{Feature, Instant, NodeId, planted_bug};
 use std::time::Duration;
 
-/// A group has replaced a leader that was silent for this long.
-const ELECTION_TIME_MAX: Duration = Duration::from_secs(2);
 /// A prepare that met a full link has no leader if it is not sent within this time after its pause.
 const RESEND_TIME_MAX: Duration = Duration::from_millis(500);
 

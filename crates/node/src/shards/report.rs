@@ -2,12 +2,12 @@
 
 use super::Shards;
 use super::replica::Replica;
-use crate::peers::SILENCE_MAX;
 use crate::shards::group_view::GroupView;
 use crate::shards::leadership::membership;
 use crate::turn::Context;
 use flotilla_control::Resharding;
 use flotilla_protocol::report::{Figures, GroupReport, HotKey, Report, ScrubReport};
+use flotilla_types::failure_detection::SILENCE_MAX;
 use flotilla_types::{Feature, GroupId, IdMap, IdSet, NodeId, ReplicaId, ReplicaKey, Term};
 
 impl Shards {

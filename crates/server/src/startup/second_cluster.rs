@@ -13,12 +13,11 @@ use flotilla_network::tls::NodeKey;
 use flotilla_protocol::counts::KeyCount;
 use flotilla_runtime::Runtime;
 use flotilla_runtime::handle::NodeHandle;
+use flotilla_types::failure_detection::CLAIM_LISTEN_TIME;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-/// A member dials again after at most 1.25 s, and repeats an unanswered packet after 1 s.
-const LISTEN_TIME: Duration = Duration::from_millis(2_800);
 const READ_TIME_MAX: Duration = Duration::from_secs(30);
 
 pub(super) async fn check_before_creating(
@@ -31,7 +30,7 @@ pub(super) async fn check_before_creating(
     }
     progress.set("listening for a cluster that expects a member at this address");
     let acceptor = NodeKey::generate()?.acceptor()?;
-    match timeout(LISTEN_TIME, peer::wait_for_claim(listener, &acceptor)).await {
+    match timeout(CLAIM_LISTEN_TIME, peer::wait_for_claim(listener, &acceptor)).await {
         Ok(claim) => Err(refusal(&claim, config)),
         Err(_) => Ok(()),
     }

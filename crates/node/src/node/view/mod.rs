@@ -17,11 +17,8 @@ use flotilla_protocol::sentinel::Observation;
 use flotilla_protocol::status::Location;
 use flotilla_protocol::verdict::{VerdictStage, VerdictStatus};
 use flotilla_state_machine::recoveries_before;
+use flotilla_types::failure_detection::NO_LEADER_TIME_MAX;
 use flotilla_types::{ColdSort, Feature, GroupId, Key, NodeId, Timestamp};
-use std::time::Duration;
-
-/// A node that has reached no leader for this long is not ready.
-const NO_LEADER_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The cluster and this node, as of the last event of the node.
 #[derive(Clone, Copy)]

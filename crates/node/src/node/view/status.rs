@@ -1,7 +1,7 @@
 //! Builds the status document.
 
 use super::View;
-use crate::cluster_health::{Evidence, SUSPECT_TIME, assess};
+use crate::cluster_health::{Evidence, assess};
 use flotilla_control::{
     MOVE_BYTES_PER_SECOND, MigrationRecord, Move, NodeRecord, NodeState, Observed, Rebalancing,
     Resharding, Rule, moves,
@@ -11,6 +11,7 @@ use flotilla_protocol::status::{
     ArchiveRole, ClusterStatus, ControlStatus, HotKeyStatus, HotSlot, LastScrubStatus, MoveStatus,
     NodeStatus, RebalancingStatus, ReplicaStatus, ScrubProgress, ScrubStatus, ShardStatus,
 };
+use flotilla_types::failure_detection::DOWN_AFTER;
 use flotilla_types::{
     ColdSort, Feature, GroupId, IdMap, IdSet, Membership, NodeId, ReplicaId, Role, ShardId, Slots,
 };
@@ -167,7 +168,7 @@ impl View<'_> {
             _ => known.map_or("down", |node| node.state()),
         };
         let down_for =
-            known.and_then(|node| node.unreachable_for).filter(|time| *time >= SUSPECT_TIME);
+            known.and_then(|node| node.unreachable_for).filter(|time| *time >= DOWN_AFTER);
         let last = self.cluster.reports().last(id).map(|(_, report)| report);
         let degraded = if is_reachable { known.and_then(|node| node.degraded) } else { None };
         let reported_bytes = last.map_or(0, |report| report.bytes);

@@ -1,12 +1,12 @@
 //! Drives Raft's timers, replaces dead leaders early, and reacts to changes of the leader.
 
-use crate::config::TICK;
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::shards::replica::waiting::Wake;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Fitness, FollowUp, Turn};
 use flotilla_consensus::RaftRole;
+use flotilla_types::failure_detection::TICK;
 use flotilla_types::{GroupId, NodeId, Timestamp};
 
 /// A node does not sleep if a key expires within this time.

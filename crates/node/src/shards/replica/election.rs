@@ -1,12 +1,11 @@
 //! The leader that a replica last saw, and the timers that make it campaign before Raft would.
 
 use flotilla_consensus::RaftRole;
+use flotilla_types::failure_detection::LOST_LEADER_GRACE;
 use flotilla_types::{Instant, NodeId};
 use std::time::Duration;
 
-/// If a leader's process has ended, a follower campaigns after this time unless the link returns.
-const LOST_LEADER_GRACE: Duration = Duration::from_millis(100);
-/// It repeats its campaign for this long.
+/// If a leader's process has ended, a follower repeats its campaign for this long.
 const CAMPAIGN_TIME_MAX: Duration = Duration::from_secs(2);
 /// A replica without a leader for this long asks whether it was removed: 10 election timeouts.
 const ORPHAN_AFTER: Duration = Duration::from_secs(12);

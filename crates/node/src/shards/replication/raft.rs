@@ -6,7 +6,6 @@
 //! its group is still being written.
 
 use super::log_queue::Held;
-use crate::config::TICK;
 use crate::shards::Shards;
 use crate::shards::replica::leader::Heard;
 use crate::shards::snapshot::receiver::{Install, Received};
@@ -15,6 +14,7 @@ use crate::turn::{Context, ControlApplied, FollowUp, Turn};
 use flotilla_consensus::{Message, MessageKind, Ready, StepError};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_storage::log::{InstallPhase, LogRecord};
+use flotilla_types::failure_detection::TICK;
 use flotilla_types::{GroupId, NodeId, ReplicaKey, planted_bug};
 
 impl Shards {

@@ -3,10 +3,7 @@
 use crate::shards::replica::table::Replicas;
 use crate::turn::{Context, Turn};
 use flotilla_types::GroupId;
-use std::time::Duration;
-
-/// Enough for the longest links, also before their round trips are measured.
-const ELECTION_TIME_MAX: Duration = Duration::from_secs(4);
+use flotilla_types::failure_detection::DISTANT_ELECTION_TIME_MAX;
 
 /// Asks the coordinators to finish the open transactions of the shards led here. This node
 /// finishes those whose coordinator is unreachable or late.
@@ -29,5 +26,5 @@ fn seems_leaderless(replicas: &Replicas, group: GroupId, cx: &Context) -> bool {
     // A voter that this node does not reach may lead the others.
     let may_be_relayed = !lacks_majority && reachable < record.voters.len();
     let Some(since) = replica.election.leaderless_since() else { return false };
-    !may_be_relayed && (lacks_majority || cx.now.instant >= since + ELECTION_TIME_MAX)
+    !may_be_relayed && (lacks_majority || cx.now.instant >= since + DISTANT_ELECTION_TIME_MAX)
 }

@@ -13,6 +13,7 @@ mod tests;
 use super::roles::Referrals;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use flotilla_protocol::sentinel::{Announcement, Bucket, Choice, Observation};
+use flotilla_types::failure_detection::SENTINEL_PAUSE_MIN;
 use flotilla_types::{IdMap, IdSet, Instant, NodeId, Rng};
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -29,8 +30,6 @@ const LOST_TIME: Duration = Duration::from_secs(20);
 const STEADY_TIME: Duration = Duration::from_secs(20);
 /// Within this time, each Sentinel that is reachable has been heard.
 const LEARN_TIME_MAX: Duration = Duration::from_millis(1500);
-/// After such a gap between two observations, the others may have given up on this node.
-const PAUSE_MIN: Duration = Duration::from_millis(800);
 
 pub(super) struct Directory {
     own: Announcement,
@@ -270,7 +269,7 @@ impl Directory {
     }
 
     fn was_paused(&self, now: Instant) -> bool {
-        now.saturating_since(self.observed) >= PAUSE_MIN
+        now.saturating_since(self.observed) >= SENTINEL_PAUSE_MIN
     }
 
     fn next_phase(&self, seen: &Observation, now: Instant) -> Phase {

@@ -6,11 +6,11 @@
 //! A write may follow a decision into the log before that is applied (decision 91). Reads do not go
 //! through the log, so for them a key keeps its holder until then.
 
-use crate::peers::SILENCE_MAX;
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::transaction::{Prepare, TransactionId};
 use flotilla_state_machine::transaction::open::{BULK_KEYS_MIN, OpenTransaction};
+use flotilla_types::failure_detection::SILENCE_MAX;
 use flotilla_types::{Feature, GroupId, IdSet, Instant, Key, KeyRange, NodeId, Slots};
 use std::collections::BTreeMap;
 use std::time::Duration;
