@@ -1,12 +1,18 @@
 //! Splits and merges without faults.
 
-use super::seconds;
+use super::driver::{key_in, quiet, run_for, send, start};
+use super::{GROUP, request, seconds};
 use flotilla_node::NodeConfig;
+use flotilla_protocol::admin::AdminAction;
+use flotilla_protocol::keyspace::even_range;
+use flotilla_protocol::request::{Reply, Request};
+use flotilla_protocol::transaction::{ShardRead, ShardReply};
 use flotilla_sim::clients::history::{Answer, Call, Moment};
 use flotilla_sim::scenario::{Family, Latency, Scenario};
 use flotilla_sim::trace::Lines;
 use flotilla_sim::verdict::desired;
-use flotilla_sim::world::{SimEvent, World};
+use flotilla_sim::world::{ReplySlot, SimEvent, World};
+use flotilla_types::{Key, Mutation};
 use std::time::Duration;
 
 #[test]
@@ -50,4 +56,67 @@ fn no_request_fails_or_waits_long_because_of_a_migration() {
             );
         }
     }
+}
+
+/// Sends puts of the next ascending keys, and adds their replies.
+fn write(
+    world: &mut World,
+    prefix: &str,
+    count: usize,
+    value_bytes: usize,
+    replies: &mut Vec<ReplySlot>,
+) {
+    for _ in 0..count {
+        let key = Key::new(format!("{prefix}{:06}", replies.len())).expect("a key");
+        replies.push(send(
+            world,
+            0,
+            Request::Write(Mutation::put(key, vec![7; value_bytes])),
+            seconds(5),
+        ));
+    }
+}
+
+fn assert_all_written(world: &mut World, replies: &[ReplySlot]) {
+    run_for(world, seconds(1));
+    assert!(replies.iter().all(|reply| matches!(*reply.borrow(), Some(Reply::Written(_)))));
+}
+
+#[test]
+fn split_overtakes_ascending_keys_in_either_half_or_in_both() {
+    let [low, high] = [0, 1].map(|half| format!("{{{}}}", key_in(even_range(half, 2))));
+    for prefix in [&low, &high, "k"] {
+        let mut scenario = quiet(3, 1);
+        scenario.node.snapshot_chunk_bytes = 4 << 10;
+        scenario.round_trip = Duration::from_millis(10);
+        let mut world = start(scenario);
+        world.request_as_operator(AdminAction::Split { shard: 0, slot: Some(8_192) });
+        let mut replies = Vec::new();
+        let has_ended = (0..1_500).any(|_| {
+            write(&mut world, prefix, 6, 1_000, &mut replies);
+            run_for(&mut world, Duration::from_millis(10));
+            desired(&world).is_some_and(|(control, _)| control.layout.ended.iter().sum::<u64>() > 0)
+        });
+        assert!(has_ended, "the split does not overtake the keys {prefix:?}");
+        assert_all_written(&mut world, &replies);
+    }
+}
+
+#[test]
+fn search_for_the_border_of_a_split_overtakes_ascending_keys() {
+    let mut world = start(quiet(1, 1));
+    let mut replies = Vec::new();
+    let mut cursor = None;
+    let last_page = (1..=5).find(|_| {
+        // This is twice the usual size of a page.
+        write(&mut world, "k", 130, 16_000, &mut replies);
+        assert_all_written(&mut world, &replies);
+        let read = Request::ReadShard(GROUP, ShardRead::Sizes(cursor.take()).into());
+        match request(&mut world, 0, read, seconds(5)) {
+            Some(Reply::Shard(ShardReply::Sizes(_, next))) => cursor = next,
+            other => panic!("{other:?}"),
+        }
+        cursor.is_none()
+    });
+    assert_eq!(last_page, Some(2));
 }

@@ -6,6 +6,7 @@ use super::removals::Removals;
 use super::{StateMachineFaults, StopReason};
 use crate::format::rows::RowWriter;
 use crate::format::state::ReplicaState;
+use crate::read::budget::NewRows;
 use crate::sessions::SessionTable;
 use crate::transaction::draft::Creations;
 use flotilla_protocol::counts::SpaceCounts;
@@ -32,6 +33,7 @@ pub(crate) struct LoadedReplica {
     pub(crate) removals: Removals,
     pub(crate) expiry: ExpirySweep,
     pub(crate) creations: Creations,
+    pub(crate) new_rows: NewRows,
     /// The term of the last mark for watches.
     pub(super) marked_term: Term,
 }
@@ -63,6 +65,7 @@ impl LoadedReplica {
         let Tables { idempotency, sessions, removals } = tables;
         let RowPrefix { under, generation } = state.row_prefix(replica);
         LoadedReplica {
+            new_rows: NewRows::default(),
             prefix: layout::data_prefix(under, generation),
             creations: Creations::new(state.applied.0),
             state,

@@ -140,7 +140,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         before: Option<KeyHead>,
         after: Option<Stored>,
     ) -> Result<(), EntryError> {
-        let LoadedReplica { state, prefix, creations, .. } = self.loaded;
+        let LoadedReplica { state, prefix, creations, new_rows, .. } = self.loaded;
         state.hash = match (&after, before) {
             (Some(Stored { head, value }), _) => {
                 self.writer.put_key(prefix, &key, *head, value, before, state.hash)
@@ -151,6 +151,11 @@ impl<S: StateStore> EntryApplier<'_, S> {
         let was_absent = before.is_none_or(|head| head.is_expired(state.clock));
         if was_absent && after.is_some() && state.ownership.owns(&key) {
             creations.note(&key, state.applied.0.next());
+        }
+        if before.is_none()
+            && let Some(created) = &after
+        {
+            new_rows.note(&key, created.value.len());
         }
         let head = after.as_ref().map(|stored| stored.head);
         self.index_deadline(&key, before, head);

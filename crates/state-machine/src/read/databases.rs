@@ -1,5 +1,6 @@
 //! Reads the sizes of keys: all of them for the first count, and some for an eviction.
 
+use super::budget::Budget;
 use super::key::read_chunks;
 use super::pages::Rows;
 use super::scan::Row;
@@ -34,7 +35,7 @@ impl Rows {
             *sum = sum.wrapping_add(bytes);
             Ok(0)
         };
-        self.walk(&Filter::all(Spaces::Databases), None, usize::MAX, |_| true, add)?;
+        self.walk(&Filter::all(Spaces::Databases), None, Budget::of(usize::MAX), |_| true, add)?;
         Ok(sums)
     }
 
@@ -58,7 +59,13 @@ impl Rows {
                 Ok(0)
             };
             cursor = self
-                .walk(&filter, cursor.as_ref(), STEP_BYTES, |slot| slots.contains(slot), add)?
+                .walk(
+                    &filter,
+                    cursor.as_ref(),
+                    Budget::of(STEP_BYTES),
+                    |slot| slots.contains(slot),
+                    add,
+                )?
                 .cursor();
             let has_all = match cursor {
                 None => std::mem::replace(&mut has_wrapped, true) || search.after.is_none(),

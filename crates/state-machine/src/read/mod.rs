@@ -1,5 +1,6 @@
 //! Reads rows without changing them.
 
+pub(crate) mod budget;
 pub mod databases;
 mod deadlines;
 pub mod key;

@@ -3,6 +3,7 @@
 //! The apply thread takes a view, and a scan thread reads its rows. So a cold disk or a long run of
 //! deleted rows does not delay writes.
 
+use super::budget::Budget;
 use super::deadlines::DeadlineRead;
 use super::key::read_chunks;
 use super::scan::{Row, SharedView, Source};
@@ -70,6 +71,8 @@ pub struct PageRead {
     pub replica: ReplicaKey,
     rows: Rows,
     kind: ReadKind,
+    /// Lets the pages of a split or merge overtake new keys.
+    lead_bytes: usize,
 }
 
 /// The rows of a replica at one moment.
@@ -178,6 +181,12 @@ impl<S: StateStore> Applier<S> {
                 ReadKind::Copy { request, page: Box::new(page), open: open.map(Box::new) }
             }
         };
+        let lead_bytes = match &kind {
+            ReadKind::Sizes(after)
+            | ReadKind::Copy { request: ListRequest { after, .. }, .. }
+            | ReadKind::Clean { after, .. } => loaded.new_rows.take_lead(after.as_ref()),
+            _ => 0,
+        };
         let rows = |view| Rows {
             replica,
             row_prefix: state.row_prefix(replica),
@@ -186,7 +195,7 @@ impl<S: StateStore> Applier<S> {
                 .chain(state.spaces.iter().map(|(space, _)| space))
                 .collect(),
         };
-        let read = |view| PageRead { replica, rows: rows(view), kind };
+        let read = |view| PageRead { replica, rows: rows(view), kind, lead_bytes };
         Some(self.store.view().map(read).map(PageStart::Read))
     }
 }
@@ -197,7 +206,7 @@ impl PageRead {
         let all = Filter::all(Spaces::All);
         Ok(match self.kind {
             ReadKind::List(request, position, clock) => {
-                let (keys, listed) = rows.list(&request)?;
+                let (keys, listed) = rows.list(&request, self.lead_bytes)?;
                 Reply::Shard(ShardReply::Listed(ListPage { keys, position, clock, listed }))
             }
             ReadKind::Deadlines(read) => {
@@ -215,11 +224,12 @@ impl PageRead {
                     sizes.push((key.slot().0, key.as_bytes().len() as u32 + head.value_bytes));
                     Ok(0)
                 };
-                let listed = rows.walk(&all, after.as_ref(), SIZES_BYTES, |_| true, add)?;
+                let budget = Budget::of(SIZES_BYTES + self.lead_bytes);
+                let listed = rows.walk(&all, after.as_ref(), budget, |_| true, add)?;
                 Reply::Shard(ShardReply::Sizes(sizes, listed.cursor()))
             }
             ReadKind::Copy { request, mut page, open } => {
-                let (keys, listed) = rows.list(&request)?;
+                let (keys, listed) = rows.list(&request, self.lead_bytes)?;
                 page.changes.extend(keys);
                 match (open, &mut page.end) {
                     (Some(open), end) if listed == Listed::All => *end = *open,
@@ -235,8 +245,8 @@ impl PageRead {
                     Ok(head.chunks as usize * CHUNK_COST)
                 };
                 let is_foreign = |slot| !owned.contains(slot);
-                let listed =
-                    rows.walk(&all, after.as_ref(), bytes_max as usize, is_foreign, add)?;
+                let budget = Budget::of(bytes_max as usize).with_lead(self.lead_bytes);
+                let listed = rows.walk(&all, after.as_ref(), budget, is_foreign, add)?;
                 let end = PageEnd::Cleaned(foreign, listed.cursor());
                 reply_of(Page { serial, changes: Vec::new(), results: Vec::new(), end })
             }
@@ -246,7 +256,11 @@ impl PageRead {
 
 impl Rows {
     /// The keys of one page, and how far the list has come.
-    fn list(&self, request: &ListRequest) -> Result<(Vec<KeyChange>, Listed), StoreError> {
+    fn list(
+        &self,
+        request: &ListRequest,
+        lead_bytes: usize,
+    ) -> Result<(Vec<KeyChange>, Listed), StoreError> {
         let mut keys = Vec::new();
         let add = |Row { key, head, inline }| {
             let value = match (request.filter.keys_only, head.chunks) {
@@ -267,7 +281,8 @@ impl Rows {
         };
         let ListRequest { filter, after, bytes_max, slots, .. } = request;
         let is_selected = |slot| slots.contains(slot);
-        let listed = self.walk(filter, after.as_ref(), *bytes_max as usize, is_selected, add)?;
+        let budget = Budget::of(*bytes_max as usize).with_lead(lead_bytes);
+        let listed = self.walk(filter, after.as_ref(), budget, is_selected, add)?;
         Ok((keys, listed))
     }
 
@@ -276,7 +291,7 @@ impl Rows {
         &self,
         filter: &Filter,
         after: Option<&Key>,
-        mut budget: usize,
+        mut budget: Budget,
         is_selected: impl Fn(Slot) -> bool,
         mut visit: impl FnMut(Row) -> Result<usize, StoreError>,
     ) -> Result<Listed, StoreError> {

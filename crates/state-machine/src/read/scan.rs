@@ -3,6 +3,7 @@
 //! It reads a few rows ahead in each shard and merges them. Values in chunks are read only when
 //! their key is returned.
 
+use super::budget::{Budget, ROW_BYTES};
 use super::key::{clock_if_current, read_chunks};
 use crate::format::rows::{decode_head, parse_name};
 use bytes::Bytes;
@@ -23,8 +24,6 @@ use std::sync::Arc;
 const READ_AHEAD_ROWS_MIN: usize = 8;
 /// The most bytes to read ahead in a shard, except for a single longer row.
 const READ_AHEAD_BYTES: usize = 256 << 10;
-/// Looking at a row costs as much as reading this many bytes.
-const ROW_BYTES: usize = 64;
 
 /// The rows of a store at one moment.
 #[derive(Clone)]
@@ -223,20 +222,20 @@ impl<'a> Source<'a> {
     /// returns the cost beyond the row itself.
     pub(crate) fn walk(
         &self,
-        budget: &mut usize,
+        budget: &mut Budget,
         is_selected: impl Fn(Slot) -> bool,
         mut visit: impl FnMut(Row) -> Result<usize, StoreError>,
     ) -> Result<Listed, StoreError> {
         let mut listed = Listed::All;
         if self.from < self.to {
             self.view.try_scan(&self.from, &self.to, &mut |row_key, row| {
-                let cost = if is_selected(slot_of(self.space, row_key)) {
-                    visit(read_row(row_key, row)?)?
+                let bytes = ROW_BYTES + row_key.len() + row.len();
+                if is_selected(slot_of(self.space, row_key)) {
+                    budget.note_visited(bytes + visit(read_row(row_key, row)?)?);
                 } else {
-                    0
-                };
-                *budget = budget.saturating_sub(ROW_BYTES + row_key.len() + row.len() + cost);
-                if *budget > 0 {
+                    budget.note_skipped(bytes);
+                }
+                if !budget.is_used() {
                     return Ok(ControlFlow::Continue(()));
                 }
                 listed = Listed::Through(read_key(row_key)?);

@@ -245,7 +245,7 @@ impl Serving<'_> {
             },
             _ => Pace::Steady,
         };
-        // The list must be faster than new keys arrive, and it skips the rows of other slots.
+        // The list must be faster than new keys of the moving slots arrive.
         let created: usize = unlisted
             .iter()
             .filter(|change| change.kind == ChangeKind::Create)
