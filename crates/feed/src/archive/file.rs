@@ -14,6 +14,8 @@ const PACKED_MAGIC: &[u8] = b"FLOTARC2";
 pub(super) const HEADER_BYTES_MAX: u64 = 256;
 /// Limits the plan of a restore. Such a base has 16 TiB.
 const PARTS_MAX: u64 = 1 << 20;
+/// LZ4 cannot compress better, so a section that states a greater length is damaged.
+const LZ4_RATIO_MAX: usize = 255;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Header {
@@ -208,7 +210,7 @@ impl ArchiveFile {
 
     fn decompress(&self, mut section: &[u8]) -> Result<Bytes, ArchiveError> {
         if let Ok(length) = section.try_get_u32_le()
-            && length as usize <= BLOCK_BYTES_MAX
+            && length as usize <= BLOCK_BYTES_MAX.min(LZ4_RATIO_MAX * section.len())
             && let Ok(bytes) = lz4_flex::decompress(section, length as usize)
         {
             return Ok(bytes.into());

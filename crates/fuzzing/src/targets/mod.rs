@@ -1,6 +1,7 @@
 //! The targets, grouped by the crate of the decoder.
 
 mod api;
+mod backup;
 mod call;
 mod collection;
 mod lines;
@@ -31,6 +32,8 @@ pub const TARGETS: &[Target] = &[
     Target { name: "lua_pattern", run: lua::pattern, seeds: lua::pattern_seeds },
     Target { name: "ndjson_line", run: lines::ndjson_line, seeds: lines::ndjson_line_seeds },
     Target { name: "import_file", run: lines::import_file, seeds: lines::import_file_seeds },
+    Target { name: "backup", run: backup::backup, seeds: backup::backup_seeds },
+    Target { name: "archive", run: backup::archive, seeds: backup::archive_seeds },
     Target { name: "log_record", run: storage::log_record, seeds: storage::log_record_seeds },
     Target { name: "log_recovery", run: storage::log_recovery, seeds: storage::log_recovery_seeds },
     Target { name: "log_sectors", run: storage::log_sectors, seeds: storage::log_sectors_seeds },
