@@ -11,7 +11,8 @@ use crate::cluster::TestCluster;
 use crate::releases::content::{Content, Preserved};
 use crate::releases::stored_data::assert_opens_whole;
 use crate::releases::{
-    RELEASE_01, RELEASE_02, RELEASE_04, archive, current_binary, current_source, fixtures, names,
+    RELEASE_01, RELEASE_02, RELEASE_04, RELEASE_05, archive, current_binary, current_source,
+    fixtures, names,
 };
 use flotilla_types::Rng;
 use std::collections::BTreeMap;
@@ -24,6 +25,8 @@ const THIS_RELEASE: &str = env!("CARGO_PKG_VERSION");
 const COMMIT_03: &str = "36f85de";
 /// Release 0.4.0.
 const COMMIT_04: &str = "b2853739";
+/// Release 0.5.0.
+const COMMIT_05: &str = "b3ed19fe";
 const KILLS: u32 = 20;
 const CLUSTERS: [&str; 4] = ["one-stopped", "one-killed", "three-stopped", "three-killed"];
 
@@ -74,12 +77,22 @@ fn write_cluster(release: &str, name: &str, ballast_mib: u8) -> TestCluster {
     cluster
 }
 
-/// The release recorded its list before its last commit.
 #[test]
 #[ignore = "needs the binaries of earlier releases"]
 fn fixture_of_04_lists_all_its_names() {
-    let listed = std::fs::read_to_string(fixtures(RELEASE_04).join("names.txt")).expect("a list");
-    let mut missing = names::collect(&binary_of(COMMIT_04), &source_of(COMMIT_04));
+    assert_lists_all_names(RELEASE_04, COMMIT_04);
+}
+
+#[test]
+#[ignore = "needs the binaries of earlier releases"]
+fn fixture_of_05_lists_all_its_names() {
+    assert_lists_all_names(RELEASE_05, COMMIT_05);
+}
+
+/// A release records its list before its last commit.
+fn assert_lists_all_names(release: &str, commit: &str) {
+    let listed = std::fs::read_to_string(fixtures(release).join("names.txt")).expect("a list");
+    let mut missing = names::collect(&binary_of(commit), &source_of(commit));
     for name in listed.lines() {
         missing.remove(name);
     }
@@ -98,6 +111,12 @@ fn clusters_before_04_open_whole() {
 #[ignore = "needs the binaries of earlier releases"]
 fn clusters_of_04_open_whole() {
     assert_clusters_open_whole(COMMIT_04);
+}
+
+#[test]
+#[ignore = "needs the binaries of earlier releases"]
+fn clusters_of_05_open_whole() {
+    assert_clusters_open_whole(COMMIT_05);
 }
 
 fn assert_clusters_open_whole(release: &str) {

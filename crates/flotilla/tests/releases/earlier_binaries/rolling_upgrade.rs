@@ -1,7 +1,7 @@
 //! Upgrades a cluster node by node under load, returns to its release, and upgrades it again.
 
 use super::queue_client::QueueClient;
-use super::{COMMIT_03, COMMIT_04, binary_of, write_cluster};
+use super::{COMMIT_03, COMMIT_04, COMMIT_05, binary_of, write_cluster};
 use crate::cluster::TestCluster;
 use crate::releases::cluster::send;
 use crate::releases::content::{Content, Preserved};
@@ -47,6 +47,12 @@ fn upgrade_from_03_and_return_lose_nothing() {
 #[ignore = "needs the binaries of earlier releases"]
 fn upgrade_from_04_and_return_lose_nothing() {
     upgrade_with_queues(COMMIT_04);
+}
+
+#[test]
+#[ignore = "needs the binaries of earlier releases"]
+fn upgrade_from_05_and_return_lose_nothing() {
+    upgrade_with_queues(COMMIT_05);
 }
 
 fn upgrade_with_queues(release: &str) {
@@ -101,7 +107,13 @@ fn upgrade_return_and_upgrade(mut cluster: TestCluster, release: &str, load: Loa
     }
     Content::load(&cluster).verify(&cluster, Preserved::Versions);
     replicas::verify(&mut cluster);
-    assert!(cluster.refusal(0, old).contains("format 4"));
+    if release == COMMIT_05 {
+        // It has the same format level, so the way back stays open.
+        cluster.start_all(old);
+        Content::load(&cluster).verify(&cluster, Preserved::Versions);
+    } else {
+        assert!(cluster.refusal(0, old).contains("format 4"));
+    }
     println!("{rounds} writes and {rounds} transactions, each applied once");
     println!("rounds of the queues: {:?}", load.queue_rounds());
 }
