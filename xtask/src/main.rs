@@ -13,7 +13,7 @@ use std::process::Command;
 const HELP: &str = "usage: cargo xtask TASK
   ci             run all checks of CI
   long-tests     run the tests that take long, or need root or other programs;
-                 one part: simulated, real, or benchmarks (not run by default)
+                 one part: simulated or real; not run by default: benchmarks, known-faults
   tidy           check dependencies between crates, the deterministic core and module docs
   golden         rewrite the outputs of golden scripts (review the diff like code)
   sim [ARGS]     run the simulation: --seed N, --seeds A..B, --plant FAULT, ...
@@ -60,6 +60,8 @@ fn long_tests(part: Option<&str>) -> Result<()> {
         ["simulation::", "moves::", "scripted::", "::model::", "::tests::", "million_fields"];
     // Unoptimized, its commands need much of their timeout even with a whole core.
     const ALONE: &str = "200_000_keys";
+    // Each of these fails until its fault is fixed. Its attribute `ignore` has the reason.
+    const KNOWN_FAULTS: &str = "known_fault_";
     let mut arguments = vec![
         "test",
         "--workspace",
@@ -71,8 +73,12 @@ fn long_tests(part: Option<&str>) -> Result<()> {
         "--test-threads=4",
         "--skip=earlier_binaries::",
     ];
+    if part == Some("known-faults") {
+        arguments.push(KNOWN_FAULTS);
+        return cargo(&arguments);
+    }
     let alone = [&arguments[..], &[ALONE]].concat();
-    arguments.extend(["--skip", ALONE]);
+    arguments.extend(["--skip", ALONE, "--skip", KNOWN_FAULTS]);
     match part {
         None => arguments.push("--skip=benchmarks::"),
         Some("simulated") => arguments.extend(SIMULATED),
@@ -81,7 +87,9 @@ fn long_tests(part: Option<&str>) -> Result<()> {
             arguments.extend(SIMULATED.into_iter().flat_map(|module| ["--skip", module]));
         }
         Some("benchmarks") => arguments.push("benchmarks::"),
-        Some(other) => bail!("unknown part {other:?}: expected simulated, real or benchmarks"),
+        Some(other) => {
+            bail!("unknown part {other:?}: expected simulated, real, benchmarks or known-faults")
+        }
     }
     cargo(&arguments)?;
     if matches!(part, None | Some("real")) { cargo(&alone) } else { Ok(()) }

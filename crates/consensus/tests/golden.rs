@@ -62,6 +62,13 @@ impl Runner {
             "new" => self.cluster.add(id(next()?)?, Disk::default()),
             "campaign" => self.cluster.group(id(next()?)?).campaign(),
             "forget-leader" => self.cluster.group(id(next()?)?).forget_leader(),
+            // distance 9: all replicas expect round trips of that many ticks
+            "distance" => {
+                let ticks = next()?.parse()?;
+                for replica in self.cluster.replicas.values_mut() {
+                    replica.group.set_round_trip_ticks(ticks);
+                }
+            }
             // tick n1 60
             "tick" => {
                 let (id, count) = (id(next()?)?, next()?.parse::<usize>()?);

@@ -1,14 +1,16 @@
 //! The process of a leader ends under load. The others learn it from their connections, and do not
 //! wait for the election timeout.
 
-use super::{leader, seconds};
+use super::driver::{key_in, quiet, run_for, send, start};
+use super::{GROUP, leader, seconds};
 use flotilla_node::Event;
+use flotilla_protocol::request::Request;
 use flotilla_sim::clients::history::Moment;
 use flotilla_sim::scenario::{Family, Latency, Scenario};
 use flotilla_sim::trace::Lines;
 use flotilla_sim::verdict;
 use flotilla_sim::world::World;
-use flotilla_types::GroupId;
+use flotilla_types::{GroupId, Slots};
 use std::time::Duration;
 
 /// The election timeout is at least 600 ms.
@@ -42,4 +44,19 @@ fn busy_shards_have_new_leaders_before_the_election_timeout() {
             assert!(leader(&world, group).is_some_and(|host| host != 0), "seed {seed}: {group}");
         }
     }
+}
+
+/// A follower grants no vote until its election timeout, and slow turns drop most of its ticks.
+#[test]
+fn slow_turns_of_a_voter_do_not_stretch_an_election() {
+    let mut world = start(quiet(3, 1));
+    let frozen = leader(&world, GROUP).expect("a leader");
+    let slow = (frozen + 1) % 3;
+    // An idle node would plan to sleep through its ticks, and count them.
+    send(&mut world, slow, Request::Get { key: key_in(Slots::ALL) }, seconds(60));
+    world.hosts[slow].sickness.turns = Duration::from_millis(300);
+    run_for(&mut world, seconds(2));
+    assert_eq!(leader(&world, GROUP), Some(frozen));
+    world.hosts[frozen].paused_until = world.now + seconds(60);
+    assert!(world.run_until_true(seconds(5), |world| leader(world, GROUP) != Some(frozen)));
 }

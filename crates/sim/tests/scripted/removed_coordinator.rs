@@ -4,7 +4,9 @@ use super::driver::{freeze_coordinator, quiet, run_for, start};
 use super::{leader, request, seconds};
 use flotilla_protocol::admin::{AdminAction, AdminRequest, RemovalMode};
 use flotilla_protocol::request::{Reply, Request};
+use flotilla_sim::injection::Ending;
 use flotilla_sim::verdict::{desired, views};
+use flotilla_sim::world::World;
 use flotilla_types::{GroupId, Outcome};
 
 const COORDINATOR: usize = 3;
@@ -56,4 +58,28 @@ fn removed_coordinator_does_not_repeat_a_forgotten_transaction() {
 #[test]
 fn level_1_keeps_the_transactions_of_a_removed_coordinator() {
     assert_eq!(resume_after_removal(1), 6);
+}
+
+/// The shard cannot be dropped at level 1, which the checker of convergence must allow.
+#[test]
+fn merged_shard_stays_for_the_transaction_of_a_removed_coordinator() {
+    let mut scenario = quiet(4, 1);
+    scenario.formats.max = 1;
+    let mut world = start(scenario);
+    let operate = |world: &mut World, action| {
+        world.send_operator_request(0, AdminRequest { action, dry_run: false, token: None });
+        run_for(world, seconds(15));
+    };
+    operate(&mut world, AdminAction::Split { shard: 0, slot: Some(8_192) });
+    operate(&mut world, AdminAction::Drain { node: "n4".into() });
+    freeze_coordinator(&mut world);
+    run_for(&mut world, seconds(8));
+    operate(&mut world, AdminAction::Remove { node: "n4".into(), mode: RemovalMode::Force });
+    operate(&mut world, AdminAction::Merge { shards: [0, 1] });
+    world.end_fault(Ending::Mend((0..COORDINATOR).map(|host| (host, COORDINATOR)).collect()));
+    world.wait_until_converged();
+    assert_eq!(world.violation, None);
+    let (control, _) = desired(&world).expect("a leader");
+    assert_eq!(control.layout.slots.shard_count(), 1, "{:?}", world.operator_reply);
+    assert_eq!(views(&world).iter().filter(|(_, view)| view.committed == 1).count(), 6);
 }

@@ -11,6 +11,7 @@ use flotilla_sim::injection::Ending;
 use flotilla_sim::machine::host::FlippedRow;
 use flotilla_sim::machine::network::HostNumber;
 use flotilla_sim::scenario::Scenario;
+use flotilla_sim::trace::Lines;
 use flotilla_sim::verdict;
 use flotilla_sim::world::World;
 use flotilla_storage::store::{StateStore, layout};
@@ -325,4 +326,55 @@ fn writes_of_a_node_that_hears_nothing_do_not_hide_a_lost_end() {
     let from = world.hosts[(host + 1) % 3].node_id().expect("it runs");
     world.deliver(host, Event::Messages { from, messages });
     assert!(world.run_until_true(seconds(1), World::has_unsure_replicas));
+}
+
+#[test]
+fn node_starts_if_its_log_has_lost_a_removal_that_its_store_has_finished() {
+    let mut world = start(quiet(4, 1));
+    put(&mut world, 0);
+    // Unlike the first node, this one got a snapshot, so its log cannot rebuild the rows.
+    let host = (1..4).find(|host| replica_on(&mut world, *host).is_some()).expect("a follower");
+    let replica = replica_on(&mut world, host).expect("it has one");
+    let earlier_log = world.hosts[host].disk.copy();
+    let node = world.hosts[host].name.clone();
+    operate(&mut world, 0, AdminAction::Drain { node });
+    run_for(&mut world, seconds(15));
+    world.persist_store(host);
+    world.kill(host, true);
+    let row = layout::state_key(ReplicaKey { group: GROUP, replica });
+    assert_eq!(world.hosts[host].store.engine().get(&row).expect("readable"), None);
+
+    world.hosts[host].disk = earlier_log;
+    world.start(host);
+    world.wait_until_converged();
+    assert_has_value(&mut world, host);
+    assert_ne!(replica_on(&mut world, host), Some(replica));
+}
+
+#[test]
+fn first_node_does_not_lead_alone_after_losing_the_file_with_all_joins() {
+    let mut scenario = quiet(3, 1);
+    scenario.node.persist_interval = seconds(3_600);
+    let mut world = World::new(1, scenario, Lines::Dropped);
+    world.healed = true;
+    for host in [1, 2] {
+        // This cancels its planned start.
+        world.hosts[host].incarnation += 1;
+    }
+    run_for(&mut world, seconds(2));
+    // A copy begins a new file.
+    restart_as_copy(&mut world, 0);
+    run_for(&mut world, seconds(2));
+    world.start(1);
+    world.start(2);
+    assert!(world.run_until_true(seconds(15), |world| verdict::is_placed(world)));
+    put(&mut world, 0);
+
+    world.kill(0, true);
+    assert!(world.remove_newest_segment(0));
+    world.cut(vec![(0, 1), (0, 2), (1, 0), (2, 0)], seconds(10));
+    world.start(0);
+    let reply = request(&mut world, 0, Request::Get { key: key() }, seconds(8));
+    assert!(matches!(reply, None | Some(Reply::Failed(_))), "{reply:?}");
+    assert_has_value(&mut world, 0);
 }

@@ -130,6 +130,21 @@ fn contended_key_is_reserved_until_it_is_quiet() {
     assert_eq!(count(&rig.stats.reservations), 2);
 }
 
+/// On slow links, a conflict on each of its keys would use up the time of the call.
+#[test]
+fn call_reserves_all_its_keys_after_one_slow_conflict() {
+    let mut rig = Rig::new();
+    rig.state().hot = Some(key("a"));
+    let id = rig.submit("INCR a; INCR b");
+    rig.advance(3000);
+    while count(&rig.stats.conflicts) == 0 {
+        assert!(rig.step());
+    }
+    rig.state().hot = Some(key("b"));
+    assert_eq!(rig.value(id), Integer(1));
+    assert_eq!(count(&rig.stats.conflicts), 1);
+}
+
 #[test]
 fn undeclared_contended_key_is_reserved_without_a_conflict() {
     let mut rig = Rig::new();

@@ -1,6 +1,7 @@
 //! Tests links over loopback sockets, between nodes and with invalid clients.
 
 mod addresses;
+mod claims;
 mod memory;
 mod threads;
 

@@ -6,7 +6,8 @@ use crate::turn::event::ReplyId;
 use bytes::{Bytes, BytesMut};
 use flotilla_protocol::call::{Recipient, RoutedCall};
 use flotilla_protocol::session::SessionStep;
-use flotilla_types::Key;
+use flotilla_protocol::transaction::{Part, Prepare, TransactionId};
+use flotilla_types::{Key, Mutation, NodeId, Operation, Transaction};
 
 struct TestSessions {
     sessions: Sessions,
@@ -26,8 +27,12 @@ impl TestSessions {
     fn call(&mut self, recipient: Option<Recipient>, reply: Reply) -> u64 {
         let call =
             RoutedCall { recipient, ..RoutedCall::new(Key::new("k").ok(), true, Bytes::new()) };
-        let client = Waiter::new(ReplyTo::Local(ReplyId(1)), at(10).instant);
-        let waiter = self.sessions.begin(client, &Request::Call(call.into()), &self.cx);
+        self.send(&Request::Call(call.into()), 10, reply)
+    }
+
+    fn send(&mut self, request: &Request, expires: u64, reply: Reply) -> u64 {
+        let client = Waiter::new(ReplyTo::Local(ReplyId(1)), at(expires).instant);
+        let waiter = self.sessions.begin(client, request, &self.cx);
         let number = waiter.ticket.expect("it may write").number;
         self.sessions.handle_reply(SHARD.group, number, reply, &self.cx, &mut self.turn);
         number
@@ -97,5 +102,29 @@ fn only_a_pop_waits_for_its_outcome_beyond_its_deadline() {
         assert_eq!(test.reply(), None);
         test.tick(seconds);
         assert_eq!(test.reply(), Some(Reply::Failed(Failure::leader_changed())));
+    }
+}
+
+/// A prepare expires a tenth before its transaction, and its shard may elect a leader just then.
+#[test]
+fn lost_vote_is_recovered_until_the_deadline_of_its_transaction() {
+    let put = Operation::Write(Mutation::put(Key::new("k").unwrap(), "v"));
+    let prepare = Prepare {
+        id: TransactionId { coordinator: NodeId(1), run: 1, number: 1 },
+        participants: vec![SHARD.group],
+        part: Part { transaction: Transaction::of(vec![put]), ..Part::default() },
+        may_wait: false,
+    };
+    let request = Request::WriteShard(SHARD.group, Arc::new(ShardWrite::Prepare(prepare)));
+    let lost = Reply::Failed(Failure::leader_changed());
+    let mut kept = BytesMut::new();
+    Reply::Absent.encode(&mut kept);
+    for (elected_at, expected) in [(19, Reply::Absent), (20, lost.clone())] {
+        let mut test =
+            TestSessions { sessions: Sessions::new(1), cx: context(), turn: Turn::default() };
+        let number = test.send(&request, 18, lost.clone());
+        test.tick(elected_at);
+        test.answer_step(0, vec![(number, Settlement::Applied(kept.clone().freeze()))]);
+        assert_eq!(test.reply(), Some(expected));
     }
 }

@@ -365,6 +365,8 @@ impl Migrations {
 mod tests {
     use super::*;
     use crate::fixtures::{SHARD, at, context};
+    use flotilla_protocol::migration::Copied;
+    use flotilla_types::{ShardId, Slots};
 
     #[test]
     fn leader_has_one_request_in_flight_and_stops_when_its_replica_leaves() {
@@ -387,5 +389,37 @@ mod tests {
         replicas.remove(&SHARD.group);
         migrations.advance(&mut replicas, &transfers, &cx, &mut Turn::default());
         assert_eq!(migrations.next_step(), None);
+    }
+
+    /// The release carries the counts of the last page. With those of another page, the source would
+    /// miscount its keys.
+    #[test]
+    fn slots_are_not_released_if_a_delayed_page_took_the_place_of_the_last_one() {
+        let cx = context();
+        let migration =
+            Migration { number: 1, source: ShardId(1), target: ShardId(0), slots: Slots::ALL };
+        let copied = |position| Copied { position: Position(position), ..Copied::default() };
+        let releases = |applied_position| {
+            let mut replica = Replica::lone_leader(&cx);
+            let mut migrator = Migrator::default();
+            let end = PageEnd::Copied(
+                copied(20),
+                Pace::CaughtUp { growth: Default::default(), voters: 1 },
+            );
+            let page = Box::new(Page { serial: 0, changes: Vec::new(), results: Vec::new(), end });
+            migrator.load(
+                page,
+                &replica,
+                &mut Transfers::new(cx.now.instant),
+                &cx,
+                &mut Turn::default(),
+            );
+            replica.fake_applied(|result| {
+                result.ownership.serial = 1;
+                result.ownership.phase = Phase::Receiving(migration, copied(applied_position));
+            });
+            migrator.release(&mut replica, &cx).is_some()
+        };
+        assert_eq!([10, 20].map(releases), [false, true]);
     }
 }

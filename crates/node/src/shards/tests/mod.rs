@@ -5,6 +5,7 @@ mod damage;
 mod fast_followers;
 mod members;
 mod migration;
+mod readiness;
 mod replication;
 mod store_work;
 
@@ -125,7 +126,15 @@ impl TestShards {
         self
     }
 
-    fn shard(&mut self) -> &mut Replica {
+    /// Sets the time, at which both other nodes are heard.
+    pub(super) fn hear_peers_at(&mut self, seconds: u64) {
+        self.at(seconds);
+        for peer in [NodeId(2), NodeId(3)] {
+            self.cx.peers.note_heard(peer, self.cx.now.instant);
+        }
+    }
+
+    pub(super) fn shard(&mut self) -> &mut Replica {
         self.shards.replicas.get_mut(&SHARD.group).expect("it is here")
     }
 

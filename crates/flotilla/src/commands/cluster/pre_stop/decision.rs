@@ -1,9 +1,35 @@
 //! Decides whether a node has to delay its stop.
 
 use flotilla_protocol::status::{ClusterStatus, NodeStatus};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// With fewer nodes or replicas, no stop is ever safe, so waiting does not help.
 const REDUNDANCY_MIN: usize = 3;
+/// A node may still look healthy for this long after its hook has ended.
+const STOP_TIME_MAX: Duration = Duration::from_secs(15);
+
+/// The peers whose hooks have answered, with the time of their last answers. A hook ends before
+/// its node stops, and no other node may take that moment for its own turn.
+#[derive(Default)]
+pub(super) struct TerminatingPeers(BTreeMap<String, Instant>);
+
+impl TerminatingPeers {
+    pub(super) fn insert(&mut self, name: &str, now: Instant) {
+        self.0.insert(name.to_owned(), now);
+    }
+
+    pub(super) fn forget_stopped(&mut self, status: &ClusterStatus, now: Instant) {
+        self.0.retain(|name, at| {
+            now < *at + STOP_TIME_MAX && status.node(name).is_some_and(|node| node.state == "up")
+        });
+    }
+
+    pub(super) fn names(&self) -> Vec<&str> {
+        self.0.keys().map(String::as_str).collect()
+    }
+}
 
 /// `terminating` has the running peers that Kubernetes is also about to stop.
 pub(super) fn is_needed(status: &ClusterStatus, name: &str, terminating: &[&str]) -> bool {

@@ -8,15 +8,13 @@ mod tests;
 
 use crate::commands::{CommandError, Target, print_line};
 use clap::Args;
-use std::collections::BTreeMap;
+use decision::TerminatingPeers;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// This many checks in a row must allow the stop, because the status shows a failure with a delay.
 const CONFIRMATIONS: u32 = 4;
-/// A node may still look healthy for this long after its hook has ended.
-const STOP_TIME_MAX: Duration = Duration::from_secs(15);
 /// The kubelet keeps the output in memory.
 const REFUSALS_PER_MESSAGE: u32 = 5;
 
@@ -49,9 +47,9 @@ impl PreStopArgs {
     async fn wait_while_needed(&self) {
         let mut confirmations = 0;
         let mut refusals = 0_u32;
-        let mut last_terminating = BTreeMap::new();
+        let mut peers = TerminatingPeers::default();
         loop {
-            if self.is_needed(&mut last_terminating).await {
+            if self.is_needed(&mut peers).await {
                 confirmations = 0;
                 refusals += 1;
                 if refusals.is_multiple_of(REFUSALS_PER_MESSAGE) {
@@ -67,18 +65,15 @@ impl PreStopArgs {
         }
     }
 
-    async fn is_needed(&self, last_terminating: &mut BTreeMap<String, Instant>) -> bool {
+    async fn is_needed(&self, peers: &mut TerminatingPeers) -> bool {
         // A node that hangs or cannot start must get its new settings.
         let Ok(status) = self.target.cluster_status().await else { return false };
-        last_terminating.retain(|name, at| {
-            at.elapsed() < STOP_TIME_MAX && status.node(name).is_some_and(|node| node.state == "up")
-        });
+        peers.forget_stopped(&status, Instant::now());
         for node in decision::running_peers(&status, &self.name) {
             if hooks::is_terminating(node).await {
-                last_terminating.insert(node.name.clone(), Instant::now());
+                peers.insert(&node.name, Instant::now());
             }
         }
-        let terminating = Vec::from_iter(last_terminating.keys().map(String::as_str));
-        decision::is_needed(&status, &self.name, &terminating)
+        decision::is_needed(&status, &self.name, &peers.names())
     }
 }

@@ -1,8 +1,10 @@
 //! The cases in which a node delays its stop.
 
-use super::decision::is_needed;
+use super::decision::{TerminatingPeers, is_needed};
 use flotilla_protocol::status::ClusterStatus;
 use serde_json::json;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// The nodes are named from `n0`. The first three are the voters.
 fn cluster(states: &[&str], can_lose_nodes: usize) -> ClusterStatus {
@@ -67,4 +69,18 @@ fn faulty_node_stops_only_if_all_others_are_fit() {
     assert!(is_needed(&status, "n2", &[]));
     status.nodes[1].degraded = Some("disk-full".into());
     assert!(!is_needed(&status, "n2", &[]), "writes fail already");
+}
+
+#[test]
+fn node_waits_for_a_peer_whose_hook_has_ended_until_the_status_shows_its_stop() {
+    let is_needed_after = |seconds, status: ClusterStatus| {
+        let last_answer = Instant::now();
+        let mut peers = TerminatingPeers::default();
+        peers.insert("n1", last_answer);
+        peers.forget_stopped(&status, last_answer + Duration::from_secs(seconds));
+        is_needed(&status, "n2", &peers.names())
+    };
+    assert!(is_needed_after(14, cluster(&["up"; 3], 1)));
+    assert!(!is_needed_after(15, cluster(&["up"; 3], 1)), "it has restarted unnoticed");
+    assert!(!is_needed_after(1, cluster(&["up", "down", "up", "up", "up"], 1)));
 }

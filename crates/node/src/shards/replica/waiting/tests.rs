@@ -5,6 +5,8 @@ use crate::shards::replica::Replica;
 use crate::shards::replica::clients::Waiting;
 use crate::shards::replica::waiting::Wake;
 use crate::shards::requests::scan::ScanParts;
+use crate::shards::requests::transactions::drive_transactions;
+use crate::shards::tests::TestShards;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::event::ReplyId;
 use crate::turn::{Context, FollowUp, Turn};
@@ -13,7 +15,9 @@ use flotilla_protocol::request::{FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{
     Decision, Part, Prepare, ShardRead, ShardWrite, TransactionId,
 };
-use flotilla_types::{Edit, Instant, Key, Mutation, NodeId, Operation, Outcome, Transaction};
+use flotilla_types::{
+    Edit, GroupId, IdSet, Instant, Key, Mutation, NodeId, Operation, Outcome, Transaction,
+};
 use std::sync::Arc;
 
 const RESERVATION: ReservationId = ReservationId(7);
@@ -207,21 +211,53 @@ fn large_prepared_transaction_refuses_only_other_large_ones() {
 }
 
 /// A prepare that has come through the log does not show that its coordinator has a relay.
+/// The second in which a leader finishes a transaction that was prepared in second 5. It has never
+/// reached the coordinator.
+fn second_of_takeover(before_apply: impl FnOnce(&mut LoneLeader, &Prepare)) -> Option<u64> {
+    let mut leader = LoneLeader::new();
+    let id = TransactionId { coordinator: NodeId(2), ..TRANSACTION };
+    let prepare = Prepare { id, participants: vec![SHARD.group], part: part("a"), may_wait: true };
+    leader.cx.now = at(5);
+    before_apply(&mut leader, &prepare);
+    leader.replica.waiting.locks.note_prepared(&prepare, None, at(5).instant);
+    (5..20).find(|second| {
+        leader.cx.now = at(*second);
+        leader.replica.waiting.drive_transactions(&IdSet::new(), &leader.cx, &mut leader.turn);
+        leader.turn.follow_ups.iter().any(|next| matches!(next, FollowUp::Finish(..)))
+    })
+}
+
 #[test]
-fn inherited_prepare_of_a_lost_coordinator_is_finished_at_once() {
-    for is_inherited in [true, false] {
-        let LoneLeader { mut replica, mut cx, mut turn } = LoneLeader::new();
-        cx.peers.handle_link_up(NodeId(2), at(0).instant);
-        cx.peers.handle_link_down(NodeId(2), at(1).instant);
-        cx.now = at(20);
-        let id = TransactionId { coordinator: NodeId(2), ..TRANSACTION };
-        let prepare =
-            Prepare { id, participants: vec![SHARD.group], part: part("a"), may_wait: true };
-        if !is_inherited {
-            replica.waiting.locks.lock(&prepare, cx.now.instant);
-        }
-        replica.waiting.locks.note_prepared(&prepare, None, cx.now.instant);
-        replica.waiting.drive_transactions(&Default::default(), &cx, &mut turn);
-        assert_eq!(matches!(turn.follow_ups.pop(), Some(FollowUp::Finish(..))), is_inherited);
-    }
+fn prepare_that_came_through_a_relay_is_left_to_its_coordinator() {
+    let second = second_of_takeover(|leader, prepare| {
+        leader.admit(Request::WriteShard(SHARD.group, ShardWrite::Prepare(prepare.clone()).into()));
+    });
+    assert_eq!(second, Some(7));
+}
+
+#[test]
+fn inherited_prepare_of_an_unreachable_coordinator_is_finished_at_once() {
+    assert_eq!(second_of_takeover(|_, _| {}), Some(5));
+}
+
+#[test]
+fn read_of_a_locked_key_waits_for_a_long_election_in_another_participant() {
+    let mut test = TestShards::leading(2, 1 << 20);
+    let leaderless = GroupId(2);
+    let record = test.cx.control.groups[&SHARD.group].clone();
+    test.cx.control.groups.insert(leaderless, record);
+    let participants = vec![SHARD.group, leaderless];
+    let prepare = Prepare { id: TRANSACTION, participants, part: part("a"), may_wait: true };
+    test.shard().waiting.locks.note_prepared(&prepare, None, Instant::ZERO);
+    let is_refused_at = |second| {
+        test.hear_peers_at(second);
+        let TestShards { shards, cx, turn } = &mut test;
+        drive_transactions(&mut shards.replicas, cx, turn);
+        let waiter = Waiter::new(ReplyTo::Local(ReplyId(second)), at(10).instant);
+        let get = Waiting::Request(waiter, Request::Get { key: key("a") });
+        let replica = shards.replicas.get_mut(&SHARD.group).unwrap();
+        replica.admit(get, &mut ScanParts::default(), cx, turn);
+        turn.effects.replies.iter().any(|(_, reply)| matches!(reply, Reply::Failed(_)))
+    };
+    assert_eq!([3, 4].map(is_refused_at), [false, true]);
 }
