@@ -2,7 +2,7 @@
 
 use crate::checkers::Violation;
 use crate::clients::history::Moment;
-use crate::coverage::Coverage;
+use crate::coverage::{Capability, Coverage};
 use crate::families::preference;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
@@ -14,12 +14,15 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 /// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     pub seed: u64,
     pub family: Family,
+    /// Added to each round trip between two nodes.
+    pub round_trip: Duration,
     pub violation: Option<Violation>,
     /// Number of successful operations.
     pub acknowledged: u64,
@@ -112,6 +115,7 @@ pub fn run_seed(seed: u64, variant: Variant, lines: Lines) -> Outcome {
     Outcome {
         seed,
         family,
+        round_trip: world.scenario.round_trip,
         violation,
         acknowledged: world.history.acknowledged() + calls.acknowledged.get(),
         operations: world.history.operations().len() as u64 + calls.sent.get(),
@@ -132,6 +136,27 @@ pub fn run_seeds(
     done: impl Fn(&Outcome) -> bool + Sync,
 ) -> Vec<Outcome> {
     in_parallel(seeds, jobs, |seed| run_seed(seed, variant, Lines::Dropped), done)
+}
+
+/// The shares of the runs that have done what users do, and those of the families.
+pub fn shares(outcomes: &[Outcome]) -> String {
+    let share = |counts: &dyn Fn(&Outcome) -> bool| {
+        let count = outcomes.iter().filter(|outcome| counts(outcome)).count();
+        format!("{:.1} %", 100.0 * count as f64 / outcomes.len() as f64)
+    };
+    let is_distant =
+        |run: &Outcome| !run.round_trip.is_zero() && run.coverage.has_used(Capability::Promise);
+    let families = Family::ALL
+        .map(|family| format!("{} {}", family.name(), share(&|run| run.family == family)));
+    format!(
+        "families: {}\n\
+         with Redis clients: {}; also with distance and the checker of availability: {}; \
+         also with clients of Sentinels: {}",
+        families.join(", "),
+        share(&|run| run.coverage.has_used(Capability::Call)),
+        share(&is_distant),
+        share(&|run| is_distant(run) && run.coverage.has_used(Capability::Sentinel)),
+    )
 }
 
 pub fn in_parallel<T: Send>(

@@ -94,6 +94,10 @@ flotilla_types::listed_enum! {
         WatchedKey,
         /// A blocked client disconnected.
         Disconnect,
+        /// A write succeeded on the node that a Sentinel had named.
+        Sentinel,
+        /// The checker of availability demanded the success of a Redis command.
+        Promise,
     }
 }
 
@@ -109,6 +113,8 @@ pub const SEEDS_MIN: usize = 100;
 pub struct Coverage {
     counts: [[u64; Capability::ALL.len()]; Fault::ALL.len()],
     until: [Moment; Fault::ALL.len()],
+    /// Whether this run has used each capability, with or without a fault.
+    used: [bool; Capability::ALL.len()],
 }
 
 impl Coverage {
@@ -120,9 +126,14 @@ impl Coverage {
 
     /// A capability was used.
     pub fn capability(&mut self, capability: Capability, now: Moment) {
+        self.used[capability as usize] = true;
         for (counts, until) in self.counts.iter_mut().zip(&self.until) {
             counts[capability as usize] += u64::from(now <= *until);
         }
+    }
+
+    pub fn has_used(&self, capability: Capability) -> bool {
+        self.used[capability as usize]
     }
 
     /// The sum of several runs.

@@ -5,7 +5,7 @@
 )]
 
 use clap::{Parser, Subcommand};
-use flotilla_sim::campaign::{Outcome, Variant, catch_panics, run_seed, run_seeds};
+use flotilla_sim::campaign::{Outcome, Variant, catch_panics, run_seed, run_seeds, shares};
 use flotilla_sim::checkers::{is_found, planted};
 use flotilla_sim::coverage::{Coverage, SEEDS_MIN};
 use flotilla_sim::families::moves::{self, Case};
@@ -427,7 +427,7 @@ fn summarize(outcomes: &[Outcome], seconds: f64) {
     if !missing.is_empty() {
         println!("never occurred together: {}", missing.join(", "));
     }
-
+    println!("{}", shares(outcomes));
     println!(
         "{} seeds, {failed} failed; {} operations acknowledged of {}, {} simulated seconds in \
          {seconds:.1} s",

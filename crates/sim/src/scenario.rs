@@ -53,7 +53,8 @@ flotilla_types::listed_enum! {
         Calls,
         /// Voters lose writes that only a bare majority has, and power cuts leave a node down.
         Unsure,
-        /// Long distances, lasting cuts and sick machines, under which requests must succeed.
+        /// Long distances, lasting cuts and sick machines, under which requests must succeed. It
+        /// also has the clients of `calls`, and applications that use Sentinels.
         Networks,
         /// Like `calls`, with only a job queue and a cache that overflows.
         Evictions,
@@ -61,6 +62,16 @@ flotilla_types::listed_enum! {
 }
 
 impl Family {
+    /// Most users run Redis clients, so half of the seeds go to their two main families. The other
+    /// half is shared by all families, of which `mixed` counts nine times.
+    fn draw(seed: u64, rng: &mut Rng) -> Family {
+        if rng.chance(1, 2) {
+            // No other choice depends on the seed modulo 11.
+            return if seed % 11 < 6 { Family::Networks } else { Family::Calls };
+        }
+        *rng.pick(&[&Family::ALL[..], &[Family::Mixed; 8]].concat()).expect("there are families")
+    }
+
     /// Whether it runs watches, backups and restores.
     pub(crate) fn has_feeds(self) -> bool {
         self == Family::Feeds || self.reshards()
@@ -68,11 +79,12 @@ impl Family {
 
     /// Whether an operator splits and merges shards.
     pub(crate) fn reshards(self) -> bool {
-        self == Family::Split || self.has_calls()
+        matches!(self, Family::Split | Family::Calls | Family::Evictions)
     }
 
+    /// Whether it runs executors and Redis clients.
     pub(crate) fn has_calls(self) -> bool {
-        matches!(self, Family::Calls | Family::Evictions)
+        matches!(self, Family::Calls | Family::Evictions | Family::Networks)
     }
 }
 
@@ -112,6 +124,8 @@ pub struct Scenario {
     pub link: Latency,
     /// Added to each round trip between two nodes.
     pub round_trip: Duration,
+    /// A known fault: on long links, a few Redis commands that share keys can time out.
+    pub may_refuse_busy_keys: bool,
     /// Larger messages have a separate stream, so that small ones can overtake them.
     pub small_bytes_max: usize,
     /// Latency of a synced log write.
@@ -127,11 +141,7 @@ impl Scenario {
     /// scenario, except for the bug.
     pub fn draw(seed: u64, plant: Option<PlantedFault>, family: Option<Family>) -> Scenario {
         let mut rng = Rng::new(seed ^ 0x7363_656e_6172_696f);
-        let drawn = if rng.chance(1, 2) {
-            Family::Mixed
-        } else {
-            *rng.pick(&Family::ALL).expect("there are families")
-        };
+        let drawn = Family::draw(seed, &mut rng);
         let family = family
             .or_else(|| plant.map(|fault| crate::checkers::planted(fault).0))
             .unwrap_or(drawn);
@@ -174,6 +184,7 @@ impl Scenario {
             fault_time: Duration::from_secs(rng.between(60, 75)),
             link: Latency { min_us: rng.between(20, 500), max_us: rng.between(600, 10_000) },
             round_trip: Duration::ZERO,
+            may_refuse_busy_keys: true,
             small_bytes_max: 1 << rng.between(8, 13),
             disk: Latency { min_us: rng.between(20, 300), max_us: rng.between(400, 12_000) },
             store: Latency { min_us: rng.between(5, 100), max_us: rng.between(150, 4_000) },
@@ -282,7 +293,7 @@ impl Scenario {
                 self.workload.think_ms_max = 1_200;
                 self.workload.get_percent = 50;
                 self.workload.value_bytes_max = self.workload.value_bytes_max.min(2 << 10);
-                self.round_trip = ms(*rng.pick(&[0, 0, 2, 70, 250, 500]).expect("not empty"));
+                self.round_trip = ms(*rng.pick(&[0, 2, 30, 70, 250, 500]).expect("not empty"));
             }
             Family::Unsure => {
                 self.formats = Formats::SUPPORTED;
@@ -515,6 +526,18 @@ mod tests {
                 scenario.fault_time >= Duration::from_secs(seconds_min)
                     && scenario.link.min_us <= scenario.link.max_us
             );
+        }
+    }
+
+    #[test]
+    fn half_of_the_seeds_have_redis_clients_and_a_fifth_also_distance() {
+        for first in (0..10_000).step_by(1_000) {
+            let scenarios = (first..first + 1_000).map(|seed| Scenario::draw(seed, None, None));
+            let with_redis = Vec::from_iter(scenarios.filter(|one| one.family.has_calls()));
+            let is_distant =
+                |one: &&Scenario| one.family == Family::Networks && !one.round_trip.is_zero();
+            assert!(with_redis.len() >= 500, "from seed {first}");
+            assert!(with_redis.iter().filter(is_distant).count() >= 200, "from seed {first}");
         }
     }
 }

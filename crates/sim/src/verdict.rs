@@ -52,7 +52,7 @@ impl World {
     /// Runs to the end and returns the first violation.
     pub fn run(&mut self) -> Option<Violation> {
         if self.scenario.family.has_calls() {
-            self.calls = Some(Default::default());
+            self.calls = Some(calls::Calls::of(self.scenario.family).into());
         }
         if self.scenario.family.reshards() {
             self.schedule(Duration::from_secs(1), SimEvent::Reshard);
@@ -69,8 +69,10 @@ impl World {
         self.run_until(Moment(0) + self.scenario.fault_time);
         let (writes, reads) = match &self.calls {
             // A call both reads and writes.
-            Some(calls) => (calls.acknowledged.get(), calls.acknowledged.get()),
-            None => self.history.served(),
+            Some(calls) if !calls.must_succeed => {
+                (calls.acknowledged.get(), calls.acknowledged.get())
+            }
+            _ => self.history.served(),
         };
         // A shard whose only replica is damaged takes no writes until its rows are restored.
         let waits_for_rows =

@@ -83,6 +83,8 @@ pub enum SimEvent {
     Poll(usize),
     /// The futures of [`crate::calls`] in a process may continue.
     Serve(HostNumber),
+    /// The applications that use Sentinels may continue.
+    Applications,
     /// A reply reaches the sender of the request.
     Replied(u64, Box<Reply>),
     /// A client stops waiting for a reply.
@@ -369,6 +371,7 @@ impl World {
             SimEvent::SendRequest(client) => self.send_request(client),
             SimEvent::Poll(task) => self.poll_task(task),
             SimEvent::Serve(host) => self.serve(host),
+            SimEvent::Applications => self.run_applications(),
             SimEvent::SendOrder => self.send_next_order(),
             SimEvent::Replied(reply_id, reply) => self.replied(reply_id, &reply),
             SimEvent::TimeOut(reply_id) => self.time_out(reply_id),
@@ -390,7 +393,7 @@ impl World {
     /// Puts an event into a node's inbox and schedules the turn that handles it.
     pub fn deliver(&mut self, host: HostNumber, event: Event) {
         self.note_write(host, &event);
-        self.availability.note_request(host, &event, self.now);
+        self.promise_request(host, &event);
         self.note_slot_changes(&event);
         let incarnation = self.hosts[host].incarnation;
         let Some(running) = self.hosts[host].running() else { return };

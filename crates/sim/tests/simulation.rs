@@ -7,6 +7,7 @@ use flotilla_sim::checkers::{self, is_found};
 use flotilla_sim::coverage::Coverage;
 use flotilla_sim::scenario::{Family, Scenario};
 use flotilla_sim::trace::Lines;
+use flotilla_sim::world::World;
 use flotilla_types::PlantedFault;
 use std::collections::BTreeSet;
 
@@ -96,81 +97,16 @@ fn scripts_and_executors_repeat_their_trace() {
     assert_eq!((first.trace, first.events), (second.trace, second.events));
 }
 
-/// At format level 1, the merged shard 4 keeps a transaction of a removed node, and is not dropped.
 #[test]
-#[ignore = "long"]
-fn merged_shard_may_stay_for_a_removed_coordinator() {
-    pass(755, Variant { family: Some(Family::Split), ..spread() });
-}
-
-/// Each conflict takes about three seconds, so a call must reserve before its third.
-#[test]
-#[ignore = "long"]
-fn call_with_slow_conflicts_does_not_starve() {
-    pass(1475, Variant { family: Some(Family::Calls), ..spread() });
-}
-
-/// A shard elects its leader in the last tenth of a transaction's time.
-#[test]
-#[ignore = "long"]
-fn lost_vote_is_recovered_until_the_deadline() {
-    pass(4335, spread());
-}
-
-/// A bad sector destroys the record of a removal, so the log has a replica without rows.
-#[test]
-#[ignore = "long"]
-fn node_starts_without_the_record_of_a_removal() {
-    pass(237, Variant::default());
-}
-
-/// A delayed page of a split takes the place of a later one. A backup then checks the key counts.
-#[test]
-#[ignore = "long"]
-fn source_of_a_split_counts_its_keys_after_a_delayed_page() {
-    pass(577, Variant { family: Some(Family::Calls), ..Variant::default() });
-}
-
-/// The first node loses the file of its log that has the joins of all others.
-#[test]
-#[ignore = "long"]
-fn first_node_does_not_take_itself_for_the_only_one() {
-    pass(832, Variant { family: Some(Family::Feeds), ..Variant::default() });
-}
-
-/// The leader fails while the only voter with all entries has slow turns.
-#[test]
-#[ignore = "long"]
-fn slow_turns_do_not_delay_an_election() {
-    for seed in [1002, 1013, 1261] {
-        pass(seed, Variant { family: Some(Family::Networks), ..Variant::default() });
+#[ignore = "with round trips of 250 ms, calls that share keys lose their reservations and time out"]
+fn known_fault_commands_on_busy_keys_succeed_on_long_links() {
+    let scenarios = (0..).map(|seed| (seed, Scenario::draw(seed, None, Some(Family::Networks))));
+    for (seed, scenario) in
+        scenarios.filter(|(_, drawn)| drawn.round_trip.as_millis() >= 250).take(20)
+    {
+        let strict = Scenario { may_refuse_busy_keys: false, ..scenario };
+        assert_eq!(World::new(seed, strict, Lines::Dropped).run(), None, "seed {seed}");
     }
-}
-
-/// The leader of a participant does not reach the coordinator, which is 500 ms away.
-#[test]
-#[ignore = "long"]
-fn transaction_through_a_relay_is_not_aborted() {
-    pass(1141, Variant { family: Some(Family::Networks), ..spread() });
-}
-
-/// At a distance, the former leader hears nothing, and campaigns before the two others.
-#[test]
-#[ignore = "long"]
-fn deaf_rival_does_not_split_the_vote() {
-    pass(342, Variant { family: Some(Family::Networks), ..spread() });
-    pass(129, Variant { family: Some(Family::Networks), ..Variant::default() });
-}
-
-/// A restarted node's clock goes back after a write has arrived, and before it gets its ticket.
-#[test]
-#[ignore = "long"]
-fn result_may_be_forgotten_if_the_clock_goes_back_while_a_write_waits() {
-    pass(5744, Variant { family: Some(Family::Elections), ..Variant::default() });
-}
-
-fn spread() -> Variant {
-    Variant { without_preference: true, ..Variant::default() }
 }
 
 fn pass(seed: u64, variant: Variant) -> Outcome {

@@ -1,21 +1,26 @@
-//! The family `calls`: each process also runs the real executor, with its Lua interpreter, and
+//! In some families, each process also runs the real executor, with its Lua interpreter, and
 //! clients that send their commands through the real code of a Redis connection.
 //!
 //! | Module | Content |
 //! |---|---|
 //! | `process`, `port` | the futures of one process, and the node as they see it |
 //! | `socket` | what a server provides for a Redis connection |
-//! | `sentinel` | the Sentinel of a process, for scripted tests |
+//! | `sentinel` | the Sentinel of a process |
+//! | `applications` | clients that ask the Sentinels for their node |
 //! | `clients` | the workloads, each with its checks |
+//! | `commands` | the commands in flight, for the checker of availability |
 //! | `ending` | the steps after the faults |
 
+mod applications;
 pub mod clients;
+mod commands;
 mod ending;
 mod port;
 mod process;
 mod sentinel;
 mod socket;
 
+pub(crate) use commands::Command;
 pub(crate) use process::Services;
 
 use crate::checkers::Violation;
@@ -23,14 +28,18 @@ use crate::clients::history::Moment;
 use crate::coverage::Capability;
 use crate::feeds::{BACKUP, WATCH};
 use crate::machine::network::HostNumber;
+use crate::scenario::Family;
+use applications::Application;
 use clients::functions::Loads;
 use clients::jobs::Jobs;
 use clients::ledger::Ledger;
 use clients::messages::Subscription;
+use commands::Commands;
 use flotilla_node::LocalRows;
 use flotilla_types::{GroupId, Key, Transaction, Version};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 pub(crate) const SCRIPTS: &str = "scripts";
 pub(crate) const PAGES: &str = "pages";
@@ -74,6 +83,10 @@ pub struct Calls {
     /// Clients begin no new work.
     is_ending: Cell<bool>,
     has_sentinels: bool,
+    /// The checker of availability runs, so nothing fails on purpose, and nothing is overloaded.
+    pub(crate) must_succeed: bool,
+    commands: RefCell<Commands>,
+    applications: Vec<Rc<Application>>,
     /// Executors have pages of the usual size, and enough memory.
     pub has_usual_sizes: Cell<bool>,
     has_events: OnceCell<bool>,
@@ -104,6 +117,18 @@ pub struct Calls {
 }
 
 impl Calls {
+    pub(crate) fn of(family: Family) -> Calls {
+        if family != Family::Networks {
+            return Calls::default();
+        }
+        Calls { must_succeed: true, applications: Application::all(), ..Calls::with_sentinels() }
+    }
+
+    /// Whether the processes refuse, lose and delay some requests at random.
+    fn injects_failures(&self) -> bool {
+        !self.is_healed.get() && !self.must_succeed
+    }
+
     fn note_use(&self, capability: Capability) {
         self.used.borrow_mut().push(capability);
     }

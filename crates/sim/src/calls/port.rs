@@ -135,7 +135,7 @@ impl Port {
     }
 
     fn should_fail(&self, request: &Request) -> bool {
-        request.is_write() && !self.calls.is_healed.get() && self.below(WRITES_PER_FAILURE) == 0
+        request.is_write() && self.calls.injects_failures() && self.below(WRITES_PER_FAILURE) == 0
     }
 }
 
@@ -292,7 +292,7 @@ impl LocalStore for SimulatedLocalStore<'_> {
 
     /// Returns the rows of any replica, which may be stale, or fails.
     fn fetch(&self, keys: &[Key]) -> Option<Vec<Option<Stored>>> {
-        if self.0.below(WRITES_PER_FAILURE) == 0 {
+        if !self.0.calls.must_succeed && self.0.below(WRITES_PER_FAILURE) == 0 {
             return None;
         }
         let replicas = self.0.calls.replicas.borrow();

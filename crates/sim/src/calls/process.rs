@@ -61,11 +61,11 @@ impl Services {
     }
 
     fn submit(&self, job: CallJob) {
-        let may_be_lost = job.ticket.is_some() && !self.port.calls.is_healed.get();
+        let may_be_lost = job.ticket.is_some() && self.port.calls.injects_failures();
         if may_be_lost && self.port.below(CALLS_PER_LOSS) == 0 {
             self.lose_reply(job.id);
         }
-        if self.port.calls.is_healed.get() || self.port.below(CALLS_PER_DELAY) > 0 {
+        if !self.port.calls.injects_failures() || self.port.below(CALLS_PER_DELAY) > 0 {
             return self.executor.submit(job);
         }
         let executor = self.executor.clone();
@@ -116,12 +116,11 @@ impl World {
         reactor.advance(now, Some(&running.node));
         let mut options = draw_options(&mut rng);
         if calls.has_usual_sizes.get() {
-            options = Options {
-                limits: CallLimits::default(),
-                waiting_bytes_max: 1 << 20,
-                cache_bytes_max: 1 << 20,
-                ..options
-            };
+            options.limits = CallLimits::default();
+        }
+        if calls.has_usual_sizes.get() || calls.must_succeed {
+            options.waiting_bytes_max = 1 << 20;
+            options.cache_bytes_max = 1 << 20;
         }
         let port = Rc::new(Port::new(calls, options, self.scenario.plant, reactor, view, rng));
         let executor = Executor::new(port.clone(), options, Arc::default());
@@ -238,6 +237,9 @@ impl World {
         }
         for output in port.reactor.take_outputs() {
             self.carry_out(host, output);
+        }
+        for command in port.calls.commands.borrow_mut().take_new() {
+            self.promise_command(host, command);
         }
         for capability in port.calls.used.take() {
             self.coverage.capability(capability, self.now);

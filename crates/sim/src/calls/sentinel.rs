@@ -26,8 +26,9 @@ pub(super) fn start(port: &Rc<Port>, host: HostNumber, node: NodeId) -> Rc<Senti
     }));
     let monitored = Rc::clone(&sentinel);
     let node = Rc::clone(port);
-    // The simulated Redis clients stay with their process, so none is closed.
-    port.spawn(async move { monitored.monitor(&*node, &|_| 0).await });
+    port.spawn(async move {
+        monitored.monitor(&*node, &|matches| node.calls.close_applications(host, matches)).await
+    });
     sentinel
 }
 

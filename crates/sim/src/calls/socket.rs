@@ -58,6 +58,10 @@ impl SocketState {
         self.is_blocked.get()
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed.get()
+    }
+
     /// The client disconnects.
     pub fn close(&self) {
         self.is_closed.set(true);

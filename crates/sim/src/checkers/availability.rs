@@ -1,15 +1,19 @@
 //! Without overload, a majority with working links elects a leader. Once that has held for five
 //! seconds, a request succeeds if its node reaches the leaders, directly or through one voter.
-//! Its deadline excuses nothing.
+//! Its deadline excuses nothing. The same holds for a Redis command. The Sentinels must then name a
+//! node, and that node must serve too, whichever links it has.
 
+use crate::calls::Command;
 use crate::clients::history::Moment;
+use crate::coverage::Capability;
 use crate::machine::network::HostNumber;
 use crate::verdict;
-use crate::world::World;
+use crate::world::{Waiter, World};
 use flotilla_node::Event;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_types::{GroupId, IdMap};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::time::Duration;
 
 pub(crate) const PROPERTY: &str = "availability";
@@ -17,6 +21,10 @@ pub(crate) const PROPERTY: &str = "availability";
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// An election may take this many round trips longer.
 const ELECTION_ROUND_TRIPS: u32 = 4;
+/// Longer than any Redis command may take, with all its attempts.
+const REPLY_TIME_MAX: Duration = Duration::from_secs(60);
+/// With such commits, `Scenario::may_refuse_busy_keys` applies.
+const SLOW_COMMIT_MIN: Duration = Duration::from_millis(250);
 const STEP: Duration = Duration::from_millis(100);
 
 /// It is empty outside of [`World::run_with_promise`].
@@ -24,30 +32,95 @@ const STEP: Duration = Duration::from_millis(100);
 pub(crate) struct Availability {
     /// Since when a machine has had a way to the leaders of all shards.
     served_since: BTreeMap<HostNumber, Moment>,
+    /// Since when a machine has lacked such a way.
+    stranded_since: BTreeMap<HostNumber, Moment>,
+    /// The machines that a Sentinel has named although they have long lacked such a way.
+    named: BTreeSet<HostNumber>,
+    /// Requests and commands that begin later need not succeed.
+    until: Moment,
     /// The requests that must succeed, with their machines.
     promised: BTreeMap<u64, (HostNumber, Moment, Request)>,
+    /// The Redis commands that must succeed, with their machines.
+    commands: Vec<(HostNumber, Moment, Rc<Command>)>,
 }
 
 impl Availability {
-    pub(crate) fn note_request(&mut self, host: HostNumber, event: &Event, now: Moment) {
-        if let Event::Request { reply_id, request, .. } = event
-            && self.served_since.get(&host).is_some_and(|since| now >= *since + SETTLE_TIME)
-        {
-            self.promised.insert(reply_id.0, (host, now, request.clone()));
-        }
+    fn must_serve(&self, host: HostNumber, at: Moment) -> bool {
+        let is_settled =
+            self.served_since.get(&host).is_some_and(|since| at >= *since + SETTLE_TIME);
+        at < self.until && (is_settled || self.named.contains(&host))
     }
 }
 
 impl World {
-    /// Runs for a time in which no fault begins or ends.
+    /// Runs for this time, and then until each promised request has its reply. No fault may begin
+    /// or end meanwhile.
     pub(crate) fn run_with_promise(&mut self, time: Duration) {
-        let end = self.now + time;
+        self.availability.until = self.now + time;
         let mut led_at: IdMap<GroupId, Moment> = IdMap::new();
-        while self.now < end && self.violation.is_none() {
+        while self.violation.is_none() {
             self.observe_leaders(&mut led_at);
             self.run_until(self.now + STEP);
+            self.check_commands();
+            let Availability { until, promised, commands, .. } = &self.availability;
+            if self.now >= *until && promised.is_empty() && commands.is_empty() {
+                break;
+            }
         }
         self.availability = Availability::default();
+    }
+
+    /// The requests of an executor or a connection may fail, if its command still succeeds.
+    pub(crate) fn promise_request(&mut self, host: HostNumber, event: &Event) {
+        if let Event::Request { reply_id, request, .. } = event
+            && self.availability.must_serve(host, self.now)
+            && !matches!(self.waiters.get(&reply_id.0), Some((Waiter::Service(_), _)))
+        {
+            self.availability.promised.insert(reply_id.0, (host, self.now, request.clone()));
+        }
+    }
+
+    pub(crate) fn promise_command(&mut self, host: HostNumber, command: Rc<Command>) {
+        if self.availability.must_serve(host, self.now) {
+            self.coverage.capability(Capability::Promise, self.now);
+            self.availability.commands.push((host, self.now, command));
+        }
+    }
+
+    fn check_commands(&mut self) {
+        for (host, sent, command) in std::mem::take(&mut self.availability.commands) {
+            let is_excused = self.scenario.may_refuse_busy_keys
+                && command.is_contended()
+                && self.commit_time_max() >= SLOW_COMMIT_MIN;
+            let error = command.error().filter(|_| !is_excused);
+            if error.is_some() || self.now > sent + REPLY_TIME_MAX {
+                let node = host + 1;
+                self.fail(
+                    PROPERTY,
+                    format!("n{node} answered {error:?} to the command of {sent}: {command}"),
+                );
+            } else if Rc::strong_count(&command) > 1 {
+                self.availability.commands.push((host, sent, command));
+            }
+        }
+    }
+
+    /// An application has asked the Sentinels since `asked`. `None`: none of them named a node.
+    pub(crate) fn check_named_node(&mut self, asked: Moment, named: Option<HostNumber>) {
+        let availability = &self.availability;
+        if !(0..self.hosts.len()).any(|host| availability.must_serve(host, asked)) {
+            return;
+        }
+        let Some(host) = named else {
+            return self.fail(PROPERTY, format!("no Sentinel has named a node since {asked}"));
+        };
+        let stranded_since = availability.stranded_since.get(&host);
+        if stranded_since.is_some_and(|since| asked >= *since + SETTLE_TIME) {
+            self.availability.named.insert(host);
+            if !self.is_member(host) {
+                self.fail(PROPERTY, format!("a Sentinel names n{}, which is dead", host + 1));
+            }
+        }
     }
 
     /// `None`: the client has got no reply.
@@ -61,6 +134,13 @@ impl World {
                 format!("n{node} answered {reply:?} to #{reply_id} of {sent}: {request:?}"),
             );
         }
+    }
+
+    /// What the distance and a sick machine add to a commit.
+    fn commit_time_max(&self) -> Duration {
+        let sicknesses = self.hosts.iter().map(|host| host.sickness);
+        let delays = sicknesses.map(|sick| sick.distance + sick.syncs + sick.turns);
+        self.scenario.round_trip + delays.max().unwrap_or_default()
     }
 
     fn observe_leaders(&mut self, led_at: &mut IdMap<GroupId, Moment>) {
@@ -95,22 +175,28 @@ impl World {
                 });
             }
             let since = led_at.entry(group).or_insert(self.now);
-            let distances = self
-                .hosts
-                .iter()
-                .map(|host| host.sickness.distance + host.sickness.syncs + host.sickness.turns);
-            let round_trip = self.scenario.round_trip + distances.max().unwrap_or_default();
+            let round_trip = self.commit_time_max();
             if !must_elect {
                 *since = self.now;
             } else if self.now > *since + SETTLE_TIME + ELECTION_ROUND_TRIPS * round_trip {
                 self.fail(PROPERTY, format!("{group} has a majority, but no leader since {since}"));
             }
         }
-        let Availability { served_since, promised } = &mut self.availability;
-        served_since.retain(|host, _| served.contains(host));
-        promised.retain(|_, (host, ..)| served.contains(host));
-        for host in served {
-            served_since.entry(host).or_insert(self.now);
+        let Availability { served_since, stranded_since, named, promised, commands, .. } =
+            &mut self.availability;
+        if served.is_empty() {
+            named.clear();
+        }
+        promised.retain(|_, (host, ..)| served.contains(host) || named.contains(host));
+        commands.retain(|(host, ..)| served.contains(host) || named.contains(host));
+        for host in 0..self.hosts.len() {
+            if served.contains(&host) {
+                stranded_since.remove(&host);
+                served_since.entry(host).or_insert(self.now);
+            } else {
+                served_since.remove(&host);
+                stranded_since.entry(host).or_insert(self.now);
+            }
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The family `networks`: each set of faults lasts for longer than a request, so that
 //! `checkers::availability` can demand success.
 
+use crate::coverage::Fault;
 use crate::injection::Ending;
 use crate::machine::sickness::Sickness;
 use crate::verdict;
@@ -21,10 +22,12 @@ impl World {
         if !is_founded {
             return self.fail(crate::checkers::availability::PROPERTY, "the nodes do not join");
         }
+        self.run_applications();
         for phase in 0..2 * PHASES {
             // Clients get little done at a distance, or while they wait for a mute node.
             let (writes, reads) = self.history.served();
-            if phase < PHASES || writes.min(reads) < verdict::SERVED_MIN {
+            let is_needed = phase < PHASES || writes.min(reads) < verdict::SERVED_MIN;
+            if is_needed && self.violation.is_none() {
                 self.run_phase();
             }
         }
@@ -49,6 +52,12 @@ impl World {
             self.hosts[patient].sickness = Sickness::draw(rng);
         }
         let sickness = self.hosts[patient].sickness;
+        if sickness != Sickness::default() {
+            self.coverage.fault(Fault::Sickness, self.now + PHASE_TIME);
+        }
+        if !cuts.is_empty() {
+            self.coverage.fault(Fault::OneWayCut, self.now + PHASE_TIME);
+        }
         self.trace.note(self.now, "fault", &[host as u64], || {
             format!("cuts {cuts:?}, stuck: {is_stuck}; n{}: {sickness:?}", patient + 1)
         });

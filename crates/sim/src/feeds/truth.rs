@@ -110,7 +110,7 @@ impl Truth {
 
 impl World {
     pub(crate) fn observe_changes(&mut self, applied: &GroupApplied) {
-        if self.feeds.tasks.is_empty() {
+        if self.feeds.tasks.is_empty() && !self.scenario.family.has_calls() {
             return;
         }
         self.observe_slots(applied);

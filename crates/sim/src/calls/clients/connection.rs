@@ -70,7 +70,11 @@ impl Connection<'_> {
         let count = commands.len();
         let failures_before = service.stats().failures.get();
         calls.sent.update(|sent| sent + 1);
+        let observed = calls.must_succeed.then(|| calls.commands.borrow_mut().begin(&commands));
         self.send(commands).await;
+        if let Some(command) = &observed {
+            calls.commands.borrow_mut().end(command);
+        }
         let mut replies = self.socket.read_replies();
         self.pushes.extend(replies.extract_if(.., |reply| matches!(reply, Value::Push(_))));
         assert!(
@@ -89,6 +93,11 @@ impl Connection<'_> {
                 if failures > 0 && !is_damage(&reply) && !documents::is_expected(&reply) =>
             {
                 failures -= 1;
+                if let Some(command) = &observed
+                    && !self.socket.state.is_closed()
+                {
+                    command.note_error(text);
+                }
                 Err(outcome_of(text))
             }
             reply => self.client.check_reply(reply),

@@ -36,7 +36,7 @@ async fn leave_pop(queue: &str, client: &Client) {
         socket.close();
         port.spawn(forbid_calls(key(queue), Rc::clone(port)));
         // With another first key, this call is allowed.
-        let push = vec![words("SCARD nothing"), words(&format!("RPUSH {queue} job"))];
+        let push = vec![words("SCARD shared/nothing"), words(&format!("RPUSH {queue} job"))];
         (was_blocked, producer.run_multi(push).await.is_ok())
     };
     let (replies, (was_blocked, is_pushed)) = join(pop, leave).await;

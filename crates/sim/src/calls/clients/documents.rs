@@ -66,7 +66,7 @@ pub(super) async fn step(client: &Client) {
     let mut commands = in_database(database, command);
     if port.below(2) == 0 {
         // Beside a command on a collection, even `DEL` runs in an executor.
-        commands.push(words("SCARD nothing"));
+        commands.push(words("SCARD shared/nothing"));
     }
     let _ = client.run(commands).await;
 }

@@ -92,7 +92,7 @@ pub(super) async fn produce(client: &Client) {
     let began = port.now();
     let result = if port.below(2) == 0 {
         // With another first key, two executors share the queue.
-        let result = client.run_multi(vec![words("SADD queues default"), push]).await;
+        let result = client.run_multi(vec![words("SADD queue/names default"), push]).await;
         jobs.borrow_mut().note_end(&result, port.now().saturating_since(began));
         result
     } else {

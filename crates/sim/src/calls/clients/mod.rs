@@ -2,7 +2,7 @@
 
 mod caches;
 mod connection;
-mod counters;
+pub(super) mod counters;
 mod disconnects;
 pub(super) mod documents;
 mod events;
@@ -34,6 +34,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 const THINK_MS_MAX: u64 = 650;
+/// Clients that must succeed pause longer. At a distance, they would overload their shared keys.
+const CALM_THINK_MS_MAX: u64 = 6_000;
 
 /// The state that the clients of a process share.
 pub(super) struct Listener {
@@ -160,10 +162,11 @@ impl Listener {
 
 impl Client {
     async fn repeat(self, step: impl AsyncFn(&Client)) {
-        self.port.sleep_up_to(1_000).await;
+        let think_ms_max = if self.calls.must_succeed { CALM_THINK_MS_MAX } else { THINK_MS_MAX };
+        self.port.sleep_up_to(think_ms_max.max(1_000)).await;
         while !self.calls.is_ending.get() {
             step(&self).await;
-            self.port.sleep_up_to(THINK_MS_MAX).await;
+            self.port.sleep_up_to(think_ms_max).await;
         }
     }
 

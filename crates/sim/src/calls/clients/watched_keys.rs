@@ -32,7 +32,10 @@ const CASES: [Case; 5] = [
 const CASES_WITH_REMOVALS: [Case; 5] = [
     Case { setup: None, rival: &[&["SET % new"], &["DEL %"]] },
     Case { setup: None, rival: &[&["MULTI", "RPUSH % new", "LPOP %", "EXEC"]] },
-    Case { setup: None, rival: &[&["MULTI", "SET % new", "DEL %", "SCARD nothing", "EXEC"]] },
+    Case {
+        setup: None,
+        rival: &[&["MULTI", "SET % new", "DEL %", "SCARD shared/nothing", "EXEC"]],
+    },
     Case { setup: None, rival: &[&["SET % new PX 1"], &["DEL {%}"]] },
     Case { setup: Some("SET % old PX 1"), rival: &[] },
 ];
@@ -109,7 +112,7 @@ async fn exec(
 ) -> Result<bool, Outcome> {
     let mut commands = vec![words(write)];
     if client.port.below(2) == 0 {
-        commands.push(words("SCARD nothing"));
+        commands.push(words("SCARD shared/nothing"));
     }
     let has_committed = connection.multi(commands).await?.is_some();
     if !has_committed {
