@@ -73,3 +73,10 @@ fn backlogs() {
          --subscriptions 20000 --list-mb 70",
     );
 }
+
+/// Beside other runs, a starved node can lose the clients of the Sentinels before it is sick.
+#[test]
+#[ignore = "needs root, iproute2, iptables and cc"]
+fn sick_node() {
+    expect_no_faults("sick-node --only syncs --pause 0s --duration 2s --settle-time-max 2m");
+}

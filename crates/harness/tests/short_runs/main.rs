@@ -76,7 +76,7 @@ fn standby() {
 #[ignore = "long"]
 fn backup_memory() {
     expect_no_faults(
-        "backup-memory --nodes 1 --shards 2 --clients 4 --duration 500ms --data-mib 2",
+        "backup-memory --nodes 1 --shards 2 --clients 4 --duration 500ms --data-mib 300",
     );
 }
 
@@ -155,9 +155,8 @@ fn cut_off() {
 
 #[test]
 #[ignore = "needs root, iproute2, iptables and cc"]
-fn one_way_cut_causes_no_error_and_slow_syncs_get_a_verdict() {
+fn one_way_cut_causes_no_error() {
     expect_no_faults("one-way --only firewall --duration 5s");
-    expect_no_faults("sick-node --only syncs --pause 0s --duration 1s --settle-time-max 2m");
 }
 
 #[test]
@@ -296,5 +295,5 @@ fn large_commands() {
 #[test]
 #[ignore = "needs root, e2fsprogs, /dev/fuse and a memory cgroup"]
 fn linear_work() {
-    expect_no_faults_in_cgroups("linear-work --keys 200 --nodes 1 --clients 4");
+    expect_no_faults_in_cgroups("linear-work --keys 1000 --nodes 1 --clients 4");
 }

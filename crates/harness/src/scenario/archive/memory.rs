@@ -18,6 +18,10 @@ const COMMAND_MIB_MAX: u64 = 256;
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
     let options = &context.options;
     let data_mib = options.data_mib.unwrap_or(10 * options.memory_mib);
+    anyhow::ensure!(
+        data_mib > options.memory_mib.max(COMMAND_MIB_MAX),
+        "{data_mib} MiB would fit into the memory: raise --data-mib"
+    );
     let documents = Rc::new(Documents::new(options.key_bytes.into(), options.value_bytes));
     let keys = (data_mib << 20) / documents.bytes_each();
     let clients = |cluster: &Cluster| {
@@ -52,7 +56,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     for (name, watch, mib_max) in watches {
         let mib = watch.stop().await.into_iter().max().unwrap_or(0);
         report.figure(format!("largest memory of {name}, MiB"), mib);
-        report.bar(mib <= mib_max, format!("{name} used {mib} MiB, more than {mib_max}"));
+        report.require(mib <= mib_max, format!("{name} used {mib} MiB, more than {mib_max}"));
     }
 
     clients(&standby).random(Operation::Get, keys, options.duration).await?;

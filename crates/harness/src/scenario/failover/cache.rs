@@ -9,7 +9,6 @@ use crate::redis_client::RedisClient;
 use crate::report::Report;
 use crate::scenario::archive::Archive;
 use crate::scenario::limits::template;
-use crate::workload::app::App;
 use anyhow::{Context, ensure};
 use flotilla_local_cluster::cluster::Cluster;
 use flotilla_local_cluster::operator::{POLL_INTERVAL, shard_of, split_path};
@@ -35,6 +34,8 @@ struct Load {
     line: String,
     steps: u64,
     begun: Cell<u64>,
+    /// Whether the kills and the split have ended.
+    is_settled: Cell<bool>,
 }
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
@@ -44,6 +45,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
             line: line.replace("VALUE", &format!("<{}?>", options.value_bytes)),
             steps: (options.load_mib << 20) / VALUES_PER_STEP / options.value_bytes as u64,
             begun: Cell::new(0),
+            is_settled: Cell::new(false),
         };
         report.case(name, run_case(&context.subdirectory(name)?, &load).await);
     }
@@ -65,8 +67,7 @@ async fn run_case(context: &RunContext, load: &Load) -> anyhow::Result<String> {
     let mut backup = Archive::new(context).start_backup(&cluster, "--keep 1s")?;
     backup.catch_up(options.settle_time_max).await?;
     let address = cluster.redis_addresses()[0];
-    let line = format!("{} {} defaults", BULLMQ.file, options.think_time.as_millis());
-    let mut queue = Queue { kind: &BULLMQ, app: App::start(context, &line, &[address])? };
+    let mut queue = Queue::start(&BULLMQ, context, address, options.think_time)?;
     queue.wait_for("a job", options, |queue| Ok(queue.counts()?.completed > 0)).await?;
 
     let began = Instant::now();
@@ -80,8 +81,6 @@ async fn run_case(context: &RunContext, load: &Load) -> anyhow::Result<String> {
     let ratio = peak as f64 / limit as f64;
     ensure!(ratio < 1.25, "the cache reached {ratio:.2} times its limit");
 
-    // Until now, the split may have followed the ascending keys.
-    cluster.wait_settled().await?;
     queue.app.close_input();
     queue.drain(options).await?;
     ensure!(queue.app.last_errors().is_empty(), "BullMQ: {}", queue.app.last_errors());
@@ -97,10 +96,14 @@ async fn run_case(context: &RunContext, load: &Load) -> anyhow::Result<String> {
 }
 
 impl Load {
+    fn is_running(&self) -> bool {
+        self.begun.get() < self.steps || !self.is_settled.get()
+    }
+
     async fn write(&self, address: SocketAddr) -> anyhow::Result<()> {
         let mut client = RedisClient::new(address);
         client.call(&["SELECT", "1"]).await?;
-        while self.begun.get() < self.steps {
+        while self.is_running() {
             let step = self.begun.replace(self.begun.get() + 1);
             client
                 .pipeline(&template::encode(&self.line, step))
@@ -113,7 +116,7 @@ impl Load {
     async fn peak_bytes(&self, client: flotilla_client::Client) -> anyhow::Result<u64> {
         let mut peak = 0;
         let mut logged = Instant::now();
-        while self.begun.get() < self.steps {
+        while self.is_running() {
             sleep(POLL_INTERVAL).await;
             let Ok(body) = client.get("/v1/databases").await else { continue };
             let all: Vec<DatabaseStatus> = serde_json::from_slice(&body)?;
@@ -155,6 +158,11 @@ impl Load {
             cluster.launch(victim)?;
             cluster.wait_ready(victim).await?;
         }
+        if options.kills > 0 {
+            // The writers continue until the split has overtaken their ascending keys.
+            cluster.wait_settled().await?;
+        }
+        self.is_settled.set(true);
         Ok(())
     }
 }

@@ -165,11 +165,17 @@ async fn run_case(
     let mut timeline = Timeline::start(&site.cluster, VICTIM)?;
     let is_reported =
         async || timeline.observations().iter().any(|seen| sickness.is_reported(seen));
+    let is_left =
+        async || timeline.observations().last().is_some_and(|seen| seen.named_by.is_empty());
+    let is_mixed = site.is_mixed();
     let measure = async {
         let early = start_clients(&healthy);
         sleep(options.pause).await;
-        // A missing verdict is reported below.
+        // A missing reaction is reported below.
         let _ = wait_for("a verdict", options.settle_time_max, is_reported).await;
+        if !is_mixed {
+            let _ = wait_for("another master", options.settle_time_max, is_left).await;
+        }
         let early = early.stop();
         let late = start_clients(&healthy);
         sleep(options.duration).await;
@@ -203,9 +209,9 @@ async fn run_case(
     report.figure("Sentinels that name it", timeline.changes(|seen| json!(seen.named_by)));
     report.figure("ready", timeline.changes(|seen| seen.is_ready.into()));
     // A mixed cluster gives no verdicts, so its figures are only for comparison.
-    let ratio_min = if site.is_mixed() { 0.0 } else { 0.8 };
+    let ratio_min = if is_mixed { 0.0 } else { 0.8 };
     report.ratio("rate, times that with the node killed", late.rate / killed.rate, ratio_min..);
-    if !site.is_mixed() {
+    if !is_mixed {
         check_reaction(&timeline.observations(), sickness, options.pause, report);
     }
     timeline.check_verdicts(report, |node| node["name"] != VICTIM_NAME);
@@ -217,8 +223,9 @@ async fn check_roles(site: &Site, report: &mut Report) -> anyhow::Result<()> {
     let leader = site.cluster.operator().view().await?.control.leader;
     report.bar(leader.as_deref() == Some(VICTIM_NAME), "the victim was not the control leader");
     let master = named_master(site.cluster.sentinel_addresses()[VICTIM + 1]).await;
-    report
-        .bar(master == Some(site.networks.address(VICTIM).into()), "the victim was not the master");
+    let is_master = master == Some(site.networks.address(VICTIM).into());
+    // The founder of a mixed cluster may have restarted.
+    report.require(is_master || site.is_mixed(), "the victim was not the master");
     Ok(())
 }
 
@@ -230,9 +237,11 @@ fn check_reaction(
 ) {
     let is_reported = observations.iter().any(|seen| sickness.is_reported(seen));
     report.require(is_reported, "the status never names the victim and the cause");
+    let is_left = observations.last().is_some_and(|seen| seen.named_by.is_empty());
+    report.require(is_left, "a Sentinel still names the victim");
     let has_left = observations.iter().skip_while(|seen| !seen.named_by.is_empty());
     let returns = has_left.filter(|seen| !seen.named_by.is_empty()).count();
-    report.bar(returns == 0, format!("a Sentinel named the victim again, for {returns} s"));
+    report.require(returns == 0, format!("a Sentinel named the victim again, for {returns} s"));
 
     let late = observations.iter().filter(|seen| seen.second >= time_max.as_secs());
     let mut forbid = |text: &str, is_wrong: &dyn Fn(&Observation) -> bool| {

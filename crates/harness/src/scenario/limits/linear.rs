@@ -18,6 +18,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 const GROWTH_MAX: f64 = 15.0;
+/// Linear work grows 10 times, and quadratic work up to 100 times. Unlike the bar, this limit also
+/// holds for a debug build on a busy machine.
+const QUADRATIC_GROWTH_MIN: f64 = 35.0;
 /// For `HMGET` against `MGET`, and for many queues against one.
 const COST_RATIO_MAX: f64 = 2.0;
 /// The items of one step of a load. Sizes are rounded up to it.
@@ -72,10 +75,15 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
             Job::Scan | Job::WokenPop => context.options.nodes,
             Job::LuaStrings | Job::ColdPages | Job::Search => 1,
         };
-        std::fs::create_dir_all(&context.directory)?;
-        let costs = in_time(&context.options, run_job(*job, &context, report)).await;
+        let mut costs = run_job(*job, &context, report).await;
+        if costs.as_ref().is_ok_and(|costs| growth_of(costs) >= QUADRATIC_GROWTH_MIN) {
+            // A compaction can spoil one measurement, but no chance hides quadratic work.
+            context.directory.push("again");
+            costs = run_job(*job, &context, report).await;
+        }
         let result = costs.map(|[small, large]| {
-            let growth = large.cpu.div_duration_f64(small.cpu);
+            let growth = growth_of(&[small, large]);
+            report.require(growth < QUADRATIC_GROWTH_MIN, format!("{name} grows quadratically"));
             report.bar(growth <= GROWTH_MAX, format!("{name} grows at most {GROWTH_MAX} times"));
             format!(
                 "{:.1?} of CPU time for {}, {:.1?} for {}: {growth:.1} times",
@@ -87,16 +95,24 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     Ok(())
 }
 
+fn growth_of([small, large]: &[Cost; 2]) -> f64 {
+    large.cpu.div_duration_f64(small.cpu)
+}
+
 async fn run_job(job: Job, context: &RunContext, report: &mut Report) -> anyhow::Result<[Cost; 2]> {
     let size = context.options.keys.next_multiple_of(BATCH);
-    match job {
-        Job::Scan => at_both_sizes(context, size, scan).await,
-        Job::UndeclaredKeys => at_both_sizes(context, size / 2, undeclared_keys).await,
-        Job::LuaStrings => at_both_sizes(context, size, lua_strings).await,
-        Job::Search => at_both_sizes(context, 10 * size, search).await,
-        Job::WokenPop => woken_pops(context, size / 10, report).await,
-        Job::ColdPages => cold_pages(context, size, report).await,
-    }
+    std::fs::create_dir_all(&context.directory)?;
+    let work = async {
+        match job {
+            Job::Scan => at_both_sizes(context, size, scan).await,
+            Job::UndeclaredKeys => at_both_sizes(context, size / 2, undeclared_keys).await,
+            Job::LuaStrings => at_both_sizes(context, size, lua_strings).await,
+            Job::Search => at_both_sizes(context, 10 * size, search).await,
+            Job::WokenPop => woken_pops(context, size / 10, report).await,
+            Job::ColdPages => cold_pages(context, size, report).await,
+        }
+    };
+    in_time(&context.options, work).await
 }
 
 async fn at_both_sizes(
