@@ -282,6 +282,8 @@ impl Scenario {
                     ..MemoryBudget::default()
                 };
                 self.node.group = Default::default();
+                // A snapshot takes a second here, and even slowed writes get 64 KB in that time.
+                self.node.kept_log_bytes_max = self.node.kept_log_bytes_max.max(256 << 10);
                 self.node.snapshot_chunk_bytes = 16 << 10;
 
                 self.formats = Formats::SUPPORTED;
