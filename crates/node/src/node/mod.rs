@@ -271,7 +271,7 @@ impl Node {
     /// When [`Event::Timer`] is due.
     pub fn next_timer(&self) -> Instant {
         if self.shards.has_due_watches() {
-            return self.cx.now.instant + WATCH_PAUSE;
+            return self.next_tick.min(self.cx.now.instant + WATCH_PAUSE);
         }
         if let Some(due) = self.shards.next_copy_step() {
             return due.max(self.cx.now.instant).min(self.next_tick);

@@ -12,6 +12,7 @@ use flotilla_protocol::message::{DegradedReason, Forward};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::scan::{PageFill, ScanRequest};
 use flotilla_protocol::transaction::ShardRead;
+use flotilla_protocol::watch::{Filter, Position, WatchRequest};
 use flotilla_state_machine::{GENESIS_START, ReplicaState};
 use flotilla_storage::log::{LogRecord, RecoveredReplica};
 use flotilla_storage::store::SimulatedStore;
@@ -355,6 +356,18 @@ fn idle_node_sleeps_until_the_heartbeat_or_a_request() {
     assert_eq!(alone.node.next_timer(), alone.now.instant + 7 * TICK);
     alone.ask(get());
     assert_eq!(alone.node.next_timer(), alone.now.instant + TICK);
+}
+
+#[test]
+fn tick_is_due_although_each_turn_has_a_watch_to_answer() {
+    let mut alone = Alone::start();
+    let positions = vec![(SHARD.group, Slots::ALL, Position(0))];
+    let watch = WatchRequest { filter: Filter::default(), positions, bytes_max: 1, wait_ms: 0 };
+    let watch = Request::ReadShard(SHARD.group, ShardRead::Watch(watch).into());
+    alone.now.instant = alone.now.instant + TICK;
+    alone.node.handle(request(1, watch), alone.now);
+    assert!(alone.node.shards.has_due_watches());
+    assert!(alone.node.next_timer() <= alone.now.instant);
 }
 
 /// Adopts a control state with a join token that expires at 5,000 ms.
