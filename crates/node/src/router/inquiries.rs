@@ -3,6 +3,7 @@
 //! An inquiry is a read that any leader answers at once from its memory: that of a cursor, which
 //! needs `Feature::LongCalls`.
 
+use super::leaders::any_relay;
 use super::{Forwarded, Hop, Local, Router};
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, Turn};
@@ -48,6 +49,14 @@ impl Router {
             && let Some(hop) = self.next_hop(*group, None, local, cx)
         {
             hops.insert(*group, hop);
+        }
+        // Without a replica here, requests wait until a relay has answered such an inquiry.
+        for group in groups.keys().filter(|group| local.replica_of(**group).is_none()) {
+            if self.reachable_leader_of(*group, local, cx).is_none()
+                && let Some(node) = any_relay(self.inquiries.rounds, cx)
+            {
+                hops.insert(*group, Hop { node, is_relay: true });
+            }
         }
         for (group, hop) in hops {
             let request = Request::ReadShard(group, Arc::new(ShardRead::LoadCursor(0)));

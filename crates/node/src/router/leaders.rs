@@ -75,6 +75,20 @@ impl Router {
         Some(self.detour(group, node, cx).map_or(Hop::direct(node), relay))
     }
 
+    /// A node whose replica can answer a stale read. `None`: the read goes to the leader.
+    pub(super) fn stale_reader(
+        &self,
+        group: GroupId,
+        local: Local,
+        cx: &Context,
+    ) -> Option<NodeId> {
+        let Some(node) = self.reachable_leader_of(group, local, cx) else {
+            return self.next_to_ask(group, NodeId(0), cx);
+        };
+        // A relay need not have a replica.
+        cx.control.groups.get(&group)?.all().any(|member| member.node == node).then_some(node)
+    }
+
     /// A voter through which the leader is much quicker to reach.
     fn detour(&self, group: GroupId, leader: NodeId, cx: &Context) -> Option<NodeId> {
         if !cx.peers.has_slow_link() || cx.now.instant < self.no_detours_until {
@@ -134,10 +148,7 @@ impl Router {
         if let Some(node) = hint.or_else(|| self.next_to_ask(group, cx.me, cx).filter(is_usable)) {
             return Some(node);
         }
-        // No member is reachable, so the other nodes take turns.
-        let others: Vec<NodeId> = cx.peers.linked().into_iter().filter(is_usable).collect();
-        let turns = cx.now.instant.as_nanos() / RELAY_PAUSE.as_nanos() as u64;
-        others.get((turns as usize).checked_rem(others.len())?).copied()
+        any_relay((cx.now.instant.as_nanos() / RELAY_PAUSE.as_nanos() as u64) as usize, cx)
     }
 
     pub(super) fn note_relay_tried(&mut self, group: GroupId, cx: &Context) {
@@ -161,8 +172,8 @@ impl Router {
         let is_leader = leader.is_none() && cx.control.allows(Feature::Echoes);
         if direct.is_some() || (is_leader && local.replica_of(group).is_none()) {
             self.cut_off.remove(&group);
-        } else if let Some(found) = self.cut_off.get_mut(&group) {
-            found.has_relay = true;
+        } else if leader.is_some() || self.cut_off.contains_key(&group) {
+            self.cut_off.insert(group, CutOff { has_relay: true, next_try: cx.now.instant });
         }
     }
 
@@ -194,6 +205,13 @@ impl Router {
         };
         cx.now.instant + NO_LEADER_PAUSE
     }
+}
+
+/// If no member of a group is reachable, the other nodes take turns as its relay.
+pub(super) fn any_relay(round: usize, cx: &Context) -> Option<NodeId> {
+    let is_usable = |node: &NodeId| *node != cx.me && cx.is_reachable(*node);
+    let others: Vec<NodeId> = cx.peers.linked().into_iter().filter(is_usable).collect();
+    others.get(round.checked_rem(others.len())?).copied()
 }
 
 /// The first node that is reachable, or else the first one that is linked.

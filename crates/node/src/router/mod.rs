@@ -170,8 +170,7 @@ impl Router {
             if replica.may_serve_stale {
                 return serve(group, waiter, request, turn);
             }
-            let leader = self.reachable_leader_of(group, local, cx);
-            if let Some(node) = leader.or_else(|| self.next_to_ask(group, NodeId(0), cx)) {
+            if let Some(node) = self.stale_reader(group, local, cx) {
                 return self.forward(Hop::direct(node), group, waiter, request, local, cx, turn);
             }
         }

@@ -377,6 +377,7 @@ fn requests_are_answered_when_their_time_runs_out() {
 fn only_a_large_prepare_waits_for_a_full_link() {
     for (bytes, resent) in [(100, 0), (1 << 20, 1)] {
         let mut test = TestRouter::new(Some(follower_of(2)));
+        test.replicas.insert(GroupId::CONTROL, LEADER);
         let put = Operation::Write(Mutation::put(Key::new("k").expect("short"), vec![0; bytes]));
         let prepare = Prepare {
             id: TransactionId { coordinator: NodeId(1), run: 1, number: 1 },

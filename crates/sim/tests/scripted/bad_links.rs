@@ -3,12 +3,14 @@
 use super::driver::{quiet, run_for, start};
 use super::sick_nodes::verdicts;
 use super::steady_clients::SteadyClients;
-use super::{GROUP, leader, seconds};
+use super::{GROUP, leader, request, seconds};
 use flotilla_protocol::admin::AdminAction;
+use flotilla_protocol::request::{Reply, Request};
 use flotilla_sim::injection::Ending;
 use flotilla_sim::machine::network::HostNumber;
+use flotilla_sim::verdict::views;
 use flotilla_sim::world::World;
-use flotilla_types::GroupId;
+use flotilla_types::{GroupId, Key};
 use std::time::Duration;
 
 fn is_ready(world: &mut World, host: HostNumber) -> bool {
@@ -58,6 +60,27 @@ fn node_that_reaches_the_only_leader_through_a_relay_stays_ready() {
         run_for(&mut world, seconds(1));
         assert!(is_ready(&mut world, far), "{}", world.now);
     }
+}
+
+/// Such a node can lead another shard, and then runs the calls of healthy nodes.
+#[test]
+fn node_that_reaches_no_replica_of_a_shard_asks_through_another_node() {
+    let mut world = start(quiet(5, 1));
+    let replicas = views(&world).into_iter().filter(|(_, view)| view.group == GROUP);
+    let replicas = Vec::from_iter(replicas.map(|(host, _)| host));
+    assert_eq!(replicas.len(), 3);
+    let stranded = (0..5).find(|host| !replicas.contains(host)).unwrap();
+    replicas.iter().for_each(|replica| world.network.cut(*replica, stranded));
+    let served = SteadyClients::on([stranded]).succeed_for(&mut world, seconds(15));
+    assert!(served.longest < seconds(5), "{served:?}");
+    let stale = Request::GetStale { key: Key::new("absent").unwrap() };
+    let reply = request(&mut world, stranded, stale, seconds(1));
+    assert!(!matches!(reply, None | Some(Reply::Failed(_))), "{reply:?}");
+
+    // Transactions must not begin to lock other shards for one that nobody reaches.
+    replicas.iter().for_each(|replica| world.kill(*replica, true));
+    SteadyClients::on([stranded]).run_for(&mut world, seconds(15));
+    assert_eq!(world.hosts[stranded].running().unwrap().node.route_of(GROUP), None);
 }
 
 #[test]
