@@ -124,7 +124,8 @@ pub struct Scenario {
     pub link: Latency,
     /// Added to each round trip between two nodes.
     pub round_trip: Duration,
-    /// A known fault: on long links, a few Redis commands that share keys can time out.
+    /// A known fault: on long links, a few Redis commands that share keys can time out. Delete
+    /// this field with that fault.
     pub may_refuse_busy_keys: bool,
     /// Larger messages have a separate stream, so that small ones can overtake them.
     pub small_bytes_max: usize,

@@ -97,6 +97,8 @@ fn scripts_and_executors_repeat_their_trace() {
     assert_eq!((first.trace, first.events), (second.trace, second.events));
 }
 
+/// Once this and the known fault in `sick_hot_key.rs` pass, `Scenario::may_refuse_busy_keys` must
+/// go, so that all seeds check both.
 #[test]
 #[ignore = "with round trips of 250 ms, calls that share keys lose their reservations and time out"]
 fn known_fault_commands_on_busy_keys_succeed_on_long_links() {

@@ -1,7 +1,8 @@
 //! Without overload, a majority with working links elects a leader. Once that has held for five
 //! seconds, a request succeeds if its node reaches the leaders, directly or through one voter.
 //! Its deadline excuses nothing. The same holds for a Redis command. The Sentinels must then name a
-//! node, and that node must serve too, whichever links it has.
+//! node, and that node must serve too, whichever links it has. While all links work, it must be a
+//! node without a verdict.
 
 use crate::calls::Command;
 use crate::clients::history::Moment;
@@ -23,8 +24,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(5);
 const ELECTION_ROUND_TRIPS: u32 = 4;
 /// Longer than any Redis command may take, with all its attempts.
 const REPLY_TIME_MAX: Duration = Duration::from_secs(60);
-/// With such commits, `Scenario::may_refuse_busy_keys` applies.
-const SLOW_COMMIT_MIN: Duration = Duration::from_millis(250);
+/// On such links, `Scenario::may_refuse_busy_keys` applies.
+const LONG_ROUND_TRIP_MIN: Duration = Duration::from_millis(250);
 const STEP: Duration = Duration::from_millis(100);
 
 /// It is empty outside of [`World::run_with_promise`].
@@ -36,6 +37,8 @@ pub(crate) struct Availability {
     stranded_since: BTreeMap<HostNumber, Moment>,
     /// The machines that a Sentinel has named although they have long lacked such a way.
     named: BTreeSet<HostNumber>,
+    /// Since when a machine has had a verdict, while all machines reached each other.
+    avoided_since: BTreeMap<HostNumber, Moment>,
     /// Requests and commands that begin later need not succeed.
     until: Moment,
     /// The requests that must succeed, with their machines.
@@ -60,6 +63,7 @@ impl World {
         let mut led_at: IdMap<GroupId, Moment> = IdMap::new();
         while self.violation.is_none() {
             self.observe_leaders(&mut led_at);
+            self.observe_verdicts();
             self.run_until(self.now + STEP);
             self.check_commands();
             let Availability { until, promised, commands, .. } = &self.availability;
@@ -91,7 +95,9 @@ impl World {
         for (host, sent, command) in std::mem::take(&mut self.availability.commands) {
             let is_excused = self.scenario.may_refuse_busy_keys
                 && command.is_contended()
-                && self.commit_time_max() >= SLOW_COMMIT_MIN;
+                && self.hosts.iter().any(|host| {
+                    self.scenario.round_trip + host.sickness.distance >= LONG_ROUND_TRIP_MIN
+                });
             let error = command.error().filter(|_| !is_excused);
             if error.is_some() || self.now > sent + REPLY_TIME_MAX {
                 let node = host + 1;
@@ -114,8 +120,10 @@ impl World {
         let Some(host) = named else {
             return self.fail(PROPERTY, format!("no Sentinel has named a node since {asked}"));
         };
-        let stranded_since = availability.stranded_since.get(&host);
-        if stranded_since.is_some_and(|since| asked >= *since + SETTLE_TIME) {
+        let is_settled = |since: &Moment| asked >= *since + SETTLE_TIME;
+        if availability.avoided_since.get(&host).is_some_and(is_settled) {
+            self.fail(PROPERTY, format!("a Sentinel names n{}, which has a verdict", host + 1));
+        } else if availability.stranded_since.get(&host).is_some_and(is_settled) {
             self.availability.named.insert(host);
             if !self.is_member(host) {
                 self.fail(PROPERTY, format!("a Sentinel names n{}, which is dead", host + 1));
@@ -141,6 +149,20 @@ impl World {
         let sicknesses = self.hosts.iter().map(|host| host.sickness);
         let delays = sicknesses.map(|sick| sick.distance + sick.syncs + sick.turns);
         self.scenario.round_trip + delays.max().unwrap_or_default()
+    }
+
+    fn observe_verdicts(&mut self) {
+        let count = self.hosts.len();
+        let are_linked = (0..count).all(|a| (0..a).all(|b| self.network.is_passable(a, b)));
+        for (number, host) in self.hosts.iter_mut().enumerate() {
+            let is_avoided =
+                host.running().is_some_and(|own| own.node.control().verdicts.avoids(own.id));
+            if are_linked && is_avoided {
+                self.availability.avoided_since.entry(number).or_insert(self.now);
+            } else {
+                self.availability.avoided_since.remove(&number);
+            }
+        }
     }
 
     fn observe_leaders(&mut self, led_at: &mut IdMap<GroupId, Moment>) {

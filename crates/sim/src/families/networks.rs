@@ -62,6 +62,7 @@ impl World {
             format!("cuts {cuts:?}, stuck: {is_stuck}; n{}: {sickness:?}", patient + 1)
         });
         if cuts.is_empty() && dies {
+            self.coverage.fault(Fault::Crash, self.now + PHASE_TIME);
             self.kill(host, is_stuck);
         }
         // A proxy keeps its connections open, and a firewall lets them time out.
