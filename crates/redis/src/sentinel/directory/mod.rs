@@ -22,7 +22,7 @@ const BUCKETS: u64 = 64;
 /// A Sentinel repeats its announcement this often.
 pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// An announcement is valid for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(4);
+const ANNOUNCEMENT_TIME: Duration = Duration::from_secs(4);
 /// A node with a verdict is named only after all others have been silent for this long. And for
 /// this long after it has lost clients, it does not choose itself for them.
 const LOST_TIME: Duration = Duration::from_secs(20);
@@ -30,6 +30,8 @@ const LOST_TIME: Duration = Duration::from_secs(20);
 const STEADY_TIME: Duration = Duration::from_secs(20);
 /// Within this time, each Sentinel that is reachable has been heard.
 const LEARN_TIME_MAX: Duration = Duration::from_millis(1500);
+const _: () = assert!(ANNOUNCE_INTERVAL.as_millis() < LEARN_TIME_MAX.as_millis());
+const _: () = assert!(LEARN_TIME_MAX.as_millis() < ANNOUNCEMENT_TIME.as_millis());
 
 pub(super) struct Directory {
     own: Announcement,
@@ -230,7 +232,7 @@ impl Directory {
         let can_judge = seen.is_cut_off || !seen.is_losing_contact;
         for (node, peer) in &mut self.peers {
             let is_lost = can_judge && seen.unreachable.contains(node);
-            if is_lost || now.saturating_since(peer.heard) >= SILENCE_MAX {
+            if is_lost || now.saturating_since(peer.heard) >= ANNOUNCEMENT_TIME {
                 peer.is_up = false;
             }
         }
@@ -312,7 +314,7 @@ impl Directory {
         let may_serve = |peer: &Peer| {
             peer.announcement.is_serving
                 && !self.avoided.contains(&peer.announcement.node)
-                && self.observed < peer.heard + SILENCE_MAX
+                && self.observed < peer.heard + ANNOUNCEMENT_TIME
         };
         let stands_back = self.has_late_links || (has_just_lost && self.peers().any(may_serve));
         let nodes = nodes.filter(|node| *node != self.own.node || !stands_back);

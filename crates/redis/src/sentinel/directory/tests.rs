@@ -249,7 +249,7 @@ fn node_whose_links_come_and_go_does_not_win_its_clients_back() {
 fn node_that_is_about_to_be_cut_off_again_does_not_name_itself() {
     assert_stands_back(true, Duration::MAX);
     // If it can keep its quorum through nodes without a Sentinel, it is the only choice.
-    assert_stands_back(false, SILENCE_MAX);
+    assert_stands_back(false, ANNOUNCEMENT_TIME);
 }
 
 fn assert_stands_back(has_late_links: bool, time: Duration) {
