@@ -40,6 +40,9 @@ pub fn run(name: &str, input: &[u8]) {
 mod tests {
     use super::*;
 
+    #[global_allocator]
+    static ALLOCATOR: allocations::Counting = allocations::Counting;
+
     #[test]
     fn all_targets_accept_seeds_and_mutations() {
         for target in TARGETS {

@@ -67,7 +67,11 @@ pub(super) fn archive_seeds() -> Vec<Vec<u8>> {
         assert_eq!(rows, Ok((1..=FILES).map(row).collect()), "the seed passes all checksums");
         input
     };
-    vec![seed(false), seed(true)]
+    // A block of four bytes that claims a large size must not get that memory.
+    let plain = seed(false);
+    let header = take_section(&mut &plain[..]).expect("a header");
+    let oversized = [section(header), section(&(80_u32 << 20).to_le_bytes())].concat();
+    vec![plain, seed(true), oversized]
 }
 
 /// Reads all files, and then plans a restore of their last point.

@@ -61,7 +61,9 @@ fn failover() {
 #[test]
 #[ignore = "needs root, e2fsprogs and crates/harness/apps/install"]
 fn cache() {
-    expect_no_faults("cache --only hashes --data-mib 16 --load-mib 48 --shards 2 --clients 2");
+    expect_no_faults(
+        "cache --only hashes --data-mib 16 --load-mib 48 --shards 2 --clients 2 --kills 1",
+    );
 }
 
 /// Unoptimized and beside three other runs, its scripts need their whole timeout.

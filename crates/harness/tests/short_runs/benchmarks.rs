@@ -126,3 +126,18 @@ fn round_trips() {
     let count = &figures["commands-preferred: SET at the leader, C"];
     assert!(count.as_f64() >= Some(1.0), "links or syncs are not slowed: {figures}");
 }
+
+#[test]
+#[ignore = "long"]
+fn many_keys() {
+    expect_no_faults("many-keys --keys 100000 --rounds 1 --duration 1s");
+}
+
+/// These two jobs compare times, and have no quadratic case.
+#[test]
+#[ignore = "needs root, e2fsprogs, /dev/fuse and a memory cgroup"]
+fn woken_pops_and_cold_pages() {
+    super::expect_no_faults_in_cgroups(
+        "linear-work --keys 1000 --nodes 1 --clients 4 --only woken-pop,cold-pages",
+    );
+}

@@ -232,12 +232,6 @@ fn dashboard() {
 }
 
 #[test]
-#[ignore = "long"]
-fn many_keys() {
-    expect_no_faults("many-keys --keys 100000 --rounds 1 --duration 1s");
-}
-
-#[test]
 #[ignore = "needs crates/harness/apps/install"]
 fn apps() {
     expect_no_faults("apps");
@@ -293,7 +287,9 @@ fn large_commands() {
 }
 
 #[test]
-#[ignore = "needs root, e2fsprogs, /dev/fuse and a memory cgroup"]
+#[ignore = "needs root and a memory cgroup"]
 fn linear_work() {
-    expect_no_faults_in_cgroups("linear-work --keys 1000 --nodes 1 --clients 4");
+    expect_no_faults_in_cgroups(
+        "linear-work --keys 1000 --nodes 1 --only scan,undeclared-keys,lua-strings,search",
+    );
 }

@@ -165,8 +165,7 @@ async fn run_case(
     let mut timeline = Timeline::start(&site.cluster, VICTIM)?;
     let is_reported =
         async || timeline.observations().iter().any(|seen| sickness.is_reported(seen));
-    let is_left =
-        async || timeline.observations().last().is_some_and(|seen| seen.named_by.is_empty());
+    let is_left = async || timeline.observations().last().is_some_and(Observation::is_left);
     let is_mixed = site.is_mixed();
     let measure = async {
         let early = start_clients(&healthy);
@@ -237,10 +236,14 @@ fn check_reaction(
 ) {
     let is_reported = observations.iter().any(|seen| sickness.is_reported(seen));
     report.require(is_reported, "the status never names the victim and the cause");
-    let is_left = observations.last().is_some_and(|seen| seen.named_by.is_empty());
-    report.require(is_left, "a Sentinel still names the victim");
-    let has_left = observations.iter().skip_while(|seen| !seen.named_by.is_empty());
-    let returns = has_left.filter(|seen| !seen.named_by.is_empty()).count();
+    let is_left = observations.iter().rev().take(3).any(Observation::is_left);
+    report.require(is_left, "in the end, the Sentinels name the victim or nobody");
+    let mut have_left = Vec::new();
+    let mut returns = 0;
+    for seen in observations.iter().skip_while(|seen| !seen.is_left()) {
+        returns += usize::from(seen.named_by.iter().any(|name| have_left.contains(&name)));
+        have_left.extend(&seen.left_by);
+    }
     report.require(returns == 0, format!("a Sentinel named the victim again, for {returns} s"));
 
     let late = observations.iter().filter(|seen| seen.second >= time_max.as_secs());

@@ -28,6 +28,8 @@ pub(super) struct Observation {
     pub(super) second: u64,
     /// The nodes whose Sentinel names the suspect.
     pub(super) named_by: Vec<String>,
+    /// The nodes whose Sentinel names another node. A silent Sentinel is in neither list.
+    pub(super) left_by: Vec<String>,
     /// Whether the suspect is ready.
     pub(super) is_ready: bool,
     /// Null if no other node has answered.
@@ -35,6 +37,10 @@ pub(super) struct Observation {
 }
 
 impl Observation {
+    pub(super) fn is_left(&self) -> bool {
+        self.named_by.is_empty() && !self.left_by.is_empty()
+    }
+
     pub(super) fn nodes(&self) -> impl Iterator<Item = &Value> {
         self.status["nodes"].as_array().into_iter().flatten()
     }
@@ -64,9 +70,12 @@ impl Timeline {
             loop {
                 let next = sleep(INTERVAL);
                 let mut named_by = Vec::new();
+                let mut left_by = Vec::new();
                 for (name, sentinel) in &sentinels {
-                    if named_master(*sentinel).await == Some(suspect.ip()) {
-                        named_by.push(name.clone());
+                    match named_master(*sentinel).await {
+                        Some(master) if master == suspect.ip() => named_by.push(name.clone()),
+                        Some(_) => left_by.push(name.clone()),
+                        None => {}
                     }
                 }
                 let status = match operator.send("GET", "/v1/cluster").await {
@@ -74,8 +83,13 @@ impl Timeline {
                     Err(_) => Value::Null,
                 };
                 let second = began.elapsed().as_secs();
-                let observation =
-                    Observation { second, named_by, is_ready: is_ready(suspect).await, status };
+                let observation = Observation {
+                    second,
+                    named_by,
+                    left_by,
+                    is_ready: is_ready(suspect).await,
+                    status,
+                };
                 let line = serde_json::to_string(&observation).expect("plain data");
                 let _ = writeln!(file, "{line}");
                 observations.borrow_mut().push(observation);

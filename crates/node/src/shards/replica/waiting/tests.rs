@@ -210,7 +210,6 @@ fn large_prepared_transaction_refuses_only_other_large_ones() {
     assert!(!locks.is_full_for(&large, &leader.cx));
 }
 
-/// A prepare that has come through the log does not show that its coordinator has a relay.
 /// The second in which a leader finishes a transaction that was prepared in second 5. It has never
 /// reached the coordinator.
 fn second_of_takeover(before_apply: impl FnOnce(&mut LoneLeader, &Prepare)) -> Option<u64> {
@@ -235,6 +234,7 @@ fn prepare_that_came_through_a_relay_is_left_to_its_coordinator() {
     assert_eq!(second, Some(7));
 }
 
+/// A prepare that has come through the log does not show that its coordinator has a relay.
 #[test]
 fn inherited_prepare_of_an_unreachable_coordinator_is_finished_at_once() {
     assert_eq!(second_of_takeover(|_, _| {}), Some(5));
