@@ -60,6 +60,12 @@ impl Client {
         }
     }
 
+    /// Uses only this endpoint, for example with a new token.
+    #[must_use]
+    pub fn with_endpoint(self, endpoint: Endpoint) -> Client {
+        Client { endpoints: vec![endpoint], ..self }
+    }
+
     /// Needed for endpoints with `https`.
     #[must_use]
     pub fn with_authorities(self, authorities: Option<Authorities>) -> Client {

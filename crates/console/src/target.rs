@@ -17,6 +17,7 @@ use serde::Deserialize;
 use std::ffi::OsStr;
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
@@ -44,7 +45,26 @@ pub struct Target {
     /// Certificate authority of the cluster, for https://HOST:PORT. Every node has the file at
     /// /ca.pem.
     #[arg(long, value_name = "FILE", env = "FLOTILLA_CA", value_parser = read_authorities)]
-    pub(crate) ca: Option<Authorities>,
+    pub(crate) ca: Option<AuthorityFile>,
+}
+
+/// The file of `--ca`, and its content at the start of the command.
+#[derive(Clone, Debug)]
+pub(crate) struct AuthorityFile {
+    path: String,
+    first: Authorities,
+}
+
+impl AuthorityFile {
+    /// A rotation can change the file while a command runs. A pipe can be read only once.
+    fn current(&self) -> Authorities {
+        if Path::new(&self.path).is_file()
+            && let Ok(again) = read_authorities(&self.path)
+        {
+            return again.first;
+        }
+        self.first.clone()
+    }
 }
 
 /// The database of a command for keys.
@@ -113,7 +133,7 @@ impl Target {
 
     /// For `https` endpoints.
     pub fn authorities(&self) -> Option<Authorities> {
-        self.ca.clone().or_else(|| {
+        self.ca.as_ref().map(AuthorityFile::current).or_else(|| {
             let pem = self.local_authorities()?;
             Authorities::from_pem(pem.as_bytes()).ok().map(Authorities::with_cluster_name)
         })
@@ -185,8 +205,9 @@ impl Target {
     }
 }
 
-fn read_authorities(file: &str) -> Result<Authorities, String> {
-    Authorities::from_pem(&key_files::read("--ca", file.as_ref())?)
+fn read_authorities(file: &str) -> Result<AuthorityFile, String> {
+    let first = Authorities::from_pem(&key_files::read("--ca", file.as_ref())?)?;
+    Ok(AuthorityFile { path: file.to_owned(), first })
 }
 
 /// The path of a key below `route`.

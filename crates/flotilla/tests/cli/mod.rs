@@ -7,6 +7,7 @@ mod chaos;
 mod check;
 mod collections;
 mod commands;
+mod credentials;
 mod databases;
 mod doctor;
 mod expiry;

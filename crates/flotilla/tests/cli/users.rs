@@ -6,7 +6,7 @@ use flotilla_local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready};
 use std::path::Path;
 use std::process::Command;
 
-fn start(spec: &NodeSpec) -> NodeProcess {
+pub(super) fn start(spec: &NodeSpec) -> NodeProcess {
     let mut process = spec.start(binary()).expect("started");
     block_on(wait_ready(spec, &mut process, WAIT_MAX)).expect("ready");
     process
