@@ -10,9 +10,7 @@
 //! 4. Remove leaving nodes without replicas.
 //!
 //! **The number of voters is always odd.** An even voter raises the quorum but not the number of
-//! failures that a group survives. So with two nodes, the second one has a learner. The control
-//! group has 1, 3 or 5 voters, whatever the desired number of replicas of a shard: it must survive
-//! more failures than any shard, and has few writes.
+//! failures that a group survives. So with two nodes, the second one has a learner.
 //!
 //! **Nodes that are down** get no new replicas, and groups with such a node do not move for
 //! balance. After [`PlanLimits::replace_after`], other nodes replace their replicas. A move to a
@@ -22,6 +20,7 @@
 //! **Full nodes** get no new replicas either. Repairs and moves in progress use another node, if
 //! there is one.
 
+mod control_group;
 mod leaders;
 mod replicas;
 
@@ -141,7 +140,7 @@ pub fn preview(state: &ControlState, observed: &Observed, limits: &PlanLimits) -
             nodes.iter().copied().filter(|node| record.desired_on(*node).is_none()).collect();
         let loses: Vec<NodeId> =
             record.desired().map(|m| m.node).filter(|node| !nodes.contains(node)).collect();
-        let weakens = planner.weakens(record, voters.len());
+        let weakens = planner.weakens(group, record, voters.len());
         (!gains.is_empty() || !loses.is_empty()).then_some(Change { group, gains, loses, weakens })
     };
     planner.desired(&mut ReplicaCache::default()).into_iter().filter_map(change).collect()

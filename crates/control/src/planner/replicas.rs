@@ -114,14 +114,13 @@ impl Planner<'_> {
         let members = self.state.members().filter(|(node, _)| takes_part(*node));
         let nodes: IdMap<NodeId, NodeWeight> =
             members.map(|(node, record)| (node, record.weight())).collect();
-        let usable = nodes.values().filter(|n| n.weight > 0).count();
         let present = |(group, record): (&GroupId, &GroupRecord)| {
             let mut nodes: Vec<NodeId> = record.desired().map(|member| member.node).collect();
             nodes.sort_unstable();
             (*group, nodes)
         };
         let mut groups = self.state.groups.iter().map(present);
-        let control = groups.next().expect("the control group is the first group");
+        let (_, control) = groups.next().expect("the control group is the first group");
         // Shards without slots must not take the place of others.
         let in_use = self.state.layout.groups_in_use();
         let (shards, unused): (Vec<_>, Vec<_>) =
@@ -133,12 +132,7 @@ impl Planner<'_> {
         if !self.observed.full.is_empty() {
             self.avoid_full_nodes(&nodes, &mut desired);
         }
-        let replicas = match usable {
-            0..=2 => usable,
-            3..=4 => 3,
-            _ => 5,
-        };
-        desired.extend(assign(&nodes, [control], replicas));
+        desired.insert(GroupId::CONTROL, self.control_nodes(&nodes, &control, &desired));
         desired.retain(|_, nodes| !nodes.is_empty());
         desired
     }
@@ -227,12 +221,18 @@ impl Planner<'_> {
         let members_up = record
             .desired()
             .all(|m| self.observed.is_up(m.node) || !self.is_active(m.node) && !stays(m.node));
-        joining_up && members_up && (!self.weakens(record, voters.len()) || self.may_weaken(record))
+        joining_up
+            && members_up
+            && (!self.weakens(group, record, voters.len()) || self.may_weaken(record))
     }
 
     /// Whether the group would survive fewer failures than now, or would commit writes on one node
     /// instead of two.
-    pub(super) fn weakens(&self, record: &GroupRecord, voters_next: usize) -> bool {
+    pub(super) fn weakens(&self, group: GroupId, record: &GroupRecord, voters_next: usize) -> bool {
+        // The control group gives up its spare voters if they would make one zone a majority.
+        if group == GroupId::CONTROL && voters_next >= self.control_voters_min() {
+            return false;
+        }
         let quorum = record.voters.len() / 2 + 1;
         let left = record.voters.iter().filter(|m| self.is_active(m.node)).count();
         let quorum_next = voters_next / 2 + 1;
