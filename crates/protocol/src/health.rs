@@ -28,7 +28,11 @@ pub struct Health {
     pub level: HealthLevel,
     /// Every shard keeps serving after the loss of any this many nodes.
     pub can_lose_nodes: usize,
-    /// One line with the size of the cluster and the two facts above.
+    /// The zones whose loss would now stop a shard or the control group. Empty if all nodes are in
+    /// one zone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub critical_zones: Vec<String>,
+    /// One line with the size of the cluster and the facts above.
     pub summary: String,
     /// What has failed, each with the next step.
     pub problems: Vec<String>,

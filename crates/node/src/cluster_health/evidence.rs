@@ -29,6 +29,7 @@ pub struct Evidence {
 #[derive(Clone, Debug)]
 pub struct NodeEvidence {
     pub name: String,
+    pub zone: String,
     /// `None`: it answers.
     pub unreachable_for: Option<Duration>,
     /// Why it should not lead.

@@ -13,6 +13,7 @@ mod evidence;
 mod problems;
 mod tolerance;
 mod words;
+mod zones;
 
 #[cfg(test)]
 mod tests;
@@ -109,13 +110,15 @@ pub fn assess(evidence: &Evidence) -> Health {
     } else {
         HealthLevel::Degraded
     };
-    let mut summary = summary(evidence, &shards, level, can_lose_nodes);
+    let critical_zones = zones::critical_zones(evidence);
+    let mut summary = summary(evidence, &shards, level, can_lose_nodes, &critical_zones);
     if is_standby {
         summary.insert_str(0, "standby of ");
     }
     Health {
         level,
         can_lose_nodes,
+        critical_zones,
         summary,
         problems,
         unreachable,

@@ -286,11 +286,12 @@ pub(super) fn summary(
     shards: &ShardHealth,
     level: HealthLevel,
     can_lose_nodes: usize,
+    critical_zones: &[String],
 ) -> String {
     let nodes = evidence.nodes.len();
     let total = evidence.groups.keys().filter(|group| **group != GroupId::CONTROL).count();
     let down = shards.down.len();
-    let losses = match can_lose_nodes {
+    let mut losses = match can_lose_nodes {
         // The others may have a quorum without this node.
         _ if down > 0 && !evidence.control_has_leader => {
             format!(
@@ -312,6 +313,9 @@ pub(super) fn summary(
         1 => "can lose any 1 node".to_owned(),
         losses => format!("can lose any {losses} nodes"),
     };
+    if can_lose_nodes > 0 && !critical_zones.is_empty() {
+        losses += &format!(", but not zone {}", critical_zones.join(" or "));
+    }
     let mut joining: Vec<&str> = evidence
         .nodes
         .values()

@@ -2,9 +2,11 @@
 //! way.
 
 use super::*;
+use flotilla_control::{ControlCommand, ControlState, NodeHealth, Observed, PlanLimits, preview};
 use flotilla_protocol::message::DegradedReason;
+use flotilla_protocol::request::NodeProfile;
 use flotilla_protocol::status::{ArchiveRole, ArchiveStatus, PointStatus};
-use flotilla_types::{IdMap, IdSet, Member, ShardId, Timestamp};
+use flotilla_types::{ClusterId, IdMap, IdSet, Member, ShardId, Timestamp};
 use proptest::prelude::*;
 
 const LONG: Duration = Duration::from_secs(40);
@@ -28,6 +30,7 @@ fn cluster(count: u64, groups: &[&[u64]]) -> Evidence {
     let node = |id: u64| {
         let node = NodeEvidence {
             sickness: None,
+            zone: String::new(),
             name: format!("n{id}"),
             unreachable_for: None,
             degraded: None,
@@ -410,4 +413,79 @@ fn standby_and_continuous_backup_are_healthy_until_they_are_late() {
     expect(&standby, HealthLevel::Ok, 1, &["standby of 3 nodes"]);
     standby.time = Timestamp(40_001);
     expect(&standby, HealthLevel::Degraded, 1, &["the standby is 40 s behind"]);
+}
+
+/// The voters of each group, after the nodes 1, 2 and so on have joined in these zones.
+fn planned_voters(zones: &[&str], shards: u32, replicas: u32) -> Vec<Vec<u64>> {
+    let profile = |id: u64| NodeProfile {
+        zone: zones[id as usize - 1].to_owned(),
+        ..NodeProfile::new(&format!("n{id}"), "", "h:1")
+    };
+    let mut state = ControlState::genesis(ClusterId(1), NodeId(1), profile(1), shards, replicas);
+    let mut observed = Observed::default();
+    for id in 1..=zones.len() as u64 {
+        state.apply(&ControlCommand::AddNode {
+            node: NodeId(id),
+            profile: profile(id),
+            replaces: None,
+        });
+        observed.nodes.insert(NodeId(id), NodeHealth::Up);
+    }
+    for change in preview(&state, &observed, &PlanLimits::default()) {
+        let record = &state.groups[&change.group];
+        let kept = record.desired().map(|one| one.node).filter(|node| !change.loses.contains(node));
+        state.apply(&ControlCommand::SetGroup {
+            group: change.group,
+            expected_epoch: record.epoch,
+            voters: kept.chain(change.gains).collect(),
+            learners: Vec::new(),
+            preferred_leader: None,
+        });
+    }
+    assert_eq!(preview(&state, &observed, &PlanLimits::default()), [], "{zones:?} keeps moving");
+    state
+        .groups
+        .values()
+        .map(|record| record.voters.iter().map(|one| one.node.0).collect())
+        .collect()
+}
+
+#[test]
+fn in_all_layouts_the_status_names_the_critical_zones_and_the_control_group_adds_none() {
+    const ZONES: [&str; 4] = ["a", "b", "c", "d"];
+    // Each digit is the number of nodes in one zone.
+    for digits in (1_000..10_000).map(|number: u32| number.to_string()) {
+        let sizes = digits.bytes().map(|digit| usize::from(digit - b'0'));
+        let zones = Vec::from_iter(sizes.zip(ZONES).flat_map(|(size, zone)| vec![zone; size]));
+        if !(3..=9).contains(&zones.len()) || digits.trim_end_matches('0').contains('0') {
+            continue;
+        }
+        let odd_groups = [(1, 3), (12, 3), (6, 5), (6, 7)].into_iter();
+        for (shards, replicas) in odd_groups.filter(|(_, replicas)| *replicas <= zones.len()) {
+            let groups = planned_voters(&zones, shards, replicas as u32);
+            let stopping = |groups: &[Vec<u64>]| {
+                let stops = |zone, voters: &Vec<u64>| {
+                    let left = voters.iter().filter(|id| zones[**id as usize - 1] != zone);
+                    2 * left.count() <= voters.len()
+                };
+                Vec::from_iter(
+                    ZONES
+                        .into_iter()
+                        .filter(|zone| groups.iter().any(|voters| stops(*zone, voters))),
+                )
+            };
+            assert_eq!(stopping(&groups), stopping(&groups[1..]), "{digits}: {groups:?}");
+
+            let mut evidence =
+                cluster(zones.len() as u64, &Vec::from_iter(groups.iter().map(Vec::as_slice)));
+            for (node, zone) in evidence.nodes.values_mut().zip(&zones) {
+                node.zone = zone.to_string();
+            }
+            let health = assess(&evidence);
+            let expected = if zones.contains(&"b") { stopping(&groups) } else { Vec::new() };
+            assert_eq!(health.critical_zones, expected, "{digits}: {groups:?}");
+            assert_eq!(health.summary.contains("but not zone"), !expected.is_empty());
+            assert_eq!((health.level, health.can_lose_nodes), (HealthLevel::Ok, replicas / 2));
+        }
+    }
 }

@@ -26,6 +26,7 @@ impl ClusterStatus {
         *health = serde_json::to_value(Health {
             level: HealthLevel::Ok,
             can_lose_nodes: 0,
+            critical_zones: Vec::new(),
             summary: String::new(),
             problems: serde_json::from_value(health.take())?,
             unreachable: Vec::new(),

@@ -93,10 +93,17 @@ pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
     [old_api(facts), plain_clients(facts), second_cluster(facts), unknown_preference(facts)]
         .into_iter()
         .flatten()
+        .chain(facts.status.health.critical_zones.iter().map(|zone| critical_zone(zone)))
         .chain(settings::warnings(facts))
         .chain(databases::warnings(facts))
         .chain(slow_nodes::warnings(&facts.status))
         .collect()
+}
+
+fn critical_zone(zone: &str) -> Finding {
+    let text = format!("the loss of zone {zone} would stop shards or the control group");
+    let fix = "keep nodes running in at least three zones, and let rebalancing spread the replicas";
+    Finding { check: "zones", text, fix: Some(fix.to_owned()) }
 }
 
 fn unknown_preference(facts: &Facts) -> Option<Finding> {

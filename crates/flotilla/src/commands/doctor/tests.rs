@@ -453,3 +453,12 @@ fn full_disk_names_the_largest_database_that_is_no_cache() {
     assert!(fix.contains("database 2 is the largest, with 3.00 GiB"), "{fix}");
     assert!(fix.contains("`flotilla db set 2 --bytes-max SIZE`"), "{fix}");
 }
+
+#[test]
+fn zone_that_the_cluster_cannot_lose_is_a_warning() {
+    let mut facts = healthy();
+    facts.status.health.critical_zones = vec!["a".to_owned()];
+    assert!(findings(&facts).iter().all(|finding| finding.fix.is_none()));
+    let warnings = super::findings::warnings(&facts);
+    assert_eq!(warnings[0].text, "the loss of zone a would stop shards or the control group");
+}

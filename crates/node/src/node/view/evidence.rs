@@ -32,6 +32,7 @@ impl View<'_> {
         let nodes = cx.control.members().map(|(id, record)| {
             let evidence = NodeEvidence {
                 name: record.profile.name.clone(),
+                zone: record.profile.zone.clone(),
                 unreachable_for: cx.peers.unconfirmed_for(id, now),
                 degraded: cx.peers.degraded(id, now),
                 sickness: self
