@@ -7,6 +7,7 @@
 mod archives;
 mod change;
 mod command;
+mod counted;
 pub mod databases;
 mod group;
 mod inventory;

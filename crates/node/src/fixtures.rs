@@ -33,6 +33,8 @@ pub(crate) fn control() -> ControlState {
 /// Node 1 at time 0, in a cluster of its own.
 pub(crate) fn context() -> Context {
     let now = at(0);
+    let mut peers = Peers::new(NodeId(1), now.instant);
+    peers.recount(&control(), now.instant);
     Context {
         slots: control().layout.slots.into(),
         config: NodeConfig::default(),
@@ -42,7 +44,7 @@ pub(crate) fn context() -> Context {
         awake_since: now.instant,
         thawed_at: None,
         control: control(),
-        peers: Peers::new(NodeId(1), now.instant),
+        peers,
         is_shutting_down: false,
         paused_until: Instant::ZERO,
     }

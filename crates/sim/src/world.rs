@@ -26,6 +26,7 @@ use crate::machine::clock::Clock;
 use crate::machine::host::{Host, Process};
 use crate::machine::links::CONNECT_INTERVAL;
 use crate::machine::network::{HostNumber, Network, Pipe};
+use crate::machine::startup::LARGE;
 use crate::queue::Queue;
 use crate::reactor::Promise;
 use crate::scenario::{Latency, Scenario};
@@ -260,6 +261,7 @@ impl World {
                 rng.between(0, 2 * scenario.drift_ppm_max) as i64 - scenario.drift_ppm_max as i64;
             self.hosts.push(Host {
                 name: format!("n{}", number + 1),
+                zone: format!("z{}", number % if scenario.hosts < LARGE { 3 } else { 10 }),
                 disk: SimulatedDisk::new(),
                 store: RecentStore::new(SimulatedStore::new()),
                 clock: Clock::new(rng.below(1 << 40), drift, rng.below(200) as i64 - 100),

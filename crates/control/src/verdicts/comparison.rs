@@ -17,6 +17,8 @@ const BUSY_CPU_MIN: Micros = Micros(50_000);
 /// A busy node uses at least this many tenths of the median CPU time. The margin is small, because
 /// under equal quotas the followers of a hot leader use nearly as much as that leader can.
 const BUSY_CPU_TENTHS: u32 = 11;
+/// A node that uses less in a second has no thread with a lasting queue.
+const FULL_THREAD_CPU_MIN: Micros = Micros(250_000);
 const BUSY_DISK_BYTES_MIN: u64 = 1 << 20;
 
 /// For a node that is slower than these, they are also the medians of the others.
@@ -26,10 +28,29 @@ pub(super) struct Medians {
 }
 
 impl Medians {
-    pub(super) fn of(all: &[Probes]) -> Medians {
+    /// Each node comes with what is already known to be wrong with it. One sick node must not
+    /// excuse a worse one, so it counts with the figure that was usual when it fell sick. The
+    /// result still rises if the other nodes all become slow.
+    pub(super) fn of(all: &[(Probes, Option<Finding>)]) -> Medians {
+        let usual = |symptoms: &[Symptom], figure: fn(&Probes) -> Micros| {
+            let mut of_well = Vec::new();
+            let mut of_sick = Vec::new();
+            for (probes, known) in all {
+                match known.filter(|known| symptoms.contains(&known.symptom)) {
+                    Some(known) => of_sick.push(figure(probes).min(known.others)),
+                    None => of_well.push(figure(probes)),
+                }
+            }
+            median(of_well.iter().copied().chain(of_sick)).max(median(of_well.into_iter()))
+        };
         Medians {
-            machine: MachineSample::median(all.iter().map(|one| &one.machine)),
-            round_trip: median(all.iter().map(|one| one.round_trip)),
+            machine: MachineSample {
+                sync: usual(&[Symptom::SlowSyncs], |one| one.machine.sync),
+                read: usual(&[Symptom::SlowReads], |one| one.machine.read),
+                wake: usual(&[Symptom::SlowProcessor], |one| one.machine.wake),
+                ..MachineSample::median(all.iter().map(|(one, _)| &one.machine))
+            },
+            round_trip: usual(&[Symptom::Distance, Symptom::UnsteadyLinks], |one| one.round_trip),
         }
     }
 
@@ -52,9 +73,14 @@ impl Medians {
     /// A hot node gets more done than the others, and a starved one less.
     pub(super) fn is_busy(&self, symptom: Symptom, node: &Probes) -> bool {
         let own = node.machine;
+        let works_more =
+            own.cpu >= BUSY_CPU_MIN && own.cpu.0 / BUSY_CPU_TENTHS >= self.machine.cpu.0 / 10;
         match symptom {
-            Symptom::SlowProcessor | Symptom::UnsteadyLinks => {
-                own.cpu >= BUSY_CPU_MIN && own.cpu.0 / BUSY_CPU_TENTHS >= self.machine.cpu.0 / 10
+            Symptom::SlowProcessor => works_more,
+            Symptom::UnsteadyLinks => {
+                // Work delays an echo only if the threads wait for a core, or one of them is full.
+                let wakes_late = own.wake.duration() * SLOW_FACTOR >= node.round_trip.duration();
+                works_more && (wakes_late || own.cpu >= FULL_THREAD_CPU_MIN)
             }
             Symptom::SlowSyncs | Symptom::SlowReads | Symptom::Stalls => {
                 own.disk_bytes >= BUSY_DISK_BYTES_MIN

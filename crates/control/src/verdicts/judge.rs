@@ -6,7 +6,8 @@ use super::failures::{Failures, MEMORY, SHORT_MEMORY};
 use super::{Record, VerdictChange, Verdicts};
 use flotilla_protocol::probes::{Micros, Probes};
 use flotilla_protocol::verdict::{Finding, Symptom};
-use flotilla_types::{IdMap, Instant, NodeId};
+use flotilla_types::{ColdSort, IdMap, Instant, NodeId};
+use std::cmp::Reverse;
 use std::time::Duration;
 
 /// If all nodes become slow together, their reports show that within this time.
@@ -19,6 +20,8 @@ const STABLE_TIME: Duration = Duration::from_secs(300);
 /// A verdict changes its cause only to one that has lasted this long.
 const NEW_CAUSE_TIME: Duration = Duration::from_secs(10);
 const FORGET_TIME: Duration = Duration::from_secs(3_600);
+/// A sick node takes the verdict of another one only if it is this many times slower.
+const WORSE_FACTOR: u32 = 2;
 /// Of two nodes, neither can be outvoted.
 const NODES_MIN: usize = 3;
 
@@ -26,6 +29,8 @@ const NODES_MIN: usize = 3;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sighting {
     pub is_up: bool,
+    /// It is down, and has no replica. No majority needs it.
+    pub is_absent: bool,
     /// No node reaches it, and it has not announced a stop.
     pub has_outage: bool,
     pub has_stall: bool,
@@ -40,6 +45,7 @@ pub struct Judge {
 #[derive(Debug, Default)]
 struct Case {
     is_up: bool,
+    is_absent: bool,
     outages: Failures,
     stalls: Failures,
     /// The latest finding, and since when there has been one.
@@ -49,18 +55,26 @@ struct Case {
     /// Since when it is below all limits, and since when it counts as recovered.
     clear_since: Option<Instant>,
     well_since: Option<Instant>,
+    /// The last moment at which it had no verdict.
+    free_at: Instant,
 }
 
 impl Judge {
     /// Call this a few times per second, with all members.
     pub fn watch(&mut self, members: &IdMap<NodeId, Sighting>, verdicts: &Verdicts, now: Instant) {
-        let probes: Vec<Probes> = members.values().filter_map(|seen| seen.probes).collect();
+        let known = |node| verdicts.of(node).or(self.finding(node, now));
+        let probes = Vec::from_iter(
+            members.iter().filter_map(|(node, seen)| Some((seen.probes?, known(*node)))),
+        );
         let medians = Medians::of(&probes);
         self.note_failures(members, &medians, now);
         let are_failures_rare = self.are_failures_rare(MEMORY, now);
         let are_rare_lately = self.are_failures_rare(SHORT_MEMORY, now);
         for (node, case) in &mut self.cases {
             let seen = members[node];
+            if !verdicts.avoids(*node) {
+                case.free_at = now;
+            }
             let slowness = seen.probes.and_then(|own| medians.finding(&own));
             let repetition = case.repetition(now);
             let flaps_alone = are_rare_lately && case.outages.is_repeating(SHORT_MEMORY, now);
@@ -86,11 +100,13 @@ impl Judge {
         }
     }
 
+    fn present(&self) -> impl Iterator<Item = &Case> {
+        self.cases.values().filter(|case| !case.is_absent)
+    }
+
     fn are_failures_rare(&self, memory: Duration, now: Instant) -> bool {
-        let has_failed = |case: &&Case| {
-            case.outages.seen_within(memory, now) || case.stalls.seen_within(memory, now)
-        };
-        2 * self.cases.values().filter(has_failed).count() < self.cases.len()
+        2 * self.present().filter(|case| case.has_failed(memory, now)).count()
+            < self.present().count()
     }
 
     fn note_failures(
@@ -100,8 +116,9 @@ impl Judge {
         now: Instant,
     ) {
         self.cases.retain(|node, _| members.contains_key(node));
+        let present = members.values().filter(|seen| !seen.is_absent).count();
         // Otherwise the outage may be this node's own.
-        let sees_majority = 2 * members.values().filter(|seen| seen.is_up).count() > members.len();
+        let sees_majority = 2 * members.values().filter(|seen| seen.is_up).count() > present;
         for (node, seen) in members {
             let case = self.cases.entry(*node).or_default();
             if seen.has_outage && sees_majority {
@@ -117,6 +134,7 @@ impl Judge {
                 case.stalls.note_working(now);
             }
             case.is_up = seen.is_up;
+            case.is_absent = seen.is_absent;
         }
     }
 
@@ -135,18 +153,21 @@ impl Judge {
         if verdicts.is_off {
             return None;
         }
+        let is_present = |node: &NodeId| self.cases.get(node).is_none_or(|case| !case.is_absent);
         // Nodes were removed.
-        if 2 * verdicts.avoided().count() >= self.cases.len() {
-            return verdicts.avoided().next().map(VerdictChange::Forget);
+        if 2 * verdicts.avoided().filter(is_present).count() >= self.present().count() {
+            return verdicts.avoided().find(is_present).map(VerdictChange::Forget);
         }
         let mut records = verdicts.records.iter();
         if let Some(lift) = records.find_map(|(node, one)| self.choose_lift(*node, one, now)) {
             return Some(lift);
         }
         let found = self.cases.keys().filter_map(|node| Some((*node, self.finding(*node, now)?)));
-        let (sick, distant): (Vec<_>, Vec<_>) = found.partition(|(_, finding)| finding.is_sick());
-        let mut found = sick.into_iter().chain(distant);
-        found.find_map(|(node, finding)| self.choose_verdict(node, finding, verdicts, now))
+        let mut found = Vec::from_iter(found);
+        found.cold_sort_by_key(|(_, finding)| Reverse((finding.is_sick(), finding.own)));
+        found
+            .into_iter()
+            .find_map(|(node, finding)| self.choose_verdict(node, finding, verdicts, now))
     }
 
     fn choose_lift(&self, node: NodeId, record: &Record, now: Instant) -> Option<VerdictChange> {
@@ -155,8 +176,7 @@ impl Judge {
         if record.verdict.is_none() {
             return (well_for >= FORGET_TIME).then_some(VerdictChange::Forget(node));
         }
-        let wait = RETURN_TIME * (1 << record.relapses.min(DOUBLINGS_MAX));
-        (well_for >= wait).then_some(VerdictChange::Lift(node))
+        (well_for >= return_time(record)).then_some(VerdictChange::Lift(node))
     }
 
     fn choose_verdict(
@@ -179,16 +199,17 @@ impl Judge {
             **other != node && case.is_up && !verdicts.avoids(**other)
         };
         let usable = self.cases.iter().filter(is_usable).count();
-        if 2 * usable > self.cases.len() {
+        if 2 * usable > self.present().count() {
             return Some(VerdictChange::Give(node, finding));
         }
-        if 2 * (usable + 1) <= self.cases.len() {
+        if 2 * (usable + 1) <= self.present().count() {
             return None;
         }
         self.make_room(node, finding, verdicts, now)
     }
 
-    /// A slow node displaces one that only waits for its relapses, and a sick one a distant one.
+    /// A slow node displaces one that only waits for its relapses, and a sick one a distant one
+    /// or a much quicker one.
     fn make_room(
         &self,
         node: NodeId,
@@ -206,11 +227,35 @@ impl Judge {
             return Some(VerdictChange::Lift(other));
         }
         let is_distant = |other: &NodeId| verdicts.of(*other).is_some_and(|one| !one.is_sick());
-        others().find(is_distant).filter(|_| finding.is_sick()).map(VerdictChange::Forget)
+        if !finding.is_sick() {
+            return None;
+        }
+        // Outages and stalls have no figure, so they never give way.
+        let is_quicker = |other: &NodeId| {
+            !self.cases[other].has_failed(MEMORY, now)
+                && self
+                    .finding(*other, now)
+                    .is_some_and(|one| one.own.duration() * WORSE_FACTOR <= finding.own.duration())
+        };
+        // Two nodes that take turns in being worse must not keep moving the leaders.
+        let has_served = |other: &NodeId| {
+            let record = &verdicts.records[other];
+            record.relapses == 0 || now >= self.cases[other].free_at + return_time(record)
+        };
+        let distant = others().find(is_distant).map(VerdictChange::Forget);
+        distant.or_else(|| others().filter(has_served).find(is_quicker).map(VerdictChange::Lift))
     }
 }
 
+fn return_time(record: &Record) -> Duration {
+    RETURN_TIME * (1 << record.relapses.min(DOUBLINGS_MAX))
+}
+
 impl Case {
+    fn has_failed(&self, memory: Duration, now: Instant) -> bool {
+        self.outages.seen_within(memory, now) || self.stalls.seen_within(memory, now)
+    }
+
     fn suspect(&mut self, finding: Option<Finding>, now: Instant) {
         if self.suspected.map(|(before, _)| before.symptom) != finding.map(|one| one.symptom) {
             self.symptom_since = now;

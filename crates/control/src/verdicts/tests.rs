@@ -34,6 +34,12 @@ impl Court {
         self.members.entry(NodeId(node)).or_default().probes.get_or_insert_default()
     }
 
+    fn set_syncs(&mut self, syncs: &[u32]) {
+        for (node, sync) in (1..).zip(syncs) {
+            self.probes(node).machine.sync = ms(*sync);
+        }
+    }
+
     /// Returns the verdicts at the end.
     fn wait(&mut self, seconds: u32) -> Vec<(u64, Symptom)> {
         for _ in 0..2 * seconds {
@@ -246,4 +252,87 @@ fn round_trips_of_seconds_are_a_fault_of_the_links_or_of_the_processor() {
         court.probes(1).machine.wake = ms(0);
         assert_eq!(court.wait(20), [(1, cause)]);
     }
+}
+
+#[test]
+fn load_excuses_slow_links_only_if_it_can_explain_them() {
+    for (cpu, wake, judged) in [(100, 1, 1), (100, 30, 0), (900, 1, 0)] {
+        let mut court = Court::of(3);
+        let preferred = court.probes(1);
+        preferred.round_trip = ms(130);
+        preferred.machine.cpu = ms(cpu);
+        preferred.machine.wake = ms(wake);
+        assert_eq!(court.wait(10).len(), judged, "{cpu} ms of CPU time, wakes after {wake} ms");
+    }
+}
+
+#[test]
+fn worse_of_two_sick_nodes_has_the_verdict_until_all_are_slow() {
+    let mut court = Court::of(3);
+    for (syncs, judged) in [
+        ([8, 55, 8], Some(2)),
+        ([8, 55, 80], Some(2)),
+        ([8, 55, 230], Some(3)),
+        ([8, 500, 230], Some(2)),
+        ([300, 300, 300], None),
+    ] {
+        court.set_syncs(&syncs);
+        court.wait(if judged.is_some() { 5 } else { 70 });
+        for _ in 0..60 {
+            assert_eq!(
+                court.wait(1),
+                Vec::from_iter(judged.map(|node| (node, Symptom::SlowSyncs))),
+                "{syncs:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn sick_node_does_not_make_the_quickest_one_the_measure() {
+    for syncs in [&[25, 25, 2][..], &[25, 25, 25, 2, 2]] {
+        let mut court = Court::of(syncs.len() as u64);
+        court.set_syncs(syncs);
+        court.probes(1).machine.sync = ms(200);
+        assert_eq!(court.wait(60), [(1, Symptom::SlowSyncs)]);
+        assert_eq!(court.judge.finding(NodeId(2), court.now), None);
+        court.set_syncs(syncs);
+        assert_eq!(court.wait(40), []);
+    }
+}
+
+#[test]
+fn two_sick_nodes_swap_the_verdict_ever_more_rarely() {
+    let mut court = Court::of(3);
+    court.set_syncs(&[8, 60, 8]);
+    let mut verdicts = vec![court.wait(10)];
+    for syncs in [[8, 60, 150], [8, 150, 60]].repeat(20) {
+        court.set_syncs(&syncs);
+        verdicts.push(court.wait(15));
+    }
+    verdicts.dedup();
+    assert!((3..=10).contains(&verdicts.len()), "{verdicts:?}");
+}
+
+#[test]
+fn flapping_node_keeps_its_verdict_beside_a_slower_one() {
+    let mut court = Court::of(3);
+    court.wait(10);
+    court.fail(1);
+    assert_eq!(court.fail(1), [(1, Symptom::Outages)]);
+    court.set_syncs(&[21, 1, 1]);
+    court.wait(15);
+    court.set_syncs(&[21, 45, 1]);
+    assert!(matches!(court.wait(6)[..], [(1, _)]));
+}
+
+#[test]
+fn flapping_node_without_replicas_gets_a_verdict() {
+    let mut court = Court::of(4);
+    let absent = Sighting { has_outage: true, is_absent: true, ..Sighting::default() };
+    for sighting in [healthy(), absent].repeat(3) {
+        court.members.insert(NodeId(4), sighting);
+        court.wait(6);
+    }
+    assert_eq!(court.wait(1), [(4, Symptom::Outages)]);
 }

@@ -154,6 +154,7 @@ impl Reports {
             let recent = last.filter(|(at, _)| now < *at + DOWN_AFTER);
             Sighting {
                 is_up,
+                is_absent: !is_up && !cx.peers.counted().contains(&node),
                 has_outage: !is_up
                     && !is_starting
                     && last.is_some_and(|(_, report)| !report.shutting_down),
@@ -217,8 +218,7 @@ impl Reports {
         let was_paused = now.saturating_since(self.last_watch) > DOWN_AFTER;
         self.last_watch = now;
         let is_heard = |node| self.health_of(node, cx) == NodeHealth::Up;
-        let heard = cx.control.members().filter(|(node, _)| is_heard(*node)).count();
-        if was_paused || heard * 2 <= cx.control.members().count() {
+        if was_paused || !cx.is_majority(is_heard) {
             self.watching_since = now;
         }
     }

@@ -86,7 +86,8 @@ impl Node {
         if !self.cx.control.replay_on_groups(changes) {
             return false;
         }
-        if self.has_only_voter(&groups) != had_only_voter {
+        let has_new_count = self.cx.peers.recount(&self.cx.control, self.cx.now.instant);
+        if has_new_count || self.has_only_voter(&groups) != had_only_voter {
             self.save_control();
         }
         self.shards.handle_control(&self.cx, &mut self.turn);
@@ -114,9 +115,12 @@ impl Node {
         }
         turn.effects.notices.extend(verdict_notices(&cx.control, &control));
         cx.control = control;
+        // After a start, the clocks of an outdated few must not set the time.
+        let has_new_count = cx.peers.recount(&cx.control, cx.now.instant);
         let has_new_peers = self.update_peers(&peers_before);
         let has_only_voter = self.has_only_voter(self.cx.control.groups.keys());
         if has_new_peers
+            || has_new_count
             || has_new_level
             || has_new_access
             || has_new_layout
@@ -145,7 +149,6 @@ impl Node {
         if peers == *before {
             return false;
         }
-        cx.peers.time.drop_former_members(&cx.control, cx.now.instant);
         for node in cx.peers.drop_removed(&cx.control) {
             router.handle_link_down(node, cx, turn);
             shards.handle_link_down(node, false, cx, turn);

@@ -95,7 +95,8 @@ impl Node {
     ) -> Result<Node, StartError> {
         let control = stored_control(&identity, &stored)?;
         let me = identity.node;
-        let peers = Peers::new(me, now.instant);
+        let mut peers = Peers::new(me, now.instant);
+        peers.recount(&control, now.instant);
         let cx = Context {
             config,
             me,

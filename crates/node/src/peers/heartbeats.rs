@@ -82,7 +82,7 @@ impl Peers {
         if !control.allows(Feature::Partners) {
             return None;
         }
-        let clocks = self.time.summary(control, now)?;
+        let clocks = self.time.summary(now)?;
         Some(PeerMessage::ClusterTime { report_at, clocks })
     }
 

@@ -103,10 +103,10 @@ impl Peers {
 
     /// Leaderships would then only go around.
     fn are_pauses_common(&self, now: Instant) -> bool {
-        let nodes = self.members.keys().chain([&self.me]);
+        let nodes = self.counted.iter();
         let times = nodes.filter_map(|node| self.leader_eligibility.pausing.get(node));
         let count = times.filter(|at| now < **at + COMMON_PAUSES_TIME).count();
-        count > 1 && 2 * count > self.members.len() + 1
+        count > 1 && 2 * count > self.counted.len()
     }
 
     pub(crate) fn handle_degraded(&mut self, from: NodeId, reason: DegradedReason, now: Instant) {
@@ -342,9 +342,7 @@ mod tests {
     #[test]
     fn pauses_count_only_while_most_nodes_have_none() {
         let mut peers = Peers::new(NodeId(1), at(0));
-        for node in [2, 3] {
-            peers.note_heard(NodeId(node), at(0));
-        }
+        peers.counted = (1..=3).map(NodeId).collect();
         let mut counts = |node, ms| {
             peers.handle_degraded(NodeId(node), DegradedReason::StandsStill, at(ms));
             peers.degraded(NodeId(node), at(ms)).is_some()

@@ -17,7 +17,7 @@ use crate::time::monotonic::PeerClock;
 use crate::turn::effect::Effects;
 use flotilla_control::{ControlState, NodeState};
 use flotilla_protocol::message::PeerMessage;
-use flotilla_types::{IdMap, Instant, NodeId};
+use flotilla_types::{IdMap, IdSet, Instant, NodeId};
 use heartbeats::Heartbeats;
 pub(crate) use heartbeats::Partners;
 use leader_eligibility::LeaderEligibility;
@@ -45,6 +45,8 @@ pub(crate) struct Peers {
     /// The end of the last pause of this process.
     woke_at: Option<Instant>,
     pub(crate) time: NodeTime,
+    /// `ControlState::counted_nodes`, as of [`Peers::recount`].
+    counted: IdSet<NodeId>,
     leader_eligibility: LeaderEligibility,
 }
 
@@ -70,6 +72,7 @@ impl Peers {
             probes: OwnProbes::default(),
             woke_at: None,
             time: NodeTime::default(),
+            counted: IdSet::new(),
             leader_eligibility: LeaderEligibility::new(now),
         }
     }

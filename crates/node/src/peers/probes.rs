@@ -81,7 +81,9 @@ impl Peers {
         self.probes.sync_of_others =
             median(reachable.iter().map(|node| self.members[node].echoes.sync));
         self.probes.summary = self.summarize(now);
-        let of_all_links = self.probes().filter(|_| reachable.len() == self.members.len());
+        let reaches_all =
+            self.counted.iter().all(|node| self.unreachable_since(*node, now).is_none());
+        let of_all_links = self.probes().filter(|_| reaches_all);
         self.probes.round_trip_max = of_all_links.map(|probes| probes.round_trip_max);
     }
 

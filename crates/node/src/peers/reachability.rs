@@ -68,6 +68,22 @@ impl Contact {
 }
 
 impl Peers {
+    /// Call this after each change of the control state. Returns whether other nodes count now.
+    pub(crate) fn recount(&mut self, control: &ControlState, now: Instant) -> bool {
+        let counted = control.counted_nodes();
+        if counted == self.counted {
+            return false;
+        }
+        self.time.set_counted(counted.clone(), self.me, now);
+        self.counted = counted;
+        true
+    }
+
+    /// The members that count wherever a rule needs most nodes. This node may be one of them.
+    pub(crate) fn counted(&self) -> &IdSet<NodeId> {
+        &self.counted
+    }
+
     pub(crate) fn note_heard(&mut self, peer: NodeId, now: Instant) {
         let contact = self.members.entry(peer).or_insert_with(|| Contact::new(now));
         contact.heard = now;

@@ -1,5 +1,5 @@
-//! The time: the latest one that the wall clocks of a majority of all nodes have reached (decision
-//! 11). If all nodes answer, that is their median. So a minority of fast clocks cannot advance it.
+//! The time: the latest one that the wall clocks of most counted nodes have reached (decisions 11
+//! and 96). If all answer, that is their median. So a minority of fast clocks cannot advance it.
 //!
 //! Heartbeats carry the wall clock. The control leader gets those of all nodes, and answers each
 //! report with a summary. A node uses that summary if it is based on more clocks than its own.

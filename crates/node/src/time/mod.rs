@@ -17,18 +17,20 @@ mod wall_clocks;
 use crate::config::NodeConfig;
 use crate::turn::event::Now;
 use clock::{Clock, FALL_BACK_MS_MAX, Needed, Relayed};
-use flotilla_control::{ControlState, NodeState};
+use flotilla_control::ControlState;
 use flotilla_protocol::access::TokenHash;
 use flotilla_protocol::message::ClockSummary;
-use flotilla_types::{Instant, NodeId, Timestamp, planted_bug};
+use flotilla_types::{IdMap, IdSet, Instant, NodeId, Timestamp, planted_bug};
 use former_time::{SteadyTime, TokenTimes};
 
 /// The time that a majority of the nodes has reached, as far as this node knows.
 #[derive(Debug, Default)]
 pub(crate) struct NodeTime {
     clock: Clock,
-    /// Cached for one epoch of the control state, because each request reads the time.
-    needed: Option<(u64, Needed)>,
+    /// `ControlState::counted_nodes`. Only their clocks are used.
+    counted: IdSet<NodeId>,
+    /// When the last clock of each peer arrived, whether it counts or not.
+    received_at: IdMap<NodeId, Instant>,
     steady_time: SteadyTime,
     token_times: TokenTimes,
 }
@@ -36,16 +38,15 @@ pub(crate) struct NodeTime {
 impl NodeTime {
     /// The time for an entry that is proposed now. 0, which changes no shard's clock, if the time
     /// is not known.
-    pub(crate) fn current(&self, control: &ControlState, now: Now) -> Timestamp {
-        self.clock.time(now, self.clocks_needed(control)).unwrap_or(Timestamp(0))
+    pub(crate) fn current(&self, now: Now) -> Timestamp {
+        self.clock.time(now, self.clocks_needed()).unwrap_or(Timestamp(0))
     }
 
     /// Advances the time. Call this with each tick.
     pub(crate) fn advance(&mut self, control: &ControlState, now: Now) {
         let before = self.clock.recorded(now);
-        let needed = self.clocks_needed(control);
-        self.needed = Some((control.epoch, needed));
-        self.drop_former_members(control, now.instant);
+        let needed = self.clocks_needed();
+        self.drop_old_clocks(now.instant);
         self.clock.advance(now, needed);
         let Some(time) = self.clock.recorded(now) else { return };
         self.steady_time.follow(time, now);
@@ -67,23 +68,17 @@ impl NodeTime {
         self.token_times.time_of(token, now)
     }
 
-    /// Only members count. A new node can link before this one learns which node it has replaced.
-    pub(crate) fn handle_clock(
-        &mut self,
-        from: NodeId,
-        wall: Timestamp,
-        control: &ControlState,
-        now: Now,
-    ) {
-        if is_member(control, from) {
+    pub(crate) fn handle_clock(&mut self, from: NodeId, wall: Timestamp, now: Now) {
+        self.received_at.insert(from, now.instant);
+        if self.counted.contains(&from) {
             self.clock.peers.note(from, wall, now.instant);
         }
     }
 
     /// It is based only on clocks that this node has received itself, so a wrong time cannot pass
     /// from one control leader to the next.
-    pub(crate) fn summary(&self, control: &ControlState, now: Now) -> Option<ClockSummary> {
-        self.clock.peers.summary(self.clocks_needed(control).majority, now)
+    pub(crate) fn summary(&self, now: Now) -> Option<ClockSummary> {
+        self.clock.peers.summary(self.clocks_needed().majority, now)
     }
 
     /// The control leader, while its last answer to a report is valid.
@@ -93,7 +88,7 @@ impl NodeTime {
 
     /// When the last wall clock of a peer arrived.
     pub(crate) fn received_at(&self, peer: NodeId) -> Option<Instant> {
-        self.clock.peers.received_at(peer)
+        self.received_at.get(&peer).copied()
     }
 
     /// How far this node's wall clock is ahead of the median. `None` if too few clocks are known.
@@ -101,59 +96,67 @@ impl NodeTime {
         self.clock.offset_ms(now)
     }
 
-    /// Otherwise the wrong clock of a machine counts twice when that replaces its own node.
-    pub(crate) fn drop_former_members(&mut self, control: &ControlState, now: Instant) {
-        self.clock.peers.expire(|node| is_member(control, node), now);
+    /// Drops the clocks of all other nodes. Otherwise the wrong clock of a machine would count
+    /// twice when that replaces its own node.
+    pub(crate) fn set_counted(&mut self, counted: IdSet<NodeId>, me: NodeId, now: Instant) {
+        self.clock.peers.expire(|node| counted.contains(&node), now);
+        self.clock.peers.omits_own = !counted.contains(&me);
+        self.counted = counted;
     }
 
     pub(crate) fn drop_old_clocks(&mut self, now: Instant) {
         self.clock.peers.expire(|_| true, now);
     }
 
-    pub(crate) fn handle_cluster_time(
-        &mut self,
-        mut answer: Relayed,
-        control: &ControlState,
-        config: &NodeConfig,
-    ) {
+    pub(crate) fn handle_cluster_time(&mut self, mut answer: Relayed, config: &NodeConfig) {
         planted_bug!(config, StaleTime, {
             answer.clocks = self.clock.relayed(answer.received).unwrap_or(answer).clocks;
         });
-        self.clock.note_relayed(answer, self.clocks_needed(control));
+        self.clock.note_relayed(answer, self.clocks_needed());
     }
 
-    fn clocks_needed(&self, control: &ControlState) -> Needed {
-        if let Some((epoch, needed)) = self.needed
-            && epoch == control.epoch
-        {
-            return needed;
-        }
-        Needed::of(control.members().count())
+    fn clocks_needed(&self) -> Needed {
+        Needed::of(self.counted.len())
     }
-}
-
-fn is_member(control: &ControlState, node: NodeId) -> bool {
-    control.node_record(node).is_some_and(|record| record.state != NodeState::Removed)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::{add_nodes, at, control};
+    use crate::fixtures::{at, control};
     use std::time::Duration;
+
+    /// The time of node 1.
+    fn counting(nodes: std::ops::RangeInclusive<u64>) -> NodeTime {
+        let mut time = NodeTime::default();
+        time.set_counted(nodes.map(NodeId).collect(), NodeId(1), Instant::ZERO);
+        time
+    }
+
+    #[test]
+    fn nodes_that_do_not_count_add_nothing_to_a_minority() {
+        let now = Now { wall: Timestamp(900_000), ..at(0) };
+        let mut time = counting(2..=4);
+        for node in 4..=9 {
+            time.handle_clock(NodeId(node), now.wall, now);
+        }
+        assert_eq!(time.current(now), Timestamp(0));
+        for node in 2..=3 {
+            time.handle_clock(NodeId(node), Timestamp(5_000), now);
+        }
+        assert_eq!(time.current(now), Timestamp(5_000));
+    }
 
     #[test]
     fn one_fast_clock_of_three_does_not_advance_the_time() {
-        let mut control = control();
-        add_nodes(&mut control, 2..=3);
         let now = Now { wall: Timestamp(900_000), ..at(0) };
-        let mut time = NodeTime::default();
-        time.advance(&control, now);
-        assert_eq!(time.current(&control, now), Timestamp(0));
-        time.handle_clock(NodeId(2), Timestamp(5_000), &control, now);
-        time.handle_clock(NodeId(3), Timestamp(5_100), &control, now);
-        time.advance(&control, now);
-        assert_eq!(time.current(&control, now), Timestamp(5_100));
+        let mut time = counting(1..=3);
+        time.advance(&control(), now);
+        assert_eq!(time.current(now), Timestamp(0));
+        time.handle_clock(NodeId(2), Timestamp(5_000), now);
+        time.handle_clock(NodeId(3), Timestamp(5_100), now);
+        time.advance(&control(), now);
+        assert_eq!(time.current(now), Timestamp(5_100));
     }
 
     #[test]
@@ -163,47 +166,41 @@ mod tests {
             wall: Timestamp(5_000 + ms),
         };
         for (nodes, pause_ms) in [(3, 250), (5, 900), (3, 10_000)] {
-            let mut control = control();
-            add_nodes(&mut control, 2..=nodes);
-            let mut time = NodeTime::default();
+            let mut time = counting(1..=nodes);
             for sent_ms in (0..pause_ms).step_by(90) {
                 // All but the first have waited in their sockets.
                 let now = at_ms(if sent_ms == 0 { 0 } else { pause_ms });
                 for peer in 2..=nodes {
-                    time.handle_clock(NodeId(peer), at_ms(sent_ms).wall, &control, now);
+                    time.handle_clock(NodeId(peer), at_ms(sent_ms).wall, now);
                 }
-                time.advance(&control, now);
-                assert_eq!(time.current(&control, now), now.wall, "{sent_ms} of {pause_ms} ms");
+                time.advance(&control(), now);
+                assert_eq!(time.current(now), now.wall, "{sent_ms} of {pause_ms} ms");
             }
         }
     }
 
     #[test]
     fn clock_of_a_replaced_node_does_not_count() {
-        let mut control = control();
-        add_nodes(&mut control, 2..=4);
         let now = Now { wall: Timestamp(5_000), ..at(0) };
-        let mut time = NodeTime::default();
+        let mut time = counting(1..=4);
         for (node, wall) in [(2, 5_000), (3, 900_000), (4, 900_000)] {
-            time.handle_clock(NodeId(node), Timestamp(wall), &control, now);
+            time.handle_clock(NodeId(node), Timestamp(wall), now);
         }
-        control.nodes.get_mut(&NodeId(3)).expect("it was added").state = NodeState::Removed;
-        time.advance(&control, now);
-        assert_eq!(time.current(&control, now), now.wall);
-        time.handle_clock(NodeId(3), Timestamp(900_000), &control, now);
-        assert_eq!(time.current(&control, now), now.wall, "its last message was late");
+        time.set_counted([1, 2, 4].map(NodeId).into(), NodeId(1), now.instant);
+        time.advance(&control(), now);
+        assert_eq!(time.current(now), now.wall);
+        time.handle_clock(NodeId(3), Timestamp(900_000), now);
+        assert_eq!(time.current(now), now.wall, "its last message was late");
     }
 
     #[test]
     fn clock_of_a_replacement_does_not_count_before_it_is_known() {
-        let mut control = control();
-        add_nodes(&mut control, 2..=3);
         let now = Now { wall: Timestamp(5_000), ..at(0) };
-        let mut time = NodeTime::default();
+        let mut time = counting(1..=3);
         // Node 4 runs on the machine of node 3.
         for (node, wall) in [(2, 5_000), (3, 900_000), (4, 900_000)] {
-            time.handle_clock(NodeId(node), Timestamp(wall), &control, now);
+            time.handle_clock(NodeId(node), Timestamp(wall), now);
         }
-        assert_eq!(time.current(&control, now), now.wall);
+        assert_eq!(time.current(now), now.wall);
     }
 }

@@ -21,6 +21,8 @@ pub(super) struct WallClocks {
     /// Each with the time of its arrival.
     peers: IdMap<NodeId, (Offset, Instant)>,
     sorted: Vec<Offset>,
+    /// This node does not count, so only the clocks of its peers have a rank.
+    pub(super) omits_own: bool,
 }
 
 impl WallClocks {
@@ -34,21 +36,17 @@ impl WallClocks {
         assert_eq!(self.sorted.len(), self.peers.len(), "each peer has one offset");
     }
 
-    /// Drops the clocks that are too old, and those of other nodes than members.
-    pub(super) fn expire(&mut self, is_member: impl Fn(NodeId) -> bool, now: Instant) {
-        let is_valid = |node, at| is_member(node) && now.saturating_since(at) <= FRESH_TIME;
+    /// Drops the clocks that are too old, and those of nodes that do not count.
+    pub(super) fn expire(&mut self, counts: impl Fn(NodeId) -> bool, now: Instant) {
+        let is_valid = |node, at| counts(node) && now.saturating_since(at) <= FRESH_TIME;
         for (_, (offset, _)) in self.peers.extract_if(|node, (_, at)| !is_valid(*node, *at)) {
             remove(&mut self.sorted, offset);
         }
     }
 
-    pub(super) fn received_at(&self, peer: NodeId) -> Option<Instant> {
-        self.peers.get(&peer).map(|(_, at)| *at)
-    }
-
-    /// The number of clocks, including this node's.
+    /// The number of clocks, including this node's if it counts.
     pub(super) fn count(&self) -> usize {
-        self.sorted.len() + 1
+        self.sorted.len() + usize::from(!self.omits_own)
     }
 
     fn median(&self, now: Now) -> Timestamp {
@@ -67,12 +65,15 @@ impl WallClocks {
         })
     }
 
-    /// The clock with `rank` earlier ones, including this node's.
+    /// The clock with `rank` earlier ones, including this node's if it counts.
     fn nth(&self, rank: usize, now: Now) -> Timestamp {
         let read = |offset: &Offset| {
             let ms = (offset + i128::from(now.instant.as_nanos())) / NANOS_PER_MS;
             ms.clamp(0, u64::MAX.into()) as u64
         };
+        if self.omits_own {
+            return Timestamp(read(&self.sorted[rank]));
+        }
         // This node's clock has the rank if it is between these two. Otherwise the nearer one has.
         let (earlier, later) = self.sorted.split_at(rank);
         let min = earlier.last().map_or(0, read);

@@ -63,7 +63,7 @@ impl Context {
     /// The time for an entry that is proposed now. 0, which changes no shard's clock, if the time
     /// is not known.
     pub(crate) fn time(&self) -> Timestamp {
-        self.peers.time.current(&self.control, self.now)
+        self.peers.time.current(self.now)
     }
 
     /// The time by which a token expires. Clocks that are set back do not extend its life.
@@ -94,6 +94,19 @@ impl Context {
     /// Whether another node is connected and answers.
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
         self.peers.unreachable_since(node, self.now.instant).is_none()
+    }
+
+    /// Whether the selected members may act for the cluster (decision 96). The side with a quorum
+    /// in every group may, even if it is the smaller one. Otherwise the numbers decide.
+    pub(crate) fn is_majority(&self, is_selected: impl Fn(NodeId) -> bool) -> bool {
+        let counted = self.peers.counted();
+        let of_counted = counted.iter().filter(|node| is_selected(**node)).count();
+        let of_members = self.control.members().filter(|(node, _)| is_selected(*node)).count();
+        if 2 * of_counted > counted.len() || 2 * of_members > self.control.members().count() {
+            return !self.control.has_all_quorums(|node| !is_selected(node));
+        }
+        // The first of two nodes has all voters, but must not give up its only other copy.
+        of_counted > 1 && self.control.has_all_quorums(is_selected)
     }
 
     pub(crate) fn fitness(&self, node: NodeId) -> Fitness {

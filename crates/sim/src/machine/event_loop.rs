@@ -196,16 +196,19 @@ impl World {
         }
     }
 
-    /// Wrong clocks may set a node's time only if they are half of all. That is a limit in
-    /// docs/concepts/guarantees.md.
+    /// Wrong clocks may set a node's time only if they are half of the counted nodes. That is a
+    /// limit in docs/concepts/guarantees.md.
     fn note_wrong_clocks(&mut self, number: HostNumber) {
-        let wrong = self.hosts.iter().filter(|host| host.clock.is_wrong()).count();
-        if wrong == 0 || self.time_lost.is_some() {
+        if self.hosts.iter().all(|host| !host.clock.is_wrong()) || self.time_lost.is_some() {
             return;
         }
         let Some(running) = self.hosts[number].running() else { return };
-        let members = running.node.control().members().count();
-        if 2 * wrong >= members {
+        let control = running.node.control();
+        let names =
+            Vec::from_iter(control.counted_nodes().into_iter().map(|id| control.name_of(id)));
+        let wrong =
+            self.hosts.iter().filter(|host| host.clock.is_wrong() && names.contains(&host.name));
+        if 2 * wrong.count() >= names.len() {
             self.time_lost = Some(self.now);
         }
     }

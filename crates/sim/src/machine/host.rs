@@ -21,6 +21,7 @@ use std::collections::VecDeque;
 pub struct Host {
     /// The name of its node.
     pub name: String,
+    pub zone: String,
     /// The disk of its Raft log.
     pub disk: SimulatedDisk,
     /// Its state store. Only the engine survives the process.

@@ -254,9 +254,8 @@ impl World {
 
     fn profile(&self, number: HostNumber) -> NodeProfile {
         let host = &self.hosts[number];
-        let zone = format!("z{}", number % if self.hosts.len() < LARGE { 3 } else { 10 });
         NodeProfile {
-            zone,
+            zone: host.zone.clone(),
             weight: 1,
             formats: self.scenario.formats,
             data_format: self.scenario.formats.max,

@@ -7,6 +7,7 @@ mod clock_jump;
 mod contention;
 mod control_changes;
 mod dead_leader;
+mod dead_members;
 mod driver;
 mod fleet;
 mod forced_removal;

@@ -103,7 +103,7 @@ fn exists(world: &mut World, host: HostNumber) -> bool {
 }
 
 #[test]
-fn only_a_majority_of_all_clocks_expires_a_key() {
+fn only_a_majority_of_the_counted_clocks_expires_a_key() {
     for has_control_quorum in [true, false] {
         let mut world = cluster();
         let client = loners(&world)[0];
@@ -112,14 +112,16 @@ fn only_a_majority_of_all_clocks_expires_a_key() {
         // The first clocks to jump are all those that the shard's leader gets with heartbeats.
         let mut partners = hosts_of(&world, shard(&world).group());
         partners.extend(leader(&world, GroupId::CONTROL));
-        let mut hosts: Vec<HostNumber> = HOSTS.collect();
-        hosts.sort_by_key(|host| !partners.contains(host));
-        let (minority, majority) = hosts.split_at(HOSTS.end / 2);
+        let views = verdict::views(&world);
+        let (mut counted, empty): (Vec<_>, Vec<_>) =
+            HOSTS.partition(|host| views.iter().any(|(holder, _)| holder == host));
+        counted.sort_by_key(|host| !partners.contains(host));
+        let (minority, majority) = counted.split_at(counted.len() / 2);
         if !has_control_quorum {
             separate_control_voters(&mut world);
         }
 
-        for host in minority {
+        for host in minority.iter().chain(&empty) {
             world.hosts[*host].clock.set_wall_offset(HOUR_MS);
         }
         run_for(&mut world, seconds(8));

@@ -88,7 +88,7 @@ fn text(status: &ClusterStatus) -> String {
         ));
     }
     lines.extend(super::prefer_leaders::summary(status));
-    lines.extend(status.upgrade.as_ref().map(upgrade_line));
+    lines.extend(status.upgrade.as_ref().map(|upgrade| upgrade_line(upgrade, status)));
     if status.continuous_backup.is_none() {
         lines.extend(status.last_backup_ms.map(backup_line));
     }
@@ -152,13 +152,22 @@ fn age(point_ms: u64) -> String {
     format!("{} ago", HumanDuration(age))
 }
 
-fn upgrade_line(upgrade: &UpgradeStatus) -> String {
+fn upgrade_line(upgrade: &UpgradeStatus, status: &ClusterStatus) -> String {
     match upgrade
         .earlier_release_until_ms
         .map(|until| Duration::from_millis(until).saturating_sub(now()))
     {
         _ if !upgrade.waits_for.is_empty() => {
-            format!("the upgrade waits for {}", upgrade.waits_for.join(", "))
+            let mut line = format!("the upgrade waits for {}", upgrade.waits_for.join(", "));
+            for node in status.members().filter(|node| node.state == "down" && node.replicas == 0) {
+                if upgrade.waits_for.contains(&node.name) {
+                    line += &format!(
+                        "\n- {0} is down without replicas: `flotilla cluster remove {0} --force`",
+                        node.name
+                    );
+                }
+            }
+            line
         }
         Some(left) => format!(
             "nodes can return to the earlier release for {}: end the upgrade now with `flotilla \
@@ -267,6 +276,10 @@ mod tests {
             "seen_by":"n1","authoritative":true,"new_field":{"x":true}}"#,
         )
         .expect("the response of the contract");
+        let mut replaced = status.clone();
+        (replaced.nodes[1].state, replaced.nodes[1].replicas) = ("down".into(), 0);
+        let advice = "`flotilla cluster remove n2 --force`";
+        assert!(text(&replaced).contains(advice) && !text(&status).contains(advice));
         let text = text(&status);
         assert!(
             text.contains(

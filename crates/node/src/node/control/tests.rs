@@ -147,9 +147,11 @@ fn untrusted_recovery_does_not_delay_other_fetches() {
 }
 
 #[test]
-fn node_stores_that_it_has_the_only_voter() {
+fn node_stores_a_new_counted_node_and_that_it_has_the_only_voter() {
     let mut test = Test::at_level(2);
-    for (voters, is_stored) in [(&[1, 2, 4][..], false), (&[1], true), (&[1, 2, 3], true)] {
+    for (voters, is_stored) in
+        [(&[1, 2, 4][..], true), (&[1, 2, 3], false), (&[1], true), (&[1, 2, 3], true)]
+    {
         let change = test.set_voters(voters);
         test.receive_changes(2, &[change]);
         assert_eq!(test.node.identity.control == test.leader.encode(), is_stored, "{voters:?}");

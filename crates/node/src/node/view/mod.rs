@@ -63,21 +63,20 @@ impl View<'_> {
         self.cluster.control_copy.misses_leader(&self.shards.control_group(), self.cx)
     }
 
-    /// Whether this node reaches neither a majority of the members nor the control group's leader.
+    /// Whether this node reaches neither a majority nor the control group's leader.
     pub fn is_cut_off(&self) -> bool {
-        let members = || self.cx.control.members();
-        let reached = members().filter(|(node, _)| self.is_reachable(*node)).count();
         let leader = self.leader_of(GroupId::CONTROL);
         let has_leader = leader.is_some_and(|node| self.is_reachable(node)) && !self.is_lost();
-        2 * reached <= members().count() && !has_leader
+        !has_leader && !self.cx.is_majority(|node| self.is_reachable(node))
     }
 
     fn is_losing_contact(&self) -> bool {
-        let Context { control, peers, now, .. } = self.cx;
+        let Context { peers, now, .. } = self.cx;
         let is_heard =
             |node| self.is_reachable(node) && !peers.is_falling_silent(node, now.instant);
-        let heard = control.members().filter(|(node, _)| is_heard(*node)).count();
-        2 * heard < control.members().count()
+        let heard = peers.counted().iter().filter(|node| is_heard(**node)).count();
+        // Of two equal halves, neither knows that the fault is its own.
+        2 * heard != peers.counted().len() && !self.cx.is_majority(is_heard)
     }
 
     pub fn unreachable_members(&self) -> Vec<NodeId> {
@@ -89,15 +88,21 @@ impl View<'_> {
     pub fn observation(&self) -> Observation {
         let Context { me, control, .. } = self.cx;
         let ranks = control.members().filter_map(|(id, _)| Some((id, control.leader_rank(id)?)));
+        let is_losing_contact = self.is_losing_contact();
+        // A Sentinel must not wait for members that are dead and replaced.
+        let matters = |id: &NodeId| {
+            self.cx.peers.counted().contains(id) || self.is_reachable(*id) || is_losing_contact
+        };
+        let others = || control.members().map(|(id, _)| id).filter(|id| id != me && matters(id));
         Observation {
-            other_members: control.members().map(|(id, _)| id).filter(|id| id != me).collect(),
-            unreachable: self.unreachable_members(),
+            other_members: others().collect(),
+            unreachable: others().filter(|id| !self.is_reachable(*id)).collect(),
             avoided: control.verdicts.avoided().collect(),
             has_late_links: control.allows(Feature::Echoes)
                 && self.cx.peers.has_late_links(self.cx.now.instant),
             ranks: ranks.filter(|(id, _)| self.cx.is_fit(*id)).collect(),
             is_cut_off: self.is_cut_off(),
-            is_losing_contact: self.is_losing_contact(),
+            is_losing_contact,
             is_ready: self.is_ready(),
             is_active: control.node_record(*me).is_some_and(|own| own.state == NodeState::Active),
         }
