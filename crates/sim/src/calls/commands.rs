@@ -26,9 +26,7 @@ impl Commands {
         let words = commands.iter().flatten().map(|word| word.escape_ascii().to_string());
         let text = Vec::from_iter(words).join(" ");
         // The keys of all workloads have a slash. Some scripts get theirs inside an argument.
-        // Nobody writes `shared/nothing`.
-        let is_key = |word: &&str| word.contains('/') && *word != "shared/nothing";
-        let keys = text.split(' ').filter(is_key).map(str::to_owned).collect();
+        let keys = text.split(' ').filter(|word| word.contains('/')).map(str::to_owned).collect();
         let command =
             Rc::new(Command { text, keys, is_contended: Cell::new(false), error: OnceCell::new() });
         self.in_flight.retain(|other| other.strong_count() > 0);
@@ -62,7 +60,8 @@ impl Command {
         self.error.get()
     }
 
-    /// Whether another command on one of its keys was in flight at the same time.
+    /// Whether another command on one of its keys was in flight at the same time. Reads count too,
+    /// because calls also queue for a key that they only read.
     pub(crate) fn is_contended(&self) -> bool {
         self.is_contended.get()
     }
