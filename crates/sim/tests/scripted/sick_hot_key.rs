@@ -22,7 +22,7 @@ const CALL: &str = "INCR s#;DECR a#;INCR a#;HINCRBY paid # 1;HSET r# f 1";
 const PLAIN: &str = "INCR s#;DECR a#;INCR a#";
 /// In the first load, half of the transactions use the hot key. In the others, all do.
 const LOADS: [&[&str]; 3] =
-    [&[PLAIN, CALL], &["INCR s#;DECR a#;INCR paid", "INCR paid"], &[CALL, "HINCRBY paid # 1"]];
+    [&[PLAIN, CALL], &[CALL, "HINCRBY paid # 1"], &["INCR s#;DECR a#;INCR paid", "INCR paid"]];
 
 #[derive(Debug, Default)]
 struct Tally {
@@ -103,8 +103,8 @@ fn transactions_on_a_hot_key_outlast_a_sick_leader() {
 }
 
 #[test]
-#[ignore = "a call on the hot key alone waits behind the transactions, and ends as unknown"]
-fn known_fault_calls_on_a_hot_key_outlast_a_distant_leader() {
+#[ignore = "a write to the hot key alone waits behind the transactions, and ends as unknown"]
+fn known_fault_writes_to_a_hot_key_outlast_a_distant_leader() {
     assert_no_errors(Sickness { distance: DELAY, ..Sickness::default() }, &LOADS[2..]);
 }
 
