@@ -66,7 +66,7 @@ const DEPENDENCIES: &[(&str, &str)] = &[
     (
         "fuzzing",
         "types api storage lua protocol commands control state-machine input node redis network \
-         http transfer",
+         feed http transfer",
     ),
     ("harness", "types api client protocol commands local-cluster sim load transfer"),
 ];

@@ -391,8 +391,8 @@ mod tests {
         assert_eq!(migrations.next_step(), None);
     }
 
-    /// The release carries the counts of the last page. With those of another page, the source would
-    /// miscount its keys.
+    /// The release carries the counts of the last page. With those of another page, the source
+    /// would miscount its keys.
     #[test]
     fn slots_are_not_released_if_a_delayed_page_took_the_place_of_the_last_one() {
         let cx = context();
