@@ -65,10 +65,9 @@ impl Router {
             planted_bug!(cx, RelayNeedsReplica, return Some(Hop::direct(node)));
             return Some(relay(node));
         }
-        // A learner keeps a former leader until it hears the next one.
-        if self.cut_off.contains_key(&group)
-            && local.replica_of(group).is_some_and(|replica| replica.voter_term.is_none())
-        {
+        // A replica keeps a former leader until it hears the next one, or campaigns. A sick node
+        // campaigns late, and a learner never.
+        if self.cut_off.contains_key(&group) {
             let hint = self.hints.get(&group).copied().filter(|hint| cx.is_reachable(*hint));
             return Some(relay(hint.unwrap_or(node)));
         }
@@ -170,7 +169,8 @@ impl Router {
         let direct = leader.filter(|node| cx.is_reachable(*node));
         self.hints.insert(group, direct.unwrap_or(from));
         let is_leader = leader.is_none() && cx.control.allows(Feature::Echoes);
-        if direct.is_some() || (is_leader && local.replica_of(group).is_none()) {
+        let is_expected = || local.replica_of(group).is_none_or(|own| own.leader == Some(from));
+        if direct.is_some() || (is_leader && is_expected()) {
             self.cut_off.remove(&group);
         } else if leader.is_some() || self.cut_off.contains_key(&group) {
             self.cut_off.insert(group, CutOff { has_relay: true, next_try: cx.now.instant });

@@ -393,3 +393,16 @@ fn only_a_large_prepare_waits_for_a_full_link() {
         assert_eq!(forwards(effects).len(), resent);
     }
 }
+
+#[test]
+fn voter_with_a_former_leader_asks_through_a_relay_before_it_campaigns() {
+    let mut test = TestRouter::new(Some(follower_of(2)));
+    test.cx.peers.handle_link_down(NodeId(3), Instant::ZERO);
+    let id = test.route(1, get(), 0)[0].1.id;
+    let refusal = Reply::Failed(Failure::not_applied(FailureReason::NotLeader, ""));
+    test.call(0, |router, local, cx, turn| {
+        router.handle_reply(NodeId(2), (id, refusal, Some(NodeId(3))), local, cx, turn)
+    });
+    let next = test.route(2, get(), 0);
+    assert!(matches!(next[..], [(NodeId(2), Forward { may_relay: true, .. })]), "{next:?}");
+}
