@@ -26,7 +26,9 @@ impl Commands {
         let words = commands.iter().flatten().map(|word| word.escape_ascii().to_string());
         let text = Vec::from_iter(words).join(" ");
         // The keys of all workloads have a slash. Some scripts get theirs inside an argument.
-        let keys = text.split(' ').filter(|word| word.contains('/')).map(str::to_owned).collect();
+        // All functions are listed under one internal key.
+        let is_key = |word: &&str| word.contains('/') || *word == "FUNCTION";
+        let keys = text.split(' ').filter(is_key).map(str::to_owned).collect();
         let command =
             Rc::new(Command { text, keys, is_contended: Cell::new(false), error: OnceCell::new() });
         self.in_flight.retain(|other| other.strong_count() > 0);
