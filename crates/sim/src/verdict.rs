@@ -67,7 +67,7 @@ impl World {
             self.run_incidents(Moment(0) + self.scenario.fault_time);
         }
         self.run_until(Moment(0) + self.scenario.fault_time);
-        let (writes, reads) = match &self.calls {
+        let (writes, mut reads) = match &self.calls {
             // A call both reads and writes.
             Some(calls) if !calls.must_succeed => {
                 (calls.acknowledged.get(), calls.acknowledged.get())
@@ -78,9 +78,14 @@ impl World {
         let waits_for_rows =
             self.hosts.iter().any(|host| !host.flipped_rows.is_empty()) && !is_placed(self);
         let may_be_down = waits_for_rows || self.isolated_quorum;
-        if writes.min(reads) < SERVED_MIN * self.scenario.fault_time.as_secs().min(60) / 60
-            && !may_be_down
-        {
+        let served_min = SERVED_MIN * self.scenario.fault_time.as_secs().min(60) / 60;
+        // The writes show that the cluster serves, but the workload has drawn few reads of present
+        // keys. The faults continue, so that enough of those are checked.
+        if reads < served_min && writes >= 4 * served_min && !may_be_down {
+            self.run_until(self.now + self.scenario.fault_time / 4);
+            (_, reads) = self.history.served();
+        }
+        if writes.min(reads) < served_min && !may_be_down {
             self.fail(
                 "load",
                 format!(
