@@ -17,8 +17,6 @@ const BUSY_CPU_MIN: Micros = Micros(50_000);
 /// A busy node uses at least this many tenths of the median CPU time. The margin is small, because
 /// under equal quotas the followers of a hot leader use nearly as much as that leader can.
 const BUSY_CPU_TENTHS: u32 = 11;
-/// A node that uses less in a second has no thread with a lasting queue.
-const FULL_THREAD_CPU_MIN: Micros = Micros(250_000);
 const BUSY_DISK_BYTES_MIN: u64 = 1 << 20;
 
 /// For a node that is slower than these, they are also the medians of the others.
@@ -73,14 +71,9 @@ impl Medians {
     /// A hot node gets more done than the others, and a starved one less.
     pub(super) fn is_busy(&self, symptom: Symptom, node: &Probes) -> bool {
         let own = node.machine;
-        let works_more =
-            own.cpu >= BUSY_CPU_MIN && own.cpu.0 / BUSY_CPU_TENTHS >= self.machine.cpu.0 / 10;
         match symptom {
-            Symptom::SlowProcessor => works_more,
-            Symptom::UnsteadyLinks => {
-                // Work delays an echo only if the threads wait for a core, or one of them is full.
-                let wakes_late = own.wake.duration() * SLOW_FACTOR >= node.round_trip.duration();
-                works_more && (wakes_late || own.cpu >= FULL_THREAD_CPU_MIN)
+            Symptom::SlowProcessor | Symptom::UnsteadyLinks => {
+                own.cpu >= BUSY_CPU_MIN && own.cpu.0 / BUSY_CPU_TENTHS >= self.machine.cpu.0 / 10
             }
             Symptom::SlowSyncs | Symptom::SlowReads | Symptom::Stalls => {
                 own.disk_bytes >= BUSY_DISK_BYTES_MIN

@@ -255,18 +255,6 @@ fn round_trips_of_seconds_are_a_fault_of_the_links_or_of_the_processor() {
 }
 
 #[test]
-fn load_excuses_slow_links_only_if_it_can_explain_them() {
-    for (cpu, wake, judged) in [(100, 1, 1), (100, 30, 0), (900, 1, 0)] {
-        let mut court = Court::of(3);
-        let preferred = court.probes(1);
-        preferred.round_trip = ms(130);
-        preferred.machine.cpu = ms(cpu);
-        preferred.machine.wake = ms(wake);
-        assert_eq!(court.wait(10).len(), judged, "{cpu} ms of CPU time, wakes after {wake} ms");
-    }
-}
-
-#[test]
 fn worse_of_two_sick_nodes_has_the_verdict_until_all_are_slow() {
     let mut court = Court::of(3);
     for (syncs, judged) in [
