@@ -4,7 +4,7 @@ use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_commands::{CallReply, CallRequest};
 use flotilla_gateway::{Gateway, TypedRequest, requests};
-use flotilla_protocol::call::{Recipient, RoutedCall};
+use flotilla_protocol::call::RoutedCall;
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::Key;
 use std::borrow::Borrow;
@@ -19,17 +19,17 @@ pub fn call(
     node: &dyn Gateway,
     request: &CallRequest,
 ) -> impl Future<Output = Result<CallReply, Failure>> + use<> {
-    call_for(None, node, request)
+    call_within(timeout_of(node, request), node, request)
 }
 
-/// Like [`call`], but the call does not start after its recipient has left.
-pub fn call_for(
-    recipient: Option<Recipient>,
+/// Like [`call`], with another timeout.
+pub fn call_within(
+    timeout: Duration,
     node: &dyn Gateway,
     request: &CallRequest,
 ) -> impl Future<Output = Result<CallReply, Failure>> + use<> {
-    let call = RoutedCall { recipient, ..routed(request) };
-    let body = requests::call(call).send(node, timeout_of(node, request));
+    let may_take_items = request.takes_items() || request.has_script();
+    let body = requests::call(RoutedCall { may_take_items, ..routed(request) }).send(node, timeout);
     async move { reply_of(body.await?) }
 }
 

@@ -10,6 +10,7 @@
 //! |---|---|
 //! | [`requests`], `typed` | the operations of one request; how their replies are awaited |
 //! | [`ranges`] | the operations of many requests: lists, counts and deletes keys |
+//! | `recipients` | ties the requests of a task to its client |
 //! | `retry` | repeats an operation, and follows slots that have moved |
 //! | `admission`, `unread_replies` | limit the requests of clients, and their replies |
 //! | `database_lanes` | keeps the writers of one database from taking all of that memory |
@@ -19,6 +20,7 @@ mod admission;
 mod database_lanes;
 mod pool_queue;
 pub mod ranges;
+mod recipients;
 pub mod requests;
 mod retry;
 #[cfg(test)]
@@ -29,12 +31,14 @@ mod unread_replies;
 pub use admission::{Admission, AdmissionLimits, ConnectionPermit, RequestPermit};
 pub use database_lanes::{DatabaseLanes, Lane};
 pub use pool_queue::{PoolQueue, QueuePermit};
+pub use recipients::{on_behalf_of, poll_on_behalf_of};
 pub use retry::{Retry, follow_slots, timeout_at, yield_once};
 pub use typed::{PendingReply, PendingResult, ReplySlots, TypedRequest};
 pub use unread_replies::{LARGE_CALL_BYTES, UnreadReplies};
 
 use flotilla_protocol::databases::Limit;
 use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Formats, Reply, Request};
 use flotilla_types::{
     ClusterId, EventClasses, Feature, GroupId, Instant, NodeId, PlantedFault, ShardId, Space,
@@ -80,6 +84,12 @@ pub trait Gateway {
             let _permit = permit;
             reply.await
         }))
+    }
+
+    /// Sets the recipient of all requests that this thread sends from now on, and returns the
+    /// former one. Use [`on_behalf_of`]. The default is for a node whose clients never leave.
+    fn replace_recipient(&self, _recipient: Option<Recipient>) -> Option<Recipient> {
+        None
     }
 
     fn sleep(&self, time: Duration) -> Pending<()> {

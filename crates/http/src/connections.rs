@@ -6,6 +6,7 @@ use crate::metrics::HttpMetrics;
 use flotilla_listener::clients::Client;
 use flotilla_listener::options::ListenerOptions;
 use flotilla_protocol::access::TokenHash;
+use flotilla_protocol::recipient::{ClientState, Presence};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -74,8 +75,8 @@ pub(super) struct ConnectionState {
     /// A watch can resume, so it is closed early if its client does not read.
     pub(super) is_watch: Cell<bool>,
     pub(super) awaits_reader: Cell<bool>,
-    /// A blocking get waits. The stream resets this when the client closes the connection.
-    pub(super) awaits_change: Cell<bool>,
+    /// Shows the node whether the client still waits for its request.
+    pub(super) presence: Arc<Presence>,
     pub(super) credentials: RefCell<Option<KnownCredentials>>,
     /// The hash of the public key in the client's certificate.
     pub(super) client_key: Cell<Option<TokenHash>>,
@@ -126,7 +127,7 @@ impl Connections {
             unread: Cell::new(false),
             is_watch: Cell::new(false),
             awaits_reader: Cell::new(false),
-            awaits_change: Cell::new(false),
+            presence: Arc::default(),
             credentials: RefCell::new(None),
             client_key: Cell::new(None),
             audit_detail: Cell::new(None),
@@ -234,6 +235,7 @@ impl ConnectionState {
 
 impl Drop for Registration {
     fn drop(&mut self) {
+        self.state.presence.advance_to(ClientState::Left);
         let mut open = self.connections.open.borrow_mut();
         open.remove(&self.id);
         self.connections.metrics.connections.set(open.len() as u64);

@@ -8,14 +8,18 @@ use crate::response_body::ResponseBody;
 use crate::route::{Route, RouteKind};
 use crate::{HttpServer, routes};
 use flotilla_api::{ErrorCode, Problem};
+use flotilla_gateway::poll_on_behalf_of;
 use flotilla_listener::access::REFUSALS_MAX;
 use flotilla_listener::audit::AuditLine;
+use flotilla_protocol::recipient::Recipient;
 use flotilla_types::Outcome;
 use http_body_util::Either;
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
+use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Instant;
 
 /// Serves a request that hyper has parsed.
@@ -55,7 +59,7 @@ pub(super) async fn respond(
     let waits = request.as_ref().is_ok_and(|request| request.query.value("wait").is_some());
     let is_allowed = request.is_ok();
     let result = match request {
-        Ok(request) => routes::respond(route, &request, body).await,
+        Ok(request) => execute(route, &request, body).await,
         // `EventSource` reconnects after an empty stream, but never after an error.
         Err(Problem { code: ErrorCode::NotReady, .. })
             if route == Route::Watch && may_start_later(parts) =>
@@ -115,4 +119,20 @@ pub(super) async fn respond(
     connection.progress_ms.set(server.connections.now_ms.get());
     connection.phase.set(Phase::Head);
     response
+}
+
+/// Runs the route on behalf of its client.
+async fn execute(
+    route: Route<'_>,
+    request: &HttpRequest<'_>,
+    body: &mut RequestBody,
+) -> Result<Response, Problem> {
+    let responding = pin!(routes::respond(route, request, body));
+    if request.server.backend.starting().is_some() {
+        return responding.await;
+    }
+    let node = request.gateway();
+    let presence = &request.connection.presence;
+    presence.note_input(node.now());
+    poll_on_behalf_of(&*node, Some(Recipient::Client(Arc::clone(presence))), responding).await
 }

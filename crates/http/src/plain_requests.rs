@@ -17,6 +17,8 @@ use http_body_util::{Either, Full};
 use hyper::Method;
 use hyper::header::{AUTHORIZATION, HOST, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
 
 /// Longer requests are not plain. Each connection keeps a buffer of this size, as hyper does.
@@ -71,7 +73,17 @@ pub(super) async fn serve_plain_requests(
             return Some(received);
         };
         let mut body = RequestBody::new(Either::Right(Full::new(received.slice_ref(request.body))));
-        let mut response = respond(server, connection, &parts, request.path, &mut body).await;
+        let mut response = {
+            let mut responding = pin!(respond(server, connection, &parts, request.path, &mut body));
+            poll_fn(|cx| {
+                let response = responding.as_mut().poll(cx);
+                if response.is_pending() {
+                    stream.look_for_end(cx);
+                }
+                response
+            })
+            .await
+        };
         received = received.slice(request.length..);
         head.clear();
         response.write_head(&server.date.borrow(), &mut head);

@@ -170,6 +170,9 @@ impl<'a> HttpRequest<'a> {
                 .unwrap_or_else(|_| Err(body_stalled())),
         };
         self.connection.phase.set(Phase::Node);
+        if !has_arrived {
+            self.connection.presence.note_input(node.now());
+        }
         let (bytes, permit) = read?;
         self.permit.set(permit);
         self.lane.set(lane.map(|lane| lane.charge(bytes.len())));

@@ -214,10 +214,11 @@ impl Response {
 
 /// Converts a failure of the node, without its outcome.
 pub(super) fn problem_of(failure: Failure) -> Problem {
-    let is_bug = failure.cause() == Some(Cause::WrongReply);
+    let cause = failure.cause();
     let Failure { reason, detail, .. } = failure;
     let code = match reason {
-        _ if is_bug => ErrorCode::Internal,
+        _ if cause == Some(Cause::WrongReply) => ErrorCode::Internal,
+        _ if cause == Some(Cause::ClientLeft) => ErrorCode::NoQuorum,
         // Only nodes use `NotLeader`. A client should retry, as without a quorum.
         FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::Moved(_) => {
             ErrorCode::NoQuorum

@@ -13,10 +13,10 @@
     reason = "hyper's read buffer is uninitialized: filling it without a copy needs unsafe code"
 )]
 
-use crate::HttpServer;
 use crate::connections::{ConnectionState, Connections, Phase, Verdict};
 use crate::read_buffer::ReadBuffer;
 use crate::response::raw_problem;
+use crate::{Backend, HttpServer};
 use bytes::{Bytes, BytesMut};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_listener::client_socket::ClientSocket;
@@ -35,6 +35,7 @@ const LINGER_MS: u64 = 2_000;
 
 pub(super) struct HttpStream {
     socket: ClientSocket,
+    backend: Rc<dyn Backend>,
     connections: Rc<Connections>,
     state: Rc<ConnectionState>,
     /// Bytes that hyper reads before those of the socket.
@@ -76,6 +77,7 @@ impl HttpStream {
         let framing = Framing::Start;
         HttpStream {
             socket: ClientSocket::new(socket, &server.admission, &server.options.memory),
+            backend: Rc::clone(&server.backend),
             connections: Rc::clone(&server.connections),
             state,
             received: Bytes::new(),
@@ -189,12 +191,15 @@ impl HttpStream {
         Some(raw_problem(&problem))
     }
 
-    fn look_for_end(&mut self, cx: &mut Context<'_>) {
-        let mut byte = [0];
-        let mut buffer = ReadBuf::new(&mut byte);
-        if Pin::new(&mut self.socket).poll_read(cx, &mut buffer).is_ready() {
-            self.received = Bytes::copy_from_slice(buffer.filled());
-            self.state.awaits_change.set(!self.received.is_empty());
+    /// Call this whenever a request has run without ending. The node gets a request only after
+    /// this task has yielded, so it knows of a close that had arrived with it.
+    pub(super) fn look_for_end(&mut self, cx: &mut Context<'_>) {
+        let presence = &self.state.presence;
+        if !presence.is_closed()
+            && self.socket.poll_closed(cx).is_ready()
+            && self.backend.starting().is_none()
+        {
+            presence.note_closed(self.backend.gateway().now());
             cx.waker().wake_by_ref();
         }
     }
@@ -307,7 +312,7 @@ impl Write for HttpStream {
         ready!(Pin::new(&mut self.socket).poll_flush(cx))?;
         self.state.note_flushed();
         // hyper does not read during a request, but it flushes whenever it runs.
-        if self.state.awaits_change.get() && self.received.is_empty() {
+        if self.state.phase.get() == Phase::Node {
             self.look_for_end(cx);
         }
         Poll::Ready(Ok(()))

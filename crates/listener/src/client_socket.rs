@@ -9,16 +9,21 @@ use crate::socket_options::{UNSENT_BYTES_MAX, set_unsent_bytes_max};
 use flotilla_gateway::Admission;
 use flotilla_network::tls::Socket;
 use flotilla_node::MemoryBudget;
+use futures_util::FutureExt;
 use std::io::{self, IoSlice};
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::time::Sleep;
 
 const UNSENT_BYTES_MIN: usize = 8 << 10;
 const SEGMENT_BYTES: usize = 64 << 10;
+/// How often a socket with unread bytes is checked for its end.
+const END_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 pub struct ClientSocket {
     socket: Socket,
@@ -30,6 +35,7 @@ pub struct ClientSocket {
     /// The bytes that it has written since it was last found writable.
     unchecked_bytes: usize,
     receive_buffer: ReceiveBuffer,
+    next_end_check: Option<Pin<Box<Sleep>>>,
 }
 
 impl ClientSocket {
@@ -41,11 +47,32 @@ impl ClientSocket {
             unsent_bytes_max: UNSENT_BYTES_MAX,
             unchecked_bytes: 0,
             receive_buffer: ReceiveBuffer::new(admission.receive_buffers()),
+            next_end_check: None,
         }
     }
 
     pub fn into_inner(self) -> Socket {
         self.socket
+    }
+
+    /// Ready once the client has closed its side, also behind unread bytes. It needs no system
+    /// call, because the runtime gets that news with its other events.
+    pub fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let tcp = self.socket.tcp();
+        // A socket is usually writable, so that this future ends at once.
+        let state = tcp.ready(Interest::READABLE | Interest::WRITABLE).now_or_never();
+        if state.is_some_and(|state| state.map_or(true, |state| state.is_read_closed())) {
+            return Poll::Ready(());
+        }
+        // A socket that is readable already wakes no task when it closes.
+        ready!(tcp.poll_read_ready(cx)).ok();
+        let timer = self
+            .next_end_check
+            .get_or_insert_with(|| Box::pin(tokio::time::sleep(END_CHECK_INTERVAL)));
+        while timer.as_mut().poll(cx).is_ready() {
+            timer.as_mut().reset(tokio::time::Instant::now() + END_CHECK_INTERVAL);
+        }
+        Poll::Pending
     }
 
     /// How many of the desired bytes the next write may have.
@@ -142,7 +169,6 @@ mod tests {
     use super::*;
     use crate::socket_options::set_socket_options;
     use flotilla_gateway::AdmissionLimits;
-    use futures_util::FutureExt;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 

@@ -1,11 +1,10 @@
 //! Requests that nodes deliver without decoding them: calls for an executor, and questions for all
 //! nodes (docs/decisions/0049-routing-and-reservations.md).
 
+use crate::recipient::Recipient;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::{Instant, Key, NodeId, Version, WriteTicket};
-use std::sync::{Arc, OnceLock};
-
 use std::time::Duration;
 
 /// A leader ends a reservation this long after it has granted or renewed it.
@@ -22,49 +21,16 @@ pub struct RoutedCall {
     /// Whether its sender finds out an unknown outcome. Only the sender's node knows this.
     #[borsh(skip)]
     pub has_receipt: bool,
-    /// Set if its reply may contain removed items. Only the client's node knows this.
+    /// Whether its reply may contain removed items. Only the client's node knows this.
     #[borsh(skip)]
-    pub recipient: Option<Recipient>,
-}
-
-/// The client that waits for a call.
-#[derive(Clone, Debug)]
-pub struct Recipient {
-    /// Set by the connection when the client closes its side.
-    pub departure: Arc<OnceLock<Departure>>,
-    /// Some clients close their side and then read the replies. So until this time, a closed
-    /// connection does not stop the call.
-    pub trusted_until: Instant,
-    pub awaits_script: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Departure {
-    /// The client may still read its replies.
-    Closed,
-    /// It has closed the connection after waiting for a reply.
-    GaveUp,
+    pub may_take_items: bool,
 }
 
 impl RoutedCall {
     pub fn new(key: Option<Key>, may_write: bool, body: Bytes) -> RoutedCall {
-        RoutedCall { key, may_write, body, has_receipt: false, recipient: None }
+        RoutedCall { key, may_write, body, has_receipt: false, may_take_items: false }
     }
 }
-
-impl Recipient {
-    pub fn has_given_up(&self) -> bool {
-        self.departure.get() == Some(&Departure::GaveUp)
-    }
-}
-
-impl PartialEq for Recipient {
-    fn eq(&self, other: &Recipient) -> bool {
-        Arc::ptr_eq(&self.departure, &other.departure)
-    }
-}
-
-impl Eq for Recipient {}
 
 /// The encoded reply to a call that has written begins with its format, the kind "done" and this
 /// flag. An optional version follows (docs/internals/formats.md, "Calls").
@@ -91,7 +57,7 @@ pub struct CallJob {
     pub expires: Instant,
     /// The commit must contain it, with the reply.
     pub ticket: Option<WriteTicket>,
-    /// Only for a call without a key. It has no ticket that its node could cancel.
+    /// For a client of another node, it shows only what that node has reported.
     pub recipient: Option<Recipient>,
 }
 

@@ -65,10 +65,12 @@ pub enum Cause {
     FullExecutor,
     /// Other replies use the memory for those that shards keep.
     FullSessions,
+    /// The request has waited in a link. Its node sends it again, unless the client has left.
+    ArrivedLate,
 }
 
 impl Cause {
-    const ALL: [Cause; 10] = [
+    const ALL: [Cause; 11] = [
         Cause::UnreadReplies,
         Cause::FullLink,
         Cause::WrongReply,
@@ -79,6 +81,7 @@ impl Cause {
         Cause::VotesLost,
         Cause::FullExecutor,
         Cause::FullSessions,
+        Cause::ArrivedLate,
     ];
 
     /// Between nodes, only this text carries the cause. So it is part of the link format.
@@ -100,6 +103,7 @@ impl Cause {
             }
             Cause::WrongReply => "the node answered a different request: this is a bug",
             Cause::Unsent => "the link to the shard's leader is down or full: try again",
+            Cause::ArrivedLate => "the link to the shard's leader has stalled: try again",
             Cause::ReplyNotKept => "the write was applied, but its large reply was lost",
             Cause::ResultForgotten => "the reply was lost, and the shard no longer has the result",
             Cause::VotesLost => "the transaction has ended, but its results were lost",
@@ -136,6 +140,10 @@ impl Failure {
 
     pub fn unsent() -> Failure {
         Failure::not_applied(FailureReason::Overloaded, Cause::Unsent.detail())
+    }
+
+    pub fn arrived_late() -> Failure {
+        Failure::not_applied(FailureReason::Overloaded, Cause::ArrivedLate.detail())
     }
 
     pub fn reply_not_kept() -> Failure {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`request`], [`scan`], [`watch`], [`transaction`], [`restore`] | requests and replies |
 //! | [`call`] | calls for executors, and questions for all nodes |
+//! | [`recipient`] | whether the client of a request is still there |
 //! | [`admin`], [`access`] | requests of operators, and rights of users |
 //! | [`message`], [`report`] | messages between nodes |
 //! | [`keyspace`], [`ownership`], [`migration`] | slots, and how their keys move |
@@ -27,6 +28,7 @@ pub mod migration;
 pub mod ownership;
 pub mod probes;
 mod profile;
+pub mod recipient;
 pub mod report;
 pub mod request;
 pub mod restore;

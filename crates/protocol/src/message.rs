@@ -18,6 +18,8 @@ use flotilla_types::{
 
 /// Precedes the ticket of a forwarded request. No request has this kind.
 const TICKET: u8 = 15;
+/// Precedes the [`Stamp`] of a forwarded request. No request has this kind.
+const STAMP: u8 = 17;
 
 #[derive(Clone, Debug)]
 pub enum PeerMessage {
@@ -183,6 +185,9 @@ pub enum PeerMessage {
     NeededEntries(Vec<(GroupId, LogIndex)>),
     /// From the control leader. Needs `Feature::DatabaseSettings`.
     Allowances(Allowances),
+    /// The clients of the forwarded calls with these ids have given up. The ids are sorted. Needs
+    /// `Feature::Departures`.
+    GaveUp(Vec<u64>),
 }
 
 /// The first message on a link. Partners also get it with a heartbeat if the log has grown.
@@ -246,7 +251,18 @@ pub struct Forward {
     pub may_relay: bool,
     /// Needs `Feature::Sessions`.
     pub ticket: Option<WriteTicket>,
+    /// Only for the changes of clients. Needs `Feature::Departures`.
+    pub stamp: Option<Stamp>,
     pub request: Request,
+}
+
+/// Lets the receiver of a request find out whether it has waited in the link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Stamp {
+    /// On the sender's monotonic clock.
+    pub sent_at: Instant,
+    /// How often the request was refused for that. Each refusal allows a longer wait.
+    pub refusals: u8,
 }
 
 /// A part of a scan.
@@ -397,6 +413,7 @@ impl PeerMessage {
                 part.chunk.items.iter().map(ScanItem::bytes).sum()
             }
             PeerMessage::NeededEntries(groups) => size_of_val(&groups[..]),
+            PeerMessage::GaveUp(ids) => size_of_val(&ids[..]),
             PeerMessage::Allowances(all) => {
                 (all.totals.len() + all.shards.len()) * size_of::<Total>()
             }
@@ -434,6 +451,9 @@ impl PeerMessage {
                 out.write_bool(forward.may_relay);
                 if let Some(ticket) = &forward.ticket {
                     out.write_value(&(TICKET, ticket));
+                }
+                if let Some(stamp) = &forward.stamp {
+                    out.write_value(&(STAMP, stamp));
                 }
                 forward.request.encode(out);
             }
@@ -520,6 +540,7 @@ impl PeerMessage {
             PeerMessage::RelayedScan(scan) => out.write_value(&(41u8, scan)),
             PeerMessage::NeededEntries(groups) => out.write_value(&(42u8, groups)),
             PeerMessage::Allowances(allowances) => out.write_value(&(43u8, allowances)),
+            PeerMessage::GaveUp(ids) => out.write_value(&(44u8, ids)),
         }
     }
 
@@ -533,6 +554,7 @@ impl PeerMessage {
                 term: Some(Term(r.u64("forward term")?)).filter(|term| term.0 != 0),
                 may_relay: r.bool("relay")?,
                 ticket: if r.skip_if(TICKET) { Some(r.value("ticket")?) } else { None },
+                stamp: if r.skip_if(STAMP) { Some(r.value("stamp")?) } else { None },
                 request: Request::decode(r)?,
             }),
             3 => PeerMessage::Reply {
@@ -630,6 +652,7 @@ impl PeerMessage {
             41 => PeerMessage::RelayedScan(r.value("scan")?),
             42 => PeerMessage::NeededEntries(r.value("needed entries")?),
             43 => PeerMessage::Allowances(r.value("allowances")?),
+            44 => PeerMessage::GaveUp(r.value("ids of calls")?),
             other => return Err(DecodeError::Invalid("message kind", u64::from(other))),
         })
     }
@@ -718,5 +741,23 @@ mod tests {
         assert_encoding(&PeerMessage::Heartbeat(heartbeat), bytes);
         let needed = PeerMessage::NeededEntries(vec![(GroupId(2), LogIndex(3))]);
         assert_encoding(&needed, b"\x2a\x01\0\0\0\x02\0\0\0\x03\0\0\0\0\0\0\0");
+    }
+
+    #[test]
+    fn messages_of_level_5_keep_their_encoding() {
+        let forward = Forward {
+            id: 1,
+            expires_in_ms: 2,
+            group: GroupId(3),
+            term: None,
+            may_relay: false,
+            ticket: None,
+            stamp: Some(Stamp { sent_at: Instant::from_nanos(4), refusals: 5 }),
+            request: Request::ClusterStatus,
+        };
+        let bytes = b"\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\x03\0\0\0\0\0\0\0\0\0\0\0\0\
+                      \x11\x04\0\0\0\0\0\0\0\x05\x06";
+        assert_encoding(&PeerMessage::Forward(forward), bytes);
+        assert_encoding(&PeerMessage::GaveUp(vec![7]), b"\x2c\x01\0\0\0\x07\0\0\0\0\0\0\0");
     }
 }

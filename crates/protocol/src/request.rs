@@ -5,7 +5,7 @@ pub use super::failure::{Cause, Failure, FailureReason};
 pub use super::profile::{Formats, JoinRequest, LinkSecurity, NodeProfile};
 
 use super::admin::{AdminReply, AdminRequest};
-use super::call::{Answers, Privileges, Question, Recipient, RoutedCall};
+use super::call::{Answers, Privileges, Question, RoutedCall};
 use super::get_batch;
 use super::migration::{MigrationStep, PageEnd};
 use super::restore::RestoreStep;
@@ -211,15 +211,11 @@ impl Request {
         if let Request::Call(call) = self { Some(call) } else { None }
     }
 
-    #[inline]
-    pub fn recipient(&self) -> Option<&Recipient> {
-        self.call()?.recipient.as_ref()
-    }
-
     /// The latest time of its reply.
     #[inline]
     pub fn answered_by(&self, began: Instant, expires: Instant) -> Instant {
-        if self.recipient().is_some() { expires.max(began + POP_SETTLE_TIME) } else { expires }
+        let may_take_items = self.call().is_some_and(|call| call.may_take_items);
+        if may_take_items { expires.max(began + POP_SETTLE_TIME) } else { expires }
     }
 
     pub fn is_session_step(&self) -> bool {

@@ -32,8 +32,6 @@ const FULL_TIME_MAX: Duration = Duration::from_secs(1);
 /// Input that a closing connection discards, so that its client gets to read the last replies.
 const DISCARDED_BYTES_MAX: usize = 256 << 20;
 
-/// While a command runs, the listener reads this far ahead to find the end of the input.
-const LOOKAHEAD_BYTES_MAX: usize = 64 << 10;
 /// A stopping server still runs the rest of a pipeline that has arrived in pieces.
 const LAST_READS_MAX: u8 = 2;
 
@@ -262,15 +260,7 @@ impl Transport for SocketTransport<'_> {
     }
 
     fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        while !self.backlog.has_ended() {
-            if self.backlog.received_bytes() >= LOOKAHEAD_BYTES_MAX {
-                return Poll::Pending;
-            }
-            if ready!(self.backlog.poll_receive(&mut self.socket, cx)).is_err() {
-                break;
-            }
-        }
-        Poll::Ready(())
+        if self.backlog.has_ended() { Poll::Ready(()) } else { self.socket.poll_closed(cx) }
     }
 
     fn is_draining(&self) -> bool {

@@ -78,6 +78,7 @@ impl<'a> Connection<'a> {
         transport: &mut dyn Transport,
     ) -> Result<(), TransportError> {
         self.session.limits.now = now;
+        self.session.presence.note_input();
         self.session.subscriptions.end_series();
         let bytes = self.reader.bytes() + input.len();
         let lanes = &self.service.settings().admission.lanes;

@@ -170,16 +170,19 @@ impl Session<'_> {
             }
             parsed => vec![parsed],
         };
-        let replies = transport.replies();
+        let presence = Rc::clone(&self.presence);
         for parsed in commands {
             let reply = match parsed {
-                Parsed::PubSub(call) => match self.run_pubsub(call, replies).await {
+                Parsed::PubSub(call) => match self.run_pubsub(call, transport.replies()).await {
                     Ok(()) => continue,
                     Err(error) => error,
                 },
-                parsed => self.run(parsed).await.unwrap_or_else(|error| error),
+                parsed => {
+                    let result = presence.poll_during(pin!(self.run(parsed)), transport).await;
+                    result.unwrap_or_else(|error| error)
+                }
             };
-            replies.push(reply, self.protocol);
+            transport.replies().push(reply, self.protocol);
         }
         if is_exec {
             self.tracking.end_command();

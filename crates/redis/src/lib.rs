@@ -7,7 +7,7 @@
 //! | Module | Content |
 //! |---|---|
 //! | `host` | the traits that the server implements |
-//! | `presence` | stops the pops of a client that has left |
+//! | `presence` | shows the node that a client has left |
 //! | `service`, `stats` | what connections share; what they count |
 //! | `connection`, `replies` | reads commands and runs them; the unsent replies |
 //! | `command_memory`, `held_memory` | count running commands; incomplete and queued ones |
@@ -61,7 +61,6 @@ pub use blocked::{Blocked, Interruption};
 pub use connection::Connection;
 pub use event_setting::encode_event_setting;
 pub use host::{DEFAULT_USER, Node, Status, Tools, Transport, TransportError, Turn, User};
-pub use presence::TRUSTED_TIME;
 pub use replies::Replies;
 pub use script_cache::ScriptCache;
 pub use service::{Service, Settings, Shared};

@@ -1,61 +1,57 @@
-//! Shows the node that a client has left, so that its pops and scripts take nothing.
-//!
-//! A socket does not show whether a client has left or has only closed its side, as `nc` does
-//! before it reads the replies. So a closed connection stops only the commands that have waited.
+//! Shows the node what the socket says about a client, while its commands run (decision 97).
 
 use crate::{Node, Transport};
 use flotilla_commands::CallRequest;
-use flotilla_protocol::call::{Departure, Recipient};
+use flotilla_gateway::on_behalf_of;
+use flotilla_protocol::recipient::{ClientState, Presence, Recipient, TRUSTED_TIME};
 use flotilla_types::{Instant, planted_bug};
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::{Arc, OnceLock};
-
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// A call has waited if it has not ended after this time.
-pub const TRUSTED_TIME: Duration = Duration::from_millis(100);
 /// After a command that took this long, the pops behind it have waited too.
 const STALL_TIME: Duration = Duration::from_millis(500);
 
-pub(crate) struct Presence {
+/// Dropping it counts as a departure, whoever has closed the connection.
+pub(crate) struct PresenceWatch {
     node: Rc<dyn Node>,
-    departure: Arc<OnceLock<Departure>>,
-    /// The client had closed its side by the end of a wait.
-    has_left: Cell<bool>,
-    /// Since when the running commands have a recipient.
-    awaited_since: Cell<Option<Instant>>,
-    is_cut_short: Cell<bool>,
+    presence: Arc<Presence>,
+    /// The client had closed its side by the end of a stall.
+    has_stalled: Cell<bool>,
 }
 
-impl Presence {
-    pub(crate) fn new(node: Rc<dyn Node>) -> Presence {
-        Presence {
-            node,
-            departure: Arc::default(),
-            has_left: Cell::default(),
-            awaited_since: Cell::default(),
-            is_cut_short: Cell::default(),
-        }
+impl PresenceWatch {
+    pub(crate) fn new(node: Rc<dyn Node>) -> PresenceWatch {
+        PresenceWatch { node, presence: Arc::default(), has_stalled: Cell::new(false) }
     }
 
-    pub(crate) fn has_left(&self) -> bool {
-        self.has_left.get() || self.departure.get() == Some(&Departure::GaveUp)
+    pub(crate) fn note_input(&self) {
+        self.presence.note_input(self.node.now());
+    }
+
+    /// As of the last look at the socket.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.presence.is_closed()
+    }
+
+    /// Whether items that a command takes now would probably reach nobody.
+    pub(crate) fn has_lost_reader(&self) -> bool {
+        self.has_stalled.get() || self.presence.state() >= ClientState::GaveUp
     }
 
     /// A command has not run because its client has left, so no later one may run.
     pub(crate) fn cut_short(&self) {
-        self.is_cut_short.set(true);
+        self.presence.advance_to(ClientState::Left);
     }
 
     pub(crate) fn is_cut_short(&self) -> bool {
-        self.is_cut_short.get()
+        self.presence.state() == ClientState::Left
     }
 
-    /// `None` if the reply cannot contain removed items.
     pub(crate) fn recipient_of(&self, call: &CallRequest) -> Option<Recipient> {
         planted_bug!(
             self.node,
@@ -64,29 +60,28 @@ impl Presence {
                 return None;
             }
         );
-        let is_pop = call.takes_items();
-        if !is_pop && !call.has_script() {
-            return None;
+        let presence = Arc::clone(&self.presence);
+        if !call.takes_items() {
+            return Some(Recipient::Client(presence));
         }
-        let now = self.node.now();
-        self.awaited_since.set(Some(now));
-        let has_waited = call.waited_ms.is_some() || (is_pop && self.has_left());
-        Some(Recipient {
-            departure: Arc::clone(&self.departure),
-            trusted_until: if has_waited { Instant::ZERO } else { now + TRUSTED_TIME },
-            awaits_script: call.has_script(),
-        })
+        let has_waited = call.waited_ms.is_some() || self.has_lost_reader();
+        let trusted_until = if has_waited { Instant::ZERO } else { self.node.now() + TRUSTED_TIME };
+        Some(Recipient::Worker(presence, trusted_until))
     }
 
-    /// Runs commands, and watches the socket if their calls have a recipient.
+    /// Runs commands for this client, and watches its socket. The node gets their requests only
+    /// after this task has yielded, so it knows of a close that had arrived with them.
     pub(crate) fn poll_during<T>(
         &self,
         mut commands: Pin<&mut impl Future<Output = T>>,
         transport: &mut dyn Transport,
     ) -> impl Future<Output = T> {
         poll_fn(move |cx| {
-            let result = commands.as_mut().poll(cx);
-            self.note_poll(result.is_ready(), transport, cx);
+            let recipient = Recipient::Client(Arc::clone(&self.presence));
+            let result = on_behalf_of(&*self.node, Some(recipient), || commands.as_mut().poll(cx));
+            if result.is_pending() {
+                self.check(transport, cx);
+            }
             result
         })
     }
@@ -94,7 +89,7 @@ impl Presence {
     /// Call this after commands that have run for so long.
     pub(crate) async fn note_run(&self, time: Duration, transport: &mut dyn Transport) {
         if time >= STALL_TIME && self.has_closed(transport).await {
-            self.has_left.set(true);
+            self.has_stalled.set(true);
         }
     }
 
@@ -103,21 +98,17 @@ impl Presence {
         poll_fn(|cx| Poll::Ready(self.check(transport, cx))).await
     }
 
-    fn note_poll(&self, has_ended: bool, transport: &mut dyn Transport, cx: &mut Context<'_>) {
-        if has_ended {
-            self.awaited_since.set(None);
-        } else if self.awaited_since.get().is_some() {
-            self.check(transport, cx);
+    /// Returns whether the client has closed its side. If not, `cx` is woken when it does.
+    pub(crate) fn check(&self, transport: &mut dyn Transport, cx: &mut Context<'_>) -> bool {
+        if !self.is_closed() && transport.poll_closed(cx).is_ready() {
+            self.presence.note_closed(self.node.now());
         }
+        self.is_closed()
     }
+}
 
-    fn check(&self, transport: &mut dyn Transport, cx: &mut Context<'_>) -> bool {
-        if transport.poll_closed(cx).is_ready() {
-            let waited = self.awaited_since.get().map(|since| self.node.now() - since);
-            let departure =
-                if waited >= Some(TRUSTED_TIME) { Departure::GaveUp } else { Departure::Closed };
-            self.departure.get_or_init(|| departure);
-        }
-        self.departure.get().is_some()
+impl Drop for PresenceWatch {
+    fn drop(&mut self) {
+        self.cut_short();
     }
 }

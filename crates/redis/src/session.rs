@@ -1,7 +1,7 @@
 //! The state of a connection, and the commands that change it.
 
 use crate::multi::Multi;
-use crate::presence::Presence;
+use crate::presence::PresenceWatch;
 use crate::pubsub::Subscriptions;
 use crate::returned_jobs::ReturnedJobs;
 use crate::tracking::Tracking;
@@ -21,7 +21,7 @@ pub const REDIS_VERSION: &str = "7.4.0";
 pub struct Session<'a> {
     pub(crate) user: Box<dyn User + 'a>,
     pub(crate) multi: Multi,
-    pub(crate) presence: Rc<Presence>,
+    pub(crate) presence: Rc<PresenceWatch>,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) tracking: Tracking,
     pub(crate) returned_jobs: ReturnedJobs,
@@ -44,7 +44,7 @@ impl<'a> Session<'a> {
         Session {
             user,
             multi: Multi::default(),
-            presence: Rc::new(Presence::new(Rc::clone(&service.node))),
+            presence: Rc::new(PresenceWatch::new(Rc::clone(&service.node))),
             subscriptions: Subscriptions::default(),
             tracking: Tracking::default(),
             returned_jobs: ReturnedJobs::default(),

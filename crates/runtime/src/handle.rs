@@ -17,6 +17,7 @@ use flotilla_node::Node;
 use flotilla_node::turn::event::{Event, ReplyId};
 use flotilla_protocol::databases::Limit;
 use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{NodeProfile, Reply, Request};
 use flotilla_protocol::sentinel::Observation;
 use flotilla_protocol::status::Figures;
@@ -41,13 +42,21 @@ struct Local {
     inbox: Rc<Inbox>,
     reply_table: RefCell<ReplyTable>,
     copy: RefCell<NodeCopy>,
+    /// The client of the task that is running.
+    recipient: RefCell<Option<Recipient>>,
 }
 
 impl NodeHandle {
     pub(super) fn new(shared: Arc<Shared>, inbox: Rc<Inbox>, thread: ThreadNumber) -> NodeHandle {
         let copy = RefCell::new(shared.node.copy());
         let reply_table = RefCell::new(ReplyTable::new(thread));
-        NodeHandle(Rc::new(Local { shared, inbox, reply_table, copy }))
+        NodeHandle(Rc::new(Local {
+            shared,
+            inbox,
+            reply_table,
+            copy,
+            recipient: RefCell::default(),
+        }))
     }
 
     fn request(
@@ -60,7 +69,8 @@ impl NodeHandle {
         let expires = now + timeout;
         let answered_by = request.answered_by(now, expires);
         let reply_id = self.reply_table().open(permit, answered_by, request.may_change_something());
-        self.0.inbox.push(Event::Request { reply_id, request, expires });
+        let recipient = self.0.recipient.borrow().clone();
+        self.0.inbox.push(Event::Request { reply_id, request, expires, recipient });
         PendingReply::in_slot(self.0.clone(), reply_id.0)
     }
 
@@ -152,6 +162,10 @@ impl Gateway for NodeHandle {
         timeout: Duration,
     ) -> PendingReply {
         self.request(request, Some(permit), timeout)
+    }
+
+    fn replace_recipient(&self, recipient: Option<Recipient>) -> Option<Recipient> {
+        self.0.recipient.replace(recipient)
     }
 
     fn sleep_until(&self, instant: Instant) -> Pending<()> {

@@ -225,6 +225,7 @@ impl World {
             host,
             Event::Request {
                 reply_id: ReplyId(reply_id),
+                recipient: None,
                 request: Request::Admin(request),
                 expires,
             },

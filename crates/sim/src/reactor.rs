@@ -8,6 +8,7 @@ use bytes::Bytes;
 use flotilla_gateway::Pending;
 use flotilla_node::Node;
 use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, Reply, Request};
 use flotilla_types::{GroupId, Instant, NodeId, ShardId};
 use std::cell::{Cell, RefCell};
@@ -28,10 +29,12 @@ pub(crate) struct Reactor {
     /// By the number of the shard.
     routes: RefCell<Vec<Option<NodeId>>>,
     dropped: RefCell<Vec<ShardId>>,
+    /// The client of the task that is running.
+    pub(crate) recipient: RefCell<Option<Recipient>>,
 }
 
 pub(crate) enum Output {
-    Request(Request, Duration, Rc<Promise<Reply>>),
+    Request(Request, Duration, Option<Recipient>, Rc<Promise<Reply>>),
     Answer(u64, Result<Bytes, Failure>),
     /// A task that nothing waits for.
     Task(Pending<()>),
@@ -63,6 +66,7 @@ impl Reactor {
             slots: RefCell::new(slots),
             routes: RefCell::default(),
             dropped: RefCell::default(),
+            recipient: RefCell::default(),
         }
     }
 
@@ -112,7 +116,7 @@ impl Reactor {
 
     pub(crate) fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
         let (promise, reply) = Promise::pair();
-        self.output(Output::Request(request, timeout, promise));
+        self.output(Output::Request(request, timeout, self.recipient.borrow().clone(), promise));
         reply
     }
 

@@ -37,6 +37,8 @@ pub const REPORT_FRESH_TIME: Duration = REPORT_INTERVAL.saturating_mul(3);
 /// A node that has not answered or reported for this long is down. Until then it is suspect.
 pub const DOWN_AFTER: Duration = Duration::from_secs(3);
 
+/// A write that a link has held for this long goes back to its node, whose client may have left.
+pub const LINK_STALL_MIN: Duration = Duration::from_millis(250);
 /// A link ends if its sent bytes are not acknowledged in this time.
 pub const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_millis(2_500);
 /// The pause between two dials of a peer doubles up to this time.
@@ -91,6 +93,10 @@ const _: () = {
     assert!(
         is_ascending(&[HEARTBEAT_INTERVAL, PROBE_AFTER, SILENCE_MAX]),
         "only a peer without heartbeats gets a probe, and it has time to answer"
+    );
+    assert!(
+        is_ascending(&[HEARTBEAT_INTERVAL, LINK_STALL_MIN, PAUSE_MIN]),
+        "the silence between two heartbeats is no stall, and a pause of either end is one"
     );
     assert!(
         is_ascending(&[SILENCE_MAX, UNACKNOWLEDGED_TIME_MAX, DOWN_AFTER]),

@@ -183,6 +183,10 @@ crate::listed_enum! {
         DisconnectIgnored,
         /// A pop is sent after its client has left.
         AbandonedPopSent,
+        /// A write is sent after a fault, although its client has left.
+        AbandonedWriteSent,
+        /// A leader accepts a write that has waited in a cut link.
+        LateWriteAccepted,
         /// A shard accepts a ticket after it has answered that it never will.
         CancelledTicketAccepted,
         /// A shard answers that a call had no effect although its commit is prepared.

@@ -76,6 +76,12 @@ pub enum Feature {
     NamedArchives,
     /// Databases have counted bytes, limits and their own users.
     DatabaseSettings,
+    /// Leaders refuse writes that have waited in a link, and learn which clients have given up.
+    Departures,
+    /// The number of replicas can change.
+    ReplicaSetting,
+    /// Reports count the uses of replaced tokens, and name hot keys by their commands.
+    UsageReports,
 }
 
 impl Feature {
@@ -119,6 +125,7 @@ impl Feature {
             | Feature::NamedArchives
             | Feature::DatabaseSettings
             | Feature::SnapshotWindows => 4,
+            Feature::Departures | Feature::ReplicaSetting | Feature::UsageReports => 5,
         }
     }
 

@@ -10,10 +10,9 @@
 //!
 //! Only a cluster at format level 2 uses this module. Sessions replace it (decision 62).
 
-use crate::call_for;
+use crate::call;
 use flotilla_commands::{CallReply, CallRequest, Receipt, ReceiptId};
-use flotilla_gateway::{Gateway, Retry, requests};
-use flotilla_protocol::call::Recipient;
+use flotilla_gateway::{Gateway, Retry, on_behalf_of, requests};
 use flotilla_protocol::request::{Failure, FailureReason};
 use flotilla_types::{
     Change, Check, Expected, Instant, Key, Mutation, Operation, OperationResult, Outcome,
@@ -47,17 +46,16 @@ fn only_moves(request: &CallRequest) -> bool {
     request.takes_items() && !request.has_pop() && !has_noack && !request.has_script()
 }
 
-/// Like [`call_for`], but the outcome is unknown only if the shard stays unavailable, or the reply
+/// Like [`call`], but the outcome is unknown only if the shard stays unavailable, or the reply
 /// is not stored. `random` makes the name of the receipt unique.
 pub async fn call_with_receipt(
-    recipient: Option<&Recipient>,
     node: &dyn Gateway,
     request: &mut CallRequest,
     random: u128,
 ) -> Result<CallReply, Failure> {
     // Without a declared key, a receipt would make the call depend on an unrelated shard.
     let Some(slot) = request.routing_key().map(|key| key.slot()) else {
-        return call_for(recipient.cloned(), node, request).await;
+        return call(node, request).await;
     };
     let repeat_until = node.now() + RECOVERY_TIME_MAX;
     for attempt in 1..=ATTEMPTS_MAX {
@@ -65,7 +63,7 @@ pub async fn call_with_receipt(
         let key = id.key(slot);
         request.receipt = Some(key.clone());
         let deadline = node.now() + RECOVERY_TIME_MAX;
-        let failure = match call_for(recipient.cloned(), node, request).await {
+        let failure = match call(node, request).await {
             Err(failure) if failure.outcome == Outcome::Unknown => failure,
             // A move writes its element twice. One that fits only once must not block its queue.
             Ok(CallReply::Refused(_)) if only_moves(request) => break,
@@ -89,7 +87,7 @@ pub async fn call_with_receipt(
         }
     }
     request.receipt = None;
-    call_for(recipient.cloned(), node, request).await
+    call(node, request).await
 }
 
 /// Reads the receipt, or cancels the call if there is none.
@@ -110,7 +108,9 @@ async fn settle(node: &dyn Gateway, key: Key, deadline: Instant) -> Option<Settl
         if timeout.is_zero() {
             return Err(());
         }
-        requests::transact(transaction.clone()).send(node, timeout).await.map_err(drop)
+        // The call must be cancelled above all if its client has left.
+        let send = || requests::transact(transaction.clone()).send(node, timeout);
+        on_behalf_of(node, None, send).await.map_err(drop)
     };
     let retry = Retry { is_temporary: |()| true, pause: PAUSE, until: deadline };
     match retry.run(node, attempt).await.ok()?.results.pop()? {

@@ -37,7 +37,7 @@ impl FakeNode {
             Protocol::Resp2,
             commands.collect(),
         );
-        let result = call_with_receipt(None, self, &mut request, 7).now_or_never();
+        let result = call_with_receipt(self, &mut request, 7).now_or_never();
         result.expect("nothing waits").map_err(|failure| failure.outcome)
     }
 }
@@ -197,7 +197,7 @@ fn only_a_move_gives_up_its_receipt_to_fit() {
     let commands = vec![vec!["RPOPLPUSH".into(), "jobs".into(), "active".into()]];
     let mut request =
         CallRequest::from_words(Caller::admin(), Space::DEFAULT, Protocol::Resp2, commands);
-    let result = call_with_receipt(None, &node, &mut request, 7).now_or_never();
+    let result = call_with_receipt(&node, &mut request, 7).now_or_never();
     assert_eq!((result, request.receipt), (Some(Ok(job())), None));
 }
 

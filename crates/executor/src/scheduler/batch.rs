@@ -6,7 +6,7 @@ use super::flights::Load;
 use bytes::Bytes;
 use flotilla_api::redis::Value;
 use flotilla_commands::{CallLimits, CallReply, Commit, Written, reply_not_kept};
-use flotilla_gateway::{Gateway, Pending, requests};
+use flotilla_gateway::{Gateway, Pending, on_behalf_of, requests};
 use flotilla_protocol::call::{Privileges, Relief};
 use flotilla_protocol::request::Failure;
 use flotilla_protocol::session::{KEPT_BYTES_MAX, kept_length_max};
@@ -211,15 +211,16 @@ impl CommitBatch {
             && relief == Relief::None
             && let Some(write) = take_single_write(&checks, &mut then)
         {
-            return Box::pin(requests::write_as_transaction(write).send(node, timeout));
+            let send = || requests::write_as_transaction(write).send(node, timeout);
+            return Box::pin(on_behalf_of(node, self.recipient(), send));
         }
         let transaction = Transaction { checks, ..Transaction::of(then) };
-        match reservation {
+        on_behalf_of(node, self.recipient(), || match reservation {
             Some(reservation) => reservation.commit(transaction, privileges, timeout),
             None => Box::pin(
                 requests::transact(transaction).with_privileges(privileges).send(node, timeout),
             ),
-        }
+        })
     }
 
     /// Adds the tickets and replies of the calls to their writes.

@@ -8,6 +8,7 @@
 //! | a disk is full | likewise, and a call that adds no data may then use the reserve |
 //! | a database is full | likewise, and a call that drains it then passes |
 //! | a ticket was refused | returns the calls of that node to it, and runs the others again |
+//! | a client has left | runs the calls of the other clients again |
 //! | unknown | tells that to the calls that wrote, and runs only the others again |
 
 use super::batch::{CommitBatch, Member};
@@ -17,7 +18,7 @@ use super::{Event, Scheduler};
 use crate::fetch::{self, Fetched};
 use crate::stats;
 use flotilla_commands::{CallReply, Commits, Written};
-use flotilla_protocol::request::{Failure, FailureReason};
+use flotilla_protocol::request::{Cause, Failure, FailureReason};
 use flotilla_types::{
     Check, Expected, Key, KeyHead, NodeId, OperationResult, Outcome, Stored, TransactionResult,
     planted_bug,
@@ -79,7 +80,7 @@ impl Scheduler {
             && let Some(key) = self.key_without_leader(&batch)
         {
             self.wait_for_leader(batch, &key);
-        } else if batch.commit.guessed.is_empty() && !batch.must_probe_leaders() {
+        } else if batch.commit.guessed.is_empty() {
             self.send(batch);
         } else {
             self.fetch_guesses(batch);
@@ -118,9 +119,6 @@ impl Scheduler {
             keys.remove(key);
         }
         keys.extend(batch.commit.guessed.iter().cloned());
-        if batch.must_probe_leaders() {
-            keys.extend(self.one_key_per_shard(&batch));
-        }
         self.fetch_for(batch, keys, |_, _| true, Event::GuessesFetched);
     }
 
@@ -146,8 +144,8 @@ impl Scheduler {
     }
 
     fn send(&mut self, mut batch: Box<CommitBatch>) {
-        if batch.would_lose_items() {
-            return self.refuse_abandoned(batch);
+        if batch.may_lose_items() {
+            return self.repeat_after_departure(batch);
         }
         stats::add(&self.stats.commits, 1);
         if batch.commit.written.len() > COMMIT_KEYS_MAX {
@@ -192,6 +190,13 @@ impl Scheduler {
             Err(failure @ Failure { reason: FailureReason::TicketRefused { node, .. }, .. }) => {
                 batch.note_effect(RunEffect::Nothing);
                 self.return_calls_of(node, batch, &failure);
+            }
+            Err(failure)
+                if failure.cause() == Some(Cause::ClientLeft)
+                    && failure.outcome == Outcome::NotApplied =>
+            {
+                batch.note_effect(RunEffect::Nothing);
+                self.repeat_after_departure(batch);
             }
             Err(failure) => {
                 if failure.outcome == Outcome::NotApplied {

@@ -269,7 +269,8 @@ impl Scheduler {
     fn handle_tick(&mut self) {
         self.has_timer = false;
         let now = self.host.now();
-        let late: Vec<_> = self.queue.take_late(now).chain(self.slow.take_late(now)).collect();
+        let mut late = self.take_waiting(|call| call.is_late(now));
+        late.extend(self.slow.take_overdue_run(now));
         for call in late {
             self.answer_late(call);
         }

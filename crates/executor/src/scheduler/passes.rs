@@ -5,6 +5,8 @@ use super::rows::Rows;
 use super::{PendingCall, Scheduler};
 use crate::stats;
 use flotilla_commands::{Attempt, CallReply, Delay, Environment, LocalStore, Pass};
+use flotilla_protocol::recipient::ClientState;
+use flotilla_protocol::request::Failure;
 use flotilla_types::{CLOCK_TOLERANCE_MS, Key};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -66,7 +68,10 @@ impl Scheduler {
         let end = local_store.now() + QUICK_TIME;
         while let Some(mut call) = self.queue.take_runnable() {
             let is_alone = call.is_alone;
-            if call.is_late(start) {
+            call.update_reader();
+            if call.client_state() == ClientState::Left {
+                self.answer(call, Err(Failure::client_left()));
+            } else if call.is_late(start) {
                 self.answer_late(call);
             } else if (is_alone || call.is_slow()) && !taken.completed.is_empty() {
                 self.queue.put_back(call);
@@ -82,6 +87,9 @@ impl Scheduler {
             if is_alone || pass.bytes() >= PASS_BYTES_MAX || local_store.now() >= end {
                 break;
             }
+        }
+        if local_store.now() >= end {
+            self.shed_unwanted_reads(None);
         }
         taken
     }
@@ -139,6 +147,9 @@ impl Scheduler {
                 self.run_again(call);
             }
             Delay::NeedsScript(sha) => self.answer(call, Ok(CallReply::NeedsScript(sha))),
+            Delay::NeedsSpace(_) if !call.has_reader() => {
+                self.answer(call, Err(Failure::client_left()))
+            }
             Delay::NeedsSpace(bytes) => self.answer(call, Ok(CallReply::NeedsSpace(bytes))),
             // It may be looping on rows that never existed together.
             Delay::TimeUp => {

@@ -5,7 +5,7 @@
 //! is looked at again only when it becomes the first of a free key.
 
 use super::PendingCall;
-use flotilla_types::{Instant, Key};
+use flotilla_types::Key;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Calls with further keys of a commit do not wait for it. Their checks fail instead.
@@ -65,11 +65,13 @@ impl Queue {
         }
     }
 
-    pub(super) fn take_late(&mut self, now: Instant) -> impl Iterator<Item = Box<PendingCall>> {
+    pub(super) fn take_if(
+        &mut self,
+        matches: &impl Fn(&PendingCall) -> bool,
+    ) -> impl Iterator<Item = Box<PendingCall>> {
         let lists = [&mut self.ready, &mut self.blocked].into_iter();
-        let late =
-            lists.flat_map(move |calls| calls.extract_if(.., move |_, call| call.is_late(now)));
-        late.map(|(_, call)| call)
+        let taken = lists.flat_map(move |calls| calls.extract_if(.., move |_, call| matches(call)));
+        taken.map(|(_, call)| call)
     }
 
     pub(super) fn take_blocked(&mut self, number: u64) -> Option<Box<PendingCall>> {

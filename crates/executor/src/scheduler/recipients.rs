@@ -1,46 +1,85 @@
-//! Keeps a script without a declared key from taking items after its client has given up. Other
-//! calls have a ticket, which their node cancels.
+//! The calls of clients that have given up (decision 97).
+//!
+//! Such a call takes no items, and a read gives way when time is short. Other writes still run,
+//! because their client may have closed only its side. After a fault, the node refuses their commit.
 
 use super::batch::{CommitBatch, Member};
 use super::{PendingCall, Scheduler};
-use flotilla_protocol::call::Recipient;
+use flotilla_commands::CallRequest;
+use flotilla_protocol::recipient::{ClientState, Recipient};
 use flotilla_protocol::request::Failure;
-use flotilla_types::{IdMap, Key};
+use std::sync::Arc;
 
-fn is_abandoned(call: &PendingCall) -> bool {
-    call.recipient.as_ref().is_some_and(Recipient::has_given_up)
+impl PendingCall {
+    pub(super) fn client_state(&self) -> ClientState {
+        self.recipient.as_ref().map_or(ClientState::Open, Recipient::state)
+    }
+
+    pub(super) fn has_reader(&self) -> bool {
+        self.request.reply_space != Some(CallRequest::NO_READER)
+    }
+
+    fn has_just_lost_reader(&self) -> bool {
+        self.client_state() >= ClientState::GaveUp && self.has_reader()
+    }
+
+    /// Call this before a run, because only the run shows whether a script takes items.
+    pub(super) fn update_reader(&mut self) {
+        if self.has_just_lost_reader() {
+            Arc::make_mut(&mut self.request).reply_space = Some(CallRequest::NO_READER);
+        }
+    }
 }
 
 impl CommitBatch {
-    /// Nothing can stop its commit once that waits for a leader. So a read must wait instead.
-    pub(super) fn must_probe_leaders(&self) -> bool {
-        self.commit.takes_data
-            && !self.is_local
-            && self.members.iter().any(|member| member.call.recipient.is_some())
+    pub(super) fn recipient(&self) -> Option<Recipient> {
+        Recipient::of_all(self.members.iter().filter_map(|member| member.call.recipient.as_ref()))
     }
 
-    pub(super) fn would_lose_items(&self) -> bool {
-        self.commit.takes_data && self.members.iter().any(|member| is_abandoned(&member.call))
+    /// Whether a client has given up since the run of its call, which may have taken items.
+    pub(super) fn may_lose_items(&self) -> bool {
+        self.commit.takes_data && self.members.iter().any(|one| one.call.has_just_lost_reader())
     }
 }
 
 impl Scheduler {
-    pub(super) fn one_key_per_shard(&self, batch: &CommitBatch) -> Vec<Key> {
-        let slots = self.host.slots();
-        let mut by_shard = IdMap::new();
-        for key in &batch.commit.keys {
-            by_shard.entry(slots.shard_of(key)).or_insert(key);
+    /// Nothing of the batch was applied. The next pass knows which of its clients are gone.
+    pub(super) fn repeat_after_departure(&mut self, batch: Box<CommitBatch>) {
+        for Member { call, .. } in self.end_batch(batch) {
+            self.run_again(call);
         }
-        by_shard.into_values().cloned().collect()
     }
 
-    pub(super) fn refuse_abandoned(&mut self, batch: Box<CommitBatch>) {
-        for Member { call, .. } in self.end_batch(batch) {
-            if is_abandoned(&call) {
-                self.answer(call, Err(Failure::client_left()));
-            } else {
-                self.run_again(call);
-            }
+    /// Call this when runs have kept other calls waiting. A call counts as a read if its commands
+    /// cannot write, or if it equals `harmless`, which has just written nothing.
+    pub(super) fn shed_unwanted_reads(&mut self, harmless: Option<&CallRequest>) {
+        let is_read = |call: &PendingCall| {
+            call.request.commands.iter().all(|one| one.command.is_read_only())
+                || harmless.is_some_and(|ran| ran.words().eq(call.request.words()))
+        };
+        let now = self.host.now();
+        let unwanted =
+            self.take_waiting(|call| call.client_state() >= ClientState::GaveUp && is_read(call));
+        let Some(patience) = unwanted.iter().map(|call| now - call.arrived_at).max() else {
+            return;
+        };
+        for call in unwanted {
+            self.answer(call, Err(Failure::client_left()));
         }
+        // In the order of arrival, each read would start just before its client gives up, and the
+        // retries would never end. So reads of about that age let the newer ones pass.
+        let critical_ages = patience / 3..2 * patience;
+        let is_at_risk = |call: &PendingCall| critical_ages.contains(&(now - call.arrived_at));
+        for mut call in self.take_waiting(|call| is_at_risk(call) && is_read(call)) {
+            self.queue.leave_key_queues(&mut call);
+            self.queue.add(*call);
+        }
+    }
+
+    pub(super) fn take_waiting(
+        &mut self,
+        matches: impl Fn(&PendingCall) -> bool,
+    ) -> Vec<Box<PendingCall>> {
+        self.queue.take_if(&matches).chain(self.slow.take_if(&matches)).collect()
     }
 }

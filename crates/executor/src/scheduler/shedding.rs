@@ -88,6 +88,8 @@ fn calls_max(time: Duration) -> usize {
 impl Scheduler {
     /// Refuses the slow calls that would run too late. `ran` has just had a run with this result.
     pub(super) fn shed_slow_calls(&mut self, ran: &PendingCall, result: &Result<CallReply, Delay>) {
+        let has_only_read = matches!(result, Ok(CallReply::Done(answer)) if !answer.has_written);
+        self.shed_unwanted_reads(has_only_read.then_some(&*ran.request));
         let mut refused = Vec::new();
         let median = self.slow.thread().pace.median();
         let equal_calls_max = self.slow.thread().pace.equal_calls_max(ran, result);

@@ -103,10 +103,15 @@ impl SlowLane {
         (count..self.waiting.len()).filter_map(|_| Some(self.waiting.pop_last()?.1))
     }
 
-    pub(super) fn take_late(&mut self, now: Instant) -> impl Iterator<Item = Box<PendingCall>> {
-        let overdue = self.running.take_if(|call| now >= call.deadline);
-        let late = self.waiting.extract_if(.., move |_, call| call.is_late(now));
-        late.map(|(_, call)| call).chain(overdue)
+    pub(super) fn take_if(
+        &mut self,
+        matches: &impl Fn(&PendingCall) -> bool,
+    ) -> impl Iterator<Item = Box<PendingCall>> {
+        self.waiting.extract_if(.., move |_, call| matches(call)).map(|(_, call)| call)
+    }
+
+    pub(super) fn take_overdue_run(&mut self, now: Instant) -> Option<Box<PendingCall>> {
+        self.running.take_if(|call| now >= call.deadline)
     }
 }
 

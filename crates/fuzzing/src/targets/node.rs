@@ -236,6 +236,7 @@ pub(super) fn messages() -> Vec<PeerMessage> {
             expires_in_ms: 1000,
             term: None,
             may_relay: false,
+            stamp: None,
             request,
         })
     };

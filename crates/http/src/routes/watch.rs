@@ -217,16 +217,15 @@ async fn wait_for_change(
 ) -> Result<bool, Problem> {
     let change = async { while let Ok(WatchEvent::Progress { .. }) = watch.next().await {} };
     let mut change = pin!(tokio::time::timeout_at(deadline.into(), change));
-    let is_awaited = &request.connection.awaits_change;
-    is_awaited.set(true);
+    let presence = &request.connection.presence;
     let change_or_close = poll_fn(|cx| {
-        if !is_awaited.get() {
+        if presence.is_closed() {
             return Poll::Ready(());
         }
         change.as_mut().poll(cx).map(drop)
     });
     let waited = request.server.until(None, change_or_close).await;
-    if !is_awaited.replace(false) {
+    if presence.is_closed() {
         return Ok(false);
     }
     waited?;

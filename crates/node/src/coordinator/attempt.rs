@@ -210,7 +210,7 @@ impl Attempt {
                     // The rest of the time is for a query.
                     let expires = now + (client.waiter.expires - now) * 9 / 10;
                     let request = Request::WriteShard(group, step).with_privileges(client.holds);
-                    send(task, at, request, expires, turn);
+                    client.send(task, at, request, expires, turn);
                 }
                 (Contact::Idle, _) if needs_resolve => {
                     participant.contact = Contact::Resolving;

@@ -3,10 +3,10 @@
 use super::shared_part::SharedPart;
 use super::space::Grant;
 use crate::memory::MemoryBudget;
-use crate::turn::effect::Waiter;
-use crate::turn::{Context, Turn};
+use crate::turn::effect::{ReplyTo, Waiter};
+use crate::turn::{Context, FollowUp, Turn};
 use flotilla_protocol::call::Privileges;
-use flotilla_protocol::request::{Failure, FailureReason, Reply};
+use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::transaction::{Part, ShardReply, WAIT_WITH_LOCKS_MAX};
 use flotilla_types::{
     ByteSize, GroupId, Instant, Operation, OperationResult, Outcome, Transaction, TransactionResult,
@@ -147,7 +147,6 @@ impl Client {
         Client {
             needs: vec![None; parts.len()],
             space: space_of(&parts),
-            waiter,
             groups,
             parts,
             order,
@@ -160,7 +159,21 @@ impl Client {
             permit: None,
             start_by: cx.now.instant + (waiter.expires - cx.now.instant) * 3 / 4,
             attempted_at: cx.now.instant,
+            waiter,
         }
+    }
+
+    /// Sends a step that the router drops if the client has left.
+    pub(super) fn send(
+        &self,
+        task: u64,
+        participant: usize,
+        request: Request,
+        expires: Instant,
+        turn: &mut Turn,
+    ) {
+        let waiter = self.waiter.for_step(ReplyTo::Task { task, participant }, expires);
+        turn.follow_ups.push(FollowUp::Send { waiter, request });
     }
 
     /// Whether its prepares wait for locks. Reserved keys in a higher shard would risk a deadlock.

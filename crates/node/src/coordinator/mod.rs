@@ -157,7 +157,13 @@ impl Coordinator {
         {
             let task = turn.next_number();
             let request = Request::WriteShard(group, client.parts[0].share(ShardWrite::Run));
-            send(task, 0, request.with_privileges(client.holds), client.waiter.expires, turn);
+            client.send(
+                task,
+                0,
+                request.with_privileges(client.holds),
+                client.waiter.expires,
+                turn,
+            );
             self.runs.insert(task, client);
         } else if client.is_read_only && !client.is_contended {
             let task = turn.next_number();
@@ -436,8 +442,11 @@ impl Coordinator {
 
     fn retry_parked(&mut self, has_route: HasRoute, cx: &Context, turn: &mut Turn) {
         let now = cx.now.instant;
-        for parked in std::mem::take(&mut self.parked) {
-            if parked.client.waiter.expires <= now + RETRY_PAUSE {
+        for mut parked in std::mem::take(&mut self.parked) {
+            parked.client.waiter.was_held_up = true;
+            if parked.client.waiter.dismiss_if_abandoned(cx) {
+                parked.client.fail(Failure::client_left(), turn);
+            } else if parked.client.waiter.expires <= now + RETRY_PAUSE {
                 parked.client.fail(parked.failure, turn);
             } else if parked.not_before <= now {
                 self.start_or_park(parked.client.regroup(cx), has_route, cx, turn);

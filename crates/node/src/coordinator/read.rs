@@ -2,7 +2,6 @@
 //! change since the last one. Then all values existed at one moment, between the two rounds.
 
 use super::client::Client;
-use super::send;
 use crate::turn::Turn;
 use flotilla_protocol::request::{Reply, Request};
 use flotilla_protocol::transaction::{Part, ShardRead, ShardReply, Vote};
@@ -50,7 +49,7 @@ impl Read {
         for (at, part) in self.client.parts.iter().enumerate() {
             let read = ShardRead::Part { part: Part::clone(part), known: self.seen[at].0 };
             let request = Request::ReadShard(self.client.groups[at], Arc::new(read));
-            send(task, at, request, self.client.waiter.expires, turn);
+            self.client.send(task, at, request, self.client.waiter.expires, turn);
         }
     }
 

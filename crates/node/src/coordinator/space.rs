@@ -144,7 +144,7 @@ mod tests {
         let waiter = Waiter::new(ReplyTo::Local(ReplyId(0)), at(10).instant);
         let get = Operation::Get(Key::new("k").expect("short"));
         for gets in [200_000, 200_000, 2] {
-            space.push(Client::new(waiter, Transaction::of(vec![get.clone(); gets]), &cx));
+            space.push(Client::new(waiter.clone(), Transaction::of(vec![get.clone(); gets]), &cx));
         }
         let started: Vec<Client> = std::iter::from_fn(|| space.pop()).collect();
         assert_eq!(started.len(), 2);

@@ -35,7 +35,7 @@ impl Node {
                 }
                 Request::Call(call) => {
                     let waiter = served.waiter;
-                    if let Some(call) = shards.admit_call(served.group, waiter, call, cx, turn) {
+                    if let Some(call) = shards.admit_call(served.group, &waiter, call, cx, turn) {
                         router.calls.begin(waiter, *call, turn);
                     }
                 }

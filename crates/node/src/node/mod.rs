@@ -186,8 +186,13 @@ impl Node {
         self.stay_busy_for(&event);
         let Node { cx, turn, shards, cluster, .. } = self;
         match event {
-            Event::Request { reply_id, request, expires } => {
-                let waiter = Waiter::new(ReplyTo::Local(reply_id), expires);
+            Event::Request { reply_id, request, expires, recipient } => {
+                let may_write = request.may_change_something();
+                let waiter = Waiter {
+                    recipient,
+                    may_write,
+                    ..Waiter::new(ReplyTo::Local(reply_id), expires)
+                };
                 if cx.is_paused() && request.is_write() {
                     let latest_start = now.instant + (expires - now.instant) / 2;
                     self.held.push(HeldRequest { latest_start, waiter, request });

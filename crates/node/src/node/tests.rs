@@ -55,7 +55,12 @@ fn get() -> Request {
 }
 
 fn request(reply_id: u64, request: Request) -> Event {
-    Event::Request { reply_id: ReplyId(reply_id), request, expires: at(60).instant }
+    Event::Request {
+        reply_id: ReplyId(reply_id),
+        recipient: None,
+        request,
+        expires: at(60).instant,
+    }
 }
 
 /// The only node of a cluster, with its store. Its log is synced at once.
@@ -141,7 +146,12 @@ impl Alone {
 
     fn ask(&mut self, request: Request) -> Reply {
         self.node.handle(
-            Event::Request { reply_id: ReplyId(1), request, expires: at(60).instant },
+            Event::Request {
+                reply_id: ReplyId(1),
+                recipient: None,
+                request,
+                expires: at(60).instant,
+            },
             self.now,
         );
         let (mut replies, _) = self.run();
@@ -233,6 +243,7 @@ fn each_forwarded_request_is_answered() {
             expires_in_ms: 1_000,
             term: None,
             may_relay: false,
+            stamp: None,
             request: request.clone(),
         };
         alone.node.handle(

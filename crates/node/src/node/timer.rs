@@ -55,6 +55,7 @@ impl Node {
         shards.tick(missed as usize, cx, turn);
         let is_idle = cx.now.instant > self.busy_until;
         self.idle_ticks = if is_idle { shards.idle_ticks(cx) as u32 } else { 0 };
+        cx.peers.look_for_fault(&cx.control, cx.now.instant);
         router.tick(shards, cx, turn);
         self.deliver();
         let Node { cx, turn, router, shards, .. } = self;

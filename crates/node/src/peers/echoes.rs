@@ -88,7 +88,9 @@ impl Peers {
         heartbeat: &Heartbeat,
         now: Now,
     ) -> Option<PeerMessage> {
-        let echoes = &mut self.members.get_mut(&from)?.echoes;
+        let contact = self.members.get_mut(&from)?;
+        contact.transit.note_sent(heartbeat.sent_at, now.instant);
+        let echoes = &mut contact.echoes;
         echoes.received = Some((heartbeat.sent_at, now.instant));
         echoes.round_trip_max = Some(heartbeat.round_trip_max);
         echoes.sync = heartbeat.sync;

@@ -11,6 +11,7 @@ mod probes;
 mod reachability;
 mod refusals;
 mod round_trips;
+mod transit;
 
 use crate::time::NodeTime;
 use crate::time::monotonic::PeerClock;
@@ -26,6 +27,7 @@ use probes::OwnProbes;
 use reachability::Contact;
 use refusals::Refusals;
 use std::time::Duration;
+use transit::Transit;
 
 #[derive(Debug)]
 pub(crate) struct Peers {
@@ -44,6 +46,7 @@ pub(crate) struct Peers {
     probes: OwnProbes,
     /// The end of the last pause of this process.
     woke_at: Option<Instant>,
+    fault_seen_at: Option<Instant>,
     pub(crate) time: NodeTime,
     /// `ControlState::counted_nodes`, as of [`Peers::recount`].
     counted: IdSet<NodeId>,
@@ -71,6 +74,7 @@ impl Peers {
             heartbeats: Heartbeats::new(me),
             probes: OwnProbes::default(),
             woke_at: None,
+            fault_seen_at: None,
             time: NodeTime::default(),
             counted: IdSet::new(),
             leader_eligibility: LeaderEligibility::new(now),
@@ -87,6 +91,8 @@ impl Peers {
         if let Some(contact) = self.members.get_mut(&peer) {
             contact.monitor_from(now);
             contact.echoes.handle_link_down();
+            // The next process of the peer has another clock.
+            contact.transit = Transit::default();
         }
         let was_up = self.is_linked(peer);
         if was_up {

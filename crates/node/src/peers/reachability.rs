@@ -5,11 +5,12 @@
 //! other peer is presumed to be reachable while its link is up. Reports make no such presumption.
 
 use super::Peers;
+use super::transit::Transit;
 use crate::cluster_health::{JOIN_TIME, time_in_words};
 use crate::peers::echoes::Echoes;
 use crate::turn::effect::{Effects, Notice};
 use flotilla_control::ControlState;
-use flotilla_types::failure_detection::SILENCE_MAX;
+use flotilla_types::failure_detection::{DISTANT_ELECTION_TIME_MAX, SILENCE_MAX};
 use flotilla_types::{IdMap, IdSet, Instant, NodeId};
 use std::time::Duration;
 
@@ -29,6 +30,7 @@ pub(super) struct Contact {
     /// When this process learned of it.
     since: Instant,
     pub(super) echoes: Echoes,
+    pub(super) transit: Transit,
 }
 
 impl Contact {
@@ -41,6 +43,7 @@ impl Contact {
             owes_answer: false,
             since: now,
             echoes: Echoes::default(),
+            transit: Transit::default(),
         }
     }
 
@@ -89,6 +92,7 @@ impl Peers {
         contact.heard = now;
         contact.is_known = true;
         contact.owes_answer = false;
+        contact.transit.note_arrival(now);
     }
 
     /// Since when a member does not answer, whichever direction has failed.
@@ -126,6 +130,29 @@ impl Peers {
     /// Peers that fall silent together become unreachable up to one heartbeat apart.
     pub(crate) fn is_falling_silent(&self, node: NodeId, now: Instant) -> bool {
         self.members.get(&node).is_some_and(|peer| peer.is_silent(now + SILENCE_MAX / 2))
+    }
+
+    /// Call this with each tick. The loss of a peer counts as a fault until its groups can have
+    /// elected other leaders, and for as long as this node reaches no quorum of some group.
+    pub(crate) fn look_for_fault(&mut self, control: &ControlState, now: Instant) {
+        let missed_since = |node| {
+            self.unreachable_since(node, now).or(self.is_falling_silent(node, now).then_some(now))
+        };
+        if self.members.keys().all(|node| missed_since(*node).is_none()) {
+            return;
+        }
+        // A node without replicas, such as a new one, fails no request.
+        let last_loss = self.counted.iter().filter_map(|node| missed_since(*node)).max();
+        if last_loss.is_some_and(|at| now < at + DISTANT_ELECTION_TIME_MAX)
+            || !control.has_all_quorums(|node| missed_since(node).is_none())
+        {
+            self.fault_seen_at = Some(now);
+        }
+    }
+
+    /// The last tick at which this node saw a cut or a failover.
+    pub(crate) fn fault_seen_at(&self) -> Option<Instant> {
+        self.fault_seen_at
     }
 
     /// Whether most links deliver seconds late, so that this node has old news. Needs

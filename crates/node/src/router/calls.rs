@@ -1,12 +1,12 @@
 //! The calls that this node's executor has. Each is answered once: by the executor, or at its
 //! deadline.
 
-use super::recipients::{is_abandoned, is_cancelled};
+use super::recipients::early_answer;
 use super::{FORMER_LEADER_TIME, Local};
 use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
 use bytes::Bytes;
-use flotilla_protocol::call::{CallJob, Recipient, RoutedCall};
+use flotilla_protocol::call::{CallJob, RoutedCall};
 use flotilla_protocol::request::{Failure, FailureReason, Reply};
 use flotilla_types::{Instant, Outcome};
 use std::collections::BTreeMap;
@@ -19,9 +19,7 @@ pub(crate) struct Calls {
 #[derive(Debug)]
 struct Running {
     waiter: Waiter,
-    may_write: bool,
-    /// Only if the call has a receipt.
-    recipient: Option<Recipient>,
+    has_receipt: bool,
     /// Since when this node no longer leads the shard of its ticket.
     deposed_at: Option<Instant>,
 }
@@ -34,12 +32,10 @@ impl Calls {
     /// The executor limits the number and the bytes of its calls.
     pub(crate) fn begin(&mut self, waiter: Waiter, call: RoutedCall, turn: &mut Turn) {
         let id = turn.next_number();
-        let recipient = call.recipient.as_ref().filter(|_| call.has_receipt).cloned();
-        self.running
-            .insert(id, Running { waiter, recipient, may_write: call.may_write, deposed_at: None });
-        let Waiter { expires, ticket, .. } = waiter;
-        let recipient = call.recipient.filter(|_| call.key.is_none());
-        let RoutedCall { key, body, .. } = call;
+        let Waiter { expires, ticket, recipient, .. } = waiter.clone();
+        let RoutedCall { key, body, has_receipt, may_write, .. } = call;
+        let waiter = Waiter { may_write, ..waiter };
+        self.running.insert(id, Running { waiter, has_receipt, deposed_at: None });
         turn.effects.calls.push(CallJob { id, key, body, expires, ticket, recipient });
     }
 
@@ -51,7 +47,7 @@ impl Calls {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        if is_abandoned(call.recipient.as_ref(), cx) {
+        if waiter.dismiss_if_abandoned(cx) {
             return turn.answer(waiter.to, Reply::Failed(Failure::client_left()));
         }
         self.begin(waiter, call, turn);
@@ -79,17 +75,22 @@ impl Calls {
         }
     }
 
-    /// See `Router::give_up_abandoned`.
+    pub(super) fn waiters(&self) -> impl Iterator<Item = &Waiter> {
+        self.running.values().map(|call| &call.waiter)
+    }
+
     pub(super) fn give_up_abandoned(&mut self, cx: &Context, turn: &mut Turn) {
-        let is_over = |call: &Running| is_cancelled(call.recipient.as_ref(), cx);
-        for (_, call) in self.running.extract_if(.., |_, call| is_over(call)) {
-            turn.answer(call.waiter.to, Reply::Failed(Failure::leader_changed()));
-        }
+        self.running.retain(|_, Running { waiter, has_receipt, .. }| {
+            let Some(failure) = early_answer(waiter, *has_receipt, cx) else { return true };
+            turn.answer(waiter.to, Reply::Failed(failure));
+            false
+        });
     }
 
     pub(super) fn expire(&mut self, now: Instant, turn: &mut Turn) {
         for (_, late) in self.running.extract_if(.., |_, call| call.waiter.expires <= now) {
-            let outcome = if late.may_write { Outcome::Unknown } else { Outcome::NotApplied };
+            let outcome =
+                if late.waiter.may_write { Outcome::Unknown } else { Outcome::NotApplied };
             let detail = "the command did not end in time".to_owned();
             let failure = Failure { reason: FailureReason::Timeout, outcome, detail };
             turn.answer(late.waiter.to, Reply::Failed(failure));

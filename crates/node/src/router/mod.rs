@@ -20,9 +20,11 @@ mod unanswered;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, LocalReplica, LocalRequest, Turn};
 use calls::Calls;
-use flotilla_protocol::message::{Forward, PeerMessage};
+use flotilla_protocol::message::{Forward, PeerMessage, Stamp};
+use flotilla_protocol::recipient::{Presence, Recipient};
 use flotilla_protocol::request::{Cause, Failure, FailureReason, Reply, Request};
-use flotilla_types::{GroupId, IdMap, Instant, NodeId, Outcome, Term};
+use flotilla_types::failure_detection::PAUSE_MIN;
+use flotilla_types::{Feature, GroupId, IdMap, Instant, NodeId, Outcome, Term, planted_bug};
 use inquiries::Inquiries;
 pub use merge::merge;
 use questions::Questions;
@@ -66,6 +68,8 @@ pub(crate) struct Router {
     forwarded: BTreeMap<u64, Box<Forwarded>>,
     /// None of them expires earlier.
     next_expiry: Instant,
+    /// The ids of those with a recipient, in order. Each tick removes the ones that have ended.
+    with_recipients: Vec<u64>,
     /// Whether some of them may wait for a former leader.
     has_new_leaders: bool,
     /// The node to ask if no replica here knows a reachable leader: that leader, or a relay.
@@ -123,6 +127,8 @@ struct Forwarded {
     term: Term,
     /// Since when another node is known to lead the group.
     superseded_at: Option<Instant>,
+    /// Whether `node` was told that the client has given up.
+    is_departure_reported: bool,
 }
 
 impl Router {
@@ -158,7 +164,7 @@ impl Router {
         if waiter.ticket.is_some_and(|ticket| ticket.group != group) {
             return turn.moved(waiter, request, 0);
         }
-        if recipients::is_abandoned(request.recipient(), cx) {
+        if waiter.dismiss_if_abandoned(cx) {
             return turn.answer(waiter.to, Reply::Failed(Failure::client_left()));
         }
         // One lookup for all the steps below.
@@ -190,6 +196,7 @@ impl Router {
     }
 
     fn park(&mut self, group: GroupId, waiter: Waiter, request: Request, not_before: Instant) {
+        let waiter = Waiter { was_held_up: true, ..waiter };
         self.parked.entry(group).or_default().push(Parked { waiter, request, not_before });
     }
 
@@ -208,7 +215,10 @@ impl Router {
         let id = turn.next_number();
         let LocalReplica { term, voter_term, .. } = local.replica_of(group).unwrap_or_default();
         let expires_in_ms = waiter.expires.saturating_since(cx.now.instant).as_millis() as u32;
-
+        let needs_stamp = waiter.may_write
+            && (sessions::changes_keys(&request) || matches!(request, Request::Admin(_)))
+            && cx.control.allows(Feature::Departures);
+        let stamp = Stamp { sent_at: cx.now.instant, refusals: waiter.late_arrivals };
         let forward = Forward {
             id,
             expires_in_ms,
@@ -216,9 +226,13 @@ impl Router {
             term: voter_term,
             may_relay: is_relay && !waiter.is_of_peer(),
             ticket: waiter.ticket,
+            stamp: needs_stamp.then_some(stamp),
             request: request.clone(),
         };
         self.next_expiry = self.next_expiry.min(waiter.expires);
+        if waiter.recipient.is_some() && !request.is_watch() {
+            self.with_recipients.push(id);
+        }
         let sent = Box::new(Forwarded {
             waiter,
             node,
@@ -228,6 +242,7 @@ impl Router {
             request,
             term,
             superseded_at: None,
+            is_departure_reported: false,
         });
         let replaced = self.forwarded.insert(id, sent);
         assert!(replaced.is_none(), "each forwarded request has its own id");
@@ -244,9 +259,12 @@ impl Router {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let Forward { id, expires_in_ms, group, term, may_relay, ticket, request } = forward;
-        let expires = cx.now.instant + Duration::from_millis(u64::from(expires_in_ms));
-        let waiter = Waiter { ticket, ..Waiter::new(ReplyTo::Peer { node: from, id }, expires) };
+        let waiter = waiter_of(from, &forward, cx.now.instant);
+        let Forward { id, group, term, may_relay, mut stamp, request, .. } = forward;
+        planted_bug!(cx, LateWriteAccepted, stamp = None);
+        if stamp.is_some_and(|stamp| cx.peers.has_waited_in_link(from, stamp)) {
+            return turn.answer(waiter.to, Reply::Failed(Failure::arrived_late()));
+        }
         let replica = local.replica_of(group).unwrap_or_default();
         let may_serve = replica.is_leader && !replica.is_transferring && !cx.is_shutting_down;
         if may_serve || (replica.may_serve_stale && matches!(request, Request::GetStale { .. })) {
@@ -285,7 +303,7 @@ impl Router {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let Forwarded { waiter, group, request, .. } = match self.forwarded.entry(id) {
+        let Forwarded { mut waiter, group, request, sent_at, .. } = match self.forwarded.entry(id) {
             Entry::Occupied(forwarded) if forwarded.get().node == from => *forwarded.remove(),
             _ => return, // It was answered when its time ran out or the link broke.
         };
@@ -299,6 +317,7 @@ impl Router {
                     .and_then(|replica| replica.leader);
                 let is_found = successor.is_some_and(|node| node != from && cx.is_reachable(node));
                 if is_found && !waiter.is_of_peer() {
+                    waiter.was_held_up = true;
                     self.route(waiter, request, local, cx, turn)
                 } else {
                     self.park_or_refuse(group, waiter, request, not_before, turn)
@@ -313,6 +332,16 @@ impl Router {
                 ..
             }) if !waiter.is_of_peer() => {
                 self.park(group, waiter, request, Instant::ZERO);
+            }
+            Reply::Failed(failure)
+                if failure.cause() == Some(Cause::ArrivedLate) && !waiter.is_of_peer() =>
+            {
+                if cx.now.instant >= sent_at + PAUSE_MIN {
+                    waiter.dismiss_if_closed();
+                }
+                waiter.was_held_up = true;
+                waiter.late_arrivals = waiter.late_arrivals.saturating_add(1);
+                self.route(waiter, request, local, cx, turn);
             }
             // The leader may have just died or frozen.
             Reply::Failed(failure)
@@ -405,6 +434,23 @@ impl Router {
         for Parked { waiter, request, .. } in self.parked.remove(&group).unwrap_or_default() {
             self.route(waiter, request, local, cx, turn);
         }
+    }
+}
+
+fn waiter_of(from: NodeId, forward: &Forward, now: Instant) -> Waiter {
+    let expires = now + Duration::from_millis(forward.expires_in_ms.into());
+    // Only a call can wait here for long. Its node reports if the client gives up.
+    let recipient = forward.request.call().map(|_| {
+        let presence = Presence::default();
+        presence.note_input(now);
+        Recipient::Client(presence.into())
+    });
+    Waiter {
+        ticket: forward.ticket,
+        recipient,
+        may_write: forward.request.may_change_something(),
+        late_arrivals: forward.stamp.map_or(0, |stamp| stamp.refusals),
+        ..Waiter::new(ReplyTo::Peer { node: from, id: forward.id }, expires)
     }
 }
 

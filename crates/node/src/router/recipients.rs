@@ -1,25 +1,65 @@
-//! Decides whether the client of a pop or a script has left. The items that such a call takes would
-//! reach no worker.
+//! Ends the forwarded requests of clients that have left, and tells the executors of other nodes
+//! about them. [`Waiter::is_abandoned`] has the rule, and `sessions` cancels writes.
 
-use crate::turn::Context;
-use flotilla_protocol::call::Recipient;
-use flotilla_types::planted_bug;
-use std::time::Duration;
+use super::{Forwarded, Router};
+use crate::turn::effect::{ReplyTo, Waiter};
+use crate::turn::{Context, Turn};
+use flotilla_protocol::message::PeerMessage;
+use flotilla_protocol::recipient::{ClientState, Recipient};
+use flotilla_protocol::request::{Failure, Reply};
+use flotilla_types::{Feature, IdMap, NodeId};
 
-/// For this long after a pause of the process, new commands may have waited in their sockets.
-const BACKLOG_TIME: Duration = Duration::from_secs(2);
-
-/// Whether the request must not be sent, or not again.
-pub(super) fn is_abandoned(recipient: Option<&Recipient>, cx: &Context) -> bool {
-    planted_bug!(cx, AbandonedPopSent, return false);
-    let Some(recipient) = recipient else { return false };
-    let now = cx.now.instant;
-    let has_just_woken = cx.woke_at().is_some_and(|at| now < at + BACKLOG_TIME);
-    let has_waited = now >= recipient.trusted_until || has_just_woken;
-    has_waited && recipient.departure.get().is_some()
+/// The answer to an abandoned request in flight. `None` if it must wait for its outcome.
+pub(super) fn early_answer(waiter: &Waiter, has_receipt: bool, cx: &Context) -> Option<Failure> {
+    if has_receipt {
+        // At format level 2, an unknown outcome makes a connection cancel its call by the receipt.
+        return waiter.is_abandoned(cx).then(Failure::leader_changed);
+    }
+    (!waiter.may_write && waiter.dismiss_if_abandoned(cx)).then(Failure::client_left)
 }
 
-/// Whether it must also be stopped if it waits at its leader. A script may simply be slow.
-pub(super) fn is_cancelled(recipient: Option<&Recipient>, cx: &Context) -> bool {
-    is_abandoned(recipient.filter(|one| !one.awaits_script || one.has_given_up()), cx)
+impl Router {
+    pub(super) fn give_up_abandoned(&mut self, cx: &Context, turn: &mut Turn) {
+        let mut reports: IdMap<NodeId, Vec<u64>> = IdMap::new();
+        self.with_recipients.retain(|id| {
+            let Some(sent) = self.forwarded.get_mut(id) else { return false };
+            let Forwarded { waiter, node, request, is_departure_reported, .. } = &mut **sent;
+            let has_receipt = request.call().is_some_and(|call| call.has_receipt);
+            // A read that has met many conflicts locks its keys like a write.
+            let answer = if request.prepare().is_none() {
+                early_answer(waiter, has_receipt, cx)
+            } else {
+                None
+            };
+            if request.call().is_some()
+                && waiter.recipient.as_ref().map(Recipient::state) >= Some(ClientState::GaveUp)
+                && cx.control.allows(Feature::Departures)
+                && !std::mem::replace(is_departure_reported, true)
+            {
+                reports.entry(*node).or_default().push(*id);
+            }
+            let Some(failure) = answer else { return true };
+            turn.answer(waiter.to, Reply::Failed(failure));
+            self.forwarded.remove(id);
+            false
+        });
+        for (node, ids) in reports {
+            turn.send(node, PeerMessage::GaveUp(ids));
+        }
+        self.calls.give_up_abandoned(cx, turn);
+    }
+
+    /// This node runs the calls with these ids, or has relayed them.
+    pub(crate) fn handle_gave_up(&self, from: NodeId, ids: &[u64]) {
+        let relayed = self.with_recipients.iter().filter_map(|id| self.forwarded.get(id));
+        for waiter in self.calls.waiters().chain(relayed.map(|sent| &sent.waiter)) {
+            if let ReplyTo::Peer { node, id } = waiter.to
+                && node == from
+                && ids.binary_search(&id).is_ok()
+                && let Some(Recipient::Client(presence)) = &waiter.recipient
+            {
+                presence.advance_to(ClientState::GaveUp);
+            }
+        }
+    }
 }

@@ -339,20 +339,22 @@ impl Router {
         self.start_waiting_scans(local, cx, turn);
     }
 
-    /// Answers scans whose time ran out.
+    /// Answers scans whose time ran out, or whose client has left.
     pub(super) fn expire_scans(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
-        let is_over = |waiter: &Waiter| waiter.expires <= cx.now.instant;
+        let is_over =
+            |waiter: &Waiter| waiter.expires <= cx.now.instant || waiter.dismiss_if_abandoned(cx);
         for number in self.scans.numbers_of(|scan| is_over(&scan.waiter)) {
             let failure = self.scans.timeout_of(number, cx);
             self.scans.finish(number, |_, _| Reply::Failed(failure), turn);
             self.start_waiting_scans(local, cx, turn);
         }
         self.scans.queue.retain(|(waiter, _)| {
-            if is_over(waiter) {
-                let detail = "this node has too many scans in progress: try again shortly";
-                turn.refuse(waiter.to, FailureReason::Overloaded, detail);
+            if !is_over(waiter) {
+                return true;
             }
-            !is_over(waiter)
+            let detail = "this node has too many scans in progress: try again shortly";
+            turn.refuse(waiter.to, FailureReason::Overloaded, detail);
+            false
         });
     }
 }

@@ -175,6 +175,7 @@ fn old_hint_is_not_passed_on() {
         group: SHARD.group,
         term: None,
         may_relay: false,
+        stamp: None,
         request: get(),
     };
     let sent = test

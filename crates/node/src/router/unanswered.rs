@@ -1,13 +1,12 @@
 //! Requests that get no reply, because a link breaks, their leader is replaced or their time runs
 //! out.
 
-use super::recipients::is_cancelled;
 use super::{FORMER_LEADER_TIME, Forwarded, Local, Parked, Router};
 use crate::turn::effect::ReplyTo;
 use crate::turn::{Context, Turn};
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_types::failure_detection::ELECTION_TIME_MAX;
-use flotilla_types::{Feature, Instant, NodeId, planted_bug};
+use flotilla_types::{Instant, NodeId, planted_bug};
 use std::time::Duration;
 
 /// A prepare that met a full link has no leader if it is not sent within this time after its pause.
@@ -99,25 +98,11 @@ impl Router {
         }
     }
 
-    /// At format level 2, an unknown outcome makes a connection cancel its call by the receipt.
-    fn give_up_abandoned(&mut self, cx: &Context, turn: &mut Turn) {
-        let is_over = |request: &Request| {
-            request.call().is_some_and(|call| call.has_receipt)
-                && is_cancelled(request.recipient(), cx)
-        };
-        for (_, sent) in self.forwarded.extract_if(.., |_, sent| is_over(&sent.request)) {
-            turn.answer(sent.waiter.to, Reply::Failed(Failure::leader_changed()));
-        }
-        self.calls.give_up_abandoned(cx, turn);
-    }
-
     pub(crate) fn tick(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
         self.expire(cx, turn);
         self.leave_former_leaders(local, cx, turn);
         self.calls.give_up_deposed(local, cx.now.instant, turn);
-        if !cx.control.allows(Feature::Sessions) {
-            self.give_up_abandoned(cx, turn);
-        }
+        self.give_up_abandoned(cx, turn);
         self.inquire(local, cx, turn);
         self.expire_scans(local, cx, turn);
         self.retry_parked(local, cx, turn);
@@ -147,6 +132,9 @@ impl Router {
         for (group, parked) in &mut self.parked {
             for late in parked.extract_if(.., is_over) {
                 turn.answer(late.waiter.to, Reply::Failed(Failure::no_leader(*group)));
+            }
+            for left in parked.extract_if(.., |one| one.waiter.dismiss_if_abandoned(cx)) {
+                turn.answer(left.waiter.to, Reply::Failed(Failure::client_left()));
             }
         }
         self.parked.retain(|_, parked| !parked.is_empty());

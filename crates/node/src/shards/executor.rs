@@ -24,7 +24,7 @@ impl Shards {
     pub(crate) fn admit_call(
         &self,
         group: GroupId,
-        waiter: Waiter,
+        waiter: &Waiter,
         call: Box<RoutedCall>,
         cx: &Context,
         turn: &mut Turn,
@@ -35,12 +35,12 @@ impl Shards {
         let is_unconfirmed =
             |woke_at| lag::confirmed_at(replica, cx.now.instant, None) < Some(woke_at);
         if call.may_write && cx.woke_at().is_some_and(is_unconfirmed) {
-            turn.route(group, waiter, Request::Call(call));
+            turn.route(group, waiter.clone(), Request::Call(call));
             return None;
         }
         let has_moved = |key| !replica.slots(cx).has_key(key);
         if waiter.ticket.is_some() && call.key.as_ref().is_some_and(has_moved) {
-            turn.moved(waiter, Request::Call(call), replica.ownership().released);
+            turn.moved(waiter.clone(), Request::Call(call), replica.ownership().released);
             return None;
         }
         Some(call)

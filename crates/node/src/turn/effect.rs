@@ -1,8 +1,9 @@
 //! What a node requests in a turn, as values. The server or the simulation does it, and reports the
 //! results as events.
 
+pub(crate) use super::waiter::Waiter;
 use bytes::Bytes;
-use flotilla_protocol::call::{CallJob, Question, Relief};
+use flotilla_protocol::call::{CallJob, Question};
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::request::{LinkSecurity, Reply};
 use flotilla_protocol::transaction::ShardRead;
@@ -14,7 +15,6 @@ use flotilla_storage::log::{LogBatch, LogError, RaftLog};
 use flotilla_storage::store::layout::RowPrefix;
 use flotilla_types::{
     Feature, GroupId, IdSet, Instant, Key, LogIndex, NodeId, ReplicaKey, ShardId, Timestamp,
-    WriteTicket,
 };
 use std::ops::Range;
 use std::sync::Arc;
@@ -184,27 +184,6 @@ impl StoreJob {
             Some(earlier) => earlier.extend(run),
             None => runs.push(run),
         }
-    }
-}
-
-/// A client or node that waits for an answer.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Waiter {
-    pub(crate) to: ReplyTo,
-    pub(crate) expires: Instant,
-    /// Set if a session waits for a write, on this node or another.
-    pub(crate) ticket: Option<WriteTicket>,
-    /// Why its write may pass although space is short.
-    pub(crate) relief: Relief,
-}
-
-impl Waiter {
-    pub(crate) fn new(to: ReplyTo, expires: Instant) -> Waiter {
-        Waiter { to, expires, ticket: None, relief: Relief::None }
-    }
-
-    pub(crate) fn is_of_peer(&self) -> bool {
-        matches!(self.to, ReplyTo::Peer { .. })
     }
 }
 

@@ -5,6 +5,7 @@ use crate::turn::effect::ReplyTo;
 use bytes::Bytes;
 use flotilla_protocol::message::PeerMessage;
 use flotilla_protocol::probes::MachineSample;
+use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, Reply, Request};
 use flotilla_state_machine::{ExpiredKeys, GroupApplied, SharedView, SnapshotRead, ViewRead};
 use flotilla_storage::log::LogEnd;
@@ -26,7 +27,7 @@ pub struct Now {
 #[derive(Debug)]
 pub enum Event {
     /// A client's request.
-    Request { reply_id: ReplyId, request: Request, expires: Instant },
+    Request { reply_id: ReplyId, request: Request, expires: Instant, recipient: Option<Recipient> },
     /// Messages of another node, in order. Without any: a large one is arriving.
     Messages { from: NodeId, messages: Vec<PeerMessage> },
     /// A connection to another node is established.

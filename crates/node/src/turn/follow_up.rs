@@ -73,7 +73,7 @@ pub(crate) enum FollowUp {
 }
 
 /// The task that a command for the control group belongs to.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Proposer {
     Planner,
     /// The operator request that is decided now.

@@ -7,6 +7,7 @@ mod context;
 pub mod effect;
 pub mod event;
 mod follow_up;
+mod waiter;
 
 pub(crate) use context::{Context, ControlGroup, Fitness, LocalReplica};
 pub(crate) use follow_up::{

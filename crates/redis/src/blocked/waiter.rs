@@ -4,6 +4,7 @@ use super::queues::WaiterId;
 use super::{Blocked, Interruption};
 use crate::Session;
 use crate::calls::{self, Origin};
+use crate::script_cache::CallScripts;
 use bytes::Bytes;
 use flotilla_api::redis::{OUTCOME_UNKNOWN, Value};
 use flotilla_commands::stream::{StreamRead, last_id};
@@ -139,7 +140,7 @@ impl<'a> Waiter<'a> {
                 self.request.commands.push(Invocation::resolve_or_defer(words));
             }
         }
-        calls::send_write(&mut self.request, Origin::Pipeline, session).await
+        calls::send(&mut self.request, Origin::Blocked, &CallScripts::default(), session).await
     }
 
     /// In `XREAD`, `$` stands for the last id at the start of the command, not of each try.

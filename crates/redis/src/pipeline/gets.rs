@@ -2,8 +2,12 @@
 
 use super::window::READS_MAX;
 use super::{Pipeline, Queued};
-use crate::{Replies, Session};
+use crate::{Session, Transport};
 use flotilla_types::{Feature, Key, Operation, ShardId};
+use futures_util::future::{Either, select};
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
 
 /// Larger values cost more than their requests.
 const VALUE_BYTES_MAX: usize = 4 << 10;
@@ -30,19 +34,29 @@ impl Pipeline<'_> {
     }
 
     /// Answers and removes the commands before the first one that needs its own request.
-    pub(super) async fn run_batched_gets(&mut self, replies: &mut Replies, session: &Session<'_>) {
-        if self.unbatched_runs > 0 {
-            self.unbatched_runs -= 1;
+    pub(super) async fn run_batched_gets(
+        &mut self,
+        transport: &mut dyn Transport,
+        session: &Session<'_>,
+    ) {
+        // A shared batch cannot end with one client, so a closed connection sends its own gets.
+        if self.unbatched_runs > 0 || session.presence.is_closed() {
+            self.unbatched_runs = self.unbatched_runs.saturating_sub(1);
             return;
         }
         let service = self.service;
         let value_bytes = self.window.value_bytes();
         let joined = service.join_batches(&Vec::from_iter(self.leading_gets()), value_bytes);
         service.send_batches().await;
-        replies.reserve(joined.len() * value_bytes);
+        transport.replies().reserve(joined.len() * value_bytes);
         let mut answered = 0;
         for (get, command) in joined.iter().zip(&self.commands) {
-            let reply = match get.result().await {
+            let closed = poll_fn(|cx| {
+                if session.presence.check(transport, cx) { Poll::Ready(()) } else { Poll::Pending }
+            });
+            let Either::Left((result, _)) = select(pin!(get.result()), closed).await else { break };
+            let replies = transport.replies();
+            let reply = match result {
                 Ok(Some(result)) => {
                     let (_, plan) = command.plan.as_ref().expect("a get has a plan");
                     self.result_bytes += result.bytes();

@@ -193,7 +193,7 @@ impl<'a> Pipeline<'a> {
         let count = self.commands.len();
 
         if self.can_batch_gets() {
-            self.run_batched_gets(transport.replies(), session).await;
+            self.run_batched_gets(transport, session).await;
         }
         if self.commands.iter().all(|command| command.plan.is_some()) {
             self.run_as::<TransactionBatch>(session, transport).await?;

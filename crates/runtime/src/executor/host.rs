@@ -9,6 +9,7 @@ use flotilla_gateway::{Gateway, Pending};
 use flotilla_node::{Event, RowSource};
 use flotilla_protocol::databases::Limit;
 use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, Reply, Request};
 use flotilla_types::{
     ClusterId, EventClasses, GroupId, IdMap, IdSet, Instant, NodeId, ShardId, Slots, Space,
@@ -137,6 +138,10 @@ impl Host for ExecutorHost {
 impl Gateway for ExecutorHost {
     fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
         self.node.send(request, timeout)
+    }
+
+    fn replace_recipient(&self, recipient: Option<Recipient>) -> Option<Recipient> {
+        self.node.replace_recipient(recipient)
     }
 
     fn sleep_until(&self, instant: Instant) -> Pending<()> {

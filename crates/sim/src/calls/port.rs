@@ -13,6 +13,7 @@ use flotilla_executor::{Host, Options, SlowResult, SlowRun};
 use flotilla_gateway::{Gateway, Pending};
 use flotilla_node::{LocalRows, Node, RowSource};
 use flotilla_protocol::keyspace::SlotMap;
+use flotilla_protocol::recipient::Recipient;
 use flotilla_protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_protocol::sentinel::Observation;
 use flotilla_redis::sentinel::SentinelNode;
@@ -204,6 +205,10 @@ impl Gateway for Port {
             noticed.await;
             Reply::Failed(Failure::unknown(FailureReason::Timeout, "injected"))
         })
+    }
+
+    fn replace_recipient(&self, recipient: Option<Recipient>) -> Option<Recipient> {
+        self.reactor.recipient.replace(recipient)
     }
 
     fn sleep_until(&self, instant: Instant) -> Pending<()> {

@@ -254,7 +254,7 @@ impl World {
 
     fn carry_out(&mut self, host: HostNumber, output: Output) {
         match output {
-            Output::Request(request, timeout, reply) => {
+            Output::Request(request, timeout, recipient, reply) => {
                 let reply_id = self.add_waiter(Waiter::Service(reply), host);
                 self.trace.note(self.now, "service", &[reply_id], || {
                     format!("#{reply_id} on n{}: {request:?}", host + 1)
@@ -262,7 +262,7 @@ impl World {
                 let expires = self.hosts[host].clock.now(self.now).instant + timeout;
                 self.deliver(
                     host,
-                    Event::Request { reply_id: ReplyId(reply_id), request, expires },
+                    Event::Request { reply_id: ReplyId(reply_id), request, expires, recipient },
                 );
             }
             Output::Answer(id, reply) => {

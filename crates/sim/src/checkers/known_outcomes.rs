@@ -21,7 +21,7 @@ pub(crate) struct AwaitedWrite {
 
 impl World {
     pub(crate) fn note_write(&mut self, host: HostNumber, event: &Event) {
-        let Event::Request { reply_id, request, expires } = event else { return };
+        let Event::Request { reply_id, request, expires, .. } = event else { return };
         let Some(running) = self.hosts[host].running() else { return };
         let control = running.node.control();
         if is_covered(request) && control.allows(Feature::Sessions) {

@@ -58,7 +58,10 @@ impl World {
         });
         let reply_id = self.add_waiter(Waiter::Client { operation, client }, host);
         let expires = self.hosts[host].clock.now(self.now).instant + timeout;
-        self.deliver(host, Event::Request { reply_id: ReplyId(reply_id), request, expires });
+        self.deliver(
+            host,
+            Event::Request { reply_id: ReplyId(reply_id), recipient: None, request, expires },
+        );
         self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(reply_id));
     }
 
@@ -73,7 +76,10 @@ impl World {
         let request = scan.request();
         let reply_id = self.add_waiter(Waiter::Scanner(Box::new(scan)), host);
         let expires = self.hosts[host].clock.now(self.now).instant + timeout;
-        self.deliver(host, Event::Request { reply_id: ReplyId(reply_id), request, expires });
+        self.deliver(
+            host,
+            Event::Request { reply_id: ReplyId(reply_id), recipient: None, request, expires },
+        );
         self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(reply_id));
     }
 
@@ -86,7 +92,12 @@ impl World {
         let expires = self.hosts[host].clock.now(self.now).instant + timeout;
         self.deliver(
             host,
-            Event::Request { reply_id: ReplyId(reply_id), request: read.request(), expires },
+            Event::Request {
+                reply_id: ReplyId(reply_id),
+                recipient: None,
+                request: read.request(),
+                expires,
+            },
         );
         self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(reply_id));
     }

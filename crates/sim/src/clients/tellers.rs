@@ -47,7 +47,10 @@ impl World {
         let (request, expires) =
             (order.request.clone(), self.hosts[host].clock.now(self.now).instant + timeout);
         let reply_id = self.add_waiter(Waiter::Teller(Box::new(order)), host);
-        self.deliver(host, Event::Request { reply_id: ReplyId(reply_id), request, expires });
+        self.deliver(
+            host,
+            Event::Request { reply_id: ReplyId(reply_id), recipient: None, request, expires },
+        );
         self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(reply_id));
     }
 

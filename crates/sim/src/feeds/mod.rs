@@ -226,7 +226,7 @@ impl World {
             return result.unwrap_or_else(|detail| self.fail(task.property, detail));
         }
         for output in port.reactor.take_outputs() {
-            let Output::Request(request, timeout, promise) = output else {
+            let Output::Request(request, timeout, _, promise) = output else {
                 unreachable!("these clients only send requests")
             };
             let reply_id = self.add_waiter(Waiter::Task(number, promise), host);
@@ -237,6 +237,7 @@ impl World {
                 host,
                 Event::Request {
                     reply_id: ReplyId(reply_id),
+                    recipient: None,
                     request,
                     expires: self.hosts[host].clock.now(self.now).instant + timeout,
                 },

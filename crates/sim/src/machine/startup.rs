@@ -285,7 +285,10 @@ impl World {
                 member,
             );
             let expires = self.hosts[member].clock.now(self.now).instant + Duration::from_secs(2);
-            self.deliver(member, Event::Request { reply_id: ReplyId(reply_id), request, expires });
+            self.deliver(
+                member,
+                Event::Request { reply_id: ReplyId(reply_id), recipient: None, request, expires },
+            );
         }
         // It repeats the request until a member accepts it. A repeated request gets the same
         // answer.

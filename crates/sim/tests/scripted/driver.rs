@@ -40,7 +40,7 @@ pub(super) fn send(
     let slot = ReplySlot::default();
     let reply_id = ReplyId(world.add_waiter(Waiter::Test(slot.clone()), host));
     let expires = world.hosts[host].clock.now(world.now).instant + timeout;
-    world.deliver(host, Event::Request { reply_id, request, expires });
+    world.deliver(host, Event::Request { reply_id, recipient: None, request, expires });
     slot
 }
 

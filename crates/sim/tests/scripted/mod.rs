@@ -99,7 +99,7 @@ pub(crate) fn request(
     let until = world.now + timeout;
     let expires = world.hosts[number].clock.now(world.now).instant + timeout;
     world.awaited_reply = Some((reply_id.0, None));
-    world.deliver(number, Event::Request { reply_id, request, expires });
+    world.deliver(number, Event::Request { reply_id, recipient: None, request, expires });
     while world.now < until && world.violation.is_none() {
         world.run_until(world.now + Duration::from_millis(5));
         if let Some((_, Some(_))) = &world.awaited_reply {

@@ -55,7 +55,7 @@ fn pop_stores_no_receipt() {
     let mut rig = full_rig();
     let rows = rig.state().rows.len();
     let node = rig.node.clone();
-    let reply = rig.finish(call_with_receipt(None, &node, &mut request("LPOP small"), 1));
+    let reply = rig.finish(call_with_receipt(&node, &mut request("LPOP small"), 1));
     assert_eq!(last_value(reply), Value::bulk("a"));
     assert_eq!(rig.state().rows.len(), rows);
 }

@@ -145,6 +145,7 @@ fn forward(id: u64) -> PeerMessage {
         expires_in_ms: 1000,
         term: None,
         may_relay: false,
+        stamp: None,
         request,
     })
 }

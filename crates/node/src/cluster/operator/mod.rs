@@ -64,7 +64,7 @@ impl OperatorRequests {
                 return;
             }
             let review = Review::new(reports, cx);
-            let client = waiter.map(|waiter| waiter.to);
+            let client = waiter.as_ref().map(|waiter| waiter.to);
             let is_new = client != self.proposer;
             let decision = match review.check_revocation(&request.action) {
                 Some(refused) if is_new => Decision::Answer(refused),

@@ -17,7 +17,6 @@ mod session;
 mod tests;
 
 use super::group_of;
-use super::recipients::is_cancelled;
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_protocol::request::Cause;
@@ -94,10 +93,10 @@ impl Sessions {
             let first = cx.config.first_ticket.unwrap_or(cx.now.wall.0.saturating_mul(1_000));
             Session::new(group, self.run, first.min(u64::MAX / 2))
         });
-        let expires = write.client.expires;
+        let attempt = write.client.for_step(write.client.to, write.client.expires);
         let ticket = session.open(write, cx);
         let to = ReplyTo::Session { group, number: ticket.number };
-        Waiter { ticket: Some(ticket), ..Waiter::new(to, expires) }
+        Waiter { to, ticket: Some(ticket), ..attempt }
     }
 
     pub(crate) fn handle_reply(
@@ -200,11 +199,12 @@ impl Sessions {
         }
     }
 
-    fn send_again(&mut self, write: Box<Write>, cx: &Context, turn: &mut Turn) {
+    fn send_again(&mut self, mut write: Box<Write>, cx: &Context, turn: &mut Turn) {
         if write.client.expires <= cx.now.instant + ATTEMPT_TIME_MIN {
             return turn.answer(write.client.to, Reply::Failed(Failure::interrupted()));
         }
         turn.stats.writes_resent += 1;
+        write.client.was_held_up = true;
         let request = write.request.clone();
         let waiter = self.open(write, cx);
         turn.follow_ups.push(FollowUp::Send { waiter, request });
@@ -224,7 +224,7 @@ impl Sessions {
                 }
                 return session.has_clients();
             }
-            session.cancel_if(|write| is_cancelled(write.request.recipient(), cx));
+            session.cancel_if(|write| write.client.is_abandoned(cx));
             for (write, failure) in session.give_up(|write| cx.must_give_up(write.settle_until())) {
                 turn.answer(write.client.to, Reply::Failed(failure));
             }
@@ -240,7 +240,7 @@ impl Sessions {
 }
 
 /// All other steps of shards are safe to repeat.
-fn changes_keys(request: &Request) -> bool {
+pub(super) fn changes_keys(request: &Request) -> bool {
     match request {
         Request::Write(_) => true,
         Request::Call(call) => call.may_write,

@@ -4,7 +4,7 @@ use super::*;
 use crate::fixtures::{SHARD, at, context};
 use crate::turn::event::ReplyId;
 use bytes::{Bytes, BytesMut};
-use flotilla_protocol::call::{Recipient, RoutedCall};
+use flotilla_protocol::call::RoutedCall;
 use flotilla_protocol::session::SessionStep;
 use flotilla_protocol::transaction::{Part, Prepare, TransactionId};
 use flotilla_types::{Key, Mutation, NodeId, Operation, Transaction};
@@ -17,16 +17,18 @@ struct TestSessions {
 
 impl TestSessions {
     /// With a call whose reply was lost, and the number of its ticket.
-    fn in_doubt(recipient: Option<Recipient>) -> (TestSessions, u64) {
+    fn in_doubt(may_take_items: bool) -> (TestSessions, u64) {
         let mut test =
             TestSessions { sessions: Sessions::new(1), cx: context(), turn: Turn::default() };
-        let number = test.call(recipient, Reply::Failed(Failure::leader_changed()));
+        let number = test.call(may_take_items, Reply::Failed(Failure::leader_changed()));
         (test, number)
     }
 
-    fn call(&mut self, recipient: Option<Recipient>, reply: Reply) -> u64 {
-        let call =
-            RoutedCall { recipient, ..RoutedCall::new(Key::new("k").ok(), true, Bytes::new()) };
+    fn call(&mut self, may_take_items: bool, reply: Reply) -> u64 {
+        let call = RoutedCall {
+            may_take_items,
+            ..RoutedCall::new(Key::new("k").ok(), true, Bytes::new())
+        };
         self.send(&Request::Call(call.into()), 10, reply)
     }
 
@@ -73,7 +75,7 @@ fn write_is_sent_again_only_if_it_cannot_have_taken_effect() {
         (1, Settlement::Cancelled, forgotten),
         (0, Settlement::Cancelled, None),
     ] {
-        let (mut test, number) = TestSessions::in_doubt(None);
+        let (mut test, number) = TestSessions::in_doubt(false);
         assert!(matches!(test.tick(1), Some(SessionStep::Settle { .. })));
         test.answer_step(recoveries, vec![(number, settlement)]);
         assert_eq!(test.reply(), expected);
@@ -83,9 +85,9 @@ fn write_is_sent_again_only_if_it_cannot_have_taken_effect() {
 
 #[test]
 fn large_replies_do_not_keep_an_attempt_from_being_settled() {
-    let (mut test, _) = TestSessions::in_doubt(None);
+    let (mut test, _) = TestSessions::in_doubt(false);
     for is_settle in [true, false, true, false] {
-        test.call(None, Reply::Called(vec![0; 300_000].into()));
+        test.call(false, Reply::Called(vec![0; 300_000].into()));
         let step = test.tick(1).expect("both kinds are needed");
         assert_eq!(matches!(step, SessionStep::Settle { .. }), is_settle);
         test.answer_step(0, Vec::new());
@@ -94,10 +96,8 @@ fn large_replies_do_not_keep_an_attempt_from_being_settled() {
 
 #[test]
 fn only_a_pop_waits_for_its_outcome_beyond_its_deadline() {
-    let worker =
-        Recipient { departure: Arc::default(), trusted_until: Instant::ZERO, awaits_script: false };
-    for (recipient, seconds) in [(None, 10), (Some(worker), 30)] {
-        let (mut test, _) = TestSessions::in_doubt(recipient);
+    for (may_take_items, seconds) in [(false, 10), (true, 30)] {
+        let (mut test, _) = TestSessions::in_doubt(may_take_items);
         test.tick(seconds - 1);
         assert_eq!(test.reply(), None);
         test.tick(seconds);

@@ -7,7 +7,7 @@ use crate::calls::port::Port;
 use crate::coverage::Capability;
 use flotilla_api::redis::Value;
 use flotilla_gateway::Gateway;
-use flotilla_redis::TRUSTED_TIME;
+use flotilla_protocol::recipient::TRUSTED_TIME;
 use flotilla_types::Key;
 use futures_util::future::join;
 use std::rc::Rc;

@@ -1,0 +1,155 @@
+//! Decides whether a call is sent again, and how. All its attempts share one deadline.
+
+use crate::requests::MEMORY_WAIT_MAX;
+use flotilla_commands::{CallReply, CallRequest};
+use flotilla_protocol::request::{Cause, Failure, FailureReason};
+use flotilla_types::{Instant, Outcome};
+use std::time::Duration;
+
+/// How often a call is sent again while its executor has no memory for it.
+const FULL_EXECUTOR_PAUSE: Duration = Duration::from_millis(25);
+/// With less time left, another attempt would only turn a certain outcome into an unknown one.
+const ATTEMPT_TIME_MIN: Duration = Duration::from_secs(1);
+
+/// What changes before the next attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Remedy {
+    /// The call brings the texts of its scripts.
+    AddScripts,
+    /// The node reserves so many bytes for the reply.
+    Reserve(usize),
+    /// The call waits on its client's node, where it is counted already.
+    Pause(Duration),
+    /// The call goes to the leader of its first key. It must not fail for a hot key that it does
+    /// not use, or for a slow node that has its verdict by now (decision 95).
+    DropRoute,
+    /// The call asks to pass a quota or a low disk, because it puts a job back.
+    ReturnJob,
+}
+
+pub(super) struct Attempts {
+    timeout: Duration,
+    deadline: Instant,
+    may_reroute: bool,
+    has_added_scripts: bool,
+    /// The end of the wait for an executor's memory, once that has begun.
+    pause_until: Option<Instant>,
+}
+
+impl Attempts {
+    /// The deadline leaves time for two attempts that use all of their `timeout`.
+    pub(super) fn new(timeout: Duration, may_reroute: bool, now: Instant) -> Attempts {
+        Attempts {
+            timeout,
+            deadline: now + 2 * timeout,
+            may_reroute,
+            has_added_scripts: false,
+            pause_until: None,
+        }
+    }
+
+    /// The time that an attempt gets if it begins now.
+    pub(super) fn timeout_at(&self, now: Instant) -> Duration {
+        self.deadline.saturating_since(now).clamp(ATTEMPT_TIME_MIN, self.timeout)
+    }
+
+    /// `None` if the result is final. `is_return` tells whether the call puts a job back.
+    pub(super) fn remedy(
+        &mut self,
+        result: &Result<CallReply, Failure>,
+        call: &CallRequest,
+        is_return: impl FnOnce() -> bool,
+        now: Instant,
+    ) -> Option<Remedy> {
+        let remedy = match result {
+            Ok(CallReply::NeedsScript(_)) if !self.has_added_scripts => {
+                self.has_added_scripts = true;
+                Remedy::AddScripts
+            }
+            // The space grows by a quarter each time, up to the executor's limit for replies.
+            Ok(CallReply::NeedsSpace(bytes)) => Remedy::Reserve(*bytes as usize / 4 * 5),
+            Err(failure) if failure.outcome == Outcome::NotApplied => {
+                self.remedy_of(failure, call, is_return, now)?
+            }
+            Ok(_) | Err(_) => return None,
+        };
+        (now + ATTEMPT_TIME_MIN <= self.deadline).then_some(remedy)
+    }
+
+    fn remedy_of(
+        &mut self,
+        failure: &Failure,
+        call: &CallRequest,
+        is_return: impl FnOnce() -> bool,
+        now: Instant,
+    ) -> Option<Remedy> {
+        assert_eq!(failure.outcome, Outcome::NotApplied, "a call that may have written ran again");
+        match failure.cause() {
+            Some(Cause::ClientLeft) => return None,
+            Some(Cause::FullExecutor)
+                if now < *self.pause_until.get_or_insert(now + MEMORY_WAIT_MAX) =>
+            {
+                return Some(Remedy::Pause(FULL_EXECUTOR_PAUSE));
+            }
+            _ => {}
+        }
+        let has_foreign_route =
+            call.route.as_ref().is_some_and(|route| call.keys().all(|key| key != *route));
+        if self.may_reroute && (has_foreign_route || failure.reason == FailureReason::Locked) {
+            self.may_reroute = false;
+            self.pause_until = None;
+            return Some(Remedy::DropRoute);
+        }
+        let is_full =
+            matches!(failure.reason, FailureReason::DatabaseFull | FailureReason::DiskFull);
+        (is_full && !call.returns_job && is_return()).then_some(Remedy::ReturnJob)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_api::redis::Protocol;
+    use flotilla_commands::Caller;
+    use flotilla_types::Space;
+
+    const TIMEOUT: Duration = Duration::from_secs(10);
+
+    /// The remedies for the same result at these seconds.
+    fn remedies<const N: usize>(
+        result: &Result<CallReply, Failure>,
+        seconds: [u64; N],
+    ) -> [Option<Remedy>; N] {
+        let call = CallRequest::new(Caller::admin(), Space::DEFAULT, Protocol::Resp2, Vec::new());
+        let mut attempts = Attempts::new(TIMEOUT, true, Instant::ZERO);
+        seconds.map(|at| {
+            attempts.remedy(result, &call, || true, Instant::ZERO + Duration::from_secs(at))
+        })
+    }
+
+    #[test]
+    fn only_a_call_without_an_effect_is_repeated() {
+        for (reason, remedy) in [
+            (FailureReason::Locked, Remedy::DropRoute),
+            (FailureReason::DiskFull, Remedy::ReturnJob),
+        ] {
+            assert_eq!(remedies(&Err(Failure::not_applied(reason, "")), [0]), [Some(remedy)]);
+            assert_eq!(remedies(&Err(Failure::unknown(reason, "")), [0]), [None]);
+        }
+    }
+
+    #[test]
+    fn each_remedy_ends() {
+        let pause = Some(Remedy::Pause(FULL_EXECUTOR_PAUSE));
+        assert_eq!(remedies(&Err(Failure::executor_is_full()), [0, 4, 5]), [pause, pause, None]);
+        let locked = Err(Failure::not_applied(FailureReason::Locked, ""));
+        assert_eq!(remedies(&locked, [0, 0]), [Some(Remedy::DropRoute), None]);
+        let reserve = Some(Remedy::Reserve(500));
+        assert_eq!(
+            remedies(&Ok(CallReply::NeedsSpace(400)), [0, 19, 20]),
+            [reserve, reserve, None]
+        );
+        let attempts = Attempts::new(TIMEOUT, true, Instant::ZERO);
+        assert_eq!(attempts.timeout_at(Instant::ZERO + TIMEOUT * 3 / 2), TIMEOUT / 2);
+    }
+}

@@ -1,0 +1,192 @@
+//! Passes commands to an executor as one call, with the scripts and the space that it needs.
+
+mod attempts;
+
+use crate::error::BatchError;
+use crate::hot_keys::RunningWrite;
+use crate::requests::CROWDED_REPLY_BYTES_MAX;
+use crate::script_cache::CallScripts;
+use crate::{Session, functions};
+use attempts::{Attempts, Remedy};
+use bytes::Bytes;
+use flotilla_api::redis::Value;
+use flotilla_commands::{CallReply, CallRequest, Note, reply_bytes};
+use flotilla_executor::{call_with_receipt, call_within, read, timeout_of};
+use flotilla_gateway::{LARGE_CALL_BYTES, on_behalf_of, poll_on_behalf_of};
+use flotilla_protocol::recipient::Recipient;
+use flotilla_protocol::request::{Cause, Failure};
+use flotilla_types::{Feature, Outcome};
+use std::time::Duration;
+
+/// Operators filter the lines of scripts by this name.
+const LOG_TARGET: &str = "flotilla_server::redis::calls";
+/// Each command adds this to the space for a reply that needs no reservation.
+const SHORT_REPLY_BYTES: usize = 128;
+
+/// How a client has sent the commands of a call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Pipeline,
+    Multi,
+    /// One try of a blocking command. It runs at the leader of the key that it waits for.
+    Blocked,
+}
+
+/// Returns one reply for each command. After an error, `request` still has its commands.
+pub(crate) async fn run(
+    request: &mut CallRequest,
+    origin: Origin,
+    session: &Session<'_>,
+) -> Result<Vec<Value>, BatchError> {
+    let service = session.service;
+    let _permit = service.admit(request.words().map(Bytes::len).sum())?;
+    if functions::can_resolve(request) {
+        request.functions = Box::pin(functions::resolve(request, service)).await?;
+    }
+    let mut scripts = CallScripts::resolve(&request.commands, service).await?;
+    scripts.take_unknown(&mut request.commands);
+    let result = send_with_scripts(request, origin, &scripts, session).await;
+    scripts.put_unknown_back(&mut request.commands);
+    Ok(scripts.finish(result?, &request.caller.rights, service).await)
+}
+
+async fn send_with_scripts(
+    request: &mut CallRequest,
+    origin: Origin,
+    scripts: &CallScripts,
+    session: &Session<'_>,
+) -> Result<Vec<Value>, BatchError> {
+    if request.commands.is_empty() && request.watched.is_empty() {
+        return Ok(Vec::new());
+    }
+    match send(request, origin, scripts, session).await? {
+        CallReply::Done(answer) if answer.values.len() == request.commands.len() => {
+            log_notes(answer.notes, session);
+            session.returned_jobs.note_call(request, &answer.values);
+            Ok(answer.values)
+        }
+        CallReply::WatchFailed => Err(BatchError::WatchFailed),
+        CallReply::Refused(error) => Err(BatchError::Refused(error)),
+        CallReply::Done(_) | CallReply::NeedsScript(_) | CallReply::NeedsSpace(_) => {
+            Err(Failure::wrong_reply(Outcome::Unknown).into())
+        }
+    }
+}
+
+/// Sends a call until it has run, or [`Attempts`] knows no further remedy.
+pub(crate) async fn send(
+    request: &mut CallRequest,
+    origin: Origin,
+    scripts: &CallScripts,
+    session: &Session<'_>,
+) -> Result<CallReply, Failure> {
+    let Session { service, presence, .. } = session;
+    let node = &*service.node;
+    let is_read = request.is_read_only();
+    let may_reroute = !is_read && origin != Origin::Blocked;
+    let mut running = if may_reroute { service.begin_write(|| request.keys()) } else { None };
+    request.route = running.as_ref().and_then(|write| write.route().cloned());
+    let recipient = presence.recipient_of(request);
+    let mut attempts = Attempts::new(timeout_of(node, request), may_reroute, node.now());
+    let mut space = LARGE_CALL_BYTES + request.commands.len() * SHORT_REPLY_BYTES;
+    let mut promise = None;
+    let result = loop {
+        let result = if is_read {
+            send_read(request, session).await
+        } else {
+            let timeout = attempts.timeout_at(node.now());
+            send_write(request, origin, recipient.clone(), space, timeout, session).await
+        };
+        let is_return =
+            || node.allows(Feature::DatabaseSettings) && session.returned_jobs.is_return(request);
+        match attempts.remedy(&result, request, is_return, node.now()) {
+            None if matches!(result, Ok(CallReply::NeedsScript(_) | CallReply::NeedsSpace(_))) => {
+                break Err(Failure::interrupted());
+            }
+            None => break result,
+            Some(Remedy::AddScripts) => request.scripts = scripts.texts(),
+            Some(Remedy::ReturnJob) => (request.returns_job, request.route) = (true, None),
+            Some(Remedy::DropRoute) => (request.route, running) = (None, None),
+            Some(Remedy::Pause(time)) => node.sleep(time).await,
+            Some(Remedy::Reserve(bytes)) => {
+                space = bytes;
+                drop(promise);
+                let reserve = async || service.settings().unread.promise(bytes);
+                match Box::pin(service.retry_for_space(reserve)).await {
+                    Ok(permit) => promise = Some(permit),
+                    Err(failure) => break Err(failure),
+                }
+            }
+        }
+    };
+    request.route = None;
+    match &result {
+        Ok(_) => running.iter().for_each(RunningWrite::note_success),
+        Err(failure) if failure.cause() == Some(Cause::ClientLeft) => presence.cut_short(),
+        Err(_) => {}
+    }
+    result
+}
+
+async fn send_read(request: &CallRequest, session: &Session<'_>) -> Result<CallReply, Failure> {
+    let service = session.service;
+    let node = &*service.node;
+    let limits = &service.settings().call_limits;
+    let seed = service.rng.borrow_mut().next_u64();
+    let reply = read(node, &*node.cached_store(), limits, request, seed).await?;
+    if service.unread().is_crowded()
+        && let CallReply::Done(answer) = &reply
+        && answer.values.iter().map(reply_bytes).sum::<usize>() > CROWDED_REPLY_BYTES_MAX
+    {
+        return Err(Failure::too_many_unread());
+    }
+    Ok(reply)
+}
+
+/// A reply cannot be refused once its call has written. So the executor refuses the call instead,
+/// if the reply needs more than `space` bytes.
+async fn send_write(
+    request: &mut CallRequest,
+    origin: Origin,
+    recipient: Option<Recipient>,
+    space: usize,
+    timeout: Duration,
+    session: &Session<'_>,
+) -> Result<CallReply, Failure> {
+    let node = &*session.service.node;
+    let has_reader = !session.presence.has_lost_reader();
+    if node.allows(Feature::Sessions) {
+        // A blocked command may have begun at format level 2.
+        request.receipt = None;
+        let space = u32::try_from(space).unwrap_or(u32::MAX);
+        request.reply_space = Some(if has_reader { space } else { CallRequest::NO_READER });
+    } else if origin == Origin::Multi || request.takes_items() {
+        // A receipt costs a second row, which is too much for every push or script.
+        let mut call = Box::pin(call_with_receipt(node, request, session.service.random_id()));
+        return poll_on_behalf_of(node, recipient, call.as_mut()).await;
+    }
+    match on_behalf_of(node, recipient, || call_within(timeout, node, request)).await? {
+        // So the executors of 0.5 refuse to take items.
+        CallReply::NeedsSpace(_) if !has_reader => Err(Failure::client_left()),
+        reply => Ok(reply),
+    }
+}
+
+/// The text of a script is escaped, so that it cannot forge a line of the log.
+fn log_notes(notes: Vec<Note>, session: &Session<'_>) {
+    let user = session.user.name();
+    for note in notes {
+        match note {
+            Note::Denied(command) => session.user.audit(&command, 403),
+            Note::Log { level: 0 | 1, text } => {
+                tracing::debug!(target: LOG_TARGET, user, ?text, "a script logs")
+            }
+            Note::Log { level: 2, text } => {
+                tracing::info!(target: LOG_TARGET, user, ?text, "a script logs")
+            }
+            Note::Log { text, .. } => {
+                tracing::warn!(target: LOG_TARGET, user, ?text, "a script logs")
+            }
+        }
+    }
+}
