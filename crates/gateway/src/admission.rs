@@ -6,7 +6,7 @@
 //! Large requests have their own pool, so that they do not block small ones. When that pool is
 //! used, they wait, and the node stops reading their sockets. But partly received requests could
 //! then wait for each other, and the largest ones may never fit. So the first waiters get an
-//! *overdraft*: they may grow to any size.
+//! *overdraft*: they may grow to any size, and leave the whole pool to the others.
 //!
 //! A check and its addition are not one atomic step. Each thread can therefore exceed a limit by
 //! one piece of a body.
@@ -47,6 +47,8 @@ struct Requests {
     count_max: usize,
     small: Pool,
     large: Pool,
+    /// The part of `large` that belongs to requests with an overdraft.
+    overdrawn: Pool,
     overdrafts: Arc<Semaphore>,
     /// Long-lived requests also need one of these, so they leave an overdraft to the others.
     long_overdrafts: Arc<Semaphore>,
@@ -73,6 +75,8 @@ pub struct RequestPermit {
 
 #[derive(Debug)]
 struct Overdraft {
+    /// The bytes of its request, in [`Requests::overdrawn`].
+    bytes: Permit,
     _any: OwnedSemaphorePermit,
     _long: Option<OwnedSemaphorePermit>,
 }
@@ -86,6 +90,7 @@ impl Admission {
             count_max: limits.requests_max,
             small,
             large,
+            overdrawn: Pool::new(usize::MAX),
             overdrafts: Arc::new(Semaphore::new(OVERDRAFTS)),
             long_overdrafts: Arc::new(Semaphore::new(OVERDRAFTS - 1)),
             waiters: Semaphore::new(waiters_max),
@@ -195,7 +200,7 @@ impl Requests {
     }
 
     fn fits_large(&self, bytes: usize) -> bool {
-        self.large.used() + bytes <= self.large.bytes_max()
+        self.large.used().saturating_sub(self.overdrawn.used()) + bytes <= self.large.bytes_max()
     }
 
     /// Waits for space or an overdraft, whichever comes first.
@@ -311,6 +316,7 @@ impl RequestPermit {
         if let Some(space) = &mut self.space {
             space.resize(bytes.min(space.bytes()));
         }
+        self.update_overdraft();
     }
 
     /// Counts a part of this request as a separate one, which takes over some of the bytes.
@@ -321,6 +327,7 @@ impl RequestPermit {
         let mut part = self.requests.admit()?;
         part.is_large = self.is_large;
         part.space = self.space.as_mut().map(|space| space.split(bytes));
+        self.update_overdraft();
         Ok(part)
     }
 
@@ -335,7 +342,8 @@ impl RequestPermit {
         let take = |semaphore: &Arc<Semaphore>| Arc::clone(semaphore).try_acquire_owned().ok();
         let long =
             if self.is_long_lived { Some(take(&self.requests.long_overdrafts)?) } else { None };
-        Some(Overdraft { _any: take(&self.requests.overdrafts)?, _long: long })
+        let bytes = self.requests.overdrawn.charge(0);
+        Some(Overdraft { bytes, _any: take(&self.requests.overdrafts)?, _long: long })
     }
 
     async fn acquire_overdraft(&self) -> Option<Overdraft> {
@@ -345,7 +353,8 @@ impl RequestPermit {
         } else {
             None
         };
-        Some(Overdraft { _any: take(&self.requests.overdrafts).await.ok()?, _long: long })
+        let bytes = self.requests.overdrawn.charge(0);
+        Some(Overdraft { bytes, _any: take(&self.requests.overdrafts).await.ok()?, _long: long })
     }
 
     fn add(&mut self, bytes: usize) {
@@ -353,6 +362,14 @@ impl RequestPermit {
             Some(space) => space.add(bytes),
             None if self.is_large => self.space = Some(self.requests.large.charge(bytes)),
             None => self.space = Some(self.requests.small.charge(bytes)),
+        }
+        self.update_overdraft();
+    }
+
+    fn update_overdraft(&mut self) {
+        let bytes = self.bytes();
+        if let Some(overdraft) = &mut self.overdraft {
+            overdraft.bytes.resize(bytes);
         }
     }
 }
@@ -410,9 +427,10 @@ mod tests {
     }
 
     #[test]
-    fn largest_requests_fit_and_leave_space_for_small_ones() {
+    fn largest_requests_fit_and_leave_space_for_others() {
         let (admission, permits) = overdrawn(MIB);
-        assert!(admission.admit_bytes(LARGE_REQUEST_BYTES + 1).is_err());
+        assert!(admission.admit_bytes(MIB / 2 + 1).is_err());
+        assert!(admission.admit_bytes(MIB / 2).is_ok());
         assert!(admission.admit_bytes(LARGE_REQUEST_BYTES).is_ok());
         drop(permits);
         assert_eq!(counts(&admission), (0, 0, 1));
